@@ -7,6 +7,7 @@
 use std::ptr::NonNull;
 
 use librocksdb_sys as ffi;
+use parking_lot::Mutex;
 use rocksdb::{AsRawPtr, Env, Options};
 
 use super::{Error, Result};
@@ -19,7 +20,16 @@ const FREE_SPACE_DIVISOR: u64 = 3;
 const LIMIT_OFFSET_BYTES: u64 = 1 << 60;
 
 /// The limit on the disk space that running compactions may use.
-pub(super) struct CompactionSpace(NonNull<ffi::rocksdb_sst_file_manager_t>);
+pub(super) struct CompactionSpace {
+    manager: NonNull<ffi::rocksdb_sst_file_manager_t>,
+    limit: Mutex<Limit>,
+}
+
+#[derive(Default)]
+struct Limit {
+    free_bytes: u64,
+    is_lifted: bool,
+}
 
 // SAFETY: all methods of `SstFileManager` lock its mutex.
 unsafe impl Send for CompactionSpace {}
@@ -37,18 +47,32 @@ impl CompactionSpace {
             let manager = NonNull::new(manager).expect("RocksDB aborts if it cannot allocate");
             ffi::rocksdb_sst_file_manager_set_compaction_buffer_size(manager.as_ptr(), LIMIT_OFFSET_BYTES);
             ffi::rocksdb_options_set_sst_file_manager(options.as_raw_ptr(), manager.as_ptr());
-            Ok(CompactionSpace(manager))
+            Ok(CompactionSpace { manager, limit: Mutex::default() })
         }
     }
 
     /// Sets the limit from the free space of the disk, in bytes.
     pub(super) fn set_free_bytes(&self, free: u64) {
+        let mut limit = self.limit.lock();
+        limit.free_bytes = free;
+        self.apply(&limit);
+    }
+
+    /// Lifts or restores the limit.
+    pub(super) fn set_unlimited(&self, is_unlimited: bool) {
+        let mut limit = self.limit.lock();
+        limit.is_lifted = is_unlimited;
+        self.apply(&limit);
+    }
+
+    fn apply(&self, limit: &Limit) {
+        let free = if limit.is_lifted { u64::MAX } else { limit.free_bytes };
         let allowed = (free / FREE_SPACE_DIVISOR).min(LIMIT_OFFSET_BYTES);
         // SAFETY: the manager lives until `self` is dropped.
         unsafe {
-            let used = ffi::rocksdb_sst_file_manager_get_total_size(self.0.as_ptr());
-            let limit = LIMIT_OFFSET_BYTES + used + allowed;
-            ffi::rocksdb_sst_file_manager_set_max_allowed_space_usage(self.0.as_ptr(), limit);
+            let used = ffi::rocksdb_sst_file_manager_get_total_size(self.manager.as_ptr());
+            let bytes_max = LIMIT_OFFSET_BYTES + used + allowed;
+            ffi::rocksdb_sst_file_manager_set_max_allowed_space_usage(self.manager.as_ptr(), bytes_max);
         }
     }
 }
@@ -56,7 +80,7 @@ impl CompactionSpace {
 impl Drop for CompactionSpace {
     fn drop(&mut self) {
         // SAFETY: this releases the one reference that `install` created.
-        unsafe { ffi::rocksdb_sst_file_manager_destroy(self.0.as_ptr()) }
+        unsafe { ffi::rocksdb_sst_file_manager_destroy(self.manager.as_ptr()) }
     }
 }
 

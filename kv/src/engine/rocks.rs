@@ -19,6 +19,7 @@ use rocksdb::{
 use super::compaction_filter::GcFilterFactory;
 use super::compaction_space::CompactionSpace;
 use super::recent_versions::IngestedFiles;
+use super::reclaim::{DataRange, DeletedRanges};
 use super::{Cf, EngineSnapshot, Error, Result, blocking_reads};
 use crate::config::EngineConfig;
 
@@ -37,7 +38,8 @@ pub(super) struct Inner {
     pub(super) db: DB,
     pub(super) gc_filter: GcFilterFactory,
     pub(super) ingested: IngestedFiles,
-    compaction_space: CompactionSpace,
+    pub(super) compaction_space: CompactionSpace,
+    pub(super) deleted: DeletedRanges,
     dir: PathBuf,
     /// Number of flushes started by [`Engine::flush_shared`], and the lock that serializes them.
     flushes: (AtomicU64, Mutex<()>),
@@ -114,6 +116,7 @@ impl Engine {
             gc_filter,
             ingested: IngestedFiles::default(),
             compaction_space,
+            deleted: DeletedRanges::default(),
             dir: dir.to_owned(),
             flushes: (AtomicU64::new(0), Mutex::new(())),
             failure: Mutex::new(None),
@@ -190,7 +193,11 @@ impl Engine {
     /// Creates an empty write batch.
     #[must_use]
     pub fn batch(&self) -> WriteBatch {
-        WriteBatch { inner: Arc::clone(&self.inner), batch: rocksdb::WriteBatch::default() }
+        WriteBatch {
+            inner: Arc::clone(&self.inner),
+            batch: rocksdb::WriteBatch::default(),
+            deleted: Vec::new(),
+        }
     }
 
     /// Applies a batch atomically.
@@ -201,7 +208,11 @@ impl Engine {
     pub fn write(&self, batch: WriteBatch) -> Result<()> {
         let mut options = WriteOptions::default();
         options.disable_wal(true);
-        self.inner.db.write_opt(batch.batch, &options).map_err(|e| self.inner.read_failed(e))
+        self.inner.db.write_opt(batch.batch, &options).map_err(|e| self.inner.read_failed(e))?;
+        for range in batch.deleted {
+            self.inner.deleted.push(range);
+        }
+        Ok(())
     }
 
     /// Flushes all memtables and waits for completion.
@@ -340,6 +351,7 @@ impl Engine {
 pub struct WriteBatch {
     inner: Arc<Inner>,
     batch: rocksdb::WriteBatch,
+    deleted: Vec<DataRange>,
 }
 
 impl WriteBatch {
@@ -356,6 +368,14 @@ impl WriteBatch {
     /// Removes the keys of `[start, end)`.
     pub fn delete_range(&mut self, cf: Cf, start: &[u8], end: &[u8]) {
         self.batch.delete_range_cf(self.inner.handle(cf), start, end);
+        self.note_deleted((Bytes::copy_from_slice(start), Bytes::copy_from_slice(end)));
+    }
+
+    /// Notes that the batch deletes data in a range, for [`Engine::take_deleted`].
+    pub fn note_deleted(&mut self, range: DataRange) {
+        if self.deleted.last() != Some(&range) {
+            self.deleted.push(range);
+        }
     }
 
     /// Returns whether the batch is empty.

@@ -59,6 +59,11 @@ impl DiskState {
         }
     }
 
+    /// Returns the size of the reserve.
+    pub(crate) fn reserve_bytes(&self) -> u64 {
+        self.reserve
+    }
+
     /// Returns the free space above the reserve, in bytes.
     pub(crate) fn usable_bytes(&self) -> u64 {
         self.available.load(Ordering::Relaxed).saturating_sub(self.reserve)

@@ -11,6 +11,7 @@ use super::{Applier, ApplyDelegate};
 use crate::engine::{Cf, Error};
 use crate::raftstore::command::{self, MalformedEntry, ModifyIter, ModifyRef, RaftCommand, SplitCommand};
 use crate::raftstore::messages::{Callback, ExecResult};
+use crate::raftstore::registry::data_range;
 use crate::raftstore::storage::peer_storage::{INIT_LOG_INDEX, INIT_LOG_TERM};
 use crate::raftstore::{keys, region_error};
 
@@ -118,6 +119,7 @@ impl Applier {
         changes: ModifyIter<'_>,
     ) -> Result<(), MalformedEntry> {
         let recorder = delegate.handle.changes.begin(index);
+        let mut deletes_data = false;
         for change in changes {
             delegate.keys += 1;
             let change = change?;
@@ -141,6 +143,7 @@ impl Applier {
                     self.batch.put(cf, &self.key_buffer, value);
                 }
                 ModifyRef::Delete(cf, key) => {
+                    deletes_data |= cf != Cf::Lock;
                     recorder.delete(cf, key);
                     delegate.records.record(&delegate.handle, cf, key, None);
                     delegate.bytes += key.len() as u64;
@@ -148,6 +151,7 @@ impl Applier {
                     self.batch.delete(cf, &self.key_buffer);
                 }
                 ModifyRef::DeleteVersions(key) => {
+                    deletes_data = true;
                     // A failing engine has already reported the error to the node.
                     let versions = self.engine.versions_from(&key::data_key(key));
                     self.failed |= versions.is_err();
@@ -164,6 +168,9 @@ impl Applier {
                     self.batch.delete_range(cf, &self.key_buffer, &key::data_end_key(end));
                 }
             }
+        }
+        if deletes_data {
+            self.batch.note_deleted(data_range(&delegate.region));
         }
         Ok(())
     }

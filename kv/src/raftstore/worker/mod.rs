@@ -6,6 +6,7 @@ pub(super) mod disk;
 pub(super) mod ingest_gc;
 pub(crate) mod log_gc;
 pub(crate) mod pd;
+mod reclaim;
 pub(crate) mod region;
 mod split_check;
 mod stall;
@@ -48,6 +49,7 @@ impl Workers {
             supervisor::spawn("log-gc", log_gc::run(Arc::clone(ctx))),
             supervisor::spawn("disk-monitor", disk::run(Arc::clone(ctx))),
             supervisor::spawn("stall-monitor", stall::run(Arc::clone(ctx))),
+            supervisor::spawn("reclaim", reclaim::run(Arc::clone(ctx))),
             supervisor::spawn("consistency-check", consistency::run(Arc::clone(ctx))),
         ];
         Ok(Self { tasks })
