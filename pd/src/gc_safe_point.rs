@@ -9,6 +9,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use prost::Message as _;
 use rutile_proto::ids::Timestamp;
+use rutile_proto::pdpb::ServiceHold;
 use tokio::sync::Mutex;
 
 use crate::error::{Error, Result};
@@ -158,6 +159,18 @@ impl SafePoints {
             .filter_map(|(_, value)| ServiceSafePoint::decode(value).ok())
             .filter(|service| service.expires_at_s > now_s)
             .collect()
+    }
+
+    /// Returns the service safe points that hold GC back, which are all but the GC worker's own.
+    #[must_use]
+    pub fn holds(&self, now_s: i64) -> Vec<ServiceHold> {
+        let hold = |service: ServiceSafePoint| ServiceHold {
+            service_id: service.service_id,
+            safe_point: service.safe_point,
+            ttl: service.expires_at_s.saturating_sub(now_s),
+        };
+        let services = self.services(now_s).into_iter();
+        services.filter(|service| service.service_id.as_ref() != GC_WORKER).map(hold).collect()
     }
 
     fn min_service_safe_point(&self, now_s: i64) -> ServiceSafePoint {

@@ -29,7 +29,7 @@ pub async fn back_up(args: &BackupArgs) -> Result<()> {
                 if conn.affected_rows() > 0 {
                     "The continuous backup was stopped."
                 } else {
-                    "No continuous backup is running to this destination."
+                    "No continuous backup was running to this destination. Any row versions kept for it were released."
                 }
             );
             return Ok(());

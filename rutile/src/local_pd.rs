@@ -152,7 +152,7 @@ impl PdClient for LocalPd {
     }
 
     async fn gc_safe_point(&self) -> Result<Timestamp> {
-        let request = pdpb::GetGcSafePointRequest { header: self.header() };
+        let request = pdpb::GetGcSafePointRequest { header: self.header(), with_holds: false };
         let response = self.0.get_gc_safe_point(request).await.map_err(status_error)?;
         check(response.header)?;
         Ok(Timestamp(response.safe_point))

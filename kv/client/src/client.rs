@@ -375,27 +375,31 @@ impl Client {
     ///
     /// # Errors
     ///
-    /// Fails if PD or any store is unreachable, or a store reports an error.
+    /// Fails if PD or any store is unreachable, or a store reports an error. The other stores then still delete the range.
     pub fn unsafe_destroy_range<'a>(&'a self, range: &'a KeyRange) -> BoxFuture<'a, Result<()>> {
         Box::pin(async move {
+            let mut calls = Vec::new();
             for store in self.pd().all_stores().await? {
-                let Some(id) = store.id().if_set() else { continue };
-                let request = UnsafeDestroyRangeRequest {
-                    start_key: range.start.clone(),
-                    end_key: range.end.clone(),
-                    ..Default::default()
-                };
-                let call =
-                    self.core.cluster.transport().store(id, StoreRequest::UnsafeDestroyRange(request)).await;
-                let message = match call {
-                    Ok(StoreResponse::UnsafeDestroyRange(response)) if response.error.is_empty() => continue,
-                    Ok(StoreResponse::UnsafeDestroyRange(response)) => response.error,
-                    Ok(_) => "mismatched response".to_owned(),
-                    Err(error) => error.message,
-                };
-                return Err(Error::Store { store: id, message });
+                calls.extend(store.id().if_set().map(|id| self.destroy_range_on(id, range)));
             }
-            Ok(())
+            futures::future::join_all(calls).await.into_iter().collect::<Result<()>>()
         })
+    }
+
+    async fn destroy_range_on(&self, store: StoreId, range: &KeyRange) -> Result<()> {
+        let request = UnsafeDestroyRangeRequest {
+            start_key: range.start.clone(),
+            end_key: range.end.clone(),
+            ..Default::default()
+        };
+        let call =
+            self.core.cluster.transport().store(store, StoreRequest::UnsafeDestroyRange(request)).await;
+        let message = match call {
+            Ok(StoreResponse::UnsafeDestroyRange(response)) if response.error.is_empty() => return Ok(()),
+            Ok(StoreResponse::UnsafeDestroyRange(response)) => response.error,
+            Ok(_) => "mismatched response".to_owned(),
+            Err(error) => error.message,
+        };
+        Err(Error::Store { store, message })
     }
 }

@@ -22,6 +22,28 @@ pub struct RegionAndLeader {
     pub leader: Option<metapb::Peer>,
 }
 
+/// A service safe point, which keeps the snapshots at or above its timestamp readable.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ServiceHold {
+    /// The name of the service.
+    pub service: String,
+    /// The oldest timestamp that it needs.
+    pub ts: Timestamp,
+    /// Seconds until it expires, unless it is renewed.
+    pub ttl_s: i64,
+}
+
+/// The GC safe point, and what decides how it advances. TiKV's PD reports neither holds nor full stores.
+#[derive(Clone, Debug)]
+pub struct GcStatus {
+    /// The GC safe point.
+    pub safe_point: Timestamp,
+    /// The service safe points, except that of the GC worker.
+    pub holds: Vec<ServiceHold>,
+    /// The stores that are up and reject writes for lack of space.
+    pub full_stores: Vec<StoreId>,
+}
+
 /// A PD client. Cheap to clone.
 #[derive(Clone)]
 pub struct PdClient {
@@ -130,6 +152,22 @@ impl PdClient {
     #[allow(clippy::needless_update)]
     pub async fn gc_safe_point(&self) -> Result<Timestamp> {
         Ok(Timestamp(call!(self, GetGcSafePoint, GetGcSafePointRequest {}).safe_point))
+    }
+
+    /// Returns the GC safe point together with the service safe points and the full stores.
+    #[allow(clippy::needless_update)]
+    pub async fn gc_status(&self) -> Result<GcStatus> {
+        let response = call!(self, GetGcSafePoint, GetGcSafePointRequest { with_holds: true });
+        let convert = |hold: pdpb::ServiceHold| ServiceHold {
+            service: String::from_utf8_lossy(&hold.service_id).into_owned(),
+            ts: Timestamp(hold.safe_point),
+            ttl_s: hold.ttl,
+        };
+        Ok(GcStatus {
+            safe_point: Timestamp(response.safe_point),
+            holds: response.holds.into_iter().map(convert).collect(),
+            full_stores: response.full_stores.into_iter().map(StoreId).collect(),
+        })
     }
 
     /// Advances the GC safe point and returns its current value.

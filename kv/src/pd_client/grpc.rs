@@ -315,6 +315,6 @@ impl PdClient for GrpcPdClient {
     }
 
     async fn gc_safe_point(&self) -> Result<Timestamp> {
-        Ok(Timestamp(call!(self, get_gc_safe_point, GetGcSafePointRequest {}).safe_point))
+        Ok(Timestamp(call!(self, get_gc_safe_point, GetGcSafePointRequest { with_holds: false }).safe_point))
     }
 }

@@ -168,7 +168,11 @@ impl GcWorker {
                 .get(&region.id())
                 .filter(|last| last.version == version && last.written <= written);
             let written_since = written - last.map_or(0, |last| last.written);
-            if last.is_some_and(|last| !last.sweep.is_outdated(written_since, last.finished_at.elapsed())) {
+            // On a full disk, any garbage is worth a sweep.
+            let is_full = self.raft.is_any_disk_full();
+            let elapsed =
+                |last: &LastSweep| if is_full { SWEEP_INTERVAL_MAX } else { last.finished_at.elapsed() };
+            if last.is_some_and(|last| !last.sweep.is_outdated(written_since, elapsed(last))) {
                 continue;
             }
             let sweep = Sweep {

@@ -38,6 +38,7 @@ use crate::error::Result as PdResult;
 use crate::members::{MemberRecord, Members, RECORD_PREFIX};
 use crate::metrics::Metrics;
 use crate::replicated::ReplicatedStore;
+use crate::schedule::view::StoreHealth;
 use crate::tso::Tso;
 
 /// The keyspace that always exists.
@@ -466,13 +467,28 @@ impl PdService {
         Ok(pdpb::ReportMinResolvedTsResponse { header: self.ok_header() })
     }
 
-    /// Returns the GC safe point.
+    /// Returns the GC safe point and, on request, the service safe points and the full stores.
     pub async fn get_gc_safe_point(
         &self,
         request: GetGcSafePointRequest,
     ) -> Result<GetGcSafePointResponse, Status> {
         let leader_state = self.validate_request(request.header.as_ref())?;
-        Ok(GetGcSafePointResponse { header: self.ok_header(), safe_point: leader_state.safe_points.gc() })
+        let safe_point = leader_state.safe_points.gc();
+        let mut response =
+            GetGcSafePointResponse { header: self.ok_header(), safe_point, ..Default::default() };
+        if request.with_holds {
+            response.holds = leader_state.safe_points.holds(self.now_s());
+            let (config, view) = (leader_state.scheduling.config(), leader_state.cluster.view());
+            for store in view.stores.iter() {
+                // A store reports only the space above its reserve as available.
+                if store.stats.as_ref().is_some_and(|stats| stats.capacity > 0 && stats.available == 0)
+                    && StoreHealth::from_store(store, &config, self.clock.now_ms()) == StoreHealth::Up
+                {
+                    response.full_stores.push(store.meta.id);
+                }
+            }
+        }
+        Ok(response)
     }
 
     /// Advances the GC safe point, which never decreases.

@@ -245,6 +245,16 @@ async fn safe_points() {
     let state = GetGcStateRequest { header: pd.header(), ..Default::default() };
     let state = pd.pd().get_gc_state(state).await.unwrap().into_inner().gc_state.unwrap();
     assert_eq!((state.gc_safe_point, state.txn_safe_point), (50, 60));
+    for (service, safe_point) in [("gc_worker", 60), ("backup", 70)] {
+        let (header, service_id) = (pd.header(), service.into());
+        let hold = UpdateServiceGcSafePointRequest { header, service_id, ttl: 3600, safe_point };
+        pd.pd().update_service_gc_safe_point(hold).await.unwrap();
+    }
+    for (with_holds, expected) in [(false, Vec::new()), (true, vec![70_u64])] {
+        let request = GetGcSafePointRequest { header: pd.header(), with_holds };
+        let holds = pd.pd().get_gc_safe_point(request).await.unwrap().into_inner().holds;
+        assert_eq!(holds.iter().map(|hold| hold.safe_point).collect::<Vec<u64>>(), expected);
+    }
     pd.server.shutdown().await;
 }
 

@@ -71,8 +71,12 @@ pub fn delete_dropped_data(catalog: &Catalog, safe_point: Timestamp) -> BoxFutur
         .await?;
         for ranges in coalesce_ranges(dropped).chunks(RANGES_MAX) {
             let removed = ranges.iter().map(|(range, _)| client.unsafe_destroy_range(range));
-            futures::future::try_join_all(removed).await?;
-            let txn = client.begin(TxnOptions::default()).await?;
+            // A store that is down must not keep the others from freeing their space.
+            for result in futures::future::join_all(removed).await {
+                result?;
+            }
+            let txn =
+                client.begin(TxnOptions { allow_on_almost_full: true, ..TxnOptions::default() }).await?;
             let meta = Meta::new(&txn).await?;
             ranges
                 .iter()

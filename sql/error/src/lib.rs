@@ -665,7 +665,7 @@ errors! {
     ProgramNotRestored { kind: &'static str, name: String } => 1105u16, "HY000", "{kind} {name} is not restored because the name is in use";
     ForeignKeyNotRestored { key: String } => 1105u16, "HY000", "Foreign key {key} is not restored because its parent table is not restored";
     ForeignKeysNotRecovered { count: String, table: String } => 1105u16, "HY000", "{count} foreign keys of table '{table}' were not restored";
-    FallbackToFullBackup { time: String } => 1105u16, "HY000", "Taking a full backup: the versions at {time} have been garbage collected (see KEEP_VERSIONS)";
+    FallbackToFullBackup { time: String } => 1105u16, "HY000", "Taking a full backup: the versions at {time} have been garbage collected (see KEEP_VERSIONS; a full disk also releases them)";
     FullBackupAfterIncident => 1105u16, "HY000", "Taking a full backup: the earlier backups may lack a transaction";
     FullBackupAfterRecovery { time: String } => 1105u16, "HY000", "Taking a full backup: the cluster was recovered. The earlier timeline can be restored AS OF any time up to {time}";
     IncompleteBackupRestored { time: String } => 1105u16, "HY000", "The backup may lack a transaction that committed at {time}; earlier times are complete";

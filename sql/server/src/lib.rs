@@ -176,9 +176,7 @@ impl Server {
                 ),
             ];
             let instance = &shared.instance;
-            let life_time = instance.config.gc_life_time.0;
-            let gc_worker =
-                GcWorker::new(Arc::clone(&instance.catalog), Arc::clone(&instance.named_locks), life_time);
+            let gc_worker = GcWorker::new(Arc::clone(instance));
             let gc_worker = supervisor::spawn("sql-gc", gc_worker.run(ended.clone()));
             let worker = StatsWorker {
                 client: instance.client.clone(),

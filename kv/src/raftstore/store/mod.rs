@@ -279,6 +279,12 @@ impl RaftStore {
         self.ctx.disk.has_space(false)
     }
 
+    /// Returns whether this store is below its reserve.
+    #[must_use]
+    pub fn is_any_disk_full(&self) -> bool {
+        !self.has_disk_space()
+    }
+
     /// Returns whether the disk has space for a chunk of a snapshot, and counts the chunk as written.
     #[must_use]
     pub fn admit_snapshot_chunk(&self, bytes: usize) -> bool {

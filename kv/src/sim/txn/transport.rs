@@ -116,7 +116,7 @@ impl SimTransport {
             PdRequest::RenewLease(request) => PdResponse::RenewLease(self.network.renew_lease(request)),
             PdRequest::GetGcSafePoint(_) => PdResponse::GetGcSafePoint(pdpb::GetGcSafePointResponse {
                 safe_point: pd.safe_point().0,
-                header: None,
+                ..Default::default()
             }),
             PdRequest::GetAllStores(_) => {
                 let store =

@@ -20,7 +20,9 @@ use rutile_parser::ast::JobAction;
 /// error.
 pub async fn submit(verb: JobAction, ids: &[u64], catalog: &Catalog) -> Result<()> {
     let client = catalog.client();
-    let txn = client.begin(TxnOptions { mode: TxnMode::Optimistic, ..TxnOptions::default() }).await?;
+    let txn = client
+        .begin(TxnOptions { mode: TxnMode::Optimistic, allow_on_almost_full: true, ..TxnOptions::default() })
+        .await?;
     let snapshot = client.snapshot(txn.start_ts().await?);
     let meta = Meta::new(&txn).await?;
     for id in ids {

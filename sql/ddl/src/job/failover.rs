@@ -178,7 +178,9 @@ async fn prune_history(host: &JobHost) -> Result<()> {
     let mut old = ids;
     old.truncate(excess);
     old.retain(|id| !running.contains(id));
-    let txn = client.begin(TxnOptions { mode: TxnMode::Optimistic, ..TxnOptions::default() }).await?;
+    let txn = client
+        .begin(TxnOptions { mode: TxnMode::Optimistic, allow_on_almost_full: true, ..TxnOptions::default() })
+        .await?;
     let meta = Meta::new(&txn).await?;
     old.iter().try_for_each(|id| meta.delete_job(*id))?;
     txn.commit().await?;

@@ -52,7 +52,8 @@ impl JobOwnership {
     /// Fails on a storage error other than a write conflict.
     pub async fn save_progress(&self, progress: &ProgressTracker, rows_per_s: f64) -> Result<bool> {
         loop {
-            let options = TxnOptions { mode: TxnMode::Optimistic, ..TxnOptions::default() };
+            let options =
+                TxnOptions { mode: TxnMode::Optimistic, allow_on_almost_full: true, ..TxnOptions::default() };
             let txn = self.client.begin(options).await?;
             let meta = Meta::new(&txn).await?;
             if !self.is_owner(&meta).await? {

@@ -470,7 +470,8 @@ impl Runner {
 
     /// Pauses the job as `ADMIN PAUSE DDL JOBS` would, so that it lasts until an administrator resumes it.
     async fn request_pause(&self) -> Result<()> {
-        let txn = self.host.catalog.client().begin(TxnOptions::default()).await?;
+        let options = TxnOptions { allow_on_almost_full: true, ..TxnOptions::default() };
+        let txn = self.host.catalog.client().begin(options).await?;
         meta::Meta::new(&txn).await?.set_control_request(self.job.id, Some(ControlRequest::Pause))?;
         txn.commit().await?;
         self.progress.stop(StopReason::Paused);

@@ -11,17 +11,20 @@
 //!
 //! The stores then remove the versions that can no longer be read, and the leader deletes the data of tables
 //! dropped before the safe point, and the named locks of dead servers.
+//!
+//! There is one round per life time. While a store is full there is one per tick, which first releases the hold for the
+//! next incremental backup. No other hold is ever removed by anybody but its owner.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::BoxFuture;
-use rand::Rng;
+use rutile_client::pd_client::GcStatus;
 use rutile_client::{Client, Timestamp};
 use tokio_util::sync::CancellationToken;
 
-use super::named_locks::NamedLockManager;
-use rutile_catalog::{Catalog, foreign_data, gc};
+use super::{Instance, gc_holds};
+use rutile_catalog::{foreign_data, gc};
 use rutile_error::panic::catch_panic;
 use rutile_error::{Error, Result};
 
@@ -39,29 +42,19 @@ const UNREGISTER_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The garbage collection worker of one server.
 pub struct GcWorker {
+    instance: Arc<Instance>,
     client: Client,
-    catalog: Arc<Catalog>,
-    named_locks: Arc<NamedLockManager>,
     life_time: Duration,
     tick: Duration,
-    id: u64,
     /// Physical time of the target of the last GC round that this server led, in milliseconds.
     last_target_ms: u64,
 }
 
 impl GcWorker {
-    pub fn new(catalog: Arc<Catalog>, named_locks: Arc<NamedLockManager>, life_time: Duration) -> Self {
+    pub fn new(instance: Arc<Instance>) -> Self {
+        let (client, life_time) = (instance.catalog.client().clone(), instance.config.gc_life_time.0);
         let tick = (life_time / TICKS_PER_LIFE_TIME).clamp(TICK_MIN, TICK_MAX);
-        let client = catalog.client().clone();
-        GcWorker {
-            client,
-            catalog,
-            named_locks,
-            life_time,
-            tick,
-            id: rand::rng().random(),
-            last_target_ms: 0,
-        }
+        GcWorker { instance, client, life_time, tick, last_target_ms: 0 }
     }
 
     /// Runs until the server stops.
@@ -90,30 +83,52 @@ impl GcWorker {
     fn run_once(&mut self) -> BoxFuture<'_, Result<()>> {
         Box::pin(async move {
             let target = self.renew_service_safe_point().await?;
+            let status = self.client.pd().gc_status().await?;
             let due = target.physical_ms() >= self.last_target_ms + self.life_time.as_millis() as u64;
-            if due && self.catalog.is_leader().await? {
-                match foreign_data::check(&self.client).await {
-                    Err(error @ Error::ForeignData { .. }) => {
-                        tracing::error!(%error, "garbage collection is suspended");
-                        self.last_target_ms = target.physical_ms();
-                        return Ok(());
-                    }
-                    checked => checked?,
-                }
-                self.advance_safe_point(target).await?;
-                self.last_target_ms = target.physical_ms();
-                let safe_point = self.client.pd().gc_safe_point().await?;
-                if let Err(error) = gc::delete_dropped_data(&self.catalog, safe_point).await {
-                    tracing::warn!(%error, "failed to delete data of dropped tables; retrying in the next round");
-                }
-                self.named_locks.delete_expired().await?;
+            if (due || !status.full_stores.is_empty()) && self.instance.catalog.is_leader().await? {
+                self.run_round(target, &status).await?;
             }
             Ok(())
         })
     }
 
+    /// Runs the leader's steps.
+    async fn run_round(&mut self, target: Timestamp, status: &GcStatus) -> Result<()> {
+        match foreign_data::check(&self.client).await {
+            Err(error @ Error::ForeignData { .. }) => {
+                tracing::error!(%error, "garbage collection is suspended");
+                self.last_target_ms = target.physical_ms();
+                return Ok(());
+            }
+            checked => checked?,
+        }
+        if !status.full_stores.is_empty() {
+            self.make_room(target, status).await?;
+        }
+        self.advance_safe_point(target).await?;
+        self.last_target_ms = target.physical_ms();
+        let safe_point = self.client.pd().gc_safe_point().await?;
+        if let Err(error) = gc::delete_dropped_data(&self.instance.catalog, safe_point).await {
+            tracing::warn!(%error, "failed to delete data of dropped tables; retrying in the next round");
+        }
+        self.instance.named_locks.delete_expired().await?;
+        Ok(())
+    }
+
+    /// Gives up what a full disk need not keep.
+    async fn make_room(&mut self, target: Timestamp, status: &GcStatus) -> Result<()> {
+        for hold in gc_holds::yielding_holds(&status.holds, target) {
+            tracing::warn!(
+                service = %hold.service,
+                "a disk is full: releasing the versions kept for the next incremental backup, which will be a full one"
+            );
+            self.client.pd().update_service_safe_point(&hold.service, 0, Timestamp::ZERO).await?;
+        }
+        Ok(())
+    }
+
     fn service_id(&self) -> String {
-        format!("rutile-sql-{:016x}", self.id)
+        gc_holds::service_of(self.instance.catalog.server_id())
     }
 
     fn service_ttl_ms(&self) -> u64 {

@@ -7,6 +7,7 @@ mod connection_ids;
 pub mod drain;
 pub mod failed_logins;
 pub mod gc;
+pub mod gc_holds;
 mod globals;
 mod handlers;
 pub mod kill;

@@ -5,6 +5,7 @@ mod catch_up;
 mod clocks;
 mod dead_parts;
 mod disks;
+mod full_disks;
 mod haproxy;
 mod kill;
 mod load;

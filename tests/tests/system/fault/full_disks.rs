@@ -1,0 +1,85 @@
+//! Freeing space on a full disk. `raft.disk-capacity` makes the disk small, which needs no privileges.
+
+use anyhow::{Result, ensure};
+use mysql_async::Conn;
+use mysql_async::prelude::Queryable;
+use rutile_tests::process::Playground;
+use rutile_tests::wait::until_async;
+
+/// Makes garbage collection fast, and keeps the Raft log and the memtables small beside the data.
+const SETTINGS: &str = "[sql]\ngc-life-time = '1s'\n[kv.gc]\npoll-interval = '100ms'\n\
+    [kv.raft-log]\nfile-size = '1MiB'\npurge-threshold = '2MiB'\n[kv.engine]\nwrite-buffer-size = '2MiB'\n\
+    [kv.raft]\nstore-heartbeat-interval = '200ms'\nlog-gc-interval = '200ms'\nlog-gc-keep = 4\n";
+/// Leaves 32 MiB for data.
+const SMALL_DISK: &str = "disk-capacity = '128MiB'\ndisk-reserve = '96MiB'\n";
+/// A batch has 50 rows of 5 KB.
+const BATCH_ROWS: u64 = 50;
+
+/// A connection that inserts batches of rows that cannot be compressed.
+struct Writer {
+    conn: Conn,
+    next_id: u64,
+}
+
+impl Writer {
+    async fn start(db: &Playground, tables: &[&str]) -> Result<Writer> {
+        let mut conn = db.connect("").await?;
+        conn.query_drop("CREATE DATABASE d; USE d").await?;
+        for table in tables {
+            conn.query_drop(format!("CREATE TABLE {table} (id INT PRIMARY KEY, data BLOB)")).await?;
+        }
+        Ok(Writer { conn, next_id: 0 })
+    }
+
+    async fn try_insert(&mut self, table: &str) -> mysql_async::Result<()> {
+        let data = ["RANDOM_BYTES(1000)"; 5].join(", ");
+        let rows: Vec<String> =
+            (0..BATCH_ROWS).map(|row| format!("({}, CONCAT({data}))", self.next_id + row)).collect();
+        self.next_id += BATCH_ROWS;
+        self.conn.query_drop(format!("INSERT INTO {table} VALUES {}", rows.join(", "))).await
+    }
+
+    /// Inserts this many batches, and waits whenever one is refused.
+    async fn insert(&mut self, table: &str, batches: u64) -> Result<()> {
+        for _ in 0..batches {
+            until_async("a write is accepted", async || Ok(self.try_insert(table).await.is_ok())).await?;
+        }
+        Ok(())
+    }
+
+    /// Inserts batches until the disk stays full, and returns their number.
+    async fn fill(&mut self, table: &str) -> Result<u64> {
+        let (mut inserted, mut refused) = (0_u64, 0_u64);
+        let is_full = async || {
+            match self.try_insert(table).await {
+                Ok(()) => (inserted, refused) = (inserted + 1, 0),
+                Err(error) => refused += u64::from(error.to_string().contains("is full")),
+            }
+            Ok(refused >= 20)
+        };
+        until_async("the disk is full", is_full).await?;
+        Ok(inserted)
+    }
+
+    /// Repeats a statement until it succeeds. On a busy machine, the short GC life time can fail one.
+    async fn run(&mut self, statement: &str) -> Result<()> {
+        until_async(statement, async || Ok(self.conn.query_drop(statement).await.is_ok())).await
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn drop_and_delete_free_a_full_disk_also_after_a_backup() -> Result<()> {
+    let db = Playground::start_configured(&format!("{SETTINGS}{SMALL_DISK}"))?;
+    let mut writer = Writer::start(&db, &["dropped", "deleted", "last"]).await?;
+    let location = db.data_dir().with_file_name("backup");
+    writer.run(&format!("BACKUP DATABASE d TO 'file://{}'", location.display())).await?;
+    let batches = writer.fill("dropped").await?;
+    ensure!(batches > 0, "{}", db.log());
+
+    writer.run("DROP TABLE IF EXISTS dropped").await?;
+    writer.insert("deleted", batches / 2).await?;
+    writer.fill("deleted").await?;
+
+    writer.run("DELETE FROM deleted").await?;
+    writer.insert("last", batches / 2).await
+}
