@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use rutile_proto::ids::Timestamp;
+use rutile_proto::kvrpcpb::DiskFullOpt;
 
 use super::Result;
 use super::key::Key;
@@ -12,7 +13,7 @@ use super::lock::{KeyLocks, Lock, locks_to_bytes};
 use super::reader::MvccReader;
 use super::write::Write;
 use crate::engine::Cf;
-use crate::raftstore::Modify;
+use crate::raftstore::{DiskLevel, Modify};
 
 /// A change to the in-memory pessimistic locks.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -68,9 +69,24 @@ pub struct TxnChanges {
     pub memory: Vec<MemoryLockChange>,
     /// Keys on which a lock is released, with its transaction.
     pub released: Vec<(Key, Timestamp)>,
-    /// Whether the command adds data and is therefore rejected when the disk is full. Other commands only
-    /// finish existing transactions.
+    /// Whether the command prewrites a value.
     pub adds_data: bool,
+    /// Whether the command prewrites a deletion, which takes space before it frees any.
+    pub deletes_keys: bool,
+}
+
+impl TxnChanges {
+    /// Returns the fullest disk level at which the changes are accepted. Commands that prewrite nothing only lock keys,
+    /// finish transactions or collect garbage.
+    #[must_use]
+    pub fn disk_level_max(&self, requested: DiskFullOpt) -> DiskLevel {
+        match requested {
+            DiskFullOpt::NotAllowedOnFull if self.adds_data => DiskLevel::Normal,
+            DiskFullOpt::NotAllowedOnFull if self.deletes_keys => DiskLevel::Low,
+            DiskFullOpt::AllowedAboveHalfReserve => DiskLevel::Low,
+            _ => DiskLevel::VeryLow,
+        }
+    }
 }
 
 /// Buffers the changes of one command.
@@ -127,6 +143,11 @@ impl MvccTxn {
     /// Marks the command as adding data.
     pub fn set_adds_data(&mut self) {
         self.changes.adds_data = true;
+    }
+
+    /// Marks the command as prewriting a deletion.
+    pub fn set_deletes_keys(&mut self) {
+        self.changes.deletes_keys = true;
     }
 
     /// Persists a lock. An exclusive lock replaces any existing lock record.
@@ -197,5 +218,25 @@ impl MvccTxn {
     /// Deletes a write record and all older records of its key that a replica still has.
     pub fn delete_writes_from(&mut self, key: &Key, commit_ts: Timestamp) {
         self.changes.modifies.push(Modify::DeleteVersions(key.with_ts(commit_ts).into()));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn bulk_writes_leave_room_for_essential_ones() {
+        use DiskFullOpt::{AllowedAboveHalfReserve, AllowedOnAlmostFull, NotAllowedOnFull};
+        for (adds_data, deletes_keys, requested, expected) in [
+            (true, true, NotAllowedOnFull, DiskLevel::Normal),
+            (false, true, NotAllowedOnFull, DiskLevel::Low),
+            (false, false, NotAllowedOnFull, DiskLevel::VeryLow),
+            (true, false, AllowedAboveHalfReserve, DiskLevel::Low),
+            (true, true, AllowedOnAlmostFull, DiskLevel::VeryLow),
+        ] {
+            let changes = TxnChanges { adds_data, deletes_keys, ..TxnChanges::default() };
+            assert_eq!(changes.disk_level_max(requested), expected, "{changes:?}, {requested:?}");
+        }
     }
 }

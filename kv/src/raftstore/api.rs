@@ -11,8 +11,8 @@ use rutile_proto::ids::{RegionId, StoreId, Timestamp};
 use rutile_proto::liveness::STALL;
 use rutile_proto::{errorpb, kvrpcpb, metapb};
 
-use super::RegionSnapshot;
 use super::region::snapshot::FlowCounter;
+use super::{DiskLevel, RegionSnapshot};
 use crate::engine::Cf;
 
 /// A result, or the region error to return to the client.
@@ -58,17 +58,17 @@ pub enum Modify {
 pub struct WriteData {
     /// Applied in order; a later change to the same key wins.
     pub modifies: Vec<Modify>,
-    /// Allowed even when the disk is almost full, because the write frees space or finishes an existing
-    /// transaction.
-    pub allowed_on_disk_full: bool,
+    /// The fullest level of its region at which the write is accepted. Only writes that free space or finish an existing
+    /// transaction should use the reserve.
+    pub disk_level_max: DiskLevel,
 }
 
 impl WriteData {
     /// Creates a write. It is allowed on a full disk if it contains no puts.
     #[must_use]
     pub fn new(modifies: Vec<Modify>) -> Self {
-        let allowed_on_disk_full = !modifies.iter().any(|m| matches!(m, Modify::Put(..)));
-        Self { modifies, allowed_on_disk_full }
+        let has_puts = modifies.iter().any(|m| matches!(m, Modify::Put(..)));
+        Self { modifies, disk_level_max: if has_puts { DiskLevel::Normal } else { DiskLevel::VeryLow } }
     }
 
     /// Returns the total size of the keys and values.

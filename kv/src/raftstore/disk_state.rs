@@ -2,20 +2,31 @@
 //!
 //! A full disk would stop the store, so it stops growing well before that:
 //!
-//! | Free space | As a leader | As a follower |
+//! | [`DiskLevel`] | Free space | Writes that a leader accepts |
 //! |---|---|---|
-//! | Below the reserve | Accepts only writes that free space or finish a transaction | Accepts a trickle of entries, and no snapshot |
-//! | Below a quarter of it | Accepts no write | Accepts no entry |
+//! | `Normal` | The reserve | All |
+//! | `Low` | Half of it | Prewrites that only delete, large appends to the binary log, and those below |
+//! | `VeryLow` | A quarter of it | Commits, rollbacks, locks, garbage collection and small essential writes |
+//! | `Exhausted` | Less | None |
 //!
-//! The trickle lets a region drop tables and change its members although most of its replicas are full. Reads and
-//! range destruction are always allowed.
+//! A leader enforces the *region's level*: its own, or that of the followers that it needs for a majority if they are
+//! fuller. Followers report their level in responses, and learn the region's from appends. A follower that is fuller than
+//! its region accepts only a trickle of entries. Below the reserve it accepts no snapshot, and when exhausted no entry.
+//! Reads and range destruction are always allowed.
+//!
+//! Invariant: a level only decides whether a proposal is refused before Raft, or an append is dropped as if it were lost.
+//! An outdated one is therefore harmless, and every store protects its own last quarter.
 
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering};
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use rutile_proto::ids::StoreId;
+use rutile_proto::metapb::{self, PeerRole};
 
-/// Bytes of entries per second that followers accept below the reserve.
+use super::registry::FollowerHealth;
+
+/// Bytes of entries per second that a follower accepts if it is fuller than its region.
 const TRICKLE_BYTES_PER_SECOND: f64 = 16384.0;
 /// Average duration of a Raft log sync from which the disk counts as slow.
 const SLOW_SYNC: Duration = Duration::from_millis(100);
@@ -23,6 +34,41 @@ const SLOW_SYNC: Duration = Duration::from_millis(100);
 const SLOW_AFTER: Duration = Duration::from_secs(5);
 /// Time for which syncs must be fast or absent before that is taken back.
 const RECOVERED_AFTER: Duration = Duration::from_secs(30);
+/// Time after which the level that another store has reported is forgotten, because that store may have been removed.
+const PEER_LEVEL_TTL: Duration = Duration::from_secs(600);
+
+/// How much of its reserve a disk has used. The numbers are those in Raft messages.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub enum DiskLevel {
+    /// The reserve is free.
+    #[default]
+    Normal = 0,
+    /// At least half of the reserve is free.
+    Low = 1,
+    /// At least a quarter of the reserve is free.
+    VeryLow = 2,
+    /// Less than a quarter of the reserve is free.
+    Exhausted = 3,
+}
+
+impl From<u32> for DiskLevel {
+    fn from(number: u32) -> Self {
+        match number {
+            0 => DiskLevel::Normal,
+            1 => DiskLevel::Low,
+            2 => DiskLevel::VeryLow,
+            _ => DiskLevel::Exhausted,
+        }
+    }
+}
+
+/// Another store that has reported a level other than `Normal`.
+struct FullPeer {
+    store_id: StoreId,
+    level: DiskLevel,
+    /// Time since the report.
+    age: Duration,
+}
 
 /// The state of a store's disk.
 pub(crate) struct DiskState {
@@ -37,6 +83,9 @@ pub(crate) struct DiskState {
     syncs: Mutex<(u32, Duration)>,
     latency: Mutex<LatencyHistory>,
     is_slow: AtomicBool,
+    full_peers: Mutex<Vec<FullPeer>>,
+    /// Whether `full_peers` has entries. It spares writes the lock while no disk is full.
+    has_full_peers: AtomicBool,
 }
 
 #[derive(Default)]
@@ -56,6 +105,8 @@ impl DiskState {
             syncs: Mutex::default(),
             latency: Mutex::default(),
             is_slow: AtomicBool::new(false),
+            full_peers: Mutex::default(),
+            has_full_peers: AtomicBool::new(false),
         }
     }
 
@@ -72,8 +123,75 @@ impl DiskState {
     /// Returns whether the disk has space for a write. Writes that are allowed on a full disk may use most of
     /// the reserve.
     pub(crate) fn has_space(&self, allowed_on_disk_full: bool) -> bool {
-        let needed = if allowed_on_disk_full { self.reserve / 4 } else { self.reserve };
-        self.available.load(Ordering::Relaxed) >= needed
+        self.level() <= if allowed_on_disk_full { DiskLevel::VeryLow } else { DiskLevel::Normal }
+    }
+
+    /// Returns the free space that a disk has at least at a level. No write may use the last quarter of the reserve.
+    fn floor_bytes(&self, level: DiskLevel) -> u64 {
+        match level {
+            DiskLevel::Normal => self.reserve,
+            DiskLevel::Low => self.reserve / 2,
+            DiskLevel::VeryLow | DiskLevel::Exhausted => self.reserve / 4,
+        }
+    }
+
+    /// Returns the level of this store's disk.
+    pub(crate) fn level(&self) -> DiskLevel {
+        let available = self.available.load(Ordering::Relaxed);
+        let mut levels = [DiskLevel::Normal, DiskLevel::Low, DiskLevel::VeryLow].into_iter();
+        levels.find(|level| available >= self.floor_bytes(*level)).unwrap_or(DiskLevel::Exhausted)
+    }
+
+    /// Returns whether another store has reported that it is below its reserve.
+    pub(crate) fn has_full_peers(&self) -> bool {
+        self.has_full_peers.load(Ordering::Relaxed)
+    }
+
+    /// Records the level that another store has reported.
+    pub(crate) fn record_peer(&self, store_id: StoreId, level: DiskLevel) {
+        if level == DiskLevel::Normal && !self.has_full_peers() {
+            return;
+        }
+        let mut peers = self.full_peers.lock();
+        peers.retain(|peer| peer.store_id != store_id);
+        if level != DiskLevel::Normal {
+            peers.push(FullPeer { store_id, level, age: Duration::ZERO });
+        }
+        self.has_full_peers.store(!peers.is_empty(), Ordering::Relaxed);
+    }
+
+    /// Returns the level of a region that is led by this store, whose ID is `own_id`, and a store at that level.
+    pub(crate) fn region_level(
+        &self,
+        own_id: StoreId,
+        region: &metapb::Region,
+        followers: &Mutex<FollowerHealth>,
+    ) -> (DiskLevel, StoreId) {
+        let own = (self.level(), own_id);
+        if !self.has_full_peers() {
+            return own;
+        }
+        let health = followers.lock().clone();
+        let is_behind = |voter: &metapb::Peer| {
+            health
+                .pending
+                .iter()
+                .chain(health.down.iter().map(|(peer, _)| peer))
+                .any(|peer| peer.id == voter.id)
+        };
+        let (full_peers, mut levels, mut voters) = (self.full_peers.lock(), Vec::new(), 0_usize);
+        for voter in region.peers.iter().filter(|peer| peer.role() != PeerRole::Learner) {
+            voters += 1;
+            match full_peers.iter().find(|full| full.store_id == voter.store_id()) {
+                Some(full) => levels.push((full.level, full.store_id)),
+                // Its space is of no use while it cannot acknowledge entries.
+                None if is_behind(voter) => {}
+                None => levels.push((DiskLevel::Normal, voter.store_id())),
+            }
+        }
+        levels.sort_unstable();
+        levels.truncate(voters / 2 + 1);
+        levels.pop().filter(|fullest| fullest.0 > own.0).unwrap_or(own)
     }
 
     /// Returns whether replication may write more data, and counts it. A peer that catches up could otherwise use up the
@@ -84,10 +202,12 @@ impl DiskState {
     }
 
     /// Returns whether a follower may append entries of this size, and counts them if so.
-    pub(crate) fn admit_entries(&self, bytes: impl FnOnce() -> usize) -> bool {
-        if self.has_space(false) {
+    pub(crate) fn admit_entries(&self, region_level: DiskLevel, bytes: impl FnOnce() -> usize) -> bool {
+        if self.level() <= region_level && self.has_space(true) {
+            let floor = self.floor_bytes(region_level);
+            let room = self.available.load(Ordering::Relaxed).saturating_sub(floor);
             // An entry is written to the Raft log, and again to an SST file.
-            return self.admit(2 * bytes());
+            return self.admitted.fetch_add(2 * bytes() as u64, Ordering::Relaxed) <= room;
         }
         let is_admitted = self.has_space(true) && self.trickle.load(Ordering::Relaxed) > 0;
         if is_admitted {
@@ -114,6 +234,14 @@ impl DiskState {
         let refill = (TRICKLE_BYTES_PER_SECOND * elapsed.as_secs_f64()) as i64;
         let refilled = |bytes: i64| Some((bytes + refill).min(TRICKLE_BYTES_PER_SECOND as i64));
         let _ = self.trickle.fetch_update(Ordering::Relaxed, Ordering::Relaxed, refilled);
+        if self.has_full_peers() {
+            let mut peers = self.full_peers.lock();
+            peers.retain_mut(|peer| {
+                peer.age += elapsed;
+                peer.age < PEER_LEVEL_TTL
+            });
+            self.has_full_peers.store(!peers.is_empty(), Ordering::Relaxed);
+        }
 
         let (count, total) = std::mem::take(&mut *self.syncs.lock());
         let LatencyHistory { slow_for, since_slow } = &mut *self.latency.lock();
@@ -133,6 +261,7 @@ impl DiskState {
 
 #[cfg(test)]
 mod tests {
+    use super::DiskLevel::{Exhausted, Low, Normal, VeryLow};
     use super::*;
 
     const SECOND: Duration = Duration::from_secs(1);
@@ -141,8 +270,8 @@ mod tests {
     fn burst_between_refreshes_stops_at_the_reserve() {
         let disk = DiskState::new(1000);
         disk.refresh(1500, SECOND);
-        assert!(disk.admit(300) && disk.admit_entries(|| 150));
-        assert!(!disk.admit(1) && !disk.admit_entries(|| 1));
+        assert!(disk.admit(300) && disk.admit_entries(Normal, || 150));
+        assert!(!disk.admit(1) && !disk.admit_entries(Normal, || 1));
         disk.refresh(1200, SECOND);
         assert!(disk.admit(1));
     }
@@ -150,15 +279,75 @@ mod tests {
     #[test]
     fn follower_accepts_a_trickle_below_the_reserve() {
         let disk = DiskState::new(1000);
-        assert!(disk.admit_entries(|| 1 << 20));
+        assert!(disk.admit_entries(Normal, || 1 << 20));
         disk.refresh(999, SECOND);
-        assert!(disk.admit_entries(|| 40_000) && !disk.admit_entries(|| 1));
+        assert!(disk.admit_entries(Normal, || 40_000) && !disk.admit_entries(Normal, || 1));
         disk.refresh(999, SECOND);
-        assert!(!disk.admit_entries(|| 1), "the large entry has not been paid for");
+        assert!(!disk.admit_entries(Normal, || 1), "the large entry has not been paid for");
         disk.refresh(999, SECOND);
-        assert!(disk.admit_entries(|| 1));
+        assert!(disk.admit_entries(Normal, || 1));
         disk.refresh(249, SECOND);
-        assert!(!disk.admit_entries(|| 1));
+        assert!(!disk.admit_entries(Normal, || 1));
+    }
+
+    #[test]
+    fn follower_keeps_up_with_a_region_that_is_as_full() {
+        let disk = DiskState::new(1000);
+        let level_at = |available: u64| {
+            disk.refresh(available, SECOND);
+            disk.level()
+        };
+        assert_eq!(
+            [1000, 999, 500, 499, 250, 249].map(level_at),
+            [Normal, Low, Low, VeryLow, VeryLow, Exhausted]
+        );
+        assert!(!disk.admit_entries(Exhausted, || 1));
+        disk.refresh(700, SECOND);
+        assert!(disk.admit_entries(Low, || 100) && disk.admit_entries(Low, || 100));
+        assert!(!disk.admit_entries(Low, || 1), "half of the reserve must stay free");
+        disk.refresh(700, SECOND);
+        assert!(disk.admit_entries(Low, || 1 << 20));
+        disk.refresh(499, SECOND);
+        assert!(disk.admit_entries(VeryLow, || 1 << 20));
+        assert!(disk.admit_entries(Low, || 1 << 20) && !disk.admit_entries(Low, || 1), "a trickle");
+    }
+
+    #[test]
+    fn region_is_as_full_as_its_leader_or_its_majority() {
+        // Store 1 leads. The voters are followed by an exhausted learner.
+        let level = |available: u64, others: &[DiskLevel], down: Option<usize>| {
+            let (disk, mut region) = (DiskState::new(1000), metapb::Region::default());
+            disk.refresh(available, SECOND);
+            for (id, level) in (1_u64..).zip([&[Normal][..], others, &[Exhausted][..]].concat()) {
+                disk.record_peer(StoreId(id), level);
+                region.peers.push(metapb::Peer { id, store_id: id, ..Default::default() });
+            }
+            region.peers.last_mut().unwrap().set_role(PeerRole::Learner);
+            let down = down.map(|index| (region.peers[index], Duration::ZERO)).into_iter().collect();
+            let followers = Mutex::new(FollowerHealth { down, ..FollowerHealth::default() });
+            let (level, store_id) = disk.region_level(StoreId(1), &region, &followers);
+            (level, store_id.get())
+        };
+        assert_eq!(level(1000, &[], None), (Normal, 1));
+        assert_eq!(level(1000, &[Exhausted, Normal], None), (Normal, 1));
+        assert_eq!(level(1000, &[Exhausted, Low], None), (Low, 3));
+        assert_eq!(level(300, &[Low, Low], None), (VeryLow, 1));
+        assert_eq!(level(1000, &[Low, Normal], Some(2)), (Low, 2));
+        assert_eq!(level(1000, &[Low, Low, Normal, Normal], None), (Normal, 1));
+        assert_eq!(level(1000, &[Low, VeryLow, VeryLow, Normal], None), (Low, 2));
+    }
+
+    #[test]
+    fn full_peer_is_forgotten_when_it_recovers_or_stays_silent() {
+        let disk = DiskState::new(1000);
+        disk.record_peer(StoreId(2), Low);
+        disk.record_peer(StoreId(2), Normal);
+        assert!(!disk.has_full_peers());
+        disk.record_peer(StoreId(2), Low);
+        disk.refresh(1000, SECOND);
+        assert!(disk.has_full_peers());
+        disk.refresh(1000, PEER_LEVEL_TTL);
+        assert!(!disk.has_full_peers());
     }
 
     #[test]

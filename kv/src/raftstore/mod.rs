@@ -63,6 +63,7 @@ pub use api::{
     RegionObserver, RegionResult, TrackedLock, WriteCallback, WriteData,
 };
 pub use context::{NoopTransport, RaftRouter, RaftTransport};
+pub use disk_state::DiskLevel;
 pub use region::commit_buffer::{CommitBuffer, Gap, KeyFilter};
 pub use region::dirty_keys::{DirtyKeyTracker, RegionChanges};
 pub use region::empty_ranges::{Probe, after_versions};

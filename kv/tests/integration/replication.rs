@@ -3,6 +3,8 @@
 use std::time::{Duration, Instant};
 
 use raft::eraftpb::{ConfChangeType, MessageType};
+use rand::RngCore;
+use rutile_kv::config::{ByteSize, Config};
 use rutile_kv::engine::Cf;
 use rutile_kv::mvcc::write::{Write, WriteType};
 use rutile_kv::raftstore::RaftKv;
@@ -168,6 +170,43 @@ async fn hibernating_region_leaves_a_stalled_store() {
     .await;
     is_hung.store(false, std::sync::atomic::Ordering::SeqCst);
     cluster.wait_value(stalled, b"z", Some(b"v")).await;
+    cluster.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn full_majority_refuses_puts_and_keeps_up_with_deletes() {
+    let mut cluster = TestCluster::start(1).await;
+    for _ in 0..2 {
+        let small_disk = |config: &mut Config| {
+            config.raft.disk_reserve = Some(ByteSize::mib(128));
+            config.raft.disk_capacity = Some(ByteSize::mib(132));
+        };
+        cluster.add_store(small_disk).await;
+    }
+    cluster.replicate(b"").await;
+    // Writes through the store that has space.
+    let write = async |modifies: Vec<Modify>| {
+        tokio::time::sleep(Duration::from_millis(20)).await;
+        cluster.transfer_leader(b"", 0).await;
+        let leader = cluster.store(0);
+        leader.store.write(&leader.ctx(b""), WriteData::new(modifies)).await
+    };
+    let writes = async {
+        let mut value = vec![0_u8; 256 << 10];
+        for number in 0_u64.. {
+            rand::rng().fill_bytes(&mut value);
+            let put = Modify::Put(Cf::Default, format!("k{number}").into(), value.clone().into());
+            if write(vec![put]).await.is_err_and(|error| error.disk_full.is_some()) {
+                break;
+            }
+        }
+        // These entries would take minutes at the rate that a full minority accepts.
+        let delete = |number: u32| Modify::Delete(Cf::Default, format!("{number:01000}").into());
+        for _ in 0..8 {
+            while write((0..500).map(delete).collect()).await.is_err() {}
+        }
+    };
+    tokio::time::timeout(Duration::from_secs(90), writes).await.expect("the writes are stuck");
     cluster.shutdown().await;
 }
 

@@ -91,7 +91,7 @@ pub(crate) struct Committer {
     has_deferred_locks: bool,
     /// Maximum time to wait for other transactions' locks.
     lock_wait_ms: u64,
-    allow_on_almost_full: bool,
+    disk_full_opt: DiskFullOpt,
     /// Whether a one-phase commit may release its locks before it is durable.
     is_pipelined: bool,
     /// Versions of written keys that were read before they were durable.
@@ -171,7 +171,11 @@ impl Committer {
             range_locks,
             owner,
             lock_wait_ms: txn.options().lock_wait_ms.unwrap_or(Backoff::WRITE_MS),
-            allow_on_almost_full: txn.options().allow_on_almost_full,
+            disk_full_opt: match (txn.options().allow_on_almost_full, txn.options().spares_reserve) {
+                (false, _) => DiskFullOpt::NotAllowedOnFull,
+                (true, false) => DiskFullOpt::AllowedOnAlmostFull,
+                (true, true) => DiskFullOpt::AllowedAboveHalfReserve,
+            },
             is_pipelined: txn.is_pipelined(),
             pending_versions: state.locks.pending_versions.clone(),
             reads,
@@ -405,9 +409,7 @@ impl Committer {
             let retry = is_retry || backoff.maybe_executed();
             let adjust = |context: &mut Context| {
                 context.is_retry_request = retry;
-                if self.allow_on_almost_full {
-                    context.disk_full_opt = DiskFullOpt::AllowedOnAlmostFull as i32;
-                }
+                context.disk_full_opt = self.disk_full_opt as i32;
             };
             let response = match self.core.cluster.send(region, request.clone(), adjust, backoff).await? {
                 SendOutcome::Response(reply) => reply,

@@ -68,6 +68,9 @@ pub struct TxnOptions {
     /// Whether to commit even if the stores' disks are almost full. Meant for small essential writes and for
     /// writes that free space.
     pub allow_on_almost_full: bool,
+    /// Whether [`TxnOptions::allow_on_almost_full`] holds only while half of the stores' reserve is free, because the
+    /// transaction is large. Not for TiKV.
+    pub spares_reserve: bool,
 }
 
 /// A point to which writes can be rolled back. Rolling back to it invalidates all later savepoints.

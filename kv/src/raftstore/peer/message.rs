@@ -10,6 +10,7 @@ use rutile_proto::raft_serverpb::{ExtraMessageType, RaftMessage};
 
 use super::{Peer, validate};
 use crate::raftstore::context::StoreContext;
+use crate::raftstore::disk_state::DiskLevel;
 use crate::raftstore::messages::{PdEvent, PeerProgress};
 use crate::raftstore::registry::FollowerHealth;
 
@@ -49,8 +50,20 @@ pub(crate) fn wrap_message(
 }
 
 impl Peer {
-    /// Handles a message from another peer of the region.
-    pub(crate) fn step(&mut self, ctx: &StoreContext, from: &metapb::Peer, message: Message) {
+    /// Handles a message from another peer of the region. `disk_level` is the one that it carries.
+    pub(crate) fn step(
+        &mut self,
+        ctx: &StoreContext,
+        from: &metapb::Peer,
+        message: Message,
+        disk_level: DiskLevel,
+    ) {
+        if matches!(
+            message.get_msg_type(),
+            MessageType::MsgAppendResponse | MessageType::MsgHeartbeatResponse
+        ) {
+            ctx.disk.record_peer(from.store_id(), disk_level);
+        }
         let is_vote =
             matches!(message.get_msg_type(), MessageType::MsgRequestVote | MessageType::MsgRequestPreVote);
         if is_vote && self.withholds_vote(&message) {
@@ -84,7 +97,9 @@ impl Peer {
         if message.get_msg_type() == MessageType::MsgAppend
             && !message.entries.is_empty()
             && (ctx.backlog.is_full()
-                || !ctx.disk.admit_entries(|| message.entries.iter().map(|entry| entry.data.len()).sum()))
+                || !ctx
+                    .disk
+                    .admit_entries(disk_level, || message.entries.iter().map(|entry| entry.data.len()).sum()))
         {
             // Backpressure: drop the append as if it were lost. The leader resends it.
             return;

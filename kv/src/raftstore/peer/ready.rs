@@ -160,7 +160,14 @@ impl Peer {
         for message in join_appends(messages) {
             crash_point!("raftstore::send::before");
             let (kind, to) = (message.get_msg_type(), message.to);
-            let Some(message) = self.to_raft_message(&message) else { continue };
+            let Some(mut message) = self.to_raft_message(&message) else { continue };
+            let disk_level = match kind {
+                MessageType::MsgAppend => {
+                    ctx.disk.region_level(ctx.store_id, &self.region, &self.handle.followers).0
+                }
+                _ => ctx.disk.level(),
+            };
+            message.disk_level = disk_level as u32;
             metrics::RAFT_MESSAGES_SENT.inc();
             if kind != MessageType::MsgSnapshot {
                 ctx.transport.send(message);

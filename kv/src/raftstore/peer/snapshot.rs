@@ -15,6 +15,7 @@ use crate::raftstore::api::RegionEvent;
 use crate::raftstore::apply::ApplyMsg;
 use crate::raftstore::command::{KIND_COMMIT_MERGE, KIND_INGEST};
 use crate::raftstore::context::StoreContext;
+use crate::raftstore::disk_state::DiskLevel;
 use crate::raftstore::messages::{RegionTask, SnapshotTask, StoreMsg};
 use crate::raftstore::registry::RegionHandle;
 use crate::raftstore::storage::snapshot::SnapshotFiles;
@@ -103,7 +104,7 @@ impl Peer {
     ) {
         let (index, term) = index_and_term(&message);
         self.snapshot_awaiting_flush = None;
-        self.step(ctx, from, message);
+        self.step(ctx, from, message, DiskLevel::Normal);
         let accepted = self.raft.snap().is_some_and(|s| s.get_metadata().index == index);
         if !accepted {
             ctx.registry.unreserve(self.region.id());

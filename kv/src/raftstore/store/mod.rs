@@ -32,7 +32,7 @@ use super::api::{
 use super::apply::{Applier, ApplyMsg, Backlog};
 use super::clock::MonotonicClock;
 use super::context::{RaftRouter, RaftTransport, StoreContext};
-use super::disk_state::DiskState;
+use super::disk_state::{DiskLevel, DiskState};
 use super::messages::{Callback, PdEvent, RegionTask, StoreMsg};
 use super::region::snapshot::FlowCounter;
 use super::registry::{ReadDelegate, RegionHandle, Registry, data_range};
@@ -241,10 +241,7 @@ impl RaftStore {
     /// Returns a region error if this peer is not the leader, the disk is full, or a file is missing, stale
     /// or out of range.
     pub async fn ingest(&self, ctx: &kvrpcpb::Context, files: Vec<SstMeta>) -> RegionResult<()> {
-        let delegate = self.check_leader(ctx)?;
-        if !self.ctx.disk.has_space(false) {
-            return Err(region_error::disk_full(self.ctx.store_id));
-        }
+        let delegate = self.check_writable(ctx, DiskLevel::Normal)?;
         let region = &delegate.region;
         for meta in &files {
             if meta.region_id() != region.id()
@@ -279,10 +276,10 @@ impl RaftStore {
         self.ctx.disk.has_space(false)
     }
 
-    /// Returns whether this store is below its reserve.
+    /// Returns whether this store, or one that follows it, is below its reserve.
     #[must_use]
     pub fn is_any_disk_full(&self) -> bool {
-        !self.has_disk_space()
+        !self.has_disk_space() || self.ctx.disk.has_full_peers()
     }
 
     /// Returns whether the disk has space for a chunk of a snapshot, and counts the chunk as written.
@@ -376,20 +373,37 @@ impl RaftStore {
         result
     }
 
-    fn check_leader(&self, ctx: &kvrpcpb::Context) -> RegionResult<Arc<ReadDelegate>> {
-        let (_, delegate) = self.check_request(ctx)?;
+    fn check_leader(&self, ctx: &kvrpcpb::Context) -> RegionResult<(Arc<RegionHandle>, Arc<ReadDelegate>)> {
+        let (handle, delegate) = self.check_request(ctx)?;
         if !delegate.is_leader {
             return Err(region_error::not_leader(ctx.region_id(), delegate.leader));
         }
-        Ok(delegate)
+        Ok((handle, delegate))
+    }
+
+    /// Checks that this peer leads its region, and that the region's disks are no fuller than `level_max`.
+    fn check_writable(
+        &self,
+        ctx: &kvrpcpb::Context,
+        level_max: DiskLevel,
+    ) -> RegionResult<Arc<ReadDelegate>> {
+        let (handle, delegate) = self.check_leader(ctx)?;
+        let (level, store_id) =
+            self.ctx.disk.region_level(self.ctx.store_id, &delegate.region, &handle.followers);
+        if level <= level_max {
+            return Ok(delegate);
+        }
+        if store_id != self.ctx.store_id && handle.hibernating.load(Ordering::Acquire) {
+            // The follower may have space again, which it reports when it answers a heartbeat.
+            let region_id = ctx.region_id();
+            let _ = self.ctx.store_sender(region_id).send(StoreMsg::WakeUp { region_id });
+        }
+        Err(region_error::disk_full(store_id))
     }
 
     /// Validates and encodes a write. Returns the entry and the term in which it was validated.
     fn prepare(&self, ctx: &kvrpcpb::Context, data: &WriteData) -> RegionResult<(Vec<u8>, u64)> {
-        let delegate = self.check_leader(ctx)?;
-        if !self.ctx.disk.has_space(data.allowed_on_disk_full) {
-            return Err(region_error::disk_full(self.ctx.store_id));
-        }
+        let delegate = self.check_writable(ctx, data.disk_level_max)?;
         for modify in &data.modifies {
             check_bounds(&delegate.region, modify)?;
         }
@@ -520,7 +534,7 @@ impl RaftKv for RaftStore {
     }
 
     async fn write(&self, ctx: &kvrpcpb::Context, data: WriteData) -> RegionResult<()> {
-        if !data.allowed_on_disk_full && self.ctx.throttle.is_active() {
+        if data.disk_level_max == DiskLevel::Normal && self.ctx.throttle.is_active() {
             Box::pin(self.ctx.throttle.delay(data.size_bytes())).await;
         }
         let (entry, term) = self.prepare(ctx, &data)?;
@@ -582,7 +596,7 @@ impl RaftKv for RaftStore {
     }
 
     async fn split(&self, ctx: &kvrpcpb::Context, keys: Vec<Bytes>) -> RegionResult<Vec<metapb::Region>> {
-        let delegate = self.check_leader(ctx)?;
+        let (_, delegate) = self.check_leader(ctx)?;
         split::split(&self.ctx, &*self.pd, &delegate, keys).await
     }
 

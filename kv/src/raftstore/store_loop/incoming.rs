@@ -85,7 +85,7 @@ impl StoreLoop {
             let is_from_leader =
                 matches!(raft.get_msg_type(), MessageType::MsgAppend | MessageType::MsgHeartbeat);
             let term = raft.term;
-            peer.step(&self.ctx, &from, raft);
+            peer.step(&self.ctx, &from, raft, message.disk_level.into());
             if is_from_leader {
                 peer.on_leader_message(&self.ctx, &from, term, message.lease_ms);
             }

@@ -415,6 +415,9 @@ fn write_lock(
     };
     let mut lock = new_lock(lock_type, props, mutation, replaced.as_ref());
     lock.shared = mutation.is_shared();
+    if mutation.op == Op::Del {
+        out.txn.set_deletes_keys();
+    }
     if let Some(value) = value {
         out.txn.set_adds_data();
         if value.len() <= inline_value::BYTES_MAX {

@@ -471,7 +471,8 @@ impl Scheduler {
         in_flight: Option<InFlightLocks>,
     ) -> Result<()> {
         let LatchedCommand { latches, view, snapshot, released_ranges, reader, .. } = latched;
-        let TxnChanges { mut modifies, mut shared, memory, released, adds_data } = txn.into_changes();
+        let disk_level_max = txn.changes().disk_level_max(ctx.disk_full_opt());
+        let TxnChanges { mut modifies, mut shared, memory, released, .. } = txn.into_changes();
         let mut added = Vec::new();
         let mut removed = Vec::new();
         for change in memory {
@@ -519,13 +520,11 @@ impl Scheduler {
             release(true);
             return Ok(());
         }
-        let allowed_on_disk_full =
-            !adds_data || ctx.disk_full_opt() != kvrpcpb::DiskFullOpt::NotAllowedOnFull;
         let ctx = write_context(ctx, snapshot.term());
         drop(snapshot);
         let raft = self.0.raft.clone();
         let write = Detached::new(async move {
-            let result = raft.write(&ctx, WriteData { modifies, allowed_on_disk_full }).await;
+            let result = raft.write(&ctx, WriteData { modifies, disk_level_max }).await;
             release(result.is_ok());
             result
         });

@@ -194,7 +194,8 @@ impl Scheduler {
         if !predecessors.is_empty() {
             metrics::PIPELINED_COMMITS.inc();
         }
-        let data = WriteData { modifies: changes.modifies, allowed_on_disk_full: !changes.adds_data };
+        let disk_level_max = changes.disk_level_max(ctx.disk_full_opt());
+        let data = WriteData { modifies: changes.modifies, disk_level_max };
         let flags = predecessors.0.iter().map(|commit| commit.failure.clone()).collect();
         self.0.raft.write_after(&write_context(ctx, snapshot.term()), data, flags, callback);
         if !failure.is_set() {

@@ -575,7 +575,7 @@ async fn full_disk_still_accepts_deletes() -> Result<()> {
     conn.query_drop("INSERT INTO t VALUES (1), (2), (3); INSERT INTO u VALUES (1)").await?;
     drop(conn);
     db.stop()?;
-    // Reserve more space than is free. Writes that free space may use a part of the reserve.
+    // Reserve more space than is free. Deletions may use half of the reserve.
     std::fs::write(
         db.data_dir().with_file_name("rutile.toml"),
         "[kv.raft]\ndisk-capacity = '240MiB'\ndisk-reserve = '256MiB'\n",
