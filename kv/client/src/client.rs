@@ -8,8 +8,8 @@ use futures::future::BoxFuture;
 use rutile_proto::ids::{ClusterId, LeaseId, StoreId, Timestamp};
 use rutile_proto::key::txn_pd_key;
 use rutile_proto::kvrpcpb::{
-    KeySample, MvccGetByKeyRequest, MvccInfo, MvccWrite, Op, SplitRegionRequest, UnsafeDestroyRangeRequest,
-    WaitForEntry,
+    DeleteRangeRequest, KeySample, MvccGetByKeyRequest, MvccInfo, MvccWrite, Op, SplitRegionRequest,
+    UnsafeDestroyRangeRequest, WaitForEntry,
 };
 use rutile_proto::liveness::STALL_SUSPECTED;
 use rutile_proto::release::Release;
@@ -22,7 +22,7 @@ use crate::liveness::Lease;
 use crate::pd_client::PdClient;
 use crate::raw::{RawClient, RawOptions};
 use crate::region_cache::Region;
-use crate::sender::ClusterHandle;
+use crate::sender::{ClusterHandle, SendOutcome};
 use crate::transport::{StoreRequest, StoreResponse, Transport};
 use crate::txn::{
     KeyRange, PreparedTransaction, PrivateKeys, Snapshot, Transaction, TxnCore, TxnOptions, gc,
@@ -368,6 +368,32 @@ impl Client {
     #[must_use]
     pub fn lock_wait_stats(&self) -> &crate::txn::LockWaitStats {
         &self.core.lock_waits
+    }
+
+    /// Deletes all versions and locks in a range, bypassing transactions and the GC safe point. Unlike
+    /// [`Client::unsafe_destroy_range`], it goes through Raft, so it suits data that replicas may still be receiving.
+    ///
+    /// # Errors
+    ///
+    /// Fails if a region stays unavailable beyond the backoff budget or a store reports an error.
+    pub async fn delete_range(&self, range: &KeyRange) -> Result<()> {
+        let (cluster, mut backoff) = (&self.core.cluster, Backoff::new(Backoff::WRITE_MS));
+        let mut rest = range.clone();
+        while !rest.is_empty() {
+            let region = cluster.locate(&txn_pd_key(&rest.start), &mut backoff).await?;
+            let part = region.clip(&rest)?;
+            let request =
+                DeleteRangeRequest { start_key: part.start, end_key: part.end.clone(), ..Default::default() };
+            match cluster.send(&region, request, |_| (), &mut backoff).await? {
+                SendOutcome::Relocate => {}
+                SendOutcome::Response(response) if !response.error.is_empty() => {
+                    return Err(Error::Protocol(response.error));
+                }
+                SendOutcome::Response(_) if part.end == rest.end => break,
+                SendOutcome::Response(_) => rest.start = part.end,
+            }
+        }
+        Ok(())
     }
 
     /// Deletes all versions in a range on every store, bypassing transactions. Use it only for data that is

@@ -37,6 +37,7 @@ macro_rules! for_each_store_rpc {
             (CheckSecondaryLocks, kvrpcpb::CheckSecondaryLocksRequest, kvrpcpb::CheckSecondaryLocksResponse, kv_check_secondary_locks),
             (ResolveLock, kvrpcpb::ResolveLockRequest, kvrpcpb::ResolveLockResponse, kv_resolve_lock),
             (ScanLock, kvrpcpb::ScanLockRequest, kvrpcpb::ScanLockResponse, kv_scan_lock),
+            (DeleteRange, kvrpcpb::DeleteRangeRequest, kvrpcpb::DeleteRangeResponse, kv_delete_range),
             (UnsafeDestroyRange, kvrpcpb::UnsafeDestroyRangeRequest, kvrpcpb::UnsafeDestroyRangeResponse, unsafe_destroy_range),
             (SplitRegion, kvrpcpb::SplitRegionRequest, kvrpcpb::SplitRegionResponse, split_region),
             (MvccGetByKey, kvrpcpb::MvccGetByKeyRequest, kvrpcpb::MvccGetByKeyResponse, mvcc_get_by_key),

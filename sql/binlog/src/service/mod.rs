@@ -319,6 +319,25 @@ impl Binlog {
         Ok(())
     }
 
+    /// Frees the space of the purged files without waiting for the GC safe point, which a log that lacks space holds back
+    /// itself. `freed` is the result of the previous call, or 0.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the head cannot be read, or a region is unavailable.
+    pub fn free_purged(&self, freed: u64) -> BoxFuture<'_, Result<u64>> {
+        Box::pin(async move {
+            let (snapshot, head) = self.snapshot().await?;
+            if head.swept <= freed {
+                return Ok(freed);
+            }
+            // A purged chunk may be the primary key of a transaction whose other locks are unresolved.
+            self.client().resolve_locks_for_gc(snapshot.ts()).await?;
+            self.client().delete_range(&storage::swept_chunks(&head)).await?;
+            Ok(head.swept)
+        })
+    }
+
     fn client(&self) -> &Client {
         self.catalog.client()
     }

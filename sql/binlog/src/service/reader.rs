@@ -188,13 +188,16 @@ impl BinlogReader {
             let (snapshot, head) = self.binlog.snapshot().await?;
             // The gap lies before the end of the log, so even a reader that is behind must not go on.
             head.check_no_incident()?;
-            if self.cursor.read_end() < head.start() {
-                return Err(read_error("could not find next log; the binary log was purged or reset"));
-            }
+            self.cursor.check_retained(&head)?;
             if self.cursor.read_end() >= head.end {
                 return Ok(None);
             }
-            self.cursor.fill(&snapshot, &head, CHUNKS_PER_READ_MAX).await?;
+            if let Err(error) = self.cursor.fill(&snapshot, &head, CHUNKS_PER_READ_MAX).await {
+                // On a full disk, purged chunks also disappear from older snapshots.
+                let latest = self.binlog.poll().await?;
+                self.cursor.check_retained(&latest)?;
+                return Err(error);
+            }
         }
     }
 
@@ -238,6 +241,13 @@ impl Cursor {
     /// Returns the address after the bytes that have been read.
     fn read_end(&self) -> u64 {
         self.address + self.buffer.len() as u64
+    }
+
+    fn check_retained(&self, head: &Head) -> Result<()> {
+        if self.read_end() < head.start() {
+            return Err(read_error("could not find next log; the binary log was purged or reset"));
+        }
+        Ok(())
     }
 
     /// Appends up to `limit` chunks to the buffer.

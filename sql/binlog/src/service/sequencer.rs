@@ -171,13 +171,15 @@ impl Binlog {
                 self.hold_safe_point(Timestamp(head.checkpoint)).await?;
             }
             // The log may have been turned off in the meantime. One that has stopped never resumes at its checkpoint.
-            if !self.poll().await?.is_running() {
-                return self.release_safe_point().await;
-            }
-            let files = storage::files(&snapshot, &head).await?;
-            let first = self.settings.read().first_retained(&files, head.end, snapshot.ts().physical_ms());
-            if let Some(first) = first.filter(|first| first.start > head.start()) {
-                self.purge_before(first).await?;
+            if self.poll().await?.is_running() {
+                let files = storage::files(&snapshot, &head).await?;
+                let first =
+                    self.settings.read().first_retained(&files, head.end, snapshot.ts().physical_ms());
+                if let Some(first) = first.filter(|first| first.start > head.start()) {
+                    self.purge_before(first).await?;
+                }
+            } else {
+                self.release_safe_point().await?;
             }
         }
         if head.swept < head.start() {

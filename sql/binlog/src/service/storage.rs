@@ -32,6 +32,8 @@ const HEAD: u8 = b'h';
 const MARK_BYTES: usize = 24;
 const UPDATE_RETRIES_MAX: u64 = 100;
 const DELETE_KEYS_MAX: usize = 1024;
+/// Size of the values from which an update leaves half of a full disk's reserve to smaller ones, such as a purge.
+const LARGE_UPDATE_BYTES: usize = 64 << 10;
 
 /// A key and its new value, or `None` to delete it.
 pub type Write = (Bytes, Option<Bytes>);
@@ -335,9 +337,11 @@ pub async fn update(
     writes: &[Write],
     change: impl Fn(&mut Head) -> Result<()>,
 ) -> Result<Head> {
-    let mut retries = 0;
+    let bytes: usize = writes.iter().map(|(_, value)| value.as_ref().map_or(0, Bytes::len)).sum();
+    let (spares_reserve, mut retries) = (bytes >= LARGE_UPDATE_BYTES, 0);
     loop {
-        let txn = client.begin(TxnOptions { allow_on_almost_full: true, ..TxnOptions::default() }).await?;
+        let options = TxnOptions { allow_on_almost_full: true, spares_reserve, ..TxnOptions::default() };
+        let txn = client.begin(options).await?;
         let stored = decode_head(txn.get(&head_key()).await?)?;
         let mut head = stored.clone();
         change(&mut head)?;
@@ -442,6 +446,11 @@ pub fn unpublished(head: &Head) -> [KeyRange; 2] {
 /// Returns the key ranges of the purged records that have not been deleted.
 pub fn purged(head: &Head) -> [KeyRange; 2] {
     [range(CHUNK, head.swept, head.start() + 1), range(FILE, head.swept.saturating_sub(1), head.start())]
+}
+
+/// Returns the key range of the chunks that have been purged and deleted. Their old versions remain until GC removes them.
+pub fn swept_chunks(head: &Head) -> KeyRange {
+    range(CHUNK, 0, head.swept + 1)
 }
 
 /// Deletes all records in `ranges`. Each transaction calls `fence` on the head.

@@ -4,6 +4,7 @@
 //! chunks only when [`LogWriter::publish`] moves the end of the log and the checkpoint together.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use crate::{EventWriter, Gtid, MAGIC, Query};
 use rutile_catalog::meta::binlog::LoggedStatement;
@@ -21,6 +22,8 @@ const APPEND_CHUNKS_MAX: usize = 4;
 const PUBLISH_BYTES: u64 = 1 << 20;
 /// Increase of the file number at a recovery, so that no name of a lost file is used again.
 const TIMELINE_FILE_STEP: u32 = 100_000;
+/// Interval between the attempts to append on a full disk.
+const DISK_FULL_INTERVAL: Duration = Duration::from_secs(2);
 
 /// The end of the stream, which has not been stored yet.
 struct Tail {
@@ -221,7 +224,7 @@ impl<'a> LogWriter<'a> {
         let mut writes = Vec::new();
         for chunk in self.tail.cut(CHUNK_BYTES_MAX) {
             if writes.len() == APPEND_CHUNKS_MAX {
-                self.binlog.update(&writes, |head| fence(head, epoch)).await?;
+                update_when_space(self.binlog, &writes, |head| fence(head, epoch)).await?;
                 writes.clear();
             }
             writes.push(chunk.to_write()?);
@@ -241,7 +244,7 @@ impl<'a> LogWriter<'a> {
             }
             Ok(())
         };
-        self.head = self.binlog.update(&writes, append).await?;
+        self.head = update_when_space(self.binlog, &writes, append).await?;
         Ok(())
     }
 
@@ -288,6 +291,27 @@ impl<'a> LogWriter<'a> {
         self.tail.data.extend_from_slice(&events.take()[MAGIC.len()..]);
         self.new_files.push(file);
         self.file = file;
+    }
+}
+
+/// Repeats an update while a disk is full. A new epoch would delete and rewrite the stored part of a large transaction,
+/// and GC could not remove that garbage before the log has passed it.
+async fn update_when_space(
+    binlog: &Binlog,
+    writes: &[storage::Write],
+    change: impl Fn(&mut Head) -> Result<()>,
+) -> Result<Arc<Head>> {
+    let mut has_warned = false;
+    loop {
+        match binlog.update(writes, &change).await {
+            Err(error @ Error::DiskFull { .. }) => {
+                if !std::mem::replace(&mut has_warned, true) {
+                    tracing::warn!(%error, "the binary log waits for disk space");
+                }
+            }
+            result => return result,
+        }
+        tokio::time::sleep(DISK_FULL_INTERVAL).await;
     }
 }
 

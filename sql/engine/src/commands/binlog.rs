@@ -76,8 +76,12 @@ pub(crate) async fn binlog_rows(
         }
         ShowTarget::BinaryLogs if !is_enabled => return Err(Error::NoBinaryLogging),
         ShowTarget::BinaryLogs => {
-            let synced = ctx.cancel.run_until_cancelled(caller.frame.instance().binlog.sync()).await;
-            synced.ok_or(Error::QueryInterrupted)??;
+            // The log may be waiting for the space that this list helps to free.
+            let status = ctx.client.pd().gc_status().await?;
+            if status.full_stores.is_empty() {
+                let synced = ctx.cancel.run_until_cancelled(caller.frame.instance().binlog.sync()).await;
+                synced.ok_or(Error::QueryInterrupted)??;
+            }
             let files = caller.frame.instance().binlog.files().await?.into_iter();
             files.map(|file| vec![string(file.name), uint(file.size_bytes), string("No")]).collect()
         }

@@ -13,7 +13,7 @@
 //! dropped before the safe point, and the named locks of dead servers.
 //!
 //! There is one round per life time. While a store is full there is one per tick, which first releases the hold for the
-//! next incremental backup. No other hold is ever removed by anybody but its owner.
+//! next incremental backup and frees purged binary logs. No other hold is ever removed by anybody but its owner.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -48,13 +48,15 @@ pub struct GcWorker {
     tick: Duration,
     /// Physical time of the target of the last GC round that this server led, in milliseconds.
     last_target_ms: u64,
+    /// The address up to which this server has freed the purged part of the binary log.
+    binlog_freed: u64,
 }
 
 impl GcWorker {
     pub fn new(instance: Arc<Instance>) -> Self {
         let (client, life_time) = (instance.catalog.client().clone(), instance.config.gc_life_time.0);
         let tick = (life_time / TICKS_PER_LIFE_TIME).clamp(TICK_MIN, TICK_MAX);
-        GcWorker { instance, client, life_time, tick, last_target_ms: 0 }
+        GcWorker { instance, client, life_time, tick, last_target_ms: 0, binlog_freed: 0 }
     }
 
     /// Runs until the server stops.
@@ -123,6 +125,12 @@ impl GcWorker {
                 "a disk is full: releasing the versions kept for the next incremental backup, which will be a full one"
             );
             self.client.pd().update_service_safe_point(&hold.service, 0, Timestamp::ZERO).await?;
+        }
+        match self.instance.binlog.free_purged(self.binlog_freed).await {
+            Ok(freed) => self.binlog_freed = freed,
+            Err(error) => {
+                tracing::warn!(%error, "failed to free purged binary logs; retrying in the next round")
+            }
         }
         Ok(())
     }
