@@ -119,6 +119,7 @@ errors! {
     PluginNotLoaded { plugin: String } => 1524u16, "HY000", "Plugin '{plugin}' is not loaded";
     SecureTransportRequired => 3159u16, "HY000", "Connections using insecure transport are prohibited while --require_secure_transport=ON.";
     IdleTimeout => 4031u16, "HY000", "The client was disconnected by the server because of inactivity. See wait_timeout and interactive_timeout for configuring this behavior.";
+    IdleTransaction { seconds: u64 } => 4031u16, "HY000", "The transaction was rolled back and the client disconnected, because it was idle for {seconds} seconds and held back garbage collection. See rutile_idle_transaction_timeout.";
     LocalInfileDisabled => 3948u16, "42000", "Loading local data is disabled; this must be enabled on both the client and server sides";
     FileNotFound { path: String, reason: String } => 13u16, "HY000", "Can't get stat of '{path}' ({reason})";
 

@@ -18,7 +18,7 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 use super::Shared;
-use super::command::is_validation;
+use super::command::{COM_PING, is_validation};
 use super::compression::Algorithm;
 use super::login::{LOGIN_PAYLOAD_BYTES_MAX, connect_timeout, host_name, log_in, reject};
 use super::packet::{PacketError, PacketIo, WaitLimits};
@@ -194,13 +194,21 @@ impl Conn {
         // These futures outlive the commands, so that a command does not register and deregister them.
         let (mut on_end, mut on_closing) = (pin!(ended.cancelled()), pin!(drain.closing.cancelled()));
         let mut idle = pin!(tokio::time::sleep(Duration::ZERO));
+        // The end of the last command other than a ping, which keeps the connection alive but not its transaction.
+        let (mut active_at, mut was_ping) = (Instant::now(), false);
         loop {
             let settings = self.session.settings();
             self.io.begin_command();
             self.io.set_payload_bytes_max(settings.max_allowed_packet as usize);
             self.io.limits.read_timeout = Duration::from_secs(settings.read_timeout_s);
             self.io.limits.write_timeout = Duration::from_secs(settings.write_timeout_s);
-            idle.as_mut().reset(Instant::now() + Duration::from_secs(settings.wait_timeout_s));
+            let now = Instant::now();
+            if !was_ping {
+                active_at = now;
+            }
+            let closes_at = now + Duration::from_secs(settings.wait_timeout_s);
+            let txn_limit = self.session.begin_idle().filter(|limit| active_at + *limit < closes_at);
+            idle.as_mut().reset(txn_limit.map_or(closes_at, |limit| active_at + limit));
             let (session, statements) = (&self.session, &self.statements);
             let has_unfinished_work =
                 || session.holds_resources() || statements.values().any(|state| state.cursor.is_some());
@@ -212,11 +220,16 @@ impl Conn {
             };
             let payload = tokio::select! {
                 biased;
-                payload = self.io.read() => payload,
-                () = &mut idle => Err(PacketError::TimedOut),
+                payload = self.io.read() => Some(payload),
+                () = &mut idle => None,
                 () = &mut on_end => return,
                 // No error is sent: pools recognize a closed connection, but pass error 1053 on.
                 () = drained => return,
+            };
+            let payload = match (payload, txn_limit) {
+                (Some(payload), _) => payload,
+                (None, None) => Err(PacketError::TimedOut),
+                (None, Some(limit)) => return Box::pin(self.end_idle_transaction(limit, closes_at)).await,
             };
             let outcome = match payload {
                 Ok(payload)
@@ -230,6 +243,7 @@ impl Conn {
                 Ok(_) if self.session.has_lost_locks().await => return,
                 Ok(payload) => {
                     let command = payload.first().copied();
+                    was_ping = command == Some(COM_PING);
                     let result = AssertUnwindSafe(self.dispatch(payload)).catch_unwind().await;
                     self.count_command(command);
                     result.unwrap_or_else(|panic| {
@@ -244,6 +258,22 @@ impl Conn {
                 Err(error) => return self.close_with(error).await,
             }
         }
+    }
+
+    /// Rolls back an idle transaction, and reports that in answer to the next command, because drivers take an unsolicited
+    /// error for a lost connection. The connection must then close, so that nothing runs outside the transaction.
+    async fn end_idle_transaction(&mut self, limit: Duration, closes_at: Instant) {
+        let error = self.session.roll_back_idle_transaction(limit).await;
+        let (instance, ended) = (Arc::clone(&self.shared.instance), self.session.connection().ended.clone());
+        Counters::increment(&instance.counters.aborted_clients);
+        tokio::select! {
+            biased;
+            _ = self.io.read() => {}
+            () = tokio::time::sleep_until(closes_at) => {}
+            () = ended.cancelled() => return,
+            () = instance.drain.closing.cancelled() => return,
+        }
+        self.send_final_error(&error).await;
     }
 
     async fn dispatch(&mut self, payload: Bytes) -> Result<AfterCommand, ConnectionError> {

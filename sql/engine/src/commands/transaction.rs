@@ -39,6 +39,7 @@ pub(super) async fn begin(caller: &mut Caller<'_>, begin: &Begin, ctx: &Statemen
             open.take_snapshot(&caller.frame.client).await?;
         }
         (open.activity.read, open.activity.uses_storage) = (true, true);
+        open.has_consistent_snapshot = true;
     }
     if settings.track_transaction == TrackTransaction::Characteristics {
         let text = tracking::characteristics(begin, requested_isolation, &open);

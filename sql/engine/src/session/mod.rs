@@ -15,7 +15,7 @@ pub mod replication;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use futures::future::BoxFuture;
 use mysql_common::constants::StatusFlags;
@@ -259,6 +259,33 @@ impl Session {
         self.txn.open.as_ref().is_some_and(OpenTransaction::is_visible)
             || self.txn.xa.is_some()
             || self.connection.leased_locks.generation().is_some()
+    }
+
+    /// Begins the wait for the next command. Returns the time for which the session may stay idle before its transaction is
+    /// rolled back, if that holds back garbage collection and is not a dump.
+    pub fn begin_idle(&self) -> Option<Duration> {
+        let is_dump = self.txn.is_dump();
+        self.txn.open.as_ref()?.started_transaction()?.try_start_ts()?;
+        let seconds = self.settings().idle_transaction_timeout_s;
+        (seconds > 0 && !is_dump).then(|| Duration::from_secs(seconds))
+    }
+
+    /// Rolls back a transaction that has been idle for `limit`, and returns the error for the client. The session must not
+    /// run another command.
+    pub async fn roll_back_idle_transaction(&mut self, limit: Duration) -> Error {
+        let (connection, user, seconds) = (self.connection.id, self.connection.user(), limit.as_secs());
+        tracing::warn!(
+            connection,
+            user,
+            host = self.connection.host(),
+            seconds,
+            "rolling back an idle transaction"
+        );
+        self.txn.xa = None;
+        if let Err(error) = self.txn.rollback().await {
+            tracing::debug!(connection, %error, "rollback of an idle transaction failed");
+        }
+        Error::IdleTransaction { seconds }
     }
 
     /// Returns whether the session may have lost a named lock or a table lock, in which case it must not run another

@@ -115,6 +115,16 @@ impl TransactionState {
         self.locked_tables.is_some() || self.global_read_lock.is_some()
     }
 
+    /// Returns whether the open transaction may belong to a dump. Dump tools lock tables or begin WITH CONSISTENT SNAPSHOT,
+    /// and some leave a connection idle for hours.
+    pub fn is_dump(&self) -> bool {
+        self.open.as_ref().is_some_and(|open| {
+            self.has_locked_tables()
+                || self.backup_lock.is_some()
+                || (open.has_consistent_snapshot && !open.activity.wrote && !open.has_write_locks())
+        })
+    }
+
     /// Checks that the session has no XA transaction, which only XA statements may end.
     ///
     /// # Errors
@@ -208,6 +218,8 @@ pub struct OpenTransaction {
     savepoints: Vec<(String, Option<Savepoint>, TablesInUse, Reservation)>,
     /// Reads and writes so far, for session state tracking.
     pub activity: TransactionActivity,
+    /// Whether the transaction began WITH CONSISTENT SNAPSHOT.
+    pub has_consistent_snapshot: bool,
     /// Flags for whether temporary tables were created and dropped, in that order.
     pub changed_temporary: (bool, bool),
     /// Statements that start an equivalent transaction, if the client tracks them.
@@ -240,6 +252,7 @@ impl OpenTransaction {
             reservation: None,
             savepoints: Vec::new(),
             activity: TransactionActivity::default(),
+            has_consistent_snapshot: false,
             changed_temporary: (false, false),
             characteristics: String::new(),
         }

@@ -437,6 +437,8 @@ pub const VARIABLES: &[Variable] = &[
     both("rutile_coprocessor", Bool, "ON"),
     // Turns fast paths off, so that tests can compare them with the general paths.
     session("rutile_fast_paths", Flags, FastPaths::DEFAULT),
+    // Seconds after which an idle transaction is rolled back, because it holds back garbage collection. 0 is no limit.
+    both("rutile_idle_transaction_timeout", UInt(0, YEAR_SECONDS), "3600"),
     // Plan baselines: after ANALYZE, a SELECT keeps its plan until the new one is verified to be faster.
     both("rutile_keep_plans", Bool, "ON"),
     // Limits the process list and the monitoring tables to the sessions and the work of this SQL server.

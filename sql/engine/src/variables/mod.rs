@@ -463,6 +463,8 @@ pub struct SessionSettings {
     pub fires_triggers: bool,
     /// `wait_timeout`
     pub wait_timeout_s: u64,
+    /// `rutile_idle_transaction_timeout`
+    pub idle_transaction_timeout_s: u64,
     /// `net_read_timeout`
     pub read_timeout_s: u64,
     /// `net_write_timeout`
@@ -656,6 +658,7 @@ fn derive_settings(get: &dyn Fn(&'static str) -> VariableValue) -> SessionSettin
         cipher_mode: CipherMode::parse(get("block_encryption_mode").as_str()).unwrap_or_default(),
         non_prepared_plan_cache: get("rutile_text_plan_cache").is_on(),
         wait_timeout_s: number("wait_timeout"),
+        idle_transaction_timeout_s: number("rutile_idle_transaction_timeout"),
         read_timeout_s: number("net_read_timeout"),
         write_timeout_s: number("net_write_timeout"),
         completion: (completion.as_str() == "CHAIN", completion.as_str() == "RELEASE"),

@@ -59,6 +59,7 @@ async fn prepared_transaction_holds_back_safe_point_but_named_lock_does_not() ->
         .await?;
     let before = kv.current_timestamp().await?;
     conn.query_drop("XA START 'x'; INSERT INTO g.t VALUES (1); XA END 'x'; XA PREPARE 'x'").await?;
+    conn.query_drop("SET SESSION rutile_idle_transaction_timeout = 1").await?;
     let after = kv.current_timestamp().await?;
 
     wait_for_safe_point(&kv, &before).await?;
@@ -71,6 +72,30 @@ async fn prepared_transaction_holds_back_safe_point_but_named_lock_does_not() ->
     wait_for_safe_point(&kv, &after).await?;
     let row: Option<(i32, i32)> = other.query_first("SELECT id, GET_LOCK('held', 0) FROM g.t").await?;
     ensure!(row == Some((1, 0)), "{row:?}");
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn idle_transaction_is_rolled_back_and_its_client_is_told() -> Result<()> {
+    let db = Playground::start_configured(SETTINGS)?;
+    let kv = TransactionClient::new(vec![format!("127.0.0.1:{}", db.ports.pd)]).await?;
+    let (mut idle, mut other) = (db.connect("").await?, db.connect("").await?);
+    idle.query_drop(
+        "CREATE DATABASE g; CREATE TABLE g.t (id INT PRIMARY KEY, v INT); INSERT INTO g.t VALUES (1, 0)",
+    )
+    .await?;
+    idle.query_drop("SET SESSION rutile_idle_transaction_timeout = 1; BEGIN; UPDATE g.t SET v = v + 1")
+        .await?;
+    wait_for_safe_point(&kv, &kv.current_timestamp().await?).await?;
+    other.query_drop("UPDATE g.t SET v = v + 10").await?;
+    let result = idle.query_drop("COMMIT").await;
+    let is_explained = |error: &mysql_async::ServerError| {
+        error.code == 4031 && error.message.contains("rutile_idle_transaction_timeout")
+    };
+    ensure!(matches!(&result, Err(mysql_async::Error::Server(error)) if is_explained(error)), "{result:?}");
+    ensure!(idle.query_drop("COMMIT").await.is_err(), "the connection is still open");
+    let value: Option<i32> = other.query_first("SELECT v FROM g.t").await?;
+    ensure!(value == Some(10), "{value:?}");
     Ok(())
 }
 
@@ -92,6 +117,8 @@ async fn dropped_table_data_remains_until_safe_point_passes() -> Result<()> {
         writer.query_drop(format!("INSERT INTO g.{table} VALUES {}", rows.join(","))).await?;
     }
     let before = kv.current_timestamp().await?;
+    // The limit does not apply to a dump.
+    reader.query_drop("SET SESSION rutile_idle_transaction_timeout = 1").await?;
     reader.query_drop("START TRANSACTION WITH CONSISTENT SNAPSHOT").await?;
     writer.query_drop("DROP TABLE g.a, g.b").await?;
     wait_for_safe_point(&kv, &before).await?;
