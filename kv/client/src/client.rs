@@ -259,6 +259,12 @@ impl Client {
         self.core.hold_safe_point(service, ttl_s, ts).await
     }
 
+    /// Returns the oldest timestamp of this client's open transactions and snapshots.
+    #[must_use]
+    pub fn oldest_open_timestamp(&self) -> Option<Timestamp> {
+        self.core.active_ts.oldest()
+    }
+
     /// Removes the service safe point of [`Client::hold_safe_point`].
     ///
     /// # Errors

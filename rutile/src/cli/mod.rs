@@ -321,6 +321,8 @@ pub enum CtlCommand {
         /// User key, as text or as hexadecimal with a 0x prefix.
         key: String,
     },
+    /// Show the GC safe point and everything that holds it back.
+    Gc,
     /// Get a new timestamp.
     Tso,
     /// Show or change the placement driver configuration.

@@ -1,6 +1,7 @@
 //! `rutile ctl`: inspects and controls a running cluster.
 
 mod admin;
+mod gc;
 pub(crate) mod keys;
 mod nodes;
 mod show;
@@ -88,6 +89,7 @@ async fn run_on_leader(args: &CtlArgs) -> Result<()> {
         CtlCommand::Operators { command } => pd.operators(command.as_ref()).await,
         CtlCommand::Scheduler { command } => pd.scheduler(command).await,
         CtlCommand::Mvcc { key } => pd.mvcc(&keys::parse(key)?).await,
+        CtlCommand::Gc => gc::show(&args.cluster.pd).await,
         CtlCommand::Tso => pd.tso().await,
         CtlCommand::Config { command } => pd.config(command.as_ref()).await,
     }

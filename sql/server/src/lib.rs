@@ -49,7 +49,7 @@ use rutile_ddl::job::failover;
 use rutile_engine::config::Config;
 use rutile_engine::instance::drain::{HANDOVER, Phase};
 use rutile_engine::instance::gc::GcWorker;
-use rutile_engine::instance::{Instance, VERSION};
+use rutile_engine::instance::{Instance, VERSION, gc_report};
 use rutile_engine::session::serve_explain_requests;
 use rutile_engine::variables::value_by_name;
 
@@ -166,6 +166,7 @@ impl Server {
                 supervisor::spawn("memory-watch", Arc::clone(&shared.instance).watch_memory()),
                 supervisor::spawn("cluster-version", poll_cluster_version(shared.instance.client.clone())),
                 tokio::spawn(Arc::clone(&shared.instance.rsa_key).preload()),
+                supervisor::spawn("gc-report", gc_report::report_health(Arc::clone(&shared.instance))),
                 supervisor::spawn("xa-recovery", Arc::clone(&shared.instance.xa).run_recovery()),
                 supervisor::spawn(
                     "log-backup",

@@ -11,11 +11,13 @@ use axum::routing::get;
 use axum::{Extension, Json, Router};
 use prometheus::core::Collector as _;
 use prometheus::proto::{Bucket, Histogram, Metric, MetricFamily, MetricType};
-use prometheus::{Counter, CounterVec, Gauge, Opts, TEXT_FORMAT, TextEncoder};
+use prometheus::{Counter, CounterVec, Gauge, GaugeVec, Opts, TEXT_FORMAT, TextEncoder};
 
 use rutile_backup::log::LogBackup;
 use rutile_catalog::JobTotals;
 use rutile_engine::instance::drain::Phase;
+use rutile_engine::instance::gc_holds::HoldKind;
+use rutile_engine::instance::gc_report::GcReport;
 use rutile_engine::instance::{Instance, VERSION};
 use rutile_monitor::statements::{BUCKET_ENDS, BUCKETS};
 use rutile_net::checks;
@@ -107,6 +109,27 @@ async fn backup_metrics(instance: &Instance) -> Vec<MetricFamily> {
     .concat()
 }
 
+/// Returns the metrics of garbage collection. They are omitted if PD does not respond in time.
+async fn gc_metrics(instance: &Instance) -> Vec<MetricFamily> {
+    let Ok(Ok(report)) = tokio::time::timeout(Duration::from_secs(1), GcReport::read_local(instance)).await
+    else {
+        return Vec::new();
+    };
+    let hold_opts = opts("gc_hold_age_seconds", "Age of the oldest timestamp that a kind of work needs");
+    let holds = GaugeVec::new(hold_opts, &["kind"]).expect("the name is valid");
+    for kind in HoldKind::ALL {
+        let oldest = report.holds.iter().find(|hold| hold.kind == kind);
+        holds.with_label_values(&[kind.name()]).set(oldest.map_or(0, |hold| report.age_s(hold.ts)) as f64);
+    }
+    let age = if report.safe_point.is_zero() { f64::NAN } else { report.age_s(report.safe_point) as f64 };
+    [
+        gauge("gc_safe_point_age_seconds", "Age of the GC safe point", age),
+        gauge("gc_life_time_seconds", "Minimum retention of old row versions", report.life_time_s as f64),
+        holds.collect(),
+    ]
+    .concat()
+}
+
 fn job_metrics(instance: &Instance) -> Vec<MetricFamily> {
     let job_totals = instance.catalog.job_counters.totals();
     let family = |name: &str, help: &str, value: fn(&JobTotals) -> f64| {
@@ -173,12 +196,13 @@ async fn status(State(instance): State<Arc<Instance>>) -> impl IntoResponse {
 }
 
 async fn metrics(State(instance): State<Arc<Instance>>, extra_metrics: ExtraMetrics) -> impl IntoResponse {
-    let backups = backup_metrics(&instance).await;
+    let (backups, gc) = tokio::join!(backup_metrics(&instance), gc_metrics(&instance));
     let (binlog, errors) = (instance.binlog.state(), instance.counters.errors.load(Ordering::Relaxed));
     let mut families = [
         vec![statement_durations(&instance)],
         counter("errors_total", "Statements that have failed", errors),
         backups,
+        gc,
         gauge("binlog_lag_seconds", "Age of the binary log's checkpoint", binlog.lag.as_secs_f64()),
         gauge("binlog_stopped", "Whether the binary log has stopped", binlog.incident.is_some().into()),
         gauge("binlog_size_bytes", "Size of the binary log's files", binlog.size_bytes as f64),

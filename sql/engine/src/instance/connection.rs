@@ -62,6 +62,8 @@ pub struct ConnectionHandle {
     pub(crate) is_client: AtomicBool,
     /// The client disconnected or the server is shutting down.
     pub(crate) disconnected: AtomicBool,
+    /// The session had the transaction of a dump when its last command ended.
+    pub(crate) is_dump: AtomicBool,
     pub(crate) activity: Mutex<ConnectionActivity>,
     /// The named locks and table locks of the session.
     pub leased_locks: Arc<LeasedLocks>,
@@ -271,7 +273,7 @@ impl ConnectionHandle {
     }
 
     /// Returns the session's transaction, from when it has a start timestamp until it ends.
-    fn transaction(&self) -> Option<Transaction> {
+    pub(super) fn transaction(&self) -> Option<Transaction> {
         let transaction = self.activity.lock().transaction.upgrade()?.get().cloned();
         transaction.filter(|txn| txn.try_start_ts().is_some() && !txn.is_ended())
     }

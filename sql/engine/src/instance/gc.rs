@@ -23,7 +23,8 @@ use rutile_client::pd_client::GcStatus;
 use rutile_client::{Client, Timestamp};
 use tokio_util::sync::CancellationToken;
 
-use super::{Instance, gc_holds};
+use super::Instance;
+use super::gc_holds::{self, GcRound};
 use rutile_catalog::{foreign_data, gc};
 use rutile_error::panic::catch_panic;
 use rutile_error::{Error, Result};
@@ -87,18 +88,28 @@ impl GcWorker {
             let target = self.renew_service_safe_point().await?;
             let status = self.client.pd().gc_status().await?;
             let due = target.physical_ms() >= self.last_target_ms + self.life_time.as_millis() as u64;
-            if (due || !status.full_stores.is_empty()) && self.instance.catalog.is_leader().await? {
-                self.run_round(target, &status).await?;
+            if !due && status.full_stores.is_empty() {
+                return Ok(());
             }
-            Ok(())
+            let mut round = GcRound::default();
+            let result = self.run_round(target, &status, &mut round).await;
+            if let Err(error) = &result {
+                round.error = Some(error.to_string());
+            }
+            *self.instance.last_gc_round.lock() = round;
+            result
         })
     }
 
-    /// Runs the leader's steps.
-    async fn run_round(&mut self, target: Timestamp, status: &GcStatus) -> Result<()> {
+    /// Runs a round if this server is the leader.
+    async fn run_round(&mut self, target: Timestamp, status: &GcStatus, round: &mut GcRound) -> Result<()> {
+        if !self.instance.catalog.is_leader().await? {
+            return Ok(());
+        }
         match foreign_data::check(&self.client).await {
             Err(error @ Error::ForeignData { .. }) => {
                 tracing::error!(%error, "garbage collection is suspended");
+                round.error = Some(error.to_string());
                 self.last_target_ms = target.physical_ms();
                 return Ok(());
             }
@@ -107,7 +118,7 @@ impl GcWorker {
         if !status.full_stores.is_empty() {
             self.make_room(target, status).await?;
         }
-        self.advance_safe_point(target).await?;
+        round.lowered_to = self.advance_safe_point(target).await?;
         self.last_target_ms = target.physical_ms();
         let safe_point = self.client.pd().gc_safe_point().await?;
         if let Err(error) = gc::delete_dropped_data(&self.instance.catalog, safe_point).await {
@@ -153,18 +164,19 @@ impl GcWorker {
         Ok(target)
     }
 
-    /// Advances the GC safe point towards `target` as far as open transactions allow.
-    async fn advance_safe_point(&self, target: Timestamp) -> Result<()> {
+    /// Advances the GC safe point towards `target` as far as open transactions allow. Returns the safe point if the locks
+    /// of a live transaction have lowered it.
+    async fn advance_safe_point(&self, target: Timestamp) -> Result<Option<Timestamp>> {
         let pd = self.client.pd();
         let allowed = pd.update_service_safe_point(LEADER_SERVICE, i64::MAX, target).await?.min(target);
         if allowed <= pd.gc_safe_point().await? {
-            return Ok(());
+            return Ok(None);
         }
         let safe_point = self.client.resolve_locks_for_gc(allowed).await?;
         if safe_point > pd.gc_safe_point().await? {
             pd.update_gc_safe_point(safe_point).await?;
             tracing::debug!(%safe_point, "advanced the GC safe point");
         }
-        Ok(())
+        Ok((safe_point < allowed).then_some(safe_point))
     }
 }

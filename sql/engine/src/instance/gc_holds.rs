@@ -1,9 +1,21 @@
 //! Holds: everything that keeps the GC safe point from advancing.
+//!
+//! PD knows the service safe points. That of a SQL server stands for all its sessions, which only the server can list.
 
+use std::sync::atomic::Ordering;
+
+use rutile_catalog::peers::PeerRequest;
 use rutile_client::Timestamp;
 use rutile_client::pd_client::ServiceHold;
 use serde::{Deserialize, Serialize};
 
+use super::Instance;
+use super::connection::ConnectionHandle;
+
+/// Maximum number of connections that a server lists. It chooses the oldest.
+const CONNECTIONS_MAX: usize = 20;
+/// Age below which a statement or a server's other work is not listed.
+const AGE_MS_MIN: u64 = 1000;
 /// Prefix of a SQL server's service safe point. The server's ID follows in hexadecimal.
 const SQL_SERVER_PREFIX: &str = "rutile-sql-";
 /// The prefixes with which the holders name their service safe points.
@@ -20,7 +32,17 @@ const SERVICE_PREFIXES: [(&str, HoldKind); 7] = [
 /// The kind of work that needs old row versions.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum HoldKind {
-    /// A SQL server's background work, or anything on a server that does not answer.
+    /// A transaction that is running a statement.
+    Transaction,
+    IdleTransaction,
+    /// A transaction that is exempt from `rutile_idle_transaction_timeout`.
+    Dump,
+    /// A statement outside a transaction.
+    Statement,
+    PreparedXa,
+    /// The locks of a live transaction.
+    Locks,
+    /// A SQL server's other work, or anything on a server that does not answer.
     SqlServer,
     Binlog,
     ContinuousBackup,
@@ -35,12 +57,158 @@ pub enum HoldKind {
 }
 
 impl HoldKind {
+    /// Every kind.
+    pub const ALL: [HoldKind; 14] = [
+        HoldKind::Transaction,
+        HoldKind::IdleTransaction,
+        HoldKind::Dump,
+        HoldKind::Statement,
+        HoldKind::PreparedXa,
+        HoldKind::Locks,
+        HoldKind::SqlServer,
+        HoldKind::Binlog,
+        HoldKind::ContinuousBackup,
+        HoldKind::Backup,
+        HoldKind::NextIncrementalBackup,
+        HoldKind::Restore,
+        HoldKind::SchemaChange,
+        HoldKind::Other,
+    ];
+
+    /// Returns the name in reports and metrics.
+    pub fn name(self) -> &'static str {
+        match self {
+            HoldKind::Transaction => "transaction",
+            HoldKind::IdleTransaction => "idle_transaction",
+            HoldKind::Dump => "dump",
+            HoldKind::Statement => "statement",
+            HoldKind::PreparedXa => "prepared_xa",
+            HoldKind::Locks => "locks",
+            HoldKind::SqlServer => "sql_server",
+            HoldKind::Binlog => "binlog",
+            HoldKind::ContinuousBackup => "continuous_backup",
+            HoldKind::Backup => "backup",
+            HoldKind::NextIncrementalBackup => "next_incremental_backup",
+            HoldKind::Restore => "restore",
+            HoldKind::SchemaChange => "schema_change",
+            HoldKind::Other => "other",
+        }
+    }
+
     /// Returns the kind of a service safe point, and the rest of its name.
     pub fn of_service(service: &str) -> (HoldKind, &str) {
         SERVICE_PREFIXES
             .iter()
             .find_map(|(prefix, kind)| service.strip_prefix(*prefix).map(|rest| (*kind, rest)))
             .unwrap_or((HoldKind::Other, service))
+    }
+}
+
+/// Something that needs the row versions from a timestamp on.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct GcHold {
+    pub kind: HoldKind,
+    pub ts: Timestamp,
+    /// Identifies it among those of its kind. It contains neither SQL text nor credentials.
+    pub subject: String,
+    /// Seconds until a service safe point expires, unless it is renewed.
+    pub expires_in_s: Option<i64>,
+}
+
+impl GcHold {
+    pub(super) fn new(kind: HoldKind, ts: Timestamp, subject: String) -> GcHold {
+        GcHold { kind, ts, subject, expires_in_s: None }
+    }
+
+    pub(super) fn of_service(hold: &ServiceHold) -> GcHold {
+        let (kind, subject) = HoldKind::of_service(&hold.service);
+        GcHold { kind, ts: hold.ts, subject: subject.to_owned(), expires_in_s: Some(hold.ttl_s) }
+    }
+}
+
+/// The outcome of a server's last GC round. Only the leader's rounds do anything.
+#[derive(Clone, Default)]
+pub(super) struct GcRound {
+    /// The timestamp to which the locks of a live transaction have lowered the safe point.
+    pub(super) lowered_to: Option<Timestamp>,
+    pub(super) error: Option<String>,
+}
+
+/// Asks a server for its [`ServerHolds`].
+#[derive(Clone, Serialize, Deserialize)]
+pub(super) struct ListGcHolds {
+    /// A fresh timestamp.
+    pub(super) now: Timestamp,
+}
+
+impl PeerRequest for ListGcHolds {
+    const METHOD: &'static str = "list_gc_holds";
+    type Response = ServerHolds;
+}
+
+/// What one server knows about garbage collection.
+#[derive(Serialize, Deserialize)]
+pub(super) struct ServerHolds {
+    pub(super) holds: Vec<GcHold>,
+    pub(super) life_time_s: u64,
+    /// Why its last round has failed.
+    pub(super) error: Option<String>,
+}
+
+/// Returns the timestamp that is `ms` before `now`.
+pub(super) fn before(now: Timestamp, ms: u64) -> Timestamp {
+    Timestamp::compose(now.physical_ms().saturating_sub(ms), 0)
+}
+
+impl ConnectionHandle {
+    /// Returns the session's hold. `oldest` is the server's oldest open timestamp.
+    fn gc_hold(&self, now: Timestamp, oldest: Timestamp) -> Option<GcHold> {
+        let start_ts = self.transaction().and_then(|txn| txn.try_start_ts());
+        let (command, elapsed_ms) = {
+            let activity = self.activity.lock();
+            (activity.command, activity.since.elapsed().as_millis() as u64)
+        };
+        let is_idle = command == "Sleep";
+        let (kind, ts) = match start_ts {
+            Some(ts) if self.is_dump.load(Ordering::Relaxed) => (HoldKind::Dump, ts),
+            Some(ts) if is_idle => (HoldKind::IdleTransaction, ts),
+            Some(ts) => (HoldKind::Transaction, ts),
+            // The session does not know its statement's snapshots, so this assumes that one is as old as the statement.
+            None if matches!(command, "Query" | "Execute") && elapsed_ms >= AGE_MS_MIN => {
+                (HoldKind::Statement, before(now, elapsed_ms).max(oldest))
+            }
+            None => return None,
+        };
+        let (state, seconds) = (if is_idle { "idle" } else { "running" }, elapsed_ms / 1000);
+        let subject =
+            format!("connection {} of {}@{}, {state} for {seconds} s", self.id, self.user(), self.host());
+        Some(GcHold::new(kind, ts, subject))
+    }
+}
+
+impl Instance {
+    /// Lists this server's holds from its memory.
+    pub(super) fn gc_holds(&self, now: Timestamp) -> ServerHolds {
+        let mut holds: Vec<GcHold> = Vec::new();
+        if let Some(oldest) = self.client.oldest_open_timestamp() {
+            holds.extend(self.connections.iter().filter_map(|connection| connection.gc_hold(now, oldest)));
+            holds.sort_by_key(|hold| hold.ts);
+            holds.truncate(CONNECTIONS_MAX);
+            if oldest < before(holds.first().map_or(now, |hold| hold.ts), AGE_MS_MIN) {
+                let subject =
+                    format!("other work of the server at {}", self.catalog.peers().endpoint().address);
+                holds.push(GcHold::new(HoldKind::SqlServer, oldest, subject));
+            }
+        }
+        let GcRound { lowered_to, error } = self.last_gc_round.lock().clone();
+        if let Some(ts) = lowered_to {
+            holds.push(GcHold::new(
+                HoldKind::Locks,
+                ts,
+                "an XA transaction or a key-value client".to_owned(),
+            ));
+        }
+        ServerHolds { holds, life_time_s: self.config.gc_life_time.0.as_secs(), error }
     }
 }
 

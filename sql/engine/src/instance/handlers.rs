@@ -13,6 +13,7 @@ use rutile_executor::system_tables::cluster::{
 };
 
 use super::Instance;
+use super::gc_holds::ListGcHolds;
 use super::kill::KillRequest;
 use super::replicas::{EndDumps, ListReplicas};
 
@@ -37,6 +38,7 @@ impl Instance {
             Truncate::Statements => instance.statements.clear(),
             Truncate::SlowQueries => instance.slow_log.clear_table(),
         });
+        self.handle(|instance, ListGcHolds { now }| instance.gc_holds(now));
         self.handle(|instance, ListReplicas| instance.replicas());
         self.handle(|instance, request: EndDumps| instance.end_dumps(&request));
     }

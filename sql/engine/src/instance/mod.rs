@@ -8,6 +8,7 @@ pub mod drain;
 pub mod failed_logins;
 pub mod gc;
 pub mod gc_holds;
+pub mod gc_report;
 mod globals;
 mod handlers;
 pub mod kill;
@@ -32,6 +33,7 @@ use self::account_usage::AccountLimiter;
 use self::connection::{ConnectionActivity, ConnectionHandle};
 use self::connection_ids::ConnectionIds;
 use self::failed_logins::FailedLogins;
+use self::gc_holds::GcRound;
 use self::globals::Globals;
 pub use self::globals::Modes;
 use self::named_locks::NamedLockManager;
@@ -104,6 +106,7 @@ pub struct Instance {
     pub memory: Arc<MemoryBudget>,
     /// Description of the last deadlock whose victim ran on this server.
     pub last_deadlock: Mutex<Option<DeadlockReport>>,
+    last_gc_round: Mutex<GcRound>,
     retired: Mutex<RetiredStatus>,
     globals: Globals,
     connections: DashMap<u64, Arc<ConnectionHandle>>,
@@ -170,6 +173,7 @@ impl Instance {
             slow_log: Arc::default(),
             counters: Counters::default(),
             last_deadlock: Mutex::default(),
+            last_gc_round: Mutex::default(),
             retired: Mutex::default(),
             globals,
             connections: DashMap::new(),
@@ -286,6 +290,7 @@ impl Instance {
             has_answered: AtomicBool::new(false),
             is_client: AtomicBool::new(false),
             disconnected: AtomicBool::new(false),
+            is_dump: AtomicBool::new(false),
             activity: Mutex::new(activity),
             leased_locks: Arc::default(),
             replica: Mutex::default(),

@@ -265,6 +265,7 @@ impl Session {
     /// rolled back, if that holds back garbage collection and is not a dump.
     pub fn begin_idle(&self) -> Option<Duration> {
         let is_dump = self.txn.is_dump();
+        self.connection.is_dump.store(is_dump, Ordering::Relaxed);
         self.txn.open.as_ref()?.started_transaction()?.try_start_ts()?;
         let seconds = self.settings().idle_transaction_timeout_s;
         (seconds > 0 && !is_dump).then(|| Duration::from_secs(seconds))

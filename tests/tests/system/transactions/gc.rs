@@ -1,11 +1,13 @@
 //! MVCC garbage collection with active SQL sessions.
 
+use std::process::Command;
 use std::time::{Duration, Instant};
 
 use anyhow::{Result, ensure};
 use mysql_async::prelude::Queryable;
-use rutile_tests::process::Playground;
-use rutile_tests::wait::until_async;
+use rutile_tests::process::{Playground, binary};
+use rutile_tests::tools;
+use rutile_tests::wait::{until_async, wait_until};
 use tikv_client::{Timestamp, TransactionClient, TransactionOptions};
 
 const SETTINGS: &str = "[sql]\ngc_life_time_seconds = 1\n[kv.gc]\npoll-interval = '50ms'\n";
@@ -18,6 +20,15 @@ async fn is_below_safe_point(kv: &TransactionClient, ts: &Timestamp) -> bool {
 
 async fn wait_for_safe_point(kv: &TransactionClient, ts: &Timestamp) -> Result<()> {
     until_async("the safe point advances", async || Ok(is_below_safe_point(kv, ts).await)).await
+}
+
+/// Waits until `rutile ctl gc` lists a hold of this kind.
+fn wait_for_hold(db: &Playground, kind: &str) -> Result<()> {
+    let pd = format!("127.0.0.1:{}", db.ports.pd);
+    wait_until(&format!("a hold of the kind {kind} is listed"), || {
+        let report = tools::run(Command::new(binary()?).args(["ctl", "--pd", pd.as_str(), "gc"]))?;
+        Ok(report.lines().any(|line| line.split('\t').next() == Some(kind)))
+    })
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -41,6 +52,7 @@ async fn open_transaction_holds_back_safe_point() -> Result<()> {
         let rows: Vec<(i32, i32)> = reader.query("SELECT id, v FROM g.t ORDER BY id").await?;
         ensure!(rows == [(1, 10), (2, 20), (3, 30)], "{rows:?}");
     }
+    wait_for_hold(&db, "dump")?;
     reader.query_drop("COMMIT").await?;
     // An idle session without a transaction does not hold back GC.
     wait_for_safe_point(&kv, &after).await?;
@@ -68,6 +80,7 @@ async fn prepared_transaction_holds_back_safe_point_but_named_lock_does_not() ->
         ensure!(!is_below_safe_point(&kv, &after).await, "the safe point passed a prepared transaction");
         tokio::time::sleep(Duration::from_millis(100)).await;
     }
+    wait_for_hold(&db, "prepared_xa")?;
     other.query_drop("XA COMMIT 'x'").await?;
     wait_for_safe_point(&kv, &after).await?;
     let row: Option<(i32, i32)> = other.query_first("SELECT id, GET_LOCK('held', 0) FROM g.t").await?;
