@@ -19,6 +19,7 @@ use serde::{Deserialize, Serialize};
 use super::clock::save_history;
 use super::definitions::{self, BackupScope, CATALOG, span_range, table_spans};
 use super::incident::Incident;
+use super::last::LastBackup;
 use super::progress::BackupProgress;
 use super::segment::{BackupBlock, KvChecksum, Manifest, Segment, SpanBackup, SpanId};
 use super::storage::{BackupMetadata, BackupStorage};
@@ -98,6 +99,8 @@ pub fn back_up<'a>(
             }
             storage.discard(PENDING).await;
             safe_point.release().await?;
+            let finished = LastBackup { ts, subject: format!("{scope} to {}", storage.location) };
+            finished.record(client).await;
             let bytes = manifest.values().flat_map(|span| &span.blocks).map(|block| block.len).sum();
             let checksum = manifest.values().map(|span| span.sum.checksum).reduce(u64::wrapping_add);
             Ok(BackupSummary {

@@ -14,6 +14,7 @@ mod clock;
 mod definitions;
 mod export;
 mod incident;
+mod last;
 pub mod log;
 mod progress;
 mod restore;
@@ -25,6 +26,7 @@ use rutile_client::{Client, Timestamp};
 
 pub use self::clock::describe_unclear_time;
 pub use self::export::back_up;
+pub use self::last::LastBackup;
 pub use self::restore::restore;
 use rutile_error::{Error, Result};
 

@@ -19,6 +19,7 @@ use serde::{Deserialize, Serialize};
 
 use super::definitions::BackupScope;
 use super::incident::Incident;
+use super::last::LastBackup;
 use super::progress::BackupProgress;
 use super::segment::Segment;
 use super::storage::BackupStorage;
@@ -82,6 +83,13 @@ impl LogBackup {
 
     pub fn subject(&self) -> String {
         format!("{} to {}", self.scope, self.location)
+    }
+
+    /// Returns the newest state that the task has backed up completely.
+    pub(super) fn last_backup(&self) -> LastBackup {
+        let ts =
+            self.incident.map_or(self.until(), |incident| self.until().min(Timestamp(incident.commit_ts)));
+        LastBackup { ts, subject: self.subject() }
     }
 
     async fn write_next_segment(
@@ -238,16 +246,19 @@ pub async fn enter_timeline(client: &Client) -> Result<()> {
 ///
 /// Fails if the URL is invalid, or on a storage or PD error.
 pub async fn stop(client: &Client, url: &str) -> Result<bool> {
-    let (location, mut existed) = (BackupStorage::parse_location(url)?.1, false);
+    let (location, mut stopped) = (BackupStorage::parse_location(url)?.1, None::<LastBackup>);
     meta::update(client, &key(&location), |stored: Option<LogBackup>| {
-        existed = stored.is_some();
+        stopped = stored.as_ref().map(LogBackup::last_backup);
         None
     })
     .await?;
+    if let Some(stopped) = &stopped {
+        stopped.record(client).await;
+    }
     for purpose in ["log", "backup", "pending"] {
         ServiceSafePoint::new(client, purpose, &location).release().await?;
     }
-    Ok(existed)
+    Ok(stopped.is_some())
 }
 
 /// Runs the continuous backup loop until the future is dropped.

@@ -13,8 +13,10 @@ use prometheus::core::Collector as _;
 use prometheus::proto::{Bucket, Histogram, Metric, MetricFamily, MetricType};
 use prometheus::{Counter, CounterVec, Gauge, GaugeVec, Opts, TEXT_FORMAT, TextEncoder};
 
+use rutile_backup::LastBackup;
 use rutile_backup::log::LogBackup;
 use rutile_catalog::JobTotals;
+use rutile_client::Timestamp;
 use rutile_engine::instance::drain::Phase;
 use rutile_engine::instance::gc_holds::HoldKind;
 use rutile_engine::instance::gc_report::GcReport;
@@ -96,14 +98,23 @@ fn statement_durations(instance: &Instance) -> MetricFamily {
 /// Returns the backup metrics. They are omitted if the cluster does not respond in time, so that the other
 /// metrics remain available during an outage.
 async fn backup_metrics(instance: &Instance) -> Vec<MetricFamily> {
-    let Ok(Ok(logs)) = tokio::time::timeout(Duration::from_secs(1), LogBackup::list(&instance.client)).await
-    else {
+    let read =
+        futures::future::try_join(LogBackup::list(&instance.client), LastBackup::read(&instance.client));
+    let Ok(Ok((logs, last))) = tokio::time::timeout(Duration::from_secs(1), read).await else {
         return Vec::new();
     };
-    let lag_ms = logs.iter().map(|log| rutile_client::clock::age_ms(log.until())).max();
-    let (lag, stopped) = (lag_ms.unwrap_or(0) / 1000, logs.iter().filter(|log| log.is_stopped()).count());
+    // Without a backup there is no age, and 0 would look like a fresh one.
+    let age =
+        |ts: Option<Timestamp>| ts.map_or(f64::NAN, |ts| (rutile_client::clock::age_ms(ts) / 1000) as f64);
+    let (lag, stopped) =
+        (age(logs.iter().map(LogBackup::until).min()), logs.iter().filter(|log| log.is_stopped()).count());
     [
-        gauge("backup_lag_seconds", "Largest lag of a continuous backup", lag as f64),
+        gauge(
+            "last_backup_age_seconds",
+            "Age of the newest state in a backup",
+            age(last.map(|last| last.ts)),
+        ),
+        gauge("backup_lag_seconds", "Largest lag of a continuous backup", lag),
         gauge("backups_stopped", "Continuous backups that have stopped", stopped as f64),
     ]
     .concat()

@@ -14,6 +14,7 @@
 //! m/N                       the claimed server numbers as JSON; see `peers`
 //! m/a                       last schema version that changed accounts, decimal
 //! m/b                       Bindings as JSON: global plan bindings
+//! m/B                       the most recent backup as JSON; see `rutile_backup::LastBackup`
 //! m/q                       SpatialSystems as JSON: created and dropped spatial reference systems
 //! m/f                       StoredVariables as JSON: the values of SET GLOBAL and SET PERSIST
 //! m/w                       the RSA private key for password exchange, PEM in a JSON string

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use futures::future::BoxFuture;
 use parking_lot::Mutex;
+use rutile_backup::LastBackup;
 use rutile_catalog::meta::prepared;
 use rutile_catalog::peers::Peers;
 use rutile_client::{Client, Timestamp};
@@ -145,7 +146,8 @@ impl GcReport {
     }
 }
 
-/// Reports the cluster's findings on garbage collection while this server is the leader, until the future is dropped.
+/// Reports the state of garbage collection and the age of the last backup while this server is the leader, until the future
+/// is dropped.
 pub fn report_health(instance: Arc<Instance>) -> BoxFuture<'static, ()> {
     Box::pin(async move {
         let latest: Arc<Mutex<Vec<Finding>>> = Arc::default();
@@ -165,7 +167,13 @@ async fn leader_findings(instance: &Instance) -> Result<Vec<Finding>> {
         return Ok(Vec::new());
     }
     let report = GcReport::read(&instance.client, instance.catalog.peers()).await?;
-    Ok(report.findings())
+    let backup = match LastBackup::read(&instance.client).await? {
+        Some(last) => format!("the last backup is {} s old ({})", report.age_s(last.ts), last.subject),
+        None => "no backup is recorded".to_owned(),
+    };
+    let mut findings = report.findings();
+    findings.push(checks::BACKUP_AGE.finding(Severity::Info, backup));
+    Ok(findings)
 }
 
 #[cfg(test)]

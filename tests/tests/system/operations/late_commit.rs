@@ -117,6 +117,11 @@ async fn late_commit_stops_the_binary_log_and_the_backup() -> Result<()> {
     expect_contains(&run("SHOW BINLOG EVENTS")?, "Incident")?;
     // The location remembers the gap without the task.
     run(&format!("BACKUP STOP '{url}'"))?;
+    wait_until("the stopped backup has an age and no lag", || {
+        let served = metrics()?;
+        Ok(served.contains("rutile_sql_backup_lag_seconds NaN\n")
+            && !served.contains("rutile_sql_last_backup_age_seconds NaN\n"))
+    })?;
     expect_contains(&run(&back_up)?, "Taking a full backup")?;
     let restored = run(&format!("RESTORE DATABASE d AS complete FROM '{url}'"))?;
     ensure!(!restored.contains("may lack"), "{restored}");
