@@ -12,8 +12,7 @@
 # Replicas are spread over zones and hosts. Kubernetes tells a pod its zone from version 1.35; before that, only hosts are
 # told apart.
 #
-# The certificate does not name the pods' IP addresses. Have Prometheus scrape the port `status` of each pod with
-#   tls_config: { ca_file: ca.crt, server_name: sql.rutile.svc }
+# The certificate does not name the pods' IP addresses. To scrape them, use the commented job in prometheus.yaml.
 ---
 apiVersion: v1
 kind: ConfigMap
