@@ -179,7 +179,7 @@ async fn full_majority_refuses_puts_and_keeps_up_with_deletes() {
     for _ in 0..2 {
         let small_disk = |config: &mut Config| {
             config.raft.disk_reserve = Some(ByteSize::mib(128));
-            config.raft.disk_capacity = Some(ByteSize::mib(132));
+            config.raft.disk_capacity = Some(ByteSize::mib(140));
         };
         cluster.add_store(small_disk).await;
     }

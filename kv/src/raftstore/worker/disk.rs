@@ -33,8 +33,11 @@ pub(super) fn capacity_bytes(ctx: &StoreContext) -> u64 {
     ctx.config.disk_capacity.map_or(total, |capacity| total.min(capacity.bytes()))
 }
 
+/// Returns the size of the store's files. The Raft log's own figure counts each of its files as full.
 fn used_bytes(engine: &Engine, raft_log: &RaftLog) -> u64 {
-    engine.used_size_bytes() + raft_log.used_size_bytes()
+    let files = std::fs::read_dir(raft_log.dir()).into_iter().flatten().flatten();
+    let log_bytes: u64 = files.filter_map(|file| file.metadata().ok()).map(|metadata| metadata.len()).sum();
+    engine.used_size_bytes() + log_bytes
 }
 
 /// Returns the free space of the disk, or what is left of `raft.disk-capacity` if that is less.
