@@ -112,6 +112,9 @@ impl<'a> Redundancy<'a> {
                 others.map(|id| defects.entry(*id).or_insert_with(|| self.store_defect(*id, target)).clone());
             reasons.extend(lacking_majority("a region", set.voters.len(), others.collect()));
         }
+        if self.sets.is_empty() && !target.stores.is_empty() {
+            reasons.insert("no store has reported its regions".to_owned());
+        }
         let pd = &self.progress.pd;
         let is_stopped = |member: &MemberProgress| target.members.contains(&member.name);
         if pd.is_changing && pd.members.iter().any(is_stopped) {
@@ -428,6 +431,7 @@ mod tests {
                 .stoppable(),
             [3]
         );
+        assert!(three(|nodes| nodes.progress.stores.clear()).stoppable().is_empty());
         let obsolete = three(|nodes| nodes.store(3).voter_sets.push(set(&[1, 3, 9], 1)));
         assert_eq!(obsolete.stoppable(), [1, 2, 3]);
         assert!(Nodes::new(2, &[1, 2]).stoppable().is_empty());
