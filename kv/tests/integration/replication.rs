@@ -178,6 +178,7 @@ async fn full_majority_refuses_puts_and_keeps_up_with_deletes() {
     let mut cluster = TestCluster::start(1).await;
     for _ in 0..2 {
         let small_disk = |config: &mut Config| {
+            config.engine.write_buffer_size = ByteSize::mib(4);
             config.raft.disk_reserve = Some(ByteSize::mib(128));
             config.raft.disk_capacity = Some(ByteSize::mib(140));
         };

@@ -8,7 +8,9 @@ use mysql_async::prelude::Queryable;
 use rutile_tests::process::Playground;
 use rutile_tests::wait::until_async;
 
-const SETTINGS: &str = "[sql]\ngc-life-time = '1s'\n[kv.gc]\npoll-interval = '100ms'\n[kv.raft]\nstore-heartbeat-interval = '200ms'\n";
+/// The filters of empty memtables count as used space, and by default grow with the machine's memory.
+const SETTINGS: &str = "[sql]\ngc-life-time = '1s'\n[kv.gc]\npoll-interval = '100ms'\n\
+    [kv.engine]\nwrite-buffer-size = '4MiB'\n[kv.raft]\nstore-heartbeat-interval = '200ms'\n";
 /// A batch has 50 rows of 5 KB.
 const BATCH_ROWS: u64 = 50;
 
@@ -97,7 +99,7 @@ async fn purge_frees_a_full_disk_although_garbage_collection_is_held() -> Result
     writer.run("FLUSH BINARY LOGS").await?;
     drop(writer);
     db.stop()?;
-    std::fs::write(db.data_dir().with_file_name("rutile.toml"), small_disk(54))?;
+    std::fs::write(db.data_dir().with_file_name("rutile.toml"), small_disk(57))?;
     db.spawn()?;
 
     let (mut writer, mut reader) =
