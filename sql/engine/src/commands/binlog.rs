@@ -6,6 +6,8 @@ use rutile_executor::context::StatementContext;
 use rutile_executor::system_tables::{cluster, string, uint};
 use rutile_expr::types::Datum;
 use rutile_parser::ast::{BinlogStatement, Show, ShowTarget};
+use rutile_proto::clock::UnclearTime;
+use rutile_proto::ids::Timestamp;
 
 use super::{Caller, stale_read};
 use crate::instance::replicas::{ListReplicas, ReplicaRegistration};
@@ -28,7 +30,17 @@ pub(crate) async fn delete_binlogs(
         BinlogStatement::PurgeTo(file) => Purge::To(file),
         BinlogStatement::PurgeBefore(time) => match stale_read::wall_ms_of(caller, time, ctx).await {
             Err(Error::InvalidAsOfTimestamp { .. }) => return Ok(()),
-            wall_ms => Purge::Before(stale_read::timestamp_at(&ctx.client, wall_ms?).await?.physical_ms()),
+            wall_ms => {
+                let (wall_ms, history) = (wall_ms?, ctx.client.clock_history().await?);
+                // Nothing was written at a time that the cluster skipped, for example while it was off.
+                let ts = match history.timestamp_at(wall_ms) {
+                    Err(UnclearTime::Skipped { last_ms }) => {
+                        history.timestamp_at(last_ms).unwrap_or(Timestamp::ZERO)
+                    }
+                    _ => stale_read::timestamp_at(&ctx.client, wall_ms).await?,
+                };
+                Purge::Before(ts.physical_ms())
+            }
         },
         BinlogStatement::Reset { first_number } => {
             let catalog = &caller.frame.instance().catalog;

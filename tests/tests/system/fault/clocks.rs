@@ -206,5 +206,6 @@ async fn cluster_works_after_all_clocks_were_wrong() -> Result<()> {
     cluster.processes().try_for_each(|process| process.spawn())?;
     ensure!(is_near(number(server, NOW).await?, 30 * DAY_MS));
     ensure!(number(server, "SELECT v FROM t").await? == 4);
+    execute(server, "PURGE BINARY LOGS BEFORE NOW() - INTERVAL 7 DAY").await?;
     Ok(())
 }
