@@ -14,6 +14,8 @@ const CLOCK_SKEW_MS_MAX: i64 = 500;
 const OPEN_FILES_MIN: u64 = 8192;
 const DAY_S: u64 = 86_400;
 const LOG_LAG_MS_MAX: u64 = 60_000;
+const STALLED_ADVICE: &str =
+    "A stalled disk can cause this. Fix that first, and restart any process that is down.";
 
 #[derive(Default)]
 struct Findings(Vec<Finding>);
@@ -22,11 +24,13 @@ struct Findings(Vec<Finding>);
 #[must_use]
 pub fn check(survey: &Survey) -> Vec<Finding> {
     let mut findings = Findings::default();
+    // What a process reports about itself is often the cause of the rest.
+    findings.add_reported(&survey.processes);
     findings.check_cluster(survey);
     survey.topology.stores.iter().for_each(|store| findings.check_store(store));
     findings.check_clocks(survey);
     survey.processes.iter().for_each(|process| findings.check_process(process, survey.now_ms / 1000));
-    findings.add_reported(&survey.processes);
+    findings.defer_to_stalled_disks();
     findings.0.sort_by_key(|finding| std::cmp::Reverse(finding.severity));
     findings.0
 }
@@ -55,6 +59,18 @@ impl Findings {
                 } else if *first_reporters.entry(finding.check.as_str()).or_insert(id) == id {
                     self.0.push(finding.clone());
                 }
+            }
+        }
+    }
+
+    /// Replaces the advice for outages that a stalled disk may explain, because its data is not lost.
+    fn defer_to_stalled_disks(&mut self) {
+        if !self.0.iter().any(|finding| finding.check == checks::DISK_STALLED.name) {
+            return;
+        }
+        for finding in &mut self.0 {
+            if finding.check == checks::NO_QUORUM.name || finding.check == checks::UNREACHABLE.name {
+                STALLED_ADVICE.clone_into(&mut finding.advice);
             }
         }
     }
@@ -163,13 +179,16 @@ impl Findings {
             self.0.push(checks::UNREACHABLE.finding(Severity::Problem, message).with_advice(advice));
         }
         if let Some(percent @ ..15) = (status.available_bytes * 100).checked_div(status.capacity_bytes) {
+            // TiKV does not report `disk-full`, which is otherwise the problem.
+            let is_tikv = Release::from_store_version(&store.version) == Release::FOREIGN;
+            let reserve = if is_tikv { "" } else { " beyond its reserve" };
             let message = format!(
-                "{name} has {} left, {percent} % of its disk",
+                "{name} has {} left{reserve}, {percent} % of its disk",
                 units::bytes(status.available_bytes as f64)
             );
             self.add(
                 checks::DISK_FILLING,
-                if percent < 5 { Severity::Problem } else { Severity::Warning },
+                if is_tikv && percent < 5 { Severity::Problem } else { Severity::Warning },
                 message,
             );
         }
@@ -257,6 +276,22 @@ mod tests {
         survey.topology.stores.push(store);
         let topics: Vec<_> = check(&survey).into_iter().map(|finding| finding.topic).collect();
         assert_eq!(topics, ["certificates", "versions", "disks", "clocks", "limits"]);
+    }
+
+    #[test]
+    fn a_stalled_disk_precedes_and_explains_an_outage() {
+        let findings = vec![checks::DISK_STALLED.finding(Severity::Problem, "stalled")];
+        let process = ProcessStatus {
+            name: "store 1 at a:1".into(),
+            address: "a:1".into(),
+            vitals: Ok(Vitals { findings, ..Vitals::default() }),
+            clock_offset_ms: 0,
+        };
+        let survey =
+            Survey { processes: vec![process], pd_error: Some("timeout".into()), ..Survey::default() };
+        let found = check(&survey);
+        assert_eq!(found[0].check, checks::DISK_STALLED.name);
+        assert_eq!(found[1].advice, STALLED_ADVICE);
     }
 
     #[test]

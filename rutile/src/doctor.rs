@@ -33,7 +33,12 @@ pub async fn run(args: &ClusterArgs) -> Result<()> {
         survey.topology.cluster.release.as_deref().unwrap_or("unknown"),
         survey.processes.len()
     );
-    for &topic in TOPICS {
+    // A process that reports itself unfit, such as for a stalled disk, is often the cause of the other findings.
+    let mut topics = TOPICS.to_vec();
+    topics.sort_by_key(|&topic| {
+        !all_findings.iter().any(|finding| finding.topic == topic && finding.disqualifies)
+    });
+    for topic in topics {
         let topic_findings = || all_findings.iter().filter(move |finding| finding.topic == topic);
         if survey.pd_error.is_none() && topic_findings().all(|finding| finding.severity == Severity::Info) {
             match topic {
