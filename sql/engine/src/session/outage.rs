@@ -104,7 +104,21 @@ impl Session {
             return Ok(());
         }
         let cancel = self.frame.cancel.clone();
-        cancel.run_until_cancelled(self.await_catalog()).await.ok_or(Error::QueryInterrupted)?
+        // The statement's own timer starts only once it runs.
+        let limit_ms = match statement {
+            Statement::Query(query) => rutile_planner::binder::hints::execution_time_ms(query)
+                .unwrap_or_else(|| self.frame.settings().max_execution_ms),
+            _ => 0,
+        };
+        let wait = cancel.run_until_cancelled(self.await_catalog());
+        let outcome = if limit_ms == 0 {
+            wait.await
+        } else {
+            tokio::time::timeout(Duration::from_millis(limit_ms), wait)
+                .await
+                .map_err(|_| Error::QueryTimeout)?
+        };
+        outcome.ok_or(Error::QueryInterrupted)?
     }
 
     /// Waits until a protocol command that reads the catalog may run.
