@@ -3,6 +3,7 @@
 //! | group | the clocks that vote |
 //! |---|---|
 //! | several voters | theirs |
+//! | one voter that has just created the cluster | its own, and those of the nodes in its `--join` list |
 //! | one voter and several stores | those of up to five stores, and the leader's only if fewer than two answer |
 //! | one voter and one store | the leader's |
 
@@ -45,6 +46,8 @@ struct Electorate {
     are_stores: bool,
     /// Number of votes that a poll needs.
     votes_min: usize,
+    /// Whether a new leader starts even if none of them answers, because they may be waiting for it.
+    may_be_waiting: bool,
 }
 
 async fn read_clock(address: String) -> Option<Reading> {
@@ -57,8 +60,7 @@ impl Electorate {
     /// Collects the votes, or returns `None` if there are too few. A new leader stops as soon as two machines have
     /// decided the time, so that a dead voter does not delay a failover.
     async fn poll(&self, is_takeover: bool) -> Option<Vec<Reading>> {
-        // The stores may be waiting for this leader.
-        let votes_min = if is_takeover && self.are_stores { 1 } else { self.votes_min };
+        let votes_min = if is_takeover && self.may_be_waiting { 1 } else { self.votes_min };
         let answers_min = if self.are_stores { 2 } else { 1 };
         let started_at = tokio::time::Instant::now();
         let mut calls: FuturesUnordered<_> = self.others.iter().cloned().map(read_clock).collect();
@@ -165,6 +167,7 @@ impl PdService {
     fn electorate(&self) -> Electorate {
         let voters = self.store.membership().voters;
         if voters.len() > 1 {
+            self.founding_peers.lock().clear();
             let own_id = self.members.raft_id();
             let others: Vec<String> = match self.members.is_node {
                 true => voters
@@ -175,15 +178,28 @@ impl PdService {
                 false => self.members.peers().map(|member| self.peer_url(member)).collect(),
             };
             // The quorum that elected the leader has this many, also in a joint configuration.
-            return Electorate { others, are_stores: false, votes_min: voters.len().div_ceil(2).max(2) };
+            let votes_min = voters.len().div_ceil(2).max(2);
+            return Electorate { others, are_stores: false, votes_min, may_be_waiting: false };
         }
         let records = self.store.read().system_scan(STORE_PREFIX);
-        let stores = records.into_iter().filter_map(|(_, record)| Store::decode(record).ok());
-        let stores = stores.filter(|store| store.state() != StoreState::Tombstone).take(STORES_MAX);
+        let stores: Vec<Store> =
+            records.into_iter().filter_map(|(_, record)| Store::decode(record).ok()).collect();
+        if stores.iter().any(|store| store.state() == StoreState::Tombstone) {
+            self.founding_peers.lock().clear();
+        }
+        // Their stores cannot vote in their place yet: a store is registered before it answers.
+        let peers = self.founding_peers.lock().clone();
+        if !peers.is_empty() {
+            return Electorate { others: peers, are_stores: false, votes_min: 2, may_be_waiting: true };
+        }
+        let stores =
+            stores.into_iter().filter(|store| store.state() != StoreState::Tombstone).take(STORES_MAX);
         let others: Vec<String> = stores.map(|store| store.address).collect();
         match others.len() {
-            0 | 1 => Electorate { others: Vec::new(), are_stores: false, votes_min: 1 },
-            _ => Electorate { others, are_stores: true, votes_min: 2 },
+            0 | 1 => {
+                Electorate { others: Vec::new(), are_stores: false, votes_min: 1, may_be_waiting: false }
+            }
+            _ => Electorate { others, are_stores: true, votes_min: 2, may_be_waiting: true },
         }
     }
 }

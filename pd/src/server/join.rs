@@ -12,7 +12,8 @@ use axum::Json;
 use axum::routing::get;
 use futures::future::join_all;
 use parking_lot::Mutex;
-use rutile_net::http;
+use rutile_base::clock::system_us;
+use rutile_net::{Vitals, http};
 use rutile_proto::pdpeerpb::peer_server::Peer;
 use rutile_proto::pdpeerpb::{Chunk, Done, Introduction};
 use serde::{Deserialize, Serialize};
@@ -174,7 +175,7 @@ fn decide(own: &str, listed: &BTreeSet<String>, has_store: bool, probes: &[Probe
 }
 
 /// Waits until a cluster admits this node, and sets its identity in `members`, or until it may create a cluster.
-/// Meanwhile it describes itself on `listener`.
+/// Meanwhile it describes itself and reports its clock on `listener`.
 ///
 /// # Errors
 ///
@@ -191,6 +192,7 @@ pub(super) async fn join_or_create(
     let description = NodeDescription::New { incarnation, addresses: listed.clone(), has_store };
     let contacts = Arc::new(Mutex::new(BTreeSet::new()));
     let router = peers::peer_routes(ContactRecorder(Arc::clone(&contacts)))
+        .route(Vitals::CLOCK_PATH, get(|| async { Json(system_us()) }))
         .route(DESCRIPTION_PATH, get(move || async move { Json(description) }));
     let listener = Listener::for_members(listener, router);
     let request =

@@ -117,11 +117,15 @@ impl Server {
             members.is_node = true;
             let share_listener =
                 || listener.try_clone().and_then(TcpListener::from_std).map_err(Error::io("client address"));
-            if !Members::is_claimed(&config.data_dir) {
+            let is_new = !Members::is_claimed(&config.data_dir);
+            if is_new {
                 join::join_or_create(&mut members, &options, share_listener()?).await?;
             }
             members.claim(&config.data_dir)?;
             let server = Self::open(config, members, lock).await?;
+            if is_new && server.service.members.joined_cluster_id == 0 {
+                server.service.founding_peers.lock().clone_from(&options.addresses);
+            }
             join::check_cluster(&server.service, &options).await?;
             server.run_group();
             server.serve(share_listener()?).await?;
@@ -164,6 +168,7 @@ impl Server {
             channels: Default::default(),
             metrics: Metrics::new().map_err(|e| Error::Config(e.to_string()))?,
             clock: SteadyClock::default(),
+            founding_peers: Mutex::default(),
             clock_floor: Mutex::new(Reading::at(Instant::now(), 0)),
         });
         service.check_stores_stopped().await?;

@@ -69,6 +69,9 @@ pub struct PdService {
     pub(super) clock: SteadyClock,
     /// The cluster time that was last replicated, as of when this member first saw it.
     pub(super) clock_floor: Mutex<Reading>,
+    /// The other nodes of the `--join` list if this process created the cluster. Their clocks vote until the group
+    /// has several voters or a store is removed.
+    pub(super) founding_peers: Mutex<Vec<String>>,
 }
 
 impl PdService {
