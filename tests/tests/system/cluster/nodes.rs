@@ -6,7 +6,7 @@ use std::process::Command;
 use anyhow::{Context, Result, ensure};
 use mysql_async::prelude::Queryable;
 use rutile_tests::cluster::Cluster;
-use rutile_tests::process::{ServerProcess, binary, connect};
+use rutile_tests::process::{ServerProcess, binary, connect, words};
 use rutile_tests::tools;
 use rutile_tests::wait::{until_async, wait_until};
 
