@@ -151,7 +151,7 @@ async fn secrets_of_other_accounts_stay_hidden() -> Result<()> {
     root.query_drop("ALTER VIEW narrowed AS SELECT id FROM card").await?;
     root.query_drop("GRANT SELECT ON narrowed TO u; GRANT SELECT ON definer TO u").await?;
     for (prelude, query, expected) in [
-        ("DO 0", "EXPLAIN FORMAT = TREE SELECT * FROM t WHERE s.signed_id(id) = 'a'", "signed_id"),
+        ("DO 0", "EXPLAIN FORMAT = TREE SELECT * FROM t WHERE LENGTH(s.signed_id(id)) = 1", "signed_id"),
         (
             "SET optimizer_trace = 'enabled=on'; CALL s.look_up()",
             "TABLE information_schema.optimizer_trace",
