@@ -257,14 +257,13 @@ async fn job_can_be_paused_resumed_and_cancelled() -> Result<()> {
         let change = tokio::spawn(async move {
             changer.query_drop("ALTER TABLE s.t ADD COLUMN c INT, ADD UNIQUE (k)").await
         });
-        wait_until(&mut conn, WAITING, 1).await?;
+        let job = wait_for_running_job(&mut conn).await?;
         let expected = if by_kill {
             let id = "SELECT id FROM information_schema.processlist WHERE info LIKE 'ALTER TABLE%'";
             let id: Option<u64> = conn.query_first(id).await?;
             conn.query_drop(format!("KILL QUERY {}", id.context("no ALTER is running")?)).await?;
             1317
         } else {
-            let job = wait_for_running_job(&mut conn).await?;
             conn.query_drop(format!("ADMIN CANCEL DDL JOBS {}", job.id)).await?;
             8214
         };
