@@ -1,6 +1,6 @@
 //! The health model: findings, and the registry through which the components of a process report them.
 //!
-//! A component [registers](register) a source, which is called whenever somebody asks. So it also works while the
+//! A component [registers](register) a source, which is called on each request. So it also works while the
 //! component's own thread hangs, and a finding ends together with its cause. The findings of a process decide its
 //! `/ready`, and are part of its `/vitals`, from which `rutile doctor`, the console and the alerts get them.
 //!

@@ -40,7 +40,7 @@ pub struct VoterSet {
     /// `UNSET` if it is unknown.
     pub leader: StoreId,
     pub regions: u64,
-    /// How many of the regions hibernate.
+    /// The number of hibernating regions.
     pub hibernating: u64,
 }
 

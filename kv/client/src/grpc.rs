@@ -65,7 +65,7 @@ struct StoreConnection {
     stream: BatchStream,
 }
 
-/// What PD's members have reported about their disks.
+/// The disk stalls that PD's members have reported.
 #[derive(Default)]
 struct StallReports {
     /// See [`Transport::wait_out_stalls`].

@@ -37,7 +37,7 @@ const RECOVERED_AFTER: Duration = Duration::from_secs(30);
 /// Time after which the level that another store has reported is forgotten, because that store may have been removed.
 const PEER_LEVEL_TTL: Duration = Duration::from_secs(600);
 
-/// How much of its reserve a disk has used. The numbers are those in Raft messages.
+/// The share of its reserve that a disk has used. The numbers are those in Raft messages.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub enum DiskLevel {
     /// The reserve is free.

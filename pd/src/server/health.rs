@@ -1,4 +1,4 @@
-//! What a PD member contributes to the [health model](rutile_net::health).
+//! A PD member's findings for the [health model](rutile_net::health).
 
 use std::sync::Arc;
 

@@ -50,7 +50,7 @@ impl CatalogName {
     }
 }
 
-/// What happens to each survivor.
+/// The action for each survivor.
 #[derive(Serialize, Deserialize)]
 pub(super) struct RecoveryPlan {
     /// The PD member that continues.

@@ -33,7 +33,7 @@ struct Member {
     report: Option<MemberReport>,
 }
 
-/// What a plan does with a PD member.
+/// A plan's action for a PD member.
 enum Action {
     /// The member is part of the new timeline already.
     Keep,

@@ -13,7 +13,7 @@ const KEY: &[u8] = b"m/B";
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct LastBackup {
     pub ts: Timestamp,
-    /// What was backed up, and where to.
+    /// The backup's source and destination.
     pub subject: String,
 }
 

@@ -1,4 +1,4 @@
-//! What a store contributes to the [health model](rutile_net::health).
+//! A store's findings for the [health model](rutile_net::health).
 
 use rutile_net::checks;
 use rutile_net::health::{Finding, Severity};

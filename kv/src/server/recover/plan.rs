@@ -14,7 +14,7 @@ const VERSION_MARGIN: u64 = 1 << 20;
 /// The start of the first range, and the end of the last.
 const UNBOUNDED: &[u8] = &[];
 
-/// What a range may have lost, from least to most.
+/// The possible data loss of a range, from least to most.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum Loss {
     /// The successor has every acknowledged write.

@@ -146,7 +146,7 @@ impl PeerRequest for ListGcHolds {
     type Response = ServerHolds;
 }
 
-/// What one server knows about garbage collection.
+/// One server's garbage collection state.
 #[derive(Serialize, Deserialize)]
 pub(super) struct ServerHolds {
     pub(super) holds: Vec<GcHold>,
