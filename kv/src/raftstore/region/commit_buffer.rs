@@ -126,7 +126,7 @@ impl CommitBuffer {
         }
     }
 
-    /// Returns the first [late commit](super::late_commits) that the subscriber may have missed.
+    /// Returns the first late commit (see `late_commits`) that the subscriber may have missed.
     #[must_use]
     pub fn late_commit(&self) -> Option<LateCommit> {
         self.late_commit.get().copied()

@@ -1,7 +1,7 @@
 //! The server's liveness lease, and the locks of sessions that depend on it.
 //!
 //! Row locks name the lease, and a commit checks them itself. Named locks and metadata locks name the server instead, and
-//! last as long as its entry in the [registry](super::servers). Others delete that entry only when the lease has ended
+//! last as long as its entry in the registry. Others delete that entry only when the lease has ended
 //! and their timestamps have passed the last one at which the server may commit. A server that finds its entry deleted
 //! starts a new *generation*, in which the sessions that held such locks commit nothing.
 

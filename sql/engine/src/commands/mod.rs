@@ -1,4 +1,4 @@
-//! The statements that have no plan, and the [one function](dispatch::execute) through which every statement of a client,
+//! The statements that have no plan, and the one function (`dispatch::execute`) through which every statement of a client,
 //! a stored program or an event runs.
 
 mod accounts;
