@@ -104,7 +104,10 @@ impl Peer {
     ) {
         let (index, term) = index_and_term(&message);
         self.snapshot_awaiting_flush = None;
-        self.step(ctx, from, message, DiskLevel::Normal);
+        // While a request is pending, Raft restores even an earlier snapshot, and so drops acknowledged entries.
+        if index >= self.raft.raft.pending_request_snapshot {
+            self.step(ctx, from, message, DiskLevel::Normal);
+        }
         let accepted = self.raft.snap().is_some_and(|s| s.get_metadata().index == index);
         if !accepted {
             ctx.registry.unreserve(self.region.id());
