@@ -10,7 +10,7 @@
 # and delete its volume afterwards.
 #
 # Replicas are spread over zones and hosts. Kubernetes tells a pod its zone from version 1.35; before that, only hosts are
-# told apart.
+# distinguished.
 #
 # The certificate does not name the pods' IP addresses. To scrape them, use the commented job in prometheus.yaml.
 ---

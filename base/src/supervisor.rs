@@ -2,7 +2,7 @@
 //!
 //! When one of these *parts* panics or gives up, the process exits at once with status 1, and its service manager
 //! starts it again. There is no orderly shutdown: it would wait for the dead part, and the rest of the cluster handles
-//! a crash well. A part returns only when its work is done or it is told to stop. Otherwise it calls [`fail`].
+//! a crash well. A part returns only when its work is done or it is stopped. Otherwise it calls [`fail`].
 //!
 //! Work that moves with a leadership catches the panics of each round itself, so that one bad input does not end one
 //! leader after another.

@@ -23,7 +23,7 @@ const AGE_MAX: Duration = Duration::from_secs(12);
 /// Pause before a lag is checked again.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 
-/// How much an assessment asks.
+/// The depth of an assessment.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Depth {
     /// Only the survey.

@@ -2,7 +2,7 @@
 //! I/O.
 //!
 //! A process can be stopped if each Raft group in which it votes has a majority of other voters that are *usable*: they
-//! have answered, are not behind, have no disqualifying finding and no broken link. Stores are judged as a whole, which
+//! have answered, are not behind, have no disqualifying finding and no broken link. Stores count as a whole, which
 //! can only turn a yes into a no.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -18,7 +18,7 @@ use crate::survey::{Survey, Topology};
 /// The least number of voters of which one may fail.
 const REDUNDANT_VOTERS_MIN: usize = 3;
 
-/// What an operator stops: a node, or a store or PD member that belongs to none.
+/// A unit that can be stopped: a node, or a store or PD member that belongs to none.
 #[derive(Debug, Default)]
 pub struct Target {
     /// Display name, including the address.
@@ -177,7 +177,7 @@ impl<'a> Redundancy<'a> {
             let message = format!("placement driver {} is behind", member.name);
             findings.push(checks::REPLICAS_BEHIND.finding(Severity::Warning, message));
         }
-        // With fewer than three stores or members, nobody expects to be able to stop one.
+        // With fewer than three stores or members, no redundancy is expected.
         let targets = self.targets();
         let stores = targets.iter().filter(|target| !target.stores.is_empty()).count();
         let members = targets.iter().filter(|target| !target.members.is_empty()).count();
@@ -266,7 +266,7 @@ fn stores_behind(progress: &Progress) -> BTreeMap<StoreId, String> {
     behind
 }
 
-/// How far a node has got since it started.
+/// A node's progress since it started.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum CatchUp {
     /// It has all that its leaders had.

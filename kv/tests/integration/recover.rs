@@ -95,7 +95,7 @@ async fn entries_that_may_have_been_acknowledged_are_applied() {
     let region_id = cluster.store(1).store.region_by_key(b"k").unwrap().id();
     cluster.stop(1).await;
     cluster.stop(0).await;
-    // The leader has committed this entry, but the follower has not been told.
+    // The leader has committed this entry, but the follower has not received the commit index.
     let config = cluster.config(1);
     let log = RaftLog::open(&config.data_dir.join("raft"), &config.raft_log).unwrap();
     let last_index = log.last_index(region_id).unwrap().unwrap();

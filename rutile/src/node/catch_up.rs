@@ -14,7 +14,7 @@ use rutile_proto::ids::StoreId;
 use tokio::task::JoinHandle;
 
 const RETRY_INTERVAL: Duration = Duration::from_millis(200);
-/// Time after which a node counts as caught up if nobody has found it behind. Otherwise one region without a majority
+/// Time after which a node counts as caught up unless it is reported as behind. Otherwise one region without a majority
 /// would keep every restarted node out of the load balancer.
 const UNKNOWN_TIMEOUT: Duration = Duration::from_secs(30);
 

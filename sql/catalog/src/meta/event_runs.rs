@@ -42,7 +42,7 @@ pub fn claim<'a>(
             stored.map(|value| decode(&definition_key, &value)).transpose()?;
         let last_s = txn.get(run_key.as_slice()).await?;
         let last_s: Option<i64> = last_s.map(|value| decode(&run_key, &value)).transpose()?;
-        // All servers judge by PD's time, because their own may not have followed a step yet.
+        // All servers use PD's time, because their own may not have followed a step yet.
         let limit_s = (clock::wall_ms(txn.start_ts().await?) / 1000) as i64 + AHEAD_S_MAX;
         let is_claimed = last_s.is_some_and(|last_s| (time_s..=limit_s).contains(&last_s));
         if stored.as_ref() != Some(event) || is_claimed || time_s > limit_s {
