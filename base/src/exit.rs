@@ -1,7 +1,10 @@
-//! Immediate process exit.
+//! Immediate process exit and restart.
 #![allow(unsafe_code)]
 
 use std::io::Write;
+use std::os::fd::RawFd;
+use std::os::unix::process::CommandExt;
+use std::process::Command;
 use std::time::Duration;
 
 use crate::stderr;
@@ -24,4 +27,29 @@ pub fn now(code: u8) -> ! {
     stderr::flush(FLUSH_TIMEOUT);
     // SAFETY: `_exit` takes no pointers, runs no code of this process, and does not return.
     unsafe { libc::_exit(i32::from(code)) }
+}
+
+/// Prints the reason, and replaces the process by a new run of the same command. Exits with status 1 if that fails.
+pub(crate) fn restart(reason: &str) -> ! {
+    let _ = std::io::stdout().flush();
+    // The queue stays open for the error below.
+    stderr::write(format!("rutile: restarting: {reason}\n").as_bytes());
+    stderr::flush(FLUSH_TIMEOUT);
+    close_files_on_exec();
+    let error = match std::env::current_exe() {
+        Ok(program) => Command::new(program).args(std::env::args_os().skip(1)).exec(),
+        Err(error) => error,
+    };
+    with_error(&format!("{reason}; start the process again, because it could not restart itself: {error}"))
+}
+
+/// Keeps all open files but the standard streams from the next program. The stores' Raft logs are opened without
+/// `O_CLOEXEC`, and an inherited descriptor would keep the space of a deleted file.
+fn close_files_on_exec() {
+    let entries = std::fs::read_dir("/dev/fd").into_iter().flatten().flatten();
+    let descriptors = entries.filter_map(|entry| entry.file_name().to_str()?.parse::<RawFd>().ok());
+    for descriptor in descriptors.filter(|descriptor| *descriptor > libc::STDERR_FILENO) {
+        // SAFETY: The call takes no pointers and closes nothing. It fails if the descriptor is no longer open.
+        let _ = unsafe { libc::fcntl(descriptor, libc::F_SETFD, libc::FD_CLOEXEC) };
+    }
 }

@@ -40,11 +40,13 @@ impl StopSignals {
 
     /// Waits for the next signal. Only SIGTERM, which service managers send, asks for a drain.
     pub async fn wait(&mut self) -> StopMode {
-        tokio::select! {
+        let mode = tokio::select! {
             _ = self.interrupt.recv() => StopMode::Quick,
             _ = self.terminate.recv() => StopMode::Drain,
             _ = self.hang_up.recv() => StopMode::Quick,
-        }
+        };
+        crate::supervisor::note_stop_signal();
+        mode
     }
 
     /// Runs a graceful shutdown. A second signal exits the process immediately.

@@ -6,6 +6,8 @@
 //!
 //! Work that moves with a leadership catches the panics of each round itself, so that one bad input does not end one
 //! leader after another.
+//!
+//! A part that finds damage which the next start repairs calls [`restart`], which needs no service manager.
 
 use std::any::Any;
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
@@ -16,6 +18,8 @@ use tokio::task::JoinHandle;
 use crate::{exit, faults};
 
 static IS_INSTALLED: AtomicBool = AtomicBool::new(false);
+/// Whether a stop signal has arrived.
+static IS_STOPPING: AtomicBool = AtomicBool::new(false);
 
 /// Makes failures end the process, and arms the [fail points](faults) if they are configured. Tests that run servers in
 /// their own process do not call it.
@@ -34,6 +38,21 @@ pub fn fail(reason: &str) {
     if IS_INSTALLED.load(Ordering::SeqCst) {
         exit::with_error(reason);
     }
+}
+
+/// Prints the reason, and replaces the process by a new run of the same command, with the same process id. As in a
+/// crash, nothing is shut down. After a stop signal, it exits like [`fail`] instead. Returns only if the supervisor is
+/// not installed.
+pub fn restart(reason: &str) {
+    if IS_INSTALLED.load(Ordering::SeqCst) && !IS_STOPPING.load(Ordering::SeqCst) {
+        exit::restart(reason);
+    }
+    fail(reason);
+}
+
+/// Keeps [`restart`] from undoing a stop signal.
+pub(crate) fn note_stop_signal() {
+    IS_STOPPING.store(true, Ordering::SeqCst);
 }
 
 /// Runs the body of an essential thread. Its loop should call [`faults::panic_point`] with the same name.
