@@ -177,7 +177,12 @@ impl ServerProcess {
         self.stop_with(Signal::SIGTERM)
     }
 
-    fn stop_with(&mut self, signal: Signal) -> Result<()> {
+    /// Stops the process with a signal that it handles.
+    ///
+    /// # Errors
+    ///
+    /// Fails if it does not exit cleanly.
+    pub fn stop_with(&self, signal: Signal) -> Result<()> {
         self.signal(signal)?;
         let mut child = self.child().take().with_context(|| format!("{} is not running", self.name))?;
         let status = child.wait()?;

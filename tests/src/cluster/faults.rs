@@ -38,13 +38,24 @@ pub struct ClusterSpec {
     pub network: bool,
     /// Whether the processes have [simulated devices](crate::devices).
     pub devices: bool,
+    /// Whether the fail points of the processes are [armed](ServerProcess::arm_faults).
+    pub fail_points: bool,
     /// Extra lines for the `[raft]` section of the store configuration.
     pub raft_config: &'static str,
 }
 
 impl Default for ClusterSpec {
     fn default() -> Self {
-        ClusterSpec { pds: 3, stores: 3, sqls: 2, nodes: 0, network: false, devices: false, raft_config: "" }
+        ClusterSpec {
+            pds: 3,
+            stores: 3,
+            sqls: 2,
+            nodes: 0,
+            network: false,
+            devices: false,
+            fail_points: false,
+            raft_config: "",
+        }
     }
 }
 
@@ -52,11 +63,12 @@ impl Default for ClusterSpec {
 pub(super) struct FaultInjection {
     /// The preloaded library that simulates devices.
     library: Option<PathBuf>,
+    has_fail_points: bool,
     _guard: tokio::sync::MutexGuard<'static, ()>,
 }
 
 impl FaultInjection {
-    /// Sets up a process to run in its network namespace and with its simulated devices.
+    /// Sets up a process to run in its network namespace, with its simulated devices and fail points.
     pub(super) fn prepare(&self, process: &mut ServerProcess, data_dir: &Path, network: Option<&Network>) {
         // The process is killed when the spawning thread exits, even if the test aborts.
         process.launcher = words(&["setpriv", "--pdeathsig", "KILL", "--"]);
@@ -68,6 +80,9 @@ impl FaultInjection {
         ];
         if let Some(library) = &self.library {
             process.use_devices(library, data_dir);
+        }
+        if self.has_fail_points {
+            process.arm_faults();
         }
     }
 }
@@ -115,7 +130,7 @@ impl Cluster {
         let kv_settings = format!("{KV_CONFIG}{}", spec.raft_config);
         let mut cluster = Cluster::empty(Weight::TimingSensitive, kv_settings).unwrap();
         let library = spec.devices.then(|| devices::build_library(cluster.dir()));
-        cluster.faults = Some(FaultInjection { library, _guard: guard });
+        cluster.faults = Some(FaultInjection { library, has_fail_points: spec.fail_points, _guard: guard });
         cluster.network = if spec.network { Network::open() } else { None };
         if spec.nodes > 0 {
             cluster.define_nodes(spec.nodes).unwrap();
@@ -300,10 +315,20 @@ impl Cluster {
     /// Runs `rutile doctor`, and returns the check and the message of each warning and problem. It leaves out those
     /// about the open file limit and the free space of the test machine.
     pub async fn doctor(&self) -> Vec<(String, String)> {
+        self.doctor_with(&[]).await
+    }
+
+    /// Like [`Cluster::doctor`], with further flags. If it fails without printing a problem, its error is returned as a
+    /// finding of the check `failed`.
+    pub async fn doctor_with(&self, flags: &[&str]) -> Vec<(String, String)> {
         let mut command = tokio::process::Command::new(binary().unwrap());
-        command.args(["doctor", "--pd", &self.pd_endpoints().join(",")]).kill_on_drop(true);
-        let text = String::from_utf8(command.output().await.unwrap().stdout).unwrap();
+        command.args(["doctor", "--pd", &self.pd_endpoints().join(",")]).args(flags).kill_on_drop(true);
+        let output = command.output().await.unwrap();
+        let text = String::from_utf8(output.stdout).unwrap();
         let (mut findings, mut message) = (Vec::new(), "");
+        if !output.status.success() && !text.contains("PROBLEM") {
+            findings.push(("failed".to_owned(), String::from_utf8_lossy(&output.stderr).into_owned()));
+        }
         for line in text.lines() {
             if line.starts_with("PROBLEM") || line.starts_with("warning") {
                 message = line.split_once(": ").map_or(line, |(_, message)| message);

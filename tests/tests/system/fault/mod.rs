@@ -7,6 +7,7 @@ mod dead_parts;
 mod disks;
 mod full_disks;
 mod haproxy;
+mod incidents;
 mod kill;
 mod load;
 mod lock_owners;

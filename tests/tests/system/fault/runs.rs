@@ -27,7 +27,7 @@ fn cluster_spec() -> ClusterSpec {
 }
 
 /// Returns `FAULT_SEED` if it is set, otherwise a different seed for each run.
-fn seed() -> u64 {
+pub(super) fn seed() -> u64 {
     let clock = SystemTime::now().duration_since(UNIX_EPOCH).map_or(1, |d| d.subsec_nanos());
     env_number("FAULT_SEED", u64::from(clock))
 }

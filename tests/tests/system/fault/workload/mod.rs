@@ -170,6 +170,8 @@ struct ClientTask {
 /// The name of the client that changes the schema. It need not make progress, because its statements fail when
 /// they repeat one whose outcome was unknown.
 const SCHEMA_CHANGES: &str = "schema changes";
+/// The names of the clients whose pause is measured. The others read, or queue for a single lock.
+const WRITERS: [&str; 3] = ["transfers", "counters", "inserts"];
 
 /// All running workloads.
 pub struct Workloads {
@@ -287,30 +289,51 @@ impl Workloads {
         self.context.fault_start.store(self.context.now(), Ordering::Relaxed);
     }
 
-    /// Returns the clients of each kind and server that have completed no operation that began after `from`.
-    fn lagging(&self, from: u64) -> Vec<&ClientTask> {
+    /// Returns the clients of each kind and server that have completed no operation that began after `from`. Those
+    /// of the server `excepted` are left out.
+    fn lagging(&self, from: u64, excepted: Option<usize>) -> Vec<&ClientTask> {
         let kind = |client: &ClientTask| (client.name, client.server);
         let has_progressed = |client: &&ClientTask| client.outcomes.lock().last_success_start > from;
         let progressed: BTreeSet<_> = self.clients.iter().filter(has_progressed).map(kind).collect();
-        let is_lagging =
-            |client: &&ClientTask| client.name != SCHEMA_CHANGES && !progressed.contains(&kind(client));
+        let is_lagging = |client: &&ClientTask| {
+            client.name != SCHEMA_CHANGES
+                && Some(client.server) != excepted
+                && !progressed.contains(&kind(client))
+        };
         self.clients.iter().filter(is_lagging).collect()
     }
 
     /// Waits until a new operation of each kind has succeeded on every server.
     pub async fn wait_for_progress(&self) {
+        self.wait_for_progress_except(None).await;
+    }
+
+    /// Waits until a new operation of each kind has succeeded on every server but `excepted`.
+    pub async fn wait_for_progress_except(&self, excepted: Option<usize>) {
         let from = self.context.now();
-        let has_progressed = || async { self.lagging(from).is_empty() };
+        let has_progressed = || async { self.lagging(from, excepted).is_empty() };
         let describe = |client: &ClientTask| {
             let failure = client.outcomes.lock().last_failure.clone();
             format!("{} on server {}, last failure: {failure:?}", client.name, client.server)
         };
         if !holds_within(SLOW_PROGRESS, has_progressed).await {
-            self.lagging(from).into_iter().for_each(|client| println!("    slow: {}", describe(client)));
+            self.lagging(from, excepted)
+                .into_iter()
+                .for_each(|client| println!("    slow: {}", describe(client)));
             holds_within(TIMEOUT, has_progressed).await;
         }
-        let stuck: Vec<String> = self.lagging(from).into_iter().map(describe).collect();
+        let stuck: Vec<String> = self.lagging(from, excepted).into_iter().map(describe).collect();
         assert!(stuck.is_empty(), "clients make no progress: {stuck:#?}");
+    }
+
+    /// Returns the time until new writes have succeeded on every server but `excepted`, or [`TIMEOUT`] if they do not.
+    pub async fn time_writes_except(&self, excepted: usize) -> Duration {
+        let (from, start) = (self.context.now(), Instant::now());
+        let have_written = || async {
+            self.lagging(from, Some(excepted)).iter().all(|client| !WRITERS.contains(&client.name))
+        };
+        holds_within(TIMEOUT, have_written).await;
+        start.elapsed()
     }
 
     fn print_summary(&self) {
