@@ -21,6 +21,7 @@ use super::clock::MonotonicClock;
 use super::disk_state::DiskState;
 use super::keys;
 use super::messages::{PdEvent, RegionTask, StoreMsg};
+use super::pacer::Pacer;
 use super::registry::Registry;
 use super::storage::ingest::IngestedFiles;
 use super::storage::snapshot::{self, SnapshotSource};
@@ -131,6 +132,8 @@ pub(crate) struct StoreContext {
     pub(crate) raft_logger: slog::Logger,
     pub(crate) disk: DiskState,
     pub(crate) throttle: WriteThrottle,
+    /// Limits the reads of the Raft log for followers that catch up.
+    pub(crate) log_reads: Arc<Pacer>,
     /// Committed entries waiting for the apply threads.
     pub(crate) backlog: Backlog,
     /// Ingested SST files that are retained until the next flush.

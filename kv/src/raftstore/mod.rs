@@ -45,6 +45,7 @@ pub(crate) mod context;
 mod disk_state;
 pub(crate) mod keys;
 pub(crate) mod messages;
+pub(crate) mod pacer;
 mod peer;
 pub(crate) mod region;
 pub mod region_error;

@@ -180,6 +180,7 @@ impl Peer {
         let mut raft =
             RawNode::new(&config, storage, &ctx.raft_logger).map_err(|e| Error::RaftLog(e.to_string()))?;
         raft.mut_store().clear_conf_state();
+        raft.mut_store().set_pacer(Arc::clone(&ctx.log_reads));
         let last_applying_index = applied;
         Ok(Self {
             region,
@@ -258,6 +259,8 @@ impl Peer {
         self.offer_merge(ctx);
         self.maybe_request_snapshot(ctx);
         if self.is_leader {
+            let committed = self.raft.raft.raft_log.committed;
+            self.raft.mut_store().on_leader_tick(committed, self.region.peers.len());
             self.check_followers(ctx);
             self.maybe_hibernate(ctx);
         } else {

@@ -1,8 +1,15 @@
 //! The raft-rs `Storage` of a region: its log in raft-engine, plus an in-memory cache of unapplied entries.
 //!
 //! Invariant: `truncated_index <= applied_index <= last_index`, and the log holds every entry in between.
+//!
+//! Raft asks for up to 256 appends at once for each follower that is behind, and the store thread reads them from disk.
+//! These reads are therefore paced. A postponed one is like a lost append: Raft tries again after the follower's next
+//! response.
 
+use std::cell::Cell;
 use std::collections::VecDeque;
+use std::sync::Arc;
+use std::time::Duration;
 
 use parking_lot::Mutex;
 use raft::eraftpb::{ConfState, Entry, HardState, Snapshot};
@@ -13,6 +20,7 @@ use rutile_proto::raft_serverpb::RaftTruncatedState;
 
 use super::snapshot::SnapshotSource;
 use crate::engine::{self, Engine, RaftLog};
+use crate::raftstore::pacer::Pacer;
 use crate::raftstore::region::conf_state;
 
 /// Initial log index of a new region. It is nonzero to distinguish a new region from an uninitialized peer.
@@ -23,11 +31,28 @@ pub(crate) const INIT_LOG_TERM: u64 = 5;
 /// Term of a new region's first leader. No leader can precede it.
 pub const FIRST_TERM: u64 = INIT_LOG_TERM + 1;
 
+/// Maximum number of entries that are read from disk for one append. raft-engine allocates for all that are requested.
+const APPEND_ENTRIES_MAX: u64 = 2048;
+/// Maximum cost of the time of one read, so that a stall of the disk or the process does not delay the following ones.
+const READ_COST_MAX: Duration = Duration::from_millis(200);
+
 /// The first and last positions of a log.
 pub(crate) struct LogBounds {
     pub(crate) truncated: RaftTruncatedState,
     pub(crate) last_index: u64,
     pub(crate) last_term: u64,
+}
+
+/// The state of a leader's reads for followers that catch up.
+#[derive(Default)]
+struct CatchUp {
+    pacer: Option<Arc<Pacer>>,
+    /// Number of reads that need not wait for the pacer in this tick.
+    unpaced_reads: Cell<usize>,
+    committed_at_tick: u64,
+    /// The index and term of the committed entry whose term was last read from disk. While a read is postponed, Raft asks
+    /// for the same term with every proposal.
+    term_read: Cell<(u64, u64)>,
 }
 
 /// One region's log.
@@ -44,6 +69,7 @@ pub(crate) struct PeerStorage {
     cache: VecDeque<Entry>,
     /// Snapshots returned to Raft but not yet sent, by recipient peer ID.
     snapshots: Mutex<Vec<(PeerId, SnapshotSource)>>,
+    catch_up: CatchUp,
 }
 
 impl PeerStorage {
@@ -62,6 +88,7 @@ impl PeerStorage {
             last_term: 0,
             cache: VecDeque::new(),
             snapshots: Mutex::default(),
+            catch_up: CatchUp::default(),
         })
     }
 
@@ -99,6 +126,7 @@ impl PeerStorage {
             last_index,
             cache: VecDeque::new(),
             snapshots: Mutex::default(),
+            catch_up: CatchUp::default(),
         };
         storage.last_term = storage.stored_term(last_index)?;
         // Applied entries are committed, even if the commit index was not persisted in time.
@@ -128,7 +156,21 @@ impl PeerStorage {
             last_term: bounds.last_term,
             cache: VecDeque::new(),
             snapshots: Mutex::default(),
+            catch_up: CatchUp::default(),
         }
+    }
+
+    /// Sets the pacer of the reads for followers.
+    pub(crate) fn set_pacer(&mut self, pacer: Arc<Pacer>) {
+        self.catch_up.pacer = Some(pacer);
+    }
+
+    /// Allows one unpaced read for each member if no entry has been committed for a tick. A region whose commits wait for
+    /// a lagging follower thus advances even if other regions use up the rate.
+    pub(crate) fn on_leader_tick(&mut self, committed: u64, members: usize) {
+        let is_waiting = committed < self.last_index && committed == self.catch_up.committed_at_tick;
+        self.catch_up.unpaced_reads.set(if is_waiting { members } else { 0 });
+        self.catch_up.committed_at_tick = committed;
     }
 
     /// Returns whether any snapshot is waiting to be sent.
@@ -218,6 +260,32 @@ impl PeerStorage {
         }
     }
 
+    /// Reads entries from disk, starting at `low`, and at least one.
+    fn read(&self, low: u64, high: u64, max_size: u64) -> Result<Vec<Entry>> {
+        let bytes_max = usize::try_from(max_size).ok();
+        let entries = self.log.entries(self.region_id, low, high, bytes_max).map_err(storage_error)?;
+        if entries.first().is_none_or(|e| e.index != low) {
+            return Err(Error::Store(StorageError::Unavailable));
+        }
+        Ok(entries)
+    }
+
+    /// Like [`PeerStorage::read`], but fails with `LogTemporarilyUnavailable` if the read is not due.
+    fn read_paced(&self, pacer: &Pacer, low: u64, high: u64, max_size: u64) -> Result<Vec<Entry>> {
+        if !pacer.delay().is_zero() {
+            let left = self.catch_up.unpaced_reads.get().checked_sub(1);
+            self.catch_up
+                .unpaced_reads
+                .set(left.ok_or(Error::Store(StorageError::LogTemporarilyUnavailable))?);
+        }
+        let start = pacer.now();
+        let entries = self.read(low, high.min(low + APPEND_ENTRIES_MAX), max_size)?;
+        // Small entries cost time rather than bytes. Doubling it leaves half of the thread to other work.
+        let cost_min = (pacer.now().saturating_sub(start) * 2).min(READ_COST_MAX);
+        pacer.charge(entries.iter().map(entry_size).sum(), cost_min);
+        Ok(entries)
+    }
+
     fn cached(&self, index: u64) -> Option<&Entry> {
         let first = self.cache.front()?.index;
         self.cache.get(usize::try_from(index.checked_sub(first)?).ok()?)
@@ -238,7 +306,7 @@ impl Storage for PeerStorage {
         low: u64,
         high: u64,
         max_size: impl Into<Option<u64>>,
-        _context: GetEntriesContext,
+        context: GetEntriesContext,
     ) -> Result<Vec<Entry>> {
         if low <= self.truncated.index {
             return Err(Error::Store(StorageError::Compacted));
@@ -252,12 +320,12 @@ impl Storage for PeerStorage {
         let cached_from = self.cache.front().map_or(high, |e| e.index);
         let mut entries = Vec::new();
         if low < cached_from {
-            let bytes_max = usize::try_from(max_size).ok();
             let end = high.min(cached_from);
-            entries = self.log.entries(self.region_id, low, end, bytes_max).map_err(storage_error)?;
-            if entries.first().is_none_or(|e| e.index != low) {
-                return Err(Error::Store(StorageError::Unavailable));
-            }
+            // Only appends to followers can be postponed.
+            entries = match &self.catch_up.pacer {
+                Some(pacer) if context.can_async() => self.read_paced(pacer, low, end, max_size)?,
+                _ => self.read(low, end, max_size)?,
+            };
         }
         let mut size: u64 = entries.iter().map(entry_size).sum();
         let mut index = low + entries.len() as u64;
@@ -286,10 +354,18 @@ impl Storage for PeerStorage {
         if index > self.last_index {
             return Err(Error::Store(StorageError::Unavailable));
         }
-        match self.cached(index) {
-            Some(entry) => Ok(entry.term),
-            None => self.stored_term(index).map_err(storage_error),
+        if let Some(entry) = self.cached(index) {
+            return Ok(entry.term);
         }
+        let (index_read, term) = self.catch_up.term_read.get();
+        if index == index_read {
+            return Ok(term);
+        }
+        let term = self.stored_term(index).map_err(storage_error)?;
+        if index <= self.hard_state.commit {
+            self.catch_up.term_read.set((index, term));
+        }
+        Ok(term)
     }
 
     fn first_index(&self) -> Result<u64> {
@@ -317,4 +393,47 @@ impl Storage for PeerStorage {
 
 fn entry_size(entry: &Entry) -> u64 {
     (entry.data.len() + entry.context.len() + 24) as u64
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::config::{EngineConfig, RaftLogConfig};
+    use crate::raftstore::clock::MonotonicClock;
+
+    #[test]
+    fn reads_for_followers_are_paced_unless_commits_wait() {
+        let dir = tempfile::tempdir().unwrap();
+        let engine = Engine::open(&dir.path().join("db"), &EngineConfig::default()).unwrap();
+        let log = RaftLog::open(&dir.path().join("raft"), &RaftLogConfig::default()).unwrap();
+        let region = metapb::Region { id: 2, ..Default::default() };
+        let entries: Vec<Entry> =
+            (6..10).map(|index| Entry { index, term: 6, ..Default::default() }).collect();
+        let mut batch = log.batch();
+        batch.append(region.id(), &entries).unwrap();
+        log.write(&mut batch, true).unwrap();
+        let mut storage = PeerStorage::load(engine, log, &region, 8).unwrap();
+        // The clock stands still, and a byte costs a second.
+        storage.set_pacer(Arc::new(Pacer::new(MonotonicClock::manual(Arc::default()), 1)));
+        let is_read = |storage: &PeerStorage, is_for_follower: bool| {
+            let context = GetEntriesContext::empty(is_for_follower);
+            match storage.entries(6, 10, u64::MAX, context) {
+                Ok(read) => read.len() == entries.len(),
+                Err(Error::Store(StorageError::LogTemporarilyUnavailable)) => false,
+                Err(error) => panic!("{error}"),
+            }
+        };
+        assert!(is_read(&storage, true));
+        assert!(!is_read(&storage, true));
+        assert!(is_read(&storage, false));
+
+        storage.on_leader_tick(8, 1);
+        assert!(!is_read(&storage, true), "the commit index has advanced");
+        storage.on_leader_tick(8, 1);
+        assert!(is_read(&storage, true));
+        assert!(!is_read(&storage, true), "each member gets one read");
+        storage.on_leader_tick(9, 1);
+        storage.on_leader_tick(9, 1);
+        assert!(!is_read(&storage, true), "everything is committed");
+    }
 }

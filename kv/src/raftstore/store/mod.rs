@@ -34,6 +34,7 @@ use super::clock::MonotonicClock;
 use super::context::{RaftRouter, RaftTransport, StoreContext};
 use super::disk_state::{DiskLevel, DiskState};
 use super::messages::{Callback, PdEvent, RegionTask, StoreMsg};
+use super::pacer::Pacer;
 use super::region::snapshot::FlowCounter;
 use super::registry::{ReadDelegate, RegionHandle, Registry, data_range};
 use super::storage::ingest::{self, IngestedFiles};
@@ -48,6 +49,8 @@ use crate::pd_client::PdClient;
 
 /// Larger proposals take more permits, so that pending proposals are also bounded in bytes.
 const BYTES_PER_PERMIT: usize = 8 << 10;
+/// Rate at which a store reads its Raft log for followers that catch up.
+const LOG_READ_BYTES_PER_SECOND: u64 = 128 << 20;
 
 /// The configuration and dependencies of a `RaftStore`.
 pub struct StoreOptions {
@@ -142,6 +145,7 @@ impl RaftStore {
             region_tasks,
             pd: pd_tx,
             observers: Arc::default(),
+            log_reads: Arc::new(Pacer::new(clock.clone(), LOG_READ_BYTES_PER_SECOND)),
             clock,
             seed,
             raft_logger: slog::Logger::root(slog::Discard, slog::o!()),
