@@ -139,7 +139,7 @@ pub struct EngineConfig {
 pub struct RaftLogConfig {
     /// Size at which a log file is rotated.
     pub file_size: ByteSize,
-    /// Total log size above which old logs are purged, after a memtable flush if necessary.
+    /// Total log size above which old logs are purged, unless a lagging replica needs them.
     pub purge_threshold: ByteSize,
 }
 
@@ -175,8 +175,11 @@ pub struct RaftConfig {
     pub log_gc_interval: ReadableDuration,
     /// Number of applied entries retained for lagging followers.
     pub log_gc_keep: u64,
-    /// Maximum number of entries retained for a lagging follower. A follower further behind needs a snapshot.
-    pub log_gc_lag_max: u64,
+    /// Maximum number of entries that a region retains for a lagging replica. Unlimited by default.
+    pub log_gc_lag_max: Option<u64>,
+    /// Size up to which the Raft log grows while lagging replicas need its entries. Defaults to a tenth of the disk, at most
+    /// 16 GiB. The log never takes more than a quarter of the space that is left for data.
+    pub log_size_max: Option<ByteSize>,
     /// Time without a leader after which a peer asks PD whether it is still a member.
     pub leaderless_max: ReadableDuration,
     /// Interval between replica consistency checks of the regions led by this store. `0s` disables them.
@@ -266,7 +269,8 @@ impl Default for RaftConfig {
             split_check_diff: ByteSize::mib(16),
             log_gc_interval: ReadableDuration::ms(10_000),
             log_gc_keep: 256,
-            log_gc_lag_max: 16_384,
+            log_gc_lag_max: None,
+            log_size_max: None,
             leaderless_max: ReadableDuration::ms(60_000),
             consistency_check_interval: ReadableDuration::ms(6 * 3_600_000),
             store_heartbeat_interval: ReadableDuration::ms(10_000),

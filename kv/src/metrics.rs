@@ -76,6 +76,9 @@ pub static REGIONS: LazyLock<IntGaugeVec> =
 /// Number of regions led by a store, as of its last heartbeat.
 pub static LEADERS: LazyLock<IntGaugeVec> =
     LazyLock::new(|| per_store_gauge("rutile_kv_leaders", "Regions that the store leads"));
+/// Size of a store's Raft log, as of its last heartbeat.
+pub static RAFT_LOG_BYTES: LazyLock<IntGaugeVec> =
+    LazyLock::new(|| per_store_gauge("rutile_kv_raft_log_bytes", "Size of the store's Raft log"));
 /// Merges applied.
 pub static MERGES: LazyLock<IntCounter> =
     LazyLock::new(|| counter("rutile_kv_merges_total", "Region merges applied"));
@@ -170,6 +173,7 @@ pub fn render() -> String {
     }
     LazyLock::force(&REGIONS);
     LazyLock::force(&LEADERS);
+    LazyLock::force(&RAFT_LOG_BYTES);
     let counters = [
         &SPLITS,
         &MERGES,

@@ -57,6 +57,7 @@ pub struct RaftLog {
     /// The engine, or `None` once closed.
     engine: Arc<RwLock<Option<Logs>>>,
     dir: Arc<Path>,
+    purge_threshold_bytes: u64,
     has_sync_failed: Arc<AtomicBool>,
 }
 
@@ -82,11 +83,12 @@ impl RaftLog {
         let marker = CleanMarker::read(dir)?;
         raft_log_verify::verify_dir(dir, marker.as_ref())?;
         CleanMarker::remove(dir)?;
+        let purge_threshold_bytes = config.purge_threshold.bytes();
         let config = raft_engine::Config {
             dir: dir.to_string_lossy().into_owned(),
             recovery_mode: RecoveryMode::TolerateTailCorruption,
             target_file_size: ReadableSize(config.file_size.bytes()),
-            purge_threshold: ReadableSize(config.purge_threshold.bytes()),
+            purge_threshold: ReadableSize(purge_threshold_bytes),
             recovery_threads: 2,
             // The verification would mistake stale bytes in a recycled file for corruption.
             enable_log_recycle: false,
@@ -95,9 +97,12 @@ impl RaftLog {
         let has_sync_failed = Arc::new(AtomicBool::new(false));
         let fs = ZeroedFs { inner: fs, has_sync_failed: Arc::clone(&has_sync_failed) };
         match Logs::open_with_file_system(config, Arc::new(fs)) {
-            Ok(engine) => {
-                Ok(Self { engine: Arc::new(RwLock::new(Some(engine))), dir: Arc::from(dir), has_sync_failed })
-            }
+            Ok(engine) => Ok(Self {
+                engine: Arc::new(RwLock::new(Some(engine))),
+                dir: Arc::from(dir),
+                purge_threshold_bytes,
+                has_sync_failed,
+            }),
             Err(raft_engine::Error::Other(e)) if e.to_string().contains("lock") => {
                 Err(Error::Locked { dir: dir.to_owned() })
             }
@@ -258,6 +263,24 @@ impl RaftLog {
     #[must_use]
     pub fn used_size_bytes(&self) -> u64 {
         self.with_engine(|engine| Ok(engine.get_used_size() as u64)).unwrap_or(0)
+    }
+
+    /// Returns whether the log is far larger than the size at which it is purged.
+    #[must_use]
+    pub fn is_oversized(&self) -> bool {
+        self.used_size_bytes() / 2 > self.purge_threshold_bytes
+    }
+
+    /// Returns the number of entries of all regions.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the log is closed.
+    pub fn entry_count(&self) -> Result<u64> {
+        self.with_engine(|engine| {
+            let count = |id: u64| Some((engine.last_index(id)? + 1).saturating_sub(engine.first_index(id)?));
+            Ok(engine.raft_groups().into_iter().filter_map(count).sum::<u64>())
+        })
     }
 
     /// Removes obsolete files and returns the regions whose logs prevent further purging.

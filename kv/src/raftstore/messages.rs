@@ -73,12 +73,10 @@ pub(crate) enum StoreMsg {
         region_id: RegionId,
         results: Vec<ExecResult>,
     },
-    /// Truncate the log up to `index`, which is applied and flushed. With `force`, do so even if a follower
-    /// still needs the entries.
+    /// Truncate the log up to `index`, which is applied and flushed.
     Truncate {
         region_id: RegionId,
         index: u64,
-        force: bool,
     },
     /// Transfer leadership to a peer.
     TransferLeader {

@@ -45,6 +45,7 @@ pub(crate) struct RegionHandle {
     delegate: RwLock<Arc<ReadDelegate>>,
     applied_index: AtomicU64,
     applied_term: AtomicU64,
+    replicated_index: AtomicU64,
     /// The store thread is notified when this index is applied; `u64::MAX` for none.
     notify_index: AtomicU64,
     /// Lease expiry, in nanoseconds of the store's clock.
@@ -119,6 +120,7 @@ impl RegionHandle {
             delegate: RwLock::new(Arc::new(delegate)),
             applied_index: AtomicU64::new(applied.0),
             applied_term: AtomicU64::new(applied.1),
+            replicated_index: AtomicU64::new(0),
             notify_index: AtomicU64::new(u64::MAX),
             lease_until: AtomicU64::new(0),
             unchecked_bytes: AtomicU64::new(0),
@@ -153,6 +155,16 @@ impl RegionHandle {
 
     pub(crate) fn applied_term(&self) -> u64 {
         self.applied_term.load(Ordering::Acquire)
+    }
+
+    /// Returns the last index that all members are known to have. It is 0 until the leader has reported one.
+    pub(crate) fn replicated_index(&self) -> u64 {
+        self.replicated_index.load(Ordering::Relaxed)
+    }
+
+    /// Records that all members have an index. A lower one is ignored, because a new leader starts without knowledge.
+    pub(crate) fn raise_replicated_index(&self, index: u64) {
+        self.replicated_index.fetch_max(index, Ordering::Relaxed);
     }
 
     /// Asks the apply thread for a notification once `index` is applied. Returns false if it already is.

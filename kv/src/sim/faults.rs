@@ -311,7 +311,7 @@ impl World {
         if flush {
             live.engine.flush().expect("the engine can be flushed");
         }
-        log_gc::truncate_all(&live.store.ctx, keep, true);
+        log_gc::truncate_all(&live.store.ctx, keep);
         live.log.purge().expect("the log can be purged");
         self.record("truncate logs", &[self.nodes[i].id.get(), keep]);
     }

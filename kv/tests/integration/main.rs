@@ -11,6 +11,7 @@ mod hibernation;
 mod ingest;
 mod linearizability;
 mod lock_handover;
+mod log_retention;
 mod many_regions;
 mod merge;
 mod raftstore;

@@ -157,6 +157,7 @@ impl Peer {
         let to_peer = self.find_peer(PeerId(message.to))?;
         let mut out = wrap_message(&self.region, self.peer, to_peer, message)?;
         out.applied_index = self.handle.applied_index();
+        out.replicated_index = self.handle.replicated_index();
         out.lease_ms = self.lease_ms;
         if is_initial_message(message) {
             out.start_key = self.region.start_key.clone();
@@ -227,8 +228,10 @@ impl Peer {
         self.raft.transfer_leader(to.id);
     }
 
-    /// Updates the lists of pending and down followers that are reported to PD.
+    /// Updates the replicated index, and the lists of pending and down followers that are reported to PD.
     pub(super) fn check_followers(&mut self, ctx: &StoreContext) {
+        let slowest = self.raft.raft.prs().iter().map(|(_, progress)| progress.matched).min();
+        self.handle.raise_replicated_index(slowest.unwrap_or(0));
         let now = ctx.clock.now();
         let down_after = ctx.config.tick.0 * ctx.config.election_ticks as u32 * DOWN_ELECTION_TIMEOUTS;
         let (committed, first_index) = {

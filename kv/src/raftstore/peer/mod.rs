@@ -315,23 +315,13 @@ impl Peer {
         self.raft.store().has_cached_entries()
     }
 
-    /// Truncates the log up to `index`, but not beyond the applied index. Unless forced, or a follower lags
-    /// too far, retains the entries that any follower still needs. Returns the state for the caller to
+    /// Truncates the log up to `index`, but not beyond the applied index. Returns the state for the caller to
     /// persist.
-    pub(crate) fn truncate(
-        &mut self,
-        ctx: &StoreContext,
-        index: u64,
-        force: bool,
-    ) -> Option<rutile_proto::raft_serverpb::RaftTruncatedState> {
+    pub(crate) fn truncate(&mut self, index: u64) -> Option<rutile_proto::raft_serverpb::RaftTruncatedState> {
         if self.applying_snapshot.is_some() || !self.is_initialized() {
             return None;
         }
-        let mut index = index.min(self.handle.applied_index()).min(self.merge_truncation_limit());
-        if self.is_leader && !force {
-            let slowest = self.raft.raft.prs().iter().map(|(_, p)| p.matched).min().unwrap_or(0);
-            index = slowest.max(index.saturating_sub(ctx.config.log_gc_lag_max)).min(index);
-        }
+        let index = index.min(self.handle.applied_index()).min(self.merge_truncation_limit());
         if index <= self.raft.store().truncated().index {
             return None;
         }

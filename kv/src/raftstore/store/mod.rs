@@ -332,7 +332,11 @@ impl RaftStore {
                     && peer.role() == metapb::PeerRole::Voter
                     && followers.down.iter().all(|(down, _)| down.id() != peer.id())
             };
-            let peers: Vec<_> = delegate.region.peers.iter().filter(can_lead).collect();
+            let mut peers: Vec<_> = delegate.region.peers.iter().filter(can_lead).collect();
+            // The region accepts no writes while the target catches up.
+            if peers.iter().any(|peer| !followers.pending.contains(peer)) {
+                peers.retain(|peer| !followers.pending.contains(peer));
+            }
             let index = (delegate.region.id().get() as usize + attempt).checked_rem(peers.len())?;
             Some((Arc::clone(&delegate.region), *peers[index]))
         };
@@ -346,9 +350,9 @@ impl RaftStore {
     }
 
     /// Truncates all logs up to their flushed index, even if a follower still needs the entries. Used by
-    /// tests and before a planned shutdown.
+    /// tests.
     pub fn truncate_logs(&self) {
-        worker::log_gc::truncate_all(&self.ctx, 0, true);
+        worker::log_gc::truncate_all(&self.ctx, 0);
     }
 
     /// Returns the number of records written to a region since its local peer was created.

@@ -88,6 +88,7 @@ impl StoreLoop {
             peer.step(&self.ctx, &from, raft, message.disk_level.into());
             if is_from_leader {
                 peer.on_leader_message(&self.ctx, &from, term, message.lease_ms);
+                peer.handle.raise_replicated_index(message.replicated_index);
             }
         }
         self.mark_pending(message.region_id());

@@ -318,7 +318,7 @@ impl StoreLoop {
                 None => callback(Err(region_error::region_not_found(region_id))),
             },
             StoreMsg::Applied { region_id, results } => self.on_applied(region_id, results),
-            StoreMsg::Truncate { region_id, index, force } => self.truncate(region_id, index, force),
+            StoreMsg::Truncate { region_id, index } => self.truncate(region_id, index),
             StoreMsg::Raft(message) => {
                 let raft = incoming::decode(&message);
                 let peer = self.peers.get(message.region_id());
@@ -454,9 +454,9 @@ impl StoreLoop {
         self.mark_pending(region_id);
     }
 
-    fn truncate(&mut self, region_id: RegionId, index: u64, force: bool) {
+    fn truncate(&mut self, region_id: RegionId, index: u64) {
         let Some(peer) = self.peers.get(region_id) else { return };
-        if let Some(truncated) = peer.truncate(&self.ctx, index, force) {
+        if let Some(truncated) = peer.truncate(index) {
             if let Err(error) = self.batch.truncate(region_id, &truncated) {
                 self.ctx.engine.fail(error);
             }

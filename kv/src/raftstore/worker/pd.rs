@@ -83,6 +83,7 @@ fn store_stats(ctx: &StoreContext, start_time: u32, from: u64, to: u64) -> pdpb:
     let label = [ctx.store_id.to_string()];
     metrics::REGIONS.with_label_values(&label).set(handles.len() as i64);
     metrics::LEADERS.with_label_values(&label).set(leaders as i64);
+    metrics::RAFT_LOG_BYTES.with_label_values(&label).set(ctx.raft_log.used_size_bytes() as i64);
     let is_stalled = ctx.is_stalled();
     pdpb::StoreStats {
         store_id: ctx.store_id.get(),
