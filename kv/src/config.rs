@@ -180,6 +180,8 @@ pub struct RaftConfig {
     /// Size up to which the Raft log grows while lagging replicas need its entries. Defaults to a tenth of the disk, at most
     /// 16 GiB. The log never takes more than a quarter of the space that is left for data.
     pub log_size_max: Option<ByteSize>,
+    /// Bytes per second at which a store sends snapshots, and at which it receives them. `0B` is unlimited.
+    pub snapshot_rate: ByteSize,
     /// Time without a leader after which a peer asks PD whether it is still a member.
     pub leaderless_max: ReadableDuration,
     /// Interval between replica consistency checks of the regions led by this store. `0s` disables them.
@@ -271,6 +273,7 @@ impl Default for RaftConfig {
             log_gc_keep: 256,
             log_gc_lag_max: None,
             log_size_max: None,
+            snapshot_rate: ByteSize::mib(100),
             leaderless_max: ReadableDuration::ms(60_000),
             consistency_check_interval: ReadableDuration::ms(6 * 3_600_000),
             store_heartbeat_interval: ReadableDuration::ms(10_000),
@@ -318,6 +321,10 @@ impl Config {
         require(!self.gc.poll_interval.0.is_zero(), "gc.poll-interval must be longer than 0")?;
         require(raft.proposals_max > 0, "raft.proposals-max must be at least 1")?;
         require(
+            raft.snapshot_rate.0 == 0 || raft.snapshot_rate >= ByteSize::mib(1),
+            "raft.snapshot-rate must be 0B or at least 1MiB",
+        )?;
+        require(
             raft.region_split_size <= raft.region_size_max && raft.region_split_size.0 > 0,
             "raft.region-split-size must be between 1B and raft.region-size-max",
         )?;
@@ -362,5 +369,6 @@ mod tests {
         assert!(from_toml("[raft]\nteck = '1s'").unwrap_err().0.contains("teck"));
         assert!(from_toml("[raft]\ntick = '1 fortnight'").unwrap_err().0.contains("fortnight"));
         assert!(from_toml("[raft]\nelection-ticks = 3").unwrap_err().0.contains("election-ticks"));
+        assert!(from_toml("[raft]\nsnapshot-rate = '100B'").unwrap_err().0.contains("snapshot-rate"));
     }
 }

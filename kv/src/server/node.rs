@@ -55,6 +55,8 @@ use crate::copr::spill::SpillFiles;
 use crate::engine::{self, Engine, RaftLog};
 use crate::import::Importer;
 use crate::pd_client::{self, PdClient};
+use crate::raftstore::clock::MonotonicClock;
+use crate::raftstore::pacer::Pacer;
 use crate::raftstore::store::bootstrap;
 use crate::raftstore::{RaftKv, RaftStore, StoreOptions};
 use crate::txn::gc::{GcWorker, gc_rule_for};
@@ -178,7 +180,7 @@ impl StoreNode {
                 engine: engine.clone(),
                 raft_log: raft_log.clone(),
                 pd: Arc::clone(&pd),
-                transport: Arc::new(RaftClient::new(Arc::clone(&pd))),
+                transport: Arc::new(RaftClient::new(Arc::clone(&pd), config.raft.snapshot_rate)),
                 start_time_s: start_time_s as u32,
             };
             // Register before the threads start, because PD rejects heartbeats from unknown stores.
@@ -300,6 +302,7 @@ impl StoreNode {
         let receiver = Arc::new(RaftMessageReceiver {
             raft: Arc::clone(&self.raft),
             stop: self.server_tasks.lock().stop.subscribe(),
+            snapshot_pacer: Pacer::new(MonotonicClock::system(), self.config.raft.snapshot_rate.bytes()),
         });
         let routes = tonic::service::Routes::new(GrpcService::server(self.service.clone(), receiver))
             .add_service(GrpcService::import_server(self.service.clone()))
@@ -435,6 +438,7 @@ fn store_meta(config: &Config, store_id: StoreId, start_timestamp: i64) -> metap
 struct RaftMessageReceiver {
     raft: Arc<RaftStore>,
     stop: watch::Receiver<bool>,
+    snapshot_pacer: Pacer,
 }
 
 impl RaftMessageReceiver {
@@ -480,6 +484,12 @@ impl RaftReceiver for RaftMessageReceiver {
                 drop(tx);
                 tokio::time::sleep(SNAPSHOT_REFUSAL_DELAY).await;
                 return Err(Status::resource_exhausted("the store's disk is full"));
+            }
+            // A snapshot has its own connection, so this does not delay Raft messages.
+            self.snapshot_pacer.charge(chunk.data.len() as u64, Duration::ZERO);
+            let delay = self.snapshot_pacer.delay();
+            if !delay.is_zero() {
+                tokio::time::sleep(delay).await;
             }
             if tx.send(chunk.data).await.is_err() {
                 break;

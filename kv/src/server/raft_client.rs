@@ -21,8 +21,11 @@ use tokio::task::JoinHandle;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::transport::Channel;
 
+use crate::config::ByteSize;
 use crate::metrics;
 use crate::pd_client::PdClient;
+use crate::raftstore::clock::MonotonicClock;
+use crate::raftstore::pacer::Pacer;
 use crate::raftstore::{RaftRouter, RaftTransport, SnapshotSource};
 
 /// Maximum number of messages queued for one store.
@@ -50,6 +53,7 @@ struct Inner {
     router: Mutex<Option<RaftRouter>>,
     stores: Mutex<AHashMap<StoreId, Connection>>,
     snapshots: Arc<Semaphore>,
+    snapshot_pacer: Arc<Pacer>,
 }
 
 struct Connection {
@@ -58,16 +62,17 @@ struct Connection {
 }
 
 impl RaftClient {
-    /// Creates a transport that resolves addresses through PD. Must be called within the tokio runtime that
-    /// will send the messages.
+    /// Creates a transport that resolves addresses through PD, and sends `snapshot_rate` bytes of snapshots per
+    /// second. Must be called within the tokio runtime that will send the messages.
     #[must_use]
-    pub fn new(pd: Arc<dyn PdClient>) -> Self {
+    pub fn new(pd: Arc<dyn PdClient>, snapshot_rate: ByteSize) -> Self {
         let inner = Inner {
             pd,
             runtime: tokio::runtime::Handle::current(),
             router: Mutex::default(),
             stores: Mutex::default(),
             snapshots: Arc::new(Semaphore::new(SNAPSHOTS_MAX)),
+            snapshot_pacer: Arc::new(Pacer::new(MonotonicClock::system(), snapshot_rate.bytes())),
         };
         Self { inner: Arc::new(inner) }
     }
@@ -114,10 +119,10 @@ impl RaftTransport for RaftClient {
             router.snapshot_sent(region_id, peer_id, false);
             return;
         };
-        let pd = Arc::clone(&self.inner.pd);
+        let (pd, pacer) = (Arc::clone(&self.inner.pd), Arc::clone(&self.inner.snapshot_pacer));
         self.inner.runtime.spawn(async move {
             let start = Instant::now();
-            let sent = send_snapshot(pd, store_id, message, source).await;
+            let sent = send_snapshot(pd, pacer, store_id, message, source).await;
             match &sent {
                 Ok(()) => {
                     metrics::SNAPSHOTS_SENT.inc();
@@ -256,9 +261,10 @@ fn describe_stream_end(result: StreamResult) -> String {
     }
 }
 
-/// Streams a snapshot's chunks as fast as the receiver accepts them.
+/// Streams a snapshot's chunks as fast as the pacer allows and the receiver accepts them.
 async fn send_snapshot(
     pd: Arc<dyn PdClient>,
+    pacer: Arc<Pacer>,
     store_id: StoreId,
     message: RaftMessage,
     source: SnapshotSource,
@@ -272,6 +278,8 @@ async fn send_snapshot(
         }
         for chunk in source.chunks() {
             let data = chunk.map_err(|e: crate::engine::Error| e.to_string())?;
+            pacer.charge(data.len() as u64, Duration::ZERO);
+            std::thread::sleep(pacer.delay());
             if tx.blocking_send(SnapshotChunk { data, ..Default::default() }).is_err() {
                 break;
             }

@@ -7,6 +7,7 @@ use crate::support::MemoryPd;
 use crate::support::cluster::wait_until;
 use bytes::Bytes;
 use raft::eraftpb::ConfChangeType;
+use rutile_kv::config::ByteSize;
 use rutile_kv::engine::Cf;
 use rutile_kv::pd_client::PdClient;
 use rutile_kv::raftstore::{Modify, RaftKv, WriteData};
@@ -14,7 +15,7 @@ use rutile_kv::server::node::StoreNode;
 use rutile_proto::metapb;
 
 async fn start(dir: &Path, pd: &MemoryPd) -> StoreNode {
-    crate::support::nodes::start_node(dir, pd, |_| ()).await
+    crate::support::nodes::start_node(dir, pd, |config| config.raft.snapshot_rate = ByteSize::mib(4)).await
 }
 
 async fn put(nodes: &[Option<StoreNode>], key: &str, value: &[u8]) {
