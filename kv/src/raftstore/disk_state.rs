@@ -11,8 +11,8 @@
 //!
 //! A leader enforces the *region's level*: its own, or that of the followers that it needs for a majority if they are
 //! fuller. Followers report their level in responses, and learn the region's from appends. A follower that is fuller than
-//! its region accepts only a trickle of entries. Below the reserve it accepts no snapshot, and when exhausted no entry.
-//! Reads and range destruction are always allowed.
+//! its region accepts only a trickle of entries. Below the reserve it accepts only snapshots that shrink its
+//! replica, and when exhausted no entry. Reads and range destruction are always allowed.
 //!
 //! Invariant: a level only decides whether a proposal is refused before Raft, or an append is dropped as if it were lost.
 //! An outdated one is therefore harmless, and every store protects its own last quarter.
@@ -194,20 +194,18 @@ impl DiskState {
         levels.pop().filter(|fullest| fullest.0 > own.0).unwrap_or(own)
     }
 
-    /// Returns whether replication may write more data, and counts it. A peer that catches up could otherwise use up the
-    /// reserve between two refreshes.
-    pub(crate) fn admit(&self, bytes: usize) -> bool {
-        self.has_space(false)
-            && self.admitted.fetch_add(bytes as u64, Ordering::Relaxed) <= self.usable_bytes()
+    /// Returns whether replication may write more data without the disk getting fuller than `level_max`, and counts it. A
+    /// peer that catches up could otherwise use up the reserve between two refreshes.
+    pub(crate) fn admit(&self, level_max: DiskLevel, bytes: usize) -> bool {
+        let room = self.available.load(Ordering::Relaxed).saturating_sub(self.floor_bytes(level_max));
+        self.level() <= level_max && self.admitted.fetch_add(bytes as u64, Ordering::Relaxed) <= room
     }
 
     /// Returns whether a follower may append entries of this size, and counts them if so.
     pub(crate) fn admit_entries(&self, region_level: DiskLevel, bytes: impl FnOnce() -> usize) -> bool {
         if self.level() <= region_level && self.has_space(true) {
-            let floor = self.floor_bytes(region_level);
-            let room = self.available.load(Ordering::Relaxed).saturating_sub(floor);
             // An entry is written to the Raft log, and again to an SST file.
-            return self.admitted.fetch_add(2 * bytes() as u64, Ordering::Relaxed) <= room;
+            return self.admit(region_level, 2 * bytes());
         }
         let is_admitted = self.has_space(true) && self.trickle.load(Ordering::Relaxed) > 0;
         if is_admitted {
@@ -270,10 +268,12 @@ mod tests {
     fn burst_between_refreshes_stops_at_the_reserve() {
         let disk = DiskState::new(1000);
         disk.refresh(1500, SECOND);
-        assert!(disk.admit(300) && disk.admit_entries(Normal, || 150));
-        assert!(!disk.admit(1) && !disk.admit_entries(Normal, || 1));
+        assert!(disk.admit(Normal, 300) && disk.admit_entries(Normal, || 150));
+        assert!(!disk.admit(Normal, 1) && !disk.admit_entries(Normal, || 1));
         disk.refresh(1200, SECOND);
-        assert!(disk.admit(1));
+        assert!(disk.admit(Normal, 1));
+        disk.refresh(700, SECOND);
+        assert!(!disk.admit(Normal, 1) && disk.admit(Low, 201) && !disk.admit(Low, 1));
     }
 
     #[test]

@@ -31,7 +31,7 @@ use rutile_net::progress::StoreProgress;
 use rutile_net::{AccessPolicy, Vitals};
 use rutile_proto::deadlock::deadlock_server::DeadlockServer;
 use rutile_proto::health::health_server::HealthServer;
-use rutile_proto::ids::StoreId;
+use rutile_proto::ids::{RegionId, StoreId};
 use rutile_proto::metapb;
 use rutile_proto::raft_serverpb::{Done, RaftMessage, SnapshotChunk};
 use rutile_proto::release::Release;
@@ -71,6 +71,8 @@ const LEADER_TRANSFER_POLL_INTERVAL: Duration = Duration::from_millis(50);
 const CONCURRENT_TRANSFERS_MAX: usize = 1024;
 /// Delay before a snapshot is refused for lack of space, because its sender tries again at once.
 const SNAPSHOT_REFUSAL_DELAY: Duration = Duration::from_secs(2);
+/// Average rate at which a full store receives snapshots that turn out not to shrink their replicas.
+const REFUSED_SNAPSHOT_BYTES_PER_SECOND: u64 = 4 << 20;
 const PD_SYNC_POLL_INTERVAL: Duration = Duration::from_millis(2);
 
 /// An error that prevents a store from starting or serving. Displays as one line for the user.
@@ -303,6 +305,7 @@ impl StoreNode {
             raft: Arc::clone(&self.raft),
             stop: self.server_tasks.lock().stop.subscribe(),
             snapshot_pacer: Pacer::new(MonotonicClock::system(), self.config.raft.snapshot_rate.bytes()),
+            refusal_pacer: Pacer::new(MonotonicClock::system(), REFUSED_SNAPSHOT_BYTES_PER_SECOND),
         });
         let routes = tonic::service::Routes::new(GrpcService::server(self.service.clone(), receiver))
             .add_service(GrpcService::import_server(self.service.clone()))
@@ -439,6 +442,8 @@ struct RaftMessageReceiver {
     raft: Arc<RaftStore>,
     stop: watch::Receiver<bool>,
     snapshot_pacer: Pacer,
+    /// Charged with what was received of the snapshots that were refused.
+    refusal_pacer: Pacer,
 }
 
 impl RaftMessageReceiver {
@@ -449,6 +454,17 @@ impl RaftMessageReceiver {
             message = stream.message() => message,
             _ = stop.wait_for(|stop| *stop) => Ok(None),
         }
+    }
+
+    /// Returns the size up to which a full store receives a snapshot of a region: half that of its replica. A replica that
+    /// has missed a deletion can free its space in no other way. The size of a snapshot is known only at its end, because
+    /// the sender's files may still hold the deleted data.
+    async fn shrinking_bytes_max(&self, region_id: RegionId) -> u64 {
+        if self.raft.has_disk_space() || !self.refusal_pacer.delay().is_zero() {
+            return 0;
+        }
+        let raft = Arc::clone(&self.raft);
+        tokio::task::spawn_blocking(move || raft.replica_size_bytes(region_id) / 2).await.unwrap_or(0)
     }
 }
 
@@ -473,20 +489,24 @@ impl RaftReceiver for RaftMessageReceiver {
         let head = head.ok_or_else(|| {
             Status::invalid_argument("the first snapshot chunk must contain the raft message")
         })?;
+        let (shrinking_bytes_max, mut received) = (self.shrinking_bytes_max(head.region_id()).await, 0_u64);
         let (tx, mut rx) = tokio::sync::mpsc::channel(4);
         let router = self.raft.router();
         let writer = tokio::task::spawn_blocking(move || {
             router.receive_snapshot(head, std::iter::from_fn(|| rx.blocking_recv()))
         });
         while let Some(chunk) = self.next(&mut chunks).await? {
-            if !self.raft.admit_snapshot_chunk(chunk.data.len()) {
+            let bytes = chunk.data.len() as u64;
+            if !self.raft.admit_snapshot_chunk(chunk.data.len(), received + bytes <= shrinking_bytes_max) {
+                self.refusal_pacer.charge(received, Duration::ZERO);
                 // The writer sees the end of its input, and removes its files.
                 drop(tx);
                 tokio::time::sleep(SNAPSHOT_REFUSAL_DELAY).await;
                 return Err(Status::resource_exhausted("the store's disk is full"));
             }
+            received += bytes;
             // A snapshot has its own connection, so this does not delay Raft messages.
-            self.snapshot_pacer.charge(chunk.data.len() as u64, Duration::ZERO);
+            self.snapshot_pacer.charge(bytes, Duration::ZERO);
             let delay = self.snapshot_pacer.delay();
             if !delay.is_zero() {
                 tokio::time::sleep(delay).await;

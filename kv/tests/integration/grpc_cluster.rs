@@ -7,7 +7,8 @@ use crate::support::MemoryPd;
 use crate::support::cluster::wait_until;
 use bytes::Bytes;
 use raft::eraftpb::ConfChangeType;
-use rutile_kv::config::ByteSize;
+use rand::RngCore;
+use rutile_kv::config::{ByteSize, Config};
 use rutile_kv::engine::Cf;
 use rutile_kv::pd_client::PdClient;
 use rutile_kv::raftstore::{Modify, RaftKv, WriteData};
@@ -94,4 +95,45 @@ async fn three_nodes_replicate_over_the_network() {
     for node in nodes.into_iter().flatten() {
         node.shutdown().await;
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn full_store_accepts_a_snapshot_that_shrinks_its_replica() {
+    let pd = MemoryPd::new(7);
+    let dirs: Vec<_> = (0..2).map(|_| tempfile::tempdir().unwrap()).collect();
+    let nodes = [Some(start(dirs[0].path(), &pd).await)];
+    let (leader, learner) = (nodes[0].as_ref().unwrap(), start(dirs[1].path(), &pd).await);
+    let (store, region) = (leader.raft(), leader.raft().region_by_key(b"").unwrap());
+    let id = pd.alloc_ids(1).await.unwrap();
+    let peer = metapb::Peer { id, store_id: learner.store_id().get(), ..Default::default() };
+    while store.change_peers(region.id(), None, vec![(ConfChangeType::AddLearnerNode, peer)]).await.is_err() {
+        tokio::time::sleep(Duration::from_millis(10)).await;
+    }
+    let (keys, mut value) = ((0..40).map(|i| format!("k{i}")).collect::<Vec<_>>(), vec![0_u8; 20_000]);
+    for key in &keys {
+        rand::rng().fill_bytes(&mut value);
+        put(&nodes, key, &value).await;
+    }
+    wait_value(&learner, "k39", &value).await;
+    let engine = learner.raft().engine().downgrade();
+    learner.shutdown().await;
+    drop(learner);
+    wait_until("the engine is closed", || engine.upgrade().is_none()).await;
+
+    for key in &keys {
+        put(&nodes, key, b"small").await;
+    }
+    store.engine().flush().unwrap();
+    store.truncate_logs();
+    put(&nodes, "cut", b"v").await;
+    let full_disk = |config: &mut Config| {
+        config.engine.write_buffer_size = ByteSize::mib(4);
+        config.raft.disk_reserve = Some(ByteSize::mib(128));
+        config.raft.disk_capacity = Some(ByteSize::mib(128));
+    };
+    let learner = crate::support::nodes::start_node(dirs[1].path(), &pd, full_disk).await;
+    assert!(!learner.raft().has_disk_space());
+    wait_value(&learner, "k39", b"small").await;
+    learner.shutdown().await;
+    leader.shutdown().await;
 }

@@ -286,10 +286,20 @@ impl RaftStore {
         !self.has_disk_space() || self.ctx.disk.has_full_peers()
     }
 
-    /// Returns whether the disk has space for a chunk of a snapshot, and counts the chunk as written.
+    /// Returns whether the disk has space for a chunk of a snapshot, and counts the chunk as written. A snapshot that
+    /// shrinks its replica may use half of the reserve.
     #[must_use]
-    pub fn admit_snapshot_chunk(&self, bytes: usize) -> bool {
-        self.ctx.disk.admit(bytes)
+    pub fn admit_snapshot_chunk(&self, bytes: usize, is_shrinking: bool) -> bool {
+        self.ctx.disk.admit(if is_shrinking { DiskLevel::Low } else { DiskLevel::Normal }, bytes)
+    }
+
+    /// Returns the approximate size of a region's data in the SST files, or 0 if it has no replica here. Blocks.
+    #[must_use]
+    pub fn replica_size_bytes(&self, region_id: RegionId) -> u64 {
+        self.ctx.registry.get(region_id).map_or(0, |handle| {
+            let (start, end) = data_range(&handle.delegate().region);
+            self.ctx.engine.approximate_size_bytes(&start, &end)
+        })
     }
 
     /// Returns the router for messages from other stores.
