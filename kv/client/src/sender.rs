@@ -123,6 +123,7 @@ fn classify_region_error(error: &mut errorpb::Error) -> RegionErrorAction {
     }
     if error.raft_entry_too_large.is_some()
         || error.disk_full.is_some()
+        || error.data_lost
         || error.flashback_in_progress.is_some()
         || error.flashback_not_prepared.is_some()
     {
@@ -676,5 +677,7 @@ mod tests {
         let mut large =
             errorpb::Error { raft_entry_too_large: Some(Default::default()), ..Default::default() };
         assert_eq!(classify_region_error(&mut large), RegionErrorAction::Fail);
+        let mut lost = errorpb::Error { data_lost: true, ..Default::default() };
+        assert_eq!(classify_region_error(&mut lost), RegionErrorAction::Fail);
     }
 }

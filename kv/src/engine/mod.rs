@@ -21,7 +21,7 @@ mod zeroed_fs;
 
 pub use self::compaction_filter::{GcFilter, GcRule, WriteRecordKind};
 pub use self::crash_image::CrashImage;
-pub use error::{Error, Result};
+pub use error::{Error, Result, sst_numbers};
 pub use raft_log::{RaftLog, RaftLogBatch};
 pub use recent_versions::FileSet;
 pub use reclaim::DataRange;

@@ -186,7 +186,7 @@ impl EngineSnapshot {
             ffi::rocksdb_readoptions_destroy(options);
             failure
         };
-        failure.map(Error::Rocks).inspect(|error| inner.poison(error)).map_or(Ok(()), Err)
+        failure.map(Error::from_rocks_text).inspect(|error| inner.poison(error)).map_or(Ok(()), Err)
     }
 }
 

@@ -6,7 +6,7 @@
 //! of each region's log.
 
 use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
 
 use bytes::Bytes;
@@ -44,6 +44,8 @@ pub(super) struct Inner {
     /// Number of flushes started by [`Engine::flush_shared`], and the lock that serializes them.
     flushes: (AtomicU64, Mutex<()>),
     failure: Mutex<Option<Error>>,
+    /// See [`Engine::is_halted`].
+    is_halted: AtomicBool,
     on_failure: Mutex<Option<Box<dyn Fn(&Error) + Send>>>,
     /// See [`Engine::stall_disk_reads`].
     #[cfg(test)]
@@ -89,6 +91,14 @@ impl Inner {
             }
         }
     }
+
+    /// Poisons the engine with an error after which nothing more may be applied, and returns that error.
+    pub(super) fn halt(&self, error: impl Into<Error>) -> Error {
+        let error = error.into();
+        self.is_halted.store(true, Ordering::SeqCst);
+        self.poison(&error);
+        error
+    }
 }
 
 impl Engine {
@@ -120,6 +130,7 @@ impl Engine {
             dir: dir.to_owned(),
             flushes: (AtomicU64::new(0), Mutex::new(())),
             failure: Mutex::new(None),
+            is_halted: AtomicBool::new(false),
             on_failure: Mutex::new(None),
             #[cfg(test)]
             disk_gate: Mutex::new(()),
@@ -151,9 +162,16 @@ impl Engine {
         self.inner.failure.lock().clone()
     }
 
-    /// Marks the engine as failed, which stops the store.
+    /// Marks the engine as failed and halted, which stops the store.
     pub fn fail(&self, error: Error) {
-        self.inner.poison(&error);
+        self.inner.halt(error);
+    }
+
+    /// Returns whether a failure keeps the store from applying entries. After one that has only affected reads, the
+    /// store can go on until it has handed over its work, and can stop cleanly.
+    #[must_use]
+    pub fn is_halted(&self) -> bool {
+        self.inner.is_halted.load(Ordering::SeqCst)
     }
 
     /// Returns the data directory.
@@ -208,7 +226,7 @@ impl Engine {
     pub fn write(&self, batch: WriteBatch) -> Result<()> {
         let mut options = WriteOptions::default();
         options.disable_wal(true);
-        self.inner.db.write_opt(batch.batch, &options).map_err(|e| self.inner.read_failed(e))?;
+        self.inner.db.write_opt(batch.batch, &options).map_err(|e| self.inner.halt(e))?;
         for range in batch.deleted {
             self.inner.deleted.push(range);
         }
@@ -224,21 +242,21 @@ impl Engine {
         let handles = Cf::ALL.map(|cf| self.inner.handle(cf));
         let mut options = FlushOptions::default();
         options.set_wait(true);
-        self.inner.db.flush_cfs_opt(&handles, &options).map_err(|e| self.inner.read_failed(e))
+        self.inner.db.flush_cfs_opt(&handles, &options).map_err(|e| self.inner.halt(e))
     }
 
     /// Like [`Engine::flush`], but all callers that arrive during one flush share the next one.
     ///
     /// # Errors
     ///
-    /// Fails if the flush fails or the engine has already failed.
+    /// Fails if the flush fails or the engine has halted.
     pub fn flush_shared(&self) -> Result<()> {
         let (started, flush_lock) = &self.inner.flushes;
         let started_before = started.load(Ordering::SeqCst);
         let _guard = flush_lock.lock();
         if started.load(Ordering::SeqCst) > started_before {
             // Another flush started after this call began and has finished, so it covers all earlier writes.
-            return self.failure().map_or(Ok(()), Err);
+            return self.failure().filter(|_| self.is_halted()).map_or(Ok(()), Err);
         }
         started.fetch_add(1, Ordering::SeqCst);
         self.flush()
@@ -253,10 +271,7 @@ impl Engine {
         let mut batch = self.batch();
         for cf in Cf::DATA {
             let handle = self.inner.handle(cf);
-            self.inner
-                .db
-                .delete_file_in_range_cf(handle, start, end)
-                .map_err(|e| self.inner.read_failed(e))?;
+            self.inner.db.delete_file_in_range_cf(handle, start, end).map_err(|e| self.inner.halt(e))?;
             batch.delete_range(cf, start, end);
         }
         self.write(batch)?;

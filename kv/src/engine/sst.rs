@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use rocksdb::{IngestExternalFileOptions, Options, SstFileWriter};
 
 use super::rocks::{self, Inner};
-use super::{Cf, Engine, Error, Result};
+use super::{Cf, Engine, Error, Result, sst_numbers};
 
 /// Options for writing an SST file of one column family.
 pub struct SstOptions(Options);
@@ -35,7 +35,12 @@ impl Engine {
             options.set_move_files(true);
             let inner: &Inner = &self.inner;
             let ingest = || inner.db.ingest_external_file_cf_opts(inner.handle(*cf), &options, vec![&link]);
-            inner.ingested.during(ingest).map_err(|e| inner.read_failed(e))?;
+            inner.ingested.during(ingest).map_err(|e| match Error::from(e) {
+                Error::Corruption(text) if sst_numbers(&text).is_empty() => {
+                    inner.halt(Error::Corruption(format!("{}: {text}", path.display())))
+                }
+                error => inner.halt(error),
+            })?;
         }
         Ok(())
     }

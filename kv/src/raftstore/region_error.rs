@@ -4,6 +4,8 @@ use rutile_proto::errorpb::{self, Error};
 use rutile_proto::ids::{PeerId, RegionId, StoreId};
 use rutile_proto::metapb;
 
+use crate::engine;
+
 /// This store has no such region.
 pub fn region_not_found(region_id: RegionId) -> Error {
     Error {
@@ -133,4 +135,10 @@ pub fn undetermined(reason: &str) -> Error {
 /// An error without a specific field. Clients reload the region and retry.
 pub fn other(message: impl Into<String>) -> Error {
     Error { message: message.into(), ..Default::default() }
+}
+
+/// This replica cannot read its data. Clients retry until another one leads, unless no other has the data.
+pub fn from_engine(error: &engine::Error) -> Error {
+    let data_lost = matches!(error, engine::Error::Lost { is_final: true, .. });
+    Error { data_lost, ..other(error.to_string()) }
 }

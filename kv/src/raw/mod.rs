@@ -19,6 +19,8 @@ pub(crate) use store::batch_scan_ranges;
 
 use rutile_proto::errorpb;
 
+use crate::raftstore::region_error;
+
 /// Result of a raw command.
 pub type Result<T> = std::result::Result<T, Error>;
 
@@ -28,9 +30,6 @@ pub enum Error {
     /// The region cannot serve the request. The client should refresh its routing and retry.
     #[error("region: {}", .0.message)]
     Region(Box<errorpb::Error>),
-    /// The engine failed.
-    #[error(transparent)]
-    Engine(#[from] crate::engine::Error),
     /// The request is not valid for this API version.
     #[error("{0}")]
     InvalidRequest(String),
@@ -39,5 +38,11 @@ pub enum Error {
 impl From<errorpb::Error> for Error {
     fn from(e: errorpb::Error) -> Self {
         Error::Region(Box::new(e))
+    }
+}
+
+impl From<crate::engine::Error> for Error {
+    fn from(e: crate::engine::Error) -> Self {
+        Error::Region(Box::new(region_error::from_engine(&e)))
     }
 }

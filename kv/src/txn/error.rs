@@ -6,6 +6,7 @@ use rutile_proto::ids::Timestamp;
 use rutile_proto::kvrpcpb::{self, KeyError, LockInfo, write_conflict::Reason};
 
 use crate::mvcc;
+use crate::raftstore::region_error;
 
 /// Result of a transactional command.
 pub type Result<T> = std::result::Result<T, Error>;
@@ -29,9 +30,9 @@ pub enum Error {
     /// The region cannot serve the request. The client should refresh its routing and retry.
     #[error("region: {}", .0.message)]
     Region(Box<errorpb::Error>),
-    /// A conflicting lock or a storage failure.
+    /// A conflicting lock or a malformed record.
     #[error(transparent)]
-    Mvcc(#[from] mvcc::Error),
+    Mvcc(mvcc::Error),
     /// A newer version exists. The client should retry with a newer timestamp.
     #[error("write conflict with commit_ts {}", .0.conflict_commit_ts)]
     WriteConflict(Box<WriteConflictInfo>),
@@ -98,9 +99,19 @@ impl From<errorpb::Error> for Error {
     }
 }
 
+/// A command reads before it proposes, so another replica can safely repeat one whose read has failed.
 impl From<crate::engine::Error> for Error {
     fn from(e: crate::engine::Error) -> Self {
-        Error::Mvcc(e.into())
+        Error::Region(Box::new(region_error::from_engine(&e)))
+    }
+}
+
+impl From<mvcc::Error> for Error {
+    fn from(e: mvcc::Error) -> Self {
+        match e {
+            mvcc::Error::Engine(e) => Error::from(e),
+            e => Error::Mvcc(e),
+        }
     }
 }
 
@@ -199,5 +210,21 @@ impl Error {
             | Error::InvalidRequest(_) => e.abort = text,
         }
         e
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::engine;
+
+    #[test]
+    fn failed_reads_are_retried_elsewhere_unless_the_data_is_lost() {
+        let is_lost =
+            |error: engine::Error| Error::from(mvcc::Error::Engine(error)).split().unwrap_err().data_lost;
+        let lost = |is_final: bool| engine::Error::Lost { what: "a key".to_owned(), is_final };
+        assert!(!is_lost(engine::Error::Corruption("a bad block".to_owned())));
+        assert!(!is_lost(lost(false)));
+        assert!(is_lost(lost(true)));
     }
 }

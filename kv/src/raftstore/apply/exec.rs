@@ -132,11 +132,14 @@ impl Applier {
                     self.set_data_key(key);
                     if cf == Cf::Write && recorder.checks_commits() {
                         // A record at a resolved timestamp is in the engine, not in the batch.
-                        let stored = || {
-                            // A failing engine has already reported the error to the node, and proves nothing.
-                            let stored = self.engine.get(cf, &self.key_buffer);
-                            self.failed |= stored.is_err();
-                            stored.unwrap_or_else(|_| Some(value.to_vec().into()))
+                        let stored = || match self.engine.get(cf, &self.key_buffer) {
+                            Ok(stored) => stored,
+                            Err(error) => {
+                                self.failed = true;
+                                self.engine.fail(error);
+                                // A failing engine proves nothing.
+                                Some(value.to_vec().into())
+                            }
                         };
                         delegate.handle.changes.check_commit(&delegate.region, key, value, stored);
                     }
@@ -152,9 +155,11 @@ impl Applier {
                 }
                 ModifyRef::DeleteVersions(key) => {
                     deletes_data = true;
-                    // A failing engine has already reported the error to the node.
                     let versions = self.engine.versions_from(&key::data_key(key));
-                    self.failed |= versions.is_err();
+                    if let Err(error) = &versions {
+                        self.failed = true;
+                        self.engine.fail(error.clone());
+                    }
                     for version in versions.unwrap_or_default() {
                         delegate.records.record(&delegate.handle, Cf::Write, &version[1..], None);
                         self.batch.delete(Cf::Write, &version);

@@ -263,7 +263,10 @@ impl PeerStorage {
     /// Reads entries from disk, starting at `low`, and at least one.
     fn read(&self, low: u64, high: u64, max_size: u64) -> Result<Vec<Entry>> {
         let bytes_max = usize::try_from(max_size).ok();
-        let entries = self.log.entries(self.region_id, low, high, bytes_max).map_err(storage_error)?;
+        let entries = self
+            .log
+            .entries(self.region_id, low, high, bytes_max)
+            .map_err(|error| self.read_failed(error))?;
         if entries.first().is_none_or(|e| e.index != low) {
             return Err(Error::Store(StorageError::Unavailable));
         }
@@ -290,10 +293,13 @@ impl PeerStorage {
         let first = self.cache.front()?.index;
         self.cache.get(usize::try_from(index.checked_sub(first)?).ok()?)
     }
-}
 
-fn storage_error(e: engine::Error) -> Error {
-    Error::Store(StorageError::Other(Box::new(e)))
+    /// Stops the store after a failed read of the log, and returns the error for Raft. Raft panics on it, so the failure
+    /// must be recorded first.
+    fn read_failed(&self, error: engine::Error) -> Error {
+        self.engine.fail(error.clone());
+        Error::Store(StorageError::Other(Box::new(error)))
+    }
 }
 
 impl Storage for PeerStorage {
@@ -323,7 +329,15 @@ impl Storage for PeerStorage {
             let end = high.min(cached_from);
             // Only appends to followers can be postponed.
             entries = match &self.catch_up.pacer {
-                Some(pacer) if context.can_async() => self.read_paced(pacer, low, end, max_size)?,
+                Some(pacer) if context.can_async() => {
+                    // The store is stopping after a failed read, and Raft need not panic.
+                    self.read_paced(pacer, low, end, max_size).map_err(|error| match error {
+                        Error::Store(StorageError::Other(_)) => {
+                            Error::Store(StorageError::LogTemporarilyUnavailable)
+                        }
+                        error => error,
+                    })?
+                }
                 _ => self.read(low, end, max_size)?,
             };
         }
@@ -361,7 +375,7 @@ impl Storage for PeerStorage {
         if index == index_read {
             return Ok(term);
         }
-        let term = self.stored_term(index).map_err(storage_error)?;
+        let term = self.stored_term(index).map_err(|error| self.read_failed(error))?;
         if index <= self.hard_state.commit {
             self.catch_up.term_read.set((index, term));
         }
@@ -378,9 +392,9 @@ impl Storage for PeerStorage {
 
     /// Taking an engine snapshot is cheap; its data is read while it is being sent.
     fn snapshot(&self, request_index: u64, to: u64) -> Result<Snapshot> {
-        let generated = SnapshotSource::take(&self.engine, self.region_id).map_err(storage_error)?;
-        match generated {
-            Some((source, snapshot)) if snapshot.get_metadata().index >= request_index => {
+        // Raft would panic on any other error, and the engine has reported a failed read itself.
+        match SnapshotSource::take(&self.engine, self.region_id) {
+            Ok(Some((source, snapshot))) if snapshot.get_metadata().index >= request_index => {
                 let mut snapshots = self.snapshots.lock();
                 snapshots.retain(|(peer_id, _)| *peer_id != PeerId(to));
                 snapshots.push((PeerId(to), source));

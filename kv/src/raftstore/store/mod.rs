@@ -309,9 +309,10 @@ impl RaftStore {
     }
 
     /// Delivers a Raft message from another store. It is dropped if its thread is stalled, because that thread's queue
-    /// would grow without a bound.
+    /// would grow without a bound, and if the engine has halted.
     pub fn step(&self, message: RaftMessage) {
-        if self.ctx.thread_stalled_for(self.ctx.thread_of(message.region_id())) >= STALL {
+        let is_stalled = self.ctx.thread_stalled_for(self.ctx.thread_of(message.region_id())) >= STALL;
+        if is_stalled || self.ctx.engine.is_halted() {
             metrics::RAFT_MESSAGES_DROPPED.inc();
             return;
         }

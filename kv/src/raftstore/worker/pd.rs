@@ -85,11 +85,12 @@ fn store_stats(ctx: &StoreContext, start_time: u32, from: u64, to: u64) -> pdpb:
     metrics::LEADERS.with_label_values(&label).set(leaders as i64);
     metrics::RAFT_LOG_BYTES.with_label_values(&label).set(ctx.raft_log.used_size_bytes() as i64);
     let is_stalled = ctx.is_stalled();
+    let has_failed = ctx.engine.failure().is_some();
     pdpb::StoreStats {
         store_id: ctx.store_id.get(),
         capacity: disk::capacity_bytes(ctx),
         available: ctx.disk.usable_bytes(),
-        is_busy: is_stalled || ctx.disk.is_slow() || !ctx.disk.has_space(false),
+        is_busy: is_stalled || has_failed || ctx.disk.is_slow() || !ctx.disk.has_space(false),
         is_stalled,
         region_count: handles.len() as u32,
         start_time,

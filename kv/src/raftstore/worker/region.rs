@@ -81,14 +81,13 @@ impl RegionWorker {
             }
             RegionTask::Hash(task) => {
                 let (region_id, index) = (task.region.id(), task.index);
-                let (hash, result) = match hash(&task) {
-                    // The safe point advanced, so compaction may have dropped hashed versions. Skip this
-                    // check.
-                    Ok(_) if self.engine.gc_rule().safe_point > task.gc_rule.safe_point => return true,
-                    Ok(hash) => (hash, Ok(())),
-                    Err(error) => (0, Err(error)),
-                };
-                (region_id, result, StoreMsg::HashComputed { region_id, index, hash })
+                // The engine has reported a failed read itself.
+                let Ok(hash) = hash(&task) else { return true };
+                if self.engine.gc_rule().safe_point > task.gc_rule.safe_point {
+                    // Compaction may have dropped hashed versions. Skip this check.
+                    return true;
+                }
+                (region_id, Ok(()), StoreMsg::HashComputed { region_id, index, hash })
             }
             RegionTask::Stop => return false,
         };
