@@ -11,7 +11,7 @@ use futures::future::{join_all, select_all};
 use rutile_base::supervisor;
 use rutile_catalog::peers::Peers;
 use rutile_client::Client;
-use rutile_kv::server::node::{self, StoreNode};
+use rutile_kv::server::node::{self, Failure, StoreNode};
 use rutile_server::status::ExtraMetrics;
 use rutile_server::status_port::StatusPort;
 use tokio::net::TcpListener;
@@ -171,10 +171,10 @@ impl Playground {
         Ok(Playground { pd, stores, sql, client, addresses, data_dir, _temporary: temporary })
     }
 
-    /// Resolves with the reason when a store has failed and the playground must be stopped.
-    pub async fn failed(&self) -> String {
-        let (reason, ..) = select_all(self.stores.iter().map(|store| Box::pin(store.failed()))).await;
-        reason
+    /// Resolves when a store has failed and the playground must be stopped.
+    pub async fn failed(&self) -> Failure {
+        let (failure, ..) = select_all(self.stores.iter().map(|store| Box::pin(store.failed()))).await;
+        failure
     }
 
     /// Returns an in-process client of the KV store.
@@ -281,6 +281,15 @@ pub fn store_error(error: &node::Error) -> Error {
         }
         other => Error::Kv(other.to_string()),
     }
+}
+
+/// Restarts a process that has shut down after a repairable failure of its store. Otherwise returns its result.
+pub(crate) fn restart_or_exit(failure: Option<Failure>) -> Result<()> {
+    let Some(Failure { reason, is_repairable }) = failure else { return Ok(()) };
+    if is_repairable {
+        supervisor::restart(&reason);
+    }
+    Err(Error::Kv(reason))
 }
 
 /// Returns the data directory, creating it if necessary.

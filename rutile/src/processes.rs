@@ -6,13 +6,13 @@ use std::sync::Arc;
 
 use rutile_client::{Client, Timestamp};
 use rutile_kv::pd_client::{GrpcPdClient, PdClient};
-use rutile_kv::server::node::StoreNode;
+use rutile_kv::server::node::{Failure, StoreNode};
 
 use crate::cli::{KvArgs, PdArgs, PlaygroundArgs, SqlArgs};
 use crate::config::{self, PlaygroundConfig};
-use crate::error::{Error, Result};
+use crate::error::Result;
 use crate::playground::{
-    Playground, SqlServer, join_host_port, prepare_dir, root_password_notice, store_error,
+    Playground, SqlServer, join_host_port, prepare_dir, restart_or_exit, root_password_notice, store_error,
 };
 use crate::ports::{self, Port};
 use crate::{logging, security, waiting};
@@ -32,14 +32,18 @@ pub async fn playground(args: &PlaygroundArgs) -> Result<()> {
     // `sql_host` needs no certificate, because the MySQL port has its own accounts and TLS.
     security::init_server_tls(&args.common, &[&join_host_port(&config.host, config.sql_port)])?;
     let mut signals = StopSignals::install()?;
+    // An ephemeral playground would come back empty.
+    let can_restart = !config.ephemeral;
     let playground = Playground::start(config).await?;
     println!("{}", playground.banner());
     let failure = tokio::select! {
         _ = signals.wait() => None,
-        reason = playground.failed() => Some(reason),
+        failure = playground.failed() => {
+            Some(Failure { is_repairable: failure.is_repairable && can_restart, ..failure })
+        }
     };
     signals.stop(playground.shutdown()).await;
-    failure.map_or(Ok(()), |reason| Err(Error::Kv(reason)))
+    restart_or_exit(failure)
 }
 
 /// Runs `rutile pd`.
@@ -109,16 +113,16 @@ pub async fn kv(args: &KvArgs) -> Result<()> {
     tracing::info!(%address, store = %store.store_id(), cluster = store.cluster_id(), "the store is ready");
     let failure = tokio::select! {
         _ = signals.wait() => None,
-        reason = store.failed() => Some(reason),
+        failure = store.failed() => Some(failure),
     };
     let stopping = async {
-        if failure.is_none() {
+        if failure.as_ref().is_none_or(|failure| failure.is_repairable) {
             store.transfer_leaders().await;
         }
         store.shutdown().await;
     };
     signals.stop(stopping).await;
-    failure.map_or(Ok(()), |reason| Err(Error::Kv(reason)))
+    restart_or_exit(failure)
 }
 
 /// Retries `connect` until PD answers. Returns `None` if a stop signal arrives first, and fails if a member runs an

@@ -11,6 +11,7 @@ mod load_split;
 pub mod node;
 pub mod raft_client;
 pub mod recover;
+pub mod salvage;
 pub mod service;
 pub mod status;
 pub mod store_client;

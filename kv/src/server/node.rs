@@ -15,6 +15,7 @@
 //! 2. Close the listeners and stop the Raft threads.
 //! 3. Flush the engine, and close the Raft logs with a clean-shutdown marker.
 
+use std::convert::Infallible;
 use std::fs::File;
 use std::net::SocketAddr;
 use std::path::Path;
@@ -47,7 +48,7 @@ use super::health::HealthService;
 use super::raft_client::RaftClient;
 use super::service::Service;
 use super::store_client::StoreClient;
-use super::{load_split, status};
+use super::{load_split, salvage, status};
 use crate::config::{Config, ConfigError};
 use crate::copr;
 use crate::copr::cache::ColumnCache;
@@ -74,6 +75,9 @@ const SNAPSHOT_REFUSAL_DELAY: Duration = Duration::from_secs(2);
 /// Average rate at which a full store receives snapshots that turn out not to shrink their replicas.
 const REFUSED_SNAPSHOT_BYTES_PER_SECOND: u64 = 4 << 20;
 const PD_SYNC_POLL_INTERVAL: Duration = Duration::from_millis(2);
+/// Interval at which a failed store gives away the leaderships that it has won again.
+const STEP_ASIDE_INTERVAL: Duration = Duration::from_secs(1);
+const HALT_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// An error that prevents a store from starting or serving. Displays as one line for the user.
 #[derive(Debug, thiserror::Error)]
@@ -103,6 +107,26 @@ pub enum Error {
     },
 }
 
+/// The reason why a running store must be stopped.
+#[derive(Clone, Debug, Default)]
+pub struct Failure {
+    /// One line for the user.
+    pub reason: String,
+    /// Whether the next start removes the cause, so that the process should restart.
+    pub is_repairable: bool,
+}
+
+impl Failure {
+    /// Notes an error in the store's directory, for the next start.
+    fn record(dir: &Path, error: &engine::Error) -> Failure {
+        let recorded = salvage::record(dir, error);
+        if let Err(error) = &recorded {
+            tracing::warn!(%error, "cannot note the failure in the data directory");
+        }
+        Failure { reason: error.to_string(), is_repairable: recorded.is_ok() && error.is_repairable() }
+    }
+}
+
 struct ServerTasks {
     tasks: Vec<JoinHandle<()>>,
     stop: watch::Sender<bool>,
@@ -118,7 +142,7 @@ pub struct StoreNode {
     service: Service,
     deadlocks: DeadlockServer<DeadlockService>,
     health: HealthService,
-    failed: watch::Receiver<Option<String>>,
+    failed: watch::Receiver<Option<Failure>>,
     server_tasks: Mutex<ServerTasks>,
     _findings: Registration,
     /// The data directory lock, held for the node's lifetime.
@@ -171,7 +195,8 @@ impl StoreNode {
             let OpenedStorage { lock, raft_log, engine } =
                 opened.unwrap_or_else(|e| std::panic::resume_unwind(e.into_panic()))?;
             let (failed_tx, failed) = watch::channel(None);
-            engine.on_failure(move |error| drop(failed_tx.send_replace(Some(error.to_string()))));
+            let dir = config.data_dir.clone();
+            engine.on_failure(move |error| drop(failed_tx.send_replace(Some(Failure::record(&dir, error)))));
             let ident = bootstrap::load_or_create_ident(&engine, &raft_log, &*pd).await?;
             let start_time_s = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_secs();
             let meta = store_meta(&config, ident.store_id(), start_time_s as i64);
@@ -352,12 +377,12 @@ impl StoreNode {
     }
 
     /// Transfers leadership to other stores before a planned shutdown, so that clients neither wait for
-    /// elections nor lose locks.
+    /// elections nor lose locks. A halted store cannot do so.
     pub async fn transfer_leaders(&self) {
         let deadline = Instant::now() + LEADER_TRANSFER_TIMEOUT;
         for round in 0.. {
             let candidates = self.raft.transfer_candidates(round);
-            if candidates.is_empty() || Instant::now() > deadline {
+            if candidates.is_empty() || Instant::now() > deadline || self.engine.is_halted() {
                 return tracing::info!(remaining = candidates.len(), "leader transfer finished");
             }
             let transfers: Vec<_> = candidates
@@ -371,11 +396,33 @@ impl StoreNode {
         }
     }
 
-    /// Waits until the store fails (corruption or an I/O error) and must be stopped. Returns the reason.
-    pub async fn failed(&self) -> String {
+    /// Keeps a failed store out of the way until it is shut down. It goes on voting, so that stores which fail together
+    /// keep their quorums, but leads nothing. It stops as soon as it can no longer apply entries.
+    pub async fn step_aside(&self) -> Infallible {
+        while !self.engine.is_halted() {
+            let give_way = async {
+                self.transfer_leaders().await;
+                tokio::time::sleep(STEP_ASIDE_INTERVAL).await;
+            };
+            let halted = async {
+                while !self.engine.is_halted() {
+                    tokio::time::sleep(HALT_POLL_INTERVAL).await;
+                }
+            };
+            tokio::select! {
+                () = give_way => {}
+                () = halted => {}
+            }
+        }
+        self.shutdown().await;
+        std::future::pending().await
+    }
+
+    /// Waits until the store fails (lost state or an I/O error) and must be stopped.
+    pub async fn failed(&self) -> Failure {
         let mut failed = self.failed.clone();
         match failed.wait_for(Option::is_some).await {
-            Ok(reason) => reason.clone().unwrap_or_default(),
+            Ok(failure) => failure.clone().unwrap_or_default(),
             Err(_) => std::future::pending().await,
         }
     }
@@ -395,9 +442,9 @@ impl StoreNode {
         }
         self.raft.stop().await;
         let (engine, raft_log) = (self.engine.clone(), self.raft_log.clone());
-        let closed = tokio::task::spawn_blocking(move || match engine.failure() {
-            Some(_) => Ok(()),
-            None => engine.flush().and_then(|()| raft_log.close()),
+        let closed = tokio::task::spawn_blocking(move || match engine.is_halted() {
+            true => Ok(()),
+            false => engine.flush().and_then(|()| raft_log.close()),
         });
         match closed.await {
             Ok(Ok(())) => tracing::info!(store_id = %self.store_id(), "store stopped"),

@@ -143,11 +143,14 @@ impl Node {
         Ok(Some(Node { pd, store, sql, heartbeats, catch_up }))
     }
 
-    /// Runs until a stop signal, a failure of the store or the node's removal, and then shuts down.
+    /// Runs until a stop signal, a failure of the store or the node's removal, and then shuts down. After a
+    /// repairable failure, it drains its clients like a node that is stopped, and restarts.
     async fn serve(mut self, mut signals: StopSignals) -> Result<()> {
         let (mode, failure) = tokio::select! {
             mode = signals.wait() => (mode, None),
-            reason = self.store.failed() => (StopMode::Quick, Some(reason)),
+            failure = self.store.failed() => {
+                (if failure.is_repairable { StopMode::Drain } else { StopMode::Quick }, Some(failure))
+            }
             removed = &mut self.heartbeats => {
                 tracing::warn!("stopping: {}", removed.map_or_else(|error| error.to_string(), |error| error.to_string()));
                 (StopMode::Drain, None)
@@ -156,16 +159,19 @@ impl Node {
         // Without heartbeats, PD no longer moves leaders here.
         self.heartbeats.abort();
         let stopping = async {
-            self.sql.shutdown(mode).await;
+            tokio::select! {
+                () = self.sql.shutdown(mode) => {}
+                never = self.store.step_aside(), if failure.is_some() => match never {},
+            }
             self.catch_up.abort();
-            if failure.is_none() {
+            if failure.as_ref().is_none_or(|failure| failure.is_repairable) {
                 self.store.transfer_leaders().await;
             }
             self.store.shutdown().await;
             self.pd.shutdown().await;
         };
         signals.stop(stopping).await;
-        failure.map_or(Ok(()), |reason| Err(Error::Kv(reason)))
+        playground::restart_or_exit(failure)
     }
 }
 
