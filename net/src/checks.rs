@@ -14,6 +14,7 @@ pub const ALL: &[Check] = &[
     REPLICAS_BEHIND,
     REPLICAS_MISSING,
     REPLICAS_DIFFER,
+    OUTDATED_DIRECTORY,
     ZONES,
     CLOCK_OFFSET,
     CLOCK_STEPPED,
@@ -107,6 +108,14 @@ pub const REPLICAS_MISSING: Check = Check::new(
 /// A replica has failed a consistency check.
 pub const REPLICAS_DIFFER: Check =
     Check::new("replicas-differ", "replicas", "Replace the node, and report this as a bug.").disqualifying();
+
+/// A store was started from an old copy of its directory, and its replicas are being replaced.
+pub const OUTDATED_DIRECTORY: Check = Check::new(
+    "outdated-directory",
+    "replicas",
+    "Wait, and do not stop another node. If the number does not fall, see the runbook.",
+)
+.disqualifying();
 
 /// The loss of one location would stop regions or PD, or a store has no location.
 pub const ZONES: Check = Check::new(

@@ -130,6 +130,8 @@ id_getters! {
     pdpb::GetRegionByIdRequest.region_id: RegionId,
     pdpb::GetStoreRequest.store_id: StoreId,
     pdpb::StoreStats.store_id: StoreId,
+    pdpb::BrokenPeer.region_id: RegionId,
+    pdpb::BrokenPeer.peer_id: PeerId,
     pdpb::RegionHeartbeatResponse.region_id: RegionId,
     pdpb::ScatterRegionRequest.region_id: RegionId,
     pdpb::GetOperatorRequest.region_id: RegionId,

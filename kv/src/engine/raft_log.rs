@@ -5,8 +5,15 @@
 //! - `h`: the hard state.
 //! - `t`: the truncated state.
 //! - `s`: the snapshot's region metadata, while a snapshot is being applied.
+//! - `f`: present if the replica is [fenced](RaftLog::is_fenced).
 //!
-//! Region id 0 holds the store identity under `i`, and under `p` a byte that is written only to probe the disk.
+//! Region id 0 has the keys of the store:
+//!
+//! - `i`: its identity.
+//! - `l`: the [peer floor](RaftLog::peer_floor).
+//! - `g`: the [generation](RaftLog::generation).
+//! - `p`: a byte that is written only to probe the disk.
+//!
 //! Compaction commands are written only in synced batches, so a gap in the log is always corruption.
 
 use std::path::Path;
@@ -29,6 +36,9 @@ use crate::config::RaftLogConfig;
 const STORE_KEY_SPACE: u64 = 0;
 const IDENT_KEY: &[u8] = b"i";
 const PROBE_KEY: &[u8] = b"p";
+const PEER_FLOOR_KEY: &[u8] = b"l";
+const GENERATION_KEY: &[u8] = b"g";
+const FENCE_KEY: &[u8] = b"f";
 const HARD_STATE_KEY: &[u8] = b"h";
 const TRUNCATED_KEY: &[u8] = b"t";
 const APPLYING_KEY: &[u8] = b"s";
@@ -173,6 +183,34 @@ impl RaftLog {
     /// Fails if the log is closed or the record is corrupt.
     pub fn ident(&self) -> Result<Option<StoreIdent>> {
         self.get_decoded(RegionId(STORE_KEY_SPACE), IDENT_KEY)
+    }
+
+    /// Returns the ID below which the store creates no peer for a message, because it may have had that peer and lost
+    /// it. `u64::MAX` stands for an ID that the next start has yet to get from PD.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the log is closed or the record is corrupt.
+    pub fn peer_floor(&self) -> Result<u64> {
+        Ok(self.get_decoded::<u64>(RegionId(STORE_KEY_SPACE), PEER_FLOOR_KEY)?.unwrap_or(0))
+    }
+
+    /// Returns a number that rises while the store runs, so that a copy of the directory falls behind.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the log is closed or the record is corrupt.
+    pub fn generation(&self) -> Result<u64> {
+        Ok(self.get_decoded::<u64>(RegionId(STORE_KEY_SPACE), GENERATION_KEY)?.unwrap_or(0))
+    }
+
+    /// Returns whether a region's replica may have forgotten entries or votes, and so must take no part in Raft.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the log is closed.
+    pub fn is_fenced(&self, region_id: RegionId) -> Result<bool> {
+        self.with_engine(|engine| Ok(engine.get(region_id.get(), FENCE_KEY).is_some()))
     }
 
     /// Returns a region's hard state.
@@ -329,6 +367,33 @@ impl RaftLogBatch {
     /// Fails if raft-engine cannot encode the data or add it to the batch.
     pub fn put_ident(&mut self, ident: &StoreIdent) -> Result<()> {
         Ok(self.batch.put(STORE_KEY_SPACE, IDENT_KEY.to_vec(), ident.encode_to_vec())?)
+    }
+
+    /// Sets the [peer floor](RaftLog::peer_floor).
+    ///
+    /// # Errors
+    ///
+    /// Fails if raft-engine cannot encode the data or add it to the batch.
+    pub fn put_peer_floor(&mut self, floor: u64) -> Result<()> {
+        Ok(self.batch.put(STORE_KEY_SPACE, PEER_FLOOR_KEY.to_vec(), floor.encode_to_vec())?)
+    }
+
+    /// Sets the [generation](RaftLog::generation).
+    ///
+    /// # Errors
+    ///
+    /// Fails if raft-engine cannot encode the data or add it to the batch.
+    pub fn put_generation(&mut self, generation: u64) -> Result<()> {
+        Ok(self.batch.put(STORE_KEY_SPACE, GENERATION_KEY.to_vec(), generation.encode_to_vec())?)
+    }
+
+    /// [Fences](RaftLog::is_fenced) a region's replica until its log is removed. The batch must also raise the peer floor.
+    ///
+    /// # Errors
+    ///
+    /// Fails if raft-engine cannot encode the data or add it to the batch.
+    pub fn fence(&mut self, region_id: RegionId) -> Result<()> {
+        Ok(self.batch.put(region_id.get(), FENCE_KEY.to_vec(), vec![1])?)
     }
 
     /// Adds a write that nothing reads.

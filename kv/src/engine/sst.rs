@@ -45,6 +45,36 @@ impl Engine {
         Ok(())
     }
 
+    /// Flushes, and hard-links into `dir` the SST files that overlap a range of data keys or hold region states.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the flush does, which also marks the engine as failed, or if a file cannot be linked.
+    pub fn link_files(&self, start: &[u8], end: &[u8], dir: &Path) -> Result<()> {
+        let link = || -> Result<()> {
+            for file in self.inner.db.live_files()? {
+                let overlaps = file.start_key.is_none_or(|first| first.as_slice() < end)
+                    && file.end_key.is_none_or(|last| last.as_slice() >= start);
+                if !overlaps && file.column_family_name != Cf::Raft.name() {
+                    continue;
+                }
+                let name = file.name.trim_start_matches('/');
+                match std::fs::hard_link(self.dir().join(name), dir.join(name)) {
+                    Err(e) if e.kind() != std::io::ErrorKind::AlreadyExists => {
+                        return Err(Error::io(dir, &e));
+                    }
+                    _ => {}
+                }
+            }
+            Ok(())
+        };
+        self.flush()?;
+        self.inner.db.disable_file_deletions()?;
+        let linked = link();
+        self.inner.db.enable_file_deletions()?;
+        linked
+    }
+
     /// Removes a range of data keys from all data column families. It is not durable until the next
     /// [`Engine::flush`].
     ///

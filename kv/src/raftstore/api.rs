@@ -286,7 +286,7 @@ pub trait RaftKv: Send + Sync + 'static {
     /// Returns the region error of the first check that fails.
     fn check(&self, ctx: &kvrpcpb::Context) -> RegionResult<(Arc<metapb::Region>, u64)>;
 
-    /// Returns the current status of a local peer without contacting or waking it.
+    /// Returns the current status of a local peer without contacting or waking it. A fenced peer has none.
     fn peer_status(&self, region_id: RegionId) -> Option<PeerStatus>;
 
     /// Waits until the local peer of a region has applied `index`.

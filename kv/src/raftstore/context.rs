@@ -23,6 +23,7 @@ use super::keys;
 use super::messages::{PdEvent, RegionTask, StoreMsg};
 use super::pacer::Pacer;
 use super::registry::Registry;
+use super::repair::RepairState;
 use super::storage::ingest::IngestedFiles;
 use super::storage::snapshot::{self, SnapshotSource};
 use super::write_throttle::WriteThrottle;
@@ -131,6 +132,9 @@ pub(crate) struct StoreContext {
     /// Logger for raft-rs, shared by all peers. Discards all output.
     pub(crate) raft_logger: slog::Logger,
     pub(crate) disk: DiskState,
+    /// See [`RaftLog::peer_floor`].
+    pub(crate) peer_floor: u64,
+    pub(crate) repair: RepairState,
     pub(crate) throttle: WriteThrottle,
     /// Limits the reads of the Raft log for followers that catch up.
     pub(crate) log_reads: Arc<Pacer>,

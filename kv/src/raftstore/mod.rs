@@ -50,6 +50,7 @@ mod peer;
 pub(crate) mod region;
 pub mod region_error;
 mod registry;
+pub(crate) mod repair;
 #[cfg(test)]
 pub(crate) mod sim_hooks;
 pub(crate) mod storage;

@@ -59,6 +59,8 @@ pub(crate) struct RegionHandle {
     pub(crate) changes: Arc<RegionChanges>,
     /// The peer is hibernating: it does not tick and must be woken to handle requests.
     pub(crate) hibernating: AtomicBool,
+    /// The peer is [fenced](crate::engine::RaftLog::is_fenced). Set before the handle is registered.
+    pub(crate) is_fenced: AtomicBool,
     /// Set if other stores have merged the region.
     pub(crate) merged: Mutex<Option<Box<RemoteMerge>>>,
     /// Lagging or unresponsive followers, as seen by the leader.
@@ -129,6 +131,7 @@ impl RegionHandle {
             flow: PeerFlow::default(),
             changes: Arc::default(),
             hibernating: AtomicBool::new(false),
+            is_fenced: AtomicBool::new(false),
             merged: Mutex::default(),
             followers: Mutex::default(),
             handover: Mutex::default(),
@@ -139,6 +142,10 @@ impl RegionHandle {
 
     pub(crate) fn peer_id(&self) -> PeerId {
         self.peer.id()
+    }
+
+    pub(crate) fn is_fenced(&self) -> bool {
+        self.is_fenced.load(Ordering::Relaxed)
     }
 
     pub(crate) fn delegate(&self) -> Arc<ReadDelegate> {
@@ -388,7 +395,8 @@ impl Registry {
                 return Err(region_error::mismatch_peer_id(peer.id(), handle.peer.id()));
             }
         }
-        if !delegate.is_leader && !ctx.replica_read && !ctx.stale_read {
+        let needs_leader = !ctx.replica_read && !ctx.stale_read;
+        if !delegate.is_leader && (needs_leader || handle.is_fenced()) {
             return Err(region_error::not_leader(ctx.region_id(), delegate.leader));
         }
         if ctx.term != 0 && delegate.term > ctx.term + 1 {

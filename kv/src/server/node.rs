@@ -4,7 +4,8 @@
 //!
 //! 1. Lock the data directory.
 //! 2. Open and verify the Raft logs, then the SST files.
-//! 3. Load the store's identity, bootstrap the cluster if necessary, and register with PD.
+//! 3. Load the store's identity, bootstrap the cluster if necessary, fence the replicas of an old copy of the
+//!    directory, and register with PD.
 //! 4. Start the Raft threads. Single-voter regions have leaders after this step.
 //! 5. Split at the boundaries of the DEFAULT keyspace.
 //! 6. Open the listeners.
@@ -199,8 +200,11 @@ impl StoreNode {
             engine.on_failure(move |error| drop(failed_tx.send_replace(Some(Failure::record(&dir, error)))));
             let ident = bootstrap::load_or_create_ident(&engine, &raft_log, &*pd).await?;
             let start_time_s = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_secs();
-            let meta = store_meta(&config, ident.store_id(), start_time_s as i64);
+            let mut meta = store_meta(&config, ident.store_id(), start_time_s as i64);
             bootstrap::bootstrap(&engine, &*pd, &meta).await?;
+            meta.log_generation =
+                salvage::start_generation(&config.data_dir, &engine, &raft_log, &*pd, ident.store_id())
+                    .await?;
             let options = StoreOptions {
                 store_id: ident.store_id(),
                 config: config.raft.clone(),
@@ -211,7 +215,7 @@ impl StoreNode {
                 start_time_s: start_time_s as u32,
             };
             // Register before the threads start, because PD rejects heartbeats from unknown stores.
-            pd.put_store(meta).await?;
+            pd.put_store(meta.clone()).await?;
             // Set before any checksum is computed, because compactions in an earlier run may have dropped
             // versions up to this point.
             let safe_point = pd.gc_safe_point().await?;
@@ -254,6 +258,10 @@ impl StoreNode {
             tasks.push(supervisor::spawn(
                 "range-lock-sweeps",
                 scheduler.clone().run_range_lock_sweeps(stop.subscribe()),
+            ));
+            tasks.push(supervisor::spawn(
+                "log-generation",
+                salvage::raise_generations(Arc::clone(&raft), Arc::clone(&pd), meta, stop.subscribe()),
             ));
             if config.load_split.keys_per_second != 0 && !config.load_split.window.0.is_zero() {
                 let (service, config) = (service.clone(), config.load_split.clone());

@@ -16,6 +16,7 @@ mod many_regions;
 mod merge;
 mod raftstore;
 mod recover;
+mod repair;
 mod replica_read;
 mod replication;
 mod support;

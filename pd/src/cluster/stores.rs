@@ -129,11 +129,11 @@ impl Stores {
     pub fn heartbeat(&mut self, stats: StoreStats, now_ms: u64) -> bool {
         let Some(info) = self.by_id.get_mut(&stats.store_id()) else { return false };
         let info = Arc::make_mut(info);
-        info.stats = Some(stats);
         info.last_heartbeat_ms = now_ms;
         if !stats.is_stalled {
             info.last_seen_ms = now_ms;
         }
+        info.stats = Some(stats);
         true
     }
 }

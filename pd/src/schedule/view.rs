@@ -308,7 +308,7 @@ fn store_view(
     totals: StoreTotals,
     pending: StoreInfluence,
 ) -> StoreView {
-    let stats = store.stats.unwrap_or_default();
+    let stats = store.stats.clone().unwrap_or_default();
     let low_space =
         (stats.capacity / 100 * u64::from(config.low_space_percent)).min(LOW_SPACE_BYTES_MAX) as i64;
     // A store that has not reported its disk is assumed to have space.

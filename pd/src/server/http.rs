@@ -215,7 +215,7 @@ pub fn render_metrics(service: &PdService) -> String {
         for store in view.stores.iter() {
             let state = StoreHealth::from_store(store, &config, now_ms).name();
             service.metrics.store_states.with_label_values(&[state]).inc();
-            if let Some(stats) = store.stats.filter(|_| !store.is_tombstone()) {
+            if let Some(stats) = store.stats.as_ref().filter(|_| !store.is_tombstone()) {
                 for (kind, bytes) in
                     [("used", stats.used_size), ("available", stats.available), ("capacity", stats.capacity)]
                 {
@@ -290,7 +290,7 @@ fn peer(peer: &Peer) -> Value {
 }
 
 fn store_json(view: &ClusterState, info: &StoreInfo, now_ms: u64, config: &ScheduleConfig) -> Value {
-    let (id, stats) = (info.meta.id(), info.stats.unwrap_or_default());
+    let (id, stats) = (info.meta.id(), info.stats.clone().unwrap_or_default());
     let totals = view.regions.totals(id);
     let (leaders, leader_mib, regions, region_mib) =
         (totals.leaders, totals.leader_bytes >> 20, totals.peers, totals.peer_bytes >> 20);

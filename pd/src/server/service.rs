@@ -365,7 +365,7 @@ impl PdService {
             Some(info) => Ok(GetStoreResponse {
                 header: self.ok_header(),
                 store: Some(info.to_meta()),
-                stats: info.stats,
+                stats: info.stats.clone(),
             }),
             None => {
                 let text = format!("invalid store ID {}, not found", request.store_id());

@@ -110,6 +110,18 @@ impl Peer {
         }
     }
 
+    /// Returns whether a message proves that this peer has lost entries: the commit index of a heartbeat is at most what
+    /// the peer has acknowledged to that leader. A log without entries proves nothing, because it may be new, or have been
+    /// replaced by a late snapshot.
+    pub(crate) fn has_lost_entries(&self, from: &metapb::Peer, message: &Message) -> bool {
+        let log = &self.raft.raft.raft_log;
+        message.get_msg_type() == MessageType::MsgHeartbeat
+            && message.term >= self.raft.raft.term
+            && message.commit > log.last_index()
+            && log.last_index() >= log.first_index()
+            && self.region.peers.iter().any(|p| p.id() == from.id())
+    }
+
     /// Returns whether a message is ordinary replication traffic in this peer's term and epoch.
     pub(crate) fn is_plain_replication(&self, outer: &RaftMessage, message: &Message) -> bool {
         use MessageType::{MsgAppend, MsgAppendResponse, MsgHeartbeat, MsgHeartbeatResponse};

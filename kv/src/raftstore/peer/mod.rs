@@ -16,6 +16,7 @@ mod validate;
 
 use std::collections::VecDeque;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use raft::{RawNode, StateRole};
@@ -141,7 +142,9 @@ impl Peer {
             )));
         };
         let storage = PeerStorage::load(ctx.engine.clone(), ctx.raft_log.clone(), &region, applied)?;
-        Self::build(ctx, region, peer, storage, applied, None)
+        let loaded = Self::build(ctx, region, peer, storage, applied, None)?;
+        loaded.handle.is_fenced.store(ctx.raft_log.is_fenced(loaded.region.id())?, Ordering::Relaxed);
+        Ok(loaded)
     }
 
     fn build(
@@ -222,6 +225,11 @@ impl Peer {
         !self.region.peers.is_empty()
     }
 
+    /// Returns whether the peer may have forgotten entries or votes. It then only waits to be destroyed.
+    pub(crate) fn is_fenced(&self) -> bool {
+        self.handle.is_fenced()
+    }
+
     /// Registers the peer with the registry and its apply thread.
     pub(crate) fn register(&self, ctx: &StoreContext) {
         let register = ApplyMsg::Register {
@@ -247,7 +255,7 @@ impl Peer {
     /// nor elections.
     pub(crate) fn needs_ticks(&self) -> bool {
         let needs_clock = self.region.peers.len() != 1 || !self.is_leader || self.is_merging();
-        needs_clock && self.applying_snapshot.is_none() && !self.is_hibernating()
+        needs_clock && self.applying_snapshot.is_none() && !self.is_hibernating() && !self.is_fenced()
     }
 
     pub(crate) fn tick(&mut self, ctx: &StoreContext) {
@@ -270,7 +278,7 @@ impl Peer {
 
     /// Starts an election.
     pub(crate) fn campaign(&mut self) {
-        if self.is_applying_snapshot() {
+        if self.is_applying_snapshot() || self.is_fenced() {
             return;
         }
         if let Err(error) = self.raft.campaign() {

@@ -44,7 +44,7 @@ impl Peer {
         ctx: &StoreContext,
         batch: &mut RaftLogBatch,
     ) -> Result<Option<(PendingReady, bool)>> {
-        if self.applying_snapshot.is_some() {
+        if self.applying_snapshot.is_some() || self.is_fenced() {
             return Ok(None);
         }
         self.on_applied();

@@ -4,6 +4,7 @@ use rutile_net::checks;
 use rutile_net::health::{Finding, Severity};
 
 use super::RaftStore;
+use crate::engine::Error;
 use crate::metrics;
 
 impl RaftStore {
@@ -22,6 +23,14 @@ impl RaftStore {
         if self.ctx.disk.is_slow() {
             let message = format!("the disk of store {store_id} syncs slowly");
             findings.push(checks::DISK_SLOW.finding(Severity::Warning, message));
+        }
+        let reason = self.ctx.repair.reason.lock().clone().unwrap_or_default();
+        if reason.starts_with(&Error::Outdated(String::new()).to_string()) {
+            let count = self.ctx.repair.broken().len();
+            let message = format!(
+                "store {store_id} was started from an old copy of its directory, and {count} replicas wait to be replaced"
+            );
+            findings.push(checks::OUTDATED_DIRECTORY.finding(Severity::Problem, message));
         }
         if metrics::CONSISTENCY_ERRORS.get() > 0 {
             let message = "a replica differs from its leader";

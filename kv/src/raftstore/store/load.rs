@@ -53,7 +53,7 @@ pub(crate) struct PersistedRegion {
     pub(crate) region: metapb::Region,
     pub(crate) kind: PeerState,
     pub(crate) applied: Option<u64>,
-    merge: Option<MergeState>,
+    pub(crate) merge: Option<MergeState>,
 }
 
 /// Returns the regions in the engine, with their applied indexes.

@@ -37,6 +37,7 @@ use super::messages::{Callback, PdEvent, RegionTask, StoreMsg};
 use super::pacer::Pacer;
 use super::region::snapshot::FlowCounter;
 use super::registry::{ReadDelegate, RegionHandle, Registry, data_range};
+use super::repair::RepairState;
 use super::storage::ingest::{self, IngestedFiles};
 use super::store_loop::StoreLoop;
 use super::worker::region::RegionWorker;
@@ -135,6 +136,8 @@ impl RaftStore {
         let ctx = Arc::new(StoreContext {
             store_id,
             disk: DiskState::new(worker::disk::reserve_bytes(&config, &engine, &raft_log)),
+            peer_floor: raft_log.peer_floor()?,
+            repair: RepairState::load(&engine),
             config,
             engine: engine.clone(),
             raft_log,
@@ -625,7 +628,7 @@ impl RaftKv for RaftStore {
     }
 
     fn peer_status(&self, region_id: RegionId) -> Option<PeerStatus> {
-        let handle = self.ctx.registry.get(region_id)?;
+        let handle = self.ctx.registry.get(region_id).filter(|handle| !handle.is_fenced())?;
         let delegate = handle.delegate();
         Some(PeerStatus {
             region: Arc::clone(&delegate.region),

@@ -7,6 +7,7 @@ use rutile_proto::metapb;
 use rutile_proto::raft_serverpb::{PeerState, RaftMessage};
 
 use super::StoreLoop;
+use crate::engine::Error;
 use crate::metrics;
 use crate::raftstore::peer::{Peer, is_initial_message};
 
@@ -67,7 +68,7 @@ impl StoreLoop {
         if !self.maybe_create_peer(message, &raft, &from, &to) {
             return;
         }
-        let Some(peer) = self.peers.get(message.region_id()) else { return };
+        let Some(peer) = self.peers.get(message.region_id()).filter(|peer| !peer.is_fenced()) else { return };
         let is_removed = peer.is_removed_peer(&from, &message.region_epoch.unwrap_or_default());
         if let Some(extra) = message.extra_msg.as_ref().filter(|_| !is_removed) {
             peer.on_extra_message(&self.ctx, &from, extra.r#type(), &raft);
@@ -76,6 +77,12 @@ impl StoreLoop {
         }
         if is_removed {
             peer.send_tombstone(&self.ctx, from);
+            return;
+        }
+        if message.checksum != 0 && peer.has_lost_entries(&from, &raft) {
+            let (region_id, index) = (message.region_id(), raft.commit);
+            let reason = format!("region {region_id} lacks entry {index}, which this store had acknowledged");
+            self.ctx.engine.fail(Error::Outdated(reason));
             return;
         }
         peer.record_peer_applied(from.id(), message.applied_index);
@@ -123,6 +130,11 @@ impl StoreLoop {
             if is_vote {
                 self.votes.push(message);
             }
+            return false;
+        }
+        if to.id < self.ctx.peer_floor {
+            // The store may have had this peer, and forgotten its votes.
+            self.ctx.repair.request_pass();
             return false;
         }
         match Peer::uninitialized(&self.ctx, region_id, *to) {

@@ -41,6 +41,11 @@ impl StoreLoop {
 
     /// Makes the source catch up for a target that is waiting for it.
     pub(super) fn catch_up(&mut self, region_id: RegionId, target_id: RegionId, commit: &CommitMergeCommand) {
+        if self.ctx.raft_log.is_fenced(region_id).is_ok_and(|is_fenced| is_fenced) {
+            // The source will never apply its prepare.
+            let _ = self.ctx.store_sender(target_id).send(StoreMsg::NeedsSnapshot { region_id: target_id });
+            return;
+        }
         match self.peers.get(region_id) {
             Some(peer) if !peer.is_applying_snapshot() => {
                 peer.catch_up(&self.ctx, target_id, commit);

@@ -1,5 +1,5 @@
-//! Background workers of the raftstore: PD heartbeats, split checks, log GC, disk monitoring and consistency
-//! checks.
+//! Background workers of the raftstore: PD heartbeats, split checks, log GC, disk monitoring, consistency
+//! checks and repairs.
 
 mod consistency;
 pub(super) mod disk;
@@ -8,6 +8,7 @@ pub(crate) mod log_gc;
 pub(crate) mod pd;
 mod reclaim;
 pub(crate) mod region;
+mod repair;
 mod split_check;
 mod stall;
 
@@ -51,6 +52,7 @@ impl Workers {
             supervisor::spawn("stall-monitor", stall::run(Arc::clone(ctx))),
             supervisor::spawn("reclaim", reclaim::run(Arc::clone(ctx))),
             supervisor::spawn("consistency-check", consistency::run(Arc::clone(ctx))),
+            supervisor::spawn("store-repair", repair::run(Arc::clone(ctx), Arc::clone(pd))),
         ];
         Ok(Self { tasks })
     }

@@ -34,7 +34,8 @@ fn now_s() -> u64 {
     SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_secs()
 }
 
-/// Sends store heartbeats periodically, and more often from the start of a stall to its end.
+/// Sends store heartbeats periodically, when the broken replicas change, and more often from the start of a stall to its
+/// end.
 pub(super) async fn store_heartbeats(ctx: Arc<StoreContext>, pd: Arc<dyn PdClient>, start_time_s: u32) {
     let mut ticks = tokio::time::interval(ctx.config.store_heartbeat_interval.0);
     ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
@@ -42,7 +43,8 @@ pub(super) async fn store_heartbeats(ctx: Arc<StoreContext>, pd: Arc<dyn PdClien
     let mut was_stalled = false;
     loop {
         let is_due = tokio::time::timeout(STALL_REPORT_INTERVAL, ticks.tick()).await.is_ok();
-        if !is_due && !was_stalled && !ctx.is_stalled() {
+        let has_changed = ctx.repair.take_change();
+        if !is_due && !has_changed && !was_stalled && !ctx.is_stalled() {
             continue;
         }
         let (now, totals) = (now_s(), FlowTotals::collect(&ctx));
@@ -92,6 +94,7 @@ fn store_stats(ctx: &StoreContext, start_time: u32, from: u64, to: u64) -> pdpb:
         available: ctx.disk.usable_bytes(),
         is_busy: is_stalled || has_failed || ctx.disk.is_slow() || !ctx.disk.has_space(false),
         is_stalled,
+        broken_peers: ctx.repair.broken(),
         region_count: handles.len() as u32,
         start_time,
         used_size: ctx.engine.used_size_bytes() + ctx.raft_log.used_size_bytes(),

@@ -11,10 +11,10 @@ use rutile_proto::metapb;
 use rutile_proto::raft_serverpb::{MergeState, PeerState, RaftApplyState, RegionLocalState};
 
 use crate::engine::{Cf, Engine, Error, GcFilter, IterOptions, Result};
-use crate::raftstore::keys;
 use crate::raftstore::messages::{ClearTask, HashTask, RegionTask, SnapshotTask, StoreMsg};
 use crate::raftstore::registry::data_range;
 use crate::raftstore::storage::snapshot::SnapshotFiles;
+use crate::raftstore::{keys, repair};
 
 /// Maximum number of checksums that wait to be computed. Each pins an engine snapshot, so further ones are skipped.
 const QUEUED_CHECKSUMS_MAX: usize = 8;
@@ -168,6 +168,7 @@ pub(in crate::raftstore) fn clear(engine: &Engine, task: &ClearTask) -> Result<(
         return engine.flush();
     }
     if let Some(old) = &task.old_region {
+        repair::link_kept_files(engine, old);
         clear_data(engine, old)?;
     }
     let mut batch = engine.batch();

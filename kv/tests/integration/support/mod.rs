@@ -20,6 +20,7 @@ use rutile_kv::pd_client::{Error, PdClient, Result};
 use rutile_kv::raftstore::{
     Modify, NoopTransport, RaftKv, RaftStore, RaftTransport, StoreOptions, WriteData, bootstrap,
 };
+use rutile_kv::server::salvage;
 use rutile_proto::ids::{ClusterId, RegionId, StoreId, Timestamp};
 use rutile_proto::{kvrpcpb, metapb, pdpb};
 use tokio::sync::mpsc;
@@ -37,6 +38,8 @@ pub struct MemoryPdState {
     pub reported: Mutex<Vec<Vec<metapb::Region>>>,
     pub heartbeats: Mutex<Vec<pdpb::RegionHeartbeatRequest>>,
     stores: Mutex<BTreeMap<u64, metapb::Store>>,
+    /// The last heartbeat of each store.
+    stats: Mutex<BTreeMap<u64, pdpb::StoreStats>>,
     ignores_heartbeats: AtomicBool,
     response_streams: Mutex<Vec<mpsc::UnboundedSender<pdpb::RegionHeartbeatResponse>>>,
 }
@@ -52,6 +55,7 @@ impl MemoryPd {
             reported: Mutex::default(),
             heartbeats: Mutex::default(),
             stores: Mutex::default(),
+            stats: Mutex::default(),
             ignores_heartbeats: AtomicBool::new(false),
             response_streams: Mutex::default(),
         }))
@@ -68,6 +72,11 @@ impl MemoryPd {
     /// Returns the address of a store.
     pub fn store_address(&self, store_id: u64) -> String {
         self.stores.lock()[&store_id].address.clone()
+    }
+
+    /// Returns the broken peers that a store has last reported.
+    pub fn broken_peers(&self, store_id: u64) -> Vec<pdpb::BrokenPeer> {
+        self.stats.lock().get(&store_id).map(|stats| stats.broken_peers.clone()).unwrap_or_default()
     }
 
     /// Discards all further heartbeats.
@@ -135,8 +144,11 @@ impl PdClient for MemoryPd {
     async fn get_all_stores(&self) -> Result<Vec<metapb::Store>> {
         Ok(self.stores.lock().values().cloned().collect())
     }
-    async fn get_region(&self, _key: &[u8]) -> Result<Option<(metapb::Region, Option<metapb::Peer>)>> {
-        Ok(None)
+    async fn get_region(&self, key: &[u8]) -> Result<Option<(metapb::Region, Option<metapb::Peer>)>> {
+        let regions = self.regions.lock();
+        let containing =
+            regions.iter().filter(|r| rutile_proto::key::in_range(key, &r.start_key, &r.end_key));
+        Ok(containing.max_by_key(|r| r.region_epoch.unwrap_or_default().version).map(|r| (r.clone(), None)))
     }
     async fn get_region_by_id(
         &self,
@@ -147,7 +159,8 @@ impl PdClient for MemoryPd {
     async fn timestamps(&self, count: u32) -> Result<Timestamp> {
         Ok(Timestamp(self.timestamps.fetch_add(u64::from(count), Ordering::SeqCst) + u64::from(count)))
     }
-    async fn store_heartbeat(&self, _stats: pdpb::StoreStats) -> Result<()> {
+    async fn store_heartbeat(&self, stats: pdpb::StoreStats) -> Result<()> {
+        self.stats.lock().insert(stats.store_id, stats);
         Ok(())
     }
     async fn region_heartbeats(
@@ -253,6 +266,10 @@ impl TestStore {
         let ident = bootstrap::load_or_create_ident(&engine, &log, pd).await.map_err(|e| text(&e))?;
         let meta = metapb::Store { id: ident.store_id, ..Default::default() };
         bootstrap::bootstrap(&engine, pd, &meta).await.map_err(|e| text(&e))?;
+        let generation =
+            salvage::start_generation(&config.data_dir, &engine, &log, pd, ident.store_id()).await;
+        let log_generation = generation.map_err(|e| text(&e))?;
+        pd.put_store(metapb::Store { log_generation, ..meta }).await.map_err(|e| text(&e))?;
         let options = StoreOptions {
             store_id: ident.store_id(),
             config: config.raft.clone(),

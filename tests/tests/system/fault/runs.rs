@@ -9,6 +9,9 @@
 
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
+use rutile_proto::metapb::Store;
+use rutile_proto::pdpb::pd_client::PdClient;
+use rutile_proto::pdpb::{PutStoreRequest, RequestHeader};
 use rutile_tests::cluster::{Cluster, ClusterSpec, NodeId, Role};
 use rutile_tests::tools::env_number;
 use rutile_tests::wait::eventually;
@@ -106,6 +109,17 @@ async fn checkers_detect_weakened_workloads() {
     }
 }
 
+/// Makes PD forget the generations of the stopped stores, so that old copies of their directories go unnoticed.
+async fn forget_generations(cluster: &Cluster) {
+    let client = cluster.client().await;
+    let mut pd = PdClient::connect(rutile_net::endpoint(&cluster.pd_endpoints()[0]).unwrap()).await.unwrap();
+    for store in client.pd().all_stores().await.unwrap() {
+        let header = Some(RequestHeader { cluster_id: client.cluster_id().get(), ..Default::default() });
+        let store = Some(Store { log_generation: 0, ..store });
+        pd.put_store(PutStoreRequest { header, store }).await.unwrap();
+    }
+}
+
 /// Simulates disks that ignore fsync: after a power failure, two stores revert to an earlier state.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn checkers_detect_lost_synced_writes() {
@@ -127,6 +141,7 @@ async fn checkers_detect_lost_synced_writes() {
     workload.wait_for_progress().await;
     kill_stores();
     victims.iter().for_each(|node| copy(&stash(*node), &cluster.data_dir(*node)));
+    forget_generations(&cluster).await;
     // The intact store stays down. It would either repair the other two or, once their committed logs differ from
     // its own, stall a region for good.
     victims.iter().for_each(|node| cluster[*node].spawn().unwrap());
