@@ -199,11 +199,15 @@ fn enter_timeline(state: &StateMachine, mut batch: SystemBatch, timeline: &Timel
         let former_ids: Vec<u8> = former_ids.iter().flat_map(|id| id.to_be_bytes()).collect();
         batch = batch.put(CLUSTER_ID_KEY, id.to_be_bytes().to_vec()).put(FORMER_IDS_KEY, former_ids);
     }
-    for (key, store) in stores(state).into_iter().filter(|(_, store)| !timeline.stores.contains(&store.id()))
-    {
-        let tombstone =
-            Store { state: StoreState::Tombstone.into(), node_state: NodeState::Removed.into(), ..store };
-        batch = batch.put(key, tombstone.encode_to_vec());
+    for (key, store) in stores(state) {
+        let store = match timeline.stores.contains(&store.id()) {
+            // An old copy would otherwise take its new replicas for outdated.
+            true => Store { log_generation: 0, ..store },
+            false => {
+                Store { state: StoreState::Tombstone.into(), node_state: NodeState::Removed.into(), ..store }
+            }
+        };
+        batch = batch.put(key, store.encode_to_vec());
     }
     cluster::replace_regions(state, batch, &timeline.regions)
 }

@@ -206,8 +206,13 @@ mod tests {
     }
 
     fn store(id: u64, cluster_id: u64, replicas: Vec<Replica>) -> Report {
-        let store =
-            StoreReport { store_id: StoreId(id), cluster_ids: vec![cluster_id], last_id: 200, replicas };
+        let store = StoreReport {
+            store_id: StoreId(id),
+            cluster_ids: vec![cluster_id],
+            last_id: 200,
+            is_outdated: false,
+            replicas,
+        };
         Report { stores: vec![(store, Vec::new())], ..Report::default() }
     }
 

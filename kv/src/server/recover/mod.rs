@@ -14,6 +14,7 @@ mod apply;
 mod plan;
 mod report;
 
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -27,6 +28,7 @@ use rutile_proto::raft_serverpb::StoreIdent;
 pub use self::plan::{Loss, Plan, PlannedRange};
 pub use self::report::{LogPosition, Replica, StoreReport};
 use super::node::{Error, OpenedStorage};
+use super::salvage;
 use crate::config::{Config, RaftConfig};
 use crate::engine::{self, Cf, Engine, RaftLog};
 use crate::mvcc::scanner::MvccScanner;
@@ -41,6 +43,7 @@ const BLOCKED_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The locked and opened data directory of a store that is not running.
 pub struct StoppedStore {
+    dir: PathBuf,
     storage: OpenedStorage,
     report: StoreReport,
 }
@@ -70,8 +73,9 @@ impl StoppedStore {
             )));
         }
         apply_committed(&config.raft, engine, log, ident.store_id()).await?;
-        let report = report::describe_store(engine, log, ident)?;
-        Ok(StoppedStore { storage, report })
+        let is_outdated = salvage::outdated_note(&config.data_dir)?.is_some();
+        let report = report::describe_store(engine, log, ident, is_outdated)?;
+        Ok(StoppedStore { dir: config.data_dir.clone(), storage, report })
     }
 
     /// Returns the description of the store as it was opened.
@@ -132,6 +136,8 @@ impl StoppedStore {
         self.check(plan)?;
         let (engine, log) = (&self.storage.engine, &self.storage.raft_log);
         if !self.has_applied(plan) {
+            // This precedes the commit point, or a crash would leave a note that fences the new replicas.
+            salvage::remove_outdated_note(&self.dir)?;
             apply::replace_regions(engine, log, &self.report, plan)?;
         }
         apply::remove_old_logs(log, plan)?;

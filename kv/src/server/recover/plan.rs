@@ -223,10 +223,11 @@ fn choose_successors<'a>(survivors: &[Survivor<'a>]) -> Vec<(&'a [u8], Option<us
 }
 
 /// Returns whether a replica provably has every committed entry of its region: each quorum includes one of the surviving
-/// `peers`, and none of their logs is more up to date.
+/// `peers` that is not an old copy, and none of their logs is more up to date.
 fn has_all_writes(replica: &Replica, peers: &[Survivor<'_>]) -> bool {
     let meets_every_quorum = |voters: &Vec<PeerId>| {
-        peers.iter().filter(|peer| voters.contains(&peer.replica.peer_id)).count() * 2 >= voters.len()
+        let intact = peers.iter().filter(|peer| !peer.store.is_outdated);
+        intact.filter(|peer| voters.contains(&peer.replica.peer_id)).count() * 2 >= voters.len()
     };
     !replica.is_changing
         && replica.voters.iter().any(meets_every_quorum)
@@ -266,6 +267,7 @@ mod tests {
             store_id: StoreId(id),
             cluster_ids: vec![7],
             last_id: 50,
+            is_outdated: false,
             replicas: replicas
                 .iter()
                 .map(|replica| Replica { peer_id: PeerId(id), ..replica.clone() })
@@ -353,6 +355,13 @@ mod tests {
         assert_eq!(loss(voters(&[1, 3, 4], &[1, 3, 5]), 2), Loss::RecentWrites, "peer 2 is a learner");
         assert_eq!(loss(Replica { last: at(6, 11), ..whole(at(6, 10)) }, 3), Loss::RecentWrites);
         assert_eq!(loss(Replica { is_changing: true, ..whole(at(6, 10)) }, 3), Loss::RecentWrites);
+    }
+
+    #[test]
+    fn old_copy_can_be_a_successor_but_proves_nothing() {
+        let mut stores = reports(&[&[whole(at(6, 10))], &[whole(at(6, 11))]]);
+        stores[1].is_outdated = true;
+        assert_eq!(describe(&Plan::new(stores, &[7], 8, 100)), [".. [2] RecentWrites"]);
     }
 
     #[test]

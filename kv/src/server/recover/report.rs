@@ -34,6 +34,8 @@ pub struct StoreReport {
     pub cluster_ids: Vec<u64>,
     /// The largest ID of a store, region or peer that the store knows.
     pub last_id: u64,
+    /// Whether the directory is known to be an old copy, so that its replicas may lack entries that they acknowledged.
+    pub is_outdated: bool,
     /// The replicas, ordered by region ID.
     pub replicas: Vec<Replica>,
 }
@@ -116,7 +118,12 @@ pub(super) fn local_regions(engine: &Engine, store_id: StoreId) -> Result<Vec<Lo
 }
 
 /// Describes the store with this identity.
-pub(super) fn describe_store(engine: &Engine, log: &RaftLog, ident: StoreIdent) -> Result<StoreReport> {
+pub(super) fn describe_store(
+    engine: &Engine,
+    log: &RaftLog,
+    ident: StoreIdent,
+    is_outdated: bool,
+) -> Result<StoreReport> {
     let cluster_ids = match engine.get(Cf::Raft, keys::CLUSTER_IDS)? {
         Some(stored) => stored.as_chunks::<8>().0.iter().map(|id| u64::from_be_bytes(*id)).collect(),
         None => vec![ident.cluster_id],
@@ -128,7 +135,7 @@ pub(super) fn describe_store(engine: &Engine, log: &RaftLog, ident: StoreIdent) 
         last_id = ids.fold(last_id.max(local.region.id), u64::max);
         replicas.push(describe_replica(engine, log, &local)?);
     }
-    Ok(StoreReport { store_id: ident.store_id(), cluster_ids, last_id, replicas })
+    Ok(StoreReport { store_id: ident.store_id(), cluster_ids, last_id, is_outdated, replicas })
 }
 
 fn describe_replica(engine: &Engine, log: &RaftLog, local: &LocalRegion) -> Result<Replica> {
