@@ -23,7 +23,7 @@ pub enum Error {
         /// The directory.
         path: PathBuf,
     },
-    /// A file is damaged or outdated, so the member cannot run.
+    /// A file is damaged, so the member cannot run.
     #[error(
         "{} is corrupt at offset {offset}: {reason}; if most other members are intact, replace this one \
          (docs/operations/runbooks.md#replace-a-node), and otherwise restore a backup",
@@ -37,6 +37,9 @@ pub enum Error {
         /// Description of the corruption.
         reason: String,
     },
+    /// The member has forgotten entries, and possibly votes, so it must never run under its Raft id again.
+    #[error("the PD member lacks log entries that it has acknowledged, so it was started from an old copy")]
+    Outdated,
     /// The configuration is invalid.
     #[error("configuration: {0}")]
     Config(String),
@@ -82,7 +85,7 @@ impl From<Error> for tonic::Status {
             Error::Invalid(_) | Error::Config(_) | Error::Rejected(_) | Error::Incompatible(_) => {
                 tonic::Status::invalid_argument(text)
             }
-            Error::Raft(_) => tonic::Status::unavailable(text),
+            Error::Raft(_) | Error::Outdated => tonic::Status::unavailable(text),
             Error::Io { .. } | Error::Locked { .. } | Error::Corrupt { .. } | Error::Undetermined(_) => {
                 tonic::Status::unknown(text)
             }

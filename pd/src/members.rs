@@ -3,7 +3,7 @@
 //! The list is fixed when the data directory is created. A member is rejected if it has a different list,
 //! belongs to another cluster or has lost its data directory, because a member that forgot its votes could
 //! elect a leader that lacks acknowledged writes. A replacement member (successor) has the same name and slot
-//! as the lost one, but a new, larger Raft id.
+//! as the lost one, but a new, larger Raft id. A member whose log is damaged or outdated becomes its own successor.
 //!
 //! The member of a [node](crate::nodes) lists only itself, and learns the others from the replicated state.
 
@@ -78,6 +78,10 @@ struct Identity {
     joined_cluster_id: Option<u64>,
 }
 
+fn new_successor_id(member: &Member) -> u64 {
+    rutile_net::now_ms() * MEMBER_SLOTS + member.raft_id
+}
+
 impl Members {
     /// Parses the member list from the configuration.
     ///
@@ -87,11 +91,8 @@ impl Members {
     /// 1, 3 or 5 members.
     pub fn parse(config: &Config) -> Result<Self> {
         let (members, local_index) = initial_members(config)?;
-        let successor_id = if config.replace && members.len() > 1 {
-            rutile_net::now_ms() * MEMBER_SLOTS + members[local_index].raft_id
-        } else {
-            0
-        };
+        let successor_id =
+            if config.replace && members.len() > 1 { new_successor_id(&members[local_index]) } else { 0 };
         Ok(Members {
             members,
             local_index,
@@ -117,7 +118,7 @@ impl Members {
     pub fn claim(&mut self, dir: &Path) -> Result<()> {
         let path = dir.join(IDENTITY_FILE);
         let members = self.to_initial_cluster();
-        let Some(text) = state_file::read(&path)? else { return self.create(&path, members) };
+        let Some(text) = state_file::read(&path)? else { return self.create(dir) };
         let corrupt = |reason: String| Error::Corrupt { path: path.clone(), offset: 0, reason };
         let identity: Identity = toml::from_str(&text).map_err(|e| corrupt(e.message().into()))?;
         let mismatch = |stored: &str, configured: &str| {
@@ -144,9 +145,9 @@ impl Members {
         Ok(())
     }
 
-    fn create(&mut self, path: &Path, members: String) -> Result<()> {
-        if self.is_multi_member() && path.parent().is_some_and(|dir| dir.join("raft").is_dir()) {
-            let dir = path.parent().unwrap_or(path).display();
+    fn create(&mut self, dir: &Path) -> Result<()> {
+        if self.is_multi_member() && dir.join("raft").is_dir() {
+            let (dir, members) = (dir.display(), self.to_initial_cluster());
             return Err(Error::Config(format!(
                 "data directory {dir} was created by a single-member PD, but the \
                  configuration says {members}"
@@ -155,15 +156,26 @@ impl Members {
         if self.incarnation == 0 {
             self.incarnation = rand::random::<u64>().max(1);
         }
+        self.save(dir)
+    }
+
+    /// Gives the local member the identity of its own replacement, in memory.
+    pub(crate) fn become_successor(&mut self) {
+        self.successor_id = new_successor_id(self.local()).max(self.raft_id() + MEMBER_SLOTS);
+        self.incarnation = rand::random::<u64>().max(1);
+    }
+
+    /// Durably writes the local member's identity to a data directory.
+    pub(crate) fn save(&self, dir: &Path) -> Result<()> {
         let identity = Identity {
             name: self.local().name.clone(),
-            members,
+            members: self.to_initial_cluster(),
             incarnation: format!("{:016x}", self.incarnation),
             successor_id: Some(self.successor_id).filter(|id| *id != 0),
             joined_cluster_id: Some(self.joined_cluster_id).filter(|id| *id != 0),
         };
         let text = toml::to_string(&identity).map_err(|e| Error::Config(e.to_string()))?;
-        state_file::write(path, &text)
+        state_file::write(&dir.join(IDENTITY_FILE), &text)
     }
 
     /// Returns the local member.

@@ -43,6 +43,9 @@ pub struct NodeRecord {
     /// Whether the node has permanently left the cluster.
     #[prost(bool, tag = "7")]
     pub is_removed: bool,
+    /// The id that the node's data directory had first, if the node has rejoined since; otherwise 0.
+    #[prost(uint64, tag = "8")]
+    pub first_id: u64,
 }
 
 impl NodeRecord {
@@ -61,6 +64,12 @@ impl NodeRecord {
     pub fn all(state: &StateMachine) -> Vec<NodeRecord> {
         let records = state.system_scan(RECORD_PREFIX).into_iter();
         records.filter_map(|(_, value)| NodeRecord::decode(value).ok()).collect()
+    }
+
+    /// Returns the id that all records of the same data directory share.
+    #[must_use]
+    pub fn lineage(&self) -> u64 {
+        if self.first_id == 0 { self.id } else { self.first_id }
     }
 
     /// Adds a write of this record to `batch`.

@@ -68,7 +68,11 @@ pub async fn pd(args: &PdArgs) -> Result<()> {
         true => Some(Port::claim(&config.peer_addr, "other placement drivers", "--peer-addr")?),
         false => None,
     };
-    let server = rutile_pd::Server::start(config.clone()).await?;
+    // A member that has lost its state waits for the others.
+    let server = tokio::select! {
+        server = rutile_pd::Server::start(config.clone()) => server?,
+        _ = signals.wait() => return Ok(()),
+    };
     if let Some(peer_port) = peer_port {
         server.serve_peers(peer_port.listen()?).await?;
     }

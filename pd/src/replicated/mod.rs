@@ -3,6 +3,10 @@
 //!
 //! A group has one to five voters, and any number of learners. Only the leader serves requests. It starts once it has applied an entry
 //! of its own term, and continues while it holds the leader lease, which a quorum renews on every heartbeat.
+//!
+//! The group records what each member has acknowledged, so that a member can notice that it runs on an old copy of its
+//! files. Invariant: that index is committed, and the member has synced it. A committed entry is never truncated, so
+//! the log of an intact member reaches the index, however late the member learns of it.
 
 pub mod command;
 mod disk;
@@ -45,6 +49,8 @@ pub const COMMAND_SIZE_BYTES_MAX: usize = 16 << 20;
 const ELECTION_TICKS: u64 = 20;
 /// Leader heartbeat interval, in ticks.
 const HEARTBEAT_TICKS: u64 = 3;
+/// Key prefix of the replicated records `acknowledged/<big-endian Raft id>`.
+const ACKNOWLEDGED_PREFIX: &[u8] = b"acknowledged/";
 /// Interval at which a requested rewrite of the files is checked.
 const REWRITE_POLL_INTERVAL: Duration = Duration::from_millis(50);
 
@@ -88,7 +94,7 @@ pub struct Leadership {
 /// Statistics of the Raft group, for metrics and status reports.
 #[derive(Debug, Default)]
 pub struct GroupStats {
-    /// Index of the last entry in the log.
+    /// Index of the last entry in the log. It is updated before an entry is acknowledged.
     pub last_index: AtomicU64,
     /// Index of the last applied entry.
     pub applied_index: AtomicU64,
@@ -211,7 +217,7 @@ impl ReplicatedStore {
     ///
     /// # Errors
     ///
-    /// Fails on I/O errors, or if the log is corrupt or its voters do not match `options`.
+    /// Fails on I/O errors, or if the log is corrupt or outdated, or its voters do not match `options`.
     pub fn open_member(
         dir: &Path,
         (inbox, receiver): (Inbox, mpsc::Receiver<RaftRequest>),
@@ -225,6 +231,9 @@ impl ReplicatedStore {
         (requests, receiver): (mpsc::Sender<RaftRequest>, mpsc::Receiver<RaftRequest>),
         options: GroupOptions,
     ) -> Result<Self> {
+        if raft_log::is_outdated(dir)? {
+            return Err(Error::Outdated);
+        }
         let is_new = !dir.exists();
         let (log, image) = RaftStorage::open(dir, &options.voters)?;
         let members = log.members();
@@ -345,6 +354,28 @@ impl ReplicatedStore {
             .unwrap_or(0)
     }
 
+    /// Returns an index up to which a member is known to have acknowledged the log.
+    #[must_use]
+    pub fn acknowledged_index(&self, raft_id: u64) -> u64 {
+        self.system_get_u64(&acknowledged_key(raft_id))
+    }
+
+    /// Checks that the log reaches `index`, which another member of the group reports as this one's
+    /// [acknowledged index](Self::acknowledged_index). Otherwise the member marks its log as outdated, stops for good,
+    /// and [restarts](supervisor::restart) the process.
+    ///
+    /// # Errors
+    ///
+    /// Returns `Error::Outdated` if the member has stopped for that reason, and the process cannot be restarted.
+    pub async fn check_acknowledged(&self, index: u64) -> Result<()> {
+        if index <= self.shared.stats.last_index.load(Ordering::SeqCst) {
+            return Ok(());
+        }
+        drop(self.requests.send(RaftRequest::Retire).await);
+        self.requests.closed().await;
+        Err(Error::Outdated)
+    }
+
     /// Returns this member's view of the leadership.
     #[must_use]
     pub fn leadership(&self) -> Leadership {
@@ -424,7 +455,7 @@ impl ReplicatedStore {
     }
 
     /// Makes the stopped member in `dir` the only voter, for disaster recovery. Its entire log is treated as
-    /// committed, and then the batch returned by `change` is applied.
+    /// committed, even if it is outdated, and then the batch returned by `change` is applied.
     ///
     /// # Errors
     ///
@@ -441,6 +472,8 @@ impl ReplicatedStore {
         let metadata = snapshot.mut_metadata();
         (metadata.index, metadata.term) = (log.last_entry_index() + 1, hard_state.term);
         metadata.mut_conf_state().voters = vec![raft_id];
+        // The installation comes last, because a recovery that finds it done does nothing.
+        log.unmark_outdated()?;
         log.install(&snapshot, &hard_state, state.image())
     }
 
@@ -495,6 +528,10 @@ impl Drop for RaftThread {
     fn drop(&mut self) {
         self.stop();
     }
+}
+
+fn acknowledged_key(raft_id: u64) -> Vec<u8> {
+    [ACKNOWLEDGED_PREFIX, &raft_id.to_be_bytes()].concat()
 }
 
 /// Opens the log of a stopped member and applies all its entries, committed or not.

@@ -22,11 +22,14 @@ use raft::{INVALID_ID, RawNode, ReadState, Ready, SnapshotStatus, StateRole};
 use rutile_base::{faults, supervisor};
 use tokio::sync::mpsc;
 
-use super::command::{ApplyResult, LogCommand, StateImage};
+use super::command::{ApplyResult, CommandOp, LogCommand, StateImage, SystemBatch};
 use super::membership::{MemberChange, Membership};
 use super::raft_log::RaftStorage;
 use super::state::StateMachine;
-use super::{ELECTION_TICKS, GroupOptions, HEARTBEAT_TICKS, Leadership, MEMBER_SLOTS, PeerTransport, Shared};
+use super::{
+    ELECTION_TICKS, GroupOptions, HEARTBEAT_TICKS, Leadership, MEMBER_SLOTS, PeerTransport, Shared,
+    acknowledged_key,
+};
 use crate::error::{Error, Result};
 
 /// Maximum number of requests handled per log sync.
@@ -66,6 +69,8 @@ pub enum RaftRequest {
     ChangeMembers(Box<Membership>, MemberChange),
     /// Replaces the snapshot and the log, unless they have been replaced more often than this.
     Rewrite(u64),
+    /// Reports that this member lacks entries that it has acknowledged, so that it stops for good.
+    Retire,
     /// Responds to all pending proposals and exits.
     Stop,
 }
@@ -101,8 +106,10 @@ pub(super) struct RaftNode {
     /// Replacement members that should become voters.
     successors: Vec<u64>,
     leadership: Leadership,
-    /// An entry that this member has acknowledged to a leader, but no longer has.
-    lost_entry: Option<u64>,
+    /// Index of the last entry in which this member has recorded the acknowledgements.
+    recorded_index: u64,
+    /// Whether this member lacks entries that it has acknowledged.
+    is_outdated: bool,
 }
 
 impl RaftNode {
@@ -115,6 +122,7 @@ impl RaftNode {
         shared: Arc<Shared>,
         no_vote_until: Option<Instant>,
     ) -> Result<Self> {
+        shared.stats.last_index.store(log.last_entry_index(), Ordering::SeqCst);
         let applied = log.snapshot_index();
         let config = raft::Config {
             id: options.raft_id,
@@ -148,7 +156,8 @@ impl RaftNode {
             lost_leader: None,
             successors: Vec::new(),
             leadership: Leadership::default(),
-            lost_entry: None,
+            recorded_index: 0,
+            is_outdated: false,
         })
     }
 
@@ -182,6 +191,10 @@ impl RaftNode {
                 let Ok(request) = requests.try_recv() else { break };
                 stopping |= self.handle_request(request);
             }
+            if self.is_outdated {
+                self.retire();
+                break;
+            }
             let started_us = self.shared.opened_at.elapsed().as_micros() as u64;
             self.shared.round_started_us.store(started_us.max(1), Ordering::Relaxed);
             let driven = self.drive();
@@ -205,6 +218,17 @@ impl RaftNode {
         }
     }
 
+    /// Makes sure that this log is not opened again, and restarts the process, which replaces the member. No message of
+    /// the current batch has been sent.
+    fn retire(&mut self) {
+        self.publish_step_down();
+        let reason = Error::Outdated.to_string();
+        match self.raft.store().mark_outdated() {
+            Ok(()) => supervisor::restart(&reason),
+            Err(error) => supervisor::fail(&format!("{reason}; recording that has failed: {error}")),
+        }
+    }
+
     /// Handles a request. Returns `true` if the thread should stop after this batch.
     fn handle_request(&mut self, request: RaftRequest) -> bool {
         match request {
@@ -225,6 +249,7 @@ impl RaftNode {
             RaftRequest::SetSuccessors(successors) => self.successors = successors,
             RaftRequest::ChangeMembers(seen, change) => self.propose_member_change(&seen, &change),
             RaftRequest::Rewrite(seen) => self.raft.store().request_rewrite(seen),
+            RaftRequest::Retire => self.is_outdated = true,
             RaftRequest::Stop => return true,
         }
         false
@@ -254,12 +279,8 @@ impl RaftNode {
             // The message is addressed to the member that this one replaced.
             return;
         }
-        // A heartbeat commits only entries that its receiver has acknowledged.
-        if message.get_msg_type() == MessageType::MsgHeartbeat
-            && message.term >= self.raft.raft.term
-            && message.commit > self.raft.raft.raft_log.last_index()
-        {
-            self.lost_entry = Some(message.commit);
+        if message.get_msg_type() == MessageType::MsgHeartbeat && self.lacks_entry_of(&message) {
+            self.is_outdated = true;
             return;
         }
         self.heard_at.insert(message.from, self.ticks);
@@ -285,6 +306,13 @@ impl RaftNode {
             let until = Instant::now() + self.election_timeout.saturating_sub(silence);
             self.no_vote_until = self.no_vote_until.max(Some(until));
         }
+    }
+
+    /// Returns whether the log lacks the entry that a heartbeat commits, which its receiver has acknowledged. An old copy
+    /// may have an entry of an earlier term in its place.
+    fn lacks_entry_of(&self, heartbeat: &Message) -> bool {
+        let (log, index, term) = (&self.raft.raft.raft_log, heartbeat.commit, heartbeat.log_term);
+        index > log.last_index() || (index > log.committed && term != 0 && !log.match_term(index, term))
     }
 
     fn withholds_votes(&self) -> bool {
@@ -321,6 +349,23 @@ impl RaftNode {
             self.heartbeats.insert(number, Instant::now());
             self.raft.read_index(number.to_le_bytes().to_vec());
             self.advance_replacement();
+        }
+        if self.leadership.is_leader && self.ticks.is_multiple_of(ELECTION_TICKS) {
+            self.record_acknowledgements();
+        }
+    }
+
+    /// Replicates how far each member has acknowledged the log, which a later leader would not know. The record does not
+    /// cause another one, so an idle group writes nothing.
+    fn record_acknowledgements(&mut self) {
+        let (members, committed) = (self.raft.raft.prs().iter(), self.raft.raft.raft_log.committed);
+        let batch = members.fold(SystemBatch::default(), |batch, (id, progress)| {
+            batch.raise(acknowledged_key(*id), progress.matched.min(committed))
+        });
+        if batch.raises.len() > 1 && committed > self.recorded_index {
+            let command = LogCommand { op: Some(CommandOp::System(batch)) };
+            self.propose(0, command.encode_to_vec(), Box::new(|_| {}));
+            self.recorded_index = self.raft.raft.raft_log.last_index();
         }
     }
 
@@ -421,9 +466,6 @@ impl RaftNode {
     }
 
     fn drive(&mut self) -> Result<()> {
-        if let Some(index) = self.lost_entry {
-            return Err(self.raft.store().lost_entries(index));
-        }
         while self.raft.has_ready() {
             self.handle_ready()?;
         }
@@ -448,6 +490,8 @@ impl RaftNode {
         let sync = ready.must_sync();
         let begin = Instant::now();
         self.raft.mut_store().append(ready.entries(), hard_state.as_ref(), sync)?;
+        // This precedes the acknowledgements, or the member could take itself for outdated.
+        self.shared.stats.last_index.store(self.raft.store().last_entry_index(), Ordering::SeqCst);
         if sync {
             self.count_sync(begin.elapsed());
         }
@@ -470,15 +514,20 @@ impl RaftNode {
         stats.syncs.fetch_add(1, Ordering::Relaxed);
         stats.sync_us.fetch_add(elapsed.as_micros() as u64, Ordering::Relaxed);
         stats.size_bytes.store(self.raft.store().log_size_bytes(), Ordering::Relaxed);
-        stats.last_index.store(self.raft.store().last_entry_index(), Ordering::Relaxed);
     }
 
     fn send(&mut self, messages: Vec<Message>) {
         self.shared.stats.messages_sent.fetch_add(messages.len() as u64, Ordering::Relaxed);
         for mut message in messages {
-            if message.get_msg_type() == MessageType::MsgHeartbeatResponse {
-                // Raft does not use this field in heartbeat responses.
-                message.reject_hint = self.election_timeout.as_millis() as u64;
+            // Raft does not use these fields in these messages.
+            match message.get_msg_type() {
+                MessageType::MsgHeartbeat => {
+                    message.log_term = self.raft.raft.raft_log.term(message.commit).unwrap_or(0);
+                }
+                MessageType::MsgHeartbeatResponse => {
+                    message.reject_hint = self.election_timeout.as_millis() as u64;
+                }
+                _ => {}
             }
             self.transport.send(message);
         }

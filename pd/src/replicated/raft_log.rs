@@ -29,6 +29,8 @@ use crate::state_file::{self, sync_dir};
 const SNAPSHOT_MAGIC: &[u8; 8] = b"RTLPDSN1";
 /// File that holds the longest election timeout that the member has had.
 pub(crate) const ELECTION_TIMEOUT_FILE: &str = "election-timeout-ms";
+/// Empty file that marks the log as lacking entries that the member has acknowledged.
+const OUTDATED_FILE: &str = "outdated";
 
 /// One log write: entries, and the hard state if it changed.
 #[derive(Clone, PartialEq, prost::Message)]
@@ -195,19 +197,32 @@ impl RaftStorage {
             rewrites: 0,
         };
         if this.hard_state.get_commit() > this.last() {
-            return Err(this.lost_entries(this.hard_state.get_commit()));
+            let reason = format!("it has lost the committed entry {}", this.hard_state.get_commit());
+            return Err(Error::Corrupt { path: log_path, offset: this.log.size_bytes(), reason });
         }
         Ok((this, snapshot.state.unwrap_or_default()))
     }
 
-    /// Describes a log that ends before an entry that it once had.
-    pub fn lost_entries(&self, index: u64) -> Error {
-        Error::Corrupt {
-            path: self.dir.join(log_name(self.snapshot_index)),
-            offset: self.log.size_bytes(),
-            reason: format!(
-                "it has lost entry {index}, so it was cut off or the data directory is an old copy"
-            ),
+    /// Durably marks the log as [outdated](is_outdated).
+    ///
+    /// # Errors
+    ///
+    /// Returns `Error::Io` if the marker cannot be written.
+    pub fn mark_outdated(&self) -> Result<()> {
+        self.disk.write_new(&self.dir.join(OUTDATED_FILE), &[])?;
+        sync_dir(&self.dir)
+    }
+
+    /// Removes the marker, if there is one.
+    ///
+    /// # Errors
+    ///
+    /// Returns `Error::Io` if that fails.
+    pub fn unmark_outdated(&self) -> Result<()> {
+        let path = self.dir.join(OUTDATED_FILE);
+        match fs::remove_file(&path) {
+            Err(error) if error.kind() != ErrorKind::NotFound => Err(Error::io(path)(error)),
+            _ => sync_dir(&self.dir),
         }
     }
 
@@ -463,6 +478,15 @@ impl Storage for RaftStorage {
         snapshot.mut_metadata().set_conf_state(self.conf_state.clone());
         Ok(snapshot)
     }
+}
+
+/// Returns whether the log in `dir` is known to lack entries that its member has acknowledged.
+///
+/// # Errors
+///
+/// Returns `Error::Io` if the directory cannot be read.
+pub(super) fn is_outdated(dir: &Path) -> Result<bool> {
+    dir.join(OUTDATED_FILE).try_exists().map_err(Error::io(dir))
 }
 
 fn snapshot_name(index: u64) -> String {

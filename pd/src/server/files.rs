@@ -13,7 +13,7 @@ use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
 use serde_json::json;
 
-use super::PdService;
+use super::{PdService, rejoin};
 use crate::error::Result;
 use crate::members::IDENTITY_FILE;
 use crate::replicated::ELECTION_TIMEOUT_FILE;
@@ -38,8 +38,9 @@ async fn rewrite(service: &PdService) -> Result<()> {
     service.store.rewrite_files().await
 }
 
-/// Rewrites the files periodically, until the member stops.
+/// Deletes retired logs, and then rewrites the files periodically, until the member stops.
 pub(super) async fn run_rewrites(service: Weak<PdService>) {
+    rejoin::remove_retired_logs(&service).await;
     loop {
         tokio::time::sleep(REWRITE_INTERVAL).await;
         let Some(service) = service.upgrade() else { return };

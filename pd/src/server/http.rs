@@ -244,6 +244,7 @@ pub fn render_metrics(service: &PdService) -> String {
         ("leads", is_leader),
         ("last_index", stats.last_index.load(Ordering::Relaxed) as i64),
         ("applied_index", stats.applied_index.load(Ordering::Relaxed) as i64),
+        ("acknowledged_index", service.store.acknowledged_index(service.members.raft_id()) as i64),
         ("log_size_bytes", stats.size_bytes.load(Ordering::Relaxed) as i64),
         ("proposals", stats.proposals.load(Ordering::Relaxed) as i64),
         ("messages_sent", stats.messages_sent.load(Ordering::Relaxed) as i64),

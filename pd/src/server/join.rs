@@ -37,6 +37,11 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(200);
 const CONTACT_WAIT: Duration = Duration::from_millis(1500);
 /// Time for which all addresses must be incompatible before the node gives up. A restart looks the same briefly.
 const INCOMPATIBLE_WAIT: Duration = Duration::from_secs(2);
+/// Time after which a damaged node that knows no other and has not been contacted takes itself for a single node.
+const SINGLE_NODE_WAIT: Duration = Duration::from_secs(5);
+/// What a node adds to its reason for waiting if its member has lost its state.
+const REJOINING: &str = "this node's PD member is damaged or outdated, and only a majority of the other voters can \
+    replace it (docs/operations/runbooks.md#no-quorum)";
 /// Why a node whose list names only itself waits.
 const ONLY_ITSELF: &str =
     "--join names only this node; list all nodes, or omit --join to create a new cluster";
@@ -54,6 +59,9 @@ pub struct JoinOptions {
     pub has_store: bool,
     /// Called repeatedly with the reason why the node has not joined yet.
     pub on_waiting: Box<dyn Fn(String) + Send + Sync>,
+    /// Called if the PD member's directory is an old copy, before the member forgets that. It must record durably that
+    /// the store may have forgotten entries and votes too. It can be called again at the next start.
+    pub on_old_copy: Box<dyn Fn() -> Result<()> + Send + Sync>,
 }
 
 /// The identity and state that a node reports.
@@ -167,7 +175,7 @@ fn decide(own: &str, listed: &BTreeSet<String>, has_store: bool, probes: &[Probe
         }
         _ if !obstacles.is_empty() => Decision::Wait(obstacles.join("; ")),
         _ if has_store => {
-            Decision::Wait("the data directory has a store but no PD member, so it can only join".into())
+            Decision::Wait("the data directory belongs to an existing cluster, so it can only join".into())
         }
         (_, Some(first)) if first != own => Decision::Wait(format!("{first} creates the cluster")),
         _ => Decision::Create,
@@ -175,33 +183,47 @@ fn decide(own: &str, listed: &BTreeSet<String>, has_store: bool, probes: &[Probe
 }
 
 /// Waits until a cluster admits this node, and sets its identity in `members`, or until it may create a cluster.
-/// Meanwhile it describes itself and reports its clock on `listener`.
+/// Meanwhile it describes itself and reports its clock on `listener`. With the `loss` of its member's state, it only asks to
+/// replace that member.
 ///
 /// # Errors
 ///
 /// Returns `Error::Rejected` if the leader refuses the node, `Error::Incompatible` if it runs an incompatible
-/// release, and `Error::Config` if all addresses are incompatible.
+/// release, and `Error::Config` if all addresses are incompatible. A single node returns its `loss`.
 pub(super) async fn join_or_create(
     members: &mut Members,
     options: &JoinOptions,
     listener: TcpListener,
+    mut loss: Option<Error>,
 ) -> Result<()> {
+    let replaces = loss.is_some().then_some((members.raft_id(), members.incarnation));
+    let wait = |reason: String| {
+        (options.on_waiting)(if replaces.is_some() { format!("{reason}; {REJOINING}") } else { reason });
+    };
     members.incarnation = rand::random::<u64>().max(1);
     let listed: BTreeSet<String> = options.addresses.iter().chain([&options.listed_as]).cloned().collect();
-    let (incarnation, has_store) = (members.incarnation, options.has_store);
+    let (incarnation, has_store) = (members.incarnation, options.has_store || replaces.is_some());
     let description = NodeDescription::New { incarnation, addresses: listed.clone(), has_store };
     let contacts = Arc::new(Mutex::new(BTreeSet::new()));
     let router = peers::peer_routes(ContactRecorder(Arc::clone(&contacts)))
         .route(Vitals::CLOCK_PATH, get(|| async { Json(system_us()) }))
         .route(DESCRIPTION_PATH, get(move || async move { Json(description) }));
     let listener = Listener::for_members(listener, router);
+    let address = members.local().name.clone();
     let request =
-        JoinRequest { incarnation, address: members.local().name.clone(), version: version(), has_store };
+        JoinRequest { incarnation, address, version: version(), has_store: options.has_store, replaces };
     let request = serde_json::to_value(request).map_err(|error| Error::Invalid(error.to_string()))?;
     let (started, mut compatible_at) = (Instant::now(), Instant::now());
     loop {
         let addresses: BTreeSet<String> =
             options.addresses.iter().chain(&*contacts.lock()).cloned().collect();
+        if addresses.is_empty()
+            && !options.lists_only_itself
+            && started.elapsed() > SINGLE_NODE_WAIT
+            && let Some(damage) = loss.take_if(|loss| matches!(loss, Error::Corrupt { .. }))
+        {
+            return Err(damage);
+        }
         let probes = join_all(addresses.into_iter().map(|address| async move {
             let probe = describe(&address).await;
             (address, probe)
@@ -215,16 +237,16 @@ pub(super) async fn join_or_create(
         }
         match decision {
             Decision::Join(leader) => match request_admission(&leader, &request).await {
-                Ok(Admission::Accepted { cluster_id, id }) => {
+                Ok(Admission::Accepted { cluster_id, id, .. }) => {
                     (members.joined_cluster_id, members.successor_id) = (cluster_id, id);
                     break;
                 }
                 Ok(Admission::Refused(reason)) => return Err(Error::Rejected(reason)),
-                Err(reason) => (options.on_waiting)(reason),
+                Err(reason) => wait(reason),
             },
-            Decision::Create if options.lists_only_itself => (options.on_waiting)(ONLY_ITSELF.into()),
+            Decision::Create if options.lists_only_itself => wait(ONLY_ITSELF.into()),
             Decision::Create if listed.len() > 1 || started.elapsed() > CONTACT_WAIT => break,
-            Decision::Wait(reason) => (options.on_waiting)(reason),
+            Decision::Wait(reason) => wait(reason),
             Decision::GiveUp(reason) if compatible_at.elapsed() > INCOMPATIBLE_WAIT => {
                 return Err(Error::Config(format!("cannot join ({reason}); correct --join or --certs")));
             }

@@ -20,6 +20,7 @@ mod presplit;
 mod progress;
 pub mod recover;
 mod regions;
+mod rejoin;
 mod release;
 mod scheduling;
 mod service;
@@ -70,10 +71,17 @@ pub struct Server {
     _findings: Registration,
 }
 
+/// A member whose log is open, but which exchanges no messages yet.
+struct OpenedLog {
+    store: ReplicatedStore,
+    inbox: Inbox,
+    queues: peers::OpenedQueues,
+}
+
 impl Server {
     /// Opens the data directory and starts serving in-process callers. A single member is the leader when
     /// this returns. A member of a group also needs [`Server::serve_peers`]. Call [`Server::serve`] to accept
-    /// network clients.
+    /// network clients. A member of a group whose log is damaged or outdated waits for another one, and rejoins.
     ///
     /// # Errors
     ///
@@ -85,7 +93,14 @@ impl Server {
             let lock = lock_dir(&config)?;
             let mut members = Members::parse(&config)?;
             members.claim(&config.data_dir)?;
-            let server = Self::open(config, members, lock).await?;
+            let log = match open_log(&config, &members).await {
+                Err(loss) if rejoin::is_loss(&loss) && members.is_multi_member() => {
+                    rejoin::replace_member(&config, &mut members, loss).await?;
+                    open_log(&config, &members).await?
+                }
+                opened => opened?,
+            };
+            let server = Self::open(config, members, log, lock).await?;
             let service = &server.service;
             if service.members.is_multi_member() {
                 let urls = service.members.peers().map(|member| service.peer_url(member)).collect();
@@ -99,7 +114,8 @@ impl Server {
     }
 
     /// Starts the member of a [node](crate::nodes), and serves clients and other members on `listener`. With an empty
-    /// data directory, it first joins the cluster at `options.addresses` or creates one, which can take any time.
+    /// data directory, it first joins the cluster at `options.addresses` or creates one, which can take any time. With
+    /// a damaged or outdated log, it joins again.
     /// The name and the addresses in `config` must all be the advertised address of `listener`.
     ///
     /// # Errors
@@ -119,10 +135,18 @@ impl Server {
                 || listener.try_clone().and_then(TcpListener::from_std).map_err(Error::io("client address"));
             let is_new = !Members::is_claimed(&config.data_dir);
             if is_new {
-                join::join_or_create(&mut members, &options, share_listener()?).await?;
+                join::join_or_create(&mut members, &options, share_listener()?, None).await?;
             }
             members.claim(&config.data_dir)?;
-            let server = Self::open(config, members, lock).await?;
+            let log = match open_log(&config, &members).await {
+                Err(loss) if rejoin::is_loss(&loss) => {
+                    rejoin::replace_node(&config.data_dir, &mut members, &options, share_listener()?, loss)
+                        .await?;
+                    open_log(&config, &members).await?
+                }
+                opened => opened?,
+            };
+            let server = Self::open(config, members, log, lock).await?;
             if is_new && server.service.members.joined_cluster_id == 0 {
                 server.service.founding_peers.lock().clone_from(&options.addresses);
             }
@@ -133,23 +157,9 @@ impl Server {
         })
     }
 
-    /// Opens the log and creates the service, which neither leads nor contacts other members yet.
-    async fn open(config: Config, members: Members, lock: File) -> Result<Self> {
-        let (inbox, receiver) = ReplicatedStore::channel();
-        let (transport, queues) = peers::GrpcPeerTransport::new(&members, inbox.clone());
-        let has_joined = members.joined_cluster_id != 0;
-        let options = GroupOptions {
-            raft_id: members.raft_id(),
-            voters: members.all().iter().filter(|_| !has_joined).map(|member| member.raft_id).collect(),
-            is_elastic: members.is_node,
-            log_size_bytes_max: config.log_size_max.bytes(),
-            election_timeout: config.election_timeout.0,
-            transport: Box::new(transport),
-        };
-        let (dir, channel) = (config.data_dir.join("raft"), (inbox.clone(), receiver));
-        let store = tokio::task::spawn_blocking(move || ReplicatedStore::open_member(&dir, channel, options))
-            .await
-            .map_err(|e| Error::Undetermined(format!("opening the log: {e}")))??;
+    /// Creates the service, which neither leads nor contacts other members yet.
+    async fn open(config: Config, members: Members, log: OpenedLog, lock: File) -> Result<Self> {
+        let OpenedLog { store, inbox, queues } = log;
         let store = Arc::new(store);
         // A recovery changes the id, so the one that the member joined counts only until it has the state.
         let cluster_id = match store.system_get_u64(CLUSTER_ID_KEY) {
@@ -285,6 +295,25 @@ impl Drop for Server {
             task.abort();
         }
     }
+}
+
+async fn open_log(config: &Config, members: &Members) -> Result<OpenedLog> {
+    let (inbox, receiver) = ReplicatedStore::channel();
+    let (transport, queues) = peers::GrpcPeerTransport::new(members, inbox.clone());
+    let has_joined = members.joined_cluster_id != 0;
+    let options = GroupOptions {
+        raft_id: members.raft_id(),
+        voters: members.all().iter().filter(|_| !has_joined).map(|member| member.raft_id).collect(),
+        is_elastic: members.is_node,
+        log_size_bytes_max: config.log_size_max.bytes(),
+        election_timeout: config.election_timeout.0,
+        transport: Box::new(transport),
+    };
+    let (dir, channel) = (config.data_dir.join("raft"), (inbox.clone(), receiver));
+    let store = tokio::task::spawn_blocking(move || ReplicatedStore::open_member(&dir, channel, options))
+        .await
+        .map_err(|e| Error::Undetermined(format!("opening the log: {e}")))??;
+    Ok(OpenedLog { store, inbox, queues })
 }
 
 /// Locks the data directory. The lock is released when the process exits.

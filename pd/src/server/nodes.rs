@@ -29,6 +29,9 @@ pub(super) const RECOVERED_WITHOUT_NODE: &str = "the cluster was recovered witho
     recovery plan, run `rutile recover --plan` on it, and otherwise use an empty data directory";
 /// HTTP path of a node's heartbeats.
 pub(super) const HEARTBEAT_PATH: &str = "/pd/api/v1/nodes/heartbeat";
+/// The acknowledged index that is reported to a node whose data directory has rejoined since. Only a copy can still have
+/// that id, and it thus takes itself for outdated.
+pub(super) const BEYOND_ANY_LOG: u64 = u64::MAX;
 /// Interval between the leader's checks of the membership.
 const MANAGEMENT_INTERVAL: Duration = Duration::from_millis(200);
 const TRANSFER_TIMEOUT: Duration = Duration::from_secs(1);
@@ -68,6 +71,9 @@ pub(super) struct JoinRequest {
     pub version: String,
     /// Whether the node still has the store of an earlier membership.
     pub has_store: bool,
+    /// The id and the incarnation that the data directory has, if its member has lost its state.
+    #[serde(default)]
+    pub replaces: Option<(u64, u64)>,
 }
 
 /// The leader's response to a heartbeat or a request to join.
@@ -77,6 +83,9 @@ pub(super) enum Admission {
     Accepted {
         cluster_id: u64,
         id: u64,
+        /// An index up to which the node is known to have acknowledged PD's log.
+        #[serde(default)]
+        acknowledged_index: u64,
     },
     /// The node cannot be a member, for this reason.
     Refused(String),
@@ -147,6 +156,17 @@ impl PdService {
 
     fn node(&self, id: u64) -> Option<NodeRecord> {
         NodeRecord::get(&self.store.read(), id)
+    }
+
+    /// Returns the node that now has the data directory which had this id and incarnation, unless it was removed.
+    fn current_node(&self, id: u64, incarnation: u64) -> Option<NodeRecord> {
+        let lineage = self.node(id).filter(|node| node.incarnation == incarnation)?.lineage();
+        self.nodes().into_iter().find(|node| !node.is_removed && node.lineage() == lineage)
+    }
+
+    /// Returns whether the data directory which had this id and incarnation has rejoined under another id.
+    pub(super) fn has_rejoined(&self, id: u64, incarnation: u64) -> bool {
+        self.members.is_node && self.current_node(id, incarnation).is_some_and(|node| node.id != id)
     }
 
     /// Returns the address of a node that has not been removed. An introduction may be newer than the local state.
@@ -241,24 +261,39 @@ impl PdService {
     }
 
     /// Admits a new node. The caller has verified that it answers at its address, so an earlier node with that
-    /// address is lost: it is removed and, unless the new node still has it, its store is decommissioned.
+    /// address is lost: it is removed and, unless the new node still has it, its store is decommissioned. The same holds
+    /// for the node that the request replaces.
     pub(super) async fn admit_node(
         &self,
         leader_state: &LeaderState,
         request: JoinRequest,
     ) -> Result<Admission> {
-        let JoinRequest { incarnation, address, version, has_store } = request;
+        let JoinRequest { incarnation, address, version, has_store, replaces } = request;
         if let Some(Err(reason)) = Release::parse(&version).map(|release| self.check_release(release)) {
             return Ok(Admission::Refused(reason));
         }
         let _guard = leader_state.nodes_lock.lock().await;
         let (nodes, cluster_id) = (self.nodes(), self.cluster_id());
-        let mut batch = SystemBatch::default();
-        for node in nodes.iter().filter(|node| !node.is_removed && node.address == address) {
-            if node.incarnation == incarnation {
-                return Ok(Admission::Accepted { cluster_id, id: node.id });
+        // The default has an id that no node has.
+        let mut predecessor = NodeRecord::default();
+        if let Some((id, incarnation)) = replaces {
+            let Some(current) = self.current_node(id, incarnation) else {
+                return Ok(Admission::Refused(removed_message(id)));
+            };
+            if let Err(reason) = self.check_not_copied(current.id, &address).await {
+                return Ok(Admission::Refused(reason));
             }
-            tracing::warn!(node = node.id, address, "a node with an empty data directory replaces this node");
+            predecessor = current;
+        }
+        let mut batch = SystemBatch::default();
+        for node in nodes
+            .iter()
+            .filter(|node| !node.is_removed && (node.address == address || node.id == predecessor.id))
+        {
+            if node.incarnation == incarnation {
+                return Ok(Admission::Accepted { cluster_id, id: node.id, acknowledged_index: 0 });
+            }
+            tracing::warn!(node = node.id, address, "a node with a new PD member replaces this node");
             if !has_store && node.store_id != 0 {
                 let (store, now_ms) = (StoreId(node.store_id), self.clock.now_ms());
                 // This fails only for a store that is already gone.
@@ -268,9 +303,10 @@ impl PdService {
         }
         let id = nodes.last().map_or(0, |node| node.id) + 1;
         tracing::info!(node = id, address, "a node joins the cluster");
-        let node = NodeRecord { id, incarnation, address, version, ..Default::default() };
+        let (first_id, store_id) = (predecessor.lineage(), if has_store { predecessor.store_id } else { 0 });
+        let node = NodeRecord { id, incarnation, address, version, store_id, first_id, ..Default::default() };
         leader_state.store.write_system(node.put_into(batch)).await?;
-        Ok(Admission::Accepted { cluster_id, id })
+        Ok(Admission::Accepted { cluster_id, id, acknowledged_index: 0 })
     }
 
     /// Updates a node's record and request rates.
@@ -299,18 +335,21 @@ impl PdService {
         let _guard = leader_state.nodes_lock.lock().await;
         let Some(known) = self.node(id).filter(|node| !node.is_removed && node.incarnation == incarnation)
         else {
-            return Ok(Admission::Refused(removed_message(id)));
+            return Ok(match self.has_rejoined(id, incarnation) {
+                true => Admission::Accepted { cluster_id, id, acknowledged_index: BEYOND_ANY_LOG },
+                false => Admission::Refused(removed_message(id)),
+            });
         };
         let NodeStatus { store_id, sql_address, request_rates } = status;
         let store_id = store_id.if_set().map_or(known.store_id, StoreId::get);
-        let node = NodeRecord { id, incarnation, address, version, store_id, sql_address, is_removed: false };
+        let node = NodeRecord { address, version, store_id, sql_address, ..known.clone() };
         if node != known {
             leader_state.put_node(&node).await?;
         }
         if let Some(store) = StoreId(store_id).if_set() {
             leader_state.scheduling.affinity.lock().record(store, request_rates, self.clock.now_ms());
         }
-        Ok(Admission::Accepted { cluster_id, id })
+        Ok(Admission::Accepted { cluster_id, id, acknowledged_index: self.store.acknowledged_index(id) })
     }
 
     /// Sends this node's heartbeat to the leader, through any member if necessary. `addresses` are further nodes to try.
@@ -318,7 +357,8 @@ impl PdService {
     /// # Errors
     ///
     /// Returns `Error::Rejected` if this node has been removed from the cluster or also runs at another address, and
-    /// `Error::NoLeader` if no leader responds.
+    /// `Error::NoLeader` if no leader responds. If the node is outdated, it restarts the process, or else returns
+    /// `Error::Outdated`.
     pub async fn send_node_heartbeat(&self, status: NodeStatus, addresses: &[String]) -> Result<()> {
         let heartbeat = Heartbeat {
             cluster_id: self.cluster_id(),
@@ -333,7 +373,9 @@ impl PdService {
             Err(_) => self.forward_node_heartbeat(&heartbeat, addresses).await?,
         };
         match admission {
-            Admission::Accepted { .. } => Ok(()),
+            Admission::Accepted { acknowledged_index, .. } => {
+                self.store.check_acknowledged(acknowledged_index).await
+            }
             Admission::Refused(reason) => Err(Error::Rejected(reason)),
         }
     }

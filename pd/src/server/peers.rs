@@ -3,6 +3,9 @@
 //! One task per member sends its queued messages on a single stream. Each snapshot uses a separate stream so
 //! that it does not delay heartbeats. Messages to an unreachable member are dropped; Raft retransmits what it
 //! needs.
+//!
+//! Before any message passes, each side learns how far the other knows it to have acknowledged the log. A member with
+//! an old copy of its files therefore neither votes for, asks nor follows one that knows better.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -24,8 +27,8 @@ use tonic::transport::Channel;
 use tonic::{Code, Request, Response, Status, Streaming};
 
 use super::PdService;
-use super::nodes::{NODE_MEMBER_LIST, version};
-use crate::config::Member;
+use super::nodes::{BEYOND_ANY_LOG, NODE_MEMBER_LIST, version};
+use crate::config::{Config, Member};
 use crate::error::Error;
 use crate::members::Members;
 use crate::replicated::{Inbox, MEMBER_SLOTS, PeerTransport};
@@ -148,6 +151,7 @@ async fn run_connection(
     let compatible = Release::from_member_version(&response.version).check_compatible(&response.name);
     compatible.map_err(|refusal| Status::failed_precondition(refusal.to_string()))?;
     service.check_introduction(&response)?;
+    service.check_not_outdated(&response).await?;
     let is_other_node = service.members.is_node && response.successor_id != raft_id;
     service.record_introduction(response);
     if is_other_node {
@@ -157,7 +161,7 @@ async fn run_connection(
     let mut stream_client = client.clone();
     let mut ended =
         tokio::spawn(async move { stream_client.messages(ReceiverStream::new(receiver)).await.map(drop) });
-    let first = Chunk { from: Some(service.introduction()), ..Default::default() };
+    let first = Chunk { from: Some(service.introduction_to(raft_id)), ..Default::default() };
     drop(chunks.send(first).await);
     loop {
         tokio::select! {
@@ -190,7 +194,7 @@ async fn send_snapshot(
     mut client: PeerClient<Channel>,
     message: Message,
 ) {
-    let first = Chunk { from: Some(service.introduction()), ..Default::default() };
+    let first = Chunk { from: Some(service.introduction_to(raft_id)), ..Default::default() };
     let chunks = futures::stream::iter(std::iter::once(first).chain(into_chunks(&message)));
     let sent = client.messages(chunks).await;
     if let Err(status) = &sent {
@@ -223,25 +227,55 @@ async fn connect(url: &str) -> Result<Channel, Status> {
 ///
 /// # Errors
 ///
-/// Returns the first rejection, or `Error::Incompatible` if a member runs an incompatible release. Unreachable
-/// members are ignored.
+/// Returns the first rejection, `Error::Incompatible` if a member runs an incompatible release, or `Error::Outdated`.
+/// Unreachable members are ignored.
 pub async fn check_accepted_by_peers(service: &PdService, urls: Vec<String>) -> Result<(), Error> {
     let check = |url: String| async move {
-        let request = async { PeerClient::new(connect(&url).await?).introduce(service.introduction()).await };
-        let rejected = |status: Status| Error::Rejected(status.message().to_owned());
-        match tokio::time::timeout(2 * CONNECT_TIMEOUT, request).await {
-            Ok(Ok(response)) => {
-                let other = response.into_inner();
-                Release::from_member_version(&other.version).check_compatible(&other.name)?;
-                service.check_introduction(&other).map_err(rejected)?;
-                service.record_introduction(other);
-                Ok(())
-            }
-            Ok(Err(status)) if status.code() == Code::FailedPrecondition => Err(rejected(status)),
-            _ => Ok(()), // The member is unreachable or not ready.
-        }
+        let Some(other) = introduce_at(url, service.introduction()).await? else { return Ok(()) };
+        service.check_introduction(&other).map_err(|status| rejection(&status))?;
+        service.check_not_outdated(&other).await?;
+        service.record_introduction(other);
+        Ok::<(), Error>(())
     };
     futures::future::join_all(urls.into_iter().map(check)).await.into_iter().collect()
+}
+
+/// Exchanges introductions with the member at `url`. Returns `None` if it is unreachable or not ready.
+///
+/// # Errors
+///
+/// Returns its rejection, or `Error::Incompatible` if it runs an incompatible release.
+pub(super) async fn introduce_at(url: String, own: Introduction) -> Result<Option<Introduction>, Error> {
+    let request = async move { PeerClient::new(connect(&url).await?).introduce(own).await };
+    match tokio::time::timeout(2 * CONNECT_TIMEOUT, request).await {
+        Ok(Ok(response)) => {
+            let other = response.into_inner();
+            Release::from_member_version(&other.version).check_compatible(&other.name)?;
+            Ok(Some(other))
+        }
+        Ok(Err(status)) if status.code() == Code::FailedPrecondition => Err(rejection(&status)),
+        _ => Ok(None),
+    }
+}
+
+fn rejection(status: &Status) -> Error {
+    Error::Rejected(status.message().to_owned())
+}
+
+/// Returns the identity of the local member, as sent to the others. `cluster_id` is 0 if it is not known.
+pub(super) fn local_introduction(config: &Config, members: &Members, cluster_id: u64) -> Introduction {
+    Introduction {
+        name: members.local().name.clone(),
+        members: if members.is_node { NODE_MEMBER_LIST.to_owned() } else { members.to_initial_cluster() },
+        cluster_id,
+        incarnation: members.incarnation,
+        client_url: config.client_url(),
+        successor_id: if members.is_node { members.raft_id() } else { members.successor_id },
+        peer_url: members.local().peer_url.clone(),
+        version: version(),
+        receiver_id: 0,
+        receiver_index: 0,
+    }
 }
 
 /// Builds the routes that the other members call.
@@ -264,9 +298,15 @@ struct PeerApi {
 impl Peer for PeerApi {
     async fn introduce(&self, request: Request<Introduction>) -> Result<Response<Introduction>, Status> {
         let other = request.into_inner();
-        self.service.check_introduction(&other)?;
-        self.service.record_introduction(other);
-        Ok(Response::new(self.service.introduction()))
+        let id = self.service.raft_id_of_introduction(&other);
+        let mut response = self.service.introduction_to(id);
+        if other.cluster_id == response.cluster_id && self.service.has_rejoined(id, other.incarnation) {
+            response.receiver_index = BEYOND_ANY_LOG;
+        } else {
+            self.service.check_introduction(&other)?;
+            self.service.record_introduction(other);
+        }
+        Ok(Response::new(response))
     }
 
     async fn messages(&self, request: Request<Streaming<Chunk>>) -> Result<Response<Done>, Status> {
@@ -275,8 +315,8 @@ impl Peer for PeerApi {
         let from =
             first.from.ok_or_else(|| Status::invalid_argument("the sender did not introduce itself"))?;
         self.service.check_introduction(&from)?;
-        let sender = self.service.members.all().iter().find(|member| member.name == from.name);
-        let sender = sender.map_or(0, |member| member.raft_id).max(from.successor_id);
+        self.service.check_not_outdated(&from).await?;
+        let sender = self.service.raft_id_of_introduction(&from);
         let mut data = Vec::new();
         while let Some(chunk) = chunks.next().await {
             let chunk = chunk?;
@@ -304,17 +344,30 @@ impl Peer for PeerApi {
 impl PdService {
     /// Returns this member's identity, as sent to the other members.
     pub(super) fn introduction(&self) -> Introduction {
-        let is_node = self.members.is_node;
+        local_introduction(&self.config, &self.members, self.cluster_id())
+    }
+
+    /// Returns this member's identity, and how far the member with this Raft id has acknowledged the log.
+    fn introduction_to(&self, receiver_id: u64) -> Introduction {
         Introduction {
-            name: self.members.local().name.clone(),
-            members: if is_node { NODE_MEMBER_LIST.to_owned() } else { self.members.to_initial_cluster() },
-            cluster_id: self.cluster_id(),
-            incarnation: self.members.incarnation,
-            client_url: self.config.client_url(),
-            successor_id: if is_node { self.members.raft_id() } else { self.members.successor_id },
-            peer_url: self.members.local().peer_url.clone(),
-            version: version(),
+            receiver_id,
+            receiver_index: self.store.acknowledged_index(receiver_id),
+            ..self.introduction()
         }
+    }
+
+    fn raft_id_of_introduction(&self, other: &Introduction) -> u64 {
+        let member = self.members.all().iter().find(|member| member.name == other.name);
+        member.map_or(0, |member| member.raft_id).max(other.successor_id)
+    }
+
+    /// Retires this member if it lacks entries that it has acknowledged. The introduction must have been checked,
+    /// because a foreign or removed member is not to be believed.
+    async fn check_not_outdated(&self, other: &Introduction) -> Result<(), Error> {
+        if other.receiver_id != self.members.raft_id() {
+            return Ok(());
+        }
+        self.store.check_acknowledged(other.receiver_index).await
     }
 
     pub(super) fn check_introduction(&self, other: &Introduction) -> Result<(), Status> {
@@ -353,6 +406,7 @@ impl PdService {
     }
 
     pub(super) fn record_introduction(&self, other: Introduction) {
+        let other = Introduction { receiver_id: 0, receiver_index: 0, ..other };
         let mut introductions = self.introductions.lock();
         if introductions.get(&other.name) != Some(&other) {
             // The name of a node is its address, which may have changed.

@@ -2,16 +2,17 @@
 
 use std::collections::{BTreeMap, HashMap};
 use std::os::unix::fs::FileExt;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use raft::eraftpb::{Message, MessageType};
+use raft::eraftpb::{Entry, Message, MessageType};
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 use rutile_base::clock::Reading;
+use rutile_pd::Error;
 use rutile_pd::replicated::command::SystemBatch;
 use rutile_pd::replicated::{GroupOptions, Inbox, PeerTransport, ReplicatedStore};
 use rutile_pd::tso::Tso;
@@ -102,6 +103,10 @@ impl Group {
     }
 
     fn start_member(&mut self, id: u64) {
+        self.try_start_member(id).unwrap();
+    }
+
+    fn try_start_member(&mut self, id: u64) -> Result<(), Error> {
         let (inbox, receiver) = ReplicatedStore::channel();
         self.network.lock().inboxes.insert(id, inbox.clone());
         let options = GroupOptions {
@@ -112,10 +117,10 @@ impl Group {
             election_timeout: self.election_timeout,
             transport: Box::new(TestTransport { network: self.network.clone(), local_id: id }),
         };
-        let store =
-            Arc::new(ReplicatedStore::open_member(&self.path(id), (inbox, receiver), options).unwrap());
+        let store = Arc::new(ReplicatedStore::open_member(&self.path(id), (inbox, receiver), options)?);
         let tso = Tso::new(store.clone(), 500);
         self.members.insert(id, Member { store, tso });
+        Ok(())
     }
 
     fn stop_member(&mut self, id: u64) {
@@ -169,6 +174,15 @@ impl Group {
     fn get(&self, id: u64, key: &str) -> Option<String> {
         let value = self.store(id).system_get(key.as_bytes())?;
         Some(String::from_utf8(value.to_vec()).unwrap())
+    }
+}
+
+/// Replaces the directory `to` by a copy of the files in `from`.
+fn copy_files(from: &Path, to: &Path) {
+    drop(std::fs::remove_dir_all(to));
+    std::fs::create_dir(to).unwrap();
+    for entry in std::fs::read_dir(from).unwrap().map(Result::unwrap) {
+        std::fs::copy(entry.path(), to.join(entry.file_name())).unwrap();
     }
 }
 
@@ -348,6 +362,59 @@ async fn member_stops_if_it_lacks_an_entry_that_it_has_acknowledged() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn member_does_not_commit_another_entry_than_the_one_it_has_acknowledged() {
+    // The member is not a voter, so its log has only the entry that it gets here.
+    let mut group = Group::start(0, 1 << 20);
+    group.start_member(1);
+    let inbox = group.network.lock().inboxes[&1].clone();
+    let mut append = Message { from: 2, to: 1, term: 5, index: 1, log_term: 1, ..Message::default() };
+    append.set_msg_type(MessageType::MsgAppend);
+    append.mut_entries().push(Entry { index: 2, term: 5, ..Entry::default() });
+    inbox.step(append);
+    wait_until("the member has the entry", || group.store(1).stats().last_index.load(Ordering::SeqCst) == 2)
+        .await;
+    let mut heartbeat = Message { from: 3, to: 1, term: 6, commit: 2, log_term: 6, ..Message::default() };
+    heartbeat.set_msg_type(MessageType::MsgHeartbeat);
+    inbox.step(heartbeat);
+    group.stop_member(1);
+    assert!(matches!(group.try_start_member(1), Err(Error::Outdated)));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn old_copy_is_recognized_after_a_restart_of_all_members() {
+    let mut group = Group::start(3, 1 << 20);
+    let (copy, stopped) = (group.dir.path().join("copy"), group.store(3).clone());
+    group.stop_member(3);
+    copy_files(&group.path(3), &copy);
+    let copied_index = stopped.stats().last_index.load(Ordering::SeqCst);
+    group.start_member(3);
+    while group.store(1).acknowledged_index(3) <= copied_index {
+        group.put(group.leader().await, "k", "v").await;
+        tokio::time::sleep(Duration::from_millis(20)).await;
+    }
+
+    for id in 1..=3 {
+        group.stop_member(id);
+    }
+    copy_files(&copy, &group.path(3));
+    // This transport has no handshake, so the copy would catch up.
+    group.isolate(3);
+    for id in 1..=3 {
+        group.start_member(id);
+    }
+    wait_until("the record is applied", || group.store(1).acknowledged_index(3) > copied_index).await;
+    let checked = group.store(3).check_acknowledged(group.store(1).acknowledged_index(3)).await;
+    assert!(matches!(checked, Err(Error::Outdated)));
+    group.stop_member(3);
+    assert!(matches!(group.try_start_member(3), Err(Error::Outdated)));
+
+    // A recovery can still use it.
+    ReplicatedStore::force_single_member(&group.path(3), 3, |_| SystemBatch::default()).unwrap();
+    group.start_member(3);
+    assert!(group.put(3, "k", "v").await);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn leader_transfer_takes_one_election() {
     let group = Group::start(3, 1 << 20);
     let leader = group.leader().await;
@@ -382,6 +449,12 @@ async fn acknowledged_writes_survive_restarts_on_a_lossy_network() {
         group.clear_filters();
         group.leader().await;
         group.start_member(victim);
+        // No intact member is taken for an old copy.
+        for id in 1..=3 {
+            for other in 1..=3 {
+                group.store(id).check_acknowledged(group.store(other).acknowledged_index(id)).await.unwrap();
+            }
+        }
     }
     assert!(acknowledged.len() > 40, "only {} writes were acknowledged", acknowledged.len());
     let leader = group.leader().await;

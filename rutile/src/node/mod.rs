@@ -16,6 +16,7 @@ use rutile_base::supervisor;
 use rutile_client::grpc::GrpcTransport;
 use rutile_client::{Client, Timestamp};
 use rutile_kv::server::node::StoreNode;
+use rutile_kv::server::salvage;
 use rutile_pd::{JoinOptions, NodeStatus, PdService};
 use rutile_proto::ids::StoreId;
 use tokio::runtime::Handle;
@@ -214,12 +215,18 @@ async fn start_pd(
         ..config.pd.clone()
     };
     let has_list = config.join.iter().any(|entry| !entry.trim().is_empty());
+    let store_dir = playground::store_dir(&data_dir, 1);
+    let on_old_copy = move || {
+        salvage::mark_outdated(&store_dir, "its PD member lacks log entries that it has acknowledged")
+            .map_err(|source| rutile_pd::Error::Io { path: store_dir.clone(), source })
+    };
     let options = JoinOptions {
         addresses: addresses.others.clone(),
         listed_as: addresses.listed_as.clone(),
         lists_only_itself: addresses.others.is_empty() && has_list,
         has_store: playground::stores_on_disk(&data_dir) > 0,
         on_waiting: Box::new(move |reason| reporter.report(reason)),
+        on_old_copy: Box::new(on_old_copy),
     };
     let start = rutile_pd::Server::start_node(pd_config, options, listener);
     run_on(runtime, async move { start.await.map_err(|error| playground::pd_error(error, &data_dir)) }).await

@@ -5,5 +5,6 @@ mod nodes;
 mod pd_group;
 mod reads;
 mod region_merge;
+mod rejoin;
 mod startup;
 mod store_identity;

@@ -39,7 +39,7 @@ fn node_line(cluster: &Cluster, index: usize) -> Result<NodeLine> {
 }
 
 /// Waits until exactly the nodes at `indexes` are up and vote.
-fn wait_for_voters(cluster: &Cluster, indexes: &[usize]) -> Result<()> {
+pub(super) fn wait_for_voters(cluster: &Cluster, indexes: &[usize]) -> Result<()> {
     let expected: BTreeSet<_> =
         indexes.iter().map(|index| (cluster.nodes[*index].address.to_string(), "Up".to_owned())).collect();
     wait_until(&format!("the voters are the nodes at {indexes:?}"), || {
@@ -49,7 +49,7 @@ fn wait_for_voters(cluster: &Cluster, indexes: &[usize]) -> Result<()> {
 }
 
 /// Waits until every region has a replica on each of the nodes at `indexes`, and no other.
-fn wait_for_replicas(cluster: &Cluster, indexes: &[usize]) -> Result<()> {
+pub(super) fn wait_for_replicas(cluster: &Cluster, indexes: &[usize]) -> Result<()> {
     wait_until("every region has its replicas", || {
         let stores = indexes
             .iter()
@@ -64,7 +64,7 @@ fn wait_for_replicas(cluster: &Cluster, indexes: &[usize]) -> Result<()> {
 }
 
 /// Runs a statement on a node as soon as it accepts connections, and returns the first value.
-async fn query(cluster: &Cluster, index: usize, sql: &str) -> Result<Option<u64>> {
+pub(super) async fn query(cluster: &Cluster, index: usize, sql: &str) -> Result<Option<u64>> {
     let (port, mut value) = (cluster.sql_addresses()[index].port(), None);
     until_async(&format!("node {index} runs {sql}"), async || {
         let Ok(mut conn) = connect(port, "").await else { return Ok(false) };
@@ -273,7 +273,7 @@ async fn playground_grows_into_a_cluster() -> Result<()> {
 }
 
 /// Runs `rutile recover` in the directory that holds the nodes' data directories.
-fn recover(cluster: &Cluster, args: &[&str]) -> Result<String> {
+pub(super) fn recover(cluster: &Cluster, args: &[&str]) -> Result<String> {
     tools::run(Command::new(binary()?.canonicalize()?).current_dir(cluster.dir()).arg("recover").args(args))
 }
 
