@@ -274,7 +274,7 @@ impl PdClient for GrpcPdClient {
     }
 
     async fn store_heartbeat(&self, stats: pdpb::StoreStats) -> Result<()> {
-        call!(self, store_heartbeat, StoreHeartbeatRequest { stats: Some(stats) });
+        call!(self, store_heartbeat, StoreHeartbeatRequest { stats: Some(stats.clone()) });
         Ok(())
     }
 

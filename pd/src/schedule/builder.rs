@@ -16,7 +16,7 @@ use crate::cluster::region_tree::RegionInfo;
 /// Returns the number of new peers that a goal requires.
 #[must_use]
 pub fn new_peer_count(region: &RegionInfo, goal: &Goal) -> u64 {
-    let Goal::Place { voters, .. } = goal else { return 0 };
+    let Goal::Place { voters, .. } = goal else { return u64::from(matches!(goal, Goal::Rebuild { .. })) };
     voters.iter().filter(|id| region.meta.peers.iter().all(|peer| peer.store_id() != **id)).count() as u64
 }
 
@@ -34,11 +34,33 @@ pub fn build(
     match goal {
         Goal::LeaveJoint => leave_joint(cluster, region),
         Goal::Place { voters, leader } => {
-            let can_lead = |id| cluster.stores.get(&id).is_some_and(|store| store.health == StoreHealth::Up);
-            build_placement(region, voters, *leader, can_lead, new_ids)
+            build_placement(region, voters, *leader, |store| can_lead(cluster, region, store), new_ids)
         }
+        Goal::Rebuild { store } => rebuild(cluster, region, *store, new_ids),
         Goal::MergeInto { .. } => Err("a merge requires two regions".into()),
     }
+}
+
+fn can_lead(view: &ClusterView<'_>, region: &RegionInfo, store: StoreId) -> bool {
+    view.stores.get(&store).is_some_and(|store| store.health == StoreHealth::Up)
+        && !view.is_broken_on(region, store)
+}
+
+fn learner(id: PeerId, store_id: StoreId) -> Peer {
+    Peer { id: id.get(), store_id: store_id.get(), role: PeerRole::Learner as i32, is_witness: false }
+}
+
+/// Builds the steps that replace a broken peer on its own store. A store has one peer per region, so the old one goes first.
+fn rebuild(
+    view: &ClusterView<'_>,
+    region: &RegionInfo,
+    store: StoreId,
+    mut new_ids: impl Iterator<Item = PeerId>,
+) -> Result<Vec<OperatorStep>, String> {
+    let old = region.meta.peers.iter().find(|peer| peer.store_id() == store && view.broken(peer).is_some());
+    let old = *old.ok_or("the store has no broken peer of the region")?;
+    let new = learner(new_ids.next().ok_or("no id for a new peer")?, store);
+    Ok(vec![OperatorStep::Remove(old), OperatorStep::AddLearner(new), OperatorStep::Promote(new)])
 }
 
 /// Builds the steps that place the region's voters on the stores in `voters`; the result is empty if they are
@@ -66,13 +88,7 @@ pub fn build_placement(
             Some(peer) if peer.role() == PeerRole::Voter => {}
             Some(peer) => promote.push(peer),
             None => {
-                let id = new_ids.next().ok_or("no id for a new peer")?;
-                let peer = Peer {
-                    id: id.get(),
-                    store_id: store_id.get(),
-                    role: PeerRole::Learner as i32,
-                    is_witness: false,
-                };
+                let peer = learner(new_ids.next().ok_or("no id for a new peer")?, *store_id);
                 steps.push(OperatorStep::AddLearner(peer));
                 promote.push(peer);
             }
@@ -134,10 +150,8 @@ pub fn leave_joint(view: &ClusterView<'_>, region: &RegionInfo) -> Result<Vec<Op
     let mut steps = Vec::new();
     if role == Some(PeerRole::DemotingVoter) {
         let votes = |peer: &&Peer| matches!(peer.role(), PeerRole::Voter | PeerRole::IncomingVoter);
-        let can_lead = |peer: &&Peer| {
-            view.stores.get(&peer.store_id()).is_some_and(|store| store.health == StoreHealth::Up)
-        };
-        let transferee = region.meta.peers.iter().filter(votes).find(can_lead);
+        let transferee =
+            region.meta.peers.iter().filter(votes).find(|peer| can_lead(view, region, peer.store_id()));
         steps.push(OperatorStep::TransferLeader(
             transferee.ok_or("no store can become the leader")?.store_id(),
         ));

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use super::config::{self, ScheduleConfig};
 use super::controller::OperatorController;
 use super::hot_region::{self, LoadKind};
-use super::proposal::{OperatorKind, Proposal};
+use super::proposal::{Goal, OperatorKind, Proposal};
 use super::view::ClusterView;
 use super::{affinity, balance_leader, balance_region, merge_checker, replica_checker};
 
@@ -38,9 +38,15 @@ pub fn propose(
         proposals.extend(hot_region::schedule(cluster, LoadKind::Write));
         proposals.extend(hot_region::schedule(cluster, LoadKind::Read));
     }
+    proposals.retain(|proposal| !makes_broken_peer_lead(cluster, proposal));
     let mut regions = BTreeSet::new();
     proposals.retain(|proposal| regions.insert(proposal.region_id));
     proposals
+}
+
+fn makes_broken_peer_lead(cluster: &ClusterView<'_>, proposal: &Proposal) -> bool {
+    let Goal::Place { leader: Some(store), .. } = proposal.goal else { return false };
+    cluster.regions.by_id(proposal.region_id).is_some_and(|region| cluster.is_broken_on(region, store))
 }
 
 fn check_regions(

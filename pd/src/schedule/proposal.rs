@@ -11,7 +11,7 @@ use crate::cluster::region_tree::RegionInfo;
 /// Kind of operator, which determines its priority and the schedule limit it counts against.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum OperatorKind {
-    /// Repairs missing, extra, dead or misplaced replicas.
+    /// Repairs missing, extra, dead, broken or misplaced replicas.
     Replica,
     /// Balances peers.
     Region,
@@ -64,6 +64,11 @@ pub enum Goal {
         /// Store that should hold the leader, if it matters.
         leader: Option<StoreId>,
     },
+    /// Replace a broken peer by a new one on the same store.
+    Rebuild {
+        /// The store of both peers.
+        store: StoreId,
+    },
     /// Leave an unfinished joint consensus state.
     LeaveJoint,
     /// Merge into a neighbor whose peers are on the same stores.
@@ -104,6 +109,7 @@ impl fmt::Display for Proposal {
                 write!(f, "voters on {voters:?}")?;
                 leader.map_or(Ok(()), |leader| write!(f, ", leader on {leader}"))
             }
+            Goal::Rebuild { store } => write!(f, "a new peer on {store}"),
             Goal::LeaveJoint => write!(f, "leave the joint state"),
             Goal::MergeInto { target } => write!(f, "merge into {target}"),
         }

@@ -2,7 +2,8 @@
 //! isolated as the location labels allow.
 //!
 //! A needed replica is removed only after its replacement has caught up, and never if no replacement is
-//! possible.
+//! possible. The exception is a *broken* replica, which has lost state: if no other store can take its place, it is
+//! removed first and then added again.
 
 use std::collections::BTreeSet;
 
@@ -24,6 +25,7 @@ pub fn check(view: &ClusterView<'_>, region: &RegionInfo) -> Option<Proposal> {
         return Some(propose(region, "leave-joint-state", Goal::LeaveJoint));
     }
     let by_urgency = [
+        replace_broken,
         replace_dead,
         add_missing,
         promote_or_remove_learner,
@@ -80,6 +82,69 @@ fn replace(
     propose_placement(region, reason, voters)
 }
 
+fn is_pending(region: &RegionInfo, peer: &Peer) -> bool {
+    region.pending_peers.iter().any(|pending| pending.id() == peer.id())
+}
+
+/// Returns whether a peer is a voter that acknowledges entries. A broken one does so unless it is fenced.
+fn is_live(view: &ClusterView<'_>, region: &RegionInfo, peer: &Peer) -> bool {
+    peer.role() == PeerRole::Voter
+        && view.stores.get(&peer.store_id()).is_some_and(|store| store.health == StoreHealth::Up)
+        && view.broken(peer).is_none_or(|broken| !broken.is_fenced)
+        && region.down_peers.iter().all(|down| down.peer.is_none_or(|down| down.id() != peer.id()))
+        && !is_pending(region, peer)
+}
+
+/// Replaces one broken replica. The next is touched only when the region is complete again.
+fn replace_broken(view: &ClusterView<'_>, region: &RegionInfo) -> Option<Proposal> {
+    let peers = &region.meta.peers;
+    let mut broken: Vec<_> = peers.iter().filter_map(|peer| Some((peer, view.broken(peer)?))).collect();
+    if broken.is_empty() {
+        return None;
+    }
+    if let Some(leader) = view.broken(&region.leader?) {
+        // A fenced peer does not lead, so PD has yet to hear from its successor.
+        return if leader.is_fenced { None } else { move_leader_to_intact(view, region) };
+    }
+    if broken.iter().any(|(peer, _)| peer.role() == PeerRole::Learner) {
+        return propose_placement(region, "remove-learner", voters(region));
+    }
+    let target = view.target_replica_count();
+    if peers.len() < target || peers.iter().any(|peer| peer.role() == PeerRole::Learner) {
+        return None;
+    }
+    let has_spare_store = view
+        .stores
+        .values()
+        .any(|store| store.has_room_for(region) && peers.iter().all(|peer| peer.store_id() != store.id));
+    broken.sort_by_key(|(_, report)| !report.is_fenced);
+    broken.into_iter().find_map(|(peer, report)| {
+        let others = peers.len() - 1;
+        let live = peers.iter().filter(|other| other.id != peer.id && is_live(view, region, other)).count();
+        // A damaged replica still adds to the redundancy, so it stays while any other is missing.
+        let live_min = if report.is_fenced { others / 2 + 1 } else { others };
+        if live < live_min {
+            return None;
+        }
+        if has_spare_store || peers.len() > target {
+            return replace(view, region, peer, "replace-broken-replica");
+        }
+        let store = view.stores.get(&peer.store_id())?;
+        (!report.must_wait && store.can_take_peer(region, view.config))
+            .then(|| propose(region, "rebuild-broken-replica", Goal::Rebuild { store: store.id }))
+    })
+}
+
+/// Takes the leadership away from a damaged replica, which can neither serve all reads nor send a snapshot.
+fn move_leader_to_intact(view: &ClusterView<'_>, region: &RegionInfo) -> Option<Proposal> {
+    let intact =
+        region.meta.peers.iter().filter(|peer| is_live(view, region, peer) && view.broken(peer).is_none());
+    let stores = intact.filter_map(|peer| view.stores.get(&peer.store_id()));
+    let leader = stores.min_by_key(|store| (store.is_busy, store.leaders, store.id))?.id;
+    let goal = Goal::Place { voters: voters(region), leader: Some(leader) };
+    Some(propose(region, "move-leader-off-damaged", goal))
+}
+
 fn replace_dead(view: &ClusterView<'_>, region: &RegionInfo) -> Option<Proposal> {
     let peer = region.meta.peers.iter().find(|peer| is_dead(view, region, peer))?;
     replace(view, region, peer, "replace-dead-replica")
@@ -103,12 +168,16 @@ fn add_missing(view: &ClusterView<'_>, region: &RegionInfo) -> Option<Proposal> 
     propose_placement(region, "add-missing-replica", voters)
 }
 
-/// Promotes a learner left behind by an operator if a voter is missing, and removes it otherwise.
+/// Promotes a learner left behind by an operator once it has caught up, if a voter is missing. Removes it
+/// otherwise.
 fn promote_or_remove_learner(view: &ClusterView<'_>, region: &RegionInfo) -> Option<Proposal> {
     let learner = region.meta.peers.iter().find(|peer| peer.role() == PeerRole::Learner)?;
     let mut voters = voters(region);
     let usable = view.stores.get(&learner.store_id()).is_some_and(|store| store.health == StoreHealth::Up);
     if voters.len() < view.target_replica_count() && usable {
+        if is_pending(region, learner) {
+            return None;
+        }
         voters.insert(learner.store_id());
         return propose_placement(region, "promote-learner", voters);
     }

@@ -4,8 +4,9 @@
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::sync::Arc;
 
-use rutile_proto::ids::{RegionId, StoreId};
-use rutile_proto::metapb::{PeerRole, StoreState};
+use rutile_proto::ids::{PeerId, RegionId, StoreId};
+use rutile_proto::metapb::{Peer, PeerRole, StoreState};
+use rutile_proto::pdpb::BrokenPeer;
 
 use super::config::ScheduleConfig;
 use super::proposal::{Goal, Proposal};
@@ -90,6 +91,8 @@ pub struct StoreView {
     pub is_busy: bool,
     /// Whether the store is sending, receiving or applying too many snapshots.
     pub has_many_snapshots: bool,
+    /// The peers that have lost state, by id.
+    pub broken: HashMap<PeerId, BrokenPeer>,
 }
 
 impl StoreView {
@@ -222,6 +225,11 @@ impl<'a> ClusterView<'a> {
 
     /// Applies a proposal to the store counts, so that later decisions see its effect.
     pub fn apply_proposal(&mut self, region: &RegionInfo, proposal: &Proposal) {
+        if let Goal::Rebuild { store } = &proposal.goal
+            && let Some(store) = self.stores.get_mut(store)
+        {
+            store.adding += 1;
+        }
         let Goal::Place { voters, .. } = &proposal.goal else { return };
         let has_peer = |id: StoreId| region.meta.peers.iter().any(|peer| peer.store_id() == id);
         for store in self.stores.values_mut() {
@@ -260,8 +268,21 @@ impl<'a> ClusterView<'a> {
             && region.meta.peers.len() == self.target_replica_count()
             && region.meta.peers.iter().all(|peer| {
                 peer.role() == PeerRole::Voter
+                    && self.broken(peer).is_none()
                     && self.stores.get(&peer.store_id()).is_some_and(|store| store.health == StoreHealth::Up)
             })
+    }
+
+    /// Returns what its store reports about a peer that has lost state.
+    #[must_use]
+    pub fn broken(&self, peer: &Peer) -> Option<&BrokenPeer> {
+        self.stores.get(&peer.store_id())?.broken.get(&peer.id())
+    }
+
+    /// Returns whether a region has a peer on `store` that has lost state.
+    #[must_use]
+    pub fn is_broken_on(&self, region: &RegionInfo, store: StoreId) -> bool {
+        region.meta.peers.iter().any(|peer| peer.store_id() == store && self.broken(peer).is_some())
     }
 
     /// Iterates over the stores that hold a region's peers.
@@ -328,5 +349,6 @@ fn store_view(
         is_nearly_full: available < low_space / 2,
         is_busy: stats.is_busy,
         has_many_snapshots: snapshots >= config.max_snapshot_count,
+        broken: stats.broken_peers.iter().map(|peer| (peer.peer_id(), *peer)).collect(),
     }
 }

@@ -6,6 +6,7 @@
 //! ```text
 //! set max-replicas 5
 //! store 1 zone=a host=h1 [silent 40] [offline] [full] [free 500] [busy] [adding 8]
+//! store 2 [damaged 1] [fenced 2] [blocked 3]
 //! region 1 a..m 1L 2 3l 4^ 5v [down 3] [pending 2] [size 64] [written 1000] [read 1000] [young]
 //! requests 1 to 2:40 3:5
 //! ```
@@ -13,7 +14,8 @@
 //! A peer is written as its store id. `L` marks the leader, `l` a learner, and `^` and `v` incoming and
 //! demoting voters in a joint state. Sizes are in MiB, rates in KiB per second and times in seconds. A disk has
 //! 10 GiB, and a `full` one is just below the low-space threshold. `requests` gives the rates that a store's node
-//! has sent to regions for the last minute.
+//! has sent to regions for the last minute. `damaged`, `fenced` and `blocked` name a region whose peer the store reports as
+//! broken; a `blocked` one is fenced and must wait.
 
 use std::path::Path;
 
@@ -28,7 +30,7 @@ use rutile_pd::schedule::view::{ClusterView, Influence, LeaderPreferences};
 use rutile_pd::schedule::{balance_leader, balance_region, merge_checker, replica_checker};
 use rutile_proto::ids::{RegionId, StoreId};
 use rutile_proto::metapb::{Peer, PeerRole, Region, RegionEpoch, Store, StoreLabel, StoreState};
-use rutile_proto::pdpb::{PeerStats, StoreStats};
+use rutile_proto::pdpb::{BrokenPeer, PeerStats, StoreStats};
 
 const NOW_MS: u64 = 100_000_000;
 
@@ -80,6 +82,15 @@ impl Case {
                 "full" => stats.available = 1000 << 20,
                 "free" => stats.available = value.parse::<u64>().unwrap() << 20,
                 "busy" => stats.is_busy = true,
+                "damaged" | "fenced" | "blocked" => {
+                    let region_id: u64 = value.parse().unwrap();
+                    stats.broken_peers.push(BrokenPeer {
+                        region_id,
+                        peer_id: region_id * 100 + id,
+                        is_fenced: *name != "damaged",
+                        must_wait: *name == "blocked",
+                    });
+                }
                 "adding" => {
                     self.influence.stores.entry(StoreId(id)).or_default().adding = value.parse().unwrap();
                 }

@@ -13,7 +13,7 @@ use rutile_pd::schedule::view::ClusterView;
 use rutile_pd::schedule::{builder, patrol};
 use rutile_proto::ids::{PeerId, StoreId};
 use rutile_proto::metapb::{Peer, PeerRole, Region, RegionEpoch, Store, StoreLabel, StoreState};
-use rutile_proto::pdpb::{PeerStats, RegionHeartbeatResponse, StoreStats};
+use rutile_proto::pdpb::{BrokenPeer, PeerStats, RegionHeartbeatResponse, StoreStats};
 
 const TICK_MS: u64 = 1_000;
 /// Ticks until a new peer has caught up.
@@ -22,6 +22,8 @@ const CATCH_UP_TICKS: u64 = 3;
 struct SimCluster {
     stores: Stores,
     dead: BTreeSet<u64>,
+    /// Ids of the peers that have lost keys.
+    damaged: BTreeSet<u64>,
     regions: BTreeMap<u64, RegionInfo>,
     /// Time at which each pending peer will have caught up, by peer id.
     catching_up: BTreeMap<u64, u64>,
@@ -39,6 +41,7 @@ impl SimCluster {
         let mut cluster = SimCluster {
             stores: Stores::default(),
             dead: BTreeSet::new(),
+            damaged: BTreeSet::new(),
             regions: BTreeMap::new(),
             catching_up: BTreeMap::new(),
             pd_regions: RegionTree::default(),
@@ -103,7 +106,8 @@ impl SimCluster {
         self.now_ms += TICK_MS;
         let ids: Vec<u64> = self.stores.iter().map(|store| store.meta.id).collect();
         for store_id in ids.into_iter().filter(|id| !self.dead.contains(id)) {
-            self.stores.heartbeat(StoreStats { store_id, ..Default::default() }, self.now_ms);
+            let broken_peers = self.broken_peers(store_id);
+            self.stores.heartbeat(StoreStats { store_id, broken_peers, ..Default::default() }, self.now_ms);
         }
         self.elect();
         for id in self.regions.keys().copied().collect::<Vec<_>>() {
@@ -121,6 +125,18 @@ impl SimCluster {
             self.execute(&response);
         }
         self.check_safety();
+    }
+
+    fn broken_peers(&self, store_id: u64) -> Vec<BrokenPeer> {
+        if self.damaged.is_empty() {
+            return Vec::new();
+        }
+        let report = |region: &RegionInfo| {
+            let peer =
+                region.meta.peers.iter().find(|p| p.store_id == store_id && self.damaged.contains(&p.id))?;
+            Some(BrokenPeer { region_id: region.meta.id, peer_id: peer.id, ..Default::default() })
+        };
+        self.regions.values().filter_map(report).collect()
     }
 
     fn is_dead(&self, peer: Option<Peer>) -> bool {
@@ -427,6 +443,21 @@ impl SimCluster {
         self.run_until_idle();
         self.dead = dead;
     }
+}
+
+#[test]
+fn damaged_replicas_on_two_of_three_stores_are_rebuilt_in_turn() {
+    let mut cluster = SimCluster::new(3, 30, ScheduleConfig::default());
+    let peers = cluster.regions.values().flat_map(|region| &region.meta.peers);
+    cluster.damaged = peers.filter(|peer| peer.store_id != 3).map(|peer| peer.id).collect();
+    let voters =
+        |region: &RegionInfo| region.meta.peers.iter().filter(|p| p.role() == PeerRole::Voter).count();
+    for seed in 0..500 {
+        cluster.tick_unchecked(seed);
+        assert!(cluster.regions.values().all(|region| voters(region) >= 2));
+    }
+    assert!(cluster.regions.values().all(|region| voters(region) == 3));
+    assert!((1..=3).all(|store_id| cluster.broken_peers(store_id).is_empty()));
 }
 
 #[test]
