@@ -94,6 +94,12 @@ pub(crate) enum StoreMsg {
         changes: Vec<(ConfChangeType, metapb::Peer)>,
         callback: AdminCallback,
     },
+    /// Remove a voter, provided that the remaining ones still form a quorum.
+    RemoveVoter {
+        region_id: RegionId,
+        epoch: Option<metapb::RegionEpoch>,
+        voter: metapb::Peer,
+    },
     /// Create a peer for a region that was split off a region on another thread.
     Create {
         region: Arc<metapb::Region>,

@@ -4,11 +4,11 @@ use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
 
-use raft::eraftpb::{Message, MessageType};
+use raft::eraftpb::{ConfChangeType, Message, MessageType};
 use rutile_kv::engine::Error;
 use rutile_kv::server::salvage;
-use rutile_proto::metapb;
 use rutile_proto::raft_serverpb::RaftMessage;
+use rutile_proto::{metapb, pdpb};
 
 use crate::support::cluster::{TestCluster, wait_until};
 use crate::support::nodes::start_node;
@@ -141,4 +141,36 @@ async fn only_replica_is_not_fenced() {
     assert_eq!(store.get(b"k").await.unwrap(), "v");
     assert!(!dir.path().join("OUTDATED").exists());
     store.close().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn voter_is_removed_only_while_the_others_respond() {
+    let mut cluster = TestCluster::start(3).await;
+    cluster.replicate(b"").await;
+    let region_id = cluster.wait_leader(b"").await.1.id;
+    let change =
+        pdpb::ChangePeer { peer: cluster.peer(1, b""), change_type: ConfChangeType::RemoveNode as i32 };
+    let step = pdpb::RegionHeartbeatResponse { region_id, change_peer: Some(change), ..Default::default() };
+    cluster.stop(2).await;
+    cluster.transfer_leader(b"", 0).await;
+    // The messages that the stopped store has sent must not count as answers.
+    cluster.put(b"k", b"first").await;
+    for _ in 0..10 {
+        cluster.pd.send_operator_step(step.clone());
+        tokio::time::sleep(Duration::from_millis(50)).await;
+    }
+    cluster.put(b"k", b"second").await;
+    assert_eq!(cluster.wait_leader(b"").await.1.peers.len(), 3);
+
+    cluster.restart(2).await;
+    wait_until("the voter is removed", || {
+        let Some((leader, region)) = cluster.leader(b"") else { return false };
+        if leader == 1 {
+            cluster.store(1).store.transfer_leader(region.id(), cluster.peer(0, b"").unwrap());
+        }
+        cluster.pd.send_operator_step(step.clone());
+        region.peers.len() == 2
+    })
+    .await;
+    cluster.shutdown().await;
 }

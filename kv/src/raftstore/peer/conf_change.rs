@@ -4,10 +4,11 @@ use std::sync::Arc;
 
 use prost::Message as _;
 use raft::eraftpb::{ConfChangeSingle, ConfChangeTransition, ConfChangeType, ConfChangeV2, ConfState};
+use rutile_proto::ids::PeerId;
 use rutile_proto::metapb::{self, PeerRole};
 
 use super::{Peer, Proposal};
-use crate::raftstore::api::RegionEvent;
+use crate::raftstore::api::{RegionEvent, RegionResult};
 use crate::raftstore::apply::conf_change::change_members;
 use crate::raftstore::command::ConfChangeContext;
 use crate::raftstore::context::StoreContext;
@@ -15,7 +16,69 @@ use crate::raftstore::messages::{AdminCallback, Callback};
 use crate::raftstore::region::conf_state;
 use crate::raftstore::region_error;
 
+/// The removal of a voter, while the leader waits to hear from the others.
+pub(super) struct PendingRemoval {
+    epoch: Option<metapb::RegionEpoch>,
+    voter: metapb::Peer,
+    /// The peers that have been heard from since the request.
+    answered: Vec<PeerId>,
+    ticks_left: usize,
+}
+
+impl PendingRemoval {
+    pub(super) fn record_answer(&mut self, from: PeerId) {
+        if !self.answered.contains(&from) {
+            self.answered.push(from);
+        }
+    }
+}
+
 impl Peer {
+    /// Removes a voter once a majority of the remaining ones have answered. Otherwise the voter could help to commit a
+    /// change that leaves the region without a quorum. The request is dropped after an election timeout.
+    pub(crate) fn remove_voter(
+        &mut self,
+        ctx: &StoreContext,
+        epoch: Option<metapb::RegionEpoch>,
+        voter: metapb::Peer,
+    ) {
+        if !self.is_leader || self.pending_removal.is_some() {
+            return;
+        }
+        self.wake();
+        self.raft.ping();
+        let (answered, ticks_left) = (vec![self.id()], ctx.config.election_ticks);
+        self.pending_removal = Some(Box::new(PendingRemoval { epoch, voter, answered, ticks_left }));
+    }
+
+    /// Called on every tick. Proposes the pending removal if it has become safe.
+    pub(super) fn advance_removal(&mut self, ctx: &StoreContext) {
+        let Some(mut removal) = self.pending_removal.take() else { return };
+        let (region_id, changes) = (self.region.id(), [(ConfChangeType::RemoveNode, removal.voter)]);
+        let remaining =
+            self.region.peers.iter().filter(|p| p.role() != PeerRole::Learner && p.id != removal.voter.id);
+        let answers: Vec<bool> = remaining.map(|p| removal.answered.contains(&p.id())).collect();
+        let checked = match 2 * answers.iter().filter(|has_answered| **has_answered).count() > answers.len() {
+            true => self.check_conf_change(removal.epoch, &changes),
+            false => Err(region_error::other("too few of the remaining voters respond")),
+        };
+        let callback: AdminCallback = Box::new(move |result: RegionResult<Vec<metapb::Region>>| {
+            if let Err(error) = result {
+                tracing::info!(%region_id, ?error, "the requested removal of a voter failed");
+            }
+        });
+        match checked {
+            Ok(()) => self.propose_conf_change(ctx, removal.epoch, &changes, callback),
+            Err(_)
+                if self.is_leader && removal.epoch == self.region.region_epoch && removal.ticks_left > 0 =>
+            {
+                removal.ticks_left -= 1;
+                self.pending_removal = Some(removal);
+            }
+            Err(error) => callback(Err(error)),
+        }
+    }
+
     /// Proposes a membership change. An empty list leaves the joint configuration, one change is a simple
     /// change, and several enter a joint configuration.
     pub(crate) fn propose_conf_change(

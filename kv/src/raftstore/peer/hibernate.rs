@@ -136,6 +136,7 @@ impl Peer {
         let last = raft.raft_log.last_index();
         let is_idle = self.proposals.is_empty()
             && self.reads.is_empty()
+            && self.pending_removal.is_none()
             && self.applying_snapshot.is_none()
             && !self.is_merging()
             && raft.lead_transferee.is_none()

@@ -141,6 +141,9 @@ impl Peer {
                 None => self.last_heard.push((from.id(), ctx.clock.now())),
             }
         }
+        if let Some(removal) = &mut self.pending_removal {
+            removal.record_answer(from.id());
+        }
         let contains_sender = |peers: &[metapb::Peer]| peers.iter().any(|p| p.id() == from.id());
         if !contains_sender(&self.region.peers) && !contains_sender(&self.peer_cache) {
             if self.peer_cache.len() == PEER_CACHE_LEN_MAX {

@@ -85,6 +85,7 @@ pub(crate) struct Peer {
     /// Indexes of configuration changes that are still being applied. Raft's applied index must not pass them
     /// until it is given their results.
     applying_conf_changes: VecDeque<u64>,
+    pending_removal: Option<Box<conf_change::PendingRemoval>>,
     /// Message senders that are not (yet) known as members, cached so that replies can be addressed.
     peer_cache: Vec<metapb::Peer>,
     /// Index and term of a snapshot that is passed to Raft once all applied data is flushed.
@@ -197,6 +198,7 @@ impl Peer {
             is_pending: false,
             last_applying_index,
             applying_conf_changes: VecDeque::new(),
+            pending_removal: None,
             peer_cache: Vec::new(),
             snapshot_awaiting_flush: None,
             applying_snapshot: None,
@@ -266,6 +268,7 @@ impl Peer {
         self.reads.retry(&mut self.raft);
         self.offer_merge(ctx);
         self.maybe_request_snapshot(ctx);
+        self.advance_removal(ctx);
         if self.is_leader {
             let committed = self.raft.raft.raft_log.committed;
             self.raft.mut_store().on_leader_tick(committed, self.region.peers.len());

@@ -357,6 +357,12 @@ impl StoreLoop {
                     None => callback(Err(region_error::region_not_found(region_id))),
                 }
             }
+            StoreMsg::RemoveVoter { region_id, epoch, voter } => {
+                if let Some(peer) = self.peers.get(region_id) {
+                    peer.remove_voter(&self.ctx, epoch, voter);
+                    self.mark_pending(region_id);
+                }
+            }
             StoreMsg::Unreachable { region_id, peer_id } => {
                 if let Some(peer) = self.peers.get(region_id) {
                     peer.on_unreachable(peer_id);

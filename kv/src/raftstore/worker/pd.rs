@@ -275,6 +275,13 @@ fn execute_step(
         });
     } else if let Some(changes) = conf_changes(&response) {
         let (region_id, epoch) = (response.region_id(), response.region_epoch);
+        // PD's knowledge of the other voters is seconds old.
+        if let [(ConfChangeType::RemoveNode, voter)] = changes[..]
+            && delegate.region.peers.iter().any(|p| p.id == voter.id && p.role() == metapb::PeerRole::Voter)
+        {
+            let _ = ctx.store_sender(region_id).send(StoreMsg::RemoveVoter { region_id, epoch, voter });
+            return;
+        }
         let callback = Box::new(move |result: RegionResult<_>| {
             if let Err(error) = result {
                 tracing::info!(%region_id, ?error, "the requested membership change failed");
