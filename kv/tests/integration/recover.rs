@@ -6,7 +6,8 @@ use bytes::Bytes;
 use rutile_kv::engine::RaftLog;
 use rutile_kv::pd_client::PdClient;
 use rutile_kv::raftstore::RaftKv;
-use rutile_kv::server::recover::{Plan, StoppedStore};
+use rutile_kv::server::recover::{Loss, Plan, StoppedStore};
+use rutile_kv::server::salvage;
 use rutile_proto::ids::StoreId;
 use rutile_proto::metapb;
 
@@ -129,5 +130,27 @@ async fn store_that_has_changed_since_its_report_is_refused() {
     assert!(error.contains("has changed since its report"), "{error}");
     cluster.restart(0).await;
     assert_eq!(cluster.get(b"k").await.unwrap(), "later");
+    cluster.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn fenced_survivor_succeeds_with_its_unapplied_entries() {
+    let mut cluster = TestCluster::start(2).await;
+    cluster.replicate(b"k").await;
+    // The second write makes the follower persist that the first is committed.
+    for key in [b"k", b"l"] {
+        cluster.put(key, b"unflushed").await;
+        cluster.wait_value(1, key, Some(b"unflushed")).await;
+    }
+    cluster.crash(1).await;
+    cluster.stop(0).await;
+    salvage::mark_outdated(&cluster.config(1).data_dir, "a test says so").unwrap();
+    cluster.restart(1).await;
+    cluster.stop(1).await;
+
+    let plan = make_plan(&cluster, &[1]).await;
+    assert_eq!(plan.ranges[0].loss, Loss::RecentWrites);
+    recover(&mut cluster, &[1], &plan).await;
+    assert_eq!(cluster.get(b"k").await.unwrap(), "unflushed");
     cluster.shutdown().await;
 }

@@ -204,7 +204,8 @@ async fn wait_until_applied(engine: &Engine, log: &RaftLog, store_id: StoreId) -
     }
 }
 
-/// Returns the regions that have committed entries to apply, each with the index of the next one.
+/// Returns the regions that have committed entries to apply, each with the index of the next one. A fenced replica
+/// applies none, so its committed entries are part of its tail.
 fn pending_entries(
     engine: &Engine,
     log: &RaftLog,
@@ -218,7 +219,7 @@ fn pending_entries(
             true => log.last_index(region_id)?,
             false => log.hard_state(region_id)?.map(|state| state.commit),
         };
-        if committed.is_some_and(|committed| committed > local.applied_index) {
+        if committed.is_some_and(|committed| committed > local.applied_index) && !log.is_fenced(region_id)? {
             pending.push((region_id, local.applied_index + 1));
         }
     }

@@ -223,10 +223,10 @@ fn choose_successors<'a>(survivors: &[Survivor<'a>]) -> Vec<(&'a [u8], Option<us
 }
 
 /// Returns whether a replica provably has every committed entry of its region: each quorum includes one of the surviving
-/// `peers` that is not an old copy, and none of their logs is more up to date.
+/// `peers` that is neither fenced nor an old copy, and none of their logs is more up to date.
 fn has_all_writes(replica: &Replica, peers: &[Survivor<'_>]) -> bool {
     let meets_every_quorum = |voters: &Vec<PeerId>| {
-        let intact = peers.iter().filter(|peer| !peer.store.is_outdated);
+        let intact = peers.iter().filter(|peer| !peer.store.is_outdated && !peer.replica.is_fenced);
         intact.filter(|peer| voters.contains(&peer.replica.peer_id)).count() * 2 >= voters.len()
     };
     !replica.is_changing
@@ -362,6 +362,13 @@ mod tests {
         let mut stores = reports(&[&[whole(at(6, 10))], &[whole(at(6, 11))]]);
         stores[1].is_outdated = true;
         assert_eq!(describe(&Plan::new(stores, &[7], 8, 100)), [".. [2] RecentWrites"]);
+    }
+
+    #[test]
+    fn fenced_replica_can_be_a_successor_but_proves_nothing() {
+        let fenced = |last: LogPosition| Replica { is_fenced: true, ..whole(last) };
+        assert_eq!(planned(&[&[whole(at(6, 9))], &[fenced(at(6, 10))]]), [".. [2] RecentWrites"]);
+        assert_eq!(planned(&[&[fenced(at(6, 8))], &[whole(at(6, 9))], &[whole(at(6, 10))]]), [".. [3] None"]);
     }
 
     #[test]

@@ -67,6 +67,8 @@ pub struct Replica {
     pub positions: Vec<LogPosition>,
     /// Whether the region is merging, or its tail has a membership change.
     pub is_changing: bool,
+    /// Whether it is fenced, and so may have acknowledged more than its log holds.
+    pub is_fenced: bool,
     pub has_locks: bool,
     /// The newest commit of the SQL layer in the usable log, or zero if none was found.
     pub newest_commit: Timestamp,
@@ -141,6 +143,7 @@ pub(super) fn describe_store(
 fn describe_replica(engine: &Engine, log: &RaftLog, local: &LocalRegion) -> Result<Replica> {
     let LocalRegion { region, applied_index, .. } = local;
     let current_version = region.region_epoch.unwrap_or_default().version;
+    let is_fenced = log.is_fenced(region.id())?;
     let log = RegionLog::open(log, region.id())?;
     if !(log.truncated.index..=log.last_index).contains(applied_index) {
         return Err(corrupt(region.id(), "the log lacks the applied index: files were lost"));
@@ -189,6 +192,7 @@ fn describe_replica(engine: &Engine, log: &RaftLog, local: &LocalRegion) -> Resu
         last: log.last()?,
         positions: log.positions_since_last_change(usable_index)?,
         is_changing,
+        is_fenced,
         has_locks,
         newest_commit: log.newest_commit(usable_index)?,
     })
