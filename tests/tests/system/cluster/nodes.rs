@@ -232,6 +232,34 @@ async fn copy_of_a_node_starts_only_after_the_original_has_stopped() -> Result<(
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn old_copy_of_a_store_gets_fresh_replicas() -> Result<()> {
+    let cluster = Cluster::of_nodes(3, "")?;
+    cluster.nodes.iter().try_for_each(ServerProcess::spawn)?;
+    wait_for_voters(&cluster, &[0, 1, 2])?;
+    query(&cluster, 0, "SELECT 1").await?;
+    wait_for_replicas(&cluster, &[0, 1, 2])?;
+    let node = &cluster.nodes[2];
+    let (dir, old) = (cluster.dir().join(&node.name).join("kv-1"), cluster.dir().join("old"));
+    node.kill();
+    tools::run(Command::new("cp").arg("-a").arg(&dir).arg(&old))?;
+    node.spawn()?;
+
+    // The copy misses the rows, and a split.
+    create_table(&cluster, 2).await?;
+    cluster.split_tables(&["test.t"]);
+    node.kill();
+    std::fs::remove_dir_all(&dir)?;
+    std::fs::rename(&old, &dir)?;
+    node.spawn()?;
+    expect_table(&cluster, 2).await?;
+    ensure!(node.log().contains("the directory is an old copy"), "{}", node.log());
+    wait_until("the repair is complete", || Ok(!dir.join("damaged").exists()))?;
+    ensure!(node.unexpected_exit().is_none(), "{}", node.log());
+    cluster.nodes[0].kill();
+    expect_table(&cluster, 2).await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn playground_grows_into_a_cluster() -> Result<()> {
     let cluster = Cluster::of_nodes(4, "")?;
     let as_playground = |node: &ServerProcess| {
