@@ -124,7 +124,7 @@ impl Engine {
     }
 
     /// Returns the data keys of the write record `newest` and of all older records of the same key that still
-    /// exist.
+    /// exist. It ignores gaps.
     ///
     /// # Errors
     ///
@@ -133,7 +133,9 @@ impl Engine {
         let key = &newest[..newest.len().saturating_sub(TS_SIZE_BYTES)];
         let upper = [key, &[u8::MAX; TS_SIZE_BYTES + 1]].concat();
         let options = IterOptions { upper, prefix_seek: true, ..IterOptions::default() };
-        let mut cursor = Arc::new(self.snapshot()).iter(Cf::Write, options);
+        let mut snapshot = self.snapshot();
+        snapshot.gaps = None;
+        let mut cursor = Arc::new(snapshot).iter(Cf::Write, options);
         let (mut keys, mut valid) = (Vec::new(), cursor.seek(newest)?);
         while valid {
             keys.push(cursor.key().to_vec());

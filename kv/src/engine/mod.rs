@@ -8,26 +8,33 @@ mod compaction_filter;
 mod compaction_space;
 mod crash_image;
 mod error;
+mod gaps;
 #[cfg(test)]
 pub(crate) mod lossy_fs;
+mod manifest;
 mod raft_log;
 mod raft_log_verify;
 mod recent_versions;
 mod reclaim;
 mod rocks;
+mod salvage;
 mod snapshot;
 mod sst;
+mod verify;
 mod zeroed_fs;
 
 pub use self::compaction_filter::{GcFilter, GcRule, WriteRecordKind};
 pub use self::crash_image::CrashImage;
 pub use error::{Error, Result, sst_numbers};
+pub use gaps::{DataGap, describe_keys};
 pub use raft_log::{RaftLog, RaftLogBatch};
 pub use recent_versions::FileSet;
 pub use reclaim::DataRange;
 pub use rocks::{Engine, WeakEngine, WriteBatch};
+pub use salvage::{Salvaged, salvage};
 pub use snapshot::{EngineIterator, EngineSnapshot, FirstKey, IterOptions};
 pub use sst::{SstOptions, SstWriter};
+pub use verify::Pace;
 
 /// A column family.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]

@@ -28,9 +28,9 @@ use raft_engine::{Command, LogBatch, MessageExt, ReadableSize, RecoveryMode};
 use rutile_proto::ids::RegionId;
 use rutile_proto::raft_serverpb::{RaftSnapshotData, RaftTruncatedState, StoreIdent};
 
-use super::raft_log_verify::{self, CleanMarker};
+use super::raft_log_verify::{self, BrokenEntries, CleanMarker};
 use super::zeroed_fs::ZeroedFs;
-use super::{Error, Result};
+use super::{Error, Pace, Result};
 use crate::config::RaftLogConfig;
 
 const STORE_KEY_SPACE: u64 = 0;
@@ -50,6 +50,16 @@ use raft_engine::env::DefaultFileSystem as LogFs;
 use super::lossy_fs::LossyFs as LogFs;
 
 type Logs = raft_engine::Engine<ZeroedFs<LogFs>>;
+
+#[cfg(not(test))]
+fn default_fs() -> LogFs {
+    LogFs {}
+}
+
+#[cfg(test)]
+fn default_fs() -> LogFs {
+    LogFs::default()
+}
 
 struct EntryCodec;
 
@@ -80,18 +90,38 @@ impl RaftLog {
     /// Returns [`Error::Corruption`], naming the file, for any other damage, and `Error::Locked` if the
     /// directory is in use. Also fails on I/O errors.
     pub fn open(dir: &Path, config: &RaftLogConfig) -> Result<Self> {
-        #[cfg(not(test))]
-        let fs = LogFs {};
-        #[cfg(test)]
-        let fs = LogFs::default();
-        Self::open_on(dir, config, fs)
+        Self::open_on(dir, config, default_fs())
+    }
+
+    /// Opens a log that may be damaged, in order to copy it. Single flipped bits are corrected in its files. Other
+    /// damage to entries shows when they are read.
+    ///
+    /// # Errors
+    ///
+    /// Returns [`Error::Corruption`] if anything but entries is lost. Also fails on I/O errors.
+    pub fn open_damaged(dir: &Path, config: &RaftLogConfig) -> Result<Self> {
+        raft_log_verify::correct_flipped_bits(dir)?;
+        Self::open_with(dir, config, default_fs(), BrokenEntries::Accept)
+    }
+
+    /// Returns whether the log in `dir` has not been opened since [`RaftLog::close`].
+    ///
+    /// # Errors
+    ///
+    /// Fails on an I/O error.
+    pub fn was_closed(dir: &Path) -> Result<bool> {
+        Ok(CleanMarker::read(dir)?.is_some())
     }
 
     /// Like [`RaftLog::open`], but on the given file system.
     pub(crate) fn open_on(dir: &Path, config: &RaftLogConfig, fs: LogFs) -> Result<Self> {
+        Self::open_with(dir, config, fs, BrokenEntries::Refuse)
+    }
+
+    fn open_with(dir: &Path, config: &RaftLogConfig, fs: LogFs, entries: BrokenEntries) -> Result<Self> {
         std::fs::create_dir_all(dir).map_err(|e| Error::io(dir, &e))?;
         let marker = CleanMarker::read(dir)?;
-        raft_log_verify::verify_dir(dir, marker.as_ref())?;
+        raft_log_verify::verify_dir(dir, marker.as_ref(), entries)?;
         CleanMarker::remove(dir)?;
         let purge_threshold_bytes = config.purge_threshold.bytes();
         let config = raft_engine::Config {
@@ -167,6 +197,20 @@ impl RaftLog {
         self.with_engine(|engine| engine.write(&mut batch.batch, sync))?;
         // Another thread may have synced this batch.
         self.check_syncs()
+    }
+
+    /// Reads all records from the files, and returns whether `pace` has let it finish.
+    ///
+    /// # Errors
+    ///
+    /// Fails with [`Error::Corruption`] if a file is damaged, and with another error if the log cannot be read or written.
+    pub fn verify_files(&self, pace: Pace<'_>) -> Result<bool> {
+        let append = || {
+            let mut batch = self.batch();
+            batch.put_probe()?;
+            self.write(&mut batch, true)
+        };
+        raft_log_verify::verify_live(&self.dir, &append, pace)
     }
 
     fn check_syncs(&self) -> Result<()> {

@@ -4,18 +4,23 @@
 //! in the middle of that file would silently drop acknowledged entries. This module checks every record and
 //! accepts a broken one only if it could be a torn write of the last, unacknowledged append.
 //!
+//! raft-engine reads a record's entries only when they are needed, except in the last record of a file, which it cuts
+//! off if they are broken. A log with other broken entries can therefore be opened, to save what is readable.
+//!
 //! A record consists of `len << 8 | compression` (u64 BE), the footer offset (u64 BE), the entries with their
 //! CRC32 (LE), and the footer with its CRC32 (LE) XOR the file number. A file starts with a magic string, its
-//! version (u64 BE) and, in version 2, 8 more bytes.
+//! version (u64 BE) and, in version 2, an alignment of 0 (u64).
 //!
 //! Source: raft-engine 0.4. It writes version 2, but uses version 1 (without the file number) for a file
 //! whose header was lost in a crash.
 
 use std::fs;
 use std::io::Write;
+use std::ops::Range;
+use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
-use super::{Error, Result};
+use super::{Error, Pace, Result};
 
 const VERSION_SIZE_BYTES: usize = 8;
 const MAGIC: &[u8] = b"RAFT-LOG-FILE-HEADER-9986AB3E47F320B394C8E84916EB0ED5";
@@ -24,6 +29,16 @@ const CRC_SIZE_BYTES: usize = 4;
 /// Disks write a sector atomically.
 const SECTOR_SIZE_BYTES: usize = 512;
 const MARKER_NAME: &str = "CLEAN";
+/// Largest block in which a flipped bit is corrected. Up to this size, CRC-32 cannot mistake two flipped bits for one.
+/// It takes other damage for one flipped bit at most once in 65,000 times.
+const CORRECTED_BLOCK_BYTES_MAX: usize = 8 << 10;
+
+/// Whether a verification accepts broken entries that raft-engine would not notice when it opens the log.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum BrokenEntries {
+    Refuse,
+    Accept,
+}
 
 /// Names and sizes of all log files at a clean shutdown.
 pub(super) struct CleanMarker {
@@ -31,11 +46,12 @@ pub(super) struct CleanMarker {
 }
 
 impl CleanMarker {
-    /// Reads the marker of the last shutdown, or returns `None` if it was not clean.
+    /// Reads the marker of the last shutdown, or returns `None` if it was not clean. A damaged marker is ignored, so that
+    /// the log is verified as after a crash.
     pub(super) fn read(dir: &Path) -> Result<Option<Self>> {
         let path = dir.join(MARKER_NAME);
-        let text = match fs::read_to_string(&path) {
-            Ok(text) => text,
+        let text = match fs::read(&path) {
+            Ok(bytes) => String::from_utf8_lossy(&bytes).into_owned(),
             Err(e) if e.kind() == std::io::ErrorKind::NotFound => return Ok(None),
             Err(e) => return Err(Error::io(path, &e)),
         };
@@ -49,7 +65,10 @@ impl CleanMarker {
             Some(files) if format!("{:08x}", crc32fast::hash(body.as_bytes())) == crc => {
                 Ok(Some(Self { files }))
             }
-            _ => Err(Error::Corruption(format!("{}: not what was written at shutdown", path.display()))),
+            _ => {
+                tracing::warn!(path = %path.display(), "ignoring a damaged file");
+                Ok(None)
+            }
         }
     }
 
@@ -101,6 +120,13 @@ impl LogFile {
         self.path.file_name().unwrap_or_default().to_string_lossy().into_owned()
     }
 
+    fn read(&self) -> Result<Vec<u8>> {
+        fs::read(&self.path).map_err(|e| match e.raw_os_error() {
+            Some(libc::EIO) => Error::Corruption(format!("{}: {e}", self.path.display())),
+            _ => Error::io(&self.path, &e),
+        })
+    }
+
     fn corrupt(&self, offset: usize, reason: &str) -> Error {
         Error::Corruption(format!("{} at byte {offset}: {reason}", self.path.display()))
     }
@@ -125,7 +151,7 @@ fn log_files(dir: &Path) -> Result<Vec<LogFile>> {
 }
 
 /// Verifies all files in `dir`. With a clean-shutdown marker, also verifies that they are complete.
-pub(super) fn verify_dir(dir: &Path, marker: Option<&CleanMarker>) -> Result<()> {
+pub(super) fn verify_dir(dir: &Path, marker: Option<&CleanMarker>, entries: BrokenEntries) -> Result<()> {
     let files = log_files(dir)?;
     if let Some(marker) = marker {
         verify_sizes(dir, &files, marker)?;
@@ -137,9 +163,39 @@ pub(super) fn verify_dir(dir: &Path, marker: Option<&CleanMarker>) -> Result<()>
                 dir.join(file.name().replace(&format!("{:016}", file.seq), &format!("{:016}", file.seq + 1)));
             return Err(Error::Corruption(format!("{}: the log file is missing", missing.display())));
         }
-        verify_file(file, next.is_none() && marker.is_none())?;
+        verify_file(file, &file.read()?, next.is_none() && marker.is_none(), entries)?;
     }
     Ok(())
+}
+
+/// Verifies the files of a log that is in use, and returns whether `pace` has let it finish. A read can overlap an append
+/// and see only parts of it, so an error counts only if it is repeated after a call of `append`.
+pub(super) fn verify_live(dir: &Path, append: &dyn Fn() -> Result<()>, pace: Pace<'_>) -> Result<bool> {
+    // The last record so far can then no longer pass for a torn one.
+    append()?;
+    let files = log_files(dir)?;
+    for (i, file) in files.iter().enumerate() {
+        let is_last = files.get(i + 1).is_none_or(|next| next.queue != file.queue);
+        let verify = || {
+            let data = file.read()?;
+            verify_file(file, &data, is_last, BrokenEntries::Refuse).map(|()| data.len() as u64)
+        };
+        let mut result = verify();
+        if let Err(first) = result {
+            append()?;
+            result = match verify() {
+                Err(second) if second.to_string() == first.to_string() => Err(second),
+                _ => Ok(0),
+            };
+        }
+        match result {
+            // The file may have been purged.
+            Err(error) if file.path.exists() => return Err(error),
+            result if !pace(result.as_ref().map_or(0, |bytes| *bytes)) => return Ok(false),
+            _ => {}
+        }
+    }
+    Ok(true)
 }
 
 fn verify_sizes(dir: &Path, files: &[LogFile], marker: &CleanMarker) -> Result<()> {
@@ -165,22 +221,25 @@ fn verify_sizes(dir: &Path, files: &[LogFile], marker: &CleanMarker) -> Result<(
     }
 }
 
-fn verify_file(file: &LogFile, may_be_torn: bool) -> Result<()> {
-    let data = fs::read(&file.path).map_err(|e| Error::io(&file.path, &e))?;
-    let Some(Header { mut offset, signature }) = header(&data, file.seq) else {
+fn verify_file(file: &LogFile, data: &[u8], may_be_torn: bool, entries: BrokenEntries) -> Result<()> {
+    let Some(Header { mut offset, signature }) = header(data, file.seq) else {
         // A file torn during creation holds only part of the header and zeros.
         let created = data.iter().zip(MAGIC).all(|(actual, expected)| actual == expected || *actual == 0)
-            && all_zero(tail(&data));
+            && all_zero(tail(data));
         return if may_be_torn && created {
             Ok(())
         } else {
             Err(file.corrupt(0, "the file header is broken"))
         };
     };
+    let skip_entries = |offset: usize| {
+        let len = framed_len(&data[offset..], signature).filter(|_| entries == BrokenEntries::Accept)?;
+        framed_len(&data[offset + len..], signature).map(|_| len)
+    };
     while offset < data.len() {
-        match record_len(&data, offset, signature) {
+        match record_len(data, offset, signature).or_else(|| skip_entries(offset)) {
             Some(len) => offset += len,
-            None if may_be_torn => return verify_tail(file, &data, offset, signature),
+            None if may_be_torn => return verify_tail(file, data, offset, signature),
             None => return Err(file.corrupt(offset, "the record is broken")),
         }
     }
@@ -200,7 +259,9 @@ fn header(data: &[u8], seq: u64) -> Option<Header> {
     let end = MAGIC.len() + VERSION_SIZE_BYTES;
     match u64::from_be_bytes(*rest.first_chunk()?) {
         1 => Some(Header { offset: end, signature: 0 }),
-        2 if data.len() >= end + 8 => Some(Header { offset: end + 8, signature: seq as u32 }),
+        2 if data.get(end..end + 8).is_some_and(all_zero) => {
+            Some(Header { offset: end + 8, signature: seq as u32 })
+        }
         _ => None,
     }
 }
@@ -213,17 +274,29 @@ fn all_zero(data: &[u8]) -> bool {
     data.iter().all(|b| *b == 0)
 }
 
-/// Returns the length of the record at `offset`, if it is intact.
-fn record_len(data: &[u8], offset: usize, signature: u32) -> Option<usize> {
-    let rest = &data[offset..];
+/// Returns the positions of the entries and the footer of the first record in `rest`, if its header is plausible.
+fn blocks(rest: &[u8]) -> Option<(Range<usize>, Range<usize>)> {
     let word = |at: usize| rest.get(at..at + 8)?.try_into().ok().map(u64::from_be_bytes);
     let (head, footer) = (word(0)?, usize::try_from(word(8)?).ok()?);
     let len = usize::try_from(head >> 8).ok()?;
     if (head & 0xFF) > 1 || footer < RECORD_HEADER_SIZE_BYTES || footer > len || len > rest.len() {
         return None;
     }
-    let entries_ok = footer == RECORD_HEADER_SIZE_BYTES || crc_ok(&rest[RECORD_HEADER_SIZE_BYTES..footer], 0);
-    (entries_ok && crc_ok(&rest[footer..len], signature)).then_some(len)
+    Some((RECORD_HEADER_SIZE_BYTES..footer, footer..len))
+}
+
+/// Returns the length of the first record in `rest`, if its header and its footer are intact.
+fn framed_len(rest: &[u8], signature: u32) -> Option<usize> {
+    let (_, footer) = blocks(rest)?;
+    let len = footer.end;
+    crc_ok(&rest[footer], signature).then_some(len)
+}
+
+/// Returns the length of the record at `offset`, if it is intact.
+fn record_len(data: &[u8], offset: usize, signature: u32) -> Option<usize> {
+    let rest = &data[offset..];
+    let (entries, _) = blocks(rest)?;
+    framed_len(rest, signature).filter(|_| entries.is_empty() || crc_ok(&rest[entries], 0))
 }
 
 fn crc_ok(block: &[u8], signature: u32) -> bool {
@@ -275,14 +348,76 @@ fn is_last_sector_lost(data: &[u8], offset: usize) -> bool {
 
 /// Returns whether a single flipped header bit explains the broken record.
 fn header_flipped(rest: &[u8], signature: u32) -> bool {
-    let Some(header) = rest.first_chunk::<RECORD_HEADER_SIZE_BYTES>() else { return false };
-    let mut record = rest.to_vec();
-    (0..RECORD_HEADER_SIZE_BYTES * 8).any(|bit| {
-        record[bit / 8] = header[bit / 8] ^ (1 << (bit % 8));
-        let intact = record_len(&record, 0, signature).is_some();
-        record[bit / 8] = header[bit / 8];
-        intact
-    })
+    correct_header(&mut rest.to_vec(), signature).is_some()
+}
+
+/// Corrects, in all files of a log that is not open, each header and small block that has a single flipped bit.
+pub(super) fn correct_flipped_bits(dir: &Path) -> Result<()> {
+    for file in log_files(dir)? {
+        let mut data = file.read()?;
+        for offset in correct_file(&mut data, file.seq) {
+            tracing::warn!(path = %file.path.display(), offset, "correcting a flipped bit in the Raft log");
+            let written = fs::File::options().write(true).open(&file.path).and_then(|opened| {
+                opened.write_all_at(&data[offset..=offset], offset as u64)?;
+                opened.sync_all()
+            });
+            written.map_err(|e| Error::io(&file.path, &e))?;
+        }
+    }
+    Ok(())
+}
+
+/// Corrects the contents of a file as far as its records can be followed. Returns the offsets of the changed bytes.
+fn correct_file(data: &mut [u8], seq: u64) -> Vec<usize> {
+    let mut changed = Vec::new();
+    if header(data, seq).is_none() {
+        // Only the first record tells the versions apart.
+        let is_intact = |data: &[u8]| {
+            header(data, seq).is_some_and(|Header { offset, signature }| {
+                offset == data.len() || framed_len(&data[offset..], signature).is_some()
+            })
+        };
+        changed.extend(correct_bit(data, 0..MAGIC.len() + 2 * VERSION_SIZE_BYTES, is_intact));
+    }
+    let Some(Header { mut offset, signature }) = header(data, seq) else { return changed };
+    loop {
+        let rest = &mut data[offset..];
+        if record_len(rest, 0, signature).is_none() {
+            let corrected = correct_header(rest, signature).or_else(|| correct_block(rest, signature));
+            changed.extend(corrected.map(|byte| offset + byte));
+        }
+        let Some(len) = framed_len(rest, signature) else { return changed };
+        offset += len;
+    }
+}
+
+fn correct_header(rest: &mut [u8], signature: u32) -> Option<usize> {
+    correct_bit(rest, 0..RECORD_HEADER_SIZE_BYTES, |rest| record_len(rest, 0, signature).is_some())
+}
+
+/// Corrects the footer of the first record in `rest`, or else its entries.
+fn correct_block(rest: &mut [u8], signature: u32) -> Option<usize> {
+    let (entries, footer) = blocks(rest)?;
+    let (block, signature) =
+        if framed_len(rest, signature).is_none() { (footer, signature) } else { (entries, 0) };
+    if block.len() > CORRECTED_BLOCK_BYTES_MAX {
+        return None;
+    }
+    correct_bit(rest, block.clone(), |rest| crc_ok(&rest[block.clone()], signature))
+}
+
+/// Flips the first bit within `bytes` that makes the data intact, and returns the offset of its byte.
+fn correct_bit(data: &mut [u8], bytes: Range<usize>, is_intact: impl Fn(&[u8]) -> bool) -> Option<usize> {
+    let end = bytes.end.min(data.len());
+    for bit in bytes.start * 8..end * 8 {
+        let mask = 1_u8 << (bit % 8);
+        data[bit / 8] ^= mask;
+        if is_intact(data) {
+            return Some(bit / 8);
+        }
+        data[bit / 8] ^= mask;
+    }
+    None
 }
 
 fn has_zero_sector(data: &[u8], from: usize, to: usize) -> bool {

@@ -141,7 +141,7 @@ impl EngineSnapshot {
     ///
     /// # Errors
     ///
-    /// Fails on corruption or an I/O error, which also marks the engine as failed.
+    /// Fails on corruption or an I/O error, which also marks the engine as failed, and if the range has a gap.
     pub fn visit_recent_versions(
         &self,
         (lower, upper): (&[u8], &[u8]),
@@ -152,6 +152,9 @@ impl EngineSnapshot {
             return Ok(());
         }
         let inner = &*self.inner;
+        if let Some(gap) = self.gap_in(Cf::Write, lower, upper) {
+            return Err(inner.gaps.lost(gap));
+        }
         let old_files = load_bounds(inner)?.into_iter().filter(|[_, ts]| *ts <= since.0);
         let skipped = SkippedFiles {
             largest_number: old_files.map(|[number, _]| number).max().unwrap_or(0),

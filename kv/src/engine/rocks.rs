@@ -18,10 +18,11 @@ use rocksdb::{
 
 use super::compaction_filter::GcFilterFactory;
 use super::compaction_space::CompactionSpace;
+use super::gaps::{GapChange, Gaps};
 use super::recent_versions::IngestedFiles;
 use super::reclaim::{DataRange, DeletedRanges};
-use super::{Cf, EngineSnapshot, Error, Result, blocking_reads};
-use crate::config::EngineConfig;
+use super::{Cf, DataGap, EngineSnapshot, Error, Result, blocking_reads, manifest};
+use crate::config::{ByteSize, EngineConfig};
 
 /// Length of the timestamp suffix of keys in the write and default column families.
 pub(super) const TS_SIZE_BYTES: usize = 8;
@@ -40,6 +41,7 @@ pub(super) struct Inner {
     pub(super) ingested: IngestedFiles,
     pub(super) compaction_space: CompactionSpace,
     pub(super) deleted: DeletedRanges,
+    pub(super) gaps: Gaps,
     dir: PathBuf,
     /// Number of flushes started by [`Engine::flush_shared`], and the lock that serializes them.
     flushes: (AtomicU64, Mutex<()>),
@@ -109,6 +111,7 @@ impl Engine {
     /// Fails if the directory is locked, corrupt or inaccessible.
     pub fn open(dir: &Path, config: &EngineConfig) -> Result<Self> {
         std::fs::create_dir_all(dir).map_err(|e| Error::io(dir, &e))?;
+        manifest::check_current(dir)?;
         blocking_reads::expect_device_reads();
         let cache = Cache::new_lru_cache(config.block_cache_size.bytes() as usize);
         let gc_filter = GcFilterFactory::default();
@@ -127,6 +130,7 @@ impl Engine {
             ingested: IngestedFiles::default(),
             compaction_space,
             deleted: DeletedRanges::default(),
+            gaps: Gaps::default(),
             dir: dir.to_owned(),
             flushes: (AtomicU64::new(0), Mutex::new(())),
             failure: Mutex::new(None),
@@ -136,7 +140,9 @@ impl Engine {
             disk_gate: Mutex::new(()),
             open: Arc::new(()),
         };
-        Ok(Self { inner: Arc::new(inner) })
+        let engine = Self { inner: Arc::new(inner) };
+        engine.load_gaps()?;
+        Ok(engine)
     }
 
     /// Simulates a slow disk: the reads that were detected to miss the block cache wait until the guard is dropped.
@@ -167,6 +173,11 @@ impl Engine {
         self.inner.halt(error);
     }
 
+    /// Marks the engine as failed because of damage that no read or write has met, without halting it.
+    pub fn report_damage(&self, error: &Error) {
+        self.inner.poison(error);
+    }
+
     /// Returns whether a failure keeps the store from applying entries. After one that has only affected reads, the
     /// store can go on until it has handed over its work, and can stop cleanly.
     #[must_use]
@@ -186,7 +197,7 @@ impl Engine {
         EngineSnapshot::new(self)
     }
 
-    /// Returns the latest value of a key.
+    /// Returns the latest value of a key, even if it lies in a gap.
     ///
     /// # Errors
     ///
@@ -215,6 +226,7 @@ impl Engine {
             inner: Arc::clone(&self.inner),
             batch: rocksdb::WriteBatch::default(),
             deleted: Vec::new(),
+            gap_changes: Vec::new(),
         }
     }
 
@@ -224,6 +236,9 @@ impl Engine {
     ///
     /// Fails if RocksDB cannot write, which also marks the engine as failed.
     pub fn write(&self, batch: WriteBatch) -> Result<()> {
+        if !batch.gap_changes.is_empty() {
+            return self.write_with_gaps(batch);
+        }
         let mut options = WriteOptions::default();
         options.disable_wal(true);
         self.inner.db.write_opt(batch.batch, &options).map_err(|e| self.inner.halt(e))?;
@@ -367,6 +382,7 @@ pub struct WriteBatch {
     inner: Arc<Inner>,
     batch: rocksdb::WriteBatch,
     deleted: Vec<DataRange>,
+    pub(super) gap_changes: Vec<GapChange>,
 }
 
 impl WriteBatch {
@@ -380,9 +396,16 @@ impl WriteBatch {
         self.batch.delete_cf(self.inner.handle(cf), key);
     }
 
-    /// Removes the keys of `[start, end)`.
+    /// Removes the keys of `[start, end)`, and ends the gaps there.
     pub fn delete_range(&mut self, cf: Cf, start: &[u8], end: &[u8]) {
         self.batch.delete_range_cf(self.inner.handle(cf), start, end);
+        if self.inner.gaps.current().is_some() {
+            self.gap_changes.push(GapChange::Remove(DataGap {
+                cf,
+                start: start.to_vec(),
+                end: end.to_vec(),
+            }));
+        }
         self.note_deleted((Bytes::copy_from_slice(start), Bytes::copy_from_slice(end)));
     }
 
@@ -406,10 +429,37 @@ impl WriteBatch {
     }
 }
 
+/// Opens an existing database even if some of its SST files are unreadable. It runs no compactions.
+pub(super) fn open_lenient(dir: &Path, is_read_only: bool) -> Result<DB> {
+    manifest::check_current(dir)?;
+    let config = EngineConfig { write_buffer_size: ByteSize::mib(16), ..EngineConfig::default() };
+    let (cache, gc_filter) = (Cache::new_lru_cache(8 << 20), GcFilterFactory::default());
+    let families = Cf::ALL.map(|cf| {
+        let mut options = cf_options(cf, &config, &cache, &gc_filter);
+        options.set_disable_auto_compactions(true);
+        ColumnFamilyDescriptor::new(cf.name(), options)
+    });
+    let mut options = Options::default();
+    options.set_atomic_flush(true);
+    options.set_paranoid_checks(false);
+    options.set_max_open_files(64);
+    options.set_max_file_opening_threads(1);
+    options.set_stats_dump_period_sec(0);
+    options.set_stats_persist_period_sec(0);
+    let db = match is_read_only {
+        true => DB::open_cf_descriptors_read_only(&options, dir, families, false),
+        false => DB::open_cf_descriptors(&options, dir, families),
+    };
+    db.map_err(|e| open_error(dir, e))
+}
+
 fn open_error(dir: &Path, e: rocksdb::Error) -> Error {
     let text = e.to_string();
+    let is_manifest_lost = text.contains(manifest::MANIFEST_PREFIX)
+        && (text.contains("No such file") || text.contains("Input/output error"));
     match Error::from(e) {
         _ if text.contains("/LOCK") => Error::Locked { dir: dir.to_owned() },
+        Error::Rocks(message) if is_manifest_lost => Error::Corruption(message),
         Error::Corruption(message) if !message.contains('/') => {
             Error::Corruption(format!("{}: {message}", dir.display()))
         }
@@ -431,7 +481,7 @@ fn db_options(config: &EngineConfig) -> Options {
     options.set_keep_log_file_num(5);
     options.set_max_log_file_size(4 << 20);
     options.set_bytes_per_sync(1 << 20);
-    options.set_max_manifest_file_size(16 << 20);
+    options.set_max_manifest_file_size(manifest::MANIFEST_SIZE_BYTES_MAX);
     options.set_stats_dump_period_sec(0);
     options.set_stats_persist_period_sec(0);
     options

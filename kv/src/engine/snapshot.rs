@@ -1,7 +1,8 @@
 //! RocksDB snapshots and iterators that own their database handle, so that they can move between threads and
 //! tasks.
 //!
-//! Every read fails on corruption or an I/O error, which also marks the engine as failed.
+//! Every read fails on corruption or an I/O error, which also marks the engine as failed. A read that touches a
+//! [gap](super::gaps) fails without that.
 #![allow(clippy::missing_errors_doc)]
 #![allow(unsafe_code)]
 
@@ -10,8 +11,9 @@ use std::sync::Arc;
 use bytes::Bytes;
 use rocksdb::{DB, DBRawIteratorWithThreadMode, ErrorKind, ReadOptions, ReadTier, SnapshotWithThreadMode};
 
+use super::gaps::{self, GapCheck, Move};
 use super::rocks::Inner;
-use super::{Cf, Engine, Error, Result, blocking_reads};
+use super::{Cf, DataGap, Engine, Error, Result, blocking_reads};
 
 type RawIterator = DBRawIteratorWithThreadMode<'static, DB>;
 
@@ -36,7 +38,7 @@ pub enum FirstKey {
     Found(Vec<u8>),
     /// The range is empty.
     Absent,
-    /// The range starts with too many tombstones.
+    /// The range starts with too many tombstones, or has a gap.
     Unknown,
 }
 
@@ -45,19 +47,33 @@ pub struct EngineSnapshot {
     // Fields drop in order, so the snapshot is dropped before the database it borrows from.
     snapshot: SnapshotWithThreadMode<'static, DB>,
     pub(super) inner: Arc<Inner>,
+    /// The gaps, if there are any.
+    pub(super) gaps: Option<Arc<[DataGap]>>,
 }
 
 impl EngineSnapshot {
     pub(super) fn new(engine: &Engine) -> Self {
         let inner = Arc::clone(&engine.inner);
+        // This comes first, because a gap ends only after its range has been deleted.
+        let gaps = inner.gaps.current();
         // SAFETY: `inner` keeps the `DB` alive at a stable heap address for as long as this struct lives, the
         // snapshot is dropped before `inner`, and the extended borrow never leaves this struct.
         let db: &'static DB = unsafe { &*std::ptr::from_ref::<DB>(&inner.db) };
-        Self { snapshot: db.snapshot(), inner }
+        Self { snapshot: db.snapshot(), inner, gaps }
+    }
+
+    /// Returns a gap of a column family that overlaps `[start, end)`.
+    pub fn gap_in(&self, cf: Cf, start: &[u8], end: &[u8]) -> Option<&DataGap> {
+        gaps::find(self.gaps.as_deref()?, cf, start, end)
     }
 
     /// Returns the value of a key.
     pub fn get(&self, cf: Cf, key: &[u8]) -> Result<Option<Bytes>> {
+        if self.gaps.is_some()
+            && let Some(gap) = self.gap_in(cf, key, &[key, &[0][..]].concat())
+        {
+            return Err(self.inner.gaps.lost(gap));
+        }
         let handle = self.inner.handle(cf);
         let read = |is_cache_only| self.snapshot.get_pinned_cf_opt(handle, key, read_options(is_cache_only));
         let value = match read(blocking_reads::is_detecting()) {
@@ -70,6 +86,9 @@ impl EngineSnapshot {
 
     /// Returns the first key in `[lower, upper)`, unless about `tombstones_max` or more deleted entries precede it.
     pub fn first_key(&self, cf: Cf, lower: &[u8], upper: Vec<u8>, tombstones_max: u64) -> Result<FirstKey> {
+        if self.gap_in(cf, lower, &upper).is_some() {
+            return Ok(FirstKey::Unknown);
+        }
         let mut options = ReadOptions::default();
         options.set_iterate_upper_bound(upper);
         options.set_total_order_seek(true);
@@ -87,8 +106,9 @@ impl EngineSnapshot {
     pub fn iter(self: &Arc<Self>, cf: Cf, options: IterOptions) -> EngineIterator {
         let cache_only = blocking_reads::is_detecting()
             .then(|| Box::new(CacheOnly { cf, options: options.clone(), previous_key: Vec::new() }));
+        let gaps = self.gaps.as_deref().and_then(|gaps| GapCheck::new(gaps, cf, &options));
         let raw = self.raw_iter(cf, options, cache_only.is_some());
-        EngineIterator { pair: None, raw, cache_only, snapshot: Arc::clone(self) }
+        EngineIterator { pair: None, raw, cache_only, gaps, snapshot: Arc::clone(self) }
     }
 
     /// Creates the iterator of an [`EngineIterator`] that holds this snapshot.
@@ -136,38 +156,46 @@ pub struct EngineIterator {
     raw: RawIterator,
     /// Set until the first cache miss if the iterator was created within [`blocking_reads::detect`].
     cache_only: Option<Box<CacheOnly>>,
+    /// Set if a gap lies within the bounds.
+    gaps: Option<Box<GapCheck>>,
     snapshot: Arc<EngineSnapshot>,
 }
 
 impl EngineIterator {
     /// Seeks to the first key at or after `key`. Returns whether there is one.
     pub fn seek(&mut self, key: &[u8]) -> Result<bool> {
-        self.seek_with(|raw| raw.seek(key))
+        self.seek_with(|raw| raw.seek(key))?;
+        self.check_gaps(Move::Seek(key))
     }
 
     /// Seeks to the last key at or before `key`. Returns whether there is one.
     pub fn seek_for_prev(&mut self, key: &[u8]) -> Result<bool> {
-        self.seek_with(|raw| raw.seek_for_prev(key))
+        self.seek_with(|raw| raw.seek_for_prev(key))?;
+        self.check_gaps(Move::SeekForPrev(key))
     }
 
     /// Seeks to the first key within the bounds. Returns whether there is one.
     pub fn seek_to_first(&mut self) -> Result<bool> {
-        self.seek_with(RawIterator::seek_to_first)
+        self.seek_with(RawIterator::seek_to_first)?;
+        self.check_gaps(Move::Seek(&[]))
     }
 
     /// Seeks to the last key within the bounds. Returns whether there is one.
     pub fn seek_to_last(&mut self) -> Result<bool> {
-        self.seek_with(RawIterator::seek_to_last)
+        self.seek_with(RawIterator::seek_to_last)?;
+        self.check_gaps(Move::SeekToLast)
     }
 
     /// Moves to the next key and returns whether there is one. The cursor must be valid.
     pub fn next(&mut self) -> Result<bool> {
-        self.step_with(RawIterator::next, |raw, key| raw.seek(key))
+        self.step_with(RawIterator::next, |raw, key| raw.seek(key))?;
+        self.check_gaps(Move::Next)
     }
 
     /// Moves to the previous key and returns whether there is one. The cursor must be valid.
     pub fn prev(&mut self) -> Result<bool> {
-        self.step_with(RawIterator::prev, |raw, key| raw.seek_for_prev(key))
+        self.step_with(RawIterator::prev, |raw, key| raw.seek_for_prev(key))?;
+        self.check_gaps(Move::Prev)
     }
 
     /// Returns whether the cursor is on a key.
@@ -186,6 +214,18 @@ impl EngineIterator {
     #[must_use]
     pub fn value(&self) -> &[u8] {
         self.pair.unwrap_or_default().1
+    }
+
+    /// Fails if the last move has touched a gap. Returns whether the cursor is on a key.
+    #[inline]
+    fn check_gaps(&mut self, last_move: Move<'_>) -> Result<bool> {
+        if let Some(check) = &mut self.gaps
+            && let Some(gap) = check.touched(last_move, self.pair.map(|(key, _)| key))
+        {
+            self.pair = None;
+            return Err(self.snapshot.inner.gaps.lost(gap));
+        }
+        Ok(self.pair.is_some())
     }
 
     fn seek_with(&mut self, seek: impl Fn(&mut RawIterator)) -> Result<bool> {
