@@ -79,6 +79,10 @@ pub static LEADERS: LazyLock<IntGaugeVec> =
 /// Size of a store's Raft log, as of its last heartbeat.
 pub static RAFT_LOG_BYTES: LazyLock<IntGaugeVec> =
     LazyLock::new(|| per_store_gauge("rutile_kv_raft_log_bytes", "Size of the store's Raft log"));
+/// Number of a store's replicas that wait to be replaced, as of its last heartbeat.
+pub static BROKEN_REPLICAS: LazyLock<IntGaugeVec> = LazyLock::new(|| {
+    per_store_gauge("rutile_kv_broken_replicas", "Replicas that have lost state and wait to be replaced")
+});
 /// Merges applied.
 pub static MERGES: LazyLock<IntCounter> =
     LazyLock::new(|| counter("rutile_kv_merges_total", "Region merges applied"));

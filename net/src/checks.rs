@@ -15,6 +15,7 @@ pub const ALL: &[Check] = &[
     REPLICAS_MISSING,
     REPLICAS_DIFFER,
     OUTDATED_DIRECTORY,
+    DATA_DAMAGED,
     ZONES,
     CLOCK_OFFSET,
     CLOCK_STEPPED,
@@ -114,6 +115,14 @@ pub const OUTDATED_DIRECTORY: Check = Check::new(
     "outdated-directory",
     "replicas",
     "Wait, and do not stop another node. If the number does not fall, see the runbook.",
+)
+.disqualifying();
+
+/// A store has found a damaged file, and has not yet replaced all replicas that it affects.
+pub const DATA_DAMAGED: Check = Check::new(
+    "data-damaged",
+    "replicas",
+    "Check the disk. With other replicas, wait, and do not stop another node. Otherwise see the runbook.",
 )
 .disqualifying();
 

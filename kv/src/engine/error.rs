@@ -56,7 +56,15 @@ impl Error {
     /// Returns whether the next start of the store removes the cause, so that a restart cannot loop.
     #[must_use]
     pub fn is_repairable(&self) -> bool {
-        matches!(self, Error::Outdated(_))
+        match self {
+            Error::Outdated(_) => true,
+            // The salvage removes these files or copies the log, even if they then read well.
+            Error::Corruption(text) => {
+                !sst_numbers(text).is_empty()
+                    || ["/raft/", "/raft:", "/snap/", "/import/"].iter().any(|dir| text.contains(dir))
+            }
+            _ => false,
+        }
     }
 
     /// Classifies an error message of RocksDB. An SST file that is missing or unreadable is corrupt, whereas a lack of

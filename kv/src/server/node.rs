@@ -3,7 +3,7 @@
 //! Startup:
 //!
 //! 1. Lock the data directory.
-//! 2. Open and verify the Raft logs, then the SST files.
+//! 2. Open and verify the SST files and the Raft logs, and salvage them if they are damaged.
 //! 3. Load the store's identity, bootstrap the cluster if necessary, fence the replicas of an old copy of the
 //!    directory, and register with PD.
 //! 4. Start the Raft threads. Single-voter regions have leaders after this step.
@@ -95,6 +95,17 @@ pub enum Error {
     /// A PD error.
     #[error(transparent)]
     Pd(#[from] pd_client::Error),
+    /// The only store of a cluster has lost more than single keys.
+    #[error(
+        "{reason}. No other node has this data, and it affects {affected}. Start with an empty directory and restore a \
+         backup, or see docs/operations/runbooks.md#data-damaged"
+    )]
+    Damaged {
+        /// The error that revealed the damage.
+        reason: String,
+        /// A description of the data.
+        affected: String,
+    },
     /// An offline recovery cannot use the store.
     #[error("{0}")]
     Recovery(String),
@@ -158,17 +169,12 @@ pub(super) struct OpenedStorage {
 }
 
 impl OpenedStorage {
-    pub(super) fn open(config: &Config) -> Result<Self, Error> {
+    /// Locks the directory, and [opens](salvage::open) its files.
+    pub(super) async fn open(config: &Config, pd: Option<&dyn PdClient>) -> Result<Self, Error> {
         let dir = &config.data_dir;
         std::fs::create_dir_all(dir).map_err(|e| engine::Error::io(dir, &e))?;
         let lock = lock_dir(dir)?;
-        let raft_log = RaftLog::open(&dir.join("raft"), &config.raft_log)?;
-        let engine = Engine::open(&dir.join("db"), &config.engine)?;
-        if !engine.verify(config.engine.verify_at_start_max.bytes())? {
-            tracing::debug!(
-                "skipping SST verification at startup because of the data size; files are verified when read"
-            );
-        }
+        let (engine, raft_log) = salvage::open(config, pd).await?;
         Ok(Self { lock, raft_log, engine })
     }
 }
@@ -191,10 +197,18 @@ impl StoreNode {
     pub fn start(config: Config, pd: Arc<dyn PdClient>) -> BoxFuture<'static, Result<Self, Error>> {
         Box::pin(async move {
             config.validate()?;
-            let open_config = config.clone();
-            let opened = tokio::task::spawn_blocking(move || OpenedStorage::open(&open_config)).await;
-            let OpenedStorage { lock, raft_log, engine } =
-                opened.unwrap_or_else(|e| std::panic::resume_unwind(e.into_panic()))?;
+            match Self::try_start(config.clone(), Arc::clone(&pd)).await {
+                // Some damage shows only when the replicas are loaded.
+                Err(Error::Engine(error)) if Failure::record(&config.data_dir, &error).is_repairable => {}
+                result => return result,
+            }
+            Self::try_start(config, pd).await
+        })
+    }
+
+    fn try_start(config: Config, pd: Arc<dyn PdClient>) -> BoxFuture<'static, Result<Self, Error>> {
+        Box::pin(async move {
+            let OpenedStorage { lock, raft_log, engine } = OpenedStorage::open(&config, Some(&*pd)).await?;
             let (failed_tx, failed) = watch::channel(None);
             let dir = config.data_dir.clone();
             engine.on_failure(move |error| drop(failed_tx.send_replace(Some(Failure::record(&dir, error)))));

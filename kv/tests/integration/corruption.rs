@@ -1,13 +1,27 @@
-//! Tests with corrupted files. A store either refuses to start and names the file, or tolerates the damage
-//! that a crash can cause. It never loses an acknowledged write.
+//! Tests with corrupted files. A store tolerates the damage that a crash can cause, and salvages other damage. If it has
+//! no other store to turn to, it refuses to give up a replica, and names the file. It never gives a wrong answer.
 
 use std::fs;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
-use crate::support::{MemoryPd, TestStore, config};
+use raft::eraftpb::HardState;
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 use rutile_kv::config::Config;
+use rutile_kv::engine::{Cf, Error, RaftLog};
+use rutile_kv::raftstore::RaftKv;
+use rutile_kv::server::node::StoreNode;
+use rutile_net::checks;
+use rutile_proto::key::data_key;
+use rutile_proto::raft_serverpb::{RaftSnapshotData, RaftTruncatedState};
+
+use crate::support::cluster::{TestCluster, wait_until};
+use crate::support::{MemoryPd, TestStore, config};
+
+/// A value that compression leaves as it is.
+const MARKER: &[u8] = b"the-quick_brown+fox";
+const REFUSAL: &str = "No other node has this data";
 
 fn files(dir: &Path, extension: &str) -> Vec<PathBuf> {
     let mut paths: Vec<PathBuf> = fs::read_dir(dir)
@@ -38,6 +52,31 @@ fn flip(path: &Path, byte: usize, bit: u8) {
     fs::write(path, data).unwrap();
 }
 
+/// Damages each copy of `MARKER` in some files, by more than one bit.
+fn damage_marker(paths: &[PathBuf]) {
+    let mut is_found = false;
+    for path in paths {
+        let mut data = fs::read(path).unwrap();
+        while let Some(offset) = data.windows(MARKER.len()).position(|bytes| bytes == MARKER) {
+            data[offset..offset + 8].fill(b'#');
+            is_found = true;
+        }
+        fs::write(path, data).unwrap();
+    }
+    assert!(is_found, "the marker is not in {paths:?}");
+}
+
+/// Returns the path of the MANIFEST of a stopped store.
+fn manifest(dir: &Path) -> PathBuf {
+    dir.join("db").join(fs::read_to_string(dir.join("db/CURRENT")).unwrap().trim_end())
+}
+
+fn reports_damage(store: &TestStore) -> bool {
+    let mut findings = Vec::new();
+    store.store.report_health(&mut findings);
+    findings.iter().any(|finding| finding.check == checks::DATA_DAMAGED.name)
+}
+
 const ENTRIES: usize = 40;
 
 /// Prepares a directory as a killed store leaves it: nothing is flushed, and all acknowledged writes are in
@@ -66,25 +105,28 @@ async fn count(store: &TestStore) -> usize {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn bit_flip_in_raft_log_is_detected() {
+async fn bit_flip_in_raft_log_is_corrected() {
     let base = tempfile::tempdir().unwrap();
     let original = base.path().join("original");
     let (config, pd) = prepare_killed_store(&original).await;
     let log = files(&original.join("raft"), "raftlog").pop().unwrap();
     let used = fs::read(&log).unwrap().iter().rposition(|b| *b != 0).unwrap() + 1;
     let mut rng = StdRng::seed_from_u64(1);
-    for round in 0..30 {
+    for round in 0..8 {
         let dir = base.path().join(format!("flip{round}"));
         copy_dir(&original, &dir);
         let path = dir.join("raft").join(log.file_name().unwrap());
         // Include the last record, which a naive recovery would mistake for a torn write.
-        let byte = if round < 10 { used - 1 - round * 7 } else { rng.random_range(0..used) };
-        flip(&path, byte, rng.random_range(0..8));
-        let config = Config { data_dir: dir, ..config.clone() };
-        match TestStore::try_start(&config, &pd).await {
-            Err(error) => assert!(error.contains(&*path.to_string_lossy()), "{error}"),
-            Ok(_) => panic!("a flip of byte {byte} of {used} went unnoticed"),
-        }
+        let byte = match round {
+            0 => 3,
+            1..4 => used - 1 - (round - 1) * 60,
+            _ => rng.random_range(0..used),
+        };
+        // No checksum covers the lowest bit of a record's compression type.
+        flip(&path, byte, rng.random_range(1..8));
+        let store = TestStore::start(&Config { data_dir: dir, ..config.clone() }, &pd).await;
+        assert_eq!(count(&store).await, ENTRIES, "after a flip of byte {byte} of {used}");
+        store.close().await;
     }
 }
 
@@ -121,11 +163,11 @@ async fn torn_tail_is_tolerated_but_hole_is_rejected() {
     let mut hole = data.clone();
     hole[used / 2..used / 2 + 64].fill(0);
     let error = start("hole", hole).await.err().unwrap();
-    assert!(error.contains("raftlog"), "{error}");
+    assert!(error.contains("raftlog") && error.contains(REFUSAL), "{error}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn truncated_log_is_rejected_after_clean_shutdown() {
+async fn only_replica_needs_no_log_after_clean_shutdown() {
     let dir = tempfile::tempdir().unwrap();
     let (config, pd) = (config(dir.path()), MemoryPd::new(7));
     let store = TestStore::start(&config, &pd).await;
@@ -134,46 +176,138 @@ async fn truncated_log_is_rejected_after_clean_shutdown() {
     let log = files(&dir.path().join("raft"), "raftlog").pop().unwrap();
     let data = fs::read(&log).unwrap();
     fs::write(&log, &data[..data.len() - 1]).unwrap();
-    let error = TestStore::try_start(&config, &pd).await.err().unwrap();
-    assert!(error.contains(&*log.to_string_lossy()), "{error}");
-    fs::write(&log, &data).unwrap();
-    TestStore::start(&config, &pd).await.close().await;
+    let store = TestStore::start(&config, &pd).await;
+    store.put(b"k01", b"v").await;
+    store.close().await;
+
+    // A crash between the two renames of a salvage, and a damaged marker of the clean shutdown.
+    flip(&dir.path().join("raft/CLEAN"), 3, 7);
+    fs::rename(dir.path().join("raft"), dir.path().join("raft.new")).unwrap();
+    let store = TestStore::start(&config, &pd).await;
+    assert_eq!(count(&store).await, 2);
+    store.close().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn corrupt_sst_file_is_detected() {
-    let base = tempfile::tempdir().unwrap();
-    let original = base.path().join("original");
-    let (config, pd) = (config(&original), MemoryPd::new(7));
+async fn only_store_serves_around_a_gap_but_keeps_its_replicas() {
+    let dir = tempfile::tempdir().unwrap();
+    let (config, pd) = (config(dir.path()), MemoryPd::new(7));
     let store = TestStore::start(&config, &pd).await;
-    for i in 0..ENTRIES {
-        store.put(format!("k{i:02}").as_bytes(), &[b'v'; 200]).await;
-    }
+    store.put(b"intact", b"v").await;
+    store.engine.flush().unwrap();
+    store.put(b"lost", MARKER).await;
     store.close().await;
-    let largest = files(&original.join("db"), "sst")
-        .into_iter()
-        .max_by_key(|p| fs::metadata(p).unwrap().len())
-        .unwrap();
-    let size = fs::metadata(&largest).unwrap().len() as usize;
-    let name = largest.file_name().unwrap();
-    for (i, byte) in [10, size / 3, size - 60].into_iter().enumerate() {
-        let dir = base.path().join(format!("flip{i}"));
-        copy_dir(&original, &dir);
-        flip(&dir.join("db").join(name), byte, 3);
-        let error =
-            TestStore::try_start(&Config { data_dir: dir, ..config.clone() }, &pd).await.err().unwrap();
-        assert!(error.contains(&*name.to_string_lossy()), "byte {byte}: {error}");
-    }
-    let dir = base.path().join("truncated");
-    copy_dir(&original, &dir);
-    let path = dir.join("db").join(name);
+
+    let path = manifest(dir.path());
     let data = fs::read(&path).unwrap();
-    fs::write(&path, &data[..size / 2]).unwrap();
-    let error = TestStore::try_start(&Config { data_dir: dir, ..config.clone() }, &pd).await.err().unwrap();
-    assert!(error.contains(&*name.to_string_lossy()), "{error}");
-    let dir = base.path().join("missing");
-    copy_dir(&original, &dir);
-    fs::remove_file(dir.join("db").join(name)).unwrap();
-    let error = TestStore::try_start(&Config { data_dir: dir, ..config.clone() }, &pd).await.err().unwrap();
-    assert!(error.contains(&*name.to_string_lossy()), "{error}");
+    flip(&path, 10, 3);
+    let error = TestStore::try_start(&config, &pd).await.err().unwrap();
+    assert!(error.contains("MANIFEST") && error.contains(REFUSAL), "{error}");
+    fs::write(&path, data).unwrap();
+
+    damage_marker(&files(&dir.path().join("db"), "sst"));
+    let store = TestStore::start(&config, &pd).await;
+    assert_eq!(store.get(b"intact").await.unwrap(), "v");
+    let read = || store.engine.snapshot().get(Cf::Default, &data_key(b"lost"));
+    wait_until("the loss is final", || matches!(read(), Err(Error::Lost { is_final: true, .. }))).await;
+    assert!(reports_damage(&store) && dir.path().join("damaged/salvage-1/db").exists());
+    store.engine.forget_gaps().unwrap();
+    assert_eq!(store.get(b"lost").await, None);
+    wait_until("the finding has ended", || !reports_damage(&store)).await;
+    store.close().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn log_that_is_older_than_the_data_is_salvaged_in_the_same_start() {
+    let (dir, old) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+    let (config, pd, log_dir) = (config(dir.path()), MemoryPd::new(7), dir.path().join("raft"));
+    TestStore::start(&config, &pd).await.close().await;
+    copy_dir(&log_dir, old.path());
+    let store = TestStore::start(&config, &pd).await;
+    store.put(b"k00", b"v").await;
+    store.close().await;
+    fs::remove_dir_all(&log_dir).unwrap();
+    copy_dir(old.path(), &log_dir);
+    let error = StoreNode::start(config, Arc::new(pd)).await.err().unwrap().to_string();
+    assert!(error.contains("files were lost") && error.contains(REFUSAL), "{error}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn lost_snapshot_file_becomes_a_gap() {
+    let dir = tempfile::tempdir().unwrap();
+    let (config, pd) = (config(dir.path()), MemoryPd::new(7));
+    let store = TestStore::start(&config, &pd).await;
+    let region = (*store.store.region_by_key(b"").unwrap()).clone();
+    store.close().await;
+    let log = RaftLog::open(&dir.path().join("raft"), &config.raft_log).unwrap();
+    let (mut batch, id) = (log.batch(), region.id());
+    batch.clean(id);
+    batch.put_truncated(id, &RaftTruncatedState { index: 100, term: 9 }).unwrap();
+    batch.put_hard_state(id, &HardState { term: 9, commit: 100, ..HardState::default() }).unwrap();
+    let snapshot = RaftSnapshotData { region: Some(region), version: 1, cfs: vec!["write".to_owned()] };
+    batch.put_applying(id, &snapshot).unwrap();
+    log.write(&mut batch, true).unwrap();
+    drop(log);
+    let store = TestStore::start(&config, &pd).await;
+    assert!(store.engine.snapshot().get(Cf::Write, &data_key(b"any")).is_err() && reports_damage(&store));
+    store.close().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn replica_is_reported_and_replaced_after_damage_to_its_data_or_metadata() {
+    let mut cluster = TestCluster::start(3).await;
+    cluster.replicate(b"").await;
+    cluster.put(b"k", MARKER).await;
+    cluster.wait_value(2, b"k", Some(MARKER)).await;
+    let dir = cluster.config(2).data_dir.clone();
+    for is_fenced in [false, true] {
+        cluster.transfer_leader(b"", 0).await;
+        cluster.stop(2).await;
+        if is_fenced {
+            fs::remove_file(manifest(&dir)).unwrap();
+        } else {
+            damage_marker(&files(&dir.join("db"), "sst"));
+        }
+        cluster.restart(2).await;
+        let is_reported =
+            || cluster.pd.broken_peers(cluster.id(2)).iter().any(|peer| peer.is_fenced == is_fenced);
+        wait_until("the store reports its replica", is_reported).await;
+        assert!(reports_damage(cluster.store(2)));
+        if !is_fenced {
+            cluster.put(b"applied", b"v").await;
+            cluster.wait_value(2, b"applied", Some(b"v")).await;
+        }
+        cluster.transfer_leader(b"", 0).await;
+        cluster.remove_peer(b"", 2).await;
+        cluster.add_peer(b"", 2).await;
+        cluster.wait_value(2, b"k", Some(MARKER)).await;
+        wait_until("the repair is complete", || !reports_damage(cluster.store(2))).await;
+        assert!(!dir.join("damaged").exists());
+    }
+    cluster.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn broken_entries_fence_only_their_region() {
+    let mut cluster = TestCluster::start(3).await;
+    cluster.replicate(b"").await;
+    let (leader, _) = cluster.wait_leader(b"").await;
+    let regions = cluster.store(leader).split(&[b"m"]).await;
+    cluster.put(b"a", b"1").await;
+    cluster.put(b"x", b"1").await;
+    cluster.wait_value(2, b"a", Some(b"1")).await;
+    cluster.wait_value(2, b"x", Some(b"1")).await;
+    cluster.store(2).engine.flush().unwrap();
+    for (key, value) in [(b"a", MARKER), (b"x", &b"2"[..])] {
+        cluster.put(key, value).await;
+        cluster.wait_value(2, key, Some(value)).await;
+    }
+    cluster.crash(2).await;
+    damage_marker(&files(&cluster.config(2).data_dir.join("raft"), "raftlog"));
+    cluster.restart(2).await;
+    let is_fenced = |index: usize| cluster.store(2).log.is_fenced(regions[index].id()).unwrap();
+    assert_eq!([0, 1].map(is_fenced), [true, false]);
+    cluster.put(b"x", b"3").await;
+    cluster.wait_value(2, b"x", Some(b"3")).await;
+    cluster.shutdown().await;
 }

@@ -116,7 +116,13 @@ impl Node {
         let mut endpoints = addresses.others.clone();
         endpoints.insert(0, addresses.advertised(config.pd_port));
         let pd_client = NodePdClient::new(pd.service(), endpoints.clone());
-        let store = start_store(&runtime, config, addresses, pd_client, store_port).await?;
+        // The salvage of damaged files can take long.
+        let open =
+            async |_: WaitReporter| start_store(&runtime, config, addresses, pd_client, store_port).await;
+        let Some(store) = waiting::during("the store", Some(&status), signals, open).await? else {
+            return Ok(None);
+        };
+        let store = store?;
         heartbeat.store_id = store.store_id();
         let counts = Arc::clone(&heartbeat.counts);
         let heartbeats = runtime.spawn(supervisor::task("node-heartbeats", heartbeat.run()));

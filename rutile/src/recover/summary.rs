@@ -94,6 +94,7 @@ fn describe_loss(member: &MemberReport, plan: &Plan, table: &TableName) -> Optio
         (Loss::Transactions, _) => Some("parts of unfinished transactions".into()),
         (Loss::RecentWrites, Some(oldest)) => Some(format!("writes after {}", format_utc(member, oldest))),
         (Loss::RecentWrites, None) => Some("recent writes".into()),
+        (Loss::DamagedKeys, _) => Some("rows or index entries in a damaged file, and recent writes".into()),
         (Loss::All, _) => Some("rows or index entries that no survivor has".into()),
     }
 }

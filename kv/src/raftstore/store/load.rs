@@ -15,7 +15,7 @@ use crate::raftstore::messages::{ClearTask, SnapshotTask};
 use crate::raftstore::peer::Peer;
 use crate::raftstore::storage::snapshot::SnapshotFiles;
 use crate::raftstore::worker::ingest_gc;
-use crate::raftstore::worker::region::{apply_snapshot, clear};
+use crate::raftstore::worker::region::{apply_lost_snapshot, apply_snapshot, clear};
 
 /// Loads all peers. Finishes applying interrupted snapshots and deletes the logs of removed peers.
 pub(super) fn load_peers(ctx: &StoreContext) -> Result<Vec<Peer>> {
@@ -23,7 +23,7 @@ pub(super) fn load_peers(ctx: &StoreContext) -> Result<Vec<Peer>> {
     let needed: Vec<SnapshotFiles> = interrupted.iter().map(|(files, _)| files.clone()).collect();
     SnapshotFiles::remove_all_except(&ctx.engine, &needed);
     for (files, task) in interrupted {
-        finish_snapshot(ctx, task)?;
+        finish_snapshot(ctx, &files, task)?;
         files.remove();
     }
     ingest_gc::remove_unused(ctx, true)?;
@@ -103,7 +103,7 @@ fn interrupted_snapshots(ctx: &StoreContext) -> Result<Vec<(SnapshotFiles, Snaps
 }
 
 /// Reapplies a snapshot that a crash interrupted, unless it had completed.
-fn finish_snapshot(ctx: &StoreContext, mut task: SnapshotTask) -> Result<()> {
+fn finish_snapshot(ctx: &StoreContext, files: &SnapshotFiles, mut task: SnapshotTask) -> Result<()> {
     let region_id = task.region_id;
     let mut states = load_region_states(&ctx.engine)?;
     let old = states.remove(&region_id);
@@ -113,7 +113,13 @@ fn finish_snapshot(ctx: &StoreContext, mut task: SnapshotTask) -> Result<()> {
     if !complete {
         tracing::info!(%region_id, store_id = %ctx.store_id, "resuming snapshot apply");
         task.old_region = old.filter(|old| old.kind != PeerState::Tombstone).map(|old| old.region);
-        apply_snapshot(&ctx.engine, &task)?;
+        match files.paths(&task.data) {
+            Ok(_) => apply_snapshot(&ctx.engine, &task)?,
+            Err(error) => {
+                tracing::error!(%region_id, %error, "the replica has lost its data");
+                apply_lost_snapshot(&ctx.engine, &task)?;
+            }
+        }
     }
     let mut batch = ctx.raft_log.batch();
     batch.delete_applying(region_id);

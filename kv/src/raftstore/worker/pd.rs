@@ -86,6 +86,8 @@ fn store_stats(ctx: &StoreContext, start_time: u32, from: u64, to: u64) -> pdpb:
     metrics::REGIONS.with_label_values(&label).set(handles.len() as i64);
     metrics::LEADERS.with_label_values(&label).set(leaders as i64);
     metrics::RAFT_LOG_BYTES.with_label_values(&label).set(ctx.raft_log.used_size_bytes() as i64);
+    let broken_peers = ctx.repair.broken();
+    metrics::BROKEN_REPLICAS.with_label_values(&label).set(broken_peers.len() as i64);
     let is_stalled = ctx.is_stalled();
     let has_failed = ctx.engine.failure().is_some();
     pdpb::StoreStats {
@@ -94,7 +96,7 @@ fn store_stats(ctx: &StoreContext, start_time: u32, from: u64, to: u64) -> pdpb:
         available: ctx.disk.usable_bytes(),
         is_busy: is_stalled || has_failed || ctx.disk.is_slow() || !ctx.disk.has_space(false),
         is_stalled,
-        broken_peers: ctx.repair.broken(),
+        broken_peers,
         region_count: handles.len() as u32,
         start_time,
         used_size: ctx.engine.used_size_bytes() + ctx.raft_log.used_size_bytes(),

@@ -10,7 +10,7 @@ use rutile_base::{faults, supervisor};
 use rutile_proto::metapb;
 use rutile_proto::raft_serverpb::{MergeState, PeerState, RaftApplyState, RegionLocalState};
 
-use crate::engine::{Cf, Engine, Error, GcFilter, IterOptions, Result};
+use crate::engine::{Cf, DataGap, Engine, Error, GcFilter, IterOptions, Result};
 use crate::raftstore::messages::{ClearTask, HashTask, RegionTask, SnapshotTask, StoreMsg};
 use crate::raftstore::registry::data_range;
 use crate::raftstore::storage::snapshot::SnapshotFiles;
@@ -102,16 +102,33 @@ impl RegionWorker {
 
 /// Replaces the region's data with a received snapshot and flushes it. Idempotent.
 pub(crate) fn apply_snapshot(engine: &Engine, task: &SnapshotTask) -> Result<()> {
+    let files = SnapshotFiles::new(engine, task.region_id, task.index, task.term);
+    replace_data(engine, task, Some(&files))
+}
+
+/// Gives a region the state of a snapshot whose files are lost, with a gap instead of its data. Its log is intact, so the
+/// replica can vote until it is replaced.
+pub(in crate::raftstore) fn apply_lost_snapshot(engine: &Engine, task: &SnapshotTask) -> Result<()> {
+    replace_data(engine, task, None)
+}
+
+fn replace_data(engine: &Engine, task: &SnapshotTask, files: Option<&SnapshotFiles>) -> Result<()> {
     crash_point!("raftstore::snapshot::before_apply");
     let region = task.data.region.as_ref();
     let region = region.ok_or_else(|| Error::Corruption("snapshot has no region metadata".to_owned()))?;
     for region in task.old_region.iter().chain([region]) {
         clear_data(engine, region)?;
     }
-    let files = SnapshotFiles::new(engine, task.region_id, task.index, task.term);
-    engine.ingest(&files.paths(&task.data)?)?;
-    crash_point!("raftstore::snapshot::after_ingest");
     let mut batch = engine.batch();
+    if let Some(files) = files {
+        engine.ingest(&files.paths(&task.data)?)?;
+    } else {
+        let (start, end) = data_range(region);
+        for cf in Cf::DATA {
+            batch.add_gap(DataGap { cf, start: start.to_vec(), end: end.to_vec() });
+        }
+    }
+    crash_point!("raftstore::snapshot::after_ingest");
     let state = RegionLocalState {
         state: PeerState::Normal.into(),
         region: Some(region.clone()),

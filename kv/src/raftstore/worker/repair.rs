@@ -19,6 +19,7 @@ use crate::engine::{self, Error};
 use crate::pd_client::{self, PdClient};
 use crate::raftstore::context::StoreContext;
 use crate::raftstore::messages::StoreMsg;
+use crate::raftstore::registry::data_range;
 use crate::raftstore::repair;
 use crate::raftstore::store::load::load_region_states;
 
@@ -47,7 +48,7 @@ struct Listing {
 
 /// Makes passes until nothing is left to repair, and again on request.
 pub(super) async fn run(ctx: Arc<StoreContext>, pd: Arc<dyn PdClient>) {
-    let mut is_done = ctx.peer_floor == 0 && ctx.repair.reason.lock().is_none();
+    let mut is_done = ctx.peer_floor == 0 && ctx.repair.reason.lock().is_none() && !ctx.engine.has_gaps();
     loop {
         if is_done {
             ctx.repair.pass_requested().await;
@@ -102,6 +103,15 @@ fn pass(ctx: &StoreContext, listing: &Listing) -> engine::Result<bool> {
     let (engine, regions) = (&ctx.engine, &listing.regions);
     let io_error = |error: std::io::Error| Error::io(engine.dir().with_file_name(repair::KEPT_DIR), &error);
     let local = local_replicas(ctx)?;
+    let is_only_voter = |replica: &LocalReplica| {
+        replica
+            .region
+            .peers
+            .iter()
+            .all(|peer| peer.store_id() == ctx.store_id || peer.role() == PeerRole::Learner)
+    };
+    let mut damaged = local.values().filter(|replica| replica.has_gap).peekable();
+    engine.set_gaps_final(damaged.peek().is_some() && damaged.all(is_only_voter));
     let broken = find_broken(ctx.store_id, ctx.peer_floor, regions, &local);
     let broken_regions: BTreeSet<RegionId> = broken.iter().map(BrokenPeer::region_id).collect();
     // PD may remove a replica as soon as it hears of it.
@@ -140,9 +150,10 @@ fn local_replicas(ctx: &StoreContext) -> engine::Result<BTreeMap<RegionId, Local
     let mut replicas = BTreeMap::new();
     for (region_id, state) in load_region_states(&ctx.engine)? {
         if state.kind != PeerState::Tombstone {
+            let (start, end) = data_range(&state.region);
             let replica = LocalReplica {
                 is_fenced: ctx.raft_log.is_fenced(region_id)?,
-                has_gap: false,
+                has_gap: ctx.engine.has_gap(&start, &end),
                 merge_target: state.merge.and_then(|merge| merge.target),
                 region: state.region,
             };

@@ -20,10 +20,10 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use prost::Message as _;
-use rutile_proto::codec;
 use rutile_proto::ids::{RegionId, StoreId, Timestamp};
 use rutile_proto::kvrpcpb::IsolationLevel;
 use rutile_proto::raft_serverpb::StoreIdent;
+use rutile_proto::{codec, key};
 
 pub use self::plan::{Loss, Plan, PlannedRange};
 pub use self::report::{LogPosition, Replica, StoreReport};
@@ -49,13 +49,13 @@ pub struct StoppedStore {
 }
 
 impl StoppedStore {
-    /// Opens a data directory and applies the committed entries, as any start of the store would.
+    /// Opens a data directory, salvages damaged files and applies the committed entries, as any start of the store would.
     ///
     /// # Errors
     ///
-    /// Fails if the directory is in use, incomplete or corrupt.
+    /// Fails if the directory is in use, incomplete or beyond salvage.
     pub async fn open(config: &Config) -> Result<Self, Error> {
-        let storage = OpenedStorage::open(config)?;
+        let storage = OpenedStorage::open(config, None).await?;
         let (engine, log) = (&storage.engine, &storage.raft_log);
         let (Some(log_ident), Some(engine_ident)) = (log.ident()?, engine.get(Cf::Raft, keys::STORE_IDENT)?)
         else {
@@ -84,7 +84,8 @@ impl StoppedStore {
         &self.report
     }
 
-    /// Returns the transactional keys with this prefix and their newest applied values, ignoring locks.
+    /// Returns the transactional keys with this prefix and their newest applied values, ignoring locks. Returns none if
+    /// some of them are lost.
     ///
     /// # Errors
     ///
@@ -92,6 +93,9 @@ impl StoppedStore {
     pub fn scan(&self, prefix: &[u8]) -> mvcc::Result<Vec<(Bytes, Bytes)>> {
         let all_keys = RegionSnapshot::new(Arc::new(self.storage.engine.snapshot()), Arc::default(), 0);
         let (start, end) = (codec::encoded_bytes(prefix), codec::encoded_bytes(&codec::prefix_next(prefix)));
+        if self.storage.engine.has_gap(&key::data_key(&start), &key::data_key(&end)) {
+            return Ok(Vec::new());
+        }
         let options = ReadOptions { isolation: IsolationLevel::Rc, ..ReadOptions::for_ts(Timestamp::MAX) };
         let (mut scanner, mut pairs) =
             (MvccScanner::new(&all_keys, &start, &end, false, options), Vec::new());

@@ -23,6 +23,8 @@ pub enum Loss {
     Transactions,
     /// Writes may have been acknowledged that only the lost replicas had.
     RecentWrites,
+    /// The successor and all its copies have also lost keys to damaged files.
+    DamagedKeys,
     /// No survivor has the range.
     All,
 }
@@ -71,8 +73,8 @@ struct Survivor<'a> {
 impl Survivor<'_> {
     /// Returns the order of preference among the replicas that hold a key. The version comes before the log, because the
     /// logs of different regions cannot be compared, and a higher version has a split or merge that a lower one lacks.
-    fn rank(&self) -> (u64, LogPosition, Reverse<StoreId>) {
-        (self.replica.version, self.replica.usable(), Reverse(self.store.store_id))
+    fn rank(&self) -> (u64, LogPosition, bool, Reverse<StoreId>) {
+        (self.replica.version, self.replica.usable(), !self.replica.has_gap, Reverse(self.store.store_id))
     }
 
     /// Returns whether this replica is on another store than the successor, and holds the same data. Different
@@ -170,11 +172,13 @@ fn plan_ranges(
             Some(successor) => {
                 let (replica, peers) = (successor.replica, &by_region[&successor.replica.region_id]);
                 let copies = peers.iter().filter(|peer| peer.is_copy_of(&successor));
+                let is_damaged = replica.has_gap && copies.clone().all(|copy| copy.replica.has_gap);
                 let mut stores = vec![successor.store.store_id];
                 stores.extend(copies.map(|copy| copy.store.store_id));
                 let is_whole = replica.start == start && replica.end == end;
                 let is_complete = is_one_timeline && is_whole && has_all_writes(replica, peers);
                 let loss = match (is_complete, replica.has_locks) {
+                    _ if is_damaged => Loss::DamagedKeys,
                     (false, _) => Loss::RecentWrites,
                     (true, true) => Loss::Transactions,
                     (true, false) => Loss::None,
@@ -369,6 +373,13 @@ mod tests {
         let fenced = |last: LogPosition| Replica { is_fenced: true, ..whole(last) };
         assert_eq!(planned(&[&[whole(at(6, 9))], &[fenced(at(6, 10))]]), [".. [2] RecentWrites"]);
         assert_eq!(planned(&[&[fenced(at(6, 8))], &[whole(at(6, 9))], &[whole(at(6, 10))]]), [".. [3] None"]);
+    }
+
+    #[test]
+    fn damaged_replica_is_the_last_choice_and_its_loss_is_reported() {
+        let damaged = |last: LogPosition| Replica { has_gap: true, ..whole(last) };
+        assert_eq!(planned(&[&[damaged(at(6, 10))], &[whole(at(6, 10))]]), [".. [2, 1] None"]);
+        assert_eq!(planned(&[&[damaged(at(6, 11))], &[whole(at(6, 10))]]), [".. [1] DamagedKeys"]);
     }
 
     #[test]

@@ -70,6 +70,8 @@ pub struct Replica {
     /// Whether it is fenced, and so may have acknowledged more than its log holds.
     pub is_fenced: bool,
     pub has_locks: bool,
+    /// Whether it has lost keys to a damaged file.
+    pub has_gap: bool,
     /// The newest commit of the SQL layer in the usable log, or zero if none was found.
     pub newest_commit: Timestamp,
 }
@@ -153,7 +155,8 @@ fn describe_replica(engine: &Engine, log: &RaftLog, local: &LocalRegion) -> Resu
         upper: key::data_end_key(&region.end_key),
         ..Default::default()
     };
-    let mut has_locks = Arc::new(engine.snapshot()).iter(Cf::Lock, bounds).seek_to_first()?;
+    let has_gap = engine.has_gap(&bounds.lower, &bounds.upper);
+    let mut has_locks = has_gap || Arc::new(engine.snapshot()).iter(Cf::Lock, bounds).seek_to_first()?;
     let (mut usable_index, mut is_changing) = (*applied_index, local.is_merging);
     for entry in log.entries(applied_index + 1..=log.last_index) {
         let entry = entry?;
@@ -194,6 +197,7 @@ fn describe_replica(engine: &Engine, log: &RaftLog, local: &LocalRegion) -> Resu
         is_changing,
         is_fenced,
         has_locks,
+        has_gap,
         newest_commit: log.newest_commit(usable_index)?,
     })
 }

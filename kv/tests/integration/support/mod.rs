@@ -260,9 +260,7 @@ impl TestStore {
         transport: impl FnOnce(u64) -> Arc<dyn RaftTransport>,
     ) -> std::result::Result<Self, String> {
         let text = |e: &dyn std::fmt::Display| e.to_string();
-        let log = RaftLog::open(&config.data_dir.join("raft"), &config.raft_log).map_err(|e| text(&e))?;
-        let engine = Engine::open(&config.data_dir.join("db"), &config.engine).map_err(|e| text(&e))?;
-        engine.verify(u64::MAX).map_err(|e| text(&e))?;
+        let (engine, log) = salvage::open(config, Some(pd)).await.map_err(|e| text(&e))?;
         let ident = bootstrap::load_or_create_ident(&engine, &log, pd).await.map_err(|e| text(&e))?;
         let meta = metapb::Store { id: ident.store_id, ..Default::default() };
         bootstrap::bootstrap(&engine, pd, &meta).await.map_err(|e| text(&e))?;

@@ -42,7 +42,7 @@ pub struct SnapshotSource {
 
 impl SnapshotSource {
     /// Takes a snapshot of a region's applied state and builds its Raft message. Returns `None` if the region
-    /// is absent or merging.
+    /// is absent or merging, or has a gap.
     pub(crate) fn take(engine: &Engine, region_id: RegionId) -> Result<Option<(Self, eraftpb::Snapshot)>> {
         let snapshot = Arc::new(engine.snapshot());
         let state = snapshot.get(Cf::Raft, &keys::region_state(region_id))?;
@@ -56,6 +56,10 @@ impl SnapshotSource {
             return Ok(None);
         }
         let region = state.region.unwrap_or_default();
+        let (start, end) = data_range(&region);
+        if Cf::DATA.into_iter().any(|cf| snapshot.gap_in(cf, &start, &end).is_some()) {
+            return Ok(None);
+        }
         let mut source = Self { snapshot, region, cfs: Vec::new() };
         for cf in Cf::DATA {
             if source.iter(cf).seek_to_first()? {

@@ -6,6 +6,9 @@
 //! A start also notices an old copy by its *generation*. The store syncs each new generation to its Raft log before it
 //! tells PD, so PD knows a higher one only if the directory has gone back in time.
 
+mod damage;
+mod log;
+
 use std::collections::BTreeSet;
 use std::fs::File;
 use std::io::{self, Write};
@@ -18,6 +21,7 @@ use rutile_proto::metapb::{self, PeerRole};
 use rutile_proto::raft_serverpb::PeerState;
 use tokio::sync::watch;
 
+pub use self::damage::open;
 use super::node;
 use crate::engine::{Engine, Error, RaftLog};
 use crate::pd_client::PdClient;
@@ -53,19 +57,25 @@ pub fn mark_outdated(dir: &Path, reason: &str) -> io::Result<()> {
 
 /// Returns the last line of the note `OUTDATED`, if there is one.
 pub(super) fn outdated_note(dir: &Path) -> Result<Option<String>, Error> {
-    let path = dir.join(OUTDATED_NOTE);
+    Ok(read_note(dir, OUTDATED_NOTE)?.map(|note| note.lines().next_back().unwrap_or_default().to_owned()))
+}
+
+/// Durably removes the note `OUTDATED`, if there is one.
+pub(super) fn remove_outdated_note(dir: &Path) -> Result<(), Error> {
+    remove_note(dir, OUTDATED_NOTE)
+}
+
+fn read_note(dir: &Path, name: &str) -> Result<Option<String>, Error> {
+    let path = dir.join(name);
     match std::fs::read(&path) {
-        Ok(text) => {
-            Ok(Some(String::from_utf8_lossy(&text).lines().next_back().unwrap_or_default().to_owned()))
-        }
+        Ok(text) => Ok(Some(String::from_utf8_lossy(&text).into_owned())),
         Err(e) if e.kind() == io::ErrorKind::NotFound => Ok(None),
         Err(e) => Err(Error::io(path, &e)),
     }
 }
 
-/// Durably removes the note `OUTDATED`, if there is one.
-pub(super) fn remove_outdated_note(dir: &Path) -> Result<(), Error> {
-    let path = dir.join(OUTDATED_NOTE);
+fn remove_note(dir: &Path, name: &str) -> Result<(), Error> {
+    let path = dir.join(name);
     match std::fs::remove_file(&path).and_then(|()| File::open(dir)?.sync_all()) {
         Err(e) if e.kind() != io::ErrorKind::NotFound => Err(Error::io(path, &e)),
         _ => Ok(()),

@@ -1,0 +1,256 @@
+//! Opening the files of a store, and salvaging them if the note `DAMAGED` exists.
+//!
+//! | Damage | Result |
+//! |---|---|
+//! | An SST file with data | Its unreadable keys become gaps, and their replicas are damaged |
+//! | An SST file with region metadata, or the MANIFEST | The store starts without any replica |
+//! | The Raft log | The replicas that have lost entries or votes are [fenced](super::log) |
+//! | A file of a snapshot or an import | It is set aside, so that its replica gets a gap or a snapshot |
+//!
+//! The salvage builds `db.new` and `raft.new`, and makes all its decisions before it replaces anything. The old
+//! directories move to `damaged/salvage-<number>`. After a crash at any point, it is repeated on what is in place.
+//!
+//! Invariant: the only store of a cluster accepts gaps, but gives up no replica.
+
+use std::fs::{self, File};
+use std::io::ErrorKind;
+use std::path::{Path, PathBuf};
+
+use rutile_proto::key::{DATA_END, data_end_key, data_key};
+use rutile_proto::raft_serverpb::PeerState;
+
+use super::{DAMAGED_NOTE, append_reason, log, read_note, record, remove_note};
+use crate::config::Config;
+use crate::engine::{self, Engine, Error, RaftLog, Result, Salvaged, describe_keys, sst_numbers};
+use crate::pd_client::PdClient;
+use crate::raftstore::repair::KEPT_DIR;
+use crate::raftstore::store::load::load_region_states;
+use crate::server::node;
+
+const ENGINE_DIR: &str = "db";
+const LOG_DIR: &str = "raft";
+/// The directories of the files that wait to be ingested.
+const RECEIVED_DIRS: [&str; 2] = ["snap", "import"];
+/// Maximum number of salvages in one start. Each may reveal damage to another kind of file.
+const SALVAGES_MAX: usize = 3;
+
+/// Opens and verifies the files in a store's locked directory, and salvages them if they are damaged. Without `pd`, other
+/// stores are assumed to exist.
+///
+/// # Errors
+///
+/// Fails if the files cannot be opened or salvaged, if the only store of a cluster would lose a replica, or if PD cannot
+/// list the stores.
+pub async fn open(
+    config: &Config,
+    pd: Option<&dyn PdClient>,
+) -> std::result::Result<(Engine, RaftLog), node::Error> {
+    let mut salvages = 0;
+    loop {
+        match run_blocking(config, open_unless_noted).await {
+            Ok(Some(opened)) => return Ok(opened),
+            Ok(None) => {}
+            Err(error) => {
+                let is_noted =
+                    matches!(error, Error::Corruption(_)) && record(&config.data_dir, &error).is_ok();
+                if !is_noted || salvages >= SALVAGES_MAX {
+                    return Err(error.into());
+                }
+            }
+        }
+        salvages += 1;
+        let has_other_stores = match pd {
+            Some(pd) => pd.get_all_stores().await?.len() > 1,
+            None => true,
+        };
+        run_blocking(config, move |config| salvage(config, has_other_stores)).await?;
+    }
+}
+
+async fn run_blocking<T: Send + 'static>(
+    config: &Config,
+    work: impl FnOnce(&Config) -> T + Send + 'static,
+) -> T {
+    let config = config.clone();
+    let result = tokio::task::spawn_blocking(move || work(&config)).await;
+    result.unwrap_or_else(|e| std::panic::resume_unwind(e.into_panic()))
+}
+
+fn open_unless_noted(config: &Config) -> Result<Option<(Engine, RaftLog)>> {
+    let dir = &config.data_dir;
+    for name in [LOG_DIR, ENGINE_DIR] {
+        let (path, new) = (dir.join(name), new_dir(dir, name));
+        // A new directory is complete before the old one is moved away.
+        if path.exists() {
+            remove_dir(&new)?;
+        } else if new.exists() {
+            rename(&new, &path)?;
+        }
+    }
+    if read_note(dir, DAMAGED_NOTE)?.is_some() {
+        return Ok(None);
+    }
+    // The engine comes first, because opening the log removes the evidence of a clean shutdown.
+    let engine = Engine::open(&dir.join(ENGINE_DIR), &config.engine)?;
+    if !engine.verify(config.engine.verify_at_start_max.bytes())? {
+        tracing::debug!(
+            "skipping SST verification at startup because of the data size; files are verified when read"
+        );
+    }
+    Ok(Some((engine, RaftLog::open(&dir.join(LOG_DIR), &config.raft_log)?)))
+}
+
+/// What a salvage has prepared.
+#[derive(Default)]
+struct Changes {
+    /// The directories that have a new version, in the order in which they must be replaced.
+    replaced: Vec<&'static str>,
+    /// The received files that are damaged.
+    set_aside: Vec<PathBuf>,
+    /// The descriptions of the gaps.
+    gaps: Vec<String>,
+    /// A description of the replicas that are given up, if there are any.
+    given_up: Option<String>,
+}
+
+fn salvage(config: &Config, has_other_stores: bool) -> std::result::Result<(), node::Error> {
+    let dir = &config.data_dir;
+    let note = read_note(dir, DAMAGED_NOTE)?.unwrap_or_default();
+    let reason = note.lines().next_back().unwrap_or_default();
+    let Changes { replaced, set_aside, gaps, given_up } = prepare(config, &note)?;
+    if !has_other_stores && let Some(affected) = given_up {
+        for name in replaced {
+            remove_dir(&new_dir(dir, name))?;
+        }
+        // The next start then accepts a file that has been put back.
+        remove_note(dir, DAMAGED_NOTE)?;
+        return Err(node::Error::Damaged { reason: reason.to_owned(), affected });
+    }
+    if !replaced.is_empty() || !set_aside.is_empty() {
+        append_reason(dir, reason)?;
+        let kept = create_kept_dir(dir)?;
+        for name in replaced {
+            rename(&dir.join(name), &kept.join(name))?;
+            rename(&new_dir(dir, name), &dir.join(name))?;
+        }
+        for path in set_aside {
+            rename(&path, &kept.join(path.file_name().unwrap_or_default()))?;
+        }
+        tracing::error!(
+            reason,
+            ?gaps,
+            ?given_up,
+            old_files = %kept.display(),
+            "salvaged the store's damaged files; check its disk"
+        );
+    }
+    Ok(remove_note(dir, DAMAGED_NOTE)?)
+}
+
+/// Builds the new directories for the damage that a note names, or for any in the SST files if it names nothing.
+fn prepare(config: &Config, note: &str) -> Result<Changes> {
+    let dir = &config.data_dir;
+    let (old_db, new_db) = (dir.join(ENGINE_DIR), new_dir(dir, ENGINE_DIR));
+    let (old_log, new_log) = (dir.join(LOG_DIR), new_dir(dir, LOG_DIR));
+    let (suspects, is_log_named) = (sst_numbers(note), note.contains(&old_log.display().to_string()));
+    let mut changes = Changes { set_aside: received_files_in(dir, note), ..Changes::default() };
+    if !changes.set_aside.is_empty() {
+        changes.given_up = Some("the data of an import".to_owned());
+    }
+    let names_nothing = suspects.is_empty() && !is_log_named && changes.set_aside.is_empty();
+    let verified_bytes_max = if names_nothing { u64::MAX } else { config.engine.verify_at_start_max.bytes() };
+    let engine = match engine::salvage((&old_db, &new_db), &config.engine, &suspects, verified_bytes_max)? {
+        Salvaged::Intact => Engine::open(&old_db, &config.engine)?,
+        Salvaged::Copied(engine) => {
+            end_gaps_outside_replicas(&engine)?;
+            changes.replaced.push(ENGINE_DIR);
+            engine
+        }
+        Salvaged::MetadataLost => {
+            log::start_afresh(
+                (&old_log, &new_log),
+                &config.raft_log,
+                &Engine::open(&new_db, &config.engine)?,
+            )?;
+            let given_up = Some("all tables".to_owned());
+            return Ok(Changes { replaced: vec![LOG_DIR, ENGINE_DIR], given_up, ..changes });
+        }
+    };
+    changes.gaps = engine.gaps().iter().map(|gap| describe_keys(&gap.start, &gap.end)).collect();
+    changes.gaps.dedup();
+    if is_log_named {
+        let fenced = log::copy((&old_log, &new_log), &config.raft_log, &engine)?;
+        let start = fenced.iter().map(|region| data_key(&region.start_key)).min();
+        let end = fenced.iter().map(|region| data_end_key(&region.end_key)).max();
+        if let Some((start, end)) = start.zip(end) {
+            changes.given_up = Some(describe_keys(&start, &end));
+        }
+        changes.replaced.insert(0, LOG_DIR);
+    }
+    Ok(changes)
+}
+
+/// Returns the files of the snapshots and imports of which a note names one.
+fn received_files_in(dir: &Path, note: &str) -> Vec<PathBuf> {
+    let mut files = Vec::new();
+    for subdir in RECEIVED_DIRS {
+        for entry in fs::read_dir(dir.join(subdir)).into_iter().flatten().flatten() {
+            let name = entry.file_name().to_string_lossy().into_owned();
+            if name.split_once('.').is_some_and(|(stem, _)| note.contains(&format!("/{subdir}/{stem}."))) {
+                files.push(entry.path());
+            }
+        }
+    }
+    files
+}
+
+/// Ends the gaps between the store's replicas, which no repair would reach. A new replica clears its range first.
+fn end_gaps_outside_replicas(engine: &Engine) -> Result<()> {
+    let replicas =
+        load_region_states(engine)?.into_values().filter(|state| state.kind != PeerState::Tombstone);
+    let mut ranges: Vec<(Vec<u8>, Vec<u8>)> = replicas
+        .map(|state| (data_key(&state.region.start_key), data_end_key(&state.region.end_key)))
+        .collect();
+    ranges.sort();
+    let (mut batch, mut covered) = (engine.batch(), data_key(b""));
+    for (start, end) in ranges {
+        if covered < start {
+            batch.end_gaps(&covered, &start);
+        }
+        covered = covered.max(end);
+    }
+    batch.end_gaps(&covered, DATA_END);
+    engine.write(batch)?;
+    engine.flush()
+}
+
+fn new_dir(dir: &Path, name: &str) -> PathBuf {
+    dir.join(format!("{name}.new"))
+}
+
+fn create_kept_dir(dir: &Path) -> Result<PathBuf> {
+    let mut paths = (1..u32::MAX).map(|number| dir.join(KEPT_DIR).join(format!("salvage-{number}")));
+    let path = paths.find(|path| !path.exists()).expect("a directory has fewer entries");
+    fs::create_dir_all(&path).map_err(|e| Error::io(&path, &e))?;
+    sync_parent(&path)?;
+    Ok(path)
+}
+
+fn remove_dir(path: &Path) -> Result<()> {
+    match fs::remove_dir_all(path) {
+        Err(e) if e.kind() != ErrorKind::NotFound => Err(Error::io(path, &e)),
+        _ => Ok(()),
+    }
+}
+
+/// Durably renames a file or a directory.
+fn rename(from: &Path, to: &Path) -> Result<()> {
+    fs::rename(from, to).map_err(|e| Error::io(from, &e))?;
+    sync_parent(to)?;
+    sync_parent(from)
+}
+
+fn sync_parent(path: &Path) -> Result<()> {
+    let parent = path.parent().unwrap_or(path);
+    File::open(parent).and_then(|parent| parent.sync_all()).map_err(|e| Error::io(parent, &e))
+}
