@@ -14,7 +14,7 @@ use crate::progress::Progress;
 use crate::redundancy::Redundancy;
 use crate::survey::Survey;
 use crate::timeout::with_timeout;
-use crate::{Console, findings};
+use crate::{Console, damage, findings};
 
 /// Pause between the assessments of a SQL server.
 const INTERVAL: Duration = Duration::from_secs(10);
@@ -47,6 +47,7 @@ impl Assessment {
     async fn take(client: &Client, peers: &Peers, depth: Depth) -> Assessment {
         let survey = Survey::take(client, peers).await;
         let mut findings = findings::check(&survey);
+        findings.extend(damage::findings(client, &survey).await);
         let progress = if let Some(reason) = &survey.pd_error {
             Err(format!("PD has no leader: {reason}"))
         } else if depth == Depth::Light || is_on_tikv(&survey) {

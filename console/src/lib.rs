@@ -9,6 +9,7 @@
 
 pub mod assessment;
 mod charts;
+mod damage;
 pub mod findings;
 mod heat;
 mod history;

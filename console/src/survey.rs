@@ -19,7 +19,7 @@ use serde::{Deserialize, Deserializer};
 use crate::servers::GetStatus;
 use crate::timeout::{TIMEOUT, with_timeout};
 
-async fn get<T: DeserializeOwned>(address: &str, path: &str) -> Result<T, String> {
+pub(crate) async fn get<T: DeserializeOwned>(address: &str, path: &str) -> Result<T, String> {
     serde_json::from_value(with_timeout(http::call(address, "GET", path, None)).await?)
         .map_err(|error| error.to_string())
 }

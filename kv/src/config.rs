@@ -131,6 +131,11 @@ pub struct EngineConfig {
     /// SST files are fully verified at startup if their total size is below this limit. Otherwise blocks are
     /// verified as they are read.
     pub verify_at_start_max: ByteSize,
+    /// Interval at which a running store verifies all its files, starting at most ten minutes after its start. `0s`
+    /// disables that.
+    pub verify_interval: ReadableDuration,
+    /// Bytes per second at which the files are verified in the background. `0B` is unlimited.
+    pub verify_rate: ByteSize,
 }
 
 /// Settings of raft-engine, which stores the Raft logs.
@@ -242,6 +247,8 @@ impl Default for EngineConfig {
             background_jobs: 3,
             open_files_max: 4096,
             verify_at_start_max: ByteSize::mib(64),
+            verify_interval: ReadableDuration::ms(24 * 3_600_000),
+            verify_rate: ByteSize::mib(8),
         }
     }
 }

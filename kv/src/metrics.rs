@@ -83,6 +83,15 @@ pub static RAFT_LOG_BYTES: LazyLock<IntGaugeVec> =
 pub static BROKEN_REPLICAS: LazyLock<IntGaugeVec> = LazyLock::new(|| {
     per_store_gauge("rutile_kv_broken_replicas", "Replicas that have lost state and wait to be replaced")
 });
+/// Bytes that the verification of the files has read.
+pub static VERIFIED_BYTES: LazyLock<IntCounter> = LazyLock::new(|| {
+    counter("rutile_kv_verified_bytes_total", "Bytes that the verification of the files has read")
+});
+/// Time at which a store last finished a verification without finding damage.
+pub static LAST_VERIFICATION: LazyLock<IntGaugeVec> = LazyLock::new(|| {
+    let help = "Time at which the store last found all its files intact";
+    per_store_gauge("rutile_kv_last_verification_timestamp_seconds", help)
+});
 /// Merges applied.
 pub static MERGES: LazyLock<IntCounter> =
     LazyLock::new(|| counter("rutile_kv_merges_total", "Region merges applied"));
@@ -194,6 +203,7 @@ pub fn render() -> String {
         &SNAPSHOTS_SENT,
         &SNAPSHOTS_APPLIED,
         &FILES_INGESTED,
+        &VERIFIED_BYTES,
         &LOCK_WAITS,
         &RANGE_LOCK_EXPIRIES,
         &CROSS_STORE_DEADLOCKS,

@@ -5,6 +5,7 @@
 //! caller's certificate is checked against the requested path.
 
 pub mod checks;
+pub mod damage;
 pub mod descriptors;
 mod dial;
 pub mod health;

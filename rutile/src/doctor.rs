@@ -6,15 +6,17 @@ use rutile_console::assessment::Assessment;
 use rutile_net::checks::{self, TOPICS};
 use rutile_net::health::{Finding, Severity};
 
-use crate::cli::ClusterArgs;
+use crate::cli::DoctorArgs;
+use crate::ctl::damage;
 use crate::error::{Error, Result};
 
 /// Runs the checks. Warnings are printed but do not cause a failure.
 ///
 /// # Errors
 ///
-/// Fails if PD is unreachable or any check finds a problem.
-pub async fn run(args: &ClusterArgs) -> Result<()> {
+/// Fails if PD is unreachable, any check finds a problem, or a requested verification fails.
+pub async fn run(options: &DoctorArgs) -> Result<()> {
+    let args = &options.cluster;
     crate::security::init_admin_tls(args)?;
     let client = match Client::connect(&args.pd).await {
         Ok(client) => client,
@@ -23,6 +25,7 @@ pub async fn run(args: &ClusterArgs) -> Result<()> {
             return Err(Error::pd_unreachable(&args.pd, error.to_string()));
         }
     };
+    let verified = if options.verify { damage::verify(&client, None).await } else { Ok(()) };
     // This process only makes calls, so it needs no address.
     let peers = Peers::new(client.clone(), String::new());
     let assessment = Assessment::settled(&client, &peers).await;
@@ -55,7 +58,7 @@ pub async fn run(args: &ClusterArgs) -> Result<()> {
     }
     match all_findings.iter().any(|finding| finding.severity == Severity::Problem) {
         true => Err(Error::Ctl("the cluster is unhealthy".to_owned())),
-        false => Ok(()),
+        false => verified,
     }
 }
 

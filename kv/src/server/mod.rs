@@ -15,6 +15,7 @@ pub mod salvage;
 pub mod service;
 pub mod status;
 pub mod store_client;
+mod verify;
 
 #[cfg(test)]
 mod client_service_tests;

@@ -49,6 +49,7 @@ use super::health::HealthService;
 use super::raft_client::RaftClient;
 use super::service::Service;
 use super::store_client::StoreClient;
+use super::verify::Verifier;
 use super::{load_split, salvage, status};
 use crate::config::{Config, ConfigError};
 use crate::copr;
@@ -154,6 +155,7 @@ pub struct StoreNode {
     service: Service,
     deadlocks: DeadlockServer<DeadlockService>,
     health: HealthService,
+    verifier: Arc<Verifier>,
     failed: watch::Receiver<Option<Failure>>,
     server_tasks: Mutex<ServerTasks>,
     _findings: Registration,
@@ -287,6 +289,9 @@ impl StoreNode {
             let gc_worker = GcWorker::new(scheduler, Arc::clone(&raft), pd, config.gc.poll_interval.0)
                 .run(stop.subscribe());
             tasks.push(supervisor::spawn("store-gc", gc_worker));
+            let verifier = Verifier::new(Arc::clone(&raft));
+            let passes = Arc::clone(&verifier).run(config.engine.clone(), stop.subscribe());
+            tasks.push(supervisor::spawn("store-verify", passes));
             let server_tasks = Mutex::new(ServerTasks { tasks, stop });
             let (cluster_id, health) = (ident.cluster_id, HealthService::default());
             let weak = Arc::downgrade(&raft);
@@ -310,6 +315,7 @@ impl StoreNode {
                 service,
                 deadlocks,
                 health,
+                verifier,
                 failed,
                 server_tasks,
                 _findings: findings,
@@ -360,10 +366,11 @@ impl StoreNode {
             .add_service(HealthServer::new(self.health.clone()));
         let raft = Arc::clone(&self.raft);
         let progress = axum::routing::get(move || async move { axum::Json(raft.progress().await) });
+        let endpoints = Vitals::router().merge(self.verifier.router());
         self.serve(
             listener,
             &self.config.addr,
-            routes.prepare().into_axum_router().merge(Vitals::router()).route(StoreProgress::PATH, progress),
+            routes.prepare().into_axum_router().merge(endpoints).route(StoreProgress::PATH, progress),
             super::grpc::ACCESS_POLICY,
         )
     }

@@ -56,7 +56,7 @@ pub enum Command {
     #[command(subcommand)]
     Cert(CertCommand),
     /// Check a cluster's clocks, disks, limits, versions and certificates, and suggest fixes.
-    Doctor(ClusterArgs),
+    Doctor(DoctorArgs),
     /// Recover the survivors after most machines are permanently lost. Data that only they held is lost.
     Recover(RecoverArgs),
     /// Print a shell completion script.
@@ -323,6 +323,12 @@ pub enum CtlCommand {
     },
     /// Show the GC safe point and everything that holds it back.
     Gc,
+    /// Read all files of the stores to find damage, which they then repair. Exits with status 1 if there was any.
+    Verify {
+        /// Only this store. Otherwise the placement driver members also write their files again.
+        #[arg(long, value_name = "ID")]
+        store: Option<StoreId>,
+    },
     /// Get a new timestamp.
     Tso,
     /// Show or change the placement driver configuration.
@@ -379,6 +385,14 @@ pub enum StoreCommand {
     Keep {
         /// The store's id.
         id: StoreId,
+    },
+    /// Make the keys that a store has lost to damaged files read as absent. Drop the affected tables first.
+    ForgetDamage {
+        /// The store's id.
+        id: StoreId,
+        /// Do so although their regions have other replicas, which can then differ from this one.
+        #[arg(long)]
+        force: bool,
     },
 }
 

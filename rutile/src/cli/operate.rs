@@ -23,6 +23,16 @@ pub struct ClusterArgs {
     pub certs: Option<PathBuf>,
 }
 
+/// Options of `rutile doctor`.
+#[derive(Debug, Args)]
+pub struct DoctorArgs {
+    #[command(flatten)]
+    pub cluster: ClusterArgs,
+    /// First verify all files, as `rutile ctl verify` does.
+    #[arg(long)]
+    pub verify: bool,
+}
+
 /// Options common to backup and restore.
 #[derive(Debug, Clone, Default, Args)]
 pub struct TransferArgs {

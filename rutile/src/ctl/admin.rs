@@ -65,6 +65,7 @@ impl Pd {
                 Ok(())
             }
             StoreCommand::Progress { id } => self.show_progress(*id).await.map(drop),
+            StoreCommand::ForgetDamage { id, force } => self.forget_damage(*id, *force).await,
             StoreCommand::Keep { id } => {
                 self.call_and_print("POST", &format!("/store/{id}/state?state=Up"), None).await
             }

@@ -1,6 +1,7 @@
 //! `rutile ctl`: inspects and controls a running cluster.
 
 mod admin;
+pub(crate) mod damage;
 mod gc;
 pub(crate) mod keys;
 mod nodes;
@@ -90,6 +91,12 @@ async fn run_on_leader(args: &CtlArgs) -> Result<()> {
         CtlCommand::Scheduler { command } => pd.scheduler(command).await,
         CtlCommand::Mvcc { key } => pd.mvcc(&keys::parse(key)?).await,
         CtlCommand::Gc => gc::show(&args.cluster.pd).await,
+        CtlCommand::Verify { store } => {
+            // A member has just answered, so only its leader can be missing.
+            let client =
+                rutile_client::Client::connect(&args.cluster.pd).await.map_err(|_| Error::NoPdLeader)?;
+            damage::verify(&client, *store).await
+        }
         CtlCommand::Tso => pd.tso().await,
         CtlCommand::Config { command } => pd.config(command.as_ref()).await,
     }

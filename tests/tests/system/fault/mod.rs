@@ -3,6 +3,7 @@
 
 mod catch_up;
 mod clocks;
+mod damage;
 mod dead_parts;
 mod disks;
 mod full_disks;
