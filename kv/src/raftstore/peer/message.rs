@@ -111,8 +111,7 @@ impl Peer {
     }
 
     /// Returns whether a message proves that this peer has lost entries: the commit index of a heartbeat is at most what
-    /// the peer has acknowledged to that leader. A log without entries proves nothing, because it may be new, or have been
-    /// replaced by a late snapshot.
+    /// the peer has acknowledged to that leader. A log without entries proves nothing, because it may be new.
     pub(crate) fn has_lost_entries(&self, from: &metapb::Peer, message: &Message) -> bool {
         let log = &self.raft.raft.raft_log;
         message.get_msg_type() == MessageType::MsgHeartbeat
