@@ -121,7 +121,9 @@ fn pass(ctx: &StoreContext, listing: &Listing) -> engine::Result<bool> {
     ctx.repair.set_broken(broken);
     // A damaged replica learns of its removal like any other.
     for replica in local.values().filter(|replica| replica.is_fenced) {
-        if let Some(message) = tombstone_for(ctx.store_id, replica, listing, &local) {
+        if is_succeeded(ctx.store_id, &replica.region, regions, &broken_regions)
+            && let Some(message) = tombstone_for(ctx.store_id, replica, listing, &local)
+        {
             let _ = ctx.store_sender(replica.region.id()).send(StoreMsg::Raft(Box::new(message)));
         }
     }
@@ -203,6 +205,23 @@ fn voters_to_restore(region: &Region) -> usize {
     let roles = region.peers.iter().map(|peer| peer.role());
     let voters = roles.filter(|role| matches!(role, PeerRole::Voter | PeerRole::DemotingVoter)).count();
     if voters > 2 { (voters - 1) | 1 } else { voters }
+}
+
+/// Returns whether PD still knows a region, or one that has taken its keys is on other stores and not broken on this one.
+/// A merge alone proves nothing: all stores may be copies from before it, and a recovery then needs the source.
+fn is_succeeded(
+    store_id: StoreId,
+    region: &Region,
+    regions: &BTreeMap<RegionId, Region>,
+    broken: &BTreeSet<RegionId>,
+) -> bool {
+    regions.contains_key(&region.id())
+        || regions.values().any(|other| {
+            !ends_before(other, region)
+                && !ends_before(region, other)
+                && !broken.contains(&other.id())
+                && other.peers.iter().any(|peer| peer.store_id() != store_id)
+        })
 }
 
 /// Returns the message that destroys a fenced replica, if PD shows that it has been removed or its region merged.
@@ -307,6 +326,18 @@ mod tests {
             [(11, true, false), (12, true, true), (13, true, false)]
         );
         assert_eq!(broken(&regions, vec![intact(&parent), intact(&last)]), [(12, true, false)]);
+    }
+
+    #[test]
+    fn merged_replica_stays_until_its_successor_is_repaired() {
+        let (source, mut merged) = (region(2, ("", "m"), 2, 12), region(1, ("", ""), 3, 11));
+        let may_go = |merged: &Region, broken: &[RegionId]| {
+            is_succeeded(STORE, &source, &listing(&[merged]).regions, &broken.iter().copied().collect())
+        };
+        assert!(!may_go(&merged, &[]), "no other store has the keys");
+        merged.peers.push(Peer { id: 21, store_id: 2, ..Peer::default() });
+        assert!(!may_go(&merged, &[merged.id()]));
+        assert!(may_go(&merged, &[]));
     }
 
     #[test]
