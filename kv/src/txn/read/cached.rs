@@ -11,7 +11,6 @@ use rutile_proto::ids::Timestamp;
 use rutile_proto::kvrpcpb::{CommandPri, Context, IsolationLevel};
 
 use super::replica::ReadScope;
-use crate::metrics;
 use crate::mvcc::ReadOptions;
 use crate::mvcc::key::Key;
 use crate::mvcc::point_getter::VersionedValue;
@@ -19,6 +18,7 @@ use crate::mvcc::version_cache::{CacheMiss, RowLoader, VersionCache, VersionCach
 use crate::raftstore::{FlowCounter, RaftKv, RegionSnapshot};
 use crate::txn::error::Result;
 use crate::txn::scheduler::Scheduler;
+use crate::{engine, metrics, mvcc};
 
 /// Maximum number of keys around which one read has the cache filled.
 const FILL_KEYS_MAX: usize = 256;
@@ -172,7 +172,10 @@ impl FillQueue {
             for key in keys {
                 let Some(raft) = raft.upgrade().filter(|_| cache.has_capacity()) else { break };
                 if let Err(error) = cache.fill_around(&key, reads_ahead, || raft.try_snapshot(&ctx)?.ok()) {
-                    tracing::warn!(region_id = ctx.region_id, %error, "failed to fill the version cache");
+                    // Each read near a gap ends here.
+                    if !matches!(error, mvcc::Error::Engine(engine::Error::Lost { .. })) {
+                        tracing::warn!(region_id = ctx.region_id, %error, "failed to fill the version cache");
+                    }
                     break;
                 }
             }
