@@ -14,6 +14,9 @@ use rutile_tests::wait::{until_async, wait_until};
 const DAY_MS: i64 = 86_400_000;
 const YEAR_MS: i64 = 365 * DAY_MS;
 const NOW: &str = "SELECT CAST(UNIX_TIMESTAMP(NOW(6)) * 1000 AS UNSIGNED)";
+/// The time in a UUID, which counts units of 100 ns since 1582.
+const UUID_TIME: &str = "SELECT CAST(CONV(SUBSTRING(HEX(UUID_TO_BIN(UUID(), 1)), 2, 15), 16, 10) AS SIGNED) \
+                         DIV 10000 - 12219292800000";
 const PURGE: &str = "DELETE FROM orders WHERE made < NOW() - INTERVAL 30 DAY";
 
 fn clock(clock_offset_ms: i64) -> Devices {
@@ -107,7 +110,7 @@ async fn check_time(cluster: &Cluster, servers: &[SocketAddr]) -> Result<()> {
     for server in servers.iter().copied() {
         // Another server may have claimed all runs.
         execute(server, PURGE).await?;
-        for query in [NOW, "SELECT UNIX_TIMESTAMP(SYSDATE()) * 1000"] {
+        for query in [NOW, UUID_TIME, "SELECT UNIX_TIMESTAMP(SYSDATE()) * 1000"] {
             ensure!(is_near(number(server, query).await?, 0), "{query} on {server}");
         }
     }

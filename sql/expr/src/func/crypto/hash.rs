@@ -2,6 +2,7 @@
 
 use std::net::{Ipv4Addr, Ipv6Addr};
 use std::str::FromStr;
+use std::time::Duration;
 
 use md5::{Digest, Md5};
 use sha1::Sha1;
@@ -127,9 +128,13 @@ fn random_bytes(_: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {
     Ok(Datum::Bytes((0..len).map(|_| rand::random()).collect()))
 }
 
+/// Returns a version 1 UUID with the cluster's time and a random node ID.
 fn uuid_text(_: &CallContext<'_>, _: &[Datum]) -> Result<Datum> {
+    static SEQUENCE: uuid::ContextV1 = uuid::ContextV1::new(0);
+    let now = Duration::from_micros(rutile_base::clock::now_us() as u64);
+    let timestamp = uuid::Timestamp::from_unix(&SEQUENCE, now.as_secs(), now.subsec_nanos());
     let node: [u8; 6] = rand::random();
-    Ok(Datum::String(uuid::Uuid::now_v1(&node).to_string()))
+    Ok(Datum::String(uuid::Uuid::new_v1(timestamp, &node).to_string()))
 }
 
 fn uuid_short(scope: &CallContext<'_>, _: &[Datum]) -> Result<Datum> {
