@@ -638,7 +638,7 @@ impl Catalog {
         self.membership.next_generation(generation).await
     }
 
-    /// Returns the IDs of the servers that have renewed their lease recently.
+    /// Returns the IDs of the servers that have renewed their lease recently, the leader first.
     ///
     /// # Errors
     ///

@@ -356,23 +356,18 @@ impl Membership {
         }
     }
 
-    /// Returns the IDs of the responsive servers in ascending order.
+    /// Returns the IDs of the responsive servers, the leader first. Those with a wrong clock come last.
     ///
     /// # Errors
     ///
     /// Fails if the registry cannot be read or updated.
     pub async fn responsive(&self) -> Result<Vec<u64>> {
-        let mut ids: Vec<u64> = self.responsive_entries().await?.into_iter().map(|(id, _)| id).collect();
-        ids.sort_unstable();
-        Ok(ids)
-    }
-
-    async fn responsive_entries(&self) -> Result<Vec<(u64, ServerEntry)>> {
         let mut live = self.live().await?;
         let now_ms = self.client.timestamp().await?.physical_ms();
         let is_unresponsive = |entry: &ServerEntry| entry.until_ms + UNRESPONSIVE_MS < now_ms + LEASE_MS;
         live.retain(|(_, entry)| !is_unresponsive(entry));
-        Ok(live)
+        live.sort_unstable_by_key(|(id, entry)| (entry.has_wrong_clock, *id));
+        Ok(live.into_iter().map(|(id, _)| id).collect())
     }
 
     /// Returns whether this server is the leader. Two servers may briefly both believe so: a new one with a
@@ -385,9 +380,7 @@ impl Membership {
         if !self.has_lease() {
             return Ok(false);
         }
-        let servers = self.responsive_entries().await?;
-        let first = servers.iter().min_by_key(|(id, entry)| (entry.has_wrong_clock, *id));
-        Ok(first.is_some_and(|(id, _)| *id == self.id))
+        Ok(self.responsive().await?.first() == Some(&self.id))
     }
 
     /// Waits until no server has one of `users`. Reports the blocker in `stage`.
