@@ -20,7 +20,7 @@ use crate::{Console, damage, findings};
 const INTERVAL: Duration = Duration::from_secs(10);
 /// Age up to which the latest assessment is used again.
 const AGE_MAX: Duration = Duration::from_secs(12);
-/// Pause before a lag is checked again.
+/// Pause before a lag or an outage is checked again.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 
 /// The depth of an assessment.
@@ -67,8 +67,8 @@ impl Assessment {
         Assessment { survey, findings, progress, depth, finished_at: Instant::now() }
     }
 
-    /// Assesses the cluster fully. A lag without a known cause may be due to a leader transfer or a busy moment, so the
-    /// assessment is then repeated once. Takes up to about 15 seconds.
+    /// Assesses the cluster fully. A lag without a known cause may be due to a leader transfer or a busy moment, and an
+    /// outage to an election, so the assessment is then repeated once. Takes up to about 20 seconds.
     pub async fn settled(client: &Client, peers: &Peers) -> Assessment {
         let first = Assessment::take(client, peers, Depth::Full).await;
         if !first.may_pass_soon() {
@@ -81,8 +81,9 @@ impl Assessment {
     fn may_pass_soon(&self) -> bool {
         let transient = [checks::REPLICAS_BEHIND.name, checks::LINK_BROKEN.name, checks::NO_REDUNDANCY.name];
         let has_cause = |finding: &Finding| finding.disqualifies || finding.check == checks::UNREACHABLE.name;
-        self.findings.iter().any(|finding| transient.contains(&finding.check.as_str()))
-            && !self.findings.iter().any(has_cause)
+        let is_lagging = self.findings.iter().any(|finding| transient.contains(&finding.check.as_str()));
+        let is_unavailable = self.findings.iter().any(|finding| finding.check == checks::NO_QUORUM.name);
+        is_unavailable || (is_lagging && !self.findings.iter().any(has_cause))
     }
 
     /// Returns whether the stores are TiKV's, whose progress cannot be observed.

@@ -56,7 +56,8 @@ pub const TOPICS: &[&str] = &[
 pub const NO_QUORUM: Check = Check::new(
     "no-quorum",
     "processes",
-    "Restart the processes that are down. If a majority is permanently lost, run rutile recover.",
+    "An election takes a few seconds. If this lasts, start the processes that are down, and check the disks and the \
+     network. Only if a majority is permanently lost, run rutile recover.",
 );
 
 /// A process does not answer, or a store sends PD no heartbeats.

@@ -21,7 +21,10 @@ pub async fn run(options: &DoctorArgs) -> Result<()> {
     let client = match Client::connect(&args.pd).await {
         Ok(client) => client,
         Err(error) => {
-            print(&checks::NO_QUORUM.finding(Severity::Problem, "PD does not answer, or has no leader"));
+            // The members that were not asked may well have a quorum.
+            let message = format!("PD does not answer at {}", args.pd.join(", "));
+            let advice = "Give --pd the addresses of the other nodes too. Start the processes that are down.";
+            print(&checks::UNREACHABLE.finding(Severity::Problem, message).with_advice(advice));
             return Err(Error::pd_unreachable(&args.pd, error.to_string()));
         }
     };
