@@ -8,7 +8,8 @@
 //! | A file of a snapshot or an import | It is set aside, so that its replica gets a gap or a snapshot |
 //!
 //! The salvage builds `db.new` and `raft.new`, and makes all its decisions before it replaces anything. The old
-//! directories move to `damaged/salvage-<number>`. After a crash at any point, it is repeated on what is in place.
+//! directories move to `damaged/salvage-<number>`, and the first such move commits the replacement of both. After a crash
+//! at any point, the salvage is repeated on what is then in place.
 //!
 //! Invariant: the only store of a cluster accepts gaps, but gives up no replica.
 
@@ -78,15 +79,7 @@ async fn run_blocking<T: Send + 'static>(
 
 fn open_unless_noted(config: &Config) -> Result<Option<(Engine, RaftLog)>> {
     let dir = &config.data_dir;
-    for name in [LOG_DIR, ENGINE_DIR] {
-        let (path, new) = (dir.join(name), new_dir(dir, name));
-        // A new directory is complete before the old one is moved away.
-        if path.exists() {
-            remove_dir(&new)?;
-        } else if new.exists() {
-            rename(&new, &path)?;
-        }
-    }
+    finish_replacement(dir)?;
     if read_note(dir, DAMAGED_NOTE)?.is_some() {
         return Ok(None);
     }
@@ -100,10 +93,29 @@ fn open_unless_noted(config: &Config) -> Result<Option<(Engine, RaftLog)>> {
     Ok(Some((engine, RaftLog::open(&dir.join(LOG_DIR), &config.raft_log)?)))
 }
 
+/// Puts the new directories in place if an old one has been moved away, and removes them otherwise.
+fn finish_replacement(dir: &Path) -> Result<()> {
+    // The log is the first to leave and the last to return, so a crash in between leaves the evidence.
+    let names = [ENGINE_DIR, LOG_DIR];
+    let is_committed = names.iter().any(|name| !dir.join(name).exists() && new_dir(dir, name).exists());
+    for name in names {
+        let (path, new) = (dir.join(name), new_dir(dir, name));
+        if !is_committed {
+            remove_dir(&new)?;
+        } else if new.exists() {
+            if path.exists() {
+                rename(&path, &create_kept_dir(dir)?.join(name))?;
+            }
+            rename(&new, &path)?;
+        }
+    }
+    Ok(())
+}
+
 /// What a salvage has prepared.
 #[derive(Default)]
 struct Changes {
-    /// The directories that have a new version, in the order in which they must be replaced.
+    /// The directories that have a new version, in the order in which they must be moved away.
     replaced: Vec<&'static str>,
     /// The received files that are damaged.
     set_aside: Vec<PathBuf>,
@@ -131,8 +143,8 @@ fn salvage(config: &Config, has_other_stores: bool) -> std::result::Result<(), n
         let kept = create_kept_dir(dir)?;
         for name in replaced {
             rename(&dir.join(name), &kept.join(name))?;
-            rename(&new_dir(dir, name), &dir.join(name))?;
         }
+        finish_replacement(dir)?;
         for path in set_aside {
             rename(&path, &kept.join(path.file_name().unwrap_or_default()))?;
         }
@@ -253,4 +265,30 @@ fn rename(from: &Path, to: &Path) -> Result<()> {
 fn sync_parent(path: &Path) -> Result<()> {
     let parent = path.parent().unwrap_or(path);
     File::open(parent).and_then(|parent| parent.sync_all()).map_err(|e| Error::io(parent, &e))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn interrupted_salvage_replaces_both_directories_or_neither() {
+        for moved in 0..=2 {
+            let temporary = tempfile::tempdir().unwrap();
+            let (dir, names) = (temporary.path(), [LOG_DIR, ENGINE_DIR]);
+            for name in names {
+                fs::create_dir_all(dir.join(name).join("old")).unwrap();
+                fs::create_dir_all(new_dir(dir, name).join("new")).unwrap();
+            }
+            for name in names.into_iter().take(moved) {
+                fs::remove_dir_all(dir.join(name)).unwrap();
+            }
+            finish_replacement(dir).unwrap();
+            let version = if moved == 0 { "old" } else { "new" };
+            for name in names {
+                assert!(dir.join(name).join(version).exists(), "{name} after {moved} moves");
+                assert!(!new_dir(dir, name).exists());
+            }
+        }
+    }
 }
