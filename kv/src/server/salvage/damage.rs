@@ -15,6 +15,7 @@
 
 use std::fs::{self, File};
 use std::io::ErrorKind;
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
 use rutile_proto::key::{DATA_END, data_end_key, data_key};
@@ -129,7 +130,7 @@ fn salvage(config: &Config, has_other_stores: bool) -> std::result::Result<(), n
     let dir = &config.data_dir;
     let note = read_note(dir, DAMAGED_NOTE)?.unwrap_or_default();
     let reason = note.lines().next_back().unwrap_or_default();
-    let Changes { replaced, set_aside, gaps, given_up } = prepare(config, &note)?;
+    let Changes { replaced, mut set_aside, gaps, given_up } = prepare(config, &note)?;
     if !has_other_stores && let Some(affected) = given_up {
         for name in replaced {
             remove_dir(&new_dir(dir, name))?;
@@ -137,6 +138,11 @@ fn salvage(config: &Config, has_other_stores: bool) -> std::result::Result<(), n
         // The next start then accepts a file that has been put back.
         remove_note(dir, DAMAGED_NOTE)?;
         return Err(node::Error::Damaged { reason: reason.to_owned(), affected });
+    }
+    if has_other_stores {
+        set_aside.extend(ingested_sources(dir, &note));
+        set_aside.sort();
+        set_aside.dedup();
     }
     if !replaced.is_empty() || !set_aside.is_empty() {
         append_reason(dir, reason)?;
@@ -216,6 +222,23 @@ fn received_files_in(dir: &Path, note: &str) -> Vec<PathBuf> {
     files
 }
 
+/// Returns the received files that are hard links of the SST files which a note names. A replay of the log would ingest
+/// them again.
+fn ingested_sources(dir: &Path, note: &str) -> Vec<PathBuf> {
+    let inode = |path: &Path| fs::metadata(path).ok().map(|metadata| (metadata.dev(), metadata.ino()));
+    let sst_inode = |number: u64| inode(&dir.join(ENGINE_DIR).join(format!("{number:06}.sst")));
+    let damaged: Vec<(u64, u64)> = sst_numbers(note).into_iter().filter_map(sst_inode).collect();
+    let mut files = Vec::new();
+    for subdir in RECEIVED_DIRS {
+        for entry in fs::read_dir(dir.join(subdir)).into_iter().flatten().flatten() {
+            if inode(&entry.path()).is_some_and(|id| damaged.contains(&id)) {
+                files.push(entry.path());
+            }
+        }
+    }
+    files
+}
+
 /// Ends the gaps between the store's replicas, which no repair would reach. A new replica clears its range first.
 fn end_gaps_outside_replicas(engine: &Engine) -> Result<()> {
     let replicas =
@@ -270,6 +293,23 @@ fn sync_parent(path: &Path) -> Result<()> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn source_of_a_damaged_ingested_file_is_found() {
+        let temporary = tempfile::tempdir().unwrap();
+        let dir = temporary.path();
+        for name in [ENGINE_DIR, "import"] {
+            fs::create_dir(dir.join(name)).unwrap();
+        }
+        for (source, ingested) in
+            [("import/2-a.write.sst", "db/000012.sst"), ("import/2-b.write.sst", "db/000013.sst")]
+        {
+            fs::write(dir.join(source), "data").unwrap();
+            fs::hard_link(dir.join(source), dir.join(ingested)).unwrap();
+        }
+        let note = "block checksum mismatch in /d/db/000012.sst";
+        assert_eq!(ingested_sources(dir, note), [dir.join("import/2-a.write.sst")]);
+    }
 
     #[test]
     fn interrupted_salvage_replaces_both_directories_or_neither() {
