@@ -10,10 +10,11 @@
 //! damaged/REASON            why replicas are broken, one line per incident
 //! damaged/region-7/VOTERS   the number of voters that region 7 must reach
 //! damaged/region-7/*.sst    the files that held its replica
+//! damaged/region-7/raft/    the store's Raft log, which has the entries that the replica has not applied
 //! ```
 
 use std::io;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use parking_lot::Mutex;
@@ -23,13 +24,15 @@ use rutile_proto::pdpb::BrokenPeer;
 use tokio::sync::Notify;
 
 use super::registry::data_range;
-use crate::engine::Engine;
+use crate::engine::{self, Engine, Error};
 
 /// Name of the directory with the kept files, within the store's.
 pub(crate) const KEPT_DIR: &str = "damaged";
 pub(crate) const REASON_FILE: &str = "REASON";
 const REGION_PREFIX: &str = "region-";
 const VOTERS_FILE: &str = "VOTERS";
+/// Name of the directory of the Raft log, within the store's.
+pub(crate) const LOG_DIR: &str = "raft";
 
 /// What the repair worker shares with the rest of the store.
 #[derive(Default)]
@@ -96,17 +99,47 @@ pub(super) fn keep(engine: &Engine, region_id: RegionId, voters: usize) -> io::R
     std::fs::write(path, voters.to_string())
 }
 
-/// Links the files of a replica that is about to be destroyed, if they are to be kept.
-pub(super) fn link_kept_files(engine: &Engine, region: &metapb::Region) {
+/// Links the files of a replica that is about to be destroyed, if they are to be kept. After an error, it must stay.
+pub(super) fn link_kept_files(engine: &Engine, region: &metapb::Region) -> engine::Result<()> {
     let dir = region_dir(engine, region.id());
     if !dir.exists() {
-        return;
+        return Ok(());
     }
     let (start, end) = data_range(region);
-    // The replica has left its region, so it must go in any case.
-    if let Err(error) = engine.link_files(&start, &end, &dir) {
-        tracing::warn!(region_id = %region.id(), %error, "cannot keep the files of a broken replica");
+    let linked = engine.link_files(&start, &end, &dir).and_then(|()| {
+        let log_dir = engine.dir().with_file_name(LOG_DIR);
+        link_log(&log_dir, &dir.join(LOG_DIR)).map_err(|e| Error::io(&log_dir, &e))
+    });
+    match linked {
+        // The region may have been repaired meanwhile.
+        Err(Error::Io { reason, .. }) if dir.exists() => {
+            let reason = format!(
+                "cannot keep a broken replica's files: {reason}; delete this directory to do without them"
+            );
+            Err(Error::Io { path: dir, reason })
+        }
+        Ok(()) | Err(Error::Io { .. }) => Ok(()),
+        Err(error) => Err(error),
     }
+}
+
+/// Hard-links the files of the Raft log in `from` into `to`, unless they are on another file system.
+fn link_log(from: &Path, to: &Path) -> io::Result<()> {
+    use io::ErrorKind::{AlreadyExists, CrossesDevices, NotFound};
+    // A file may be purged at any time, and an earlier attempt may have linked some.
+    let tolerate = |result: io::Result<()>| match result {
+        Err(e) if matches!(e.kind(), AlreadyExists | CrossesDevices | NotFound) => Ok(()),
+        other => other,
+    };
+    tolerate(std::fs::create_dir(to))?;
+    for entry in std::fs::read_dir(from)? {
+        let entry = entry?;
+        if entry.path().extension().is_some_and(|extension| extension == "raftlog" || extension == "rewrite")
+        {
+            tolerate(std::fs::hard_link(entry.path(), to.join(entry.file_name())))?;
+        }
+    }
+    Ok(())
 }
 
 /// Deletes the kept files of the regions that pass `is_repaired`, which is given the voters that they must reach. Returns

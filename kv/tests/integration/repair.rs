@@ -73,6 +73,9 @@ async fn old_copy_does_not_vote_and_keeps_its_files_until_it_is_replaced() {
     wait_until("the fenced replica is deleted", || cluster.get_local(2, b"replicated").is_none()).await;
     let kept = std::fs::read_dir(dir.join(format!("damaged/region-{region_id}"))).unwrap();
     assert!(kept.flatten().any(|file| file.path().extension().is_some_and(|extension| extension == "sst")));
+    assert!(
+        std::fs::read_dir(dir.join(format!("damaged/region-{region_id}/raft"))).unwrap().next().is_some()
+    );
     cluster.add_peer(b"", 2).await;
     cluster.wait_value(2, b"k", Some(b"forgotten")).await;
     let is_repaired = || !findings(cluster.store(2)).contains(&"outdated-directory".to_owned());

@@ -185,7 +185,7 @@ pub(in crate::raftstore) fn clear(engine: &Engine, task: &ClearTask) -> Result<(
         return engine.flush();
     }
     if let Some(old) = &task.old_region {
-        repair::link_kept_files(engine, old);
+        repair::link_kept_files(engine, old)?;
         clear_data(engine, old)?;
     }
     let mut batch = engine.batch();

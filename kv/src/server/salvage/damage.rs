@@ -25,12 +25,11 @@ use super::{DAMAGED_NOTE, append_reason, log, read_note, record, remove_note};
 use crate::config::Config;
 use crate::engine::{self, Engine, Error, RaftLog, Result, Salvaged, describe_keys, sst_numbers};
 use crate::pd_client::PdClient;
-use crate::raftstore::repair::KEPT_DIR;
+use crate::raftstore::repair::{KEPT_DIR, LOG_DIR};
 use crate::raftstore::store::load::load_region_states;
 use crate::server::node;
 
 const ENGINE_DIR: &str = "db";
-const LOG_DIR: &str = "raft";
 /// The directories of the files that wait to be ingested.
 const RECEIVED_DIRS: [&str; 2] = ["snap", "import"];
 /// Maximum number of salvages in one start. Each may reveal damage to another kind of file.
