@@ -36,6 +36,8 @@ pub(crate) fn restart(reason: &str) -> ! {
     stderr::write(format!("rutile: restarting: {reason}\n").as_bytes());
     stderr::flush(FLUSH_TIMEOUT);
     close_files_on_exec();
+    #[cfg(target_os = "linux")]
+    parent_death_signal::restore();
     let error = match std::env::current_exe() {
         Ok(program) => Command::new(program).args(std::env::args_os().skip(1)).exec(),
         Err(error) => error,
@@ -51,5 +53,29 @@ fn close_files_on_exec() {
     for descriptor in descriptors.filter(|descriptor| *descriptor > libc::STDERR_FILENO) {
         // SAFETY: The call takes no pointers and closes nothing. It fails if the descriptor is no longer open.
         let _ = unsafe { libc::fcntl(descriptor, libc::F_SETFD, libc::FD_CLOEXEC) };
+    }
+}
+
+/// The signal that a launcher has requested for its own death. It belongs to the main thread, so a restart from another
+/// one would lose it.
+#[cfg(target_os = "linux")]
+pub(crate) mod parent_death_signal {
+    use std::sync::atomic::{AtomicI32, Ordering};
+
+    static SIGNAL: AtomicI32 = AtomicI32::new(0);
+
+    /// Remembers the signal of the calling thread.
+    pub(crate) fn save() {
+        let mut signal: libc::c_int = 0;
+        // SAFETY: The call writes one `int` through the pointer, which is valid.
+        let _ = unsafe { libc::prctl(libc::PR_GET_PDEATHSIG, &raw mut signal) };
+        SIGNAL.store(signal, Ordering::SeqCst);
+    }
+
+    /// Gives the remembered signal to the calling thread.
+    pub(super) fn restore() {
+        let signal = libc::c_ulong::try_from(SIGNAL.load(Ordering::SeqCst)).unwrap_or(0);
+        // SAFETY: The call takes no pointers.
+        let _ = unsafe { libc::prctl(libc::PR_SET_PDEATHSIG, signal) };
     }
 }

@@ -25,6 +25,8 @@ static IS_STOPPING: AtomicBool = AtomicBool::new(false);
 /// their own process do not call it.
 pub fn install() {
     faults::arm();
+    #[cfg(target_os = "linux")]
+    exit::parent_death_signal::save();
     IS_INSTALLED.store(true, Ordering::SeqCst);
 }
 
