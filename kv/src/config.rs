@@ -183,7 +183,8 @@ pub struct RaftConfig {
     /// Maximum number of entries that a region retains for a lagging replica. Unlimited by default.
     pub log_gc_lag_max: Option<u64>,
     /// Size up to which the Raft log grows while lagging replicas need its entries. Defaults to a tenth of the disk, at most
-    /// 16 GiB. The log never takes more than a quarter of the space that is left for data.
+    /// 16 GiB. It is lowered to a quarter of the space that is left for data. The log can always reach
+    /// `raft-log.purge-threshold`.
     pub log_size_max: Option<ByteSize>,
     /// Bytes per second at which a store sends snapshots, and at which it receives them. `0B` is unlimited.
     pub snapshot_rate: ByteSize,
