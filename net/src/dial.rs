@@ -2,19 +2,12 @@
 
 use std::io;
 
-use axum::http::Uri;
-use hyper_util::rt::TokioIo;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 use tokio_rustls::rustls::pki_types::ServerName;
-use tonic::transport::{Channel, Endpoint, Error};
-use tower::service_fn;
 
 use crate::tls;
-
-/// The product in the user agent of this process's gRPC requests.
-const USER_AGENT: &str = concat!("rutile/", env!("CARGO_PKG_VERSION"));
 
 /// A plain or TLS connection.
 pub(crate) trait Stream: AsyncRead + AsyncWrite + Send + Unpin {}
@@ -34,44 +27,24 @@ pub fn url(address: &str) -> String {
     format!("{}://{}", if tls::is_enabled() { "https" } else { "http" }, strip_scheme(address))
 }
 
-/// Creates a gRPC endpoint, to be connected with [`Dial`]. Its requests name this binary's release.
-///
-/// # Errors
-///
-/// Fails if the address is not a valid URI.
-pub fn endpoint(address: &str) -> Result<Endpoint, Error> {
-    Endpoint::from_shared(url(address))?.user_agent(USER_AGENT)
-}
-
-/// Connects a gRPC endpoint using this process's TLS identity, if it has one.
-pub trait Dial {
-    /// Connects immediately.
-    ///
-    /// # Errors
-    ///
-    /// Fails if the TCP connection, the TLS handshake or the HTTP/2 handshake fails.
-    fn dial(&self) -> impl Future<Output = Result<Channel, Error>> + Send;
-    /// Returns a channel that connects on first use.
-    fn dial_lazy(&self) -> Channel;
-}
-
-impl Dial for Endpoint {
-    async fn dial(&self) -> Result<Channel, Error> {
-        self.connect_with_connector(service_fn(connect_grpc)).await
-    }
-
-    fn dial_lazy(&self) -> Channel {
-        self.connect_with_connector_lazy(service_fn(connect_grpc))
-    }
-}
-
-async fn connect_grpc(uri: Uri) -> io::Result<TokioIo<Box<dyn Stream>>> {
-    connect(uri.authority().map_or("", |authority| authority.as_str()), b"h2").await.map(TokioIo::new)
-}
-
-pub(crate) async fn connect(address: &str, protocol: &[u8]) -> io::Result<Box<dyn Stream>> {
+pub(crate) async fn open_tcp(address: &str) -> io::Result<TcpStream> {
     let stream = TcpStream::connect(address).await?;
     stream.set_nodelay(true)?;
+    Ok(stream)
+}
+
+/// Connects directly, with TLS if this process has an identity.
+pub(crate) async fn connect(address: &str, protocol: &[u8]) -> io::Result<Box<dyn Stream>> {
+    let stream = open_tcp(address).await?;
+    secure(stream, address, protocol).await
+}
+
+/// Starts TLS on a stream that leads to `address`, if this process has an identity.
+pub(crate) async fn secure<S: Stream + 'static>(
+    stream: S,
+    address: &str,
+    protocol: &[u8],
+) -> io::Result<Box<dyn Stream>> {
     let Some(identity) = tls::identity() else { return Ok(Box::new(stream)) };
     let host = address.rsplit_once(':').map_or(address, |(host, _)| host).trim_matches(['[', ']']);
     let name = ServerName::try_from(host.to_owned()).map_err(io::Error::other)?;

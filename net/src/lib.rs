@@ -4,6 +4,7 @@
 //! connections use TLS: server certificates are verified against the dialed address, and the role in a
 //! caller's certificate is checked against the requested path.
 
+mod channel;
 pub mod checks;
 pub mod damage;
 pub mod descriptors;
@@ -11,12 +12,14 @@ mod dial;
 pub mod health;
 pub mod http;
 pub mod progress;
+pub mod relay;
 pub mod release;
 mod serve;
 pub mod tls;
 mod vitals;
 
-pub use dial::{Dial, endpoint, root_cause, strip_scheme, url};
+pub use channel::{Dial, endpoint};
+pub use dial::{root_cause, strip_scheme, url};
 pub use rutile_base::clock::{now_ms, now_us};
 pub use serve::{AccessPolicy, RemoteAddr, serve};
 pub use tls::{CertRole, ClientAuth};

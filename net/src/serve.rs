@@ -239,7 +239,7 @@ fn serve_connection(
                 .max_pending_accept_reset_streams(usize::MAX)
                 .max_local_error_reset_streams(usize::MAX);
         }
-        let mut connection = pin!(builder.serve_connection(TokioIo::new(stream), service));
+        let mut connection = pin!(builder.serve_connection_with_upgrades(TokioIo::new(stream), service));
         tokio::select! {
             _ = connection.as_mut() => return,
             _ = stopped.changed() => {}

@@ -58,10 +58,14 @@ impl Vitals {
 
     /// Builds the router for the endpoints.
     pub fn router() -> Router {
-        Router::new()
+        Vitals::clock_router()
             .route(Vitals::PATH, get(async || Json(Vitals::current())))
-            .route(Vitals::CLOCK_PATH, get(async || Json(clock::system_us())))
             .route(Vitals::LINKS_PATH, post(broken_links))
+    }
+
+    /// Builds the router for [`Vitals::CLOCK_PATH`] alone, which may be public.
+    pub fn clock_router() -> Router {
+        Router::new().route(Vitals::CLOCK_PATH, get(async || Json(clock::system_us())))
     }
 
     /// Returns the metrics that every process appends to its `/metrics`.

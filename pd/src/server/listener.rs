@@ -67,9 +67,10 @@ impl Listener {
 fn required_role(path: &str) -> CertRole {
     match path.rsplit_once('/').unwrap_or_default() {
         ("", "status" | "health" | "metrics") => CertRole::Anonymous,
-        ("/pdpeerpb.Peer", _) | ("/pd/api/v1", "node") | ("/pd/api/v1/nodes", "join" | "heartbeat") => {
-            CertRole::Node
-        }
+        ("/pdpeerpb.Peer", _)
+        | ("", "relay")
+        | ("/pd/api/v1", "node")
+        | ("/pd/api/v1/nodes", "join" | "heartbeat") => CertRole::Node,
         ("/pdpb.PD", "Bootstrap" | "PutStore" | "StoreHeartbeat" | "RegionHeartbeat" | "RenewLease")
         | ("/pdpb.PD", "AskBatchSplit" | "ReportBatchSplit" | "ReportMinResolvedTS") => CertRole::Node,
         ("/pdpb.PD", "Tso" | "GetClock" | "GetMembers" | "GetClusterInfo" | "IsBootstrapped")

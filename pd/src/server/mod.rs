@@ -224,7 +224,9 @@ impl Server {
             let address = listener.local_addr().map_err(Error::io("client address"))?;
             let mut router = grpc::router(self.service.clone());
             if self.service.members.is_node {
-                router = router.merge(peers::router(self.service.clone(), self.inbox.clone()));
+                router = router
+                    .merge(peers::router(self.service.clone(), self.inbox.clone()))
+                    .merge(rutile_net::relay::router());
             }
             let listener = Listener::for_clients(listener, router, self.service.clone());
             self.listeners.lock().await.push(listener);

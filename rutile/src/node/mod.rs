@@ -98,6 +98,10 @@ impl Node {
             return Ok(None);
         };
         let pd = pd?;
+        let service = Arc::downgrade(&pd.service());
+        rutile_net::relay::enable(runtime.clone(), move || {
+            service.upgrade().map(|service| service.node_addresses()).unwrap_or_default()
+        });
         let mut heartbeat = HeartbeatSender {
             pd: pd.service(),
             others: addresses.others.clone(),

@@ -38,7 +38,7 @@ const XA_PREPARED_SECONDS_MAX: u64 = 300;
 /// Renders the metrics of the other components in the process.
 pub type ExtraMetrics = Arc<dyn Fn() -> String + Send + Sync>;
 
-/// Returns the router for `/status`, `/ready` and `/metrics`.
+/// Returns the router for `/status`, `/ready` and `/metrics`, and for `/clock`, with which other nodes probe the port.
 pub fn router(instance: Arc<Instance>, extra_metrics: ExtraMetrics) -> Router {
     let weak = Arc::downgrade(&instance);
     let registration = health::register(move |findings| {
@@ -53,6 +53,7 @@ pub fn router(instance: Arc<Instance>, extra_metrics: ExtraMetrics) -> Router {
         // The pages own the registration, because `/ready` must still fail after the server has shut down.
         .layer(Extension(Arc::new(registration)))
         .with_state(instance)
+        .merge(rutile_net::Vitals::clock_router())
 }
 
 fn opts(name: &str, help: &str) -> Opts {

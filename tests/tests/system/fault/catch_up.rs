@@ -25,9 +25,9 @@ async fn restarted_node_is_ready_once_it_has_caught_up() {
             .unwrap();
     }
 
-    // The SQL servers keep writing their leases, which its store now misses.
+    // The SQL servers keep writing their leases, which its store now misses. Its own node must not relay to it either.
     cluster[lagging].kill();
-    for node in &nodes[..2] {
+    for node in &nodes {
         cluster[*node].set_devices(&Devices { muted_ports: vec![store.port()], ..Devices::default() });
     }
     cluster[lagging].spawn().unwrap();

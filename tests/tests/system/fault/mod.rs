@@ -10,6 +10,7 @@ mod full_disks;
 mod haproxy;
 mod incidents;
 mod kill;
+mod links;
 mod load;
 mod lock_owners;
 mod nemesis;

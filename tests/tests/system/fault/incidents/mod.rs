@@ -238,12 +238,7 @@ impl Incidents<'_> {
         let service = async {
             loop {
                 let is_last = is_observed.get();
-                if matches!(fault, Fault::CannotCallOne) {
-                    // The victim may keep its leases. Its sessions then hold locks while they wait for the other node.
-                    self.workload.wait_for_progress_except(Some(victim)).await;
-                } else {
-                    self.expect_service_without(victim).await;
-                }
+                self.expect_service_without(victim).await;
                 if is_last {
                     break;
                 }
