@@ -4,12 +4,13 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::time::Duration;
 
-use raft::eraftpb::HardState;
+use raft::eraftpb::{ConfChangeType, HardState};
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 use rutile_kv::config::Config;
-use rutile_kv::engine::{Cf, Error, RaftLog};
+use rutile_kv::engine::{Cf, DataGap, Error, RaftLog};
 use rutile_kv::raftstore::RaftKv;
 use rutile_kv::server::node::StoreNode;
 use rutile_net::checks;
@@ -283,6 +284,31 @@ async fn replica_is_reported_and_replaced_after_damage_to_its_data_or_metadata()
         cluster.wait_value(2, b"k", Some(MARKER)).await;
         wait_until("the repair is complete", || !reports_damage(cluster.store(2))).await;
         assert!(!dir.join("damaged").exists());
+    }
+    cluster.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn damaged_leader_removes_no_peer() {
+    let cluster = TestCluster::start(2).await;
+    cluster.replicate(b"").await;
+    for (i, start, end) in [(0, b"a", b"b"), (1, b"c", b"d")] {
+        let engine = &cluster.store(i).engine;
+        let mut batch = engine.batch();
+        batch.add_gap(DataGap { cf: Cf::Write, start: data_key(start), end: data_key(end) });
+        engine.write(batch).unwrap();
+    }
+    // The leader may change meanwhile.
+    for attempt in 0.. {
+        let (leader, region) = cluster.wait_leader(b"").await;
+        let other = *region.peers.iter().find(|peer| peer.store_id != cluster.id(leader)).unwrap();
+        let removal = vec![(ConfChangeType::RemoveNode, other)];
+        let error = cluster.store(leader).store.change_peers(region.id(), None, removal).await.unwrap_err();
+        if error.message.contains("damaged leader") {
+            break;
+        }
+        assert!(attempt < 100, "{error:?}");
+        tokio::time::sleep(Duration::from_millis(100)).await;
     }
     cluster.shutdown().await;
 }

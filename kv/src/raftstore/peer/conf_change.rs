@@ -15,6 +15,7 @@ use crate::raftstore::context::StoreContext;
 use crate::raftstore::messages::{AdminCallback, Callback};
 use crate::raftstore::region::conf_state;
 use crate::raftstore::region_error;
+use crate::raftstore::registry::data_range;
 
 /// The removal of a voter, while the leader waits to hear from the others.
 pub(super) struct PendingRemoval {
@@ -59,7 +60,7 @@ impl Peer {
             self.region.peers.iter().filter(|p| p.role() != PeerRole::Learner && p.id != removal.voter.id);
         let answers: Vec<bool> = remaining.map(|p| removal.answered.contains(&p.id())).collect();
         let checked = match 2 * answers.iter().filter(|has_answered| **has_answered).count() > answers.len() {
-            true => self.check_conf_change(removal.epoch, &changes),
+            true => self.check_conf_change(ctx, removal.epoch, &changes),
             false => Err(region_error::other("too few of the remaining voters respond")),
         };
         let callback: AdminCallback = Box::new(move |result: RegionResult<Vec<metapb::Region>>| {
@@ -88,7 +89,7 @@ impl Peer {
         changes: &[(ConfChangeType, metapb::Peer)],
         callback: AdminCallback,
     ) {
-        if let Err(error) = self.check_conf_change(epoch, changes) {
+        if let Err(error) = self.check_conf_change(ctx, epoch, changes) {
             callback(Err(error));
             return;
         }
@@ -121,6 +122,7 @@ impl Peer {
 
     fn check_conf_change(
         &self,
+        ctx: &StoreContext,
         epoch: Option<metapb::RegionEpoch>,
         changes: &[(ConfChangeType, metapb::Peer)],
     ) -> Result<(), rutile_proto::errorpb::Error> {
@@ -129,6 +131,13 @@ impl Peer {
         }
         if epoch.is_some() && epoch != self.region.region_epoch {
             return Err(region_error::epoch_not_match(self.region.id(), vec![(*self.region).clone()]));
+        }
+        // PD may not have heard of this damage yet, and the other peer may have the last copy of the lost keys.
+        let (start, end) = data_range(&self.region);
+        if changes.iter().any(|(kind, _)| *kind == ConfChangeType::RemoveNode)
+            && ctx.engine.has_gap(&start, &end)
+        {
+            return Err(region_error::other("a damaged leader removes no peer"));
         }
         if self.is_merging() {
             return Err(region_error::merging(self.region.id()));
