@@ -47,7 +47,7 @@ impl Assessment {
     async fn take(client: &Client, peers: &Peers, depth: Depth) -> Assessment {
         let survey = Survey::take(client, peers).await;
         let mut findings = findings::check(&survey);
-        findings.extend(damage::findings(client, &survey).await);
+        damage::add_findings(client, &survey, &mut findings).await;
         let progress = if let Some(reason) = &survey.pd_error {
             Err(format!("PD has no leader: {reason}"))
         } else if depth == Depth::Light || is_on_tikv(&survey) {
