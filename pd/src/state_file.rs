@@ -30,19 +30,20 @@ pub(crate) fn write(path: &Path, text: &str) -> Result<()> {
     replace(path, text)
 }
 
-/// Writes the file and its copy again if one of them is damaged, or the copy is missing.
-pub(crate) fn repair(path: &Path) -> Result<()> {
+/// Writes the file and its copy again unless both hold `text`. That comes from memory, because both may be damaged.
+pub(crate) fn repair(path: &Path, text: &str) -> Result<()> {
     // Concurrent repairs would share a temporary file.
     static REPAIRING: Mutex<()> = Mutex::new(());
     let _guard = REPAIRING.lock();
-    let Some(text) = read(path)? else { return Ok(()) };
-    if read_copy(path).is_some() && fs::read_to_string(path).is_ok_and(|stored| stored == text) {
+    if read_copy(path).is_some_and(|copy| copy == text)
+        && fs::read_to_string(path).is_ok_and(|stored| stored == text)
+    {
         return Ok(());
     }
     if copy_path(path).exists() {
         tracing::warn!(path = %path.display(), "repairing a damaged file or its copy; check the disk");
     }
-    write(path, &text)
+    write(path, text)
 }
 
 /// Makes the creations, renames and removals of a directory's files durable.
@@ -98,9 +99,20 @@ mod tests {
                 fs::write(&victim, &content[..length]).unwrap();
                 assert_eq!(read(&path).unwrap().unwrap(), TEXT, "length {length}");
             }
-            repair(&path).unwrap();
+            repair(&path, TEXT).unwrap();
             assert_eq!(fs::read(&victim).unwrap(), content);
         }
+    }
+
+    #[test]
+    fn damage_to_both_files_is_repaired() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("member.toml");
+        fs::write(&path, "id = 6\n").unwrap();
+        fs::write(copy_path(&path), with_checksum(TEXT).replace("id", "ie")).unwrap();
+        repair(&path, TEXT).unwrap();
+        assert_eq!(read_copy(&path).unwrap(), TEXT);
+        assert_eq!(fs::read_to_string(&path).unwrap(), TEXT);
     }
 
     #[test]
@@ -108,7 +120,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("member.toml");
         fs::write(&path, TEXT).unwrap();
-        repair(&path).unwrap();
+        repair(&path, TEXT).unwrap();
         assert_eq!(read_copy(&path).unwrap(), TEXT);
         assert_eq!(fs::read_to_string(&path).unwrap(), TEXT);
         fs::remove_file(&path).unwrap();

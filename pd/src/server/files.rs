@@ -3,7 +3,7 @@
 //! A running member has its whole state in memory. So it does not verify its snapshot and its log, but writes them
 //! again from time to time.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
@@ -21,11 +21,23 @@ use crate::state_file;
 
 const REWRITE_INTERVAL: Duration = Duration::from_secs(3600);
 
-/// Repairs the small files of a data directory. A failure is only logged, because the member has read them already.
-pub(super) async fn repair_state_files(dir: PathBuf) {
+/// Returns the path and the text of each small file of a data directory.
+pub(super) fn read_state_files(dir: &Path) -> Result<Vec<(PathBuf, String)>> {
+    let mut files = Vec::new();
+    for path in [dir.join(IDENTITY_FILE), dir.join("raft").join(ELECTION_TIMEOUT_FILE)] {
+        if let Some(text) = state_file::read(&path)? {
+            files.push((path, text));
+        }
+    }
+    Ok(files)
+}
+
+/// Repairs the small files from memory. A failure is only logged, because the member has read them already.
+pub(super) async fn repair_state_files(service: &PdService) {
+    let files = service.state_files.clone();
     let repair = move || {
-        for path in [dir.join(IDENTITY_FILE), dir.join("raft").join(ELECTION_TIMEOUT_FILE)] {
-            if let Err(error) = state_file::repair(&path) {
+        for (path, text) in files {
+            if let Err(error) = state_file::repair(&path, &text) {
                 tracing::warn!(%error, "cannot repair a file");
             }
         }
@@ -34,7 +46,7 @@ pub(super) async fn repair_state_files(dir: PathBuf) {
 }
 
 async fn rewrite(service: &PdService) -> Result<()> {
-    repair_state_files(service.config.data_dir.clone()).await;
+    repair_state_files(service).await;
     service.store.rewrite_files().await
 }
 

@@ -169,6 +169,7 @@ impl Server {
         let service = Arc::new(PdService {
             tso: Tso::new(store.clone(), config.tso_window.as_ms()),
             cluster_id: cluster_id.into(),
+            state_files: files::read_state_files(&config.data_dir)?,
             config,
             members,
             store,
@@ -182,7 +183,7 @@ impl Server {
             clock_floor: Mutex::new(Reading::at(Instant::now(), 0)),
         });
         service.check_stores_stopped().await?;
-        files::repair_state_files(service.config.data_dir.clone()).await;
+        files::repair_state_files(&service).await;
         let rewrites = supervisor::spawn("pd-files", files::run_rewrites(Arc::downgrade(&service)));
         let polls = supervisor::spawn("pd-clock", service.clone().run_clock());
         Ok(Server {

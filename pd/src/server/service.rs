@@ -6,6 +6,7 @@
 #![allow(clippy::missing_errors_doc)]
 
 use std::collections::HashMap;
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 
@@ -50,6 +51,8 @@ const NULL_KEYSPACE_ID: u32 = 0xFFFF_FFFF;
 pub struct PdService {
     pub(super) config: Config,
     pub(super) members: Members,
+    /// The path and the text of each small file, which changes only before the member starts.
+    pub(super) state_files: Vec<(PathBuf, String)>,
     /// The store handle without a term binding, for reads and for starting a term.
     pub(super) store: Arc<ReplicatedStore>,
     pub(super) tso: Arc<Tso>,
