@@ -16,9 +16,7 @@ pub enum Error {
     #[error("the directory is an old copy: {0}")]
     Outdated(String),
     /// A read has touched keys that this replica no longer has.
-    #[error(
-        "{what} was lost to a damaged file; `rutile doctor` names the tables and says how to restore them"
-    )]
+    #[error("{what} was lost to a damaged file; {}", advice_on_loss(.what))]
     Lost {
         /// A description of the keys.
         what: String,
@@ -45,6 +43,17 @@ pub enum Error {
     /// Any other raft-engine error.
     #[error("raft log: {0}")]
     RaftLog(String),
+}
+
+/// The description of lost keys that belong to the catalog.
+pub(super) const CATALOG_KEYS: &str = "part of the catalog";
+
+/// Returns what to do about lost keys. A node cannot start without the catalog, so `rutile doctor` cannot help then.
+fn advice_on_loss(what: &str) -> &'static str {
+    match what {
+        CATALOG_KEYS => "unless another node has an intact replica, restore a backup into an empty directory",
+        _ => "`rutile doctor` names the tables and says how to restore them",
+    }
 }
 
 impl Error {
@@ -104,6 +113,13 @@ impl From<raft_engine::Error> for Error {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn lost_catalog_needs_a_backup() {
+        let message = |what: &str| Error::Lost { what: what.to_owned(), is_final: true }.to_string();
+        assert!(message(CATALOG_KEYS).contains("restore a backup"));
+        assert!(message("data of tables").contains("rutile doctor"));
+    }
 
     #[test]
     fn only_damaged_files_count_as_corruption() {

@@ -13,6 +13,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use parking_lot::Mutex;
 use rutile_proto::{codec, key};
 
+use super::error::CATALOG_KEYS;
 use super::rocks::TS_SIZE_BYTES;
 use super::{Cf, Engine, Error, IterOptions, Result, WriteBatch};
 
@@ -42,7 +43,7 @@ pub fn describe_keys(start: &[u8], end: &[u8]) -> String {
         (Some(first), Some(last)) if first == last => format!("data of table id {first}"),
         (Some(first), Some(last)) => format!("data of table ids {first} to {last}"),
         (Some(first), None) => format!("data of table ids from {first}"),
-        _ if overlaps(b'm') => "part of the catalog".to_owned(),
+        _ if overlaps(b'm') => CATALOG_KEYS.to_owned(),
         _ if overlaps(b't') => "data of tables".to_owned(),
         _ => "key-value data".to_owned(),
     }
