@@ -1,13 +1,14 @@
-//! Resource control for all servers and tools: memory quotas, cancellation, thread priorities, supervision and
-//! process exit, the units in which limits are configured, and the time.
+//! Resource control for all servers and tools: memory quotas, spill files, cancellation, thread priorities,
+//! supervision and process exit, the units in which limits are configured, and the time.
 
 pub mod background;
 pub mod checkpoint;
 pub mod clock;
 pub mod exit;
 pub mod faults;
-mod memory;
+pub mod memory;
 pub mod signals;
+pub mod spill;
 pub mod stderr;
 pub mod supervisor;
 pub mod system_memory;

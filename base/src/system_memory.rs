@@ -10,11 +10,11 @@ pub fn memory_bytes() -> usize {
     limits.iter().filter_map(|file| read(file)).filter_map(number).fold(total, usize::min)
 }
 
-/// Returns the resident memory of this process, without the pages of files, which the kernel can take back. It is 0 if the
-/// operating system does not report it.
+/// Returns the resident memory of this process, including the pages of its executable. It is 0 if the operating system
+/// does not report it.
 #[must_use]
 pub fn resident_bytes() -> usize {
-    field_bytes("/proc/self/status", "RssAnon:").unwrap_or(0)
+    field_bytes("/proc/self/status", "VmRSS:").unwrap_or(0)
 }
 
 /// Reads a size from a file in `/proc`.

@@ -929,6 +929,15 @@ impl Error {
         Error::Internal { message: message.into() }
     }
 
+    /// Converts the failure of a spill file: error 1114 if there is no more room, otherwise an internal error.
+    pub fn spill(error: std::io::Error) -> Error {
+        if rutile_base::spill::is_full(&error) {
+            Error::RecordFileFull { table: "temporary files; see spill-limit".into() }
+        } else {
+            Error::internal(format!("spill file: {error}"))
+        }
+    }
+
     /// Returns error 1054, `Unknown column 'column' in 'clause'`.
     pub fn bad_field(column: impl Into<String>, clause: impl Into<String>) -> Error {
         Error::BadField { column: column.into(), clause: clause.into() }
