@@ -1,14 +1,16 @@
 //! The outcome and the order of commits whose requests are lost or late, and the locks of clients that have failed.
 
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
+use std::time::Duration;
 
 use async_trait::async_trait;
 use bytes::Bytes;
 use rutile::playground::Playground;
 use rutile_client::grpc::GrpcTransport;
 use rutile_client::{
-    Client, Error, KeyRange, LockOptions, LockWait, PdRequest, PdResponse, StoreRequest, StoreResponse,
-    Timestamp, Transaction, Transport, TransportError, TxnOptions,
+    Client, CommitGate, Error, KeyRange, LockOptions, LockWait, PdRequest, PdResponse, StoreRequest,
+    StoreResponse, Timestamp, Transaction, Transport, TransportError, TxnOptions,
 };
 use rutile_proto::ids::{ClusterId, StoreId};
 use tokio::sync::oneshot;
@@ -273,5 +275,45 @@ async fn reader_recovers_a_stalled_async_commit() {
     drop(held);
     assert!(commit.await.unwrap().is_err());
     assert_eq!(read(&direct, &keys[1]).await.as_deref(), Some("old"));
+    playground.shutdown().await;
+}
+
+/// A gate that has a reader meet the transaction during each attempt to commit, and that allows only so many.
+struct ReadingGate {
+    client: Client,
+    key: Bytes,
+    attempts: AtomicUsize,
+}
+
+#[async_trait]
+impl CommitGate for ReadingGate {
+    fn max_commit_ts(&self) -> Timestamp {
+        Timestamp(1)
+    }
+
+    async fn allows_commit(&self, _: Timestamp) -> bool {
+        let (client, key) = (self.client.clone(), self.key.clone());
+        let reader = tokio::spawn(async move {
+            let now = client.timestamp().await?;
+            client.snapshot(now).get(&key).await.map(drop)
+        });
+        drop(tokio::time::timeout(Duration::from_millis(150), reader).await);
+        self.attempts.fetch_add(1, Ordering::Relaxed) < 40
+    }
+
+    fn is_cancelled(&self) -> bool {
+        false
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn commit_outruns_its_readers() {
+    let playground = playground(|_| ()).await;
+    let (client, key) = (playground.client(), key("pushed", 1));
+    let txn = client.begin(optimistic()).await.unwrap();
+    txn.put(key.clone(), "new").unwrap();
+    let gate = ReadingGate { client: client.clone(), key: key.clone(), attempts: AtomicUsize::new(0) };
+    txn.commit_with_gate(Some(Arc::new(gate))).await.unwrap();
+    assert_eq!(read(&client, &key).await.as_deref(), Some("new"));
     playground.shutdown().await;
 }

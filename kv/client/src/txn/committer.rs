@@ -58,6 +58,10 @@ const PARALLEL_COMMIT_KEYS_MAX: usize = 4 * batch::KEYS_MAX;
 const RELEASE_WAIT_MAX: Duration = Duration::from_secs(3);
 /// Duration from which an attempt to commit is likely to be overtaken by a change feed's next push.
 const SLOW_ATTEMPT: Duration = Duration::from_millis(200);
+/// Number of overtaken attempts to commit from which even a fast one asks for a pause of the pushes.
+const FAST_ATTEMPTS_MAX: u32 = 3;
+/// Time that a pause of the pushes allows for its own request.
+const PAUSE_MARGIN_MS: u64 = 50;
 const TTL_MS_MIN: u64 = 3_000;
 const TTL_MS_MAX: u64 = 20_000;
 /// Maximum time for which an optimistic commit that holds locks waits for a pessimistic transaction, which
@@ -670,7 +674,9 @@ impl Committer {
     /// committed the transaction.
     async fn commit_in_two_phases(self, is_in_doubt: bool) -> Result<Timestamp> {
         let mut backoff = Backoff::new(Backoff::WRITE_MS);
+        let mut attempts = 0;
         let commit_ts = loop {
+            attempts += 1;
             let attempt_start = Instant::now();
             let committed = match self.validated_commit_ts().await {
                 Ok(commit_ts) => self.commit_primary(commit_ts, &mut backoff).await,
@@ -678,7 +684,7 @@ impl Committer {
             };
             match committed {
                 Ok(Some(commit_ts)) => break commit_ts,
-                Ok(None) => self.pause_pushes(attempt_start.elapsed()).await,
+                Ok(None) => self.pause_pushes(attempt_start.elapsed(), attempts).await,
                 Err(error) => return self.decide(error, is_in_doubt || backoff.maybe_executed()).await,
             }
         };
@@ -687,16 +693,21 @@ impl Committer {
         Ok(commit_ts)
     }
 
-    /// Asks change feeds not to push `min_commit_ts` during the next attempt to commit, which could otherwise never
-    /// outrun them. They recognize the request by a TTL that is renewed in advance.
-    async fn pause_pushes(&self, attempt: Duration) {
-        if attempt < SLOW_ATTEMPT {
+    /// Asks others not to push `min_commit_ts` during the next attempt to commit, which could otherwise never outrun
+    /// them. The store holds back readers, and change feeds recognize a TTL that is renewed in advance. `attempt` is
+    /// the duration of the last of the `attempts` so far.
+    async fn pause_pushes(&self, attempt: Duration, attempts: u32) {
+        let (is_slow, is_on_tikv) = (attempt >= SLOW_ATTEMPT, self.core.is_on_tikv());
+        if !is_slow && (attempts < FAST_ATTEMPTS_MAX || is_on_tikv) {
             return;
         }
+        let needed_ms = 2 * attempt.as_millis() as u64;
+        let doublings = attempts.saturating_sub(FAST_ATTEMPTS_MAX).min(8);
         let request = TxnHeartBeatRequest {
             primary_lock: self.primary.clone(),
             start_version: self.start_ts.0,
-            advise_lock_ttl: self.owner.lock_ttl_ms() + 2 * attempt.as_millis() as u64,
+            advise_lock_ttl: if is_slow { self.owner.lock_ttl_ms() + needed_ms } else { 0 },
+            pause_pushes_ms: if is_on_tikv { 0 } else { (needed_ms + PAUSE_MARGIN_MS) << doublings },
             ..Default::default()
         };
         let (pd_key, mut backoff) = (codec::encoded_bytes(&self.primary), Backoff::new(Backoff::READ_MS));

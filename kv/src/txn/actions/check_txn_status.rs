@@ -10,6 +10,9 @@ use crate::mvcc::key::Key;
 use crate::mvcc::txn::MvccTxn;
 use crate::txn::error::{Error, Result};
 
+/// Number of keys in a prewrite request from which its transaction counts as large.
+const LARGE_TXN_SIZE_MIN: u64 = 256;
+
 /// The parameters of a status check.
 #[derive(Debug, Clone)]
 pub struct CheckTxnStatus {
@@ -34,7 +37,8 @@ pub enum TxnStatus {
     Locked(LockInfo, Action),
 }
 
-/// Checks the primary key. Rolls back an expired transaction, or pushes the `min_commit_ts` of a live one.
+/// Checks the primary key. Rolls back an expired transaction, or pushes the `min_commit_ts` of a live one. `max_ts` is
+/// the largest timestamp of any reader so far.
 ///
 /// # Errors
 ///
@@ -43,6 +47,7 @@ pub fn check_txn_status(
     txn: &mut MvccTxn,
     reader: &mut CommandReader,
     request: &CheckTxnStatus,
+    max_ts: Timestamp,
 ) -> Result<TxnStatus> {
     match find_undecided_lock(txn, reader, &request.primary, request.lock_ts)? {
         Some(found) if found.lock.start_ts == request.lock_ts => {
@@ -55,7 +60,7 @@ pub fn check_txn_status(
                 let info = found.lock.to_info(request.primary.raw().clone());
                 return Err(Error::PrimaryMismatch(Box::new(info)));
             }
-            check_existing_lock(txn, reader, request, found)
+            check_existing_lock(txn, reader, request, max_ts, found)
         }
         other => check_missing_lock(txn, reader, request, other.as_ref()),
     }
@@ -65,6 +70,7 @@ fn check_existing_lock(
     txn: &mut MvccTxn,
     reader: &mut CommandReader,
     request: &CheckTxnStatus,
+    max_ts: Timestamp,
     mut found: FoundLock,
 ) -> Result<TxnStatus> {
     let key = &request.primary;
@@ -86,6 +92,10 @@ fn check_existing_lock(
         // A lock with an endless TTL survives even a forced check, and must still be able to commit.
         let now = if request.current_ts == Timestamp::MAX { caller } else { request.current_ts };
         lock.min_commit_ts = caller.next().max(now);
+        if lock.txn_size >= LARGE_TXN_SIZE_MIN {
+            // Many readers meet a large transaction. One write serves all those that are queued on the latch.
+            lock.min_commit_ts = lock.min_commit_ts.max(max_ts.next());
+        }
         txn.update_lock(key, lock, found.in_memory);
     }
     // The reader may ignore all locks of a transaction that will commit above its snapshot.

@@ -29,12 +29,18 @@ impl Scheduler {
         for ts in [request.lock_ts, request.caller_start_ts, request.current_ts] {
             self.observe_ts(ts).await?;
         }
+        if !request.caller_start_ts.is_zero() && request.caller_start_ts != Timestamp::MAX {
+            self.push_pauses().wait(request.lock_ts, &req.primary_key).await;
+        }
         // A stall delays heartbeats too, so no TTL expires after it. A forced check does not depend on the TTL.
         if request.current_ts != Timestamp::MAX && self.raft().has_stalled_lately() {
             request.current_ts = Timestamp::ZERO;
         }
         let keys = std::slice::from_ref(&request.primary);
-        let status = self.run(&ctx, keys, |txn, reader| check_txn_status(txn, reader, &request)).await?;
+        let status = self.run(&ctx, keys, |txn, reader| {
+            check_txn_status(txn, reader, &request, self.concurrency().max_ts())
+        });
+        let status = status.await?;
         let mut response = CheckTxnStatusResponse::default();
         match status {
             TxnStatus::Committed(commit_ts) => response.commit_version = commit_ts.0,

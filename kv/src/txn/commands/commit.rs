@@ -32,6 +32,8 @@ impl Scheduler {
             }
             Ok(committed.unwrap_or(commit_ts))
         });
-        Ok(CommitResponse { commit_version: committed.await?.0, ..CommitResponse::default() })
+        let committed = committed.await;
+        self.push_pauses().end(start_ts, &req.keys);
+        Ok(CommitResponse { commit_version: committed?.0, ..CommitResponse::default() })
     }
 }

@@ -1,5 +1,7 @@
 //! The `KvTxnHeartBeat` command.
 
+use std::time::Duration;
+
 use rutile_proto::ids::Timestamp;
 use rutile_proto::kvrpcpb::{TxnHeartBeatRequest, TxnHeartBeatResponse};
 
@@ -9,7 +11,7 @@ use crate::txn::error::Result;
 use crate::txn::scheduler::Scheduler;
 
 impl Scheduler {
-    /// Extends the TTL of a transaction's primary lock.
+    /// Extends the TTL of a transaction's primary lock, and can ask readers not to push it for a moment.
     ///
     /// # Errors
     ///
@@ -18,6 +20,10 @@ impl Scheduler {
         let ctx = req.context.clone().unwrap_or_default();
         let primary = Key::from_raw(&req.primary_lock);
         let (start_ts, min_commit_ts) = (Timestamp(req.start_version), Timestamp(req.min_commit_ts));
+        // The latch then makes the heartbeat wait for the pushes that are already queued.
+        if req.pause_pushes_ms > 0 {
+            self.push_pauses().start(start_ts, &req.primary_lock, Duration::from_millis(req.pause_pushes_ms));
+        }
         let ttl = req.advise_lock_ttl;
         let heartbeat = self.run(&ctx, std::slice::from_ref(&primary), |txn, reader| {
             txn_heart_beat(txn, reader, &primary, start_ts, ttl, min_commit_ts)

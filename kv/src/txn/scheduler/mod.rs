@@ -7,6 +7,7 @@ mod handover;
 pub mod locking;
 pub mod pd_clock;
 pub mod pipeline;
+mod push_pauses;
 pub mod resolved_ts;
 pub mod store_rpc;
 
@@ -24,6 +25,7 @@ use self::handover::LockHandover;
 use self::locking::RangeLocks;
 use self::pd_clock::PdClock;
 use self::pipeline::{PendingWrites, Predecessors};
+use self::push_pauses::PushPauses;
 use self::resolved_ts::ResolvedTs;
 use self::store_rpc::StoreRpc;
 use super::actions::reader::CommandReader;
@@ -82,6 +84,7 @@ struct Inner {
     pending: Arc<PendingWrites>,
     lock_wait: LockWaitQueues,
     memory_locks: MemoryLocks,
+    push_pauses: PushPauses,
     /// For each region, the term and epoch version at which `max_ts` was raised above all reads served
     /// elsewhere.
     max_ts_synced: DashMap<RegionId, (u64, u64), ahash::RandomState>,
@@ -142,6 +145,7 @@ impl Scheduler {
             pending: Arc::default(),
             lock_wait,
             memory_locks,
+            push_pauses: PushPauses::default(),
             max_ts_synced: DashMap::default(),
             safe_point: AtomicU64::new(0),
             resolved: ResolvedTs::default(),
@@ -246,6 +250,11 @@ impl Scheduler {
     #[must_use]
     pub fn memory_locks(&self) -> &MemoryLocks {
         &self.0.memory_locks
+    }
+
+    /// Returns the transactions that readers may not push for the moment.
+    pub(in crate::txn) fn push_pauses(&self) -> &PushPauses {
+        &self.0.push_pauses
     }
 
     /// Returns the latest GC safe point known to this store.

@@ -66,6 +66,36 @@ async fn min_commit_ts_is_pushed() {
 }
 
 #[tokio::test]
+async fn large_transaction_is_pushed_past_all_readers() {
+    let s = TxnHarness::new();
+    let req = prewrite_request(START, vec![put("a", "1")]);
+    s.prewrite(PrewriteRequest { min_commit_ts: START + 1, txn_size: 256, ..req }).await.unwrap();
+    s.expect("other", START + 50, None).await;
+    s.check(status_request("a", START + 10, START + 11)).await;
+    assert_eq!(s.locks(u64::MAX).await[0].min_commit_ts, START + 51);
+}
+
+#[tokio::test]
+async fn paused_push_waits_for_the_commit() {
+    let s = TxnHarness::new();
+    let req = prewrite_request(START, vec![put("a", "1")]);
+    s.prewrite(PrewriteRequest { min_commit_ts: START + 1, ..req }).await.unwrap();
+    let pause = TxnHeartBeatRequest {
+        primary_lock: b("a"),
+        start_version: START,
+        pause_pushes_ms: u64::MAX,
+        ..Default::default()
+    };
+    s.scheduler.txn_heart_beat(&pause).await.unwrap();
+    assert_eq!(s.check(status_request("a", 0, ALIVE)).await, (0, 10, Action::NoAction));
+    // The reader is polled first. No timer can fire before the commit has its latch.
+    let reader = s.check(status_request("a", START + 10, ALIVE));
+    let (status, committed) = futures::future::join(reader, s.commit(START, START + 5, &["a"])).await;
+    committed.unwrap();
+    assert_eq!(status, (START + 5, 0, Action::NoAction));
+}
+
+#[tokio::test]
 async fn missing_locks() {
     let s = TxnHarness::new();
     let e = s.scheduler.check_txn_status(&status_request("a", 0, ALIVE)).await.unwrap_err().split().unwrap();
