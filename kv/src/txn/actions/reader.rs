@@ -15,6 +15,17 @@ use crate::txn::lock_manager::lock_wait::LockWaitQueues;
 use crate::txn::lock_manager::memory_locks::RegionView;
 use crate::txn::lock_manager::span::KeySpan;
 
+/// Number of locks that a command for a whole region reads at a time.
+const PAGE_LOCKS_MAX: usize = if cfg!(test) { 4 } else { 8192 };
+
+/// A part of the locks of a region.
+pub struct LockPage {
+    /// The key and the start timestamp of each lock, in key order.
+    pub locks: Vec<(Key, Timestamp)>,
+    /// The encoded lower bound of the next page, if there may be one.
+    pub rest: Option<Vec<u8>>,
+}
+
 /// A lock and its location.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct FoundLock {
@@ -134,7 +145,7 @@ impl CommandReader {
         filter: impl Fn(&Lock) -> bool,
     ) -> Result<Vec<(Key, FoundLock)>> {
         let stored = self.mvcc.scan_locks(start, end, limit, &filter)?;
-        let in_memory = self.memory.scan(start, end, &filter);
+        let in_memory = self.memory.scan(start, end, limit, &filter);
         let mut locks: Vec<_> =
             stored.into_iter().map(|(key, lock)| (key, FoundLock { lock, in_memory: false })).collect();
         if !in_memory.is_empty() {
@@ -150,6 +161,21 @@ impl CommandReader {
             }
         }
         Ok(locks)
+    }
+
+    /// Returns a bounded number of the region's locks that pass `filter`, from the encoded bound `start` on.
+    ///
+    /// # Errors
+    ///
+    /// Fails if storage cannot be read or a lock record is corrupt.
+    pub fn lock_page(&self, start: &[u8], filter: impl Fn(&Lock) -> bool) -> Result<LockPage> {
+        let locks = self.find_locks(start, b"", PAGE_LOCKS_MAX, filter)?;
+        let last = locks.last().filter(|_| locks.len() >= PAGE_LOCKS_MAX);
+        let rest = last.map(|(key, _)| [key.encoded(), &[0]].concat());
+        Ok(LockPage {
+            locks: locks.into_iter().map(|(key, found)| (key, found.lock.start_ts)).collect(),
+            rest,
+        })
     }
 }
 

@@ -1,9 +1,10 @@
 //! The `KVPessimisticRollback` command.
 
 use rutile_proto::ids::Timestamp;
-use rutile_proto::kvrpcpb::{PessimisticRollbackRequest, PessimisticRollbackResponse};
+use rutile_proto::kvrpcpb::{Context, PessimisticRollbackRequest, PessimisticRollbackResponse};
 
 use super::keys;
+use crate::mvcc::key::Key;
 use crate::txn::actions::pessimistic_rollback::pessimistic_rollback;
 use crate::txn::error::Result;
 use crate::txn::scheduler::Scheduler;
@@ -30,17 +31,33 @@ impl Scheduler {
     ) -> Result<PessimisticRollbackResponse> {
         let ctx = req.context.clone().unwrap_or_default();
         let (start_ts, for_update_ts) = (Timestamp(req.start_version), Timestamp(req.for_update_ts));
-        let keys = if req.keys.is_empty() {
+        if !req.keys.is_empty() {
+            self.roll_back_pessimistic_keys(&ctx, keys(&req.keys), start_ts, for_update_ts).await?;
+            return Ok(PessimisticRollbackResponse::default());
+        }
+        let mut rest = Some(Vec::new());
+        while let Some(start) = rest {
             let reader = self.unlatched_reader(&ctx).await?;
-            let locks = reader.find_locks(b"", b"", 0, |l| l.is_pessimistic() && l.start_ts == start_ts)?;
-            locks.into_iter().map(|(key, _)| key).filter(|key| filter(key.raw())).collect()
-        } else {
-            keys(&req.keys)
-        };
-        self.run(&ctx, &keys, |txn, reader| {
+            let page = reader.lock_page(&start, |lock| lock.is_pessimistic() && lock.start_ts == start_ts)?;
+            drop(reader);
+            let keys: Vec<Key> =
+                page.locks.into_iter().map(|(key, _)| key).filter(|key| filter(key.raw())).collect();
+            self.roll_back_pessimistic_keys(&ctx, keys, start_ts, for_update_ts).await?;
+            rest = page.rest;
+        }
+        Ok(PessimisticRollbackResponse::default())
+    }
+
+    async fn roll_back_pessimistic_keys(
+        &self,
+        ctx: &Context,
+        keys: Vec<Key>,
+        start_ts: Timestamp,
+        for_update_ts: Timestamp,
+    ) -> Result<()> {
+        self.run(ctx, &keys, |txn, reader| {
             keys.iter().try_for_each(|key| pessimistic_rollback(txn, reader, key, start_ts, for_update_ts))
         })
-        .await?;
-        Ok(PessimisticRollbackResponse::default())
+        .await
     }
 }

@@ -18,7 +18,7 @@ const BATCHES_MAX: usize = 8;
 
 impl Scheduler {
     /// Commits or rolls back the locks of transactions whose status is known, on the given keys or in the
-    /// whole region.
+    /// whole region. The latter takes many writes, so a request that fails may have resolved some of the locks.
     ///
     /// # Errors
     ///
@@ -46,31 +46,42 @@ impl Scheduler {
         for start_ts in statuses.keys() {
             self.observe_ts(*start_ts).await?;
         }
-        let targets: Vec<(Key, Timestamp)> = if !req.keys.is_empty() && req.start_version != 0 {
+        if !req.keys.is_empty() && req.start_version != 0 {
             let start_ts = Timestamp(req.start_version);
-            keys(&req.keys).into_iter().map(|key| (key, start_ts)).collect()
-        } else {
+            let targets: Vec<_> = keys(&req.keys).into_iter().map(|key| (key, start_ts)).collect();
+            self.resolve_targets(&ctx, &targets, &statuses).await?;
+            return Ok(ResolveLockResponse::default());
+        }
+        let mut rest = Some(Vec::new());
+        while let Some(start) = rest {
             let reader = self.unlatched_reader(&ctx).await?;
-            let locks = reader.find_locks(b"", b"", 0, |l| statuses.contains_key(&l.start_ts))?;
-            locks
-                .into_iter()
-                .filter(|(key, _)| filter(key.raw()))
-                .map(|(key, found)| (key, found.lock.start_ts))
-                .collect()
-        };
+            let mut page = reader.lock_page(&start, |lock| statuses.contains_key(&lock.start_ts))?;
+            drop(reader);
+            page.locks.retain(|(key, _)| filter(key.raw()));
+            self.resolve_targets(&ctx, &page.locks, &statuses).await?;
+            rest = page.rest;
+        }
+        Ok(ResolveLockResponse::default())
+    }
+
+    async fn resolve_targets(
+        &self,
+        ctx: &Context,
+        targets: &[(Key, Timestamp)],
+        statuses: &HashMap<Timestamp, Timestamp>,
+    ) -> Result<()> {
         let mut batches = targets.chunks(BATCH_KEYS_MAX);
         loop {
             let concurrent: Vec<_> = batches.by_ref().take(BATCHES_MAX).collect();
             if concurrent.is_empty() {
-                break;
+                return Ok(());
             }
             let mut writes = Vec::with_capacity(concurrent.len());
             for batch in concurrent {
-                writes.push(self.resolve_batch(&ctx, batch, &statuses));
+                writes.push(self.resolve_batch(ctx, batch, statuses));
             }
             futures::future::try_join_all(writes).await?;
         }
-        Ok(ResolveLockResponse::default())
     }
 
     async fn resolve_batch(

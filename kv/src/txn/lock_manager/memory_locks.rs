@@ -491,14 +491,24 @@ impl RegionView {
     }
 
     /// Returns the locks in `[start, end)` (encoded keys; an empty end means unbounded) that pass `filter`,
-    /// in key order.
+    /// in key order. Stops after the key with which it has `limit` locks (0 means no limit).
     #[must_use]
-    pub fn scan(&self, start: &[u8], end: &[u8], filter: impl Fn(&Lock) -> bool) -> Vec<(Vec<u8>, Lock)> {
+    pub fn scan(
+        &self,
+        start: &[u8],
+        end: &[u8],
+        limit: usize,
+        filter: impl Fn(&Lock) -> bool,
+    ) -> Vec<(Vec<u8>, Lock)> {
         self.with_locks(|locks| {
-            let range = locks.range::<[u8], _>(bounds(start, end));
-            let entries =
-                range.flat_map(|(key, stored)| decode(stored).into_iter().map(move |lock| (key, lock)));
-            entries.filter(|(_, lock)| filter(lock)).map(|(key, lock)| (key.to_vec(), lock)).collect()
+            let mut found = Vec::new();
+            for (key, stored) in locks.range::<[u8], _>(bounds(start, end)) {
+                found.extend(decode(stored).into_iter().filter(&filter).map(|lock| (key.to_vec(), lock)));
+                if limit > 0 && found.len() >= limit {
+                    break;
+                }
+            }
+            found
         })
         .unwrap_or_default()
     }
@@ -527,7 +537,7 @@ mod tests {
         let old = table.view(&region(1, b""), 5);
         assert!(old.put(&key, lock.clone()));
         assert_eq!(table.view(&region(1, b""), 5).get(key.encoded())[..], *std::slice::from_ref(&lock));
-        assert_eq!(table.view(&region(1, b""), 5).scan(b"", b"", |_| true).len(), 1);
+        assert_eq!(table.view(&region(1, b""), 5).scan(b"", b"", 0, |_| true).len(), 1);
         assert!(table.bytes() > 0);
         assert!(table.view(&region(1, b""), 6).get(key.encoded()).is_empty());
         assert_eq!(table.bytes(), 0);

@@ -185,6 +185,26 @@ async fn resolving_whole_regions_and_single_keys() {
 }
 
 #[tokio::test]
+async fn whole_regions_are_resolved_in_pages() {
+    let s = TxnHarness::new();
+    let names: Vec<String> = (0..33).map(|i| format!("k{i:02}")).collect();
+    let part =
+        |first: usize| -> Vec<&str> { names.iter().skip(first).step_by(3).map(String::as_str).collect() };
+    s.prewrite(prewrite_request(10, part(0).into_iter().map(|key| put(key, "1")).collect())).await.unwrap();
+    s.lock(lock_request(11, 11, &part(1))).await.unwrap();
+    s.lock(lock_request(12, 12, &part(2))).await.unwrap();
+    let commit = ResolveLockRequest { start_version: 10, commit_version: 20, ..Default::default() };
+    s.scheduler.resolve_lock(&commit).await.unwrap();
+    let release = PessimisticRollbackRequest { start_version: 11, for_update_ts: 11, ..Default::default() };
+    s.scheduler.pessimistic_rollback(&release).await.unwrap();
+    let owners: Vec<u64> = s.locks(12).await.iter().map(|lock| lock.lock_version).collect();
+    assert_eq!(owners, [12; 11]);
+    for key in part(0) {
+        s.expect(key, 20, Some("1")).await;
+    }
+}
+
+#[tokio::test]
 async fn heartbeat_only_raises_ttl() {
     let s = TxnHarness::new();
     let beat = |key, ttl| TxnHeartBeatRequest {
