@@ -232,6 +232,22 @@ async fn reader_cleans_up_after_an_abandoned_large_transaction() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn writer_releases_the_following_pessimistic_locks_of_a_finished_transaction() {
+    let playground = playground(|_| ()).await;
+    let client = playground.client();
+    let keys: Vec<Bytes> = (0..40).map(|i| key("locked", i)).collect();
+    let crashed = CrashingClient::begin(&playground, &keys, false).await;
+    for k in &keys[1..] {
+        crashed.lock(k).await;
+    }
+    crashed.prewrite_all(&keys[..1]).await;
+    assert_eq!(crashed.commit(&keys[0], client.timestamp().await.unwrap()).await, None);
+    write(&client, pessimistic(), &keys[1..10], "next").await.unwrap();
+    assert_eq!(crashed.lock_count().await, 0);
+    playground.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn async_commit_crash_after_all_prewrites_commits() {
     let playground = playground(|_| ()).await;
     for (transport, client) in clients(&playground).await {

@@ -158,7 +158,7 @@ impl LockResolver {
     pub fn is_surely_held(&self, lock: &LockInfo, now: Timestamp) -> bool {
         match lock.unresolvable {
             true => !self.is_orphaned(lock),
-            false => lock.lock_type() == Op::PessimisticLock && !self.has_expired(lock, now),
+            false => is_pessimistic(lock) && !self.has_expired(lock, now),
         }
     }
 
@@ -215,7 +215,8 @@ impl LockResolver {
         backoff: &'a mut Backoff,
     ) -> BoxFuture<'a, Result<Resolution>> {
         Box::pin(async move {
-            let (mut resolution, finished) = self.check(locks, reader_ts, backoff).await?;
+            let (mut resolution, finished) =
+                self.check(locks, reader_ts, ResolveScope::Keys, backoff).await?;
             for (lock_ts, (status, locks)) in finished {
                 match status {
                     TxnStatus::Committed(commit_ts) if commit_ts <= reader_ts => {
@@ -264,7 +265,7 @@ impl LockResolver {
         backoff: &'a mut Backoff,
     ) -> BoxFuture<'a, Result<Resolution>> {
         Box::pin(async move {
-            let (resolution, finished) = self.check(locks, reader_ts, backoff).await?;
+            let (resolution, finished) = self.check(locks, reader_ts, scope, backoff).await?;
             for (status, locks) in finished.into_values() {
                 self.finish(status, locks, scope, backoff).await?;
             }
@@ -277,11 +278,15 @@ impl LockResolver {
         &self,
         locks: Vec<LockInfo>,
         reader_ts: Timestamp,
+        scope: ResolveScope,
         backoff: &mut Backoff,
     ) -> Result<(Resolution, FinishedTxns)> {
         let mut resolution = Resolution { ttl_ms_left: u64::MAX, ..Resolution::default() };
         let mut finished = FinishedTxns::new();
+        // The stale pessimistic locks, by start timestamp and primary key.
+        let mut stale: BTreeMap<(u64, Bytes), Vec<LockInfo>> = BTreeMap::new();
         for lock in flatten_shared_locks(locks) {
+            let owner = (lock.lock_version, lock.primary_lock.clone());
             let txn_status = match finished.get(&lock.lock_version) {
                 _ if lock.unresolvable && self.is_orphaned(&lock) => {
                     self.evict_range_locks(&lock, backoff).await?;
@@ -289,6 +294,7 @@ impl LockResolver {
                 }
                 _ if lock.unresolvable => TxnStatus::Alive { pushed: false, ttl_ms_left: u64::MAX },
                 Some((status @ (TxnStatus::Committed(_) | TxnStatus::RolledBack), _)) => *status,
+                _ if is_pessimistic(&lock) && stale.contains_key(&owner) => TxnStatus::StaleLock,
                 _ => self.txn_status(&lock, reader_ts, backoff).await?,
             };
             match txn_status {
@@ -302,12 +308,15 @@ impl LockResolver {
                         Some(resolution.oldest_alive.map_or(start_ts, |ts| ts.min(start_ts)));
                     resolution.ttl_ms_left = resolution.ttl_ms_left.min(ttl_ms_left);
                 }
-                TxnStatus::StaleLock => self.release_pessimistic(&lock, backoff).await?,
+                TxnStatus::StaleLock => stale.entry(owner).or_default().push(lock),
                 TxnStatus::Committed(_) | TxnStatus::RolledBack => {
                     let entry = finished.entry(lock.lock_version).or_insert((txn_status, Vec::new()));
                     entry.1.push(lock);
                 }
             }
+        }
+        for locks in stale.into_values() {
+            self.release_pessimistic(TxnStatus::StaleLock, locks, scope, backoff).await?;
         }
         Ok((resolution, finished))
     }
@@ -325,7 +334,7 @@ impl LockResolver {
             primary_key: lock.primary_lock.clone(),
             lock_ts: lock.lock_version,
             caller_start_ts: reader_ts.0,
-            resolving_pessimistic_lock: lock.lock_type() == Op::PessimisticLock,
+            resolving_pessimistic_lock: is_pessimistic(lock),
             verify_is_primary: true,
             ..Default::default()
         };
@@ -466,18 +475,15 @@ impl LockResolver {
         backoff: &mut Backoff,
     ) -> Result<()> {
         let lock_ts = locks[0].lock_version;
-        let (pessimistic, prewritten): (Vec<_>, Vec<_>) =
-            locks.into_iter().partition(|l| l.lock_type() == Op::PessimisticLock);
-        for lock in &pessimistic {
-            self.release_pessimistic(lock, backoff).await?;
-        }
+        let (pessimistic, prewritten): (Vec<_>, Vec<_>) = locks.into_iter().partition(is_pessimistic);
+        self.release_pessimistic(status, pessimistic, scope, backoff).await?;
         let mut keys = match (scope, prewritten.iter().find(|lock| is_of_large_txn(lock))) {
             (ResolveScope::Regions, Some(_)) => {
                 return self.resolve_regions(lock_ts, status, prewritten, backoff).await;
             }
-            // The scan only saves requests, and a client may lack the permission for it.
             (ResolveScope::Following(limit), Some(first)) => {
-                self.following_keys(first, limit, &mut backoff.clone()).await.unwrap_or_default()
+                let following = self.following_locks(first, limit, backoff).await;
+                following.into_iter().filter(|lock| !is_pessimistic(lock)).map(|lock| lock.key).collect()
             }
             _ => Vec::new(),
         };
@@ -487,14 +493,15 @@ impl LockResolver {
         self.resolve_keys(lock_ts, status, keys, backoff).await
     }
 
-    /// Scans up to `limit` locks in the region of `first`, from that lock on, and returns the keys that its transaction
-    /// has prewritten.
-    async fn following_keys(
-        &self,
-        first: &LockInfo,
-        limit: u32,
-        backoff: &mut Backoff,
-    ) -> Result<Vec<Bytes>> {
+    /// Scans up to `limit` locks in the region of `first`, from that lock on, and returns those of its transaction.
+    async fn following_locks(&self, first: &LockInfo, limit: u32, backoff: &Backoff) -> Vec<LockInfo> {
+        // The scan only saves requests, and a client may lack the permission for it.
+        let mut locks = self.scan_locks(first, limit, &mut backoff.clone()).await.unwrap_or_default();
+        locks.retain(|lock| lock.lock_version == first.lock_version);
+        locks
+    }
+
+    async fn scan_locks(&self, first: &LockInfo, limit: u32, backoff: &mut Backoff) -> Result<Vec<LockInfo>> {
         let region = self.cluster.locate(&txn_pd_key(&first.key), backoff).await?;
         let request = ScanLockRequest {
             max_version: first.lock_version + 1,
@@ -503,14 +510,10 @@ impl LockResolver {
             limit,
             ..Default::default()
         };
-        let locks = match self.cluster.send(&region, request, |_| (), backoff).await? {
+        Ok(match self.cluster.send(&region, request, |_| (), backoff).await? {
             SendOutcome::Response(response) => flatten_shared_locks(response.locks),
             SendOutcome::Relocate => Vec::new(),
-        };
-        let is_prewritten = |lock: &LockInfo| {
-            lock.lock_version == first.lock_version && lock.lock_type() != Op::PessimisticLock
-        };
-        Ok(locks.into_iter().filter(is_prewritten).map(|lock| lock.key).collect())
+        })
     }
 
     async fn resolve_keys(
@@ -556,15 +559,65 @@ impl LockResolver {
         Ok(())
     }
 
-    async fn release_pessimistic(&self, lock: &LockInfo, backoff: &mut Backoff) -> Result<()> {
-        let request = PessimisticRollbackRequest {
-            start_version: lock.lock_version,
-            for_update_ts: if lock.lock_for_update_ts == 0 { u64::MAX } else { lock.lock_for_update_ts },
-            keys: vec![lock.key.clone()],
-            ..Default::default()
+    /// Removes pessimistic locks of one transaction. Unless it has finished, they must have one primary key.
+    async fn release_pessimistic(
+        &self,
+        status: TxnStatus,
+        mut locks: Vec<LockInfo>,
+        scope: ResolveScope,
+        backoff: &mut Backoff,
+    ) -> Result<()> {
+        let Some(first) = locks.first() else { return Ok(()) };
+        let (lock_ts, has_finished) = (first.lock_version, status != TxnStatus::StaleLock);
+        let limit = match scope {
+            ResolveScope::Keys => 0,
+            ResolveScope::Following(limit) => limit,
+            ResolveScope::Regions => FOLLOWING_MAX,
         };
-        let response = self.cluster.call(&txn_pd_key(&lock.key), &request, |_| (), backoff).await?;
-        check_resolved(response.errors.into_iter().next())
+        if limit > 0 && (has_finished || self.is_orphaned(first)) {
+            let mut following = self.following_locks(first, limit, backoff).await;
+            // The locks of a prepared transaction have another primary key.
+            following.retain(|lock| is_pessimistic(lock) && lock.primary_lock == first.primary_lock);
+            locks.append(&mut following);
+        }
+        let newest_ts = locks.iter().map(for_update_ts).max().unwrap_or_default();
+        let mut requests: BTreeMap<u64, Vec<Bytes>> = BTreeMap::new();
+        for lock in locks {
+            // A live transaction may have locked the key again since, at a later timestamp.
+            let ts = if has_finished { newest_ts } else { for_update_ts(&lock) };
+            requests.entry(ts).or_default().push(lock.key);
+        }
+        for (ts, mut keys) in requests {
+            keys.sort_unstable();
+            keys.dedup();
+            self.release_keys(lock_ts, ts, keys, backoff).await?;
+        }
+        Ok(())
+    }
+
+    async fn release_keys(
+        &self,
+        lock_ts: u64,
+        for_update_ts: u64,
+        mut keys: Vec<Bytes>,
+        backoff: &mut Backoff,
+    ) -> Result<()> {
+        while !keys.is_empty() {
+            let groups = self.cluster.group_by_region(std::mem::take(&mut keys), encode, backoff).await?;
+            for (region, group) in batch::split(groups, |key| batch::unlock_entry_bytes(key, Some(0))) {
+                let request = PessimisticRollbackRequest {
+                    start_version: lock_ts,
+                    for_update_ts,
+                    keys: group.clone(),
+                    ..Default::default()
+                };
+                match self.cluster.send(&region, request, |_| (), backoff).await? {
+                    SendOutcome::Response(response) => check_resolved(response.errors.into_iter().next())?,
+                    SendOutcome::Relocate => keys.extend(group),
+                }
+            }
+        }
+        Ok(())
     }
 
     /// Removes the range locks that the transaction of `lock` has in its region.
@@ -601,6 +654,15 @@ pub(crate) fn flatten_shared_locks(locks: Vec<LockInfo>) -> Vec<LockInfo> {
 /// Returns whether many other locks of the same transaction are likely to be near this one.
 pub(crate) fn is_of_large_txn(lock: &LockInfo) -> bool {
     lock.txn_size >= LARGE_TXN_SIZE_MIN
+}
+
+fn is_pessimistic(lock: &LockInfo) -> bool {
+    lock.lock_type() == Op::PessimisticLock
+}
+
+/// Returns the smallest `for_update_ts` of a request that releases a pessimistic lock.
+fn for_update_ts(lock: &LockInfo) -> u64 {
+    if lock.lock_for_update_ts == 0 { u64::MAX } else { lock.lock_for_update_ts }
 }
 
 /// Builds the error returned when the wait for a lock is abandoned.
