@@ -30,6 +30,8 @@ pub struct KeyLockProps {
     pub for_update_ts: Timestamp,
     /// Replicate the locks, as those of a prepared transaction.
     pub durable: bool,
+    /// Replicate new locks, to save memory.
+    pub overflows: bool,
     /// Do not read the keys that get an exclusive lock whether or not they exist.
     pub blind: bool,
 }
@@ -111,7 +113,7 @@ pub fn lock_key(
     (lock.lease, lock.grant, lock.is_prepared) = (props.lease, grant, props.durable);
     match own_lock {
         Some(found) => update_own_lock(txn, key, found, lock, relock, props.durable),
-        None if props.durable => txn.put_lock(key, &lock),
+        None if props.durable || props.overflows => txn.put_lock(key, &lock),
         None => txn.put_memory_lock(key, lock),
     }
     Ok(KeyRead { put, newest_ts, conflict: None, grant })

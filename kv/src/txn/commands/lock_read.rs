@@ -130,6 +130,7 @@ impl<'a> LockRead<'a> {
             grant: self.grant,
             for_update_ts: Timestamp(req.for_update_ts).max(self.start_ts),
             durable: req.durable,
+            overflows: req.large && reader.memory().is_half_full(),
             blind: req.blind,
         };
         let (mut locked, mut bytes) = (Reply::default(), 0);

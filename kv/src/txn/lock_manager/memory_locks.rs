@@ -16,6 +16,7 @@ use std::time::{Duration, Instant};
 
 use dashmap::DashMap;
 use parking_lot::Mutex;
+use rutile_base::memory::{self, Pressure};
 use rutile_proto::ids::{RegionId, Timestamp};
 use rutile_proto::{errorpb, key::in_range, metapb};
 use smallvec::SmallVec;
@@ -28,11 +29,10 @@ use crate::mvcc::lock::{KeyLocks, Lock, locks_to_bytes, parse_locks};
 use crate::raftstore::{FIRST_TERM, RegionEvent, RegionObserver};
 use crate::txn::error::{Error, Result};
 
-/// Memory quota. Above it, new pessimistic locks are replicated instead.
+/// Memory quota of key locks on a large machine.
 const MEMORY_BYTES_MAX: usize = 256 << 20;
-/// Memory above which range locks are refused. They cannot be replicated instead, so key locks must not be
-/// able to use up their share.
-const RANGE_MEMORY_BYTES_MAX: usize = MEMORY_BYTES_MAX + (256 << 20);
+/// The quota for large transactions in unit tests and simulations, which hold few locks.
+const TEST_QUOTA_BYTES: usize = 512;
 /// Time for which a region accepts no in-memory key locks while a handover is being prepared.
 const CLOSE_DURATION: Duration = Duration::from_secs(5);
 /// Approximate memory overhead per key, in bytes.
@@ -79,6 +79,18 @@ pub struct RegionView {
     has_ranges: bool,
     term: u64,
     version: u64,
+}
+
+/// Returns the memory above which new key locks are replicated instead.
+fn key_quota_bytes(pressure: Pressure) -> usize {
+    let divisor = if pressure >= Pressure::Spill { 128 } else { 16 };
+    MEMORY_BYTES_MAX.min(memory::limit_bytes() / divisor)
+}
+
+/// Returns the memory above which range locks are refused. They cannot be replicated instead, so key locks must not be
+/// able to use up their share.
+fn range_quota_bytes() -> usize {
+    2 * key_quota_bytes(Pressure::None)
 }
 
 /// Returns the memory charged for a key's locks.
@@ -374,7 +386,7 @@ impl RegionView {
     ///
     /// Fails with `LockTableFull`, or with a region error if the view is stale.
     pub fn put_ranges(&self, holder: Holder, locks: &[(RangeLockId, KeySpan)]) -> Result<()> {
-        if self.inner.bytes.load(Ordering::Relaxed) > RANGE_MEMORY_BYTES_MAX {
+        if self.inner.bytes.load(Ordering::Relaxed) > range_quota_bytes() {
             return Err(Error::LockTableFull);
         }
         let insert = |ranges: &mut RangeLockTable| {
@@ -454,11 +466,20 @@ impl RegionView {
         self.with_locks(|locks| locks.get(encoded).map(|stored| decode(stored))).flatten().unwrap_or_default()
     }
 
+    /// Returns whether the store's locks use half of the quota, whose rest is kept for small transactions.
+    #[must_use]
+    pub fn is_half_full(&self) -> bool {
+        let quota_bytes = if cfg!(test) { TEST_QUOTA_BYTES } else { key_quota_bytes(memory::pressure()) };
+        self.inner.bytes.load(Ordering::Relaxed) >= quota_bytes / 2
+    }
+
     /// Sets or replaces a transaction's lock on a key. Returns false if the lock must be replicated instead:
     /// the quota is exceeded, the view is stale, or a handover is being prepared.
     #[must_use]
     pub fn put(&self, key: &Key, lock: Lock) -> bool {
-        if self.inner.bytes.load(Ordering::Relaxed) + ENTRY_OVERHEAD_BYTES > MEMORY_BYTES_MAX {
+        if self.inner.bytes.load(Ordering::Relaxed) + ENTRY_OVERHEAD_BYTES
+            > key_quota_bytes(memory::pressure())
+        {
             return false;
         }
         // Check and insert under one mutex, so that the region cannot be closed in between.

@@ -479,6 +479,18 @@ async fn durable_lock_survives_a_leader_change() {
 }
 
 #[tokio::test]
+async fn large_transaction_leaves_half_of_the_memory_to_others() {
+    let s = TxnHarness::new();
+    let large = |keys: &[&str]| LockReadRequest { large: true, primary_lock: b("a"), ..exclusive(10, keys) };
+    s.grant(large(&["a", "b", "c"])).await;
+    assert_eq!(s.kv.count(Cf::Lock), 0);
+    s.grant(large(&["d"])).await;
+    s.grant(exclusive(20, &["e"])).await;
+    assert_eq!(s.kv.count(Cf::Lock), 1);
+    assert_eq!(s.blocker(exclusive(20, &["d"])).await, Some(10));
+}
+
+#[tokio::test]
 async fn reads_report_what_a_locking_read_would_wait_for() {
     let s = TxnHarness::with_rows(&["a", "b", "c", "d"]).await;
     s.grant(shared(10, &["a", "x"])).await;
