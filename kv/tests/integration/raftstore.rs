@@ -203,6 +203,23 @@ async fn large_regions_split_automatically() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn regions_full_of_locks_split() {
+    let (dir, pd) = (tempfile::tempdir().unwrap(), MemoryPd::new(7));
+    let mut config = config(dir.path());
+    config.raft.region_size_max = ByteSize(256 << 10);
+    config.raft.region_split_size = ByteSize(128 << 10);
+    config.raft.split_check_diff = ByteSize(32 << 10);
+    let store = TestStore::start(&config, &pd).await;
+    let lock = |i: u32| {
+        let key = rutile_proto::codec::encoded_bytes(format!("key{i:05}").as_bytes());
+        Modify::Put(Cf::Lock, key.into(), vec![b'v'; 1000].into())
+    };
+    store.store.write(&store.ctx(b"key"), WriteData::new((0..600).map(lock).collect())).await.unwrap();
+    wait_until("the region has split into four", || store.store.regions().len() >= 4).await;
+    store.close().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn destroyed_range_stays_deleted_after_crash() {
     let (dir, pd) = (tempfile::tempdir().unwrap(), MemoryPd::new(7));
     let config = config(dir.path());

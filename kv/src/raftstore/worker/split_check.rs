@@ -94,20 +94,14 @@ fn snapshot_if_oversized(
 /// Returns the size of a region and the keys that split it into parts of `split_size` bytes.
 fn measure(snapshot: &RegionSnapshot, region: &metapb::Region, split_size: u64) -> Result<(u64, Vec<Bytes>)> {
     let options = || IterOptions { skip_cache: true, ..Default::default() };
-    let mut iters = [snapshot.iter(Cf::Default, options()), snapshot.iter(Cf::Write, options())];
+    // Until a large transaction commits, most of its data is in its locks.
+    let mut iters = Cf::DATA.map(|cf| snapshot.iter(cf, options()));
     for iter in &mut iters {
         iter.seek_to_first()?;
     }
     let (mut size, mut part_size) = (0, 0);
     let mut keys: Vec<Bytes> = Vec::new();
-    loop {
-        let next = match (iters[0].valid(), iters[1].valid()) {
-            (true, true) => usize::from(iters[1].key() < iters[0].key()),
-            (true, false) => 0,
-            (false, true) => 1,
-            (false, false) => break,
-        };
-        let iter = &mut iters[next];
+    while let Some(iter) = iters.iter_mut().filter(|iter| iter.valid()).min_by(|a, b| a.key().cmp(b.key())) {
         if part_size >= split_size {
             let bound = split::split_bound(iter.key());
             let after = keys.last().unwrap_or(&region.start_key);
