@@ -4,6 +4,8 @@
 //! ahead and backtrack by copying it. It operates on bytes, which supports any ASCII-compatible character
 //! set and arbitrary bytes inside string literals.
 
+use crate::extension;
+
 /// Highest MySQL version whose `/*!NNNNN … */` comments are executed.
 const VERSION_NUMBER: u64 = 80_400;
 
@@ -147,10 +149,12 @@ impl<'a> Lexer<'a> {
     }
 
     /// Skips the comment at `/*`, or only its opening if it is a `/*!` comment with a supported version or
-    /// TiDB's comment for a supported feature.
+    /// the comment of a known extension.
     fn skip_comment(&mut self) -> bool {
-        if self.src[self.pos..].starts_with(FEATURE_COMMENT) && !self.in_version_comment {
-            self.pos += FEATURE_COMMENT.len();
+        if !self.in_version_comment
+            && let Some(len) = extension::opening_len(&self.src[self.pos..])
+        {
+            self.pos += len;
             self.in_version_comment = true;
             return true;
         }
@@ -436,9 +440,6 @@ pub fn unescape(text: &[u8], quote: u8, backslash_escapes: bool) -> Vec<u8> {
     out
 }
 
-/// Opens the comment in which TiDB writes the table option `AUTO_ID_CACHE`. It is read like a version comment.
-const FEATURE_COMMENT: &[u8] = b"/*T![auto_id_cache]";
-
 /// Returns the length and the value of the version number that follows `/*!`, or zeros if there is none. It has five
 /// digits, or six if whitespace follows them (MySQL manual, "Comments").
 fn comment_version(text: &[u8]) -> (usize, u64) {
@@ -463,8 +464,10 @@ pub fn without_version_markers(text: &[u8], options: crate::ParseOptions) -> Vec
                 (digits, ..=VERSION_NUMBER) => (3 + digits, false),
                 _ => (through(rest, 3, b"*/"), false),
             },
-            _ if rest.starts_with(FEATURE_COMMENT) => (FEATURE_COMMENT.len(), false),
-            [b'/', b'*', ..] => (through(rest, 2, b"*/"), true),
+            [b'/', b'*', ..] => match extension::opening_len(rest) {
+                Some(len) => (len, false),
+                None => (through(rest, 2, b"*/"), true),
+            },
             // In `2*/* comment */3`, the slash belongs to the comment.
             [b'*', b'/', after @ ..] if after.first() != Some(&b'*') => (2, false),
             [b'#', ..] | [b'-', b'-', ..=b' ', ..] => (through(rest, 1, b"\n"), true),

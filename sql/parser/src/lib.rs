@@ -5,6 +5,7 @@
 //! reports a syntax error at the first token that it cannot use.
 
 pub mod ast;
+pub mod extension;
 pub mod keywords;
 pub mod lexer;
 

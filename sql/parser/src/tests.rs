@@ -201,6 +201,13 @@ fn version_comments() {
     assert_eq!(shape("1 /*! + 2 */"), "(Add 1 2)");
 }
 
+#[test]
+fn comments_of_known_extensions_are_read() {
+    assert_eq!(shape("1 /*T![ttl] + 2 */ /*T![ttl,auto_id_cache] + 3 */"), "(Add (Add 1 2) 3)");
+    assert_eq!(shape("1 /*T![placement] x */ /*T![ttl,placement] x */ /*T![ttl x */ + 3"), "(Add 1 3)");
+    assert_eq!(extension::Extension::Ttl.comment("`a*/b`"), None);
+}
+
 /// Deep nesting is rejected before the stack overflows, even on a worker thread. Long AND and OR chains are
 /// accepted.
 #[test]

@@ -4,6 +4,7 @@
 use rutile_expr::TimeZone;
 use rutile_expr::types::field_type::NOT_FIXED_DECIMALS;
 use rutile_expr::types::{Collation, FieldType, MysqlType};
+use rutile_parser::extension::Extension;
 
 use crate::model::AUTO_ID_CACHE;
 use crate::model::partition::PartitionInput;
@@ -194,12 +195,15 @@ pub fn table_options(table: &TableInfo) -> String {
     if !table.options.iter().any(|(name, _)| name == "CONNECTION") {
         text += &comment_option(table);
     }
-    // As in TiDB, the comment lets MySQL load a dump.
-    text.extend(
-        options_in(table, &[AUTO_ID_CACHE])
-            .map(|(name, value)| format!(" /*T![auto_id_cache] {name}={value} */")),
-    );
+    for (name, value) in options_in(table, &[AUTO_ID_CACHE]) {
+        text += &extension_option(Extension::AutoIdCache, format!("{name}={value}"));
+    }
     text
+}
+
+/// Formats an option that MySQL does not have. The comment lets MySQL load a dump.
+fn extension_option(extension: Extension, option: String) -> String {
+    format!(" {}", extension.comment(&option).unwrap_or(option))
 }
 
 fn comment_option(table: &TableInfo) -> String {

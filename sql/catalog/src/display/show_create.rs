@@ -13,15 +13,20 @@ use crate::model::{
 use crate::table::foreign_key;
 use rutile_error::Result;
 use rutile_parser::ast::{Statement, quote_name};
+use rutile_parser::extension::Extension;
 
 /// Returns the CREATE TABLE statement of a table. `next_auto_id` is the next AUTO_INCREMENT value, or 0 or 1
 /// if none has been allocated. TIMESTAMP defaults are shown in `zone`.
 pub fn table(database: &str, table: &TableInfo, next_auto_id: u64, zone: &TimeZone) -> String {
     let mut lines: Vec<String> =
         table.public_columns().map(|(_, column)| column_line(table, column, zone)).collect();
-    lines.extend(
-        table.indexes.iter().filter(|index| index.state.is_public()).map(|index| index_line(table, index)),
-    );
+    let mut comments = String::new();
+    for index in table.indexes.iter().filter(|index| index.state.is_public()) {
+        match index_comment(table, index) {
+            Some(comment) => comments.extend(["\n  ", comment.as_str()]),
+            None => lines.push(index_line(table, index)),
+        }
+    }
     for key in table.foreign_keys.iter().filter(|key| key.state.is_public()) {
         let definition = foreign_key::definition(database, table, key, false, quote_name);
         lines.push(format!("  CONSTRAINT {} {definition}", quote_name(&key.name)));
@@ -31,7 +36,7 @@ pub fn table(database: &str, table: &TableInfo, next_auto_id: u64, zone: &TimeZo
         lines.push(format!("  CONSTRAINT {} CHECK ({}){enforced}", quote_name(&check.name), check.expr));
     }
     let kind = if table.id.is_temporary() { "TEMPORARY TABLE" } else { "TABLE" };
-    let mut sql = format!("CREATE {kind} {} (\n{}\n)", quote_name(&table.name), lines.join(",\n"));
+    let mut sql = format!("CREATE {kind} {} (\n{}{comments}\n)", quote_name(&table.name), lines.join(",\n"));
     if let Some((_, tablespace)) = table.options.iter().find(|(name, _)| name == "TABLESPACE") {
         let _ = write!(sql, " /*!50100 TABLESPACE {} */", quote_name(tablespace));
     }
@@ -44,6 +49,17 @@ pub fn table(database: &str, table: &TableInfo, next_auto_id: u64, zone: &TimeZo
         let _ = write!(sql, " COLLATE={}", table.collation.name());
     }
     sql + &table_options(table) + &show_partitions::clause(table)
+}
+
+/// Returns whether MySQL can parse what [`table`] shows for an index.
+pub fn is_portable(table: &TableInfo, index: &IndexInfo) -> bool {
+    !index.kind.is_vector() || index_comment(table, index).is_some()
+}
+
+/// Returns the extension comment with the definition of a vector index and the comma before it.
+fn index_comment(table: &TableInfo, index: &IndexInfo) -> Option<String> {
+    let IndexKind::Vector(_) = index.kind else { return None };
+    Extension::VectorIndex.comment(&format!(", {}", index_line(table, index).trim_start()))
 }
 
 /// Returns the CREATE VIEW statement of a view. If the view is in the `current` database, names in that
@@ -180,7 +196,8 @@ fn index_line(table: &TableInfo, index: &IndexInfo) -> String {
         let _ = write!(line, " COMMENT {}", quote(&index.comment));
     }
     if index.invisible {
-        line.push_str(" /*!80000 INVISIBLE */");
+        // A vector index is in a comment already.
+        line.push_str(if index.kind.is_vector() { " INVISIBLE" } else { " /*!80000 INVISIBLE */" });
     }
     match &index.kind {
         IndexKind::FullText(options) if options.parser == FullTextParser::Ngram => {

@@ -37,7 +37,7 @@ pub(super) fn statements(changes: &[CatalogChange], old: &InfoSchema) -> Vec<Log
             CatalogChange::PutTable(database, table) => {
                 let database = name_of(*database);
                 let mut replicated = TableInfo::clone(table);
-                replicated.indexes.retain(|index| super::is_known_to_mysql(index));
+                replicated.indexes.retain(|index| show_create::is_portable(table, index));
                 let sql = show_create::table(database, &replicated, table.auto_increment, &TimeZone::utc());
                 logged.push(LoggedStatement { contents: vec![table.id], ..generated(Some(database), sql) });
                 later.extend(

@@ -9,7 +9,10 @@
 //! | DROP TABLE | the list of the permanent tables that were dropped |
 //! | a view or stored program | its `text` with an explicit definer |
 //! | an account statement | its `text` with password hashes instead of passwords |
-//! | any other | its `text`, without VECTOR indexes and conditions on columns and indexes |
+//! | any other | its `text`, without conditions on columns and indexes |
+//!
+//! Clauses that MySQL cannot parse are put into extension comments. Without those, MySQL gets a valid statement, and
+//! with them, Rutile gets the original effect.
 
 mod definitions;
 #[cfg(test)]
@@ -76,10 +79,11 @@ pub fn with_statement(
             });
             let view_definer = view_definer.map(|(user, host)| AccountName::new(user, host));
             text.set_definer(view_definer.as_ref().unwrap_or(&ctx.environment.security_context().account));
+            text.hide_options();
             text.finish()
         }
         _ => {
-            text.omit_vector_indexes(|_| false);
+            text.hide_extensions(|_| false);
             text.finish()
         }
     };
@@ -134,7 +138,7 @@ pub fn job_statement(
     ctx.settings.log_bin.then(|| {
         let mut text = statement_text(schema, ctx);
         text.resolve_conditions(conditions);
-        text.omit_vector_indexes(|name| old.index(name).is_some_and(|index| !is_known_to_mysql(index)));
+        text.hide_extensions(|name| old.index(name).is_some_and(|index| !is_known_to_mysql(index)));
         Box::new(in_session(text.finish(), schema, ctx))
     })
 }
@@ -153,7 +157,6 @@ fn statement_text(schema: &InfoSchema, ctx: &StatementContext) -> StatementText 
     let mut text = StatementText::new(&ctx.text, ParseOptions::from_sql_mode(ctx.eval.sql_mode));
     text.use_stored_names(schema, ctx.database.as_deref());
     text.relax_algorithm_and_lock();
-    text.omit_auto_id_cache();
     text
 }
 

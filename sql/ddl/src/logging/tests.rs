@@ -36,8 +36,34 @@ fn version_comments_and_binary_strings_are_resolved() {
     assert_eq!(text(sql).finish(), "ALTER TABLE t ADD b BINARY DEFAULT  X'FF'");
 }
 
+fn parse(sql: &str) -> Statement {
+    parse_one(sql.as_bytes(), ParseOptions::default())
+        .unwrap_or_else(|error| panic!("{sql}: {error}"))
+        .statement
+}
+
+/// Returns what MySQL reads of a logged statement, with normalized spaces.
+fn for_mysql(logged: &str) -> String {
+    let mut parts = logged.split("/*T![");
+    let mut read = vec![parts.next().expect("a first part")];
+    read.extend(parts.map(|part| part.split_once("*/").expect("the end of the comment").1));
+    read.join(" ").split_whitespace().collect::<Vec<_>>().join(" ").replace(" ,", ",").replace(" )", ")")
+}
+
+fn hidden(sql: &str) -> String {
+    let mut text = text(sql.as_bytes());
+    text.hide_extensions(|name| name == "vec");
+    text.finish()
+}
+
+/// Returns the tokens that Rutile reads, other than placeholders.
+fn for_rutile(sql: &str) -> String {
+    parse(sql);
+    text(sql.as_bytes()).finish().replace("INSERT_METHOD=NO", "").split_whitespace().collect()
+}
+
 #[test]
-fn vector_indexes_are_omitted() {
+fn extensions_are_hidden_from_mysql_only() {
     for (sql, expected) in [
         (
             "CREATE TABLE t (v VECTOR(2), VECTOR INDEX (v) M=8, KEY (a))",
@@ -48,30 +74,34 @@ fn vector_indexes_are_omitted() {
             "CREATE TABLE t (vector TEXT, CHECK (vector IN (a)))",
             "CREATE TABLE t (vector TEXT, CHECK (vector IN (a)))",
         ),
-        ("CREATE VECTOR INDEX i ON d.t ((VEC_L2_DISTANCE(v))) USING HNSW", "ALTER TABLE d.t"),
-        ("DROP INDEX `vec` ON t", "ALTER TABLE t"),
         ("DROP INDEX other ON t", "DROP INDEX other ON t"),
         ("ALTER TABLE t DROP KEY vec,ADD VECTOR INDEX (v),ADD a INT", "ALTER TABLE t ADD a INT"),
         ("ALTER TABLE t ADD a INT, RENAME INDEX vec TO w, ADD (VECTOR KEY (v))", "ALTER TABLE t ADD a INT"),
+        (
+            "CREATE TABLE t (a INT CHECK (auto_id_cache = 1)) /*T![auto_id_cache] AUTO_ID_CACHE=100 */",
+            "CREATE TABLE t (a INT CHECK (auto_id_cache = 1))",
+        ),
+        ("ALTER TABLE t auto_id_cache 1, ADD a INT", "ALTER TABLE t INSERT_METHOD=NO, ADD a INT"),
     ] {
-        let mut text = text(sql.as_bytes());
-        text.omit_vector_indexes(|name| name == "vec");
-        assert_eq!(text.finish().split_whitespace().collect::<Vec<_>>().join(" "), expected);
+        let logged = hidden(sql);
+        assert_eq!(for_mysql(&logged), expected);
+        assert_eq!(for_rutile(&logged), for_rutile(sql));
     }
 }
 
 #[test]
-fn auto_id_cache_is_omitted() {
+fn hidden_text_cannot_end_its_comment() {
     for (sql, expected) in [
         (
-            "CREATE TABLE t (a INT CHECK (auto_id_cache = 1)) /*T![auto_id_cache] AUTO_ID_CACHE=100 */",
-            "CREATE TABLE t (a INT CHECK (auto_id_cache = 1)) INSERT_METHOD=NO",
+            "CREATE VECTOR INDEX i ON d.t ((VEC_L2_DISTANCE(v))) /* c */ USING HNSW LOCK=SHARED",
+            "ALTER TABLE d.t /*T![vector_index] ADD VECTOR INDEX i ((VEC_L2_DISTANCE(v))) USING HNSW */",
         ),
-        ("ALTER TABLE t auto_id_cache 1, ADD a INT", "ALTER TABLE t INSERT_METHOD=NO, ADD a INT"),
+        ("DROP INDEX `vec` ON t", "ALTER TABLE t /*T![vector_index] DROP INDEX `vec` */"),
+        ("CREATE VECTOR INDEX `*/ FORCE` ON t (v)", "ALTER TABLE t"),
+        ("ALTER TABLE t DROP KEY vec, ADD VECTOR KEY (v) COMMENT '*/ FORCE'", "ALTER TABLE t"),
     ] {
-        let mut text = text(sql.as_bytes());
-        text.omit_auto_id_cache();
-        assert_eq!(text.finish().split_whitespace().collect::<Vec<_>>().join(" "), expected);
+        assert_eq!(hidden(sql).trim_end(), expected);
+        parse(expected);
     }
 }
 
@@ -94,8 +124,9 @@ fn conditions_are_resolved() {
     ] {
         let mut text = text(sql.as_bytes());
         text.resolve_conditions(outcomes.iter().copied());
-        text.omit_vector_indexes(|name| name == "vec");
-        assert_eq!(text.finish().split_whitespace().collect::<Vec<_>>().join(" "), expected);
+        text.hide_extensions(|name| name == "vec");
+        assert_eq!(for_mysql(&text.finish()), expected);
+        parse(&text.finish());
     }
 }
 

@@ -1,5 +1,6 @@
 //! Token-level rewriting of a statement's text for the binary log.
 
+use std::borrow::Cow;
 use std::ops::Range;
 
 use rutile_auth::{AccountName, AccountSet, AuthPlugin};
@@ -7,6 +8,7 @@ use rutile_catalog::display::describe::quote;
 use rutile_catalog::model::InfoSchema;
 use rutile_error::{Error, Result};
 use rutile_parser::ast::{AccountRef, AuthOption, Statement, quote_name};
+use rutile_parser::extension::Extension;
 use rutile_parser::lexer::{Lexer, Tok, Token, unescape, without_version_markers};
 use rutile_parser::{ParseOptions, keywords, parse_one};
 
@@ -157,21 +159,6 @@ impl StatementText {
         }
     }
 
-    /// Replaces the table option `AUTO_ID_CACHE`, which MySQL cannot parse, with one that InnoDB ignores.
-    pub fn omit_auto_id_cache(&mut self) {
-        if !matches!(self.verb_and_object(), ("CREATE" | "ALTER", "TABLE")) {
-            return;
-        }
-        let mut depth = 0;
-        for at in 1..self.tokens.len() {
-            depth += i32::from(self.is(at, Tok::LParen)) - i32::from(self.is(at, Tok::RParen));
-            let value = at + 1 + usize::from(self.is(at + 1, Tok::Eq));
-            if depth == 0 && self.is_word(at, "AUTO_ID_CACHE") && self.is(value, Tok::Int) {
-                self.replace(at..value + 1, "INSERT_METHOD=NO".to_owned());
-            }
-        }
-    }
-
     /// Removes `IF [NOT] EXISTS` from the clauses for columns and indexes, because MySQL cannot parse it there. A
     /// clause whose outcome is false is removed as a whole.
     pub fn resolve_conditions(&mut self, outcomes: impl Iterator<Item = bool>) {
@@ -194,41 +181,136 @@ impl StatementText {
         }
     }
 
+    /// Returns the tokens of the table's name in CREATE INDEX or DROP INDEX.
+    fn indexed_table(&self) -> Option<Range<usize>> {
+        let start = (0..self.tokens.len()).find(|at| self.is_word(*at, "ON"))? + 1;
+        Some(start..start + if self.is(start + 1, Tok::Dot) { 3 } else { 1 })
+    }
+
     /// Turns CREATE INDEX or DROP INDEX into an ALTER TABLE that alters nothing.
     fn omit_index_statement(&mut self) {
-        if let Some(on) = (0..self.tokens.len()).find(|at| self.is_word(*at, "ON")) {
-            self.replace(0..on + 1, "ALTER TABLE".to_owned());
-            let end = on + if self.is(on + 2, Tok::Dot) { 4 } else { 2 };
-            self.replacements[end..].fill(Some(String::new()));
+        if let Some(table) = self.indexed_table() {
+            self.replace(0..table.start, "ALTER TABLE".to_owned());
+            self.replacements[table.end..].fill(Some(String::new()));
         }
     }
 
-    /// Removes the clauses that define VECTOR indexes, which MySQL cannot parse, and those that refer to an index
-    /// for which `is_vector_index` is true. If nothing else is left, the statement alters nothing.
-    pub fn omit_vector_indexes(&mut self, is_vector_index: impl Fn(&str) -> bool) {
+    /// Puts the clauses that MySQL cannot parse into extension comments: table options, the definitions of VECTOR
+    /// indexes, and references to an index for which `is_vector_index` is true. Only `finish` may follow.
+    pub fn hide_extensions(&mut self, is_vector_index: impl Fn(&str) -> bool) {
         match (self.verb_and_object(), self.object_position()) {
-            (("CREATE" | "ALTER", "TABLE"), _) => {}
-            ((verb, "INDEX"), Some(at)) => {
-                if self.is_word(1, "VECTOR") || (verb == "DROP" && is_vector_index(&self.name(at + 1))) {
-                    self.omit_index_statement();
-                }
-                return;
+            (("CREATE" | "ALTER", "TABLE"), _) => {
+                self.hide_vector_clauses(is_vector_index);
+                self.hide_options();
             }
-            _ => return,
+            ((verb, "INDEX"), Some(at))
+                if self.is_word(1, "VECTOR") || (verb == "DROP" && is_vector_index(&self.name(at + 1))) =>
+            {
+                self.hide_index_statement();
+            }
+            _ => {}
         }
+    }
+
+    /// Returns the text of these tokens without the comments between them.
+    fn render(&self, tokens: Range<usize>) -> String {
+        let mut text = String::new();
+        for at in tokens {
+            if !text.is_empty() && self.follows_gap(at) {
+                text.push(' ');
+            }
+            text.push_str(&self.token_text(at));
+        }
+        text
+    }
+
+    fn follows_gap(&self, at: usize) -> bool {
+        at > 0 && self.tokens[at - 1].end < self.tokens[at].start
+    }
+
+    /// Replaces tokens with `placeholder` and their extension comment, which is omitted if it cannot hold them.
+    fn hide(&mut self, tokens: Range<usize>, extension: Extension, placeholder: &str) {
+        let comment = extension.comment(&self.render(tokens.clone())).unwrap_or_else(|| " ".to_owned());
+        let space = if self.follows_gap(tokens.start) { "" } else { " " };
+        self.replace(tokens, format!("{space}{placeholder}{comment}"));
+    }
+
+    /// Puts the table options that MySQL cannot parse into extension comments, also in the body of a stored program.
+    pub fn hide_options(&mut self) {
+        // The depth of parentheses within the definition of a table.
+        let mut depth = None;
         for at in 1..self.tokens.len() {
+            if self.is_word(at, "TABLE")
+                && self.word_among(at - 1, &["CREATE", "ALTER", "TEMPORARY"]).is_some()
+            {
+                depth = Some(0);
+            } else if self.is(at, Tok::Semicolon) || self.is_word(at, "SELECT") {
+                depth = None;
+            }
+            let step = i32::from(self.is(at, Tok::LParen)) - i32::from(self.is(at, Tok::RParen));
+            depth = depth.map(|depth: i32| depth + step);
+            if depth == Some(0)
+                && self.replacements[at].is_none()
+                && let Some((extension, end)) = self.extension_option(at)
+            {
+                // A comma needs an option next to it. Both servers ignore this one.
+                let has_comma = self.is(at - 1, Tok::Comma) || self.is(end, Tok::Comma);
+                self.hide(at..end, extension, if has_comma { "INSERT_METHOD=NO " } else { "" });
+            }
+        }
+    }
+
+    /// Matches a table option that MySQL does not have, and returns the position after it.
+    fn extension_option(&self, at: usize) -> Option<(Extension, usize)> {
+        let value = at + 1 + usize::from(self.is(at + 1, Tok::Eq));
+        let is_number = [Tok::Int, Tok::HexNum, Tok::HexStr].iter().any(|kind| self.is(value, *kind));
+        (self.is_word(at, "AUTO_ID_CACHE") && is_number).then_some((Extension::AutoIdCache, value + 1))
+    }
+
+    /// Turns CREATE INDEX or DROP INDEX into an ALTER TABLE whose action is in a comment.
+    fn hide_index_statement(&mut self) {
+        let Some(table) = self.indexed_table() else { return };
+        let (on, len) = (table.start - 1, self.tokens.len());
+        // The options of a new index end at the clauses that choose how to build it.
+        let action = match (table.end..len).rfind(|at| self.is(*at, Tok::RParen)) {
+            Some(parenthesis) => {
+                let end =
+                    (parenthesis..len).find(|at| self.word_among(*at, &["ALGORITHM", "LOCK"]).is_some());
+                format!("ADD {} {}", self.render(1..on), self.render(table.end..end.unwrap_or(len)))
+            }
+            None => self.render(0..on),
+        };
+        self.omit_index_statement();
+        if let Some(comment) = Extension::VectorIndex.comment(&action) {
+            let text = format!("{} {comment}", self.token_text(table.end - 1));
+            self.replace(table.end - 1..table.end, text);
+        }
+    }
+
+    fn hide_vector_clauses(&mut self, is_vector_index: impl Fn(&str) -> bool) {
+        let clause_at = |at: usize| {
             let names_index =
                 self.word_among(at + 1, &["INDEX", "KEY"]).is_some() && is_vector_index(&self.name(at + 2));
-            let clause = match self.word_among(at, &["DROP", "ALTER", "RENAME"]).filter(|_| names_index) {
-                Some("DROP") => at..at + 3,
-                Some("ALTER") => at..at + 4,
-                Some(_) => at..at + 5,
+            match self.word_among(at, &["DROP", "ALTER", "RENAME"]).filter(|_| names_index) {
+                Some("DROP") => Some(at..at + 3),
+                Some("ALTER") => Some(at..at + 4),
+                Some(_) => Some(at..at + 5),
                 None if self.starts_vector_index(at) => {
-                    at - usize::from(self.is_word(at - 1, "ADD"))..self.item_end(at)
+                    Some(at - usize::from(self.is_word(at - 1, "ADD"))..self.item_end(at))
                 }
-                None => continue,
-            };
-            self.remove_item(clause);
+                None => None,
+            }
+        };
+        let clauses: Vec<Range<usize>> = (1..self.tokens.len()).filter_map(clause_at).collect();
+        // Removing only some of the clauses could leave a stray comma in the comment of another.
+        let fit_comments = clauses
+            .iter()
+            .all(|clause| Extension::VectorIndex.comment(&self.render(clause.clone())).is_some());
+        for clause in clauses {
+            match fit_comments {
+                true => self.hide(self.item_with_comma(clause), Extension::VectorIndex, ""),
+                false => self.remove_item(clause),
+            }
         }
     }
 
@@ -258,8 +340,8 @@ impl StatementText {
         (start..self.tokens.len()).find(ends_item).unwrap_or(self.tokens.len())
     }
 
-    /// Removes an item of a list with one of the commas around it, or `ADD (item)` as a whole.
-    fn remove_item(&mut self, mut item: Range<usize>) {
+    /// Extends an item of a list by one of the commas around it. `ADD (item)` counts as a whole.
+    fn item_with_comma(&self, mut item: Range<usize>) -> Range<usize> {
         if self.is(item.start - 1, Tok::LParen)
             && self.is(item.end, Tok::RParen)
             && self.is_word(item.start - 2, "ADD")
@@ -268,10 +350,15 @@ impl StatementText {
         }
         let is_kept = |at: &usize| self.replacements[*at].as_ref().is_none_or(|text| !text.trim().is_empty());
         match (0..item.start).rev().find(is_kept).filter(|at| self.is(*at, Tok::Comma)) {
-            Some(comma) => self.replace(comma..item.end, String::new()),
-            None => self
-                .replace(item.start..item.end + usize::from(self.is(item.end, Tok::Comma)), " ".to_owned()),
+            Some(comma) => comma..item.end,
+            None => item.start..item.end + usize::from(self.is(item.end, Tok::Comma)),
         }
+    }
+
+    fn remove_item(&mut self, item: Range<usize>) {
+        let item = self.item_with_comma(item);
+        let space = if self.is(item.start, Tok::Comma) { "" } else { " " };
+        self.replace(item, space.to_owned());
     }
 
     /// Makes the definer of a view or stored program explicit.
@@ -323,7 +410,17 @@ impl StatementText {
             _ => {}
         }
         self.resolve_current_user(0..self.tokens.len(), current);
+        self.hide_resource_group();
         Ok(self.finish())
+    }
+
+    /// Puts the clause `RESOURCE GROUP name` of an account into an extension comment.
+    fn hide_resource_group(&mut self) {
+        for name in 2..self.tokens.len() {
+            if self.is_word(name - 2, "RESOURCE") && self.is_word(name - 1, "GROUP") {
+                self.hide(name - 2..name + 1, Extension::ResourceGroup, "");
+            }
+        }
     }
 
     /// Matches `IDENTIFIED [WITH plugin] [BY … | AS …] [REPLACE …]` with at least one of the last two parts.
@@ -356,25 +453,30 @@ impl StatementText {
         format!("IDENTIFIED WITH '{}' AS {hash}", plugin.name())
     }
 
-    /// Returns the rewritten text. Binary strings become hexadecimal literals.
+    /// Returns the rewritten text of a token. A binary string becomes a hexadecimal literal.
+    fn token_text(&self, at: usize) -> Cow<'_, str> {
+        let is_comment = || (at.saturating_sub(2)..at).any(|at| self.is_word(at, "COMMENT"));
+        match (&self.replacements[at], self.source(at)) {
+            (Some(text), _) => Cow::Borrowed(text.as_str()),
+            (None, source @ [delimiter, contents @ .., _])
+                if self.is(at, Tok::Str) && std::str::from_utf8(source).is_err() && !is_comment() =>
+            {
+                let bytes = unescape(contents, *delimiter, !self.options.no_backslash_escapes);
+                Cow::Owned(format!(" X'{}'", hex::encode_upper(bytes)))
+            }
+            (None, source) => String::from_utf8_lossy(source),
+        }
+    }
+
+    /// Returns the rewritten text.
     pub fn finish(&self) -> String {
         let (mut sql, mut copied) = (String::with_capacity(self.sql.len()), 0);
-        for (at, (token, replacement)) in self.tokens.iter().zip(&self.replacements).enumerate() {
+        for (at, token) in self.tokens.iter().enumerate() {
             let space = &self.sql[std::mem::replace(&mut copied, token.end)..token.start];
-            if replacement.as_ref().is_some_and(String::is_empty) {
-                continue;
-            }
-            sql.push_str(&String::from_utf8_lossy(space));
-            let is_comment = || (at.saturating_sub(2)..at).any(|at| self.is_word(at, "COMMENT"));
-            match (replacement, self.source(at)) {
-                (Some(text), _) => sql.push_str(text),
-                (None, source @ [delimiter, contents @ .., _])
-                    if token.kind == Tok::Str && std::str::from_utf8(source).is_err() && !is_comment() =>
-                {
-                    let bytes = unescape(contents, *delimiter, !self.options.no_backslash_escapes);
-                    sql.push_str(&format!(" X'{}'", hex::encode_upper(bytes)));
-                }
-                (None, source) => sql.push_str(&String::from_utf8_lossy(source)),
+            let text = self.token_text(at);
+            if !text.is_empty() {
+                sql.push_str(&String::from_utf8_lossy(space));
+                sql.push_str(&text);
             }
         }
         sql.trim_start().to_owned()

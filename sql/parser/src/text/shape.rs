@@ -192,7 +192,7 @@ fn is_word(sql: &[u8], token: Token, word: &str) -> bool {
 }
 
 fn has_version_comment(gap: &[u8]) -> bool {
-    gap.len() >= 3 && memmem::find(gap, b"/*!").is_some()
+    gap.len() >= 3 && (memmem::find(gap, b"/*!").is_some() || memmem::find(gap, b"/*T![").is_some())
 }
 
 struct Scanner<'a> {
