@@ -141,7 +141,7 @@ impl RestoreTarget {
     }
 
     /// Returns the catalog changes that atomically publish all restored objects. A stored program whose name is
-    /// in use is skipped and reported in `warnings`.
+    /// in use is skipped, and row expiry is disabled. Both are reported in `warnings`.
     ///
     /// # Errors
     ///
@@ -163,6 +163,9 @@ impl RestoreTarget {
             );
             for table in self.tables.iter().filter(|table| table.database == info.name) {
                 let mut table = table.new.clone();
+                if table.disable_ttl() {
+                    warnings.push(Error::TtlDisabled { table: format!("{}.{}", info.name, table.name) });
+                }
                 warnings.extend(trigger::remove_duplicates(&mut table, &info.name, schema));
                 changes.push(CatalogChange::PutTable(id, Arc::new(table)));
             }

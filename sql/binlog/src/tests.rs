@@ -70,6 +70,7 @@ fn table(name: &str, names: &str, types: Vec<FieldType>, key: &[(usize, Option<u
         options: vec![],
         view: None,
         partitioning: None,
+        ttl: None,
         next_column_id: ColumnId(100),
         next_index_id: IndexId(2),
         create_time_ms: 0,

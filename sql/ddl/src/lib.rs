@@ -36,7 +36,7 @@ use std::sync::Arc;
 
 use self::alter::columns;
 use self::definition::foreign_key::ForeignKeyContext;
-use self::definition::{check, create_table, foreign_key, partition, table_options};
+use self::definition::{check, create_table, foreign_key, partition, table_options, ttl};
 use futures::future::BoxFuture;
 use rutile_catalog::model::{CatalogChange, DatabaseEntry, DatabaseId, InfoSchema, TableInfo, TableKind};
 use rutile_catalog::service::Catalog;
@@ -138,6 +138,7 @@ async fn execute_create_table(create: &CreateTable, ctx: &StatementContext, cata
                 }
             };
             spatial_system::check_references(&table, schema)?;
+            ttl::check_new_table(&table, &database, schema)?;
             table.renumber(ids.allocate_for(&table));
             let mut changes = foreign_key::propagate(None, &mut table, &database, fk_context)?;
             let parents = foreign_key::parents(&table.foreign_keys, table.id, schema);

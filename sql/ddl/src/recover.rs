@@ -39,7 +39,10 @@ pub async fn recover(recover: &RecoverTable, ctx: &StatementContext, catalog: &C
         let mut table = TableInfo { name: name.clone(), ..TableInfo::clone(&last.table) };
         // Foreign keys are not restored, because parent rows may have been deleted since.
         let keys = std::mem::take(&mut table.foreign_keys).len();
-        let warnings = trigger::remove_duplicates(&mut table, &database, &schema);
+        let mut warnings = trigger::remove_duplicates(&mut table, &database, &schema);
+        if table.disable_ttl() {
+            warnings.push(Error::TtlDisabled { table: name.clone() });
+        }
         let ids = std::iter::once(table.id).chain(table.physical_ids());
         let mut changes: Vec<CatalogChange> = ids.map(CatalogChange::KeepData).collect();
         changes.push(CatalogChange::PutTable(entry.info.id, Arc::new(table)));

@@ -58,11 +58,14 @@ pub fn create(
         return Err(foreign_key_not_allowed());
     }
     let mut table = match &create.like {
-        Some(like) => table_like(like, create, &ctx.schema, ctx)?,
+        Some(like) => TableInfo { ttl: None, ..table_like(like, create, &ctx.schema, ctx)? },
         None => create_table::build_with(create, selected, entry.info.collation, ctx)?,
     };
     if table.partitioning.is_some() {
         return Err(partition::no_temporary());
+    }
+    if table.ttl.is_some() {
+        return Err(Error::TtlOnTemporaryTable);
     }
     index_kind::check_temporary(&table)?;
     ctx.temporary.check_memory(&table)?;
@@ -94,6 +97,9 @@ pub async fn alter(
     index_kind::check_temporary(&altered.table)?;
     if !altered.table.foreign_keys.is_empty() {
         return Err(foreign_key_not_allowed());
+    }
+    if altered.table.ttl.is_some() {
+        return Err(Error::TtlOnTemporaryTable);
     }
     let mut database = Arc::clone(database);
     let mut table = altered.table;

@@ -1,8 +1,12 @@
 //! Compares CREATE TABLE with the output and errors of a real MySQL server.
 
+use std::sync::Arc;
+
 use rutile_expr::types::Collation;
 use rutile_expr::{EvalContext, SqlMode};
 
+use super::alter::alter_table;
+use super::definition::foreign_key::ForeignKeyContext;
 use super::definition::{comment, create_table};
 use crate::test_context;
 use rutile_catalog::display::show_create;
@@ -81,4 +85,57 @@ fn long_comments_are_truncated_or_rejected() {
     }
     let codes: Vec<u16> = lenient.warnings.list().iter().map(|warning| warning.code).collect();
     assert_eq!(codes, [1628, 1629]);
+}
+
+fn show(table: &TableInfo) -> String {
+    show_create::table("test", table, 0, &rutile_expr::TimeZone::utc())
+}
+
+fn altered(table: &TableInfo, actions: &str) -> Result<TableInfo> {
+    let parsed = parse_one(format!("ALTER TABLE t {actions}").as_bytes(), ParseOptions::default())?;
+    let Statement::AlterTable(alter) = parsed.statement else { panic!("not ALTER TABLE") };
+    let table = Arc::new(table.clone());
+    let ctx = test_context::context(std::slice::from_ref(&table));
+    let fk_context = ForeignKeyContext::new(&ctx.schema, "test", &ctx);
+    Ok(alter_table(&table, &alter.actions, fk_context, &ctx)?.table)
+}
+
+#[test]
+fn ttl_and_vector_indexes_are_shown_in_comments() {
+    let sql = "CREATE TABLE t (c DATE, v VECTOR(2) NOT NULL, VECTOR KEY k (v)) TTL = c + INTERVAL 90 DAY";
+    let shown = show(&build(sql).expect("a table"));
+    let options = " /*T![ttl] TTL=`c` + INTERVAL 90 DAY */ /*T![ttl] TTL_ENABLE='ON' */ \
+                   /*T![ttl] TTL_JOB_INTERVAL='1h' */";
+    assert!(shown.contains("NOT NULL\n  /*T![vector_index] , VECTOR KEY `k` (`v`)"), "{shown}");
+    assert!(shown.ends_with(options), "{shown}");
+    assert_eq!(show(&build(&shown).expect("a table")), shown);
+}
+
+#[test]
+fn ttl_follows_its_column() {
+    let sql = "CREATE TABLE t (id INT PRIMARY KEY, c DATE) TTL_ENABLE = 'OFF' TTL = c + INTERVAL 1 DAY";
+    let table = build(sql).expect("a table");
+    for (actions, expected) in [
+        ("RENAME COLUMN c TO d", "TTL=`d` + INTERVAL 1 DAY"),
+        (
+            "TTL = d + INTERVAL 2 WEEK, DROP c, ADD d DATETIME",
+            "TTL=`d` + INTERVAL 2 WEEK */ /*T![ttl] TTL_ENABLE='OFF'",
+        ),
+        ("TTL_ENABLE = 'ON' TTL_JOB_INTERVAL = '5m'", "TTL_ENABLE='ON' */ /*T![ttl] TTL_JOB_INTERVAL='5m'"),
+    ] {
+        let shown = show(&altered(&table, actions).expect(actions));
+        assert!(shown.contains(expected), "{shown}");
+    }
+    assert_eq!(altered(&table, "DROP c, REMOVE TTL").expect("a table").ttl, None);
+    for (actions, code) in [
+        ("TTL = missing + INTERVAL 1 DAY", 1054),
+        ("RENAME COLUMN c TO `*/`", 1235),
+        ("TTL_JOB_INTERVAL = 'often'", 1525),
+        ("MODIFY c TIME", 8148),
+        ("DROP c", 8149),
+        ("REMOVE TTL, TTL_ENABLE = 'ON'", 8150),
+        ("ADD p INT, ADD FOREIGN KEY (p) REFERENCES t (id)", 8152),
+    ] {
+        assert_eq!(altered(&table, actions).expect_err(actions).code(), code, "{actions}");
+    }
 }

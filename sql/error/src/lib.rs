@@ -648,6 +648,11 @@ errors! {
     DroppedTableNotFound { table: String } => 1105u16, "HY000", "Can't find dropped/truncated table '{table}' in GC safe point";
     InvalidBindingDigest { digest: String } => 1105u16, "HY000", "'{digest}' is not a valid digest: see SHOW BINDINGS";
     BackupFailed { reason: String } => 8124u16, "HY000", "Backup: {reason}";
+    TtlColumnType { column: String } => 8148u16, "HY000", "Field '{column}' is of a not supported type for TTL config, expect DATETIME, DATE or TIMESTAMP";
+    TtlColumnNeeded { column: String } => 8149u16, "HY000", "Cannot drop column '{column}': needed in TTL config";
+    TtlOptionWithoutTtl { option: &'static str } => 8150u16, "HY000", "Cannot set {option} on a table without TTL config";
+    TtlOnTemporaryTable => 8151u16, "HY000", "Set TTL for temporary table is not allowed";
+    TtlOnParentTable => 8152u16, "HY000", "Set TTL for a table referenced by foreign key is not allowed";
     DdlJobInterrupted { times: u32 } => 8214u16, "HY000", "Cancelled DDL job: its server stopped {times} times before the job made progress; check the servers' logs and memory";
     CancelledDdlJob => 8214u16, "HY000", "Cancelled DDL job";
     DataInconsistent { table: String, index: String, fault: String } => 8223u16, "HY000", "data inconsistency in table: {table}, index: {index}: {fault}";
@@ -666,6 +671,7 @@ errors! {
     ProgramNotRestored { kind: &'static str, name: String } => 1105u16, "HY000", "{kind} {name} is not restored because the name is in use";
     ForeignKeyNotRestored { key: String } => 1105u16, "HY000", "Foreign key {key} is not restored because its parent table is not restored";
     ForeignKeysNotRecovered { count: String, table: String } => 1105u16, "HY000", "{count} foreign keys of table '{table}' were not restored";
+    TtlDisabled { table: String } => 1105u16, "HY000", "Row expiry of table '{table}' is disabled; enable it with ALTER TABLE ... TTL_ENABLE = 'ON'";
     FallbackToFullBackup { time: String } => 1105u16, "HY000", "Taking a full backup: the versions at {time} have been garbage collected (see KEEP_VERSIONS; a full disk also releases them)";
     FullBackupAfterIncident => 1105u16, "HY000", "Taking a full backup: the earlier backups may lack a transaction";
     FullBackupAfterRecovery { time: String } => 1105u16, "HY000", "Taking a full backup: the cluster was recovered. The earlier timeline can be restored AS OF any time up to {time}";

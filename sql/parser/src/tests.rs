@@ -202,6 +202,29 @@ fn version_comments() {
 }
 
 #[test]
+fn ttl_options() {
+    let sql =
+        "ALTER TABLE ttl TTL ttl + INTERVAL 3 month TTL_ENABLE = 'off', TTL_JOB_INTERVAL '1h' REMOVE TTL";
+    let Ok(Statement::AlterTable(alter)) = parse(sql) else { panic!("{:?}", parse(sql)) };
+    let options = [
+        TableOption::Ttl { column: "ttl".to_owned(), value: 3, unit: IntervalUnit::Month },
+        TableOption::TtlEnable(false),
+        TableOption::TtlJobInterval("1h".to_owned()),
+        TableOption::RemoveTtl,
+    ];
+    assert_eq!(alter.actions, options.map(AlterAction::Option));
+    for (option, code) in [
+        ("TTL = c + INTERVAL 4294967296 DAY", 1064),
+        ("TTL = c + INTERVAL 1 DAY_HOUR", 1235),
+        ("TTL_ENABLE = 'yes'", 1064),
+        ("REMOVE TTL", 1064),
+    ] {
+        let error = parse(&format!("CREATE TABLE t (c DATE) {option}")).expect_err(option);
+        assert_eq!(error.code(), code, "{option}");
+    }
+}
+
+#[test]
 fn comments_of_known_extensions_are_read() {
     assert_eq!(shape("1 /*T![ttl] + 2 */ /*T![ttl,auto_id_cache] + 3 */"), "(Add (Add 1 2) 3)");
     assert_eq!(shape("1 /*T![placement] x */ /*T![ttl,placement] x */ /*T![ttl x */ + 3"), "(Add 1 3)");

@@ -4,6 +4,7 @@
 use rutile_expr::TimeZone;
 use rutile_expr::types::field_type::NOT_FIXED_DECIMALS;
 use rutile_expr::types::{Collation, FieldType, MysqlType};
+use rutile_parser::ast::quote_name;
 use rutile_parser::extension::Extension;
 
 use crate::model::AUTO_ID_CACHE;
@@ -197,6 +198,14 @@ pub fn table_options(table: &TableInfo) -> String {
     }
     for (name, value) in options_in(table, &[AUTO_ID_CACHE]) {
         text += &extension_option(Extension::AutoIdCache, format!("{name}={value}"));
+    }
+    if let Some((ttl, (_, column))) = table.ttl.as_ref().zip(table.ttl_column()) {
+        let options = [
+            format!("TTL={} + INTERVAL {} {}", quote_name(&column.name), ttl.value, ttl.unit),
+            format!("TTL_ENABLE='{}'", if ttl.enabled { "ON" } else { "OFF" }),
+            format!("TTL_JOB_INTERVAL={}", quote(&ttl.job_interval)),
+        ];
+        text.extend(options.map(|option| extension_option(Extension::Ttl, option)));
     }
     text
 }

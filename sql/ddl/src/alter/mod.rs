@@ -36,7 +36,7 @@ use self::indexes::{
 use super::definition::foreign_key;
 use super::definition::foreign_key::{ForeignKeyContext, ForeignKeyDef};
 use super::definition::{
-    check, comment, create_table, generated_key, index, index_kind, key_expr, partition, table_options,
+    check, comment, create_table, generated_key, index, index_kind, key_expr, partition, table_options, ttl,
 };
 use super::job::{TableSize, queue};
 use super::rebuild::Copier;
@@ -180,11 +180,7 @@ async fn run(
         writable_database(&schema, target_database, ctx)?;
     }
     drop(schema);
-    let options = actions.iter().filter_map(|action| match action {
-        AlterAction::Option(option) => Some(option),
-        _ => None,
-    });
-    table_options::check_engines(options, None, ctx)?;
+    table_options::check_engines(options_of(actions), None, ctx)?;
     algorithm::check(actions, &planned)?;
     if planned.conditions.skip_all(actions) {
         planned.conditions.report(ctx);
@@ -231,6 +227,13 @@ async fn run(
     let copied = ctx.effects.affected_rows();
     ctx.effects.set_info(format!("Records: {copied}  Duplicates: 0  Warnings: 0"));
     Ok(())
+}
+
+fn options_of(actions: &[AlterAction]) -> impl Iterator<Item = &TableOption> {
+    actions.iter().filter_map(|action| match action {
+        AlterAction::Option(option) => Some(option),
+        _ => None,
+    })
 }
 
 /// Commits the first step of a job under a metadata lock. From then on, the job's marker in the table is its lock.
@@ -368,6 +371,11 @@ pub fn alter_table(
     altered.table.auto_increment = minimum.max(auto_increment::requested(actions).unwrap_or(0));
     columns::apply_positions(&mut altered)?;
     columns::check_names(&altered.table)?;
+    ttl::apply(&mut altered.table, Some(table), options_of(actions))?;
+    if options_of(actions).any(TableOption::expires_rows) && !fk_context.schema.referrers(table.id).is_empty()
+    {
+        return Err(Error::TtlOnParentTable);
+    }
     check_index_names(&altered.table)?;
     add_key_exprs(&mut altered, ctx)?;
     references::check_dependencies(&mut altered)?;

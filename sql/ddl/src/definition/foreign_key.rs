@@ -152,6 +152,9 @@ pub fn build(
     if table.partitioning.is_some() || parent.is_some_and(|parent| parent.partitioning.is_some()) {
         return Err(super::partition::no_foreign_keys());
     }
+    if parent.is_some_and(|parent| parent.ttl.is_some()) {
+        return Err(Error::TtlOnParentTable);
+    }
     let mut parent_columns = names(&reference.columns)?;
     if let Some(parent) = parent
         && parent_columns.is_empty()

@@ -60,6 +60,11 @@ pub fn read(list: &[TableOption], table: &str) -> Result<TableOptions> {
                 let value = (format != "DEFAULT").then(|| format.clone());
                 options.display_options.push(("ROW_FORMAT".into(), value));
             }
+            // `ttl::apply` handles these, once the columns are known.
+            TableOption::Ttl { .. }
+            | TableOption::TtlEnable(_)
+            | TableOption::TtlJobInterval(_)
+            | TableOption::RemoveTtl => {}
             TableOption::Other { name, value } => {
                 options.display_options.extend(display_option(name, value, table)?)
             }

@@ -37,6 +37,10 @@ fn for_action(action: &AlterAction) -> Option<&'static str> {
         A::ConvertCharset { .. } => "modify table charset and collate",
         A::Option(TableOption::Comment(_)) => "modify table comment",
         A::Option(TableOption::AutoIncrement(_)) => "rebase auto_increment ID",
+        A::Option(TableOption::Ttl { .. } | TableOption::TtlEnable(_) | TableOption::TtlJobInterval(_)) => {
+            "alter table ttl"
+        }
+        A::Option(TableOption::RemoveTtl) => "alter table no_ttl",
         A::Option(_) => "modify table options",
         A::Partition(_) => "alter table partition",
         A::OrderBy(_) | A::Keys { .. } | A::Force => "alter table",

@@ -87,7 +87,7 @@ pub fn shows_target(work: &JobWork, stage: JobStage) -> bool {
 
 /// Returns whether a transaction with the old definition can neither misread nor damage the rows that others write with the
 /// target. It could if a column gets a wider type, for example, or a cascading foreign key is dropped. It would also
-/// generate values below a raised `AUTO_INCREMENT`.
+/// generate values below a raised `AUTO_INCREMENT`, and delete rows that no longer expire.
 pub fn definitions_coexist(work: &JobWork) -> bool {
     let (old, target) = (&work.old, &work.target);
     let is_compatible = |old: &ColumnInfo| {
@@ -108,6 +108,7 @@ pub fn definitions_coexist(work: &JobWork) -> bool {
             && old.foreign_keys.iter().all(|key| target.foreign_keys.contains(key))
             && old.checks == target.checks
             && old.auto_increment == target.auto_increment
+            && old.ttl == target.ttl
 }
 
 /// Returns the foreign keys that only the target has.

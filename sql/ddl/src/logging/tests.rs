@@ -82,11 +82,31 @@ fn extensions_are_hidden_from_mysql_only() {
             "CREATE TABLE t (a INT CHECK (auto_id_cache = 1))",
         ),
         ("ALTER TABLE t auto_id_cache 1, ADD a INT", "ALTER TABLE t INSERT_METHOD=NO, ADD a INT"),
+        (
+            "ALTER TABLE t ADD a INT, TTL = c + INTERVAL 1 DAY COMMENT 'x'",
+            "ALTER TABLE t ADD a INT, INSERT_METHOD=NO COMMENT 'x'",
+        ),
+        ("ALTER TABLE t REMOVE TTL, ADD a INT", "ALTER TABLE t INSERT_METHOD=NO, ADD a INT"),
+        (
+            "ALTER TABLE remove TTL c + INTERVAL 1 DAY TTL_ENABLE 'ON' -- c\nTTL_JOB_INTERVAL='1h'",
+            "ALTER TABLE remove -- c",
+        ),
+        ("ALTER TABLE t CHANGE remove ttl INT", "ALTER TABLE t CHANGE remove ttl INT"),
     ] {
         let logged = hidden(sql);
         assert_eq!(for_mysql(&logged), expected);
         assert_eq!(for_rutile(&logged), for_rutile(sql));
     }
+}
+
+#[test]
+fn options_are_hidden_in_stored_programs() {
+    let program = |option: &str| {
+        format!("CREATE PROCEDURE p() BEGIN ALTER TABLE t {option}; DO ttl = c + INTERVAL 1 DAY; END")
+    };
+    let mut text = text(program("TTL = c + INTERVAL 1 DAY").as_bytes());
+    text.hide_options();
+    assert_eq!(text.finish(), program("/*T![ttl] TTL = c + INTERVAL 1 DAY */"));
 }
 
 #[test]

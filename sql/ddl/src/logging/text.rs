@@ -264,7 +264,20 @@ impl StatementText {
     fn extension_option(&self, at: usize) -> Option<(Extension, usize)> {
         let value = at + 1 + usize::from(self.is(at + 1, Tok::Eq));
         let is_number = [Tok::Int, Tok::HexNum, Tok::HexStr].iter().any(|kind| self.is(value, *kind));
-        (self.is_word(at, "AUTO_ID_CACHE") && is_number).then_some((Extension::AutoIdCache, value + 1))
+        let names = ["AUTO_ID_CACHE", "TTL", "TTL_ENABLE", "TTL_JOB_INTERVAL", "REMOVE"];
+        match self.word_among(at, &names)? {
+            "AUTO_ID_CACHE" => is_number.then_some((Extension::AutoIdCache, value + 1)),
+            "TTL" => {
+                let is_option = self.is(value + 1, Tok::Plus) && self.is_word(value + 2, "INTERVAL");
+                (is_option && value + 5 <= self.tokens.len()).then_some((Extension::Ttl, value + 5))
+            }
+            "REMOVE" => {
+                let is_name = self.word_among(at - 1, &["TABLE", "CHANGE", "COLUMN", "AFTER"]).is_some()
+                    || self.is(at - 1, Tok::Dot);
+                (!is_name && self.is_word(at + 1, "TTL")).then_some((Extension::Ttl, at + 2))
+            }
+            _ => self.is(value, Tok::Str).then_some((Extension::Ttl, value + 1)),
+        }
     }
 
     /// Turns CREATE INDEX or DROP INDEX into an ALTER TABLE whose action is in a comment.

@@ -151,6 +151,8 @@ impl PrivilegeChecker<'_> {
                 AlterAction::Partition(PartitionAction::Maintain(..) | PartitionAction::Analyze(_)) => {
                     P::SELECT.or(P::INSERT)
                 }
+                // Rows expire without an account whose privileges could be checked.
+                AlterAction::Option(option) if option.expires_rows() => P::ALTER.or(P::DELETE),
                 _ => P::ALTER,
             };
             self.permanent(required, table)?;

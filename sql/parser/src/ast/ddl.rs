@@ -4,8 +4,8 @@ use rutile_expr::types::geometry::{GeometryType, SrsDefinition};
 use serde::{Deserialize, Serialize};
 
 use super::{
-    ColumnName, Expr, Ident, MaintenanceOp, ObjectName, PartitionAction, PartitionClause, PartitionNames,
-    Query,
+    ColumnName, Expr, Ident, IntervalUnit, MaintenanceOp, ObjectName, PartitionAction, PartitionClause,
+    PartitionNames, Query,
 };
 
 /// A data type as written in a column definition or a CAST.
@@ -334,11 +334,28 @@ pub enum TableOption {
     Collate(String),
     Comment(String),
     RowFormat(String),
+    /// `TTL = column + INTERVAL value unit`
+    Ttl {
+        column: Ident,
+        value: u32,
+        unit: IntervalUnit,
+    },
+    TtlEnable(bool),
+    TtlJobInterval(String),
+    /// `REMOVE TTL`, in ALTER TABLE only.
+    RemoveTtl,
     /// Any other option: the name in upper case and the value as written.
     Other {
         name: String,
         value: String,
     },
+}
+
+impl TableOption {
+    /// Returns whether this option can make rows expire that would not expire without it.
+    pub fn expires_rows(&self) -> bool {
+        matches!(self, TableOption::Ttl { .. } | TableOption::TtlEnable(true))
+    }
 }
 
 /// `RECOVER TABLE table`, `FLASHBACK TABLE table [TO name]`

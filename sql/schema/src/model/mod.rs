@@ -15,6 +15,7 @@ pub mod partition;
 pub mod program;
 pub mod references;
 mod schema;
+pub mod ttl;
 pub mod variables;
 pub(crate) mod view;
 
@@ -34,6 +35,7 @@ pub use self::program::{ProgramKey, ProgramKind, StoredProgram};
 pub use self::references::{ForeignKeyInfo, ReferentialAction, Referrer};
 use self::schema::prefer_public;
 pub use self::schema::{CatalogChange, DatabaseEntry, InfoSchema};
+pub use self::ttl::TtlInfo;
 pub use self::view::{CheckOption, ViewAlgorithm, ViewInfo};
 
 macro_rules! ids {
@@ -183,6 +185,9 @@ pub struct TableInfo {
     /// The partitioning. Without it, rows are stored under the table's own ID.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub partitioning: Option<Partitioning>,
+    /// The rule by which rows expire.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub ttl: Option<TtlInfo>,
     pub next_column_id: ColumnId,
     pub next_index_id: IndexId,
     /// Milliseconds since the Unix epoch.
@@ -252,6 +257,7 @@ impl TableInfo {
             options: Vec::new(),
             view: None,
             partitioning: None,
+            ttl: None,
             next_column_id: ColumnId(1),
             next_index_id: IndexId(1),
             create_time_ms: 0,

@@ -4,7 +4,7 @@ use rutile_error::Result;
 
 use crate::ast::{
     AlterAction, AlterTable, BindingAction, ColumnPosition, DropDatabase, DropIndex, DropTable, KeyKind,
-    ProgramKind, Statement, TableConstraint, ViewAction, ViewOptions,
+    ProgramKind, Statement, TableConstraint, TableOption, ViewAction, ViewOptions,
 };
 use crate::grammar::cursor::Parser;
 use crate::lexer::Tok;
@@ -59,7 +59,9 @@ impl Parser<'_> {
                 if self.at_table_option() && !self.is_kw("INDEX") {
                     continue;
                 }
-                if self.is_kw("PARTITION") || (self.is_kw("REMOVE") && self.next_is("PARTITIONING")) {
+                if self.is_kw("PARTITION")
+                    || (self.is_kw("REMOVE") && (self.next_is("PARTITIONING") || self.next_is("TTL")))
+                {
                     continue;
                 }
                 if !self.eat(Tok::Comma) {
@@ -122,6 +124,9 @@ impl Parser<'_> {
     }
 
     fn alter_action(&mut self) -> Result<AlterAction> {
+        if self.eat_kws(&["REMOVE", "TTL"]) {
+            return Ok(AlterAction::Option(TableOption::RemoveTtl));
+        }
         match self.eat_any(&[
             "ADD",
             "DROP",

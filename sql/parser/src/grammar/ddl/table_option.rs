@@ -2,7 +2,7 @@
 
 use rutile_error::Result;
 
-use crate::ast::TableOption;
+use crate::ast::{IntervalUnit, TableOption};
 use crate::grammar::cursor::Parser;
 use crate::lexer::Tok;
 
@@ -65,6 +65,9 @@ impl Parser<'_> {
             "SECONDARY_ENGINE",
             "STORAGE",
             "START",
+            "TTL",
+            "TTL_ENABLE",
+            "TTL_JOB_INTERVAL",
         ];
         self.is_any(OPTIONS)
     }
@@ -106,6 +109,16 @@ impl Parser<'_> {
             "AUTO_INCREMENT" => TableOption::AutoIncrement(self.unsigned()?),
             "AUTO_ID_CACHE" => TableOption::Other { name, value: self.unsigned()?.to_string() },
             "COMMENT" => TableOption::Comment(self.catalog_string()?),
+            "TTL" => self.ttl()?,
+            "TTL_ENABLE" => {
+                let offset = self.tok.start;
+                match self.string()?.to_ascii_uppercase().as_str() {
+                    "ON" => TableOption::TtlEnable(true),
+                    "OFF" => TableOption::TtlEnable(false),
+                    _ => return Err(self.error_at(offset)),
+                }
+            }
+            "TTL_JOB_INTERVAL" => TableOption::TtlJobInterval(self.string()?),
             "ROW_FORMAT" => {
                 let formats = ["DEFAULT", "DYNAMIC", "FIXED", "COMPRESSED", "REDUNDANT", "COMPACT"];
                 let format = self.eat_any(&formats).ok_or_else(|| self.error())?;
@@ -143,5 +156,19 @@ impl Parser<'_> {
                 TableOption::Other { name, value: self.text_from(start) }
             }
         }))
+    }
+
+    /// `column + INTERVAL number unit`
+    fn ttl(&mut self) -> Result<TableOption> {
+        let column = self.ident()?;
+        self.expect(Tok::Plus)?;
+        self.expect_kw("INTERVAL")?;
+        let offset = self.tok.start;
+        let value = u32::try_from(self.unsigned()?).map_err(|_| self.error_at(offset))?;
+        let unit = self.interval_unit()?;
+        if unit == IntervalUnit::Microsecond || unit.fields().is_some() {
+            return self.unsupported(&format!("TTL in {}", unit.name()));
+        }
+        Ok(TableOption::Ttl { column, value, unit })
     }
 }
