@@ -154,6 +154,14 @@ pub enum Error {
     /// The transaction was already committed or rolled back, which is a bug in the caller.
     #[error("the transaction has ended")]
     TransactionEnded,
+    /// A spill file could not be written or read. After a failed read, a transaction can only be rolled back.
+    #[error("spill file: {message}")]
+    Spill {
+        /// The I/O error.
+        message: String,
+        /// Whether the quota of spill files or their disk is full.
+        is_full: bool,
+    },
     /// A raw request failed in the store.
     #[error("raw: {0}")]
     Raw(String),
@@ -262,7 +270,11 @@ impl From<Error> for rutile_error::Error {
             Error::LateCommit { commit_ts, resolved_ts } => {
                 Self::LateCommit { commit_ts: commit_ts.0, resolved_ts: resolved_ts.0 }
             }
+            Error::Spill { is_full: true, .. } => {
+                Self::RecordFileFull { table: "temporary files; see spill-limit".to_owned() }
+            }
             Error::TransactionEnded
+            | Error::Spill { .. }
             | Error::Raw(_)
             | Error::Coprocessor(_)
             | Error::ChangeFeed(_)

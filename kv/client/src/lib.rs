@@ -3,7 +3,7 @@
 //!
 //! Each layer imports only the layers listed before it:
 //!
-//! 1. `transport` (traits), `grpc` (most requests share one stream per store), `error` and `random`
+//! 1. `transport` (traits), `grpc` (most requests share one stream per store), `error`, `random` and `spill` (maps on local disk)
 //! 2. `pd_client`, `tso` (timestamp batching) and `liveness` (leases)
 //! 3. `region_cache`, `read_from`, `sender` (retries on region errors), `batch` and `backoff`
 //! 4. `txn` (transactions, snapshots and lock resolution) and `raw`
@@ -36,6 +36,7 @@ pub mod raw;
 pub mod read_from;
 pub mod region_cache;
 pub mod sender;
+pub mod spill;
 pub mod transport;
 pub mod tso;
 pub mod txn;
