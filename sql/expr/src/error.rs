@@ -1,5 +1,7 @@
 //! Passes the errors of `rutile-error` through DataFusion.
 
+use std::io;
+
 use datafusion_common::DataFusionError;
 pub use rutile_error::{Error, Result};
 
@@ -16,6 +18,9 @@ pub fn from_datafusion(error: DataFusionError) -> Error {
     while let Some(inner) = cause {
         if let Some(sql_error) = inner.downcast_ref::<Error>() {
             return sql_error.clone();
+        }
+        if inner.downcast_ref::<io::Error>().is_some_and(rutile_base::spill::is_full) {
+            return Error::spill(io::ErrorKind::StorageFull.into());
         }
         cause = inner.source();
     }

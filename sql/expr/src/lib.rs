@@ -29,6 +29,7 @@ pub mod operator;
 pub mod physical;
 pub mod result_metadata;
 pub mod row;
+mod spill;
 pub mod sql_mode;
 pub mod stage;
 pub mod store_plan;

@@ -27,6 +27,7 @@ use parking_lot::Mutex;
 
 use crate::error::{Result, from_datafusion, to_datafusion};
 use crate::memory_pool::StatementPool;
+use crate::spill;
 use rutile_base::MemoryTracker;
 
 /// Maximum number of rows per batch.
@@ -97,7 +98,8 @@ pub fn sort_context(memory: &Arc<MemoryTracker>) -> Arc<TaskContext> {
 fn context_with_pool(memory: &Arc<MemoryTracker>, is_for_sort: bool, batch_rows: usize) -> Arc<TaskContext> {
     static CONFIG: LazyLock<SessionConfig> =
         LazyLock::new(|| SessionConfig::new().with_batch_size(BATCH_ROWS_MAX).with_target_partitions(1));
-    static RUNTIME: LazyLock<RuntimeEnv> = LazyLock::new(RuntimeEnv::default);
+    static RUNTIME: LazyLock<RuntimeEnv> =
+        LazyLock::new(|| RuntimeEnv { disk_manager: spill::disk_manager(), ..RuntimeEnv::default() });
     let pool = Arc::new(StatementPool { memory: Arc::clone(memory), is_for_sort });
     // Memory that a sort reserves for merging its spill files.
     let merge_reservation_bytes = memory.quota_bytes() / 8;

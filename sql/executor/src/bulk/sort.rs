@@ -4,13 +4,11 @@
 use std::cmp::Ordering;
 use std::collections::BinaryHeap;
 use std::collections::binary_heap::PeekMut;
-use std::fs::File;
 use std::io::{BufWriter, ErrorKind, Write};
-use std::os::unix::fs::FileExt;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
+use rutile_base::spill::SpillFile;
 use rutile_client::KvPair;
 
 use super::Priority;
@@ -45,10 +43,6 @@ pub struct Chunk {
     data: Bytes,
     slots: Arc<Vec<PairSlot>>,
     next: usize,
-}
-
-fn io_error(error: std::io::Error) -> Error {
-    Error::internal(format!("sorting on disk: {error}"))
 }
 
 /// Returns the abbreviated key: the 16 bytes after the common prefix, zero-padded.
@@ -152,39 +146,30 @@ impl Chunk {
     }
 }
 
-/// A sorted run in an unlinked temporary file, which is freed when the last clone is dropped. A clone
+/// A sorted run in a spill file, which is freed when the last clone is dropped. A clone
 /// continues from the same read position.
 #[derive(Clone)]
 pub struct Run {
-    file: Arc<File>,
+    file: Arc<SpillFile>,
     /// File offset of the next frame.
     offset: u64,
     frame: Bytes,
 }
 
 impl Run {
-    fn create() -> std::io::Result<File> {
-        static NEXT: AtomicU64 = AtomicU64::new(0);
-        let name = format!("rutile-sort-{}-{}", std::process::id(), NEXT.fetch_add(1, Relaxed));
-        let path = std::env::temp_dir().join(name);
-        let file = File::options().read(true).write(true).create_new(true).open(&path)?;
-        std::fs::remove_file(&path)?;
-        Ok(file)
-    }
-
     /// Writes the output of a merge to a new run.
     ///
     /// # Errors
     ///
-    /// Fails if the merge fails or the temporary file cannot be written.
+    /// Fails if the merge fails or the spill file cannot be written.
     pub fn write(merge: &mut MergeIterator, priority: Priority) -> Result<Run> {
-        let mut file = BufWriter::with_capacity(FRAME_BYTES, Run::create().map_err(io_error)?);
+        let mut file = BufWriter::with_capacity(FRAME_BYTES, SpillFile::create().map_err(Error::spill)?);
         let mut frame = BytesMut::with_capacity(FRAME_BYTES + (4 << 10));
         loop {
             let pair = merge.next()?;
             if frame.len() >= FRAME_BYTES || (pair.is_none() && !frame.is_empty()) {
                 let len = (frame.len() as u64).to_le_bytes();
-                file.write_all(&len).and_then(|()| file.write_all(&frame)).map_err(io_error)?;
+                file.write_all(&len).and_then(|()| file.write_all(&frame)).map_err(Error::spill)?;
                 frame.clear();
                 priority.throttle();
             }
@@ -194,7 +179,7 @@ impl Run {
                 frame.put_slice(bytes);
             }
         }
-        let file = file.into_inner().map_err(|e| io_error(e.into_error()))?;
+        let file = file.into_inner().map_err(|e| Error::spill(e.into_error()))?;
         Ok(Run { file: Arc::new(file), offset: 0, frame: Bytes::new() })
     }
 
@@ -203,10 +188,10 @@ impl Run {
             let mut len = [0; 8];
             match self.file.read_exact_at(&mut len, self.offset) {
                 Err(error) if error.kind() == ErrorKind::UnexpectedEof => return Ok(None),
-                result => result.map_err(io_error)?,
+                result => result.map_err(Error::spill)?,
             }
             let mut frame = vec![0; u64::from_le_bytes(len) as usize];
-            self.file.read_exact_at(&mut frame, self.offset + len.len() as u64).map_err(io_error)?;
+            self.file.read_exact_at(&mut frame, self.offset + len.len() as u64).map_err(Error::spill)?;
             self.offset += (len.len() + frame.len()) as u64;
             self.frame = frame.into();
         }

@@ -7,12 +7,11 @@
 //! The file ends only with the client's empty packet. A transfer that stops in any other way is an error, so a
 //! partial file is never committed.
 
-use std::fs::File;
 use std::io;
-use std::os::unix::fs::FileExt;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use rutile_base::spill::SpillFile;
 use tokio::sync::{Mutex, mpsc, oneshot};
 
 use rutile_error::{Error, Result};
@@ -21,8 +20,6 @@ use rutile_error::{Error, Result};
 const CHUNKS_MAX: usize = 8;
 /// Size at which the spool's buffer is moved to its temporary file, and the size of a replayed chunk.
 const BUFFER_BYTES: usize = 1 << 20;
-/// Maximum size of the temporary file. A larger file can be loaded, but not replayed.
-const SPOOL_BYTES_MAX: u64 = 16 << 30;
 
 /// The statement's end of the transfer. All attempts of a statement use clones of the same value.
 #[derive(Clone)]
@@ -129,10 +126,10 @@ impl Transfer {
     }
 }
 
-/// Bytes in an unlinked temporary file, followed by those in a buffer. Small inputs never reach the disk.
+/// Bytes in a spill file, followed by those in a buffer. Small inputs never reach the disk.
 #[derive(Default)]
 struct Spool {
-    file: Option<Arc<File>>,
+    file: Option<Arc<SpillFile>>,
     file_bytes: u64,
     buffer: Vec<u8>,
 }
@@ -143,17 +140,14 @@ impl Spool {
         if self.buffer.len() < BUFFER_BYTES {
             return Ok(());
         }
-        let (file, offset, buffer) = (self.file.take(), self.file_bytes, std::mem::take(&mut self.buffer));
+        let (file, buffer) = (self.file.take(), std::mem::take(&mut self.buffer));
         self.file_bytes += buffer.len() as u64;
-        if self.file_bytes > SPOOL_BYTES_MAX {
-            return Err(io::ErrorKind::FileTooLarge.into());
-        }
         let write = move || {
             let file = match file {
                 Some(file) => file,
-                None => Arc::new(tempfile::tempfile()?),
+                None => Arc::new(SpillFile::create()?),
             };
-            file.write_all_at(&buffer, offset).map(|()| file)
+            file.append(&buffer).map(|_| file)
         };
         self.file = Some(tokio::task::spawn_blocking(write).await??);
         Ok(())
