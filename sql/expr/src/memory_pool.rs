@@ -15,6 +15,18 @@ pub struct StatementPool {
     pub is_for_sort: bool,
 }
 
+impl StatementPool {
+    /// Returns whether an operator should spill to make room for others. One that has just spilled is below the minimum
+    /// share, so it can always go on.
+    fn exceeds_share(&self, reservation: &MemoryReservation, additional: usize) -> bool {
+        if !reservation.consumer().can_spill() || reservation.size() < self.memory.share_bytes_min() {
+            return false;
+        }
+        let (share, divisor) = (self.memory.share_bytes(), if self.is_for_sort { 3 } else { 2 });
+        share < self.memory.quota_bytes() && reservation.size().saturating_add(additional) > share / divisor
+    }
+}
+
 impl fmt::Display for StatementPool {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         self.memory.fmt(f)
@@ -39,7 +51,8 @@ impl MemoryPool for StatementPool {
         let is_buffering = self.is_for_sort && reservation.consumer().can_spill();
         // Operators use all the memory they can get before spilling, so leave headroom for computing their input.
         let fits = self.memory.used_bytes().saturating_add(additional) <= quota - quota / 4
-            && !(is_buffering && reservation.size().saturating_add(additional) > quota / 3);
+            && !(is_buffering && reservation.size().saturating_add(additional) > quota / 3)
+            && !self.exceeds_share(reservation, additional);
         match fits && self.memory.grow(additional).is_ok() {
             true => Ok(()),
             // Operators that can spill match on this error variant.
@@ -53,5 +66,29 @@ impl MemoryPool for StatementPool {
 
     fn memory_limit(&self) -> MemoryLimit {
         MemoryLimit::Finite(self.memory.quota_bytes())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use datafusion_execution::memory_pool::MemoryConsumer;
+    use rutile_base::MemoryBudget;
+
+    use super::*;
+
+    #[test]
+    fn operator_spills_at_its_share_of_a_contended_budget() {
+        let budget = MemoryBudget::new(512 << 20);
+        let memory = Arc::new(MemoryTracker::with_budget(&budget, 256 << 20));
+        let other = memory.sibling(usize::MAX);
+        let pool: Arc<dyn MemoryPool> = Arc::new(StatementPool { memory, is_for_sort: false });
+        let groups = MemoryConsumer::new("groups").with_can_spill(true).register(&pool);
+        groups.try_grow(100 << 20).unwrap();
+        groups.try_grow(50 << 20).unwrap();
+
+        other.force_grow(300 << 20);
+        assert!(matches!(groups.try_grow(1), Err(DataFusionError::ResourcesExhausted(_))));
+        groups.free();
+        groups.try_grow(50 << 20).unwrap();
     }
 }

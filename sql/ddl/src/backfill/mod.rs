@@ -173,7 +173,6 @@ impl<'a> IngestBackfill<'a> {
 
     /// Scans a row range and returns its sorted entries for each index.
     async fn gather(&self, rows: KeyRange, reservation: &mut Reservation) -> Result<Vec<Vec<SortedSource>>> {
-        let memory_max = MEMORY_BYTES_MAX.min(self.ctx.memory.quota_bytes() / 3);
         let mut sources: Vec<Vec<SortedSource>> = self.indexes.iter().map(|_| Vec::new()).collect();
         let threads = std::thread::available_parallelism().map_or(1, usize::from);
         let view = ReadView::from(self.snapshot.clone());
@@ -200,7 +199,7 @@ impl<'a> IngestBackfill<'a> {
             self.progress.add_rows_throttled(rows).await;
             reservation.grow(chunks.iter().map(Chunk::bytes).sum())?;
             sources.iter_mut().zip(chunks).for_each(|(all, chunk)| all.push(SortedSource::InMemory(chunk)));
-            if reservation.bytes() > memory_max {
+            if reservation.bytes() > MEMORY_BYTES_MAX.min(self.ctx.memory.share_bytes() / 3) {
                 for sorted in &mut sources {
                     spill(sorted, INDEX_PREFIX_LEN, Priority::Background).await?;
                 }

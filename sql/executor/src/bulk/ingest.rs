@@ -158,7 +158,7 @@ impl<'a> SstIngester<'a> {
         if self.in_order && self.reservation.bytes() >= GROUP_BYTES {
             return self.finish().await;
         }
-        if self.reservation.bytes() > MEMORY_BYTES_MAX.min(self.ctx.memory.quota_bytes() / 3) {
+        if self.reservation.bytes() > MEMORY_BYTES_MAX.min(self.ctx.memory.share_bytes() / 3) {
             spill(&mut self.pending, self.prefix_len, Priority::Background).await?;
             self.reservation.force_resize(0);
         }

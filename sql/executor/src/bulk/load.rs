@@ -234,7 +234,7 @@ impl BulkLoad {
     async fn add(&mut self, chunks: Vec<Chunk>) -> Result<()> {
         self.reservation.grow(chunks.iter().map(Chunk::bytes).sum())?;
         self.key_spaces.iter_mut().zip(chunks).for_each(|(space, chunk)| space.add(chunk));
-        if self.reservation.bytes() > MEMORY_BYTES_MAX.min(self.ctx.memory.quota_bytes() / 3) {
+        if self.reservation.bytes() > MEMORY_BYTES_MAX.min(self.ctx.memory.share_bytes() / 3) {
             for space in &mut self.key_spaces {
                 spill(&mut space.sorted, space.prefix_len, Priority::Foreground).await?;
             }

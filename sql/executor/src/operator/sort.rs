@@ -47,8 +47,9 @@ pub(crate) fn open(
             }
             Buffered::Large(rows) => {
                 let memory = &ctx.statement.memory;
+                let batch_bytes_max = (memory.quota_bytes() / 16).min(memory.share_bytes_min() / 4);
                 let (batches, task) =
-                    (split_batches(rows, memory.quota_bytes() / 16), datafusion::sort_context(memory));
+                    (split_batches(rows, batch_bytes_max), datafusion::sort_context(memory));
                 if bounds.is_some() {
                     // A TopN heap cannot spill to disk.
                     let fetch = fetch.filter(|fetch| *fetch <= HEAP_ROWS_MAX);

@@ -328,8 +328,8 @@ impl Grouper for HashGrouper {
             return Ok(None);
         }
         // A group may be emitted more than once in the partial phase, so flush early and leave half of the
-        // quota for expressions.
-        let fits = bytes <= self.groups.grouping.ctx.memory.quota_bytes() / 2;
+        // share for expressions.
+        let fits = bytes <= self.groups.grouping.ctx.memory.share_bytes() / 2;
         if fits && self.groups.memory.resize(bytes).is_ok() { Ok(None) } else { self.finish() }
     }
 

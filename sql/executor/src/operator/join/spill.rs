@@ -1,4 +1,4 @@
-//! Grace hash join, for build sides that exceed the statement's memory quota.
+//! Grace hash join, for build sides that exceed the statement's share of memory.
 //!
 //! Both sides are spilled to files, partitioned by a hash of the join keys, so that matching rows end up in
 //! the same partition. The partitions are then joined one at a time, each in memory or by partitioning it
@@ -32,7 +32,7 @@ const MEMORY_DIVISOR: usize = 3;
 /// Number of partitions per side.
 const PARTITIONS: usize = 32;
 /// Size of the strings at which the buffered rows of a partition are written, however few they are.
-const BUFFER_BYTES_MAX: usize = 1 << 20;
+const BUFFER_BYTES_MAX: usize = 256 << 10;
 /// Maximum size of a spill file. Each file is deleted once it has been read.
 const FILE_BYTES_MAX: usize = 64 << 20;
 /// Maximum depth of repartitioning. More levels would not help, as rows with the same key cannot be
@@ -50,9 +50,12 @@ pub(crate) fn run(
     let started = async move {
         let mut memory = ctx.statement.memory.reserve();
         let statement = &ctx.statement.memory;
-        let bytes_max = statement.quota_bytes().saturating_sub(statement.used_bytes()) / MEMORY_DIVISOR;
+        let used_before = statement.used_bytes();
+        let floor = statement.share_bytes_min().min(statement.quota_bytes().saturating_sub(used_before));
+        // The share is read for each batch, because it falls when other large statements start.
+        let bytes_max = || statement.share_bytes().saturating_sub(used_before).max(floor) / MEMORY_DIVISOR;
         let (mut counter, mut bytes, mut buffered) = (RecordBatchMemoryCounter::new(), 0, Vec::new());
-        while bytes <= bytes_max || depth == DEPTH_MAX {
+        while bytes <= bytes_max() || depth == DEPTH_MAX {
             let Some(batch) = build.next().await else {
                 drop(memory);
                 // An empty build side repeats no row. It may decide the result, and the probe side is then neither read nor locked.
@@ -68,8 +71,12 @@ pub(crate) fn run(
             };
             let batch = batch?;
             bytes += counter.count_batch(&batch);
-            memory.resize(bytes)?;
             buffered.push(batch);
+            if depth == DEPTH_MAX {
+                memory.resize(bytes)?;
+            } else if memory.resize(bytes).is_err() {
+                break;
+            }
         }
         let (build_plan, probe_plan) = join.build_and_probe();
         let keys = |is_build: bool| {
