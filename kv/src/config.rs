@@ -65,9 +65,9 @@ impl Default for CoprConfig {
     }
 }
 
-/// Returns the machine's memory size divided by `divisor`.
+/// Returns the memory limit of the process divided by `divisor`.
 fn share_of_memory(divisor: usize) -> ByteSize {
-    ByteSize::mib((rutile_base::system_memory::memory_bytes() / divisor) as u64 >> 20)
+    ByteSize::mib((rutile_base::memory::limit_bytes() / divisor) as u64 >> 20)
 }
 
 impl CoprConfig {
@@ -241,7 +241,7 @@ impl Default for GcConfig {
 impl Default for EngineConfig {
     fn default() -> Self {
         EngineConfig {
-            block_cache_size: share_of_memory(8).max(ByteSize::mib(256)),
+            block_cache_size: share_of_memory(8).max(ByteSize::mib(32)),
             // Memtable contents are replayed after a crash, so their size is capped on large machines.
             write_buffer_size: share_of_memory(512).clamp(ByteSize::mib(16), ByteSize::mib(128)),
             write_buffer_total: share_of_memory(128).clamp(ByteSize::mib(64), ByteSize::mib(512)),

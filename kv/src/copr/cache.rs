@@ -21,6 +21,7 @@ use arrow::array::{Array, BinaryArray};
 use bytes::Bytes;
 use dashmap::DashMap;
 use parking_lot::Mutex;
+use rutile_base::memory;
 use rutile_expr::store_plan::scan::{INDEX_ID_LEN, PREFIX_LEN, ScanSource, ScanSpec};
 use rutile_proto::codec;
 use rutile_proto::ids::{RegionId, Timestamp};
@@ -111,13 +112,15 @@ impl ColumnCache {
     /// Creates a cache of at most `bytes_max` bytes in memory that spills to `files`.
     #[must_use]
     pub fn new(bytes_max: usize, files: SpillFiles) -> Arc<ColumnCache> {
-        Arc::new(ColumnCache {
+        let cache = Arc::new(ColumnCache {
             bytes_max,
             bytes: AtomicUsize::new(0),
             files,
             parts: DashMap::new(),
             last_sweep: Mutex::new(Instant::now()),
-        })
+        });
+        memory::register_cache(Arc::<ColumnCache>::downgrade(&cache));
+        cache
     }
 
     /// Returns the memory usage in bytes.
@@ -172,7 +175,7 @@ impl ColumnCache {
 
     /// Returns whether `bytes` more fit in memory, evicting idle blocks if necessary.
     fn make_space(&self, bytes: usize) -> bool {
-        let fits = || self.used_bytes() + bytes <= self.bytes_max;
+        let fits = || self.used_bytes() + bytes <= memory::cache_bytes(self.bytes_max);
         if fits() {
             return true;
         }
@@ -193,6 +196,25 @@ impl ColumnCache {
             });
         }
         fits()
+    }
+}
+
+impl memory::Cache for ColumnCache {
+    fn trim(&self) {
+        let bytes_max = memory::cache_bytes(self.bytes_max);
+        for part in self.parts.iter() {
+            let mut state = part.state.lock();
+            let in_memory = state.blocks.iter().filter(|(_, cached)| !cached.block.keys.is_spilled());
+            let mut by_age: Vec<_> =
+                in_memory.map(|(start, cached)| (cached.last_used, start.clone())).collect();
+            by_age.sort_unstable();
+            for (_, start) in by_age {
+                if self.used_bytes() <= bytes_max {
+                    return;
+                }
+                self.bytes.fetch_sub(state.remove(&[start]), Ordering::Relaxed);
+            }
+        }
     }
 }
 

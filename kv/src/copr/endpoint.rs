@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use bytes::Bytes;
-use rutile_base::MemoryTracker;
+use rutile_base::{MemoryBudget, MemoryTracker};
 use rutile_expr::EvalContext;
 use rutile_expr::store_plan::{StoreStep, wire};
 use rutile_proto::ids::Timestamp;
@@ -114,7 +114,9 @@ impl Endpoint {
         let (desc, read_ts) = (plan.desc, options.ts);
         let cancel = CancelOnDrop(Arc::default());
         let quota_bytes = if memory_max_bytes == 0 { MEMORY_BYTES_MAX } else { memory_max_bytes };
-        let memory = Arc::new(MemoryTracker::with_quota(quota_bytes.min(MEMORY_BYTES_MAX) as usize));
+        let quota_bytes =
+            (quota_bytes.min(MEMORY_BYTES_MAX) as usize).min(rutile_base::memory::limit_bytes() / 4);
+        let memory = Arc::new(MemoryTracker::with_budget(MemoryBudget::process(), quota_bytes));
         let eval = Arc::new(EvalContext { memory, killed: Arc::clone(&cancel.0), ..eval });
         let spec = Arc::clone(&plan.scan);
         let input = ScanInput {

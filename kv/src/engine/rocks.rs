@@ -15,6 +15,7 @@ use rocksdb::{
     BlockBasedOptions, Cache, ColumnFamily, ColumnFamilyDescriptor, DB, DBCompressionType, FlushOptions,
     Options, Range, ReadOptions, ReadTier, SliceTransform, WriteOptions,
 };
+use rutile_base::memory;
 
 use super::compaction_filter::GcFilterFactory;
 use super::compaction_space::CompactionSpace;
@@ -35,6 +36,28 @@ const MEMTABLES_MAX: i32 = 4;
 const LEVEL_0_FILES_SLOWDOWN: i32 = 20;
 const PENDING_COMPACTION_BYTES_SLOWDOWN: usize = 64 << 30;
 
+/// The block cache, which shrinks under memory pressure.
+struct BlockCache {
+    cache: Cache,
+    full_bytes: usize,
+}
+
+impl BlockCache {
+    fn register(cache: &Cache, config: &EngineConfig) -> Arc<BlockCache> {
+        let full_bytes = config.block_cache_size.bytes() as usize;
+        let block_cache = Arc::new(BlockCache { cache: cache.clone(), full_bytes });
+        memory::register_cache(Arc::<BlockCache>::downgrade(&block_cache));
+        block_cache
+    }
+}
+
+impl memory::Cache for BlockCache {
+    fn trim(&self) {
+        // It keeps more than other caches, because it also holds the indexes and filters.
+        self.cache.clone().set_capacity(memory::cache_bytes(self.full_bytes).max(self.full_bytes / 4));
+    }
+}
+
 pub(super) struct Inner {
     pub(super) db: DB,
     pub(super) gc_filter: GcFilterFactory,
@@ -42,6 +65,7 @@ pub(super) struct Inner {
     pub(super) compaction_space: CompactionSpace,
     pub(super) deleted: DeletedRanges,
     pub(super) gaps: Gaps,
+    _block_cache: Arc<BlockCache>,
     dir: PathBuf,
     /// Number of flushes started by [`Engine::flush_shared`], and the lock that serializes them.
     flushes: (AtomicU64, Mutex<()>),
@@ -131,6 +155,7 @@ impl Engine {
             compaction_space,
             deleted: DeletedRanges::default(),
             gaps: Gaps::default(),
+            _block_cache: BlockCache::register(&cache, config),
             dir: dir.to_owned(),
             flushes: (AtomicU64::new(0), Mutex::new(())),
             failure: Mutex::new(None),

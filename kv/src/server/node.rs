@@ -247,6 +247,8 @@ impl StoreNode {
             // This sets the clock of raw TTLs.
             scheduler.timestamp().await?;
             scheduler.version_caches().set_bytes_max(config.version_cache_size.bytes() as usize);
+            let version_caches = Arc::downgrade(scheduler.version_caches());
+            rutile_base::memory::register_cache(version_caches);
             let files = SpillFiles::new(config.data_dir.clone(), config.copr.column_files_size.bytes());
             let columns = ColumnCache::new(config.copr.column_cache_size.bytes() as usize, files);
             let endpoint = copr::Endpoint::start(scheduler.clone(), config.copr.threads(), columns)

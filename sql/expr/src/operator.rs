@@ -75,7 +75,8 @@ pub(crate) fn take_within_quota(
 /// Returns the number of rows of up to `row_bytes` that fit in a batch.
 #[must_use]
 pub fn rows_per_batch(row_bytes: usize) -> usize {
-    (BATCH_BYTES_MAX / row_bytes.max(1)).clamp(1, BATCH_ROWS_MAX)
+    let bytes_max = BATCH_BYTES_MAX.min(rutile_base::memory::limit_bytes() / 64);
+    (bytes_max / row_bytes.max(1)).clamp(1, BATCH_ROWS_MAX)
 }
 
 /// Creates a task context like [`task_context`], whose operators produce batches of at most `rows`.

@@ -13,10 +13,11 @@ use bytes::Bytes;
 use prost::Message;
 use quick_cache::Weighter;
 use quick_cache::sync::Cache;
+use rutile_base::memory;
 use rutile_proto::coprocessor::{Request, Response};
 use rutile_proto::ids::{RegionId, Timestamp};
 
-const BYTES_MAX: u64 = 64 << 20;
+const BYTES_MAX: usize = 64 << 20;
 const REQUEST_BYTES_MAX: usize = 64 << 10;
 const RESPONSE_BYTES_MAX: usize = 256 << 10;
 /// Memory overhead of an entry beyond its data.
@@ -40,9 +41,13 @@ impl Weighter<CoprCacheKey, CacheEntry> for EntryWeighter {
 /// The coprocessor cache of a client.
 pub(crate) struct CoprCache(Cache<CoprCacheKey, CacheEntry, EntryWeighter>);
 
-impl Default for CoprCache {
-    fn default() -> Self {
-        CoprCache(Cache::with_weighter(1024, BYTES_MAX, EntryWeighter))
+fn capacity_bytes() -> u64 {
+    memory::cache_bytes(BYTES_MAX.min(memory::limit_bytes() / 64)) as u64
+}
+
+impl memory::Cache for CoprCache {
+    fn trim(&self) {
+        self.0.set_capacity(capacity_bytes());
     }
 }
 
@@ -52,6 +57,13 @@ pub(super) fn build_key(region: RegionId, request: &Request) -> Option<CoprCache
 }
 
 impl CoprCache {
+    /// Creates an empty cache, which shrinks under memory pressure.
+    pub(super) fn new() -> Arc<CoprCache> {
+        let cache = Arc::new(CoprCache(Cache::with_weighter(1024, capacity_bytes(), EntryWeighter)));
+        memory::register_cache(Arc::<CoprCache>::downgrade(&cache));
+        cache
+    }
+
     /// Returns a cached response that is valid at `ts`, provided that the region has not changed.
     pub(super) fn get(&self, key: &CoprCacheKey, ts: Timestamp) -> Option<Response> {
         self.0.get(key).filter(|entry| entry.0 <= ts).map(|entry| entry.1.clone())

@@ -79,7 +79,7 @@ impl TxnCore {
             active_ts: Arc::default(),
             page_limits: Arc::default(),
             safe_point_lease: Arc::default(),
-            copr_cache: Arc::default(),
+            copr_cache: copr_cache::CoprCache::new(),
             lock_waits: Arc::default(),
             private: None,
         }

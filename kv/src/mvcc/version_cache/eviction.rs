@@ -4,6 +4,7 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
+use rutile_base::memory;
 use rutile_proto::ids::RegionId;
 
 use super::{FILL_BYTES_MAX, VersionCache, VersionCaches};
@@ -43,6 +44,14 @@ impl VersionCaches {
                 }
             }
         }
+    }
+}
+
+impl memory::Cache for VersionCaches {
+    fn trim(&self) {
+        let bytes_max = memory::cache_bytes(self.full_bytes.load(Ordering::Relaxed));
+        self.quota.bytes_max.store(bytes_max, Ordering::Relaxed);
+        self.evict();
     }
 }
 

@@ -171,6 +171,8 @@ struct SharedQuota {
 pub struct VersionCaches {
     regions: DashMap<RegionId, Arc<VersionCache>, ahash::RandomState>,
     quota: Arc<SharedQuota>,
+    /// The quota without memory pressure.
+    full_bytes: AtomicUsize,
     /// The region and the encoded key at which eviction continues.
     clock_hand: Mutex<(RegionId, Vec<u8>)>,
 }
@@ -196,6 +198,7 @@ impl Drop for CacheFill<'_> {
 impl VersionCaches {
     /// Sets the memory quota in bytes. The initial quota is zero, which disables caching.
     pub fn set_bytes_max(&self, bytes: usize) {
+        self.full_bytes.store(bytes, Ordering::Relaxed);
         self.quota.bytes_max.store(bytes, Ordering::Relaxed);
     }
 

@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 use raft::eraftpb::Entry;
 
-/// Above this backlog, followers drop appends; their leaders resend them.
+/// Above this backlog, or less in a small process, followers drop appends; their leaders resend them.
 const BYTES_MAX: usize = 64 << 20;
 
 /// Total size of the committed entries queued for a store's apply threads. Cheap to clone.
@@ -36,7 +36,7 @@ impl Backlog {
 
     /// Returns whether the backlog exceeds its limit.
     pub(crate) fn is_full(&self) -> bool {
-        self.bytes() > BYTES_MAX
+        self.bytes() > BYTES_MAX.min(rutile_base::memory::limit_bytes() / 32)
     }
 }
 

@@ -3,6 +3,8 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use rutile_base::memory::{self, Pressure};
+
 use crate::config::RaftConfig;
 use crate::engine::{Engine, RaftLog};
 use crate::raftstore::context::StoreContext;
@@ -11,6 +13,8 @@ const INTERVAL: Duration = Duration::from_millis(250);
 /// The interval while the usable space could be used up within a few ordinary ones.
 const LOW_SPACE_INTERVAL: Duration = Duration::from_millis(50);
 const LOW_SPACE_BYTES: u64 = 2 << 30;
+/// The least write pressure while the process is short of memory.
+const LOW_MEMORY_WRITE_PRESSURE: f64 = 0.5;
 
 /// Refreshes the state periodically.
 pub(super) async fn run(ctx: Arc<StoreContext>) {
@@ -23,7 +27,8 @@ pub(super) async fn run(ctx: Arc<StoreContext>) {
         })
         .await;
         refresh(&ctx, start.elapsed());
-        ctx.throttle.set_pressure(ctx.engine.write_pressure());
+        let least = if memory::pressure() >= Pressure::Queue { LOW_MEMORY_WRITE_PRESSURE } else { 0.0 };
+        ctx.throttle.set_pressure(ctx.engine.write_pressure().max(least));
     }
 }
 

@@ -13,7 +13,7 @@ use std::sync::atomic::Ordering;
 
 use ahash::AHashMap;
 use prost::Message as _;
-use rutile_base::system_memory::memory_bytes;
+use rutile_base::memory;
 use rutile_proto::ids::RegionId;
 use rutile_proto::raft_serverpb::RaftApplyState;
 
@@ -27,7 +27,7 @@ use crate::raftstore::registry::RegionHandle;
 
 /// Upper bound of the log's default limit, because a store reads the whole log when it starts.
 const DEFAULT_SIZE_BYTES_MAX: u64 = 16 << 30;
-/// Memory that the machine must have for each entry. raft-engine's index then takes at most a twentieth of it.
+/// Memory that the process must have for each entry. raft-engine's index then takes at most a twentieth of it.
 const MEMORY_BYTES_PER_ENTRY: u64 = 2048;
 
 /// Runs log GC periodically.
@@ -137,7 +137,7 @@ fn unneeded_index(ctx: &StoreContext, handle: &RegionHandle) -> u64 {
 fn is_at_limit(ctx: &StoreContext) -> Result<bool> {
     let (configured, used) = (ctx.config.log_size_max.map(ByteSize::bytes), ctx.raft_log.used_size_bytes());
     Ok(used > size_limit(configured, disk::capacity_bytes(ctx), ctx.disk.usable_bytes(), used)
-        || ctx.raft_log.entry_count()? > memory_bytes() as u64 / MEMORY_BYTES_PER_ENTRY)
+        || ctx.raft_log.entry_count()? > memory::limit_bytes() as u64 / MEMORY_BYTES_PER_ENTRY)
 }
 
 /// Returns the size up to which a log of `used` bytes may grow, on a disk that has `usable` bytes above its reserve. That

@@ -25,7 +25,7 @@ use std::time::Instant;
 
 use dashmap::DashMap;
 use parking_lot::Mutex;
-use rutile_base::MemoryBudget;
+use rutile_base::{MemoryBudget, memory};
 use rutile_client::Client;
 use tokio_util::sync::CancellationToken;
 
@@ -182,6 +182,7 @@ impl Instance {
             drain: drain::Drain::default(),
             shutdown: CancellationToken::new(),
         });
+        memory::register_cache(Arc::<PlanCache>::downgrade(&instance.plan_cache));
         instance.register_handlers();
         instance.follow_stored_variables();
         instance

@@ -24,6 +24,7 @@ use std::sync::{Arc, Weak};
 use parking_lot::RwLock;
 use quick_cache::sync::{Cache, DefaultLifecycle};
 use quick_cache::{DefaultHashBuilder, OptionsBuilder, Weighter};
+use rutile_base::memory;
 
 use self::cached_plan::CachedPlan;
 use self::dependencies::Conditions;
@@ -40,7 +41,7 @@ use rutile_planner::binder::generic::ShapedText;
 use rutile_planner::plan::Plan;
 
 /// Maximum estimated memory of the cache.
-const CACHE_BYTES_MAX: u64 = 128 << 20;
+const CACHE_BYTES_MAX: usize = 128 << 20;
 const SHARDS: usize = 8;
 /// Maximum estimated memory of the plans of one entry, and of its syntax tree.
 const ENTRY_BYTES_MAX: usize = 6 << 20;
@@ -78,10 +79,20 @@ impl Weighter<Vec<u8>, (Arc<Entry>, usize)> for EntryWeighter {
     }
 }
 
+fn capacity_bytes() -> usize {
+    memory::cache_bytes(CACHE_BYTES_MAX.min(memory::limit_bytes() / 16))
+}
+
+impl memory::Cache for PlanCache {
+    fn trim(&self) {
+        self.entries.set_capacity(capacity_bytes() as u64);
+    }
+}
+
 impl Default for PlanCache {
     fn default() -> PlanCache {
         let mut options = OptionsBuilder::new();
-        options.shards(SHARDS).estimated_items_capacity(4096).weight_capacity(CACHE_BYTES_MAX);
+        options.shards(SHARDS).estimated_items_capacity(4096).weight_capacity(capacity_bytes() as u64);
         let options = options.build().expect("the capacities are set");
         let (hasher, lifecycle) = (DefaultHashBuilder::default(), DefaultLifecycle::default());
         PlanCache { entries: Cache::with_options(options, EntryWeighter, hasher, lifecycle) }
@@ -348,7 +359,7 @@ mod tests {
             let text = format!("SELECT c{number}{}", "x".repeat(30_000));
             Shape::scan(text.as_bytes(), options, b"", false).expect("a query has a shape")
         };
-        let fitting = CACHE_BYTES_MAX as usize / syntax_bytes(&shape(0));
+        let fitting = capacity_bytes() / syntax_bytes(&shape(0));
         let shapes: Vec<Shape> = (0..2 * fitting).map(shape).collect();
         for shape in &shapes {
             cache.add_text(shape, &statement, &Arc::default(), &[]);
