@@ -7,7 +7,7 @@ use tokio::net::{TcpListener, TcpSocket};
 use crate::error::{Error, Result};
 
 /// Maximum number of connections waiting to be accepted.
-const BACKLOG: u32 = 1024;
+const BACKLOG: u32 = 4096;
 
 /// A port that is bound but does not accept connections yet.
 pub struct Port {

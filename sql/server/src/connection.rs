@@ -100,6 +100,7 @@ impl From<PacketError> for ExchangeError {
     fn from(error: PacketError) -> Self {
         match error {
             PacketError::TooLarge { .. } => ExchangeError::Sql(Error::PacketTooLarge),
+            PacketError::OutOfMemory => ExchangeError::Sql(Error::MemoryQuotaExceeded),
             PacketError::OutOfOrder { .. } => ExchangeError::Sql(Error::PacketsOutOfOrder),
             PacketError::CorruptFrame => ExchangeError::Sql(Error::UncompressFailed),
             PacketError::Io(_) | PacketError::TimedOut => ExchangeError::Disconnected,
@@ -291,6 +292,10 @@ impl Conn {
         match error {
             ConnectionError::Packet(PacketError::TooLarge { .. }) => {
                 self.send_final_error(&Error::PacketTooLarge).await;
+                self.io.drain().await;
+            }
+            ConnectionError::Packet(PacketError::OutOfMemory) => {
+                self.send_final_error(&Error::MemoryQuotaExceeded).await;
                 self.io.drain().await;
             }
             ConnectionError::Packet(PacketError::OutOfOrder { .. }) => {

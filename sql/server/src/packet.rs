@@ -13,6 +13,7 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use bytes::{Buf, Bytes, BytesMut};
+use rutile_base::Reservation;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio_rustls::TlsAcceptor;
@@ -29,6 +30,10 @@ pub const OUT_BYTES_MAX: usize = 64 << 10;
 /// Larger buffers are freed after each command.
 const IDLE_BUFFER_BYTES_MAX: usize = 16 << 10;
 const READ_BYTES: usize = 4 << 10;
+/// Larger payloads are charged to the memory budget. Only a client that has logged in may send one.
+const UNCHARGED_BYTES_MAX: usize = 1 << 20;
+/// Interval at which a payload asks again for the memory that it was refused.
+const CHARGE_RETRY_INTERVAL: Duration = Duration::from_millis(50);
 /// Limits on the size and duration of draining a rejected packet before closing the connection.
 const DRAINED_BYTES_MAX: usize = 1 << 30;
 const DRAIN_TIME_MAX: Duration = Duration::from_secs(2);
@@ -45,6 +50,9 @@ pub enum PacketError {
         /// The limit in force.
         limit_bytes: usize,
     },
+    /// There was no memory for the packet within the timeout. Report the error, then close the connection.
+    #[error("no memory for the packet")]
+    OutOfMemory,
     /// The packet has the wrong sequence number. Report the error, then close the connection.
     #[error("packet with sequence {got} instead of {expected}")]
     OutOfOrder {
@@ -223,6 +231,8 @@ pub struct PacketIo {
     /// Present once compression has started.
     frames: Option<Box<Frames>>,
     input: BytesMut,
+    /// The charge for a large payload, which lasts until the next command.
+    input_memory: Option<Reservation>,
     out: Vec<u8>,
     /// Length of the prefix of `out` that an unfinished flush has sent.
     flushed: usize,
@@ -245,6 +255,7 @@ impl PacketIo {
             is_idle: false,
             frames: None,
             input: BytesMut::new(),
+            input_memory: None,
             out: Vec::new(),
             flushed: 0,
             sequence: 0,
@@ -284,6 +295,7 @@ impl PacketIo {
     /// Starts a new command: resets the sequence number and frees oversized buffers.
     pub fn begin_command(&mut self) {
         (self.sequence, self.is_idle) = (0, true);
+        self.input_memory = None;
         if self.out.capacity() > IDLE_BUFFER_BYTES_MAX {
             self.out = Vec::new();
         }
@@ -319,7 +331,7 @@ impl PacketIo {
     ///
     /// # Errors
     ///
-    /// Fails on an I/O error, an oversized payload, a wrong sequence number or a corrupt frame.
+    /// Fails on an I/O error, an oversized payload, a lack of memory, a wrong sequence number or a corrupt frame.
     pub async fn read(&mut self) -> Result<Bytes, PacketError> {
         let (first, mut more) = self.read_one(0).await?;
         if !more {
@@ -349,11 +361,29 @@ impl PacketIo {
         if received_bytes + length > self.payload_bytes_max {
             return Err(PacketError::TooLarge { limit_bytes: self.payload_bytes_max });
         }
+        if received_bytes + length > UNCHARGED_BYTES_MAX {
+            Box::pin(self.charge_input(received_bytes + length)).await?;
+        }
         self.input.advance(4);
         self.fill(length).await?;
         self.traffic.0 += 4 + length as u64;
         self.response_sequence = Some(self.sequence);
         Ok((self.input.split_to(length).freeze(), length == PACKET_PAYLOAD_BYTES_MAX))
+    }
+
+    /// Waits until the memory budget has room for a payload of `bytes`. Meanwhile TCP holds the client back.
+    async fn charge_input(&mut self, bytes: usize) -> Result<(), PacketError> {
+        let memory = self.input_memory.get_or_insert_with(Reservation::in_process);
+        let charged = async {
+            while memory.resize(bytes).is_err() {
+                tokio::time::sleep(CHARGE_RETRY_INTERVAL).await;
+            }
+            Ok(())
+        };
+        self.limits.run(self.limits.read_timeout, charged).await.map_err(|error| match error.kind() {
+            io::ErrorKind::TimedOut => PacketError::OutOfMemory,
+            _ => PacketError::Io(error),
+        })
     }
 
     /// Reads until `input` holds `bytes`.
