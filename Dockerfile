@@ -26,7 +26,8 @@ VOLUME /var/lib/rutile
 # MySQL protocol, HTTP status, placement driver (clients, members), store (gRPC, HTTP status).
 EXPOSE 4000 10080 2379 2380 20160 20180
 STOPSIGNAL SIGTERM
-# Spill files go to the volume. A killed process leaves some behind, so each start removes them.
+# The spill files of `rutile sql` and the playground of `rutile backup verify` go to the volume. A killed process can
+# leave files behind, so each start removes them.
 ENV TMPDIR=/var/lib/rutile/tmp
 ENTRYPOINT ["sh", "-c", "rm -rf /var/lib/rutile/tmp; mkdir -p /var/lib/rutile/tmp; exec rutile \"$@\"", "rutile"]
 CMD ["playground", "--sql-host", "0.0.0.0", "--data-dir", "/var/lib/rutile/data"]

@@ -30,7 +30,7 @@ fn main() -> ExitCode {
             return ExitCode::FAILURE;
         }
     };
-    memory::spawn_purge_thread();
+    memory::spawn_thread();
     supervisor::install();
     let result = rutile::run(cli, &runtime);
     supervisor::uninstall();

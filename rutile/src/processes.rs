@@ -9,7 +9,7 @@ use rutile_kv::pd_client::{GrpcPdClient, PdClient};
 use rutile_kv::server::node::{Failure, StoreNode};
 
 use crate::cli::{KvArgs, PdArgs, PlaygroundArgs, SqlArgs};
-use crate::config::{self, PlaygroundConfig};
+use crate::config::{self, PlaygroundConfig, Resources};
 use crate::error::Result;
 use crate::playground::{
     Playground, SqlServer, join_host_port, prepare_dir, restart_or_exit, root_password_notice, store_error,
@@ -24,11 +24,13 @@ use rutile_base::signals::StopSignals;
 ///
 /// Fails if the configuration is invalid, startup fails or a store fails.
 pub async fn playground(args: &PlaygroundArgs) -> Result<()> {
+    let resources = Resources::load(&args.common)?;
     let config = PlaygroundConfig::load(args)?;
     if args.common.print_config {
-        return config::print(&config);
+        return config::print(&resources, &config);
     }
     logging::init(&config.log_level)?;
+    resources.apply((!config.ephemeral).then_some(config.data_dir.as_path()));
     // `sql_host` needs no certificate, because the MySQL port has its own accounts and TLS.
     security::init_server_tls(&args.common, &[&join_host_port(&config.host, config.sql_port)])?;
     let mut signals = StopSignals::install()?;
@@ -52,11 +54,13 @@ pub async fn playground(args: &PlaygroundArgs) -> Result<()> {
 ///
 /// Fails if the configuration is invalid or startup fails.
 pub async fn pd(args: &PdArgs) -> Result<()> {
+    let resources = Resources::load(&args.common)?;
     let config = config::load_pd(args)?;
     if args.common.print_config {
-        return config::print(&config);
+        return config::print(&resources, &config);
     }
     logging::init(config::log_level(&args.common))?;
+    resources.apply(Some(&config.data_dir));
     let mut signals = StopSignals::install()?;
     security::init_server_tls(
         &args.common,
@@ -89,11 +93,13 @@ pub async fn pd(args: &PdArgs) -> Result<()> {
 ///
 /// Fails if the configuration is invalid, startup fails or the store fails.
 pub async fn kv(args: &KvArgs) -> Result<()> {
+    let resources = Resources::load(&args.common)?;
     let config = config::load_kv(args)?;
     if args.common.print_config {
-        return config::print(&config);
+        return config::print(&resources, &config);
     }
     logging::init(config::log_level(&args.common))?;
+    resources.apply(Some(&config.data_dir));
     let mut signals = StopSignals::install()?;
     security::init_server_tls(&args.common, &[&config.addr, &config.status_addr])?;
     prepare_dir(&config.data_dir)?;
@@ -154,11 +160,13 @@ async fn wait_for_pd<T, E: std::fmt::Display>(
 ///
 /// Fails if the configuration is invalid or startup fails.
 pub async fn sql(args: &SqlArgs) -> Result<()> {
+    let resources = Resources::load(&args.common)?;
     let mut config = config::load_sql(args)?;
     if args.common.print_config {
-        return config::print(&config);
+        return config::print(&resources, &config);
     }
     logging::init(config::log_level(&args.common))?;
+    resources.apply(None);
     let mut signals = StopSignals::install()?;
     security::init_server_tls(&args.common, &[&config.addr.to_string(), &config.status_addr.to_string()])?;
     let port = Port::claim(&config.addr.to_string(), "MySQL protocol", "--addr")?;

@@ -5,6 +5,7 @@ mod operate;
 use std::path::PathBuf;
 
 use clap::{Args, CommandFactory, Parser, Subcommand};
+use rutile_base::units::ByteSize;
 use rutile_import::args::ImportArgs;
 use rutile_proto::ids::{RegionId, StoreId};
 
@@ -78,6 +79,15 @@ pub struct CommonArgs {
     /// error, warn, info, debug, trace, or a filter like info,rutile_kv=debug.
     #[arg(long, value_name = "LEVEL")]
     pub log_level: Option<String>,
+    /// Memory of the whole process. Defaults to the size of the machine or container.
+    #[arg(long, value_name = "SIZE")]
+    pub memory_limit: Option<ByteSize>,
+    /// Total size of the spill files. Defaults to half of the free disk space.
+    #[arg(long, value_name = "SIZE")]
+    pub spill_limit: Option<ByteSize>,
+    /// Directory of the spill files. Defaults to tmp in the data directory, or else to TMPDIR or /var/tmp.
+    #[arg(long, value_name = "DIR")]
+    pub spill_dir: Option<PathBuf>,
     /// Directory with this machine's certificates, from `rutile cert node`. Defaults to RUTILE_CERTS.
     #[arg(long, value_name = "DIR")]
     pub certs: Option<PathBuf>,

@@ -1,12 +1,14 @@
 //! Configuration loading for every process. Flags override TOML files, and unknown keys are rejected.
 
 mod old_keys;
+mod resources;
 
 use std::path::{Path, PathBuf};
 
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
+pub use self::resources::Resources;
 use crate::cli::{CommonArgs, KvArgs, PdArgs, PlaygroundArgs, SqlArgs, StartArgs};
 use crate::error::{Error, Result};
 use crate::ports;
@@ -285,6 +287,7 @@ pub fn load_sql(args: &SqlArgs) -> Result<rutile_engine::config::Config> {
 }
 
 /// Reads a TOML file whose top level stands for the table `root` of a node's file. Returns the defaults if there is no path.
+/// The keys of [`Resources`] are skipped.
 ///
 /// # Errors
 ///
@@ -295,6 +298,7 @@ pub fn read<T: DeserializeOwned + Default>(path: Option<&Path>, root: &str) -> R
     let text = std::fs::read_to_string(path).map_err(|e| fail(e.to_string()))?;
     let parsed = match text.parse::<toml::Table>() {
         Ok(mut table) => {
+            let resource_keys = resources::KEYS.into_iter().filter_map(|key| table.remove(key)).count();
             let removed = old_keys::remove(&mut table, root);
             for key in &removed {
                 // Logging starts only once the configuration is known.
@@ -303,7 +307,10 @@ pub fn read<T: DeserializeOwned + Default>(path: Option<&Path>, root: &str) -> R
                     path.display()
                 );
             }
-            match old_keys::rename(&mut table, root).map_err(fail)? || !removed.is_empty() {
+            match old_keys::rename(&mut table, root).map_err(fail)?
+                || !removed.is_empty()
+                || resource_keys > 0
+            {
                 // The line numbers of the rewritten text are not those of the file.
                 true => return toml::from_str(&table.to_string()).map_err(|e| fail(e.message().to_string())),
                 false => toml::from_str(&text),
@@ -323,9 +330,10 @@ pub fn read<T: DeserializeOwned + Default>(path: Option<&Path>, root: &str) -> R
 /// # Errors
 ///
 /// Fails with `Config` if it cannot be serialized.
-pub fn print<T: Serialize>(config: &T) -> Result<()> {
-    let text = toml::to_string(config).map_err(|e| Error::Config(e.to_string()))?;
-    print!("{text}");
+pub fn print<T: Serialize>(resources: &Resources, config: &T) -> Result<()> {
+    for text in [toml::to_string(resources), toml::to_string(config)] {
+        print!("{}", text.map_err(|e| Error::Config(e.to_string()))?);
+    }
     Ok(())
 }
 

@@ -25,7 +25,7 @@ use tokio::task::JoinHandle;
 use self::address::NodeAddresses;
 use self::pd_client::NodePdClient;
 use crate::cli::StartArgs;
-use crate::config::{self, NodeConfig};
+use crate::config::{self, NodeConfig, Resources};
 use crate::error::{Error, Result};
 use crate::local_transport::{LocalTransport, RequestCounts};
 use crate::playground::{self, SqlServer, join_host_port, root_password_notice, store_error};
@@ -44,11 +44,13 @@ const REPORTED_REGIONS_MAX: usize = 1024;
 ///
 /// Fails if the configuration is invalid, startup fails, the store fails or the node has been removed before.
 pub async fn run(args: &StartArgs) -> Result<()> {
+    let resources = Resources::load(&args.common)?;
     let config = NodeConfig::load(args)?;
     if args.common.print_config {
-        return config::print(&config);
+        return config::print(&resources, &config);
     }
     logging::init(&config.log_level)?;
+    resources.apply(Some(&config.data_dir));
     let addresses = NodeAddresses::resolve(&config)?;
     security::init_server_tls(&args.common, &[&join_host_port(&addresses.host, config.pd_port)])?;
     security::check_advertised_host(&addresses.advertised_host)?;

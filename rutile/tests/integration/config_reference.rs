@@ -20,6 +20,9 @@ are errors. `--print-config` prints the effective configuration. The file of a p
 the settings of its servers in the tables `[pd]`, `[kv]` and `[sql]`. Durations are written like `\"500ms\"` or `\"10m\"`, and
 sizes like `\"64MiB\"`. The [earlier names](../rutile/src/config/old_keys.rs) of keys are accepted too.
 Keys that have been removed are ignored with a warning.
+
+Every file can also have the top-level keys `memory-limit`, `spill-limit` and `spill-dir`, which equal the flags of those
+names. See [Memory limits](operations/tuning.md#memory-limits).
 ";
 
 fn repository() -> PathBuf {

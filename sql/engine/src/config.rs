@@ -22,7 +22,7 @@ pub struct Config {
     /// Memory quota of one statement, the default of `rutile_mem_quota_query`. Capped at half of the total
     /// quota.
     pub memory_quota_query: ByteSize,
-    /// Memory quota of all statements together. 0B means half of the machine's or container's memory.
+    /// Memory quota of all statements together. 0B means half of `memory-limit`. Capped at three quarters of it.
     pub memory_quota_total: ByteSize,
     /// Time for which a server keeps accepting connections after SIGTERM while `/ready` fails. It is
     /// skipped if no client is connected and no load balancer checks `/ready`.
@@ -192,9 +192,10 @@ impl Config {
     /// Returns the memory quota of all statements together.
     #[must_use]
     pub fn memory_limit_bytes(&self) -> usize {
+        let process_bytes = rutile_base::memory::limit_bytes();
         match self.memory_quota_total.bytes() as usize {
-            0 => (rutile_base::system_memory::memory_bytes() / 2).max(MEMORY_TOTAL_BYTES_MIN),
-            bytes => bytes,
+            0 => process_bytes / 2,
+            bytes => bytes.min(process_bytes / 4 * 3),
         }
     }
 

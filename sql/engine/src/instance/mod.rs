@@ -25,7 +25,7 @@ use std::time::Instant;
 
 use dashmap::DashMap;
 use parking_lot::Mutex;
-use rutile_base::{MemoryBudget, memory};
+use rutile_base::{MemoryBudget, memory, spill, system_memory};
 use rutile_client::Client;
 use tokio_util::sync::CancellationToken;
 
@@ -153,6 +153,9 @@ impl Instance {
     pub fn new(config: Config, client: Client, catalog: Arc<Catalog>) -> Arc<Instance> {
         let globals = Globals::new(&config, &catalog);
         let statistics = Arc::<Statistics>::default();
+        // The budget of the process makes room for a `memory-quota-total` above the default.
+        let process = MemoryBudget::process();
+        process.set_limit_bytes(process.limit_bytes().max(config.memory_limit_bytes()));
         let instance = Arc::new(Instance {
             rsa_key: RsaKey::new(client.clone()),
             failed_logins: FailedLogins::new(&catalog),
@@ -165,7 +168,7 @@ impl Instance {
             statistics,
             plan_cache: Arc::default(),
             audit: AuditLog::new(config.audit_log_file.clone()),
-            memory: MemoryBudget::new(config.memory_limit_bytes()),
+            memory: MemoryBudget::child(process, config.memory_limit_bytes()),
             config,
             account_limiter: Arc::default(),
             statements: Arc::default(),
@@ -380,9 +383,13 @@ impl Instance {
             ("Max_used_connections", get(&counters.connections_max)),
             ("Prepared_stmt_count", get(&counters.prepared)),
             ("Rutile_memory_limit_bytes", self.memory.limit_bytes() as u64),
+            ("Rutile_memory_pressure", memory::pressure() as u64),
+            ("Rutile_memory_process_limit_bytes", memory::limit_bytes() as u64),
+            ("Rutile_memory_resident_bytes", system_memory::resident_bytes() as u64),
             ("Rutile_memory_used_bytes", self.memory.used_bytes() as u64),
             ("Rutile_plans_kept", get(&self.baselines.rejected)),
             ("Rutile_plans_replaced", get(&self.baselines.replaced)),
+            ("Rutile_spill_bytes", spill::used_bytes()),
             ("Rutile_statement_retries", get(&counters.retries)),
             ("Slow_queries", get(&self.slow_log.queries)),
             ("Threads_connected", self.connections.len() as u64),

@@ -428,9 +428,68 @@ async fn server_recovers_after_schema_lease_expires() -> Result<()> {
 
 /// Returns the resident memory of a process, in MiB.
 fn resident_mib(pid: u32) -> Result<u64> {
+    status_mib(pid, "VmRSS:")
+}
+
+/// Returns a size that the kernel reports for a process, in MiB.
+fn status_mib(pid: u32, field: &str) -> Result<u64> {
     let status = std::fs::read_to_string(format!("/proc/{pid}/status"))?;
-    let line = status.lines().find_map(|line| line.strip_prefix("VmRSS:")?.trim().strip_suffix(" kB"));
+    let line = status.lines().find_map(|line| line.strip_prefix(field)?.trim().strip_suffix(" kB"));
     Ok(line.unwrap_or_default().parse::<u64>()? >> 10)
+}
+
+async fn status_value(conn: &mut Conn, name: &str) -> Result<u64> {
+    let row: Option<(String, u64)> = conn.query_first(format!("SHOW STATUS LIKE '{name}'")).await?;
+    Ok(row.expect("a status variable").1)
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn exceeding_spill_limit_fails_only_that_statement() -> Result<()> {
+    let _permit = Permit::acquire(Weight::CpuHeavy);
+    let mut db = Playground::start()?;
+    fill(&mut db.connect("").await?).await?;
+    let dir = db.data_dir().with_file_name("spill");
+    let flags = ["--spill-limit", "1MiB", "--spill-dir", dir.to_str().expect("a name in UTF-8")];
+    let server = SqlServer::start_with(&db, &flags)?;
+    let mut conn = rutile_tests::process::connect(server.port, "").await?;
+    conn.query_drop("SET rutile_mem_quota_query = 8000000").await?;
+    let joined = "SELECT COUNT(*) FROM b.t x JOIN b.t y ON CONCAT(x.c, x.a) = CONCAT(y.c, y.a)";
+    let code = error_code(&mut conn, joined).await?;
+    ensure!(code == 1114, "error {code}");
+    ensure!(std::fs::read_dir(&dir)?.next().is_none(), "spill files have names");
+    conn.query_drop("SET rutile_mem_quota_query = DEFAULT").await?;
+    ensure!(query_value(&mut conn, joined).await? == text("131072"));
+    until_async("the spill files are gone", async || {
+        Ok(status_value(&mut conn, "Rutile_spill_bytes").await? == 0)
+    })
+    .await?;
+    drop((conn, server));
+    db.stop()
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn memory_limit_bounds_the_process() -> Result<()> {
+    let _permit = Permit::acquire(Weight::CpuHeavy);
+    let mut db = Playground::start_configured("memory-limit = '1GiB'\n")?;
+    let mut conn = db.connect("").await?;
+    ensure!(status_value(&mut conn, "Rutile_memory_process_limit_bytes").await? == 1 << 30);
+    conn.query_drop("CREATE DATABASE b; CREATE TABLE b.t (a INT PRIMARY KEY)").await?;
+    // Together the sessions ask for more than the limit. Short writes go on meanwhile.
+    let (mut sessions, mut refused) = (Vec::new(), 0);
+    for row in 0..60 {
+        let mut session = db.connect("").await?;
+        match error_code(&mut session, "SET @v = REPEAT(REPEAT('x', 1000), 20000)").await? {
+            0 => sessions.push(session),
+            OUT_OF_MEMORY | 8176 => refused += 1,
+            code => bail!("error {code}"),
+        }
+        conn.query_drop(format!("INSERT INTO b.t VALUES ({row})")).await?;
+    }
+    ensure!(refused > 0 && !sessions.is_empty(), "{refused} sessions were refused");
+    let peak = status_mib(db.pid().expect("it is running"), "VmHWM:")?;
+    ensure!(peak < 922, "{peak} MiB were resident");
+    drop((conn, sessions));
+    db.stop()
 }
 
 /// Maximum-size rows are held only once or twice while they are streamed, and their memory is released

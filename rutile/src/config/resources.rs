@@ -1,0 +1,107 @@
+//! The settings that belong to the process as a whole, whatever roles it runs: its memory limit and its spill files.
+//!
+//! The defaults of other settings derive from the memory limit, so these are read before the rest of the file.
+
+use std::path::{Path, PathBuf};
+
+use rutile_base::units::ByteSize;
+use rutile_base::{memory, spill, system_memory};
+use serde::{Deserialize, Serialize};
+
+use super::set_option;
+use crate::cli::CommonArgs;
+use crate::error::{Error, Result};
+
+/// The keys of [`Resources`], at the top level of every kind of file.
+pub(super) const KEYS: [&str; 3] = ["memory-limit", "spill-limit", "spill-dir"];
+/// Below this limit, the executable and the fixed buffers would leave no memory for work.
+const MEMORY_LIMIT_MIN: ByteSize = ByteSize::mib(512);
+
+/// The limits of a server process. The flags of the same names describe them.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default, rename_all = "kebab-case")]
+pub struct Resources {
+    memory_limit: Option<ByteSize>,
+    spill_limit: Option<ByteSize>,
+    spill_dir: Option<PathBuf>,
+}
+
+impl Resources {
+    /// Loads the settings from a file and flags, and sets the memory limit of the process. Call it before loading the
+    /// rest of the configuration.
+    ///
+    /// # Errors
+    ///
+    /// Fails with `Config` if a value is invalid.
+    pub fn load(args: &CommonArgs) -> Result<Resources> {
+        let resources = Resources::parse(args)?;
+        if let Some(limit) = resources.memory_limit {
+            let available = ByteSize(system_memory::memory_bytes() as u64);
+            if limit > available {
+                // Logging starts only once the configuration is known.
+                eprintln!("rutile: warning: memory-limit is lowered to the size of the machine or container");
+            }
+            memory::set_limit_bytes(limit.min(available).bytes() as usize);
+        }
+        Ok(resources)
+    }
+
+    fn parse(args: &CommonArgs) -> Result<Resources> {
+        let mut resources = Resources::default();
+        // A file that cannot be read, or is not TOML, is reported when the rest of it is loaded.
+        if let Some(path) = &args.config
+            && let Ok(text) = std::fs::read_to_string(path)
+            && text.parse::<toml::Table>().is_ok()
+        {
+            resources = toml::from_str(&text).map_err(|error| {
+                Error::Config(format!("configuration file {}: {}", path.display(), error.message()))
+            })?;
+        }
+        set_option(&mut resources.memory_limit, &args.memory_limit);
+        set_option(&mut resources.spill_limit, &args.spill_limit);
+        set_option(&mut resources.spill_dir, &args.spill_dir);
+        if resources.memory_limit.is_some_and(|limit| limit < MEMORY_LIMIT_MIN) {
+            return Err(Error::Config(format!("memory-limit must be at least {MEMORY_LIMIT_MIN}")));
+        }
+        Ok(resources)
+    }
+
+    /// Places the spill files, and starts to enforce the memory limit.
+    pub fn apply(&self, data_dir: Option<&Path>) {
+        let dir = self.spill_dir.clone().or_else(|| data_dir.map(|dir| dir.join("tmp")));
+        spill::configure(dir.unwrap_or_else(system_spill_dir), self.spill_limit.map(ByteSize::bytes));
+        crate::memory::enable_monitor();
+    }
+}
+
+/// Returns the spill directory of a process without a data directory. `/tmp` comes last, because it is often in memory.
+fn system_spill_dir() -> PathBuf {
+    let on_disk = Path::new("/var/tmp");
+    if std::env::var_os("TMPDIR").is_none() && tempfile::tempfile_in(on_disk).is_ok() {
+        return on_disk.to_owned();
+    }
+    std::env::temp_dir()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::config::{NodeConfig, read};
+
+    #[test]
+    fn resources_are_set_at_the_top_of_any_file_or_by_flags() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("rutile.toml");
+        let text = "memory-limit = '2GiB'\nspill-limit = '1GiB'\nspill-dir = '/a'\ndata-dir = '/b'\n";
+        std::fs::write(&path, text).unwrap();
+        assert_eq!(read::<NodeConfig>(Some(&path), "").unwrap().data_dir, Path::new("/b"));
+        assert_eq!(read::<rutile_kv::Config>(Some(&path), "kv").unwrap().data_dir, Path::new("/b"));
+
+        let mut args = CommonArgs { config: Some(path), ..CommonArgs::default() };
+        args.spill_limit = Some(ByteSize::mib(5));
+        let printed = toml::to_string(&Resources::parse(&args).unwrap()).unwrap();
+        assert_eq!(printed, "memory-limit = \"2GiB\"\nspill-limit = \"5MiB\"\nspill-dir = \"/a\"\n");
+        args.memory_limit = Some(ByteSize::mib(100));
+        assert!(Resources::parse(&args).unwrap_err().to_string().contains("at least 512MiB"));
+    }
+}
