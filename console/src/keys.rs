@@ -36,10 +36,7 @@ pub fn name(owner: KeyOwner, schema: &InfoSchema) -> String {
     let KeyOwner::Table(id, index) = owner else {
         return if owner == KeyOwner::Catalog { "the catalog" } else { "keys of other clients" }.to_owned();
     };
-    let direct = schema.table_by_id(id).map(|(database, table)| (database, table));
-    let Some((database, table)) =
-        direct.or_else(|| schema.all_tables().find(|(_, table)| table.physical_by_id(id).is_some()))
-    else {
+    let Some((database, table)) = schema.owner_of(id) else {
         return format!("table {id}, not in use");
     };
     let partition = table

@@ -14,7 +14,8 @@ use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
 use super::model::{
-    CatalogChange, IndexId, IndexInfo, InfoSchema, SchemaState, TableChange, TableId, TableInfo, TableKind,
+    CatalogChange, IndexId, IndexInfo, InfoSchema, SchemaState, TableChange, TableId, TableInfo, TableKey,
+    TableKind,
 };
 
 /// Version counter for private snapshots. Versions are negative, so plans built on them are never reused
@@ -342,12 +343,18 @@ impl TransactionSchema {
     pub fn before_bulk_loads(&self, view: &InfoSchema) -> Option<Arc<InfoSchema>> {
         let touched = self.touched.tables.lock();
         let mut changes = Vec::new();
-        for (database, table) in view.all_tables() {
+        for (database, table) in view.tables_changed_since(self.snapshot_schema.version()) {
             let Some(original_id) = table.original_id else { continue };
             if self.snapshot_schema.table_by_id(table.id).is_some() || !needs_lock(table, &touched) {
                 continue;
             }
-            let mut earlier = self.snapshot_schema.all_tables().map(|(_, earlier)| earlier);
+            let loaded = self.snapshot_schema.tables_with(TableKey::Original(original_id));
+            let mut earlier = self
+                .snapshot_schema
+                .table_by_id(original_id)
+                .into_iter()
+                .chain(loaded)
+                .map(|(_, earlier)| earlier);
             if let Some(earlier) =
                 earlier.find(|earlier| earlier.original_id.unwrap_or(earlier.id) == original_id)
                 && earlier.columns == table.columns
@@ -364,14 +371,17 @@ impl TransactionSchema {
     fn overlay(&self, current: &Arc<InfoSchema>) -> Arc<InfoSchema> {
         let touched = self.touched.tables.lock();
         let mut changes = Vec::new();
-        for (database, table) in current.all_tables() {
-            if let Some(used) = touched.iter().find(|used| used.id == table.id) {
-                if used.version != table.version {
-                    changes.push(CatalogChange::PutTable(database.id, Arc::clone(used)));
-                }
-            } else if table.version > self.snapshot_schema.version() {
+        for (database, table) in current.tables_changed_since(self.snapshot_schema.version()) {
+            if touched.iter().all(|used| used.id != table.id) {
                 let before = self.snapshot_schema.table_by_id(table.id).map(|(_, before)| &**before);
                 changes.push(CatalogChange::PutTable(database.id, Arc::new(hide_new_indexes(table, before))));
+            }
+        }
+        for used in touched.iter() {
+            if let Some((database, table)) = current.table_by_id(used.id)
+                && used.version != table.version
+            {
+                changes.push(CatalogChange::PutTable(database.id, Arc::clone(used)));
             }
         }
         // Even an unchanged view gets a private version, so that this transaction's plans are not reused by

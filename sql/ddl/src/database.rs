@@ -120,7 +120,7 @@ pub async fn drop(drop: &DropDatabase, ctx: &StatementContext, catalog: &Catalog
                 let ids: Vec<TableId> = entry.tables.values().map(|table| table.id).collect();
                 foreign_key::check_unreferenced(&ids, schema)?;
             }
-            tables = Some(entry.tables.len() as u64);
+            tables = Some(entry.tables.size() as u64);
             let mut changes =
                 program::revoke(schema, &entry.info.name, schema.programs(entry.info.id).map(Arc::as_ref));
             changes.push(CatalogChange::DropDatabase(entry.info.id));

@@ -2,7 +2,7 @@
 
 use std::ops::RangeInclusive;
 
-use rutile_catalog::model::{CatalogChange, InfoSchema, TableInfo};
+use rutile_catalog::model::{CatalogChange, InfoSchema, TableInfo, TableKey};
 use rutile_catalog::service::Catalog;
 use rutile_error::{Error, Result};
 use rutile_executor::context::StatementContext;
@@ -63,8 +63,7 @@ pub(super) fn check_references(table: &TableInfo, schema: &InfoSchema) -> Result
 fn changed_systems(statement: &SrsStatement, schema: &InfoSchema) -> Result<SpatialSystems> {
     let (srid, systems) = (statement.srid, schema.spatial_systems());
     let old = systems.get(srid);
-    let is_used =
-        || schema.all_tables().flat_map(|(_, table)| &table.columns).any(|column| column.srid == Some(srid));
+    let is_used = || schema.tables_with(TableKey::Srid(srid)).next().is_some();
     let definition = match &statement.action {
         SrsAction::Drop if old.is_none() => return Err(Error::SrsNotFound { srid }),
         SrsAction::Drop if is_used() => return Err(Error::SrsInUse { srid }),

@@ -4,7 +4,9 @@ use std::sync::Arc;
 
 use rutile_auth::Privileges;
 use rutile_catalog::model::program::{ProgramDetail, TriggerInfo};
-use rutile_catalog::model::{CatalogChange, DatabaseId, InfoSchema, StoredProgram, TableInfo, TableKind};
+use rutile_catalog::model::{
+    CatalogChange, DatabaseId, InfoSchema, NameHash, StoredProgram, TableInfo, TableKey, TableKind,
+};
 use rutile_catalog::service::Catalog;
 use rutile_error::{Error, Result};
 use rutile_executor::context::StatementContext;
@@ -25,7 +27,9 @@ fn has_name(trigger: &StoredProgram, name: &str) -> bool {
 
 /// Returns the table of the trigger with this name. Names are unique within a database.
 pub fn table_of<'a>(schema: &'a InfoSchema, database: &str, name: &str) -> Option<&'a Arc<TableInfo>> {
-    let mut tables = schema.database(database)?.tables.values();
+    let id = schema.database(database)?.info.id;
+    let candidates = schema.tables_with(TableKey::Trigger(NameHash::of(&[database, name])));
+    let mut tables = candidates.filter(|(info, _)| info.id == id).map(|(_, table)| table);
     tables.find(|table| table.triggers.iter().any(|trigger| has_name(trigger, name)))
 }
 

@@ -1,15 +1,16 @@
 //! CREATE VIEW, ALTER VIEW and DROP VIEW.
 
-use std::collections::{HashMap, HashSet};
+use std::collections::{BTreeMap, HashMap, HashSet};
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use futures::future::BoxFuture;
 use rutile_expr::types::Collation;
 
 use rutile_auth::AccountName;
 use rutile_catalog::model::{
-    CatalogChange, ColumnDefault, ColumnId, ColumnInfo, DatabaseId, InfoSchema, TableId, TableInfo,
-    TableKind, ViewAlgorithm, ViewInfo,
+    CatalogChange, ColumnDefault, ColumnId, ColumnInfo, Columns, DatabaseId, InfoSchema, NameHash,
+    TableEntry, TableId, TableInfo, TableKey, TableKind, ViewAlgorithm, ViewInfo,
 };
 use rutile_catalog::service::{Catalog, now_ms};
 use rutile_error::{Error, Result};
@@ -349,15 +350,38 @@ fn select_list_names(body: &SetExpr, resolved: &ViewQuery) -> Vec<(Ident, bool)>
     }
 }
 
-/// Updates the columns of views whose underlying tables or views have changed.
+/// Returns the views that read a table or view which has changed after `version`, and possibly others.
+fn views_on_changed_tables(schema: &InfoSchema, version: i64) -> Vec<&TableEntry> {
+    let mut views: BTreeMap<TableId, &TableEntry> = BTreeMap::new();
+    for (database, table) in schema.tables_changed_since(version) {
+        let source = TableKey::ViewSource(NameHash::of(&[&database.name, &table.name]));
+        views.extend(schema.tables_with(source).map(|entry| (entry.1.id, entry)));
+    }
+    views.into_values().collect()
+}
+
+/// Returns whether a view and its sources are the same in both schemas.
+fn is_unchanged(view: &TableInfo, old: &InfoSchema, new: &InfoSchema) -> bool {
+    let is_same = |(database, name): &(String, String)| {
+        let identity =
+            |schema: &InfoSchema| schema.permanent(database, name).map(|table| (table.id, table.version));
+        identity(old) == identity(new)
+    };
+    new.table_by_id(view.id).is_some_and(|(_, latest)| latest.version == view.version)
+        && view.view.iter().flat_map(|info| &info.tables).all(is_same)
+}
+
+/// Updates the columns of views whose underlying tables or views have changed. The schema of `ctx` must be a snapshot
+/// of the catalog, without the session's overlays. Returns whether all views were up to date in it.
 ///
 /// # Errors
 ///
 /// Fails if the catalog change cannot be committed.
-pub fn refresh<'a>(ctx: &'a StatementContext, catalog: &'a Catalog) -> BoxFuture<'a, Result<()>> {
+pub fn refresh<'a>(ctx: &'a StatementContext, catalog: &'a Catalog) -> BoxFuture<'a, Result<bool>> {
     Box::pin(async move {
         let mut changed: Vec<(DatabaseId, Arc<TableInfo>)> = Vec::new();
-        for (database, table) in ctx.schema.all_tables() {
+        let checked = catalog.views_checked.load(Ordering::Relaxed);
+        for (database, table) in views_on_changed_tables(&ctx.schema, checked) {
             let Some(view) = &table.view else { continue };
             let is_newer = |(db, name): &(String, String)| {
                 ctx.schema.table(db, name).is_some_and(|source| source.version > table.version)
@@ -371,25 +395,24 @@ pub fn refresh<'a>(ctx: &'a StatementContext, catalog: &'a Catalog) -> BoxFuture
             let columns = table.columns.iter().zip(&columns).enumerate();
             let columns = columns
                 .map(|(position, (old, current))| column_info(position, &old.name, current, &ctx.schema));
-            let columns: Vec<ColumnInfo> = columns.collect();
+            let columns: Columns = columns.collect();
             if columns != table.columns {
                 changed.push((database.id, Arc::new(TableInfo { columns, ..TableInfo::clone(table) })));
             }
         }
         if changed.is_empty() {
-            return Ok(());
+            catalog.views_checked.fetch_max(ctx.schema.version(), Ordering::Relaxed);
+            return Ok(true);
         }
         catalog
             .change(|schema, _| {
-                // If the schema has changed since, that change refreshes the views itself.
-                let is_current = schema.version() == ctx.schema.version();
-                let changes = changed
-                    .iter()
-                    .map(|(database, view)| CatalogChange::PutTable(*database, Arc::clone(view)));
-                Ok(if is_current { changes.collect() } else { Vec::new() })
+                let valid = changed.iter().filter(|(_, view)| is_unchanged(view, &ctx.schema, schema));
+                Ok(valid
+                    .map(|(database, view)| CatalogChange::PutTable(*database, Arc::clone(view)))
+                    .collect())
             })
             .await?;
-        Ok(())
+        Ok(false)
     })
 }
 

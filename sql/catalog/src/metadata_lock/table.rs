@@ -6,7 +6,7 @@ use ahash::AHashMap;
 
 use super::published::{ChangeId, Ticket, TicketState, Wait};
 use super::{LockKey, LockMode, LockRequest};
-use crate::model::{InfoSchema, TableAccess, TableChange};
+use crate::model::{InfoSchema, TableAccess, TableChange, TableKey};
 
 /// Something that holds locks.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord)]
@@ -148,7 +148,7 @@ pub(super) fn blocking_changes(request: &LockRequest, schema: &InfoSchema) -> im
     let changes = match &request.key {
         _ if !request.mode.is_strong() => Vec::new(),
         LockKey::Global | LockKey::Backup => schema
-            .all_tables()
+            .tables_with(TableKey::Changing)
             .filter_map(|(_, table)| table.change)
             .filter(|change| change.recorded)
             .collect(),

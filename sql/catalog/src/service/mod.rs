@@ -32,7 +32,7 @@ use self::job_counters::JobCounters;
 use self::servers::{LEASE_MS, Membership, RENEWAL_WAIT, SchemaLease};
 use self::write::{stamp, write};
 use super::meta::{self, Meta};
-use super::model::{CatalogChange, InfoSchema, TableAccess, TableChange, TableId, TableInfo};
+use super::model::{CatalogChange, InfoSchema, TableAccess, TableChange, TableId, TableInfo, TableKey};
 use super::{foreign_data, system_schema};
 use crate::auto_increment::Counters;
 use crate::meta::schema_diff;
@@ -109,6 +109,8 @@ pub struct Catalog {
     pub(crate) counters: Arc<Counters>,
     pub job_counters: JobCounters,
     pub vector_indexes: VectorIndexes,
+    /// The latest schema version in which this server has found the columns of all views up to date.
+    pub views_checked: AtomicI64,
     /// When the version of `current` was installed.
     installed_at: Mutex<Instant>,
     /// Version of the accounts in `current`.
@@ -146,6 +148,7 @@ impl Catalog {
                 client,
                 current: RwLock::new(SchemaPin::new(Arc::new(InfoSchema::default()))),
                 installed_at: Mutex::new(Instant::now()),
+                views_checked: AtomicI64::new(0),
                 accounts_version: AtomicI64::new(0),
                 variables_observer: OnceLock::new(),
                 schema_users: Arc::default(),
@@ -235,7 +238,7 @@ impl Catalog {
         let snapshot = self.client.snapshot(ts);
         let current = self.snapshot();
         if meta::latest_version(&snapshot).await? == current.version()
-            && current.all_tables().all(|(_, table)| table.access() == TableAccess::All)
+            && current.tables_with(TableKey::Changing).all(|(_, table)| table.access() == TableAccess::All)
         {
             return Ok(current);
         }
@@ -314,6 +317,8 @@ impl Catalog {
         let old = std::mem::replace(&mut *current, SchemaPin::new(Arc::new(schema)));
         self.schema_users.retire(&old);
         self.metadata_locks.set_schema(Arc::clone(&current.schema));
+        // Statements must not wait while the old snapshot is freed.
+        drop(current);
     }
 
     /// Waits until every live server has loaded this server's catalog version and knows which metadata locks it has
@@ -725,7 +730,7 @@ impl Catalog {
     }
 
     fn is_changing(&self) -> bool {
-        self.snapshot().all_tables().any(|(_, table)| table.change.is_some())
+        self.snapshot().tables_with(TableKey::Changing).next().is_some()
     }
 
     /// Periodically rolls back the unfinished changes of dead servers.
@@ -761,11 +766,11 @@ impl Catalog {
         // A later change may belong to a server that joined after `live` was read.
         let abandoned =
             |table: &TableInfo| table.version <= checked.version() && table.change.is_some_and(is_orphaned);
-        if !checked.all_tables().any(|(_, table)| abandoned(table)) {
+        if !checked.tables_with(TableKey::Changing).any(|(_, table)| abandoned(table)) {
             return Ok(());
         }
         self.change(|schema, _| {
-            let tables = schema.all_tables().filter(|(_, table)| abandoned(table));
+            let tables = schema.tables_with(TableKey::Changing).filter(|(_, table)| abandoned(table));
             Ok(tables.map(|(database, table)| table.undo_change(database.id)).collect())
         })
         .await?;
@@ -814,7 +819,7 @@ pub fn publishing_changes(schema: &InfoSchema, table_change: TableChange) -> Res
 fn unblocking_changes(schema: &InfoSchema, table_change: TableChange) -> Vec<CatalogChange> {
     let is_blocked =
         |table: &TableInfo| table.change.is_some_and(|change| change.is_same_change(table_change));
-    let blocked = schema.all_tables().filter(|(_, table)| is_blocked(table));
+    let blocked = schema.tables_with(TableKey::Changing).filter(|(_, table)| is_blocked(table));
     let unblocked = blocked.map(|(database, table)| {
         let table = TableInfo { change: None, ..TableInfo::clone(table) };
         CatalogChange::PutTable(database.id, Arc::new(table))

@@ -14,7 +14,7 @@ pub fn stamp(changes: Vec<CatalogChange>, version: i64) -> Vec<CatalogChange> {
             CatalogChange::PutTable(database, table) => {
                 let mut table = Arc::unwrap_or_clone(table);
                 table.version = version;
-                CatalogChange::PutTable(database, Arc::new(table))
+                CatalogChange::PutTable(database, Arc::new(table.shared()))
             }
             other => other,
         })
@@ -57,7 +57,7 @@ pub fn write(meta: &Meta<'_>, schema: &InfoSchema, changes: &[CatalogChange]) ->
                 for program in schema.programs(*id) {
                     meta.delete_program(&ProgramKey::new(*id, program.kind(), &program.name))?;
                 }
-                if let Some(entry) = schema.databases().find(|entry| entry.info.id == *id) {
+                if let Some(entry) = schema.database_by_id(*id) {
                     for table in entry.tables.values() {
                         meta.delete_table(*id, table.id)?;
                         dropped.extend(dropped_table(schema, table.id));

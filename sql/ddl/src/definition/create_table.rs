@@ -96,7 +96,7 @@ pub fn build_with(
     let mut table = TableInfo {
         next_column_id,
         next_index_id: IndexId(indexes.len() as i64 + 1),
-        columns,
+        columns: columns.into(),
         indexes,
         comment: options.comment.clone().unwrap_or_default(),
         auto_increment: options.auto_increment.unwrap_or(0),

@@ -10,8 +10,8 @@ use rutile_expr::types::FieldType;
 
 use super::index;
 use rutile_catalog::model::{
-    CatalogChange, ColumnId, ForeignKeyInfo, IndexInfo, InfoSchema, ReferentialAction, SchemaState, TableId,
-    TableInfo,
+    CatalogChange, ColumnId, ForeignKeyInfo, IndexInfo, InfoSchema, NameHash, ReferentialAction, SchemaState,
+    TableId, TableInfo, TableKey,
 };
 use rutile_catalog::table::foreign_key::constraint_name;
 use rutile_error::{Error, Result};
@@ -249,9 +249,11 @@ fn number_of_generated(table: &str, key: &str) -> Option<u64> {
 
 /// Checks that the foreign key name is unique within the database.
 fn check_name_unique(name: &str, table: &TableInfo, context: ForeignKeyContext<'_>) -> Result<()> {
+    let database = context.schema.database(context.database).map(|entry| entry.info.id);
     let tables =
-        context.schema.database(context.database).into_iter().flat_map(|entry| entry.tables.values());
-    let other_keys = tables.filter(|other| other.id != table.id).flat_map(|other| &other.foreign_keys);
+        context.schema.tables_with(TableKey::ForeignKeyName(NameHash::of(&[context.database, name])));
+    let others = tables.filter(|(info, other)| Some(info.id) == database && other.id != table.id);
+    let other_keys = others.flat_map(|(_, other)| &other.foreign_keys);
     match other_keys.chain(&table.foreign_keys).any(|key| key.name.eq_ignore_ascii_case(name)) {
         true => Err(Error::DupForeignKeyName { name: name.to_owned() }),
         false => Ok(()),

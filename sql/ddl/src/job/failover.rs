@@ -16,7 +16,7 @@ use crate::backfill::subtasks::SubtaskExecutor;
 use rutile_catalog::meta;
 use rutile_catalog::meta::Meta;
 use rutile_catalog::model::job::{ControlRequest, DdlJob, JobId, JobProgress, JobStage, JobState};
-use rutile_catalog::model::{CatalogChange, TableChange, TableId, TableInfo};
+use rutile_catalog::model::{CatalogChange, TableChange, TableId, TableInfo, TableKey};
 use rutile_error::panic::catch_panic;
 use rutile_error::{Error, Result};
 
@@ -62,7 +62,10 @@ pub fn run(host: JobHost, stop: CancellationToken) -> BoxFuture<'static, ()> {
 fn tables_with_jobs(host: &JobHost) -> Vec<(TableId, TableChange)> {
     let schema = host.catalog.snapshot();
     let recorded = |table: &TableInfo| table.change.filter(|change| change.recorded);
-    schema.all_tables().filter_map(|(_, table)| Some((table.id, recorded(table)?))).collect()
+    schema
+        .tables_with(TableKey::Changing)
+        .filter_map(|(_, table)| Some((table.id, recorded(table)?)))
+        .collect()
 }
 
 /// Takes over abandoned jobs. `idle` records since when each of this server's own jobs has not been running.

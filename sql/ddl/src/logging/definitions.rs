@@ -19,9 +19,7 @@ use super::UTF8MB4_GENERAL_CI;
 /// Changes to tables that are already accessible in `old` are ignored.
 pub(super) fn statements(changes: &[CatalogChange], old: &InfoSchema) -> Vec<LoggedStatement> {
     let new = old.with_changes(old.version(), changes);
-    let name_of = |id: DatabaseId| {
-        new.databases().find(|entry| entry.info.id == id).map_or("", |entry| entry.info.name.as_str())
-    };
+    let name_of = |id: DatabaseId| new.database_by_id(id).map_or("", |entry| entry.info.name.as_str());
     let is_accessible = |id: TableId| {
         old.table_by_id(id).is_some_and(|(_, table)| !table.change.is_some_and(|change| change.creates))
     };

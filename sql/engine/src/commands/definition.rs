@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use rutile_auth::{AccountName, GlobalPrivilege as Global, Privileges};
+use rutile_catalog::model::TableKey;
 use rutile_catalog::service::liveness;
 use rutile_error::{Error, Result};
 use rutile_executor::context::StatementContext;
@@ -11,6 +12,9 @@ use rutile_parser::ast::{self, Statement};
 use super::{Caller, OkInfo, QueryResult, table_locks};
 use crate::runner::{StatementRequest, authorize, planning};
 use crate::transaction::OpenTransaction;
+
+/// Maximum number of catalog changes with which one statement refreshes views. The next statement does the rest.
+const REFRESH_ROUNDS_MAX: usize = 64;
 
 /// Fails if the session is read-only and therefore cannot run DDL.
 pub(super) fn check_schema_change(caller: &Caller<'_>) -> Result<()> {
@@ -84,27 +88,26 @@ fn check_view(caller: &Caller<'_>, create: &ast::CreateView, ctx: &StatementCont
 /// Refreshes the columns of views after a change to their underlying tables. Repeats until views on views
 /// are refreshed too.
 async fn refresh_views(caller: &Caller<'_>, statement: &Statement) -> Result<()> {
-    let affects_views = matches!(
-        statement,
-        Statement::AlterTable(_)
-            | Statement::CreateTable(_)
-            | Statement::CreateView(_)
-            | Statement::RenameTable(_)
-    );
+    let affects_views = match statement {
+        Statement::CreateTable(create) => !create.temporary,
+        Statement::AlterTable(_) | Statement::CreateView(_) | Statement::RenameTable(_) => true,
+        _ => false,
+    };
     if !affects_views {
         return Ok(());
     }
     let catalog = &caller.frame.instance().catalog;
-    loop {
-        let version = catalog.snapshot().version();
-        if !catalog.snapshot().all_tables().any(|(_, table)| table.view.is_some() && table.id.0 > 0) {
-            return Ok(());
+    for _ in 0..REFRESH_ROUNDS_MAX {
+        let schema = catalog.snapshot();
+        if schema.tables_with(TableKey::View).next().is_none() {
+            break;
         }
-        let request = StatementRequest::default();
-        let current_ctx = caller.statement_context(&request, false);
-        rutile_ddl::refresh_views(&current_ctx, catalog).await?;
-        if catalog.snapshot().version() == version {
-            return Ok(());
+        let (request, txn) = (StatementRequest::default(), caller.txn.for_metadata(&caller.frame.client));
+        let mut ctx = Box::new(caller.frame.context(caller.txn, txn, &request, false));
+        ctx.schema = schema;
+        if rutile_ddl::refresh_views(&ctx, catalog).await? {
+            break;
         }
     }
+    Ok(())
 }

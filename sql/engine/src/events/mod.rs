@@ -43,11 +43,11 @@ pub fn run(instance: Arc<Instance>, connections: TaskTracker) -> BoxFuture<'stat
     Box::pin(async move {
         let mut timers: BTreeMap<ProgramKey, (Arc<StoredProgram>, DropGuard)> = BTreeMap::new();
         let mut creation_times = BTreeSet::new();
-        let mut version = None;
+        let mut last_schema: Option<Arc<InfoSchema>> = None;
         let mut has_dropped = false;
         loop {
             let schema = instance.catalog.snapshot();
-            if version.replace(schema.version()) != Some(schema.version()) {
+            if last_schema.replace(Arc::clone(&schema)).is_none_or(|last| !last.has_same_events(&schema)) {
                 let mut previous = std::mem::take(&mut timers);
                 for (database, event) in schema.events() {
                     let Some(info) = event.event().filter(|info| info.status == EventStatus::Enabled) else {

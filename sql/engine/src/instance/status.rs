@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
 use std::time::Instant;
 
+use rutile_catalog::model::TableId;
 use rutile_expr::IoTarget;
 use rutile_monitor::status::{Counter, StatusCounters, TableIoCounts, UserTotals};
 
@@ -56,10 +57,10 @@ impl Instance {
         retired.absorb(&connection, true);
         if retired.counters.table_io.len() > 2 * retired.pruned_entries + PRUNE_ENTRIES_MIN {
             let schema = self.catalog.snapshot();
-            let ids =
-                schema.all_tables().flat_map(|(_, table)| table.physical_ids().into_iter().chain([table.id]));
-            let ids: ahash::AHashSet<i64> = ids.map(|id| id.0).collect();
-            retired.counters.table_io.retain(|IoTarget { table, .. }, _| ids.contains(table));
+            retired
+                .counters
+                .table_io
+                .retain(|IoTarget { table, .. }, _| schema.owner_of(TableId(*table)).is_some());
             retired.pruned_entries = retired.counters.table_io.len();
         }
     }

@@ -13,6 +13,9 @@ use crate::model::{
     InfoSchema, ProgramKind, ReferentialAction, StoredProgram, TableId, TableInfo, TableKind,
 };
 
+/// Number of cached results at which the cache starts over.
+const RESULTS_MAX: usize = 65_536;
+
 /// The ways in which a statement may change the rows of a table.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Hash)]
 pub struct RowChanges {
@@ -94,7 +97,11 @@ impl InfoSchema {
         };
         begin(&mut search);
         let locks: Arc<[LockRequest]> = search.finish().into();
-        self.implied_locks.0.write().insert(key, Arc::clone(&locks));
+        let mut results = self.implied_locks.0.write();
+        if results.len() >= RESULTS_MAX {
+            results.clear();
+        }
+        results.insert(key, Arc::clone(&locks));
         locks
     }
 }

@@ -11,10 +11,13 @@ mod index;
 pub mod job;
 pub mod lock;
 mod logged_statement;
+mod objects;
 pub mod partition;
 pub mod program;
 pub mod references;
 mod schema;
+mod shared;
+mod table_index;
 pub mod ttl;
 pub mod variables;
 pub(crate) mod view;
@@ -30,11 +33,14 @@ pub use self::index::{
     VectorOptions,
 };
 pub use self::logged_statement::LoggedStatement;
+pub use self::objects::{DatabaseEntry, TableEntry};
 pub use self::partition::{PartitionInfo, Partitioning};
 pub use self::program::{ProgramKey, ProgramKind, StoredProgram};
 pub use self::references::{ForeignKeyInfo, ReferentialAction, Referrer};
 use self::schema::prefer_public;
-pub use self::schema::{CatalogChange, DatabaseEntry, InfoSchema};
+pub use self::schema::{CatalogChange, InfoSchema};
+pub use self::shared::Columns;
+pub use self::table_index::{NameHash, TableKey, is_plain_name};
 pub use self::ttl::TtlInfo;
 pub use self::view::{CheckOption, ViewAlgorithm, ViewInfo};
 
@@ -164,7 +170,7 @@ pub struct TableInfo {
     pub name: String,
     pub kind: TableKind,
     /// Columns in definition order. A column offset is a position in this list.
-    pub columns: Vec<ColumnInfo>,
+    pub columns: Columns,
     /// Indexes, starting with the primary key if there is one, even if it is the integer handle.
     pub indexes: Vec<Arc<IndexInfo>>,
     pub handle: HandleKind,
@@ -244,7 +250,7 @@ impl TableInfo {
             id,
             name,
             kind,
-            columns: Vec::new(),
+            columns: Columns::default(),
             indexes: Vec::new(),
             handle: HandleKind::Hidden,
             collation,

@@ -2,11 +2,11 @@
 
 use std::sync::Arc;
 
-use ahash::AHashMap;
+use ahash::AHashSet;
 pub use rutile_parser::ast::ReferentialAction;
 use serde::{Deserialize, Serialize};
 
-use super::{ColumnId, DatabaseInfo, InfoSchema, SchemaState, TableId, TableInfo};
+use super::{ColumnId, DatabaseInfo, InfoSchema, NameHash, SchemaState, TableId, TableInfo, TableKey};
 
 /// A foreign key. The parent is referenced by name and may not exist if `foreign_key_checks` was off.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -48,44 +48,36 @@ impl Referrer {
 impl InfoSchema {
     /// Returns the foreign keys that reference a table, ordered by table and name.
     pub fn referrers(&self, parent: TableId) -> &[Referrer] {
-        let referrers = self.referrers.get_or_init(|| Arc::new(self.find_referrers()));
-        referrers.get(&parent).map_or(&[], Vec::as_slice)
+        let Some(cell) = self.objects.referrers.get(&parent) else { return &[] };
+        let find = || match self.table_by_id(parent) {
+            Some((database, table)) => self.referrers_by_name(&database.name, &table.name),
+            None => Vec::new(),
+        };
+        cell.get_or_init(find).as_slice()
     }
 
-    fn find_referrers(&self) -> AHashMap<TableId, Vec<Referrer>> {
-        let mut by_parent: AHashMap<TableId, Vec<Referrer>> = AHashMap::new();
-        for referrer in self.all_referrers() {
-            let key = referrer.foreign_key();
-            if let Some(parent) = self.permanent(&key.parent_database, &key.parent) {
-                by_parent.entry(parent.id).or_default().push(referrer);
-            }
-        }
-        by_parent
-    }
-
-    fn all_referrers(&self) -> Vec<Referrer> {
+    /// Returns the foreign keys that reference a table by name, for a table that need not exist.
+    pub fn referrers_by_name(&self, database: &str, table: &str) -> Vec<Referrer> {
+        let candidates = self.tables_with(TableKey::Parent(NameHash::of(&[database, table])));
+        let (parent_database, parent) = (database.to_lowercase(), table.to_lowercase());
         let mut referrers = Vec::new();
-        for entry in self.databases() {
-            for table in entry.tables.values() {
-                for key in 0..table.foreign_keys.len() {
+        for (database, table) in candidates {
+            for (key, info) in table.foreign_keys.iter().enumerate() {
+                if info.parent_database.to_lowercase() == parent_database
+                    && info.parent.to_lowercase() == parent
+                {
                     referrers.push(Referrer {
-                        database: Arc::clone(&entry.info),
+                        database: Arc::clone(database),
                         table: Arc::clone(table),
                         key,
                     });
                 }
             }
         }
+        referrers.sort_by_cached_key(|child| {
+            (child.database.name.to_lowercase(), child.table.name.to_lowercase())
+        });
         referrers
-    }
-
-    /// Returns the foreign keys that reference a table by name, for a table that does not exist yet.
-    pub fn referrers_by_name(&self, database: &str, table: &str) -> Vec<Referrer> {
-        let references_table = |referrer: &Referrer| {
-            let key = referrer.foreign_key();
-            key.parent_database.eq_ignore_ascii_case(database) && key.parent.eq_ignore_ascii_case(table)
-        };
-        self.all_referrers().into_iter().filter(references_table).collect()
     }
 
     /// Returns the tables that a write to `table` may also read or modify through foreign keys.
@@ -95,11 +87,12 @@ impl InfoSchema {
         }
         let mut changed = vec![Arc::clone(table)];
         let mut read: Vec<Arc<TableInfo>> = Vec::new();
+        let mut visited: AHashSet<TableId> = AHashSet::from_iter([table.id]);
         let mut next = 0;
         while let Some(table) = changed.get(next).cloned() {
             next += 1;
             for referrer in self.referrers(table.id) {
-                if changed.iter().all(|visited| visited.id != referrer.table.id) {
+                if visited.insert(referrer.table.id) {
                     changed.push(Arc::clone(&referrer.table));
                 }
             }

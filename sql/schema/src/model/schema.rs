@@ -1,14 +1,13 @@
 //! The schema snapshot of one version, and the changes between versions.
 
-use std::collections::BTreeMap;
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
 
-use ahash::AHashMap;
 use rutile_expr::types::geometry::SpatialSystems;
 
+use super::objects::Objects;
 use super::{
-    DatabaseId, DatabaseInfo, IndexId, LoggedStatement, ProgramKey, ProgramKind, Referrer, SchemaState,
-    StoredProgram, TableId, TableInfo, lower_eq,
+    DatabaseEntry, DatabaseId, DatabaseInfo, IndexId, LoggedStatement, NameHash, ProgramKey, ProgramKind,
+    SchemaState, StoredProgram, TableEntry, TableId, TableInfo, TableKey, lower_eq,
 };
 use crate::model::binding::Bindings;
 use crate::model::implied_locks::ImpliedLocks;
@@ -64,24 +63,13 @@ impl CatalogChange {
     }
 }
 
-/// A database with its tables.
-#[derive(Debug, Clone)]
-pub struct DatabaseEntry {
-    pub info: Arc<DatabaseInfo>,
-    /// Tables by lowercase name, which is the order of SHOW TABLES.
-    pub tables: BTreeMap<String, Arc<TableInfo>>,
-}
-
 /// The whole catalog at one schema version.
 #[derive(Debug, Clone, Default)]
 pub struct InfoSchema {
     version: i64,
-    databases: Arc<BTreeMap<String, DatabaseEntry>>,
-    by_id: Arc<AHashMap<TableId, (Arc<DatabaseInfo>, Arc<TableInfo>)>>,
+    pub(super) objects: Arc<Objects>,
     /// The session's temporary tables. They shadow permanent tables of the same name and are never listed.
     temporary: Arc<Vec<(Arc<DatabaseInfo>, Arc<TableInfo>)>>,
-    /// Procedures, functions and events.
-    programs: Arc<BTreeMap<ProgramKey, Arc<StoredProgram>>>,
     /// Accounts and their privileges.
     accounts: Arc<AccountSet>,
     /// Global plan bindings.
@@ -89,8 +77,6 @@ pub struct InfoSchema {
     spatial_systems: SpatialSystems,
     variables: Arc<StoredVariables>,
     binlog_enabled: bool,
-    /// Foreign keys by parent table, computed on first use.
-    pub(crate) referrers: OnceLock<Arc<AHashMap<TableId, Vec<Referrer>>>>,
     /// The metadata locks that tables and functions imply, computed on first use.
     pub(crate) implied_locks: Arc<ImpliedLocks>,
 }
@@ -98,20 +84,15 @@ pub struct InfoSchema {
 impl InfoSchema {
     /// A snapshot of these databases.
     pub fn new(version: i64, entries: impl IntoIterator<Item = (DatabaseInfo, Vec<Arc<TableInfo>>)>) -> Self {
-        let (mut databases, mut by_id) = (BTreeMap::new(), AHashMap::new());
+        let mut objects = Objects::default();
         for (info, tables) in entries {
-            let info = Arc::new(info);
-            let mut entry = DatabaseEntry { info: Arc::clone(&info), tables: BTreeMap::new() };
-            // The `mysql` database has both system tables and stored tables, so merge the entries.
-            let existing: Option<DatabaseEntry> = databases.remove(&info.name.to_lowercase());
-            let existing_tables = existing.into_iter().flat_map(|entry| entry.tables.into_values());
-            for table in existing_tables.chain(tables) {
-                by_id.insert(table.id, (Arc::clone(&info), Arc::clone(&table)));
-                entry.tables.insert(table.name.to_lowercase(), table);
+            let database = info.id;
+            objects.put_database(info);
+            for table in tables {
+                objects.put_table(database, table);
             }
-            databases.insert(info.name.to_lowercase(), entry);
         }
-        Self { version, databases: Arc::new(databases), by_id: Arc::new(by_id), ..Self::default() }
+        Self { version, objects: Arc::new(objects), ..Self::default() }
     }
 
     /// Returns this snapshot overlaid with a session's temporary tables.
@@ -123,13 +104,13 @@ impl InfoSchema {
         Self { version, temporary: tables, ..self.clone() }
     }
 
-    /// Returns this snapshot with its procedures, functions and events replaced.
+    /// Returns this snapshot with these procedures, functions and events added.
     #[must_use]
-    pub fn with_programs(self, programs: Vec<(DatabaseId, Arc<StoredProgram>)>) -> Self {
-        let entry = |(database, program): (DatabaseId, Arc<StoredProgram>)| {
-            (ProgramKey::new(database, program.kind(), &program.name), program)
-        };
-        Self { programs: Arc::new(programs.into_iter().map(entry).collect()), ..self }
+    pub fn with_programs(mut self, programs: Vec<(DatabaseId, Arc<StoredProgram>)>) -> Self {
+        for (database, program) in programs {
+            self.objects_mut().put_program(database, program);
+        }
+        self
     }
 
     /// Returns the procedure, function or event with this name, and its database.
@@ -140,21 +121,28 @@ impl InfoSchema {
         name: &str,
     ) -> Option<(&Arc<DatabaseInfo>, &Arc<StoredProgram>)> {
         let database = &self.database(database)?.info;
-        Some((database, self.programs.get(&ProgramKey::new(database.id, kind, name))?))
+        Some((database, self.objects.programs.get(&ProgramKey::new(database.id, kind, name))?))
     }
 
     /// Returns the functions, procedures and events of a database, in this order and then by name.
     pub fn programs(&self, database: DatabaseId) -> impl Iterator<Item = &Arc<StoredProgram>> {
-        let programs = self.programs.range(ProgramKey::new(database, ProgramKind::Function, "")..);
-        programs.take_while(move |(key, _)| key.database == database).map(|(_, program)| program)
+        self.objects.programs_of(database)
+    }
+
+    /// Returns the functions, procedures and events with this definer, and possibly others.
+    pub fn programs_defined_by(&self, user: &str, host: &str) -> impl Iterator<Item = &Arc<StoredProgram>> {
+        self.objects.programs_defined_by(NameHash::of(&[user, host]))
     }
 
     /// Returns the events of all databases.
     pub fn events(&self) -> impl Iterator<Item = (&Arc<DatabaseInfo>, &Arc<StoredProgram>)> {
-        let programs = self
-            .databases()
-            .flat_map(move |entry| self.programs(entry.info.id).map(move |program| (&entry.info, program)));
-        programs.filter(|(_, program)| program.kind() == ProgramKind::Event)
+        let events = self.objects.events.iter();
+        events.filter_map(move |(key, event)| Some((&self.database_by_id(key.database)?.info, event)))
+    }
+
+    /// Returns whether the events are known to be those of `other`, without comparing them.
+    pub fn has_same_events(&self, other: &InfoSchema) -> bool {
+        self.objects.events.ptr_eq(&other.objects.events)
     }
 
     /// Returns this snapshot with its accounts replaced.
@@ -209,8 +197,7 @@ impl InfoSchema {
 
     /// This snapshot with changes applied.
     pub fn with_changes(&self, version: i64, changes: &[CatalogChange]) -> Self {
-        let mut schema =
-            Self { version, referrers: OnceLock::new(), implied_locks: Arc::default(), ..self.clone() };
+        let mut schema = Self { version, implied_locks: Arc::default(), ..self.clone() };
         for change in changes {
             schema.apply(change);
         }
@@ -220,43 +207,23 @@ impl InfoSchema {
         schema
     }
 
+    fn objects_mut(&mut self) -> &mut Objects {
+        Arc::make_mut(&mut self.objects)
+    }
+
     fn apply(&mut self, change: &CatalogChange) {
-        let (databases, by_id) = (Arc::make_mut(&mut self.databases), Arc::make_mut(&mut self.by_id));
         match change {
-            CatalogChange::PutDatabase(info) => {
-                let info = Arc::new(info.clone());
-                let old = remove_database(databases, info.id);
-                let old = old.or_else(|| databases.remove(&info.name.to_lowercase()));
-                let tables = old.map(|old| old.tables).unwrap_or_default();
-                for table in tables.values() {
-                    by_id.insert(table.id, (Arc::clone(&info), Arc::clone(table)));
-                }
-                databases.insert(info.name.to_lowercase(), DatabaseEntry { info, tables });
-            }
-            CatalogChange::DropDatabase(id) => {
-                for table in remove_database(databases, *id).iter().flat_map(|entry| entry.tables.values()) {
-                    by_id.remove(&table.id);
-                }
-                Arc::make_mut(&mut self.programs).retain(|key, _| key.database != *id);
-            }
+            CatalogChange::PutDatabase(info) => self.objects_mut().put_database(info.clone()),
+            CatalogChange::DropDatabase(id) => self.objects_mut().remove_database(*id),
             CatalogChange::PutProgram(database, program) => {
-                let key = ProgramKey::new(*database, program.kind(), &program.name);
-                Arc::make_mut(&mut self.programs).insert(key, Arc::clone(program));
+                self.objects_mut().put_program(*database, Arc::clone(program));
             }
-            CatalogChange::DropProgram(key) => drop(Arc::make_mut(&mut self.programs).remove(key)),
+            CatalogChange::DropProgram(key) => self.objects_mut().remove_program(key),
             CatalogChange::PutTable(database, table) => {
-                let Some(entry) = databases.values_mut().find(|entry| entry.info.id == *database) else {
-                    return;
-                };
-                entry.tables.retain(|_, old| old.id != table.id);
-                entry.tables.insert(table.name.to_lowercase(), Arc::clone(table));
-                by_id.insert(table.id, (Arc::clone(&entry.info), Arc::clone(table)));
+                self.objects_mut().put_table(*database, Arc::clone(table));
             }
             CatalogChange::DropTable(database, table) | CatalogChange::DetachTable(database, table) => {
-                if let Some(entry) = databases.values_mut().find(|entry| entry.info.id == *database) {
-                    entry.tables.retain(|_, old| old.id != *table);
-                }
-                by_id.retain(|id, (info, _)| id != table || info.id != *database);
+                self.objects_mut().detach_table(*database, *table);
             }
             CatalogChange::PutAccount(account) => {
                 Arc::make_mut(&mut self.accounts).put(Account::clone(account));
@@ -288,7 +255,12 @@ impl InfoSchema {
 
     /// The database with this name.
     pub fn database(&self, name: &str) -> Option<&DatabaseEntry> {
-        self.databases.get(name).or_else(|| self.databases.get(&name.to_lowercase()))
+        self.objects.database(name)
+    }
+
+    /// The database with this id.
+    pub fn database_by_id(&self, id: DatabaseId) -> Option<&DatabaseEntry> {
+        self.objects.database_by_id(id)
     }
 
     /// The table with this name.
@@ -306,24 +278,44 @@ impl InfoSchema {
 
     /// Returns the permanent table with this name, ignoring temporary tables.
     pub fn permanent(&self, database: &str, table: &str) -> Option<&Arc<TableInfo>> {
-        let tables = &self.database(database)?.tables;
-        tables.get(table).or_else(|| tables.get(&table.to_lowercase()))
+        self.objects.table(database, table)
     }
 
     /// The table with this id and its database.
     pub fn table_by_id(&self, id: TableId) -> Option<&(Arc<DatabaseInfo>, Arc<TableInfo>)> {
         let find_temporary = || self.temporary.iter().find(|(_, table)| table.id == id);
-        self.by_id.get(&id).or_else(find_temporary)
+        self.objects.by_id.get(&id).or_else(find_temporary)
     }
 
-    /// Returns all tables with their databases, in unspecified order.
+    /// Returns the table that has this ID, or a partition with it.
+    pub fn owner_of(&self, physical: TableId) -> Option<&TableEntry> {
+        self.table_by_id(physical).or_else(|| self.tables_with(TableKey::Partition(physical)).next())
+    }
+
+    /// Returns the permanent tables with this key, ordered by ID. Hashes can collide, so the caller must compare names.
+    pub fn tables_with(&self, key: TableKey) -> impl Iterator<Item = &TableEntry> {
+        self.objects.tables_between(key, key)
+    }
+
+    /// Returns the permanent tables that a schema version after `version` has created or changed.
+    pub fn tables_changed_since(&self, version: i64) -> impl Iterator<Item = &TableEntry> {
+        self.objects.tables_between(TableKey::Version(version.saturating_add(1)), TableKey::Version(i64::MAX))
+    }
+
+    /// Returns all tables with their databases, in unspecified order. There may be hundreds of thousands, so
+    /// statements and periodic tasks use [`InfoSchema::tables_with`] instead.
     pub fn all_tables(&self) -> impl Iterator<Item = (&Arc<DatabaseInfo>, &Arc<TableInfo>)> {
-        self.by_id.values().map(|(database, table)| (database, table))
+        self.objects.by_id.values().map(|(database, table)| (database, table))
     }
 
     /// All databases in the order of their lower-case names.
     pub fn databases(&self) -> impl Iterator<Item = &DatabaseEntry> {
-        self.databases.values()
+        self.objects.databases.values()
+    }
+
+    /// Returns the databases whose names are not [plain](super::is_plain_name).
+    pub fn unusual_databases(&self) -> impl Iterator<Item = &DatabaseEntry> {
+        self.objects.unusual_databases.iter().filter_map(move |name| self.objects.databases.get(name))
     }
 }
 
@@ -340,9 +332,4 @@ pub(super) fn prefer_public<T>(
         first.get_or_insert(item);
     }
     first
-}
-
-fn remove_database(databases: &mut BTreeMap<String, DatabaseEntry>, id: DatabaseId) -> Option<DatabaseEntry> {
-    let name = databases.iter().find(|(_, entry)| entry.info.id == id)?.0.clone();
-    databases.remove(&name)
 }

@@ -15,7 +15,7 @@ use rutile_auth::{
     GlobalPrivilege as Global,
     password::{hash_password, is_hash, random_password, verify},
 };
-use rutile_catalog::model::ProgramKind;
+use rutile_catalog::model::{NameHash, ProgramKind, StoredProgram, TableInfo, TableKey};
 use rutile_error::{Error, Result};
 use rutile_executor::context::Output;
 use rutile_parser::ast;
@@ -209,10 +209,16 @@ impl AccountCommand<'_> {
     /// ALLOW_NONEXISTENT_DEFINER this is only a warning.
     fn check_definers(&self, operation: &'static str, names: &[AccountName]) -> Result<()> {
         let schema = self.frame.instance().catalog.snapshot();
-        let views = schema.all_tables().filter_map(|(_, table)| table.view.as_ref());
-        let triggers = schema.all_tables().flat_map(|(_, table)| &table.triggers);
-        let programs = schema.databases().flat_map(|database| schema.programs(database.info.id));
-        let programs = programs.chain(triggers).map(|program| match program.kind() {
+        let mut tables: Vec<&Arc<TableInfo>> = Vec::new();
+        let mut programs: Vec<&Arc<StoredProgram>> = Vec::new();
+        for AccountName { user, host } in names {
+            let definer = TableKey::Definer(NameHash::of(&[user, host]));
+            tables.extend(schema.tables_with(definer).map(|(_, table)| table));
+            programs.extend(schema.programs_defined_by(user, host));
+        }
+        let views = tables.iter().filter_map(|table| table.view.as_ref());
+        let triggers = tables.iter().flat_map(|table| &table.triggers);
+        let programs = programs.into_iter().chain(triggers).map(|program| match program.kind() {
             ProgramKind::Function | ProgramKind::Procedure => (&program.definer, "a stored routine"),
             ProgramKind::Trigger => (&program.definer, "a trigger"),
             ProgramKind::Event => (&program.definer, "an event"),

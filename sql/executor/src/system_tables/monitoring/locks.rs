@@ -79,10 +79,7 @@ fn lock_data(table: &TableInfo, key: &[u8]) -> String {
 
 /// Returns the table that has the given ID, or a partition with that ID, and the name of its database.
 fn table_by_physical_id(id: TableId, ctx: &StatementContext) -> Option<(&str, &TableInfo)> {
-    let (database, table) = match ctx.schema.table_by_id(id) {
-        Some((database, table)) => (database, table),
-        None => ctx.schema.all_tables().find(|(_, table)| table.physical_by_id(id).is_some())?,
-    };
+    let (database, table) = ctx.schema.owner_of(id)?;
     Some((database.name.as_str(), &**table))
 }
 

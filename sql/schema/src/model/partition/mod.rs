@@ -276,7 +276,7 @@ impl InfoSchema {
     pub fn physical_table(&self, id: TableId) -> Option<&TableInfo> {
         match self.table_by_id(id) {
             Some((_, table)) => Some(table),
-            None => self.all_tables().find_map(|(_, table)| table.physical_by_id(id)),
+            None => self.owner_of(id)?.1.physical_by_id(id),
         }
     }
 }

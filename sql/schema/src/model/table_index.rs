@@ -1,0 +1,87 @@
+//! The keys under which a schema snapshot indexes its tables, so that no search has to visit all of them.
+
+use std::hash::{DefaultHasher, Hash, Hasher};
+
+use super::{DatabaseInfo, TableId, TableInfo};
+
+/// The case-insensitive hash of a name. It is not stored, and different names may have the same one.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub struct NameHash(u64);
+
+impl NameHash {
+    /// Returns the hash of a name with these parts.
+    pub fn of(parts: &[&str]) -> NameHash {
+        let mut hasher = DefaultHasher::new();
+        for part in parts {
+            part.to_lowercase().hash(&mut hasher);
+        }
+        NameHash(hasher.finish())
+    }
+
+    pub(super) fn of_pair((first, second): &(String, String)) -> NameHash {
+        NameHash::of(&[first, second])
+    }
+}
+
+/// A property by which [`InfoSchema::tables_with`](super::InfoSchema::tables_with) finds tables and views.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum TableKey {
+    /// A multi-step change is in progress.
+    Changing,
+    /// A view that is not built in.
+    View,
+    /// The name is not [plain](is_plain_name).
+    UnusualName,
+    /// [`TableInfo::version`]
+    Version(i64),
+    /// [`TableInfo::original_id`]
+    Original(TableId),
+    /// The physical ID of a partition.
+    Partition(TableId),
+    /// The SRID attribute of a column.
+    Srid(u32),
+    /// The table's name, without its database.
+    Name(NameHash),
+    /// The database and name of a foreign key's parent.
+    Parent(NameHash),
+    /// The database and name of a table that the view reads.
+    ViewSource(NameHash),
+    /// The table's database, and the name of a foreign key.
+    ForeignKeyName(NameHash),
+    /// The table's database, and the name of a trigger.
+    Trigger(NameHash),
+    /// The user and host of the definer of the view or of a trigger.
+    Definer(NameHash),
+}
+
+/// Returns whether a name is printable ASCII without a trailing space. Two such names that are equal in the
+/// collation of the system tables differ at most in case.
+pub fn is_plain_name(name: &str) -> bool {
+    name.bytes().all(|byte| (b' '..=b'~').contains(&byte)) && !name.ends_with(' ')
+}
+
+/// Returns the keys of a table, possibly with duplicates.
+pub(super) fn keys_of(database: &DatabaseInfo, table: &TableInfo) -> Vec<TableKey> {
+    let mut keys = vec![TableKey::Version(table.version), TableKey::Name(NameHash::of(&[&table.name]))];
+    keys.extend(table.change.is_some().then_some(TableKey::Changing));
+    keys.extend((!is_plain_name(&table.name)).then_some(TableKey::UnusualName));
+    keys.extend(table.original_id.map(TableKey::Original));
+    keys.extend(table.columns.iter().filter_map(|column| column.srid).map(TableKey::Srid));
+    if let Some(partitioning) = &table.partitioning {
+        keys.extend(partitioning.physical().map(|partition| TableKey::Partition(partition.id)));
+    }
+    if let Some(view) = &table.view {
+        keys.extend((table.id.0 > 0).then_some(TableKey::View));
+        keys.extend(view.tables.iter().map(|source| TableKey::ViewSource(NameHash::of_pair(source))));
+        keys.push(TableKey::Definer(NameHash::of_pair(&view.definer)));
+    }
+    for key in &table.foreign_keys {
+        keys.push(TableKey::Parent(NameHash::of(&[&key.parent_database, &key.parent])));
+        keys.push(TableKey::ForeignKeyName(NameHash::of(&[&database.name, &key.name])));
+    }
+    for trigger in &table.triggers {
+        keys.push(TableKey::Trigger(NameHash::of(&[&database.name, &trigger.name])));
+        keys.push(TableKey::Definer(NameHash::of_pair(&trigger.definer)));
+    }
+    keys
+}
