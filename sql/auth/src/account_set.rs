@@ -76,14 +76,26 @@ impl AccountSet {
     /// Finds the account for a client login. Specific hosts take precedence over patterns, and named users
     /// over the anonymous user.
     pub fn find(&self, user: &str, host: &str) -> Option<&Arc<Account>> {
-        let is_match = |account: &&Arc<Account>| {
-            let name = &account.name;
-            (name.user == user || name.user.is_empty()) && host_matches(&name.host, host)
-        };
+        let is_match = |pattern: &&str| host_matches(pattern, host);
+        let candidates = self.hosts().filter(is_match).flat_map(|pattern| {
+            ["", user].into_iter().filter_map(move |user| {
+                self.get(&AccountName { host: pattern.to_owned(), user: user.to_owned() })
+            })
+        });
         let rank = |account: &&Arc<Account>| {
             (std::cmp::Reverse(pattern::specificity(&account.name.host)), account.name.user.is_empty())
         };
-        self.accounts.values().filter(is_match).min_by_key(rank)
+        candidates.min_by_key(rank)
+    }
+
+    /// Returns the distinct host patterns in order, without visiting every account.
+    fn hosts(&self) -> impl Iterator<Item = &str> {
+        let first = self.accounts.keys().next();
+        let names = std::iter::successors(first, move |previous| {
+            let after = AccountName { host: format!("{}\0", previous.host), user: String::new() };
+            self.accounts.range(after..).next().map(|(name, _)| name)
+        });
+        names.map(|name| name.host.as_str())
     }
 
     /// Returns these accounts and all roles granted to them, transitively.

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use futures::future::BoxFuture;
+use rutile_catalog::Catalog;
 use rutile_catalog::meta::binlog::{self as catalog_log, FollowedRecord, LoggedStatement};
 use rutile_catalog::model::TableId;
 use rutile_catalog::table::row;
@@ -103,7 +104,7 @@ impl Binlog {
         let mut changes = self.head.subscribe();
         let deposed = async { changes.wait_for(|head| head.epoch > epoch).await.is_ok() };
         let sequence =
-            async { Sequencer::run(self.client(), LogWriter::open(self, server_version, head).await?).await };
+            async { Sequencer::run(&self.catalog, LogWriter::open(self, server_version, head).await?).await };
         let result = tokio::select! {
             biased;
             _ = deposed => Ok(()),
@@ -215,13 +216,14 @@ struct Sequencer<'a> {
 
 impl<'a> Sequencer<'a> {
     /// Follows the feed from the checkpoint until an error occurs.
-    async fn run(client: &'a Client, writer: LogWriter<'a>) -> Result<()> {
+    async fn run(catalog: &'a Catalog, writer: LogWriter<'a>) -> Result<()> {
+        let client = catalog.client();
         let checkpoint = Timestamp(writer.head().checkpoint);
         let mut ranges = catalog_log::followed_ranges();
         ranges.push(KeyRange::prefix(TABLES));
         let options = FeedOptions { old_values: true, skip_index_entries: true, ..FeedOptions::default() };
         let mut feed = client.change_feed(ranges, checkpoint, options);
-        let tables = LoggedTables::load(&client.snapshot(checkpoint)).await?;
+        let tables = LoggedTables::load(catalog, &client.snapshot(checkpoint)).await?;
         let mut sequencer = Sequencer { client, writer, tables, eval: EvalContext::default(), open: None };
         loop {
             match feed.next().await? {

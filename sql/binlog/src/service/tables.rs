@@ -5,9 +5,9 @@ use std::sync::{Arc, OnceLock};
 
 use crate::TableMap;
 use ahash::AHashMap;
-use rutile_catalog::meta;
 use rutile_catalog::model::{CatalogChange, DatabaseId, DatabaseInfo, TableId, TableInfo};
 use rutile_catalog::table::row;
+use rutile_catalog::{Catalog, meta};
 use rutile_client::Snapshot;
 use rutile_error::Result;
 
@@ -34,17 +34,17 @@ pub struct LoggedTables {
 }
 
 impl LoggedTables {
-    /// Reads all database and table definitions.
+    /// Returns the logged tables of `snapshot`.
     ///
     /// # Errors
     ///
     /// Fails if the catalog cannot be read or decoded.
-    pub async fn load(snapshot: &Snapshot) -> Result<LoggedTables> {
+    pub async fn load(catalog: &Catalog, snapshot: &Snapshot) -> Result<LoggedTables> {
+        let schema = catalog.schema_at(snapshot).await?;
         let mut loaded = LoggedTables::default();
-        for (database, tables) in meta::load(snapshot).await?.databases {
-            let id = database.id;
-            loaded.databases.insert(id, database);
-            tables.into_iter().for_each(|table| loaded.put(id, Arc::new(table)));
+        for entry in schema.databases() {
+            loaded.databases.insert(entry.info.id, DatabaseInfo::clone(&entry.info));
+            entry.tables.values().for_each(|table| loaded.put(entry.info.id, Arc::clone(table)));
         }
         Ok(loaded)
     }
@@ -67,10 +67,9 @@ impl LoggedTables {
             CatalogChange::PutDatabase(database) => {
                 self.databases.insert(database.id, database);
             }
+            // The same transaction deletes the records of its tables.
             CatalogChange::DropDatabase(database) => {
                 self.databases.remove(&database);
-                self.by_id.retain(|_, table| table.database_id != database);
-                self.by_physical_id.retain(|_, table| table.database_id != database);
             }
             CatalogChange::PutTable(database, table) => self.put(database, table),
             CatalogChange::DetachTable(database, id)

@@ -10,7 +10,7 @@ use rutile_client::{KeyRange, Snapshot, Transaction};
 use rutile_proto::codec;
 
 pub use super::schema_diff::SchemaDiff;
-use super::{DATABASE_PREFIX, SCHEMA_DIFF_PREFIX, TABLE_PREFIX, decode};
+use super::{DATABASE_PREFIX, SCHEMA_DIFF_PREFIX, TABLE_PREFIX, decode, decode_table};
 pub use crate::model::LoggedStatement;
 use crate::model::{CatalogChange, DatabaseId, DatabaseInfo, TableId, TableInfo, TableKind};
 use rutile_error::{Error, Result};
@@ -55,7 +55,7 @@ pub fn decode_record(key: &[u8], value: Option<&[u8]>) -> Result<Option<Followed
         (DATABASE_PREFIX, Some(value)) => CatalogChange::PutDatabase(decode(key, value)?),
         (DATABASE_PREFIX, None) => CatalogChange::DropDatabase(DatabaseId(next_id()?)),
         (TABLE_PREFIX, Some(value)) => {
-            CatalogChange::PutTable(DatabaseId(next_id()?), Arc::new(decode(key, value)?))
+            CatalogChange::PutTable(DatabaseId(next_id()?), Arc::new(decode_table(key, value)?))
         }
         (TABLE_PREFIX, None) => CatalogChange::DetachTable(DatabaseId(next_id()?), TableId(next_id()?)),
         _ => return Ok(None),

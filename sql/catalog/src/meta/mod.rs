@@ -47,6 +47,7 @@ pub mod sequence;
 pub mod task;
 pub mod timeline;
 
+use std::collections::{BTreeSet, HashMap};
 use std::ops::RangeInclusive;
 use std::sync::Arc;
 
@@ -109,7 +110,7 @@ pub const DEFINITION_PREFIXES: [&[u8]; 2] = [DATABASE_PREFIX, TABLE_PREFIX];
 /// Returns the change that recreates a backed-up record, or `None` for any other key.
 pub fn change_from_record(key: &[u8], value: &[u8]) -> Result<Option<CatalogChange>> {
     Ok(Some(match key.strip_prefix(TABLE_PREFIX).and_then(|mut ids| codec::decode_i64(&mut ids).ok()) {
-        Some(database) => CatalogChange::PutTable(DatabaseId(database), decode(key, value)?),
+        Some(database) => CatalogChange::PutTable(DatabaseId(database), Arc::new(decode_table(key, value)?)),
         None if key.starts_with(DATABASE_PREFIX) => CatalogChange::PutDatabase(decode(key, value)?),
         None if key.starts_with(PROGRAM_PREFIX) => {
             CatalogChange::PutProgram(program_database(key)?, decode(key, value)?)
@@ -224,6 +225,23 @@ pub fn decode<T: DeserializeOwned>(key: &[u8], value: &[u8]) -> Result<T> {
     })
 }
 
+fn decode_table(key: &[u8], value: &[u8]) -> Result<TableInfo> {
+    decode(key, value).map(TableInfo::shared)
+}
+
+/// Returns the ID that follows the first `offset` bytes of a key.
+fn id_at(key: &[u8], offset: usize) -> Result<i64> {
+    codec::decode_i64(&mut key.get(offset..).unwrap_or_default())
+        .map_err(|_| Error::internal(format!("the catalog key {} is corrupt", hex::encode(key))))
+}
+
+/// Runs work that grows with the catalog on another thread.
+pub(crate) async fn compute<T: Send + 'static>(
+    work: impl FnOnce() -> Result<T> + Send + 'static,
+) -> Result<T> {
+    tokio::task::spawn_blocking(work).await.map_err(|error| Error::internal(error.to_string()))?
+}
+
 fn number(key: &[u8], value: Option<Bytes>) -> Result<i64> {
     match value {
         None => Ok(0),
@@ -310,24 +328,30 @@ pub fn load(snapshot: &Snapshot) -> BoxFuture<'_, Result<LoadedSchema>> {
         let version = latest_version(snapshot).await?;
         let databases =
             snapshot.scan(KeyRange::prefix(DATABASE_PREFIX), ScanOptions::default()).collect().await?;
-        let tables = snapshot.scan(KeyRange::prefix(TABLE_PREFIX), ScanOptions::default()).collect().await?;
-        let mut loaded = Vec::with_capacity(databases.len());
+        let mut loaded: Vec<(DatabaseInfo, Vec<TableInfo>)> = Vec::with_capacity(databases.len());
+        let mut positions: HashMap<i64, usize> = HashMap::new();
         for pair in &databases {
             let info: DatabaseInfo = decode(&pair.key, &pair.value)?;
+            positions.insert(info.id.0, loaded.len());
             loaded.push((info, Vec::new()));
         }
-        for pair in &tables {
-            let mut rest = &pair.key[TABLE_PREFIX.len()..];
-            let database = codec::decode_i64(&mut rest).map_err(|_| {
-                Error::internal(format!("the catalog key {} is corrupt", hex::encode(&pair.key)))
-            })?;
-            let table: TableInfo = decode(&pair.key, &pair.value)?;
-            match loaded
-                .iter_mut()
-                .find(|(info, _): &&mut (DatabaseInfo, Vec<TableInfo>)| info.id.0 == database)
-            {
-                Some((_, tables)) => tables.push(table),
-                None => return Err(Error::internal(format!("table {} belongs to no database", table.name))),
+        let mut scanner = snapshot.scan(KeyRange::prefix(TABLE_PREFIX), ScanOptions::default());
+        while let Some(page) = scanner.next_page().await? {
+            let decode_page = move || -> Result<Vec<(i64, TableInfo)>> {
+                let mut tables = Vec::with_capacity(page.len());
+                for pair in &page {
+                    tables
+                        .push((id_at(&pair.key, TABLE_PREFIX.len())?, decode_table(&pair.key, &pair.value)?));
+                }
+                Ok(tables)
+            };
+            for (database, table) in compute(decode_page).await? {
+                match positions.get(&database) {
+                    Some(position) => loaded[*position].1.push(table),
+                    None => {
+                        return Err(Error::internal(format!("table {} belongs to no database", table.name)));
+                    }
+                }
             }
         }
         Ok(LoadedSchema { version, databases: loaded })
@@ -355,10 +379,10 @@ pub async fn get_databases(
 /// Reads the records of these tables; `None` for a dropped one.
 pub async fn get_tables(
     snapshot: &Snapshot,
-    tables: impl Iterator<Item = (DatabaseId, TableId)>,
+    tables: Vec<(DatabaseId, TableId)>,
 ) -> Result<Vec<((DatabaseId, TableId), Option<TableInfo>)>> {
     let key = |(database, table): (DatabaseId, TableId)| id_key(TABLE_PREFIX, &[database.0, table.0]);
-    records(snapshot, tables.map(|ids| (ids, key(ids)))).await
+    records(snapshot, tables.into_iter().map(|ids| (ids, key(ids)))).await
 }
 
 fn program_key(key: &ProgramKey) -> Vec<u8> {
@@ -372,9 +396,23 @@ pub fn database_of_program(key: &[u8]) -> Option<DatabaseId> {
 }
 
 fn program_database(key: &[u8]) -> Result<DatabaseId> {
-    let id = codec::decode_i64(&mut &key[PROGRAM_PREFIX.len()..]);
-    id.map(DatabaseId)
-        .map_err(|_| Error::internal(format!("the catalog key {} is corrupt", hex::encode(key))))
+    id_at(key, PROGRAM_PREFIX.len()).map(DatabaseId)
+}
+
+/// Returns the tables and programs of a database.
+async fn contents(snapshot: &Snapshot, database: DatabaseId) -> Result<(Vec<TableId>, Vec<ProgramKey>)> {
+    let (mut tables, mut programs) = (Vec::new(), Vec::new());
+    let prefix = id_key(TABLE_PREFIX, &[database.0]);
+    let options = ScanOptions { key_only: true, ..ScanOptions::default() };
+    for pair in snapshot.scan(KeyRange::prefix(&prefix), options).collect().await? {
+        tables.push(TableId(id_at(&pair.key, prefix.len())?));
+    }
+    let prefix = id_key(PROGRAM_PREFIX, &[database.0]);
+    for pair in snapshot.scan(KeyRange::prefix(&prefix), ScanOptions::default()).collect().await? {
+        let program: StoredProgram = decode(&pair.key, &pair.value)?;
+        programs.push(ProgramKey::new(database, program.kind(), &program.name));
+    }
+    Ok((tables, programs))
 }
 
 /// Reads the records of these procedures, functions and events; `None` for a dropped one.
@@ -405,16 +443,30 @@ async fn records<I, T: DeserializeOwned>(
     keys.into_iter().map(record).collect()
 }
 
-/// Loads all accounts, or returns `cached` if they have not changed.
+/// Returns the accounts of `snapshot`. `changed` names all that differ from `cached`, or is empty if they are unknown.
 pub fn accounts<'a>(
     snapshot: &'a Snapshot,
     cached: &'a Arc<AccountSet>,
+    changed: BTreeSet<AccountName>,
 ) -> BoxFuture<'a, Result<Arc<AccountSet>>> {
     Box::pin(async move {
         let version = number(ACCOUNTS_VERSION_KEY, snapshot.get(ACCOUNTS_VERSION_KEY).await?)?;
         // Early releases did not record an accounts version.
         if version > 0 && version == cached.version() {
             return Ok(Arc::clone(cached));
+        }
+        if !changed.is_empty() && !cached.is_untouched() {
+            let keys: Vec<Bytes> = changed.iter().map(|name| Bytes::from(account_key(name))).collect();
+            let values = snapshot.batch_get(keys).await?;
+            let mut accounts = AccountSet::clone(cached);
+            for name in &changed {
+                match values.get(account_key(name).as_slice()) {
+                    Some(value) => accounts.put(Account::decode(value)?),
+                    None => drop(accounts.remove(name)),
+                }
+            }
+            accounts.mark_stored(version);
+            return Ok(Arc::new(accounts));
         }
         let pairs = snapshot.scan(KeyRange::prefix(ACCOUNT_PREFIX), ScanOptions::default()).collect().await?;
         let accounts = pairs.iter().map(|pair| Account::decode(&pair.value)).collect::<Result<Vec<_>>>()?;

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use rutile_auth::AccountName;
 use rutile_client::Snapshot;
 use serde::{Deserialize, Serialize};
 
@@ -11,7 +12,9 @@ use crate::model::{CatalogChange, DatabaseId, InfoSchema, LoggedStatement, Progr
 use rutile_error::Result;
 
 /// Number of schema diffs retained. A server that is further behind does a full reload.
-pub const VERSIONS_MAX: i64 = 256;
+pub const VERSIONS_MAX: i64 = 65_536;
+/// Number of diffs or tables that are read together.
+const BATCH_RECORDS: usize = 1024;
 
 /// The records written or deleted by one schema version.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -23,6 +26,9 @@ pub struct SchemaDiff {
     tables: BTreeSet<(i64, i64)>,
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     programs: BTreeSet<ProgramKey>,
+    /// Releases up to 0.4 do not record these.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub(crate) accounts: BTreeSet<AccountName>,
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     spatial_systems: bool,
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
@@ -57,9 +63,9 @@ impl SchemaDiff {
                 CatalogChange::PutVariables(_) => diff.variables = true,
                 CatalogChange::Log(statement) => diff.logged.push(LoggedStatement::clone(statement)),
                 CatalogChange::SetBinlog(enabled) => diff.binlog = Some(*enabled),
-                CatalogChange::PutAccount(_)
-                | CatalogChange::DropAccount(_)
-                | CatalogChange::PutBindings(_)
+                CatalogChange::PutAccount(account) => drop(diff.accounts.insert(account.name.clone())),
+                CatalogChange::DropAccount(name) => drop(diff.accounts.insert(name.clone())),
+                CatalogChange::PutBindings(_)
                 | CatalogChange::DropData(_)
                 | CatalogChange::KeepData(_)
                 | CatalogChange::DropIndexData(..)
@@ -68,57 +74,93 @@ impl SchemaDiff {
         }
         diff
     }
+
+    /// Adds the records of a later diff, without its statements.
+    fn merge(&mut self, later: SchemaDiff) {
+        self.databases.extend(later.databases);
+        self.tables.extend(later.tables);
+        self.programs.extend(later.programs);
+        self.accounts.extend(later.accounts);
+        self.spatial_systems |= later.spatial_systems;
+        self.variables |= later.variables;
+        self.binlog = later.binlog.or(self.binlog);
+    }
+
+    /// Adds the tables and programs that the diff only implies: those that `snapshot` has in the databases which have
+    /// been dropped on the way to `later`.
+    pub(crate) async fn add_dropped_contents(
+        &mut self,
+        snapshot: &Snapshot,
+        later: &InfoSchema,
+    ) -> Result<()> {
+        for database in self.databases.clone() {
+            if later.database_by_id(DatabaseId(database)).is_none() {
+                let (tables, programs) = meta::contents(snapshot, DatabaseId(database)).await?;
+                self.tables.extend(tables.into_iter().map(|table| (database, table.0)));
+                self.programs.extend(programs);
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns the changes that give the diff's records, except for accounts, the values that they have in `snapshot`.
+    pub(crate) async fn read_changes(&self, snapshot: &Snapshot) -> Result<Vec<CatalogChange>> {
+        let (mut changes, mut puts) = (Vec::new(), Vec::new());
+        let databases: Vec<DatabaseId> = self.databases.iter().copied().map(DatabaseId).collect();
+        for (id, info) in meta::get_databases(snapshot, databases.into_iter()).await? {
+            match info {
+                Some(info) => puts.push(CatalogChange::PutDatabase(info)),
+                None => changes.push(CatalogChange::DropDatabase(id)),
+            }
+        }
+        let tables: Vec<(DatabaseId, TableId)> =
+            self.tables.iter().map(|(database, table)| (DatabaseId(*database), TableId(*table))).collect();
+        for batch in tables.chunks(BATCH_RECORDS) {
+            for ((database, id), table) in meta::get_tables(snapshot, batch.to_vec()).await? {
+                match table {
+                    Some(table) => puts.push(CatalogChange::PutTable(database, Arc::new(table.shared()))),
+                    None => changes.push(CatalogChange::DetachTable(database, id)),
+                }
+            }
+        }
+        let programs: Vec<ProgramKey> = self.programs.iter().cloned().collect();
+        for (key, program) in meta::get_programs(snapshot, programs).await? {
+            match program {
+                Some(program) => puts.push(CatalogChange::PutProgram(key.database, program)),
+                None => changes.push(CatalogChange::DropProgram(key)),
+            }
+        }
+        if self.spatial_systems {
+            puts.push(CatalogChange::PutSpatialSystems(meta::spatial_systems(snapshot).await?));
+        }
+        if self.variables {
+            puts.push(CatalogChange::PutVariables(meta::variables(snapshot).await?));
+        }
+        // Apply removals first, because a name may have moved from one object to another.
+        changes.extend(puts);
+        changes.extend(self.binlog.map(CatalogChange::SetBinlog));
+        Ok(changes)
+    }
 }
 
-/// Returns the latest version in `snapshot` and the changes that lead to it from `cached`, or `None` if
-/// `cached` is too old.
+/// Returns the merged diffs of the versions after `older` up to `newer`, or `None` if `snapshot` does not have all of
+/// them or `older` is the empty catalog.
 ///
 /// # Errors
 ///
-/// Fails if the catalog records cannot be read or decoded.
-pub async fn changes_since(
-    cached: &InfoSchema,
-    snapshot: &Snapshot,
-) -> Result<Option<(i64, Vec<CatalogChange>)>> {
-    let latest = meta::latest_version(snapshot).await?;
-    let versions_behind = latest - cached.version();
-    if cached.version() <= 0 || !(0..=VERSIONS_MAX).contains(&versions_behind) {
+/// Fails if the diffs cannot be read or decoded.
+pub async fn between(snapshot: &Snapshot, older: i64, newer: i64) -> Result<Option<SchemaDiff>> {
+    if older <= 0 || newer - older > VERSIONS_MAX {
         return Ok(None);
     }
-    let Some(versions) = meta::schema_diffs(snapshot, cached.version() + 1..=latest).await? else {
-        return Ok(None);
-    };
-    let databases: BTreeSet<i64> = versions.iter().flat_map(|diff| &diff.databases).copied().collect();
-    let tables: BTreeSet<(i64, i64)> = versions.iter().flat_map(|diff| &diff.tables).copied().collect();
-    let (mut changes, mut puts) = (Vec::new(), Vec::new());
-    for (id, info) in meta::get_databases(snapshot, databases.into_iter().map(DatabaseId)).await? {
-        match info {
-            Some(info) => puts.push(CatalogChange::PutDatabase(info)),
-            None => changes.push(CatalogChange::DropDatabase(id)),
+    let (mut merged, mut reached) = (SchemaDiff::default(), older);
+    while reached < newer {
+        let last = newer.min(reached + BATCH_RECORDS as i64);
+        let Some(diffs) = meta::schema_diffs(snapshot, reached + 1..=last).await? else { return Ok(None) };
+        for diff in diffs {
+            merged.merge(diff);
         }
+        reached = last;
     }
-    let tables = tables.into_iter().map(|(database, table)| (DatabaseId(database), TableId(table)));
-    for ((database, id), table) in meta::get_tables(snapshot, tables).await? {
-        match table {
-            Some(table) => puts.push(CatalogChange::PutTable(database, Arc::new(table))),
-            None => changes.push(CatalogChange::DetachTable(database, id)),
-        }
-    }
-    let programs: BTreeSet<&ProgramKey> = versions.iter().flat_map(|diff| &diff.programs).collect();
-    for (key, program) in meta::get_programs(snapshot, programs.into_iter().cloned().collect()).await? {
-        match program {
-            Some(program) => puts.push(CatalogChange::PutProgram(key.database, program)),
-            None => changes.push(CatalogChange::DropProgram(key)),
-        }
-    }
-    if versions.iter().any(|diff| diff.spatial_systems) {
-        puts.push(CatalogChange::PutSpatialSystems(meta::spatial_systems(snapshot).await?));
-    }
-    if versions.iter().any(|diff| diff.variables) {
-        puts.push(CatalogChange::PutVariables(meta::variables(snapshot).await?));
-    }
-    // Apply removals first, because a name may have moved from one object to another.
-    changes.extend(puts);
-    changes.extend(versions.iter().filter_map(|diff| diff.binlog).map(CatalogChange::SetBinlog));
-    Ok(Some((latest, changes)))
+    Ok(Some(merged))
 }

@@ -11,10 +11,12 @@ pub mod commit_gate;
 pub(crate) mod job_counters;
 mod lease_thread;
 pub mod liveness;
+mod load;
 pub mod release;
 pub(crate) mod servers;
 pub(crate) mod write;
 
+use std::collections::BTreeSet;
 use std::path::Path;
 use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
@@ -31,11 +33,10 @@ use self::active_changes::{ActiveChanges, ChangeGuard};
 use self::job_counters::JobCounters;
 use self::servers::{LEASE_MS, Membership, RENEWAL_WAIT, SchemaLease};
 use self::write::{stamp, write};
+use super::foreign_data;
 use super::meta::{self, Meta};
 use super::model::{CatalogChange, InfoSchema, TableAccess, TableChange, TableId, TableInfo, TableKey};
-use super::{foreign_data, system_schema};
 use crate::auto_increment::Counters;
-use crate::meta::schema_diff;
 use crate::meta::schema_diff::SchemaDiff;
 use crate::metadata_lock::LockManager;
 use crate::model::binding::Bindings;
@@ -160,6 +161,9 @@ impl Catalog {
                 stop,
                 deregistered: CancellationToken::new(),
             });
+            // Schema changes wait for a registered server, so most of the loading is done before. The lease takes
+            // effect only after another reload.
+            catalog.reload(&catalog.client).await?;
             catalog.start_lease_thread().await?;
             catalog.peers().broadcast_registry_change().await;
             if catalog.snapshot().version() == 0 {
@@ -228,74 +232,18 @@ impl Catalog {
         Ok(())
     }
 
-    /// Returns the schema as of `ts`, limited to tables that still exist, because the data of other tables is
-    /// not retained. No table is being changed, because that would never end in this schema.
-    ///
-    /// # Errors
-    ///
-    /// Fails if the catalog cannot be read at `ts` or decoded.
-    pub async fn snapshot_at(&self, ts: Timestamp) -> Result<Arc<InfoSchema>> {
-        let snapshot = self.client.snapshot(ts);
-        let current = self.snapshot();
-        if meta::latest_version(&snapshot).await? == current.version()
-            && current.tables_with(TableKey::Changing).all(|(_, table)| table.access() == TableAccess::All)
-        {
-            return Ok(current);
-        }
-        let loaded = meta::load(&snapshot).await?;
-        let stored = loaded.databases.into_iter().map(|(info, tables)| {
-            let exists = |table: &TableInfo| {
-                current.table_by_id(table.id).is_some() && !table.change.is_some_and(|change| change.creates)
-            };
-            let unblocked = |table: TableInfo| Arc::new(TableInfo { change: None, ..table });
-            (info, tables.into_iter().filter(exists).map(unblocked).collect())
-        });
-        let databases = system_schema::databases().chain(stored);
-        let schema = InfoSchema::new(crate::schema_use::private_version(), databases);
-        let schema = schema.with_programs(meta::programs(&snapshot).await?);
-        Ok(Arc::new(schema.with_accounts(Arc::clone(current.accounts()))))
-    }
-
     /// Returns the accounts as of `ts`.
     ///
     /// # Errors
     ///
     /// Fails if the catalog cannot be read at `ts` or decoded.
     pub async fn accounts_at(&self, ts: Timestamp) -> Result<Arc<AccountSet>> {
-        meta::accounts(&self.client.snapshot(ts), self.snapshot().accounts()).await
+        meta::accounts(&self.client.snapshot(ts), self.snapshot().accounts(), BTreeSet::new()).await
     }
 
     /// Returns the time since this server installed the current schema version.
     pub fn unchanged_for(&self) -> Duration {
         self.installed_at.lock().elapsed()
-    }
-
-    /// Applies the schema diffs since the cached version, or does a full reload.
-    fn reload<'a>(&'a self, client: &'a Client) -> BoxFuture<'a, Result<()>> {
-        Box::pin(async move {
-            let snapshot = client.snapshot(client.timestamp().await?);
-            let cached = self.snapshot();
-            if let Some((version, changes)) = schema_diff::changes_since(&cached, &snapshot).await? {
-                let accounts = meta::accounts(&snapshot, cached.accounts()).await?;
-                let bindings = meta::bindings(&snapshot).await?;
-                let schema = cached.with_changes(version, &changes).with_accounts(accounts);
-                self.install(schema.with_bindings(bindings));
-                return Ok(());
-            }
-            let loaded = meta::load(&snapshot).await?;
-            let accounts = meta::accounts(&snapshot, self.snapshot().accounts()).await?;
-            let stored = loaded.databases.into_iter().map(|(info, tables)| {
-                let tables = tables.into_iter().map(Arc::new).collect();
-                (info, tables)
-            });
-            let schema = InfoSchema::new(loaded.version, system_schema::databases().chain(stored));
-            let schema = schema.with_binlog(meta::binlog::is_enabled(&snapshot).await?);
-            let schema = schema.with_spatial_systems(meta::spatial_systems(&snapshot).await?);
-            let schema = schema.with_variables(meta::variables(&snapshot).await?);
-            let (bindings, programs) = (meta::bindings(&snapshot).await?, meta::programs(&snapshot).await?);
-            self.install(schema.with_accounts(accounts).with_bindings(bindings).with_programs(programs));
-            Ok(())
-        })
     }
 
     /// Makes a snapshot current unless a newer one already is.

@@ -91,6 +91,41 @@ async fn begin_as_of_now(conn: &mut Conn) -> Result<()> {
     until_async("the time has come", async || Ok(conn.query_drop(begin).await.is_ok())).await
 }
 
+/// The earlier schema is derived from the current one, also for a database that has been dropped since.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn stale_read_sees_the_definitions_of_its_time() -> Result<()> {
+    let db = Playground::start()?;
+    let (mut changer, mut reader) =
+        two_sessions(&db, "CREATE TABLE t (v INT); INSERT INTO t VALUES (1)").await?;
+    for statement in [
+        "CREATE DATABASE earlier",
+        "CREATE TABLE earlier.moved (v INT)",
+        "INSERT INTO earlier.moved VALUES (2)",
+        "CREATE TABLE earlier.dropped (v INT)",
+        "CREATE FUNCTION earlier.three() RETURNS INT DETERMINISTIC RETURN 3",
+    ] {
+        changer.query_drop(statement).await?;
+    }
+    begin_as_of_now(&mut reader).await?;
+    reader.query_drop("COMMIT").await?;
+    for statement in [
+        "ALTER TABLE t ADD w INT",
+        "RENAME TABLE t TO renamed, earlier.moved TO t",
+        "DROP DATABASE earlier",
+        "CREATE TABLE later (v INT)",
+    ] {
+        changer.query_drop(statement).await?;
+    }
+    reader.query_drop("START TRANSACTION READ ONLY AS OF TIMESTAMP @then").await?;
+    ensure!(reader.query::<(i64, i64), _>("SELECT * FROM t, earlier.moved").await? == [(1, 2)]);
+    let routines = "SELECT routine_name FROM information_schema.routines WHERE routine_schema = 'earlier'";
+    ensure!(reader.query::<String, _>(routines).await? == ["three"]);
+    for table in ["renamed", "later", "earlier.dropped"] {
+        ensure!(reader.query_drop(format!("TABLE {table}")).await.is_err(), "{table} exists");
+    }
+    Ok(())
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn stale_read_does_not_wait_for_table_locks_or_schema_changes() -> Result<()> {
     let db = Playground::start()?;

@@ -1,0 +1,144 @@
+//! Builds schema snapshots from the stored catalog.
+//!
+//! A [schema diff](crate::meta::schema_diff) only names records, so it leads from either of two versions to the other.
+//! A snapshot is therefore derived from the cached one, whose memory it shares. All definitions are read only at
+//! startup, and when a diff is no longer retained.
+
+use std::sync::Arc;
+
+use futures::future::BoxFuture;
+use rutile_client::{Client, Snapshot, Timestamp};
+use rutile_error::Result;
+
+use super::Catalog;
+use crate::meta::{self, compute, schema_diff};
+use crate::model::{CatalogChange, InfoSchema, TableAccess, TableId, TableInfo, TableKey};
+use crate::schema_use::private_version;
+use crate::system_schema;
+
+/// Number of changes that are applied without leaving the current thread, which may have a lease to renew.
+const INLINE_CHANGES_MAX: usize = 1024;
+
+impl Catalog {
+    /// Applies the schema diffs since the cached version, or does a full reload.
+    pub(super) fn reload<'a>(&'a self, client: &'a Client) -> BoxFuture<'a, Result<()>> {
+        Box::pin(async move {
+            let snapshot = client.snapshot(client.timestamp().await?);
+            let cached = self.snapshot();
+            let version = meta::latest_version(&snapshot).await?;
+            let diff = if version >= cached.version() {
+                schema_diff::between(&snapshot, cached.version(), version).await?
+            } else {
+                None
+            };
+            let schema = match &diff {
+                Some(diff) => apply(&cached, version, diff.read_changes(&snapshot).await?).await?,
+                None => {
+                    let schema = load_objects(&snapshot).await?;
+                    let schema = schema.with_binlog(meta::binlog::is_enabled(&snapshot).await?);
+                    let schema = schema.with_spatial_systems(meta::spatial_systems(&snapshot).await?);
+                    schema.with_variables(meta::variables(&snapshot).await?)
+                }
+            };
+            let changed_accounts = diff.map(|diff| diff.accounts).unwrap_or_default();
+            let accounts = meta::accounts(&snapshot, cached.accounts(), changed_accounts).await?;
+            let bindings = meta::bindings(&snapshot).await?;
+            self.install(schema.with_accounts(accounts).with_bindings(bindings));
+            Ok(())
+        })
+    }
+
+    /// Returns a schema with exactly the databases, tables and programs of `snapshot`. Its other contents, such as
+    /// the accounts, are unspecified.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the catalog cannot be read or decoded.
+    pub async fn schema_at(&self, snapshot: &Snapshot) -> Result<InfoSchema> {
+        let cached = self.snapshot();
+        Ok(self.derive(&cached, snapshot).await?.0)
+    }
+
+    /// Returns the schema as of `ts`, limited to tables that still exist, because the data of other tables is
+    /// not retained. No table is being changed, because that would never end in this schema.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the catalog cannot be read at `ts` or decoded.
+    pub async fn snapshot_at(&self, ts: Timestamp) -> Result<Arc<InfoSchema>> {
+        let snapshot = self.client.snapshot(ts);
+        let current = self.snapshot();
+        let (schema, differing) = self.derive(&current, &snapshot).await?;
+        if schema.version() == current.version()
+            && current.tables_with(TableKey::Changing).all(|(_, table)| table.access() == TableAccess::All)
+        {
+            return Ok(current);
+        }
+        let mut changes = Vec::new();
+        for (database, table) in schema.tables_with(TableKey::Changing) {
+            changes.push(table.undo_change(database.id));
+        }
+        for id in differing {
+            if let Some((database, _)) = schema.table_by_id(id)
+                && current.table_by_id(id).is_none()
+            {
+                changes.push(CatalogChange::DetachTable(database.id, id));
+            }
+        }
+        let schema = schema.with_changes(private_version(), &changes);
+        Ok(Arc::new(schema.with_accounts(Arc::clone(current.accounts()))))
+    }
+
+    /// Returns the objects of `snapshot`, and those of their tables that may differ from `cached`.
+    fn derive<'a>(
+        &'a self,
+        cached: &'a InfoSchema,
+        snapshot: &'a Snapshot,
+    ) -> BoxFuture<'a, Result<(InfoSchema, Vec<TableId>)>> {
+        Box::pin(async move {
+            let version = meta::latest_version(snapshot).await?;
+            if version == cached.version() {
+                return Ok((cached.clone(), Vec::new()));
+            }
+            let latest = self.client.snapshot(self.client.timestamp().await?);
+            let (older, newer) = (version.min(cached.version()), version.max(cached.version()));
+            let Some(mut diff) = schema_diff::between(&latest, older, newer).await? else {
+                let schema = load_objects(snapshot).await?;
+                let tables: Vec<TableId> = schema.all_tables().map(|(_, table)| table.id).collect();
+                return Ok((schema, tables));
+            };
+            if version == older {
+                diff.add_dropped_contents(snapshot, cached).await?;
+            }
+            let changes = diff.read_changes(snapshot).await?;
+            let mut tables = Vec::new();
+            for change in &changes {
+                if let CatalogChange::PutTable(_, table) = change {
+                    tables.push(table.id);
+                }
+            }
+            Ok((apply(cached, version, changes).await?, tables))
+        })
+    }
+}
+
+async fn apply(schema: &InfoSchema, version: i64, changes: Vec<CatalogChange>) -> Result<InfoSchema> {
+    if changes.len() <= INLINE_CHANGES_MAX {
+        return Ok(schema.with_changes(version, &changes));
+    }
+    let schema = schema.clone();
+    compute(move || Ok(schema.with_changes(version, &changes))).await
+}
+
+/// Reads all databases, tables and programs.
+async fn load_objects(snapshot: &Snapshot) -> Result<InfoSchema> {
+    let loaded = meta::load(snapshot).await?;
+    let programs = meta::programs(snapshot).await?;
+    let build = move || {
+        let freeze =
+            |tables: Vec<TableInfo>| -> Vec<Arc<TableInfo>> { tables.into_iter().map(Arc::new).collect() };
+        let stored = loaded.databases.into_iter().map(|(info, tables)| (info, freeze(tables)));
+        Ok(InfoSchema::new(loaded.version, system_schema::databases().chain(stored)).with_programs(programs))
+    };
+    compute(build).await
+}
