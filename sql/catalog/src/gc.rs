@@ -1,6 +1,8 @@
 //! Background deletion of the data of dropped tables and indexes. Data is deleted once the GC safe point has
 //! passed the drop, so no reader can still need it. Until then a dropped table can be recovered.
 
+use std::collections::HashMap;
+
 use futures::future::BoxFuture;
 use rutile_client::{KeyRange, Timestamp, TxnOptions};
 
@@ -61,8 +63,10 @@ pub fn delete_dropped_data(catalog: &Catalog, safe_point: Timestamp) -> BoxFutur
             return Ok(());
         }
         let at_safe_point = meta::dropped_tables(&client.snapshot(safe_point)).await?;
+        let at_safe_point: HashMap<_, DroppedTable> =
+            at_safe_point.into_iter().map(|dropped| ((dropped.table, dropped.index), dropped)).collect();
         let dropped = update_dropped_tables(catalog, |mut dropped| {
-            dropped.retain(|dropped| at_safe_point.contains(dropped));
+            dropped.retain(|dropped| at_safe_point.get(&(dropped.table, dropped.index)) == Some(dropped));
             // Remove the definitions first, so that these tables can no longer be recovered.
             let recoverable = dropped.iter().filter(|dropped| dropped.definition.is_some());
             let changes = recoverable.map(|dropped| CatalogChange::DropData(dropped.table)).collect();

@@ -743,18 +743,16 @@ async fn job_record<T: DeserializeOwned>(snapshot: &Snapshot, prefix: &[u8], id:
 
 /// Reads all job records, newest first.
 pub fn jobs(snapshot: &Snapshot) -> BoxFuture<'_, Result<Vec<DdlJob>>> {
-    Box::pin(async move {
-        let pairs = snapshot.scan(KeyRange::prefix(JOB_PREFIX), ScanOptions::default()).collect().await?;
-        pairs.iter().rev().map(|pair| decode(&pair.key, &pair.value)).collect()
-    })
+    jobs_from(snapshot, JobId(0))
 }
 
-/// Reads all job IDs, oldest first.
-pub async fn job_ids(snapshot: &Snapshot) -> Result<Vec<JobId>> {
-    let options = ScanOptions { key_only: true, ..ScanOptions::default() };
-    let pairs = snapshot.scan(KeyRange::prefix(JOB_PREFIX), options).collect().await?;
-    let id = |key: &Bytes| codec::decode_i64(&mut &key[JOB_PREFIX.len()..]).ok().map(JobId);
-    Ok(pairs.iter().filter_map(|pair| id(&pair.key)).collect())
+/// Reads the records of the jobs from `first` on, newest first.
+pub fn jobs_from(snapshot: &Snapshot, first: JobId) -> BoxFuture<'_, Result<Vec<DdlJob>>> {
+    Box::pin(async move {
+        let range = KeyRange::new(job_key(first), KeyRange::prefix(JOB_PREFIX).end);
+        let pairs = snapshot.scan(range, ScanOptions::default()).collect().await?;
+        pairs.iter().rev().map(|pair| decode(&pair.key, &pair.value)).collect()
+    })
 }
 
 /// Reads the dropped tables and indexes whose data has not been deleted yet.

@@ -24,6 +24,9 @@ use rutile_error::{Error, Result};
 const TICK: Duration = Duration::from_millis(250);
 /// Number of ticks between prunings of the job history.
 const PRUNE_TICKS: u32 = 60;
+/// Number of ticks after which a pruning also visits the IDs that earlier ones have passed. A job that was pruned
+/// while it was queued is written there again.
+const FULL_PRUNE_TICKS: u32 = 40 * PRUNE_TICKS;
 /// A job of this server that has not been running for this long was abandoned, rather than just created.
 const START_GRACE_PERIOD: Duration = Duration::from_secs(2);
 /// Number of finished jobs retained.
@@ -33,6 +36,7 @@ const HISTORY_MAX: usize = 1000;
 pub fn run(host: JobHost, stop: CancellationToken) -> BoxFuture<'static, ()> {
     Box::pin(async move {
         let (mut tick, mut idle) = (0u32, HashMap::new());
+        let mut oldest_job = JobId(0);
         let mut executor = SubtaskExecutor::default();
         loop {
             tokio::select! {
@@ -47,7 +51,8 @@ pub fn run(host: JobHost, stop: CancellationToken) -> BoxFuture<'static, ()> {
                     .filter(|(_, change)| change.server != host.catalog.server_id());
                 executor.poll(jobs.map(|(_, change)| JobId(change.job as i64)).collect(), &host).await?;
                 if tick.is_multiple_of(PRUNE_TICKS) && host.catalog.is_leader().await? {
-                    prune_history(&host).await?;
+                    let first = if tick.is_multiple_of(FULL_PRUNE_TICKS) { JobId(0) } else { oldest_job };
+                    oldest_job = prune_history(&host, first).await?;
                 }
                 Ok(())
             };
@@ -164,28 +169,32 @@ async fn adopt(table: TableId, change: TableChange, host: &JobHost) -> Result<()
     Ok(())
 }
 
-/// Deletes the oldest finished jobs, and cancels queued jobs whose server has died.
-async fn prune_history(host: &JobHost) -> Result<()> {
+/// Deletes the oldest finished jobs, and cancels queued jobs whose server has died. It starts at `first`, so that it
+/// does not scan the deleted records again, and returns the oldest job that remains.
+async fn prune_history(host: &JobHost, first: JobId) -> Result<JobId> {
     let client = host.catalog.client();
     let snapshot = client.snapshot(Timestamp::MAX);
     let servers = host.catalog.live_servers().await?;
-    for job in meta::jobs(&snapshot).await? {
+    let mut kept: Vec<JobId> = Vec::new();
+    for job in meta::jobs_from(&snapshot, first).await? {
+        kept.push(job.id);
         if job.state == JobState::Queueing && !servers.contains(&job.server) {
             queue::cancel_queued(job, &Error::QueryInterrupted, &host.catalog).await?;
         }
     }
-    let ids = meta::job_ids(&snapshot).await?;
     let running: Vec<JobId> =
         tables_with_jobs(host).iter().map(|(_, change)| JobId(change.job as i64)).collect();
-    let Some(excess) = ids.len().checked_sub(HISTORY_MAX).filter(|excess| *excess > 0) else { return Ok(()) };
-    let mut old = ids;
-    old.truncate(excess);
-    old.retain(|id| !running.contains(id));
+    let mut old = kept.split_off(kept.len().min(HISTORY_MAX));
+    kept.extend(old.extract_if(.., |id| running.contains(id)));
+    let oldest = kept.last().copied().unwrap_or(first);
+    if old.is_empty() {
+        return Ok(oldest);
+    }
     let txn = client
         .begin(TxnOptions { mode: TxnMode::Optimistic, allow_on_almost_full: true, ..TxnOptions::default() })
         .await?;
     let meta = Meta::new(&txn).await?;
     old.iter().try_for_each(|id| meta.delete_job(*id))?;
     txn.commit().await?;
-    Ok(())
+    Ok(oldest)
 }
