@@ -126,7 +126,10 @@ pub struct EngineConfig {
     pub write_buffer_total: ByteSize,
     /// Number of flush and compaction threads.
     pub background_jobs: u32,
-    /// Maximum number of open SST files.
+    /// Bytes per second that flushes and compactions write. By default the rate adapts to the backlog. `0B` is
+    /// unlimited.
+    pub background_write_rate: Option<ByteSize>,
+    /// Maximum number of open SST files. The process's limit on open files can lower it.
     pub open_files_max: u32,
     /// SST files are fully verified at startup if their total size is below this limit. Otherwise blocks are
     /// verified as they are read.
@@ -240,13 +243,16 @@ impl Default for GcConfig {
 
 impl Default for EngineConfig {
     fn default() -> Self {
+        let cores = std::thread::available_parallelism().map_or(1, usize::from);
+        let threads = (cores / 2).clamp(3, 16) as u32;
         EngineConfig {
             block_cache_size: share_of_memory(8).max(ByteSize::mib(32)),
             // Memtable contents are replayed after a crash, so their size is capped on large machines.
             write_buffer_size: share_of_memory(512).clamp(ByteSize::mib(16), ByteSize::mib(128)),
             write_buffer_total: share_of_memory(128).clamp(ByteSize::mib(64), ByteSize::mib(512)),
-            background_jobs: 3,
-            open_files_max: 4096,
+            background_jobs: threads,
+            background_write_rate: None,
+            open_files_max: 65_536,
             verify_at_start_max: ByteSize::mib(64),
             verify_interval: ReadableDuration::ms(24 * 3_600_000),
             verify_rate: ByteSize::mib(8),
@@ -331,6 +337,10 @@ impl Config {
         require(
             raft.snapshot_rate.0 == 0 || raft.snapshot_rate >= ByteSize::mib(1),
             "raft.snapshot-rate must be 0B or at least 1MiB",
+        )?;
+        require(
+            self.engine.background_write_rate.is_none_or(|rate| rate.0 == 0 || rate >= ByteSize::mib(1)),
+            "engine.background-write-rate must be 0B or at least 1MiB",
         )?;
         require(
             raft.region_split_size <= raft.region_size_max && raft.region_split_size.0 > 0,

@@ -12,8 +12,8 @@ use std::sync::{Arc, Weak};
 use bytes::Bytes;
 use parking_lot::Mutex;
 use rocksdb::{
-    BlockBasedOptions, Cache, ColumnFamily, ColumnFamilyDescriptor, DB, DBCompressionType, FlushOptions,
-    Options, Range, ReadOptions, ReadTier, SliceTransform, WriteOptions,
+    BlockBasedIndexType, BlockBasedOptions, Cache, ColumnFamily, ColumnFamilyDescriptor, DB,
+    DBCompressionType, FlushOptions, Options, Range, ReadOptions, ReadTier, SliceTransform, WriteOptions,
 };
 use rutile_base::memory;
 
@@ -35,6 +35,13 @@ const MEMTABLES_MAX: i32 = 4;
 /// The number of level 0 files, and the compaction debt, at which RocksDB delays writes.
 const LEVEL_0_FILES_SLOWDOWN: i32 = 20;
 const PENDING_COMPACTION_BYTES_SLOWDOWN: usize = 64 << 30;
+/// The highest adaptive write rate for each background job, in bytes per second. RocksDB chooses between a twentieth of
+/// it and all of it.
+const ADAPTIVE_RATE_PER_JOB_MAX: i64 = 512 << 20;
+/// Interval at which the rate limiter grants writes.
+const RATE_REFILL_PERIOD_US: i64 = 10_000;
+/// The rate limiter serves compactions before flushes once in this many times.
+const RATE_FAIRNESS: i32 = 10;
 
 /// The block cache, which shrinks under memory pressure.
 struct BlockCache {
@@ -500,6 +507,18 @@ fn db_options(config: &EngineConfig) -> Options {
     options.set_avoid_unnecessary_blocking_io(true);
     options.set_paranoid_checks(true);
     options.set_max_background_jobs(config.background_jobs as i32);
+    options.set_max_subcompactions((config.background_jobs / 4).max(1));
+    match config.background_write_rate {
+        None if config.background_jobs > 0 => {
+            let rate_max = i64::from(config.background_jobs) * ADAPTIVE_RATE_PER_JOB_MAX;
+            options.set_auto_tuned_ratelimiter(rate_max, RATE_REFILL_PERIOD_US, RATE_FAIRNESS);
+        }
+        Some(rate) if rate.bytes() > 0 => {
+            let rate = i64::try_from(rate.bytes()).unwrap_or(i64::MAX);
+            options.set_ratelimiter(rate, RATE_REFILL_PERIOD_US, RATE_FAIRNESS);
+        }
+        _ => {}
+    }
     options.set_db_write_buffer_size(config.write_buffer_total.bytes() as usize);
     let open_files_max = (config.open_files_max as usize).min(rutile_net::descriptors::for_sst_files());
     options.set_max_open_files(open_files_max as i32);
@@ -512,11 +531,10 @@ fn db_options(config: &EngineConfig) -> Options {
     options
 }
 
-/// Returns the options for SST files written outside the engine.
+/// Returns the options for SST files written outside the engine. They get the compression of the bottom level, where
+/// most of them are ingested.
 pub(super) fn sst_options(cf: Cf) -> Options {
-    let mut options = table_options(cf, None);
-    options.set_compression_type(DBCompressionType::Lz4);
-    options
+    table_options(cf, None)
 }
 
 /// Window size, in entries, of the compaction trigger: a file is compacted if half of any window consists of
@@ -541,13 +559,14 @@ fn cf_options(cf: Cf, config: &EngineConfig, cache: &Cache, gc_filter: &GcFilter
     options.set_min_write_buffer_number_to_merge(1);
     options.set_level_compaction_dynamic_level_bytes(true);
     options.set_target_file_size_base(16 << 20);
-    options.set_max_bytes_for_level_base(256 << 20);
+    // RocksDB counts from the first level in use, so the files of the bottom level grow with the data.
+    options.set_target_file_size_multiplier(2);
+    options.set_max_bytes_for_level_base((4 * config.write_buffer_size.bytes()).max(256 << 20));
     options.set_level_zero_file_num_compaction_trigger(4);
     options.set_level_zero_slowdown_writes_trigger(LEVEL_0_FILES_SLOWDOWN);
     options.set_soft_pending_compaction_bytes_limit(PENDING_COMPACTION_BYTES_SLOWDOWN);
     options.set_level_zero_stop_writes_trigger(36);
     options.set_paranoid_checks(true);
-    options.set_compression_per_level(&compression(cf));
     // Compact tombstones early, so that scans do not have to skip them until enough other data is written.
     options.add_compact_on_deletion_collector_factory(DELETION_WINDOW, DELETION_WINDOW / 2, 0.5);
     options
@@ -559,7 +578,8 @@ fn table_options(cf: Cf, cache: Option<&Cache>) -> Options {
     if let Some(cache) = cache {
         table.set_block_cache(cache);
     }
-    table.set_block_size(16 << 10);
+    // A point read that misses the cache decompresses a whole block.
+    table.set_block_size(if cf == Cf::Write { 8 << 10 } else { 16 << 10 });
     table.set_cache_index_and_filter_blocks(true);
     table.set_pin_l0_filter_and_index_blocks_in_cache(true);
     table.set_format_version(5);
@@ -567,6 +587,22 @@ fn table_options(cf: Cf, cache: Option<&Cache>) -> Options {
     if cf != Cf::Raft {
         table.set_bloom_filter(BLOOM_BITS_PER_KEY, false);
         table.set_whole_key_filtering(cf != Cf::Write);
+    }
+    // This includes level 0, whose files can move down without being rewritten.
+    options.set_compression_type(if cf == Cf::Raft {
+        DBCompressionType::None
+    } else {
+        DBCompressionType::Lz4
+    });
+    if matches!(cf, Cf::Write | Cf::Default) {
+        options.set_bottommost_compression_type(DBCompressionType::Zstd);
+        // RocksDB's default window and strategy, level 1, and no dictionary.
+        options.set_bottommost_compression_options(-14, 1, 0, 0, true);
+        // A cache miss then loads 4 KiB of an index or a filter instead of all of it.
+        table.set_index_type(BlockBasedIndexType::TwoLevelIndexSearch);
+        table.set_partition_filters(true);
+        table.set_metadata_block_size(4096);
+        table.set_pin_top_level_index_and_filter(true);
     }
     if cf == Cf::Write {
         options.set_prefix_extractor(SliceTransform::create(
@@ -579,12 +615,30 @@ fn table_options(cf: Cf, cache: Option<&Cache>) -> Options {
     options
 }
 
-/// Returns the compression per level: none in the top levels for speed, and stronger in the large ones.
-fn compression(cf: Cf) -> Vec<DBCompressionType> {
-    use DBCompressionType::{Lz4, None, Zstd};
-    if matches!(cf, Cf::Lock | Cf::Raft) {
-        vec![None; 7]
-    } else {
-        vec![None, None, Lz4, Lz4, Lz4, Zstd, Zstd]
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn bottom_level_uses_zstd() {
+        const KEYS: u32 = 5000;
+        let dir = tempfile::tempdir().unwrap();
+        let engine =
+            Engine::open(dir.path(), &EngineConfig { background_jobs: 0, ..EngineConfig::default() })
+                .unwrap();
+        // A single file would be moved down instead of being rewritten.
+        for _ in 0..2 {
+            let mut batch = engine.batch();
+            for number in 0..KEYS {
+                let digits = [(); 16].map(|()| format!("{:016x}", rand::random::<u64>())).concat();
+                batch.put(Cf::Write, format!("z{number:015}").as_bytes(), digits.as_bytes());
+            }
+            engine.write(batch).unwrap();
+            engine.flush().unwrap();
+        }
+        engine.compact_versions();
+        // Random digits have no repetitions, which is all that lz4 removes.
+        let bytes: usize = engine.inner.db.live_files().unwrap().iter().map(|file| file.size).sum();
+        assert!(bytes < KEYS as usize * 256 * 3 / 4, "{bytes} bytes");
     }
 }

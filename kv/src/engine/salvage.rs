@@ -308,6 +308,9 @@ mod tests {
     use std::collections::BTreeMap;
     use std::path::PathBuf;
 
+    use rand::rngs::StdRng;
+    use rand::{RngCore, SeedableRng};
+
     use super::*;
 
     const KEYS: u32 = 3000;
@@ -325,10 +328,14 @@ mod tests {
     /// first byte of each key's value.
     fn write_files(dir: &Path, cf: Cf) -> (PathBuf, BTreeMap<u32, u8>) {
         let (engine, mut expected) = (Engine::open(dir, &config()).unwrap(), BTreeMap::new());
+        let mut rng = StdRng::seed_from_u64(1);
         for step in [1_u8, 2, 10] {
             let mut batch = engine.batch();
             for number in (0..KEYS).step_by(step.into()) {
-                batch.put(cf, &key_of(number), &[step; 100]);
+                // The values cannot be compressed, so they take up most of a file.
+                let mut value = [step; 100];
+                rng.fill_bytes(&mut value[1..]);
+                batch.put(cf, &key_of(number), &value);
                 expected.insert(number, step);
             }
             if step == 2 {

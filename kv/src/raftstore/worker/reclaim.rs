@@ -19,7 +19,8 @@ const COOLDOWN: Duration = Duration::from_secs(5);
 /// Time for which the disk must be full before all regions are compacted, once. That covers deletions from before the
 /// process started, and the versions that only the compaction filter drops.
 const ALL_REGIONS_AFTER: Duration = Duration::from_secs(60);
-/// Free space that a compaction always leaves. RocksDB allocates 18 MB at once for each output file.
+/// Free space that a compaction always leaves. RocksDB allocates 18 MB at once for each output file of a small
+/// store.
 const FLOOR_BYTES_MIN: u64 = 32 << 20;
 
 /// Chooses the ranges to compact.

@@ -12,24 +12,24 @@ use rutile_tests::cluster::{Cluster, ClusterSpec, sql};
 use rutile_tests::process::{Playground, binary, localhost};
 use rutile_tests::wait::{eventually, wait_until};
 
-const ROWS: u64 = 600;
+const ROWS: u64 = 200;
 const TABLES: [&str; 2] = ["a", "b"];
 
 fn create(table: &str) -> String {
-    format!("CREATE TABLE test.{table} (id INT PRIMARY KEY, v VARCHAR(400))")
+    format!("CREATE TABLE test.{table} (id INT PRIMARY KEY, v VARBINARY(1100))")
 }
 
-/// The rows fill about a dozen blocks.
+/// The rows fill about two dozen blocks, which are stored uncompressed because they are mostly random.
 fn insert(table: &str) -> String {
-    let row = |id: u64| format!("({id}, CONCAT(REPEAT('x', 300), 'row-', {id}, '-of-{table}'))");
+    let row = |id: u64| format!("({id}, CONCAT(RANDOM_BYTES(1000), 'row-{id}-of-{table}'))");
     format!("INSERT INTO test.{table} VALUES {}", (0..ROWS).map(row).collect::<Vec<_>>().join(", "))
 }
 
 fn count_intact(table: &str) -> String {
-    format!("SELECT COUNT(*) FROM test.{table} WHERE v = CONCAT(REPEAT('x', 300), 'row-', id, '-of-{table}')")
+    format!("SELECT COUNT(*) FROM test.{table} WHERE SUBSTRING(v, 1001) = CONCAT('row-', id, '-of-{table}')")
 }
 
-/// Flips a bit of a table's middle row in each uncompressed SST file of a data directory that has it.
+/// Flips a bit of a table's middle row in each SST file of a data directory that has it.
 fn damage_row(data_dir: &Path, table: &str) {
     let marker = format!("row-{}-of-{table}", ROWS / 2);
     let paths =
