@@ -2,6 +2,7 @@
 //! serialization or a thread switch. In a node, it reaches the rest of the cluster over gRPC.
 
 use std::collections::HashMap;
+use std::future::poll_fn;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -12,6 +13,7 @@ use futures::{FutureExt, StreamExt};
 use rutile_client::{
     FeedResponses, PdRequest, PdResponse, StoreRequest, StoreResponse, Transport, TransportError,
 };
+use rutile_kv::engine::blocking_reads::detect_plain;
 use rutile_kv::server::service::Service;
 use rutile_pd::PdService;
 use rutile_proto::ids::{ClusterId, RegionId, StoreId, Timestamp};
@@ -118,7 +120,8 @@ macro_rules! dispatch_store {
                     let request: $request = request;
                     // Box each call separately. Otherwise every request would build and move a future as
                     // large as the largest one.
-                    let response: $response = Box::pin(service.$method(request)).await;
+                    let mut call = Box::pin(service.$method(request));
+                    let response: $response = poll_fn(|cx| detect_plain(|| call.poll_unpin(cx))).await;
                     StoreResponse::$variant(response)
                 })*
             }
@@ -162,7 +165,8 @@ impl Transport for LocalTransport {
 
     fn try_get(&self, store: StoreId, request: &GetRequest) -> Option<GetResponse> {
         // With a valid leader lease and no conflicting lock, the future is ready on the first poll.
-        let response = self.stores.get(&store)?.kv_get(request.clone()).now_or_never()?;
+        let service = self.stores.get(&store)?;
+        let response = detect_plain(|| service.kv_get(request.clone()).now_or_never())?;
         self.count(request.context.as_ref());
         Some(response)
     }

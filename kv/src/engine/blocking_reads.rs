@@ -1,7 +1,7 @@
 //! Keeps disk reads from stalling an async worker thread.
 //!
 //! RocksDB reads are synchronous. Nearly all are served from memory, which is much cheaper than passing them to another
-//! thread. Within [`detect`], a read therefore tries the memtables and the block cache first. Only if that fails does
+//! thread. Within [`detect`] or [`detect_plain`], a read therefore tries the memtables and the block cache first. Only if that fails does
 //! the thread hand its other work over, and then read from the disk.
 //!
 //! That would cost a quarter of the throughput if the operating system's page cache serves all of these misses. So it is
@@ -9,7 +9,7 @@
 
 use std::cell::{Cell, RefCell};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
@@ -18,10 +18,15 @@ use tokio::runtime::{Handle, RuntimeFlavor};
 /// Work that takes longer than this may have waited for a slow device.
 const FAST_WORK_MAX: Duration = Duration::from_micros(500);
 /// Time without device reads after which none are expected.
-const IDLE_DEVICE_TIME: Duration = Duration::from_secs(60);
+const IDLE_DEVICE_TIME: Duration = Duration::from_secs(if cfg!(test) { 60 } else { 5 });
+/// Maximum number of threads that have given up their worker. They count against tokio's 512 blocking threads, which
+/// scans need too.
+const HAND_OVERS_MAX: usize = 128;
 
 /// The device reads of all requests in this process.
 static DEVICE: DeviceActivity = DeviceActivity::new();
+/// The number of threads that are blocking within [`detect`] or [`detect_plain`].
+static BLOCKING_THREADS: AtomicUsize = AtomicUsize::new(0);
 
 /// Tracks whether reads from a storage device are expected.
 struct DeviceActivity {
@@ -72,22 +77,48 @@ pub(super) fn expect_device_reads() {
 /// A function that is called before a thread blocks, to move the caller's other work to a new task.
 pub type BlockHook = Arc<dyn Fn() + Send + Sync>;
 
-thread_local! {
-    static HOOK: RefCell<Option<BlockHook>> = const { RefCell::new(None) };
+/// The kind of caller whose reads are being detected.
+enum Scope {
+    /// The task has no other work.
+    Plain,
+    /// The task also serves other requests, which the hook moves to a new task.
+    Stream(BlockHook),
 }
 
-/// Restores the thread's previous hook when dropped.
-struct HookGuard(Option<BlockHook>);
+thread_local! {
+    static CURRENT_SCOPE: RefCell<Option<Scope>> = const { RefCell::new(None) };
+}
 
-impl Drop for HookGuard {
+/// Restores the thread's previous scope when dropped.
+struct ScopeGuard(Option<Scope>);
+
+impl Drop for ScopeGuard {
     fn drop(&mut self) {
-        HOOK.set(self.0.take());
+        CURRENT_SCOPE.set(self.0.take());
+    }
+}
+
+/// Uncounts a thread from `BLOCKING_THREADS` when dropped.
+struct BlockingGuard;
+
+impl Drop for BlockingGuard {
+    fn drop(&mut self) {
+        BLOCKING_THREADS.fetch_sub(1, Ordering::Relaxed);
     }
 }
 
 /// Runs `work`. Its snapshot reads that need the disk go through [`block`], which calls `hook`.
 pub fn detect<T>(hook: &BlockHook, work: impl FnOnce() -> T) -> T {
-    let _guard = HookGuard(HOOK.replace(Some(Arc::clone(hook))));
+    within(Scope::Stream(Arc::clone(hook)), work)
+}
+
+/// Like [`detect`], for a task that has no other work to move.
+pub fn detect_plain<T>(work: impl FnOnce() -> T) -> T {
+    within(Scope::Plain, work)
+}
+
+fn within<T>(scope: Scope, work: impl FnOnce() -> T) -> T {
+    let _guard = ScopeGuard(CURRENT_SCOPE.replace(Some(scope)));
     let (start, result, end) = (Instant::now(), work(), Instant::now());
     if end - start > FAST_WORK_MAX {
         DEVICE.record(end, has_read_device());
@@ -97,24 +128,28 @@ pub fn detect<T>(hook: &BlockHook, work: impl FnOnce() -> T) -> T {
 
 /// Returns whether device reads are expected, and this thread is within [`detect`] but not within [`block`].
 pub(super) fn is_detecting() -> bool {
-    HOOK.with_borrow(Option::is_some) && DEVICE.is_active.load(Ordering::Relaxed)
+    CURRENT_SCOPE.with_borrow(Option::is_some) && DEVICE.is_active.load(Ordering::Relaxed)
 }
 
 /// Runs `work`, which may take long. Within [`detect`], first calls the hook and lets another thread take over the
-/// other tasks of this worker.
+/// other tasks of this worker, unless too many threads are blocking already.
 pub fn block<T>(work: impl FnOnce() -> T) -> T {
-    let guard = HookGuard(HOOK.take());
-    let Some(hook) = &guard.0 else { return work() };
-    hook();
+    let guard = ScopeGuard(CURRENT_SCOPE.take());
+    match &guard.0 {
+        None => return work(),
+        Some(Scope::Plain) => {}
+        Some(Scope::Stream(hook)) => hook(),
+    }
+    let (others, _counted) = (BLOCKING_THREADS.fetch_add(1, Ordering::Relaxed), BlockingGuard);
     match Handle::try_current().map(|runtime| runtime.runtime_flavor()) {
-        Ok(RuntimeFlavor::MultiThread) => tokio::task::block_in_place(work),
+        Ok(RuntimeFlavor::MultiThread) if others < HAND_OVERS_MAX => tokio::task::block_in_place(work),
         _ => work(),
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use std::sync::atomic::AtomicUsize;
+    use std::sync::mpsc::sync_channel;
 
     use super::*;
     use crate::config::EngineConfig;
@@ -165,6 +200,25 @@ mod tests {
             device.record(start + Duration::from_secs(seconds), has_read);
             assert_eq!(device.is_active.load(Ordering::Relaxed), is_active, "after {seconds} s");
         }
+    }
+
+    #[test]
+    fn disk_read_does_not_block_the_other_tasks_of_its_worker() {
+        let dir = tempfile::tempdir().unwrap();
+        let engine = cold_engine(dir.path());
+        let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).build().unwrap();
+        let (snapshot, stall) = (engine.snapshot(), engine.stall_disk_reads());
+        let (first, events) = sync_channel(2);
+        let second = first.clone();
+        let read = runtime.spawn(async move {
+            first.send(()).unwrap();
+            detect_plain(|| snapshot.get(Cf::Default, &1_u32.to_be_bytes())).unwrap()
+        });
+        events.recv().unwrap();
+        runtime.spawn(async move { second.send(()) });
+        let has_run = events.recv_timeout(Duration::from_secs(60)).is_ok();
+        drop(stall);
+        assert!(has_run && runtime.block_on(read).unwrap().is_some());
     }
 
     #[test]

@@ -3,7 +3,7 @@
 //! The Raft log provides durability. RocksDB runs without a write-ahead log: memtable contents lost in a
 //! crash are reapplied from the Raft log, which is truncated only below the flushed applied index.
 
-pub(crate) mod blocking_reads;
+pub mod blocking_reads;
 mod compaction_filter;
 mod compaction_space;
 mod crash_image;

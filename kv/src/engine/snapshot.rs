@@ -89,16 +89,28 @@ impl EngineSnapshot {
         if self.gap_in(cf, lower, &upper).is_some() {
             return Ok(FirstKey::Unknown);
         }
-        let mut options = ReadOptions::default();
-        options.set_iterate_upper_bound(upper);
-        options.set_total_order_seek(true);
-        options.set_max_skippable_internal_keys(tombstones_max);
-        let mut cursor = self.snapshot.raw_iterator_cf_opt(self.inner.handle(cf), options);
-        cursor.seek(lower);
-        match cursor.status() {
-            Ok(()) => Ok(cursor.key().map_or(FirstKey::Absent, |key| FirstKey::Found(key.to_vec()))),
+        let seek = |is_cache_only: bool| {
+            let mut options = read_options(is_cache_only);
+            options.set_iterate_upper_bound(upper.clone());
+            options.set_total_order_seek(true);
+            options.set_max_skippable_internal_keys(tombstones_max);
+            let mut cursor = self.snapshot.raw_iterator_cf_opt(self.inner.handle(cf), options);
+            cursor.seek(lower);
+            cursor
+                .status()
+                .map(|()| cursor.key().map_or(FirstKey::Absent, |key| FirstKey::Found(key.to_vec())))
+        };
+        // Both a cache miss and too many tombstones make a seek incomplete.
+        let is_cache_only = blocking_reads::is_detecting();
+        let first = match seek(is_cache_only) {
+            Err(e) if is_cache_only && e.kind() == ErrorKind::Incomplete => {
+                self.inner.read_from_disk(|| seek(false))
+            }
+            first => first,
+        };
+        match first {
             Err(e) if e.kind() == ErrorKind::Incomplete => Ok(FirstKey::Unknown),
-            Err(e) => Err(self.inner.read_failed(e)),
+            first => first.map_err(|e| self.inner.read_failed(e)),
         }
     }
 

@@ -7,7 +7,7 @@
 
 use std::future::poll_fn;
 use std::iter::Zip;
-use std::sync::{Arc, LazyLock};
+use std::sync::Arc;
 use std::time::Duration;
 use std::vec::IntoIter;
 
@@ -147,10 +147,9 @@ impl Reader {
 
 /// Completes a request that had to wait, without blocking the other tasks of its worker thread.
 async fn finish(mut work: ResponseFuture, is_large: bool) -> Option<ResponseCmd> {
-    static NO_HAND_OVER: LazyLock<BlockHook> = LazyLock::new(|| Arc::new(|| ()));
     poll_fn(|cx| {
         let mut poll = || work.poll_unpin(cx);
-        blocking_reads::detect(&NO_HAND_OVER, || if is_large { blocking_reads::block(poll) } else { poll() })
+        blocking_reads::detect_plain(|| if is_large { blocking_reads::block(poll) } else { poll() })
     })
     .await
 }
