@@ -9,25 +9,37 @@ use super::newest_scanner::NewestScanner;
 use crate::engine::{Cf, IterOptions};
 use crate::raftstore::{RegionSnapshot, after_versions};
 
-/// Number of consecutive deleted keys at which a scan records their run.
+/// Number of consecutive deleted keys at which a scan first records their run.
 const RUN_KEYS_MIN: usize = if cfg!(test) { 2 } else { 48 };
-/// Maximum number of keys that one scan verifies in each direction.
+/// Maximum number of keys that are verified at a time in each direction.
 const VERIFIED_KEYS_MAX: usize = if cfg!(test) { 8 } else { 1 << 15 };
 
 /// Counts the consecutive deleted keys that a scan passes.
-#[derive(Default)]
 pub struct DeletedRun {
-    keys: usize,
-    /// Whether the scan has reported a run. It reports only one, which bounds its extra work.
-    is_reported: bool,
+    /// Number of further deleted keys after which the run is reported.
+    keys_left: usize,
+    /// Length at which the next run is reported. It doubles with each report, which bounds the scan's extra work.
+    run_keys_min: usize,
+}
+
+impl Default for DeletedRun {
+    fn default() -> Self {
+        DeletedRun { keys_left: RUN_KEYS_MIN, run_keys_min: RUN_KEYS_MIN }
+    }
 }
 
 impl DeletedRun {
     /// Counts a key, and returns whether it should be passed to [`record_run`].
     #[inline]
     pub fn push(&mut self, is_deleted: bool) -> bool {
-        self.keys = if is_deleted { self.keys + 1 } else { 0 };
-        self.keys == RUN_KEYS_MIN && !std::mem::replace(&mut self.is_reported, true)
+        self.keys_left = if is_deleted { self.keys_left - 1 } else { self.run_keys_min };
+        if self.keys_left > 0 {
+            return false;
+        }
+        // A long run is reported again where its verified part ends.
+        self.keys_left = VERIFIED_KEYS_MAX;
+        self.run_keys_min = (2 * self.run_keys_min).min(VERIFIED_KEYS_MAX);
+        true
     }
 }
 

@@ -3,11 +3,12 @@
 //!
 //! A scan that has passed many deleted keys starts a [`Probe`], verifies the run in its snapshot (see
 //! `mvcc::deleted_keys`) and records it as short adjoining ranges. Each command reports its keys before they
-//! become visible. That removes the range around a key, and narrows the probes so that they exclude it.
+//! become visible. That cuts a key out of its range, and narrows the probes so that they exclude it.
 //!
 //! Invariant: no key of a recorded range has been written since the log index at which it was verified. All keys
 //! are encoded and have no timestamp.
 
+use std::cmp::Reverse;
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::Bound::{Excluded, Included, Unbounded};
 use std::ops::Range;
@@ -17,13 +18,13 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use rutile_proto::ids::Timestamp;
 
-/// Maximum number of deleted keys in a new range. A write into the range makes scans read them again.
-const RANGE_KEYS_MAX: usize = if cfg!(test) { 3 } else { 128 };
+/// Maximum number of deleted keys in a new range. Writes into the range can make scans read them again.
+const RANGE_KEYS_MAX: usize = if cfg!(test) { 3 } else { 2048 };
 /// Number of ranges above which adjoining ones are merged.
-const RANGES_MAX: usize = if cfg!(test) { 8 } else { 1024 };
+const RANGES_MAX: usize = if cfg!(test) { 8 } else { 256 };
 /// Maximum number of separate ranges that one scan skips.
 const SKIPPED_RANGES_MAX: usize = 32;
-/// Maximum number of unfinished probes.
+/// Maximum number of watches. A watch outlives its probe, so that a scan can start another with the same snapshot.
 const PROBES_MAX: usize = 8;
 /// The end of the key space that a probe watches.
 const PROBE_END: &[u8] = &[0xff; 16];
@@ -40,13 +41,25 @@ struct State {
     last_probe_id: u64,
 }
 
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 struct EmptyRange {
     end: Bytes,
     /// Timestamp of the newest record in the range. Earlier reads may see its keys.
     newest_ts: Timestamp,
     /// The applied index of the snapshot in which the range was verified.
     verified_at: u64,
+    /// Approximate number of deleted keys in the range.
+    keys: u32,
+    cut: Cut,
+}
+
+/// The edge of a range that a write has cut. The first write splits a range, and later ones only move that edge. So the
+/// number of ranges at most doubles, and ascending or descending inserts lose nothing.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Cut {
+    None,
+    Start,
+    End,
 }
 
 /// The keys around `key` that have not been written after the log index `since`.
@@ -85,7 +98,7 @@ impl State {
         before.filter(|(_, range)| *key < range.end[..])
     }
 
-    /// Halves the number of ranges by merging those that adjoin, and forgets all if too few do.
+    /// Halves the number of ranges by merging those that adjoin, or else by forgetting the shorter ones.
     fn compact(&mut self) {
         let mut ranges = std::mem::take(&mut self.ranges).into_iter().peekable();
         while let Some((start, mut range)) = ranges.next() {
@@ -94,12 +107,33 @@ impl State {
                     end: next.end,
                     newest_ts: range.newest_ts.max(next.newest_ts),
                     verified_at: range.verified_at.max(next.verified_at),
+                    keys: range.keys.saturating_add(next.keys),
+                    cut: Cut::None,
                 };
             }
             self.ranges.insert(start, range);
         }
         if self.ranges.len() > RANGES_MAX {
+            let mut ranges: Vec<_> = std::mem::take(&mut self.ranges).into_iter().collect();
+            ranges.sort_by_key(|(_, range)| Reverse(range.keys));
             self.clear();
+            self.ranges.extend(ranges.into_iter().take(RANGES_MAX / 2));
+        }
+    }
+
+    /// Replaces the range that begins at `start` by one or both of its parts around `key`.
+    fn cut_out(&mut self, start: &Bytes, key: &[u8]) {
+        let Some(mut range) = self.ranges.remove(start) else { return };
+        if range.cut == Cut::None {
+            range.keys /= 2;
+        }
+        if range.cut != Cut::Start && start[..] < *key {
+            let below = EmptyRange { end: Bytes::copy_from_slice(key), cut: Cut::End, ..range.clone() };
+            self.ranges.insert(start.clone(), below);
+        }
+        let after = after_versions(key);
+        if range.cut != Cut::End && after < range.end {
+            self.ranges.insert(after, EmptyRange { cut: Cut::Start, ..range });
         }
     }
 
@@ -116,7 +150,7 @@ impl EmptyRanges {
         let mut state = self.0.lock();
         let removed = state.containing(key).map(|(start, range)| start.clone()..range.end.clone());
         if let Some(removed) = &removed {
-            state.ranges.remove(&removed.start);
+            state.cut_out(&removed.start, key);
         } else if !state
             .probes
             .iter()
@@ -151,7 +185,7 @@ impl EmptyRanges {
     ) -> Option<Probe> {
         let (key, mut state) = (Bytes::copy_from_slice(key), self.0.lock());
         let is_usable = |watch: &&mut Watch| watch.since <= applied_index && watch.unchanged.contains(&key);
-        let id = if let Some(watch) = state.probes.iter_mut().find(is_usable) {
+        let id = if let Some(watch) = state.probes.iter_mut().rev().find(is_usable) {
             watch.key = key;
             watch.id
         } else {
@@ -214,11 +248,8 @@ impl Probe {
     /// order and with their newest timestamps, apart from those in ranges that were known after the probe began.
     pub fn finish(self, verified: Range<Bytes>, deleted: &[(Bytes, Timestamp)]) {
         let mut state = self.ranges.0.lock();
-        let position = state.probes.iter().position(|watch| watch.id == self.id);
-        let Some(Watch { unchanged, .. }) = position.and_then(|position| state.probes.remove(position))
-        else {
-            return;
-        };
+        let Some(watch) = state.probes.iter().find(|watch| watch.id == self.id) else { return };
+        let unchanged = watch.unchanged.clone();
         let verified = verified.start.max(unchanged.start)..verified.end.min(unchanged.end);
         let mut deleted = deleted.iter().filter(|(key, _)| verified.contains(key)).peekable();
         while let Some((first, first_ts)) = deleted.next() {
@@ -230,15 +261,16 @@ impl Probe {
             let start = previous.filter(|end| **end >= verified.start).unwrap_or(first).clone();
             let next = state.ranges.range::<Bytes, _>(first..).next().map(|(start, _)| start.clone());
             let precedes_next = |(key, _): &&(Bytes, Timestamp)| next.as_ref().is_none_or(|next| key < next);
-            let (mut last, mut newest_ts) = (first, *first_ts);
+            let (mut last, mut newest_ts, mut keys) = (first, *first_ts, 1);
             for _ in 1..RANGE_KEYS_MAX {
                 let Some((key, ts)) = deleted.next_if(precedes_next) else { break };
-                (last, newest_ts) = (key, newest_ts.max(*ts));
+                (last, newest_ts, keys) = (key, newest_ts.max(*ts), keys + 1);
             }
             let reaches_next = !deleted.peek().is_some_and(precedes_next);
             let end = next.filter(|next| reaches_next && *next <= verified.end);
             let end = end.unwrap_or_else(|| after_versions(last));
-            state.ranges.insert(start, EmptyRange { end, newest_ts, verified_at: self.applied_index });
+            let range = EmptyRange { end, newest_ts, verified_at: self.applied_index, keys, cut: Cut::None };
+            state.ranges.insert(start, range);
         }
         if state.ranges.len() > RANGES_MAX {
             state.compact();
@@ -273,7 +305,29 @@ mod tests {
         assert_eq!(skipped(&ranges, 5, 7), [1, 2, 3], "an earlier read may see the other keys");
         assert!(skipped(&ranges, 9, 6).is_empty(), "an earlier snapshot may have locks");
         ranges.record(&key(5));
-        assert_eq!(skipped(&ranges, 9, 8), [1, 2, 3, 7]);
+        assert_eq!(skipped(&ranges, 9, 8), [1, 2, 3, 4, 6, 7]);
+        ranges.record(&key(2));
+        assert_eq!(skipped(&ranges, 9, 9), [1, 3, 4, 6, 7]);
+    }
+
+    #[test]
+    fn one_snapshot_gets_several_probes_despite_later_writes() {
+        let ranges = Arc::new(EmptyRanges::default());
+        finish(ranges.probe(&key(1), 7, 7).unwrap(), 1..3);
+        ranges.record(&key(6));
+        finish(ranges.probe(&key(3), 7, 8).unwrap(), 3..9);
+        assert_eq!(skipped(&ranges, 9, 8), [1, 2, 3, 4, 5]);
+    }
+
+    #[test]
+    fn longest_of_too_many_separate_ranges_are_kept() {
+        let ranges = Arc::new(EmptyRanges::default());
+        finish(ranges.probe(&key(90), 1, 1).unwrap(), 90..93);
+        for number in (0..RANGES_MAX as u8).map(|index| 2 * index) {
+            finish(ranges.probe(&key(number), 1, 1).unwrap(), number..number + 1);
+        }
+        assert_eq!(ranges.0.lock().ranges.len(), RANGES_MAX / 2);
+        assert!(skipped(&ranges, 100, 1).ends_with(&[90, 91, 92]));
     }
 
     #[test]

@@ -72,6 +72,15 @@ async fn deleted_head_is_skipped_until_it_is_written() {
 }
 
 #[tokio::test]
+async fn one_scan_learns_a_run_of_any_length() {
+    let s = TxnHarness::new();
+    s.write(10, 11, (0..KEYS).map(|index| mutation(Op::Del, &key(index), "")).collect()).await;
+    assert_eq!(s.unskipped_records(), KEYS);
+    assert!(s.scan_engine(20, false).await.is_empty());
+    assert_eq!(s.unskipped_records(), 0);
+}
+
+#[tokio::test]
 async fn scans_agree_with_a_model_that_mostly_deletes() {
     for seed in 0..20 {
         let (s, mut rng) = (TxnHarness::new(), StdRng::seed_from_u64(seed));
