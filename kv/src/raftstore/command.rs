@@ -28,6 +28,7 @@ pub(crate) const KIND_INGEST: u8 = 8;
 /// First byte of a GC write, whose effect depends on the engine's contents.
 pub(crate) const KIND_GC: u8 = 9;
 const KIND_HANDOVER: u8 = 10;
+const KIND_GC_PROGRESS: u8 = 11;
 const OP_PUT: u8 = 1;
 const OP_DELETE: u8 = 2;
 const OP_DELETE_RANGE: u8 = 3;
@@ -57,6 +58,8 @@ pub(crate) enum RaftCommand<'a> {
     Ingest { version: u64, ingest: IngestCommand },
     /// The leader's in-memory state for its successor. An empty state revokes the previous one.
     Handover { version: u64, state: &'a [u8] },
+    /// The leader has begun, continued or finished a sweep for garbage.
+    GcProgress { version: u64, report: GcProgressCommand },
 }
 
 /// One change of a write, borrowed from the entry. Keys are encoded.
@@ -123,6 +126,43 @@ pub(crate) struct CommitMergeCommand {
     /// Every peer of the source has its log up to this index.
     #[prost(uint64, tag = "6")]
     pub(crate) min_index: u64,
+}
+
+/// The state of a region's last sweep for garbage. Every replica stores it, so that a new or restarted leader continues.
+/// It only schedules work: what a sweep removes depends on the safe point alone.
+#[derive(Clone, PartialEq, prost::Message)]
+pub struct GcProgress {
+    /// The safe point of the sweep.
+    #[prost(uint64, tag = "1")]
+    pub safe_point: u64,
+    /// The encoded key at which the sweep continues, unless it has finished.
+    #[prost(bytes = "bytes", optional, tag = "2")]
+    pub resume_key: Option<Bytes>,
+    /// Number of records that the sweep has read.
+    #[prost(uint64, tag = "3")]
+    pub records: u64,
+    /// Number of those records that remain, but are garbage or will be.
+    #[prost(uint64, tag = "4")]
+    pub pending_garbage: u64,
+    /// Timestamp of the newest of those records above the safe point, or zero.
+    #[prost(uint64, tag = "5")]
+    pub newest_ts: u64,
+    /// Approximate number of write records that were added since the sweep began. Each replica counts them itself.
+    #[prost(uint64, tag = "6")]
+    pub written: u64,
+    /// Whether the sweep leaves the garbage that compaction can drop.
+    #[prost(bool, tag = "7")]
+    pub rely_on_compaction: bool,
+}
+
+/// Replaces the region's [`GcProgress`], apart from its count of written records.
+#[derive(Clone, PartialEq, prost::Message)]
+pub(crate) struct GcProgressCommand {
+    #[prost(message, optional, tag = "1")]
+    pub(crate) progress: Option<GcProgress>,
+    /// Whether a new sweep begins, which resets that count.
+    #[prost(bool, tag = "2")]
+    pub(crate) begins: bool,
 }
 
 /// Context of a configuration change entry: the peers that its IDs refer to. Valid at one epoch only.
@@ -236,6 +276,11 @@ pub(crate) fn encode_ingest(version: u64, ingest: &IngestCommand) -> Vec<u8> {
     encode_message(KIND_INGEST, version, ingest)
 }
 
+/// Encodes the progress of a sweep, proposed at the given epoch version.
+pub(crate) fn encode_gc_progress(version: u64, report: &GcProgressCommand) -> Vec<u8> {
+    encode_message(KIND_GC_PROGRESS, version, report)
+}
+
 /// Encodes a handover proposed at the given epoch version.
 pub(crate) fn encode_handover(version: u64, state: &[u8]) -> Vec<u8> {
     let mut out = vec![KIND_HANDOVER];
@@ -292,6 +337,10 @@ pub(crate) fn decode(data: &[u8]) -> Result<RaftCommand<'_>, MalformedEntry> {
             Ok(RaftCommand::Ingest { version, ingest })
         }
         KIND_HANDOVER => Ok(RaftCommand::Handover { version, state: rest }),
+        KIND_GC_PROGRESS => {
+            let report = GcProgressCommand::decode(rest).map_err(|_| MalformedEntry)?;
+            Ok(RaftCommand::GcProgress { version, report })
+        }
         _ => Err(MalformedEntry),
     }
 }

@@ -8,6 +8,7 @@ use rutile_proto::ids::RegionId;
 const LOCAL_PREFIX: u8 = 0x01;
 const APPLY_STATE: u8 = 0x01;
 const REGION_STATE: u8 = 0x02;
+const GC_PROGRESS: u8 = 0x03;
 /// Lower bound of all per-region records.
 pub(crate) const REGIONS_MIN: &[u8] = &[LOCAL_PREFIX];
 /// Upper bound of all per-region records.
@@ -35,6 +36,11 @@ pub(crate) fn apply_state(region_id: RegionId) -> [u8; 10] {
 /// Returns the key of a region's `RegionLocalState`.
 pub(crate) fn region_state(region_id: RegionId) -> [u8; 10] {
     local_key(region_id, REGION_STATE)
+}
+
+/// Returns the key of a region's `GcProgress`.
+pub(crate) fn gc_progress(region_id: RegionId) -> [u8; 10] {
+    local_key(region_id, GC_PROGRESS)
 }
 
 /// Returns the region ID if `key` is the key of a `RegionLocalState`.

@@ -64,6 +64,7 @@ pub use api::{
     FailureFlag, Handover, LockObserver, Modify, PeerStatus, RaftKv, RecordObserver, RegionEvent,
     RegionObserver, RegionResult, TrackedLock, WriteCallback, WriteData,
 };
+pub use command::GcProgress;
 pub use context::{NoopTransport, RaftRouter, RaftTransport};
 pub use disk_state::DiskLevel;
 pub use region::commit_buffer::{CommitBuffer, Gap, KeyFilter};

@@ -6,17 +6,21 @@
 //! Removal is an ordinary command (latches, a fresh snapshot, one replicated write), so it is ordered with
 //! other commands on the same keys and all replicas remove the same records.
 //!
+//! The leader replicates the beginning of a sweep, checkpoints and its end as the region's [`GcProgress`]. It reads only
+//! after the beginning was applied, so a write record is either seen by the sweep or counted as written since.
+//!
 //! A store acts on a safe point only after it has known it for two polls. By then the other stores know it
 //! too, and reject reads below it if they become leader.
 //!
 //! Invariant: a store rejects reads below what it removes. The safe point is raised before the first removal,
 //! and reads check it after taking their snapshot.
 
-use std::collections::{HashMap, HashSet, VecDeque};
+use std::collections::{HashSet, VecDeque};
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
-use rutile_proto::ids::{RegionId, Timestamp};
+use bytes::Bytes;
+use rutile_proto::ids::Timestamp;
 use rutile_proto::kvrpcpb::{self, CommandPri};
 use rutile_proto::metapb;
 use tokio::sync::watch;
@@ -29,10 +33,14 @@ use crate::engine::{Cf, GcFilter, GcRule, IterOptions, WriteRecordKind};
 use crate::mvcc::key::{Key, split_ts};
 use crate::mvcc::write::{WriteRef, WriteType};
 use crate::pd_client::PdClient;
-use crate::raftstore::{RaftStore, RegionSnapshot};
+use crate::raftstore::{GcProgress, RaftStore, RegionSnapshot};
 
 /// Maximum number of keys per GC command. Their latches are held for one replicated write.
-const KEYS_MAX: usize = 64;
+const KEYS_MAX: usize = 256;
+/// Number of records after which a sweep releases its snapshot and records its progress.
+const CHECKPOINT_RECORDS: u64 = if cfg!(test) { 64 } else { 1 << 16 };
+/// Bytes per second that sweeps read, unless a disk is full.
+const READ_RATE: f64 = 128.0 * 1024.0 * 1024.0;
 /// Maximum number of modifications per GC command.
 const MODIFIES_MAX: usize = 2048;
 /// Number of polls for which a safe point must be known before it is acted on.
@@ -61,36 +69,21 @@ pub fn gc_rule_for(safe_point: Timestamp) -> GcRule {
     GcRule { safe_point, classify }
 }
 
-/// The parameters and statistics of one GC scan of a region.
-#[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct Sweep {
-    pub safe_point: Timestamp,
-    /// Garbage that compaction can drop is left to it.
-    pub rely_on_compaction: bool,
-    /// Number of records scanned.
-    pub records: u64,
-    /// Number of scanned records that remain but are, or may produce, garbage.
-    pub pending_garbage: u64,
-}
-
-/// A region's last sweep, with its epoch version and write count at that time.
-struct LastSweep {
-    sweep: Sweep,
-    finished_at: Instant,
-    version: u64,
-    written: u64,
-}
-
-impl Sweep {
-    /// Returns whether another sweep is worthwhile, given the records written and the time elapsed since this
-    /// one.
-    pub(crate) fn is_outdated(&self, written: u64, elapsed: Duration) -> bool {
-        let garbage = self.pending_garbage + written;
-        garbage > 0
-            && (garbage * RECORDS_PER_GARBAGE_MAX >= self.records
-                || self.records <= SMALL_REGION_RECORDS
-                || elapsed >= SWEEP_INTERVAL_MAX)
+/// Returns whether a region with this progress should be swept at `safe_point`.
+pub(crate) fn is_due(progress: Option<&GcProgress>, safe_point: Timestamp, is_disk_full: bool) -> bool {
+    let Some(last) = progress.filter(|last| last.resume_key.is_none()) else { return true };
+    let garbage = last.pending_garbage + last.written;
+    if safe_point.0 <= last.safe_point || garbage == 0 {
+        return false;
     }
+    let elapsed = Duration::from_millis(safe_point.physical_ms() - Timestamp(last.safe_point).physical_ms());
+    if is_disk_full || elapsed >= SWEEP_INTERVAL_MAX {
+        return true;
+    }
+    // A long life time thus keeps a busy region from being read for every small advance of the safe point.
+    let has_expired_half = safe_point.0 >= last.safe_point.midpoint(last.newest_ts);
+    has_expired_half
+        && (garbage * RECORDS_PER_GARBAGE_MAX >= last.records || last.records <= SMALL_REGION_RECORDS)
 }
 
 /// Removes garbage of the regions that a store leads.
@@ -99,10 +92,6 @@ pub struct GcWorker {
     raft: Arc<RaftStore>,
     pd: Arc<dyn PdClient>,
     interval: Duration,
-    /// The safe points from the latest polls, oldest first.
-    recent_safe_points: VecDeque<Timestamp>,
-    /// The last sweep of each locally led region.
-    last_sweeps: HashMap<RegionId, LastSweep>,
 }
 
 impl GcWorker {
@@ -114,144 +103,159 @@ impl GcWorker {
         pd: Arc<dyn PdClient>,
         interval: Duration,
     ) -> Self {
-        GcWorker {
-            scheduler,
-            raft,
-            pd,
-            interval,
-            recent_safe_points: VecDeque::new(),
-            last_sweeps: HashMap::new(),
+        GcWorker { scheduler, raft, pd, interval }
+    }
+
+    /// Runs until it is stopped. The polls do not wait for the sweeps.
+    pub async fn run(self, mut stop: watch::Receiver<bool>) {
+        let (polled, safe_points) = watch::channel(Timestamp::ZERO);
+        let work = futures::future::join(self.poll_safe_point(polled), self.sweep_regions(safe_points));
+        tokio::select! {
+            _ = stop.wait_for(|stop| *stop) => {}
+            _ = work => {}
         }
     }
 
-    /// Runs until it is stopped.
-    pub async fn run(mut self, mut stop: watch::Receiver<bool>) {
+    /// Polls the safe point forever, and after each poll sends the one that may be acted on.
+    async fn poll_safe_point(&self, polled: watch::Sender<Timestamp>) {
+        let mut recent = VecDeque::new();
         loop {
-            tokio::select! {
-                _ = stop.wait_for(|stop| *stop) => return,
-                () = tokio::time::sleep(self.interval) => {}
-            }
-            tokio::select! {
-                _ = stop.wait_for(|stop| *stop) => return,
-                () = self.run_once() => {}
-            }
-        }
-    }
-
-    /// Polls the safe point once and sweeps the regions that need it.
-    pub async fn run_once(&mut self) {
-        match self.pd.gc_safe_point().await {
-            Ok(safe_point) => self.scheduler.raise_safe_point(safe_point),
-            Err(error) => {
-                tracing::debug!(%error, "the GC safe point is unknown");
-                return;
-            }
-        }
-        self.recent_safe_points.push_back(self.scheduler.safe_point());
-        if self.recent_safe_points.len() <= SAFE_POINT_DELAY_POLLS {
-            return;
-        }
-        let Some(safe_point) = self.recent_safe_points.pop_front().filter(|ts| !ts.is_zero()) else { return };
-        self.raft.engine().set_gc_rule(gc_rule_for(safe_point));
-        let mut leader_regions: Vec<Arc<metapb::Region>> =
-            self.scheduler.raft().regions().into_iter().filter(|r| r.1).map(|r| r.0).collect();
-        let led: HashSet<RegionId> = leader_regions.iter().map(|region| region.id()).collect();
-        self.last_sweeps.retain(|id, _| led.contains(id));
-        leader_regions.retain(|region| {
-            self.last_sweeps.get(&region.id()).is_none_or(|last| last.sweep.safe_point < safe_point)
-        });
-        for region in leader_regions {
-            let (version, written) =
-                (region.region_epoch.unwrap_or_default().version, self.raft.written_keys(region.id()));
-            let last = self
-                .last_sweeps
-                .get(&region.id())
-                .filter(|last| last.version == version && last.written <= written);
-            let written_since = written - last.map_or(0, |last| last.written);
-            // On a full disk, any garbage is worth a sweep.
-            let is_full = self.raft.is_any_disk_full();
-            let elapsed =
-                |last: &LastSweep| if is_full { SWEEP_INTERVAL_MAX } else { last.finished_at.elapsed() };
-            if last.is_some_and(|last| !last.sweep.is_outdated(written_since, elapsed(last))) {
-                continue;
-            }
-            let sweep = Sweep {
-                safe_point,
-                rely_on_compaction: written_since >= WRITE_HEAVY_RECORDS,
-                ..Sweep::default()
-            };
-            match collect_region(&self.scheduler, &region, sweep).await {
-                Ok(sweep) => {
-                    self.last_sweeps.insert(
-                        region.id(),
-                        LastSweep { sweep, finished_at: Instant::now(), version, written },
-                    );
+            tokio::time::sleep(self.interval).await;
+            match self.pd.gc_safe_point().await {
+                Ok(safe_point) => self.scheduler.raise_safe_point(safe_point),
+                Err(error) => {
+                    tracing::debug!(%error, "the GC safe point is unknown");
+                    continue;
                 }
-                // The region moved or changed; the next poll picks up its new state.
-                Err(error) => tracing::debug!(%error, region_id = %region.id(), "GC of the region postponed"),
+            }
+            recent.push_back(self.scheduler.safe_point());
+            if recent.len() > SAFE_POINT_DELAY_POLLS
+                && let Some(safe_point) = recent.pop_front().filter(|ts| !ts.is_zero())
+            {
+                self.raft.engine().set_gc_rule(gc_rule_for(safe_point));
+                polled.send_replace(safe_point);
             }
         }
     }
-}
 
-/// Removes the garbage of one region.
-async fn collect_region(scheduler: &Scheduler, region: &metapb::Region, mut sweep: Sweep) -> Result<Sweep> {
-    let store_id = scheduler.raft().store_id();
-    let ctx = kvrpcpb::Context {
-        region_id: region.id,
-        region_epoch: region.region_epoch,
-        peer: region.peers.iter().find(|peer| peer.store_id() == store_id).copied(),
-        ..kvrpcpb::Context::default()
-    };
-    let mut from = Some(region.start_key.to_vec());
-    while let Some(lower) = from {
-        let snapshot = scheduler.snapshot(&ctx).await?;
-        let scan = move || find_garbage(&snapshot, lower, &mut sweep).map(|garbage| (garbage, sweep));
-        let ((keys, next), counted) = run_blocking(CommandPri::Low, scan).await??;
-        while !keys.is_empty() && scheduler.collect_garbage(&ctx, &keys, sweep.safe_point).await? {}
-        (from, sweep) = (next, counted);
+    /// After each poll, sweeps the regions that this store leads and that are due.
+    async fn sweep_regions(&self, mut safe_points: watch::Receiver<Timestamp>) {
+        // The regions that need nothing more at one safe point and state of the disks.
+        let (mut done, mut done_at) = (HashSet::new(), (Timestamp::ZERO, false));
+        while safe_points.changed().await.is_ok() {
+            let is_disk_full = self.raft.is_any_disk_full();
+            for (region, is_leader) in self.scheduler.raft().regions() {
+                let safe_point = *safe_points.borrow();
+                if done_at != (safe_point, is_disk_full) {
+                    done_at = (safe_point, is_disk_full);
+                    done.clear();
+                }
+                if !is_leader || done.contains(&region.id()) {
+                    continue;
+                }
+                if !is_due(self.raft.gc_progress(region.id()).as_ref(), safe_point, is_disk_full) {
+                    done.insert(region.id());
+                } else if let Err(error) = self.sweep(&region, safe_point, is_disk_full).await {
+                    // The region moved or changed; the next pass picks up its new state.
+                    tracing::debug!(%error, region_id = %region.id(), "GC of the region postponed");
+                }
+            }
+        }
     }
-    Ok(sweep)
+
+    /// Continues the unfinished sweep of a region, or else begins one if that is due.
+    async fn sweep(&self, region: &metapb::Region, safe_point: Timestamp, is_disk_full: bool) -> Result<()> {
+        let store_id = self.scheduler.raft().store_id();
+        let ctx = kvrpcpb::Context {
+            region_id: region.id,
+            region_epoch: region.region_epoch,
+            peer: region.peers.iter().find(|peer| peer.store_id() == store_id).copied(),
+            ..kvrpcpb::Context::default()
+        };
+        // A read waits until the entries of earlier leaders are applied, so the stored progress is current.
+        let term = self.scheduler.snapshot(&ctx).await?.term();
+        let last = self.raft.gc_progress(region.id());
+        if !is_due(last.as_ref(), safe_point, is_disk_full) {
+            return Ok(());
+        }
+        let last = last.unwrap_or_default();
+        let mut progress = if last.resume_key.is_some() {
+            GcProgress { safe_point: last.safe_point.min(safe_point.0), ..last }
+        } else {
+            let progress = GcProgress {
+                safe_point: safe_point.0,
+                resume_key: Some(region.start_key.clone()),
+                rely_on_compaction: last.written >= WRITE_HEAVY_RECORDS,
+                ..GcProgress::default()
+            };
+            self.raft.record_gc_progress(&ctx, term, progress.clone(), true).await?;
+            progress
+        };
+        let (safe_point, mut recorded) = (Timestamp(progress.safe_point), progress.records);
+        while progress.resume_key.is_some() {
+            let snapshot = self.scheduler.snapshot(&ctx).await?;
+            let scan = move || find_garbage(&snapshot, &mut progress).map(|found| (found, progress));
+            let ((keys, read_bytes), advanced) = run_blocking(CommandPri::Low, scan).await??;
+            progress = advanced;
+            while !keys.is_empty() && self.scheduler.collect_garbage(&ctx, &keys, safe_point).await? {}
+            if progress.resume_key.is_none() || progress.records >= recorded + CHECKPOINT_RECORDS {
+                recorded = progress.records;
+                self.raft.record_gc_progress(&ctx, term, progress.clone(), false).await?;
+            }
+            let pause = Duration::from_secs_f64(read_bytes as f64 / READ_RATE);
+            if pause >= Duration::from_millis(1) && !self.raft.is_any_disk_full() {
+                tokio::time::sleep(pause).await;
+            }
+        }
+        Ok(())
+    }
 }
 
-/// Returns the first batch of keys at or after `lower` that have garbage, and the key at which to resume.
-pub(crate) fn find_garbage(
-    snapshot: &RegionSnapshot,
-    lower: Vec<u8>,
-    sweep: &mut Sweep,
-) -> Result<(Vec<Key>, Option<Vec<u8>>)> {
+/// Advances a sweep up to a batch of keys that have garbage. Returns those keys and the number of bytes that it has read.
+pub(crate) fn find_garbage(snapshot: &RegionSnapshot, sweep: &mut GcProgress) -> Result<(Vec<Key>, usize)> {
+    let lower = sweep.resume_key.take().unwrap_or_default().to_vec();
     let options = IterOptions { lower, skip_cache: true, ..IterOptions::default() };
     let mut cursor = snapshot.iter(Cf::Write, options);
+    let (safe_point, records_max) = (Timestamp(sweep.safe_point), sweep.records + CHECKPOINT_RECORDS);
     let mut keys: Vec<Key> = Vec::new();
-    let mut current = Vec::new();
-    let mut covered = false;
-    let mut compaction = GcFilter::new(gc_rule_for(sweep.safe_point));
+    let (mut current, mut read_bytes) = (Vec::<u8>::new(), 0);
+    // Whether the key has a version at or below the safe point before this record, and whether the previous record of
+    // the key is above the safe point.
+    let (mut covered, mut follows_recent) = (false, false);
+    let mut compaction = GcFilter::new(gc_rule_for(safe_point));
     let mut valid = cursor.seek_to_first().map_err(crate::mvcc::Error::from)?;
     while valid {
         let (encoded, commit_ts) = split_ts(cursor.key()).map_err(crate::mvcc::Error::from)?;
         if encoded != &current[..] {
-            if keys.len() >= KEYS_MAX {
-                return Ok((keys, Some(encoded.to_vec())));
+            if keys.len() >= KEYS_MAX || sweep.records >= records_max {
+                sweep.resume_key = Some(Bytes::copy_from_slice(encoded));
+                break;
             }
-            current = encoded.to_vec();
-            covered = false;
+            encoded.clone_into(&mut current);
+            (covered, follows_recent) = (false, false);
         }
         sweep.records += 1;
-        if commit_ts > sweep.safe_point
-            || (sweep.rely_on_compaction && compaction.should_drop(cursor.key(), cursor.value()))
-        {
-            sweep.pending_garbage += 1;
+        read_bytes += cursor.key().len() + cursor.value().len();
+        let write_type = WriteRef::parse(cursor.value()).map_err(crate::mvcc::Error::from)?.write_type;
+        // The only version of a key never becomes garbage.
+        let mut is_pending = follows_recent;
+        follows_recent = commit_ts > safe_point;
+        if follows_recent {
+            sweep.newest_ts = sweep.newest_ts.max(commit_ts.0);
+            is_pending |= write_type != WriteType::Put;
+        } else if sweep.rely_on_compaction && compaction.should_drop(cursor.key(), cursor.value()) {
+            is_pending = true;
         } else {
-            let write = WriteRef::parse(cursor.value()).map_err(crate::mvcc::Error::from)?;
-            let garbage = covered || write.write_type != WriteType::Put;
-            covered |= matches!(write.write_type, WriteType::Put | WriteType::Delete);
+            let garbage = covered || write_type != WriteType::Put;
+            covered |= matches!(write_type, WriteType::Put | WriteType::Delete);
             if garbage && keys.last().is_none_or(|last| last.encoded() != &current[..]) {
                 keys.push(Key::from_encoded(&current).map_err(crate::mvcc::Error::from)?);
             }
         }
+        sweep.pending_garbage += u64::from(is_pending);
         valid = cursor.next().map_err(crate::mvcc::Error::from)?;
     }
-    Ok((keys, None))
+    Ok((keys, read_bytes))
 }
 
 impl Scheduler {

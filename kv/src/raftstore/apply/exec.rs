@@ -34,6 +34,7 @@ impl Applier {
             Ok(RaftCommand::Write { .. }
                 | RaftCommand::Noop
                 | RaftCommand::Handover { .. }
+                | RaftCommand::GcProgress { .. }
                 | RaftCommand::ComputeHash { .. }
                 | RaftCommand::VerifyHash { .. })
         ) {
@@ -82,6 +83,12 @@ impl Applier {
                     self.pending_callbacks.extend(callback.and_then(into_write));
                 }
             }
+            Ok(RaftCommand::GcProgress { version, report }) => {
+                if let Some(callback) = self.check_epoch(delegate, version, callback) {
+                    self.exec_gc_progress(delegate, report);
+                    self.pending_callbacks.extend(callback.and_then(into_write));
+                }
+            }
             // The batch must be written first; see `Applier::schedule_hash`.
             Ok(RaftCommand::ComputeHash { .. }) => {}
             Ok(RaftCommand::VerifyHash { index, hash }) => {
@@ -119,13 +126,14 @@ impl Applier {
         changes: ModifyIter<'_>,
     ) -> Result<(), MalformedEntry> {
         let recorder = delegate.handle.changes.begin(index);
-        let mut deletes_data = false;
+        let (mut deletes_data, mut written) = (false, 0);
         for change in changes {
             delegate.keys += 1;
             let change = change?;
             delegate.locks.record(&delegate.handle, &change);
             match change {
                 ModifyRef::Put(cf, key, value) => {
+                    written += u64::from(cf == Cf::Write);
                     recorder.put(cf, key);
                     delegate.records.record(&delegate.handle, cf, key, Some(value));
                     delegate.bytes += (key.len() + value.len()) as u64;
@@ -174,6 +182,7 @@ impl Applier {
                 }
             }
         }
+        self.count_written(delegate, written);
         if deletes_data {
             self.batch.note_deleted(data_range(&delegate.region));
         }
@@ -210,6 +219,7 @@ impl Applier {
                 self.batch.put(Cf::Raft, &keys::apply_state(region.id()), &state.encode_to_vec());
             }
         }
+        self.split_gc_progress(delegate, &regions);
         delegate.set_handover(&[]);
         let regions: Vec<_> = regions.into_iter().map(Arc::new).collect();
         delegate.region = Arc::clone(regions.last().expect("a split has at least the original region"));

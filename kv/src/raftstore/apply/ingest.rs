@@ -43,7 +43,7 @@ impl Applier {
         Some((delegate, false))
     }
 
-    /// Ingests the files. The batch is empty at this point; see `Applier::has_files`.
+    /// Ingests the files. The batch has no data at this point; see `Applier::has_files`.
     pub(super) fn exec_ingest(
         &mut self,
         delegate: &mut ApplyDelegate,
@@ -52,6 +52,7 @@ impl Applier {
         callback: Option<Callback>,
     ) {
         delegate.handle.changes.begin(index).record_ingestion();
+        self.count_written(delegate, ingest.files.iter().map(|meta| meta.total_kvs.max(1)).sum());
         let result = self.ingest_files(delegate, index, ingest);
         match (result, callback) {
             (Ok(()), Some(Callback::Ingest(callback))) => self.pending_callbacks.push(callback),

@@ -99,6 +99,7 @@ impl Applier {
         let state = MergeState { target: Some(region.clone()), commit: commit.commit, ..Default::default() };
         self.put_state(PeerState::Tombstone, &tombstone, Some(state));
         self.batch.delete(Cf::Raft, &keys::apply_state(source.id()));
+        self.merge_gc_progress(delegate, source.id());
         let (region, source) = (Arc::new(region), Arc::new(source));
         delegate.region = Arc::clone(&region);
         delegate.set_handover(&[]);

@@ -8,6 +8,7 @@
 mod backlog;
 pub(crate) mod conf_change;
 mod exec;
+pub(super) mod gc_progress;
 mod handover;
 pub(super) mod ingest;
 mod locks;
@@ -29,6 +30,7 @@ use rutile_proto::metapb;
 use rutile_proto::raft_serverpb::RaftApplyState;
 
 pub(crate) use self::backlog::{Backlog, BacklogGuard};
+use self::gc_progress::TrackedProgress;
 use self::locks::LockChanges;
 use self::records::RecordChanges;
 use super::api::WriteCallback;
@@ -92,6 +94,8 @@ struct ApplyDelegate {
     locks: LockChanges,
     /// Record changes in the current batch, for the record observer.
     records: RecordChanges,
+    /// The progress of garbage collection, if this replica knows it.
+    gc: Option<TrackedProgress>,
     /// Tasks held back while the region is paused, for example until a merge source is ready.
     paused_tasks: Option<VecDeque<ApplyTask>>,
 }
@@ -223,6 +227,7 @@ impl Applier {
             region,
             applied_index: handle.applied_index(),
             applied_term: handle.applied_term(),
+            gc: gc_progress::load(&self.engine, handle.region_id).map(TrackedProgress::from),
             handle,
             bytes: 0,
             keys: 0,

@@ -29,8 +29,9 @@ use super::api::{
     FailureFlag, LockObserver, Modify, PeerStatus, RaftKv, RecordObserver, RegionEvent, RegionObserver,
     RegionResult, WriteCallback, WriteData,
 };
-use super::apply::{Applier, ApplyMsg, Backlog};
+use super::apply::{Applier, ApplyMsg, Backlog, gc_progress};
 use super::clock::MonotonicClock;
+use super::command::{GcProgress, GcProgressCommand};
 use super::context::{RaftRouter, RaftTransport, StoreContext};
 use super::disk_state::{DiskLevel, DiskState};
 use super::messages::{Callback, PdEvent, RegionTask, StoreMsg};
@@ -369,10 +370,34 @@ impl RaftStore {
         worker::log_gc::truncate_all(&self.ctx, 0);
     }
 
-    /// Returns the number of records written to a region since its local peer was created.
+    /// Returns this replica's record of the region's last sweep for garbage, if it has one.
     #[must_use]
-    pub fn written_keys(&self, region_id: RegionId) -> u64 {
-        self.ctx.registry.get(region_id).map_or(0, |handle| handle.flow.written.total().1)
+    pub fn gc_progress(&self, region_id: RegionId) -> Option<GcProgress> {
+        gc_progress::load(&self.ctx.engine, region_id)
+    }
+
+    /// Replicates the progress of a sweep that runs in `term`. With `begins`, the replicas count written records anew.
+    ///
+    /// # Errors
+    ///
+    /// Returns a region error if this peer does not lead that term, the epoch is stale, or the disks are too full even
+    /// for removing garbage.
+    pub async fn record_gc_progress(
+        &self,
+        ctx: &kvrpcpb::Context,
+        term: u64,
+        progress: GcProgress,
+        begins: bool,
+    ) -> RegionResult<()> {
+        let version =
+            self.check_writable(ctx, DiskLevel::VeryLow)?.region.region_epoch.unwrap_or_default().version;
+        let data =
+            command::encode_gc_progress(version, &GcProgressCommand { progress: Some(progress), begins });
+        let (tx, rx) = oneshot::channel();
+        let (region_id, callback) =
+            (ctx.region_id(), Callback::Write(Box::new(move |result| drop(tx.send(result)))));
+        let _ = self.ctx.store_sender(region_id).send(StoreMsg::Propose { region_id, term, data, callback });
+        rx.await.unwrap_or_else(|_| Err(region_error::undetermined("the store is stopping")))
     }
 
     /// Returns the total size of the Raft log files.

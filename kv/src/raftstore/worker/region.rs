@@ -137,6 +137,7 @@ fn replace_data(engine: &Engine, task: &SnapshotTask, files: Option<&SnapshotFil
     batch.put(Cf::Raft, &keys::region_state(task.region_id), &state.encode_to_vec());
     let applied = RaftApplyState { applied_index: task.index, commit_term: task.term, ..Default::default() };
     batch.put(Cf::Raft, &keys::apply_state(task.region_id), &applied.encode_to_vec());
+    batch.delete(Cf::Raft, &keys::gc_progress(task.region_id));
     engine.write(batch)?;
     engine.flush()?;
     crash_point!("raftstore::snapshot::after_flush");
@@ -199,6 +200,7 @@ pub(in crate::raftstore) fn clear(engine: &Engine, task: &ClearTask) -> Result<(
     };
     batch.put(Cf::Raft, &keys::region_state(task.region_id), &state.encode_to_vec());
     batch.delete(Cf::Raft, &keys::apply_state(task.region_id));
+    batch.delete(Cf::Raft, &keys::gc_progress(task.region_id));
     engine.write(batch)?;
     engine.flush()
 }

@@ -177,6 +177,7 @@ fn describe_replica(engine: &Engine, log: &RaftLog, local: &LocalRegion) -> Resu
             RaftCommand::Noop
             | RaftCommand::ComputeHash { .. }
             | RaftCommand::VerifyHash { .. }
+            | RaftCommand::GcProgress { .. }
             | RaftCommand::Handover { .. } => true,
         };
         if !is_usable {

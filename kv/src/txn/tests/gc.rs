@@ -2,13 +2,15 @@
 
 use std::collections::BTreeMap;
 
+use bytes::Bytes;
 use proptest::prelude::*;
 use rutile_proto::ids::Timestamp;
 use rutile_proto::kvrpcpb::*;
 
 use super::{TxnHarness, mutation, put};
 use crate::mvcc::key::Key;
-use crate::txn::gc::{Sweep, find_garbage, gc_rule_for};
+use crate::raftstore::GcProgress;
+use crate::txn::gc::{find_garbage, gc_rule_for, is_due};
 
 /// A value that is too long to be inlined in its write record.
 const LONG: &str = match std::str::from_utf8(&[b'x'; 5000]) {
@@ -19,19 +21,22 @@ const LONG: &str = match std::str::from_utf8(&[b'x'; 5000]) {
 impl TxnHarness {
     /// Removes all garbage, as the GC worker does. Returns the number of keys that had garbage.
     async fn collect_garbage(&self, safe_point: u64) -> usize {
+        self.sweep(safe_point).await.0
+    }
+
+    /// Like `collect_garbage`, but also returns the progress at the end.
+    async fn sweep(&self, safe_point: u64) -> (usize, GcProgress) {
         self.scheduler.raise_safe_point(Timestamp(safe_point));
         let ctx = Context::default();
-        let mut lower = Some(Vec::new());
         let mut count = 0;
-        let mut sweep = Sweep { safe_point: Timestamp(safe_point), ..Sweep::default() };
-        while let Some(from) = lower {
+        let mut sweep = GcProgress { safe_point, resume_key: Some(Bytes::new()), ..GcProgress::default() };
+        while sweep.resume_key.is_some() {
             let snapshot = self.scheduler.snapshot(&ctx).await.unwrap();
-            let (keys, next) = find_garbage(&snapshot, from, &mut sweep).unwrap();
+            let (keys, _) = find_garbage(&snapshot, &mut sweep).unwrap();
             count += keys.len();
             while self.scheduler.collect_garbage(&ctx, &keys, Timestamp(safe_point)).await.unwrap() {}
-            lower = next;
         }
-        count
+        (count, sweep)
     }
 
     async fn versions(&self, key: &str) -> (usize, usize) {
@@ -99,12 +104,39 @@ async fn compaction_filter_drops_only_safe_records() {
 }
 
 #[test]
-fn large_regions_are_swept_again_after_many_writes() {
-    let (sweep, elapsed) =
-        (Sweep { records: 1_000_000, ..Sweep::default() }, std::time::Duration::from_secs(600));
-    assert!(!sweep.is_outdated(0, elapsed * 1000) && !sweep.is_outdated(1000, elapsed));
-    assert!(sweep.is_outdated(100_000, elapsed) && sweep.is_outdated(1, elapsed * 1000));
-    assert!(Sweep { pending_garbage: 100_000, ..sweep }.is_outdated(0, elapsed));
+fn region_is_due_when_enough_of_it_may_be_garbage() {
+    let minute = |minutes: u64| (minutes * 60_000) << 18;
+    let clean = GcProgress { safe_point: minute(10), records: 1_000_000, ..GcProgress::default() };
+    let written = |written| GcProgress { written, ..clean.clone() };
+    let pending = GcProgress { pending_garbage: 100_000, newest_ts: minute(70), ..clean.clone() };
+    // The progress, the minute of the safe point, whether a disk is full, and whether the region is due.
+    for (progress, minutes, is_disk_full, expected) in [
+        (GcProgress { resume_key: Some(Bytes::new()), ..clean.clone() }, 10, false, true),
+        (clean.clone(), 9000, true, false),
+        (written(100_000), 10, true, false),
+        (written(100_000), 11, false, true),
+        (written(1000), 11, false, false),
+        (written(1), 11, true, true),
+        (written(1), 9000, false, true),
+        (GcProgress { records: 1000, ..written(1) }, 11, false, true),
+        (pending.clone(), 39, false, false),
+        (pending.clone(), 40, false, true),
+    ] {
+        let actual = is_due(Some(&progress), Timestamp(minute(minutes)), is_disk_full);
+        assert_eq!(actual, expected, "{progress:?} at minute {minutes}");
+    }
+    assert!(is_due(None, Timestamp(1), false));
+}
+
+#[tokio::test]
+async fn only_records_that_will_be_garbage_are_pending() {
+    let harness = TxnHarness::new();
+    harness.write(10, 11, vec![put("old", "1"), put("updated", "1")]).await;
+    harness.write(20, 21, vec![put("new", "1")]).await;
+    assert_eq!(harness.sweep(15).await.1.pending_garbage, 0);
+    harness.write(30, 31, vec![put("updated", "2"), mutation(Op::Del, "absent", "")]).await;
+    let (_, progress) = harness.sweep(15).await;
+    assert_eq!((progress.records, progress.pending_garbage, progress.newest_ts), (5, 2, 31));
 }
 
 #[tokio::test]

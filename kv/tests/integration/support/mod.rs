@@ -34,6 +34,7 @@ pub struct MemoryPdState {
     ids: AtomicU64,
     timestamps: AtomicU64,
     bootstrapped: AtomicBool,
+    pub safe_point: Mutex<Timestamp>,
     pub regions: Mutex<Vec<metapb::Region>>,
     pub reported: Mutex<Vec<Vec<metapb::Region>>>,
     pub heartbeats: Mutex<Vec<pdpb::RegionHeartbeatRequest>>,
@@ -51,6 +52,7 @@ impl MemoryPd {
             ids: AtomicU64::new(1),
             timestamps: AtomicU64::new(1 << 18),
             bootstrapped: AtomicBool::new(false),
+            safe_point: Mutex::new(Timestamp::ZERO),
             regions: Mutex::default(),
             reported: Mutex::default(),
             heartbeats: Mutex::default(),
@@ -192,7 +194,7 @@ impl PdClient for MemoryPd {
         Ok(())
     }
     async fn gc_safe_point(&self) -> Result<Timestamp> {
-        Ok(Timestamp::ZERO)
+        Ok(*self.safe_point.lock())
     }
 }
 

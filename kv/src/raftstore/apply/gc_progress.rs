@@ -1,0 +1,78 @@
+//! Keeps each replica's copy of its region's [`GcProgress`], and counts the write records since the last sweep began.
+//!
+//! Invariant: the stored count is zero only if no write record was added since then. Otherwise it may lack a fifth, so
+//! that few writes have to store it. A replica without a record knows nothing, and counts nothing.
+
+use prost::Message as _;
+use rutile_proto::ids::RegionId;
+use rutile_proto::metapb;
+
+use super::{Applier, ApplyDelegate};
+use crate::engine::{Cf, Engine};
+use crate::raftstore::command::{GcProgress, GcProgressCommand};
+use crate::raftstore::keys;
+
+/// A region's progress, with the exact count of written records.
+pub(super) struct TrackedProgress {
+    progress: GcProgress,
+    /// The count in the stored record.
+    stored_written: u64,
+}
+
+impl From<GcProgress> for TrackedProgress {
+    fn from(progress: GcProgress) -> Self {
+        TrackedProgress { stored_written: progress.written, progress }
+    }
+}
+
+/// Returns the stored progress of a region, unless there is none or it cannot be read.
+pub(in crate::raftstore) fn load(engine: &Engine, region_id: RegionId) -> Option<GcProgress> {
+    GcProgress::decode(engine.get(Cf::Raft, &keys::gc_progress(region_id)).ok()??).ok()
+}
+
+impl Applier {
+    fn put_gc_progress(&mut self, region_id: RegionId, progress: &GcProgress) {
+        self.batch.put(Cf::Raft, &keys::gc_progress(region_id), &progress.encode_to_vec());
+    }
+
+    /// Counts the write records that an entry adds.
+    pub(super) fn count_written(&mut self, delegate: &mut ApplyDelegate, records: u64) {
+        let Some(TrackedProgress { progress, stored_written }) = &mut delegate.gc else { return };
+        progress.written += records;
+        if progress.written > *stored_written + *stored_written / 4 {
+            *stored_written = progress.written;
+            self.put_gc_progress(delegate.region.id(), progress);
+        }
+    }
+
+    /// Stores what the leader reports about its sweep.
+    pub(super) fn exec_gc_progress(&mut self, delegate: &mut ApplyDelegate, report: GcProgressCommand) {
+        let written = match &delegate.gc {
+            _ if report.begins => 0,
+            Some(tracked) => tracked.progress.written,
+            // This replica has missed the beginning, and so does not know what was written since.
+            None => return,
+        };
+        let progress = GcProgress { written, ..report.progress.unwrap_or_default() };
+        self.put_gc_progress(delegate.region.id(), &progress);
+        delegate.gc = Some(progress.into());
+    }
+
+    /// Copies the progress to the regions that a split creates. Each may have all of the garbage.
+    pub(super) fn split_gc_progress(&mut self, delegate: &mut ApplyDelegate, regions: &[metapb::Region]) {
+        let Some(TrackedProgress { mut progress, .. }) = delegate.gc.take() else { return };
+        progress.records /= regions.len() as u64;
+        for region in regions {
+            self.put_gc_progress(region.id(), &progress);
+        }
+        delegate.gc = Some(progress.into());
+    }
+
+    /// Forgets the progress of two regions that are merged.
+    pub(super) fn merge_gc_progress(&mut self, target: &mut ApplyDelegate, source_id: RegionId) {
+        target.gc = None;
+        for region_id in [target.region.id(), source_id] {
+            self.batch.delete(Cf::Raft, &keys::gc_progress(region_id));
+        }
+    }
+}
