@@ -1,18 +1,19 @@
 //! Catalog backup: selects the catalog records to back up and derives the spans that they define.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 use bytes::Bytes;
-use rutile_client::{KeyRange, Snapshot};
-use rutile_proto::export::{self, ExportedVersion, Writer};
+use rutile_client::KeyRange;
+use rutile_proto::export::{ExportedVersion, Writer};
 use rutile_proto::kvrpcpb::ExportRequest;
 use rutile_proto::kvrpcpb::export_request::Content;
+use rutile_proto::{codec, reserved};
 use serde::{Deserialize, Serialize};
 
-use super::backup_error;
 use super::segment::{Manifest, Segment, SpanBackup, SpanId};
 use rutile_catalog::meta;
-use rutile_catalog::model::{CatalogChange, InfoSchema, TableInfo, TableKind};
+use rutile_catalog::model::{CatalogChange, DatabaseId, InfoSchema, TableId, TableInfo, TableKind};
 use rutile_catalog::table::{index, row};
 use rutile_error::Result;
 use rutile_executor::context::StatementContext;
@@ -69,6 +70,33 @@ impl BackupScope {
         exists && (self.is_everything() || is_named(None) || is_named(Some(table.name.to_lowercase())))
     }
 
+    /// Returns key ranges that cover the scope's tables in `schema`, in order.
+    fn table_ranges(&self, schema: &InfoSchema) -> Vec<KeyRange> {
+        if self.is_everything() {
+            return vec![KeyRange::prefix(reserved::TABLES)];
+        }
+        let mut ids: BTreeSet<TableId> = BTreeSet::new();
+        for (database, name) in &self.0 {
+            let Some(entry) = schema.database(database) else { continue };
+            let tables: Vec<&Arc<TableInfo>> = match name {
+                Some(name) => entry.tables.get(name).into_iter().collect(),
+                None => entry.tables.values().collect(),
+            };
+            for table in tables.into_iter().filter(|table| table.kind == TableKind::Base) {
+                ids.extend(table.physical_ids());
+            }
+        }
+        let mut ranges: Vec<KeyRange> = Vec::new();
+        for id in ids {
+            let (start, end) = (table_prefix(id.0), table_prefix(id.0 + 1));
+            match ranges.last_mut() {
+                Some(last) if last.end == start => last.end = end,
+                _ => ranges.push(KeyRange::new(start, end)),
+            }
+        }
+        ranges
+    }
+
     /// Checks that everything in the scope exists.
     ///
     /// # Errors
@@ -112,70 +140,96 @@ pub fn span_range(span: &SpanId) -> KeyRange {
     KeyRange::prefix(&hex::decode(span).expect("span IDs are hexadecimal"))
 }
 
-/// Returns the manifest of a segment, still without blocks, and its catalog file. `previous` is the manifest
-/// of the previous segment.
-///
-/// # Errors
-///
-/// Fails if the catalog cannot be exported or decoded.
-pub async fn plan(
-    snapshot: &Snapshot,
-    scope: &BackupScope,
+fn table_prefix(id: i64) -> Bytes {
+    let mut key = vec![b't'];
+    codec::encode_i64(&mut key, id);
+    key.into()
+}
+
+/// Returns the key ranges of the catalog records in a backup, in order. Databases come before programs and tables.
+pub fn catalog_ranges() -> Vec<KeyRange> {
+    meta::BACKUP_PREFIXES.into_iter().chain([meta::sequence::KEY_PREFIX]).map(KeyRange::prefix).collect()
+}
+
+/// Selects the catalog records of a segment, and derives its spans from them.
+pub struct SegmentPlan<'a> {
+    scope: &'a BackupScope,
     segment: Segment,
-    previous: &Manifest,
-) -> Result<(Manifest, Bytes)> {
-    let is_full = segment.from == 0;
-    let mut manifest =
-        Manifest::from([(CATALOG.to_owned(), SpanBackup { is_full, ..SpanBackup::default() })]);
-    let (mut file, mut databases, mut last_key) = (Writer::default(), BTreeMap::new(), Bytes::new());
-    for ExportedVersion { key, commit_ts, value } in versions(snapshot, segment).await? {
-        let is_newest = std::mem::replace(&mut last_key, key.clone()) != key;
-        let belongs =
-            match value.as_ref().map(|value| meta::change_from_record(&key, value)).transpose()?.flatten() {
+    /// The schema at the start of the segment, which is empty for a full backup.
+    before: InfoSchema,
+    /// The names of the databases whose records have been added.
+    databases: BTreeMap<DatabaseId, String>,
+}
+
+impl<'a> SegmentPlan<'a> {
+    pub fn new(scope: &'a BackupScope, segment: Segment, before: InfoSchema) -> SegmentPlan<'a> {
+        SegmentPlan { scope, segment, before, databases: BTreeMap::new() }
+    }
+
+    /// Returns key ranges that cover the catalog and all spans that are in use at the start of the segment, in order.
+    pub fn feed_ranges(&self) -> Vec<KeyRange> {
+        let mut ranges = catalog_ranges();
+        ranges.extend(self.scope.table_ranges(&self.before));
+        ranges
+    }
+
+    /// Returns the spans of a table or partition that are in use at the start of the segment. The earlier segments
+    /// have their data up to then.
+    pub fn continued_spans(&self, physical: TableId) -> Vec<SpanId> {
+        let owner = self.before.owner_of(physical);
+        let owner = owner.filter(|(database, table)| self.scope.has_table(&database.name, table));
+        owner.and_then(|(_, table)| table.physical_by_id(physical)).map(table_spans).unwrap_or_default()
+    }
+
+    fn database_name(&self, id: DatabaseId) -> Option<&str> {
+        let name = self.databases.get(&id).or_else(|| Some(&self.before.database_by_id(id)?.info.name));
+        name.map(String::as_str)
+    }
+
+    /// Adds the spans that these versions of catalog records define to the manifest, and returns the file of the
+    /// versions that belong in the segment. They must be in file order, and follow the records of their databases
+    /// unless those are older than the segment.
+    ///
+    /// # Errors
+    ///
+    /// Fails if a record cannot be decoded.
+    pub fn add(&mut self, versions: Vec<ExportedVersion>, manifest: &mut Manifest) -> Result<Bytes> {
+        let (scope, mut file, mut last_key) = (self.scope, Writer::default(), Bytes::new());
+        for ExportedVersion { key, commit_ts, value } in versions {
+            let is_newest = std::mem::replace(&mut last_key, key.clone()) != key;
+            let record = value.as_ref().map(|value| meta::change_from_record(&key, value)).transpose()?;
+            let belongs = match record.flatten() {
                 Some(CatalogChange::PutDatabase(info)) => {
-                    scope.has_database(databases.entry(info.id).or_insert(info.name))
+                    scope.has_database(self.databases.entry(info.id).or_insert(info.name))
                 }
                 Some(CatalogChange::PutTable(database, table)) => {
                     let belongs =
-                        databases.get(&database).is_some_and(|database| scope.has_table(database, &table));
+                        self.database_name(database).is_some_and(|name| scope.has_table(name, &table));
                     for id in table_spans(&table).into_iter().filter(|_| belongs) {
-                        let is_whole = !previous.get(&id).is_some_and(|span| span.is_in_use);
-                        manifest
-                            .entry(id)
-                            .or_insert(SpanBackup { is_full: is_whole, ..SpanBackup::default() })
-                            .is_in_use |= is_newest;
+                        let is_full =
+                            !self.continued_spans(row::table_of_key(&span_range(&id).start)).contains(&id);
+                        let span =
+                            manifest.entry(id).or_insert(SpanBackup { is_full, ..SpanBackup::default() });
+                        span.is_in_use |= is_newest;
                     }
                     belongs
                 }
                 Some(CatalogChange::PutProgram(..) | CatalogChange::PutSpatialSystems(_)) | None => true,
                 Some(_) => scope.is_everything(),
             };
-        // The key of an account or program contains its name, so omit those outside the scope. A table renamed
-        // out of the scope is recorded as dropped.
-        let is_included = scope.is_everything()
-            || match meta::database_of_program(&key) {
-                Some(id) => databases.get(&id).is_some_and(|database| scope.has_programs(database)),
-                None => !key.starts_with(meta::ACCOUNT_PREFIX),
-            };
-        if is_included && commit_ts.0 > segment.from {
-            file.add(&key, commit_ts, value.as_deref().filter(|_| belongs));
+            // The key of an account or program contains its name, so omit those outside the scope. A table renamed
+            // out of the scope is recorded as dropped.
+            let is_included = scope.is_everything()
+                || match meta::database_of_program(&key) {
+                    Some(id) => self.database_name(id).is_some_and(|name| scope.has_programs(name)),
+                    None => !key.starts_with(meta::ACCOUNT_PREFIX),
+                };
+            if is_included && commit_ts.0 > self.segment.from {
+                file.add(&key, commit_ts, value.as_deref().filter(|_| belongs));
+            }
         }
+        Ok(file.finish())
     }
-    Ok((manifest, file.finish()))
-}
-
-/// Exports the catalog records as of the start of the segment, and their later versions.
-async fn versions(snapshot: &Snapshot, segment: Segment) -> Result<Vec<ExportedVersion>> {
-    let mut versions = Vec::new();
-    for prefix in meta::BACKUP_PREFIXES.into_iter().chain([meta::sequence::KEY_PREFIX]) {
-        let mut rest = KeyRange::prefix(prefix);
-        while !rest.is_empty() {
-            let response = snapshot.export(ExportRequest { whole: true, ..request(segment, &rest) }).await?;
-            versions.extend(export::read(&response.file).map_err(backup_error)?);
-            rest.start = response.end_key;
-        }
-    }
-    Ok(versions)
 }
 
 /// Builds the export request for a segment's data in a key range.

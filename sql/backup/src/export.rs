@@ -1,8 +1,9 @@
 //! Writes a backup segment. The stores scan, sort and compress the data. The SQL server seals and uploads
 //! their files, so the stores need neither credentials nor a shared directory.
 //!
-//! A log segment takes the changes of existing spans from a change feed instead. Their blocks may overlap, and are
-//! listed oldest first, which is the order in which a restore applies them.
+//! A log segment takes the changes of the catalog and of existing spans from a change feed instead, and lists only
+//! the spans that have changed. Their blocks may overlap, and are listed oldest first, which is the order in which a
+//! restore applies them.
 
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
@@ -13,18 +14,23 @@ use bytes::Bytes;
 use futures::future::{BoxFuture, try_join_all};
 use parking_lot::Mutex;
 use rutile_client::{Client, KeyChange, KeyRange, Snapshot, Timestamp};
-use rutile_proto::export::Writer;
+use rutile_proto::export::{self, ExportedVersion, Writer};
+use rutile_proto::kvrpcpb::ExportRequest;
+use rutile_proto::reserved::TABLES;
 use serde::{Deserialize, Serialize};
 
 use super::clock::save_history;
-use super::definitions::{self, BackupScope, CATALOG, span_range, table_spans};
+use super::definitions::{self, BackupScope, CATALOG, SegmentPlan, span_range, table_spans};
 use super::incident::Incident;
 use super::last::LastBackup;
 use super::progress::BackupProgress;
 use super::segment::{BackupBlock, KvChecksum, Manifest, Segment, SpanBackup, SpanId};
 use super::storage::{BackupMetadata, BackupStorage};
-use super::{BackupSummary, RESUME_TTL_S, ServiceSafePoint, check_stores, format_utc, log};
+use super::{BackupSummary, RESUME_TTL_S, ServiceSafePoint, backup_error, check_stores, format_utc, log};
+use rutile_catalog::Catalog;
 use rutile_catalog::change_cursor::ChangeCursor;
+use rutile_catalog::model::{InfoSchema, TableId};
+use rutile_catalog::table::row;
 use rutile_error::{Error, Result};
 use rutile_executor::bulk::Priority;
 use rutile_executor::context::StatementContext;
@@ -55,6 +61,7 @@ pub fn back_up<'a>(
     kind: BackupKind,
     backup_dir: Option<&'a Path>,
     ctx: &'a StatementContext,
+    catalog: &'a Catalog,
 ) -> BoxFuture<'a, Result<BackupSummary>> {
     Box::pin(async move {
         let (client, options, scope) =
@@ -81,7 +88,7 @@ pub fn back_up<'a>(
             let manifest = safe_point
                 .hold_while(
                     segment.since(),
-                    write(client, &storage, &scope, segment, previous_segment, &progress, &mut None),
+                    write(catalog, &storage, &scope, segment, previous_segment, &progress, &mut None),
                 )
                 .await?;
             // Only now does the location have a segment of the new timeline, on which later ones can build.
@@ -211,6 +218,13 @@ struct ExportedRange {
     block: Option<BackupBlock>,
 }
 
+impl ExportedRange {
+    /// Returns the entry for a block that is not part of a checkpoint or a checksum.
+    fn unbounded(span: SpanId, block: Option<BackupBlock>) -> ExportedRange {
+        ExportedRange { span, start: Vec::new(), end: Vec::new(), sum: KvChecksum::default(), block }
+    }
+}
+
 /// A data file: blocks that are uploaded together.
 struct DataFile {
     id: u64,
@@ -243,7 +257,7 @@ struct SegmentWriter<'a> {
 /// Fails if an export request or the backup storage fails, or an uploaded file is missing. `LateCommit` means that the
 /// earlier segments may be incomplete.
 pub async fn write(
-    client: &Client,
+    catalog: &Catalog,
     storage: &BackupStorage,
     scope: &BackupScope,
     segment: Segment,
@@ -253,12 +267,19 @@ pub async fn write(
 ) -> Result<Manifest> {
     // A failure drops the feed, so that nothing accumulates during an outage.
     let previous_cursor = changes.take();
-    let previous = match previous_segment {
-        Some(before) => before.manifest(storage).await?,
-        None => Manifest::new(),
+    let client = catalog.client();
+    let before = match previous_segment {
+        Some(previous) => {
+            // A location that has been emptied or damaged must not look healthy.
+            previous.manifest(storage).await?;
+            catalog.schema_at(&client.snapshot(Timestamp(previous.to))).await?
+        }
+        None => InfoSchema::default(),
     };
+    let mut plan = SegmentPlan::new(scope, segment, before);
+    let catalog_span = SpanBackup { is_full: segment.from == 0, ..SpanBackup::default() };
+    let manifest = Manifest::from([(CATALOG.to_owned(), catalog_span)]);
     let snapshot = client.snapshot(Timestamp(segment.to));
-    let (manifest, catalog) = definitions::plan(&snapshot, scope, segment, &previous).await?;
     // A log backup must keep up with writes, so it runs at normal priority.
     let snapshot = if segment.is_log { snapshot } else { snapshot.in_background() };
     let writer = SegmentWriter {
@@ -269,20 +290,17 @@ pub async fn write(
         manifest: Mutex::new(manifest),
         parts: Mutex::default(),
     };
-    let cursor = if segment.is_log { writer.read_feed(client, previous_cursor).await? } else { None };
-    writer.find_parts(client, cursor.is_some()).await?;
+    let cursor =
+        if segment.is_log { writer.read_feed(client, &mut plan, previous_cursor).await? } else { None };
     let mut files: Vec<DataFile> = (0..progress.concurrency).map(|_| DataFile::new()).collect();
-    let block = writer.append(&mut files[0], &catalog);
-    writer.add_to_manifest(ExportedRange {
-        span: CATALOG.to_owned(),
-        start: Vec::new(),
-        end: Vec::new(),
-        sum: KvChecksum::default(),
-        block,
-    });
+    if cursor.is_none() {
+        writer.export_catalog(&mut plan, &mut files[0]).await?;
+    }
+    drop(plan);
+    writer.find_parts(client, cursor.is_some()).await?;
     try_join_all(files.into_iter().map(|file| writer.read_parts(file))).await?;
 
-    let manifest = writer.manifest.lock().clone();
+    let manifest = std::mem::take(&mut *writer.manifest.lock());
     let mut missing_files: BTreeSet<&String> =
         manifest.values().flat_map(|span| &span.blocks).map(|block| &block.file).collect();
     if !missing_files.is_empty() {
@@ -323,17 +341,38 @@ impl SegmentWriter<'_> {
         span.blocks.extend(range.block);
     }
 
-    /// Writes the changes of all spans that are not copied in full, and returns the cursor for the next segment.
-    /// Returns `None` if the stores must export those spans.
+    /// Exports the catalog records as of the start of the segment and their later versions, which adds all spans to
+    /// the manifest. The last blocks stay in `file`. An interrupted backup repeats this, so no checkpoint lists them.
+    async fn export_catalog(&self, plan: &mut SegmentPlan<'_>, file: &mut DataFile) -> Result<()> {
+        for mut rest in definitions::catalog_ranges() {
+            while !rest.is_empty() {
+                let request = ExportRequest { whole: true, ..definitions::request(self.segment, &rest) };
+                let response = self.snapshot.export(request).await?;
+                let versions = export::read(&response.file).map_err(backup_error)?;
+                let sorted = plan.add(versions, &mut self.manifest.lock())?;
+                self.add_to_manifest(ExportedRange::unbounded(
+                    CATALOG.to_owned(),
+                    self.append(file, &sorted),
+                ));
+                if file.data.len() >= FILE_BYTES {
+                    self.upload(std::mem::replace(file, DataFile::new())).await?;
+                }
+                rest.start = response.end_key;
+            }
+        }
+        Ok(())
+    }
+
+    /// Writes the changes of the catalog and of all spans that are not copied in full, and returns the cursor for the
+    /// next segment. Returns `None` if the stores must export those.
     async fn read_feed(
         &self,
         client: &Client,
+        plan: &mut SegmentPlan<'_>,
         previous: Option<ChangeCursor>,
     ) -> Result<Option<ChangeCursor>> {
-        let spans = self.spans(|span| !span.is_full);
-        let ranges: Vec<KeyRange> = spans.iter().map(span_range).collect();
         let (from, to) = (self.segment.since(), Timestamp(self.segment.to));
-        let Some(mut cursor) = ChangeCursor::resume(previous, client, ranges.clone(), from) else {
+        let Some(mut cursor) = ChangeCursor::resume(previous, client, plan.feed_ranges(), from) else {
             return Ok(None);
         };
         let duration = Duration::from_millis(to.physical_ms().saturating_sub(from.physical_ms()));
@@ -356,21 +395,38 @@ impl SegmentWriter<'_> {
                 changes.push(change);
             }
             if is_complete || bytes >= CHANGES_BYTES {
-                let (changes, ranges) = (std::mem::take(&mut changes), ranges.clone());
-                let blocks = Priority::Foreground.run(move || Ok(encode_changes(changes, &ranges))).await?;
-                let mut file = DataFile::new();
-                for (span, sorted) in spans.iter().zip(blocks) {
-                    let (span, block) = (span.clone(), self.append(&mut file, &sorted));
-                    let sum = KvChecksum::default();
-                    file.ranges.push(ExportedRange { span, start: Vec::new(), end: Vec::new(), sum, block });
-                }
-                self.upload(file).await?;
+                self.write_changes(plan, std::mem::take(&mut changes)).await?;
                 bytes = 0;
             }
             if is_complete {
+                self.manifest.lock().entry(CATALOG.to_owned()).or_default().omits_unchanged = true;
                 return Ok(Some(cursor));
             }
         }
+    }
+
+    /// Writes consecutive changes of the feed as one file. Those of other spans are left out, because such a span is
+    /// copied in full once it is in use.
+    async fn write_changes(&self, plan: &mut SegmentPlan<'_>, changes: Vec<KeyChange>) -> Result<()> {
+        let (rows, records): (Vec<KeyChange>, Vec<KeyChange>) =
+            changes.into_iter().partition(|change| change.key.starts_with(TABLES));
+        let mut versions: Vec<ExportedVersion> = records
+            .into_iter()
+            .map(|KeyChange { key, commit_ts, value, .. }| ExportedVersion { key, commit_ts, value })
+            .collect();
+        versions.sort_unstable_by(|a, b| (&a.key, Reverse(a.commit_ts)).cmp(&(&b.key, Reverse(b.commit_ts))));
+        let records = plan.add(versions, &mut self.manifest.lock())?;
+        let tables: BTreeSet<TableId> = rows.iter().map(|change| row::table_of_key(&change.key)).collect();
+        let spans: Vec<SpanId> = tables.into_iter().flat_map(|table| plan.continued_spans(table)).collect();
+        let ranges: Vec<KeyRange> = spans.iter().map(span_range).collect();
+        let blocks = Priority::Foreground.run(move || Ok(encode_changes(rows, &ranges))).await?;
+        let mut file = DataFile::new();
+        for (span, sorted) in spans.into_iter().zip(blocks).chain([(CATALOG.to_owned(), records)]) {
+            if let Some(block) = self.append(&mut file, &sorted) {
+                file.ranges.push(ExportedRange::unbounded(span, Some(block)));
+            }
+        }
+        self.upload(file).await
     }
 
     /// Returns the spans of tables and indexes that pass a filter, in key order.
@@ -494,7 +550,7 @@ mod tests {
         let changes = vec![change("c1", 1), change("a2", 2), change("a1", 3), change("a2", 4)];
         let files = encode_changes(changes, &[b"a", b"b", b"c"].map(|prefix| KeyRange::prefix(prefix)));
         let versions = |file: &Bytes| -> Vec<(Bytes, u64)> {
-            let versions = rutile_proto::export::read(file).unwrap();
+            let versions = export::read(file).unwrap();
             versions.into_iter().map(|version| (version.key, version.commit_ts.0)).collect()
         };
         let version = |key: &'static str, ts: u64| (Bytes::from(key), ts);

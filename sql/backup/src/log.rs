@@ -94,10 +94,11 @@ impl LogBackup {
 
     async fn write_next_segment(
         &self,
-        client: &Client,
+        catalog: &Catalog,
         storage: &Result<BackupStorage>,
         changes: &mut Option<ChangeCursor>,
     ) -> Result<()> {
+        let client = catalog.client();
         if let Some(incident) = self.incident {
             ServiceSafePoint::new(client, "log", &self.location).release().await?;
             return incident.record(storage.as_ref().map_err(Error::clone)?).await;
@@ -109,8 +110,15 @@ impl LogBackup {
         let error = match storage {
             Ok(storage) => {
                 let progress = BackupProgress::new(&Default::default(), usize::MAX);
-                let written =
-                    export::write(client, storage, &self.scope, segment, Some(self.last), &progress, changes);
+                let written = export::write(
+                    catalog,
+                    storage,
+                    &self.scope,
+                    segment,
+                    Some(self.last),
+                    &progress,
+                    changes,
+                );
                 match written.await {
                     Err(error @ Error::LateCommit { commit_ts, .. }) => {
                         return self.stop_at_incident(client, storage, commit_ts, &error).await;
@@ -300,7 +308,7 @@ async fn tick(
     drop(previous);
     let mut writes = Vec::new();
     for (log, changes) in logs.iter().zip(&mut changes) {
-        writes.push(log.write_next_segment(catalog.client(), &storages[&log.url], changes));
+        writes.push(log.write_next_segment(catalog, &storages[&log.url], changes));
     }
     let results = futures::future::join_all(writes).await;
     cursors.extend(logs.into_iter().map(|log| log.location).zip(changes));

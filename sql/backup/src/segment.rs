@@ -16,6 +16,7 @@ use rutile_client::Timestamp;
 use rutile_proto::export::{self, ExportedVersion};
 use serde::{Deserialize, Serialize};
 
+use super::definitions::CATALOG;
 use super::storage::BackupStorage;
 use super::{backup_error, format_utc};
 use rutile_error::Result;
@@ -45,8 +46,13 @@ pub struct SpanBackup {
     /// Whether the span is complete without earlier segments.
     #[serde(rename = "is_whole")]
     pub is_full: bool,
-    /// Whether the span is in use at the end of the segment.
+    /// Whether the span is in use at the end of the segment. Only releases up to 0.4 read it, and it is exact only
+    /// if the manifest lists all spans.
     pub is_in_use: bool,
+    /// Set in the catalog's span if the manifest may leave out spans that were in use at the start of the segment
+    /// and have no version in it.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub omits_unchanged: bool,
     /// Checksum of all of the span's pairs at the end of the segment, changed or not. Not set in log
     /// segments.
     pub sum: KvChecksum,
@@ -170,29 +176,124 @@ pub async fn layers(
     at: Timestamp,
     spans: Vec<SpanId>,
 ) -> Result<BTreeMap<SpanId, Vec<SpanBackup>>> {
-    // For each span, the timestamp up to which data is still missing.
-    let mut missing: BTreeMap<SpanId, u64> = spans.into_iter().map(|span| (span, at.0)).collect();
-    let mut span_layers: BTreeMap<SpanId, Vec<SpanBackup>> = BTreeMap::new();
+    let mut search = LayerSearch::new(spans, at);
     let usable: Vec<Segment> =
         segments.iter().copied().filter(|segment| segment.restorable_ts(at).is_some()).collect();
     let mut manifests = stream::iter(usable)
         .map(|segment| async move { (segment, segment.manifest(storage).await) })
         .buffered(READ_AHEAD);
-    while let Some(&until) = missing.values().max() {
+    while let Some(until) = search.missing_until() {
         let Some((segment, manifest)) = manifests.next().await.filter(|(segment, _)| segment.to >= until)
         else {
             return Err(storage
                 .error(format!("is missing the segment that ends at {}", format_utc(Timestamp(until)))));
         };
-        for (id, span) in manifest? {
-            match missing.get_mut(&id) {
-                Some(_) if span.is_full => drop(missing.remove(&id)),
-                Some(until) if segment.from < *until => *until = segment.from,
-                _ => continue,
+        search.add(segment, manifest?);
+    }
+    search.layers.values_mut().for_each(|layers| layers.reverse());
+    Ok(search.layers)
+}
+
+/// Collects the layers of spans from the manifests, newest first. A manifest takes time only for the spans that it lists.
+struct LayerSearch {
+    /// For each incomplete span, the timestamp up to which data is still missing, unless `ceiling` is lower.
+    missing: BTreeMap<SpanId, u64>,
+    /// How often each timestamp occurs in `missing`.
+    counts: BTreeMap<u64, usize>,
+    /// No span lacks data after this timestamp.
+    ceiling: u64,
+    layers: BTreeMap<SpanId, Vec<SpanBackup>>,
+}
+
+impl LayerSearch {
+    /// Starts a search for spans that are in use at `at`.
+    fn new(spans: Vec<SpanId>, at: Timestamp) -> LayerSearch {
+        let missing: BTreeMap<SpanId, u64> = spans.into_iter().map(|span| (span, at.0)).collect();
+        let counts = BTreeMap::from([(at.0, missing.len())]);
+        LayerSearch { missing, counts, ceiling: at.0, layers: BTreeMap::new() }
+    }
+
+    /// Returns the timestamp that the next segment must reach, or `None` if all spans are complete.
+    fn missing_until(&self) -> Option<u64> {
+        let (until, _) = self.counts.last_key_value().filter(|_| !self.missing.is_empty())?;
+        Some(self.ceiling.min(*until))
+    }
+
+    /// Adds a segment that reaches [`LayerSearch::missing_until`].
+    fn add(&mut self, segment: Segment, manifest: Manifest) {
+        let omits_unchanged = manifest.get(CATALOG).is_some_and(|span| span.omits_unchanged);
+        for (id, span) in manifest {
+            let Some(&until) = self.missing.get(&id) else { continue };
+            if span.is_full {
+                self.missing.remove(&id);
+            } else if segment.from < until.min(self.ceiling) {
+                self.missing.insert(id.clone(), segment.from);
+                *self.counts.entry(segment.from).or_default() += 1;
+            } else {
+                continue;
             }
-            span_layers.entry(id).or_default().extend(Some(span).filter(|span| !span.blocks.is_empty()));
+            if let Some(count) = self.counts.remove(&until).filter(|count| *count > 1) {
+                self.counts.insert(until, count - 1);
+            }
+            self.layers.entry(id).or_default().extend(Some(span).filter(|span| !span.blocks.is_empty()));
+        }
+        if omits_unchanged {
+            self.ceiling = self.ceiling.min(segment.from);
         }
     }
-    span_layers.values_mut().for_each(|layers| layers.reverse());
-    Ok(span_layers)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Returns a log segment in which each span has one block. A span whose name is in upper case is full.
+    fn segment(from: u64, to: u64, omits_unchanged: bool, spans: &[&str]) -> (Segment, Manifest) {
+        let mut manifest = Manifest::new();
+        manifest.insert(CATALOG.to_owned(), SpanBackup { omits_unchanged, ..SpanBackup::default() });
+        for name in spans {
+            let blocks = vec![BackupBlock { file: String::new(), offset: to, len: 1 }];
+            let is_full = *name != name.to_lowercase();
+            manifest.insert(name.to_lowercase(), SpanBackup { is_full, blocks, ..SpanBackup::default() });
+        }
+        (Segment { to, from, is_log: true }, manifest)
+    }
+
+    /// Returns the ends of the segments that spans `a` and `b` need at 50, or the end of the missing one.
+    fn search(segments: Vec<(Segment, Manifest)>) -> std::result::Result<[Vec<u64>; 2], u64> {
+        let mut search = LayerSearch::new(vec!["a".into(), "b".into()], Timestamp(50));
+        let mut segments = segments.into_iter();
+        while let Some(until) = search.missing_until() {
+            let (segment, manifest) =
+                segments.next().filter(|(segment, _)| segment.to >= until).ok_or(until)?;
+            search.add(segment, manifest);
+        }
+        let ends = |span: &str| -> Vec<u64> {
+            search.layers[span].iter().map(|layer| layer.blocks[0].offset).collect()
+        };
+        Ok([ends("a"), ends("b")])
+    }
+
+    #[test]
+    fn only_marked_manifests_may_omit_spans() {
+        let full = || segment(0, 10, false, &["A", "B"]);
+        let chain = vec![
+            segment(40, 50, true, &["a"]),
+            segment(30, 40, true, &[]),
+            segment(20, 30, false, &["a", "b"]),
+            segment(10, 20, true, &["B"]),
+            full(),
+        ];
+        assert_eq!(search(chain), Ok([vec![50, 30, 10], vec![30, 20]]));
+        assert_eq!(search(vec![segment(10, 50, false, &["a"]), full()]), Err(50));
+        assert_eq!(search(vec![segment(20, 50, true, &["a"]), full()]), Err(20));
+
+        let overlapping = vec![
+            segment(20, 50, true, &[]),
+            segment(30, 40, true, &["a"]),
+            segment(10, 30, true, &["b"]),
+            full(),
+        ];
+        assert_eq!(search(overlapping), Ok([vec![10], vec![30, 10]]));
+    }
 }

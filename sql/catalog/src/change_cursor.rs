@@ -22,7 +22,8 @@ impl ChangeCursor {
     /// Returns a cursor for the changes in `ranges` after `since`, which is `previous` if that has stopped there.
     /// Returns `None` if there are no ranges or the cluster has no change feed.
     ///
-    /// The ranges must belong to tables or indexes that are in use, because no files are ingested into those.
+    /// Ingested files are not reported, so the changes are complete only for the catalog and for tables and indexes
+    /// that are in use.
     pub fn resume(
         previous: Option<ChangeCursor>,
         client: &Client,

@@ -71,7 +71,9 @@ pub(crate) async fn backup(
     let instance = Arc::clone(caller.frame.instance());
     let backup_dir = instance.config.backup_dir.as_deref();
     let summary = match &statement.action {
-        BackupAction::Create(kind) => rutile_backup::back_up(statement, *kind, backup_dir, ctx).await?,
+        BackupAction::Create(kind) => {
+            rutile_backup::back_up(statement, *kind, backup_dir, ctx, &instance.catalog).await?
+        }
         BackupAction::Restore { renamed, as_of } => {
             let as_of_ms = match as_of {
                 Some(time) => Some(stale_read::wall_ms_of(caller, time, ctx).await?),

@@ -120,6 +120,52 @@ fn backup_restores_into_another_cluster() -> Result<()> {
     expect_failure(rutile("restore", to), "is missing")
 }
 
+/// Log segments list only what has changed, and copy a span in full when it comes into use.
+#[test]
+fn continuous_backup_follows_schema_changes() -> Result<()> {
+    let (shell, db) = (Shell::new()?, Playground::start()?);
+    let run = |statements: &str| sql(db.ports.sql, statements);
+    let url = format!("file://{}", shell.path("log"));
+    run("CREATE DATABASE d; CREATE DATABASE outside; USE d; CREATE TABLE untouched (v INT);
+         CREATE TABLE truncated (v INT); CREATE TABLE indexed (v INT); CREATE TABLE outside.moved (v INT);
+         INSERT INTO untouched VALUES (1); INSERT INTO truncated VALUES (2); INSERT INTO indexed VALUES (3);
+         INSERT INTO outside.moved VALUES (4)")?;
+    run(&format!("BACKUP DATABASE d TO '{url}' CONTINUOUS"))?;
+    let steps = [
+        (
+            "CREATE TABLE created (v INT); INSERT INTO created VALUES (5); TRUNCATE truncated;
+             INSERT INTO truncated VALUES (6); INSERT INTO indexed VALUES (7); ALTER TABLE indexed ADD KEY (v);
+             RENAME TABLE outside.moved TO moved",
+            "1,3,4,5,6,7",
+        ),
+        ("UPDATE moved SET v = 8; UPDATE indexed SET v = 9 WHERE v = 3; DELETE FROM created", "1,6,7,8,9"),
+    ];
+    let mut points = Vec::new();
+    for (changes, expected) in steps {
+        run(&format!("USE d; {changes}; DO SLEEP(0.1)"))?;
+        let time = run("SELECT NOW(3)")?;
+        let passed = format!("SHOW BACKUPS WHERE State = 'continuous' AND Until_UTC > '{time}'");
+        wait_until("the log has caught up", || Ok(!run(&passed)?.is_empty()))?;
+        points.push((format!("AS OF TIMESTAMP '{time}'"), expected));
+    }
+    run(&format!("BACKUP STOP '{url}'; INSERT INTO d.created VALUES (10)"))?;
+    shell.run(&format!(
+        "rutile backup --incremental --database d {url} --server 127.0.0.1:{}",
+        db.ports.sql
+    ))?;
+    points.push((String::new(), "1,6,7,8,9,10"));
+    for (number, (as_of, expected)) in points.iter().enumerate() {
+        run(&format!("RESTORE DATABASE d AS copy{number} FROM '{url}' {as_of}"))?;
+        let values = run(&format!(
+            "USE copy{number}; ADMIN CHECK TABLE indexed; SELECT GROUP_CONCAT(v ORDER BY v) FROM (
+             SELECT v FROM untouched UNION ALL SELECT v FROM truncated UNION ALL SELECT v FROM indexed
+             UNION ALL SELECT v FROM moved UNION ALL SELECT v FROM created) AS all_values"
+        ))?;
+        ensure!(values == *expected, "point {number}: {values}");
+    }
+    Ok(())
+}
+
 /// A prepared transaction neither delays a backup nor is part of it. Its commit belongs to the next one, although
 /// it started before the first.
 #[test]
