@@ -12,6 +12,7 @@ use bytes::Bytes;
 use futures::future::BoxFuture;
 use futures::{StreamExt, TryStreamExt, stream};
 use rutile_client::{Client, KvPair, Timestamp, TxnOptions};
+use rutile_proto::export::ExportedVersion;
 use rutile_proto::kvrpcpb::export_request::Content;
 use rutile_proto::kvrpcpb::{CommandPri, ExportRequest};
 use rutile_proto::pdpb::ClockHistory;
@@ -113,11 +114,8 @@ pub fn restore<'a>(
         };
         let safe_point = ServiceSafePoint::new(client, "restore", &subject);
         let run = async {
-            let records = restorer.catalog(&segments).await?;
-            let changes = records
-                .iter()
-                .filter_map(|(key, value)| meta::change_from_record(key, value.as_ref()?).transpose());
-            let mut target = RestoreTarget::new(changes.collect::<Result<_>>()?, &scope, renaming.as_ref())?;
+            let (records, bounds) = restorer.catalog(&segments).await?;
+            let mut target = RestoreTarget::new(records, &scope, renaming.as_ref())?;
             target.check_names_available(&catalog.snapshot())?;
             let blocks = restorer.blocks(&segments, &target).await?;
             let bytes = blocks.iter().map(|(block, _)| block.len).sum();
@@ -126,9 +124,7 @@ pub fn restore<'a>(
                 segments.iter().copied().find(|segment| !segment.is_log && segment.to == ts.0);
             let (checksum, rows) = safe_point
                 .hold_while(Timestamp(checkpoint.commit_ts), async {
-                    restorer
-                        .restore_blocks(&target, blocks, sequences(&target, &records), checkpoint)
-                        .await?;
+                    restorer.restore_blocks(&target, blocks, sequences(&target, &bounds), checkpoint).await?;
                     restorer.verify_checksums(&target, checksum_segment).await
                 })
                 .await?;
@@ -228,26 +224,35 @@ fn new_ids(target: &RestoreTarget) -> HashMap<TableId, TableId> {
 }
 
 /// Returns the writes that restore the AUTO_INCREMENT and row ID counters, so that values are not reused.
-fn sequences(target: &RestoreTarget, records: &Writes) -> Writes {
+fn sequences(target: &RestoreTarget, bounds: &Writes) -> Writes {
     let keys = target.tables.iter().flat_map(|table| {
         [Sequence::increment(&table.old), Sequence::RowId]
             .map(|sequence| (sequence::key(table.old.id, sequence), sequence::key(table.new.id, sequence)))
     });
-    keys.filter_map(|(old, new)| Some((new.into(), records.get(&old[..])?.clone()))).collect()
+    keys.filter_map(|(old, new)| Some((new.into(), bounds.get(&old[..])?.clone()))).collect()
 }
 
 impl Restorer<'_> {
-    async fn catalog(&self, segments: &[Segment]) -> Result<Writes> {
+    /// Returns the catalog records in key order, and the bounds of the sequences. Neither keeps a block in memory.
+    async fn catalog(&self, segments: &[Segment]) -> Result<(Vec<CatalogChange>, Writes)> {
         let layers = layers(&self.storage, segments, self.ts, vec![CATALOG.to_owned()]).await?;
         let blocks: Vec<BackupBlock> = layers.into_values().flatten().flat_map(|span| span.blocks).collect();
         let mut files = stream::iter(blocks)
             .map(|block| async move { block.read(&self.storage, self.ts).await })
             .buffered(self.progress.concurrency);
-        let mut records = Writes::new();
+        let mut records: BTreeMap<Bytes, Option<CatalogChange>> = BTreeMap::new();
+        let mut bounds = Writes::new();
         while let Some(versions) = files.try_next().await? {
-            records.extend(versions.into_iter().map(|version| (version.key, version.value)));
+            for ExportedVersion { key, value, .. } in versions {
+                if key.starts_with(sequence::KEY_PREFIX) {
+                    bounds.insert(key, value.as_deref().map(Bytes::copy_from_slice));
+                } else {
+                    let record = value.map(|value| meta::change_from_record(&key, &value)).transpose()?;
+                    records.insert(key, record.flatten());
+                }
+            }
         }
-        Ok(records)
+        Ok((records.into_values().flatten().collect(), bounds))
     }
 
     /// Returns the blocks in the order to apply them, each with whether it is ingested as an SST file.

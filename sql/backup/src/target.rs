@@ -1,5 +1,6 @@
 //! Computes the catalog objects that a restore creates from the catalog in a backup, without any I/O.
 
+use std::collections::HashMap;
 use std::sync::Arc;
 
 use super::definitions::BackupScope;
@@ -155,13 +156,22 @@ impl RestoreTarget {
         warnings.clear();
         self.check_names_available(schema)?;
         let mut changes: Vec<CatalogChange> = self.physical_ids().map(CatalogChange::KeepData).collect();
+        let mut tables: HashMap<&str, Vec<&RestoredTable>> = HashMap::new();
+        for table in &self.tables {
+            tables.entry(table.database.as_str()).or_default().push(table);
+        }
+        let mut programs: HashMap<&str, Vec<&Arc<StoredProgram>>> = HashMap::new();
+        for (database, program) in &self.programs {
+            programs.entry(database.as_str()).or_default().push(program);
+        }
         for info in &self.databases {
+            let database = info.name.as_str();
             let stored = schema.database(&info.name).map(|entry| entry.info.id).filter(|id| id.0 > 0);
             let id = stored.unwrap_or_else(|| DatabaseId(ids.next_id()));
             changes.extend(
                 stored.is_none().then(|| CatalogChange::PutDatabase(DatabaseInfo { id, ..info.clone() })),
             );
-            for table in self.tables.iter().filter(|table| table.database == info.name) {
+            for table in tables.remove(database).unwrap_or_default() {
                 let mut table = table.new.clone();
                 if table.disable_ttl() {
                     warnings.push(Error::TtlDisabled { table: format!("{}.{}", info.name, table.name) });
@@ -169,7 +179,7 @@ impl RestoreTarget {
                 warnings.extend(trigger::remove_duplicates(&mut table, &info.name, schema));
                 changes.push(CatalogChange::PutTable(id, Arc::new(table)));
             }
-            for (database, program) in self.programs.iter().filter(|(database, _)| *database == info.name) {
+            for program in programs.remove(database).unwrap_or_default() {
                 let (kind, name) = (program.kind(), &program.name);
                 match schema.program(database, kind, name) {
                     Some(_) => warnings.push(Error::ProgramNotRestored {
