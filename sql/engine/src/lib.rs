@@ -33,5 +33,6 @@ pub mod show;
 #[path = "../../ddl/src/test_context.rs"]
 mod test_context;
 pub mod transaction;
+pub mod ttl;
 pub mod variables;
 pub mod xa;

@@ -160,6 +160,10 @@ impl Server {
                     rutile_engine::events::run(Arc::clone(&shared.instance), connections.clone()),
                 ),
                 supervisor::spawn(
+                    "row-expiry",
+                    rutile_engine::ttl::run(Arc::clone(&shared.instance), connections.clone()),
+                ),
+                supervisor::spawn(
                     "lock-holders",
                     Arc::clone(&shared.instance).disconnect_former_lock_holders(),
                 ),

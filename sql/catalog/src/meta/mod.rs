@@ -9,6 +9,7 @@
 //! m/t database_id table_id  TableInfo as JSON
 //! m/r database_id kind name  StoredProgram as JSON: a procedure, function or event
 //! m/e created_ms            scheduled time of an event's last run, decimal; see `event_runs`
+//! m/T table_id              TtlJob as JSON: the progress of row expiry; see `ttl_jobs`
 //! m/s server_id             ServerEntry as JSON: an SQL server and the definitions it may use
 //! m/S                       IDs of the last servers that stopped in order while they ran jobs, as JSON
 //! m/N                       the claimed server numbers as JSON; see `peers`
@@ -46,6 +47,7 @@ pub(crate) mod schema_diff;
 pub mod sequence;
 pub mod task;
 pub mod timeline;
+pub mod ttl_jobs;
 
 use std::collections::{BTreeSet, HashMap};
 use std::ops::RangeInclusive;

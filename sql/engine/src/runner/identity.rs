@@ -33,6 +33,8 @@ pub struct Identity {
     pub roles: BTreeSet<AccountName>,
     /// The privileges as of one version of the accounts.
     access: RwLock<Arc<SecurityContext>>,
+    /// Whether this is the server itself. It has all privileges, but is subject to `read_only`.
+    pub(super) is_system: bool,
 }
 
 impl Identity {
@@ -43,7 +45,7 @@ impl Identity {
         roles: BTreeSet<AccountName>,
     ) -> Arc<Identity> {
         let access = RwLock::new(Arc::new(SecurityContext::unrestricted()));
-        let identity = Identity { session: Arc::clone(session), account, roles, access };
+        let identity = Identity { session: Arc::clone(session), account, roles, access, is_system: false };
         if !session.instance.config.skip_grant_tables {
             identity.reload_access();
         }
@@ -73,13 +75,28 @@ impl Identity {
             account: definer.name.clone(),
             roles: definer.default_roles.clone(),
             access: RwLock::new(Arc::new(accounts.security_context(&definer.name))),
+            is_system: false,
+        })
+    }
+
+    /// Creates the identity of a background task of the server, which shows `account` but needs no stored one.
+    pub(crate) fn system(session: &Arc<SessionState>, account: AccountName) -> Arc<Identity> {
+        Arc::new(Identity {
+            session: Arc::clone(session),
+            account,
+            roles: BTreeSet::new(),
+            access: RwLock::new(Arc::new(SecurityContext::unrestricted())),
+            is_system: true,
         })
     }
 
     /// Returns the current privileges.
     pub fn security_context(&self) -> Arc<SecurityContext> {
         let (cached, instance) = (Arc::clone(&self.access.read()), &self.session.instance);
-        if cached.version == instance.catalog.accounts_version() || instance.config.skip_grant_tables {
+        if cached.version == instance.catalog.accounts_version()
+            || instance.config.skip_grant_tables
+            || self.is_system
+        {
             return cached;
         }
         self.reload_access()

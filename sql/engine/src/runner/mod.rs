@@ -67,6 +67,7 @@ use rutile_executor::context::{
 };
 use rutile_parser::ast::{Expr, LoadConflict, SetExpr, SetVar, Statement};
 use rutile_planner::binder::{bind_all_rules, is_aggregate};
+use rutile_planner::plan::dml::ExpiredRows;
 use rutile_planner::plan::logical::LockClause;
 use rutile_planner::plan::{Plan, PlanBody, PlanProperties, SchemaRef};
 
@@ -99,6 +100,8 @@ pub struct StatementRequest {
     /// Whether the value is for a variable, a parameter or the result of a stored program. Strict mode then rejects
     /// invalid values.
     pub is_assigned: bool,
+    /// The rows that a DELETE of row expiry deletes.
+    pub expired: Option<Arc<ExpiredRows>>,
 }
 
 /// A result set to send to the client.

@@ -54,6 +54,9 @@ impl Runner<'_> {
             {
                 self.explain_cached_plan(&mut body.target, explain.statement_offset, ctx);
             }
+            if let PlanBody::Delete(delete) = &mut plan.body {
+                delete.expired.clone_from(&request.expired);
+            }
             return Ok(Arc::new(plan));
         };
         let (settings, is_text) = (self.frame.settings(), request.prepared.is_none());

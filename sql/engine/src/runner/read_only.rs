@@ -29,7 +29,7 @@ impl Identity {
         if !modes.read_only {
             return Ok(());
         }
-        let option = match self.security_context().is_connection_admin() {
+        let option = match self.security_context().is_connection_admin() && !self.is_system {
             false => "--read-only",
             true if modes.super_read_only => "--super-read-only",
             true => return Ok(()),

@@ -12,6 +12,7 @@ pub mod outage;
 pub mod point_read;
 mod prepare;
 pub mod replication;
+pub(crate) mod ttl;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};

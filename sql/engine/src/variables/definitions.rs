@@ -458,6 +458,9 @@ pub const VARIABLES: &[Variable] = &[
     both("rutile_text_plan_cache", Bool, "ON"),
     // Makes the session's writes fire triggers. Replaying another server's changes must not.
     both("rutile_triggers", Bool, "ON"),
+    // Rows per second that row expiry deletes at most, or 0 for no limit.
+    global("rutile_ttl_delete_rate_limit", UInt(0, u32::MAX as u64), "0"),
+    global("rutile_ttl_job_enable", Bool, "ON"),
     // Selects whether BEGIN starts a pessimistic or an optimistic transaction.
     both("rutile_txn_mode", Enum(&["pessimistic", "optimistic"]), "pessimistic"),
     global("schema_definition_cache", UInt(256, 524_288), "256"),

@@ -19,6 +19,9 @@ use rutile_planner::plan::DeletePlan;
 ///
 /// Fails if reading or locking the rows fails, or if a foreign key restricts the deletion.
 pub async fn execute(plan: &DeletePlan, ctx: &ExecContext) -> Result<()> {
+    if let Some(rows) = &plan.expired {
+        return Box::pin(dml::expire::delete(&plan.targets[0].table, rows, ctx)).await;
+    }
     let eval = constraint::dml_context(&ctx.eval, plan.ignore);
     let mut candidates = Candidates::open(&plan.reader, &plan.targets, false, ctx)?;
     while let Some(chunk) = candidates.next().await? {

@@ -2,6 +2,7 @@
 
 pub mod candidates;
 pub mod delete;
+pub mod expire;
 pub mod insert;
 mod load_data;
 pub(crate) mod load_lines;

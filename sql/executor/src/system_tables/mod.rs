@@ -16,6 +16,7 @@ pub mod server;
 mod spatial;
 mod statements;
 mod tables;
+mod ttl;
 mod views;
 
 pub use monitoring::{deadlock_report, engine_status};
@@ -93,6 +94,7 @@ pub fn read<'a>(
             "SCHEMATA_EXTENSIONS" => databases::extensions(ctx),
             "ST_GEOMETRY_COLUMNS" => spatial::geometry_columns(request),
             "ST_SPATIAL_REFERENCE_SYSTEMS" => spatial::reference_systems(ctx),
+            "RUTILE_TTL_STATUS" => ttl::status(ctx).await?,
             "ST_UNITS_OF_MEASURE" => spatial::units(),
             "KEYWORDS" => server::keywords(),
             "time_zone" => server::time_zones(),

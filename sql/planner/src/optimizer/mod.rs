@@ -107,8 +107,8 @@ pub fn optimize(mut bound: BoundStatement, eval: &EvalContext, cancel: &Cancella
             let checks = planned.collect::<Result<_>>()?;
             PlanBody::Update(UpdatePlan { reader, targets, assignments, checks, ignore })
         }
-        LogicalStatement::Delete(DeletePlan { reader, targets, ignore }) => {
-            PlanBody::Delete(DeletePlan { reader: optimizer.query(reader)?, targets, ignore })
+        LogicalStatement::Delete(DeletePlan { reader, targets, ignore, expired }) => {
+            PlanBody::Delete(DeletePlan { reader: optimizer.query(reader)?, targets, ignore, expired })
         }
     };
     rules::full_text::lock_searches(&mut subqueries, &optimizer.locks);

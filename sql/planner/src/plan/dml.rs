@@ -6,13 +6,13 @@
 
 use std::sync::Arc;
 
-use rutile_expr::{Expr, FieldType};
+use rutile_expr::{Expr, FieldType, Time};
 
 use super::SubqueryKind;
 use super::physical::PhysicalPlan;
 use rutile_error::Result;
 use rutile_parser::ast;
-use rutile_schema::model::TableInfo;
+use rutile_schema::model::{TableId, TableInfo};
 
 /// The target of an insert: a table, possibly accessed through a view.
 #[derive(Debug, Clone)]
@@ -261,4 +261,17 @@ pub struct DeletePlan<P = PhysicalPlan> {
     pub reader: P,
     pub targets: Vec<DmlTarget>,
     pub ignore: bool,
+    /// The rows that a statement of row expiry deletes instead of the reader's.
+    pub expired: Option<Arc<ExpiredRows>>,
+}
+
+/// Rows that a scan has found expired. They are given by key, since SQL has no name for a row without a primary key.
+#[derive(Debug)]
+pub struct ExpiredRows {
+    pub table: TableId,
+    /// The version of the definition from which `cutoff` was computed.
+    pub version: i64,
+    /// The value of the TTL column below which a row has expired.
+    pub cutoff: Time,
+    pub keys: Vec<Vec<u8>>,
 }

@@ -28,6 +28,8 @@ impl NameHash {
 pub enum TableKey {
     /// A multi-step change is in progress.
     Changing,
+    /// The table has a TTL, even a disabled one.
+    Expiring,
     /// A view that is not built in.
     View,
     /// The name is not [plain](is_plain_name).
@@ -64,6 +66,7 @@ pub fn is_plain_name(name: &str) -> bool {
 pub(super) fn keys_of(database: &DatabaseInfo, table: &TableInfo) -> Vec<TableKey> {
     let mut keys = vec![TableKey::Version(table.version), TableKey::Name(NameHash::of(&[&table.name]))];
     keys.extend(table.change.is_some().then_some(TableKey::Changing));
+    keys.extend(table.ttl.is_some().then_some(TableKey::Expiring));
     keys.extend((!is_plain_name(&table.name)).then_some(TableKey::UnusualName));
     keys.extend(table.original_id.map(TableKey::Original));
     keys.extend(table.columns.iter().filter_map(|column| column.srid).map(TableKey::Srid));

@@ -20,5 +20,6 @@ mod servers;
 mod sessions;
 mod statistics;
 mod timestamps;
+mod ttl;
 mod vector_index;
 mod writes;

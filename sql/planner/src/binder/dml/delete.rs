@@ -45,6 +45,6 @@ impl Binder<'_> {
         targets.iter().for_each(|target| self.uses.record_write(source.scans[*target].reference, required));
         self.sort_and_limit(&mut source, &delete.order_by, delete.limit.as_ref())?;
         let (reader, targets) = self.build_reader(source, &targets, &[]);
-        Ok(DeletePlan { reader, targets, ignore: delete.ignore })
+        Ok(DeletePlan { reader, targets, ignore: delete.ignore, expired: None })
     }
 }

@@ -1,0 +1,86 @@
+//! The session in which expired rows are deleted. Its transaction takes the path of any other, with the same metadata
+//! locks, commit checks and binary logging.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use rutile_auth::AccountName;
+use rutile_error::panic::catch_panic;
+use rutile_error::{Error, Result};
+use rutile_expr::types::Collation;
+use rutile_parser::{ParseOptions, parse_one};
+use rutile_planner::plan::dml::ExpiredRows;
+
+use super::{Login, QueryResult, Session, StatementRequest};
+use crate::instance::Instance;
+use crate::runner::Identity;
+use crate::variables::VariableValue;
+
+/// MySQL's name for the user of the server's own threads.
+const USER: &str = "system user";
+
+/// Deletes the rows that are still expired in one transaction of a new session, and returns their number. `table` is
+/// qualified and quoted.
+///
+/// # Errors
+///
+/// Fails as the DELETE or its commit does, or if the server has no connection to spare.
+pub(crate) async fn delete_expired(instance: &Arc<Instance>, table: &str, rows: ExpiredRows) -> Result<u64> {
+    let mut session = open(instance)?;
+    let deleted = catch_panic("row expiry", async {
+        // The explicit transaction rules out an optimistic attempt.
+        run(&mut session, "BEGIN".to_owned(), None).await?;
+        let text = format!("DELETE /* row expiry */ FROM {table} WHERE FALSE");
+        let deleted = run(&mut session, text, Some(rows)).await?;
+        run(&mut session, "COMMIT".to_owned(), None).await?;
+        Ok(deleted)
+    })
+    .await;
+    session.close().await;
+    deleted
+}
+
+fn open(instance: &Arc<Instance>) -> Result<Session> {
+    if instance.connection_count() >= instance.clients_max() {
+        return Err(Error::TooManyConnections);
+    }
+    let account = AccountName::new(USER, "");
+    let login = Login {
+        user: USER.to_owned(),
+        account: account.clone(),
+        host: String::new(),
+        password_expired: false,
+        connection_guard: None,
+        collation_id: Collation::DEFAULT.id(),
+        client_found_rows: false,
+        deprecate_eof: false,
+        interactive: false,
+        tls: None,
+    };
+    let mut session = Session::new(Arc::clone(instance), instance.connect(String::new())?, login);
+    let identity = Identity::system(&session.frame.state, account);
+    session.frame.set_identity(identity);
+    session.frame.state.variables.write().set([
+        ("lock_wait_timeout", VariableValue::UInt(1)),
+        ("rutile_triggers", VariableValue::Bool(false)),
+        ("rutile_txn_mode", VariableValue::text("pessimistic")),
+        ("sql_safe_updates", VariableValue::Bool(false)),
+        ("transaction_isolation", VariableValue::text("READ-COMMITTED")),
+        ("transaction_read_only", VariableValue::Bool(false)),
+    ]);
+    Ok(session)
+}
+
+/// Runs a statement and returns the number of affected rows.
+async fn run(session: &mut Session, text: String, expired: Option<ExpiredRows>) -> Result<u64> {
+    let statement = Arc::new(parse_one(text.as_bytes(), ParseOptions::default())?.statement);
+    let request = StatementRequest {
+        text: Bytes::from(text),
+        expired: expired.map(Arc::new),
+        ..StatementRequest::default()
+    };
+    match session.execute(statement, request).await? {
+        QueryResult::Ok(ok) => Ok(ok.affected_rows),
+        QueryResult::Rows(_) => Err(Error::internal("a statement of row expiry has returned rows")),
+    }
+}
