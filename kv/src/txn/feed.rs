@@ -303,6 +303,7 @@ impl Feed {
             if snapshot.contains(&key)
                 && let Some(stored) = snapshot.get(Cf::Lock, &key)?
                 && let Ok(Some(lock)) = Lock::parse_exclusive(&stored)
+                && lock.start_ts == start_ts
                 && let Ok(key) = codec::decode_bytes_exact(&key)
                 && self.is_visible(&key)
                 && self.is_visible(&lock.primary)

@@ -4,6 +4,7 @@
 pub(crate) mod blocking;
 pub(crate) mod detached;
 mod handover;
+mod lock_tracker;
 pub mod locking;
 pub mod pd_clock;
 pub mod pipeline;

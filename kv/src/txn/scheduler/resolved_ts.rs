@@ -20,10 +20,9 @@
 
 use std::collections::{BTreeMap, HashMap, VecDeque};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
-use ahash::AHashMap;
 use dashmap::DashMap;
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
@@ -40,11 +39,11 @@ use tokio::time::{Instant, sleep_until};
 
 use super::Scheduler;
 use super::blocking::run_blocking;
-use crate::engine::{Cf, IterOptions};
-use crate::mvcc::lock::{Lock, LockType};
+use super::lock_tracker::{LockTracker, bound};
+use crate::mvcc::lock::Lock;
 use crate::mvcc::reader::MvccReader;
 use crate::raftstore::region::leader_context;
-use crate::raftstore::{LockObserver, PeerStatus, RegionSnapshot, TrackedLock};
+use crate::raftstore::{PeerStatus, RegionSnapshot};
 use crate::txn::error::{Error, Result};
 use crate::txn::lock_manager::span::KeySpan;
 
@@ -57,129 +56,6 @@ const HIBERNATING_MAX: usize = 1024;
 const CALL_TIMEOUT: Duration = Duration::from_secs(2);
 /// Interval of the rounds for regions with change feeds.
 const FEED_INTERVAL: Duration = Duration::from_millis(100);
-
-/// Returns a timestamp at or below which this lock cannot commit.
-fn bound(lock: &Lock) -> Timestamp {
-    lock.start_ts.max(Timestamp(lock.min_commit_ts.0.saturating_sub(1)))
-}
-
-/// Returns the bound of a persisted lock. Pessimistic locks have none, because their transactions take a
-/// commit timestamp after prewrite. Neither do shared locks, whose commits no read observes.
-fn stored_lock_bound(stored: &[u8]) -> Option<TrackedLock> {
-    match Lock::parse_exclusive(stored) {
-        Ok(None) => None,
-        Ok(Some(lock)) if lock.lock_type == LockType::Pessimistic => None,
-        Ok(Some(lock)) => Some(TrackedLock { start_ts: lock.start_ts, bound: bound(&lock) }),
-        Err(_) => Some(TrackedLock { start_ts: Timestamp::ZERO, bound: Timestamp::ZERO }),
-    }
-}
-
-/// Returns the bound of each transaction by start timestamp, with the encoded key of one of its locks. A transaction has
-/// one commit timestamp, so the largest bound of its locks holds for all of them, and pushing one lock is enough.
-fn transaction_bounds(locks: &AHashMap<Box<[u8]>, TrackedLock>) -> AHashMap<Timestamp, (&[u8], Timestamp)> {
-    let mut transactions: AHashMap<Timestamp, (&[u8], Timestamp)> = AHashMap::new();
-    for (key, lock) in locks {
-        let largest = transactions.entry(lock.start_ts).or_insert((&key[..], lock.bound));
-        if (lock.bound, largest.0) > (largest.1, &key[..]) {
-            *largest = (&key[..], lock.bound);
-        }
-    }
-    transactions
-}
-
-/// Returns the smallest bound of any transaction, with the encoded key of one of its locks.
-fn oldest_lock(locks: &AHashMap<Box<[u8]>, TrackedLock>) -> Option<(&[u8], Timestamp)> {
-    transaction_bounds(locks).values().copied().min_by_key(|(_, bound)| *bound)
-}
-
-#[derive(Default)]
-enum TrackerState {
-    /// The locks are unknown and must be scanned.
-    #[default]
-    Uninitialized,
-    /// A scan is in progress; holds the changes since it began, by key.
-    Scanning(AHashMap<Box<[u8]>, Option<TrackedLock>>),
-    /// Holds the bound of every lock, by key.
-    Ready(AHashMap<Box<[u8]>, TrackedLock>),
-}
-
-/// Tracks the locks of a region for one term and epoch version.
-struct LockTracker {
-    term: u64,
-    version: u64,
-    /// The log index of the latest changes, which may not have been reported as applied yet.
-    applied_index: AtomicU64,
-    state: Mutex<TrackerState>,
-}
-
-impl LockObserver for LockTracker {
-    fn tracked_ts(&self, lock: &[u8]) -> Option<TrackedLock> {
-        stored_lock_bound(lock)
-    }
-
-    fn on_changes(&self, applied_index: u64, changes: &mut Vec<(Box<[u8]>, Option<TrackedLock>)>) {
-        self.applied_index.fetch_max(applied_index, Ordering::SeqCst);
-        match &mut *self.state.lock() {
-            TrackerState::Uninitialized => {}
-            TrackerState::Scanning(changed) => changed.extend(changes.drain(..)),
-            TrackerState::Ready(locks) => {
-                for (key, bound) in changes.drain(..) {
-                    match bound {
-                        Some(bound) => drop(locks.insert(key, bound)),
-                        None => drop(locks.remove(&key)),
-                    }
-                }
-            }
-        }
-    }
-
-    fn on_changes_missed(&self) {
-        *self.state.lock() = TrackerState::Uninitialized;
-    }
-}
-
-impl LockTracker {
-    /// Returns the smallest bound, or `None` if the locks are unknown.
-    fn min_bound(&self) -> Option<Timestamp> {
-        match &*self.state.lock() {
-            TrackerState::Ready(locks) => Some(oldest_lock(locks).map_or(Timestamp::MAX, |(_, bound)| bound)),
-            TrackerState::Uninitialized | TrackerState::Scanning(_) => None,
-        }
-    }
-
-    /// Removes the locks in a destroyed range.
-    fn remove_range(&self, start: &[u8], end: &[u8]) {
-        let mut state = self.state.lock();
-        match &mut *state {
-            TrackerState::Uninitialized => {}
-            // The scan in progress may or may not include them.
-            TrackerState::Scanning(_) => *state = TrackerState::Uninitialized,
-            TrackerState::Ready(locks) => {
-                locks.retain(|key, _| !rutile_proto::key::in_range(key, start, end))
-            }
-        }
-    }
-
-    /// Starts buffering changes until `finish_scan` is called.
-    fn begin_scan(&self) {
-        *self.state.lock() = TrackerState::Scanning(AHashMap::new());
-    }
-
-    /// Merges the scanned locks with the buffered changes. A key's last change wins, whether or not the scan
-    /// saw it.
-    fn finish_scan(&self, scanned: AHashMap<Box<[u8]>, TrackedLock>) {
-        let mut state = self.state.lock();
-        let TrackerState::Scanning(changed) = &mut *state else { return };
-        let mut locks = scanned;
-        for (key, bound) in changed.drain() {
-            match bound {
-                Some(bound) => drop(locks.insert(key, bound)),
-                None => drop(locks.remove(&key)),
-            }
-        }
-        *state = TrackerState::Ready(locks);
-    }
-}
 
 /// Any peer that has applied `applied_index`, at epoch `version`, can serve reads at `ts`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -244,14 +120,10 @@ impl ResolvedTs {
     }
 
     /// Returns the start timestamps of the `limit` transactions that hold back a region the most, each with the encoded
-    /// key of one of its locks.
+    /// key of one of its locks, which may just have been removed.
     pub(in crate::txn) fn lock_owners(&self, region_id: RegionId, limit: usize) -> Vec<(Timestamp, Vec<u8>)> {
-        let Some(tracker) = self.trackers.lock().get(&region_id).cloned() else { return Vec::new() };
-        let state = tracker.state.lock();
-        let TrackerState::Ready(locks) = &*state else { return Vec::new() };
-        let mut owners: Vec<_> = transaction_bounds(locks).into_iter().collect();
-        owners.sort_unstable_by_key(|(start_ts, (_, bound))| (*bound, *start_ts));
-        owners.into_iter().take(limit).map(|(start_ts, (key, _))| (start_ts, key.to_vec())).collect()
+        let tracker = self.trackers.lock().get(&region_id).cloned();
+        tracker.map(|tracker| tracker.owners(limit)).unwrap_or_default()
     }
 
     fn record(&self, region_id: RegionId, read_state: SafeReadState) {
@@ -364,7 +236,7 @@ impl Scheduler {
         };
         self.concurrency().update_max_ts(ts);
         let upper_bound = self.concurrency().smallest_in_flight(bound).unwrap_or(ts).min(ts);
-        let (candidates, unscanned) = self.resolve_candidates(upper_bound, scope);
+        let (candidates, outdated) = self.resolve_candidates(upper_bound, scope);
         let confirmed = self.confirm_leadership(candidates).await;
         for candidate in &confirmed {
             let read_state = SafeReadState {
@@ -381,23 +253,21 @@ impl Scheduler {
             // An unresponsive store must not delay the next round for change feeds.
             if self.resolved_ts().has_subscribers() { drop(tokio::spawn(broadcast)) } else { broadcast.await }
         }
-        if !unscanned.is_empty() {
-            let this = self.clone();
-            let read = move || {
-                unscanned.iter().for_each(|(region, tracker)| this.init_lock_tracker(region, tracker))
-            };
+        if !outdated.is_empty() {
+            let raft = Arc::clone(self.raft());
+            let read = move || outdated.iter().for_each(|(region, tracker)| tracker.refresh(&*raft, region));
             let _ = run_blocking(CommandPri::Normal, read).await;
         }
     }
 
-    /// Returns the locally led regions with their bounds, and those whose locks must be scanned first.
+    /// Returns the locally led regions with their bounds, and those whose trackers must read locks from the engine.
     #[allow(clippy::type_complexity)]
     fn resolve_candidates(
         &self,
         upper_bound: Timestamp,
         scope: RoundScope,
     ) -> (Vec<Candidate>, Vec<(Arc<metapb::Region>, Arc<LockTracker>)>) {
-        let (mut candidates, mut unscanned) = (Vec::new(), Vec::new());
+        let (mut candidates, mut outdated) = (Vec::new(), Vec::new());
         let mut trackers = self.resolved_ts().trackers.lock();
         let mut local_regions = ahash::AHashSet::new();
         let covers_all = scope == RoundScope::All;
@@ -429,31 +299,23 @@ impl Scheduler {
                 continue;
             }
             let version = epoch_version(&state.region);
-            let tracker = trackers.get(&region.id());
-            let tracker = tracker.filter(|t| (t.term, t.version) == (state.term, version));
-            match tracker.map(|tracker| (tracker, tracker.min_bound())) {
-                Some((tracker, Some(smallest))) => {
-                    // A commit may have removed a lock since the status was read.
-                    state.applied_index =
-                        state.applied_index.max(tracker.applied_index.load(Ordering::SeqCst));
-                    candidates.push(Candidate { state, resolved: upper_bound.min(smallest) });
+            let tracker = match trackers.get(&region.id()) {
+                Some(tracker) if (tracker.term, tracker.version) == (state.term, version) => {
+                    Arc::clone(tracker)
                 }
-                other if unscanned.len() < SCANS_MAX => {
-                    let tracker = other.map_or_else(
-                        || {
-                            Arc::new(LockTracker {
-                                term: state.term,
-                                version,
-                                applied_index: AtomicU64::new(0),
-                                state: Mutex::default(),
-                            })
-                        },
-                        |(tracker, _)| Arc::clone(tracker),
-                    );
+                _ => {
+                    let tracker = Arc::new(LockTracker::new(state.term, version));
                     trackers.insert(region.id(), Arc::clone(&tracker));
-                    unscanned.push((state.region, tracker));
+                    tracker
                 }
-                _ => {}
+            };
+            if outdated.len() < SCANS_MAX && tracker.needs_refresh() {
+                outdated.push((Arc::clone(&state.region), Arc::clone(&tracker)));
+            }
+            if let Some(smallest) = tracker.min_bound() {
+                // A commit may have removed a lock since the status was read.
+                state.applied_index = state.applied_index.max(tracker.applied_index());
+                candidates.push(Candidate { state, resolved: upper_bound.min(smallest) });
             }
         }
         if covers_all {
@@ -461,34 +323,7 @@ impl Scheduler {
             trackers.retain(|id, _| local_regions.contains(id));
             self.resolved_ts().read_states.retain(|id, _| local_regions.contains(id));
         }
-        (candidates, unscanned)
-    }
-
-    /// Scans the locks of a region while the tracker buffers concurrent changes.
-    fn init_lock_tracker(&self, region: &metapb::Region, tracker: &Arc<LockTracker>) {
-        tracker.begin_scan();
-        if !self.raft().set_lock_observer(region.id(), Some(Arc::clone(tracker) as Arc<dyn LockObserver>)) {
-            return;
-        }
-        let ctx = leader_context(region, self.raft().store_id());
-        let read = || -> Option<AHashMap<Box<[u8]>, TrackedLock>> {
-            let snapshot = self.raft().local_snapshot(&ctx).ok()?;
-            let mut cursor =
-                snapshot.iter(Cf::Lock, IterOptions { skip_cache: true, ..IterOptions::default() });
-            let mut locks = AHashMap::new();
-            let mut valid = cursor.seek_to_first().ok()?;
-            while valid {
-                if let Some(bound) = stored_lock_bound(cursor.value()) {
-                    locks.insert(cursor.key().into(), bound);
-                }
-                valid = cursor.next().ok()?;
-            }
-            Some(locks)
-        };
-        match read() {
-            Some(locks) => tracker.finish_scan(locks),
-            None => tracker.on_changes_missed(),
-        }
+        (candidates, outdated)
     }
 
     /// Returns the encoded bounds of locally led regions that have no lock of a transaction which started at or
@@ -673,65 +508,6 @@ impl Scheduler {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    fn tracker() -> LockTracker {
-        LockTracker { term: 1, version: 1, applied_index: AtomicU64::new(0), state: Mutex::default() }
-    }
-
-    fn changes(list: &[(&str, Option<u64>)]) -> Vec<(Box<[u8]>, Option<TrackedLock>)> {
-        list.iter().map(|(key, ts)| (key.as_bytes().into(), ts.map(unpushed))).collect()
-    }
-
-    fn read(list: &[(&str, u64)]) -> AHashMap<Box<[u8]>, TrackedLock> {
-        list.iter().map(|(key, ts)| (key.as_bytes().into(), unpushed(*ts))).collect()
-    }
-
-    fn unpushed(start_ts: u64) -> TrackedLock {
-        TrackedLock { start_ts: Timestamp(start_ts), bound: Timestamp(start_ts) }
-    }
-
-    #[test]
-    fn pushed_lock_raises_the_bound_of_its_transaction_only() {
-        let mut locks = read(&[("a", 10), ("b", 10), ("c", 20)]);
-        locks.insert(b"b"[..].into(), TrackedLock { bound: Timestamp(50), ..unpushed(10) });
-        assert_eq!(oldest_lock(&locks), Some((&b"c"[..], Timestamp(20))));
-        locks.remove(&b"c"[..]);
-        assert_eq!(oldest_lock(&locks), Some((&b"b"[..], Timestamp(50))));
-    }
-
-    #[test]
-    fn last_change_of_a_key_wins() {
-        let tracker = tracker();
-        tracker.on_changes(0, &mut changes(&[("a", Some(5))]));
-        assert_eq!(tracker.min_bound(), None);
-        tracker.begin_scan();
-        // `a` was scanned and then removed, `b` was added and removed, and `c` was locked again.
-        tracker.on_changes(
-            0,
-            &mut changes(&[("a", None), ("b", Some(2)), ("b", None), ("c", None), ("c", Some(30))]),
-        );
-        assert_eq!(tracker.min_bound(), None);
-        tracker.finish_scan(read(&[("a", 1), ("c", 3), ("d", 40)]));
-        assert_eq!(tracker.min_bound(), Some(Timestamp(30)));
-        tracker.on_changes(0, &mut changes(&[("c", None)]));
-        assert_eq!(tracker.min_bound(), Some(Timestamp(40)));
-        tracker.on_changes(0, &mut changes(&[("d", None)]));
-        assert_eq!(tracker.min_bound(), Some(Timestamp::MAX));
-        tracker.on_changes(0, &mut changes(&[("e", Some(50)), ("f", Some(60))]));
-        tracker.remove_range(b"e", b"f");
-        assert_eq!(tracker.min_bound(), Some(Timestamp(60)), "the other locks are still tracked");
-        tracker.on_changes_missed();
-        assert_eq!(tracker.min_bound(), None);
-    }
-
-    #[test]
-    fn missed_changes_invalidate_the_scan() {
-        let tracker = tracker();
-        tracker.begin_scan();
-        tracker.on_changes_missed();
-        tracker.finish_scan(read(&[("a", 1)]));
-        assert_eq!(tracker.min_bound(), None, "the scan may be outdated");
-    }
 
     #[test]
     fn read_states_require_matching_version_and_applied_index() {
