@@ -28,7 +28,7 @@ use super::scheduler::blocking::run_blocking;
 use super::scheduler::resolved_ts::SubscribedRegion;
 use crate::engine::{self, Cf, Engine};
 use crate::mvcc::feed::{data_start_ts, find_versions, read_changes};
-use crate::mvcc::lock::Lock;
+use crate::mvcc::lock::{LARGE_TXN_SIZE_MIN, Lock};
 use crate::raftstore::region_error::key_not_in_region;
 use crate::raftstore::{
     CommitBuffer, KeyFilter, RaftKv, RegionChanges, RegionSnapshot, ResolvedMark, region_error,
@@ -40,6 +40,8 @@ const RESPONSE_BYTES_MAX: usize = 1 << 20;
 const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(400);
 /// Time for which a transaction's locks hold back a region before they are reported.
 const LOCK_REPORT_DELAY: Duration = Duration::from_millis(200);
+/// Additional time until a large transaction is reported again. It is in many regions for long, and each push is a write.
+const LARGE_REPORT_DELAY: Duration = Duration::from_millis(800);
 /// Number of transactions per subscription whose locks are timed.
 const LOCK_OWNERS_MAX: usize = 64;
 /// Time without progress after which a leader is woken, to confirm or lose its leadership.
@@ -125,7 +127,7 @@ struct Subscription {
     sent: Timestamp,
     /// When the region's resolved timestamp last passed `sent`, or its leader was woken.
     advanced_at: Instant,
-    /// The transactions that may hold back the region, by start timestamp, with the time they were first seen.
+    /// The transactions that may hold back the region, by start timestamp, with the time from which their delay counts.
     lock_owners: HashMap<Timestamp, Instant>,
     _region: SubscribedRegion,
 }
@@ -296,7 +298,7 @@ impl Feed {
         for (start_ts, key) in owners {
             let seen_at = known.get(&start_ts).copied().unwrap_or(now);
             subscription.lock_owners.insert(start_ts, seen_at);
-            if stalled.is_some() || now - seen_at < LOCK_REPORT_DELAY {
+            if stalled.is_some() || now.saturating_duration_since(seen_at) < LOCK_REPORT_DELAY {
                 continue;
             }
             let snapshot = self.snapshot(subscription)?;
@@ -308,6 +310,9 @@ impl Feed {
                 && self.is_visible(&key)
                 && self.is_visible(&lock.primary)
             {
+                if lock.txn_size >= LARGE_TXN_SIZE_MIN {
+                    subscription.lock_owners.insert(start_ts, now + LARGE_REPORT_DELAY);
+                }
                 stalled = Some(lock.to_info(key.into()));
             }
         }

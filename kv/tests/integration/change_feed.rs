@@ -20,7 +20,7 @@ use rutile_proto::kvrpcpb::{
 use rutile_proto::tikvpb::tikv_client::TikvClient;
 use rutile_proto::{coprocessor, kvrpcpb, pdpb};
 
-use crate::support::nodes::TestNodes;
+use crate::support::nodes::{TestNodes, put};
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 
@@ -193,7 +193,26 @@ impl Model {
         assert!(response.region_error.is_none() && response.error.is_none(), "{response:?}");
     }
 
-    /// Rolls back a transaction that has not locked `key`.
+    /// Commits the primary key of a transaction that others may be pushing, and returns the commit timestamp.
+    async fn commit_primary(&self, key: &'static str, start_ts: Timestamp) -> Timestamp {
+        loop {
+            let (leader, context) = self.nodes.wait_leader(key).await;
+            let request = CommitRequest {
+                context: Some(context),
+                start_version: start_ts.0,
+                keys: vec![key.into()],
+                commit_version: self.nodes.timestamp().await.0,
+                ..Default::default()
+            };
+            let response = self.nodes.nodes[leader].service().kv_commit(request).await;
+            assert!(response.error.as_ref().is_none_or(|e| e.commit_ts_expired.is_some()), "{response:?}");
+            if response.commit_version > 0 {
+                return Timestamp(response.commit_version);
+            }
+        }
+    }
+
+    /// Rolls back a transaction at `key`.
     async fn roll_back(&self, key: &'static str, start_ts: Timestamp) {
         let (leader, context) = self.nodes.wait_leader(key).await;
         let request = CleanupRequest {
@@ -264,6 +283,48 @@ async fn slow_reader_blocks_no_writer_and_misses_nothing() {
         model.commit((0..250).map(write).collect()).await;
     }
     model.check(&mut feed).await;
+    drop(feed);
+    model.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn large_transaction_holds_back_no_other_and_arrives_whole() {
+    let mut model = Model::start(1).await;
+    model.nodes.split("m").await;
+    let mut feed = model.feed(model.client.timestamp().await.unwrap());
+    let keys = |prefix: &str| -> Vec<String> { (0..300).map(|i| format!("{prefix}{i:03}")).collect() };
+    for (commits, split_key) in [(false, "n100"), (true, "b200")] {
+        let start_ts = model.client.timestamp().await.unwrap();
+        // Each part lies in one region.
+        let parts = [keys("b"), keys("n")[..100].to_vec(), keys("n")[100..].to_vec()];
+        for part in &parts {
+            let large = |request: &mut PrewriteRequest| {
+                request.mutations = part.iter().map(|key| put(key, "v")).collect();
+                (request.start_version, request.min_commit_ts) = (start_ts.0, start_ts.0 + 1);
+                (request.primary_lock, request.txn_size, request.lock_ttl) = ("b000".into(), 600, 1 << 62);
+            };
+            assert!(model.nodes.prewrite(&part[0], large).await.errors.is_empty());
+        }
+        model.commit(vec![("x".into(), Some("v".into()))]).await;
+        model.check(&mut feed).await;
+        model.nodes.split(split_key).await;
+        model.check(&mut feed).await;
+        // Nobody but the feed resolves the secondary keys.
+        if commits {
+            let commit_ts = model.commit_primary("b000", start_ts).await;
+            let change = |key: String| KeyChange {
+                key: key.into(),
+                value: Some("v".into()),
+                old_value: None,
+                start_ts,
+                commit_ts,
+            };
+            model.unread.extend(parts.into_iter().flatten().map(change));
+        } else {
+            model.roll_back("b000", start_ts).await;
+        }
+        model.check(&mut feed).await;
+    }
     drop(feed);
     model.shutdown().await;
 }

@@ -15,7 +15,7 @@ use rutile_proto::ids::{StoreId, Timestamp};
 use rutile_proto::kvrpcpb::{
     Context, EventFeedRequest, EventFeedResponse, FeedChange, FeedSubscription, LockInfo, SubscriptionEvent,
 };
-use tokio::sync::mpsc;
+use tokio::sync::{Semaphore, mpsc};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep_until, timeout};
 
@@ -34,6 +34,8 @@ const SILENCE_TIMEOUT: Duration = Duration::from_secs(2);
 const CALL_DELAY: Duration = Duration::from_millis(10);
 /// Interval of the resolved timestamps of a feed without keys.
 const EMPTY_FEED_INTERVAL: Duration = Duration::from_millis(100);
+/// Maximum number of regions in which a feed resolves the locks of large transactions at the same time.
+const LARGE_RESOLUTIONS_MAX: usize = 4;
 
 /// A part of the feed's ranges.
 struct Span {
@@ -82,6 +84,7 @@ pub(super) struct Driver {
     /// The subscriptions and start timestamps of the locks that are being pushed, and the tasks that do it.
     pushed: HashSet<(u64, u64)>,
     pushing: JoinSet<(u64, u64)>,
+    large_resolutions: Arc<Semaphore>,
 }
 
 impl Driver {
@@ -110,6 +113,7 @@ impl Driver {
             responses: SelectAll::new(),
             pushed: HashSet::new(),
             pushing: JoinSet::new(),
+            large_resolutions: Arc::new(Semaphore::new(LARGE_RESOLUTIONS_MAX)),
         }
     }
 
@@ -290,8 +294,9 @@ impl Driver {
     fn push_lock(&mut self, id: u64, lock: LockInfo) {
         let (client, start_ts) = (self.client.clone(), lock.lock_version);
         if self.pushed.insert((id, start_ts)) {
+            let large_resolutions = Arc::clone(&self.large_resolutions);
             self.pushing.spawn(async move {
-                let _ = client.push_lock(lock).await;
+                let _ = client.push_lock(lock, &large_resolutions).await;
                 (id, start_ts)
             });
         }

@@ -7,11 +7,9 @@ use super::find_undecided_lock;
 use super::reader::{CommandReader, FoundLock};
 use super::rollback::{MissingLock, recorded_status, rollback_lock, rollback_missing_lock};
 use crate::mvcc::key::Key;
+use crate::mvcc::lock::LARGE_TXN_SIZE_MIN;
 use crate::mvcc::txn::MvccTxn;
 use crate::txn::error::{Error, Result};
-
-/// Number of keys in a prewrite request from which its transaction counts as large.
-const LARGE_TXN_SIZE_MIN: u64 = 256;
 
 /// The parameters of a status check.
 #[derive(Debug, Clone)]
