@@ -7,17 +7,22 @@ use std::sync::OnceLock;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use parking_lot::Mutex;
+use rutile_base::memory;
 use rutile_proto::ids::Timestamp;
 use rutile_proto::kvrpcpb::LateCommit;
 use rutile_proto::{codec, key, reserved};
 
-/// Memory quota of one buffer, and of all buffers in the process.
+/// Memory quota of one buffer on a large machine.
 const BYTES_MAX: usize = 16 << 20;
-const TOTAL_BYTES_MAX: usize = 256 << 20;
 /// Approximate memory overhead per key.
 const ENTRY_OVERHEAD_BYTES: usize = 48;
 
 static TOTAL_BYTES: AtomicUsize = AtomicUsize::new(0);
+
+/// Returns the memory quota of all buffers in the process.
+fn total_bytes_max() -> usize {
+    (memory::limit_bytes() / 32).clamp(16 << 20, 256 << 20)
+}
 
 /// Splits the key of a write record into the encoded key and the commit timestamp.
 pub(super) fn split_version(version: &[u8]) -> Option<(&[u8], Timestamp)> {
@@ -116,7 +121,10 @@ impl CommitBuffer {
     pub fn add(&self, version: &[u8], index: u64) {
         let Some(commit_ts) = self.filter.commit_ts(version) else { return };
         let (mut state, bytes) = (self.state.lock(), version.len() + ENTRY_OVERHEAD_BYTES);
-        let is_full = state.bytes >= BYTES_MAX || TOTAL_BYTES.load(Ordering::Relaxed) >= TOTAL_BYTES_MAX;
+        let total_max = total_bytes_max();
+        // One large commit must not leave gaps in the buffers of other regions.
+        let is_full =
+            state.bytes >= BYTES_MAX.min(total_max / 4) || TOTAL_BYTES.load(Ordering::Relaxed) >= total_max;
         if is_full || state.gap.is_some() {
             state.add_gap(index, false);
         } else {
