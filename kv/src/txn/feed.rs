@@ -143,10 +143,10 @@ struct Feed {
 }
 
 impl Feed {
-    async fn serve(mut self, request: EventFeedRequest, mut rounds: watch::Receiver<bool>) {
+    async fn serve(mut self, mut request: EventFeedRequest, mut rounds: watch::Receiver<bool>) {
         let mut subscriptions = Vec::new();
-        for requested in request.subscriptions {
-            match self.subscribe(&requested, request.skip_index_entries) {
+        for requested in std::mem::take(&mut request.subscriptions) {
+            match self.subscribe(&requested, &request) {
                 Ok(subscription) => subscriptions.push(subscription),
                 Err(error) => self.send(failure(requested.id, error)).await,
             }
@@ -171,7 +171,7 @@ impl Feed {
         }
     }
 
-    fn subscribe(&self, requested: &FeedSubscription, skip_index_entries: bool) -> Result<Subscription> {
+    fn subscribe(&self, requested: &FeedSubscription, request: &EventFeedRequest) -> Result<Subscription> {
         let Context { region_id, region_epoch, peer, .. } = requested.context.clone().unwrap_or_default();
         let ctx = Context { region_id, region_epoch, peer, ..Context::default() };
         self.scheduler.raft().check(&ctx)?;
@@ -182,11 +182,13 @@ impl Feed {
         }
         let changes = snapshot.changes().ok_or_else(region_error::stale_command)?;
         let since = Timestamp(requested.since);
+        let EventFeedRequest { skip_index_entries, ignore_ingestions, .. } = *request;
         Ok(Subscription {
             id: requested.id,
             term: snapshot.term(),
             changes: Arc::clone(changes),
-            buffer: changes.buffer_commits(KeyFilter { lower, upper, skip_index_entries }, since),
+            buffer: changes
+                .buffer_commits(KeyFilter { lower, upper, skip_index_entries, ignore_ingestions }, since),
             sent: since,
             advanced_at: Instant::now(),
             lock_owners: HashMap::new(),

@@ -34,7 +34,9 @@ impl ChangeCursor {
             return None;
         }
         previous.filter(|cursor| cursor.position == since && cursor.ranges == ranges).or_else(|| {
-            let feed = client.change_feed(ranges.clone(), since, FeedOptions::default());
+            // Ingested files belong to a neighboring range in the same region.
+            let options = FeedOptions { ignore_ingestions: true, ..FeedOptions::default() };
+            let feed = client.change_feed(ranges.clone(), since, options);
             Some(ChangeCursor { feed, ranges, position: since, resolved: since, pending: Vec::new() })
         })
     }
@@ -52,7 +54,6 @@ impl ChangeCursor {
             match event.map_err(|_| Error::internal("the change feed is not advancing"))?? {
                 FeedEvent::Changes(changes) => self.pending = changes,
                 FeedEvent::Resolved(ts) => self.resolved = ts,
-                // The files belong to a neighboring range in the same region.
                 FeedEvent::Ingested { .. } => {}
             }
         }

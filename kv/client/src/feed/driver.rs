@@ -211,11 +211,12 @@ impl Driver {
             });
             spans.insert(id, region);
         }
-        let FeedOptions { old_values, skip_index_entries, .. } = self.options;
+        let FeedOptions { old_values, skip_index_entries, ignore_ingestions, .. } = self.options;
         for (store, (subscriptions, spans)) in by_store {
             self.next_id += 1;
             let (call, transport) = (self.next_id, Arc::clone(&self.transport));
-            let request = EventFeedRequest { subscriptions, old_values, skip_index_entries };
+            let request =
+                EventFeedRequest { subscriptions, old_values, skip_index_entries, ignore_ingestions };
             let responses = async move { transport.event_feed(store, request).await }.try_flatten_stream();
             self.responses.push(until_error(responses.boxed()).map(move |response| (call, response)).boxed());
             self.calls.insert(call, Call { store, spans });

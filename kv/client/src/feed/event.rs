@@ -12,6 +12,8 @@ pub struct FeedOptions {
     pub old_values: bool,
     /// Whether to leave out the index entries of SQL tables.
     pub skip_index_entries: bool,
+    /// Whether to leave out [`FeedEvent::Ingested`], which saves a scan of the region after each ingestion.
+    pub ignore_ingestions: bool,
     /// Memory for changes that have been received but not yet returned. The rest go to the system's temporary
     /// directory.
     pub memory_bytes_max: usize,
@@ -19,7 +21,12 @@ pub struct FeedOptions {
 
 impl Default for FeedOptions {
     fn default() -> Self {
-        Self { old_values: false, skip_index_entries: false, memory_bytes_max: 64 << 20 }
+        Self {
+            old_values: false,
+            skip_index_entries: false,
+            ignore_ingestions: false,
+            memory_bytes_max: 64 << 20,
+        }
     }
 }
 

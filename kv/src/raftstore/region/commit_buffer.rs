@@ -39,6 +39,8 @@ pub struct KeyFilter {
     pub upper: Vec<u8>,
     /// Whether to leave out the index entries of SQL tables.
     pub skip_index_entries: bool,
+    /// Whether ingested SST files are of no interest.
+    pub ignore_ingestions: bool,
 }
 
 impl KeyFilter {
@@ -146,7 +148,9 @@ impl CommitBuffer {
 
     /// Records that the command at `index` ingests SST files.
     pub(super) fn add_ingestion(&self, index: u64) {
-        self.state.lock().add_gap(index, true);
+        if !self.filter.ignore_ingestions {
+            self.state.lock().add_gap(index, true);
+        }
     }
 
     /// Removes the keys up to `until`, and returns those after `since`, sorted and without duplicates, with the
@@ -182,8 +186,12 @@ mod tests {
 
     #[test]
     fn buffer_reports_keys_or_a_gap() {
-        let filter =
-            KeyFilter { lower: codec::encoded_bytes(b"b"), upper: Vec::new(), skip_index_entries: true };
+        let filter = KeyFilter {
+            lower: codec::encoded_bytes(b"b"),
+            upper: Vec::new(),
+            skip_index_entries: true,
+            ignore_ingestions: true,
+        };
         let buffer = CommitBuffer::new(filter, 3);
         let take = |since, until| buffer.take(Timestamp(since), Timestamp(until));
         assert_eq!(take(0, 1), Err(Gap { index: 3, ingested: false }));
@@ -192,6 +200,7 @@ mod tests {
             buffer.add(&version(key, ts), 4);
         }
         assert_eq!(take(1, 5), Ok((vec![version(b"c", 5), version(row, 5)], 4)));
+        buffer.add_ingestion(5);
         assert_eq!(take(5, 9), Ok((vec![version(b"b", 9)], 4)));
         let large = version(&[b'x'; 1 << 20], 10);
         (0..20).for_each(|i| buffer.add(&large, 10 + i));

@@ -221,7 +221,12 @@ impl<'a> Sequencer<'a> {
         let checkpoint = Timestamp(writer.head().checkpoint);
         let mut ranges = catalog_log::followed_ranges();
         ranges.push(KeyRange::prefix(TABLES));
-        let options = FeedOptions { old_values: true, skip_index_entries: true, ..FeedOptions::default() };
+        let options = FeedOptions {
+            old_values: true,
+            skip_index_entries: true,
+            ignore_ingestions: true,
+            ..FeedOptions::default()
+        };
         let mut feed = client.change_feed(ranges, checkpoint, options);
         let tables = LoggedTables::load(catalog, &client.snapshot(checkpoint)).await?;
         let mut sequencer = Sequencer { client, writer, tables, eval: EvalContext::default(), open: None };
