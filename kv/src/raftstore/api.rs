@@ -7,6 +7,7 @@ use std::time::Duration;
 use async_trait::async_trait;
 use bytes::Bytes;
 use futures::future::BoxFuture;
+use parking_lot::Mutex;
 use rutile_proto::ids::{RegionId, StoreId, Timestamp};
 use rutile_proto::liveness::STALL;
 use rutile_proto::{errorpb, kvrpcpb, metapb};
@@ -20,6 +21,9 @@ pub type RegionResult<T> = Result<T, errorpb::Error>;
 
 /// Called when a write has been applied, has failed, or has an unknown outcome (`undetermined_result`).
 pub type WriteCallback = Box<dyn FnOnce(RegionResult<()>) + Send>;
+
+/// The regions that have applied an entry since they were [watched](RaftKv::watch_applied).
+pub type AppliedRegions = Mutex<Vec<RegionId>>;
 
 /// Tells later writes that a write on which they depend has failed. Cheap to clone.
 #[derive(Clone, Debug, Default)]
@@ -288,6 +292,23 @@ pub trait RaftKv: Send + Sync + 'static {
 
     /// Returns the current status of a local peer without contacting or waking it. A fenced peer has none.
     fn peer_status(&self, region_id: RegionId) -> Option<PeerStatus>;
+
+    /// Returns a number that changes at a restart, and after any local peer appears, disappears, or changes its term,
+    /// leader or region. It does so before the peer votes or serves in its new state.
+    fn peers_version(&self) -> u64 {
+        0
+    }
+
+    /// Adds a region to `applied` once, when it next applies entries and before their proposers are notified. Returns
+    /// whether its applied index is still `applied_index`.
+    fn watch_applied(
+        &self,
+        _region_id: RegionId,
+        _applied_index: u64,
+        _applied: &Arc<AppliedRegions>,
+    ) -> bool {
+        false
+    }
 
     /// Waits until the local peer of a region has applied `index`.
     ///

@@ -61,14 +61,14 @@ mod write_throttle;
 
 pub use admin::split::split_bound;
 pub use api::{
-    FailureFlag, Handover, LockObserver, Modify, PeerStatus, RaftKv, RecordObserver, RegionEvent,
-    RegionObserver, RegionResult, TrackedLock, WriteCallback, WriteData,
+    AppliedRegions, FailureFlag, Handover, LockObserver, Modify, PeerStatus, RaftKv, RecordObserver,
+    RegionEvent, RegionObserver, RegionResult, TrackedLock, WriteCallback, WriteData,
 };
 pub use command::GcProgress;
 pub use context::{NoopTransport, RaftRouter, RaftTransport};
 pub use disk_state::DiskLevel;
 pub use region::commit_buffer::{CommitBuffer, Gap, KeyFilter};
-pub use region::dirty_keys::{DirtyKeyTracker, RegionChanges};
+pub use region::dirty_keys::{DirtyKeyTracker, RegionChanges, SharedMark};
 pub use region::empty_ranges::{Probe, after_versions};
 pub use region::late_commits::ResolvedMark;
 pub use region::snapshot::{FlowCounter, RegionIterator, RegionSnapshot};

@@ -17,7 +17,7 @@ use parking_lot::{Mutex, RwLock};
 use rutile_proto::ids::{PeerId, RegionId, StoreId};
 use rutile_proto::{errorpb, key, kvrpcpb, metapb};
 
-use super::api::{LockObserver, RecordObserver, RegionResult};
+use super::api::{AppliedRegions, LockObserver, RecordObserver, RegionResult};
 use super::clock::MonotonicClock;
 use super::region::dirty_keys::RegionChanges;
 use super::region::snapshot::FlowCounter;
@@ -48,6 +48,8 @@ pub(crate) struct RegionHandle {
     replicated_index: AtomicU64,
     /// The store thread is notified when this index is applied; `u64::MAX` for none.
     notify_index: AtomicU64,
+    /// The list to which the region is added when it next applies entries.
+    watcher: Mutex<Option<Arc<AppliedRegions>>>,
     /// Lease expiry, in nanoseconds of the store's clock.
     lease_until: AtomicU64,
     /// Bytes written since the last split check.
@@ -124,6 +126,7 @@ impl RegionHandle {
             applied_term: AtomicU64::new(applied.1),
             replicated_index: AtomicU64::new(0),
             notify_index: AtomicU64::new(u64::MAX),
+            watcher: Mutex::default(),
             lease_until: AtomicU64::new(0),
             unchecked_bytes: AtomicU64::new(0),
             split_check_pending: AtomicBool::new(false),
@@ -186,10 +189,21 @@ impl RegionHandle {
         self.notify_index.fetch_update(Ordering::SeqCst, Ordering::SeqCst, due).is_ok()
     }
 
+    /// Implements [`RaftKv::watch_applied`](super::RaftKv::watch_applied).
+    pub(crate) fn watch_applied(&self, applied_index: u64, applied: &Arc<AppliedRegions>) -> bool {
+        // Either `set_applied` finds the watcher, or this finds its index.
+        *self.watcher.lock() = Some(Arc::clone(applied));
+        self.applied_index.load(Ordering::SeqCst) == applied_index
+    }
+
     /// Called by the apply thread after the effects are visible.
     pub(crate) fn set_applied(&self, index: u64, term: u64) {
         self.applied_index.store(index, Ordering::SeqCst);
         self.applied_term.store(term, Ordering::Release);
+        let watcher = self.watcher.lock().take();
+        if let Some(applied) = watcher {
+            applied.lock().push(self.region_id);
+        }
     }
 }
 
@@ -202,17 +216,30 @@ pub(crate) struct Registry {
     ranges: RwLock<BTreeMap<Vec<u8>, RegionId>>,
     /// Data ranges whose contents are being replaced or removed, by region.
     reserved: Mutex<Vec<(RegionId, Bytes, Bytes)>>,
+    /// Incremented after each change of `regions` or of a published state.
+    peers_version: AtomicU64,
 }
 
 impl Registry {
-    pub(crate) fn new(store_id: StoreId, clock: MonotonicClock) -> Self {
+    /// Creates an empty registry. `peers_version` must be random, so that a restart changes it.
+    pub(crate) fn new(store_id: StoreId, clock: MonotonicClock, peers_version: u64) -> Self {
         Self {
             store_id,
             clock,
             regions: DashMap::default(),
             ranges: RwLock::default(),
             reserved: Mutex::default(),
+            peers_version: AtomicU64::new(peers_version),
         }
+    }
+
+    /// Implements [`RaftKv::peers_version`](super::RaftKv::peers_version).
+    pub(crate) fn peers_version(&self) -> u64 {
+        self.peers_version.load(Ordering::SeqCst)
+    }
+
+    fn on_peers_changed(&self) {
+        self.peers_version.fetch_add(1, Ordering::SeqCst);
     }
 
     pub(crate) fn get(&self, region_id: RegionId) -> Option<Arc<RegionHandle>> {
@@ -224,6 +251,7 @@ impl Registry {
         let region_id = handle.region_id;
         self.regions.insert(region_id, handle);
         self.ranges.write().insert(end, region_id);
+        self.on_peers_changed();
     }
 
     /// Removes a region that is no longer served here.
@@ -234,6 +262,7 @@ impl Registry {
             ranges.remove(&end);
         }
         self.regions.remove(&handle.region_id);
+        self.on_peers_changed();
     }
 
     /// Returns whether a range overlaps a local region or a reserved range. Ignores the region `except` and
@@ -329,15 +358,16 @@ impl Registry {
         let (old_end, new_end) = (handle.delegate().region.end_key.clone(), state.region.end_key.clone());
         if old_end == new_end {
             *handle.delegate.write() = Arc::new(state);
-            return;
+        } else {
+            let mut ranges = self.ranges.write();
+            let old = key::data_end_key(&old_end);
+            if ranges.get(&old) == Some(&handle.region_id) {
+                ranges.remove(&old);
+            }
+            ranges.insert(key::data_end_key(&new_end), handle.region_id);
+            *handle.delegate.write() = Arc::new(state);
         }
-        let mut ranges = self.ranges.write();
-        let old = key::data_end_key(&old_end);
-        if ranges.get(&old) == Some(&handle.region_id) {
-            ranges.remove(&old);
-        }
-        ranges.insert(key::data_end_key(&new_end), handle.region_id);
-        *handle.delegate.write() = Arc::new(state);
+        self.on_peers_changed();
     }
 
     /// Returns all regions in key order.
@@ -491,7 +521,7 @@ mod tests {
 
     #[test]
     fn request_checks_run_in_order() {
-        let registry = Registry::new(StoreId(1), MonotonicClock::system());
+        let registry = Registry::new(StoreId(1), MonotonicClock::system(), 0);
         let r = region(1, "", "", 3);
         let handle = insert_leader(&registry, Arc::clone(&r));
         let valid_ctx = ctx(&r);
@@ -530,7 +560,7 @@ mod tests {
 
     #[test]
     fn split_updates_ranges_and_epoch_error_lists_siblings() {
-        let registry = Registry::new(StoreId(1), MonotonicClock::system());
+        let registry = Registry::new(StoreId(1), MonotonicClock::system(), 0);
         let parent = insert_leader(&registry, region(1, "", "", 1));
         let new = ReadDelegate {
             region: region(1, "m", "", 2),
@@ -551,8 +581,22 @@ mod tests {
     }
 
     #[test]
+    fn watched_region_reports_its_next_entries_once() {
+        let registry = Registry::new(StoreId(1), MonotonicClock::system(), 0);
+        let handle = insert_leader(&registry, region(1, "", "", 1));
+        let (version, applied) = (registry.peers_version(), Arc::<AppliedRegions>::default());
+        assert!(!handle.watch_applied(4, &applied) && handle.watch_applied(5, &applied));
+        handle.set_applied(6, 6);
+        handle.set_applied(7, 6);
+        assert_eq!(*applied.lock(), [RegionId(1)]);
+        assert_eq!(registry.peers_version(), version);
+        registry.remove(&handle);
+        assert_ne!(registry.peers_version(), version);
+    }
+
+    #[test]
     fn lease_requires_applied_entry_of_current_term() {
-        let registry = Registry::new(StoreId(1), MonotonicClock::system());
+        let registry = Registry::new(StoreId(1), MonotonicClock::system(), 0);
         let handle = insert_leader(&registry, region(1, "", "", 1));
         assert!(!registry.has_valid_lease(&handle, &handle.delegate()));
         registry.grant_unbounded_lease(&handle);

@@ -4,8 +4,12 @@
 //! versions up to its region's resolved timestamp, and then that timestamp. It learns their keys from a
 //! [`CommitBuffer`], or from an incremental scan if the buffer has a gap. A subscription lasts for one term and one
 //! epoch version of its region, or until a commit arrives below a resolved timestamp.
+//!
+//! The subscriptions of quiet regions are *parked*: the task does not visit them until their region wakes, and sends one
+//! resolved timestamp for all of them.
 
-use std::collections::HashMap;
+use std::collections::{BTreeMap, HashMap};
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
@@ -13,7 +17,7 @@ use futures::StreamExt;
 use futures::stream::BoxStream;
 use prost::Message;
 use rutile_proto::codec;
-use rutile_proto::ids::Timestamp;
+use rutile_proto::ids::{RegionId, Timestamp};
 use rutile_proto::kvrpcpb::{
     CommandPri, Context, EventFeedRequest, EventFeedResponse, FeedSubscription, LockInfo, SubscriptionEvent,
 };
@@ -25,13 +29,14 @@ use super::error::{Error, Result};
 use super::read::encoded_bound;
 use super::scheduler::Scheduler;
 use super::scheduler::blocking::run_blocking;
+use super::scheduler::quiet::WokenRegions;
 use super::scheduler::resolved_ts::SubscribedRegion;
 use crate::engine::{self, Cf, Engine};
 use crate::mvcc::feed::{data_start_ts, find_versions, read_changes};
 use crate::mvcc::lock::{LARGE_TXN_SIZE_MIN, Lock};
 use crate::raftstore::region_error::key_not_in_region;
 use crate::raftstore::{
-    CommitBuffer, KeyFilter, RaftKv, RegionChanges, RegionSnapshot, ResolvedMark, region_error,
+    CommitBuffer, KeyFilter, RaftKv, RegionChanges, RegionSnapshot, ResolvedMark, SharedMark, region_error,
 };
 
 /// Size at which a response is sent before the end of a round.
@@ -68,6 +73,10 @@ impl Scheduler {
             sender: sender.clone(),
             response: EventFeedResponse::default(),
             response_bytes: 0,
+            parked: BTreeMap::new(),
+            woken: self.resolved_ts().listen_for_wakes(),
+            quiet_sent: Arc::default(),
+            quiet_advanced_at: Instant::now(),
         };
         let mut rounds = self.resolved_ts().rounds();
         tokio::spawn(async move {
@@ -132,6 +141,19 @@ struct Subscription {
     _region: SubscribedRegion,
 }
 
+impl Subscription {
+    fn epoch_version(&self) -> u64 {
+        self.ctx.region_epoch.unwrap_or_default().version
+    }
+}
+
+/// The parked subscriptions of one region.
+struct Parked {
+    subscriptions: Vec<Subscription>,
+    /// Keeps the region's detection of late commits up to date.
+    _mark: SharedMark,
+}
+
 /// The state of one call.
 struct Feed {
     scheduler: Scheduler,
@@ -140,6 +162,12 @@ struct Feed {
     sender: mpsc::Sender<EventFeedResponse>,
     response: EventFeedResponse,
     response_bytes: usize,
+    parked: BTreeMap<RegionId, Parked>,
+    woken: Arc<WokenRegions>,
+    /// The resolved timestamp that was last sent for the parked subscriptions. It holds for all of them.
+    quiet_sent: Arc<AtomicU64>,
+    /// When that timestamp last advanced, or nothing was parked.
+    quiet_advanced_at: Instant,
 }
 
 impl Feed {
@@ -152,13 +180,18 @@ impl Feed {
             }
         }
         self.flush().await;
-        while !subscriptions.is_empty() {
+        while !subscriptions.is_empty() || !self.parked.is_empty() {
             // Leader changes must be noticed even if no round completes.
             let _ = timeout(HEARTBEAT_INTERVAL, rounds.changed()).await;
+            let quiet_ts = self.unpark_woken(&mut subscriptions).await;
             for mut subscription in std::mem::take(&mut subscriptions) {
-                let (id, advanced) = (subscription.id, self.advance(&mut subscription).await);
+                let (id, sent) = (subscription.id, subscription.sent);
+                let advanced = self.advance(&mut subscription).await;
                 // A late commit takes precedence over a region error, after which the client would continue.
                 match (subscription.buffer.late_commit(), advanced) {
+                    (None, Ok(())) if subscription.sent > sent && self.may_park(&subscription, quiet_ts) => {
+                        self.park(subscription).await
+                    }
                     (None, Ok(())) => subscriptions.push(subscription),
                     (None, Err(error)) => self.send(failure(id, error)).await,
                     (late_commit, _) => {
@@ -167,8 +200,53 @@ impl Feed {
                 }
                 tokio::task::coop::consume_budget().await;
             }
+            if !self.parked.is_empty() && self.quiet_sent.fetch_max(quiet_ts.0, Ordering::SeqCst) < quiet_ts.0
+            {
+                self.response.quiet_resolved_ts = quiet_ts.0;
+                self.response_bytes += size_of::<u64>();
+            }
             self.flush().await;
         }
+    }
+
+    /// Moves the subscriptions whose regions have woken to `subscriptions`. Returns a resolved timestamp for those that stay
+    /// parked, which is at least the last one.
+    async fn unpark_woken(&mut self, subscriptions: &mut Vec<Subscription>) -> Timestamp {
+        let (quiet_ts, mut woken) = self.scheduler.resolved_ts().poll_quiet(&self.woken);
+        let (quiet_sent, now) = (Timestamp(self.quiet_sent.load(Ordering::SeqCst)), Instant::now());
+        if quiet_ts > quiet_sent || self.parked.is_empty() {
+            self.quiet_advanced_at = now;
+        } else if now - self.quiet_advanced_at >= WAKE_DELAY {
+            // The rounds are stuck, and would not notice a leader change.
+            woken.extend(self.parked.keys().copied());
+        }
+        for region_id in woken {
+            let Some(parked) = self.parked.remove(&region_id) else { continue };
+            for mut subscription in parked.subscriptions {
+                (subscription.sent, subscription.advanced_at) = (subscription.sent.max(quiet_sent), now);
+                self.send(SubscriptionEvent { id: subscription.id, awake: true, ..Default::default() }).await;
+                subscriptions.push(subscription);
+            }
+        }
+        quiet_ts.max(quiet_sent)
+    }
+
+    /// Returns whether a subscription has nothing to send up to `quiet_ts`, nor later until its region wakes.
+    fn may_park(&self, subscription: &Subscription, quiet_ts: Timestamp) -> bool {
+        let (region_id, version) = (subscription.ctx.region_id(), subscription.epoch_version());
+        // The buffer is checked last, when it has every write that will not wake the region.
+        subscription.sent >= quiet_ts
+            && self.scheduler.resolved_ts().is_quiet(region_id, subscription.term, version)
+            && subscription.buffer.is_drained()
+    }
+
+    async fn park(&mut self, subscription: Subscription) {
+        self.send(SubscriptionEvent { id: subscription.id, quiet: true, ..Default::default() }).await;
+        let parked = self.parked.entry(subscription.ctx.region_id()).or_insert_with(|| Parked {
+            subscriptions: Vec::new(),
+            _mark: subscription.changes.share_resolved(subscription.epoch_version(), &self.quiet_sent),
+        });
+        parked.subscriptions.push(subscription);
     }
 
     fn subscribe(&self, requested: &FeedSubscription, request: &EventFeedRequest) -> Result<Subscription> {
@@ -212,12 +290,12 @@ impl Feed {
         let (raft, id) = (Arc::clone(self.scheduler.raft()), subscription.id);
         let region_id = subscription.ctx.region_id();
         let status = raft.peer_status(region_id).ok_or_else(|| region_error::region_not_found(region_id))?;
-        let resolved = self.scheduler.resolved_ts().safe_ts(&status);
+        let resolved = self.scheduler.resolved_ts().feed_ts(&status);
         // Checked last, so that the timestamp is known to belong to the subscription's epoch.
         if raft.check(&subscription.ctx)?.1 != subscription.term {
             return Err(region_error::stale_command().into());
         }
-        let epoch_version = subscription.ctx.region_epoch.unwrap_or_default().version;
+        let epoch_version = subscription.epoch_version();
         subscription.changes.mark_resolved(ResolvedMark { epoch_version, ts: resolved, data_start_ts });
         // A new leader must first apply the commits of its predecessor.
         let is_stalled = resolved <= subscription.sent || status.applied_term != subscription.term;

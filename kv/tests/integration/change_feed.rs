@@ -2,6 +2,7 @@
 
 use std::collections::HashMap;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicIsize, Ordering};
 use std::time::Duration;
 
 use async_trait::async_trait;
@@ -15,7 +16,8 @@ use rutile_kv::raftstore::RaftKv;
 use rutile_proto::ids::{ClusterId, StoreId, Timestamp};
 use rutile_proto::key::txn_pd_key;
 use rutile_proto::kvrpcpb::{
-    CleanupRequest, CommitRequest, EventFeedRequest, FeedSubscription, Mutation, Op, PrewriteRequest,
+    CleanupRequest, CommitRequest, EventFeedRequest, EventFeedResponse, FeedSubscription, Mutation, Op,
+    PrewriteRequest,
 };
 use rutile_proto::tikvpb::tikv_client::TikvClient;
 use rutile_proto::{coprocessor, kvrpcpb, pdpb};
@@ -24,8 +26,8 @@ use crate::support::nodes::{TestNodes, put};
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Answers for PD from the state of the nodes, and reads change feeds over gRPC.
-struct NodeTransport(Arc<TestNodes>);
+/// Answers for PD from the state of the nodes, and reads change feeds over gRPC. Counts the quiet subscriptions.
+struct NodeTransport(Arc<TestNodes>, Arc<AtomicIsize>);
 
 macro_rules! dispatch_store {
     ($(($variant:ident, $request:ty, $response:ty, $method:ident),)*) => {
@@ -83,7 +85,21 @@ impl Transport for NodeTransport {
         let failed = |status: tonic::Status| TransportError::not_sent(status.to_string());
         let client = TikvClient::connect(format!("http://{}", self.0.pd.store_address(store.get()))).await;
         let mut client = client.map_err(|error| TransportError::not_sent(error.to_string()))?;
-        Ok(client.event_feed(request).await.map_err(failed)?.into_inner().map_err(failed).boxed())
+        let quiet = Arc::clone(&self.1);
+        let count = move |response: EventFeedResponse| {
+            for event in &response.events {
+                quiet.fetch_add(isize::from(event.quiet) - isize::from(event.awake), Ordering::Relaxed);
+            }
+            response
+        };
+        Ok(client
+            .event_feed(request)
+            .await
+            .map_err(failed)?
+            .into_inner()
+            .map_ok(count)
+            .map_err(failed)
+            .boxed())
     }
 }
 
@@ -93,13 +109,15 @@ struct Model {
     client: Client,
     values: HashMap<Bytes, Bytes>,
     unread: Vec<KeyChange>,
+    quiet: Arc<AtomicIsize>,
 }
 
 impl Model {
     async fn start(stores: usize) -> Self {
         let nodes = Arc::new(TestNodes::start(stores, |_| ()).await);
-        let client = Client::new(Arc::new(NodeTransport(Arc::clone(&nodes))));
-        Self { nodes, client, values: HashMap::new(), unread: Vec::new() }
+        let quiet = Arc::new(AtomicIsize::new(0));
+        let client = Client::new(Arc::new(NodeTransport(Arc::clone(&nodes), Arc::clone(&quiet))));
+        Self { nodes, client, values: HashMap::new(), unread: Vec::new(), quiet }
     }
 
     fn feed(&self, since: Timestamp) -> ChangeFeed {
@@ -161,6 +179,16 @@ impl Model {
         };
         assert_eq!(positions(&received), positions(&expected));
         assert!(received == expected, "the values differ");
+    }
+
+    /// Checks the feed until this many subscriptions are quiet, and once more.
+    async fn until_quiet(&mut self, feed: &mut ChangeFeed, subscriptions: isize) {
+        let deadline = tokio::time::Instant::now() + TIMEOUT;
+        while self.quiet.load(Ordering::Relaxed) < subscriptions {
+            assert!(tokio::time::Instant::now() < deadline, "the regions do not become quiet");
+            self.check(feed).await;
+        }
+        self.check(feed).await;
     }
 
     /// Prewrites one key and commits it, with any timestamps.
@@ -272,6 +300,25 @@ async fn feed_continues_across_splits_merges_and_leader_transfers() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn quiet_regions_wake_for_writes_leader_transfers_and_splits() {
+    let mut model = Model::start(3).await;
+    model.nodes.split("m").await;
+    model.nodes.split("w").await;
+    let mut feed = model.feed(model.client.timestamp().await.unwrap());
+    model.until_quiet(&mut feed, 3).await;
+    model.write(3).await;
+    model.until_quiet(&mut feed, 3).await;
+    model.nodes.transfer_leader("b", 1).await;
+    model.write(3).await;
+    model.until_quiet(&mut feed, 3).await;
+    model.nodes.split("c").await;
+    model.write(3).await;
+    model.check(&mut feed).await;
+    drop(feed);
+    model.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn slow_reader_blocks_no_writer_and_misses_nothing() {
     let mut model = Model::start(1).await;
     let mut feed = model.feed(model.client.timestamp().await.unwrap());
@@ -362,6 +409,20 @@ async fn late_commit_fails_the_feeds_that_may_have_missed_it() {
     drop(feed);
     model.commit_at(Op::Del, "c", start_ts, commit_ts).await;
     assert_eq!(late_commit_ts(&mut model.feed(commit_ts)).await, commit_ts);
+    model.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn late_commit_in_a_quiet_region_fails_the_feed() {
+    let mut model = Model::start(1).await;
+    let client = model.client.clone();
+    let now = async || client.timestamp().await.unwrap();
+    let mut feed = model.feed(now().await);
+    model.until_quiet(&mut feed, 1).await;
+    let (start_ts, commit_ts) = (now().await, now().await);
+    model.check(&mut feed).await;
+    model.commit_at(Op::Put, "b", start_ts, commit_ts).await;
+    assert_eq!(late_commit_ts(&mut feed).await, commit_ts);
     model.shutdown().await;
 }
 

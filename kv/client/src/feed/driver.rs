@@ -59,6 +59,9 @@ struct Call {
     store: StoreId,
     /// The spans that the call still serves, with their regions.
     spans: BTreeMap<u64, Arc<Region>>,
+    /// The spans for which the store sends no events until they wake, but one resolved timestamp.
+    quiet: BTreeSet<u64>,
+    quiet_resolved: Timestamp,
 }
 
 pub(super) struct Driver {
@@ -69,7 +72,7 @@ pub(super) struct Driver {
     events: mpsc::Sender<Result<FeedEvent>>,
     next_id: u64,
     spans: HashMap<u64, Span>,
-    /// The spans, ordered by their resolved timestamps.
+    /// The spans, ordered by their resolved timestamps. The quiet spans of a call have one entry, with the call's id.
     frontier: BTreeSet<(Timestamp, u64)>,
     /// The last timestamp that was reported as resolved.
     resolved: Timestamp,
@@ -219,7 +222,8 @@ impl Driver {
                 EventFeedRequest { subscriptions, old_values, skip_index_entries, ignore_ingestions };
             let responses = async move { transport.event_feed(store, request).await }.try_flatten_stream();
             self.responses.push(until_error(responses.boxed()).map(move |response| (call, response)).boxed());
-            self.calls.insert(call, Call { store, spans });
+            self.calls
+                .insert(call, Call { store, spans, quiet: BTreeSet::new(), quiet_resolved: Timestamp::ZERO });
         }
     }
 
@@ -233,9 +237,13 @@ impl Driver {
                 for event in response.events {
                     self.on_event(call, event).await?;
                 }
+                self.on_quiet_resolved(call, Timestamp(response.quiet_resolved_ts));
             }
             Err(error) => {
-                let Call { store, spans } = self.calls.remove(&call).expect("a call ends only once");
+                while let Some(id) = self.calls[&call].quiet.first().copied() {
+                    self.on_awake(call, id);
+                }
+                let Call { store, spans, .. } = self.calls.remove(&call).expect("a call ends only once");
                 if !spans.is_empty() {
                     self.transport.invalidate_store(store);
                 }
@@ -253,12 +261,57 @@ impl Driver {
         Ok(())
     }
 
-    async fn on_event(&mut self, call: u64, event: SubscriptionEvent) -> Result<()> {
-        let SubscriptionEvent { id, changes, resolved_ts, ingested, locks, region_error, error, late_commit } =
-            event;
-        let Some(call) = self.calls.get_mut(&call).filter(|call| call.spans.contains_key(&id)) else {
+    fn on_quiet_resolved(&mut self, call_id: u64, ts: Timestamp) {
+        let call = self.calls.get_mut(&call_id).expect("a call exists until its error");
+        if ts > call.quiet_resolved {
+            if self.frontier.remove(&(call.quiet_resolved, call_id)) {
+                self.frontier.insert((ts, call_id));
+            }
+            call.quiet_resolved = ts;
+        }
+    }
+
+    /// Gives a quiet span its own resolved timestamp again.
+    fn on_awake(&mut self, call_id: u64, id: u64) {
+        let call = self.calls.get_mut(&call_id).expect("a call exists until its error");
+        call.quiet.remove(&id);
+        if call.quiet.is_empty() {
+            self.frontier.remove(&(call.quiet_resolved, call_id));
+        }
+        let span = self.spans.get_mut(&id).expect("the spans of a call exist");
+        span.resolved = span.resolved.max(call.quiet_resolved);
+        self.frontier.insert((span.resolved, id));
+    }
+
+    async fn on_event(&mut self, call_id: u64, event: SubscriptionEvent) -> Result<()> {
+        let SubscriptionEvent {
+            id,
+            changes,
+            resolved_ts,
+            ingested,
+            locks,
+            region_error,
+            error,
+            late_commit,
+            quiet,
+            awake,
+        } = event;
+        let Some(call) = self.calls.get_mut(&call_id).filter(|call| call.spans.contains_key(&id)) else {
             return Err(Error::Protocol(format!("event for the unknown subscription {id}")));
         };
+        if awake != call.quiet.contains(&id) {
+            return Err(Error::Protocol(format!("event out of order for the subscription {id}")));
+        }
+        if awake {
+            self.on_awake(call_id, id);
+            return Ok(());
+        }
+        if quiet {
+            call.quiet.insert(id);
+            self.frontier.remove(&(self.spans[&id].resolved, id));
+            self.frontier.insert((call.quiet_resolved, call_id));
+            return Ok(());
+        }
         if !error.is_empty() {
             return Err(Error::ChangeFeed(error));
         }

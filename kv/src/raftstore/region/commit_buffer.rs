@@ -136,6 +136,13 @@ impl CommitBuffer {
         }
     }
 
+    /// Returns whether the buffer has nothing to report.
+    #[must_use]
+    pub fn is_drained(&self) -> bool {
+        let state = self.state.lock();
+        state.versions.is_empty() && state.gap.is_none() && self.late_commit.get().is_none()
+    }
+
     /// Returns the first late commit (see `late_commits`) that the subscriber may have missed.
     #[must_use]
     pub fn late_commit(&self) -> Option<LateCommit> {

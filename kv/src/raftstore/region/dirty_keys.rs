@@ -12,7 +12,7 @@
 
 use std::collections::BTreeMap;
 use std::ops::Bound;
-use std::sync::atomic::{AtomicU32, Ordering};
+use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
 
 use parking_lot::Mutex;
@@ -49,8 +49,26 @@ struct Subscribers {
     feeds: Vec<Weak<CommitBuffer>>,
     /// The highest resolved timestamp that any feed has reported.
     resolved: Option<ResolvedMark>,
+    /// Timestamps that feeds report for many regions at once, and that hold for the epoch version of `resolved`.
+    shared_resolved: Vec<Arc<AtomicU64>>,
     late_commits: LateCommits,
     empty_ranges: Option<Arc<EmptyRanges>>,
+}
+
+/// Makes a timestamp that a feed keeps raising count as resolved in a region, until this is dropped.
+pub struct SharedMark {
+    changes: Arc<RegionChanges>,
+    ts: Arc<AtomicU64>,
+}
+
+impl Drop for SharedMark {
+    fn drop(&mut self) {
+        let mut state = self.changes.0.lock();
+        if let Some(index) = state.shared_resolved.iter().position(|ts| Arc::ptr_eq(ts, &self.ts)) {
+            state.resolved = state.highest_mark();
+            state.shared_resolved.swap_remove(index);
+        }
+    }
 }
 
 /// Tracks changes to the keys with one prefix. All keys are encoded and have no timestamp.
@@ -109,10 +127,23 @@ impl RegionChanges {
 
     /// Records a resolved timestamp. A feed calls this before it takes the keys up to that timestamp from its buffer.
     pub fn mark_resolved(&self, mark: ResolvedMark) {
-        let resolved = &mut self.0.lock().resolved;
-        if resolved.is_none_or(|old| (old.epoch_version, old.ts) < (mark.epoch_version, mark.ts)) {
-            *resolved = Some(mark);
+        let mut state = self.0.lock();
+        if state.resolved.is_some_and(|old| old.epoch_version < mark.epoch_version) {
+            state.shared_resolved.clear();
         }
+        if state.resolved.is_none_or(|old| (old.epoch_version, old.ts) < (mark.epoch_version, mark.ts)) {
+            state.resolved = Some(mark);
+        }
+    }
+
+    /// Makes `ts` count as resolved at an epoch version for which [`RegionChanges::mark_resolved`] has been called.
+    #[must_use]
+    pub fn share_resolved(self: &Arc<Self>, epoch_version: u64, ts: &Arc<AtomicU64>) -> SharedMark {
+        let mut state = self.0.lock();
+        if state.resolved.is_some_and(|mark| mark.epoch_version == epoch_version) {
+            state.shared_resolved.push(Arc::clone(ts));
+        }
+        SharedMark { changes: Arc::clone(self), ts: Arc::clone(ts) }
     }
 
     /// Reports a write record if it is a [late commit](super::late_commits). `stored` reads the record that it replaces.
@@ -126,7 +157,7 @@ impl RegionChanges {
         stored: impl FnOnce() -> Option<V>,
     ) {
         let epoch_version = region.region_epoch.unwrap_or_default().version;
-        let mark = self.0.lock().resolved.filter(|mark| mark.epoch_version == epoch_version);
+        let mark = self.0.lock().highest_mark().filter(|mark| mark.epoch_version == epoch_version);
         let Some(late) = mark.and_then(|mark| mark.check(version, record, stored)) else { return };
         let mut state = self.0.lock();
         if state.late_commits.add(version, late) {
@@ -191,6 +222,12 @@ impl RegionChanges {
 }
 
 impl Subscribers {
+    fn highest_mark(&self) -> Option<ResolvedMark> {
+        let mark = self.resolved?;
+        let shared = self.shared_resolved.iter().map(|ts| Timestamp(ts.load(Ordering::SeqCst)));
+        Some(ResolvedMark { ts: shared.fold(mark.ts, Ord::max), ..mark })
+    }
+
     fn live_trackers(&mut self) -> SmallVec<[Arc<DirtyKeyTracker>; 1]> {
         let trackers: SmallVec<[Arc<DirtyKeyTracker>; 1]> =
             self.trackers.iter().filter_map(Weak::upgrade).collect();

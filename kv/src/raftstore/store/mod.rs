@@ -26,8 +26,8 @@ use tokio::sync::{Semaphore, mpsc, oneshot};
 use self::load::load_peers;
 use super::admin::{handover, split};
 use super::api::{
-    FailureFlag, LockObserver, Modify, PeerStatus, RaftKv, RecordObserver, RegionEvent, RegionObserver,
-    RegionResult, WriteCallback, WriteData,
+    AppliedRegions, FailureFlag, LockObserver, Modify, PeerStatus, RaftKv, RecordObserver, RegionEvent,
+    RegionObserver, RegionResult, WriteCallback, WriteData,
 };
 use super::apply::{Applier, ApplyMsg, Backlog, gc_progress};
 use super::clock::MonotonicClock;
@@ -142,7 +142,7 @@ impl RaftStore {
             config,
             engine: engine.clone(),
             raft_log,
-            registry: Arc::new(Registry::new(store_id, clock.clone())),
+            registry: Arc::new(Registry::new(store_id, clock.clone(), seed)),
             transport,
             stores: stores.clone(),
             appliers,
@@ -666,6 +666,14 @@ impl RaftKv for RaftStore {
             merging: delegate.merging,
             hibernating: handle.hibernating.load(Ordering::Acquire),
         })
+    }
+
+    fn peers_version(&self) -> u64 {
+        self.ctx.registry.peers_version()
+    }
+
+    fn watch_applied(&self, region_id: RegionId, applied_index: u64, applied: &Arc<AppliedRegions>) -> bool {
+        self.ctx.registry.get(region_id).is_some_and(|handle| handle.watch_applied(applied_index, applied))
     }
 
     async fn await_applied(&self, region_id: RegionId, index: u64) -> RegionResult<()> {

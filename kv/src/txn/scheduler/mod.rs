@@ -9,6 +9,7 @@ pub mod locking;
 pub mod pd_clock;
 pub mod pipeline;
 mod push_pauses;
+pub(in crate::txn) mod quiet;
 pub mod resolved_ts;
 pub mod store_rpc;
 

@@ -16,15 +16,17 @@
 //!
 //! A round covers the active regions, but only a bounded number of hibernating ones, which take turns. A stale read
 //! that finds such a region behind goes to its leader, and thereby makes it active. While change feeds are subscribed,
-//! additional rounds cover exactly their regions, hibernating or not.
+//! additional rounds cover their regions, hibernating or not, except that the quiet ones are covered as
+//! a whole.
 
-use std::collections::{BTreeMap, HashMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use dashmap::DashMap;
 use futures::StreamExt;
+use futures::future::{join, join_all};
 use futures::stream::FuturesUnordered;
 use parking_lot::Mutex;
 use rutile_proto::errorpb;
@@ -40,10 +42,11 @@ use tokio::time::{Instant, sleep_until};
 use super::Scheduler;
 use super::blocking::run_blocking;
 use super::lock_tracker::{LockTracker, bound};
+use super::quiet::{IdleState, SubscribedRegions, WokenRegions};
 use crate::mvcc::lock::Lock;
 use crate::mvcc::reader::MvccReader;
 use crate::raftstore::region::leader_context;
-use crate::raftstore::{PeerStatus, RegionSnapshot};
+use crate::raftstore::{AppliedRegions, PeerStatus, RegionSnapshot};
 use crate::txn::error::{Error, Result};
 use crate::txn::lock_manager::span::KeySpan;
 
@@ -54,6 +57,8 @@ const SCANS_MAX: usize = 1024;
 /// Maximum number of hibernating regions in one round, on average.
 const HIBERNATING_MAX: usize = 1024;
 const CALL_TIMEOUT: Duration = Duration::from_secs(2);
+/// Time after which a silent witness is replaced.
+const WITNESS_TIMEOUT: Duration = Duration::from_millis(500);
 /// Interval of the rounds for regions with change feeds.
 const FEED_INTERVAL: Duration = Duration::from_millis(100);
 
@@ -73,8 +78,9 @@ pub struct ResolvedTs {
     rounds: AtomicUsize,
     /// Number of hibernating leaders in the last round.
     hibernating: AtomicUsize,
-    /// Number of change feed subscriptions of each region that has any.
-    subscribed: Arc<Mutex<HashMap<RegionId, usize>>>,
+    subscribed: Arc<Mutex<SubscribedRegions>>,
+    /// The quiet regions that have applied entries since the last round for change feeds.
+    applied: Arc<AppliedRegions>,
     new_subscription: Notify,
     /// Announces the end of each round, and holds whether the rounds have stopped.
     round_ends: watch::Sender<bool>,
@@ -83,15 +89,12 @@ pub struct ResolvedTs {
 /// Keeps a region in the rounds for change feeds until it is dropped.
 pub(in crate::txn) struct SubscribedRegion {
     region_id: RegionId,
-    subscribed: Arc<Mutex<HashMap<RegionId, usize>>>,
+    subscribed: Arc<Mutex<SubscribedRegions>>,
 }
 
 impl Drop for SubscribedRegion {
     fn drop(&mut self) {
-        let mut subscribed = self.subscribed.lock();
-        if let Some(count) = subscribed.remove(&self.region_id).filter(|count| *count > 1) {
-            subscribed.insert(self.region_id, count - 1);
-        }
+        self.subscribed.lock().unsubscribe(self.region_id);
     }
 }
 
@@ -105,13 +108,41 @@ enum RoundScope {
 impl ResolvedTs {
     /// Adds a region to the rounds for change feeds, and starts one.
     pub(in crate::txn) fn subscribe(&self, region_id: RegionId) -> SubscribedRegion {
-        *self.subscribed.lock().entry(region_id).or_default() += 1;
+        self.subscribed.lock().subscribe(region_id);
         self.new_subscription.notify_one();
         SubscribedRegion { region_id, subscribed: Arc::clone(&self.subscribed) }
     }
 
     fn has_subscribers(&self) -> bool {
         !self.subscribed.lock().is_empty()
+    }
+
+    /// Returns a set that collects the quiet regions which wake, for [`ResolvedTs::poll_quiet`].
+    pub(in crate::txn) fn listen_for_wakes(&self) -> Arc<WokenRegions> {
+        self.subscribed.lock().listen()
+    }
+
+    /// Returns the resolved timestamp of the quiet regions, and the regions for which it does not hold because they have
+    /// woken since the previous call.
+    pub(in crate::txn) fn poll_quiet(&self, woken: &WokenRegions) -> (Timestamp, BTreeSet<RegionId>) {
+        let subscribed = self.subscribed.lock();
+        let woken = std::mem::take(&mut *woken.lock());
+        (subscribed.quiet_ts(), woken)
+    }
+
+    /// Returns whether a region is quiet at this term and epoch version.
+    pub(in crate::txn) fn is_quiet(&self, region_id: RegionId, term: u64, version: u64) -> bool {
+        let quiet = self.subscribed.lock().quiet_state(region_id);
+        quiet.is_some_and(|quiet| (quiet.term, quiet.version) == (term, version))
+    }
+
+    /// Like [`ResolvedTs::safe_ts`], for a subscribed region, which may be quiet.
+    pub(in crate::txn) fn feed_ts(&self, state: &PeerStatus) -> Timestamp {
+        let (safe_ts, subscribed) = (self.safe_ts(state), self.subscribed.lock());
+        let is_quiet = subscribed.quiet_state(state.region.id()).is_some_and(|quiet| {
+            quiet.version == epoch_version(&state.region) && quiet.applied_index <= state.applied_index
+        });
+        if is_quiet { safe_ts.max(subscribed.quiet_ts()) } else { safe_ts }
     }
 
     /// Returns a receiver that is notified after each round, and holds whether the rounds have stopped.
@@ -164,6 +195,23 @@ fn epoch_version(region: &metapb::Region) -> u64 {
 struct Candidate {
     state: PeerStatus,
     resolved: Timestamp,
+    /// Whether the region is known to have no prewrite locks.
+    is_idle: bool,
+}
+
+/// The responses to a broadcast of `CheckLeader`.
+#[derive(Default)]
+struct Acknowledgements {
+    stores: HashMap<RegionId, Vec<StoreId>>,
+    /// The `peers_version` in each store's response.
+    versions: HashMap<StoreId, u64>,
+}
+
+impl Acknowledgements {
+    /// Returns the stores that have acknowledged a leader.
+    fn of(&self, candidate: &Candidate) -> &[StoreId] {
+        self.stores.get(&candidate.state.region.id()).map_or(&[][..], Vec::as_slice)
+    }
 }
 
 impl Candidate {
@@ -236,8 +284,16 @@ impl Scheduler {
         };
         self.concurrency().update_max_ts(ts);
         let upper_bound = self.concurrency().smallest_in_flight(bound).unwrap_or(ts).min(ts);
+        let witnesses = match scope {
+            RoundScope::All => BTreeMap::new(),
+            RoundScope::Subscribed => self.begin_quiet_round(),
+        };
         let (candidates, outdated) = self.resolve_candidates(upper_bound, scope);
-        let confirmed = self.confirm_leadership(candidates).await;
+        let ((confirmed, acks), is_witnessed) =
+            join(self.confirm_leadership(candidates), self.check_witnesses(witnesses)).await;
+        if scope == RoundScope::Subscribed {
+            self.end_quiet_round(upper_bound, is_witnessed, &confirmed, &acks);
+        }
         for candidate in &confirmed {
             let read_state = SafeReadState {
                 version: epoch_version(&candidate.state.region),
@@ -260,6 +316,49 @@ impl Scheduler {
         }
     }
 
+    /// Wakes the quiet regions that have changed here, and returns the witnesses of the others. This must follow the reading
+    /// of the in-flight writes, each of which wakes its region before it ends.
+    fn begin_quiet_round(&self) -> BTreeMap<StoreId, u64> {
+        let applied = std::mem::take(&mut *self.resolved_ts().applied.lock());
+        self.resolved_ts().subscribed.lock().begin_round(applied, self.raft().peers_version())
+    }
+
+    /// Returns whether all witnesses still have the given `peers_version`.
+    async fn check_witnesses(&self, witnesses: BTreeMap<StoreId, u64>) -> bool {
+        let check = |(store_id, version): (StoreId, u64)| async move {
+            let response = self.send_check_leader(store_id, Vec::new(), WITNESS_TIMEOUT).await;
+            response.is_some_and(|response| response.peers_version == version)
+        };
+        let checks: Vec<_> = witnesses.into_iter().map(check).collect();
+        !join_all(checks).await.contains(&false)
+    }
+
+    /// Advances the quiet regions to `ts`, and adds those of the confirmed regions that have been idle for long enough.
+    fn end_quiet_round(
+        &self,
+        ts: Timestamp,
+        is_witnessed: bool,
+        confirmed: &[Candidate],
+        acks: &Acknowledgements,
+    ) {
+        let (raft, mut subscribed) = (self.raft(), self.resolved_ts().subscribed.lock());
+        subscribed.end_round(ts, is_witnessed);
+        for candidate in confirmed.iter().filter(|candidate| candidate.is_idle) {
+            let (region, applied_index) = (&candidate.state.region, candidate.state.applied_index);
+            let state =
+                IdleState { term: candidate.state.term, version: epoch_version(region), applied_index };
+            // A lease is not enough, because it expires. It does so soon after the last read or write.
+            if subscribed.count_idle_round(region.id(), state)
+                && candidate.has_quorum(raft.store_id(), acks.of(candidate))
+                && raft.watch_applied(region.id(), applied_index, &self.resolved_ts().applied)
+            {
+                let witnesses =
+                    acks.of(candidate).iter().map(|store_id| (*store_id, acks.versions[store_id]));
+                subscribed.make_quiet(region.id(), witnesses);
+            }
+        }
+    }
+
     /// Returns the locally led regions with their bounds, and those whose trackers must read locks from the engine.
     #[allow(clippy::type_complexity)]
     fn resolve_candidates(
@@ -277,8 +376,8 @@ impl Scheduler {
         let regions = if covers_all {
             self.raft().regions()
         } else {
-            let subscribed: Vec<RegionId> = self.resolved_ts().subscribed.lock().keys().copied().collect();
-            let states = subscribed.into_iter().filter_map(|region_id| self.raft().peer_status(region_id));
+            let active = self.resolved_ts().subscribed.lock().active();
+            let states = active.into_iter().filter_map(|region_id| self.raft().peer_status(region_id));
             states.map(|state| (state.region, state.is_leader)).collect()
         };
         for (region, is_leader) in regions {
@@ -315,7 +414,8 @@ impl Scheduler {
             if let Some(smallest) = tracker.min_bound() {
                 // A commit may have removed a lock since the status was read.
                 state.applied_index = state.applied_index.max(tracker.applied_index());
-                candidates.push(Candidate { state, resolved: upper_bound.min(smallest) });
+                let is_idle = smallest == Timestamp::MAX;
+                candidates.push(Candidate { state, resolved: upper_bound.min(smallest), is_idle });
             }
         }
         if covers_all {
@@ -348,9 +448,9 @@ impl Scheduler {
             let leaders =
                 states.filter(|state| state.is_leader && !state.merging && state.applied_term == state.term);
             let unlocked = leaders.filter(|state| this.is_unlocked(state, max_ts) == Some(true));
-            unlocked.map(|state| Candidate { state, resolved: max_ts }).collect()
+            unlocked.map(|state| Candidate { state, resolved: max_ts, is_idle: false }).collect()
         };
-        let confirmed = self.confirm_leadership(run_blocking(CommandPri::Normal, find).await?).await;
+        let (confirmed, _) = self.confirm_leadership(run_blocking(CommandPri::Normal, find).await?).await;
         let bounds = |Candidate { state, .. }| KeyRange {
             start_key: state.region.start_key.clone(),
             end_key: state.region.end_key.clone(),
@@ -370,8 +470,9 @@ impl Scheduler {
         Some(in_memory.is_empty() && stored.is_empty() && memory.is_current())
     }
 
-    /// Returns the candidates whose leadership was confirmed at some point during this call.
-    async fn confirm_leadership(&self, candidates: Vec<Candidate>) -> Vec<Candidate> {
+    /// Returns the candidates whose leadership was confirmed at some point during this call, and the acknowledgements of
+    /// those without a lease.
+    async fn confirm_leadership(&self, candidates: Vec<Candidate>) -> (Vec<Candidate>, Acknowledgements) {
         let store_id = self.raft().store_id();
         let is_still_leader = |candidate: &Candidate, require_lease: bool| {
             let status = self.raft().peer_status(candidate.state.region.id());
@@ -384,22 +485,15 @@ impl Scheduler {
         };
         let (mut confirmed, without_lease): (Vec<_>, Vec<_>) =
             candidates.into_iter().partition(|candidate| is_still_leader(candidate, true));
-        let agreed = self.broadcast_check_leader(&without_lease, false).await;
-        let no_stores = Vec::new();
+        let acks = self.broadcast_check_leader(&without_lease, false).await;
         confirmed.extend(without_lease.into_iter().filter(|candidate| {
-            let agreed = agreed.get(&candidate.state.region.id()).unwrap_or(&no_stores);
-            candidate.has_quorum(store_id, agreed) && is_still_leader(candidate, false)
+            candidate.has_quorum(store_id, acks.of(candidate)) && is_still_leader(candidate, false)
         }));
-        confirmed
+        (confirmed, acks)
     }
 
-    /// Sends `CheckLeader` to the stores of all followers. Returns, for each region, the stores that
-    /// acknowledge the leader.
-    async fn broadcast_check_leader(
-        &self,
-        candidates: &[Candidate],
-        with_state: bool,
-    ) -> HashMap<RegionId, Vec<StoreId>> {
+    /// Sends `CheckLeader` to the stores of all followers.
+    async fn broadcast_check_leader(&self, candidates: &[Candidate], with_state: bool) -> Acknowledgements {
         let local_store_id = self.raft().store_id();
         let mut by_store: BTreeMap<StoreId, Vec<LeaderInfo>> = BTreeMap::new();
         for candidate in candidates {
@@ -407,36 +501,45 @@ impl Scheduler {
                 by_store.entry(peer.store_id()).or_default().push(candidate.info(local_store_id, with_state));
             }
         }
-        let Some(store_rpc) = self.store_rpc() else { return HashMap::new() };
         let send = |(store_id, regions)| async move {
-            let request = CheckLeaderRequest { regions, ts: 0 };
-            let response =
-                tokio::time::timeout(CALL_TIMEOUT, store_rpc.check_leader(store_id, request)).await;
-            (store_id, response.ok().and_then(std::result::Result::ok).unwrap_or_default())
+            (store_id, self.send_check_leader(store_id, regions, CALL_TIMEOUT).await.unwrap_or_default())
         };
-        let mut agreed: HashMap<RegionId, Vec<StoreId>> = HashMap::new();
+        let mut acks = Acknowledgements::default();
         let mut responses: FuturesUnordered<_> = by_store.into_iter().map(send).collect();
         while let Some((store_id, response)) = responses.next().await {
+            acks.versions.insert(store_id, response.peers_version);
             for region_id in response.regions {
-                agreed.entry(RegionId(region_id)).or_default().push(store_id);
+                acks.stores.entry(RegionId(region_id)).or_default().push(store_id);
             }
-            let is_confirmed = |candidate: &Candidate| {
-                let stores = agreed.get(&candidate.state.region.id());
-                candidate.has_quorum(local_store_id, stores.map_or(&[][..], Vec::as_slice))
-            };
+            let is_confirmed =
+                |candidate: &Candidate| candidate.has_quorum(local_store_id, acks.of(candidate));
             // Change feeds do not wait for an unresponsive minority.
             if !with_state && self.resolved_ts().has_subscribers() && candidates.iter().all(is_confirmed) {
                 break;
             }
         }
-        agreed
+        acks
+    }
+
+    /// Sends `CheckLeader` to one store. Returns `None` if it fails.
+    async fn send_check_leader(
+        &self,
+        store_id: StoreId,
+        regions: Vec<LeaderInfo>,
+        timeout: Duration,
+    ) -> Option<CheckLeaderResponse> {
+        let call = self.store_rpc()?.check_leader(store_id, CheckLeaderRequest { regions, ts: 0 });
+        tokio::time::timeout(timeout, call).await.ok()?.ok()
     }
 
     /// Records the read states that leaders send, and returns the regions whose leader this store
     /// acknowledges.
     #[must_use]
     pub fn check_leader(&self, req: &CheckLeaderRequest) -> CheckLeaderResponse {
-        let mut response = CheckLeaderResponse { ts: req.ts, ..CheckLeaderResponse::default() };
+        // Read first, so that any later change of the peers below changes it.
+        let peers_version = self.raft().peers_version();
+        let mut response =
+            CheckLeaderResponse { ts: req.ts, peers_version, ..CheckLeaderResponse::default() };
         for info in &req.regions {
             let Some(state) = self.raft().peer_status(info.region_id()) else { continue };
             // After a split that the leader has not applied yet, the new region may have a leader of its own.
@@ -563,7 +666,7 @@ mod tests {
                 merging: false,
                 hibernating: false,
             };
-            Candidate { state, resolved: Timestamp(1) }
+            Candidate { state, resolved: Timestamp(1), is_idle: false }
         };
         use PeerRole::{DemotingVoter, IncomingVoter, Learner, Voter};
         assert!(candidate(&[Voter]).has_quorum(StoreId(1), &[]));
