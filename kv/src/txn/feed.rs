@@ -374,14 +374,29 @@ impl Feed {
     fn stalled_lock(&self, subscription: &mut Subscription) -> Result<Option<LockInfo>> {
         let owners = self.scheduler.resolved_ts().lock_owners(subscription.ctx.region_id(), LOCK_OWNERS_MAX);
         let (known, now) = (std::mem::take(&mut subscription.lock_owners), Instant::now());
-        let mut stalled = None;
-        for (start_ts, key) in owners {
+        let mut stalled: Option<LockInfo> = None;
+        for (start_ts, keys) in owners {
             let seen_at = known.get(&start_ts).copied().unwrap_or(now);
             subscription.lock_owners.insert(start_ts, seen_at);
             if stalled.is_some() || now.saturating_duration_since(seen_at) < LOCK_REPORT_DELAY {
                 continue;
             }
-            let snapshot = self.snapshot(subscription)?;
+            stalled = self.find_lock(&self.snapshot(subscription)?, start_ts, keys)?;
+            if stalled.as_ref().is_some_and(|lock| lock.txn_size >= LARGE_TXN_SIZE_MIN) {
+                subscription.lock_owners.insert(start_ts, now + LARGE_REPORT_DELAY);
+            }
+        }
+        Ok(stalled)
+    }
+
+    /// Returns the first lock that a transaction has on these encoded keys, and that the client may see.
+    fn find_lock(
+        &self,
+        snapshot: &RegionSnapshot,
+        start_ts: Timestamp,
+        keys: Vec<Vec<u8>>,
+    ) -> Result<Option<LockInfo>> {
+        for key in keys {
             if snapshot.contains(&key)
                 && let Some(stored) = snapshot.get(Cf::Lock, &key)?
                 && let Ok(Some(lock)) = Lock::parse_exclusive(&stored)
@@ -390,13 +405,10 @@ impl Feed {
                 && self.is_visible(&key)
                 && self.is_visible(&lock.primary)
             {
-                if lock.txn_size >= LARGE_TXN_SIZE_MIN {
-                    subscription.lock_owners.insert(start_ts, now + LARGE_REPORT_DELAY);
-                }
-                stalled = Some(lock.to_info(key.into()));
+                return Ok(Some(lock.to_info(key.into())));
             }
         }
-        Ok(stalled)
+        Ok(None)
     }
 
     fn is_visible(&self, key: &[u8]) -> bool {

@@ -340,7 +340,7 @@ async fn large_transaction_holds_back_no_other_and_arrives_whole() {
     model.nodes.split("m").await;
     let mut feed = model.feed(model.client.timestamp().await.unwrap());
     let keys = |prefix: &str| -> Vec<String> { (0..300).map(|i| format!("{prefix}{i:03}")).collect() };
-    for (commits, split_key) in [(false, "n100"), (true, "b200")] {
+    for (commits, split_key) in [(true, "n100"), (false, "b200")] {
         let start_ts = model.client.timestamp().await.unwrap();
         // Each part lies in one region.
         let parts = [keys("b"), keys("n")[..100].to_vec(), keys("n")[100..].to_vec()];

@@ -159,6 +159,23 @@ impl Locks {
         }
     }
 
+    fn owners(&self, limit: usize) -> Vec<(Timestamp, Vec<Vec<u8>>)> {
+        let mut last_listed: BTreeMap<Timestamp, &[u8]> = BTreeMap::new();
+        for (key, start_ts) in &self.keys {
+            let last = last_listed.entry(*start_ts).or_default();
+            *last = std::cmp::max(*last, &key[..]);
+        }
+        let mut txns: Vec<_> = self.txns.iter().map(|(start_ts, txn)| (txn.bound, *start_ts)).collect();
+        txns.sort_unstable();
+        let owner = |(_, start_ts): (Timestamp, Timestamp)| {
+            let range = self.ranges.get(&start_ts);
+            let mut keys = range.map_or_else(Vec::new, |range| vec![range.last.clone(), range.first.clone()]);
+            keys.extend(last_listed.get(&start_ts).map(|key| key.to_vec()));
+            (start_ts, keys)
+        };
+        txns.into_iter().take(limit).map(owner).collect()
+    }
+
     /// Returns the ranges to probe. The snapshot must be taken afterwards.
     fn begin_probes(&mut self) -> Vec<(Timestamp, LockRange)> {
         let mut probes = Vec::new();
@@ -280,23 +297,10 @@ impl LockTracker {
         self.applied_index.load(Ordering::SeqCst)
     }
 
-    /// Returns the start timestamps of the `limit` transactions with the smallest bounds, each with an encoded key that it
-    /// has locked, or had until recently.
-    pub fn owners(&self, limit: usize) -> Vec<(Timestamp, Vec<u8>)> {
-        let owners = self.with_locks(|locks| {
-            let mut first_keys: BTreeMap<Timestamp, &[u8]> = BTreeMap::new();
-            let listed = locks.keys.iter().map(|(key, start_ts)| (start_ts, &key[..]));
-            for (start_ts, key) in
-                listed.chain(locks.ranges.iter().map(|(ts, range)| (ts, range.first.as_slice())))
-            {
-                let first = first_keys.entry(*start_ts).or_insert(key);
-                *first = key.min(*first);
-            }
-            let mut owners: Vec<_> = first_keys.into_iter().collect();
-            owners.sort_by_key(|(start_ts, _)| locks.txns[start_ts].bound);
-            owners.into_iter().take(limit).map(|(start_ts, key)| (start_ts, key.to_vec())).collect::<Vec<_>>()
-        });
-        owners.unwrap_or_default()
+    /// Returns the start timestamps of the `limit` transactions with the smallest bounds, each with encoded keys that it has
+    /// locked or once had. The last keys are preferred, because locks are resolved in key order.
+    pub fn owners(&self, limit: usize) -> Vec<(Timestamp, Vec<Vec<u8>>)> {
+        self.with_locks(|locks| locks.owners(limit)).unwrap_or_default()
     }
 
     /// Forgets the locks in a destroyed range.
@@ -420,7 +424,9 @@ mod tests {
                     (Some(oldest), false),
                     "step {step}"
                 );
-                assert!(tracker.owners(9).iter().all(|(start_ts, key)| model[&key[1]] == *start_ts));
+                for (start_ts, keys) in tracker.owners(9) {
+                    assert!(keys.iter().any(|key| model.get(&key[1]) == Some(&start_ts)), "step {step}");
+                }
                 let is_bounded = |locks: &mut Locks| locks.keys.len() <= KEYS_PER_TXN_MAX * locks.txns.len();
                 assert_eq!(tracker.with_locks(is_bounded), Some(true));
             }
@@ -433,7 +439,10 @@ mod tests {
         put(&tracker, &["a", "b"], 10, 10);
         put(&tracker, &["c"], 20, 20);
         put(&tracker, &["a"], 10, 50);
-        assert_eq!(tracker.owners(9), [(Timestamp(20), b"c".to_vec()), (Timestamp(10), b"a".to_vec())]);
+        assert_eq!(
+            tracker.owners(9),
+            [(Timestamp(20), vec![b"c".to_vec()]), (Timestamp(10), vec![b"b".to_vec()])]
+        );
         remove(&tracker, &["a", "c"]);
         assert_eq!(tracker.min_bound(), Some(Timestamp(50)));
         tracker.remove_range(b"b", b"c");

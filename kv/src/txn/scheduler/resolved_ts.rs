@@ -150,9 +150,13 @@ impl ResolvedTs {
         self.round_ends.subscribe()
     }
 
-    /// Returns the start timestamps of the `limit` transactions that hold back a region the most, each with the encoded
-    /// key of one of its locks, which may just have been removed.
-    pub(in crate::txn) fn lock_owners(&self, region_id: RegionId, limit: usize) -> Vec<(Timestamp, Vec<u8>)> {
+    /// Returns the start timestamps of the `limit` transactions that hold back a region the most, each with encoded
+    /// keys at which to look for one of its locks.
+    pub(in crate::txn) fn lock_owners(
+        &self,
+        region_id: RegionId,
+        limit: usize,
+    ) -> Vec<(Timestamp, Vec<Vec<u8>>)> {
         let tracker = self.trackers.lock().get(&region_id).cloned();
         tracker.map(|tracker| tracker.owners(limit)).unwrap_or_default()
     }
