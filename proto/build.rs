@@ -22,7 +22,8 @@ const PACKAGES: [&str; 17] = [
 
 /// Fields that are boxed: large and rarely set ones, to keep read responses small, and the stream command
 /// enums, which would otherwise be as large as their largest variant on every move.
-const BOXED: [&str; 5] = [
+const BOXED: [&str; 6] = [
+    "kvrpcpb.Context.resource_control_context",
     "kvrpcpb.KvPair.error",
     "kvrpcpb.GetResponse.error",
     "kvrpcpb.GetResponse.exec_details_v2",

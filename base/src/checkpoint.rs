@@ -5,19 +5,16 @@
 //! - Inside [`interruptible`], the computation stops if its statement has been killed, or if its expressions and
 //!   schemas exceed the memory quota. It stops by unwinding, like a cancelled query in rust-analyzer, so optimizer
 //!   rules and comparisons remain infallible functions. Do not leave shared state half-updated at a checkpoint.
-//! - Inside [`preemptible`], a task that has computed for too long hands its runtime worker over to another
-//!   thread, so that other connections keep running.
+//! - Inside [`cpu::scheduled`], a task that has computed for too long hands its runtime worker over to another
+//!   thread, so that other connections keep running. Inside [`cpu::paced`], it waits for its turn.
 
 use std::cell::{Cell, RefCell};
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::{Duration, Instant};
 
-use tokio::runtime::{Handle, RuntimeFlavor};
-
-use crate::Error;
 use crate::memory::{MemoryTracker, Reservation};
+use crate::{Error, cpu};
 
 /// Stack size of the threads that run statements. It fits the deepest syntax tree, expression and plan that the
 /// limits allow. Only the pages that are used consume memory.
@@ -26,15 +23,11 @@ pub const THREAD_STACK_BYTES: usize = 128 << 20;
 pub const STEP_BYTES: usize = 32;
 /// Number of steps between checks.
 const CHECK_INTERVAL_STEPS: usize = 8192;
-/// Number of steps from which work without a further checkpoint may exceed [`WORKER_TIME_MAX`], so that the worker is
+/// Number of steps from which work without a further checkpoint may hold up other tasks, so that the worker is
 /// handed over before it starts.
 const LONG_WORK_STEPS: usize = (8 << 20) / STEP_BYTES;
 /// Memory that a computation may hold without charging it, so that only huge statements depend on the quota.
 const UNCHARGED_BYTES_MAX: usize = 4 << 20;
-/// Time that a task may compute on a runtime worker without yielding.
-const WORKER_TIME_MAX: Duration = Duration::from_millis(50);
-/// Time for another thread to take over a worker. If none does, the next period tries again.
-const HANDOVER_TIME: Duration = Duration::from_millis(1);
 
 /// The statement that an [`interruptible`] computation belongs to.
 struct Scope {
@@ -44,22 +37,12 @@ struct Scope {
     working_bytes: usize,
 }
 
-/// The state of the [`preemptible`] task that a thread is polling.
-#[derive(Clone, Copy)]
-enum Task {
-    None,
-    /// The poll has not reached a check. Short polls never read the clock.
-    Started,
-    BusySince(Instant),
-}
-
 thread_local! {
     static STEPS_LEFT: Cell<usize> = const { Cell::new(CHECK_INTERVAL_STEPS) };
     /// The sum of the [`Charge`]s that the current computation holds.
     static HELD_BYTES: Cell<usize> = const { Cell::new(0) };
     /// The memory that [`allocate`] has reported for the current function call.
     static CALL_BYTES: Cell<usize> = const { Cell::new(0) };
-    static TASK: Cell<Task> = const { Cell::new(Task::None) };
     static SCOPE: RefCell<Option<Scope>> = const { RefCell::new(None) };
 }
 
@@ -75,15 +58,7 @@ pub fn checkpoint(steps: usize) {
 #[cold]
 fn check(steps: usize) {
     STEPS_LEFT.set(CHECK_INTERVAL_STEPS);
-    match TASK.get() {
-        Task::None => {}
-        Task::Started if steps < LONG_WORK_STEPS => TASK.set(Task::BusySince(Instant::now())),
-        Task::BusySince(start) if steps < LONG_WORK_STEPS && start.elapsed() < WORKER_TIME_MAX => {}
-        Task::Started | Task::BusySince(_) => {
-            hand_over_worker();
-            TASK.set(Task::Started);
-        }
-    }
+    cpu::at_checkpoint(steps >= LONG_WORK_STEPS);
     let checked = SCOPE.with_borrow_mut(|scope| match scope {
         None => Ok(()),
         Some(scope) if scope.killed.load(Ordering::Relaxed) => Err(Error::Interrupted),
@@ -120,13 +95,6 @@ pub fn end_call() {
     CALL_BYTES.set(0);
 }
 
-/// Lets another thread run the other tasks of this worker. The current task stays on this thread until it yields.
-fn hand_over_worker() {
-    if Handle::try_current().is_ok_and(|runtime| runtime.runtime_flavor() == RuntimeFlavor::MultiThread) {
-        tokio::task::block_in_place(|| std::thread::sleep(HANDOVER_TIME));
-    }
-}
-
 /// Stops the enclosing [`interruptible`] computation with `error`. Does nothing outside of one.
 pub fn interrupt(error: Error) {
     if SCOPE.with_borrow(Option::is_some) && !std::thread::panicking() {
@@ -156,23 +124,6 @@ pub fn interruptible<T, E: From<Error>>(
         Ok(error) => Err(E::from(*error)),
         Err(panic) => resume_unwind(panic),
     })
-}
-
-/// Runs a task so that its checkpoints keep it from occupying a runtime worker.
-pub async fn preemptible<F: Future + Unpin>(mut task: F) -> F::Output {
-    /// Ends the poll, even if it panics.
-    struct PollGuard;
-    impl Drop for PollGuard {
-        fn drop(&mut self) {
-            TASK.set(Task::None);
-        }
-    }
-    std::future::poll_fn(|cx| {
-        TASK.set(Task::Started);
-        let _guard = PollGuard;
-        std::pin::Pin::new(&mut task).poll(cx)
-    })
-    .await
 }
 
 /// Charges the memory of the value that contains it, and of its clones, to the current [`interruptible`]
@@ -206,6 +157,8 @@ impl Drop for Charge {
 
 #[cfg(test)]
 mod tests {
+    use std::time::{Duration, Instant};
+
     use super::*;
 
     #[test]
@@ -218,6 +171,7 @@ mod tests {
             }
             other.is_finished()
         };
-        assert!(runtime.block_on(runtime.spawn(preemptible(Box::pin(computation)))).unwrap());
+        let task = cpu::scheduled(cpu::Task::new(), Box::pin(computation));
+        assert!(runtime.block_on(runtime.spawn(task)).unwrap());
     }
 }

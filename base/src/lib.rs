@@ -1,9 +1,10 @@
-//! Resource control for all servers and tools: memory quotas, spill files, cancellation, thread priorities,
+//! Resource control for all servers and tools: memory quotas, spill files, cancellation, CPU scheduling,
 //! supervision and process exit, the units in which limits are configured, and the time.
 
 pub mod background;
 pub mod checkpoint;
 pub mod clock;
+pub mod cpu;
 pub mod exit;
 pub mod faults;
 pub mod memory;

@@ -7,7 +7,7 @@ use std::time::Duration;
 use axum::routing::{get, post};
 use axum::{Json, Router};
 use futures::future::join_all;
-use rutile_base::clock;
+use rutile_base::{clock, cpu};
 use rutile_proto::release::Release;
 use serde::{Deserialize, Serialize};
 
@@ -80,6 +80,16 @@ impl Vitals {
                 ("rutile_clock_offset_seconds", "How far the system clock is ahead of the cluster time");
             text +=
                 &format!("# HELP {name} {help}\n# TYPE {name} gauge\n{name} {}\n", offset_us as f64 / 1e6);
+        }
+        let usage = cpu::usage();
+        for (name, kind, help, value) in [
+            ("short_cores", "gauge", "Cores used by short statements and requests", usage.short_cores),
+            ("long_allowed_cores", "gauge", "Cores that long work may use beside them", usage.allowed_cores),
+            ("long_seconds_total", "counter", "CPU time of long work", usage.long_cpu.as_secs_f64()),
+            ("long_waiting", "gauge", "Long work that waits for a turn", usage.waiting as f64),
+        ] {
+            let name = format!("rutile_cpu_{name}");
+            text += &format!("# HELP {name} {help}\n# TYPE {name} {kind}\n{name} {value}\n");
         }
         text
     }

@@ -7,7 +7,7 @@ use std::process::ExitCode;
 use clap::Parser;
 use rutile::cli::Cli;
 use rutile::{error, memory, runtime};
-use rutile_base::{exit, supervisor};
+use rutile_base::{cpu, exit, supervisor};
 
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
@@ -32,6 +32,7 @@ fn main() -> ExitCode {
     };
     memory::spawn_thread();
     supervisor::install();
+    cpu::install();
     let result = rutile::run(cli, &runtime);
     supervisor::uninstall();
     // Do not wait for remaining tasks, such as a client's query.

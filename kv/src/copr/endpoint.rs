@@ -3,9 +3,10 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
 
 use bytes::Bytes;
-use rutile_base::{MemoryBudget, MemoryTracker};
+use rutile_base::{MemoryBudget, MemoryTracker, cpu};
 use rutile_expr::EvalContext;
 use rutile_expr::store_plan::{StoreStep, wire};
 use rutile_proto::ids::Timestamp;
@@ -21,12 +22,16 @@ use crate::mvcc::ReadOptions;
 use crate::raftstore::RegionSnapshot;
 use crate::raftstore::region_error::key_not_in_region;
 use crate::txn::read::replica::ReadScope;
+use crate::txn::scheduler::blocking::{account, long_group};
 use crate::txn::{self, Scheduler};
 
 /// Unfiltered pages of up to this many rows run on the calling thread, because waking a worker would cost more.
 const INLINE_ROWS_MAX: u64 = 64;
 /// Backoff suggested to callers when the store is busy.
 const BUSY_BACKOFF_MS: u64 = 20;
+/// Time limit for a page while the CPU is contended: of long work, and of a statement that may yet turn out to be long.
+const LONG_PAGE_TIME: Duration = Duration::from_millis(10);
+const SHORT_PAGE_TIME: Duration = Duration::from_millis(50);
 
 /// Handles coprocessor requests that carry plans (kind `wire::REQUEST_KIND`).
 pub struct Endpoint {
@@ -92,6 +97,16 @@ impl Endpoint {
         let ctx = request.context.clone().unwrap_or_default();
         let (plan, eval, memory_max_bytes) = wire::decode_plan(&request.data)?;
         let ranges = ranges(&request, plan.desc)?;
+        let is_filtered = plan.steps.iter().any(|step| matches!(step, StoreStep::Filter(_)));
+        let is_inline = (1..=INLINE_ROWS_MAX).contains(&request.paging_size) && !is_filtered;
+        let group = long_group(&ctx).filter(|_| !is_inline);
+        let turn = match &group {
+            Some(group) => cpu::turn(group).await,
+            None => None,
+        };
+        if group.is_some() && turn.is_none() {
+            return Ok(coprocessor::Response { deferred: true, ..coprocessor::Response::default() });
+        }
         let options = ReadOptions::from_context(&ctx, Timestamp(request.start_ts));
         let (lowest, highest) = bounds(&ranges);
         let scope = ReadScope::Range(&lowest, &highest);
@@ -132,19 +147,24 @@ impl Endpoint {
             fill_cache: ctx.priority() != CommandPri::Low,
             cache: Arc::clone(&self.cache),
         };
-        let is_filtered = plan.steps.iter().any(|step| matches!(step, StoreStep::Filter(_)));
         let task = PageTask {
             plan,
             ctx: eval,
             input,
             rows_max: request.paging_size,
             parts: if desc { 1 } else { self.threads.min(request.parts_max as usize) },
+            contended_time: match ctx.priority() {
+                CommandPri::High => Duration::MAX,
+                _ if group.is_some() => LONG_PAGE_TIME,
+                _ => SHORT_PAGE_TIME,
+            },
             cancelled: Arc::clone(&cancel.0),
         };
-        let page = if (1..=INLINE_ROWS_MAX).contains(&request.paging_size) && !is_filtered {
-            run_catching_panics(task)?
+        // An inline page counts as part of its caller's work.
+        let (page, used) = if is_inline {
+            (run_catching_panics(task)?, Duration::ZERO)
         } else {
-            self.run_in_pool(ctx.priority(), task).await?
+            self.run_in_pool(ctx.priority(), task, group, turn).await?
         };
         drop(cancel);
         let stopped_at = page.progress.stopped_at;
@@ -154,16 +174,27 @@ impl Endpoint {
             data: page.data,
             can_be_cached: version > 0 && cacheable,
             cuts: page.split_keys,
+            cpu_ns: used.as_nanos() as u64,
             cache_last_version: version,
             range: stopped_at.map(|key| covered_range(covered, key, desc)),
             ..coprocessor::Response::default()
         })
     }
 
-    async fn run_in_pool(&self, priority: CommandPri, task: PageTask) -> Result<page::PageResult, Error> {
+    /// Runs a page, and returns it with its CPU time. Long work passes its group and its turn.
+    async fn run_in_pool(
+        &self,
+        priority: CommandPri,
+        task: PageTask,
+        group: Option<Arc<cpu::Group>>,
+        turn: Option<cpu::Turn>,
+    ) -> Result<(page::PageResult, Duration), Error> {
         let (sender, receiver) = oneshot::channel();
         let job = move || {
-            let _ = sender.send(run_catching_panics(task));
+            let (page, used) = cpu::measure(|| run_catching_panics(task));
+            account(group.as_ref(), used);
+            drop(turn);
+            let _ = sender.send(page.map(|page| (page, used)));
         };
         self.pool.run(priority, job).map_err(|QueueFull| busy("too many plans are waiting"))?;
         receiver.await.unwrap_or_else(|_| Err(busy("the store is stopping")))

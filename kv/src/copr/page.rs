@@ -42,6 +42,8 @@ pub struct PageTask {
     pub rows_max: u64,
     /// Number of threads that may share the rest of the scan after this page.
     pub parts: usize,
+    /// See [`PageBounds::contended_time`].
+    pub contended_time: Duration,
     /// Set when the caller has stopped waiting.
     pub cancelled: Arc<AtomicBool>,
 }
@@ -64,7 +66,7 @@ pub struct PageResult {
 /// Evaluation errors are returned inside the page.
 pub fn run(task: PageTask) -> Result<PageResult, Error> {
     let started = Instant::now();
-    let PageTask { plan, ctx, mut input, rows_max, parts, cancelled } = task;
+    let PageTask { plan, ctx, mut input, rows_max, parts, contended_time, cancelled } = task;
     let (filter, steps) = split_filter(plan.steps);
     input.filter = filter;
     input.projection = steps
@@ -78,6 +80,7 @@ pub fn run(task: PageTask) -> Result<PageResult, Error> {
         bytes: if is_blocking { usize::MAX } else { PAGE_BYTES_MAX },
         keys: if parts > 1 { SPLIT_AFTER_KEYS } else { u64::MAX },
         time: if is_blocking { COLLECT_TIME_MAX } else { ROWS_TIME_MAX },
+        contended_time,
     };
     let schema = input.spec.arrow();
     let source = BatchSource::new(input, bounds);

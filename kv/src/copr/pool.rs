@@ -1,14 +1,14 @@
 //! The coprocessor thread pool, which prevents large scans from blocking the threads that serve point gets.
 //!
-//! Low-priority jobs have separate threads that yield to all others. Each job runs one time-limited page, so
-//! queued jobs run between the pages of a large scan.
+//! Each job runs one time-limited page, so queued jobs run between the pages of a large scan. Long work has had its turn
+//! from the CPU scheduler before it is queued.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
 use std::thread::JoinHandle;
 
 use parking_lot::{Condvar, Mutex};
-use rutile_base::{background, faults, supervisor};
+use rutile_base::{faults, supervisor};
 use rutile_proto::kvrpcpb::CommandPri;
 
 /// Maximum number of queued jobs. Beyond it, callers get a busy error.
@@ -22,7 +22,7 @@ type Job = Box<dyn FnOnce() + Send>;
 
 #[derive(Default)]
 struct Queues {
-    /// The high-priority queue, then the normal-priority queue.
+    /// The high-priority queue, then the queue of all other jobs.
     waiting: [VecDeque<Job>; 2],
     dequeues: u64,
     stopped: bool,
@@ -61,11 +61,9 @@ impl Shared {
     }
 }
 
-/// A fixed number of foreground threads, and as many background threads for low-priority jobs. Dropping the
-/// pool stops them after their current jobs.
+/// A fixed number of threads. Dropping the pool stops them after their current jobs.
 pub struct Pool {
-    foreground: Arc<Shared>,
-    background: Arc<Shared>,
+    shared: Arc<Shared>,
     threads: Vec<JoinHandle<()>>,
 }
 
@@ -74,29 +72,20 @@ pub struct Pool {
 pub struct QueueFull;
 
 impl Pool {
-    /// Starts `threads` foreground threads and as many background threads.
+    /// Starts `threads` threads.
     ///
     /// # Errors
     ///
     /// Fails if a thread cannot be spawned.
     pub fn start(threads: usize) -> std::io::Result<Pool> {
-        let (foreground, background) = (Arc::<Shared>::default(), Arc::<Shared>::default());
-        let spawn = |name: String, shared: &Arc<Shared>, prepare: fn()| {
-            let shared = Arc::clone(shared);
-            let run = move || {
-                prepare();
-                supervisor::run("coprocessor", || run_worker(&shared));
-            };
-            std::thread::Builder::new().name(name).stack_size(STACK_BYTES).spawn(run)
+        let shared = Arc::<Shared>::default();
+        let spawn = |number: usize| {
+            let shared = Arc::clone(&shared);
+            let run = move || supervisor::run("coprocessor", || run_worker(&shared));
+            std::thread::Builder::new().name(format!("copr-{number}")).stack_size(STACK_BYTES).spawn(run)
         };
-        let spawned = (0..threads).flat_map(|number| {
-            [
-                spawn(format!("copr-{number}"), &foreground, || ()),
-                spawn(format!("copr-low-{number}"), &background, background::lower_priority),
-            ]
-        });
-        let threads = spawned.collect::<Result<_, _>>()?;
-        Ok(Pool { foreground, background, threads })
+        let threads = (0..threads).map(spawn).collect::<Result<_, _>>()?;
+        Ok(Pool { shared, threads })
     }
 
     /// Queues a job.
@@ -105,26 +94,14 @@ impl Pool {
     ///
     /// Fails if the queue is full.
     pub fn run(&self, priority: CommandPri, job: impl FnOnce() + Send + 'static) -> Result<(), QueueFull> {
-        match priority {
-            CommandPri::High => self.foreground.add(0, Box::new(job)),
-            CommandPri::Normal => self.foreground.add(1, Box::new(job)),
-            CommandPri::Low => {
-                let job = || {
-                    job();
-                    background::throttle();
-                };
-                self.background.add(0, Box::new(job))
-            }
-        }
+        self.shared.add(usize::from(priority != CommandPri::High), Box::new(job))
     }
 }
 
 impl Drop for Pool {
     fn drop(&mut self) {
-        for shared in [&self.foreground, &self.background] {
-            shared.queues.lock().stopped = true;
-            shared.ready.notify_all();
-        }
+        self.shared.queues.lock().stopped = true;
+        self.shared.ready.notify_all();
         let current_thread = std::thread::current().id();
         for thread in self.threads.drain(..) {
             // The pool may be dropped by one of its own jobs, and a thread cannot join itself.
@@ -175,10 +152,6 @@ mod tests {
             let done = done.clone();
             pool.run(priority, move || done.send(priority).unwrap()).unwrap();
         }
-        let (low, ran) = mpsc::sync_channel(1);
-        pool.run(CommandPri::Low, move || low.send(()).unwrap()).unwrap();
-        // The low-priority job runs although the foreground thread is blocked.
-        ran.recv().unwrap();
         release.send(()).unwrap();
         let order: Vec<_> = order.iter().take(2).collect();
         assert_eq!(order, [CommandPri::High, CommandPri::Normal]);

@@ -10,6 +10,7 @@ use arrow::array::{Array, ArrayRef, BinaryBuilder, UInt32Array};
 use arrow::compute::take_arrays;
 use arrow::record_batch::RecordBatch;
 use bytes::Bytes;
+use rutile_base::cpu;
 use rutile_expr::expr::dictionary;
 use rutile_expr::store_plan::scan::{PREFIX_LEN, ScanDecoder, ScanSpec};
 use rutile_expr::{EvalContext, Expr};
@@ -37,6 +38,8 @@ const CACHE_AFTER_ROWS: u64 = 4096;
 const CACHE_AFTER_BYTES: u64 = 4 << 20;
 /// A request with more ranges than this is treated as a lookup rather than a scan.
 const SCANNED_RANGES_MAX: usize = 4;
+/// Number of keys that a page scans before it ends for the sake of other work, so that it is worth its request.
+const CONTENDED_KEYS_MIN: u64 = 1024;
 
 /// A key range `[start, end)`, in request form.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -54,6 +57,8 @@ pub struct PageBounds {
     /// Maximum number of scanned keys.
     pub keys: u64,
     pub time: Duration,
+    /// A shorter time, which applies while long work has to wait for turns.
+    pub contended_time: Duration,
 }
 
 /// Parameters of a scan.
@@ -216,10 +221,12 @@ impl BatchSource {
     }
 
     fn page_is_full(&self) -> bool {
+        let yields = self.progress.scanned_keys >= CONTENDED_KEYS_MIN && cpu::is_contended();
+        let time = if yields { self.bounds.time.min(self.bounds.contended_time) } else { self.bounds.time };
         self.output_rows >= self.bounds.rows
             || self.output_bytes >= self.bounds.bytes
             || self.progress.scanned_keys >= self.bounds.keys
-            || (self.progress.scanned_keys > 0 && self.started.elapsed() >= self.bounds.time)
+            || (self.progress.scanned_keys > 0 && self.started.elapsed() >= time)
     }
 
     fn is_caching(&self) -> bool {

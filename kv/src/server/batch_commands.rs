@@ -7,7 +7,9 @@
 
 use std::future::poll_fn;
 use std::iter::Zip;
+use std::pin::Pin;
 use std::sync::Arc;
+use std::task::{Context, Poll};
 use std::time::Duration;
 use std::vec::IntoIter;
 
@@ -15,6 +17,7 @@ use futures::future::BoxFuture;
 use futures::{FutureExt, Stream};
 use parking_lot::Mutex;
 use prost::Message as _;
+use rutile_base::cpu;
 use rutile_proto::tikvpb::batch_commands_request::Request;
 use rutile_proto::tikvpb::batch_commands_request::request::Cmd as RequestCmd;
 use rutile_proto::tikvpb::batch_commands_response::Response;
@@ -27,6 +30,7 @@ use super::client_service::ClientService;
 use super::grpc::check_cluster;
 use super::service::Service;
 use crate::engine::blocking_reads::{self, BlockHook};
+use crate::txn::scheduler::blocking::{account, long_group};
 
 /// Maximum number of responses per message.
 const RESPONSES_PER_MESSAGE_MAX: usize = 128;
@@ -154,19 +158,36 @@ async fn finish(mut work: ResponseFuture, is_large: bool) -> Option<ResponseCmd>
     .await
 }
 
-type ResponseFuture = BoxFuture<'static, Option<ResponseCmd>>;
+/// The work of a request. It reports its CPU time to the scheduler, which never delays it.
+struct ResponseFuture {
+    work: BoxFuture<'static, Option<ResponseCmd>>,
+    /// The group of a request that is long work.
+    group: Option<Arc<cpu::Group>>,
+}
+
+impl Future for ResponseFuture {
+    type Output = Option<ResponseCmd>;
+
+    fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Self::Output> {
+        let (result, used) = cpu::measure(|| self.work.poll_unpin(cx));
+        account(self.group.as_ref(), used);
+        result
+    }
+}
 
 macro_rules! dispatch {
-    ($service:expr, $is_client:expr, $cmd:expr, { $($arm:ident => $method:ident,)* }) => {
+    ($service:expr, $is_client:expr, $cmd:expr, $group:ident, { $($arm:ident => $method:ident,)* }) => {
         match $cmd {
             $(Some(RequestCmd::$arm(request)) => {
                 check_cluster($service, request.context.as_ref())?;
+                $group = request.context.as_ref().and_then(long_group);
                 let service = $service.clone();
                 if $is_client {
-                    return Ok(Box::pin(async move {
+                    let work = Box::pin(async move {
                         let response = ClientService(&service).$method(*request).await;
                         Some(ResponseCmd::$arm(Box::new(response)))
-                    }));
+                    });
+                    return Ok(ResponseFuture { work, group: $group });
                 }
                 Box::pin(async move { Some(ResponseCmd::$arm(Box::new(service.$method(*request).await))) })
             })*
@@ -187,7 +208,8 @@ macro_rules! dispatch {
 }
 
 fn start(service: &Service, is_client: bool, cmd: Option<RequestCmd>) -> Result<ResponseFuture, Status> {
-    let work: ResponseFuture = dispatch!(service, is_client, cmd, {
+    let mut group = None;
+    let work: BoxFuture<'static, Option<ResponseCmd>> = dispatch!(service, is_client, cmd, group, {
         Get => kv_get,
         Scan => kv_scan,
         Prewrite => kv_prewrite,
@@ -218,5 +240,5 @@ fn start(service: &Service, is_client: bool, cmd: Option<RequestCmd>) -> Result<
         RawCoprocessor => raw_coprocessor,
         GetHealthFeedback => get_health_feedback,
     });
-    Ok(work)
+    Ok(ResponseFuture { work, group })
 }

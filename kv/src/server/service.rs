@@ -370,8 +370,8 @@ impl Service {
         })
     }
 
-    /// Writes committed pairs of a region to SST files on this store. Low-priority requests run in the
-    /// background pool. `batches` may block.
+    /// Writes committed pairs of a region to SST files on this store. Low-priority requests run on a
+    /// background thread. `batches` may block.
     pub async fn write_files(
         &self,
         priority: CommandPri,

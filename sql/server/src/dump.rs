@@ -95,6 +95,8 @@ impl Conn {
         let connection = Arc::clone(self.session.connection());
         let shutdown = self.shared.instance.drain.closing.clone();
         let cancel = connection.begin(if has_gtids { "Binlog Dump GTID" } else { "Binlog Dump" }, None);
+        // A dump is not a long statement, however much CPU time it uses.
+        connection.cpu.end_statement();
         let result = tokio::select! {
             biased;
             () = cancel.cancelled() => Err(ExchangeError::Sql(connection.replica.lock().interruption())),

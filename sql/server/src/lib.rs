@@ -30,8 +30,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use rutile_base::checkpoint::preemptible;
-use rutile_base::{MemoryTracker, supervisor};
+use rutile_base::{MemoryTracker, cpu, supervisor};
 use rutile_client::Client;
 use rutile_client::clock::ClusterClock;
 use tokio::net::TcpListener;
@@ -168,6 +167,7 @@ impl Server {
                     Arc::clone(&shared.instance).disconnect_former_lock_holders(),
                 ),
                 supervisor::spawn("memory-watch", Arc::clone(&shared.instance).watch_memory()),
+                supervisor::spawn("lock-waits", Arc::clone(&shared.instance).expedite_lock_holders()),
                 supervisor::spawn("cluster-version", poll_cluster_version(shared.instance.client.clone())),
                 tokio::spawn(Arc::clone(&shared.instance.rsa_key).preload()),
                 supervisor::spawn("gc-report", gc_report::report_health(Arc::clone(&shared.instance))),
@@ -293,11 +293,8 @@ async fn accept(shared: Arc<Shared>, listener: TcpListener, connections: TaskTra
     loop {
         match listener.accept().await {
             Ok((stream, peer)) => {
-                connections.spawn(preemptible(Box::pin(connection::serve(
-                    Arc::clone(&shared),
-                    stream,
-                    peer,
-                ))));
+                let connection = Box::pin(connection::serve(Arc::clone(&shared), stream, peer));
+                connections.spawn(cpu::scheduled(cpu::Task::new(), connection));
             }
             Err(error) => {
                 // Most likely out of file descriptors. Wait for some to be released.

@@ -7,9 +7,10 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use rutile_base::cpu;
 use rutile_proto::{codec, coprocessor};
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
@@ -58,7 +59,7 @@ pub struct CoprStats {
     /// Number of per-region tasks.
     pub regions: AtomicU64,
     pub requests: AtomicU64,
-    /// Number of RPCs retried because of region errors or locks.
+    /// Number of RPCs retried because of region errors or locks, or because the store deferred them.
     pub retries: AtomicU64,
     /// Total size of the responses, excluding cache hits.
     pub bytes: AtomicU64,
@@ -172,13 +173,13 @@ impl CoprStream {
             page_rows: self.request.first_page_rows,
             parts_max: if self.request.first_page_rows == 0 { self.request.concurrency / regions } else { 1 },
         };
-        self.tasks.spawn(async move {
+        self.tasks.spawn(cpu::inherit(async move {
             let last = match task.run(ranges, &pages).await {
                 Ok(()) => TaskMessage::End,
                 Err(error) => TaskMessage::Failed(error),
             };
             let _ = pages.send(last).await;
-        });
+        }));
     }
 }
 
@@ -208,13 +209,13 @@ impl CoprTask {
         for split_key in split_keys.into_iter().map(Some).chain([None]) {
             let (mut task, mut part) = (self.clone(), take_before(&mut ranges, split_key, false));
             let (sender, receiver) = mpsc::channel(PAGES_AHEAD);
-            running.spawn(async move {
+            running.spawn(cpu::inherit(async move {
                 let last = task
                     .read(&mut part, &sender)
                     .await
                     .map_or_else(TaskMessage::Failed, |_| TaskMessage::End);
                 let _ = sender.send(last).await;
-            });
+            }));
             parts.push(receiver);
         }
         for mut part in parts {
@@ -260,7 +261,7 @@ impl CoprTask {
         Ok(Vec::new())
     }
 
-    /// Sends one RPC. Returns `None` if it must be retried because of a region error or a lock.
+    /// Sends one RPC. Returns `None` if it must be retried because of a region error or a lock, or was deferred.
     async fn send_request(
         &self,
         region: &Arc<Region>,
@@ -293,6 +294,11 @@ impl CoprTask {
         let (cluster, from) = (&self.snapshot.core().cluster, self.snapshot.replica_mode());
         let sent = cluster.read(region, request, from, |c| self.snapshot.fill_context(c), backoff).await?;
         let SendOutcome::Response(response) = sent else { return Ok(None) };
+        // The store has done the waiting. A backoff would let a busy store fail the statement.
+        if response.deferred {
+            return Ok(None);
+        }
+        cpu::with_current(|task| task.add_store_time(Duration::from_nanos(response.cpu_ns)));
         if let Some(lock) = response.locked {
             self.snapshot.on_locks(vec![lock], backoff).await?;
             return Ok(None);

@@ -6,11 +6,13 @@ use std::sync::Arc;
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use parking_lot::Mutex;
+use rutile_base::cpu;
 use rutile_proto::codec;
 use rutile_proto::ids::Timestamp;
 use rutile_proto::key::txn_pd_key;
 use rutile_proto::kvrpcpb::{
     BatchGetRequest, CommandPri, Context, ExportRequest, ExportResponse, GetRequest, KeyError, LockInfo,
+    ResourceControlContext,
 };
 
 use crate::backoff::{Backoff, BackoffKind};
@@ -395,6 +397,8 @@ impl Snapshot {
         context.report_locks = self.reports_locks;
         if self.background {
             context.set_priority(CommandPri::Low);
+        } else {
+            cpu::with_current(|task| classify(task, context));
         }
         let locks = self.locks.lock();
         if !locks.ignored.is_empty() {
@@ -403,6 +407,20 @@ impl Snapshot {
         if locks.reads_through(self.read_through) && !locks.committed.is_empty() {
             context.committed_locks.clone_from(&locks.committed);
         }
+    }
+}
+
+/// Tells the store how to schedule a read of the task's statement.
+fn classify(task: &cpu::Task, context: &mut Context) {
+    if task.is_urgent() {
+        context.set_priority(CommandPri::High);
+    } else if task.is_long() {
+        let group = task.group();
+        context.resource_control_context = Some(Box::new(ResourceControlContext {
+            resource_group_name: group.name().to_owned(),
+            weight: group.weight(),
+            is_long: true,
+        }));
     }
 }
 

@@ -1,7 +1,10 @@
-//! Runs long scans off the async threads.
+//! Runs long scans off the async threads, and tells the CPU scheduler which requests are long work.
 
-use rutile_base::background;
-use rutile_proto::kvrpcpb::CommandPri;
+use std::sync::Arc;
+use std::time::Duration;
+
+use rutile_base::{background, cpu};
+use rutile_proto::kvrpcpb::{CommandPri, Context};
 
 use crate::txn::error::{Error, Result};
 
@@ -25,4 +28,50 @@ pub(crate) async fn run_blocking<T: Send + 'static>(
         _ => tokio::task::spawn_blocking(work).await.map_err(Into::into),
     };
     result.map_err(|e| Error::InvalidRequest(format!("scan stopped: {e}")))
+}
+
+/// Like [`run_blocking`], for the work of a request. That of a long statement first waits a limited time for a turn.
+///
+/// # Errors
+///
+/// Fails as [`run_blocking`] does.
+pub(crate) async fn run_for<T: Send + 'static>(
+    ctx: &Context,
+    work: impl FnOnce() -> T + Send + 'static,
+) -> Result<T> {
+    // A background thread takes its own turns.
+    let group = long_group(ctx).filter(|_| ctx.priority() != CommandPri::Low);
+    let turn = match &group {
+        Some(group) => cpu::turn(group).await,
+        None => None,
+    };
+    let measured = move || {
+        let (result, used) = cpu::measure(work);
+        if let Some(group) = &group {
+            cpu::charge(group, used);
+        }
+        drop(turn);
+        (result, used)
+    };
+    let (result, used) = run_blocking(ctx.priority(), measured).await?;
+    // The statement is the current task if it runs in this process.
+    cpu::with_current(|task| task.add_store_time(used));
+    Ok(result)
+}
+
+/// Returns the group of a request that is long work: background work, or part of a long statement.
+pub(crate) fn long_group(ctx: &Context) -> Option<Arc<cpu::Group>> {
+    if ctx.priority() == CommandPri::Low {
+        return Some(cpu::background_group());
+    }
+    let control = ctx.resource_control_context.as_ref().filter(|control| control.is_long)?;
+    Some(cpu::group(&control.resource_group_name, control.weight))
+}
+
+/// Reports CPU time that was used for a request with this [`long_group`].
+pub(crate) fn account(group: Option<&Arc<cpu::Group>>, used: Duration) {
+    match group {
+        Some(group) => cpu::charge(group, used),
+        None => cpu::record_short(used),
+    }
 }

@@ -197,6 +197,13 @@ impl LockOwner {
         self.holder.locks.lock().iter().any(|held| held.covers(request))
     }
 
+    /// Returns whether others may be waiting for the owner: it holds a strong lock, or one that a strong request waits for.
+    pub fn is_awaited(&self) -> bool {
+        let queue = self.manager.queue.read();
+        let locks = self.holder.locks.lock();
+        locks.iter().any(|held| held.request.mode.is_strong() || queue.table().is_contested(&held.request))
+    }
+
     /// Creates an empty set of locks.
     pub fn new_set(self: &Arc<Self>) -> LockSet {
         LockSet { owner: Arc::clone(self), id: self.next_set.fetch_add(1, Ordering::Relaxed) }

@@ -80,7 +80,7 @@ pub async fn read(
         let offered_before = reservoir.offered;
         while let Some(page) = scanner.next_page().await? {
             page.iter().for_each(|pair| reservoir.offer(pair));
-            tokio::task::yield_now().await;
+            rutile_base::cpu::yield_turn().await;
         }
         is_truncated |= limit == Some(reservoir.offered - offered_before);
     }

@@ -92,7 +92,7 @@ impl Search {
         for (position, probes) in self.probes.take().chunks(CONCURRENT_PARTITIONS_MAX).enumerate() {
             if position > 0 {
                 // A store in the same process answers short scans without suspending the task.
-                tokio::task::yield_now().await;
+                rutile_base::cpu::yield_turn().await;
             }
             let mut pages = select_all(probes.iter().map(|&probe| {
                 let scanner = view.scan(self.index.keys.entries(probe.partition), ScanOptions::default());

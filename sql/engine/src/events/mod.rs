@@ -12,7 +12,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::BoxFuture;
-use rutile_base::checkpoint::preemptible;
+use rutile_base::cpu;
 use rutile_catalog::meta::event_runs;
 use rutile_catalog::model::event::{EventInfo, EventStatus, Schedule};
 use rutile_catalog::model::program::ProgramDetail;
@@ -142,7 +142,7 @@ impl Timer {
         if let Some(due_s) = last_s.filter(|time_s| *time_s >= earliest_s) {
             if event_runs::claim(&self.instance.client, &self.key, &self.event, due_s).await? {
                 let run = execute(Arc::clone(&self.instance), self.database.clone(), Arc::clone(&self.event));
-                let run = self.connections.spawn(preemptible(Box::pin(run)));
+                let run = self.connections.spawn(cpu::scheduled(cpu::Task::new(), Box::pin(run)));
                 if next_s.is_none() {
                     let _ = run.await;
                 }

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use parking_lot::Mutex;
-use rutile_base::MemoryTracker;
+use rutile_base::{MemoryTracker, cpu};
 use rutile_client::Transaction;
 use rutile_client::txn::GrantedLock;
 use rutile_executor::system_tables::cluster::ListSessions;
@@ -19,6 +19,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::logins::{PendingLogin, source_of};
 use super::memory_backstop::StatementMemory;
+use rutile_catalog::metadata_lock::LockOwner;
 use rutile_catalog::service::liveness::LeasedLocks;
 use rutile_executor::context::{ProcessInfo, RowLockInfo, TransactionInfo};
 use rutile_executor::context::{SessionInfo, StatementContext, StatementTxn, TransactionProperties};
@@ -47,6 +48,8 @@ pub struct ConnectionHandle {
     pub killed: Arc<AtomicBool>,
     /// Execution stage of the running statement, shown in the process list.
     pub stage: Arc<ExecutionStage>,
+    /// The scheduling state of the running statement. One that is stopped becomes urgent, so that it ends at once.
+    pub cpu: Arc<cpu::Task>,
     /// The session's status counters. Other connections lock them only to read them.
     pub status: Mutex<StatusCounters>,
     /// Name and level of the protocol compression algorithm, if the connection uses one.
@@ -87,6 +90,7 @@ pub(crate) struct ConnectionActivity {
     pub(crate) transaction: Weak<OnceCell<Transaction>>,
     pub(crate) properties: TransactionProperties,
     pub(crate) user_vars: Weak<UserVars>,
+    pub(crate) metadata_locks: Weak<LockOwner>,
 }
 
 impl ConnectionActivity {
@@ -111,6 +115,7 @@ impl ConnectionHandle {
     /// Marks the start of a statement. Returns the token that KILL QUERY cancels.
     pub fn begin(&self, command: &'static str, statement: Option<Bytes>) -> CancellationToken {
         let mut activity = self.activity.lock();
+        self.cpu.begin_statement();
         activity.command = command;
         activity.since = Instant::now();
         activity.statement = statement;
@@ -150,6 +155,7 @@ impl ConnectionHandle {
             activity.is_out_of_memory = true;
             self.killed.store(true, Ordering::Relaxed);
             activity.cancel.cancel();
+            self.cpu.set_urgent();
         }
         is_large
     }
@@ -173,6 +179,7 @@ impl ConnectionHandle {
     /// Marks the end of a statement. Returns its duration and its plan.
     pub fn end(&self, now: Instant) -> (Duration, Option<Arc<Plan>>) {
         let mut activity = self.activity.lock();
+        self.cpu.end_statement();
         activity.command = "Sleep";
         if activity.cancel.is_cancelled() {
             // Preparing a statement polls the flag too.
@@ -246,6 +253,7 @@ impl ConnectionHandle {
         if activity.command != "Sleep" {
             self.killed.store(true, Ordering::Relaxed);
             activity.cancel.cancel();
+            self.cpu.set_urgent();
         }
     }
 
@@ -265,6 +273,7 @@ impl ConnectionHandle {
     pub fn kill(&self) {
         self.killed.store(true, Ordering::Relaxed);
         self.ended.cancel();
+        self.cpu.set_urgent();
     }
 
     /// Returns whether a statement is running.

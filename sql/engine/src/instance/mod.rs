@@ -12,6 +12,7 @@ pub mod gc_report;
 mod globals;
 mod handlers;
 pub mod kill;
+mod lock_holders;
 pub mod logins;
 mod memory_backstop;
 pub mod named_locks;
@@ -25,7 +26,7 @@ use std::time::Instant;
 
 use dashmap::DashMap;
 use parking_lot::Mutex;
-use rutile_base::{MemoryBudget, memory, spill, system_memory};
+use rutile_base::{MemoryBudget, cpu, memory, spill, system_memory};
 use rutile_client::Client;
 use tokio_util::sync::CancellationToken;
 
@@ -240,7 +241,7 @@ impl Instance {
     }
 
     /// Registers a new connection. If the server is full, an [unfinished login](logins) makes room for it, so that clients
-    /// without an account cannot keep an administrator out.
+    /// without an account cannot keep an administrator out. The connection adopts the caller's [`cpu::Task`], if it has one.
     ///
     /// # Errors
     ///
@@ -275,6 +276,7 @@ impl Instance {
             transaction: Weak::new(),
             properties: Default::default(),
             user_vars: Weak::new(),
+            metadata_locks: Weak::new(),
             plan: None,
             memory: Vec::new(),
             is_out_of_memory: false,
@@ -287,6 +289,7 @@ impl Instance {
             ended,
             killed: Arc::new(AtomicBool::new(false)),
             stage: Arc::default(),
+            cpu: cpu::current().unwrap_or_else(cpu::Task::new),
             status: Mutex::default(),
             compression: OnceLock::new(),
             is_system_session: AtomicBool::new(false),

@@ -39,7 +39,7 @@ use std::time::Duration;
 
 use arrow::record_batch::RecordBatch;
 use bytes::Bytes;
-use rutile_base::Reservation;
+use rutile_base::{Reservation, cpu};
 use rutile_client::TxnMode;
 use rutile_expr::array::datum_at;
 use rutile_expr::context::Warning;
@@ -782,8 +782,9 @@ async fn execute_on_thread(plan: Arc<Plan>, ctx: Arc<StatementContext>) -> Resul
     let (runtime, (sender, receiver)) = (Handle::current(), tokio::sync::oneshot::channel());
     let thread =
         std::thread::Builder::new().name("blocking-statement".to_owned()).stack_size(THREAD_STACK_BYTES);
+    let task = cpu::current().unwrap_or_else(cpu::Task::new);
     thread
-        .spawn(move || drop(sender.send(runtime.block_on(execution))))
+        .spawn(move || drop(sender.send(cpu::paced(task, || runtime.block_on(execution)))))
         .map_err(|error| Error::internal(format!("cannot start a thread for the statement: {error}")))?;
     receiver.await.unwrap_or_else(|_| Err(Error::internal("the statement's thread panicked")))
 }

@@ -162,6 +162,7 @@ impl Session {
         };
         frame.set_identity(identity);
         connection.activity.lock().user_vars = Arc::downgrade(&frame.user_vars);
+        connection.activity.lock().metadata_locks = Arc::downgrade(&frame.locks);
         Session {
             instance,
             connection,

@@ -13,6 +13,8 @@ use super::{MEMORY_BYTES_MAX, Priority, run_in_background, spill};
 use crate::context::StatementContext;
 use rutile_error::{Error, Result};
 
+/// Number of pairs that a merge produces between two checks for its turn.
+const PAIRS_PER_THROTTLE: usize = 4096;
 /// Approximate size of the keys and values in one SST file.
 pub const FILE_BYTES: usize = 16 << 20;
 /// Minimum number of files for a small input. Smaller files shorten the start and the end of the pipeline,
@@ -80,6 +82,9 @@ pub async fn ingest_all(
                 }
                 bytes += pair.key.len() + pair.value.len();
                 pairs.push(pair);
+                if pairs.len().is_multiple_of(PAIRS_PER_THROTTLE) {
+                    priority.throttle();
+                }
             }
             priority.throttle();
             last = pairs.last().cloned();

@@ -25,7 +25,7 @@ pub enum Priority {
 }
 
 impl Priority {
-    /// Blocks the thread for a while if it does background work and has competed with clients for a CPU.
+    /// Blocks the thread until its next turn, if it does background work.
     pub fn throttle(self) {
         if self == Priority::Background {
             background::throttle();

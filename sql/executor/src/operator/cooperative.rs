@@ -1,13 +1,15 @@
 //! Cooperative yielding: operators periodically yield to other tasks on their thread, and check for
-//! cancellation.
+//! cancellation. Those of a long statement also wait for their turn from the CPU scheduler.
 
 use std::cell::Cell;
+use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::task::Poll;
 use std::time::{Duration, Instant};
 
 use futures::StreamExt;
+use rutile_base::cpu;
 
 use super::{ExecContext, RowStream};
 use rutile_error::Error;
@@ -42,6 +44,8 @@ impl TimeSlice {
         let slice_start = self.slice_start.load(Ordering::Relaxed);
         let expired = slice_start != 0
             && now - slice_start.min(now) > TIME_SLICE.as_micros() as u64
+            // A statement that has just waited, for example for its turn, has not used up its slice.
+            && cpu::poll_time().is_none_or(|time| time > TIME_SLICE)
             && LAST_YIELD.get().is_none_or(|at| at.elapsed() > TIME_SLICE);
         if expired {
             LAST_YIELD.set(Some(Instant::now()));
@@ -57,15 +61,22 @@ impl TimeSlice {
 pub(crate) fn with_yielding(mut rows: RowStream, ctx: &ExecContext) -> RowStream {
     let statement = Arc::clone(&ctx.statement);
     let slice = Arc::clone(&ctx.time_slice);
+    // A pending stream may be in the middle of a request that holds latches, so it must not wait for a turn.
+    let mut is_between_batches = true;
     futures::stream::poll_fn(move |cx| {
+        if is_between_batches && cpu::poll_turn(cx).is_pending() {
+            return Poll::Pending;
+        }
         if slice.is_expired() {
-            cx.waker().wake_by_ref();
+            // Unlike a plain wake-up, this lets the worker poll its sockets and timers before it resumes the statement.
+            let _ = pin!(tokio::task::yield_now()).poll(cx);
             return Poll::Pending;
         }
         // Check before polling: a statement that was interrupted in its last batch ends normally (`SELECT
         // SLEEP(9)` returns 1).
         let stopped = statement.check_cancelled();
         let next = rows.poll_next_unpin(cx);
+        is_between_batches = next.is_ready();
         match stopped {
             Err(error) if !matches!(next, Poll::Ready(None)) => Poll::Ready(Some(Err(error))),
             _ => next,

@@ -5,6 +5,7 @@ mod auto_increment;
 mod bindings;
 mod bulk_load;
 mod coprocessor;
+mod fairness;
 mod full_text;
 mod globals;
 mod hostile_clients;

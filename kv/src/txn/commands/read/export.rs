@@ -10,7 +10,7 @@ use crate::txn::error::{Error, Result};
 use crate::txn::read::encoded_bound;
 use crate::txn::read::replica::ReadScope;
 use crate::txn::scheduler::Scheduler;
-use crate::txn::scheduler::blocking::run_blocking;
+use crate::txn::scheduler::blocking::run_for;
 
 impl Scheduler {
     /// Exports a range as a sorted file. As with any read, nothing can commit in the range at or below its
@@ -40,6 +40,6 @@ impl Scheduler {
         }
         let req = req.clone();
         let work = move || export(&snapshot, (&lower, &upper), &options, &req);
-        Ok(run_blocking(ctx.priority(), work).await??)
+        Ok(run_for(&ctx, work).await??)
     }
 }

@@ -5,7 +5,7 @@ use std::collections::VecDeque;
 use bytes::Bytes;
 use rutile_proto::codec;
 use rutile_proto::ids::Timestamp;
-use rutile_proto::kvrpcpb::{self, Context, IsolationLevel, KvPair, ScanRequest, ScanResponse};
+use rutile_proto::kvrpcpb::{Context, IsolationLevel, KvPair, ScanRequest, ScanResponse};
 
 use super::{INLINE_SCAN_LIMIT, bytes_max};
 use crate::mvcc::changes::changed_since;
@@ -19,7 +19,7 @@ use crate::txn::read::cached::{CachedRead, MissKind};
 use crate::txn::read::encoded_bound;
 use crate::txn::read::replica::ReadScope;
 use crate::txn::scheduler::Scheduler;
-use crate::txn::scheduler::blocking::run_blocking;
+use crate::txn::scheduler::blocking::run_for;
 
 /// Scans of more pairs than this bypass the version cache, whose lock they would hold for too long.
 const CACHED_SCAN_LIMIT: u32 = 4096;
@@ -94,7 +94,7 @@ impl Scheduler {
                 }
                 Ok::<_, Error>(scan)
             };
-            scan = run_blocking(ctx.priority(), work).await??;
+            scan = run_for(ctx, work).await??;
         }
         // Long scans of whole rows would crowd out the keys that are read often.
         let may_fill = is_short || req.key_only || req.row_lookup.is_some();
@@ -157,8 +157,8 @@ async fn changed_keys(
 ) -> Result<ScanResponse> {
     let (since, limit) = (Timestamp(req.changed_since), req.limit as usize);
     let work = move || changed_since(&snapshot, &lower, &upper, &options, since, limit);
-    let priority = req.context.as_ref().map(kvrpcpb::Context::priority).unwrap_or_default();
-    match run_blocking(priority, work).await? {
+    let ctx = req.context.clone().unwrap_or_default();
+    match run_for(&ctx, work).await? {
         Ok(keys) => {
             let pairs = keys.into_iter().map(|key| KvPair { key, ..KvPair::default() }).collect();
             Ok(ScanResponse { pairs, ..ScanResponse::default() })

@@ -203,7 +203,7 @@ async fn interpret(caller: &mut Caller<'_>, activation: &mut Activation<'_>) -> 
             return Err(Error::QueryInterrupted);
         }
         if yields {
-            tokio::task::yield_now().await;
+            rutile_base::cpu::yield_turn().await;
         }
         let mut inherited = None;
         let result = match &instruction.operation {

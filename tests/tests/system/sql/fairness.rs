@@ -1,0 +1,119 @@
+//! Long statements yield to short ones, unless others wait for them.
+
+use std::process::Command;
+use std::time::Duration;
+
+use anyhow::{Context, Result, ensure};
+use mysql_async::prelude::Queryable;
+use mysql_async::{Conn, Error};
+use rutile_tests::limiter::{Permit, Weight};
+use rutile_tests::process::{Ports, ServerProcess, connect, localhost, words};
+use rutile_tests::tools;
+use rutile_tests::wait::{TIMEOUT, until_async};
+use tokio::task::JoinHandle;
+
+const INTERRUPTED: u16 = 1317;
+/// Queries that use far more CPU time than a short statement: in the SQL server, and in the store.
+const JOIN: &str = "SELECT MAX(MD5(CONCAT(a.id, b.id))) FROM t a, t b WHERE a.id < 1200 AND b.id < 1200";
+const SCAN: &str = "SELECT MAX(id) FROM t WHERE MD5(REPEAT(CONCAT(id, 'abcd'), 1000)) < '8'";
+
+/// A playground in which the CPU can be withheld from long work.
+struct Server {
+    process: ServerProcess,
+    ports: Ports,
+    _dir: tempfile::TempDir,
+}
+
+impl Server {
+    fn start() -> Result<Server> {
+        let (dir, ports) = (tempfile::tempdir()?, Ports::free()?);
+        let command = words(&["playground", "--data-dir", &dir.path().join("data").display().to_string()]);
+        let args = [command, ports.args()].concat();
+        let mut process = ServerProcess::new(dir.path(), "playground", localhost(ports.sql), args);
+        process.arm_faults();
+        process.restart()?;
+        Ok(Server { process, ports, _dir: dir })
+    }
+
+    async fn connect(&self) -> Result<Conn> {
+        let mut conn = connect(self.ports.sql, "test").await?;
+        conn.query_drop("SET rutile_result_cache = OFF").await?;
+        Ok(conn)
+    }
+
+    /// Reads a metric over HTTP, which needs no turn.
+    fn metric(&self, name: &str) -> Result<f64> {
+        let url = format!("http://127.0.0.1:{}/metrics", self.ports.status);
+        let metrics = tools::run(Command::new("curl").args(["-fsS", "--noproxy", "*"]).arg(url))?;
+        let value = metrics.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' '));
+        Ok(value.with_context(|| format!("no metric {name}"))?.parse()?)
+    }
+
+    /// Starts a query, and returns when long work waits for a turn.
+    async fn start_long(&self, mut conn: Conn, sql: &'static str) -> Result<LongQuery> {
+        let query: LongQuery = tokio::spawn(async move {
+            let result = conn.query_first(sql).await;
+            (conn, result)
+        });
+        until_async("long work waits", async || {
+            Ok(query.is_finished() || self.metric("rutile_cpu_long_waiting")? > 0.0)
+        })
+        .await?;
+        Ok(query)
+    }
+}
+
+type LongQuery = JoinHandle<(Conn, Result<Option<String>, Error>)>;
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn long_statements_wait_for_the_cpu_unless_others_wait_for_them() -> Result<()> {
+    let _permit = Permit::acquire(Weight::Light);
+    let server = Server::start()?;
+    let mut short = server.connect().await?;
+    short.query_drop("CREATE TABLE t (id INT PRIMARY KEY, v INT)").await?;
+    let rows: Vec<_> = (0..16_000).map(|id| format!("({id}, 0)")).collect();
+    short.query_drop(format!("INSERT INTO t VALUES {}", rows.join(", "))).await?;
+    let joined: Option<String> = short.query_first(JOIN).await?;
+    let scanned: Option<String> = short.query_first(SCAN).await?;
+    let update = "UPDATE t SET v = v + 1 WHERE id = 1";
+    short.query_drop(update).await?;
+    let (mut holder, victim, reader) =
+        (server.connect().await?, server.connect().await?, server.connect().await?);
+
+    server.process.inject("cpu-exhausted")?;
+    until_async("the CPU is exhausted", async || Ok(server.metric("rutile_cpu_short_cores")? > 0.95)).await?;
+
+    // A statement that gets no turn lets short ones pass, and can be killed.
+    let id = victim.id();
+    let killed = server.start_long(victim, JOIN).await?;
+    short.query_drop(update).await?;
+    until_async("the statement is killed", async || {
+        short.query_drop(format!("KILL QUERY {id}")).await?;
+        Ok(killed.is_finished())
+    })
+    .await?;
+    let (_, result) = killed.await?;
+    ensure!(matches!(&result, Err(Error::Server(error)) if error.code == INTERRUPTED), "{result:?}");
+
+    // It finishes without turns once another session waits for its transaction.
+    holder.query_drop("BEGIN").await?;
+    holder.query_drop(update).await?;
+    let holding = server.start_long(holder, JOIN).await?;
+    short.query_drop("SET innodb_lock_wait_timeout = 600").await?;
+    let waiter = tokio::spawn(async move { short.query_drop(update).await });
+    let (mut holder, result) = tokio::time::timeout(TIMEOUT, holding).await??;
+    ensure!(result? == joined);
+    holder.query_drop("COMMIT").await?;
+    waiter.await??;
+
+    // The store defers a scan again and again, which does not change its result.
+    let scan = server.start_long(reader, SCAN).await?;
+    let join = server.start_long(holder, JOIN).await?;
+    tokio::time::sleep(Duration::from_millis(1200)).await;
+    ensure!(!join.is_finished(), "the join has run without turns");
+    server.process.inject("")?;
+    let ((mut reader, scan), (_, join)) = (scan.await?, join.await?);
+    ensure!(scan? == scanned && join? == joined);
+    ensure!(reader.query_first("SELECT v FROM t WHERE id = 1").await? == Some(4_u64));
+    Ok(())
+}
