@@ -2,6 +2,7 @@
 //! limits, and the connection registry for SHOW PROCESSLIST and KILL.
 
 pub mod account_usage;
+pub mod admission_queue;
 pub mod connection;
 mod connection_ids;
 pub mod drain;
@@ -31,6 +32,7 @@ use rutile_client::Client;
 use tokio_util::sync::CancellationToken;
 
 use self::account_usage::AccountLimiter;
+use self::admission_queue::AdmissionQueue;
 use self::connection::{ConnectionActivity, ConnectionHandle};
 use self::connection_ids::ConnectionIds;
 use self::failed_logins::FailedLogins;
@@ -89,6 +91,8 @@ pub struct Instance {
     pub config: Config,
     /// Resource usage of accounts that have limits.
     pub account_limiter: Arc<AccountLimiter>,
+    /// Queues new transactions under overload.
+    pub admission: Arc<AdmissionQueue>,
     /// Blocks accounts after failed logins.
     pub failed_logins: Arc<FailedLogins>,
     /// The key pair for password exchange.
@@ -172,6 +176,7 @@ impl Instance {
             memory: MemoryBudget::child(process, config.memory_limit_bytes()),
             config,
             account_limiter: Arc::default(),
+            admission: AdmissionQueue::new(memory::pressure),
             statements: Arc::default(),
             baselines: PlanBaselines::default(),
             slow_log: Arc::default(),
@@ -401,7 +406,7 @@ impl Instance {
             ("Xa_prepared", self.xa.backlog().count),
             ("Xa_prepared_oldest_seconds", self.xa.backlog().oldest_seconds),
         ];
-        let numbers = numbers.into_iter().chain(self.activity_status());
+        let numbers = numbers.into_iter().chain(self.admission.status()).chain(self.activity_status());
         numbers.map(|(name, value)| (name.to_owned(), value.to_string())).collect()
     }
 }

@@ -795,6 +795,11 @@ fn table_full(table: TableId, ctx: &StatementContext) -> Error {
     Error::RecordFileFull { table: name.to_owned() }
 }
 
+/// Returns whether a statement that has a plan can refer to a table.
+pub(crate) fn may_use_tables(statement: &Statement) -> bool {
+    Source::Statement(statement).may_use_tables()
+}
+
 impl Source<'_> {
     /// Returns whether the source can refer to a table, and therefore opens a transaction when autocommit is
     /// off. The transaction determines the schema, so this must be known before binding.

@@ -11,6 +11,7 @@ mod named_locks;
 pub mod outage;
 pub mod point_read;
 mod prepare;
+mod queueing;
 pub mod replication;
 pub(crate) mod ttl;
 
@@ -44,6 +45,7 @@ use crate::commands::program::{ProgramCache, ProgramState, diagnostics};
 use crate::commands::tracking::SessionTracker;
 use crate::commands::{Caller, SessionObjects, admin, dispatch, is_diagnostic, privileges, set, table_locks};
 use crate::instance::account_usage::ConnectionGuard;
+use crate::instance::admission_queue::Permit;
 use crate::instance::connection::ConnectionHandle;
 use crate::instance::{Counters, Instance};
 use crate::runner::state::SessionState;
@@ -68,6 +70,8 @@ pub struct Session {
     /// The packet that ends a result set can carry session state changes (CLIENT_DEPRECATE_EOF).
     deprecate_eof: bool,
     running: Option<monitoring::RunningStatement>,
+    /// The admission of the running statement or the open transaction.
+    permit: Option<Permit>,
 }
 
 /// The authenticated user and the connection options from the handshake.
@@ -176,6 +180,7 @@ impl Session {
             tracker: SessionTracker::default(),
             deprecate_eof: login.deprecate_eof,
             running: None,
+            permit: None,
         }
     }
 
@@ -288,6 +293,7 @@ impl Session {
         if let Err(error) = self.txn.rollback().await {
             tracing::debug!(connection, %error, "rollback of an idle transaction failed");
         }
+        self.release_permit();
         Error::IdleTransaction { seconds }
     }
 
@@ -358,6 +364,12 @@ impl Session {
             }
             if self.has_resource_limits()
                 && let Err(error) = self.check_resource_limits(&statement)
+            {
+                self.fail(&error);
+                return Err(error);
+            }
+            if !self.try_take_permit(&statement)
+                && let Err(error) = Box::pin(self.wait_for_permit()).await
             {
                 self.fail(&error);
                 return Err(error);
@@ -518,6 +530,7 @@ impl Session {
     pub fn reset(&mut self) -> BoxFuture<'_, Result<()>> {
         Box::pin(async move {
             self.txn.xa = None;
+            self.permit = None;
             self.txn.rollback().await?;
             table_locks::unlock_tables(&mut self.caller()).await;
             table_locks::unlock_instance(&mut self.caller()).await;

@@ -41,6 +41,10 @@ impl Session {
         if self.objects.prepared.in_other_database(prepared, &self.frame).is_some() || !self.is_admitted() {
             return None;
         }
+        // A point get is over too soon to need a permit, but it must not overtake the queue.
+        if self.permit.is_none() && self.instance.admission.has_waiters() {
+            return None;
+        }
         let start = Instant::now();
         let (plan, read, row) = point_read::try_read(cached, text, params, &self.frame, &self.txn)?;
         let summary = match prepared {

@@ -1,4 +1,5 @@
-//! Long statements yield to short ones, unless others wait for them.
+//! Long statements yield to short ones, unless others wait for them. New transactions queue, but never for long behind
+//! those that only wait.
 
 use std::process::Command;
 use std::time::Duration;
@@ -7,7 +8,7 @@ use anyhow::{Context, Result, ensure};
 use mysql_async::prelude::Queryable;
 use mysql_async::{Conn, Error};
 use rutile_tests::limiter::{Permit, Weight};
-use rutile_tests::process::{Ports, ServerProcess, connect, localhost, words};
+use rutile_tests::process::{Playground, Ports, ServerProcess, connect, localhost, words};
 use rutile_tests::tools;
 use rutile_tests::wait::{TIMEOUT, until_async};
 use tokio::task::JoinHandle;
@@ -115,5 +116,47 @@ async fn long_statements_wait_for_the_cpu_unless_others_wait_for_them() -> Resul
     let ((mut reader, scan), (_, join)) = (scan.await?, join.await?);
     ensure!(scan? == scanned && join? == joined);
     ensure!(reader.query_first("SELECT v FROM t WHERE id = 1").await? == Some(4_u64));
+    Ok(())
+}
+
+async fn status(conn: &mut Conn, name: &str) -> Result<u64> {
+    let row: Option<(String, u64)> = conn.query_first(format!("SHOW GLOBAL STATUS LIKE '{name}'")).await?;
+    Ok(row.with_context(|| format!("no status variable {name}"))?.1)
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn lock_waiters_beyond_the_admission_limit_stall_nobody() -> Result<()> {
+    let db = Playground::start()?;
+    let (mut holder, mut reader) = (db.connect("test").await?, db.connect("test").await?);
+    holder.query_drop("CREATE TABLE t (id INT PRIMARY KEY, v INT)").await?;
+    holder.query_drop("INSERT INTO t VALUES (1, 0)").await?;
+    let update = "UPDATE t SET v = v + 1 WHERE id = 1";
+    holder.query_drop("BEGIN").await?;
+    holder.query_drop(update).await?;
+
+    let sessions = status(&mut reader, "Rutile_admission_limit").await? + 30;
+    let mut waiters = Vec::new();
+    for _ in 0..sessions {
+        let mut conn = db.connect("test").await?;
+        conn.query_drop("SET innodb_lock_wait_timeout = 600").await?;
+        conn.query_drop("BEGIN").await?;
+        waiters.push(tokio::spawn(async move {
+            conn.query_drop(update).await?;
+            conn.query_drop("COMMIT").await
+        }));
+    }
+    until_async("all sessions have been admitted", async || {
+        Ok(status(&mut reader, "Threads_running").await? > sessions
+            && status(&mut reader, "Rutile_admission_waits").await? > 0
+            && status(&mut reader, "Rutile_admission_waiting").await? == 0)
+    })
+    .await?;
+    ensure!(reader.query_first("SELECT MAX(v) FROM t").await? == Some(0_u64));
+    holder.query_drop(update).await?;
+    holder.query_drop("COMMIT").await?;
+    for waiter in waiters {
+        waiter.await??;
+    }
+    ensure!(reader.query_first("SELECT MAX(v) FROM t").await? == Some(sessions + 2));
     Ok(())
 }

@@ -45,6 +45,11 @@ struct OpenHandler {
 }
 
 impl OpenHandlers {
+    /// Returns whether the session has no open handler.
+    pub fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
     /// Releases the metadata locks that other sessions wait for. Their handlers start over at their next read. As in
     /// MySQL, a statement that opens no tables leaves them alone.
     pub fn yield_locks(&mut self, statement: &Statement) {

@@ -1,0 +1,62 @@
+//! Decides which statements pass the [admission queue](crate::instance::admission_queue): the first of each transaction
+//! that may use a table, unless the session may hold a lock. The permit lasts until the transaction ends.
+
+use rutile_error::{Error, Result};
+use rutile_parser::ast::Statement;
+
+use super::Session;
+use crate::runner::may_use_tables;
+
+/// Returns whether a statement is subject to admission. Those that end a transaction, inspect the server or relieve it
+/// are not.
+fn is_queued(statement: &Statement) -> bool {
+    use Statement as S;
+    match statement {
+        S::Query(_) | S::Do(_) => may_use_tables(statement),
+        S::Insert(_) | S::Update(_) | S::Delete(_) | S::LoadData(_) | S::Call(_) | S::Execute { .. } => true,
+        _ => false,
+    }
+}
+
+impl Session {
+    /// Returns whether the open transaction has a timestamp or has used a table.
+    fn has_active_transaction(&self) -> bool {
+        self.txn.open.as_ref().is_some_and(|open| {
+            open.started_transaction().is_some_and(|txn| txn.try_start_ts().is_some())
+                || open.has_definitions()
+        })
+    }
+
+    fn may_hold_locks(&self) -> bool {
+        self.has_active_transaction()
+            || self.txn.has_locked_tables()
+            || self.txn.backup_lock.is_some()
+            || !self.objects.handlers.is_empty()
+            || self.connection.leased_locks.generation().is_some()
+    }
+
+    /// Takes a permit if the statement needs one. Returns false if it has to [wait](Session::wait_for_permit).
+    pub(super) fn try_take_permit(&mut self, statement: &Statement) -> bool {
+        if self.permit.is_some() || !is_queued(statement) || self.may_hold_locks() {
+            return true;
+        }
+        self.permit = self.instance.admission.try_admit();
+        self.permit.is_some()
+    }
+
+    /// Waits in the queue. Fails only if the statement is killed.
+    pub(super) async fn wait_for_permit(&mut self) -> Result<()> {
+        let _stage = self.connection.stage.enter("waiting for admission");
+        let group = self.connection.cpu.group();
+        let permit = self.frame.cancel.run_until_cancelled(self.instance.admission.admit(&group)).await;
+        self.permit = Some(permit.ok_or(Error::QueryInterrupted)?);
+        Ok(())
+    }
+
+    /// Returns the permit if its transaction has ended.
+    pub(super) fn release_permit(&mut self) {
+        if self.permit.is_some() && !self.has_active_transaction() {
+            self.permit = None;
+        }
+    }
+}
