@@ -21,6 +21,8 @@ use crate::raftstore::admin::split;
 use crate::raftstore::context::StoreContext;
 use crate::raftstore::registry::data_range;
 
+/// Number of bytes that a scan reads between two checks for its turn.
+const THROTTLE_BYTES: u64 = 256 << 10;
 /// Larger scans run at background priority, so that they yield to client requests.
 const FOREGROUND_SCAN_BYTES_MAX: u64 = 16 << 20;
 
@@ -99,7 +101,7 @@ fn measure(snapshot: &RegionSnapshot, region: &metapb::Region, split_size: u64) 
     for iter in &mut iters {
         iter.seek_to_first()?;
     }
-    let (mut size, mut part_size) = (0, 0);
+    let (mut size, mut part_size) = (0_u64, 0);
     let mut keys: Vec<Bytes> = Vec::new();
     while let Some(iter) = iters.iter_mut().filter(|iter| iter.valid()).min_by(|a, b| a.key().cmp(b.key())) {
         if part_size >= split_size {
@@ -111,6 +113,9 @@ fn measure(snapshot: &RegionSnapshot, region: &metapb::Region, split_size: u64) 
             }
         }
         let bytes = (iter.key().len() + iter.value().len()) as u64;
+        if (size + bytes) / THROTTLE_BYTES > size / THROTTLE_BYTES {
+            background::throttle();
+        }
         size += bytes;
         part_size += bytes;
         iter.next()?;
