@@ -43,6 +43,7 @@ macro_rules! for_each_store_rpc {
             (MvccGetByKey, kvrpcpb::MvccGetByKeyRequest, kvrpcpb::MvccGetByKeyResponse, mvcc_get_by_key),
             (GetLockWaitInfo, kvrpcpb::GetLockWaitInfoRequest, kvrpcpb::GetLockWaitInfoResponse, get_lock_wait_info),
             (Export, kvrpcpb::ExportRequest, kvrpcpb::ExportResponse, export),
+            (SampleRows, kvrpcpb::SampleRowsRequest, kvrpcpb::SampleRowsResponse, sample_rows),
             (TakeKeySamples, kvrpcpb::TakeKeySamplesRequest, kvrpcpb::TakeKeySamplesResponse, take_key_samples),
             (Coprocessor, coprocessor::Request, coprocessor::Response, coprocessor),
             (RawGet, kvrpcpb::RawGetRequest, kvrpcpb::RawGetResponse, raw_get),

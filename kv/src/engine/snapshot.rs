@@ -6,10 +6,15 @@
 #![allow(clippy::missing_errors_doc)]
 #![allow(unsafe_code)]
 
+use std::ffi::c_char;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use rocksdb::{DB, DBRawIteratorWithThreadMode, ErrorKind, ReadOptions, ReadTier, SnapshotWithThreadMode};
+use librocksdb_sys as ffi;
+use rocksdb::{
+    AsColumnFamilyRef, AsRawPtr, DB, DBRawIteratorWithThreadMode, ErrorKind, ReadOptions, ReadTier,
+    SnapshotWithThreadMode,
+};
 
 use super::gaps::{self, GapCheck, Move};
 use super::rocks::Inner;
@@ -112,6 +117,41 @@ impl EngineSnapshot {
             Err(e) if e.kind() == ErrorKind::Incomplete => Ok(FirstKey::Unknown),
             first => first.map_err(|e| self.inner.read_failed(e)),
         }
+    }
+
+    /// Estimates the size of the versions and values in `[start, end)`, in the engine's current files and memtables. It
+    /// is exact to about a block of each file.
+    pub fn approximate_bytes(&self, start: &[u8], end: &[u8]) -> u64 {
+        if start >= end {
+            return 0;
+        }
+        // The safe wrapper leaves out the memtables.
+        let flags = ffi::rocksdb_size_approximation_flags_include_memtable
+            | ffi::rocksdb_size_approximation_flags_include_files;
+        let (start_key, start_len) = (start.as_ptr().cast::<c_char>(), start.len());
+        let (end_key, end_len) = (end.as_ptr().cast::<c_char>(), end.len());
+        let size_of_family = |cf: Cf| {
+            let (mut size, mut message) = (0_u64, std::ptr::null_mut::<c_char>());
+            // SAFETY: the database and both keys outlive the call, which reads one range and writes one size. An error
+            // message is allocated by RocksDB, and freeing a null pointer does nothing.
+            unsafe {
+                ffi::rocksdb_approximate_sizes_cf_with_flags(
+                    self.inner.db.as_raw_ptr(),
+                    AsColumnFamilyRef::inner(self.inner.handle(cf)),
+                    1,
+                    &raw const start_key,
+                    &raw const start_len,
+                    &raw const end_key,
+                    &raw const end_len,
+                    flags as u8,
+                    &raw mut size,
+                    &raw mut message,
+                );
+                ffi::rocksdb_free(message.cast());
+            }
+            size
+        };
+        size_of_family(Cf::Write) + size_of_family(Cf::Default)
     }
 
     /// Creates an iterator, which keeps this snapshot alive.

@@ -73,9 +73,32 @@ pub fn split_ts(key: &[u8]) -> Result<(&[u8], Timestamp), CodecError> {
     Ok((encoded, Timestamp(codec::decode_u64_desc(&mut ts)?)))
 }
 
+/// Returns at most `parts - 1` evenly spaced raw keys that lie strictly between two others.
+pub(crate) fn between(first: &[u8], last: &[u8], parts: usize) -> Vec<Bytes> {
+    let common = first.iter().zip(last).take_while(|(a, b)| a == b).count();
+    let number =
+        |key: &[u8]| u64::from_be_bytes(std::array::from_fn(|at| key.get(common + at).copied().unwrap_or(0)));
+    let step = number(last).saturating_sub(number(first)) / parts as u64;
+    let split_key =
+        |part: u64| [&first[..common], &(number(first) + part * step).to_be_bytes()].concat().into();
+    (1..parts as u64).filter(|_| step > 0).map(split_key).collect()
+}
+
 #[cfg(test)]
 mod tests {
+    use proptest::prelude::*;
+
     use super::*;
+
+    proptest! {
+        #[test]
+        fn split_keys_ascend_between_the_bounds(a in "[ab\\x00]{0,12}", b in "[ab\\x00]{0,12}", parts in 1..9usize) {
+            let (first, last) = (a.as_bytes().min(b.as_bytes()), a.as_bytes().max(b.as_bytes()));
+            let cuts = between(first, last, parts);
+            prop_assert!(cuts.is_sorted_by(|a, b| a < b) && cuts.len() < parts);
+            prop_assert!(cuts.iter().all(|cut| first < &cut[..] && &cut[..] < last));
+        }
+    }
 
     #[test]
     fn key_forms_round_trip() {

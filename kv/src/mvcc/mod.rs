@@ -20,6 +20,7 @@ pub mod newest_scanner;
 pub mod pair;
 pub mod point_getter;
 pub mod reader;
+pub mod sample;
 pub mod scanner;
 pub mod txn;
 pub mod varint;

@@ -32,7 +32,8 @@ fn role_for(path: &str) -> CertRole {
         ("/tikvpb.Tikv", method) if CLIENT_METHODS.contains(&method) => CertRole::Client,
         (
             "/tikvpb.Tikv",
-            "SplitRegion" | "UnsafeDestroyRange" | "MvccGetByKey" | "GetLockWaitInfo" | "Export",
+            "SplitRegion" | "UnsafeDestroyRange" | "MvccGetByKey" | "GetLockWaitInfo" | "Export"
+            | "SampleRows",
         )
         | ("/import_sstpb.ImportSST" | "", _) => CertRole::Admin,
         _ => CertRole::Node,
@@ -235,6 +236,7 @@ unary! {
         split_region(SplitRegionRequest) -> SplitRegionResponse;
         mvcc_get_by_key(MvccGetByKeyRequest) -> MvccGetByKeyResponse;
         export(ExportRequest) -> ExportResponse;
+        sample_rows(SampleRowsRequest) -> SampleRowsResponse;
         get_lock_wait_info(GetLockWaitInfoRequest) -> GetLockWaitInfoResponse;
         take_key_samples(TakeKeySamplesRequest) -> TakeKeySamplesResponse;
         read_index(ReadIndexRequest) -> ReadIndexResponse;

@@ -189,6 +189,8 @@ impl Service {
         kv_get(GetRequest) -> GetResponse = get reads key;
         /// Exports a key range as a sorted file.
         export(ExportRequest) -> ExportResponse = export;
+        /// Samples the rows of a key range.
+        sample_rows(SampleRowsRequest) -> SampleRowsResponse = sample_rows;
         /// Commits prewritten keys (the second phase of two-phase commit).
         kv_commit(CommitRequest) -> CommitResponse = commit;
         /// Rolls back keys of a transaction.

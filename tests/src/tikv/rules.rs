@@ -12,10 +12,11 @@ use rutile_proto::{codec, errorpb, metapb};
 use serde_json::Value;
 
 /// Methods that TiKV lacks, or that the SQL server could only call with Rutile's formats.
-pub(super) const RUTILE_METHODS: [&str; 10] = [
+pub(super) const RUTILE_METHODS: [&str; 11] = [
     "Coprocessor",
     "EventFeed",
     "Export",
+    "SampleRows",
     "TakeKeySamples",
     "Write",
     "MultiIngest",

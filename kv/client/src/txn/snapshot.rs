@@ -12,7 +12,7 @@ use rutile_proto::ids::Timestamp;
 use rutile_proto::key::txn_pd_key;
 use rutile_proto::kvrpcpb::{
     BatchGetRequest, CommandPri, Context, ExportRequest, ExportResponse, GetRequest, KeyError, LockInfo,
-    ResourceControlContext,
+    ResourceControlContext, SampleRowsRequest, SampleRowsResponse,
 };
 
 use crate::backoff::{Backoff, BackoffKind};
@@ -355,6 +355,25 @@ impl Snapshot {
                         snapshot.on_locks(vec![extract_lock(error, self.ts)?], &mut backoff).await?
                     }
                 }
+            }
+        })
+    }
+
+    /// Has a store sample the rows in the first part of the request's range. TiKV cannot do that.
+    ///
+    /// # Errors
+    ///
+    /// Fails if a region stays unavailable, a lock blocks the read for too long or the snapshot is below the
+    /// GC safe point.
+    pub fn sample_rows(&self, request: SampleRowsRequest) -> BoxFuture<'_, Result<SampleRowsResponse>> {
+        Box::pin(async move {
+            let request = SampleRowsRequest { version: self.ts.0, ..request };
+            let (pd_key, mut backoff) = (txn_pd_key(&request.start_key), Backoff::new(Backoff::READ_MS));
+            loop {
+                let mut response =
+                    self.core.cluster.call(&pd_key, &request, |c| self.fill_context(c), &mut backoff).await?;
+                let Some(error) = response.error.take() else { return Ok(response) };
+                self.on_locks(vec![extract_lock(error, self.ts)?], &mut backoff).await?;
             }
         })
     }

@@ -165,6 +165,13 @@ impl RegionSnapshot {
         Ok(first)
     }
 
+    /// Calls [`EngineSnapshot::approximate_bytes`] for the part of a range of encoded keys that lies in the region.
+    #[must_use]
+    pub fn approximate_bytes(&self, lower: &[u8], upper: &[u8]) -> u64 {
+        let (lower, upper) = self.clamp(lower, upper);
+        self.snapshot.approximate_bytes(&key::data_key(lower), &key::data_end_key(upper))
+    }
+
     /// Returns the part of a range of encoded keys that lies in the region. An empty `upper` is unbounded.
     #[must_use]
     pub fn clamp<'a>(&'a self, lower: &'a [u8], upper: &'a [u8]) -> (&'a [u8], &'a [u8]) {

@@ -11,6 +11,7 @@ mod model;
 mod optimistic;
 mod pessimistic;
 mod pipeline;
+mod sample_rows;
 mod shared;
 mod status;
 

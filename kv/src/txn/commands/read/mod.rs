@@ -5,6 +5,7 @@ mod export;
 mod get;
 mod mvcc_get_by_key;
 mod row_lookup;
+mod sample_rows;
 mod scan;
 mod scan_lock;
 
