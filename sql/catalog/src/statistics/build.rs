@@ -13,7 +13,7 @@ use rutile_expr::row::{Cell, RowView};
 use rutile_expr::types::Datum;
 use rutile_expr::types::field_type::Family;
 
-use super::distinct::{FREQUENT_OCCURRENCES_MIN, estimate_ndv};
+use super::distinct::FREQUENT_OCCURRENCES_MIN;
 use super::model::{
     Bucket, ColumnStats, Histogram, IndexStats, KEY_BYTES_MAX, MysqlHistogram, Quantile, TableStats,
     TopValue, encode_key,
@@ -93,8 +93,8 @@ fn index_stats(index: &IndexInfo, ranks: &Ranks, reader: &SampleReader<'_>) -> R
     rows.sort_unstable_by(|a, b| compare(*a, *b, parts.len()));
     let mut stats = IndexStats::default();
     for length in 1..=parts.len() {
-        let occurrences = rows.chunk_by(|a, b| compare(*a, *b, length).is_eq()).map(<[usize]>::len);
-        stats.ndvs.push(estimate_ndv(occurrences, sample.sample_rate()).max(1.0));
+        let values = rows.chunk_by(|a, b| compare(*a, *b, length).is_eq());
+        stats.ndvs.push(sample.ndv(values.map(|equal| equal.iter().copied())).max(1.0));
     }
     // Quantiles hold whole values, so they end at the first key part that does not.
     let whole = &index.columns[..index.leading_columns().count().min(parts.len())];
@@ -254,7 +254,9 @@ impl ColumnSample {
         let sample_rate = reader.sample.sample_rate();
         let ndv = match is_unique(reader.table, self.offset) {
             true => self.keys.len() as f64 / sample_rate,
-            false => estimate_ndv(runs.iter().map(|run| run.len), sample_rate),
+            false => reader
+                .sample
+                .ndv(runs.iter().map(|run| (run.start..run.start + run.len).map(|at| self.row(at)))),
         };
         let mut stats = ColumnStats {
             ndv,
@@ -464,7 +466,13 @@ mod tests {
 
     fn sample(table: &TableInfo, ids: impl Iterator<Item = i64>, rows: f64) -> RowSample {
         let pairs = ids.map(|id| pair(table, id)).collect();
-        RowSample { pairs, rows, ts: Timestamp(5), reservation: Arc::<MemoryTracker>::default().reserve() }
+        RowSample {
+            pairs,
+            rows,
+            cells: None,
+            ts: Timestamp(5),
+            reservation: Arc::<MemoryTracker>::default().reserve(),
+        }
     }
 
     fn column(stats: &TableStats, table: &TableInfo, offset: usize) -> ColumnStats {

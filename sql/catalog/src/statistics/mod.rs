@@ -15,6 +15,7 @@ mod distinct;
 mod mysql_histogram;
 pub mod sample;
 pub mod store;
+mod store_sample;
 pub mod worker;
 
 pub use self::cache::{Statistics, StatsSnapshot};

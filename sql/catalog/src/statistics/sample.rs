@@ -1,9 +1,10 @@
 //! Row sampling for ANALYZE.
 //!
-//! The table is scanned region by region into a reservoir (Vitter's algorithm R), so that every row is equally
-//! likely to be sampled, whatever the distribution of the keys. Of a table with more than `SCAN_ROWS_MAX` rows,
-//! only the first rows of each region are scanned. Regions have similar sizes, so that sample is still spread
-//! evenly.
+//! A small table is scanned region by region into a reservoir (Vitter's algorithm R), so that every row is equally
+//! likely to be sampled, whatever the distribution of the keys. A large one is sampled by the stores (`store_sample`).
+//!
+//! TiKV cannot do that. There, only the first rows of each region are scanned if a table has more than `SCAN_ROWS_MAX`
+//! rows. Regions have similar sizes, so that sample is still spread evenly.
 
 use std::sync::Arc;
 
@@ -13,25 +14,31 @@ use rand::{Rng, SeedableRng};
 use rutile_base::{MemoryTracker, Reservation};
 use rutile_client::{Client, KeyRange, KvPair, ScanOptions, Snapshot, Timestamp};
 
+use super::distinct::{SampledCells, estimate_ndv};
 use super::model::SAMPLE_ROWS_MAX;
+use super::store_sample::{self, Estimate};
 use crate::model::TableInfo;
 use crate::table::row;
 use rutile_error::Result;
 
 /// Approximate maximum size of a sample; lower if the memory quota is small.
 const BYTES_MAX: usize = 128 << 20;
-/// Approximate maximum number of rows that are scanned for one sample.
+/// Tables with more rows are sampled by the stores.
+const SMALL_TABLE_ROWS_MAX: usize = 200_000;
+/// Approximate maximum number of rows that are scanned for one sample on TiKV.
 const SCAN_ROWS_MAX: usize = 20_000_000;
 /// Number of sampled rows that share one allocation.
 const ROWS_PER_BUFFER: usize = 256;
 
-/// A uniform sample of a table's rows.
+/// A sample in which every row of a table is equally likely.
 #[derive(Debug)]
 pub struct RowSample {
     /// The sampled rows, in key order.
     pub pairs: Vec<KvPair>,
     /// Row count of the table.
     pub rows: f64,
+    /// Set if the rows come from only some parts of the table.
+    pub cells: Option<SampledCells>,
     /// Timestamp at which sampling started.
     pub ts: Timestamp,
     /// The memory reserved for the sample.
@@ -48,9 +55,18 @@ impl RowSample {
     pub fn sample_rate(&self) -> f64 {
         if self.is_complete() { 1.0 } else { (self.pairs.len() as f64 / self.rows).max(1e-9) }
     }
+
+    /// Estimates the table's number of distinct values, given the indexes of the sampled rows that have each value.
+    pub fn ndv(&self, values: impl Iterator<Item = impl Iterator<Item = usize>>) -> f64 {
+        match &self.cells {
+            Some(cells) => cells.estimate_ndv(values, self.sample_rate()),
+            None => estimate_ndv(values.map(Iterator::count), self.sample_rate()),
+        }
+    }
 }
 
-/// Samples a table. `counted` is its row count according to the modification counters, if known.
+/// Samples a table. `counted` is its row count according to the modification counters, if known. The stores give
+/// low priority to a sample that `is_automatic`.
 ///
 /// # Errors
 ///
@@ -60,18 +76,58 @@ pub async fn read(
     table: &TableInfo,
     counted: Option<f64>,
     memory: &Arc<MemoryTracker>,
+    is_automatic: bool,
 ) -> Result<RowSample> {
     let bytes_max = BYTES_MAX.min(memory.quota_bytes() / 8);
     let mut reservation = memory.reserve();
     reservation.grow(bytes_max)?;
     let ts = client.timestamp().await?;
-    let mut ranges = Vec::new();
+    let mut partitions: Vec<Vec<KeyRange>> = Vec::new();
     for id in table.physical_ids() {
-        ranges.extend(client.regions(&row::row_range(id)).await?.into_iter().map(|(_, range)| range));
+        partitions
+            .push(client.regions(&row::row_range(id)).await?.into_iter().map(|(_, range)| range).collect());
     }
+    let mut reservoir = Reservoir::new(SAMPLE_ROWS_MAX, bytes_max);
+    let rows_max = if client.is_on_tikv() { usize::MAX } else { SMALL_TABLE_ROWS_MAX };
+    let scanned = match counted {
+        Some(rows) if rows > rows_max as f64 => None,
+        _ => scan(client, partitions.concat(), counted, rows_max, &mut reservoir).await?,
+    };
+    let mut partial = None;
+    let rows = match scanned {
+        Some(rows) => rows,
+        None => {
+            reservoir = Reservoir::new(SAMPLE_ROWS_MAX, bytes_max);
+            let offer = |pair: &KvPair| reservoir.offer(pair);
+            let estimate = store_sample::read(client, &partitions, bytes_max, is_automatic, offer).await?;
+            let mut rows = estimate.rows;
+            if rows > estimate.scanned_rows {
+                // The counters are exact unless changes were lost, which the estimate would reveal.
+                let agreeing = counted.filter(|counted| (counted - rows).abs() <= 0.1 * rows);
+                rows = agreeing.unwrap_or(rows.round()).max(reservoir.pairs.len() as f64 + 1.0);
+                partial = Some(estimate);
+            }
+            rows
+        }
+    };
+    reservation.force_resize(reservoir.bytes);
+    let mut pairs = reservoir.pairs;
+    pairs.sort_unstable_by(|a, b| a.key.cmp(&b.key));
+    pairs.chunks_mut(ROWS_PER_BUFFER).for_each(make_contiguous);
+    let cells = partial.map(|estimate| cells_of(&pairs, estimate));
+    Ok(RowSample { pairs, rows, cells, ts, reservation })
+}
+
+/// Scans a table into a reservoir, and returns its row count. Gives up if it has more than `rows_max` rows.
+async fn scan(
+    client: &Client,
+    ranges: Vec<KeyRange>,
+    counted: Option<f64>,
+    rows_max: usize,
+    reservoir: &mut Reservoir,
+) -> Result<Option<f64>> {
     let counted = counted.filter(|rows| *rows > SCAN_ROWS_MAX as f64);
     let limit = counted.map(|_| SCAN_ROWS_MAX.div_ceil(ranges.len().max(1)));
-    let mut reservoir = Reservoir::new(SAMPLE_ROWS_MAX, bytes_max);
     let mut is_truncated = false;
     for range in ranges {
         // Statistics need no consistent snapshot, and a single one could fall behind the GC safe point.
@@ -80,16 +136,24 @@ pub async fn read(
         let offered_before = reservoir.offered;
         while let Some(page) = scanner.next_page().await? {
             page.iter().for_each(|pair| reservoir.offer(pair));
+            if reservoir.offered > rows_max {
+                return Ok(None);
+            }
             rutile_base::cpu::yield_turn().await;
         }
         is_truncated |= limit == Some(reservoir.offered - offered_before);
     }
-    reservation.force_resize(reservoir.bytes);
-    let rows = counted.filter(|_| is_truncated).unwrap_or(reservoir.offered as f64);
-    let mut pairs = reservoir.pairs;
-    pairs.sort_unstable_by(|a, b| a.key.cmp(&b.key));
-    pairs.chunks_mut(ROWS_PER_BUFFER).for_each(make_contiguous);
-    Ok(RowSample { pairs, rows, ts, reservation })
+    Ok(Some(counted.filter(|_| is_truncated).unwrap_or(reservoir.offered as f64)))
+}
+
+/// Finds the cell of each sampled row.
+fn cells_of(pairs: &[KvPair], mut estimate: Estimate) -> SampledCells {
+    estimate.cell_starts.sort_unstable();
+    let cell = |pair: &KvPair| estimate.cell_starts.partition_point(|start| *start <= pair.key) as u32;
+    SampledCells {
+        of_row: pairs.iter().map(cell).collect(),
+        scan_rate: estimate.scanned_rows / estimate.rows,
+    }
 }
 
 /// Moves rows into one buffer. They are read in order once per column, which is slow if they are scattered.

@@ -72,7 +72,7 @@ pub fn analyze<'a>(
             .collect();
         requests.extend(histograms);
         let counted = statistics.counts(table.id).map(|counts| counts.rows as f64);
-        let sample = sample::read(client, table, counted, memory).await?;
+        let sample = sample::read(client, table, counted, memory, is_automatic).await?;
         let info = Arc::clone(table);
         let build = move || build::table(&info, &sample, &requests);
         let built = match is_automatic {

@@ -142,3 +142,28 @@ async fn modified_tables_are_analyzed_automatically() -> Result<()> {
     drop(conn);
     db.stop()
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn large_table_is_sampled_by_the_stores() -> Result<()> {
+    const GROUPS: u64 = 1 << 14;
+    let mut db = Playground::start()?;
+    let mut conn = db.connect("").await?;
+    conn.query_drop("SET GLOBAL rutile_auto_analyze = OFF").await?;
+    conn.query_drop("CREATE DATABASE d; CREATE TABLE d.t (a INT, b INT, PRIMARY KEY (a, b))").await?;
+    let group: Vec<String> = (0..13).map(|b| format!("(0, {b})")).collect();
+    conn.query_drop(format!("INSERT INTO d.t VALUES {}", group.join(", "))).await?;
+    for doubling in 0..GROUPS.ilog2() {
+        conn.query_drop(format!("INSERT INTO d.t SELECT a + {}, b FROM d.t", 1_u64 << doubling)).await?;
+    }
+    conn.query_drop("ANALYZE TABLE d.t").await?;
+
+    let rows: Option<u64> =
+        conn.query_first("SELECT table_rows FROM information_schema.tables WHERE table_schema = 'd'").await?;
+    ensure!(rows == Some(13 * GROUPS), "{rows:?}");
+    let cardinality = "SELECT cardinality FROM information_schema.statistics WHERE table_schema = 'd' ORDER BY seq_in_index";
+    let actual: Vec<u64> = conn.query(cardinality).await?;
+    let is_near = |position: usize, expected: u64| (expected / 2..expected * 2).contains(&actual[position]);
+    ensure!(actual.len() == 2 && is_near(0, GROUPS) && is_near(1, 13 * GROUPS), "{actual:?}");
+    drop(conn);
+    db.stop()
+}
