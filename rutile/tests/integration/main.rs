@@ -4,6 +4,7 @@ mod config_reference;
 mod faults;
 mod gc;
 mod inline_values;
+mod large;
 mod locking;
 mod orphan_locks;
 mod outcomes;

@@ -46,7 +46,7 @@ async fn commits_of_every_size_are_visible_to_all_clients() {
 /// Each commit may prewrite some of the keys first; none may block until its lock wait times out.
 /// `COMMIT_ROUNDS` sets the number of commits per writer.
 /// A gate that cancels the commit after it has been asked a number of times.
-struct CancelAfter(AtomicUsize);
+pub struct CancelAfter(pub AtomicUsize);
 
 #[async_trait::async_trait]
 impl CommitGate for CancelAfter {

@@ -2,6 +2,7 @@
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
+use std::collections::btree_map::Entry;
 
 use bytes::Bytes;
 use rutile_proto::key::KeyRange;
@@ -78,6 +79,25 @@ impl<V: Record> SpillMap<V> {
                 }
             }
         }
+    }
+
+    /// Sets the value of `key` to one that depends on the old value, with a single search of the memtable.
+    pub(crate) fn upsert(&mut self, key: Bytes, new_value: impl FnOnce(Option<V>) -> V) {
+        let (old, slot) = match self.memtable.entry(key) {
+            Entry::Occupied(entry) => {
+                self.memtable_bytes -= entry.get().memory_bytes();
+                let slot = entry.into_mut();
+                (slot.take(), slot)
+            }
+            Entry::Vacant(entry) => {
+                self.memtable_bytes += Self::ENTRY_OVERHEAD_BYTES + entry.key().len();
+                let old = spilled_value::<V>(&self.runs, entry.key());
+                (old, entry.insert(None))
+            }
+        };
+        let value = new_value(old);
+        self.memtable_bytes += value.memory_bytes();
+        *slot = Some(value);
     }
 
     fn set(&mut self, key: Bytes, value: Option<V>) {
@@ -161,7 +181,16 @@ impl<V: Record> SpillMap<V> {
     /// Returns a cheap snapshot of the map as of its last flush.
     #[must_use]
     pub fn frozen(&self) -> SpillMap<V> {
-        SpillMap { runs: self.runs.clone(), ..SpillMap::default() }
+        self.frozen_since(0)
+    }
+
+    /// Like [`SpillMap::frozen`], but it may lack the entries that have not changed since [`RunSet::end`] was `seq`.
+    pub(crate) fn frozen_since(&self, seq: u64) -> SpillMap<V> {
+        SpillMap { runs: self.runs.since(seq), ..SpillMap::default() }
+    }
+
+    pub(crate) fn runs(&self) -> &RunSet {
+        &self.runs
     }
 
     /// Charges the map to the memory budget of the process, and spills it if it is too large. Cancel-safe.

@@ -23,6 +23,8 @@ mod run;
 mod run_set;
 
 pub use self::map::SpillMap;
+pub(crate) use self::run::RunWriter;
+pub(crate) use self::run_set::RunSet;
 pub use self::run_set::{Job, Merged};
 
 /// Memory usage from which a map is charged to the budget of the process.

@@ -207,6 +207,7 @@ impl RunWriter {
         let Some(&last_offset) = block.offsets.last() else { return };
         block.seal();
         let offset = self.written_bytes + self.output.len() as u64;
+        self.output.reserve(block.bytes.len() + 4);
         self.output.extend_from_slice(&block.bytes);
         self.output.put_u32_le(crc32fast::hash(&block.bytes));
         let last = Entry::parse(&block.bytes[last_offset as usize..]);

@@ -17,6 +17,8 @@ use crate::error::{Error, Result};
 
 /// Size of the keys and payloads at which a page ends.
 const PAGE_BYTES_MAX: usize = 4 << 20;
+/// Size from which a payload fills most of its block.
+const LARGE_PAYLOAD_BYTES: usize = 64 << 10;
 /// Size of the writes of a merge.
 const WRITE_BYTES: usize = 256 << 10;
 
@@ -40,6 +42,12 @@ pub(crate) struct RunSet {
     keeps_versions: bool,
     /// The first failure of a read, shared with all snapshots. `None` until there is a run.
     failure: Option<Arc<OnceLock<String>>>,
+}
+
+impl Default for RunSet {
+    fn default() -> Self {
+        RunSet::new(true)
+    }
 }
 
 impl RunSet {
@@ -112,14 +120,13 @@ impl RunSet {
             let mut cursor = part.run.cursor();
             cursor.seek(key, below.min(part.end))?;
             if let Some(entry) = cursor.current().filter(|entry| entry.key == key) {
-                return Ok(Some(Bytes::copy_from_slice(entry.payload)));
+                return Ok(Some(detach(cursor.share(entry.payload))));
             }
         }
         Ok(None)
     }
 
-    /// Examines at most `limit` keys of a range in scan order, and returns what [`RunSet::get`] finds for them. The
-    /// results are copies, so that keeping one does not keep its block in memory.
+    /// Examines at most `limit` keys of a range in scan order, and returns what [`RunSet::get`] finds for them.
     pub fn page(&self, range: &KeyRange, reverse: bool, limit: usize, below: u64) -> Page<Bytes> {
         self.or_fail(self.try_page(range, reverse, limit, below))
     }
@@ -151,7 +158,7 @@ impl RunSet {
             examined += 1;
             bytes += key.len() + newest.as_ref().map_or(0, Bytes::len);
             let last = (examined >= limit || bytes >= PAGE_BYTES_MAX).then(|| key.clone());
-            entries.extend(newest.map(|payload| (key, Bytes::copy_from_slice(&payload))));
+            entries.extend(newest.map(|payload| (key, detach(payload))));
             if last.is_some() {
                 return Ok((entries, last));
             }
@@ -186,6 +193,13 @@ impl RunSet {
         }
     }
 
+    /// Returns a snapshot without the runs that end before the sequence number `seq`.
+    pub fn since(&self, seq: u64) -> RunSet {
+        let mut snapshot = self.clone();
+        snapshot.runs.retain(|part| part.end > seq);
+        snapshot
+    }
+
     /// Returns the next merge or write that is due.
     pub fn next_job(&self, config: &SpillConfig) -> Option<Job> {
         let is_one_level = |parts: &&[RunRef]| parts.iter().all(|part| part.level == parts[0].level);
@@ -205,6 +219,11 @@ impl RunSet {
             self.limit_filters(config);
         }
     }
+}
+
+/// Copies a small payload, so that keeping it does not keep its block in memory.
+fn detach(payload: Bytes) -> Bytes {
+    if payload.len() < LARGE_PAYLOAD_BYTES { Bytes::copy_from_slice(&payload) } else { payload }
 }
 
 /// Visits the distinct keys of one run in scan order.

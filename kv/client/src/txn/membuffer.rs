@@ -3,14 +3,21 @@
 //! Every write pushes the replaced entry onto an undo log, and a savepoint is a length of that log. Each entry
 //! refers to its undo record, so the buffer can be read as of any savepoint. A statement that writes while reading
 //! thus does not see its own writes (the Halloween problem).
+//!
+//! The entries and the undo log are the memtable of a [spilling map](crate::spill). A flush keeps every version, with its
+//! position in the undo log as its sequence number, so savepoints stay valid. A read of the runs that fails finds nothing,
+//! and makes [`MemBuffer::check`] fail.
 
+use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
-use std::ops::Bound;
 
 use bytes::Bytes;
 
 use crate::error::{Error, Result};
+use crate::spill::{
+    Merged, Page, Record, RunSet, RunWriter, SpillConfig, entries_in, merge_pages, range_after, tree_page,
+};
 use crate::txn::KeyRange;
 use crate::txn::overlay::SnapshotOverlay;
 
@@ -23,47 +30,163 @@ pub(crate) struct BufferEntry {
     pub must_not_exist: bool,
     /// Whether all writes of the key were [dependent](super::Transaction::write_dependent).
     pub is_dependent: bool,
-    /// The position in the undo log of the entry that this one replaced.
+    /// The position in the undo log of the entry that this one replaced. Zero if the entry was read from a run.
     undo_position: usize,
+}
+
+impl BufferEntry {
+    /// Returns this entry as the successor of an earlier write of its key.
+    fn replacing(self, old: &BufferEntry) -> BufferEntry {
+        let is_dependent = self.is_dependent && old.is_dependent;
+        BufferEntry { must_not_exist: old.must_not_exist, is_dependent, ..self }
+    }
+}
+
+impl Record for BufferEntry {
+    fn encode(&self, out: &mut Vec<u8>) {
+        out.push(u8::from(self.must_not_exist) | (u8::from(self.is_dependent) << 1));
+        self.value.encode(out);
+    }
+
+    fn decode(mut bytes: Bytes) -> Self {
+        let flags = bytes::Buf::get_u8(&mut bytes);
+        let value = Option::<Bytes>::decode(bytes);
+        BufferEntry { value, must_not_exist: flags & 1 != 0, is_dependent: flags & 2 != 0, undo_position: 0 }
+    }
+
+    fn memory_bytes(&self) -> usize {
+        self.value.memory_bytes()
+    }
 }
 
 /// Memory overhead of an entry beyond its key and value: the tree node and allocator overhead.
 const ENTRY_OVERHEAD_BYTES: usize = 160;
 /// Memory overhead of an undo record beyond the value that it restores.
 const UNDO_OVERHEAD_BYTES: usize = 80;
+/// Maximum number of writes that [`MemBuffer::written_from`] examines at once.
+const WRITES_PER_STEP_MAX: usize = 32_768;
+/// Number of spilled keys that [`MemBuffer::has_writes_in`] examines in its last or largest step.
+const PROBED_KEYS_MAX: usize = 4096;
 
 /// The uncommitted writes of a transaction.
 #[derive(Debug, Default)]
 pub(crate) struct MemBuffer {
+    /// The keys that were written since the last flush.
     entries: BTreeMap<Bytes, BufferEntry>,
+    /// The undo log from `base` on. `None` means that the key was not in `entries`.
     undo: Vec<(Bytes, Option<BufferEntry>)>,
+    /// Total size of the keys and values of `entries`.
     size_bytes: usize,
     /// Total size of the overwritten values that only the undo log holds.
     undo_bytes: usize,
+    /// The number of writes that were flushed.
+    base: usize,
+    /// The version that each of them has written.
+    versions: RunSet,
+    /// Their keys, by big-endian position.
+    log: RunSet,
+    /// An upper bound of what `size_bytes` would be for them.
+    flushed_bytes: usize,
+    /// The range whose flushed writes have been [taken](MemBuffer::take).
+    taken: Option<KeyRange>,
     /// The savepoint at which the current statement began.
     statement_start: usize,
     /// Corrections for snapshot reads, which depend on the writes.
     pub overlay: SnapshotOverlay,
 }
 
-impl MemBuffer {
+/// The final writes in a range, after they were taken from their buffer.
+#[derive(Debug, Default)]
+pub(crate) struct TakenWrites {
+    resident: BTreeMap<Bytes, Option<Bytes>>,
+    /// The buffer's runs, if they have writes in `range`.
+    versions: RunSet,
+    range: KeyRange,
+}
+
+impl TakenWrites {
     pub fn is_empty(&self) -> bool {
-        self.entries.is_empty()
+        self.resident.is_empty() && self.versions.is_empty()
     }
 
+    /// Returns at most `limit` of the writes in a range, in scan order. `None` is a delete.
+    ///
+    /// # Errors
+    ///
+    /// Fails if a spill file cannot be read.
+    pub fn page(&self, range: &KeyRange, reverse: bool, limit: usize) -> Result<Page<Option<Bytes>>> {
+        let range = range.intersection(&self.range.start, &self.range.end);
+        let resident = tree_page(&self.resident, &range, reverse, limit, |value| Some(value.clone()));
+        let flushed = flushed_page(&self.versions, &range, reverse, limit, u64::MAX);
+        self.versions.check().map(|()| merge_pages(resident, flushed, reverse, limit))
+    }
+}
+
+impl MemBuffer {
+    /// Returns whether there are no writes, other than those that were taken.
+    pub fn is_empty(&self) -> bool {
+        let Some(KeyRange { start, end }) = &self.taken else {
+            return self.entries.is_empty() && self.base == 0;
+        };
+        let has_before =
+            !start.is_empty() && self.has_writes_in(&KeyRange::new("", start.clone()), self.base);
+        let has_after = !end.is_empty() && self.has_writes_in(&KeyRange::new(end.clone(), ""), self.base);
+        !(has_before || has_after)
+    }
+
+    /// Returns whether some writes are in runs.
+    pub fn is_spilled(&self) -> bool {
+        self.base > 0
+    }
+
+    /// Returns the total size of the keys and values, or an upper bound if the buffer has spilled.
     pub fn size_bytes(&self) -> usize {
-        self.size_bytes
+        self.size_bytes + self.flushed_bytes
     }
 
-    /// Returns the approximate memory usage.
-    pub fn memory_bytes(&self) -> usize {
+    /// Returns the approximate memory usage of the writes since the last flush.
+    pub fn memtable_bytes(&self) -> usize {
         let overhead = self.entries.len() * ENTRY_OVERHEAD_BYTES + self.undo.len() * UNDO_OVERHEAD_BYTES;
         self.size_bytes + self.undo_bytes + overhead
     }
 
+    /// Returns the runs of the versions, whose payloads are [`BufferEntry`] records, and those of the log.
+    pub fn runs(&self) -> [&RunSet; 2] {
+        [&self.versions, &self.log]
+    }
+
+    /// Checks that all reads so far were complete.
+    ///
+    /// # Errors
+    ///
+    /// Returns `Error::Spill` if a read has ever failed.
+    pub fn check(&self) -> Result<()> {
+        self.versions.check()?;
+        self.log.check()
+    }
+
+    /// Returns the newest version of `key`.
+    fn newest(&self, key: &[u8]) -> Option<Cow<'_, BufferEntry>> {
+        match self.entries.get(key) {
+            Some(entry) => Some(Cow::Borrowed(entry)),
+            None => self.versions.get(key, u64::MAX).map(|payload| Cow::Owned(BufferEntry::decode(payload))),
+        }
+    }
+
     /// Returns the buffered write of `key`. `Some(None)` is a delete.
     pub fn get(&self, key: &[u8]) -> Option<Option<Bytes>> {
-        self.entries.get(key).map(|e| e.value.clone())
+        self.newest(key).map(|entry| entry.value.clone())
+    }
+
+    /// Returns the buffered write of `key` as of a savepoint.
+    pub fn get_at(&self, key: &[u8], savepoint: usize) -> Option<Option<Bytes>> {
+        let entry = if savepoint > self.base { self.entries.get(key) } else { None };
+        match entry.and_then(|entry| self.version_at(entry, savepoint)) {
+            Some(entry) => Some(entry.value.clone()),
+            None => {
+                self.versions.get(key, savepoint as u64).map(|payload| BufferEntry::decode(payload).value)
+            }
+        }
     }
 
     /// Marks the start of a statement.
@@ -83,51 +206,50 @@ impl MemBuffer {
 
     /// Returns the buffered write of `key`, optionally ignoring the writes of the current statement.
     pub fn visible(&self, key: &[u8], before_statement: bool) -> Option<Option<Bytes>> {
-        let entry = self.entries.get(key)?;
-        let entry = if before_statement { self.version_at(entry, self.statement_start)? } else { entry };
-        Some(entry.value.clone())
+        if before_statement { self.get_at(key, self.statement_start) } else { self.get(key) }
     }
 
-    /// Returns what the key of `entry` held at a savepoint.
+    /// Returns what the key of `entry` held at a savepoint, if that was written since the last flush.
     fn version_at<'a>(&'a self, mut entry: &'a BufferEntry, savepoint: usize) -> Option<&'a BufferEntry> {
         while entry.undo_position >= savepoint {
-            entry = self.undo.get(entry.undo_position)?.1.as_ref()?;
+            entry = self.replaced_by(entry)?;
         }
         Some(entry)
     }
 
-    /// Iterates over the entries of a range, in key order.
-    fn entries_in(&self, range: &KeyRange) -> impl DoubleEndedIterator<Item = (&Bytes, &BufferEntry)> {
-        let start = &range.start[..];
-        let end =
-            if range.end.is_empty() { Bound::Unbounded } else { Bound::Excluded(start.max(&range.end[..])) };
-        self.entries.range::<[u8], _>((Bound::Included(start), end))
+    /// Returns the entry that `entry` has replaced in the memtable.
+    fn replaced_by(&self, entry: &BufferEntry) -> Option<&BufferEntry> {
+        self.undo.get(entry.undo_position - self.base)?.1.as_ref()
     }
 
     /// Returns whether `key` was inserted without a check for duplicates.
     pub fn must_not_exist(&self, key: &[u8]) -> bool {
-        self.entries.get(key).is_some_and(|entry| entry.must_not_exist)
+        self.newest(key).is_some_and(|entry| entry.must_not_exist)
     }
 
-    /// Examines the first `limit` entries of a range in scan order. Returns their writes as of a savepoint, and the
-    /// last examined key if there may be more.
+    /// Examines the first `limit` entries of a range in scan order, or fewer large ones. Returns their writes as of a
+    /// savepoint, and the last examined key if there may be more.
     pub fn page(
         &self,
         range: &KeyRange,
         reverse: bool,
         limit: usize,
         savepoint: usize,
-    ) -> (Vec<(Bytes, Option<Bytes>)>, Option<Bytes>) {
-        if savepoint == 0 {
-            return (Vec::new(), None);
+    ) -> Page<Option<Bytes>> {
+        let mut page = (Vec::new(), None);
+        if savepoint > self.base {
+            let read = |entry: &BufferEntry| Some(self.version_at(entry, savepoint)?.value.clone());
+            page = tree_page(&self.entries, range, reverse, limit, read);
         }
-        let entries = self.entries_in(range);
-        let entries: Vec<(&Bytes, &BufferEntry)> =
-            if reverse { entries.rev().take(limit).collect() } else { entries.take(limit).collect() };
-        let writes = entries.iter().filter_map(|&(key, entry)| {
-            Some((key.clone(), self.version_at(entry, savepoint)?.value.clone()))
-        });
-        (writes.collect(), entries.get(limit - 1).map(|&(key, _)| key.clone()))
+        if !self.is_spilled() {
+            return page;
+        }
+        merge_pages(
+            page,
+            flushed_page(&self.versions, range, reverse, limit, savepoint as u64),
+            reverse,
+            limit,
+        )
     }
 
     pub fn put(&mut self, key: Bytes, value: Bytes) {
@@ -140,7 +262,7 @@ impl MemBuffer {
     ///
     /// Returns `Error::AlreadyExists` if the buffer already holds a value for the key.
     pub fn insert(&mut self, key: Bytes, value: Bytes, known_absent: bool) -> Result<()> {
-        if self.entries.get(&key).is_some_and(|entry| entry.value.is_some()) {
+        if self.newest(&key).is_some_and(|entry| entry.value.is_some()) {
             return Err(Error::AlreadyExists { key });
         }
         self.write(key, Some(value), !known_absent, false);
@@ -156,18 +278,47 @@ impl MemBuffer {
     }
 
     pub fn savepoint(&self) -> usize {
-        self.undo.len()
+        self.base + self.undo.len()
     }
 
-    /// Returns the key of each write since a savepoint, in the order written.
-    pub fn written_since(&self, savepoint: usize) -> impl Iterator<Item = &Bytes> {
-        self.undo.get(savepoint..).unwrap_or_default().iter().map(|(key, _)| key)
+    /// Examines a bounded number of writes from the savepoint `start` on, in the order written. Returns those of their
+    /// keys that pass `filter`, and the savepoint after them.
+    ///
+    /// # Errors
+    ///
+    /// Fails if a spill file cannot be read.
+    pub fn written_from(&self, start: usize, filter: impl Fn(&Bytes) -> bool) -> Result<(Vec<Bytes>, usize)> {
+        if start >= self.base {
+            let end = (start - self.base + WRITES_PER_STEP_MAX).min(self.undo.len());
+            let keys = self.undo.get(start - self.base..end).unwrap_or_default().iter().map(|(key, _)| key);
+            return Ok((keys.filter(|key| filter(key)).cloned().collect(), self.base + end));
+        }
+        let range = KeyRange::new(log_key(start).to_vec(), log_key(self.base).to_vec());
+        let (records, _) = self.log.page(&range, false, WRITES_PER_STEP_MAX, u64::MAX);
+        self.log.check()?;
+        let end = start + records.len();
+        Ok((records.into_iter().map(|(_, key)| key).filter(filter).collect(), end))
     }
 
+    /// Returns whether some writes since a savepoint are in runs.
+    pub fn has_spilled_since(&self, savepoint: usize) -> bool {
+        savepoint < self.base
+    }
+
+    /// Undoes the writes since a savepoint. It does no I/O.
     pub fn rollback_to(&mut self, savepoint: usize) {
         self.overlay.rollback_to(savepoint);
         self.statement_start = self.statement_start.min(savepoint);
-        while self.undo.len() > savepoint {
+        if savepoint < self.base {
+            self.clear_memtable();
+            self.versions.truncate(savepoint as u64);
+            self.log.truncate(savepoint as u64);
+            self.base = savepoint;
+            if savepoint == 0 {
+                self.flushed_bytes = 0;
+            }
+        }
+        while self.savepoint() > savepoint {
             let Some((key, before)) = self.undo.pop() else { return };
             let after = match before {
                 Some(entry) => {
@@ -181,49 +332,114 @@ impl MemBuffer {
         }
     }
 
-    /// Returns whether a range had buffered writes at a savepoint.
+    /// Returns whether a range had buffered writes at a savepoint. It may also return `true` if the range has many later
+    /// writes in runs, and does so after a failed read.
     pub fn has_writes_in(&self, range: &KeyRange, savepoint: usize) -> bool {
-        savepoint > 0 && self.entries_in(range).any(|(_, entry)| self.version_at(entry, savepoint).is_some())
+        let is_visible = |(_, entry): (&Bytes, &BufferEntry)| self.version_at(entry, savepoint).is_some();
+        if savepoint > self.base && entries_in(&self.entries, range).any(is_visible) {
+            return true;
+        }
+        let (mut rest, mut limit) = (self.is_spilled().then(|| range.clone()), 1);
+        while let Some(range) = rest {
+            let (writes, last) = self.versions.page(&range, false, limit, savepoint as u64);
+            let gives_up = last.is_some() && limit == PROBED_KEYS_MAX && self.has_spilled_since(savepoint);
+            if gives_up || !writes.is_empty() {
+                return true;
+            }
+            (rest, limit) = (range_after(&range, last, false), (limit * 64).min(PROBED_KEYS_MAX));
+        }
+        self.check().is_err()
     }
 
-    /// Removes and returns the writes in a range. If there are any, all savepoints become invalid.
-    pub fn take(&mut self, range: &KeyRange) -> Vec<(Bytes, Option<Bytes>)> {
-        let writes: Vec<_> =
-            self.entries_in(range).map(|(key, entry)| (key.clone(), entry.value.clone())).collect();
-        if !writes.is_empty() {
+    /// Removes the writes in a range from those to commit, and returns them. If there are any, all savepoints become
+    /// invalid, and nothing more may be written. A buffer that has spilled must have been flushed.
+    pub fn take(&mut self, range: &KeyRange) -> TakenWrites {
+        let mut taken = TakenWrites::default();
+        if self.is_spilled() {
+            assert!(self.entries.is_empty(), "the buffer was not flushed");
+            if self.taken.is_none() && self.has_writes_in(range, self.base) {
+                (taken.versions, taken.range) = (self.versions.clone(), range.clone());
+                self.taken = Some(range.clone());
+            }
+            return taken;
+        }
+        for (key, entry) in entries_in(&self.entries, range) {
+            taken.resident.insert(key.clone(), entry.value.clone());
+            self.size_bytes -= size_of(key, entry);
+        }
+        if !taken.is_empty() {
+            taken.range = range.clone();
             self.clear_undo();
-            for (key, value) in &writes {
+            for key in taken.resident.keys() {
                 self.entries.remove(key);
-                self.size_bytes -= key.len() + value.as_ref().map_or(0, Bytes::len);
             }
         }
-        writes
+        taken
     }
 
-    /// Frees the undo log. This invalidates all savepoints, and so all reads of ranges.
+    /// Returns the range whose writes were taken, but are still in the runs.
+    pub fn taken_range(&self) -> Option<&KeyRange> {
+        self.taken.as_ref()
+    }
+
+    /// Turns the memtable into runs, without I/O.
+    pub fn flush(&mut self, config: &SpillConfig) {
+        if self.undo.is_empty() {
+            return;
+        }
+        let mut versions = RunWriter::new(config, self.entries.len());
+        for (key, newest) in &self.entries {
+            for entry in std::iter::successors(Some(newest), |entry| self.replaced_by(entry)) {
+                versions.add(key, entry.undo_position as u64, |out| entry.encode(out));
+            }
+        }
+        let mut log = RunWriter::new(config, 0);
+        for (position, (key, _)) in (self.base..).zip(&self.undo) {
+            log.add(&log_key(position), position as u64, |out| out.extend_from_slice(key));
+        }
+        self.base = self.savepoint();
+        self.flushed_bytes += self.size_bytes + self.undo_bytes;
+        self.clear_memtable();
+        self.versions.push(versions, self.base as u64, config);
+        self.log.push(log, self.base as u64, config);
+    }
+
+    fn clear_memtable(&mut self) {
+        (self.entries, self.undo, self.size_bytes, self.undo_bytes) = (BTreeMap::new(), Vec::new(), 0, 0);
+    }
+
+    /// Applies the result of a job, if it belongs to one of the buffer's [runs](MemBuffer::runs).
+    pub fn install(&mut self, done: &Merged, config: &SpillConfig) {
+        self.versions.install(done, config);
+        self.log.install(done, config);
+    }
+
+    /// Frees the undo log. This invalidates all savepoints, and so all reads of ranges and later flushes.
     pub fn clear_undo(&mut self) {
         (self.undo, self.undo_bytes) = (Vec::new(), 0);
         self.statement_start = 0;
     }
 
-    /// Iterates over all writes in key order.
+    /// Iterates over the writes since the last flush, in key order.
     pub fn iter(&self) -> impl Iterator<Item = (&Bytes, &BufferEntry)> {
         self.entries.iter()
     }
 
     /// Writes a key. `must_not_exist` applies only to its first write, because later ones see the transaction's own.
     fn write(&mut self, key: Bytes, value: Option<Bytes>, must_not_exist: bool, is_dependent: bool) {
-        let entry = BufferEntry { value, must_not_exist, is_dependent, undo_position: self.undo.len() };
+        let entry = BufferEntry { value, must_not_exist, is_dependent, undo_position: self.savepoint() };
         self.size_bytes += size_of(&key, &entry);
         let before = match self.entries.entry(key.clone()) {
             Entry::Vacant(slot) => {
-                slot.insert(entry);
+                slot.insert(match self.versions.get(&key, u64::MAX) {
+                    Some(flushed) => entry.replacing(&BufferEntry::decode(flushed)),
+                    None => entry,
+                });
                 None
             }
             Entry::Occupied(mut slot) => {
-                let must_not_exist = slot.get().must_not_exist;
-                let is_dependent = is_dependent && slot.get().is_dependent;
-                Some(slot.insert(BufferEntry { must_not_exist, is_dependent, ..entry }))
+                let entry = entry.replacing(slot.get());
+                Some(slot.insert(entry))
             }
         };
         let replaced_bytes = before.as_ref().map_or(0, |e| size_of(&key, e));
@@ -235,6 +451,22 @@ impl MemBuffer {
 
 fn size_of(key: &Bytes, entry: &BufferEntry) -> usize {
     key.len() + entry.value.as_ref().map_or(0, Bytes::len)
+}
+
+fn log_key(position: usize) -> [u8; 8] {
+    (position as u64).to_be_bytes()
+}
+
+/// Returns a page of the values that the runs of a buffer had at the savepoint `below`.
+fn flushed_page(
+    versions: &RunSet,
+    range: &KeyRange,
+    reverse: bool,
+    limit: usize,
+    below: u64,
+) -> Page<Option<Bytes>> {
+    let (records, last) = versions.page(range, reverse, limit, below);
+    (records.into_iter().map(|(key, payload)| (key, BufferEntry::decode(payload).value)).collect(), last)
 }
 
 #[cfg(test)]
@@ -292,7 +524,94 @@ mod tests {
         assert_eq!(at_statement_start(&buffer), before);
     }
 
+    fn scan(
+        buffer: &MemBuffer,
+        range: &KeyRange,
+        reverse: bool,
+        savepoint: usize,
+    ) -> Vec<(Bytes, Option<Bytes>)> {
+        let (mut writes, mut rest) = (Vec::new(), Some(range.clone()));
+        while let Some(range) = rest {
+            let (page, last) = buffer.page(&range, reverse, 2, savepoint);
+            writes.extend(page);
+            rest = range_after(&range, last, reverse);
+        }
+        writes
+    }
+
+    fn written_since(buffer: &MemBuffer, mut position: usize) -> Vec<Bytes> {
+        let mut written = Vec::new();
+        while position < buffer.savepoint() {
+            let (keys, next) = buffer.written_from(position, |_| true).unwrap();
+            written.extend(keys);
+            position = next;
+        }
+        written
+    }
+
+    #[test]
+    fn spilled_writes_are_taken_once() {
+        let (mut buffer, private) = (MemBuffer::default(), KeyRange::prefix(b"p"));
+        buffer.put(b("p1"), b("1"));
+        buffer.delete(b("p2"));
+        let savepoint = buffer.savepoint();
+        buffer.put(b("q"), b("2"));
+        buffer.flush(&SpillConfig::tiny());
+        let taken = buffer.take(&private);
+        assert!(!buffer.is_empty() && buffer.take(&private).is_empty());
+        let page = taken.page(&KeyRange::default(), false, 10).unwrap();
+        assert_eq!(page, (vec![(b("p1"), Some(b("1"))), (b("p2"), None)], None));
+        buffer.rollback_to(savepoint);
+        assert!(buffer.is_empty());
+    }
+
     proptest! {
+        #![proptest_config(ProptestConfig::with_cases(128))]
+
+        #[test]
+        fn spilling_changes_no_read(steps in proptest::collection::vec((0u8..16, 0u8..6, 0usize..60), 0..80)) {
+            let (mut plain, mut spilling, config) = (MemBuffer::default(), MemBuffer::default(), SpillConfig::tiny());
+            for (action, key, number) in steps {
+                let (key, value) = (Bytes::from(vec![key]), Bytes::from(vec![number as u8; number]));
+                let apply = |buffer: &mut MemBuffer| {
+                    match action {
+                        0..=2 => buffer.put(key.clone(), value.clone()),
+                        3..=5 => return buffer.insert(key.clone(), value.clone(), number < 20).is_ok(),
+                        6..=8 => buffer.delete(key.clone()),
+                        9 | 10 => buffer.write_dependent(key.clone(), Some(value.clone())),
+                        11 => buffer.rollback_to(buffer.savepoint().saturating_sub(number / 5)),
+                        _ => {}
+                    }
+                    true
+                };
+                prop_assert_eq!(apply(&mut plain), apply(&mut spilling));
+                if action >= 13 {
+                    spilling.flush(&config);
+                }
+                if matches!(action, 12 | 13) {
+                    while let Some(job) = spilling.versions.next_job(&config).or(spilling.log.next_job(&config)) {
+                        spilling.install(&job.run_blocking().unwrap(), &config);
+                    }
+                }
+                let newest = |buffer: &MemBuffer| {
+                    buffer.newest(&key).map(|entry| (entry.value.clone(), entry.must_not_exist, entry.is_dependent))
+                };
+                prop_assert_eq!(newest(&plain), newest(&spilling));
+                prop_assert_eq!((plain.savepoint(), plain.is_empty()), (spilling.savepoint(), spilling.is_empty()));
+                prop_assert!(plain.size_bytes() <= spilling.size_bytes());
+            }
+            for at in 0..=plain.savepoint() {
+                prop_assert_eq!(written_since(&plain, at), written_since(&spilling, at));
+                for key in 0u8..6 {
+                    prop_assert_eq!(plain.get_at(&[key], at), spilling.get_at(&[key], at));
+                }
+                for (range, reverse) in [(KeyRange::default(), false), (KeyRange::new(vec![2u8], vec![5u8]), true)] {
+                    prop_assert_eq!(scan(&plain, &range, reverse, at), scan(&spilling, &range, reverse, at));
+                    prop_assert_eq!(plain.has_writes_in(&range, at), spilling.has_writes_in(&range, at));
+                }
+            }
+        }
+
         #[test]
         fn rollback_restores_the_savepoint_state(
             before in proptest::collection::vec((0u8..8, proptest::option::of(0u8..3)), 0..20),

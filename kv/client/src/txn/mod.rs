@@ -31,6 +31,7 @@ pub(crate) mod resolver;
 mod safe_point;
 mod scanner;
 mod snapshot;
+mod spilling;
 mod transaction;
 mod view;
 
@@ -47,6 +48,7 @@ pub use read_set::ScanFilter;
 pub use rutile_proto::key::KeyRange;
 pub use scanner::TxnScanner;
 pub use snapshot::Snapshot;
+pub use spilling::{TxnPhase, TxnProgress};
 pub use transaction::{Savepoint, Transaction, TxnMode, TxnOptions};
 pub use view::ReadView;
 

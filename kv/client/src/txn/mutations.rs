@@ -7,8 +7,12 @@ use rutile_proto::ids::{GrantId, Timestamp};
 use rutile_proto::kvrpcpb::Op;
 use rutile_proto::kvrpcpb::prewrite_request::PessimisticAction;
 
+use crate::error::Result;
+use crate::spill::{Record, RunSet, SpillMap, range_after};
 use crate::txn::locking::HeldLock;
+use crate::txn::membuffer::BufferEntry;
 use crate::txn::transaction::TxnState;
+use crate::txn::{KeyRange, Transaction, TxnMode};
 
 /// The mutation of one key.
 pub(super) struct TxnMutation {
@@ -37,53 +41,146 @@ impl TxnMutation {
     }
 }
 
-/// Returns the mutations for all writes and for the keys that were locked but not written.
-pub(super) fn build_mutations(state: &TxnState, pessimistic: bool) -> Vec<TxnMutation> {
-    let mutation = |op: Op, key: &Bytes, value: Bytes, lock: Option<&HeldLock>, must_not_exist: bool| {
-        let action = match lock {
-            // A locked key is not checked for existence, so one that may exist must ask for that.
-            Some(lock) if pessimistic && !(must_not_exist && (lock.exists || lock.blind)) => {
-                PessimisticAction::DoPessimisticCheck
-            }
-            _ if must_not_exist => PessimisticAction::DoConstraintCheck,
-            _ => PessimisticAction::SkipPessimisticCheck,
-        };
-        let expected_for_update_ts =
-            lock.filter(|lock| lock.forced).map_or(Timestamp::ZERO, |lock| lock.locked_at);
-        TxnMutation {
-            op,
-            key: key.clone(),
-            value,
-            action,
-            expected_for_update_ts,
-            grant: lock.map_or(GrantId::UNSET, |lock| lock.grant),
-            is_dependent: false,
-            is_sent: AtomicBool::new(false),
-        }
+/// Returns the mutation of a key that was written, locked or both.
+fn mutation(
+    key: Bytes,
+    entry: Option<&BufferEntry>,
+    lock: Option<&HeldLock>,
+    pessimistic: bool,
+) -> TxnMutation {
+    let must_not_exist = entry.is_some_and(|entry| entry.must_not_exist);
+    let op = match entry.map(|entry| &entry.value) {
+        Some(Some(_)) if must_not_exist => Op::Insert,
+        Some(Some(_)) => Op::Put,
+        // Pessimistic prewrites do not support `CheckNotExists`, so the store takes a lock instead.
+        Some(None) if must_not_exist && !pessimistic => Op::CheckNotExists,
+        Some(None) => Op::Del,
+        None if lock.is_some_and(|lock| lock.shared) => Op::SharedLock,
+        None => Op::Lock,
     };
-    let mut items = Vec::with_capacity(state.buffer.iter().size_hint().0.max(state.locks.keys().len()));
-    for (key, entry) in state.buffer.iter() {
-        let op = match (&entry.value, entry.must_not_exist) {
-            (Some(_), true) => Op::Insert,
-            (Some(_), false) => Op::Put,
-            // Pessimistic prewrites do not support `CheckNotExists`, so the store takes a lock instead.
-            (None, true) if !pessimistic => Op::CheckNotExists,
-            (None, _) => Op::Del,
-        };
-        let value = entry.value.clone().unwrap_or_default();
-        let item = mutation(op, key, value, state.locks.get(key), entry.must_not_exist);
-        items.push(TxnMutation { is_dependent: entry.is_dependent, ..item });
+    let action = match lock {
+        // A locked key is not checked for existence, so one that may exist must ask for that.
+        Some(lock) if pessimistic && !(must_not_exist && (lock.exists || lock.blind)) => {
+            PessimisticAction::DoPessimisticCheck
+        }
+        _ if must_not_exist => PessimisticAction::DoConstraintCheck,
+        _ => PessimisticAction::SkipPessimisticCheck,
+    };
+    TxnMutation {
+        op,
+        key,
+        value: entry.and_then(|entry| entry.value.clone()).unwrap_or_default(),
+        action,
+        expected_for_update_ts: lock
+            .filter(|lock| lock.forced)
+            .map_or(Timestamp::ZERO, |lock| lock.locked_at),
+        grant: lock.map_or(GrantId::UNSET, |lock| lock.grant),
+        is_dependent: entry.is_some_and(|entry| entry.is_dependent),
+        is_sent: AtomicBool::new(false),
     }
-    for (key, lock) in state.locks.keys().filter(|(key, _)| state.buffer.get(key).is_none()) {
-        let op = if lock.shared { Op::SharedLock } else { Op::Lock };
-        items.push(mutation(op, key, Bytes::new(), Some(lock), false));
+}
+
+/// Returns the mutations for all writes and for the keys that were locked but not written. The transaction must not be
+/// large.
+pub(super) fn build_mutations(state: &TxnState, pessimistic: bool) -> Vec<TxnMutation> {
+    assert!(!state.is_large(), "spilled mutations are read in chunks");
+    let mut items = Vec::with_capacity(state.buffer.iter().size_hint().0.max(state.locks.key_count()));
+    for (key, entry) in state.buffer.iter() {
+        items.push(mutation(key.clone(), Some(entry), state.locks.get(key).as_deref(), pessimistic));
+    }
+    for (key, lock) in state.locks.keys().resident().filter(|(key, _)| state.buffer.get(key).is_none()) {
+        items.push(mutation(key.clone(), None, Some(lock), pessimistic));
     }
     items
 }
 
+/// The writes and key locks of a large transaction, as of its last flush. It does not keep the transaction alive.
+pub(super) struct LargeWrites {
+    writes: RunSet,
+    locks: SpillMap<HeldLock>,
+    /// The range of the writes that do not go to the stores.
+    private: Option<KeyRange>,
+    pessimistic: bool,
+    chunk_keys: usize,
+}
+
+impl LargeWrites {
+    /// Takes a snapshot of `state`, which [`Transaction::take_private_writes`] has flushed.
+    pub fn new(txn: &Transaction, state: &TxnState) -> Self {
+        let [writes, _] = state.buffer.runs();
+        LargeWrites {
+            writes: writes.clone(),
+            locks: state.locks.keys().frozen(),
+            private: state.buffer.taken_range().cloned(),
+            pessimistic: txn.mode() == TxnMode::Pessimistic,
+            chunk_keys: txn.options().spill.unwrap_or_default().chunk_keys,
+        }
+    }
+
+    pub fn locks(&self) -> &SpillMap<HeldLock> {
+        &self.locks
+    }
+
+    /// Returns the mutation of a key that was written or locked.
+    ///
+    /// # Errors
+    ///
+    /// Fails if a spill file cannot be read.
+    pub fn get(&self, key: Bytes) -> Result<TxnMutation> {
+        let (entry, lock) = (self.writes.get(&key, u64::MAX).map(BufferEntry::decode), self.locks.get(&key));
+        self.check()?;
+        Ok(mutation(key, entry.as_ref(), lock.as_deref(), self.pessimistic))
+    }
+
+    /// Returns a bounded number of mutations in key order, from the key `start` on, and the start of the next chunk. Only
+    /// `None` marks the end. The first chunk starts at the empty key.
+    ///
+    /// # Errors
+    ///
+    /// Fails if a spill file cannot be read.
+    pub fn chunk(&self, start: &Bytes) -> Result<(Vec<TxnMutation>, Option<Bytes>)> {
+        let nonempty = |key: &Bytes| (!key.is_empty()).then(|| key.clone());
+        let end = match &self.private {
+            Some(private) if private.contains(start) => return Ok((Vec::new(), nonempty(&private.end))),
+            Some(private) if *start < private.start => private.start.clone(),
+            _ => Bytes::new(),
+        };
+        let range = KeyRange::new(start.clone(), end);
+        let (mut writes, last_write) = self.writes.page(&range, false, self.chunk_keys, u64::MAX);
+        let covered_end =
+            last_write.as_ref().map_or_else(|| range.end.clone(), |key| KeyRange::point(key).end);
+        let (locks, last_lock) =
+            self.locks.page(&KeyRange::new(start.clone(), covered_end), false, self.chunk_keys);
+        self.check()?;
+        if let Some(last) = &last_lock {
+            writes.retain(|(key, _)| key <= last);
+        }
+        let (mut items, mut locks) = (Vec::with_capacity(writes.len()), locks.into_iter().peekable());
+        let unwritten = |(key, lock): (Bytes, HeldLock)| mutation(key, None, Some(&lock), self.pessimistic);
+        for (key, payload) in writes {
+            while let Some(lock) = locks.next_if(|(locked, _)| *locked < key) {
+                items.push(unwritten(lock));
+            }
+            let lock = locks.next_if(|(locked, _)| *locked == key).map(|(_, lock)| lock);
+            items.push(mutation(key, Some(&BufferEntry::decode(payload)), lock.as_ref(), self.pessimistic));
+        }
+        items.extend(locks.map(unwritten));
+        let rest = range_after(&range, last_lock.or(last_write), false);
+        Ok((items, rest.map(|rest| rest.start).or_else(|| nonempty(&range.end))))
+    }
+
+    fn check(&self) -> Result<()> {
+        self.writes.check()?;
+        self.locks.check()
+    }
+}
+
 #[cfg(test)]
 mod tests {
+    use proptest::prelude::*;
+
     use super::*;
+    use crate::spill::SpillConfig;
 
     #[test]
     fn mutation_ops_match_buffered_writes() {
@@ -107,5 +204,56 @@ mod tests {
         ];
         assert_eq!(ops(false), expected);
         assert_eq!(ops(true)[2].1, Op::Del);
+    }
+
+    proptest! {
+        #![proptest_config(ProptestConfig::with_cases(128))]
+
+        #[test]
+        fn chunks_have_the_mutations_of_a_small_transaction(
+            steps in prop::collection::vec((0u8..6, 0u8..12), 0..40),
+            chunk_keys in 1usize..4,
+            pessimistic in any::<bool>(),
+        ) {
+            let (config, private) = (SpillConfig::tiny(), KeyRange::new(vec![4u8], vec![7u8]));
+            let (mut small, mut large) = (TxnState::default(), TxnState::default());
+            for (action, key) in steps.into_iter().chain([(5, 0)]) {
+                let key = Bytes::from(vec![key]);
+                for state in [&mut small, &mut large] {
+                    match action {
+                        0 => state.buffer.put(key.clone(), key.clone()),
+                        1 => drop(state.buffer.insert(key.clone(), key.clone(), false)),
+                        2 => state.buffer.delete(key.clone()),
+                        3 | 4 if !private.contains(&key) => {
+                            state.locks.hold(&key, HeldLock { shared: action == 3, ..HeldLock::default() });
+                        }
+                        _ => {}
+                    }
+                }
+                if action == 5 {
+                    large.buffer.flush(&config);
+                    large.locks.flush(&config);
+                }
+            }
+            prop_assert_eq!(small.buffer.take(&private).is_empty(), large.buffer.take(&private).is_empty());
+            prop_assert_eq!(small.buffer.is_empty(), large.buffer.is_empty());
+            let writes = LargeWrites {
+                writes: large.buffer.runs()[0].clone(),
+                locks: large.locks.keys().frozen(),
+                private: large.buffer.taken_range().cloned(),
+                pessimistic,
+                chunk_keys,
+            };
+            let summary = |item: TxnMutation| (item.key, item.op, item.value, item.action);
+            let (mut actual, mut next) = (Vec::<(Bytes, Op, Bytes, PessimisticAction)>::new(), Some(Bytes::new()));
+            while let Some(start) = next {
+                let (items, rest) = writes.chunk(&start).unwrap();
+                actual.extend(items.into_iter().map(summary));
+                next = rest;
+            }
+            let mut expected: Vec<_> = build_mutations(&small, pessimistic).into_iter().map(summary).collect();
+            expected.sort();
+            prop_assert_eq!(actual, expected);
+        }
     }
 }

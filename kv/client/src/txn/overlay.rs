@@ -5,10 +5,10 @@
 //! The layer that derives them puts the right values here.
 
 use std::collections::{BTreeMap, HashMap};
-use std::ops::Bound;
 
 use bytes::Bytes;
 
+use crate::spill::entries_in;
 use crate::txn::{KeyRange, Transaction};
 
 /// The state of a key that takes precedence over both the snapshot and the write buffer.
@@ -27,10 +27,7 @@ impl SnapshotOverlay {
 
     /// Iterates over the entries in a range, in key order.
     pub fn range(&self, range: &KeyRange) -> impl Iterator<Item = (&Bytes, &Option<Bytes>)> {
-        let start = &range.start[..];
-        let end =
-            if range.end.is_empty() { Bound::Unbounded } else { Bound::Excluded(start.max(&range.end[..])) };
-        self.entries.range::<[u8], _>((Bound::Included(start), end))
+        entries_in(&self.entries, range)
     }
 
     /// Applies the entries in a range to the buffered writes in it, which are in key order.
@@ -64,12 +61,19 @@ impl Transaction {
     }
 
     /// Returns the keys in `range` that were written since [`Transaction::update_overlay`] was last called for
-    /// it, sorted and without duplicates.
+    /// it, sorted and without duplicates. See [`Transaction::check_spill`].
     #[must_use]
     pub fn writes_since_overlay(&self, range: &KeyRange) -> Vec<Bytes> {
         let mut keys: Vec<Bytes> = self.with_buffer(|buffer| {
-            let covered = buffer.overlay.covered.get(&range.start).copied().unwrap_or_default();
-            buffer.written_since(covered).filter(|key| range.contains(key)).cloned().collect()
+            let mut position = buffer.overlay.covered.get(&range.start).copied().unwrap_or_default();
+            let mut keys = Vec::new();
+            while position < buffer.savepoint()
+                && let Ok((written, next)) = buffer.written_from(position, |key| range.contains(key))
+            {
+                keys.extend(written);
+                position = next;
+            }
+            keys
         });
         keys.sort_unstable();
         keys.dedup();

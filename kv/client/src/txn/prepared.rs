@@ -17,6 +17,7 @@ use std::time::Instant;
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use prost::Message;
+use rutile_base::memory;
 use rutile_proto::codec;
 use rutile_proto::ids::{GrantId, Timestamp};
 use rutile_proto::key::txn_pd_key;
@@ -36,11 +37,15 @@ use crate::sender::SendOutcome;
 use crate::txn::active_ts::ActiveTsGuard;
 use crate::txn::heartbeat::{ENDLESS_TTL_MS, LOCK_TTL_MS, keep_alive};
 use crate::txn::locking::{LockOwner, LockSet};
-use crate::txn::mutations::{TxnMutation, build_mutations};
+use crate::txn::membuffer::TakenWrites;
+use crate::txn::mutations::{LargeWrites, TxnMutation, build_mutations};
 use crate::txn::read_set::ReadValidator;
 use crate::txn::resolver::resolve_request;
 use crate::txn::transaction::TxnState;
-use crate::txn::{LockWait, PrivateKeys, Transaction, TxnCore, TxnMode};
+use crate::txn::{LockWait, PrivateKeys, Transaction, TxnCore, TxnMode, TxnPhase};
+
+/// A prepared transaction is held in memory, so its spill files may have only one part in this many of the memory limit.
+const MEMORY_DIVISOR: usize = 8;
 
 /// A transaction whose locks are replicated. See [`Transaction::prepare`].
 pub struct PreparedTransaction {
@@ -61,14 +66,14 @@ pub struct PreparedTransaction {
 #[derive(Default)]
 pub struct PrivateWrites {
     keys: Option<Arc<PrivateKeys>>,
-    writes: Vec<(Bytes, Option<Bytes>)>,
+    writes: TakenWrites,
 }
 
 impl PrivateWrites {
     /// Applies the writes, after the transaction has committed.
     pub fn apply(self) {
         if let Some(keys) = self.keys {
-            keys.apply(self.writes);
+            keys.install(&self.writes);
         }
     }
 }
@@ -98,18 +103,16 @@ impl Transaction {
     ///
     /// # Errors
     ///
-    /// Fails with `LockLost` or `AlreadyExists`, if the transaction began before the cluster had range locks, or if
-    /// a region stays unavailable. The transaction must then be rolled back.
+    /// Fails with `LockLost` or `AlreadyExists`, if the transaction began before the cluster had range locks or does
+    /// not fit in memory, or if a region stays unavailable. The transaction must then be rolled back.
     pub fn prepare<'a>(
         &'a self,
         primary_prefix: &'a [u8],
     ) -> BoxFuture<'a, Result<(Option<PreparedTransaction>, PrivateWrites)>> {
         Box::pin(async move {
             self.lock_writes(LockWait::NoWait).await?;
-            let keys = self.core().private.clone();
-            let take_private =
-                |keys: &Arc<PrivateKeys>| self.with_state(|state| state.buffer.take(keys.range()));
-            let private = PrivateWrites { writes: keys.as_ref().map(take_private).unwrap_or_default(), keys };
+            let writes = self.with_state(|state| self.take_private_writes(state));
+            let private = PrivateWrites { keys: self.core().private.clone(), writes };
             if !self.is_dirty() {
                 self.commit().await?;
                 return Ok((None, private));
@@ -119,9 +122,14 @@ impl Transaction {
                 let message = "only a transaction with range locks can be prepared".to_owned();
                 return Err(Error::Aborted { start_ts: owner.start_ts, message });
             }
+            if self.progress().spilled_bytes > (memory::limit_bytes() / MEMORY_DIVISOR) as u64 {
+                let message = "it is too large to be prepared; see memory-limit".to_owned();
+                return Err(Error::Aborted { start_ts: owner.start_ts, message });
+            }
+            let items = self.with_state(|state| self.all_mutations(state))?;
             // The state keeps the heartbeats of the old primary key running until no lock refers to it.
-            let state = self.end()?;
-            let mut txn = PreparedTransaction::new(owner, primary_prefix, &state);
+            let state = self.end(TxnPhase::Prewriting)?;
+            let mut txn = PreparedTransaction::new(owner, primary_prefix, &state, items);
             if let Err(error) = Box::pin(txn.persist(&state)).await {
                 if let Err(error) = txn.rollback().await {
                     tracing::warn!(%error, start_ts = %txn.owner.start_ts, "locks of a failed prepare are left to expire");
@@ -131,10 +139,28 @@ impl Transaction {
             Ok((Some(txn), private))
         })
     }
+
+    fn all_mutations(&self, state: &TxnState) -> Result<Vec<TxnMutation>> {
+        if !state.is_large() {
+            return Ok(build_mutations(state, true));
+        }
+        let (writes, mut items, mut next) = (LargeWrites::new(self, state), Vec::new(), Some(Bytes::new()));
+        while let Some(start) = next {
+            let (chunk, rest) = writes.chunk(&start)?;
+            items.extend(chunk);
+            next = rest;
+        }
+        Ok(items)
+    }
 }
 
 impl PreparedTransaction {
-    fn new(owner: LockOwner, primary_prefix: &[u8], state: &TxnState) -> PreparedTransaction {
+    fn new(
+        owner: LockOwner,
+        primary_prefix: &[u8],
+        state: &TxnState,
+        items: Vec<TxnMutation>,
+    ) -> PreparedTransaction {
         let primary = Bytes::from([primary_prefix, &owner.start_ts.0.to_be_bytes()].concat());
         let mutation = |item: TxnMutation| Mutation {
             op: item.op as i32,
@@ -149,7 +175,7 @@ impl PreparedTransaction {
             keep_alive(Arc::clone(&owner.core), owner.start_ts, owner.started, primary.clone(), LOCK_TTL_MS);
         PreparedTransaction {
             primary,
-            mutations: build_mutations(state, true).into_iter().map(mutation).collect(),
+            mutations: items.into_iter().map(mutation).collect(),
             ranges,
             primary_grant: GrantId::UNSET,
             heartbeat: Some(tokio::spawn(heartbeat).abort_handle()),
@@ -170,7 +196,9 @@ impl PreparedTransaction {
         for mutations in [first, last] {
             self.lock_durably(mutations, &|key| state.locks.grant(key)).await?;
         }
-        match ReadValidator::new(&self.owner.core, self.owner.start_ts, state.locks.unlocked_ranges()) {
+        let reads = ReadValidator::new(&self.owner.core, self.owner.start_ts, state.locks.unlocked_ranges());
+        state.check_spill()?;
+        match reads {
             Some(reads) => reads.run_now().await,
             None => Ok(()),
         }

@@ -10,10 +10,15 @@ use std::ops::Bound;
 use bytes::Bytes;
 use parking_lot::RwLock;
 
+use crate::error::Result;
+use crate::spill::range_after;
+use crate::txn::membuffer::TakenWrites;
 use crate::txn::{KeyRange, KvPair};
 
 /// Memory overhead of an entry beyond its key and value: the tree node and allocator overhead.
 const ENTRY_OVERHEAD_BYTES: usize = 120;
+/// Maximum number of committed writes that are applied in one step.
+const PAGE_WRITES_MAX: usize = 4096;
 
 /// The committed pairs of a private range.
 #[derive(Debug)]
@@ -89,7 +94,23 @@ impl PrivateKeys {
     }
 
     /// Applies the writes of a committed transaction.
-    pub(crate) fn apply(&self, writes: Vec<(Bytes, Option<Bytes>)>) {
+    pub(crate) fn install(&self, writes: &TakenWrites) {
+        if let Err(error) = self.apply_pages(writes) {
+            tracing::error!(%error, "committed writes to temporary tables are lost");
+        }
+    }
+
+    fn apply_pages(&self, writes: &TakenWrites) -> Result<()> {
+        let mut rest = (!writes.is_empty()).then(KeyRange::default);
+        while let Some(range) = rest {
+            let (page, last) = writes.page(&range, false, PAGE_WRITES_MAX)?;
+            self.apply(page);
+            rest = range_after(&range, last, false);
+        }
+        Ok(())
+    }
+
+    fn apply(&self, writes: Vec<(Bytes, Option<Bytes>)>) {
         let mut state = self.state.write();
         for (key, value) in writes {
             let old = match value {

@@ -34,7 +34,7 @@ const OVERDUE_WAIT: Duration = Duration::from_secs(1);
 /// Maximum number of cached transaction statuses.
 const CACHE_MAX: usize = 4096;
 /// Number of keys in a prewrite request from which its transaction counts as large.
-const LARGE_TXN_SIZE_MIN: u64 = 256;
+pub(crate) const LARGE_TXN_SIZE_MIN: u64 = 256;
 /// Number of times that an operation resolves only the locks that it has met.
 const KEY_RESOLUTIONS_MAX: u32 = 2;
 /// Number of resolutions after which an operation resolves whole regions.

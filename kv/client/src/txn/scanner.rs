@@ -97,7 +97,7 @@ impl TxnScanner {
 
     /// Takes the next page of buffered writes, and continues the scan with the parts of the ranges that it covers.
     fn read_own_writes(&mut self, mut own: OwnWrites) {
-        own.txn.with_buffer(|buffer| {
+        let checked = own.txn.with_buffer(|buffer| {
             while self.buffered.len() < self.page_size
                 && let Some(mut part) = own.rest.pop_front()
             {
@@ -128,8 +128,14 @@ impl TxnScanner {
                     break;
                 }
             }
+            buffer.check()
         });
-        self.own_writes = Some(own).filter(|own| !own.rest.is_empty());
+        if checked.is_err() {
+            // The next page then finds that the transaction has failed.
+            self.ranges.clear();
+            self.buffered.clear();
+        }
+        self.own_writes = Some(own).filter(|own| checked.is_err() || !own.rest.is_empty());
     }
 
     /// Sets the size of the first page, for a caller that expects to need only about that many pairs.

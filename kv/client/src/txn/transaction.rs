@@ -14,12 +14,15 @@ use tokio::sync::OnceCell;
 
 use crate::error::{Error, Result};
 use crate::read_from::ReadFrom;
+use crate::spill::SpillConfig;
 use crate::txn::active_ts::ActiveTsGuard;
 use crate::txn::committer::Committer;
 use crate::txn::gate::CommitGate;
 use crate::txn::locking::{HeldLocks, LastRequest, LockOwner, LockWait};
 use crate::txn::membuffer::MemBuffer;
+use crate::txn::mutations::build_mutations;
 use crate::txn::read_set::ReadValidator;
+use crate::txn::spilling::{SpillState, TxnPhase};
 use crate::txn::{KeyRange, ReadView, ScanOptions, Snapshot, TxnCore, TxnScanner};
 
 /// The concurrency control mode, which determines when conflicts are detected.
@@ -71,6 +74,9 @@ pub struct TxnOptions {
     /// Whether [`TxnOptions::allow_on_almost_full`] holds only while half of the stores' reserve is free, because the
     /// transaction is large. Not for TiKV.
     pub spares_reserve: bool,
+    /// When the writes and key locks spill to local disk, or `None` to keep them in memory. See
+    /// [`Transaction::spill_if_needed`].
+    pub spill: Option<SpillConfig>,
 }
 
 /// A point to which writes can be rolled back. Rolling back to it invalidates all later savepoints.
@@ -110,6 +116,7 @@ pub(crate) struct TxnState {
     pub last_request: LastRequest,
     /// The newest timestamp that was allocated for a lock, or zero.
     pub for_update_ts: Timestamp,
+    pub(super) spill: SpillState,
     ended: bool,
 }
 
@@ -225,8 +232,17 @@ impl Transaction {
                 return Ok(());
             }
             inner.lacks_deferred_locks.store(true, Ordering::Relaxed);
-            if let Some(key) = self.with_state(|state| state.unchecked_insert()) {
-                return Err(conflict(key));
+            let mut next = self
+                .with_state(|state| state.locks.has_blind_locks.then_some(state.locks.writes_locked_until));
+            while let Some(start) = next {
+                let (keys, rest) = self.with_state(|state| state.unchecked_inserts(start))?;
+                if let Some(key) = keys.into_iter().next() {
+                    return Err(conflict(key));
+                }
+                next = rest;
+                if next.is_some() {
+                    tokio::task::yield_now().await;
+                }
             }
             self.lock_writes(LockWait::NoWait).await.map_err(|error| match error {
                 Error::LockNoWait { key, .. } | Error::AlreadyExists { key } => conflict(key),
@@ -343,7 +359,8 @@ impl Transaction {
         Ok(self.view(self.start_ts().await?).scan(range, options))
     }
 
-    /// Returns the buffered write of `key`: `Some(None)` for a delete, and `None` if it was not written.
+    /// Returns the buffered write of `key`: `Some(None)` for a delete, and `None` if it was not written. See
+    /// [`Transaction::check_spill`].
     #[must_use]
     pub fn buffered_write(&self, key: &[u8]) -> Option<Option<Bytes>> {
         self.inner.state.lock().buffer.get(key)
@@ -438,7 +455,6 @@ impl Transaction {
     pub fn begin_statement(&self) -> Savepoint {
         let mut state = self.inner.state.lock();
         state.buffer.begin_statement();
-        state.locks.statement_bytes = 0;
         Savepoint(state.buffer.savepoint())
     }
 
@@ -486,23 +502,10 @@ impl Transaction {
         self.inner.state.lock().ended
     }
 
-    /// Returns the total size of the written keys and values.
+    /// Returns the total size of the written keys and values, or an upper bound if the transaction is large.
     #[must_use]
     pub fn size_bytes(&self) -> usize {
         self.inner.state.lock().buffer.size_bytes()
-    }
-
-    /// Returns the approximate memory usage of the buffered writes.
-    #[must_use]
-    pub fn memory_bytes(&self) -> usize {
-        self.inner.state.lock().buffer.memory_bytes()
-    }
-
-    /// Returns the approximate memory usage of the locks that the current statement has acquired, including the
-    /// values that they have read.
-    #[must_use]
-    pub fn statement_lock_bytes(&self) -> usize {
-        self.inner.state.lock().locks.statement_bytes
     }
 
     /// Commits the transaction and returns the commit timestamp, or `None` if there was nothing to commit.
@@ -527,9 +530,13 @@ impl Transaction {
         gate: Option<Arc<dyn CommitGate>>,
     ) -> BoxFuture<'_, Result<Option<Timestamp>>> {
         Box::pin(async move {
-            // A prewrite confirms the versions of the keys that it writes.
+            if let Err(error) = self.spill_before_commit().await {
+                drop(self.rollback().await);
+                return Err(error);
+            }
+            // The prewrite of a small transaction confirms the versions of the keys that it writes.
             let needs_confirmation = |state: &mut TxnState| {
-                let is_written = |key: &Bytes| state.buffer.get(key).is_some();
+                let is_written = |key: &Bytes| !state.is_large() && state.buffer.get(key).is_some();
                 !state.locks.pending_versions.iter().all(|version| is_written(&version.key))
             };
             if self.with_state(needs_confirmation)
@@ -538,14 +545,13 @@ impl Transaction {
                 drop(self.rollback().await);
                 return Err(error);
             }
-            let mut state = self.end()?;
+            let mut state = self.end(TxnPhase::Prewriting)?;
+            let private_writes = self.take_private_writes(&mut state);
             state.buffer.clear_undo();
-            let private = self.inner.core.private.as_ref();
-            let private = private.map(|private| (private, state.buffer.take(private.range())));
             let result = Box::pin(self.commit_state(state, gate)).await;
             self.inner.gc_guard.lock().take();
-            if let (Ok(_), Some((private, writes))) = (&result, private) {
-                private.apply(writes);
+            if let (Ok(_), Some(private)) = (&result, &self.inner.core.private) {
+                private.install(&private_writes);
             }
             result
         })
@@ -553,24 +559,26 @@ impl Transaction {
 
     async fn commit_state(
         &self,
-        state: TxnState,
+        mut state: TxnState,
         gate: Option<Arc<dyn CommitGate>>,
     ) -> Result<Option<Timestamp>> {
         let is_pessimistic = self.mode() == TxnMode::Pessimistic;
         let holds_locks = is_pessimistic && !(state.locks.is_empty() && state.locks.uncertain.is_empty());
-        if state.buffer.is_empty() && !holds_locks {
+        let has_writes = !state.buffer.is_empty();
+        if !has_writes && !holds_locks {
             return Ok(None);
         }
         let owner = self.lock_owner().await?;
         // Below the safe point, the stores may have removed the versions that the transaction conflicts with.
-        if let Err(error) = owner.core.check_safe_point(owner.start_ts).await {
+        let is_safe = owner.core.check_safe_point(owner.start_ts).await;
+        let reads = ReadValidator::new(&owner.core, owner.start_ts, state.locks.unlocked_ranges());
+        if let Err(error) = is_safe.and(state.check_spill()) {
             if holds_locks {
-                drop(Box::pin(owner.release(state.locks.into_all())).await);
+                drop(Box::pin(owner.release_all(state.locks)).await);
             }
             return Err(error);
         }
-        let reads = ReadValidator::new(&owner.core, owner.start_ts, state.locks.unlocked_ranges());
-        if state.buffer.is_empty() {
+        if !has_writes {
             let valid = match reads {
                 // No client can have relied on an autocommit statement's locks after its last read.
                 Some(reads) if self.options().autocommit => {
@@ -585,7 +593,12 @@ impl Transaction {
                 .map(|()| None);
         }
         // `state` keeps the heartbeats of the pessimistic locks running.
-        let result = Committer::new(self, owner, &state, reads, gate).run().await;
+        let result = if state.is_large() {
+            Committer::run_large(self, owner, &mut state, reads, gate).await
+        } else {
+            let items = build_mutations(&state, is_pessimistic);
+            Committer::new(self, owner, &state, items, reads, gate).run().await
+        };
         if let Err(Error::AlreadyExists { key }) = &result {
             if !state.locks.pending_versions.is_empty() {
                 // The duplicate may have been computed from a version that was never committed.
@@ -597,27 +610,35 @@ impl Transaction {
         result.map(Some)
     }
 
-    /// Discards all writes and releases the locks. Does nothing if the transaction has already ended.
+    /// Discards all writes and releases the locks. Does nothing if the transaction has already ended. A large
+    /// transaction goes on releasing its locks if the future is dropped.
     ///
     /// # Errors
     ///
     /// Fails if the pessimistic locks cannot be released; they then expire.
     pub fn rollback(&self) -> BoxFuture<'_, Result<()>> {
         Box::pin(async move {
-            let Ok(state) = self.end() else { return Ok(()) };
+            let Ok(state) = self.end(TxnPhase::RollingBack) else { return Ok(()) };
             self.inner.gc_guard.lock().take();
             match self.inner.start.get().copied() {
                 Some(start) if self.mode() == TxnMode::Pessimistic => {
-                    self.inner.lock_owner(start).release(state.locks.into_all()).await
+                    let (owner, is_large) = (self.inner.lock_owner(start), state.is_large());
+                    let locks = state.locks;
+                    let release = async move { owner.release_all(locks).await };
+                    if !is_large {
+                        return release.await;
+                    }
+                    // If the task is aborted, the locks expire.
+                    tokio::spawn(release).await.unwrap_or(Ok(()))
                 }
                 _ => Ok(()),
             }
         })
     }
 
-    /// Ends the transaction and takes its state.
-    pub(crate) fn end(&self) -> Result<TxnState> {
-        self.inner.end()
+    /// Ends the transaction and takes its state. A large transaction reports `phase` from now on.
+    pub(crate) fn end(&self, phase: TxnPhase) -> Result<TxnState> {
+        self.inner.end(phase)
     }
 }
 
@@ -631,10 +652,13 @@ impl Inner {
         LockOwner { core, start_ts, started, uses_range_locks }
     }
 
-    fn end(&self) -> Result<TxnState> {
+    fn end(&self, phase: TxnPhase) -> Result<TxnState> {
         let mut state = self.state.lock();
-        state.check_running()?;
-        Ok(std::mem::replace(&mut *state, TxnState { ended: true, ..TxnState::default() }))
+        if state.ended {
+            return Err(Error::TransactionEnded);
+        }
+        let spill = state.share_progress(phase);
+        Ok(std::mem::replace(&mut *state, TxnState { ended: true, spill, ..TxnState::default() }))
     }
 }
 
@@ -643,32 +667,37 @@ impl Drop for Inner {
         let (Some(start), TxnMode::Pessimistic) = (self.start.get().copied(), self.options.mode) else {
             return;
         };
-        let Ok(state) = self.end() else { return };
-        let locks = state.locks.into_all();
-        if !locks.is_empty() && tokio::runtime::Handle::try_current().is_ok() {
-            drop(self.lock_owner(start).release_in_background(locks));
+        let Ok(TxnState { locks, .. }) = self.end(TxnPhase::RollingBack) else { return };
+        if (locks.is_empty() && locks.uncertain.is_empty()) || tokio::runtime::Handle::try_current().is_err()
+        {
+            return;
         }
+        let owner = self.lock_owner(start);
+        tokio::spawn(async move {
+            if let Err(error) = owner.release_all(locks).await {
+                tracing::warn!(%error, start_ts = %owner.start_ts, "locks are left to expire");
+            }
+        });
     }
 }
 
 impl TxnState {
-    /// Returns a deferred insert whose key already has a blind lock, so that locking it would not find a duplicate.
-    fn unchecked_insert(&self) -> Option<Bytes> {
-        if !self.locks.has_blind_locks {
-            return None;
-        }
-        let is_unchecked = |key: &&Bytes| {
+    /// Examines a bounded number of writes from the savepoint `start` on. Returns the deferred inserts whose keys already
+    /// have blind locks, so that locking them would not find a duplicate, and the savepoint at which to continue.
+    fn unchecked_inserts(&self, start: usize) -> Result<(Vec<Bytes>, Option<usize>)> {
+        let is_unchecked = |key: &Bytes| {
             self.locks.get(key).is_some_and(|lock| lock.blind) && self.buffer.must_not_exist(key)
         };
-        self.buffer.written_since(self.locks.writes_locked_until).find(is_unchecked).cloned()
+        let (keys, next) = self.buffer.written_from(start, is_unchecked)?;
+        Ok((keys, (next < self.buffer.savepoint()).then_some(next)))
     }
 
-    /// Checks that the transaction has not ended.
+    /// Checks that the transaction can go on.
     ///
     /// # Errors
     ///
-    /// Fails with `TransactionEnded` after commit or rollback.
+    /// Fails with `TransactionEnded` after commit or rollback, and with `Spill` after a failed read of a spill file.
     pub fn check_running(&self) -> Result<()> {
-        if self.ended { Err(Error::TransactionEnded) } else { Ok(()) }
+        if self.ended { Err(Error::TransactionEnded) } else { self.check_spill() }
     }
 }

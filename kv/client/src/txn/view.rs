@@ -54,7 +54,7 @@ impl ReadView {
     /// Like [`Snapshot::try_get`], but buffered writes take precedence.
     #[must_use]
     pub fn try_get(&self, key: &[u8]) -> Option<Option<Bytes>> {
-        self.buffered_write(key).or_else(|| self.snapshot.try_get(key))
+        self.checked_write(key).ok()?.or_else(|| self.snapshot.try_get(key))
     }
 
     /// Returns the value of `key`. A buffered write takes precedence.
@@ -64,7 +64,7 @@ impl ReadView {
     /// Fails if a region stays unavailable, a lock blocks the read for too long or the snapshot is below the
     /// GC safe point.
     pub async fn get(&self, key: &[u8]) -> Result<Option<Bytes>> {
-        match self.buffered_write(key) {
+        match self.checked_write(key)? {
             Some(value) => Ok(value),
             None => self.snapshot.get(key).await,
         }
@@ -98,6 +98,7 @@ impl ReadView {
                 }
                 None => true,
             });
+            txn.check_spill()?;
         }
         let (mut values, unread) = self.snapshot.batch_get_page(keys).await?;
         values.extend(buffered);
@@ -120,7 +121,8 @@ impl ReadView {
         scanner.merging(txn.clone(), savepoint, self.has_overlay)
     }
 
-    /// Returns whether the ranges contain data that the stores do not have: buffered writes or private keys.
+    /// Returns whether the ranges contain data that the stores do not have: buffered writes or private keys. In a
+    /// large transaction, a view that hides the statement's own writes may also count those.
     #[must_use]
     pub fn has_local_data(&self, ranges: &[KeyRange]) -> bool {
         if ranges.iter().any(|range| self.snapshot.core().private_keys_for(&range.start).is_some()) {
@@ -138,13 +140,15 @@ impl ReadView {
     }
 
     /// Returns the keys in a range that the transaction has put, or `None` if it has written `keys_max` keys or more
-    /// there.
+    /// there, or if they cannot be read at once.
     #[must_use]
     pub fn written_keys(&self, range: &KeyRange, keys_max: usize) -> Option<Vec<Bytes>> {
         let Some(txn) = &self.txn else { return Some(Vec::new()) };
         let (writes, more) = txn.with_buffer(|buffer| {
-            buffer.page(range, false, keys_max.max(1), buffer.read_savepoint(self.before_statement))
-        });
+            let page =
+                buffer.page(range, false, keys_max.max(1), buffer.read_savepoint(self.before_statement));
+            buffer.check().is_ok().then_some(page)
+        })?;
         more.is_none().then(|| writes.into_iter().filter_map(|(key, value)| value.map(|_| key)).collect())
     }
 
@@ -155,10 +159,20 @@ impl ReadView {
         CoprStream::new(self.snapshot.clone(), ranges, request)
     }
 
-    /// Returns the transaction's own value of `key` if it has one, where the inner `None` is a delete.
+    /// Returns the transaction's own value of `key` if it has one, where the inner `None` is a delete. See
+    /// [`Transaction::check_spill`].
     #[must_use]
     pub fn buffered_write(&self, key: &[u8]) -> Option<Option<Bytes>> {
         self.txn.as_ref().and_then(|txn| txn.with_buffer(|buffer| self.in_buffer(buffer, key)))
+    }
+
+    /// Like [`ReadView::buffered_write`], but fails if a spill file could not be read.
+    fn checked_write(&self, key: &[u8]) -> Result<Option<Option<Bytes>>> {
+        let Some(txn) = &self.txn else { return Ok(None) };
+        txn.with_buffer(|buffer| {
+            let write = self.in_buffer(buffer, key);
+            buffer.check().map(|()| write)
+        })
     }
 
     fn in_buffer(&self, buffer: &MemBuffer, key: &[u8]) -> Option<Option<Bytes>> {

@@ -345,7 +345,7 @@ impl StatementContext {
         let _ = self.definitions.set(tables);
     }
 
-    /// Charges the transaction's buffered writes and the statement's locks to the statement's memory quota.
+    /// Charges the transaction's buffered writes and locks, unless they have spilled, to the statement's memory quota.
     ///
     /// # Errors
     ///
@@ -354,7 +354,7 @@ impl StatementContext {
         let Some(txn) = self.txn.active_transaction() else { return Ok(()) };
         let mut reservation = self.write_reservation.lock();
         let reservation = reservation.get_or_insert_with(|| self.memory.reserve());
-        Ok(reservation.resize(txn.memory_bytes() + txn.statement_lock_bytes())?)
+        Ok(reservation.resize(txn.memory_bytes())?)
     }
 
     /// Returns the database used to resolve unqualified names.

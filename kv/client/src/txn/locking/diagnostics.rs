@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use bytes::Bytes;
 use rutile_proto::kvrpcpb::{LockReadRequest, LockReadResponse, WaitForEntry};
 
-use crate::txn::{Transaction, TxnMode};
+use crate::txn::{KeyRange, Transaction, TxnMode};
 
 /// Statistics of the lock waits of a client's transactions. TiKV does not report waits.
 #[derive(Debug, Default)]
@@ -95,9 +95,9 @@ impl Transaction {
             return Vec::new();
         }
         self.with_state(|state| {
-            let keys = state.locks.keys();
+            let (keys, _) = state.locks.keys().page(&KeyRange::default(), false, limit.max(1));
             let keys =
-                keys.map(|(key, lock)| GrantedLock { key: key.clone(), end: None, shared: lock.shared });
+                keys.into_iter().map(|(key, lock)| GrantedLock { key, end: None, shared: lock.shared });
             let ranges = state.locks.range_locks().into_iter();
             let ranges =
                 ranges.map(|lock| GrantedLock { key: lock.start_key, end: Some(lock.end_key), shared: true });
@@ -111,7 +111,7 @@ impl Transaction {
         match self.mode() {
             TxnMode::Optimistic => 0,
             TxnMode::Pessimistic => {
-                self.with_state(|state| state.locks.keys().len() + state.locks.range_locks().len())
+                self.with_state(|state| state.locks.key_count() + state.locks.range_locks().len())
             }
         }
     }

@@ -18,7 +18,7 @@ use rutile_proto::kvrpcpb::{
     PessimisticLockResponse, PessimisticLockWakeUpMode, ScanLockRequest,
 };
 
-use super::held::{HeldLock, HeldLocks};
+use super::held::{HeldLock, HeldLocks, LockPages};
 use super::tentative::Tentative;
 use super::update::{LockOwner, LockSet, PARALLEL_REQUESTS};
 use crate::backoff::Backoff;
@@ -266,10 +266,17 @@ pub(super) async fn keys_locked_by_others(
 
 /// Checks that no key has changed since it was locked, by requesting each lock again at its original timestamp.
 pub(super) async fn validate_keys(owner: &LockOwner, held: &HeldLocks) -> Result<()> {
+    let (primary, mut pages) = (held.primary().cloned().unwrap_or_default(), LockPages::new(Bytes::new()));
+    while let Some(page) = pages.next(held.keys())? {
+        validate_page(owner, &primary, page).await?;
+    }
+    Ok(())
+}
+
+async fn validate_page(owner: &LockOwner, primary: &Bytes, page: Vec<(Bytes, HeldLock)>) -> Result<()> {
     let (cluster, mut backoff) = (&owner.core.cluster, Backoff::new(Backoff::WRITE_MS));
-    let primary = held.primary().cloned().unwrap_or_default();
     let mut pending: Vec<(Timestamp, Mutation)> =
-        held.keys().map(|(key, lock)| (lock.locked_at, mutation(key))).collect();
+        page.into_iter().map(|(key, lock)| (lock.locked_at, mutation(&key))).collect();
     while !pending.is_empty() {
         let pd_key = |item: &(Timestamp, Mutation), out: &mut Vec<u8>| codec::encode_bytes(out, &item.1.key);
         let groups = cluster.group_by_region(std::mem::take(&mut pending), pd_key, &mut backoff).await?;

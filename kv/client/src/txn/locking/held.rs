@@ -1,11 +1,14 @@
 //! The client's record of a transaction's key locks and locked ranges, and the heartbeats that keep them alive.
+//!
+//! The key locks are a [spilling map](crate::spill). The ranges stay in memory, and [escalation](super::escalation) limits
+//! their number.
 
+use std::borrow::Cow;
 use std::collections::BTreeMap;
-use std::collections::btree_map::Entry;
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::Bytes;
+use bytes::{Buf, BufMut, Bytes};
 use futures::future::{BoxFuture, Shared};
 use parking_lot::Mutex;
 use rutile_proto::ids::{GrantId, Timestamp};
@@ -13,13 +16,17 @@ use rutile_proto::kvrpcpb::{PendingVersion, RangeLock};
 use tokio::task::AbortHandle;
 
 use super::update::{LockOwner, LockSet};
+use crate::error::Result;
+use crate::spill::{Merged, Record, RunSet, SpillConfig, SpillMap, range_after};
 use crate::txn::KeyRange;
 use crate::txn::heartbeat::{LOCK_TTL_MS, keep_alive};
 use crate::txn::membuffer::MemBuffer;
 use crate::txn::read_set::{RangeRead, ScanFilter};
 
-/// Memory overhead of a held lock beyond its keys and value.
-const LOCK_OVERHEAD_BYTES: usize = 128;
+/// Memory overhead of a held range beyond its keys.
+const RANGE_OVERHEAD_BYTES: usize = 192;
+/// Maximum number of key locks in a page.
+const PAGE_KEYS_MAX: usize = 32_768;
 /// Maximum total size of the values that are kept with their locks. Any other is requested again if needed.
 const CACHED_VALUES_BYTES_MAX: usize = 8 << 20;
 /// Interval between renewals of range locks. Several may fail before a lock expires.
@@ -48,12 +55,97 @@ pub(crate) struct HeldLock {
     pub forced: bool,
     /// The grant under which `LockRead` has taken the lock. The commit fails if the store has another, or none.
     pub grant: GrantId,
+    /// The latest savepoint whose rollback may undo the write of an implicit lock. Only a flush sets it.
+    pub implicit_at: usize,
+}
+
+/// The cached value is not stored.
+impl Record for HeldLock {
+    fn encode(&self, out: &mut Vec<u8>) {
+        let flags =
+            [self.exists, self.blind, self.shared, self.implicit, self.becomes_range_on_undo, self.forced];
+        out.put_u8(flags.into_iter().rev().fold(0u8, |bits, flag| (bits << 1) | u8::from(flag)));
+        out.put_u64_le(self.locked_at.0);
+        out.put_u64_le(self.grant.0);
+        out.put_u64_le(self.implicit_at as u64);
+    }
+
+    fn decode(mut bytes: Bytes) -> Self {
+        let bits = bytes.get_u8();
+        let flag = |index: u8| bits & (1u8 << index) != 0;
+        HeldLock {
+            exists: flag(0),
+            blind: flag(1),
+            value: None,
+            shared: flag(2),
+            implicit: flag(3),
+            becomes_range_on_undo: flag(4),
+            forced: flag(5),
+            locked_at: Timestamp(bytes.get_u64_le()),
+            grant: GrantId(bytes.get_u64_le()),
+            implicit_at: bytes.get_u64_le() as usize,
+        }
+    }
+
+    fn memory_bytes(&self) -> usize {
+        self.value.memory_bytes()
+    }
+}
+
+/// Reads key locks page by page, in key order.
+pub(crate) struct LockPages {
+    rest: Option<KeyRange>,
+}
+
+impl LockPages {
+    /// Starts at the key `start`.
+    pub fn new(start: Bytes) -> Self {
+        LockPages { rest: Some(KeyRange::new(start, Bytes::new())) }
+    }
+
+    /// Returns the next page, which may be empty, or `None` at the end.
+    ///
+    /// # Errors
+    ///
+    /// Fails if a spill file cannot be read.
+    pub fn next(&mut self, locks: &SpillMap<HeldLock>) -> Result<Option<Vec<(Bytes, HeldLock)>>> {
+        let Some(range) = self.rest.take() else { return Ok(None) };
+        let (page, last) = locks.page(&range, false, PAGE_KEYS_MAX);
+        self.rest = range_after(&range, last, false);
+        locks.check().map(|()| Some(page))
+    }
+}
+
+/// The flushed locks among which are those whose writes a rollback has undone.
+pub(super) struct UndoneLocks {
+    savepoint: usize,
+    candidates: SpillMap<HeldLock>,
+    pages: LockPages,
+}
+
+impl UndoneLocks {
+    /// Returns the next keys whose implicit locks protect no write any more, or `None` at the end.
+    ///
+    /// # Errors
+    ///
+    /// Fails if a spill file cannot be read.
+    pub fn next_keys(&mut self, held: &HeldLocks, buffer: &MemBuffer) -> Result<Option<Vec<Bytes>>> {
+        let Some(mut page) = self.pages.next(&self.candidates)? else { return Ok(None) };
+        page.retain(|(key, lock)| {
+            lock.implicit
+                && lock.implicit_at >= self.savepoint
+                && buffer.get(key).is_none()
+                && held.get(key).is_some_and(|lock| lock.implicit)
+        });
+        buffer.check()?;
+        Ok(Some(page.into_iter().map(|(key, _)| key).collect()))
+    }
 }
 
 /// The mechanism that protects a scanned range from changes.
 pub(super) enum Protection {
-    /// The range lock with this id and grant.
-    Lock(u64, GrantId),
+    /// A range lock.
+    Lock { id: u64, grant: GrantId, shared: bool },
     /// The commit checks that the range has not changed since this timestamp, except for keys that fail the filter.
     ReadAt(Timestamp, Option<ScanFilter>),
 }
@@ -76,12 +168,18 @@ impl Drop for Heartbeat {
 /// Everything that a transaction has locked.
 #[derive(Default)]
 pub(crate) struct HeldLocks {
-    keys: BTreeMap<Bytes, HeldLock>,
+    keys: SpillMap<HeldLock>,
+    key_count: usize,
     /// The key that the pessimistic key locks refer to. It is one of `keys`.
     primary: Option<Bytes>,
     primary_heartbeat: Option<Heartbeat>,
     /// The scanned ranges, shared with the task that renews their locks.
     ranges: Option<Arc<Mutex<Ranges>>>,
+    range_count: usize,
+    /// Approximate memory usage of `ranges`.
+    range_bytes: usize,
+    /// The number of ranges up to which no escalation is due, even if that exceeds the configured limit.
+    pub escalates_above: usize,
     range_heartbeat: Option<Heartbeat>,
     /// The last number given to a range lock or a slot.
     last_id: u64,
@@ -89,11 +187,14 @@ pub(crate) struct HeldLocks {
     pub uncertain: LockSet,
     /// Tasks that release the locks of cancelled requests.
     cleanups: Vec<Shared<BoxFuture<'static, ()>>>,
-    /// The keys of implicit locks, each with the latest savepoint whose rollback may undo its write. Sorted by
-    /// savepoint.
+    /// The keys of the implicit locks since the last flush, each with the latest savepoint whose rollback may undo its
+    /// write. Sorted by savepoint.
     implicit: Vec<(usize, Bytes)>,
+    /// For each flush of implicit locks, the latest of their savepoints and the sequence number of the flush. Sorted.
+    flushed_implicit: Vec<(usize, u64)>,
     /// The keys of implicit locks whose writes were rolled back.
     undone: Vec<Bytes>,
+    undone_flushed: Vec<UndoneLocks>,
     /// The savepoint before which all writes are locked.
     pub writes_locked_until: usize,
     pub newest_commit_ts: Timestamp,
@@ -104,22 +205,58 @@ pub(crate) struct HeldLocks {
     /// The versions that were read before they were durable, and have not been confirmed since.
     pub pending_versions: Vec<PendingVersion>,
     cached_value_bytes: usize,
-    /// Approximate memory usage of the locks that the current statement has acquired.
-    pub statement_bytes: usize,
 }
 
 impl HeldLocks {
     pub fn is_empty(&self) -> bool {
-        self.keys.is_empty() && self.ranges.as_ref().is_none_or(|ranges| ranges.lock().is_empty())
+        self.key_count == 0 && self.range_count == 0
     }
 
-    pub fn get(&self, key: &[u8]) -> Option<&HeldLock> {
+    pub fn get(&self, key: &[u8]) -> Option<Cow<'_, HeldLock>> {
         self.keys.get(key)
     }
 
-    /// Returns the key locks in key order.
-    pub fn keys(&self) -> impl ExactSizeIterator<Item = (&Bytes, &HeldLock)> {
-        self.keys.iter()
+    /// Returns the key locks.
+    pub fn keys(&self) -> &SpillMap<HeldLock> {
+        &self.keys
+    }
+
+    pub fn key_count(&self) -> usize {
+        self.key_count
+    }
+
+    pub fn range_count(&self) -> usize {
+        self.range_count
+    }
+
+    /// Returns the approximate memory usage of the ranges.
+    pub fn range_bytes(&self) -> usize {
+        self.range_bytes
+    }
+
+    /// Returns the approximate memory usage of the key locks that were taken or changed since the last flush.
+    pub fn memtable_bytes(&self) -> usize {
+        self.keys.memtable_bytes() + self.implicit.len() * size_of::<(usize, Bytes)>()
+    }
+
+    pub fn runs(&self) -> &RunSet {
+        self.keys.runs()
+    }
+
+    /// Turns the key locks that are in memory into a run, without I/O.
+    pub fn flush(&mut self, config: &SpillConfig) {
+        let seq = self.runs().end();
+        self.flushed_implicit.extend(self.implicit.last().map(|(savepoint, _)| (*savepoint, seq)));
+        for (savepoint, key) in std::mem::take(&mut self.implicit) {
+            self.keys.update(&key, |lock| lock.implicit_at = savepoint);
+        }
+        self.keys.flush(config);
+        self.cached_value_bytes = 0;
+    }
+
+    /// Applies the result of a job, if it belongs to the runs of the key locks.
+    pub fn install(&mut self, done: Merged, config: &SpillConfig) {
+        self.keys.install(done, config);
     }
 
     pub fn primary(&self) -> Option<&Bytes> {
@@ -136,32 +273,29 @@ impl HeldLocks {
 
     /// Records a key lock and returns whether it is new. An existing lock is never downgraded, and keeps its
     /// timestamp.
-    pub fn hold(&mut self, key: &Bytes, mut lock: HeldLock) -> bool {
+    pub fn hold(&mut self, key: &[u8], mut lock: HeldLock) -> bool {
         self.has_blind_locks |= lock.blind;
         let value_bytes = lock.value.as_ref().map_or(0, Bytes::len);
         if self.cached_value_bytes + value_bytes > CACHED_VALUES_BYTES_MAX {
             lock.value = None;
         } else {
             self.cached_value_bytes += value_bytes;
-            self.statement_bytes += value_bytes;
         }
-        match self.keys.entry(key.clone()) {
-            Entry::Vacant(entry) => {
-                self.statement_bytes += LOCK_OVERHEAD_BYTES + key.len();
-                entry.insert(lock);
-                true
+        let mut is_new = true;
+        // The key may be a slice of a large response, which the lock must not keep in memory.
+        self.keys.upsert(Bytes::copy_from_slice(key), |held| {
+            let Some(mut held) = held else { return lock };
+            is_new = false;
+            if held.blind && !lock.blind {
+                (held.exists, held.blind) = (lock.exists, false);
+                held.implicit &= !lock.exists;
             }
-            Entry::Occupied(entry) => {
-                let held = entry.into_mut();
-                if held.blind && !lock.blind {
-                    (held.exists, held.blind) = (lock.exists, false);
-                    held.implicit &= !lock.exists;
-                }
-                held.shared &= lock.shared;
-                held.value = lock.value.or(held.value.take());
-                false
-            }
-        }
+            held.shared &= lock.shared;
+            held.value = lock.value.or(held.value.take());
+            held
+        });
+        self.key_count += usize::from(is_new);
+        is_new
     }
 
     /// Records that a new implicit lock was taken at `savepoint`.
@@ -171,16 +305,12 @@ impl HeldLocks {
 
     /// Keeps the lock on `key` even if its write is rolled back, because a read depends on it.
     pub(super) fn make_explicit(&mut self, key: &[u8]) {
-        if let Some(lock) = self.keys.get_mut(key) {
-            lock.implicit = false;
-        }
+        self.keys.update(key, |lock| lock.implicit = false);
     }
 
     /// Makes the lock on `key` an implicit one that [becomes a range lock on undo](HeldLock::becomes_range_on_undo).
     pub(super) fn keep_range_on_undo(&mut self, key: &[u8]) {
-        if let Some(lock) = self.keys.get_mut(key) {
-            (lock.implicit, lock.becomes_range_on_undo) = (true, true);
-        }
+        self.keys.update(key, |lock| (lock.implicit, lock.becomes_range_on_undo) = (true, true));
     }
 
     /// Notes that `buffer` has been rolled back to `savepoint`.
@@ -194,17 +324,24 @@ impl HeldLocks {
                 None => self.undone.push(key),
             }
         }
+        let first = self.flushed_implicit.partition_point(|(taken_at, _)| *taken_at < savepoint);
+        if let Some(&(_, seq)) = self.flushed_implicit.get(first) {
+            let (candidates, pages) = (self.keys.frozen_since(seq), LockPages::new(Bytes::new()));
+            self.undone_flushed.push(UndoneLocks { savepoint, candidates, pages });
+            self.flushed_implicit.truncate(first);
+            self.flushed_implicit.extend(savepoint.checked_sub(1).map(|earlier| (earlier, seq)));
+        }
     }
 
-    /// Takes the keys of the implicit locks whose writes were rolled back.
-    pub(super) fn take_undone(&mut self) -> Vec<Bytes> {
+    /// Takes the implicit locks whose writes were rolled back: the keys of those since the last flush, and the others.
+    pub(super) fn take_undone(&mut self) -> (Vec<Bytes>, Vec<UndoneLocks>) {
         let mut keys = std::mem::take(&mut self.undone);
         keys.retain(|key| self.keys.get(key).is_some_and(|lock| lock.implicit));
-        keys
+        (keys, std::mem::take(&mut self.undone_flushed))
     }
 
     /// Forgets key locks, and leaves in `keys` those that must now be released. Returns whether the remaining locks
-    /// need a new primary. Unless `can_repoint` is set, the primary is kept instead.
+    /// need a new primary. Unless `can_repoint` is set and the locks are all in memory, the primary is kept instead.
     pub(super) fn forget_keys(&mut self, keys: &mut Vec<Bytes>, can_repoint: bool) -> bool {
         let mut names_primary = false;
         keys.retain(|key| {
@@ -213,10 +350,11 @@ impl HeldLocks {
             !is_primary && self.remove(key)
         });
         // Locks are usually released soon after they were taken.
-        while self.implicit.last().is_some_and(|(_, key)| !self.keys.contains_key(key)) {
+        while self.implicit.last().is_some_and(|(_, key)| self.keys.get(key).is_none()) {
             self.implicit.pop();
         }
-        if !names_primary || !(can_repoint || self.keys.len() == 1) {
+        let can_repoint = can_repoint && !self.keys.is_spilled();
+        if !names_primary || !(can_repoint || self.key_count == 1) {
             return false;
         }
         self.primary_heartbeat = None;
@@ -224,15 +362,16 @@ impl HeldLocks {
             self.remove(&primary);
             keys.push(primary);
         }
-        !self.keys.is_empty()
+        self.key_count > 0
     }
 
     fn remove(&mut self, key: &Bytes) -> bool {
-        let Some(lock) = self.keys.remove(key) else { return false };
-        let value_bytes = lock.value.map_or(0, |value| value.len());
+        let Some(value_bytes) = self.keys.get(key).map(|lock| lock.value.memory_bytes()) else {
+            return false;
+        };
+        self.keys.delete(key);
+        self.key_count -= 1;
         self.cached_value_bytes -= value_bytes;
-        self.statement_bytes =
-            self.statement_bytes.saturating_sub(LOCK_OVERHEAD_BYTES + key.len() + value_bytes);
         true
     }
 
@@ -244,18 +383,21 @@ impl HeldLocks {
     /// Records a scanned range.
     pub(super) fn hold_range(&mut self, range: KeyRange, protection: Protection) -> RangeSlot {
         let slot = RangeSlot(self.next_range_lock_id());
-        self.statement_bytes += range_bytes(&range);
+        // The keys may be slices of a large response.
+        let range = KeyRange::new(Bytes::copy_from_slice(&range.start), Bytes::copy_from_slice(&range.end));
+        self.range_count += 1;
+        self.range_bytes += range_bytes(&range);
         self.ranges.get_or_insert_default().lock().insert(slot, (range, protection));
         slot
     }
 
     /// Records a range lock that a store has granted, and renews it from now on.
-    pub(super) fn hold_range_lock(&mut self, lock: RangeLock, owner: &LockOwner) -> RangeSlot {
+    pub(super) fn hold_range_lock(&mut self, lock: RangeLock, shared: bool, owner: &LockOwner) -> RangeSlot {
         if self.range_heartbeat.is_none() {
             let renewals = renew(owner.clone(), Arc::clone(self.ranges.get_or_insert_default()));
             self.range_heartbeat = Some(Heartbeat(tokio::spawn(renewals).abort_handle()));
         }
-        let protection = Protection::Lock(lock.id, lock.grant());
+        let protection = Protection::Lock { id: lock.id, grant: lock.grant(), shared };
         self.hold_range(KeyRange::new(lock.start_key, lock.end_key), protection)
     }
 
@@ -272,9 +414,13 @@ impl HeldLocks {
             let Some((range, protection)) = ranges.remove(slot) else { continue };
             let (kept, forgotten) = split(&range);
             released.extend(forgotten.and_then(|range| range_lock(&range, &protection)));
+            self.range_bytes -= range_bytes(&range);
             match kept {
-                Some(kept) => drop(ranges.insert(*slot, (kept, protection))),
-                None => self.statement_bytes = self.statement_bytes.saturating_sub(range_bytes(&range)),
+                Some(kept) => {
+                    self.range_bytes += range_bytes(&kept);
+                    ranges.insert(*slot, (kept, protection));
+                }
+                None => self.range_count -= 1,
             }
         }
         released
@@ -287,6 +433,26 @@ impl HeldLocks {
 
     pub fn range_locks(&self) -> Vec<RangeLock> {
         self.ranges.as_ref().map_or_else(Vec::new, |ranges| range_locks(&ranges.lock()))
+    }
+
+    /// Returns the range locks of those `slots` that are still held.
+    pub(super) fn range_locks_of(&self, slots: &[RangeSlot]) -> Vec<RangeLock> {
+        let Some(ranges) = &self.ranges else { return Vec::new() };
+        let ranges = ranges.lock();
+        let held = slots.iter().filter_map(|slot| ranges.get(slot));
+        held.filter_map(|(range, protection)| range_lock(range, protection)).collect()
+    }
+
+    /// Returns the slot and the range of each range lock, and whether it is shared, oldest first.
+    pub(super) fn locked_ranges(&self) -> Vec<(RangeSlot, KeyRange, bool)> {
+        let Some(ranges) = &self.ranges else { return Vec::new() };
+        let mut locked = Vec::with_capacity(self.range_count);
+        for (slot, (range, protection)) in ranges.lock().iter() {
+            if let Protection::Lock { shared, .. } = protection {
+                locked.push((*slot, range.clone(), *shared));
+            }
+        }
+        locked
     }
 
     /// Returns the ranges that the commit must check for changes, each with the timestamp of its read.
@@ -304,7 +470,7 @@ impl HeldLocks {
             Protection::ReadAt(ts, filter) => {
                 Some(RangeRead { ts: *ts, range: range.clone(), filter: filter.clone() })
             }
-            Protection::Lock(..) => None,
+            Protection::Lock { .. } => None,
         };
         if let Some(ranges) = &self.ranges {
             reads.extend(ranges.lock().values().filter_map(read));
@@ -312,9 +478,13 @@ impl HeldLocks {
         reads
     }
 
-    /// Returns all pessimistic locks that the stores are known to have granted.
-    pub fn certain(&self) -> LockSet {
-        LockSet { keys: self.keys.keys().cloned().collect(), ranges: self.range_locks() }
+    /// Returns all pessimistic locks that the stores are known to have granted. They must not have spilled.
+    pub(super) fn certain(&self) -> LockSet {
+        assert!(!self.keys.is_spilled(), "spilled locks are read in pages");
+        LockSet {
+            keys: self.keys.resident().map(|(key, _)| key.clone()).collect(),
+            ranges: self.range_locks(),
+        }
     }
 
     /// Returns the grant of a key lock, which is unset if there is none.
@@ -322,8 +492,8 @@ impl HeldLocks {
         self.keys.get(key).map_or(GrantId::UNSET, |lock| lock.grant)
     }
 
-    /// Returns all pessimistic locks that the stores may have granted.
-    pub fn into_all(self) -> LockSet {
+    /// Returns all pessimistic locks that the stores may have granted. They must not have spilled.
+    pub(super) fn into_all(self) -> LockSet {
         let mut locks = self.certain();
         locks.append(self.uncertain);
         locks
@@ -341,12 +511,12 @@ impl HeldLocks {
 }
 
 fn range_bytes(range: &KeyRange) -> usize {
-    LOCK_OVERHEAD_BYTES + range.start.len() + range.end.len()
+    RANGE_OVERHEAD_BYTES + range.start.len() + range.end.len()
 }
 
 fn range_lock(range: &KeyRange, protection: &Protection) -> Option<RangeLock> {
     match *protection {
-        Protection::Lock(id, grant) => Some(RangeLock {
+        Protection::Lock { id, grant, .. } => Some(RangeLock {
             id,
             start_key: range.start.clone(),
             end_key: range.end.clone(),
@@ -384,20 +554,61 @@ mod tests {
         Bytes::from_static(name.as_bytes())
     }
 
+    fn undone_keys(locks: &mut HeldLocks, buffer: &MemBuffer) -> Vec<Bytes> {
+        let (mut keys, flushed) = locks.take_undone();
+        for mut undone in flushed {
+            while let Some(page) = undone.next_keys(locks, buffer).unwrap() {
+                keys.extend(page);
+            }
+        }
+        locks.forget_keys(&mut keys, true);
+        keys
+    }
+
     #[test]
     fn implicit_lock_is_undone_with_its_write() {
-        let (mut locks, mut buffer) = (HeldLocks::default(), MemBuffer::default());
-        for name in ["first", "second", "read"] {
-            buffer.put(key(name), key("value"));
-            locks.hold(&key(name), HeldLock { implicit: true, ..HeldLock::default() });
-            locks.add_implicit(key(name), buffer.savepoint());
+        // Each bit stands for a flush after one of the writes.
+        for flushes in 0..8u32 {
+            let (mut locks, mut buffer) = (HeldLocks::default(), MemBuffer::default());
+            for (index, name) in ["first", "second", "read"].into_iter().enumerate() {
+                buffer.put(key(name), key("value"));
+                locks.hold(&key(name), HeldLock { implicit: true, ..HeldLock::default() });
+                locks.add_implicit(key(name), buffer.savepoint());
+                if flushes & (1 << index) != 0 {
+                    buffer.flush(&SpillConfig::tiny());
+                    locks.flush(&SpillConfig::tiny());
+                }
+            }
+            locks.make_explicit(b"read");
+            for (savepoint, undone) in [(1, vec![key("second")]), (1, vec![]), (0, vec![key("first")])] {
+                buffer.rollback_to(savepoint);
+                locks.on_rollback(savepoint, &buffer);
+                assert_eq!(
+                    undone_keys(&mut locks, &buffer),
+                    undone,
+                    "savepoint {savepoint}, flushes {flushes}"
+                );
+            }
+            assert_eq!(locks.key_count(), 1);
         }
-        locks.make_explicit(b"read");
-        for (savepoint, undone) in [(1, vec![key("second")]), (1, vec![]), (0, vec![key("first")])] {
-            buffer.rollback_to(savepoint);
-            locks.on_rollback(savepoint, &buffer);
-            assert_eq!(locks.take_undone(), undone, "savepoint {savepoint}");
-        }
+    }
+
+    #[test]
+    fn flushed_lock_keeps_all_but_its_value() {
+        let (mut locks, grant) = (HeldLocks::default(), GrantId(7));
+        let lock = HeldLock {
+            exists: true,
+            shared: true,
+            forced: true,
+            locked_at: Timestamp(5),
+            grant,
+            ..HeldLock::default()
+        };
+        assert!(locks.hold(b"a", HeldLock { value: Some(key("value")), ..lock.clone() }));
+        locks.flush(&SpillConfig::tiny());
+        assert_eq!(format!("{:?}", locks.get(b"a").unwrap()), format!("{lock:?}"));
+        assert!(!locks.hold(b"a", HeldLock::default()));
+        assert!(locks.get(b"a").is_some_and(|held| !held.shared && held.grant == grant));
     }
 
     #[test]

@@ -5,6 +5,7 @@
 //! few locks are taken in vain under contention. To other transactions, a waiter thus looks as if it had locked one key
 //! at a time, and two that lock in the same order cannot deadlock.
 
+use std::borrow::Cow;
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 
@@ -15,7 +16,7 @@ use rutile_proto::kvrpcpb::lock_read_request::{self, OnConflict};
 use rutile_proto::kvrpcpb::{LockInfo, LockReadRequest, LockReadResponse, RangeLock};
 
 use super::diagnostics::RequestRecorder;
-use super::held::{HeldLock, RangeSlot};
+use super::held::{HeldLock, LockPages, RangeSlot};
 use super::tentative::Tentative;
 use super::update::{LockOwner, LockSet, PARALLEL_REQUESTS};
 use super::waiter::{Obstacle, Waiter};
@@ -113,6 +114,7 @@ impl<'a> KeyLocker<'a> {
     ///
     /// Fails as [`Transaction::lock_keys`] does.
     pub async fn run(mut self, required: usize) -> Result<Vec<LockedValue>> {
+        self.txn.spill_if_needed().await?;
         let upgrades = self.use_held_locks()?;
         // An upgrade cannot be undone, so a key that may not be needed ends the result instead.
         if upgrades.len() <= SERIAL_UPGRADES_MAX
@@ -139,7 +141,8 @@ impl<'a> KeyLocker<'a> {
                     self.results[position].apply_write(write, self.options);
                 }
             }
-        });
+            state.check_spill()
+        })?;
         Ok(self.results)
     }
 
@@ -172,7 +175,7 @@ impl<'a> KeyLocker<'a> {
                     let value = private.get(key);
                     (value.is_some(), value)
                 } else {
-                    let Some(lock) = state.locks.get(key).cloned() else { continue };
+                    let Some(lock) = state.locks.get(key).map(Cow::into_owned) else { continue };
                     // A statement may have read a stored key under a range lock, and then locked it blindly.
                     let is_stored =
                         || lock.exists || (lock.blind && state.buffer.visible(key, true).is_none());
@@ -454,6 +457,7 @@ impl<'a> KeyLocker<'a> {
             let key_request = |position: &usize| {
                 let key = &self.keys[*position];
                 let held = state.locks.get(key);
+                let held = held.as_deref();
                 if held.is_none() {
                     locks.keys.push(key.clone());
                 }
@@ -506,7 +510,7 @@ impl<'a> KeyLocker<'a> {
             let (locks, savepoint) = (&mut state.locks, state.buffer.savepoint());
             locks.newest_commit_ts = locks.newest_commit_ts.max(Timestamp(response.newest_commit_ts));
             locks.pending_versions.append(&mut response.pending_versions);
-            let gap = |lock: RangeLock| (lock.start_key.clone(), locks.hold_range_lock(lock, owner));
+            let gap = |lock: RangeLock| (lock.start_key.clone(), locks.hold_range_lock(lock, true, owner));
             let gaps: BTreeMap<Bytes, RangeSlot> = match response.range_locks.is_empty() {
                 true => BTreeMap::new(),
                 false => response.range_locks.drain(..).map(gap).collect(),
@@ -581,13 +585,16 @@ pub(super) async fn replace_primary(txn: &Transaction) -> Result<()> {
     // With a newer `for_update_ts`, a resolver that has seen a lock refer to the old primary cannot release it.
     txn.advance_for_update_ts(owner.core.cluster.timestamp().await?);
     let keys = txn.with_state(|state| {
-        let keys: Vec<Bytes> = state.locks.keys().map(|(key, _)| key.clone()).collect();
+        let (mut keys, mut pages) = (Vec::<Bytes>::new(), LockPages::new(Bytes::new()));
+        while let Some(page) = pages.next(state.locks.keys())? {
+            keys.extend(page.into_iter().map(|(key, _)| key));
+        }
         // A written key is not released before the end.
         if let Some(primary) = keys.iter().find(|key| state.buffer.get(key).is_some()).or(keys.first()) {
             state.locks.set_primary(primary.clone(), &owner);
         }
-        keys
-    });
+        Ok::<_, Error>(keys)
+    })?;
     let primary = txn.with_state(|state| state.locks.primary().cloned());
     // The primary comes first. A lock that leads to a key with another primary is treated as stale.
     let (first, others) = keys.into_iter().partition(|key| Some(key) == primary.as_ref());
@@ -615,8 +622,9 @@ pub(super) async fn point_at_primary(
                     let (shared, grant) = state.locks.get(key).map(|lock| (lock.shared, lock.grant.get()))?;
                     Some(lock_read_request::Key { key: key.clone(), shared, grant, ..Default::default() })
                 };
-                keys.iter().filter_map(relock).collect()
-            });
+                let keys: Vec<lock_read_request::Key> = keys.iter().filter_map(relock).collect();
+                state.check_spill().map(|()| keys)
+            })?;
             let keys: Vec<Bytes> = request.keys.iter().map(|request| request.key.clone()).collect();
             if keys.is_empty() {
                 continue;

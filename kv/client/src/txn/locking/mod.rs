@@ -12,6 +12,7 @@
 //! guard, so all methods are cancel-safe in the sense that they leak no lock.
 
 mod diagnostics;
+mod escalation;
 mod fallback;
 mod held;
 mod keys;
@@ -32,13 +33,14 @@ use rutile_proto::kvrpcpb::LockReadRequest;
 pub(crate) use self::diagnostics::LastRequest;
 pub use self::diagnostics::{GrantedLock, LockWaitStats};
 pub use self::held::RangeSlot;
-pub(crate) use self::held::{HeldLock, HeldLocks};
+pub(crate) use self::held::{HeldLock, HeldLocks, LockPages};
 use self::keys::KeyLocker;
 pub use self::scanner::{LockScanOptions, LockScanner, LockedPair, LockedRanges};
 use self::tentative::Tentative;
 pub(crate) use self::update::{LockOwner, LockSet};
 use crate::error::{Error, Result};
-use crate::txn::{KeyRange, Savepoint, Snapshot, Transaction, TxnMode};
+use crate::txn::transaction::TxnState;
+use crate::txn::{KeyRange, Savepoint, Snapshot, Transaction, TxnMode, TxnPhase};
 
 /// Policy for waiting on another transaction's lock.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -108,7 +110,7 @@ impl Transaction {
     ///
     /// # Errors
     ///
-    /// Fails with `LockNoWait`, `LockWaitTimeout`, `Deadlock` or `LockLost`, if a region stays unavailable, or if
+    /// Fails with `LockNoWait`, `LockWaitTimeout`, `Deadlock`, `LockLost` or `Spill`, if a region stays unavailable, or if
     /// the transaction has ended. See also [`TxnOptions::autocommit`](crate::TxnOptions::autocommit).
     pub async fn lock_keys(&self, keys: Vec<Bytes>, options: LockOptions) -> Result<Vec<LockedValue>> {
         self.lock_in_order(&keys, options, keys.len()).await
@@ -160,6 +162,7 @@ impl Transaction {
     }
 
     async fn lock_optimistically(&self, keys: &[Bytes], options: LockOptions) -> Result<Vec<LockedValue>> {
+        self.spill_if_needed().await?;
         self.with_state(|state| state.check_running())?;
         let (core, start_ts) = (self.core(), self.lock_owner().await?.start_ts);
         let is_stored = |key: &Bytes| core.private_keys_for(key).is_none();
@@ -198,13 +201,14 @@ impl Transaction {
                 locked.apply_write(state.buffer.visible(key, options.before_statement), options);
                 locked
             };
-            Ok(keys.iter().zip(values).map(result).collect())
+            let results: Vec<LockedValue> = keys.iter().zip(values).map(result).collect();
+            state.check_spill().map(|()| results)
         })
     }
 
     /// Rolls back an optimistic autocommit transaction that cannot continue without locks, and returns its error.
     fn require_pessimistic_retry(&self, key: Bytes) -> Error {
-        drop(self.end());
+        drop(self.end(TxnPhase::RollingBack));
         Error::would_wait(key, self.try_start_ts().unwrap_or_default(), Timestamp::ZERO)
     }
 
@@ -228,48 +232,55 @@ impl Transaction {
         });
     }
 
-    /// Takes exclusive locks on all buffered writes that have none yet, in the order written. Does nothing in an
-    /// optimistic transaction, or while [write locks are deferred](Transaction::defers_write_locks).
+    /// Takes exclusive locks on all buffered writes that have none yet, in the order written. In an optimistic
+    /// transaction, or while [write locks are deferred](Transaction::defers_write_locks), it only
+    /// [spills if needed](Transaction::spill_if_needed).
     ///
     /// # Errors
     ///
     /// Fails as [`Transaction::lock_keys`] does, or with `AlreadyExists` if an inserted key turns out to exist.
     pub async fn lock_writes(&self, wait: LockWait) -> Result<()> {
+        self.spill_if_needed().await?;
         if self.mode() == TxnMode::Optimistic || self.defers_write_locks() {
             return Ok(());
         }
-        let (keys, savepoint) = self.unlocked_writes();
-        if !keys.is_empty() {
-            self.lock_written_keys(&keys, wait).await?;
-            self.with_state(|state| {
-                state.locks.writes_locked_until = savepoint.min(state.buffer.savepoint())
-            });
+        loop {
+            let (keys, savepoint, is_last) = self.unlocked_writes()?;
+            if !keys.is_empty() {
+                self.lock_written_keys(&keys, wait).await?;
+                self.with_state(|state| {
+                    state.locks.writes_locked_until = savepoint.min(state.buffer.savepoint())
+                });
+            }
+            if is_last {
+                return Ok(());
+            }
+            tokio::task::yield_now().await;
         }
-        Ok(())
     }
 
-    /// Returns whether [`Transaction::lock_writes`] would request any lock.
+    /// Returns whether [`Transaction::lock_writes`] would request any lock, or has too many writes left to tell.
     #[must_use]
     pub fn has_unlocked_writes(&self) -> bool {
         self.mode() == TxnMode::Pessimistic
             && !self.defers_write_locks()
-            && !self.unlocked_writes().0.is_empty()
+            && !self.unlocked_writes().is_ok_and(|(keys, _, is_last)| keys.is_empty() && is_last)
     }
 
-    /// Returns the written keys that have no exclusive lock, in the order written, and the current savepoint.
-    fn unlocked_writes(&self) -> (Vec<Bytes>, usize) {
+    /// Examines a bounded number of writes. Returns their keys that have no exclusive lock, in the order written, the
+    /// savepoint after them, and whether that is the current one.
+    fn unlocked_writes(&self) -> Result<(Vec<Bytes>, usize, bool)> {
         self.with_state(|state| {
-            let is_unlocked = |key: &&Bytes| {
+            let is_unlocked = |key: &Bytes| {
                 state.locks.get(key).is_none_or(|lock| lock.shared)
                     && self.core().private_keys_for(key).is_none()
             };
-            let written = state.buffer.written_since(state.locks.writes_locked_until);
-            let keys: Vec<Bytes> = written.filter(is_unlocked).cloned().collect();
-            let savepoint = state.buffer.savepoint();
+            let (keys, savepoint) =
+                state.buffer.written_from(state.locks.writes_locked_until, is_unlocked)?;
             if keys.is_empty() {
                 state.locks.writes_locked_until = savepoint;
             }
-            (keys, savepoint)
+            Ok((keys, savepoint, savepoint == state.buffer.savepoint()))
         })
     }
 
@@ -295,14 +306,17 @@ impl Transaction {
 
     /// Releases the key locks on those `keys` that were not written.
     ///
-    /// Without range locks, the primary key stays locked for as long as other locks refer to it, because they
-    /// cannot be pointed at another.
+    /// Without range locks, or once the key locks have spilled, the primary key stays locked for as long as other locks
+    /// refer to it, because they cannot be pointed at another.
     ///
     /// # Errors
     ///
     /// Fails with `LockLost`, or if a region stays unavailable.
     pub async fn unlock_keys(&self, mut keys: Vec<Bytes>) -> Result<()> {
-        self.with_state(|state| keys.retain(|key| state.buffer.get(key).is_none()));
+        self.with_state(|state| {
+            keys.retain(|key| state.buffer.get(key).is_none());
+            state.check_spill()
+        })?;
         self.give_back(LockSet { keys, ranges: Vec::new() }).await
     }
 
@@ -332,19 +346,43 @@ impl Transaction {
     /// answer, its keys are assumed to have no waiters.
     pub fn keep_awaited_locks(&self, savepoint: Savepoint) -> BoxFuture<'_, ()> {
         Box::pin(async move {
-            let mut keys: Vec<Bytes> = self.with_state(|state| {
-                let is_implicit_delete = |key: &&Bytes| {
-                    state.buffer.get(key) == Some(None)
-                        && state.locks.get(key).is_some_and(|lock| lock.implicit)
-                };
-                state.buffer.written_since(savepoint.0).filter(is_implicit_delete).cloned().collect()
-            });
+            let is_implicit_delete = |state: &TxnState, key: &Bytes| {
+                state.buffer.get(key) == Some(None) && state.locks.get(key).is_some_and(|lock| lock.implicit)
+            };
             let cluster = &self.core().cluster;
+            // If the keys are too many to list, all stores are asked.
+            let listed: Option<HashSet<Bytes>> = self.with_state(|state| {
+                if state.buffer.has_spilled_since(savepoint.0) {
+                    return None;
+                }
+                let (mut keys, mut position) = (HashSet::new(), savepoint.0);
+                while position < state.buffer.savepoint() {
+                    let (deleted, next) =
+                        state.buffer.written_from(position, |key| is_implicit_delete(state, key)).ok()?;
+                    keys.extend(deleted);
+                    position = next;
+                }
+                Some(keys)
+            });
             let leader = |key: &Bytes| cluster.regions().cached(&codec::encoded_bytes(key))?.leader_store();
-            let stores: HashSet<StoreId> = keys.iter().filter_map(leader).collect();
+            let stores: HashSet<StoreId> = match &listed {
+                Some(keys) => keys.iter().filter_map(leader).collect(),
+                None => {
+                    let stores = cluster.pd().all_stores().await.unwrap_or_default();
+                    stores.iter().filter_map(|store| store.id().if_set()).collect()
+                }
+            };
             let mut waits = cluster.lock_waits(stores.into_iter().collect()).await;
             waits.retain(|wait| Some(Timestamp(wait.wait_for_txn)) == self.try_start_ts());
-            keys.retain(|key| waits.iter().any(|wait| wait.key == *key));
+            let mut keys: Vec<Bytes> = waits.into_iter().map(|wait| wait.key).collect();
+            self.with_state(|state| {
+                keys.retain(|key| match &listed {
+                    Some(listed) => listed.contains(key),
+                    None => {
+                        is_implicit_delete(state, key) && state.buffer.get_at(key, savepoint.0) != Some(None)
+                    }
+                });
+            });
             self.keep_locks(&keys);
         })
     }
@@ -357,8 +395,22 @@ impl Transaction {
     ///
     /// Fails as [`Transaction::unlock_keys`] does.
     pub async fn release_undone_locks(&self) -> Result<()> {
+        let (keys, flushed) = self.with_state(|state| state.locks.take_undone());
+        if !keys.is_empty() {
+            Box::pin(self.release_implicit_locks(keys)).await?;
+        }
+        for mut undone in flushed {
+            while let Some(keys) = self.with_state(|state| undone.next_keys(&state.locks, &state.buffer))? {
+                Box::pin(self.release_implicit_locks(keys)).await?;
+                self.spill_if_needed().await?;
+                tokio::task::yield_now().await;
+            }
+        }
+        Ok(())
+    }
+
+    async fn release_implicit_locks(&self, keys: Vec<Bytes>) -> Result<()> {
         let (mut keys, read) = self.with_state(|state| {
-            let keys = state.locks.take_undone();
             let is_unread = |key: &Bytes| state.locks.get(key).is_none_or(|lock| !lock.becomes_range_on_undo);
             keys.into_iter().partition::<Vec<Bytes>, _>(is_unread)
         });
@@ -412,6 +464,7 @@ impl Transaction {
         if self.mode() == TxnMode::Optimistic || !self.uses_range_locks() {
             return Ok(false);
         }
+        self.spill_if_needed().await?;
         scanner::try_lock_ranges(self, ranges, shared).await
     }
 
@@ -461,6 +514,7 @@ impl Transaction {
             for_update_ts: state.for_update_ts.max(owner.start_ts).0,
             range_lock_id: state.locks.next_range_lock_id(),
             max_bytes: super::RESPONSE_BYTES_MAX,
+            large: state.is_large(),
             ..Default::default()
         })
     }

@@ -194,6 +194,7 @@ impl LockScanner {
 
     fn read_page(&mut self, limit: usize) -> BoxFuture<'_, Result<Option<Vec<LockedPair>>>> {
         Box::pin(async move {
+            self.txn.spill_if_needed().await?;
             self.waiter.reset();
             let (mut size, mut is_blocked) = (limit, false);
             // A buffered row that precedes an obstacle, and at which the next request must end.
@@ -201,8 +202,9 @@ impl LockScanner {
             while let Some(rest) = self.rest.clone() {
                 let LockScanOptions { reverse, before_statement, .. } = self.options;
                 let (writes, last_write) = self.txn.with_buffer(|buffer| {
-                    buffer.page(&rest, reverse, size, buffer.read_savepoint(before_statement))
-                });
+                    let page = buffer.page(&rest, reverse, size, buffer.read_savepoint(before_statement));
+                    buffer.check().map(|()| page)
+                })?;
                 let last_write = own_row.take().or(last_write);
                 let range = last_write.as_ref().and_then(|key| self.direction.cut_after(&rest, key).0);
                 // A buffered row may precede the first locked key, and must then be returned without waiting.
@@ -525,7 +527,7 @@ impl RangeRequest {
                 state.check_running()?;
                 let locks = &mut state.locks;
                 locks.newest_commit_ts = locks.newest_commit_ts.max(Timestamp(response.newest_commit_ts));
-                let hold = |lock| locks.hold_range_lock(lock, owner);
+                let hold = |lock| locks.hold_range_lock(lock, self.scan.shared, owner);
                 Ok::<Vec<RangeSlot>, Error>(response.range_locks.into_iter().map(hold).collect())
             })?;
             tentative.disarm();

@@ -13,7 +13,7 @@ use rutile_proto::kvrpcpb::update_locks_request::Action;
 use rutile_proto::kvrpcpb::{PendingVersion, PessimisticRollbackRequest, RangeLock, UpdateLocksRequest};
 
 use super::fallback;
-use super::held::HeldLocks;
+use super::held::{HeldLocks, LockPages};
 use crate::backoff::Backoff;
 use crate::batch;
 use crate::error::{Error, Result};
@@ -115,6 +115,19 @@ impl LockOwner {
         })
     }
 
+    /// Releases all locks that the stores may have granted to a transaction that has ended.
+    ///
+    /// # Errors
+    ///
+    /// Fails if a region stays unavailable, or a spill file cannot be read. The remaining locks then expire.
+    pub async fn release_all(&self, held: HeldLocks) -> Result<()> {
+        if !held.keys().is_spilled() {
+            return self.release(held.into_all()).await;
+        }
+        let released = self.apply_in_pages(Update::new(Action::Release, Timestamp::ZERO), &held).await;
+        released.and(self.release(held.uncertain.clone()).await)
+    }
+
     /// Checks that range locks are still held, and makes later writes there commit after `commit_ts`.
     ///
     /// # Errors
@@ -142,7 +155,7 @@ impl LockOwner {
     pub async fn finish_without_writes(&self, held: HeldLocks, seen_ts: Option<Timestamp>) -> Result<()> {
         if !self.uses_range_locks {
             let valid = Box::pin(fallback::validate_keys(self, &held)).await;
-            return valid.and(self.release(held.into_all()).await);
+            return valid.and(self.release_all(held).await);
         }
         let commit_ts = match seen_ts {
             Some(ts) => Ok(ts),
@@ -150,11 +163,14 @@ impl LockOwner {
         };
         let commit_ts = match commit_ts {
             Ok(ts) => ts,
-            Err(error) => return self.release(held.into_all()).await.and(Err(error)),
+            Err(error) => return self.release_all(held).await.and(Err(error)),
         };
         let grant = |key: &[u8]| held.grant(key);
         let update = Update { grant: Some(&grant), ..Update::new(Action::ValidateAndRelease, commit_ts) };
-        let valid = self.apply(update, held.certain()).await;
+        let valid = match held.keys().is_spilled() {
+            true => self.apply_in_pages(update, &held).await,
+            false => self.apply(update, held.certain()).await,
+        };
         valid.and(self.release(held.uncertain.clone()).await)
     }
 
@@ -191,6 +207,29 @@ impl LockOwner {
     pub async fn renew(&self, ranges: Vec<RangeLock>, ttl_ms: u64) -> Result<()> {
         let update = Update { ttl_ms, ..Update::new(Action::Renew, Timestamp::ZERO) };
         self.apply(update, LockSet { keys: Vec::new(), ranges }).await
+    }
+
+    /// Applies `update` to the locks that the stores are known to have granted, and returns the first error. It goes on
+    /// only after a lost lock. The primary comes last, because others may remove the locks that refer to a missing one.
+    fn apply_in_pages<'a>(&'a self, update: Update<'a>, held: &'a HeldLocks) -> BoxFuture<'a, Result<()>> {
+        Box::pin(async move {
+            let (mut pages, mut primary) = (LockPages::new(Bytes::new()), held.primary().cloned());
+            let (mut locks, mut result) = (LockSet { keys: Vec::new(), ranges: held.range_locks() }, Ok(()));
+            loop {
+                match self.apply(update, std::mem::take(&mut locks)).await {
+                    applied @ (Ok(()) | Err(Error::LockLost { .. })) => result = result.and(applied),
+                    Err(error) => return result.and(Err(error)),
+                }
+                if let Some(page) = pages.next(held.keys())? {
+                    let keys = page.into_iter().map(|(key, _)| key);
+                    locks.keys = keys.filter(|key| Some(key) != held.primary()).collect();
+                } else if let Some(primary) = primary.take() {
+                    locks.keys.push(primary);
+                } else {
+                    return result.and(held.keys().check());
+                }
+            }
+        })
     }
 
     /// Applies `update` to all locks, even if it fails for some, and returns the first error.

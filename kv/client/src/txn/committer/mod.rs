@@ -14,6 +14,8 @@
 //! the outcome recorded at the primary key, and reports that. The result is undetermined only if this fails too.
 //! Heartbeats keep the primary lock alive until the commit is decided.
 
+mod large;
+
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
@@ -27,6 +29,7 @@ use rutile_proto::kvrpcpb::{
     PendingVersion, PrewriteRequest, PrewriteResponse, RangeLock, TxnHeartBeatRequest,
 };
 
+use self::large::Chunks;
 use crate::backoff::{Backoff, BackoffKind};
 use crate::batch;
 use crate::error::{Error, Result};
@@ -35,9 +38,11 @@ use crate::sender::SendOutcome;
 use crate::txn::gate::CommitGate;
 use crate::txn::heartbeat::keep_alive;
 use crate::txn::locking::{LockOwner, LockSet};
-use crate::txn::mutations::{TxnMutation, build_mutations};
+use crate::txn::mutations::TxnMutation;
 use crate::txn::read_set::ReadValidator;
-use crate::txn::resolver::{ResolveScope, flatten_shared_locks, key_is_locked, resolve_request};
+use crate::txn::resolver::{
+    LARGE_TXN_SIZE_MIN, ResolveScope, flatten_shared_locks, key_is_locked, resolve_request,
+};
 use crate::txn::transaction::TxnState;
 use crate::txn::{KeyRange, Transaction, TxnCore, TxnMode};
 
@@ -80,6 +85,10 @@ pub(crate) struct Committer {
     owner: LockOwner,
     for_update_ts: Timestamp,
     items: Vec<TxnMutation>,
+    /// Whether the transaction is large, so that `items` is only its primary key or one of its chunks.
+    is_large: bool,
+    /// The other mutations, if `items` is the primary key of a large transaction.
+    chunks: Option<Arc<Chunks>>,
     primary: Bytes,
     range_locks: Vec<RangeLock>,
     /// Locks whose response was lost, which must be released in any case.
@@ -133,17 +142,17 @@ impl PrewriteResult {
 }
 
 impl Committer {
-    pub fn new(
+    pub(super) fn new(
         txn: &Transaction,
         owner: LockOwner,
         state: &TxnState,
+        items: Vec<TxnMutation>,
         reads: Option<ReadValidator>,
         gate: Option<Arc<dyn CommitGate>>,
     ) -> Self {
         let is_pessimistic = txn.mode() == TxnMode::Pessimistic;
         let (start_ts, range_locks) = (owner.start_ts, state.locks.range_locks());
         let has_deferred_locks = txn.defers_write_locks();
-        let items = build_mutations(state, is_pessimistic);
         let is_primary = |i: &&TxnMutation| i.is_locked() && state.locks.primary() == Some(&i.key);
         // The store looks up the primary key's records, which it need not do for a dependent key.
         let primary = items.iter().find(is_primary);
@@ -187,6 +196,8 @@ impl Committer {
             multi_batch: AtomicBool::new(false),
             prewrite_may_commit: AtomicBool::new(false),
             has_met_lock: AtomicBool::new(false),
+            is_large: false,
+            chunks: None,
             items,
         }
     }
@@ -220,9 +231,10 @@ impl Committer {
     async fn execute(self, held_ranges: &mut Vec<RangeLock>) -> Result<Timestamp> {
         let mut backoff = Backoff::new(Backoff::WRITE_MS);
         let all_items: Vec<usize> = (0..self.items.len()).collect();
-        let prewritten = match self.min_commit_ts_floor().await {
-            Ok(floor) => self.prewrite(all_items, self.reads.is_none(), floor, &mut backoff).await,
-            Err(error) => Err(error),
+        let prewritten = match (self.min_commit_ts_floor().await, &self.chunks) {
+            (Ok(floor), None) => self.prewrite(all_items, self.reads.is_none(), floor, &mut backoff).await,
+            (Ok(floor), Some(chunks)) => Box::pin(self.prewrite_chunks(chunks, floor)).await,
+            (Err(error), _) => Err(error),
         };
         let prewritten = match prewritten {
             Ok(prewritten) => prewritten,
@@ -479,7 +491,7 @@ impl Committer {
             } else {
                 Vec::new()
             },
-            txn_size: items.len() as u64,
+            txn_size: (items.len() as u64).max(if self.is_large { LARGE_TXN_SIZE_MIN } else { 0 }),
             for_update_ts: self.for_update_ts.0,
             min_commit_ts: floor.max(self.start_ts.0 + 1).max(self.for_update_ts.0 + 1),
             // If 1PC falls back, it leaves ordinary locks that are committed with 2PC.
@@ -640,6 +652,9 @@ impl Committer {
 
     /// Rolls back the secondary keys that may have been prewritten, and releases the pessimistic locks on the others.
     async fn roll_back(&self) -> Result<()> {
+        if let Some(chunks) = &self.chunks {
+            return Box::pin(self.roll_back_chunks(chunks)).await;
+        }
         let (sent, unsent) = self
             .locked_items()
             .filter(|i| self.items[*i].key != self.primary)
@@ -679,6 +694,7 @@ impl Committer {
             attempts += 1;
             let attempt_start = Instant::now();
             let committed = match self.validated_commit_ts().await {
+                Ok(_) if self.is_large && self.is_cancelled() => Err(Error::Cancelled),
                 Ok(commit_ts) => self.commit_primary(commit_ts, &mut backoff).await,
                 Err(error) => Err(error),
             };
@@ -749,6 +765,10 @@ impl Committer {
     /// Commits all keys except `committed_key` in the background. Readers that encounter the locks also
     /// resolve them.
     fn commit_in_background(mut self, commit_ts: Timestamp, committed_key: Option<Bytes>) {
+        if let Some(chunks) = self.chunks.take() {
+            self.commit_chunks_in_background(chunks, commit_ts);
+            return;
+        }
         // The stores already have the values.
         self.items.iter_mut().for_each(|item| item.value = Bytes::new());
         let is_pending = |i: &usize| committed_key.as_ref() != Some(&self.items[*i].key);
@@ -801,8 +821,9 @@ impl Committer {
         backoff: &mut Backoff,
     ) -> Result<SendOutcome<Option<KeyError>>> {
         let (cluster, keys) = (&self.core.cluster, self.keys(items));
-        if items.iter().any(|i| self.items[*i].op == Op::SharedLock) {
-            // A retried commit request would require commit records, which shared locks may not leave.
+        if self.is_large || items.iter().any(|i| self.items[*i].op == Op::SharedLock) {
+            // A commit request requires commit records where the locks are gone. Shared locks may not leave any, and
+            // garbage collection may overtake a large transaction.
             let request = resolve_request(self.start_ts.0, commit_ts.0, keys);
             Ok(cluster.send(region, request, |_| (), backoff).await?.map(|response| response.error))
         } else {

@@ -1,0 +1,237 @@
+//! The commit of a [large](crate::Transaction::is_large) transaction: a two-phase commit whose mutations are read from
+//! the spill files in chunks.
+//!
+//! The transaction's own [`Committer`] has only the primary key, and decides the outcome like any other. Each chunk gets
+//! a committer of its own, which sends its requests.
+//!
+//! The primary is prewritten before any other key, so readers can always push it instead of waiting. The other keys follow
+//! in ascending order. They are committed in the background; what fails there is left to readers, writers and garbage
+//! collection.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use bytes::Bytes;
+use futures::StreamExt;
+use futures::future::BoxFuture;
+use futures::stream::FuturesUnordered;
+use parking_lot::Mutex;
+use rutile_proto::ids::Timestamp;
+use rutile_proto::kvrpcpb::Op;
+
+use super::{Committer, PrewriteResult, TTL_MS_MAX, rank};
+use crate::backoff::Backoff;
+use crate::error::{Error, Result};
+use crate::spill::MemoryCharge;
+use crate::txn::gate::CommitGate;
+use crate::txn::locking::{LockOwner, LockPages, LockSet};
+use crate::txn::mutations::{LargeWrites, TxnMutation};
+use crate::txn::read_set::ReadValidator;
+use crate::txn::spilling::SharedProgress;
+use crate::txn::transaction::TxnState;
+use crate::txn::{Transaction, TxnMode, TxnPhase};
+
+/// Maximum number of chunks whose requests are in flight.
+const PARALLEL_CHUNKS: usize = 4;
+
+/// The mutations of a large transaction, and how far they have been sent.
+pub(super) struct Chunks {
+    writes: LargeWrites,
+    /// The start of the first chunk that no prewrite has included, or `None` if there is none.
+    unsent_from: Mutex<Option<Bytes>>,
+    progress: SharedProgress,
+    _charge: MemoryCharge,
+}
+
+/// What to do with each chunk.
+#[derive(Clone, Copy)]
+enum Step {
+    /// Prewrite it with this lower bound on the commit timestamp.
+    Prewrite(u64),
+    Commit(Timestamp),
+    RollBack,
+}
+
+impl Committer {
+    /// Commits a large transaction, whose `state` has been flushed and has writes.
+    ///
+    /// # Errors
+    ///
+    /// Fails as [`Committer::run`] does, or if a spill file cannot be read.
+    pub fn run_large<'a>(
+        txn: &'a Transaction,
+        owner: LockOwner,
+        state: &'a mut TxnState,
+        reads: Option<ReadValidator>,
+        gate: Option<Arc<dyn CommitGate>>,
+    ) -> BoxFuture<'a, Result<Timestamp>> {
+        Box::pin(async move {
+            let writes = LargeWrites::new(txn, state);
+            let primary = match choose_primary(&writes, state.locks.primary().cloned()).await {
+                Ok(primary) => primary,
+                Err(error) => {
+                    if txn.mode() == TxnMode::Pessimistic {
+                        drop(owner.release_all(std::mem::take(&mut state.locks)).await);
+                    }
+                    return Err(error);
+                }
+            };
+            let mut committer = Committer::new(txn, owner, state, vec![primary], reads, gate);
+            if txn.mode() == TxnMode::Pessimistic {
+                // A repeated prewrite of an unlocked key must not fail on a version that the transaction has read.
+                committer.for_update_ts = committer.for_update_ts.max(state.locks.newest_commit_ts);
+            }
+            (committer.is_large, committer.multi_batch) = (true, AtomicBool::new(true));
+            (committer.async_commit, committer.skips_commit_ts_floor) = (false, false);
+            committer.base_ttl_ms = TTL_MS_MAX;
+            committer.chunks = Some(Arc::new(Chunks {
+                writes,
+                unsent_from: Mutex::new(Some(Bytes::new())),
+                progress: state.spill.progress.clone().unwrap_or_default(),
+                _charge: std::mem::take(&mut state.spill.charge),
+            }));
+            committer.run().await
+        })
+    }
+
+    /// Prewrites the primary key, and then the chunks.
+    pub(super) async fn prewrite_chunks(&self, chunks: &Chunks, floor: u64) -> Result<PrewriteResult> {
+        self.prewrite(vec![0], false, floor, &mut Backoff::new(Backoff::WRITE_MS)).await?;
+        self.for_each_chunk(chunks, Step::Prewrite(floor), None).await?;
+        chunks.progress.enter(TxnPhase::Committing);
+        Ok(PrewriteResult::default())
+    }
+
+    /// Commits the chunks in the background, after the primary key has been committed.
+    pub(super) fn commit_chunks_in_background(self, chunks: Arc<Chunks>, commit_ts: Timestamp) {
+        self.core.resolver.on_committed(self.start_ts, commit_ts);
+        tokio::spawn(async move {
+            if let Err(error) = self.for_each_chunk(&chunks, Step::Commit(commit_ts), None).await {
+                tracing::warn!(%error, start_ts = %self.start_ts, "locks of a committed transaction are left to readers");
+            }
+        });
+    }
+
+    /// Rolls back the chunks that may have been prewritten, and releases the pessimistic locks on the other keys.
+    pub(super) async fn roll_back_chunks(&self, chunks: &Chunks) -> Result<()> {
+        chunks.progress.enter(TxnPhase::RollingBack);
+        let unsent_from = chunks.unsent_from.lock().clone();
+        self.for_each_chunk(chunks, Step::RollBack, unsent_from.clone()).await?;
+        let Some(start) = unsent_from.filter(|_| !self.for_update_ts.is_zero()) else { return Ok(()) };
+        let mut pages = LockPages::new(start);
+        while let Some(page) = pages.next(chunks.writes.locks())? {
+            let keys: Vec<Bytes> = page.into_iter().map(|(key, _)| key).collect();
+            self.owner.release(LockSet { keys, ranges: Vec::new() }).await?;
+        }
+        Ok(())
+    }
+
+    /// Applies `step` to the chunks that start before `end`. After an error it starts no more, and awaits the others.
+    async fn for_each_chunk(&self, chunks: &Chunks, step: Step, end: Option<Bytes>) -> Result<()> {
+        let (mut next, mut running) = (Some(Bytes::new()), FuturesUnordered::new());
+        let mut failure: Option<Error> = None;
+        loop {
+            while failure.is_none()
+                && running.len() < PARALLEL_CHUNKS
+                && let Some(start) = next.take()
+                && end.as_ref().is_none_or(|end| start < *end)
+            {
+                match self.read_chunk(chunks, step, &start) {
+                    Ok((items, rest)) => {
+                        running.push(self.with_items(items).run_step(step));
+                        next = rest;
+                    }
+                    Err(error) => failure = Some(error),
+                }
+            }
+            match running.next().await {
+                None => return failure.map_or(Ok(()), Err),
+                Some(Ok(keys)) => chunks.progress.add_keys(keys),
+                Some(Err(error)) if failure.as_ref().is_none_or(|previous| rank(&error) > rank(previous)) => {
+                    failure = Some(error);
+                }
+                Some(Err(_)) => {}
+            }
+            tokio::task::yield_now().await;
+        }
+    }
+
+    /// Returns the secondary mutations of the chunk at `start`, and the start of the next chunk.
+    fn read_chunk(
+        &self,
+        chunks: &Chunks,
+        step: Step,
+        start: &Bytes,
+    ) -> Result<(Vec<TxnMutation>, Option<Bytes>)> {
+        let is_prewrite = matches!(step, Step::Prewrite(_));
+        if is_prewrite && self.is_cancelled() {
+            return Err(Error::Cancelled);
+        }
+        let (mut items, rest) = chunks.writes.chunk(start)?;
+        items.retain(|item| item.key != self.primary);
+        if is_prewrite {
+            chunks.unsent_from.lock().clone_from(&rest);
+        }
+        Ok((items, rest))
+    }
+
+    /// Returns the committer of a chunk.
+    fn with_items(&self, items: Vec<TxnMutation>) -> Committer {
+        Committer {
+            core: Arc::clone(&self.core),
+            owner: self.owner.clone(),
+            items,
+            chunks: None,
+            primary: self.primary.clone(),
+            range_locks: Vec::new(),
+            uncertain_locks: LockSet::default(),
+            pending_versions: Vec::new(),
+            reads: None,
+            gate: self.gate.clone(),
+            multi_batch: AtomicBool::new(self.multi_batch.load(Ordering::Relaxed)),
+            prewrite_may_commit: AtomicBool::new(false),
+            has_met_lock: AtomicBool::new(false),
+            ..*self
+        }
+    }
+
+    /// Applies `step` to the committer's own mutations, and returns their number.
+    fn run_step(self, step: Step) -> BoxFuture<'static, Result<usize>> {
+        Box::pin(async move {
+            let (count, locked): (usize, Vec<usize>) = (self.items.len(), self.locked_items().collect());
+            match step {
+                _ if count == 0 => {}
+                Step::Prewrite(floor) => {
+                    let (all_items, mut backoff) = ((0..count).collect(), Backoff::new(Backoff::WRITE_MS));
+                    self.prewrite(all_items, false, floor, &mut backoff).await?;
+                }
+                Step::Commit(commit_ts) => self.commit_keys(locked, commit_ts).await?,
+                Step::RollBack => self.roll_back_keys(locked).await?,
+            }
+            Ok(count)
+        })
+    }
+}
+
+/// Returns the mutation of the key to which the pessimistic locks refer. Without one, it prefers an exclusive lock to a
+/// shared one, and that to an existence check.
+async fn choose_primary(writes: &LargeWrites, locked: Option<Bytes>) -> Result<TxnMutation> {
+    if let Some(key) = locked {
+        return writes.get(key);
+    }
+    let (mut next, mut best) = (Some(Bytes::new()), None::<TxnMutation>);
+    while let Some(start) = next {
+        let (items, rest) = writes.chunk(&start)?;
+        for item in items {
+            if item.is_locked() && item.op != Op::SharedLock {
+                return Ok(item);
+            }
+            if best.as_ref().is_none_or(|best| item.is_locked() && !best.is_locked()) {
+                best = Some(item);
+            }
+        }
+        next = rest;
+        tokio::task::yield_now().await;
+    }
+    Ok(best.expect("the transaction has writes"))
+}

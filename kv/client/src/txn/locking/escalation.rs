@@ -1,0 +1,129 @@
+//! Lock escalation: replaces neighbouring range locks with one lock that also covers the keys between them.
+//!
+//! A scan takes one range lock per page, but a join or a trigger may take one per row, and both the client and the stores
+//! keep them in memory. Escalation never waits, and leaves alone the locks between which another transaction has one.
+//!
+//! Each key stays locked without interruption, because the old locks are validated after the new one is granted, and
+//! forgotten only then.
+
+use bytes::Bytes;
+use futures::future::BoxFuture;
+use rutile_proto::ids::Timestamp;
+
+use super::held::RangeSlot;
+use super::scanner;
+use crate::error::{Error, Result};
+use crate::txn::{KeyRange, Transaction};
+
+/// Maximum number of locks that one lock replaces.
+const GROUP_LOCKS_MAX: usize = 64;
+
+/// Range locks of one mode, and the smallest range that covers them.
+#[derive(Debug, PartialEq, Eq)]
+struct Group<S> {
+    slots: Vec<S>,
+    range: KeyRange,
+    shared: bool,
+}
+
+impl Transaction {
+    /// Reduces the number of range locks. The next escalation is due when that has doubled.
+    pub(in crate::txn) fn escalate_range_locks(&self) -> BoxFuture<'_, Result<()>> {
+        Box::pin(async move {
+            let mut locks = self.with_state(|state| {
+                state.locks.escalates_above = 2 * state.locks.range_count();
+                state.locks.locked_ranges()
+            });
+            // Running scans may yet release the newest ones.
+            locks.truncate(locks.len() - locks.len() / 8);
+            let mut replaced: Vec<RangeSlot> = Vec::new();
+            for group in choose_groups(locks) {
+                if scanner::try_lock_ranges(self, vec![group.range], group.shared).await? {
+                    replaced.extend(group.slots);
+                }
+            }
+            let old_locks = self.with_state(|state| state.locks.range_locks_of(&replaced));
+            let owner = self.lock_owner().await?;
+            match owner.validate(old_locks, Timestamp::ZERO).await {
+                // Either a scan has released one meanwhile, or the commit will fail.
+                Err(Error::LockLost { .. }) => return Ok(()),
+                validated => validated?,
+            }
+            self.unlock_ranges(&replaced).await?;
+            self.with_state(|state| state.locks.escalates_above = 2 * state.locks.range_count());
+            Ok(())
+        })
+    }
+}
+
+/// Chooses the locks to merge, each of which is given by its slot, its range and whether it is shared. It joins the
+/// closer half of all pairs of neighbours, which keeps the locks of different tables and indexes apart.
+fn choose_groups<S>(mut locks: Vec<(S, KeyRange, bool)>) -> Vec<Group<S>> {
+    locks.sort_by(|a, b| (a.2, &a.1.start).cmp(&(b.2, &b.1.start)));
+    let neighbours = locks.windows(2).filter(|pair| pair[0].2 == pair[1].2);
+    let mut closenesses: Vec<usize> =
+        neighbours.map(|pair| closeness(&pair[0].1.end, &pair[1].1.start)).collect();
+    closenesses.sort_unstable();
+    let Some(&median) = closenesses.get(closenesses.len() / 2) else { return Vec::new() };
+    let mut groups: Vec<Group<S>> = Vec::new();
+    for (slot, range, shared) in locks {
+        let joins = |group: &&mut Group<S>| {
+            group.shared == shared
+                && group.slots.len() < GROUP_LOCKS_MAX
+                && closeness(&group.range.end, &range.start) >= median
+        };
+        let Some(group) = groups.last_mut().filter(joins) else {
+            groups.push(Group { slots: vec![slot], range, shared });
+            continue;
+        };
+        group.slots.push(slot);
+        if !group.range.end.is_empty() && (range.end.is_empty() || range.end > group.range.end) {
+            group.range.end = range.end;
+        }
+    }
+    groups.retain(|group| group.slots.len() > 1);
+    groups
+}
+
+/// Returns the length of the prefix that the keys between two ranges have in common, or the maximum if there are none.
+fn closeness(end: &Bytes, next_start: &Bytes) -> usize {
+    if end.is_empty() || end >= next_start {
+        return usize::MAX;
+    }
+    end.iter().zip(next_start.iter()).take_while(|(a, b)| a == b).count()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn groups(locks: &[(&'static str, &'static str, bool)]) -> Vec<Group<usize>> {
+        let lock = |(slot, &(start, end, shared)): (usize, &(&'static str, &'static str, bool))| {
+            (slot, KeyRange::new(start, end), shared)
+        };
+        choose_groups(locks.iter().enumerate().map(lock).collect())
+    }
+
+    #[test]
+    fn locks_are_merged_within_a_prefix_and_a_mode() {
+        let locks = [
+            ("b3", "b4", true),
+            ("a1", "a9", true),
+            ("b1", "b2", true),
+            ("a2", "a3", true),
+            ("b2", "b3", false),
+        ];
+        let expected = [
+            Group { slots: vec![1, 3], range: KeyRange::new("a1", "a9"), shared: true },
+            Group { slots: vec![2, 0], range: KeyRange::new("b1", "b4"), shared: true },
+        ];
+        assert_eq!(groups(&locks), expected);
+    }
+
+    #[test]
+    fn no_key_is_added_if_most_locks_touch() {
+        let locks = [("a1", "a2", false), ("a2", "a3", false), ("a4", "a5", false), ("a5", "", false)];
+        let ranges: Vec<KeyRange> = groups(&locks).into_iter().map(|group| group.range).collect();
+        assert_eq!(ranges, [KeyRange::new("a1", "a3"), KeyRange::new("a4", "")]);
+    }
+}

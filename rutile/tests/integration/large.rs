@@ -1,0 +1,199 @@
+//! Transactions whose writes and locks spill to disk.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+
+use bytes::Bytes;
+use rutile_client::{
+    AbsentKey, Client, CommitGate, Error, KeyRange, LockOptions, LockWait, ScanOptions, SpillConfig,
+    Timestamp, Transaction, TxnOptions, TxnPhase,
+};
+use tokio::sync::Barrier;
+
+use crate::support::{key, optimistic, pessimistic, playground, write};
+use crate::transactions::CancelAfter;
+
+const KEYS: usize = 1500;
+
+fn spilling(options: TxnOptions) -> TxnOptions {
+    let config = SpillConfig {
+        threshold_bytes: 16 << 10,
+        block_bytes: 512,
+        fan_in: 4,
+        chunk_keys: 100,
+        range_locks_max: 16,
+        on_disk: true,
+    };
+    TxnOptions { spill: Some(config), ..options }
+}
+
+fn all_modes() -> [TxnOptions; 3] {
+    let deferred = TxnOptions { autocommit: true, defers_write_locks: true, ..pessimistic() };
+    [optimistic(), pessimistic(), deferred].map(spilling)
+}
+
+/// Commits the value "old" under keys in three regions.
+async fn old_keys(client: &Client) -> Vec<Bytes> {
+    let keys: Vec<Bytes> = (0..KEYS).map(|i| key("large", i)).collect();
+    for split_key in [&keys[450], &keys[1000]] {
+        client.split_region(split_key).await.unwrap();
+    }
+    write(client, optimistic(), &keys, "old").await.unwrap();
+    keys
+}
+
+/// Writes and locks keys in batches, as a statement does.
+async fn put_all(txn: &Transaction, keys: &[Bytes], value: &str) {
+    for batch in keys.chunks(100) {
+        for key in batch {
+            txn.put(key.clone(), value.to_owned()).unwrap();
+        }
+        txn.lock_writes(LockWait::default()).await.unwrap();
+        assert!(txn.memory_bytes() < 256 << 10, "{} bytes", txn.memory_bytes());
+    }
+}
+
+async fn count_with_value(client: &Client, keys: &[Bytes], expected: &str) -> usize {
+    let values = client.snapshot(client.timestamp().await.unwrap()).batch_get(keys.to_vec()).await.unwrap();
+    values.values().filter(|value| value[..] == *expected.as_bytes()).count()
+}
+
+/// Returns whether another transaction can lock all of `keys` without waiting.
+async fn are_free(client: &Client, keys: &[Bytes]) -> bool {
+    let txn = client.begin(pessimistic()).await.unwrap();
+    let locked =
+        txn.lock_keys(keys.to_vec(), LockOptions { wait: LockWait::NoWait, ..LockOptions::default() }).await;
+    txn.rollback().await.unwrap();
+    assert!(matches!(locked, Ok(_) | Err(Error::LockNoWait { .. })), "{locked:?}");
+    locked.is_ok()
+}
+
+/// A gate that meets the test twice before the first attempt to commit the primary key.
+struct PauseOnce(Barrier, AtomicBool);
+
+#[async_trait::async_trait]
+impl CommitGate for PauseOnce {
+    fn max_commit_ts(&self) -> Timestamp {
+        Timestamp::ZERO
+    }
+
+    async fn allows_commit(&self, _: Timestamp) -> bool {
+        if !self.1.swap(true, Ordering::Relaxed) {
+            self.0.wait().await;
+            self.0.wait().await;
+        }
+        true
+    }
+
+    fn is_cancelled(&self) -> bool {
+        false
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn commit_is_atomic_and_does_not_block_readers() {
+    let playground = playground(|_| ()).await;
+    let client = playground.client();
+    let keys = old_keys(&client).await;
+    for options in all_modes() {
+        let txn = client.begin(options).await.unwrap();
+        put_all(&txn, &keys, "first").await;
+        txn.begin_statement();
+        put_all(&txn, &keys, "new").await;
+        let earlier = txn.view(txn.start_ts().await.unwrap()).before_statement();
+        let pairs = earlier.scan(KeyRange::prefix(b"large"), ScanOptions::default()).collect().await.unwrap();
+        assert!(txn.is_large() && pairs.len() == KEYS && pairs.iter().all(|pair| pair.value == "first"));
+        let pause = Arc::new(PauseOnce(Barrier::new(2), AtomicBool::new(false)));
+        let commit = async { txn.commit_with_gate(Some(Arc::clone(&pause) as _)).await.unwrap() };
+        let read = async {
+            pause.0.wait().await;
+            assert_eq!(
+                (txn.progress().phase, txn.progress().keys_written),
+                (TxnPhase::Committing, 2 * KEYS as u64)
+            );
+            assert_eq!(count_with_value(&client, &keys, "old").await, KEYS);
+            pause.0.wait().await;
+        };
+        tokio::join!(commit, read);
+        assert_eq!(count_with_value(&client, &keys, "new").await, KEYS);
+        write(&client, pessimistic(), &keys, "old").await.unwrap();
+        // This resolves the locks of that commit, which the next one must not wait for.
+        assert!(are_free(&client, &keys).await);
+    }
+    playground.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn failed_commit_leaves_nothing() {
+    let playground = playground(|_| ()).await;
+    let client = playground.client();
+    let keys = old_keys(&client).await;
+    let txn = client.begin(spilling(optimistic())).await.unwrap();
+    put_all(&txn, &keys[..1200], "new").await;
+    txn.insert(keys[1200].clone(), "new").unwrap();
+    put_all(&txn, &keys[1201..], "new").await;
+    let result = txn.commit().await;
+    assert!(matches!(&result, Err(Error::AlreadyExists { key }) if *key == keys[1200]), "{result:?}");
+    assert_eq!(txn.buffered_write(&keys[1200]), Some(Some(Bytes::from("new"))));
+    assert!(are_free(&client, &keys).await);
+    for (options, checks) in [(optimistic(), 6), (pessimistic(), 0), (pessimistic(), 6)] {
+        let txn = client.begin(spilling(options)).await.unwrap();
+        put_all(&txn, &keys, "new").await;
+        let result = txn.commit_with_gate(Some(Arc::new(CancelAfter(AtomicUsize::new(checks))))).await;
+        assert!(matches!(result, Err(Error::Cancelled)), "{result:?}");
+        assert_eq!(count_with_value(&client, &keys, "old").await, KEYS);
+        write(&client, pessimistic(), &keys, "old").await.unwrap();
+    }
+    playground.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn rollback_releases_spilled_locks() {
+    let playground = playground(|_| ()).await;
+    let client = playground.client();
+    let keys: Vec<Bytes> = (0..KEYS).map(|i| key("undone", i)).collect();
+    let (kept, undone) = keys.split_at(550);
+    let txn = client.begin(spilling(pessimistic())).await.unwrap();
+    put_all(&txn, kept, "kept").await;
+    let savepoint = txn.savepoint();
+    put_all(&txn, &keys[500..], "undone").await;
+    txn.rollback_to(savepoint);
+    txn.release_undone_locks().await.unwrap();
+    assert_eq!(txn.lock_count(), kept.len());
+    assert_eq!(txn.buffered_write(&kept[549]), Some(Some(Bytes::from("kept"))));
+    assert!(are_free(&client, undone).await && !are_free(&client, &kept[549..]).await);
+    txn.rollback().await.unwrap();
+    assert!(are_free(&client, &keys).await);
+    // A transaction that has only locked keys validates and releases them.
+    let txn = client.begin(spilling(pessimistic())).await.unwrap();
+    for batch in keys.chunks(100) {
+        txn.lock_keys(batch.to_vec(), LockOptions::default()).await.unwrap();
+    }
+    assert_eq!(txn.commit().await.unwrap(), None);
+    assert!(txn.is_large() && are_free(&client, &keys).await);
+    playground.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn escalation_keeps_every_gap_locked() {
+    let playground = playground(|_| ()).await;
+    let client = playground.client();
+    let gaps: Vec<Bytes> = (0..100).map(|i| key("gap", 2 * i)).collect();
+    // No lock may be merged across this key.
+    let other = client.begin(pessimistic()).await.unwrap();
+    other.lock_keys(vec![key("gap", 23)], LockOptions::default()).await.unwrap();
+    let txn = client.begin(spilling(pessimistic())).await.unwrap();
+    let options = LockOptions { absent: AbsentKey::Gap, ..LockOptions::default() };
+    for gap in &gaps {
+        txn.lock_keys(vec![gap.clone()], options).await.unwrap();
+    }
+    assert!(txn.lock_count() < 60, "{} locks", txn.lock_count());
+    for gap in gaps.chunks(1) {
+        assert!(!are_free(&client, gap).await, "{gap:?}");
+    }
+    other.put(key("gap", 23), "other").unwrap();
+    other.commit().await.unwrap();
+    txn.commit().await.unwrap();
+    assert!(are_free(&client, &gaps).await);
+    playground.shutdown().await;
+}
