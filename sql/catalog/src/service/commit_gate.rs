@@ -27,7 +27,7 @@ pub struct SchemaGate {
     generation: Option<u64>,
     /// The tables used by the transaction. `None` for a statement that is simply retried from the start.
     tables: Option<TouchedTables>,
-    /// Interrupts the commit of an autocommit statement.
+    /// Interrupts the commit of an autocommit statement or a large transaction.
     cancel: Option<CancellationToken>,
 }
 

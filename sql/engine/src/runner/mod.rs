@@ -577,7 +577,8 @@ impl Runner<'_> {
         let is_session_transaction = self.txn.scope() == Some(TransactionScope::Session);
         let Some(open) = self.txn.open.take() else { return Ok(()) };
         let instance = self.frame.instance();
-        let gate = open.gate(&instance.catalog, &self.frame.state.connection.leased_locks);
+        let gate =
+            open.gate(&instance.catalog, &self.frame.state.connection.leased_locks, Some(&self.frame.cancel));
         let admission = async {
             let Some((gate, txn)) = gate.as_ref().zip(open.started_transaction()) else { return Ok(None) };
             // An autocommit statement still holds its global lock.
@@ -626,8 +627,12 @@ impl Runner<'_> {
     }
 
     async fn finish_statement(&mut self, ctx: &StatementContext) -> Result<()> {
+        if let Some(txn) = ctx.txn.active_transaction() {
+            txn.check_spill()?;
+        }
         if let Some(table) = ctx.effects.changed_temporary() {
-            let written = ctx.txn.active_transaction().map_or(0, |txn| txn.memory_bytes());
+            let txn = ctx.txn.active_transaction();
+            let written = txn.map_or(0, |txn| txn.memory_bytes() + txn.progress().spilled_bytes as usize);
             self.frame.temporary.charge(written).map_err(|_| table_full(table, ctx))?;
         }
         if !ctx.txn.is_explicit()

@@ -7,9 +7,10 @@ pub(crate) mod xa;
 use std::sync::Arc;
 
 use rutile_base::{MemoryBudget, MemoryTracker, Reservation};
-use rutile_client::{Client, ReadFrom, Savepoint, Timestamp, Transaction, TxnMode, TxnOptions};
+use rutile_client::{Client, ReadFrom, Savepoint, SpillConfig, Timestamp, Transaction, TxnMode, TxnOptions};
 use rutile_expr::EvalContext;
 use tokio::sync::OnceCell;
+use tokio_util::sync::CancellationToken;
 
 use self::explicit_locks::ExplicitLocks;
 use self::xa::{XaBranch, XaState};
@@ -237,7 +238,12 @@ impl OpenTransaction {
         let mode = if optimistic { TxnMode::Optimistic } else { TxnMode::Pessimistic };
         OpenTransaction {
             cell: Arc::default(),
-            options: TxnOptions { mode, lazy: true, ..TxnOptions::default() },
+            options: TxnOptions {
+                mode,
+                lazy: true,
+                spill: Some(SpillConfig::default()),
+                ..TxnOptions::default()
+            },
             isolation,
             read_only,
             explicit,
@@ -393,11 +399,21 @@ impl OpenTransaction {
     }
 
     /// Returns the schema check that must pass at commit, or `None` if nothing was written.
-    pub fn gate(&self, catalog: &Arc<Catalog>, locks: &LeasedLocks) -> Option<Arc<SchemaGate>> {
+    ///
+    /// `cancel` interrupts only the commit of a large transaction. A disconnect cancels it too, and a client may close its
+    /// connection without awaiting the result of an ordinary COMMIT.
+    pub fn gate(
+        &self,
+        catalog: &Arc<Catalog>,
+        locks: &LeasedLocks,
+        cancel: Option<&CancellationToken>,
+    ) -> Option<Arc<SchemaGate>> {
+        let cancel =
+            cancel.filter(|_| self.started_transaction().is_some_and(Transaction::is_large)).cloned();
         let is_dirty = self.started_transaction().is_some_and(Transaction::is_dirty);
         self.definitions()
             .filter(|_| is_dirty)
-            .map(|tables| SchemaGate::new(catalog, self.lease_lapses, locks, Some(tables), None))
+            .map(|tables| SchemaGate::new(catalog, self.lease_lapses, locks, Some(tables), cancel))
     }
 
     /// Returns what XA PREPARE must store.
@@ -407,7 +423,7 @@ impl OpenTransaction {
             txn: self.started_transaction(),
             tables: tables.as_ref().map(TouchedTables::versions).unwrap_or_default(),
             changes: &self.changes,
-            gate: self.gate(catalog, locks),
+            gate: self.gate(catalog, locks, None),
         }
     }
 

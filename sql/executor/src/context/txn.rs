@@ -3,7 +3,9 @@
 use std::sync::Arc;
 
 use parking_lot::Mutex;
-use rutile_client::{Client, KeyRange, ReadFrom, ReadView, Timestamp, Transaction, TxnMode, TxnOptions};
+use rutile_client::{
+    Client, KeyRange, ReadFrom, ReadView, SpillConfig, Timestamp, Transaction, TxnMode, TxnOptions,
+};
 use tokio::sync::OnceCell;
 
 use rutile_catalog::model::TableId;
@@ -81,7 +83,12 @@ impl StatementTxn {
         StatementTxn {
             client,
             txn: Arc::default(),
-            options: TxnOptions { mode, autocommit: true, ..TxnOptions::default() },
+            options: TxnOptions {
+                mode,
+                autocommit: true,
+                spill: Some(SpillConfig::default()),
+                ..TxnOptions::default()
+            },
             isolation: IsolationLevel::RepeatableRead,
             explicit: false,
             writes: true,
