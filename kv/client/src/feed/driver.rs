@@ -100,7 +100,7 @@ impl Driver {
         let shared = client.core.cluster.transport();
         let transport = shared.with_dedicated_connections().unwrap_or_else(|| Arc::clone(shared));
         Self {
-            sorter: Arc::new(Mutex::new(Sorter::new(std::env::temp_dir(), options.memory_bytes_max))),
+            sorter: Arc::new(Mutex::new(Sorter::new(options.memory_bytes_max))),
             client,
             transport,
             options,
@@ -389,7 +389,7 @@ impl Driver {
             }
             false => work(&mut sorter.lock()),
         };
-        result.map_err(|error| Error::ChangeFeed(format!("cannot use a temporary file: {error}")))
+        result.map_err(|error| Error::ChangeFeed(format!("cannot use a spill file: {error}")))
     }
 }
 

@@ -14,8 +14,8 @@ pub struct FeedOptions {
     pub skip_index_entries: bool,
     /// Whether to leave out [`FeedEvent::Ingested`], which saves a scan of the region after each ingestion.
     pub ignore_ingestions: bool,
-    /// Memory for changes that have been received but not yet returned. The rest go to the system's temporary
-    /// directory.
+    /// Memory for changes that have been received but not yet returned. The rest go to spill files, and
+    /// earlier if the process is short of memory.
     pub memory_bytes_max: usize,
 }
 
@@ -25,7 +25,7 @@ impl Default for FeedOptions {
             old_values: false,
             skip_index_entries: false,
             ignore_ingestions: false,
-            memory_bytes_max: 64 << 20,
+            memory_bytes_max: (rutile_base::memory::limit_bytes() / 64).clamp(4 << 20, 64 << 20),
         }
     }
 }
