@@ -4,21 +4,24 @@
 //! first, then the updates, then the inserts, so a unique value is always released before it is inserted again.
 //! An update is logged as a delete and an insert if an earlier update takes a unique value that it releases.
 
+use std::collections::VecDeque;
+use std::io;
+use std::sync::Arc;
+
 use crate::{EventWriter, RowChange};
 use ahash::{AHashSet, RandomState};
-use rutile_catalog::model::{IndexInfo, TableInfo};
+use rutile_base::spill::SpillFile;
+use rutile_catalog::model::{IndexInfo, TableId, TableInfo};
 use rutile_catalog::table::row::Handle;
 use rutile_catalog::table::{index_kind, row};
-use rutile_client::{Timestamp, clock};
+use rutile_client::{ScanOptions, Snapshot, Timestamp, TxnScanner, clock};
 use rutile_error::{Error, Result};
 use rutile_expr::EvalContext;
 use rutile_expr::types::Datum;
-use tokio::fs::File;
-use tokio::io::{AsyncReadExt, AsyncSeekExt, AsyncWriteExt};
 
 use super::tables::LoggedTable;
 
-/// Size at which a spool's events move to its temporary file.
+/// Size at which a spool's events move to its spill file.
 const SPOOL_MEMORY_BYTES_MAX: usize = 4 << 20;
 /// Number of unique values tracked per transaction. Further updates of unique values are split.
 const TRACKED_VALUES_MAX: usize = 1 << 20;
@@ -36,7 +39,7 @@ impl TransactionRows {
         let spool = |_| {
             let mut events = EventWriter::new(server_id, 0);
             events.set_time((clock::wall_ms(commit_ts) / 1000) as u32);
-            Spool { events, file: None, pieces: Vec::new() }
+            Spool { events, file: None, pieces: VecDeque::new() }
         };
         TransactionRows {
             spools: std::array::from_fn(spool),
@@ -62,11 +65,6 @@ impl TransactionRows {
             tracing::error!(table = %table.info.name, %error, "cannot log a row; the binary log gets an incident instead");
             self.is_complete = false;
         }
-    }
-
-    /// Returns whether all changes have been encoded.
-    pub fn is_complete(&self) -> bool {
-        self.is_complete
     }
 
     fn encode(
@@ -109,11 +107,11 @@ impl TransactionRows {
         Ok(())
     }
 
-    /// Moves events to temporary files if they take too much memory.
+    /// Moves events to spill files if they take too much memory.
     ///
     /// # Errors
     ///
-    /// Fails if a temporary file cannot be written.
+    /// Fails if a spill file cannot be written.
     pub async fn spill_if_large(&mut self) -> Result<()> {
         for spool in &mut self.spools {
             if spool.events.buffered_bytes() >= SPOOL_MEMORY_BYTES_MAX {
@@ -123,21 +121,21 @@ impl TransactionRows {
         Ok(())
     }
 
-    /// Completes the events and returns their total size.
-    pub fn finish(&mut self) -> u64 {
+    /// Completes the events and returns their total size, or `None` if a change could not be encoded.
+    pub fn finish(&mut self) -> Option<u64> {
         let mut bytes = 0;
         for spool in &mut self.spools {
             spool.events.end_statement();
             bytes += spool.events.position();
         }
-        bytes
+        self.is_complete.then_some(bytes)
     }
 
     /// Removes the next whole events, in the order of the log. Call [`TransactionRows::finish`] first.
     ///
     /// # Errors
     ///
-    /// Fails if a temporary file cannot be read.
+    /// Fails if a spill file cannot be read.
     pub async fn next_events(&mut self) -> Result<Option<Vec<u8>>> {
         for spool in &mut self.spools {
             let events = spool.read().await.map_err(spill_error)?;
@@ -149,40 +147,126 @@ impl TransactionRows {
     }
 }
 
-/// Events in memory, preceded by those in a temporary file.
+/// The row events that insert the rows of a table, encoded page by page from a snapshot. They take no disk space, and
+/// are the same each time that they are read.
+pub struct TableContents<'a> {
+    snapshot: &'a Snapshot,
+    table: &'a LoggedTable,
+    eval: &'a EvalContext,
+    /// The physical tables after that of `scanner`.
+    remaining: std::vec::IntoIter<TableId>,
+    scanner: Option<TxnScanner>,
+    rows: TransactionRows,
+}
+
+impl<'a> TableContents<'a> {
+    pub fn new(
+        snapshot: &'a Snapshot,
+        table: &'a LoggedTable,
+        eval: &'a EvalContext,
+        server_id: u32,
+    ) -> Self {
+        let remaining = table.info.physical_ids().into_iter();
+        let rows = TransactionRows::new(server_id, snapshot.ts());
+        TableContents { snapshot, table, eval, remaining, scanner: None, rows }
+    }
+
+    /// Returns the next whole events, which may be none for a page of few rows. Ends early at a row that cannot be logged.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the table cannot be read.
+    pub async fn next_events(&mut self) -> Result<Option<Vec<u8>>> {
+        while self.rows.is_complete {
+            if let Some(scanner) = &mut self.scanner
+                && let Some(page) = scanner.next_page().await?
+            {
+                for pair in page {
+                    self.rows.add(self.eval, self.table, &pair.key, None, Some(&pair.value[..]));
+                }
+                tokio::task::yield_now().await;
+                let [_, _, inserts] = &mut self.rows.spools;
+                return Ok(Some(inserts.events.take()));
+            }
+            let Some(id) = self.remaining.next() else { break };
+            self.scanner = Some(self.snapshot.scan(row::row_range(id), ScanOptions::default()));
+        }
+        self.rows.finish();
+        self.rows.next_events().await
+    }
+
+    /// Skips the remaining events and returns the size of all events, or `None` if a row cannot be logged.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the table cannot be read.
+    pub async fn measure(mut self) -> Result<Option<u64>> {
+        while self.next_events().await?.is_some() {}
+        Ok(self.rows.finish())
+    }
+}
+
+/// Events in memory, preceded by those in a spill file.
 struct Spool {
     events: EventWriter,
-    file: Option<File>,
-    /// The offset and length of each unread run of whole events in the file.
-    pieces: Vec<(u64, usize)>,
+    file: Option<Arc<SpillFile>>,
+    /// The unread pieces of the file.
+    pieces: VecDeque<Piece>,
 }
 
 impl Spool {
-    async fn spill(&mut self) -> std::io::Result<()> {
-        let file = match &mut self.file {
+    async fn spill(&mut self) -> io::Result<()> {
+        let file = match self.file.take() {
             Some(file) => file,
-            none => none.insert(File::from_std(tempfile::tempfile()?)),
+            None => Arc::new(SpillFile::create()?),
         };
+        self.file = Some(Arc::clone(&file));
         let events = self.events.take();
-        self.pieces.push((self.events.position() - events.len() as u64, events.len()));
-        file.write_all(&events).await?;
-        file.flush().await
+        let piece = tokio::task::spawn_blocking(move || Piece::write(&file, &events));
+        self.pieces.push_back(piece.await.map_err(io::Error::other)??);
+        Ok(())
     }
 
     /// Removes the oldest events. The result is empty at the end.
-    async fn read(&mut self) -> std::io::Result<Vec<u8>> {
-        let Some(file) = self.file.as_mut().filter(|_| !self.pieces.is_empty()) else {
+    async fn read(&mut self) -> io::Result<Vec<u8>> {
+        let (Some(file), Some(piece)) = (self.file.clone(), self.pieces.pop_front()) else {
             return Ok(self.events.take());
         };
-        let (offset, length) = self.pieces.remove(0);
-        let mut events = vec![0; length];
-        file.seek(std::io::SeekFrom::Start(offset)).await?;
-        file.read_exact(&mut events).await?;
-        Ok(events)
+        tokio::task::spawn_blocking(move || piece.read(&file)).await.map_err(io::Error::other)?
     }
 }
 
-fn spill_error(error: std::io::Error) -> Error {
+/// The location of compressed whole events in a spill file.
+struct Piece {
+    offset: u64,
+    stored_bytes: usize,
+    events_bytes: usize,
+    /// The CRC32 of the stored bytes. The events' own checksums are replaced unchecked when they enter the log.
+    checksum: u32,
+}
+
+impl Piece {
+    fn write(file: &SpillFile, events: &[u8]) -> io::Result<Piece> {
+        let stored = zstd::bulk::compress(events, 1)?;
+        Ok(Piece {
+            offset: file.append(&stored)?,
+            stored_bytes: stored.len(),
+            events_bytes: events.len(),
+            checksum: crc32fast::hash(&stored),
+        })
+    }
+
+    fn read(self, file: &SpillFile) -> io::Result<Vec<u8>> {
+        let mut stored = vec![0u8; self.stored_bytes];
+        file.read_exact_at(&mut stored, self.offset)?;
+        if crc32fast::hash(&stored) != self.checksum {
+            return Err(io::Error::other("spilled events have a wrong checksum"));
+        }
+        zstd::bulk::decompress(&stored, self.events_bytes)
+    }
+}
+
+fn spill_error(error: io::Error) -> Error {
     Error::internal(format!("cannot spill a transaction of the binary log: {error}"))
 }
 
@@ -265,7 +349,17 @@ mod tests {
         while let Some(events) = rows.next_events().await.unwrap() {
             bytes.extend(events);
         }
-        assert_eq!(bytes.len() as u64, size);
+        assert_eq!(Some(bytes.len() as u64), size);
         assert_eq!(crate::events(&bytes).map(|event| event.body()[0]).collect::<Vec<_>>(), [0, 1, 2, 3, 4]);
+    }
+
+    #[test]
+    fn damaged_piece_is_an_error() {
+        let file = SpillFile::create().unwrap();
+        let piece = Piece::write(&file, b"original").unwrap();
+        file.truncate(0).unwrap();
+        let replaced = Piece::write(&file, b"replaced").unwrap();
+        assert!(piece.read(&file).is_err());
+        assert_eq!(replaced.read(&file).unwrap(), b"replaced");
     }
 }

@@ -7,9 +7,7 @@ use std::time::{Duration, Instant};
 use futures::future::BoxFuture;
 use rutile_catalog::Catalog;
 use rutile_catalog::meta::binlog::{self as catalog_log, FollowedRecord, LoggedStatement};
-use rutile_catalog::model::TableId;
-use rutile_catalog::table::row;
-use rutile_client::{Client, FeedEvent, FeedOptions, KeyChange, KeyRange, ScanOptions, Timestamp};
+use rutile_client::{Client, FeedEvent, FeedOptions, KeyChange, KeyRange, Timestamp};
 use rutile_error::panic::catch_panic;
 use rutile_error::{Error, Result};
 use rutile_expr::EvalContext;
@@ -30,6 +28,11 @@ const MAINTENANCE_INTERVAL: Duration = Duration::from_secs(2);
 const IDLE_CHECKPOINT_MS: u64 = 2_000;
 /// Time after which a difference between the catalog's flag and the head is due to an interrupted statement.
 const SWITCH_TIMEOUT: Duration = Duration::from_secs(15);
+/// Bounds of the pause after a failure of the sequencer.
+const PAUSE_MIN: Duration = Duration::from_millis(500);
+const PAUSE_MAX: Duration = Duration::from_secs(30);
+/// Duration from which a failed attempt of the sequencer is too expensive to repeat at once.
+const LONG_ATTEMPT: Duration = Duration::from_secs(5);
 
 impl Binlog {
     /// Runs this server's share of the background work until `stop` is cancelled. A cluster that has never had a
@@ -67,14 +70,17 @@ impl Binlog {
     /// Runs the sequencer whenever the log is on and this server is the leader. A new leader deposes the old one.
     async fn campaign(&self, server_version: &'static str) {
         let mut changes = self.head.subscribe();
+        let mut pause = Duration::ZERO;
         loop {
             let _ = tokio::time::timeout(TICK, changes.changed()).await;
+            let (started_at, checkpoint) = (Instant::now(), self.cached().checkpoint);
             if self.cached().is_running()
                 && self.catalog.is_leader().await.unwrap_or(false)
                 && let Err(error) = catch_panic("the binary log", self.lead(server_version)).await
             {
                 tracing::warn!(%error, "the binary log's sequencer stopped; it resumes at its checkpoint");
-                tokio::time::sleep(TICK * 2).await;
+                pause = next_pause(pause, started_at.elapsed(), self.cached().checkpoint != checkpoint);
+                tokio::time::sleep(pause).await;
             }
         }
     }
@@ -306,26 +312,37 @@ impl<'a> Sequencer<'a> {
             if !statement.sql.is_empty() {
                 self.writer.statement(commit_ts, &statement);
             }
-            for table in statement.contents {
-                self.append_contents(commit_ts, table).await?;
+            for id in statement.contents {
+                if let Some(table) = self.tables.get(id) {
+                    let snapshot = self.client.snapshot(commit_ts);
+                    self.writer.table_contents(&snapshot, table, &self.eval).await?;
+                }
             }
         }
         self.writer.transaction(commit_ts, rows).await
     }
+}
 
-    /// Appends a transaction that inserts the rows that a table has at `commit_ts`.
-    async fn append_contents(&mut self, commit_ts: Timestamp, table: TableId) -> Result<()> {
-        let Some(table) = self.tables.get(table) else { return Ok(()) };
-        let mut rows = TransactionRows::new(self.writer.server_id(), commit_ts);
-        for id in table.info.physical_ids() {
-            let mut pages = self.client.snapshot(commit_ts).scan(row::row_range(id), ScanOptions::default());
-            while let Some(page) = pages.next_page().await? {
-                for pair in page {
-                    rows.add(&self.eval, table, &pair.key, None, Some(&pair.value[..]));
-                }
-                rows.spill_if_large().await?;
-            }
-        }
-        self.writer.transaction(commit_ts, rows).await
+/// Returns the pause after a failure of the sequencer. It grows while long attempts make no progress, so that a large
+/// transaction that does not fit in the spill quota is not read over and over.
+fn next_pause(last_pause: Duration, attempt: Duration, has_progressed: bool) -> Duration {
+    if has_progressed || attempt < LONG_ATTEMPT {
+        PAUSE_MIN
+    } else {
+        (last_pause * 2).clamp(PAUSE_MIN, PAUSE_MAX)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn pause_grows_only_while_long_attempts_make_no_progress() {
+        assert_eq!(next_pause(Duration::ZERO, LONG_ATTEMPT, false), PAUSE_MIN);
+        assert_eq!(next_pause(PAUSE_MIN, LONG_ATTEMPT, false), PAUSE_MIN * 2);
+        assert_eq!(next_pause(PAUSE_MAX, LONG_ATTEMPT, false), PAUSE_MAX);
+        assert_eq!(next_pause(PAUSE_MAX, LONG_ATTEMPT, true), PAUSE_MIN);
+        assert_eq!(next_pause(PAUSE_MAX, LONG_ATTEMPT / 2, false), PAUSE_MIN);
     }
 }

@@ -8,12 +8,14 @@ use std::time::Duration;
 
 use crate::{EventWriter, Gtid, MAGIC, Query};
 use rutile_catalog::meta::binlog::LoggedStatement;
-use rutile_client::{Timestamp, clock};
+use rutile_client::{Snapshot, Timestamp, clock};
 use rutile_error::{Error, Result};
+use rutile_expr::EvalContext;
 use rutile_expr::types::gtid::GtidSet;
 
-use super::rows::TransactionRows;
+use super::rows::{TableContents, TransactionRows};
 use super::storage::{self, CHUNK_BYTES_MAX, Chunk, FileRecord, Head, Mark};
+use super::tables::LoggedTable;
 use super::{Binlog, file_name};
 
 /// Maximum number of chunks in one storage transaction.
@@ -178,27 +180,71 @@ impl<'a> LogWriter<'a> {
     ///
     /// Fails if spilled rows cannot be read, or as [`LogWriter::publish`] does.
     pub async fn transaction(&mut self, commit_ts: Timestamp, mut rows: TransactionRows) -> Result<()> {
-        if !rows.is_complete() {
-            self.incident(commit_ts, "a transaction is missing because a row could not be logged");
-            return Ok(());
-        }
-        let rows_bytes = rows.finish();
-        if rows_bytes == 0 {
-            return Ok(());
-        }
-        let mut events = self.start_transaction(commit_ts, Some(rows_bytes));
-        events.begin();
+        let Some(mut events) = self.begin_rows(commit_ts, rows.finish()) else { return Ok(()) };
         while let Some(encoded) = rows.next_events().await? {
-            events.append(&encoded);
-            self.tail.data.extend(events.take());
-            if self.tail.data.len() >= APPEND_CHUNKS_MAX * CHUNK_BYTES_MAX {
-                self.store(None).await?;
+            self.append_rows(&mut events, &encoded).await?;
+        }
+        self.end_rows(events, commit_ts);
+        Ok(())
+    }
+
+    /// Appends a transaction that inserts the rows of a table, if it has any, at the timestamp of `snapshot`. The table is
+    /// read twice, because the transaction's first event holds its length.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the table cannot be read, or as [`LogWriter::publish`] does.
+    pub async fn table_contents(
+        &mut self,
+        snapshot: &Snapshot,
+        table: &LoggedTable,
+        eval: &EvalContext,
+    ) -> Result<()> {
+        let (commit_ts, server_id) = (snapshot.ts(), self.server_id());
+        let rows_bytes = TableContents::new(snapshot, table, eval, server_id).measure().await?;
+        let Some(mut events) = self.begin_rows(commit_ts, rows_bytes) else { return Ok(()) };
+        let mut contents = TableContents::new(snapshot, table, eval, server_id);
+        while let Some(encoded) = contents.next_events().await? {
+            self.append_rows(&mut events, &encoded).await?;
+        }
+        if contents.measure().await? != rows_bytes {
+            return Err(Error::internal("two reads of a snapshot have returned different rows"));
+        }
+        self.end_rows(events, commit_ts);
+        Ok(())
+    }
+
+    /// Begins a transaction whose row events take `rows_bytes`, unless that is 0. `None` stands for a row that could not be
+    /// encoded, and appends an incident instead.
+    fn begin_rows(&mut self, commit_ts: Timestamp, rows_bytes: Option<u64>) -> Option<EventWriter> {
+        match rows_bytes {
+            None => {
+                self.incident(commit_ts, "a transaction is missing because a row could not be logged");
+                None
+            }
+            Some(0) => None,
+            Some(_) => {
+                let mut events = self.start_transaction(commit_ts, rows_bytes);
+                events.begin();
+                Some(events)
             }
         }
+    }
+
+    /// Appends row events, and stores the tail unpublished once it fills a storage transaction.
+    async fn append_rows(&mut self, events: &mut EventWriter, encoded: &[u8]) -> Result<()> {
+        events.append(encoded);
+        self.tail.data.extend(events.take());
+        if self.tail.data.len() >= APPEND_CHUNKS_MAX * CHUNK_BYTES_MAX {
+            self.store(None).await?;
+        }
+        Ok(())
+    }
+
+    fn end_rows(&mut self, mut events: EventWriter, commit_ts: Timestamp) {
         events.xid(self.tail.last().gtid);
         self.tail.data.extend(events.take());
         self.rotate_if_due(commit_ts);
-        Ok(())
     }
 
     /// Starts a new file if the current one is full or FLUSH BINARY LOGS has asked for it.

@@ -20,7 +20,7 @@ const LAYERS: &[(&str, &str)] = &[
     ("sql/monitor", "expr net parser"),
     ("sql/schema", "auth error expr parser proto spatial"),
     ("sql/catalog", "auth base client error expr net parser proto schema"),
-    ("sql/binlog", "catalog client error expr parser proto"),
+    ("sql/binlog", "base catalog client error expr parser proto"),
     ("sql/planner", "auth base error expr parser schema"),
     ("sql/executor", "auth base catalog client error expr monitor parser planner proto"),
     ("sql/ddl", "auth base catalog client error executor expr parser planner proto"),
