@@ -322,3 +322,17 @@ fn rebased_transaction_is_read_by_another_parser() {
     }
     assert_eq!((rows, length), (2000, transaction.len() as u64));
 }
+
+#[test]
+fn positions_wrap_around_at_4_gib() {
+    let start = u32::MAX - 10;
+    let mut writer = EventWriter::new(1, u64::from(start));
+    (0..3).for_each(|xid| writer.xid(xid));
+    let bytes = writer.take();
+    assert_eq!((events(&bytes).count(), writer.position()), (3, u64::from(start) + bytes.len() as u64));
+    let mut position = start;
+    for event in events(&bytes) {
+        position = position.wrapping_add(event.bytes().len() as u32);
+        assert!(event.has_valid_checksum() && event.next_position() == position);
+    }
+}

@@ -234,6 +234,10 @@ impl EventSender<'_> {
     }
 
     fn send_heartbeat(&mut self) {
+        // A version 1 heartbeat has only 32 bits for the position, and one that has wrapped around stops a replica.
+        if !self.has_heartbeat_v2 && self.offset > u64::from(u32::MAX) {
+            return;
+        }
         let encode = if self.has_heartbeat_v2 { dump::heartbeat_v2 } else { dump::heartbeat };
         self.send(&encode(self.server_id, &self.file, self.offset));
     }

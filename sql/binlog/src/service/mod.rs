@@ -43,8 +43,8 @@ pub const DERIVED_VARIABLES: [&str; 2] = ["gtid_mode", "enforce_gtid_consistency
 pub const FIRST_OFFSET: u64 = crate::FIRST_EVENT_POSITION;
 /// Interval at which a waiting caller reads the head, which another server may have moved.
 const POLL_INTERVAL: Duration = Duration::from_millis(30);
-/// Maximum time for which a statement waits for the sequencer.
-const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
+/// Maximum time for which a statement waits for the sequencer to open a file.
+const OPEN_TIMEOUT: Duration = Duration::from_secs(60);
 /// Service ID of the GC safe point at the checkpoint.
 const SAFE_POINT_SERVICE: &str = "rutile-binlog";
 /// Time after which the safe point of a log without a sequencer expires.
@@ -181,7 +181,7 @@ impl Binlog {
             }
             self.set_catalog_flag(true).await?;
             self.start().await?;
-            self.wait_until(|head| head.is_open()).await.map(drop)
+            self.wait_until_open().await
         })
     }
 
@@ -209,12 +209,13 @@ impl Binlog {
     }
 
     /// Waits until the log has reached `ts`, and returns the position that separates the transactions that a
-    /// snapshot at `ts` sees from those that it does not.
+    /// snapshot at `ts` sees from those that it does not. A large transaction can make the wait arbitrarily long, so the
+    /// caller must be cancellable.
     ///
     /// # Errors
     ///
     /// Returns `NoBinaryLogging` if the log is off, and error 1236 if it has stopped or `ts` is before the retained
-    /// log. Fails if the sequencer does not reach `ts` within a minute.
+    /// log.
     pub fn position_at(&self, ts: Timestamp) -> BoxFuture<'_, Result<BinlogPosition>> {
         Box::pin(async move {
             let is_reached = |head: &Head| head.is_open() && head.checkpoint >= ts.0;
@@ -260,11 +261,11 @@ impl Binlog {
     }
 
     /// Executes FLUSH BINARY LOGS: closes the current file after all earlier commits. Does nothing while the log
-    /// is off.
+    /// is off. Waits as [`Binlog::position_at`] does.
     ///
     /// # Errors
     ///
-    /// Fails if the sequencer does not respond within a minute.
+    /// Fails if the head cannot be written, or the log stops or is turned off meanwhile.
     pub async fn flush(&self) -> Result<()> {
         if !self.snapshot().await?.1.enabled {
             return Ok(());
@@ -314,7 +315,7 @@ impl Binlog {
             Ok(())
         };
         if self.update(&[], reset).await?.enabled {
-            self.wait_until(|head| head.is_open()).await?;
+            self.wait_until_open().await?;
         }
         Ok(())
     }
@@ -394,18 +395,19 @@ impl Binlog {
 
     /// Waits until the sequencer has made the head meet a condition, and returns a snapshot in which it does.
     async fn wait_until(&self, condition: impl Fn(&Head) -> bool) -> Result<(Snapshot, Arc<Head>)> {
-        let waiting = async {
-            loop {
-                self.watch(|head| !head.is_running() || condition(head)).await?;
-                let (snapshot, head) = self.snapshot().await?;
-                head.check_running()?;
-                if condition(&head) {
-                    return Ok((snapshot, head));
-                }
+        loop {
+            self.watch(|head| !head.is_running() || condition(head)).await?;
+            let (snapshot, head) = self.snapshot().await?;
+            head.check_running()?;
+            if condition(&head) {
+                return Ok((snapshot, head));
             }
-        };
-        let timed_out = |_| Error::internal("timed out waiting for the binary log to catch up");
-        tokio::time::timeout(WAIT_TIMEOUT, waiting).await.map_err(timed_out)?
+        }
+    }
+
+    async fn wait_until_open(&self) -> Result<()> {
+        let opened = tokio::time::timeout(OPEN_TIMEOUT, self.wait_until(|head| head.is_open())).await;
+        opened.map_err(|_| Error::internal("timed out waiting for the binary log to open"))?.map(drop)
     }
 
     async fn set_catalog_flag(&self, on: bool) -> Result<()> {

@@ -178,7 +178,8 @@ pub(crate) async fn flush(
         reopened.map_err(|error| Error::CantReopenSlowLog { reason: error.to_string() })?;
     }
     if flushes("BINARY LOGS") {
-        Box::pin(caller.frame.instance().binlog.flush()).await?;
+        let flushed = Box::pin(caller.frame.instance().binlog.flush());
+        ctx.cancel.run_until_cancelled(flushed).await.ok_or(Error::QueryInterrupted)??;
     }
     for target in targets {
         let FlushTarget::Tables { names, read_lock: true } = target else { continue };

@@ -81,7 +81,7 @@ impl Runner<'_> {
     ///
     /// # Errors
     ///
-    /// Fails if the snapshot is older than the log, the log does not catch up or the statement is cancelled.
+    /// Fails if the snapshot is older than the log, the log has stopped or the statement is cancelled.
     pub async fn binlog_position(&mut self) -> Result<Option<BinlogPosition>> {
         let instance = self.frame.instance();
         let schema = instance.catalog.snapshot();
