@@ -245,7 +245,7 @@ impl<'a> Sequencer<'a> {
                     tokio::task::yield_now().await;
                 }
                 FeedEvent::Resolved(ts) => sequencer.on_resolved(ts).await?,
-                // While the log is on, only index backfills and the copies of tables are ingested.
+                // Rows are ingested only under IDs that are not logged yet. Publishing the table logs its contents.
                 FeedEvent::Ingested { .. } => {}
             }
         }

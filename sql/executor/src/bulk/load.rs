@@ -314,7 +314,6 @@ fn is_eligible(table: &TableInfo, ctx: &StatementContext) -> bool {
     let txn = &ctx.txn;
     !ctx.client.is_on_tikv()
         && !txn.is_explicit()
-        && !ctx.schema.binlog_enabled()
         && table.kind == TableKind::Base
         && !table.id.is_temporary()
         && table.change.is_none()

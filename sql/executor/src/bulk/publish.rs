@@ -131,7 +131,7 @@ async fn replace_blocked(
             let mut changes = vec![CatalogChange::DetachTable(database.id, table.id)];
             changes.extend(table.physical_ids().into_iter().map(CatalogChange::DropData));
             changes.extend(staging.physical_ids().into_iter().map(CatalogChange::KeepData));
-            // The binary log may have been enabled since the load began.
+            // The binary log has not seen the ingested rows. The catalog drops this request if the log is off.
             if ctx.settings.log_bin {
                 let rows = LoggedStatement { contents: vec![staging.id], ..LoggedStatement::default() };
                 changes.push(CatalogChange::Log(Box::new(rows)));

@@ -23,6 +23,8 @@ use super::machines::{MariaDb, MySql, Shell, numbers, source, sql};
 
 const ACCOUNTS: i64 = 40;
 const OPENING_BALANCE: i64 = 100;
+/// Enough rows for a bulk load.
+const BULK_ROWS: u32 = 20_000;
 /// MariaDB does not have the default collation.
 const SHARED_COLLATION: &str =
     "SET NAMES utf8mb4 COLLATE utf8mb4_general_ci, collation_server = utf8mb4_general_ci";
@@ -67,7 +69,10 @@ impl Ledger {
     }
 
     async fn subscribe(&self, server: SocketAddr) -> Result<BinlogStream> {
-        let mut conn = cluster_sql::connect(server, "").await.map_err(anyhow::Error::msg)?;
+        self.subscribe_on(cluster_sql::connect(server, "").await.map_err(anyhow::Error::msg)?).await
+    }
+
+    async fn subscribe_on(&self, mut conn: Conn) -> Result<BinlogStream> {
         conn.query_drop("SET @source_heartbeat_period = 200000000").await?;
         let executed: Sid = format!("{}:1-{}", self.uuid, self.gtid).parse()?;
         let request = BinlogStreamRequest::new(7).with_pos(4).with_gtid().with_gtid_set([executed]);
@@ -90,11 +95,10 @@ impl Ledger {
                 Some(EventData::RowsEvent(rows)) => {
                     let table = stream.get_tme(rows.table_id()).context("no table map")?;
                     for images in rows.rows(table).filter(|_| table.table_name() == "account") {
-                        let (Some(old), Some(new)) = images? else {
-                            bail!("an account was inserted or deleted")
-                        };
-                        let ((id, old), (_, new)) = (account(old)?, account(new)?);
-                        ensure!(pending.insert(id, new) == Some(old), "account {id} did not have {old}");
+                        let (old, Some(new)) = images? else { bail!("an account was deleted") };
+                        let (old, (id, new)) = (old.map(account).transpose()?, account(new)?);
+                        let old = old.map(|(_, balance)| balance);
+                        ensure!(pending.insert(id, new) == old, "account {id} did not have {old:?}");
                     }
                 }
                 Some(EventData::XidEvent(_)) => {
@@ -270,6 +274,52 @@ async fn consumers_stay_consistent_under_faults() -> Result<()> {
     Ok(())
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn bulk_loads_and_large_transactions_replay() -> Result<()> {
+    let db = Playground::start()?;
+    let mut conn = db.connect("test").await?;
+    conn.query_drop(
+        "SET GLOBAL rutile_binlog = ON;
+         CREATE TABLE account (id INT PRIMARY KEY, balance BIGINT NOT NULL, note VARCHAR(200)) PARTITION BY HASH (id) PARTITIONS 2;
+         CREATE TABLE unlogged (id INT PRIMARY KEY)",
+    )
+    .await?;
+    let mut ledger = Ledger::snapshot(&mut conn).await?;
+    let last_gtid = ledger.gtid + 2;
+    let rows = numbers(BULK_ROWS);
+    // The ledger checks the total after each transaction. The update's events do not fit in memory.
+    conn.query_drop(format!(
+        "INSERT INTO account SELECT id, IF(id <= {ACCOUNTS}, {OPENING_BALANCE}, 0), REPEAT('x', 150) FROM {rows};
+         SET sql_log_bin = 0; INSERT INTO unlogged SELECT id FROM {rows}; SET sql_log_bin = 1;
+         UPDATE account SET balance = balance + IF(id % 2 = 0, 3, -3)"
+    ))
+    .await?;
+    let expected = Ledger::snapshot(&mut conn).await?;
+    ensure!(expected.gtid == last_gtid, "the last GTID is {} instead of {last_gtid}", expected.gtid);
+    while ledger.gtid < last_gtid {
+        let stream = ledger.subscribe_on(db.connect("").await?).await?;
+        tokio::time::timeout(TIMEOUT, ledger.apply(stream, |gtid| gtid >= last_gtid)).await??;
+    }
+    ensure!(ledger.balances.len() == BULK_ROWS as usize && ledger.balances == expected.balances);
+
+    // A bulk load gives the table a new ID. On a stalled machine, it may fall back to a transaction.
+    let is_bulk_loaded = async || -> Result<bool> {
+        let start = LogStatus::read(&mut conn).await?;
+        conn.query_drop(format!(
+            "CREATE TABLE loaded (id INT PRIMARY KEY); INSERT INTO loaded VALUES (0); DELETE FROM loaded;
+             INSERT INTO loaded SELECT id FROM {rows}; DROP TABLE loaded"
+        ))
+        .await?;
+        let events: Vec<(String, u64, String, u64, u64, String)> =
+            conn.query(format!("SHOW BINLOG EVENTS IN '{}' FROM {}", start.file, start.offset)).await?;
+        let maps: Vec<_> =
+            events.into_iter().filter(|event| event.2 == "Table_map").map(|event| event.5).collect();
+        ensure!(maps.len() == 3 && maps[0] == maps[1], "{maps:?}");
+        Ok(maps[1] != maps[2])
+    };
+    until_async("a bulk load is logged", is_bulk_loaded).await
+}
+
 /// Replicates every column type and many kinds of statement to MySQL, with GTID auto-positioning.
 #[test]
 #[cfg_attr(lacks = "mysql", ignore = "needs the MySQL server of `make setup`")]
@@ -286,6 +336,12 @@ fn mysql_replica_applies_everything() -> Result<()> {
     );
     sql(replica, &change)?;
     sql(port, &std::fs::read_to_string(source("tests/clients/sql/logged.sql"))?)?;
+    let (rows, backup) = (numbers(BULK_ROWS), shell.path("backup"));
+    let load = format!(
+        "CREATE DATABASE loaded; USE loaded; CREATE TABLE t (id INT PRIMARY KEY, v INT); INSERT INTO t SELECT id, id % 7 FROM {rows};
+         BACKUP DATABASE loaded TO 'file://{backup}'; RESTORE DATABASE loaded AS restored FROM 'file://{backup}'"
+    );
+    sql(port, &load)?;
 
     let executed = sql(port, "SELECT @@gtid_executed")?;
     let errors = "SELECT last_error_message FROM performance_schema.replication_applier_status_by_worker
@@ -298,7 +354,13 @@ fn mysql_replica_applies_everything() -> Result<()> {
     ensure!(errors.is_empty(), "{errors}");
     let tables = sql(port, "SHOW TABLES FROM logged")?;
     let selects = tables.lines().map(|table| format!("SELECT * FROM logged.{table} ORDER BY 1"));
-    let others = ["SHOW TABLES FROM logged", "SHOW GRANTS FOR logged_user", "SELECT logged.twice(2)"];
+    let others = [
+        "SHOW TABLES FROM logged",
+        "SHOW GRANTS FOR logged_user",
+        "SELECT logged.twice(2)",
+        "SELECT COUNT(*), SUM(id * v) FROM loaded.t",
+        "SELECT COUNT(*), SUM(id * v) FROM restored.t",
+    ];
     for query in selects.chain(others.map(str::to_owned)) {
         let (expected, actual) = (sql(port, &query)?, sql(replica, &query)?);
         ensure!(expected == actual, "{query}:\n{expected}\non the replica:\n{actual}");
