@@ -316,7 +316,10 @@ async fn apply(
     let writer = TableWriter::new(&ctx.statement, eval, &target.table).await?;
     let mut writer = writer.with_partitions(target.partitions.as_deref());
     writer.set_lock_wait(options.wait);
-    let repeated = plan.targets[..target_index].iter().any(|other| other.table.id == target.table.id);
+    // Even a later alias of the table may have changed the row, in an earlier chunk.
+    let repeated = plan.targets.iter().enumerate().any(|(position, other)| {
+        position != target_index && other.table.id == target.table.id && is_assigned(plan, position)
+    });
     if repeated || dml::may_have_cascaded(plan.targets.len(), &target.table, ctx) {
         for change in &mut changes {
             rebase(plan, &ctx.statement, target_index, &writer, change)?;

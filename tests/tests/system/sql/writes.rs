@@ -123,6 +123,23 @@ async fn rows_held_by_writes_count_against_the_memory_quota() -> Result<()> {
     db.stop()
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn update_through_two_aliases_keeps_the_changes_of_earlier_chunks() -> Result<()> {
+    let mut db = Playground::start()?;
+    let mut conn = db.connect("").await?;
+    conn.query_drop(
+        "CREATE DATABASE w; USE w; CREATE TABLE t (id INT PRIMARY KEY, x INT, y INT, KEY (x, y))",
+    )
+    .await?;
+    let rows: Vec<String> = (1..=3000).map(|id| format!("({id}, 0, 0)")).collect();
+    conn.query_drop(format!("INSERT INTO t VALUES {}", rows.join(","))).await?;
+    conn.query_drop("UPDATE t a JOIN t b ON b.id = 3001 - a.id SET a.x = 1, b.y = 2").await?;
+    let count: Option<u64> = conn.query_first("SELECT COUNT(*) FROM t WHERE x + 0 = 1 AND y = 2").await?;
+    ensure!(count == Some(3000), "{count:?}");
+    conn.query_drop("ADMIN CHECK TABLE t").await?;
+    db.stop()
+}
+
 /// A symbolic link in the `secure_file_priv` directory gives no access to the files outside it.
 #[tokio::test]
 async fn secure_file_priv_resolves_symbolic_links() -> Result<()> {
