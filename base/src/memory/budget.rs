@@ -2,8 +2,8 @@
 //!
 //! The process has one [`MemoryBudget`], which may have children, and each statement has a [`MemoryTracker`] with its own
 //! quota within a budget. A charge that exceeds any of these limits fails only that statement (error 8175). Whatever can
-//! spill does so earlier, at its tracker's *share*. Data that outlives its statement, such as cursor rows or transaction
-//! writes, keeps its [`Reservation`].
+//! spill does so earlier, at its tracker's *share*. Data that outlives its statement, such as cursor rows, keeps
+//! its [`Reservation`].
 
 use std::fmt;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};

@@ -128,7 +128,6 @@ pub fn context(tables: &[Arc<TableInfo>]) -> StatementContext {
         locks: None,
         statistics: Arc::default(),
         statistics_override: Mutex::default(),
-        write_reservation: Mutex::default(),
         definitions: OnceLock::new(),
         rules: std::sync::OnceLock::new(),
         stopwords: std::sync::OnceLock::new(),

@@ -87,7 +87,6 @@ impl JobHost {
             cancel: progress.token(),
             local_files: None,
             statistics_override: Mutex::default(),
-            write_reservation: Mutex::default(),
             definitions: OnceLock::new(),
             rules: OnceLock::new(),
             stopwords: OnceLock::new(),

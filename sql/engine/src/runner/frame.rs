@@ -327,7 +327,6 @@ impl Frame {
             local_files: request.local_files.clone(),
             statistics: Arc::clone(&self.instance().statistics),
             statistics_override: Mutex::default(),
-            write_reservation: Mutex::default(),
             definitions: OnceLock::new(),
             rules: OnceLock::new(),
             stopwords: OnceLock::new(),

@@ -40,7 +40,7 @@ use std::time::Duration;
 use arrow::record_batch::RecordBatch;
 use bytes::Bytes;
 use rutile_base::{Reservation, cpu};
-use rutile_client::TxnMode;
+use rutile_client::{Transaction, TxnMode};
 use rutile_expr::array::datum_at;
 use rutile_expr::context::Warning;
 use rutile_expr::types::{Datum, FieldType};
@@ -335,6 +335,7 @@ impl Runner<'_> {
                 Ok(outcome) => return Ok(outcome),
                 Err(error) => planning::with_slot_values(error, request.params.len(), &ctx),
             };
+            let is_large = ctx.txn.active_transaction().is_some_and(Transaction::is_large);
             // The error may stem from a version whose commit fails.
             let unconfirmed = match ctx.txn.active_transaction().filter(|_| mode == Mode::Pipelined) {
                 Some(txn) => Box::pin(txn.confirm_reads()).await.err(),
@@ -377,7 +378,7 @@ impl Runner<'_> {
                 if let Some(delay) = mode.backoff(attempts) {
                     Box::pin(tokio::time::sleep(delay)).await;
                 }
-                (attempts, history) = (attempts + 1, next);
+                (attempts, history) = (attempts + retry::cost(is_large), next);
                 reserved_ids = allocated_ids.filter(|_| error != Error::SchemaChanged);
             } else {
                 return Err(error);
@@ -552,7 +553,7 @@ impl Runner<'_> {
     ///
     /// # Errors
     ///
-    /// Fails if the commit fails or the writes exceed the memory quota.
+    /// Fails if the commit fails or the writes cannot be spilled.
     pub async fn finish(&mut self, ctx: &StatementContext) -> Result<()> {
         if self.txn.scope() != Some(TransactionScope::Statement) {
             return self.finish_statement(ctx).await;
@@ -663,10 +664,13 @@ impl Runner<'_> {
                 return Err(Box::pin(commit_error(error, &ctx.schema, client, &ctx.eval, Some(txn))).await);
             }
         }
+        // Only a statement that may write or lock has a savepoint.
         if ctx.txn.is_explicit()
-            && let Some(open) = &mut self.txn.open
+            && self.frame.statement.savepoint.is_some()
+            && let Err(error) = ctx.spill_writes().await
         {
-            open.charge(&self.frame.instance().memory)?;
+            Box::pin(self.abort(ctx, &error)).await;
+            return Err(error);
         }
         let changes = ctx.effects.take_changes();
         match &mut self.txn.open {

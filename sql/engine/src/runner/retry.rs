@@ -13,6 +13,11 @@ use rutile_planner::plan::{InsertSource, Plan, PlanBody, PlanProperties};
 /// Maximum number of attempts for a statement that conflicts with other transactions.
 pub(super) const ATTEMPTS_MAX: u32 = 30;
 
+/// Returns as how many attempts a failed one counts. A statement whose transaction spills runs at most four times.
+pub(super) fn cost(is_large: bool) -> u32 {
+    if is_large { ATTEMPTS_MAX / 3 } else { 1 }
+}
+
 /// The least locking with which a plan may start as an autocommit statement.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Needs {

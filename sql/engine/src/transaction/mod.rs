@@ -6,7 +6,7 @@ pub(crate) mod xa;
 
 use std::sync::Arc;
 
-use rutile_base::{MemoryBudget, MemoryTracker, Reservation};
+use rutile_base::{MemoryTracker, Reservation};
 use rutile_client::{Client, ReadFrom, Savepoint, SpillConfig, Timestamp, Transaction, TxnMode, TxnOptions};
 use rutile_expr::EvalContext;
 use tokio::sync::OnceCell;
@@ -213,8 +213,6 @@ pub struct OpenTransaction {
     pub historical_accounts: Option<Arc<AccountSet>>,
     /// Row count changes per table, for statistics.
     changes: Vec<TableDelta>,
-    /// Memory reservation for the buffered writes.
-    reservation: Option<Reservation>,
     /// Savepoints with lowercase names, oldest first. `None` marks one that precedes every use of a table.
     savepoints: Vec<(String, Option<Savepoint>, TablesInUse, Reservation)>,
     /// Reads and writes so far, for session state tracking.
@@ -255,7 +253,6 @@ impl OpenTransaction {
             historical_schema: None,
             historical_accounts: None,
             changes: Vec::new(),
-            reservation: None,
             savepoints: Vec::new(),
             activity: TransactionActivity::default(),
             has_consistent_snapshot: false,
@@ -621,20 +618,6 @@ impl OpenTransaction {
                 None => self.changes.push(change),
             }
         }
-    }
-
-    /// Charges the uncommitted writes to the server's memory quota.
-    ///
-    /// # Errors
-    ///
-    /// Fails if the quota is exceeded. The caller must then roll back the last statement.
-    pub fn charge(&mut self, budget: &Arc<MemoryBudget>) -> Result<()> {
-        let bytes = self.cell.get().map_or(0, |txn| txn.memory_bytes());
-        if bytes == 0 && self.reservation.is_none() {
-            return Ok(());
-        }
-        let reserve = || Arc::new(MemoryTracker::with_budget(budget, usize::MAX)).reserve();
-        Ok(self.reservation.get_or_insert_with(reserve).resize(bytes)?)
     }
 
     /// Returns the row count changes per table. Changes undone by ROLLBACK TO are included.

@@ -195,7 +195,6 @@ impl BulkLoad {
         txn.undo_writes();
         txn.release_undone_locks().await?;
         self.ctx.effects.discard_changes(self.table.id);
-        self.ctx.charge_writes()?;
         self.add(chunks.into_iter().map(ChunkBuilder::sorted).collect()).await
     }
 

@@ -87,8 +87,6 @@ pub struct StatementContext {
     pub cancel: CancellationToken,
     /// Channel used by LOAD DATA LOCAL to request a file from the client.
     pub local_files: Option<LocalFiles>,
-    /// Memory charged to the statement for the transaction's buffered writes.
-    pub write_reservation: Mutex<Option<Reservation>>,
     /// The table definitions that an autocommit statement holds until it ends.
     pub definitions: OnceLock<TransactionSchema>,
     /// Row rules of the tables that the statement may modify. Tables without rules are omitted.
@@ -345,16 +343,17 @@ impl StatementContext {
         let _ = self.definitions.set(tables);
     }
 
-    /// Charges the transaction's buffered writes and locks, unless they have spilled, to the statement's memory quota.
+    /// Lets the transaction spill its writes and locks to disk if they take too much memory. They are not charged to the
+    /// statement, so it must call this between its chunks.
     ///
     /// # Errors
     ///
-    /// Fails if the memory quota is exceeded.
-    pub fn charge_writes(&self) -> Result<()> {
-        let Some(txn) = self.txn.active_transaction() else { return Ok(()) };
-        let mut reservation = self.write_reservation.lock();
-        let reservation = reservation.get_or_insert_with(|| self.memory.reserve());
-        Ok(reservation.resize(txn.memory_bytes())?)
+    /// Returns `RecordFileFull` (1114) if there is no room for spill files.
+    pub async fn spill_writes(&self) -> Result<()> {
+        if let Some(txn) = self.txn.active_transaction() {
+            txn.spill_if_needed().await?;
+        }
+        Ok(())
     }
 
     /// Returns the database used to resolve unqualified names.

@@ -25,7 +25,7 @@ pub async fn execute(plan: &DeletePlan, ctx: &ExecContext) -> Result<()> {
     let eval = constraint::dml_context(&ctx.eval, plan.ignore);
     let mut candidates = Candidates::open(&plan.reader, &plan.targets, false, ctx)?;
     while let Some(chunk) = candidates.next().await? {
-        ctx.statement.charge_writes()?;
+        ctx.statement.spill_writes().await?;
         let result = delete_chunk(plan, ctx, &eval, &chunk, candidates.source.lock_wait()).await;
         candidates.source.finish_chunk(result).await?;
     }

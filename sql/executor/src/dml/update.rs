@@ -5,6 +5,7 @@ use rutile_expr::EvalContext;
 use rutile_expr::types::Datum;
 
 use super::candidates::{Candidate, Candidates};
+use super::source::CHUNK_BYTES;
 use crate::context::StatementContext;
 use crate::dml;
 use crate::dml::triggers;
@@ -111,7 +112,8 @@ async fn update_one_by_one(
     Ok(())
 }
 
-/// Computes and writes the new rows of a chunk.
+/// Computes and writes the new rows of a chunk. They can be far larger than the rows that were read, so they are written
+/// in parts if necessary.
 async fn update_chunk(
     plan: &UpdatePlan,
     ctx: &ExecContext,
@@ -121,7 +123,8 @@ async fn update_chunk(
     counts: &mut Counts,
 ) -> Result<()> {
     let mut changes: Vec<Vec<RowChange>> = plan.targets.iter().map(|_| Vec::new()).collect();
-    let (mut reservation, mut uncharged_bytes) = (None, 0);
+    let (mut reservation, mut uncharged_bytes, mut part_bytes) = (None, 0, 0);
+    let part_bytes_max = CHUNK_BYTES.min(ctx.statement.memory.quota_bytes() / 4);
     for Candidate { mut row, handles } in chunk {
         counts.read += 1;
         if handles.iter().all(Option::is_none) {
@@ -129,8 +132,9 @@ async fn update_chunk(
         }
         let mut changed = row.clone();
         assign(plan, ctx, eval, &mut changed, counts.read).await?;
-        // The new rows can be far larger than the rows that were read.
-        uncharged_bytes += dml::row_bytes(&changed);
+        let row_bytes = dml::row_bytes(&changed);
+        part_bytes += row_bytes;
+        uncharged_bytes += row_bytes;
         if uncharged_bytes >= CHARGE_BYTES_MIN {
             let reservation = reservation.get_or_insert_with(|| ctx.statement.memory.reserve());
             reservation.grow(std::mem::take(&mut uncharged_bytes))?;
@@ -178,12 +182,29 @@ async fn update_chunk(
             }
             changes[target_index].extend(change);
         }
+        if part_bytes >= part_bytes_max {
+            counts.changed += Box::pin(apply_all(plan, ctx, eval, &mut changes, options)).await?;
+            (reservation, uncharged_bytes, part_bytes) = (None, 0, 0);
+        }
     }
-    ctx.statement.charge_writes()?;
-    for (target_index, changes) in changes.into_iter().enumerate() {
-        counts.changed += apply(plan, ctx, eval, target_index, changes, options).await?;
-    }
+    counts.changed += apply_all(plan, ctx, eval, &mut changes, options).await?;
     Ok(())
+}
+
+/// Takes the changes of each target, writes them, and returns how many rows were changed.
+async fn apply_all(
+    plan: &UpdatePlan,
+    ctx: &ExecContext,
+    eval: &EvalContext,
+    changes: &mut [Vec<RowChange>],
+    options: WriteOptions,
+) -> Result<u64> {
+    ctx.statement.spill_writes().await?;
+    let mut changed_rows = 0;
+    for (target_index, changes) in changes.iter_mut().enumerate() {
+        changed_rows += apply(plan, ctx, eval, target_index, std::mem::take(changes), options).await?;
+    }
+    Ok(changed_rows)
 }
 
 fn is_assigned(plan: &UpdatePlan, target: usize) -> bool {

@@ -508,7 +508,7 @@ impl<'a> TableWriter<'a> {
         'a: 'c,
     {
         self.ctx.check_cancelled()?;
-        self.ctx.charge_writes()?;
+        self.ctx.spill_writes().await?;
         if self.references.depth + 1 >= DEPTH_MAX {
             return Err(Error::ForeignKeyTooDeep);
         }

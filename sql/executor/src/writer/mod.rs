@@ -465,7 +465,7 @@ impl<'a> TableWriter<'a> {
             for entry in index_kind::entries(table, index, row, handle)? {
                 self.put_entry(index, entry, row).await?;
             }
-            self.charge_entries(index)?;
+            self.spill_entries(index).await?;
         }
         self.effects.record_row_change(self.table.id, 1);
         self.eval.stage.count_io(IoTarget { table: self.table.id.0, index: None }, |io| io.inserts += 1);
@@ -520,7 +520,7 @@ impl<'a> TableWriter<'a> {
             for (key, _) in index_kind::entry_keys(table, index, row, handle)? {
                 self.write_entry(index, key, None)?;
             }
-            self.charge_entries(index)?;
+            self.spill_entries(index).await?;
         }
         self.effects.record_row_change(self.table.id, -1);
         self.eval.stage.count_io(IoTarget { table: self.table.id.0, index: None }, |io| io.deletes += 1);
@@ -658,17 +658,17 @@ impl<'a> TableWriter<'a> {
                 self.put_entry(index, entry, new).await?;
             }
         }
-        self.charge_entries(index)
+        self.spill_entries(index).await
     }
 
-    /// Checks the memory quota and cancellation after a row's entries were written. Unless the index is ordered, a
-    /// row can have thousands of them, so the checks between chunks are not enough.
-    fn charge_entries(&self, index: &IndexInfo) -> Result<()> {
+    /// Checks for cancellation and lets the transaction spill after a row's entries were written. Unless the index is
+    /// ordered, a row can have thousands of them, so doing that between chunks is not enough.
+    async fn spill_entries(&self, index: &IndexInfo) -> Result<()> {
         if index.is_ordered() {
             return Ok(());
         }
         self.ctx.check_cancelled()?;
-        self.ctx.charge_writes()
+        Box::pin(self.ctx.spill_writes()).await
     }
 
     /// Returns whether the restore data of an entry changes, which can happen without its key changing (`'a'`
@@ -700,6 +700,7 @@ pub(crate) fn is_row_error(error: &Error) -> bool {
             | Error::WriteConflict { .. }
             | Error::QueryInterrupted
             | Error::MemoryQuotaExceeded
+            | Error::RecordFileFull { .. }
             | Error::TableChanging
             | Error::RegionUnavailable { .. }
             | Error::PdUnavailable { .. }

@@ -190,11 +190,10 @@ async fn exceeding_memory_quota_fails_only_that_statement() -> Result<()> {
     ensure!(error_code(&mut conn, same).await? == OUT_OF_MEMORY);
     conn.query_drop("SET rutile_mem_quota_query = DEFAULT").await?;
     ensure!(query_value(&mut conn, joined).await? == text("131072"));
-    // A transaction's writes count against the quota, and the transaction survives the statement that exceeds
-    // it.
+    // A transaction survives the statement that exceeds the quota.
     conn.query_drop("SET rutile_mem_quota_query = 8000000").await?;
     conn.query_drop("BEGIN; INSERT INTO b.t (c) VALUES ('kept')").await?;
-    ensure!(error_code(&mut conn, "INSERT INTO b.t (c) SELECT c FROM b.t").await? == OUT_OF_MEMORY);
+    ensure!(error_code(&mut conn, same).await? == OUT_OF_MEMORY);
     ensure!(query_value(&mut conn, "SELECT COUNT(*) FROM b.t WHERE c = 'kept'").await? == text("1"));
     conn.query_drop("ROLLBACK").await?;
     // Aggregations spill, provided that a few groups fit in memory.
@@ -546,21 +545,18 @@ async fn server_memory_quota_limits_all_statements() -> Result<()> {
         conn.query_drop("SET SESSION max_execution_time = 0").await?;
         conns.push(conn);
     }
-    conns[0].query_drop("CREATE DATABASE b").await?;
-    conns[0].query_drop("CREATE TABLE b.t (a INT PRIMARY KEY AUTO_INCREMENT, c LONGTEXT)").await?;
-    let write = "INSERT INTO b.t (c) VALUES (REPEAT('x', 15000000))";
+    let assign = |variable| format!("SET @{variable} = REPEAT('x', 15000000)");
     let mut rejected = 0;
     for conn in &mut conns {
-        conn.query_drop("BEGIN").await?;
-        for _ in 0..3 {
-            rejected += u32::from(error_code(conn, write).await? == OUT_OF_MEMORY);
+        for variable in ["a", "b", "c"] {
+            rejected += u32::from(error_code(conn, &assign(variable)).await? == OUT_OF_MEMORY);
         }
     }
-    ensure!(rejected > 0, "135 MB of writes fit into 100 MB");
+    ensure!(rejected > 0, "135 MB of variables fit into 100 MB");
     for conn in &mut conns {
-        conn.query_drop("ROLLBACK").await?;
+        conn.query_drop("SET @a = NULL, @b = NULL, @c = NULL").await?;
     }
-    ensure!(error_code(&mut conns[0], write).await? == 0);
+    ensure!(error_code(&mut conns[0], &assign("a")).await? == 0);
     drop(conns);
     db.stop()
 }

@@ -5,6 +5,7 @@ mod foreign_keys;
 mod gc;
 mod hot_rows;
 mod large_commit;
+mod large_statements;
 mod locking;
 mod lost_locks;
 mod named_locks;

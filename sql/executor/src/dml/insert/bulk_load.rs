@@ -79,7 +79,7 @@ impl Inserter<'_> {
             }
         }
         self.writer.finish().await?;
-        self.ctx.charge_writes()
+        self.ctx.spill_writes().await
     }
 
     /// Returns whether a row passed a check. Under IGNORE, a failing row is skipped with a warning.

@@ -309,7 +309,6 @@ impl LockingReader {
                 continue;
             }
             self.lock_rows(&txn).await?;
-            self.ctx.statement.charge_writes()?;
             let mut batch = self.decode_and_filter()?;
             if self.cut_page(&txn, needed).await? && self.ctx.semi_consistent_join.is_some() {
                 self.unlocked_row = Some(batch.slice(self.page.matches.len(), 1));

@@ -1,0 +1,90 @@
+//! Statements whose writes or intermediate results do not stay in memory.
+
+use anyhow::{Context, Result, ensure};
+use mysql_async::prelude::Queryable;
+use mysql_async::{Conn, Error};
+use rutile_tests::limiter::{Permit, Weight};
+use rutile_tests::process::Playground;
+
+/// With this limit, a transaction spills at 16 MiB.
+const CONFIG: &str = "memory-limit = '1GiB'\n";
+
+/// Returns a statement's error number, or 0 if it succeeds.
+async fn error_code(conn: &mut Conn, sql: &str) -> Result<u16> {
+    match conn.query_drop(sql).await {
+        Ok(()) => Ok(0),
+        Err(Error::Server(error)) => Ok(error.code),
+        Err(error) => Err(error.into()),
+    }
+}
+
+async fn value(conn: &mut Conn, sql: &str) -> Result<String> {
+    conn.query_first(sql).await?.with_context(|| format!("no row: {sql}"))
+}
+
+async fn spill_bytes(conn: &mut Conn) -> Result<u64> {
+    let row: Option<(String, u64)> = conn.query_first("SHOW STATUS LIKE 'Rutile_spill_bytes'").await?;
+    Ok(row.context("no status variable")?.1)
+}
+
+/// Creates and uses a database with a table `n` of the numbers from 1 to `count`.
+async fn with_numbers(db: &Playground, database: &str, count: usize) -> Result<Conn> {
+    let mut conn = db.connect("").await?;
+    conn.query_drop(format!("CREATE DATABASE {database}; USE {database}")).await?;
+    conn.query_drop("CREATE TABLE n (i INT PRIMARY KEY)").await?;
+    let numbers: Vec<String> = (1..=count).map(|i| format!("({i})")).collect();
+    conn.query_drop(format!("INSERT INTO n VALUES {}", numbers.join(","))).await?;
+    Ok(conn)
+}
+
+/// The model is a table with the same keys and short rows, whose statements do not spill.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn statements_that_spill_change_the_same_rows() -> Result<()> {
+    const DIGEST: &str = "SELECT CONCAT_WS(' ', COUNT(*), SUM(id), SUM(id * k), SUM(ASCII(pad)), \
+        (SELECT SUM(updates) FROM counter)) FROM t";
+    let _permit = Permit::acquire(Weight::CpuHeavy);
+    let mut db = Playground::start_configured(CONFIG)?;
+    let mut conns = Vec::new();
+    for (database, width) in [("wide", 8000), ("narrow", 1)] {
+        let mut conn = with_numbers(&db, database, 3000).await?;
+        conn.query_drop("CREATE TABLE t (id INT PRIMARY KEY, k INT, pad TEXT, KEY (k))").await?;
+        conn.query_drop("CREATE TABLE counter (id INT PRIMARY KEY, updates INT)").await?;
+        conn.query_drop("INSERT INTO counter VALUES (1, 0)").await?;
+        conn.query_drop(format!("INSERT INTO t SELECT i, i % 7, REPEAT('x', {width}) FROM n")).await?;
+        conns.push(conn);
+    }
+    for (sql, expected_code) in [
+        ("BEGIN", 0),
+        ("UPDATE t SET k = k + 1", 0),
+        ("SAVEPOINT s", 0),
+        // The last row is a duplicate.
+        ("UPDATE t SET id = IF(id = 3000, 10001, id + 10000)", 1062),
+        ("REPLACE INTO t SELECT id + 1500, k * 2, UPPER(pad) FROM t", 0),
+        ("INSERT INTO t SELECT i, i, '' FROM n ON DUPLICATE KEY UPDATE k = VALUES(k) + 3", 0),
+        ("DELETE FROM t WHERE k % 3 = 0", 0),
+        ("UPDATE t JOIN (SELECT 1 AS one UNION ALL SELECT 2) two SET k = k + 1", 0),
+        ("ROLLBACK TO s", 0),
+        ("COMMIT", 0),
+        ("UPDATE t SET id = id + 10000", 0),
+        (
+            "CREATE TRIGGER counts AFTER UPDATE ON t FOR EACH ROW UPDATE counter SET updates = updates + 1 WHERE id = 1",
+            0,
+        ),
+        ("UPDATE t SET k = k + 1", 0),
+        ("ADMIN CHECK TABLE t", 0),
+    ] {
+        let mut outcomes = Vec::new();
+        for conn in &mut conns {
+            let code = error_code(conn, sql).await?;
+            ensure!(code == expected_code, "{sql}: error {code}");
+            outcomes.push(value(conn, DIGEST).await?);
+        }
+        ensure!(outcomes[0] == outcomes[1], "{sql}: {outcomes:?}");
+        if sql == "SAVEPOINT s" {
+            ensure!(spill_bytes(&mut conns[0]).await? > 0, "nothing was spilled");
+        }
+    }
+    ensure!(value(&mut conns[0], "SELECT updates FROM counter").await? == "3000");
+    drop(conns);
+    db.stop()
+}
