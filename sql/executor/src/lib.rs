@@ -11,6 +11,7 @@
 //! - `dml`: INSERT, REPLACE, UPDATE, DELETE and LOAD DATA.
 //! - `writer`: writes rows and index entries, and enforces unique and foreign keys.
 //! - `own_writes`: makes the snapshot of the indexes agree with the transaction's own rows.
+//! - `key_set`: a set of keys that spills to disk.
 //! - `bulk`: bulk load through SST ingestion.
 //! - `system_tables`: the rows of `information_schema` and the other virtual tables.
 //! - `confinement`: keeps access to server files within a directory.
@@ -21,6 +22,7 @@ pub mod confinement;
 pub mod context;
 pub mod dml;
 pub mod into_file;
+mod key_set;
 pub mod operator;
 mod own_writes;
 pub mod system_tables;

@@ -1,73 +1,166 @@
 //! Duplicate detection for bulk loads. The first row with a unique key wins, as if the rows had been inserted
 //! in order.
 
-use std::collections::{BTreeMap, HashMap, HashSet};
+use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 
+use bytes::{Buf, Bytes};
+use rutile_client::KeyRange;
+use rutile_client::spill::{SpillConfig, SpillMap, range_after};
 use rutile_expr::EvalContext;
 
 use super::load::split_row_number;
 use super::sort::{MergeIterator, SortedSource};
+use crate::key_set::KeySet;
 use rutile_catalog::model::{IndexInfo, TableInfo};
 use rutile_catalog::table::{index, row};
 use rutile_error::{Error, Result};
 
 /// Maximum number of duplicates reported in warnings. The rest are only counted.
-pub const REPORTED_MAX: usize = 1024;
+const REPORTED_MAX: usize = 1024;
+/// Number of memberships that are read at a time.
+const PAGE_KEYS: usize = 4096;
 
 /// A rejected row and the index that already contains its key (`None` for the clustered primary key).
-#[derive(Clone)]
 pub struct DuplicateRow {
-    pub number: u64,
+    number: u64,
     index: Option<Arc<IndexInfo>>,
+}
+
+/// A set of row numbers, as a bitmap.
+#[derive(Default)]
+pub struct RowNumbers {
+    words: Vec<u64>,
+}
+
+impl RowNumbers {
+    fn insert(&mut self, number: u64) {
+        let word = (number / 64) as usize;
+        self.words.resize(self.words.len().max(word + 1), 0);
+        self.words[word] |= 1 << (number % 64);
+    }
+
+    pub fn contains(&self, number: u64) -> bool {
+        self.words.get((number / 64) as usize).is_some_and(|word| (*word >> (number % 64)) & 1 == 1)
+    }
+
+    pub fn count(&self) -> u64 {
+        self.words.iter().map(|word| u64::from(word.count_ones())).sum()
+    }
+
+    pub fn memory_bytes(&self) -> usize {
+        self.words.capacity() * size_of::<u64>()
+    }
+}
+
+/// The rejected rows of a load.
+#[derive(Default)]
+pub struct Duplicates {
+    /// The first of them, in row order.
+    pub reported: Vec<DuplicateRow>,
+    pub rows: RowNumbers,
 }
 
 /// Sorted pairs and the length of their common key prefix.
 type SortedInput = (Vec<SortedSource>, usize);
 
-/// Returns the rejected rows in row order.
+/// The fact that a row belongs to a group of rows with equal keys.
+#[derive(Clone, Copy)]
+struct Membership {
+    number: u64,
+    /// The position of the index.
+    position: u64,
+    group: u64,
+}
+
+impl Membership {
+    /// Returns a key that sorts by row, and then by index.
+    fn key(self) -> Bytes {
+        [self.number, self.position, self.group].map(u64::to_be_bytes).concat().into()
+    }
+
+    fn from_key(mut key: &[u8]) -> Membership {
+        Membership { number: key.get_u64(), position: key.get_u64(), group: key.get_u64() }
+    }
+}
+
+/// Returns the rejected rows, or only the first if it `stops_at_first`.
 ///
 /// # Errors
 ///
-/// Fails if a sorted run cannot be read.
-pub fn find(spaces: Vec<(Option<Arc<IndexInfo>>, SortedInput)>) -> Result<Vec<DuplicateRow>> {
-    // For each row, the groups of equal keys that it belongs to, each with its index.
-    let mut groups: BTreeMap<u64, Vec<(usize, usize)>> = BTreeMap::new();
-    let (mut indexes, mut count) = (Vec::new(), 0);
-    for (position, (index, (sorted, prefix_len))) in spaces.into_iter().enumerate() {
+/// Fails if a sorted run cannot be read, or spilling fails.
+pub fn find(spaces: Vec<(Option<Arc<IndexInfo>>, SortedInput)>, stops_at_first: bool) -> Result<Duplicates> {
+    let (config, mut memberships) = (SpillConfig::default(), SpillMap::<Bytes>::default());
+    let (mut indexes, mut group) = (Vec::new(), 0);
+    for (position, (index, (sorted, prefix_len))) in (0..).zip(spaces) {
         indexes.push(index);
         let mut merge = MergeIterator::new(sorted, prefix_len)?;
-        let mut previous: Option<(bytes::Bytes, u64, bool)> = None;
+        let mut previous: Option<(Bytes, u64, bool)> = None;
         while let Some(pair) = merge.next()? {
             let (pair, number) = split_row_number(pair)?;
             let mut is_group = false;
-            if let Some((key, first, grouped)) = previous.take().filter(|(key, ..)| *key == pair.key) {
+            if let Some((_, first, grouped)) = previous.take().filter(|(key, ..)| *key == pair.key) {
                 is_group = grouped;
                 // An array in a multi-valued index may contain the same element twice.
                 if first != number {
                     if !grouped {
-                        count += 1;
-                        groups.entry(first).or_default().push((count, position));
+                        group += 1;
+                        memberships.put(Membership { number: first, position, group }.key(), Bytes::new());
                     }
-                    groups.entry(number).or_default().push((count, position));
+                    memberships.put(Membership { number, position, group }.key(), Bytes::new());
+                    memberships.spill_blocking(&config)?;
                     is_group = true;
                 }
-                drop(key);
             }
             previous = Some((pair.key, number, is_group));
         }
     }
-    let mut occupied_groups = HashSet::new();
-    let mut duplicates = Vec::new();
-    for (number, groups) in groups {
-        match groups.iter().find(|(group, _)| occupied_groups.contains(group)) {
-            Some((_, position)) => {
-                duplicates.push(DuplicateRow { number, index: indexes[*position].clone() })
-            }
-            None => occupied_groups.extend(groups.into_iter().map(|(group, _)| group)),
+    let mut duplicates = Duplicates::default();
+    for_each_rejected(&memberships, &config, PAGE_KEYS, |Membership { number, position, .. }| {
+        duplicates.rows.insert(number);
+        if duplicates.reported.len() < REPORTED_MAX {
+            duplicates.reported.push(DuplicateRow { number, index: indexes[position as usize].clone() });
         }
-    }
+        !stops_at_first
+    })?;
     Ok(duplicates)
+}
+
+/// Visits the rows in order. A row occupies all of its groups, unless an earlier row occupies one of them. In that case, its
+/// first membership in such a group is passed to `reject`, which returns whether to go on.
+fn for_each_rejected(
+    memberships: &SpillMap,
+    config: &SpillConfig,
+    page_keys: usize,
+    mut reject: impl FnMut(Membership) -> bool,
+) -> Result<()> {
+    let (mut occupied, mut rest) = (KeySet::default(), Some(KeyRange::default()));
+    // The current row, and its groups so far unless it was rejected.
+    let (mut number, mut groups): (u64, Option<Vec<u64>>) = (0, Some(Vec::new()));
+    while let Some(range) = rest {
+        let (page, last) = memberships.page(&range, false, page_keys);
+        memberships.check()?;
+        for (key, _) in page {
+            let membership = Membership::from_key(&key);
+            if membership.number != number {
+                number = membership.number;
+                for group in groups.replace(Vec::new()).into_iter().flatten() {
+                    occupied.insert(&group.to_be_bytes())?;
+                }
+            }
+            let Some(free) = &mut groups else { continue };
+            if !occupied.contains(&membership.group.to_be_bytes())? {
+                free.push(membership.group);
+            } else if reject(membership) {
+                groups = None;
+            } else {
+                return Ok(());
+            }
+        }
+        occupied.spill_blocking(config)?;
+        rest = range_after(&range, last, false);
+    }
+    Ok(())
 }
 
 /// Builds the duplicate entry errors for rejected rows, in row order. `rows` must contain all rows of the
@@ -98,4 +191,41 @@ pub fn errors(
         errors.insert(number, index::duplicate_entry_error(eval, table, index, &row));
     }
     Ok(errors.into_values().collect())
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::HashSet;
+
+    use super::*;
+
+    #[test]
+    fn rejects_the_rows_that_inserts_in_order_would() {
+        let (config, mut memberships) = (SpillConfig::tiny(), SpillMap::<Bytes>::default());
+        let (mut taken, mut expected) = (HashSet::<u64>::new(), Vec::new());
+        for number in 1..200_u64 {
+            let groups = [number * 7 % 83, 100 + number * number % 61];
+            for (position, group) in (0..).zip(groups) {
+                memberships.put(Membership { number, position, group }.key(), Bytes::new());
+            }
+            memberships.spill_blocking(&config).unwrap();
+            match groups.iter().position(|group| taken.contains(group)) {
+                Some(position) => expected.push((number, position as u64)),
+                None => taken.extend(groups),
+            }
+        }
+        let (mut rejected, mut rows) = (Vec::new(), RowNumbers::default());
+        // The pages end in the middle of rows.
+        for_each_rejected(&memberships, &config, 3, |membership| {
+            rejected.push((membership.number, membership.position));
+            rows.insert(membership.number);
+            true
+        })
+        .unwrap();
+        assert_eq!(rejected, expected);
+        assert_eq!(rows.count(), expected.len() as u64);
+        for number in 0..300 {
+            assert_eq!(rows.contains(number), expected.iter().any(|(other, _)| *other == number));
+        }
+    }
 }

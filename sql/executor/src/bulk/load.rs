@@ -8,7 +8,7 @@
 //! Until ingestion, each value carries its row number as a suffix. This distinguishes rows with the same
 //! unique key (see `duplicates`) and allows all pairs of a skipped row to be dropped.
 
-use std::collections::{HashSet, VecDeque};
+use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -17,9 +17,11 @@ use futures::{StreamExt, TryStreamExt};
 use rutile_base::Reservation;
 use rutile_client::{KvPair, ScanOptions, Snapshot, Timestamp, Transaction, TxnScanner};
 use rutile_expr::EvalContext;
+use rutile_expr::types::Datum;
 use rutile_proto::codec;
 use tokio::task::JoinHandle;
 
+use super::duplicates::{Duplicates, RowNumbers};
 use super::ingest::{FILE_BYTES, IngestOutcome, ingest_all};
 use super::sort::{Chunk, ChunkBuilder, MergeIterator, SortedSource};
 use super::{MEMORY_BYTES_MAX, Priority, duplicates, publish, spill};
@@ -34,6 +36,8 @@ use rutile_error::{Error, Result};
 
 /// Number of rows encoded per batch.
 const BATCH_ROWS: usize = 4096;
+/// A batch is cut short once its strings take this many bytes.
+const BATCH_BYTES: usize = 8 << 20;
 /// Number of key spaces that are ingested concurrently. A key space with a single file uses only one CPU.
 const PARALLEL_KEY_SPACES: usize = 2;
 /// Minimum time to wait for the table's metadata lock holders. Other statements queue behind the load during
@@ -64,6 +68,7 @@ pub struct BulkLoad {
     /// The key space of the rows, followed by one per index.
     key_spaces: Vec<KeySpace>,
     batch: Vec<NumberedRow>,
+    batch_bytes: usize,
     encoding: VecDeque<JoinHandle<Result<Vec<Chunk>>>>,
     reservation: Reservation,
     rows: u64,
@@ -167,6 +172,7 @@ impl BulkLoad {
             table: Arc::clone(table),
             _gc_guard: gc_guard,
             batch: Vec::new(),
+            batch_bytes: 0,
             encoding: VecDeque::new(),
             reservation: ctx.memory.reserve(),
             rows: 0,
@@ -205,8 +211,9 @@ impl BulkLoad {
     /// Fails if encoding or spilling fails, the memory quota is exceeded, or the statement is cancelled.
     pub async fn push(&mut self, number: u64, row: Row, handle: Handle) -> Result<()> {
         self.rows += 1;
+        self.batch_bytes += row.iter().filter_map(Datum::as_bytes).map(<[u8]>::len).sum::<usize>();
         self.batch.push((number, row, handle));
-        if self.batch.len() >= BATCH_ROWS {
+        if self.batch.len() >= BATCH_ROWS || self.batch_bytes >= BATCH_BYTES {
             self.encode().await?;
         }
         Ok(())
@@ -216,6 +223,7 @@ impl BulkLoad {
     async fn encode(&mut self) -> Result<()> {
         self.ctx.check_cancelled()?;
         let (encoder, batch) = (Arc::clone(&self.encoder), std::mem::take(&mut self.batch));
+        self.batch_bytes = 0;
         let threads = std::thread::available_parallelism().map_or(1, usize::from);
         while self.encoding.len() >= threads {
             self.next_encoded().await?;
@@ -254,7 +262,7 @@ impl BulkLoad {
             self.next_encoded().await?;
         }
         let skipped = self.resolve_duplicates(on_duplicate).await?;
-        let count = skipped.len() as u64;
+        let count = skipped.count();
         let is_staged = self.encoder.target.id != self.table.id;
         if !is_staged {
             // The statement can be retried only while the table is still empty.
@@ -282,19 +290,20 @@ impl BulkLoad {
     }
 
     /// Finds duplicate rows and returns the numbers of the rows to skip.
-    async fn resolve_duplicates(&mut self, on_duplicate: OnDuplicate) -> Result<HashSet<u64>> {
+    async fn resolve_duplicates(&mut self, on_duplicate: OnDuplicate) -> Result<RowNumbers> {
         let spaces = self.key_spaces.iter().filter(|space| space.may_have_duplicates(&self.table));
         let spaces: Vec<_> = spaces.map(|space| (space.index.clone(), space.open())).collect();
         if spaces.is_empty() {
-            return Ok(HashSet::new());
+            return Ok(RowNumbers::default());
         }
-        let duplicate_rows = Priority::Foreground.run(move || duplicates::find(spaces)).await?;
-        if duplicate_rows.is_empty() {
-            return Ok(HashSet::new());
+        let find = move || duplicates::find(spaces, on_duplicate == OnDuplicate::Fail);
+        let Duplicates { reported, rows: skipped } = Priority::Foreground.run(find).await?;
+        if reported.is_empty() {
+            return Ok(skipped);
         }
-        let reported_max = if on_duplicate == OnDuplicate::Fail { 1 } else { duplicates::REPORTED_MAX };
+        self.reservation.grow(skipped.memory_bytes())?;
+        let unreported = skipped.count() - reported.len() as u64;
         let (encoder, rows) = (Arc::clone(&self.encoder), self.key_spaces[0].open());
-        let reported: Vec<_> = duplicate_rows.iter().take(reported_max).cloned().collect();
         let errors = move || duplicates::errors(&reported, rows, &encoder.target, &encoder.eval);
         let errors = Priority::Foreground.run(errors).await?;
         let warnings = &self.ctx.eval.warnings;
@@ -304,8 +313,8 @@ impl BulkLoad {
             }
             warnings.warn(&error);
         }
-        warnings.add_count(duplicate_rows.len().saturating_sub(reported_max) as u64);
-        Ok(duplicate_rows.into_iter().map(|duplicate| duplicate.number).collect())
+        warnings.add_count(unreported);
+        Ok(skipped)
     }
 }
 
@@ -358,12 +367,12 @@ impl KeySpace {
     }
 
     /// Ingests the pairs as committed at `ts`, except those of the `skipped` rows.
-    async fn ingest(self, skipped: Arc<HashSet<u64>>, ts: Timestamp, ctx: &StatementContext) -> Result<()> {
+    async fn ingest(self, skipped: Arc<RowNumbers>, ts: Timestamp, ctx: &StatementContext) -> Result<()> {
         let mut merge = MergeIterator::new(self.sorted, self.prefix_len)?;
         let next = move || {
             while let Some(pair) = merge.next()? {
                 let (pair, number) = split_row_number(pair)?;
-                if skipped.is_empty() || !skipped.contains(&number) {
+                if !skipped.contains(number) {
                     return Ok(Some(pair));
                 }
             }

@@ -6,19 +6,14 @@
 //! 2. Skip rows that a join has already produced.
 //! 3. Build and check the new row, and write it and its index entries with `TableWriter`.
 
-use std::collections::HashSet;
-
-use rutile_base::Reservation;
 use rutile_expr::types::Datum;
 
 use super::source::RowSource;
+use crate::key_set::KeySet;
 use crate::operator::ExecContext;
 use rutile_catalog::table::{Handle, Row, row};
 use rutile_error::Result;
 use rutile_planner::plan::{DmlTarget, PhysicalPlan};
-
-/// Estimated overhead per key in a hash set.
-const KEY_OVERHEAD_BYTES: usize = 48;
 
 /// A row of the reader, with the handles of the target rows to modify.
 pub struct Candidate {
@@ -31,10 +26,8 @@ pub struct Candidate {
 pub struct Candidates<'p> {
     pub source: RowSource<'p>,
     targets: &'p [DmlTarget],
-    /// The row keys already returned, per target. `None` if the reader cannot repeat rows.
-    seen: Option<Vec<HashSet<Vec<u8>>>>,
-    /// Memory reserved for `seen`, approximately.
-    seen_reservation: Reservation,
+    /// The row keys already returned, per target. Empty if the reader cannot repeat rows.
+    seen: Vec<KeySet>,
 }
 
 impl<'p> Candidates<'p> {
@@ -49,11 +42,11 @@ impl<'p> Candidates<'p> {
         reads_ahead: bool,
         ctx: &'p ExecContext,
     ) -> Result<Self> {
+        let sets = if reader.may_repeat_rows() { targets.len() } else { 0 };
         Ok(Candidates {
             source: RowSource::open(reader, reads_ahead, ctx)?,
             targets,
-            seen_reservation: ctx.statement.memory.reserve(),
-            seen: reader.may_repeat_rows().then(|| vec![HashSet::new(); targets.len()]),
+            seen: (0..sets).map(|_| KeySet::default()).collect(),
         })
     }
 
@@ -61,29 +54,27 @@ impl<'p> Candidates<'p> {
     ///
     /// # Errors
     ///
-    /// Fails if reading or locking fails.
+    /// Fails if reading, locking or spilling fails.
     pub async fn next(&mut self) -> Result<Option<Vec<Candidate>>> {
         let rows = self.source.next().await?;
         if rows.is_empty() {
             return Ok(None);
         }
         let mut candidates = Vec::with_capacity(rows.len());
-        let mut seen_bytes = 0;
         for row in rows {
             let mut handles = Vec::with_capacity(self.targets.len());
             for (index, target) in self.targets.iter().enumerate() {
-                let key = key(target, &row).filter(|key| match &mut self.seen {
-                    Some(seen) => {
-                        seen_bytes += KEY_OVERHEAD_BYTES + key.len();
-                        seen[index].insert(key.to_vec())
-                    }
-                    None => true,
-                });
+                let key = match (key(target, &row), self.seen.get_mut(index)) {
+                    (Some(key), Some(seen)) => seen.insert(key)?.then_some(key),
+                    (key, _) => key,
+                };
                 handles.push(key.map(|key| row::handle_of_row_key(&target.table, key)).transpose()?);
             }
             candidates.push(Candidate { row, handles });
         }
-        self.seen_reservation.grow(seen_bytes)?;
+        for seen in &mut self.seen {
+            Box::pin(seen.spill_if_needed()).await?;
+        }
         Ok(Some(candidates))
     }
 }

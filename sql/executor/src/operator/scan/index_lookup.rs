@@ -4,14 +4,13 @@
 //! batch gets. Very many rows are read with a coprocessor request, which returns only the needed columns of the
 //! rows that pass the filter.
 
-use std::collections::{HashSet, VecDeque};
+use std::collections::VecDeque;
 use std::sync::Arc;
 
 use arrow::array::AsArray;
 use arrow::record_batch::RecordBatch;
 use bytes::Bytes;
 use futures::{StreamExt, TryStreamExt};
-use rutile_base::Reservation;
 use rutile_client::{KeyRange, ReadView};
 use rutile_expr::store_plan::{StorePlan, StoreStep};
 use rutile_expr::{Expr, index_key};
@@ -23,6 +22,7 @@ use super::reader::row_limit;
 use super::row_batch::{BatchDecoder, FEW_ROWS, row_keys_spec};
 use super::row_fetch::{RowFetch, RowSlot};
 use super::{gather, key_ranges};
+use crate::key_set::KeySet;
 use crate::operator::{ExecContext, RowStream, filter, limit};
 use rutile_catalog::model::{IndexInfo, TableInfo};
 use rutile_catalog::table::index_kind::{handle_of_entry, spatial};
@@ -38,8 +38,6 @@ const FETCH_BATCH_KEYS_MIN: usize = 8192;
 const COPROCESSOR_ROWS_MIN: usize = 256;
 /// Number of rows above which the coprocessor reads them, if it can, rather than the store sending them whole.
 const WHOLE_ROWS_MAX: usize = 20_000;
-/// Estimated overhead per key in the set of seen rows.
-const SEEN_BYTES: usize = 48;
 
 pub(crate) fn open(reader: &IndexLookup, plan: &PhysicalPlan, ctx: &ExecContext) -> Result<RowStream> {
     let bounds = reader.limit.as_ref().map(|clause| limit::bounds(clause, &ctx.eval)).transpose()?;
@@ -98,7 +96,7 @@ pub(crate) fn open(reader: &IndexLookup, plan: &PhysicalPlan, ctx: &ExecContext)
         node: ctx.profile.as_ref().map_or(0, |profile| profile.key(plan)),
         ctx: ctx.clone(),
         remaining: row_limit(bounds),
-        seen: may_repeat.then(|| (HashSet::new(), ctx.statement.memory.reserve())),
+        seen: may_repeat.then(KeySet::default),
     });
     Ok(futures::stream::try_unfold(state, |mut state| async move {
         Ok(state.next().await?.map(|batch| (batch, state)))
@@ -151,8 +149,8 @@ struct IndexLookupState {
     node: usize,
     ctx: ExecContext,
     remaining: usize,
-    /// The row keys already returned and their memory, if a row can be found more than once.
-    seen: Option<(HashSet<Bytes>, Reservation)>,
+    /// The row keys already returned, if a row can be found more than once.
+    seen: Option<KeySet>,
 }
 
 impl IndexLookupState {
@@ -173,7 +171,10 @@ impl IndexLookupState {
             let view = self.ctx.view().await?;
             if self.fetch.is_empty() {
                 let Some(mut slots) = self.next_keys(&view).await? else { break };
-                self.remove_seen(&mut slots)?;
+                if let Some(seen) = &mut self.seen {
+                    slots = remove_seen(slots, seen)?;
+                    Box::pin(seen.spill_if_needed()).await?;
+                }
                 self.coprocessor_rows = self.read_via_coprocessor(&slots, &view);
                 if self.coprocessor_rows.is_none() {
                     self.fetch = RowFetch::from_slots(slots);
@@ -281,14 +282,15 @@ impl IndexLookupState {
         }
         Ok(None)
     }
+}
 
-    /// Removes the keys of rows that were already returned.
-    fn remove_seen(&mut self, slots: &mut Vec<RowSlot>) -> Result<()> {
-        if let Some((seen, memory)) = &mut self.seen {
-            // A key is copied because it may share the buffer of a whole response.
-            slots.retain(|(key, _)| seen.insert(Bytes::copy_from_slice(key)));
-            memory.grow(slots.iter().map(|(key, _)| key.len() + SEEN_BYTES).sum())?;
+/// Returns the slots whose keys are not in `seen`, and adds those keys to it.
+fn remove_seen(slots: Vec<RowSlot>, seen: &mut KeySet) -> Result<Vec<RowSlot>> {
+    let mut new = Vec::with_capacity(slots.len());
+    for slot in slots {
+        if seen.insert(&slot.0)? {
+            new.push(slot);
         }
-        Ok(())
     }
+    Ok(new)
 }

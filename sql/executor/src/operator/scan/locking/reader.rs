@@ -8,7 +8,6 @@ use arrow::record_batch::RecordBatch;
 use bytes::Bytes;
 use futures::TryStreamExt;
 use parking_lot::Mutex;
-use rutile_base::Reservation;
 use rutile_client::{
     AbsentKey, KeyRange, KvPair, LockOptions, LockScanOptions, LockScanner, LockWait, LockedValue, RangeSlot,
     Transaction,
@@ -19,6 +18,7 @@ use rutile_expr::store_plan::{StorePlan, StoreStep, can_push_down};
 use super::entry_filter::{EntryFilter, filter_with_indexes};
 use super::search::{self, Search, Target};
 use super::{key_options, lock_wait, phantom_filter, semi_consistent};
+use crate::key_set::KeySet;
 use crate::operator::scan::key_ranges::SpatialSearch;
 use crate::operator::scan::row_batch::{BatchDecoder, entries_spec, rows_spec};
 use crate::operator::scan::{gather, point_get};
@@ -35,8 +35,6 @@ const PAGE_ROWS_MAX: usize = 1024;
 /// A page grows by one key for this many that SKIP LOCKED has skipped. It grows slowly, because other
 /// transactions skip the surplus keys until their locks are released.
 const SKIPPED_ROWS_PER_READ_AHEAD: usize = 8;
-/// Estimated overhead per key in the set of seen rows.
-const SEEN_BYTES: usize = 48;
 
 /// Reads the rows of one scan node under locks. Each [`LockingReader::read`] must be followed by
 /// [`LockingReader::keep`].
@@ -57,7 +55,7 @@ pub(crate) struct LockingReader {
     /// The number of rows that may still be returned, or `usize::MAX`.
     remaining: usize,
     /// The keys of the rows examined so far, if a row can be found more than once.
-    seen: Option<(HashSet<Bytes>, Reservation)>,
+    seen: Option<KeySet>,
     counts: Counts,
     /// The last page, until [`LockingReader::keep`] is called.
     page: Page,
@@ -245,7 +243,7 @@ impl LockingReader {
             retention,
             searches,
             remaining: bounds.map_or(usize::MAX, limit::Bounds::fetch),
-            seen: repeats_rows.then(|| (HashSet::new(), ctx.statement.memory.reserve())),
+            seen: repeats_rows.then(KeySet::default),
             counts: Counts::default(),
             page: Page::default(),
             unlocked_row: None,
@@ -332,7 +330,7 @@ impl LockingReader {
     ///
     /// # Errors
     ///
-    /// Fails if locks cannot be released or the memory quota is exceeded.
+    /// Fails if locks cannot be released or spilling fails.
     pub(crate) async fn keep(&mut self) -> Result<()> {
         if self.page.entries.is_empty() {
             return Ok(());
@@ -346,11 +344,11 @@ impl LockingReader {
         self.counts.returned += rows;
         self.counts.skipped += skipped;
         self.counts.rejected += page.entries.len().saturating_sub(rows + skipped);
-        if let Some((seen, memory)) = &mut self.seen {
+        if let Some(seen) = &mut self.seen {
             for (key, _) in page.entries.iter().filter_map(|entry| entry.row.as_ref()) {
-                memory.grow(key.len() + SEEN_BYTES)?;
-                seen.insert(key.clone());
+                seen.insert(key)?;
             }
+            Box::pin(seen.spill_if_needed()).await?;
         }
         if self.retention == Retention::Matches {
             Box::pin(self.release_rejected(&page)).await?;
@@ -579,8 +577,8 @@ impl LockingReader {
                 }
                 None => pair.key.clone(),
             };
-            if let Some((seen, _)) = &self.seen
-                && (seen.contains(&key) || !in_page.insert(key.clone()))
+            if let Some(seen) = &self.seen
+                && (seen.contains(&key)? || !in_page.insert(key.clone()))
             {
                 entry.pair = None;
                 continue;
