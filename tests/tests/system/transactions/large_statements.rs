@@ -88,3 +88,52 @@ async fn statements_that_spill_change_the_same_rows() -> Result<()> {
     drop(conns);
     db.stop()
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn large_transaction_keeps_new_children_out_without_gap_locks() -> Result<()> {
+    const CHILDREN: [(&str, &str, &str); 4] = [
+        ("id_cascade", "id", "CASCADE"),
+        ("code_cascade", "code", "CASCADE"),
+        ("id_restrict", "id", "RESTRICT"),
+        ("code_restrict", "code", "RESTRICT"),
+    ];
+    let mut db = Playground::start_configured(CONFIG)?;
+    let mut conn = with_numbers(&db, "f", 100).await?;
+    conn.query_drop("CREATE TABLE ballast (pad LONGTEXT)").await?;
+    conn.query_drop("CREATE TABLE p (id INT PRIMARY KEY, code INT NOT NULL UNIQUE)").await?;
+    conn.query_drop("INSERT INTO p SELECT i, i FROM n").await?;
+    for (table, column, action) in CHILDREN {
+        let key = format!("FOREIGN KEY (parent) REFERENCES p ({column}) ON DELETE {action}");
+        conn.query_drop(format!("CREATE TABLE {table} (id INT PRIMARY KEY, parent INT, {key})")).await?;
+        let parent = if action == "CASCADE" { "i" } else { "100" };
+        conn.query_drop(format!("INSERT INTO {table} SELECT i, {parent} FROM n")).await?;
+    }
+    conn.query_drop("BEGIN").await?;
+    conn.query_drop("INSERT INTO ballast VALUES (REPEAT('x', 20000000))").await?;
+    conn.query_drop("DELETE FROM ballast").await?;
+    // The children of several parents are searched together, and those of a single one before it is written.
+    conn.query_drop("DELETE FROM p WHERE id < 90").await?;
+    conn.query_drop("DELETE FROM p WHERE id = 95").await?;
+    let mut other = db.connect("f").await?;
+    other.query_drop("SET innodb_lock_wait_timeout = 1").await?;
+    for ((table, ..), parent) in CHILDREN.into_iter().zip([50, 95, 95, 50]) {
+        let code = error_code(&mut other, &format!("INSERT INTO {table} VALUES (1000, {parent})")).await?;
+        ensure!(code == 1205, "{table}: error {code}");
+    }
+    other.query_drop("SET foreign_key_checks = 0; BEGIN").await?;
+    for (table, ..) in CHILDREN {
+        other.query_drop(format!("INSERT INTO {table} VALUES (1000, 50), (1001, 95)")).await?;
+    }
+    other.query_drop("ROLLBACK; SET foreign_key_checks = 1, innodb_lock_wait_timeout = DEFAULT").await?;
+    ensure!(error_code(&mut conn, "DELETE FROM p WHERE id = 100").await? == 1451);
+    conn.query_drop("COMMIT").await?;
+    for (table, _, action) in CHILDREN {
+        let code = error_code(&mut other, &format!("INSERT INTO {table} VALUES (1000, 50)")).await?;
+        ensure!(code == 1452, "{table}: error {code}");
+        let count = value(&mut other, &format!("SELECT COUNT(*) FROM {table}")).await?;
+        let expected = if action == "CASCADE" { "10" } else { "100" };
+        ensure!(count == expected, "{table} has {count} rows");
+    }
+    drop((conn, other));
+    db.stop()
+}
