@@ -12,6 +12,7 @@ use serde::{Deserialize, Serialize};
 pub struct ExecutionStage {
     text: Mutex<Cow<'static, str>>,
     examined: AtomicU64,
+    changed: AtomicU64,
     sorted: AtomicU64,
     table_io: Mutex<Vec<(IoTarget, TableIo)>>,
 }
@@ -66,6 +67,21 @@ impl ExecutionStage {
     /// Returns the number of examined rows and resets it.
     pub fn take_examined(&self) -> u64 {
         self.examined.swap(0, Ordering::Relaxed)
+    }
+
+    /// Adds to the number of inserted, updated and deleted rows.
+    pub fn add_changed(&self, rows: u64) {
+        self.changed.fetch_add(rows, Ordering::Relaxed);
+    }
+
+    /// Resets the number of changed rows.
+    pub fn clear_changed(&self) {
+        self.changed.store(0, Ordering::Relaxed);
+    }
+
+    /// Returns the numbers of changed and of examined rows, including those of attempts that were undone.
+    pub fn rows(&self) -> (u64, u64) {
+        (self.changed.load(Ordering::Relaxed), self.examined.load(Ordering::Relaxed))
     }
 
     /// Adds to the number of examined rows, and attributes them to `target`.

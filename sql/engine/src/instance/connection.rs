@@ -1,6 +1,7 @@
 //! The state of a connection that other connections can see and change: SHOW PROCESSLIST, KILL and
 //! `performance_schema`.
 
+use std::borrow::Cow;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::{Duration, Instant};
@@ -8,8 +9,8 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use parking_lot::Mutex;
 use rutile_base::{MemoryTracker, cpu};
-use rutile_client::Transaction;
 use rutile_client::txn::GrantedLock;
+use rutile_client::{Transaction, TxnPhase, TxnProgress};
 use rutile_executor::system_tables::cluster::ListSessions;
 use rutile_expr::ExecutionStage;
 use rutile_expr::context::UserVars;
@@ -33,6 +34,8 @@ pub(super) const UNAUTHENTICATED: &str = "unauthenticated user";
 const LOCKS_MAX: usize = 10_000;
 /// Maximum length of a statement in the process list.
 const INFO_BYTES_MAX: usize = 1 << 20;
+/// Number of changed rows from which the process list shows a statement's progress.
+const PROGRESS_ROWS_MIN: u64 = 10_000;
 
 /// A connection's entry in the registry, through which other sessions inspect or kill it.
 pub struct ConnectionHandle {
@@ -119,6 +122,7 @@ impl ConnectionHandle {
         activity.command = command;
         activity.since = Instant::now();
         activity.statement = statement;
+        self.stage.clear_changed();
         if activity.cancel.is_cancelled() {
             activity.cancel = self.ended.child_token();
             activity.is_out_of_memory = false;
@@ -324,6 +328,8 @@ impl ConnectionHandle {
     pub(crate) fn process(&self) -> ProcessInfo {
         let activity = self.activity.lock();
         let busy = activity.command != "Sleep";
+        let cell = activity.transaction.upgrade();
+        let txn = cell.as_ref().and_then(|cell| cell.get());
         ProcessInfo {
             id: self.id,
             user: activity.user.clone(),
@@ -333,14 +339,52 @@ impl ConnectionHandle {
             seconds: activity.since.elapsed().as_secs(),
             state: match self.stage.text() {
                 _ if !busy => "".into(),
-                stage if stage.is_empty() => "executing".into(),
+                stage if stage.is_empty() => {
+                    state_text(txn.map(Transaction::progress).unwrap_or_default(), self.stage.rows())
+                }
                 stage => stage,
             },
             info: activity.statement.as_ref().map(|text| {
                 let text = secrets::redact(text);
                 String::from_utf8_lossy(&text[..text.len().min(INFO_BYTES_MAX)]).into_owned()
             }),
-            transaction: activity.transaction.upgrade().and_then(|cell| Some(cell.get()?.try_start_ts()?.0)),
+            transaction: txn.and_then(|txn| Some(txn.try_start_ts()?.0)),
+        }
+    }
+}
+
+/// Returns the state of a statement that has entered no stage, given its numbers of changed and of examined rows.
+fn state_text(progress: TxnProgress, (changed, examined): (u64, u64)) -> Cow<'static, str> {
+    let TxnProgress { phase, keys_written, keys_done, .. } = progress;
+    match phase {
+        TxnPhase::Running if changed < PROGRESS_ROWS_MIN => "executing".into(),
+        TxnPhase::Running => format!("updating: {changed} rows changed, {examined} examined").into(),
+        TxnPhase::Prewriting => {
+            // Keys that are only locked are prewritten too.
+            let percent = (keys_done * 100 / keys_written.max(1)).min(99);
+            format!("preparing commit: {percent}% of {keys_written} keys").into()
+        }
+        TxnPhase::Committing => "committing".into(),
+        TxnPhase::RollingBack => "rolling back".into(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn state_shows_the_progress_of_large_statements() {
+        for (phase, keys_done, changed, expected) in [
+            (TxnPhase::Running, 0, 25, "executing"),
+            (TxnPhase::Running, 0, 10_000, "updating: 10000 rows changed, 20000 examined"),
+            (TxnPhase::Prewriting, 10, 10_000, "preparing commit: 20% of 50 keys"),
+            (TxnPhase::Prewriting, 60, 0, "preparing commit: 99% of 50 keys"),
+            (TxnPhase::Committing, 50, 10_000, "committing"),
+            (TxnPhase::RollingBack, 0, 10_000, "rolling back"),
+        ] {
+            let progress = TxnProgress { phase, keys_written: 50, keys_done, spilled_bytes: 0 };
+            assert_eq!(state_text(progress, (changed, 20_000)), expected);
         }
     }
 }

@@ -224,6 +224,7 @@ impl BulkLoad {
         self.ctx.check_cancelled()?;
         let (encoder, batch) = (Arc::clone(&self.encoder), std::mem::take(&mut self.batch));
         self.batch_bytes = 0;
+        self.ctx.eval.stage.add_changed(batch.len() as u64);
         let threads = std::thread::available_parallelism().map_or(1, usize::from);
         while self.encoding.len() >= threads {
             self.next_encoded().await?;

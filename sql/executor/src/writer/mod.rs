@@ -24,7 +24,7 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use rutile_client::{Client, LockWait, Savepoint, Transaction, TxnMode};
 use rutile_expr::types::Datum;
-use rutile_expr::{EvalContext, IoTarget};
+use rutile_expr::{EvalContext, IoTarget, TableIo};
 use rutile_proto::codec;
 
 use self::cascade::{ForeignKeyState, RowChange};
@@ -468,8 +468,14 @@ impl<'a> TableWriter<'a> {
             self.spill_entries(index).await?;
         }
         self.effects.record_row_change(self.table.id, 1);
-        self.eval.stage.count_io(IoTarget { table: self.table.id.0, index: None }, |io| io.inserts += 1);
+        self.count_change(|io| io.inserts += 1);
         Ok(())
+    }
+
+    /// Counts a changed row for the process list and the table's counters.
+    fn count_change(&self, count: impl FnOnce(&mut TableIo)) {
+        self.eval.stage.add_changed(1);
+        self.eval.stage.count_io(IoTarget { table: self.table.id.0, index: None }, count);
     }
 
     /// Writes a key of `row` in `index`, after checking that it is free if it must be unique.
@@ -523,7 +529,7 @@ impl<'a> TableWriter<'a> {
             self.spill_entries(index).await?;
         }
         self.effects.record_row_change(self.table.id, -1);
-        self.eval.stage.count_io(IoTarget { table: self.table.id.0, index: None }, |io| io.deletes += 1);
+        self.count_change(|io| io.deletes += 1);
         Ok(self.txn.delete(row::row_key(table.id, handle))?)
     }
 
@@ -625,7 +631,7 @@ impl<'a> TableWriter<'a> {
             }
         }
         self.effects.record_row_change(self.table.id, 0);
-        self.eval.stage.count_io(IoTarget { table: self.table.id.0, index: None }, |io| io.updates += 1);
+        self.count_change(|io| io.updates += 1);
         Ok(self.txn.put(row::row_key(table.id, handle), row::encode_row(self.table, new)?)?)
     }
 

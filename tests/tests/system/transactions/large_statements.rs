@@ -5,6 +5,7 @@ use mysql_async::prelude::Queryable;
 use mysql_async::{Conn, Error};
 use rutile_tests::limiter::{Permit, Weight};
 use rutile_tests::process::Playground;
+use rutile_tests::wait::until_async;
 
 /// With this limit, a transaction spills at 16 MiB.
 const CONFIG: &str = "memory-limit = '1GiB'\n";
@@ -135,5 +136,30 @@ async fn large_transaction_keeps_new_children_out_without_gap_locks() -> Result<
         ensure!(count == expected, "{table} has {count} rows");
     }
     drop((conn, other));
+    db.stop()
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn large_statement_shows_its_progress_and_can_be_killed() -> Result<()> {
+    let mut db = Playground::start_configured(CONFIG)?;
+    let mut conn = with_numbers(&db, "k", 12_000).await?;
+    conn.query_drop("ALTER TABLE n ADD COLUMN pad TEXT").await?;
+    conn.query_drop("SET innodb_lock_wait_timeout = 1000").await?;
+    let mut other = db.connect("k").await?;
+    other.query_drop("BEGIN; SELECT i FROM n WHERE i = 12000 FOR UPDATE").await?;
+    let id = conn.id();
+    let update =
+        tokio::spawn(async move { error_code(&mut conn, "UPDATE n SET pad = REPEAT('x', 2000)").await });
+    let state = format!("SELECT state FROM information_schema.processlist WHERE id = {id}");
+    until_async("the statement shows its progress", async || {
+        let state: Option<Option<String>> = other.query_first(&state).await?;
+        Ok(state.flatten().is_some_and(|state| state.starts_with("updating: ")))
+    })
+    .await?;
+    other.query_drop(format!("KILL QUERY {id}")).await?;
+    ensure!(update.await?? == 1317);
+    ensure!(value(&mut other, "SELECT COUNT(pad) FROM n FOR UPDATE").await? == "0");
+    until_async("the spill files are gone", async || Ok(spill_bytes(&mut other).await? == 0)).await?;
+    drop(other);
     db.stop()
 }
