@@ -40,7 +40,8 @@ pub fn encode(columns: &[(i64, &Datum)], out: &mut Vec<u8>) {
     }
     present.sort_unstable_by_key(|(id, _)| *id);
     nulls.sort_unstable();
-    let mut values = Vec::new();
+    let capacity: usize = present.iter().map(|(_, value)| value.as_bytes().map_or(8, <[u8]>::len)).sum();
+    let mut values = Vec::with_capacity(capacity);
     let mut ends = Vec::with_capacity(present.len());
     for (_, value) in &present {
         encode_value(value, &mut values);
@@ -48,6 +49,8 @@ pub fn encode(columns: &[(i64, &Datum)], out: &mut Vec<u8>) {
     }
     let max_id = present.iter().map(|(id, _)| *id).chain(nulls.iter().copied()).max().unwrap_or(0);
     let large = max_id > 0xFF || values.len() > 0xFFFF;
+    let (id_bytes, end_bytes) = if large { (4, 4) } else { (1, 2) };
+    out.reserve(HEADER_SIZE_BYTES + columns.len() * id_bytes + ends.len() * end_bytes + values.len());
     out.extend_from_slice(&[VERSION, if large { FLAG_LARGE } else { 0 }]);
     out.extend_from_slice(&(present.len() as u16).to_le_bytes());
     out.extend_from_slice(&(nulls.len() as u16).to_le_bytes());

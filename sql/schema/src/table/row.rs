@@ -165,7 +165,7 @@ pub fn encode_row(table: &TableInfo, row: &[Datum]) -> Result<Bytes> {
         }
         columns.push((column.id.0, &row[offset]));
     }
-    let mut value = Vec::with_capacity(64);
+    let mut value = Vec::new();
     rutile_expr::row::encode(&columns, &mut value);
     Ok(value.into())
 }

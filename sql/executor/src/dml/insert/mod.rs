@@ -96,6 +96,8 @@ pub(crate) struct Inserter<'a> {
     ctx: &'a StatementContext,
     pub eval: &'a EvalContext,
     pub writer: TableWriter<'a>,
+    /// For each column, whether the statement names it.
+    is_named: Vec<bool>,
     /// Defaults of columns that the statement does not name, computed once.
     defaults: Vec<Option<Datum>>,
     /// The values that expressions see for columns that are not assigned yet; empty if no expression reads a
@@ -148,6 +150,10 @@ impl<'a> Inserter<'a> {
         let writer =
             TableWriter::new(ctx, eval, &plan.table).await?.with_partitions(plan.partitions.as_deref());
         let defaults = vec![None; plan.table.columns.len()];
+        let mut is_named = vec![false; plan.table.columns.len()];
+        for offset in &plan.columns {
+            is_named[*offset] = true;
+        }
         let known_rows = match &plan.source {
             InsertSource::Values(rows) => rows.len(),
             _ => 0,
@@ -158,6 +164,7 @@ impl<'a> Inserter<'a> {
             ctx,
             eval,
             writer,
+            is_named,
             defaults,
             unassigned: unassigned(plan, eval),
             without_default: Vec::new(),
@@ -240,7 +247,7 @@ impl<'a> Inserter<'a> {
     /// in `deferred`.
     fn compute_defaults(&self, row: &mut Row, deferred: &[usize], single: bool) -> Result<()> {
         for (offset, expr) in &self.plan.defaults {
-            if self.plan.columns.contains(offset) && !deferred.contains(offset) {
+            if self.is_named[*offset] && !deferred.contains(offset) {
                 continue;
             }
             let slot = ColumnSlot {
@@ -275,19 +282,21 @@ impl<'a> Inserter<'a> {
     }
 
     /// Builds the row for one row of the source query.
-    pub(crate) async fn row_from_source(&mut self, source: Row, types: &[FieldType]) -> Result<NewRow> {
+    pub(crate) async fn row_from_source(&mut self, mut source: Row, types: &[FieldType]) -> Result<NewRow> {
         self.row_number += 1;
         let mut row = self.default_row()?;
-        for ((offset, value), ty) in self.plan.columns.iter().zip(&source).zip(types) {
+        let keeps_source = !self.plan.on_duplicate.is_empty();
+        for ((offset, value), ty) in self.plan.columns.iter().zip(&mut source).zip(types) {
             let slot = ColumnSlot {
                 table: &self.table().name,
                 column: &self.table().columns[*offset],
                 row: self.row_number,
             };
-            row[*offset] = self.convert_value(value.clone(), ty, slot, false)?;
+            let value = if keeps_source { value.clone() } else { std::mem::take(value) };
+            row[*offset] = self.convert_value(value, ty, slot, false)?;
         }
         self.compute_defaults(&mut row, &[], false)?;
-        let source = if self.plan.on_duplicate.is_empty() { Vec::new() } else { source };
+        let source = if keeps_source { source } else { Vec::new() };
         self.complete_row(row, false, source).await
     }
 
@@ -315,7 +324,7 @@ impl<'a> Inserter<'a> {
         self.without_default.clear();
         let mut row = Vec::with_capacity(self.table().columns.len());
         for offset in 0..self.table().columns.len() {
-            let named = self.plan.columns.contains(&offset);
+            let named = self.is_named[offset];
             let is_auto_increment = self.table().columns[offset].auto_increment;
             row.push(if is_auto_increment || self.has_default_expr(offset) {
                 Datum::Null
@@ -381,7 +390,7 @@ impl<'a> Inserter<'a> {
         }
         let value = if column.state.is_public() {
             match (&column.default, &self.plan.view) {
-                (ColumnDefault::None, Some(view)) if !self.plan.columns.contains(&offset) => {
+                (ColumnDefault::None, Some(view)) if !self.is_named[offset] => {
                     self.no_default(view, column)?
                 }
                 _ => constraint::default_value(self.eval, column)?,

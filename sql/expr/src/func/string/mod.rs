@@ -249,7 +249,7 @@ const CASE_STEP_BYTES: usize = 4096;
 
 /// Maps case one character at a time. As in MySQL, a character with a multi-character mapping such as 'ß' is
 /// unchanged.
-fn change_case(value: &Datum, change: fn(char) -> Option<char>) -> Datum {
+fn change_case(value: &Datum, change: fn(char) -> Option<char>, change_ascii: fn(&mut str)) -> Datum {
     match value {
         Datum::String(s) => {
             let mut changed = String::with_capacity(s.len());
@@ -257,7 +257,13 @@ fn change_case(value: &Datum, change: fn(char) -> Option<char>) -> Datum {
             while !rest.is_empty() {
                 let (part, tail) = rest.split_at(rest.floor_char_boundary(CASE_STEP_BYTES));
                 checkpoint(part.len());
-                changed.extend(part.chars().map(|c| change(c).unwrap_or(c)));
+                if part.is_ascii() {
+                    let start = changed.len();
+                    changed.push_str(part);
+                    change_ascii(&mut changed[start..]);
+                } else {
+                    changed.extend(part.chars().map(|c| change(c).unwrap_or(c)));
+                }
                 rest = tail;
             }
             Datum::String(changed)
@@ -272,11 +278,11 @@ fn single_char<I: Iterator<Item = char>>(mut chars: I) -> Option<char> {
 }
 
 fn upper(_: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {
-    Ok(change_case(&args[0], |c| single_char(c.to_uppercase())))
+    Ok(change_case(&args[0], |c| single_char(c.to_uppercase()), str::make_ascii_uppercase))
 }
 
 fn lower(_: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {
-    Ok(change_case(&args[0], |c| single_char(c.to_lowercase())))
+    Ok(change_case(&args[0], |c| single_char(c.to_lowercase()), str::make_ascii_lowercase))
 }
 
 fn left(scope: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {

@@ -701,7 +701,9 @@ impl LockingReader {
         self.searches.clear();
         let steps = (!self.filter.is_empty()).then(|| StoreStep::Filter(self.filter.clone()));
         let plan = StorePlan { scan, desc: false, steps: steps.into_iter().collect() };
-        let request = gather::build_request(&plan, true, &ctx);
+        let mut request = gather::build_request(&plan, true, &ctx);
+        // A statement that writes would fill the cache with pages that are usually about to change.
+        request.use_cache &= !ctx.properties.writes;
         Ok(Some(gather::send_request(&view, ranges, request, self.decoder.schema(), self.node, &ctx)))
     }
 }
