@@ -7,7 +7,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use ahash::AHashMap;
-use arrow::record_batch::RecordBatch;
 use bytes::Bytes;
 use futures::FutureExt;
 use mysql_common::constants::CapabilityFlags;
@@ -29,6 +28,7 @@ use rutile_engine::instance::drain::Phase;
 use rutile_engine::session::Session;
 use rutile_error::Error;
 use rutile_error::panic::panic_error;
+use rutile_executor::context::RowCursor;
 use rutile_planner::plan::SchemaRef;
 
 /// The protocol state of a prepared statement between commands.
@@ -57,11 +57,7 @@ impl ClientStatement {
 /// An open cursor. Its rows are materialized until they are fetched.
 pub(super) struct Cursor {
     pub schema: SchemaRef,
-    pub batches: Vec<RecordBatch>,
-    /// The batch being sent and its next row.
-    pub position: (usize, usize),
-    /// Memory reserved for the rows.
-    pub _reservation: Reservation,
+    pub rows: RowCursor,
 }
 
 /// An authenticated connection.

@@ -20,7 +20,7 @@ use rutile_engine::session::{OkInfo, QueryResult, ResultSet, StatementRequest};
 use rutile_engine::session::{ProcedureResult, ResultSink};
 use rutile_engine::variables::SessionSettings;
 use rutile_error::{Error, Result};
-use rutile_executor::context::{LocalFileRequest, LocalFiles, ResultRows, StatementContext};
+use rutile_executor::context::{LocalFileRequest, LocalFiles, ResultRows, RowBuffer, StatementContext};
 use rutile_parser::ast::Statement;
 use rutile_planner::plan::{Schema, SchemaRef};
 
@@ -210,18 +210,17 @@ impl Conn {
                 return Ok(());
             }
         };
-        let collected = tokio::select! {
+        let buffered = tokio::select! {
             biased;
-            collected = rows.collect(&context.memory) => collected,
+            buffered = rows.buffer(&context.memory) => buffered,
             () = context.cancel.cancelled() => Err(Error::QueryInterrupted),
             () = self.io.closed() => Err(Error::QueryInterrupted),
         };
-        let (batches, reservation, outcome) = match collected {
-            Ok((batches, charge)) => (batches, charge, Ok(())),
-            Err(error) => (Vec::new(), context.memory.reserve(), Err(error)),
+        let (buffer, outcome) = match buffered {
+            Ok(buffer) => (buffer, Ok(())),
+            Err(error) => (RowBuffer::new(&context.memory), Err(error)),
         };
-        let count = batches.iter().map(RecordBatch::num_rows).sum::<usize>() as u64;
-        let mut ok = match self.session.finish_rows(context, count, outcome).await {
+        let mut ok = match self.session.finish_rows(context, buffer.rows(), outcome).await {
             Ok(ok) => ok,
             Err(error) => {
                 self.error(&error);
@@ -234,7 +233,7 @@ impl Conn {
         ok.status.insert(StatusFlags::SERVER_STATUS_CURSOR_EXISTS);
         write_end(&mut self.io, self.capabilities, &ok);
         if let Some(state) = self.statements.get_mut(&id) {
-            state.cursor = Some(Cursor { schema, batches, position: (0, 0), _reservation: reservation });
+            state.cursor = Some(Cursor { schema, rows: buffer.into_cursor() });
         }
         Ok(())
     }
@@ -261,23 +260,23 @@ impl Conn {
         let schema = Arc::clone(&cursor.schema);
         let mut sender = RowSender { schema, format: RowFormat::Binary, charset, sent: 0, capabilities };
         let mut remaining = count as usize;
-        while remaining > 0 && cursor.position.0 < cursor.batches.len() {
-            let (batch, row) = cursor.position;
-            let batch = &cursor.batches[batch];
-            let end = batch.num_rows().min(row + remaining);
-            if let Err(error) = sender.send(&mut self.io, batch, row..end, &zone).await? {
+        while remaining > 0 {
+            let sent = match cursor.rows.next_rows(remaining) {
+                Ok(Some((batch, rows))) => {
+                    remaining -= rows.len();
+                    sender.send(&mut self.io, batch, rows, &zone).await?
+                }
+                Ok(None) => break,
+                Err(error) => Err(error),
+            };
+            if let Err(error) = sent {
                 self.error(&error);
                 return Ok(());
-            }
-            remaining -= end - row;
-            cursor.position.1 = end;
-            if end == batch.num_rows() {
-                cursor.position = (cursor.position.0 + 1, 0);
             }
         }
         let mut ok = self.session.command_ok();
         // SERVER_STATUS_LAST_ROW_SENT is set only when a fetch runs past the last row.
-        let exhausted = remaining > 0 && cursor.position.0 >= cursor.batches.len();
+        let exhausted = remaining > 0;
         ok.status.insert(match exhausted {
             true => StatusFlags::SERVER_STATUS_LAST_ROW_SENT,
             false => StatusFlags::SERVER_STATUS_CURSOR_EXISTS,

@@ -63,7 +63,7 @@ use rutile_catalog::schema_use::SchemaPin;
 use rutile_catalog::service::commit_gate::SchemaGate;
 use rutile_error::{Error, Result};
 use rutile_executor::context::{
-    IsolationLevel, LocalFiles, Output, ResultRows, StatementContext, StatementTxn,
+    IsolationLevel, LocalFiles, Output, ResultRows, RowBuffer, StatementContext, StatementTxn,
 };
 use rutile_parser::ast::{Expr, LoadConflict, SetExpr, SetVar, Statement};
 use rutile_planner::binder::{bind_all_rules, is_aggregate};
@@ -229,16 +229,35 @@ impl Runner<'_> {
     /// Fails if the statement fails or its rows exceed the memory quota.
     pub async fn collect(&mut self, result: ResultSet) -> Result<(Vec<RecordBatch>, Reservation)> {
         let ResultSet { rows, context, .. } = result;
-        let collected = tokio::select! {
+        self.end_after(&context, rows.collect(&context.memory)).await
+    }
+
+    /// Like [`Runner::collect`], but the rows may spill to disk.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the statement fails or there is no room for spill files.
+    pub async fn buffer(&mut self, result: ResultSet) -> Result<RowBuffer> {
+        let ResultSet { rows, context, .. } = result;
+        self.end_after(&context, rows.buffer(&context.memory)).await
+    }
+
+    /// Ends a statement once `read` has read its rows, or when it is cancelled.
+    async fn end_after<T>(
+        &mut self,
+        ctx: &StatementContext,
+        read: impl Future<Output = Result<T>>,
+    ) -> Result<T> {
+        let rows = tokio::select! {
             biased;
-            collected = rows.collect(&context.memory) => collected,
-            () = context.cancel.cancelled() => Err(Error::QueryInterrupted),
+            rows = read => rows,
+            () = ctx.cancel.cancelled() => Err(Error::QueryInterrupted),
         };
-        match &collected {
-            Ok(_) => self.finish(&context).await?,
-            Err(error) => self.abort(&context, error).await,
+        match &rows {
+            Ok(_) => self.finish(ctx).await?,
+            Err(error) => self.abort(ctx, error).await,
         }
-        collected
+        rows
     }
 
     /// Reads a small result set and ends its statement.

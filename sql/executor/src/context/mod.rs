@@ -7,6 +7,7 @@
 mod effects;
 mod local_file;
 mod programs;
+mod row_buffer;
 mod sessions;
 mod txn;
 
@@ -28,6 +29,7 @@ use tokio_util::sync::CancellationToken;
 pub use self::effects::{Effects, RowCounts};
 pub use self::local_file::{LocalFileReader, LocalFileRequest, LocalFiles};
 pub use self::programs::Programs;
+pub use self::row_buffer::{BufferedBatches, RowBuffer, RowCursor};
 pub use self::sessions::{RowLockInfo, SessionInfo, TransactionInfo, TransactionProperties};
 pub use self::txn::{IsolationLevel, SharedReads, StatementTxn};
 use rutile_catalog::Catalog;
@@ -308,6 +310,24 @@ impl ResultRows {
             batches.push(batch);
         }
         Ok((batches, reservation))
+    }
+
+    /// Materializes all rows, in a spill file if they are many.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the stream fails or there is no room for spill files.
+    pub async fn buffer(self, memory: &Arc<MemoryTracker>) -> Result<RowBuffer> {
+        let mut buffer = RowBuffer::new(memory);
+        match self {
+            ResultRows::Batches(batches) => batches.into_iter().try_for_each(|batch| buffer.push(batch))?,
+            ResultRows::Stream(mut stream) => {
+                while let Some(batch) = stream.next().await {
+                    buffer.push(batch?)?;
+                }
+            }
+        }
+        Ok(buffer)
     }
 }
 

@@ -163,3 +163,39 @@ async fn large_statement_shows_its_progress_and_can_be_killed() -> Result<()> {
     drop(other);
     db.stop()
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn ctes_and_cursors_may_exceed_the_memory_quota() -> Result<()> {
+    // 27 MB.
+    const CTE: &str = "WITH RECURSIVE c (i, pad) AS \
+        (SELECT 1, REPEAT('x', 30000) UNION ALL SELECT i + 1, pad FROM c WHERE i < 900)";
+    const TOTAL: &str = "27405450";
+    let mut db = Playground::start()?;
+    let mut conn = db.connect("").await?;
+    conn.query_drop("CREATE DATABASE r; USE r; CREATE TABLE t (number INT PRIMARY KEY, size INT)").await?;
+    conn.query_drop(format!(
+        "CREATE PROCEDURE add_up(OUT total BIGINT) BEGIN
+            DECLARE fetched, expected INT DEFAULT 1;
+            DECLARE filler LONGTEXT;
+            DECLARE all_rows CURSOR FOR {CTE} SELECT i, pad FROM c;
+            DECLARE EXIT HANDLER FOR NOT FOUND BEGIN END;
+            SET total = 0;
+            OPEN all_rows;
+            LOOP
+                FETCH all_rows INTO fetched, filler;
+                SET total = total + IF(fetched = expected, fetched + LENGTH(filler), 0), expected = expected + 1;
+            END LOOP;
+        END"
+    ))
+    .await?;
+    conn.query_drop("SET rutile_mem_quota_query = 16000000").await?;
+    let twice = format!("{CTE} SELECT (SELECT SUM(LENGTH(pad)) FROM c) + (SELECT SUM(i) FROM c)");
+    ensure!(value(&mut conn, &twice).await? == TOTAL);
+    conn.query_drop(format!("INSERT INTO t {CTE} SELECT i, LENGTH(pad) FROM c")).await?;
+    ensure!(value(&mut conn, "SELECT SUM(number + size) FROM t").await? == TOTAL);
+    conn.query_drop("CALL add_up(@total)").await?;
+    ensure!(value(&mut conn, "SELECT @total").await? == TOTAL);
+    until_async("the spill files are gone", async || Ok(spill_bytes(&mut conn).await? == 0)).await?;
+    drop(conn);
+    db.stop()
+}

@@ -7,7 +7,7 @@ use arrow::record_batch::RecordBatch;
 use futures::future::BoxFuture;
 use rutile_base::Reservation;
 use rutile_error::{Error, Result};
-use rutile_executor::context::{ResultRows, StatementContext};
+use rutile_executor::context::{ResultRows, RowCursor, StatementContext};
 use rutile_expr::array::datum_at;
 use rutile_expr::context::WarningLevel;
 use rutile_expr::convert::assignment::{AssignTarget, assign};
@@ -42,17 +42,7 @@ pub(super) struct ScalarContexts {
 /// An open cursor with its materialized rows.
 struct Cursor {
     schema: SchemaRef,
-    /// The rows, in batches that are not empty.
-    batches: Vec<RecordBatch>,
-    next: CursorPosition,
-    _reservation: Reservation,
-}
-
-/// A row of a cursor.
-#[derive(Clone, Copy, Default)]
-struct CursorPosition {
-    batch: usize,
-    row: usize,
+    rows: RowCursor,
 }
 
 /// A handler whose body is running.
@@ -543,12 +533,9 @@ async fn open_program_cursor(
         return Err(Error::internal("a cursor's query returned no result set"));
     };
     let (schema, context) = (Arc::clone(&result.schema), Arc::clone(&result.context));
-    let (mut batches, reservation) = caller.runner().collect(result).await?;
-    let rows = batches.iter().map(RecordBatch::num_rows).sum::<usize>() as u64;
-    caller.frame.found_rows = context.effects.found_rows().unwrap_or(rows);
-    batches.retain(|batch| batch.num_rows() > 0);
-    let next = CursorPosition::default();
-    activation.cursors[cursor] = Some(Cursor { schema, batches, next, _reservation: reservation });
+    let buffer = caller.runner().buffer(result).await?;
+    caller.frame.found_rows = context.effects.found_rows().unwrap_or(buffer.rows());
+    activation.cursors[cursor] = Some(Cursor { schema, rows: buffer.into_cursor() });
     Ok(())
 }
 
@@ -558,13 +545,9 @@ impl Cursor {
         if slots.len() != self.schema.len() {
             return Err(Error::WrongFetchVariableCount);
         }
-        let (batch, row) = (self.batches.get(self.next.batch).ok_or(Error::SpFetchNoData)?, self.next.row);
-        self.next.row += 1;
-        if self.next.row == batch.num_rows() {
-            self.next = CursorPosition { batch: self.next.batch + 1, row: 0 };
-        }
+        let (batch, rows) = self.rows.next_rows(1)?.ok_or(Error::SpFetchNoData)?;
         for ((slot, column), array) in slots.iter().zip(&self.schema.columns).zip(batch.columns()) {
-            activation.store(eval, *slot, datum_at(array, &column.ty, row), &column.ty)?;
+            activation.store(eval, *slot, datum_at(array, &column.ty, rows.start), &column.ty)?;
         }
         Ok(())
     }

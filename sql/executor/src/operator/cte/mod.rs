@@ -5,12 +5,11 @@ pub(crate) mod recursive;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use arrow::record_batch::RecordBatch;
 use futures::{StreamExt, TryStreamExt};
-use rutile_base::Reservation;
 use tokio::sync::OnceCell;
 
 use super::{ExecContext, RowStream, filter};
+use crate::context::{ResultRows, RowBuffer};
 use crate::operator;
 use rutile_error::{Error, Result};
 use rutile_planner::plan::logical::CteRows;
@@ -22,13 +21,7 @@ pub struct MaterializedCte {
     plan: Arc<PhysicalPlan>,
     is_speculative: bool,
     has_failed: AtomicBool,
-    rows: OnceCell<MaterializedRows>,
-}
-
-struct MaterializedRows {
-    batches: Vec<RecordBatch>,
-    /// The batches' share of the statement's memory quota, released when they are dropped.
-    _memory: Reservation,
+    rows: OnceCell<Arc<RowBuffer>>,
 }
 
 impl MaterializedCte {
@@ -42,40 +35,38 @@ impl MaterializedCte {
         }
     }
 
-    async fn rows(&self, ctx: &ExecContext) -> Result<&[RecordBatch]> {
+    async fn rows(&self, ctx: &ExecContext) -> Result<Arc<RowBuffer>> {
+        let memory = &ctx.statement.memory;
         if self.is_speculative && self.has_failed.load(Ordering::Relaxed) {
-            return Ok(&[]);
+            return Ok(Arc::new(RowBuffer::new(memory)));
         }
         let computed = self.rows.get_or_try_init(|| async {
-            let mut memory = ctx.statement.memory.reserve();
-            let mut batches = Vec::new();
-            let mut rows = operator::open(&self.plan, ctx)?;
-            while let Some(batch) = rows.next().await {
-                let batch = batch?;
-                memory.grow(batch.get_array_memory_size())?;
-                batches.push(batch);
-            }
-            Ok::<_, rutile_error::Error>(MaterializedRows { batches, _memory: memory })
+            let rows = ResultRows::Stream(operator::open(&self.plan, ctx)?);
+            Ok::<_, Error>(Arc::new(rows.buffer(memory).await?))
         });
-        Ok(&computed.await.inspect_err(|_| self.has_failed.store(true, Ordering::Relaxed))?.batches)
+        let buffer = computed.await.inspect_err(|_| self.has_failed.store(true, Ordering::Relaxed))?;
+        Ok(Arc::clone(buffer))
     }
 }
 
 pub(crate) fn open(read: &PhysicalCteRead, schema: &SchemaRef, ctx: &ExecContext) -> RowStream {
-    let (read, schema, ctx) = (read.clone(), schema.arrow(), ctx.clone());
-    let batches = async move {
-        let mut projected = Vec::new();
-        let cte_batches = match read.source {
-            CteRows::All(cte) => ctx.ctes[cte].rows(&ctx).await?,
-            CteRows::New(number) => {
-                let new = ctx.new_rows.iter().find(|(other, _)| *other == number);
-                &new.ok_or_else(|| Error::internal("recursive CTE rows are read outside the recursion"))?.1
-            }
-        };
-        for batch in cte_batches {
-            projected.push(filter::select(batch, &read.positions, &schema));
+    let (source, positions, schema, ctx) = (read.source, read.positions.clone(), schema.arrow(), ctx.clone());
+    let batches = futures::stream::once(async move { read_rows(source, &ctx).await }).try_flatten();
+    batches.map(move |batch| filter::select(&batch?, &positions, &schema)).boxed()
+}
+
+async fn read_rows(source: CteRows, ctx: &ExecContext) -> Result<RowStream> {
+    match source {
+        CteRows::All(cte) => {
+            let buffer = ctx.ctes[cte].rows(ctx).await?;
+            Ok(futures::stream::iter(buffer.batches()).boxed())
         }
-        Ok::<_, rutile_error::Error>(futures::stream::iter(projected))
-    };
-    futures::stream::once(batches).try_flatten().boxed()
+        CteRows::New(number) => {
+            let new = ctx.new_rows.iter().find(|(other, _)| *other == number);
+            let (_, batches) =
+                new.ok_or_else(|| Error::internal("recursive CTE rows are read outside the recursion"))?;
+            let batches = batches.to_vec();
+            Ok(futures::stream::iter(batches).map(Ok).boxed())
+        }
+    }
 }

@@ -3,7 +3,7 @@
 //!
 //! As in MySQL, a step runs until it has caught up with its own rows before the next step starts. That
 //! determines the row order, and so which rows a LIMIT returns. All rows are buffered until the recursion
-//! ends, so an endless recursion fails before returning any result.
+//! ends, so an endless recursion fails before returning any result. Those that every step has processed may spill to disk.
 
 use std::sync::Arc;
 
@@ -20,6 +20,7 @@ use rutile_expr::types::field_type::Family;
 use rutile_expr::types::{Datum, FieldType};
 use rutile_expr::{EvalContext, OnBadValue};
 
+use crate::context::RowBuffer;
 use crate::operator;
 use crate::operator::aggregate::distinct::SeenRows;
 use crate::operator::{ExecContext, RowStream, filter, limit};
@@ -31,6 +32,10 @@ use rutile_planner::plan::{PhysicalPlan, SchemaRef};
 /// Number of small batches above which they are compacted, once all steps have processed them. Many
 /// recursions produce one row per iteration.
 const SMALL_BATCHES_MAX: usize = 1024;
+/// Size of the recent batches above which the processed ones are compacted, however few they are.
+const RECENT_BYTES_MAX: usize = 16 << 20;
+/// Batches with this many rows on average are not worth merging.
+const LARGE_BATCH_ROWS_MIN: usize = 1024;
 
 pub(crate) fn open(recursion: &Arc<PhysicalRecursion>, schema: &SchemaRef, ctx: &ExecContext) -> RowStream {
     let (recursion, schema, ctx) = (Arc::clone(recursion), Arc::clone(schema), ctx.clone());
@@ -39,11 +44,11 @@ pub(crate) fn open(recursion: &Arc<PhysicalRecursion>, schema: &SchemaRef, ctx: 
         result.run(&recursion, &ctx).await?;
         let RecursionRows { processed, recent, reservation, .. } = result;
         // Keep the reservation alive until the last batch is dropped.
-        let rows = processed.into_iter().chain(recent).map(move |batch| {
+        let recent = recent.into_iter().map(move |batch| {
             let _ = &reservation;
             Ok(batch)
         });
-        Ok::<_, Error>(futures::stream::iter(rows))
+        Ok::<_, Error>(futures::stream::iter(Arc::new(processed).batches().chain(recent)))
     };
     futures::stream::once(rows).try_flatten().boxed()
 }
@@ -52,7 +57,7 @@ pub(crate) fn open(recursion: &Arc<PhysicalRecursion>, schema: &SchemaRef, ctx: 
 struct RecursionRows {
     schema: SchemaRef,
     /// The batches that every step has processed.
-    processed: Vec<RecordBatch>,
+    processed: RowBuffer,
     recent: Vec<RecordBatch>,
     rows: usize,
     rows_max: usize,
@@ -60,6 +65,7 @@ struct RecursionRows {
     seen: Option<SeenRows>,
     /// The context in which values are converted to the CTE's column types.
     eval: Arc<EvalContext>,
+    /// The charge for `recent`.
     reservation: Reservation,
 }
 
@@ -69,7 +75,7 @@ impl RecursionRows {
         Ok(RecursionRows {
             seen: recursion.distinct.then(|| SeenRows::new(types, ctx)),
             schema,
-            processed: Vec::new(),
+            processed: RowBuffer::new(&ctx.statement.memory),
             recent: Vec::new(),
             rows: 0,
             rows_max: limit::bounds(&recursion.limit, &ctx.eval)?.fetch(),
@@ -81,26 +87,26 @@ impl RecursionRows {
     async fn run(&mut self, recursion: &PhysicalRecursion, ctx: &ExecContext) -> Result<()> {
         let steps_max = ctx.statement.settings.recursion_depth_max;
         self.append_rows(&recursion.seed, ctx).await?;
-        // For each step, the number of recent batches it has processed and its iteration count.
-        let mut progress = vec![(0, 0); recursion.steps.len()];
-        while self.rows < self.rows_max && progress.iter().any(|(consumed, _)| *consumed < self.recent.len())
-        {
-            for (step, (consumed, iterations)) in recursion.steps.iter().zip(&mut progress) {
-                while *consumed < self.recent.len() && self.rows < self.rows_max {
-                    *iterations += 1;
-                    if *iterations > steps_max {
-                        return Err(Error::RecursionTooDeep { steps: *iterations });
+        let recent_bytes_max = RECENT_BYTES_MAX.min(ctx.statement.memory.quota_bytes() / 8);
+        // For each step, the number of recent batches that it has processed, and its iteration count.
+        let mut consumed = vec![0_usize; recursion.steps.len()];
+        let mut iterations = vec![0_u64; recursion.steps.len()];
+        while self.rows < self.rows_max && consumed.iter().any(|count| *count < self.recent.len()) {
+            for (position, step) in recursion.steps.iter().enumerate() {
+                while consumed[position] < self.recent.len() && self.rows < self.rows_max {
+                    iterations[position] += 1;
+                    if iterations[position] > steps_max {
+                        return Err(Error::RecursionTooDeep { steps: iterations[position] });
                     }
-                    let new = self.recent[*consumed..].iter().cloned().collect();
-                    *consumed = self.recent.len();
+                    let new = self.recent[consumed[position]..].iter().cloned().collect();
+                    consumed[position] = self.recent.len();
                     self.append_rows(step, &ctx.with_new_rows(recursion.number, new)).await?;
+                    let done = consumed.iter().copied().min().unwrap_or(0);
+                    if done > SMALL_BATCHES_MAX || (done > 0 && self.reservation.bytes() > recent_bytes_max) {
+                        self.compact(done)?;
+                        consumed.iter_mut().for_each(|count| *count -= done);
+                    }
                 }
-            }
-            if self.recent.len() > SMALL_BATCHES_MAX
-                && progress.iter().all(|(consumed, _)| *consumed == self.recent.len())
-            {
-                self.compact()?;
-                progress.iter_mut().for_each(|(consumed, _)| *consumed = 0);
             }
         }
         Ok(())
@@ -133,18 +139,17 @@ impl RecursionRows {
         filter::batch(&self.schema.arrow(), columns.collect::<Result<_>>()?, batch.num_rows())
     }
 
-    /// Merges the recent batches into one, unless it would be too large.
-    fn compact(&mut self) -> Result<()> {
-        if self.recent.iter().map(|batch| string_bytes(batch.columns())).sum::<usize>() > BATCH_BYTES_MAX {
-            self.processed.append(&mut self.recent);
-            return Ok(());
+    /// Moves the first `count` recent batches to the processed ones. They are merged into one if they are small.
+    fn compact(&mut self, count: usize) -> Result<()> {
+        let batches: Vec<RecordBatch> = self.recent.drain(..count).collect();
+        let bytes: usize = batches.iter().map(RecordBatch::get_array_memory_size).sum();
+        self.reservation.resize(self.reservation.bytes() - bytes)?;
+        let rows: usize = batches.iter().map(RecordBatch::num_rows).sum();
+        let strings: usize = batches.iter().map(|batch| string_bytes(batch.columns())).sum();
+        if rows >= count * LARGE_BATCH_ROWS_MIN || strings > BATCH_BYTES_MAX {
+            return batches.into_iter().try_for_each(|batch| self.processed.push(batch));
         }
-        let batch = concat_batches(&self.schema.arrow(), &self.recent)?;
-        let before: usize = self.recent.iter().map(RecordBatch::get_array_memory_size).sum();
-        let reserved_bytes = self.reservation.bytes() - before + batch.get_array_memory_size();
-        self.recent.clear();
-        self.processed.push(batch);
-        Ok(self.reservation.resize(reserved_bytes)?)
+        self.processed.push(concat_batches(&self.schema.arrow(), &batches)?)
     }
 }
 

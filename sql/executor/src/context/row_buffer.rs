@@ -1,0 +1,209 @@
+//! Buffered rows of any size, like MySQL's internal temporary tables. Materialized CTEs and cursors keep their rows here.
+//!
+//! The first batches stay in memory. Each later one is appended to a spill file as its length and an Arrow IPC stream.
+
+use std::ops::Range;
+use std::sync::Arc;
+
+use arrow::array::UInt32Array;
+use arrow::compute::take;
+use arrow::ipc::reader::StreamReader;
+use arrow::ipc::writer::StreamWriter;
+use arrow::record_batch::RecordBatch;
+use rutile_base::memory::{Pressure, pressure};
+use rutile_base::spill::SpillFile;
+use rutile_base::{MemoryTracker, Reservation};
+use rutile_expr::array::from_arrays;
+
+use rutile_error::{Error, Result};
+
+/// Size of the length that precedes a batch in the file.
+const LENGTH_BYTES: usize = size_of::<u64>();
+
+/// A sequence of batches that is written once, and may then be read any number of times.
+pub struct RowBuffer {
+    memory: Arc<MemoryTracker>,
+    resident: Vec<RecordBatch>,
+    /// The charge for `resident`.
+    reservation: Reservation,
+    file: Option<Arc<SpillFile>>,
+    rows: u64,
+}
+
+impl RowBuffer {
+    /// Creates an empty buffer, which uses at most a quarter of the quota of `memory`.
+    pub fn new(memory: &Arc<MemoryTracker>) -> RowBuffer {
+        let (reservation, memory) = (memory.reserve(), Arc::clone(memory));
+        RowBuffer { memory, resident: Vec::new(), reservation, file: None, rows: 0 }
+    }
+
+    /// Appends a batch, unless it is empty.
+    ///
+    /// # Errors
+    ///
+    /// Returns `RecordFileFull` (1114) if there is no room for spill files.
+    pub fn push(&mut self, batch: RecordBatch) -> Result<()> {
+        let rows = batch.num_rows() as u64;
+        if rows == 0 {
+            return Ok(());
+        }
+        if self.file.is_none() && self.try_charge(batch.get_array_memory_size()) {
+            self.resident.push(batch);
+        } else {
+            let file = self.file.take().map_or_else(|| SpillFile::create().map(Arc::new), Ok);
+            write_batch(self.file.insert(file.map_err(Error::spill)?), &batch)?;
+        }
+        self.rows += rows;
+        Ok(())
+    }
+
+    /// Charges a batch if it may stay in memory.
+    fn try_charge(&mut self, bytes: usize) -> bool {
+        let is_short = pressure() >= Pressure::Spill;
+        let quota_bytes = if is_short { self.memory.share_bytes_min() } else { self.memory.quota_bytes() };
+        self.reservation.bytes() + bytes <= quota_bytes / 4 && self.reservation.grow(bytes).is_ok()
+    }
+
+    /// Returns the number of rows.
+    pub fn rows(&self) -> u64 {
+        self.rows
+    }
+
+    /// Returns the batches in order. None of them is empty.
+    pub fn batches(self: Arc<Self>) -> BufferedBatches {
+        BufferedBatches { buffer: self, position: 0, offset: 0 }
+    }
+
+    /// Returns a cursor before the first row.
+    pub fn into_cursor(self) -> RowCursor {
+        let reservation = self.memory.reserve();
+        RowCursor { batches: Arc::new(self).batches(), current: None, next_row: 0, reservation }
+    }
+}
+
+fn write_batch(file: &SpillFile, batch: &RecordBatch) -> Result<()> {
+    let mut writer = StreamWriter::try_new(vec![0_u8; LENGTH_BYTES], &batch.schema())?;
+    writer.write(batch)?;
+    let mut frame = writer.into_inner()?;
+    let length = frame.len() as u64;
+    frame[..LENGTH_BYTES].copy_from_slice(&length.to_le_bytes());
+    file.append(&frame).map(drop).map_err(Error::spill)
+}
+
+/// Returns the batch at `offset`, and the offset of the next.
+fn read_batch(file: &Arc<SpillFile>, offset: u64) -> Result<(RecordBatch, u64)> {
+    let mut length = [0; LENGTH_BYTES];
+    file.read_exact_at(&mut length, offset).map_err(Error::spill)?;
+    let mut reader = StreamReader::try_new(file.reader(offset + LENGTH_BYTES as u64), None)?;
+    let batch = reader.next().ok_or_else(|| Error::internal("a spilled batch is missing"))??;
+    // The arrays share one allocation, for which each of them would be charged, so they are copied.
+    let all = UInt32Array::from_iter_values(0..batch.num_rows() as u32);
+    let mut columns = Vec::with_capacity(batch.num_columns());
+    for column in batch.columns() {
+        columns.push(take(column, &all, None)?);
+    }
+    Ok((from_arrays(&batch.schema(), columns, batch.num_rows())?, offset + u64::from_le_bytes(length)))
+}
+
+/// An iterator over the batches of a [`RowBuffer`].
+pub struct BufferedBatches {
+    buffer: Arc<RowBuffer>,
+    /// The position of the next batch in memory.
+    position: usize,
+    /// The offset of the next batch in the file.
+    offset: u64,
+}
+
+impl Iterator for BufferedBatches {
+    type Item = Result<RecordBatch>;
+
+    fn next(&mut self) -> Option<Result<RecordBatch>> {
+        if let Some(batch) = self.buffer.resident.get(self.position) {
+            self.position += 1;
+            return Some(Ok(batch.clone()));
+        }
+        let file = self.buffer.file.as_ref().filter(|file| self.offset < file.len())?;
+        let read = read_batch(file, self.offset);
+        Some(read.map(|(batch, next)| {
+            self.offset = next;
+            batch
+        }))
+    }
+}
+
+/// Reads the rows of a [`RowBuffer`] once, any number at a time.
+pub struct RowCursor {
+    batches: BufferedBatches,
+    current: Option<RecordBatch>,
+    next_row: usize,
+    /// The charge for `current`, if it was read from the file.
+    reservation: Reservation,
+}
+
+impl RowCursor {
+    /// Returns a batch and the positions of the next rows in it, at most `rows_max`. Returns `None` at the end.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the spill file cannot be read.
+    pub fn next_rows(&mut self, rows_max: usize) -> Result<Option<(&RecordBatch, Range<usize>)>> {
+        if self.current.as_ref().is_none_or(|batch| self.next_row == batch.num_rows()) {
+            self.current = self.batches.next().transpose()?;
+            self.next_row = 0;
+            let loaded = self.current.as_ref().filter(|_| self.batches.offset > 0);
+            self.reservation.force_resize(loaded.map_or(0, RecordBatch::get_array_memory_size));
+        }
+        let Some(batch) = &self.current else { return Ok(None) };
+        let start = self.next_row;
+        self.next_row = batch.num_rows().min(start.saturating_add(rows_max));
+        Ok(Some((batch, start..self.next_row)))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use arrow::array::{ArrayRef, AsArray, Int64Array, StringArray};
+    use arrow::datatypes::Int64Type;
+
+    use super::*;
+
+    fn batch(numbers: Range<i64>) -> RecordBatch {
+        let texts: StringArray =
+            numbers.clone().map(|number| (number % 3 != 0).then(|| number.to_string())).collect();
+        let numbers = Int64Array::from_iter_values(numbers);
+        RecordBatch::try_from_iter([("n", Arc::new(numbers) as ArrayRef), ("t", Arc::new(texts) as ArrayRef)])
+            .unwrap()
+    }
+
+    #[test]
+    fn rows_beyond_the_quota_are_read_back_in_order() {
+        let memory = Arc::new(MemoryTracker::with_quota(16 << 10));
+        let mut batches: Vec<RecordBatch> = (0..50).map(|first| batch(first * 20..first * 20 + 20)).collect();
+        batches.push(batch(990..1010).slice(10, 5));
+        let fill = || {
+            let mut buffer = RowBuffer::new(&memory);
+            for part in &batches {
+                buffer.push(part.clone()).unwrap();
+                buffer.push(part.slice(0, 0)).unwrap();
+            }
+            buffer
+        };
+
+        let buffer = Arc::new(fill());
+        assert_eq!(buffer.rows(), 1005);
+        assert!((1..=4096).contains(&memory.used_bytes()), "{memory}");
+        for reader in [Arc::clone(&buffer), buffer] {
+            assert_eq!(reader.batches().collect::<Result<Vec<_>>>().unwrap(), batches);
+        }
+
+        let (mut cursor, mut numbers) = (fill().into_cursor(), Vec::<i64>::new());
+        while let Some((part, rows)) = cursor.next_rows(7).unwrap() {
+            assert!((1..=7).contains(&rows.len()));
+            numbers.extend(rows.map(|row| part.column(0).as_primitive::<Int64Type>().value(row)));
+        }
+        assert_eq!(numbers, (0..1005).collect::<Vec<i64>>());
+        assert!(cursor.next_rows(1).unwrap().is_none());
+        drop(cursor);
+        assert_eq!(memory.used_bytes(), 0);
+    }
+}
