@@ -402,8 +402,11 @@ impl Transaction {
         for mut undone in flushed {
             while let Some(keys) = self.with_state(|state| undone.next_keys(&state.locks, &state.buffer))? {
                 Box::pin(self.release_implicit_locks(keys)).await?;
-                self.spill_if_needed().await?;
-                tokio::task::yield_now().await;
+                // A full disk is often the reason for the rollback, and the runs may stay in memory.
+                match self.spill_if_needed().await {
+                    Ok(()) | Err(Error::Spill { is_full: true, .. }) => tokio::task::yield_now().await,
+                    Err(error) => return Err(error),
+                }
             }
         }
         Ok(())

@@ -125,7 +125,12 @@ impl LockOwner {
             return self.release(held.into_all()).await;
         }
         let released = self.apply_in_pages(Update::new(Action::Release, Timestamp::ZERO), &held).await;
-        released.and(self.release(held.uncertain.clone()).await)
+        let mut rest = held.uncertain.clone();
+        if released.is_err() {
+            // Without the primary, others can remove the remaining locks at once.
+            rest.keys.extend(held.primary().cloned());
+        }
+        released.and(self.release(rest).await)
     }
 
     /// Checks that range locks are still held, and makes later writes there commit after `commit_ts`.
