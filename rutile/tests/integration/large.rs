@@ -1,5 +1,6 @@
 //! Transactions whose writes and locks spill to disk.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
@@ -195,5 +196,91 @@ async fn escalation_keeps_every_gap_locked() {
     other.commit().await.unwrap();
     txn.commit().await.unwrap();
     assert!(are_free(&client, &gaps).await);
+    playground.shutdown().await;
+}
+
+async fn scan_all(txn: &Transaction, prefix: &[u8]) -> BTreeMap<Bytes, Bytes> {
+    let scanner = txn.scan(KeyRange::prefix(prefix), ScanOptions::default()).await.unwrap();
+    scanner.collect().await.unwrap().into_iter().map(|pair| (pair.key, pair.value)).collect()
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn commit_has_exactly_the_writes_that_were_not_undone() {
+    let playground = playground(|_| ()).await;
+    let client = playground.client();
+    for (prefix, options) in ["model0", "model1", "model2"].into_iter().zip(all_modes()) {
+        let txn = client.begin(options).await.unwrap();
+        let (mut model, mut savepoints) = (BTreeMap::<Bytes, Bytes>::new(), Vec::new());
+        for round in 0..12usize {
+            savepoints.push((txn.savepoint(), model.clone()));
+            for i in 0..150usize {
+                let key = key(prefix, (round * 61 + i * 7) % 400);
+                if (round + i).is_multiple_of(5) {
+                    model.remove(&key);
+                    txn.delete(key).unwrap();
+                } else {
+                    let value = Bytes::from(format!("{round} {i}"));
+                    model.insert(key.clone(), value.clone());
+                    txn.put(key, value).unwrap();
+                }
+                // The rest of the round may share a run with the next savepoint.
+                if i == 100 {
+                    txn.spill().await.unwrap();
+                }
+            }
+            txn.lock_writes(LockWait::default()).await.unwrap();
+            if round % 4 == 2 {
+                let savepoint;
+                (savepoint, model) = savepoints.split_off(savepoints.len() - 2).swap_remove(0);
+                txn.rollback_to(savepoint);
+                txn.release_undone_locks().await.unwrap();
+            }
+            assert_eq!(scan_all(&txn, prefix.as_bytes()).await, model, "{prefix}, round {round}");
+        }
+        assert!(txn.is_large());
+        txn.commit().await.unwrap();
+        let reader = client.begin(optimistic()).await.unwrap();
+        assert_eq!(scan_all(&reader, prefix.as_bytes()).await, model, "{prefix}");
+    }
+    playground.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn commit_with_range_locks_outruns_readers() {
+    let playground = playground(|_| ()).await;
+    let client = playground.client();
+    let keys = old_keys(&client).await;
+    let txn = client.begin(spilling(pessimistic())).await.unwrap();
+    put_all(&txn, &keys, "new").await;
+    assert!(txn.try_lock_ranges(vec![KeyRange::prefix(b"other")], true).await.unwrap());
+    let sample: Vec<Bytes> = keys.iter().step_by(100).cloned().collect();
+    let read = || async {
+        loop {
+            let new = count_with_value(&client, &sample, "new").await;
+            if new > 0 {
+                assert_eq!(new, sample.len());
+                break;
+            }
+            tokio::task::yield_now().await;
+        }
+    };
+    let commit = async { txn.commit().await.unwrap() };
+    tokio::join!(commit, read(), read(), read(), read());
+    assert_eq!(count_with_value(&client, &keys, "new").await, KEYS);
+    playground.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn dropped_transaction_releases_spilled_locks() {
+    let playground = playground(|_| ()).await;
+    let client = playground.client();
+    let keys: Vec<Bytes> = (0..500).map(|i| key("dropped", i)).collect();
+    let txn = client.begin(spilling(pessimistic())).await.unwrap();
+    put_all(&txn, &keys, "dropped").await;
+    assert!(txn.is_large());
+    drop(txn);
+    assert_eq!(count_with_value(&client, &keys, "dropped").await, 0);
+    write(&client, pessimistic(), &keys, "next").await.unwrap();
+    assert_eq!(count_with_value(&client, &keys, "next").await, keys.len());
     playground.shutdown().await;
 }

@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use async_trait::async_trait;
 use bytes::Bytes;
-use rutile_client::{CommitGate, Timestamp, TxnMode, TxnOptions};
+use rutile_client::{CommitGate, SpillConfig, Timestamp, TxnMode, TxnOptions};
 
 use self::Action::{Insert, Lock, LockLongKey, LockRange, Probe, Release, Share, ShareRange, Write};
 use super::table::{KeySpace, ROWS, Row};
@@ -61,15 +61,21 @@ pub(super) struct Program {
     kind: Kind,
     pub(super) actions: &'static [Action],
     pub(super) ending: Ending,
+    /// Whether every write and lock spills, and is committed in a chunk of its own.
+    is_large: bool,
 }
 
 impl Program {
     pub(super) const fn new(kind: Kind, actions: &'static [Action]) -> Self {
-        Program { kind, actions, ending: Ending::Commit }
+        Program { kind, actions, ending: Ending::Commit, is_large: false }
     }
 
     const fn ending(self, ending: Ending) -> Self {
         Program { ending, ..self }
+    }
+
+    const fn large(self) -> Self {
+        Program { is_large: true, ..self }
     }
 
     pub(super) fn options(&self) -> TxnOptions {
@@ -79,6 +85,7 @@ impl Program {
             autocommit: !matches!(self.kind, Kind::Pessimistic | Kind::Optimistic),
             pipelined: self.kind == Kind::Pipelined,
             defers_write_locks: self.kind == Kind::Deferred,
+            spill: self.is_large.then(SpillConfig::tiny),
             ..TxnOptions::default()
         }
     }
@@ -198,4 +205,15 @@ pub(super) static PATHS: &[Path] = &[
     foreign("tikv-one-phase", ONE_REGION, &[pessimistic(&[Write(1), Share(2)])]),
     foreign("tikv-async", TWO_REGIONS, &[pessimistic(&[Write(1), Write(2)])]),
     foreign("tikv-scan", TWO_REGIONS, &[pessimistic(&[LockRange(2, 4), Write(1)])]),
+    path("large", THREE_REGIONS, &[pessimistic(&[Write(1), Write(2), Share(3)]).large()]),
+    path("large-range", TWO_REGIONS, &[pessimistic(&[LockRange(2, 4), Write(1)]).large()]),
+    path("large-deferred", TWO_REGIONS, &[Program::new(Kind::Deferred, &[Write(1), Insert(4)]).large()]),
+    path("large-kept-primary", TWO_REGIONS, &[pessimistic(&[Probe(2), Write(1), Release(2)]).large()]),
+    reversed(
+        "large-optimistic",
+        TWO_REGIONS,
+        &[Program::new(Kind::Optimistic, &[Write(1), Write(2)]).large()],
+    ),
+    path("xa-large", TWO_REGIONS, &[pessimistic(&[Write(1), Share(2)]).large().ending(Ending::XaCommit)]),
+    foreign("tikv-large", TWO_REGIONS, &[pessimistic(&[Write(1), Write(2)]).large()]),
 ];

@@ -13,7 +13,7 @@ use rand::{Rng, SeedableRng};
 use rutile_client::backoff::Backoff;
 use rutile_client::{
     AbsentKey, Client, CommitGate, Error, LockOptions, LockScanOptions, LockWait, LockedPair, ReadFrom,
-    ReadView, Result, ScanOptions, Timestamp, Transaction, TxnMode, TxnOptions,
+    ReadView, Result, ScanOptions, SpillConfig, Timestamp, Transaction, TxnMode, TxnOptions,
 };
 
 use super::checker::{Anomaly, AnomalyKind};
@@ -194,6 +194,8 @@ impl Session {
             pipelined,
             defers_write_locks: autocommit && self.rng.random_bool(0.4),
             lock_wait_ms: Some(1_000),
+            // One session of each client runs large transactions.
+            spill: (self.id % 3 == 2).then(SpillConfig::tiny),
             ..TxnOptions::default()
         };
         self.begin_with(options, isolation).await
@@ -404,6 +406,9 @@ impl RunningTxn<'_> {
                 self.record.commit.end = self.session.tick();
                 self.record.commit_ts = commit_ts;
                 self.session.workload.lock().commits += u64::from(commit_ts.is_some());
+                if commit_ts.is_some() && self.txn.is_large() {
+                    self.session.network.count("large commit");
+                }
                 self.log(&format!("committed at {commit_ts:?}"));
             }
             Err(error) => {

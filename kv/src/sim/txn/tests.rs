@@ -49,6 +49,7 @@ fn histories_have_no_anomalies() {
             "kv_resolve_lock",
             "safe point",
             "late copy",
+            "large commit",
             "feed change",
             RecoveryBranch::PendingVersionRead.name(),
             "request with a version cache",
