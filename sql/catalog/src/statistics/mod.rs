@@ -3,7 +3,8 @@
 //! - `sample` takes a uniform sample of a table's rows, and `build` computes statistics from a sample
 //!   without I/O.
 //! - `store` persists statistics in the cluster under the `mstat` prefix.
-//! - [`Statistics`] is one server's cache, which also counts the rows that this server's commits change.
+//! - [`Statistics`] is one server's cache, which loads analyses on demand. It also counts the rows that this server's
+//!   commits change.
 //! - `worker` flushes those counts, loads what other servers wrote, and runs auto-analyze.
 //!
 //! A table that was never analyzed has pseudo statistics (`TableStats::pseudo`). Outdated statistics remain
@@ -18,7 +19,7 @@ pub mod store;
 mod store_sample;
 pub mod worker;
 
-pub use self::cache::{Statistics, StatsSnapshot};
+pub use self::cache::{Analysis, Statistics, StatsSnapshot};
 pub use crate::model::TableDelta;
 pub use model::{Bucket, ColumnStats, Histogram, MysqlHistogram, TableStats, TopValue};
 pub use rutile_schema::statistics::{model, selectivity};

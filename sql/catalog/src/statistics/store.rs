@@ -1,14 +1,19 @@
 //! Persistent storage of statistics in the cluster.
 //!
 //! ```text
-//! mstat/v            version counter in decimal, incremented by each analysis; servers poll it
+//! mstat/v            version counter in decimal, incremented by each write; servers poll it
+//! mstat/d version    the IDs of the tables that this version changed, as JSON
 //! mstat/t table_id   result of the table's last analysis: StoredStats as JSON
+//! mstat/s table_id   its summary: AnalysisSummary as JSON
 //! mstat/c table_id   row count and modification count: TableCounts as JSON
 //! ```
+//!
+//! A version commits together with its diff and its records, so a server that follows the diffs misses no change.
 
-use std::collections::HashMap;
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
 
+use bytes::Bytes;
 use rutile_client::{Client, KeyRange, ScanOptions, Snapshot, Timestamp, Transaction, TxnMode, TxnOptions};
 use rutile_expr::types::{Datum, Decimal, Duration, Time};
 use rutile_proto::codec;
@@ -22,10 +27,18 @@ use crate::model::{ColumnId, IndexId, IndexInfo, TableId, TableInfo};
 use rutile_error::{Error, Result};
 
 const VERSION_KEY: &[u8] = b"mstat/v";
+const DIFF_PREFIX: &[u8] = b"mstat/d";
 const TABLE_PREFIX: &[u8] = b"mstat/t";
+const SUMMARY_PREFIX: &[u8] = b"mstat/s";
 const COUNTS_PREFIX: &[u8] = b"mstat/c";
+/// Number of versions whose diffs are retained. A server that falls further behind reads all records.
+const DIFFS_MAX: u64 = 4096;
+/// Maximum number of tables whose counts one transaction writes or one request reads.
+pub(super) const BATCH_TABLES_MAX: usize = 512;
+/// Maximum number of analyses that one transaction reads.
+const BATCH_ANALYSES_MAX: usize = 16;
 /// Maximum number of attempts of a write that conflicts with other servers.
-const ATTEMPTS_MAX: usize = 20;
+const ATTEMPTS_MAX: u32 = 40;
 
 /// A table's row count and modification count.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -34,6 +47,39 @@ pub struct TableCounts {
     pub rows: i64,
     /// Rows inserted, updated and deleted since the table was last analyzed.
     pub modified: u64,
+}
+
+impl TableCounts {
+    /// Returns these counts after a change.
+    pub(super) fn plus(self, change: TableCounts) -> TableCounts {
+        TableCounts { rows: (self.rows + change.rows).max(0), modified: self.modified + change.modified }
+    }
+}
+
+/// The part of an analysis that every server keeps in memory.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub(super) struct AnalysisSummary {
+    pub version: u64,
+    pub revision: u32,
+    pub rows: f64,
+    /// The NDVs of the prefixes of each index.
+    pub indexes: Vec<(IndexId, Vec<f64>)>,
+    /// Whether a column has a MySQL histogram.
+    pub has_histograms: bool,
+}
+
+/// The counts and the summary of a table. A table without either has no statistics.
+#[derive(Debug, Clone, Default)]
+pub(super) struct TableRecord {
+    pub counts: Option<TableCounts>,
+    pub summary: Option<Arc<AnalysisSummary>>,
+}
+
+/// The records of some tables as of one version.
+#[derive(Debug, Default)]
+pub(super) struct Update {
+    pub version: u64,
+    pub records: BTreeMap<TableId, TableRecord>,
 }
 
 /// The persistent result of analyzing a table.
@@ -165,9 +211,14 @@ impl StoredStats {
         dropped
     }
 
-    /// Returns whether both are the same analysis at the same revision.
-    pub fn is_same_revision(&self, other: &StoredStats) -> bool {
-        self.version == other.version && self.revision == other.revision
+    pub(super) fn summary(&self) -> AnalysisSummary {
+        AnalysisSummary {
+            version: self.version,
+            revision: self.revision,
+            rows: self.rows,
+            indexes: self.indexes.clone(),
+            has_histograms: self.columns.iter().any(|column| column.mysql_histogram.is_some()),
+        }
     }
 
     /// Builds the statistics for the table's current definition, omitting columns that were dropped or whose
@@ -259,14 +310,28 @@ impl StoredColumn {
     }
 }
 
-fn id_key(prefix: &[u8], table: TableId) -> Vec<u8> {
+fn number_key(prefix: &[u8], number: i64) -> Bytes {
     let mut key = prefix.to_vec();
-    codec::encode_i64(&mut key, table.0);
-    key
+    codec::encode_i64(&mut key, number);
+    key.into()
 }
 
-fn encode<T: Serialize>(value: &T) -> Result<Vec<u8>> {
+fn id_key(prefix: &[u8], table: TableId) -> Bytes {
+    number_key(prefix, table.0)
+}
+
+fn diff_key(version: u64) -> Bytes {
+    number_key(DIFF_PREFIX, version as i64)
+}
+
+fn table_of_key(prefix: &[u8], key: &[u8]) -> Result<TableId> {
+    let id = codec::decode_i64(&mut &key[prefix.len()..]);
+    id.map(TableId).map_err(|_| Error::internal("statistics key is corrupt"))
+}
+
+pub(super) fn encode<T: Serialize>(value: &T) -> Result<Bytes> {
     serde_json::to_vec(value)
+        .map(Bytes::from)
         .map_err(|error| Error::internal(format!("failed to encode statistics: {error}")))
 }
 
@@ -275,142 +340,210 @@ fn decode<T: DeserializeOwned>(value: &[u8]) -> Result<T> {
         .map_err(|error| Error::internal(format!("stored statistics are corrupt: {error}")))
 }
 
-async fn scan_all<T: DeserializeOwned>(snapshot: &Snapshot, prefix: &[u8]) -> Result<Vec<(TableId, T)>> {
-    let pairs = snapshot.scan(KeyRange::prefix(prefix), ScanOptions::default()).collect().await?;
-    let mut entries = Vec::with_capacity(pairs.len());
-    for pair in &pairs {
-        let id = codec::decode_i64(&mut &pair.key[prefix.len()..]);
-        let id = id.map_err(|_| Error::internal("statistics key is corrupt"))?;
-        entries.push((TableId(id), decode(&pair.value)?));
+/// Decodes the value of `key` in the result of a batch get.
+fn decode_entry<T: DeserializeOwned>(values: &HashMap<Bytes, Bytes>, key: &[u8]) -> Result<Option<T>> {
+    values.get(key).map(|value| decode(value)).transpose()
+}
+
+/// Returns the keys of the version and of the records of `tables`.
+fn update_keys(tables: &[TableId]) -> Vec<Bytes> {
+    let mut keys = vec![Bytes::from_static(VERSION_KEY)];
+    for table in tables {
+        keys.extend([id_key(COUNTS_PREFIX, *table), id_key(SUMMARY_PREFIX, *table)]);
     }
-    Ok(entries)
+    keys
+}
+
+/// Decodes the values of [`update_keys`].
+fn decode_update(values: &HashMap<Bytes, Bytes>, tables: &[TableId]) -> Result<Update> {
+    let mut records = BTreeMap::new();
+    for table in tables {
+        let counts: Option<TableCounts> = decode_entry(values, &id_key(COUNTS_PREFIX, *table))?;
+        let summary: Option<AnalysisSummary> = decode_entry(values, &id_key(SUMMARY_PREFIX, *table))?;
+        records.insert(*table, TableRecord { counts, summary: summary.map(Arc::new) });
+    }
+    Ok(Update { version: decode_entry::<u64>(values, VERSION_KEY)?.unwrap_or(0), records })
+}
+
+async fn version_at(snapshot: &Snapshot) -> Result<u64> {
+    let value = snapshot.get(VERSION_KEY).await?;
+    value.map_or(Ok(0), |value| decode(&value))
 }
 
 /// Returns the cluster's statistics version. Reads at the maximum timestamp, so it needs no timestamp from
 /// PD.
-///
-/// # Errors
-///
-/// Fails if the read fails or the stored value is corrupt.
-pub async fn version(client: &Client) -> Result<u64> {
-    let value = client.snapshot(Timestamp::MAX).get(VERSION_KEY).await?;
-    value.map_or(Ok(0), |value| decode(&value))
+pub(super) async fn version(client: &Client) -> Result<u64> {
+    version_at(&client.snapshot(Timestamp::MAX)).await
 }
 
-/// Returns the analysis results of all tables.
-///
-/// # Errors
-///
-/// Fails if the scan fails or a stored entry is corrupt.
-pub async fn tables(snapshot: &Snapshot) -> Result<Vec<(TableId, StoredStats)>> {
-    scan_all(snapshot, TABLE_PREFIX).await
-}
-
-/// Returns the counts of all tables.
-///
-/// # Errors
-///
-/// Fails if the scan fails or a stored entry is corrupt.
-pub async fn counts(snapshot: &Snapshot) -> Result<Vec<(TableId, TableCounts)>> {
-    scan_all(snapshot, COUNTS_PREFIX).await
-}
-
-/// Reads the last analysis and the counts of one table, if it has both.
-///
-/// # Errors
-///
-/// Fails if the read fails or a stored value is corrupt.
-pub async fn table(snapshot: &Snapshot, table: TableId) -> Result<Option<(StoredStats, TableCounts)>> {
-    let Some(stats) = snapshot.get(&id_key(TABLE_PREFIX, table)).await? else { return Ok(None) };
-    let Some(counts) = snapshot.get(&id_key(COUNTS_PREFIX, table)).await? else { return Ok(None) };
-    Ok(Some((decode(&stats)?, decode(&counts)?)))
-}
-
-/// A statistics update that is written in one transaction.
-enum StatsWrite<'a> {
-    Analysis { table: TableId, stats: &'a StoredStats, recount: bool },
-    AddCounts(&'a [(TableId, TableCounts)]),
-    Remove(&'a [TableId]),
-}
-
-impl StatsWrite<'_> {
-    async fn apply(&self, txn: &Transaction) -> Result<()> {
-        match self {
-            StatsWrite::Analysis { table, stats, recount } => {
-                let current = txn.get(VERSION_KEY).await?;
-                let next = current.map_or(Ok(0), |value| decode::<u64>(&value))? + 1;
-                txn.put(id_key(TABLE_PREFIX, *table), encode(stats)?)?;
-                if *recount {
-                    let counts = TableCounts { rows: stats.rows.round() as i64, modified: 0 };
-                    txn.put(id_key(COUNTS_PREFIX, *table), encode(&counts)?)?;
-                }
-                txn.put(VERSION_KEY, encode(&next)?)?;
-            }
-            StatsWrite::AddCounts(changes) => {
-                for (table, change) in *changes {
-                    let key = id_key(COUNTS_PREFIX, *table);
-                    let current = txn.get(&key).await?;
-                    let mut counts: TableCounts =
-                        current.map_or(Ok(TableCounts::default()), |value| decode(&value))?;
-                    counts.rows = (counts.rows + change.rows).max(0);
-                    counts.modified += change.modified;
-                    txn.put(key, encode(&counts)?)?;
-                }
-            }
-            StatsWrite::Remove(tables) => {
-                for table in *tables {
-                    txn.delete(id_key(TABLE_PREFIX, *table))?;
-                    txn.delete(id_key(COUNTS_PREFIX, *table))?;
+/// Returns the current records of all tables.
+pub(super) async fn all(client: &Client) -> Result<Update> {
+    let snapshot = client.snapshot(client.timestamp().await?);
+    let mut update = Update { version: version_at(&snapshot).await?, records: BTreeMap::new() };
+    for prefix in [COUNTS_PREFIX, SUMMARY_PREFIX] {
+        let mut scanner = snapshot.scan(KeyRange::prefix(prefix), ScanOptions::default());
+        while let Some(page) = scanner.next_page().await? {
+            for pair in page {
+                let record = update.records.entry(table_of_key(prefix, &pair.key)?).or_default();
+                if prefix == COUNTS_PREFIX {
+                    record.counts = Some(decode(&pair.value)?);
+                } else {
+                    record.summary = Some(Arc::new(decode(&pair.value)?));
                 }
             }
         }
-        Ok(())
+    }
+    Ok(update)
+}
+
+/// Returns the current records of the tables that have changed after version `known`, or `None` if a diff is missing.
+pub(super) async fn changes_since(client: &Client, known: u64) -> Result<Option<Update>> {
+    let snapshot = client.snapshot(client.timestamp().await?);
+    let version = version_at(&snapshot).await?;
+    let Some(count) = version.checked_sub(known).filter(|count| *count <= DIFFS_MAX) else { return Ok(None) };
+    let diff_keys: Vec<Bytes> = (known + 1..=version).map(diff_key).collect();
+    let diffs = snapshot.batch_get(diff_keys).await?;
+    if diffs.len() as u64 != count {
+        return Ok(None);
+    }
+    let mut changed = BTreeSet::new();
+    for diff in diffs.values() {
+        changed.extend(decode::<Vec<TableId>>(diff)?);
+    }
+    let changed: Vec<TableId> = changed.into_iter().collect();
+    let mut records = BTreeMap::new();
+    for tables in changed.chunks(BATCH_TABLES_MAX) {
+        let values = snapshot.batch_get(update_keys(tables)).await?;
+        records.extend(decode_update(&values, tables)?.records);
+    }
+    Ok(Some(Update { version, records }))
+}
+
+/// Returns the current record of a table, and its analysis with the encoded size.
+pub(super) async fn analysis(
+    client: &Client,
+    table: TableId,
+) -> Result<(Update, Option<(StoredStats, usize)>)> {
+    let snapshot = client.snapshot(client.timestamp().await?);
+    let (key, mut keys) = (id_key(TABLE_PREFIX, table), update_keys(&[table]));
+    keys.push(key.clone());
+    let values = snapshot.batch_get(keys).await?;
+    let mut update = decode_update(&values, &[table])?;
+    let stored: Option<StoredStats> = decode_entry(&values, &key)?;
+    // After a loss of data, the stored summary could describe an analysis that no load finds.
+    let summary = stored.as_ref().map(|stored| Arc::new(stored.summary()));
+    update.records.entry(table).or_default().summary = summary;
+    Ok((update, stored.zip(values.get(&key).map(Bytes::len))))
+}
+
+/// A statistics update that is written in one transaction.
+pub(super) enum StatsWrite<'a> {
+    /// Stores an encoded analysis. If `recount` is true, also resets the counts to the analyzed row count.
+    Analysis { table: TableId, encoded: Bytes, summary: Arc<AnalysisSummary>, recount: bool },
+    /// Adds changes to the counts of tables.
+    AddCounts(&'a [(TableId, TableCounts)]),
+    /// Deletes all statistics of tables.
+    Remove(&'a [TableId]),
+    /// Stores the summaries of analyses that have none. It makes no version, because each server does so before it reads
+    /// any record.
+    AddSummaries(&'a [TableId]),
+}
+
+impl StatsWrite<'_> {
+    async fn apply(&self, txn: &Transaction) -> Result<Update> {
+        let tables: Vec<TableId> = match self {
+            StatsWrite::Analysis { table, .. } => vec![*table],
+            StatsWrite::AddCounts(changes) => changes.iter().map(|(table, _)| *table).collect(),
+            StatsWrite::Remove(tables) | StatsWrite::AddSummaries(tables) => tables.to_vec(),
+        };
+        let values = txn.batch_get(update_keys(&tables)).await?;
+        let mut update = decode_update(&values, &tables)?;
+        match self {
+            StatsWrite::Analysis { table, encoded, summary, recount } => {
+                let record = update.records.entry(*table).or_default();
+                txn.put(id_key(TABLE_PREFIX, *table), encoded.clone())?;
+                txn.put(id_key(SUMMARY_PREFIX, *table), encode(&**summary)?)?;
+                record.summary = Some(Arc::clone(summary));
+                if *recount {
+                    let counts = TableCounts { rows: summary.rows.round() as i64, modified: 0 };
+                    txn.put(id_key(COUNTS_PREFIX, *table), encode(&counts)?)?;
+                    record.counts = Some(counts);
+                }
+            }
+            StatsWrite::AddCounts(changes) => {
+                for (table, change) in *changes {
+                    let record = update.records.entry(*table).or_default();
+                    let counts = record.counts.unwrap_or_default().plus(*change);
+                    txn.put(id_key(COUNTS_PREFIX, *table), encode(&counts)?)?;
+                    record.counts = Some(counts);
+                }
+            }
+            StatsWrite::Remove(_) => {
+                for (table, record) in &mut update.records {
+                    for prefix in [TABLE_PREFIX, SUMMARY_PREFIX, COUNTS_PREFIX] {
+                        txn.delete(id_key(prefix, *table))?;
+                    }
+                    *record = TableRecord::default();
+                }
+            }
+            StatsWrite::AddSummaries(_) => {
+                for (table, record) in &update.records {
+                    if record.summary.is_some() {
+                        continue;
+                    }
+                    let Some(value) = txn.get(&id_key(TABLE_PREFIX, *table)).await? else { continue };
+                    let summary = decode::<StoredStats>(&value)?.summary();
+                    txn.put(id_key(SUMMARY_PREFIX, *table), encode(&summary)?)?;
+                }
+                return Ok(Update::default());
+            }
+        }
+        update.version += 1;
+        txn.put(VERSION_KEY, encode(&update.version)?)?;
+        txn.put(diff_key(update.version), encode(&tables)?)?;
+        if update.version > DIFFS_MAX {
+            txn.delete(diff_key(update.version - DIFFS_MAX))?;
+        }
+        Ok(update)
     }
 
-    /// Commits the update in its own transaction, retrying on write conflicts.
-    async fn commit(&self, client: &Client) -> Result<()> {
-        for _ in 0..ATTEMPTS_MAX {
+    /// Commits the write in its own transaction, retrying on write conflicts. Returns the new records.
+    pub(super) async fn commit(&self, client: &Client) -> Result<Update> {
+        for attempt in 0..ATTEMPTS_MAX {
             let txn = client.begin(TxnOptions { mode: TxnMode::Optimistic, ..TxnOptions::default() }).await?;
             let result = match self.apply(&txn).await {
-                Ok(()) => txn.commit().await.map(drop).map_err(Error::from),
+                Ok(update) => txn.commit().await.map(|_| update).map_err(Error::from),
                 Err(error) => {
                     txn.rollback().await?;
                     Err(error)
                 }
             };
-            match result {
-                Err(Error::WriteConflict { .. }) => {}
-                other => return other,
+            if !matches!(result, Err(Error::WriteConflict { .. })) {
+                return result;
             }
+            // All writers conflict on the version.
+            let delay_ms = rand::random_range(0..=(4u64 << attempt.min(5)));
+            tokio::time::sleep(std::time::Duration::from_millis(delay_ms)).await;
         }
         Err(Error::internal("failed to write statistics: too many write conflicts"))
     }
 }
 
-/// Stores the result of analyzing a table. If `recount` is true, also resets its counts to the analyzed row
-/// count.
-///
-/// # Errors
-///
-/// Fails if the transaction fails, or conflicts on every attempt.
-pub async fn put(client: &Client, table: TableId, stats: &StoredStats, recount: bool) -> Result<()> {
-    StatsWrite::Analysis { table, stats, recount }.commit(client).await
+/// Returns the tables that have a key under `prefix`.
+async fn tables_under(snapshot: &Snapshot, prefix: &[u8]) -> Result<BTreeSet<TableId>> {
+    let options = ScanOptions { key_only: true, ..ScanOptions::default() };
+    let pairs = snapshot.scan(KeyRange::prefix(prefix), options).collect().await?;
+    pairs.iter().map(|pair| table_of_key(prefix, &pair.key)).collect()
 }
 
-/// Adds changes to the counts of tables.
-///
-/// # Errors
-///
-/// Fails if the transaction fails, or conflicts on every attempt.
-pub async fn add(client: &Client, changes: &[(TableId, TableCounts)]) -> Result<()> {
-    StatsWrite::AddCounts(changes).commit(client).await
-}
-
-/// Deletes the statistics and counts of dropped tables.
-///
-/// # Errors
-///
-/// Fails if the transaction fails, or conflicts on every attempt.
-pub async fn remove_tables(client: &Client, tables: &[TableId]) -> Result<()> {
-    StatsWrite::Remove(tables).commit(client).await
+/// Stores the summaries of the analyses of releases up to 0.4, which have none.
+pub(super) async fn add_summaries(client: &Client) -> Result<()> {
+    let snapshot = client.snapshot(client.timestamp().await?);
+    let analyzed = tables_under(&snapshot, TABLE_PREFIX).await?;
+    let summarized = tables_under(&snapshot, SUMMARY_PREFIX).await?;
+    let lacking: Vec<TableId> = analyzed.difference(&summarized).copied().collect();
+    for tables in lacking.chunks(BATCH_ANALYSES_MAX) {
+        StatsWrite::AddSummaries(tables).commit(client).await?;
+    }
+    Ok(())
 }

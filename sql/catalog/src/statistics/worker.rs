@@ -1,7 +1,7 @@
 //! ANALYZE TABLE, and the background task that keeps a server's statistics current: it flushes modification
 //! counts, loads other servers' results and runs auto-analyze.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -13,10 +13,11 @@ use tokio_util::sync::CancellationToken;
 
 use super::build::{self, HistogramRequests};
 use super::cache::Statistics;
+use super::model::PSEUDO_ROWS_MIN;
 use super::sample;
-use super::store::{self, StoredStats, TableCounts};
+use super::store::{StoredStats, TableCounts};
 use crate::metadata_lock::LockKey;
-use crate::model::{ColumnId, TableAccess, TableId, TableInfo, TableKind};
+use crate::model::{ColumnId, TableAccess, TableEntry, TableId, TableInfo, TableKind};
 use crate::peers::PeerRequest;
 use crate::service::Catalog;
 use rutile_error::panic::catch_panic;
@@ -26,8 +27,13 @@ use rutile_error::{Error, Result};
 const TICK: Duration = Duration::from_secs(1);
 /// Number of ticks between flushes of the modification counts.
 const FLUSH_TICKS: u32 = 5;
-/// Number of ticks between reloads of the cluster's counts.
-const COUNTS_TICKS: u32 = 10;
+/// Minimum number of ticks between searches for the statistics of dropped tables.
+const REMOVAL_TICKS_MIN: u32 = 10;
+/// Number of tables that add a tick to the interval of a search, so that its share of the CPU does not grow with them.
+const TABLES_PER_TICK: usize = 5000;
+/// Maximum number of tables below [`PSEUDO_ROWS_MIN`] rows that one search selects for auto-analyze. Their statistics
+/// matter least, and a database per customer has very many of them.
+const SMALL_TABLES_MAX: usize = 8;
 /// Minimum interval between automatic analyses of a table that is still being written.
 const AUTO_ANALYZE_INTERVAL_MIN: Duration = Duration::from_secs(60);
 /// Minimum interval between automatic analyses of any table, as a multiple of the duration of the last one.
@@ -64,7 +70,10 @@ pub fn analyze<'a>(
     Box::pin(async move {
         // Flush first, so that earlier changes are not added on top of the new row count.
         statistics.flush(client).await?;
-        let current = statistics.table_stats(table);
+        let current = match statistics.has_histograms(table.id) {
+            true => statistics.table_stats(client, table).await?,
+            false => statistics.summary_stats(table),
+        };
         let mut requests: HistogramRequests = current
             .columns
             .iter()
@@ -80,10 +89,7 @@ pub fn analyze<'a>(
             false => tokio::task::spawn_blocking(build).await.map_err(Into::into),
         };
         let stats = built.map_err(|error| Error::internal(format!("statistics: {error}")))??;
-        let stored = StoredStats::from_stats(&stats);
-        store::put(client, table.id, &stored, true).await?;
-        statistics.install(table.id, stored);
-        Ok(())
+        statistics.put(client, table.id, StoredStats::from_stats(&stats), true).await
     })
 }
 
@@ -91,24 +97,23 @@ pub fn analyze<'a>(
 ///
 /// # Errors
 ///
-/// Fails if the updated statistics cannot be stored.
+/// Fails if the statistics cannot be read or stored.
 pub async fn drop_histograms(
     client: &Client,
     statistics: &Statistics,
     table: &TableInfo,
     columns: &[ColumnId],
 ) -> Result<Vec<ColumnId>> {
-    let Some(mut stored) = statistics.stored(table.id) else { return Ok(Vec::new()) };
+    let Some(mut stored) = statistics.stored(client, table.id).await? else { return Ok(Vec::new()) };
     let dropped: Vec<ColumnId> =
         columns.iter().copied().filter(|column| stored.drop_histogram(*column)).collect();
     if !dropped.is_empty() {
-        store::put(client, table.id, &stored, false).await?;
-        statistics.replace(table.id, stored);
+        statistics.put(client, table.id, stored, false).await?;
     }
     Ok(dropped)
 }
 
-/// Asks a server to load the statistics of a table.
+/// Asks a server to load the changes of statistics, and the analysis of a table.
 #[derive(Clone, Serialize, Deserialize)]
 struct LoadStatistics(TableId);
 
@@ -139,7 +144,7 @@ pub struct StatsWorker {
 pub struct LastAnalysis {
     ended: Instant,
     duration: Duration,
-    /// The table's modification count at the previous tick.
+    /// The table's modification count at the previous search.
     modified: u64,
 }
 
@@ -160,9 +165,13 @@ impl StatsWorker {
         let (client, statistics) = (self.client.clone(), Arc::clone(&self.statistics));
         self.catalog.peers().handle(move |LoadStatistics(table)| {
             let (client, statistics) = (client.clone(), Arc::clone(&statistics));
-            async move { drop(statistics.load_table(&client, table).await) }
+            async move {
+                if statistics.catch_up(&client).await.is_ok() {
+                    drop(statistics.load_analyses(&client, &[table]).await);
+                }
+            }
         });
-        let mut tick = 0u32;
+        let (mut tick, mut due) = (0u32, VecDeque::new());
         loop {
             tokio::select! {
                 () = stop.cancelled() => break,
@@ -171,7 +180,7 @@ impl StatsWorker {
             tick = tick.wrapping_add(1);
             tokio::select! {
                 () = stop.cancelled() => break,
-                result = catch_panic("statistics", self.run_tick(tick, settings())) => {
+                result = catch_panic("statistics", self.run_tick(tick, &mut due, settings())) => {
                     if let Err(error) = result {
                         tracing::info!(%error, "statistics update failed; retrying on the next tick");
                     }
@@ -181,63 +190,85 @@ impl StatsWorker {
         let _ = tokio::time::timeout(SHUTDOWN_FLUSH_TIMEOUT, self.statistics.flush(&self.client)).await;
     }
 
-    fn run_tick(&mut self, tick: u32, settings: AutoAnalyze) -> BoxFuture<'_, Result<()>> {
+    /// `due` holds the tables that wait for auto-analyze.
+    fn run_tick<'a>(
+        &'a mut self,
+        tick: u32,
+        due: &'a mut VecDeque<TableId>,
+        settings: AutoAnalyze,
+    ) -> BoxFuture<'a, Result<()>> {
         Box::pin(async move {
             self.statistics.refresh(&self.client).await?;
             self.statistics.rescale_changed();
             if tick.is_multiple_of(FLUSH_TICKS) {
                 self.statistics.flush(&self.client).await?;
             }
-            if tick.is_multiple_of(COUNTS_TICKS) {
-                let counted = self.statistics.load_counts(&self.client).await?;
-                self.remove_dropped(counted).await?;
+            let search_ticks = 1 + (self.statistics.table_count() / TABLES_PER_TICK) as u32;
+            if tick.is_multiple_of(REMOVAL_TICKS_MIN * search_ticks) {
+                self.remove_dropped().await?;
             }
-            if settings.enabled {
-                self.analyze_changed(settings).await?;
+            if !settings.enabled {
+                due.clear();
+            } else if due.is_empty() && tick.is_multiple_of(search_ticks) {
+                *due = self.find_due(settings);
             }
-            Ok(())
+            self.analyze_due(due, settings).await
         })
     }
 
-    /// Removes the statistics of tables that have counts but were dropped.
-    async fn remove_dropped(&mut self, counted: Vec<TableId>) -> Result<()> {
-        let find_dropped = |catalog: &Catalog, tables: &[TableId]| -> Vec<TableId> {
-            let schema = catalog.snapshot();
-            tables.iter().copied().filter(|id| schema.table_by_id(*id).is_none()).collect()
-        };
-        if find_dropped(&self.catalog, &counted).is_empty() {
+    /// Removes the statistics of tables that were dropped.
+    async fn remove_dropped(&self) -> Result<()> {
+        let mut dropped = self.statistics.table_ids();
+        self.retain_unknown(&mut dropped);
+        if dropped.is_empty() {
             return Ok(());
         }
         // A table is created before it is counted, so if the latest schema lacks it, it was dropped.
         self.catalog.refresh().await?;
-        let dropped = find_dropped(&self.catalog, &counted);
-        if !dropped.is_empty() {
-            store::remove_tables(&self.client, &dropped).await?;
-            self.statistics.remove_tables(&dropped);
-            self.analyzed.retain(|table, _| !dropped.contains(table));
-        }
-        Ok(())
+        self.retain_unknown(&mut dropped);
+        self.statistics.remove_tables(&self.client, &dropped).await
     }
 
-    async fn analyze_changed(&mut self, settings: AutoAnalyze) -> Result<()> {
+    /// Retains the tables that the cached schema lacks.
+    fn retain_unknown(&self, tables: &mut Vec<TableId>) {
         let schema = self.catalog.snapshot();
-        let mut due: Vec<Arc<TableInfo>> = Vec::new();
-        for (_, table) in schema.all_tables().filter(|(_, table)| table.kind == TableKind::Base) {
-            let Some(counts) = self.statistics.counts(table.id) else { continue };
-            if self.analyzed.get_mut(&table.id).is_none_or(|last| last.allows_next(counts.modified))
-                && self.is_due(table, counts, settings)
-            {
-                due.push(Arc::clone(table));
-            }
-        }
-        if due.is_empty() || !self.catalog.is_leader().await? {
-            return Ok(());
-        }
-        for table in due {
-            // ANALYZE TABLE may have run while the previous tables were analyzed.
-            if !self.statistics.counts(table.id).is_some_and(|counts| self.is_due(&table, counts, settings)) {
+        tables.retain(|id| schema.table_by_id(*id).is_none());
+    }
+
+    fn find_due(&mut self, settings: AutoAnalyze) -> VecDeque<TableId> {
+        let schema = self.catalog.snapshot();
+        self.analyzed.retain(|id, _| schema.table_by_id(*id).is_some());
+        let (mut due, mut small_tables) = (VecDeque::new(), 0);
+        for id in self.statistics.table_ids() {
+            let Some(counts) = self.statistics.counts(id) else { continue };
+            let is_small = (counts.rows as f64) < PSEUDO_ROWS_MIN;
+            if is_small && small_tables == SMALL_TABLES_MAX {
                 continue;
             }
+            if self.analyzed.get_mut(&id).is_none_or(|last| last.allows_next(counts.modified))
+                && schema.table_by_id(id).is_some_and(|entry| self.is_due(entry, counts, settings))
+            {
+                small_tables += usize::from(is_small);
+                due.push_back(id);
+            }
+        }
+        due
+    }
+
+    /// Analyzes tables for about one tick, so that flushes continue however many are due.
+    async fn analyze_due(&mut self, due: &mut VecDeque<TableId>, settings: AutoAnalyze) -> Result<()> {
+        let deadline = Instant::now() + TICK;
+        while let Some(id) = due.pop_front() {
+            if !self.catalog.is_leader().await? {
+                due.clear();
+                break;
+            }
+            // The table may have been dropped or analyzed since the search.
+            let entry = self.catalog.snapshot().table_by_id(id).cloned();
+            let table = match (entry, self.statistics.counts(id)) {
+                (Some(entry), Some(counts)) if self.is_due(&entry, counts, settings) => entry.1,
+                _ => continue,
+            };
             let started = Instant::now();
             // A failed analysis is retried after the usual interval.
             let duration = AUTO_ANALYZE_INTERVAL_MIN / AUTO_ANALYZE_PAUSE_FACTOR;
@@ -254,27 +285,31 @@ impl StatsWorker {
                 }
                 Err(error) => tracing::info!(table = table.name, %error, "auto-analyze failed"),
             }
-            if !self.catalog.is_leader().await? {
+            if Instant::now() >= deadline {
                 break;
             }
         }
         Ok(())
     }
 
-    fn is_due(&self, table: &TableInfo, counts: TableCounts, settings: AutoAnalyze) -> bool {
-        let stats = self.statistics.table_stats(table);
+    fn is_due(&self, (database, table): &TableEntry, counts: TableCounts, settings: AutoAnalyze) -> bool {
+        let stats = self.statistics.summary_stats(table);
         let rows = stats.analyzed_rows.max(counts.rows as f64);
-        // A dump is loaded under LOCK TABLES … WRITE, and statistics of a part of it would soon be outdated.
-        let is_loading = self.catalog.snapshot().table_by_id(table.id).is_some_and(|(database, _)| {
-            self.catalog.metadata_locks().is_write_locked(&LockKey::table(&database.name, &table.name))
-        });
-        if rows < settings.rows_min as f64 || is_loading || table.access() == TableAccess::None {
+        if table.kind != TableKind::Base
+            || rows < settings.rows_min as f64
+            || table.access() == TableAccess::None
+        {
             return false;
         }
         let has_new_index = table
             .indexes
             .iter()
             .any(|index| index.state.is_public() && !stats.indexes.contains_key(&index.id));
-        stats.is_pseudo() || has_new_index || counts.modified as f64 > settings.ratio * stats.analyzed_rows
+        let is_outdated = stats.is_pseudo()
+            || has_new_index
+            || counts.modified as f64 > settings.ratio * stats.analyzed_rows;
+        // A dump is loaded under LOCK TABLES … WRITE, and statistics of a part of it would soon be outdated.
+        is_outdated
+            && !self.catalog.metadata_locks().is_write_locked(&LockKey::table(&database.name, &table.name))
     }
 }

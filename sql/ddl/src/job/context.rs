@@ -86,7 +86,7 @@ impl JobHost {
             effects: Effects::default(),
             cancel: progress.token(),
             local_files: None,
-            statistics_override: Mutex::default(),
+            planning_statistics: Mutex::default(),
             definitions: OnceLock::new(),
             rules: OnceLock::new(),
             stopwords: OnceLock::new(),

@@ -192,6 +192,7 @@ impl Instance {
             shutdown: CancellationToken::new(),
         });
         memory::register_cache(Arc::<PlanCache>::downgrade(&instance.plan_cache));
+        memory::register_cache(Arc::<Statistics>::downgrade(&instance.statistics));
         instance.register_handlers();
         instance.follow_stored_variables();
         instance

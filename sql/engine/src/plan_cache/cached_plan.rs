@@ -13,7 +13,7 @@ use rutile_parser::text::hint_transfer::with_hints_of;
 use rutile_parser::text::shape::Shape;
 use rutile_planner::binder::bind_all_rules;
 use rutile_planner::binder::generic::{GenericStatement, Recording, ShapedText, Substitution};
-use rutile_planner::context::{FastPath, TableRules};
+use rutile_planner::context::{FastPath, StatisticsSource, TableRules};
 use rutile_planner::plan::Plan;
 use rutile_planner::plan::estimate::are_similar;
 use rutile_planner::plan::explain::{ExplainNode, describe};
@@ -219,11 +219,12 @@ fn plan_generic(
 }
 
 /// Returns whether the plan that was just built in `ctx` may be cached. It must neither embed a value of this
-/// execution nor hold on to its context.
+/// execution, nor hold on to its context, nor have missed an analysis.
 pub(crate) fn is_reusable(ctx: &StatementContext) -> bool {
     !ctx.eval.state.replace_execution_dependent(false)
         && Arc::strong_count(&ctx.eval) == 1
         && ctx.allows(FastPath::PlanCache)
+        && !ctx.lacks_statistics()
 }
 
 /// Binds the rules of the tables that a plan may modify, unless they depend on the execution. May raise warnings.
@@ -238,11 +239,12 @@ pub(super) fn reusable_rules(
     rules.filter(|_| plan.properties.writes && is_reusable(ctx) && ctx.eval.warnings.count() == warnings)
 }
 
-/// Returns whether the row estimates for the parameters in `ctx` are similar to those of the plan.
+/// Returns whether the row estimates for the parameters in `ctx` are similar to those of the plan. If an analysis is
+/// missing, the plan is kept: the runner loads the analysis and asks again.
 pub(super) fn estimates_hold(plan: &Plan, ctx: &StatementContext) -> bool {
-    plan.estimates
-        .iter()
-        .all(|estimate| estimate.holds(&ctx.statistics.table_stats(&estimate.table), &ctx.eval))
+    plan.estimates.iter().all(|estimate| {
+        estimate.holds(&ctx.table_statistics(&estimate.table), &ctx.eval) || ctx.lacks_statistics()
+    })
 }
 
 /// Returns whether a generic plan does the same work as the plan for the values that it was built with. It does not

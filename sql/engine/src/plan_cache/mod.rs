@@ -296,7 +296,7 @@ impl PlanCache {
         ctx.eval.state.replace_execution_dependent(false);
         let (plan, may_cache) = build(ctx)?;
         let plan = Arc::new(plan);
-        if !may_cache || ctx.eval.warnings.count() > warnings {
+        if !may_cache || ctx.lacks_statistics() || ctx.eval.warnings.count() > warnings {
             return Ok((None, plan));
         }
         if !entry.change_credit(|credit| credit.checked_sub(BUILD_COST)) {

@@ -48,6 +48,9 @@ impl Runner<'_> {
     ) -> Result<(Plan, bool)> {
         let (text, params, warnings) = (&request.text[..], request.params.len(), ctx.eval.warnings.count());
         let new_plan = planning::plan(statement, params, ctx)?;
+        if ctx.lacks_statistics() {
+            return Ok((new_plan, false));
+        }
         let (query, explain_offset) = match (statement, &new_plan.body) {
             (Statement::Explain(explain), PlanBody::Explain(body)) => {
                 (&*body.target, Some(explain.statement_offset))
@@ -69,10 +72,14 @@ impl Runner<'_> {
             return Ok((new_plan, true));
         };
         let Some(basis) = baseline.lock().evaluate(latest) else { return Ok((new_plan, true)) };
+        let Some(earlier) = ctx.statistics.at_snapshot(&basis, query.tables()) else {
+            baseline.lock().accept();
+            return Ok((new_plan, true));
+        };
         ctx.eval.warnings.truncate(warnings);
-        *ctx.statistics_override.lock() = Some(ctx.statistics.at_snapshot(&basis));
+        ctx.planning_statistics.lock().baseline = earlier;
         let baseline_plan = planning::plan(statement, params, ctx);
-        *ctx.statistics_override.lock() = None;
+        ctx.planning_statistics.lock().baseline.clear();
         let baseline_plan = baseline_plan?;
         if plan_shape(&baseline_plan) == plan_shape(&new_plan) {
             let mut baseline = baseline.lock();

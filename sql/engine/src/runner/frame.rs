@@ -326,7 +326,7 @@ impl Frame {
             cancel: self.cancel.clone(),
             local_files: request.local_files.clone(),
             statistics: Arc::clone(&self.instance().statistics),
-            statistics_override: Mutex::default(),
+            planning_statistics: Mutex::default(),
             definitions: OnceLock::new(),
             rules: OnceLock::new(),
             stopwords: OnceLock::new(),

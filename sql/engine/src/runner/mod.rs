@@ -2,7 +2,7 @@
 //!
 //! [`Runner::run`] takes a parsed statement through these steps:
 //!
-//! 1. Plan: reuse a cached plan, or bind and optimize (`planning`).
+//! 1. Plan: reuse a cached plan, or bind and optimize (`planning`). If an analysis was missing, load it and plan again.
 //! 2. Choose the transaction mode from the plan's properties (`retry`), and set the statement's savepoint.
 //! 3. Authorize: check privileges (`authorize`), then take metadata locks (`locks`).
 //! 4. Execute, on a dedicated thread if the plan may block.
@@ -50,6 +50,7 @@ use tokio::task::JoinHandle;
 pub use self::frame::{Frame, ProgramHost, StatementState};
 pub use self::identity::Identity;
 use self::locks::StatementLocks;
+use self::planning::AnalysisLoads;
 use self::retry::{ATTEMPTS_MAX, Failure, History, Mode, Needs};
 use crate::instance::Counters;
 use crate::plan_cache::CachedStatement;
@@ -293,6 +294,7 @@ impl Runner<'_> {
         let (mut attempts, mut history, mut reserved_ids) = (1, History::None, None);
         // Whether the statement is a snapshot read that has met a table which is newer than the snapshot.
         let mut reads_before_bulk_loads = false;
+        let mut loads = AnalysisLoads::default();
         loop {
             // Pin the schema so that DDL can see that this statement may be using it.
             let pin = self.frame.instance().catalog.pin();
@@ -309,7 +311,15 @@ impl Runner<'_> {
                 {
                     ctx.schema = schema;
                 }
+                loads.provide(&mut ctx);
                 let plan = self.plan(source, request, &mut ctx);
+                if plan.is_ok() && loads.take_missing(&mut ctx) {
+                    drop((plan, ctx, pin));
+                    Box::pin(loads.load(self.frame.instance(), &cancel)).await;
+                    self.frame.state.plan_from_cache.store(false, Ordering::Relaxed);
+                    self.reset_warnings(request);
+                    continue;
+                }
                 let properties =
                     plan.as_ref().map_or_else(|_| PlanProperties::default(), |plan| plan.properties);
                 if properties.runs_programs {

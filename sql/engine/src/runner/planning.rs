@@ -4,12 +4,15 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use serde_json::json;
+use tokio_util::sync::CancellationToken;
 
 use super::authorize::check_explain;
 use super::{Runner, Source, StatementRequest};
+use crate::instance::Instance;
 use crate::plan_cache;
 use crate::plan_cache::cached_plan::is_same_plan;
-use rutile_catalog::model::TableInfo;
+use rutile_catalog::model::{TableId, TableInfo};
+use rutile_catalog::statistics::Analysis;
 use rutile_error::{Error, Result};
 use rutile_executor::context::StatementContext;
 use rutile_expr::Expr;
@@ -24,6 +27,48 @@ use rutile_planner::plan::{Plan, PlanBody};
 
 /// Name of the trace table. Queries that read it are not traced.
 const OPTIMIZER_TRACE_TABLE: &str = "OPTIMIZER_TRACE";
+
+/// Maximum number of loads for one statement. A second one is needed if an analysis is evicted or replaced during the
+/// first.
+const ANALYSIS_LOADS_MAX: u32 = 2;
+
+/// The analyses that one statement loads. Planning does no I/O: it notes those that it misses, and is repeated.
+#[derive(Default)]
+pub(super) struct AnalysisLoads {
+    loaded: Vec<Arc<Analysis>>,
+    missing: Vec<TableId>,
+    count: u32,
+}
+
+impl AnalysisLoads {
+    /// Makes the loaded analyses available to the planning in `ctx`.
+    pub(super) fn provide(&self, ctx: &mut StatementContext) {
+        ctx.planning_statistics.get_mut().loaded.clone_from(&self.loaded);
+    }
+
+    /// Returns whether the planning in `ctx` has missed analyses that [`AnalysisLoads::load`] should load.
+    pub(super) fn take_missing(&mut self, ctx: &mut StatementContext) -> bool {
+        self.missing = std::mem::take(&mut ctx.planning_statistics.get_mut().missing);
+        !self.missing.is_empty() && self.count < ANALYSIS_LOADS_MAX
+    }
+
+    /// Loads the missing analyses. If that fails, the statement is planned with their summaries. There is no timeout, so
+    /// that plans do not depend on timing.
+    pub(super) async fn load(&mut self, instance: &Instance, cancel: &CancellationToken) {
+        let load = instance.statistics.load_analyses(&instance.client, &self.missing);
+        let loaded = cancel.run_until_cancelled(load).await;
+        match loaded.unwrap_or(Err(Error::QueryInterrupted)) {
+            Ok(analyses) => {
+                self.loaded.extend(analyses);
+                self.count += 1;
+            }
+            Err(error) => {
+                tracing::info!(%error, "cannot load statistics; planning without those of columns");
+                self.count = ANALYSIS_LOADS_MAX;
+            }
+        }
+    }
+}
 
 impl Runner<'_> {
     /// Returns a cached plan that applies to this execution, or builds a new one. The values of a cached plan's

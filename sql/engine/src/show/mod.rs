@@ -102,7 +102,7 @@ async fn rows(target: &ShowTarget, pattern: Option<String>, ctx: &StatementConte
         W::Tasks { kind } => tasks::tasks(kind, ctx).await,
         W::DdlJobs { limit } => jobs::jobs(*limit, ctx).await,
         W::StatsMeta => Ok(statistics::meta(ctx)),
-        W::StatsHistograms => Ok(statistics::histograms(ctx)),
+        W::StatsHistograms => statistics::histograms(ctx).await,
         W::StatsHealthy => Ok(statistics::healthy(ctx)),
         W::BinaryLogs
         | W::BinaryLogStatus

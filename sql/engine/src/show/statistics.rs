@@ -7,17 +7,18 @@ use rutile_expr::types::{Datum, FieldType};
 use super::result::ShowResult;
 use rutile_catalog::model::{TableInfo, TableKind};
 use rutile_catalog::statistics::TableStats;
+use rutile_error::Result;
 use rutile_executor::context::StatementContext;
 use rutile_executor::system_tables::{datetime_from_ms, string, uint};
 
-/// Returns the base tables that are visible to the account, with their statistics.
+/// Returns the base tables that are visible to the account, with the summaries of their statistics.
 fn tables(ctx: &StatementContext) -> Vec<(String, Arc<TableInfo>, Arc<TableStats>)> {
     let access = ctx.environment.security_context();
     let mut tables = Vec::new();
     for entry in ctx.schema.databases() {
         let base_tables = entry.tables.values().filter(|table| table.kind == TableKind::Base);
         for table in base_tables.filter(|table| access.can_see_table(&entry.info.name, &table.name)) {
-            tables.push((entry.info.name.clone(), Arc::clone(table), ctx.statistics.table_stats(table)));
+            tables.push((entry.info.name.clone(), Arc::clone(table), ctx.statistics.summary_stats(table)));
         }
     }
     tables
@@ -54,9 +55,18 @@ pub fn meta(ctx: &StatementContext) -> ShowResult {
 }
 
 /// Builds the result of SHOW STATS_HISTOGRAMS.
-pub fn histograms(ctx: &StatementContext) -> ShowResult {
+///
+/// # Errors
+///
+/// Fails if an analysis cannot be loaded or the statement is interrupted.
+pub async fn histograms(ctx: &StatementContext) -> Result<ShowResult> {
     let mut rows = Vec::new();
-    for (db, table, stats) in tables(ctx).into_iter().filter(|(_, _, stats)| !stats.is_pseudo()) {
+    for (db, table, summary) in tables(ctx) {
+        if summary.is_pseudo() {
+            continue;
+        }
+        ctx.check_cancelled()?;
+        let stats = ctx.statistics.table_stats(&ctx.client, &table).await?;
         let row_prefix = |name: &str, is_index: bool| {
             let time = analyze_time(&stats, ctx);
             vec![string(&db), string(&table.name), string(""), string(name), uint(u64::from(is_index)), time]
@@ -95,7 +105,7 @@ pub fn histograms(ctx: &StatementContext) -> ShowResult {
     result.columns[5].1 = FieldType::datetime(0);
     result.columns[8].1 = FieldType::double();
     result.columns[9].1 = FieldType::double();
-    result
+    Ok(result)
 }
 
 /// Builds the result of SHOW STATS_HEALTHY.

@@ -36,7 +36,7 @@ use rutile_catalog::Catalog;
 use rutile_catalog::metadata_lock::{LockSet, LockWait};
 use rutile_catalog::model::{IndexInfo, InfoSchema, TableId, TableInfo};
 use rutile_catalog::schema_use::TransactionSchema;
-use rutile_catalog::statistics::{Statistics, TableStats};
+use rutile_catalog::statistics::{Analysis, Statistics, TableStats};
 use rutile_catalog::temporary::TemporaryTables;
 use rutile_catalog::vector_index::VectorIndex;
 use rutile_error::{Error, Result};
@@ -73,8 +73,8 @@ pub struct StatementContext {
     pub locks: Option<Arc<LockSet>>,
     /// Optimizer statistics.
     pub statistics: Arc<Statistics>,
-    /// Older statistics that override `statistics` while a baseline plan is being built.
-    pub statistics_override: Mutex<Option<Arc<Statistics>>>,
+    /// The statistics that this statement has in addition to the cache, or lacks.
+    pub planning_statistics: Mutex<PlanningStatistics>,
     /// Access to server state: variables, connections and accounts.
     pub environment: Arc<dyn Environment>,
     /// Memory quota of the statement. Any allocation that grows with the data must be charged here first and
@@ -101,7 +101,23 @@ pub struct StatementContext {
     pub programs: Option<Arc<dyn Programs>>,
 }
 
+/// The state of one planning that concerns statistics.
+#[derive(Default)]
+pub struct PlanningStatistics {
+    /// The analyses that were loaded for the statement. The cache may have evicted them already.
+    pub loaded: Vec<Arc<Analysis>>,
+    /// The tables whose analyses were not in memory, so that their summaries were used instead.
+    pub missing: Vec<TableId>,
+    /// Older statistics that override the current ones while a baseline plan is being built.
+    pub baseline: Vec<(TableId, Arc<TableStats>)>,
+}
+
 impl StatementContext {
+    /// Returns whether planning has missed an analysis. Its plan is then valid, but must not be cached.
+    pub fn lacks_statistics(&self) -> bool {
+        !self.planning_statistics.lock().missing.is_empty()
+    }
+
     /// Returns whether `rutile_fast_paths` allows a fast path.
     pub fn allows(&self, path: FastPath) -> bool {
         self.settings.plan.fast_paths.has(path)
@@ -176,9 +192,17 @@ impl StatementContext {
 
 impl StatisticsSource for StatementContext {
     fn table_statistics(&self, table: &TableInfo) -> Arc<TableStats> {
-        let overridden = self.statistics_override.lock().clone();
-        overridden
-            .map_or_else(|| self.statistics.table_stats(table), |statistics| statistics.table_stats(table))
+        let mut planning = self.planning_statistics.lock();
+        if let Some((_, stats)) = planning.baseline.iter().find(|(id, _)| *id == table.id) {
+            return Arc::clone(stats);
+        }
+        if let Some(stats) = self.statistics.try_table_stats(table, &planning.loaded) {
+            return stats;
+        }
+        if !planning.missing.contains(&table.id) {
+            planning.missing.push(table.id);
+        }
+        self.statistics.summary_stats(table)
     }
 }
 

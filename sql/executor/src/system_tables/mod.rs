@@ -82,7 +82,7 @@ pub fn read<'a>(
             "TRIGGERS" => programs::triggers(ctx),
             "EVENTS" => programs::events(ctx).await?,
             "STATISTICS" => tables::statistics(request),
-            "COLUMN_STATISTICS" => tables::column_statistics(request),
+            "COLUMN_STATISTICS" => tables::column_statistics(request).await?,
             "KEY_COLUMN_USAGE" => tables::key_column_usage(request),
             "REFERENTIAL_CONSTRAINTS" => tables::referential_constraints(request),
             "CHECK_CONSTRAINTS" => tables::check_constraints(request),

@@ -177,10 +177,17 @@ fn parts(index: &IndexInfo) -> impl Iterator<Item = (u64, &IndexColumnInfo)> {
 }
 
 /// Returns the rows of `COLUMN_STATISTICS`: the explicitly requested histograms.
-pub fn column_statistics(request: &TableRequest<'_>) -> Vec<Row> {
-    let mut rows = Vec::new();
-    for (database, table) in request.tables().filter(|(_, table)| table.kind == TableKind::Base) {
-        let stats = request.ctx.statistics.table_stats(table);
+///
+/// # Errors
+///
+/// Fails if an analysis cannot be loaded.
+pub async fn column_statistics(request: &TableRequest<'_>) -> Result<Vec<Row>> {
+    let (ctx, mut rows) = (request.ctx, Vec::new());
+    for (database, table) in request.tables() {
+        if !ctx.statistics.has_histograms(table.id) {
+            continue;
+        }
+        let stats = ctx.statistics.table_stats(&ctx.client, table).await?;
         for (_, column) in table.public_columns() {
             if let Some(histogram) =
                 stats.columns.get(&column.id).and_then(|column_stats| column_stats.mysql_histogram.as_ref())
@@ -194,7 +201,7 @@ pub fn column_statistics(request: &TableRequest<'_>) -> Vec<Row> {
             }
         }
     }
-    rows
+    Ok(rows)
 }
 
 /// Returns the row count for `TABLE_ROWS` and SHOW TABLE STATUS: exact for small tables, otherwise from
@@ -205,7 +212,7 @@ pub fn column_statistics(request: &TableRequest<'_>) -> Vec<Row> {
 /// Fails if the table cannot be sampled.
 async fn row_count(table: &TableInfo, ctx: &StatementContext) -> Result<u64> {
     let sampled = estimate::rows(&ctx.client, table).await?;
-    let stats = ctx.statistics.table_stats(table);
+    let stats = ctx.statistics.summary_stats(table);
     Ok(if sampled < estimate::SAMPLE_ROWS as u64 || stats.is_pseudo() { sampled } else { stats.rows as u64 })
 }
 

@@ -92,8 +92,22 @@ async fn skewed_values_get_different_plans_on_all_servers() -> Result<()> {
     db.stop()?;
     db.spawn()?;
     let mut conn = db.connect("").await?;
-    ensure!(plans_differ(&mut conn).await?, "{}", plan(&mut conn, COMMON).await?);
-    drop(conn);
+    let cardinalities: Vec<(String, u32, u64)> = conn.query(cardinality).await?;
+    ensure!(cardinalities.first().is_some_and(|(_, _, values)| *values == 2), "{cardinalities:?}");
+    // The first statement that needs the analysis loads it.
+    let first_plan = plan(&mut conn, COMMON).await?;
+    ensure!(first_plan.contains("FullScan"), "{first_plan}");
+    ensure!(plans_differ(&mut conn).await?, "{}", plan(&mut conn, RARE).await?);
+
+    // A plan is cached only once its analysis has been loaded.
+    let other = SqlServer::start(&db)?;
+    let mut remote_conn = connect(other.port, "").await?;
+    for id in 600..603 {
+        remote_conn.exec_drop("SELECT n FROM d.t WHERE id = ?", (id,)).await?;
+    }
+    let is_cached: Option<bool> = remote_conn.query_first("SELECT @@last_plan_from_cache").await?;
+    ensure!(is_cached == Some(true));
+    drop((conn, remote_conn, other));
     db.stop()
 }
 
