@@ -1,6 +1,6 @@
 //! Approximate row counts and row sizes for `information_schema.TABLES`.
 
-use rutile_client::{Client, KeyRange, ScanOptions};
+use rutile_client::{Client, KeyRange, ScanOptions, Snapshot};
 
 use crate::model::{HandleKind, TableInfo};
 use crate::table::{index, row};
@@ -19,53 +19,68 @@ pub struct RowSize {
     pub index_bytes: f64,
 }
 
-/// Estimates the size of a row from the first rows and index entries of the first partition that has any.
-///
-/// # Errors
-///
-/// Fails if a timestamp or scan request fails.
-pub async fn row_size(client: &Client, table: &TableInfo) -> Result<RowSize> {
-    let snapshot = client.snapshot(client.timestamp().await?);
-    for table in table.physical_tables() {
-        let mut ranges = vec![row::row_range(table.id)];
-        for index in &table.indexes {
-            if index.state.is_public() && !table.is_clustered(index) {
-                ranges.push(index::index_range(table, index));
-            }
-        }
-        let options = || ScanOptions { limit: Some(SIZE_SAMPLE_ROWS), ..ScanOptions::default() };
-        let scans: Vec<_> =
-            ranges.into_iter().map(|range| snapshot.scan(range, options()).collect()).collect();
-        let samples = futures::future::try_join_all(scans).await?;
-        let mut averages = samples.iter().map(|pairs| {
-            let bytes: usize = pairs.iter().map(|pair| pair.key.len() + pair.value.len()).sum();
-            bytes as f64 / pairs.len().max(1) as f64
-        });
-        if let Some(data_bytes) = averages.next().filter(|bytes| *bytes > 0.0) {
-            return Ok(RowSize { data_bytes, index_bytes: averages.sum() });
-        }
-    }
-    Ok(RowSize::default())
+/// How much of a table's size is needed. Each level includes those before it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Detail {
+    Rows,
+    DataBytes,
+    IndexBytes,
 }
 
-/// Estimates the number of rows in a table, summed over its partitions.
+/// Estimates the number of rows in a table, summed over its partitions, and the size of a row. The size is that of the
+/// first rows and index entries of the first partition that has any, or 0 if `detail` does not include it.
 ///
 /// # Errors
 ///
-/// Fails if a timestamp, scan or region lookup request fails.
-pub async fn rows(client: &Client, table: &TableInfo) -> Result<u64> {
-    let mut rows = 0;
-    for table in table.physical_tables() {
-        rows += physical_table_rows(client, table).await?;
+/// Fails if a scan or region lookup request fails.
+pub async fn size(
+    client: &Client,
+    snapshot: &Snapshot,
+    table: &TableInfo,
+    detail: Detail,
+) -> Result<(u64, RowSize)> {
+    let (mut rows, mut size) = (0, None);
+    let physical_tables: Vec<&TableInfo> = table.physical_tables().collect();
+    for table in physical_tables {
+        if detail == Detail::Rows || size.is_some() {
+            rows += physical_table_rows(client, snapshot, table).await?;
+            continue;
+        }
+        let (sampled, data_bytes) = sample_sizes(snapshot, row::row_range(table.id)).await?;
+        if sampled == 0 {
+            continue;
+        }
+        rows += match sampled < SIZE_SAMPLE_ROWS {
+            true => sampled as u64,
+            false => physical_table_rows(client, snapshot, table).await?,
+        };
+        let mut scans = Vec::new();
+        for index in &table.indexes {
+            if detail == Detail::IndexBytes && index.state.is_public() && !table.is_clustered(index) {
+                scans.push(sample_sizes(snapshot, index::index_range(table, index)));
+            }
+        }
+        let samples = futures::future::try_join_all(scans).await?;
+        size = Some(RowSize { data_bytes, index_bytes: samples.iter().map(|(_, bytes)| *bytes).sum() });
     }
-    Ok(rows)
+    Ok((rows, size.unwrap_or_default()))
+}
+
+/// Reads the first pairs of a range, and returns their number and average size.
+async fn sample_sizes(snapshot: &Snapshot, range: KeyRange) -> Result<(usize, f64)> {
+    let options = ScanOptions { limit: Some(SIZE_SAMPLE_ROWS), ..ScanOptions::default() };
+    let (mut scanner, mut count, mut bytes) = (snapshot.scan(range, options), 0usize, 0usize);
+    while let Some(page) = scanner.next_page().await? {
+        count += page.len();
+        bytes += page.iter().map(|pair| pair.key.len() + pair.value.len()).sum::<usize>();
+    }
+    Ok((count, bytes as f64 / count.max(1) as f64))
 }
 
 /// Counts the rows of a small table exactly. For a larger table, extrapolates the density of the first
 /// handles up to the last handle, or uses the region count if handles are not integers.
-async fn physical_table_rows(client: &Client, table: &TableInfo) -> Result<u64> {
+async fn physical_table_rows(client: &Client, snapshot: &Snapshot, table: &TableInfo) -> Result<u64> {
     let range = row::row_range(table.id);
-    let snapshot = client.snapshot(client.timestamp().await?);
     let options = |limit, reverse| ScanOptions {
         limit: Some(limit),
         reverse,

@@ -67,7 +67,7 @@ async fn rows(target: &ShowTarget, pattern: Option<String>, ctx: &StatementConte
             tables::tables(*full, &resolve_database(schema.as_ref(), ctx)?, pattern, ctx)
         }
         W::TableStatus { schema } => {
-            tables::table_status(&resolve_database(schema.as_ref(), ctx)?, ctx).await
+            tables::table_status(&resolve_database(schema.as_ref(), ctx)?, pattern, ctx).await
         }
         W::OpenTables { .. } => Ok(ShowResult::empty("Database:64 Table:64 In_use:n Name_locked:n")),
         W::Columns { full, table, .. } => columns::columns(table, *full, ctx),

@@ -1,5 +1,7 @@
 //! SHOW statements for procedures, functions, triggers and events.
 
+use std::sync::Arc;
+
 use rutile_expr::types::{Charset, Datum, FieldType};
 use rutile_expr::{SqlMode, TimeZone};
 
@@ -24,7 +26,8 @@ const CREATION_CONTEXT: &str =
 pub fn routine_status(kind: ProgramKind, ctx: &StatementContext) -> Result<ShowResult> {
     let columns = "Db=ROUTINE_SCHEMA Name=ROUTINE_NAME Type=ROUTINE_TYPE Language=EXTERNAL_LANGUAGE Definer \
                    Modified=LAST_ALTERED Created Security_type Comment=ROUTINE_COMMENT";
-    listing("ROUTINES", &programs::routines(ctx), ("ROUTINE_TYPE", kind.name()), columns, ctx)
+    let databases: Vec<_> = ctx.schema.databases().map(|entry| Arc::clone(&entry.info)).collect();
+    listing("ROUTINES", &programs::routines(&databases, ctx), ("ROUTINE_TYPE", kind.name()), columns, ctx)
 }
 
 /// Builds the result of SHOW TRIGGERS.
@@ -36,7 +39,9 @@ pub fn triggers(database: Option<&String>, ctx: &StatementContext) -> Result<Sho
     let database = resolve_database(database, ctx)?;
     let columns = "Trigger=TRIGGER_NAME Event=EVENT_MANIPULATION Table=EVENT_OBJECT_TABLE \
                    Statement=ACTION_STATEMENT Timing=ACTION_TIMING Created sql_mode Definer";
-    listing("TRIGGERS", &programs::triggers(ctx), ("TRIGGER_SCHEMA", &database), columns, ctx)
+    let entry = ctx.schema.database(&database).ok_or_else(|| Error::BadDb { db: database.clone() })?;
+    let rows = programs::triggers(entry.tables.values().map(|table| (&*entry.info, &**table)), ctx);
+    listing("TRIGGERS", &rows, ("TRIGGER_SCHEMA", &database), columns, ctx)
 }
 
 /// Builds the result of SHOW EVENTS, which is empty for a database that does not exist.
@@ -52,7 +57,8 @@ pub async fn events(database: Option<&String>, ctx: &StatementContext) -> Result
     let columns = "Db=EVENT_SCHEMA Name=EVENT_NAME Definer Time~zone=TIME_ZONE Type=EVENT_TYPE \
                    Execute~at=EXECUTE_AT Interval~value=INTERVAL_VALUE Interval~field=INTERVAL_FIELD Starts Ends \
                    Status Originator";
-    let rows = programs::events(ctx).await?;
+    let info = ctx.schema.database(&database).map(|entry| Arc::clone(&entry.info));
+    let rows = programs::events(info.as_slice(), ctx).await?;
     listing("EVENTS", &rows, ("EVENT_SCHEMA", &database), columns, ctx)
 }
 

@@ -7,8 +7,10 @@ use rutile_expr::types::{Datum, FieldType};
 
 use super::resolve_table;
 use super::result::ShowResult;
+use rutile_auth::pattern;
 use rutile_catalog::display::{describe, show_create};
-use rutile_catalog::model::{TableInfo, TableKind};
+use rutile_catalog::estimate::Detail;
+use rutile_catalog::model::{TableInfo, TableKind, is_plain_name};
 use rutile_catalog::system_schema::text;
 use rutile_error::{Error, Result};
 use rutile_executor::context::StatementContext;
@@ -62,16 +64,32 @@ pub fn tables(
     Ok(ShowResult { columns, rows: rows.collect() })
 }
 
-/// Builds the result of SHOW TABLE STATUS.
+/// Returns `false` only if `name` does not match a LIKE pattern, whether or not backslashes escape.
+fn may_match(like: &str, name: &str) -> bool {
+    !is_plain_name(like) || !is_plain_name(name) || pattern::matches(&like.replace('\\', "%"), name)
+}
+
+/// Builds the result of SHOW TABLE STATUS. It may omit the tables that do not match `like`.
 ///
 /// # Errors
 ///
 /// Fails if the database does not exist, or if sizes or auto-increment values cannot be read.
-pub async fn table_status(database: &str, ctx: &StatementContext) -> Result<ShowResult> {
+pub async fn table_status(
+    database: &str,
+    like: Option<String>,
+    ctx: &StatementContext,
+) -> Result<ShowResult> {
     let entry = ctx.schema.database(database).ok_or_else(|| Error::BadDb { db: database.into() })?;
     let mut rows = Vec::new();
     let access = ctx.environment.security_context();
-    for table in entry.tables.values().filter(|table| access.can_see_table(database, &table.name)) {
+    let mut tables: Vec<&Arc<TableInfo>> = entry.tables.values().collect();
+    tables.retain(|table| {
+        like.as_deref().is_none_or(|like| may_match(like, &table.name))
+            && access.can_see_table(database, &table.name)
+    });
+    let stored: Vec<&TableInfo> = tables.iter().map(|table| &***table).collect();
+    let sizes = system_tables::sizes(&stored, Detail::IndexBytes, ctx).await?;
+    for (table, [row_count, row_length, data_length, index_length]) in tables.into_iter().zip(sizes) {
         if table.kind == TableKind::View {
             rows.push(view_status(database, table, ctx));
             continue;
@@ -81,7 +99,6 @@ pub async fn table_status(database: &str, ctx: &StatementContext) -> Result<Show
             Some(_) => uint(system_tables::next_auto_id(table, ctx).await?.max(1)),
             None => Datum::Null,
         };
-        let [row_count, row_length, data_length, index_length] = system_tables::sizes(table, ctx).await?;
         let null_if_system = |value: Datum| if system { Datum::Null } else { value };
         rows.push(vec![
             string(&table.name),
@@ -140,7 +157,7 @@ fn definition(mut rest: &str, ctx: &StatementContext) -> Result<Datum> {
         rest = tail;
         match token.strip_prefix('`').and_then(|token| token.strip_suffix('`')) {
             None => text.push_str(token),
-            Some(name) if !quotes_all && is_plain_name(name) => text.push_str(name),
+            Some(name) if !quotes_all && needs_no_quotes(name) => text.push_str(name),
             Some(name) => {
                 text.extend([quote, &name.replace("``", "`").replace(quote, &quote.repeat(2)), quote]);
             }
@@ -164,7 +181,7 @@ fn quoted_length(text: &[u8]) -> usize {
 }
 
 /// Returns true if a name needs no quotes.
-fn is_plain_name(name: &str) -> bool {
+fn needs_no_quotes(name: &str) -> bool {
     name.starts_with(|c: char| c.is_ascii_alphabetic())
         && name.bytes().all(|byte| byte.is_ascii_alphanumeric() || matches!(byte, b'_' | b'$'))
         && keywords::keyword(name).is_none()

@@ -73,7 +73,7 @@ fn open_node(plan: &PhysicalPlan, ctx: &ExecContext) -> Result<RowStream> {
             None => self::scan::index_lookup::open(reader, plan, ctx),
         },
         PhysicalNode::VectorSearch(search) => self::scan::vector_search::open(search, plan, ctx),
-        PhysicalNode::MemTable(table) => Ok(self::scan::mem_table::open(table, &plan.schema, ctx)),
+        PhysicalNode::MemTable(table) => self::scan::mem_table::open(table, &plan.schema, ctx),
         PhysicalNode::Values { rows } if rows.iter().flatten().any(Expr::is_row_wise) => {
             Ok(row_wise::values(rows, &plan.schema, ctx))
         }

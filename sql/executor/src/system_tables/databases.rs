@@ -2,21 +2,19 @@
 
 use rutile_expr::types::Datum;
 
+use super::request::TableRequest;
 use super::{CATALOG, Row, string};
-use crate::context::StatementContext;
 
-pub fn schemata(ctx: &StatementContext) -> Vec<Row> {
-    let access = ctx.environment.security_context();
-    ctx.schema
-        .databases()
-        .filter(|entry| access.can_see_database(&entry.info.name))
-        .map(|entry| {
-            let collation = entry.info.collation;
+pub fn schemata(request: &TableRequest<'_>) -> Vec<Row> {
+    let access = request.ctx.environment.security_context();
+    let visible = request.databases.iter().filter(|database| access.can_see_database(&database.name));
+    visible
+        .map(|database| {
             vec![
                 string(CATALOG),
-                string(&entry.info.name),
-                string(collation.charset().name()),
-                string(collation.name()),
+                string(&database.name),
+                string(database.collation.charset().name()),
+                string(database.collation.name()),
                 Datum::Null,
                 string("NO"),
             ]
@@ -25,8 +23,8 @@ pub fn schemata(ctx: &StatementContext) -> Vec<Row> {
 }
 
 /// Returns the rows of `SCHEMATA_EXTENSIONS`. Databases have no options.
-pub fn extensions(ctx: &StatementContext) -> Vec<Row> {
-    let access = ctx.environment.security_context();
-    let visible = ctx.schema.databases().filter(|entry| access.can_see_database(&entry.info.name));
-    visible.map(|entry| vec![string(CATALOG), string(&entry.info.name), string("")]).collect()
+pub fn extensions(request: &TableRequest<'_>) -> Vec<Row> {
+    let access = request.ctx.environment.security_context();
+    let visible = request.databases.iter().filter(|database| access.can_see_database(&database.name));
+    visible.map(|database| vec![string(CATALOG), string(&database.name), string("")]).collect()
 }

@@ -12,6 +12,7 @@ mod partitions;
 mod processes;
 pub mod programs;
 mod request;
+mod selection;
 pub mod server;
 mod spatial;
 mod statements;
@@ -20,6 +21,7 @@ mod ttl;
 mod views;
 
 pub use monitoring::{deadlock_report, engine_status};
+pub use request::SystemScan;
 pub use tables::{next_auto_id, sizes};
 
 use std::sync::Arc;
@@ -30,11 +32,9 @@ use rutile_expr::array::array_from_datums;
 use rutile_expr::types::{Datum, FieldType};
 
 use self::request::TableRequest;
-use rutile_expr::Expr;
-
 use crate::context::StatementContext;
 use rutile_auth::{Privileges, SecurityContext};
-use rutile_catalog::model::{ColumnInfo, DatabaseInfo, TableInfo, TableKind};
+use rutile_catalog::model::{ColumnInfo, TableInfo, TableKind};
 use rutile_error::{Error, Result};
 
 /// The name of the one catalog.
@@ -43,31 +43,13 @@ const CATALOG: &str = "def";
 /// One row: a value per column, in the order of definition.
 type Row = Vec<Datum>;
 
-/// Returns the rows of a system table that may satisfy `conditions`, with all columns in definition order.
-/// Expensive values are computed only for the columns in `offsets`. The conditions refer to columns by their
-/// position in `offsets`.
-///
-/// # Errors
-///
-/// Returns `NoSuchTable` if there is no such system table. Also fails if evaluating a condition or reading
-/// storage fails.
-pub fn read<'a>(
-    database: &'a str,
-    table: &'a str,
-    offsets: &'a [usize],
-    conditions: &'a [Expr],
-    ctx: &'a StatementContext,
-) -> BoxFuture<'a, Result<RecordBatch>> {
+/// Returns the requested rows of a system table in `database`. A table that reads the request's databases or tables must
+/// be listed in `Scope::of`.
+fn rows<'a>(database: &'a str, request: &'a TableRequest<'a>) -> BoxFuture<'a, Result<Vec<Row>>> {
     Box::pin(async move {
-        let missing = || Error::NoSuchTable { db: database.into(), table: table.into() };
-        let info = ctx
-            .schema
-            .table(database, table)
-            .filter(|info| info.kind == TableKind::System)
-            .ok_or_else(missing)?;
-        let request = &TableRequest::new(info, offsets, conditions, ctx)?;
-        let rows = match info.name.as_str() {
-            "SCHEMATA" => databases::schemata(ctx),
+        let (ctx, info) = (request.ctx, request.system);
+        Ok(match info.name.as_str() {
+            "SCHEMATA" => databases::schemata(request),
             "CHARACTER_SETS" => server::character_sets(),
             "COLLATIONS" => server::collations(),
             "COLLATION_CHARACTER_SET_APPLICABILITY" => server::collation_applicability(),
@@ -77,10 +59,10 @@ pub fn read<'a>(
             "COLUMNS" => tables::columns(request),
             "VIEWS" => views::views(request),
             "VIEW_TABLE_USAGE" => views::table_usage(request),
-            "ROUTINES" => programs::routines(ctx),
-            "PARAMETERS" => programs::parameters(ctx),
-            "TRIGGERS" => programs::triggers(ctx),
-            "EVENTS" => programs::events(ctx).await?,
+            "ROUTINES" => programs::routines(request.databases, ctx),
+            "PARAMETERS" => programs::parameters(request.databases, ctx),
+            "TRIGGERS" => programs::triggers(request.tables(), ctx),
+            "EVENTS" => programs::events(request.databases, ctx).await?,
             "STATISTICS" => tables::statistics(request),
             "COLUMN_STATISTICS" => tables::column_statistics(request).await?,
             "KEY_COLUMN_USAGE" => tables::key_column_usage(request),
@@ -91,7 +73,7 @@ pub fn read<'a>(
             name @ ("TABLES_EXTENSIONS" | "COLUMNS_EXTENSIONS" | "TABLE_CONSTRAINTS_EXTENSIONS") => {
                 tables::extensions(name, request)
             }
-            "SCHEMATA_EXTENSIONS" => databases::extensions(ctx),
+            "SCHEMATA_EXTENSIONS" => databases::extensions(request),
             "ST_GEOMETRY_COLUMNS" => spatial::geometry_columns(request),
             "ST_SPATIAL_REFERENCE_SYSTEMS" => spatial::reference_systems(ctx),
             "RUTILE_TTL_STATUS" => ttl::status(ctx).await?,
@@ -120,11 +102,8 @@ pub fn read<'a>(
             }
             "persisted_variables" => processes::persisted_variables(ctx),
             name if database.eq_ignore_ascii_case("mysql") => accounts::mysql(name, ctx),
-            _ => monitoring::rows(info, ctx).await?,
-        };
-        let types: Vec<(&str, &FieldType)> =
-            info.columns.iter().map(|column| (column.name.as_str(), &column.ty)).collect();
-        batch(&types, &rows)
+            _ => monitoring::rows(request).await?,
+        })
     })
 }
 
@@ -194,14 +173,6 @@ pub async fn truncate(database: &str, table: &str, ctx: &StatementContext) -> bo
     };
     cluster::ask_all(request, ctx).await;
     true
-}
-
-/// Returns the tables visible to the session, with their databases.
-fn all_tables(ctx: &StatementContext) -> impl Iterator<Item = (&DatabaseInfo, &TableInfo)> {
-    let access = ctx.environment.security_context();
-    let tables =
-        ctx.schema.databases().flat_map(|entry| entry.tables.values().map(|table| (&*entry.info, &**table)));
-    tables.filter(move |(database, table)| access.can_see_table(&database.name, &table.name))
 }
 
 /// Returns the session's privileges on a column as listed by SHOW FULL COLUMNS, or `None` if the column is

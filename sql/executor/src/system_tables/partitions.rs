@@ -4,6 +4,7 @@ use rutile_expr::types::Datum;
 
 use super::tables::requested_sizes;
 use super::{CATALOG, Row, TableRequest, datetime_from_ms, opt_uint, string, uint};
+use crate::context::StatementContext;
 use rutile_catalog::display::show_partitions::{description, is_by_columns};
 use rutile_catalog::model::partition::{
     PartitionFunctionInfo, PartitionInput, PartitionMethod, PartitionValues,
@@ -18,25 +19,29 @@ use rutile_parser::ast::quote_name;
 ///
 /// Fails if a row count cannot be estimated.
 pub async fn partitions(request: &TableRequest<'_>) -> Result<Vec<Row>> {
+    // The physical tables are in the order of the rows.
+    let stored: Vec<&TableInfo> = request.tables().flat_map(|(_, table)| table.physical_tables()).collect();
+    let mut sizes = requested_sizes(&stored, request).await?.into_iter();
     let mut rows = Vec::new();
     for (database, table) in request.tables() {
+        let mut push = |columns: Vec<Datum>, comment: &str, group: &str| {
+            let size = sizes.next().unwrap_or_default();
+            rows.push(row(database, table, columns, size, [comment, group], request.ctx));
+        };
         let Some(partitioning) = &table.partitioning else {
-            rows.push(row(database, table, vec![Datum::Null; 10], None, ["", ""], request).await?);
+            push(vec![Datum::Null; 10], "", "");
             continue;
         };
         for (position, partition) in partitioning.partitions.iter().enumerate() {
             if partition.subpartitions.is_empty() {
                 let columns = partition_columns(partitioning, position, None);
-                let comment = partition_comment(partition).unwrap_or_default();
-                rows.push(
-                    row(database, table, columns, Some(partition), [comment, "default"], request).await?,
-                );
+                push(columns, partition_comment(partition).unwrap_or_default(), "default");
             }
             for (number, sub) in partition.subpartitions.iter().enumerate() {
                 let columns = partition_columns(partitioning, position, Some((number, sub)));
                 let comment =
                     partition_comment(sub).or_else(|| partition_comment(partition)).unwrap_or_default();
-                rows.push(row(database, table, columns, Some(sub), [comment, "default"], request).await?);
+                push(columns, comment, "default");
             }
         }
     }
@@ -92,21 +97,18 @@ fn method(function: &PartitionFunctionInfo) -> &'static str {
     }
 }
 
-async fn row(
+fn row(
     database: &DatabaseInfo,
     table: &TableInfo,
     columns: Vec<Datum>,
-    partition: Option<&PartitionInfo>,
+    [rows, row_length, data_length, index_length]: [Datum; 4],
     [comment, group]: [&str; 2],
-    request: &TableRequest<'_>,
-) -> Result<Row> {
-    let ctx = request.ctx;
-    let stored = partition.map_or(table, |partition| table.physical(partition));
-    let [rows, row_length, data_length, index_length] = requested_sizes(stored, request).await?;
+    ctx: &StatementContext,
+) -> Row {
     let mut row = vec![string(CATALOG), string(&database.name), string(&table.name)];
     row.extend(columns);
     row.extend([rows, row_length, data_length, uint(0), index_length, uint(0)]);
     row.extend([datetime_from_ms(table.create_time_ms, ctx), Datum::Null, Datum::Null, Datum::Null]);
     row.extend([string(comment), string(group), Datum::Null]);
-    Ok(row)
+    row
 }

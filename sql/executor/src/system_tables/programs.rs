@@ -14,7 +14,7 @@ use rutile_catalog::display::programs::{event_time, trigger_keywords};
 use rutile_catalog::meta::event_runs;
 use rutile_catalog::model::event::{EventStatus, Schedule};
 use rutile_catalog::model::program::{ParameterMode, RoutineInfo};
-use rutile_catalog::model::{DatabaseInfo, ProgramKey, StoredProgram};
+use rutile_catalog::model::{DatabaseInfo, ProgramKey, StoredProgram, TableInfo};
 use rutile_error::Result;
 
 /// Returns whether an account may read the body of a routine.
@@ -51,17 +51,23 @@ fn definer(program: &StoredProgram) -> Datum {
     string(format!("{}@{}", program.definer.0, program.definer.1))
 }
 
-/// Returns all procedures, functions and events, with their databases.
-fn all_programs(ctx: &StatementContext) -> impl Iterator<Item = (&DatabaseInfo, &Arc<StoredProgram>)> {
-    ctx.schema
-        .databases()
-        .flat_map(move |entry| ctx.schema.programs(entry.info.id).map(move |program| (&*entry.info, program)))
+/// Returns the procedures, functions and events of `databases`, each with its database.
+fn programs_of<'a>(
+    databases: &'a [Arc<DatabaseInfo>],
+    ctx: &'a StatementContext,
+) -> impl Iterator<Item = (&'a DatabaseInfo, &'a Arc<StoredProgram>)> {
+    databases
+        .iter()
+        .flat_map(move |database| ctx.schema.programs(database.id).map(move |program| (&**database, program)))
 }
 
-/// Returns the routines visible to the session, with the names of their databases.
-fn visible_routines(ctx: &StatementContext) -> impl Iterator<Item = (&str, &StoredProgram, &RoutineInfo)> {
+/// Returns the routines of `databases` that are visible to the session, with the names of their databases.
+fn visible_routines<'a>(
+    databases: &'a [Arc<DatabaseInfo>],
+    ctx: &'a StatementContext,
+) -> impl Iterator<Item = (&'a str, &'a StoredProgram, &'a RoutineInfo)> {
     let access = ctx.environment.security_context();
-    all_programs(ctx)
+    programs_of(databases, ctx)
         .filter_map(|(database, program)| Some((database.name.as_str(), &**program, program.routine()?)))
         .filter(move |(database, program, _)| can_see_routine(&access, database, program))
 }
@@ -78,10 +84,10 @@ fn type_columns(ty: &FieldType) -> [Datum; 9] {
 }
 
 /// Returns the rows of `ROUTINES`.
-pub fn routines(ctx: &StatementContext) -> Vec<Row> {
+pub fn routines(databases: &[Arc<DatabaseInfo>], ctx: &StatementContext) -> Vec<Row> {
     let access = ctx.environment.security_context();
     let mut rows = Vec::new();
-    for (database, program, routine) in visible_routines(ctx) {
+    for (database, program, routine) in visible_routines(databases, ctx) {
         let name = program.name.as_str();
         let mut row = Vec::from([name, CATALOG, database, name, program.kind().name()].map(string));
         match &routine.returns {
@@ -111,9 +117,9 @@ pub fn routines(ctx: &StatementContext) -> Vec<Row> {
 }
 
 /// Returns the rows of `PARAMETERS`. The result of a function has position 0.
-pub fn parameters(ctx: &StatementContext) -> Vec<Row> {
+pub fn parameters(databases: &[Arc<DatabaseInfo>], ctx: &StatementContext) -> Vec<Row> {
     let mut rows = Vec::new();
-    for (database, program, routine) in visible_routines(ctx) {
+    for (database, program, routine) in visible_routines(databases, ctx) {
         let mut add = |position: u64, mode: Datum, name: Datum, ty: &FieldType| {
             let mut row =
                 vec![string(CATALOG), string(database), string(&program.name), uint(position), mode, name];
@@ -137,11 +143,12 @@ pub fn parameters(ctx: &StatementContext) -> Vec<Row> {
 }
 
 /// Returns the rows of `TRIGGERS`, ordered by table, event, timing and order of firing.
-pub fn triggers(ctx: &StatementContext) -> Vec<Row> {
+pub fn triggers<'a>(
+    tables: impl Iterator<Item = (&'a DatabaseInfo, &'a TableInfo)>,
+    ctx: &StatementContext,
+) -> Vec<Row> {
     let access = ctx.environment.security_context();
     let mut rows = Vec::new();
-    let tables =
-        ctx.schema.databases().flat_map(|entry| entry.tables.values().map(move |table| (&entry.info, table)));
     for (database, table) in tables {
         if table.triggers.is_empty() || !access.on_table(&database.name, &table.name).has(Privileges::TRIGGER)
         {
@@ -186,12 +193,12 @@ pub fn triggers(ctx: &StatementContext) -> Vec<Row> {
 /// # Errors
 ///
 /// Fails if the times of the last runs cannot be read.
-pub async fn events(ctx: &StatementContext) -> Result<Vec<Row>> {
+pub async fn events(databases: &[Arc<DatabaseInfo>], ctx: &StatementContext) -> Result<Vec<Row>> {
     let last_runs = event_runs::last_runs(&ctx.client).await?;
     let (server_id, _) = ctx.environment.variable(None, "server_id")?;
     let access = ctx.environment.security_context();
     let mut rows = Vec::new();
-    for (database, program) in all_programs(ctx) {
+    for (database, program) in programs_of(databases, ctx) {
         let Some(event) = program.event() else { continue };
         if !access.on_database(&database.name).has(Privileges::EVENT) {
             continue;

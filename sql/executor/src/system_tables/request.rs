@@ -1,45 +1,119 @@
-//! Column pruning and predicate pushdown for system tables that describe tables.
-//!
-//! Conditions on database and table names are evaluated before any row is computed, so looking up one table
-//! stays cheap in a database with thousands.
+//! Scans of system tables. One that describes tables is computed for a few hundred of them at a time, so that its memory
+//! does not depend on their number, and a LIMIT ends it early.
 
-use rutile_expr::expr::Volatility;
-use rutile_expr::{EvalContext, Expr};
+use std::sync::Arc;
 
-use super::{Row, all_tables, batch, string};
-use crate::context::StatementContext;
-use rutile_catalog::model::{ColumnInfo, DatabaseInfo, TableInfo};
+use arrow::record_batch::RecordBatch;
+use rutile_catalog::model::{DatabaseInfo, TableEntry, TableInfo};
 use rutile_error::Result;
+use rutile_expr::EvalContext;
+use rutile_expr::types::FieldType;
+use rutile_planner::plan::physical::MemTable;
+use tokio::sync::OnceCell;
 
-/// The columns and tables that a query needs from a system table.
-pub struct TableRequest<'a> {
-    pub ctx: &'a StatementContext,
-    tables: Vec<(&'a DatabaseInfo, &'a TableInfo)>,
-    columns: Vec<&'a ColumnInfo>,
+use super::monitoring::IoCounts;
+use super::selection::{NameFilter, Scope};
+use crate::context::StatementContext;
+
+/// Number of tables whose rows are computed together.
+const CHUNK_TABLES: usize = 256;
+
+/// A scan of a system table.
+pub struct SystemScan {
+    node: MemTable,
+    ctx: Arc<StatementContext>,
+    /// The context in which conditions on names are evaluated. Its warnings are discarded.
+    eval: EvalContext,
+    databases: Vec<Arc<DatabaseInfo>>,
+    tables: Vec<TableEntry>,
+    /// The position in `tables` of the next chunk.
+    position: usize,
+    io_counts: OnceCell<IoCounts>,
 }
 
-impl<'a> TableRequest<'a> {
-    /// Creates a request. `offsets` lists the columns that are read, and `conditions` refer to columns by
-    /// their position in that list.
+impl SystemScan {
+    /// Selects the objects to describe. `eval` has the parameters of the node's conditions.
     ///
     /// # Errors
     ///
-    /// Fails if the batch of table names cannot be built.
-    pub fn new(
-        system: &'a TableInfo,
-        offsets: &[usize],
-        conditions: &[Expr],
-        ctx: &'a StatementContext,
-    ) -> Result<TableRequest<'a>> {
-        let columns = offsets.iter().map(|offset| &system.columns[*offset]).collect();
-        let mut request = TableRequest { ctx, tables: all_tables(ctx).collect(), columns };
-        // In VIEW_TABLE_USAGE, the name columns refer to the tables that a view reads.
-        if system.name != "VIEW_TABLE_USAGE" {
-            request.filter_by_name(conditions)?;
-        }
-        Ok(request)
+    /// Fails if the batch of database names cannot be built.
+    pub fn new(node: MemTable, ctx: Arc<StatementContext>, eval: &EvalContext) -> Result<SystemScan> {
+        // The deferred warnings of a subquery's result are raised only once, so they must not be raised here.
+        let params = if eval.state.has_deferred() { ctx.eval.params.clone() } else { eval.params.clone() };
+        let eval = EvalContext { params, ..eval.for_folding() };
+        let (filter, access) = (name_filter(&node, &eval), ctx.environment.security_context());
+        let (databases, tables) = match Scope::of(filter.system) {
+            Scope::Other => (Vec::new(), Vec::new()),
+            Scope::Databases => (filter.databases(&ctx.schema)?, Vec::new()),
+            Scope::VisibleTables => (Vec::new(), filter.tables(&ctx.schema, Some(&*access))?),
+            Scope::AllTables => (Vec::new(), filter.tables(&ctx.schema, None)?),
+        };
+        Ok(SystemScan { node, ctx, eval, databases, tables, position: 0, io_counts: OnceCell::new() })
     }
 
+    /// Returns the plan node.
+    pub fn node(&self) -> &MemTable {
+        &self.node
+    }
+
+    /// Returns whether another batch follows the last one.
+    pub fn has_more(&self) -> bool {
+        self.position < self.tables.len()
+    }
+
+    /// Returns the next rows that may satisfy the conditions, with all columns in definition order. Expensive values are
+    /// computed only for the columns that the node reads.
+    ///
+    /// # Errors
+    ///
+    /// Fails if a privilege is missing or reading storage fails.
+    pub async fn next_batch(&mut self) -> Result<RecordBatch> {
+        let start = self.position;
+        self.position = self.tables.len().min(start + CHUNK_TABLES);
+        let request = self.request(&self.tables[start..self.position])?;
+        let rows = super::rows(&self.node.access.db, &request).await?;
+        let types: Vec<(&str, &FieldType)> =
+            request.system.columns.iter().map(|column| (column.name.as_str(), &column.ty)).collect();
+        super::batch(&types, &rows)
+    }
+
+    fn request<'a>(&'a self, chunk: &'a [TableEntry]) -> Result<TableRequest<'a>> {
+        let filter = name_filter(&self.node, &self.eval);
+        let mut tables: Vec<&TableEntry> = chunk.iter().collect();
+        if Scope::of(filter.system) == Scope::VisibleTables {
+            let access = self.ctx.environment.security_context();
+            tables.retain(|(database, table)| access.can_see_table(&database.name, &table.name));
+            filter.retain_tables(&mut tables)?;
+        }
+        Ok(TableRequest {
+            ctx: &self.ctx,
+            system: filter.system,
+            databases: &self.databases,
+            io_counts: &self.io_counts,
+            tables: tables.into_iter().map(|(database, table)| (&**database, &**table)).collect(),
+            offsets: filter.offsets,
+        })
+    }
+}
+
+fn name_filter<'a>(node: &'a MemTable, eval: &'a EvalContext) -> NameFilter<'a> {
+    NameFilter { system: &node.access.table, offsets: &node.access.offsets, conditions: &node.filter, eval }
+}
+
+/// The columns and objects for which one batch of a system table is needed.
+pub struct TableRequest<'a> {
+    pub ctx: &'a StatementContext,
+    /// The system table.
+    pub system: &'a TableInfo,
+    /// The databases to produce rows for, whether or not they are visible.
+    pub databases: &'a [Arc<DatabaseInfo>],
+    /// The I/O counts of all servers, which a scan fetches once.
+    pub io_counts: &'a OnceCell<IoCounts>,
+    tables: Vec<(&'a DatabaseInfo, &'a TableInfo)>,
+    offsets: &'a [usize],
+}
+
+impl<'a> TableRequest<'a> {
     /// Returns the tables to produce rows for, with their databases.
     pub fn tables(&self) -> impl Iterator<Item = (&'a DatabaseInfo, &'a TableInfo)> {
         self.tables.iter().copied()
@@ -47,48 +121,6 @@ impl<'a> TableRequest<'a> {
 
     /// Returns whether the query reads a column.
     pub fn reads(&self, column: &str) -> bool {
-        self.columns.iter().any(|read| read.name == column)
-    }
-
-    fn filter_by_name(&mut self, conditions: &[Expr]) -> Result<()> {
-        let is_on_names = |condition: &&Expr| {
-            let used = condition.columns();
-            let is_name = |index: &usize| name_in(self.columns[*index], "", "").is_some();
-            !used.is_empty() && used.iter().all(is_name) && condition.volatility() < Volatility::Volatile
-        };
-        let conditions: Vec<&Expr> = conditions.iter().filter(is_on_names).collect();
-        if conditions.is_empty() {
-            return Ok(());
-        }
-        let row = |(database, table): &(&DatabaseInfo, &TableInfo)| -> Row {
-            let value = |column: &&ColumnInfo| name_in(column, &database.name, &table.name).map(string);
-            self.columns.iter().map(|column| value(column).unwrap_or_default()).collect()
-        };
-        let rows: Vec<Row> = self.tables.iter().map(row).collect();
-        let types: Vec<_> = self.columns.iter().map(|column| (column.name.as_str(), &column.ty)).collect();
-        let names = batch(&types, &rows)?;
-        let eval = &self.ctx.eval;
-        let eval = EvalContext { params: eval.params.clone(), ..eval.for_folding() };
-        let mut selected = vec![true; rows.len()];
-        for condition in conditions {
-            // The conditions are evaluated again on the full rows, which reports any errors and warnings.
-            let Ok(passes) = condition.eval_predicate(&eval, &names) else { continue };
-            selected
-                .iter_mut()
-                .zip(&passes)
-                .for_each(|(is_selected, passes)| *is_selected &= passes == Some(true));
-        }
-        let mut selected = selected.into_iter();
-        self.tables.retain(|_| selected.next() == Some(true));
-        Ok(())
-    }
-}
-
-/// Returns the database or table name if `column` is one of the name columns.
-fn name_in<'n>(column: &ColumnInfo, database: &'n str, table: &'n str) -> Option<&'n str> {
-    match column.name.as_str() {
-        "TABLE_SCHEMA" | "CONSTRAINT_SCHEMA" | "SCHEMA_NAME" => Some(database),
-        "TABLE_NAME" => Some(table),
-        _ => None,
+        self.offsets.iter().any(|offset| self.system.columns[*offset].name == column)
     }
 }

@@ -1,16 +1,21 @@
 //! The `information_schema` tables TABLES, COLUMNS and STATISTICS, and the constraint tables.
 
+use futures::future::{BoxFuture, try_join_all};
+use rutile_client::Snapshot;
 use rutile_expr::types::{Datum, FieldType};
 
 use super::request::TableRequest;
 use super::{CATALOG, Row, datetime_from_ms, opt_int, opt_string, opt_uint, string, uint, yes_no};
 use crate::context::StatementContext;
 use rutile_catalog::display::describe;
-use rutile_catalog::estimate::{self, RowSize};
+use rutile_catalog::estimate::{self, Detail, RowSize};
 use rutile_catalog::model::{
     CheckInfo, DatabaseInfo, ForeignKeyInfo, IndexColumnInfo, IndexInfo, TableInfo, TableKind,
 };
 use rutile_error::Result;
+
+/// Number of tables whose sizes are read concurrently.
+const SIZE_READS_MAX: usize = 16;
 
 /// Returns the rows of `TABLES`.
 ///
@@ -18,14 +23,21 @@ use rutile_error::Result;
 ///
 /// Fails if a row count or AUTO_INCREMENT value cannot be read.
 pub async fn tables(request: &TableRequest<'_>) -> Result<Vec<Row>> {
+    let tables: Vec<&TableInfo> = request.tables().map(|(_, table)| table).collect();
+    let sizes = requested_sizes(&tables, request).await?;
     let mut rows = Vec::new();
-    for (database, table) in request.tables() {
-        rows.push(table_row(database, table, request).await?);
+    for ((database, table), size) in request.tables().zip(sizes) {
+        rows.push(table_row(database, table, size, request).await?);
     }
     Ok(rows)
 }
 
-async fn table_row(database: &DatabaseInfo, table: &TableInfo, request: &TableRequest<'_>) -> Result<Row> {
+async fn table_row(
+    database: &DatabaseInfo,
+    table: &TableInfo,
+    size: [Datum; 4],
+    request: &TableRequest<'_>,
+) -> Result<Row> {
     let ctx = request.ctx;
     if table.kind == TableKind::System {
         let mut row = vec![
@@ -54,7 +66,7 @@ async fn table_row(database: &DatabaseInfo, table: &TableInfo, request: &TableRe
         Some(_) if request.reads("AUTO_INCREMENT") => Some(next_auto_id(table, ctx).await?.max(1)),
         _ => None,
     };
-    let [rows, row_length, data_length, index_length] = requested_sizes(table, request).await?;
+    let [rows, row_length, data_length, index_length] = size;
     Ok(vec![
         string(CATALOG),
         string(&database.name),
@@ -80,26 +92,72 @@ async fn table_row(database: &DatabaseInfo, table: &TableInfo, request: &TableRe
     ])
 }
 
-/// Returns `TABLE_ROWS`, `AVG_ROW_LENGTH`, `DATA_LENGTH` and `INDEX_LENGTH` of a table or partition.
+/// Returns `TABLE_ROWS`, `AVG_ROW_LENGTH`, `DATA_LENGTH` and `INDEX_LENGTH` of each table or partition, with zeros for
+/// what `detail` does not include.
 ///
 /// # Errors
 ///
-/// Fails if the table cannot be sampled.
-pub async fn sizes(table: &TableInfo, ctx: &StatementContext) -> Result<[Datum; 4]> {
-    let rows = if table.kind == TableKind::Base { row_count(table, ctx).await? } else { 0 };
-    let size = if rows > 0 { estimate::row_size(&ctx.client, table).await? } else { RowSize::default() };
-    let total = |bytes: f64| uint((bytes * rows as f64).round() as u64);
-    Ok([uint(rows), uint(size.data_bytes as u64), total(size.data_bytes), total(size.index_bytes)])
+/// Fails if a table cannot be sampled or the statement is interrupted.
+pub async fn sizes(tables: &[&TableInfo], detail: Detail, ctx: &StatementContext) -> Result<Vec<[Datum; 4]>> {
+    if tables.iter().all(|table| table.kind != TableKind::Base) {
+        return Ok(zero_sizes(tables.len()));
+    }
+    let snapshot = ctx.client.snapshot(ctx.client.timestamp().await?);
+    let mut sizes = Vec::with_capacity(tables.len());
+    for start in (0..tables.len()).step_by(SIZE_READS_MAX) {
+        ctx.check_cancelled()?;
+        let mut reads = Vec::new();
+        for table in tables.iter().skip(start).take(SIZE_READS_MAX) {
+            reads.push(size(table, &snapshot, detail, ctx));
+        }
+        sizes.extend(try_join_all(reads).await?);
+    }
+    Ok(sizes)
+}
+
+fn zero_sizes(count: usize) -> Vec<[Datum; 4]> {
+    vec![[0; 4].map(uint); count]
+}
+
+/// Returns the [`sizes`] of one table. The row count is exact for a small table, otherwise from statistics if available,
+/// otherwise estimated.
+fn size<'a>(
+    table: &'a TableInfo,
+    snapshot: &'a Snapshot,
+    detail: Detail,
+    ctx: &'a StatementContext,
+) -> BoxFuture<'a, Result<[Datum; 4]>> {
+    Box::pin(async move {
+        let (mut rows, size) = match table.kind == TableKind::Base {
+            true => estimate::size(&ctx.client, snapshot, table, detail).await?,
+            false => (0, RowSize::default()),
+        };
+        if rows >= estimate::SAMPLE_ROWS as u64 {
+            let stats = ctx.statistics.summary_stats(table);
+            if !stats.is_pseudo() {
+                rows = stats.rows as u64;
+            }
+        }
+        let total = |bytes: f64| uint((bytes * rows as f64).round() as u64);
+        Ok([uint(rows), uint(size.data_bytes as u64), total(size.data_bytes), total(size.index_bytes)])
+    })
 }
 
 /// Returns the values of [`sizes`], with zeros for those that the query does not read and that cost a request.
-pub(super) async fn requested_sizes(table: &TableInfo, request: &TableRequest<'_>) -> Result<[Datum; 4]> {
-    if request.reads("AVG_ROW_LENGTH") || request.reads("DATA_LENGTH") || request.reads("INDEX_LENGTH") {
-        return sizes(table, request.ctx).await;
-    }
-    let counts_rows = request.reads("TABLE_ROWS") && table.kind == TableKind::Base;
-    let rows = if counts_rows { row_count(table, request.ctx).await? } else { 0 };
-    Ok([rows, 0, 0, 0].map(uint))
+pub(super) async fn requested_sizes(
+    tables: &[&TableInfo],
+    request: &TableRequest<'_>,
+) -> Result<Vec<[Datum; 4]>> {
+    let detail = if request.reads("INDEX_LENGTH") {
+        Detail::IndexBytes
+    } else if request.reads("AVG_ROW_LENGTH") || request.reads("DATA_LENGTH") {
+        Detail::DataBytes
+    } else if request.reads("TABLE_ROWS") {
+        Detail::Rows
+    } else {
+        return Ok(zero_sizes(tables.len()));
+    };
+    sizes(tables, detail, request.ctx).await
 }
 
 /// Returns the next AUTO_INCREMENT value of a table.
@@ -202,18 +260,6 @@ pub async fn column_statistics(request: &TableRequest<'_>) -> Result<Vec<Row>> {
         }
     }
     Ok(rows)
-}
-
-/// Returns the row count for `TABLE_ROWS` and SHOW TABLE STATUS: exact for small tables, otherwise from
-/// statistics if available, otherwise estimated.
-///
-/// # Errors
-///
-/// Fails if the table cannot be sampled.
-async fn row_count(table: &TableInfo, ctx: &StatementContext) -> Result<u64> {
-    let sampled = estimate::rows(&ctx.client, table).await?;
-    let stats = ctx.statistics.summary_stats(table);
-    Ok(if sampled < estimate::SAMPLE_ROWS as u64 || stats.is_pseudo() { sampled } else { stats.rows as u64 })
 }
 
 pub fn statistics(request: &TableRequest<'_>) -> Vec<Row> {

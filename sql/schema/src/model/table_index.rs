@@ -34,6 +34,8 @@ pub enum TableKey {
     View,
     /// The name is not [plain](is_plain_name).
     UnusualName,
+    /// The database or the name of a foreign key's parent is not plain. The parent need not exist.
+    UnusualParent,
     /// [`TableInfo::version`]
     Version(i64),
     /// [`TableInfo::original_id`]
@@ -80,6 +82,8 @@ pub(super) fn keys_of(database: &DatabaseInfo, table: &TableInfo) -> Vec<TableKe
     }
     for key in &table.foreign_keys {
         keys.push(TableKey::Parent(NameHash::of(&[&key.parent_database, &key.parent])));
+        let is_plain = is_plain_name(&key.parent_database) && is_plain_name(&key.parent);
+        keys.extend((!is_plain).then_some(TableKey::UnusualParent));
         keys.push(TableKey::ForeignKeyName(NameHash::of(&[&database.name, &key.name])));
     }
     for trigger in &table.triggers {

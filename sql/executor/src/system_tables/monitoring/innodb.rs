@@ -6,6 +6,7 @@ use rutile_expr::types::{Datum, FieldType, MysqlType};
 
 use super::NamedRow;
 use crate::context::StatementContext;
+use crate::system_tables::request::TableRequest;
 use crate::system_tables::{string, uint};
 use rutile_planner::context::VariableScope;
 
@@ -27,8 +28,8 @@ const METRICS: [(&str, &str, &str, &str); 10] = [
 ];
 
 /// Returns the rows of `INNODB_TABLES`.
-pub fn tables(ctx: &StatementContext) -> Vec<NamedRow> {
-    let tables = ctx.schema.all_tables().filter(|(_, table)| table.kind == TableKind::Base);
+pub fn tables(request: &TableRequest<'_>) -> Vec<NamedRow> {
+    let tables = request.tables().filter(|(_, table)| table.kind == TableKind::Base);
     let rows = tables.map(|(database, table)| {
         vec![
             ("TABLE_ID", uint(table.id.0 as u64)),
@@ -42,9 +43,9 @@ pub fn tables(ctx: &StatementContext) -> Vec<NamedRow> {
 
 /// Returns the rows of `INNODB_COLUMNS`. `PRTYPE` has only the flags for NOT NULL and UNSIGNED, and `LEN` is known only
 /// for integers, floating-point numbers and strings that are not BLOBs.
-pub fn columns(ctx: &StatementContext) -> Vec<NamedRow> {
+pub fn columns(request: &TableRequest<'_>) -> Vec<NamedRow> {
     let mut rows = Vec::new();
-    for (_, table) in ctx.schema.all_tables().filter(|(_, table)| table.kind == TableKind::Base) {
+    for (_, table) in request.tables().filter(|(_, table)| table.kind == TableKind::Base) {
         for (position, (_, column)) in table.public_columns().enumerate() {
             let (main_type, length) = main_type_and_length(&column.ty);
             rows.push(vec![
@@ -89,9 +90,9 @@ fn index_id(table: &TableInfo, index: &IndexInfo) -> Datum {
 }
 
 /// Returns the rows of `INNODB_FIELDS`.
-pub fn fields(ctx: &StatementContext) -> Vec<NamedRow> {
+pub fn fields(request: &TableRequest<'_>) -> Vec<NamedRow> {
     let mut rows = Vec::new();
-    for (_, table) in ctx.schema.all_tables() {
+    for (_, table) in request.tables() {
         for index in table.indexes.iter().filter(|index| index.state.is_public()) {
             rows.extend(index.columns.iter().zip(0..).map(|(part, position)| {
                 let name = string(&table.columns[part.offset].name);
@@ -103,15 +104,18 @@ pub fn fields(ctx: &StatementContext) -> Vec<NamedRow> {
 }
 
 /// Calls `visit` with each foreign key, its table and the name of its database.
-fn for_each_foreign_key(ctx: &StatementContext, mut visit: impl FnMut(&str, &TableInfo, &ForeignKeyInfo)) {
-    for (database, table) in ctx.schema.all_tables() {
+fn for_each_foreign_key(
+    request: &TableRequest<'_>,
+    mut visit: impl FnMut(&str, &TableInfo, &ForeignKeyInfo),
+) {
+    for (database, table) in request.tables() {
         let keys = table.foreign_keys.iter().filter(|key| key.state.is_public());
         keys.for_each(|key| visit(&database.name, table, key));
     }
 }
 
 /// Returns the rows of `INNODB_FOREIGN`.
-pub fn foreign_keys(ctx: &StatementContext) -> Vec<NamedRow> {
+pub fn foreign_keys(request: &TableRequest<'_>) -> Vec<NamedRow> {
     let flag = |action, [cascade, set_null, no_action]: [u64; 3]| match action {
         ReferentialAction::Cascade => cascade,
         ReferentialAction::SetNull => set_null,
@@ -119,7 +123,7 @@ pub fn foreign_keys(ctx: &StatementContext) -> Vec<NamedRow> {
         ReferentialAction::Restrict | ReferentialAction::SetDefault => 0,
     };
     let mut rows = Vec::new();
-    for_each_foreign_key(ctx, |database, table, key| {
+    for_each_foreign_key(request, |database, table, key| {
         rows.push(vec![
             ("ID", string(format!("{database}/{}", key.name))),
             ("FOR_NAME", string(format!("{database}/{}", table.name))),
@@ -132,9 +136,9 @@ pub fn foreign_keys(ctx: &StatementContext) -> Vec<NamedRow> {
 }
 
 /// Returns the rows of `INNODB_FOREIGN_COLS`.
-pub fn foreign_key_columns(ctx: &StatementContext) -> Vec<NamedRow> {
+pub fn foreign_key_columns(request: &TableRequest<'_>) -> Vec<NamedRow> {
     let mut rows = Vec::new();
-    for_each_foreign_key(ctx, |database, table, key| {
+    for_each_foreign_key(request, |database, table, key| {
         for ((id, parent_column), position) in key.columns.iter().zip(&key.parent_columns).zip(1..) {
             let Some(column) = table.columns.iter().find(|column| column.id == *id) else { continue };
             rows.push(vec![
@@ -149,9 +153,9 @@ pub fn foreign_key_columns(ctx: &StatementContext) -> Vec<NamedRow> {
 }
 
 /// Returns the rows of `INNODB_INDEXES`.
-pub fn indexes(ctx: &StatementContext) -> Vec<NamedRow> {
+pub fn indexes(request: &TableRequest<'_>) -> Vec<NamedRow> {
     let mut rows = Vec::new();
-    for (_, table) in ctx.schema.all_tables() {
+    for (_, table) in request.tables() {
         for index in table.indexes.iter().filter(|index| index.state.is_public()) {
             let flags = match index.kind {
                 IndexKind::FullText(_) => 32,

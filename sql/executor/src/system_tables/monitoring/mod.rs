@@ -15,6 +15,8 @@ use rutile_expr::fulltext::DEFAULT_STOPWORDS;
 use rutile_expr::types::Datum;
 
 pub use self::engine_status::{deadlock_report, engine_status};
+pub use self::table_io::IoCounts;
+use super::request::TableRequest;
 use super::{Row, string, uint};
 use crate::context::StatementContext;
 use rutile_catalog::model::{ColumnInfo, TableInfo};
@@ -30,7 +32,8 @@ const PICOS_PER_MS: u64 = 1_000_000_000;
 /// # Errors
 ///
 /// Fails if the table needs the PROCESS privilege and the account lacks it, or if PD is unreachable.
-pub async fn rows(table: &TableInfo, ctx: &StatementContext) -> Result<Vec<Row>> {
+pub async fn rows(request: &TableRequest<'_>) -> Result<Vec<Row>> {
+    let (table, ctx) = (request.system, request.ctx);
     let describes_innodb = table.name.starts_with("INNODB_") && table.name != "INNODB_FT_DEFAULT_STOPWORD";
     if describes_innodb || table.name == "rutile_lock_waits" {
         ctx.environment.security_context().check_global(&[Global::PROCESS])?;
@@ -41,12 +44,12 @@ pub async fn rows(table: &TableInfo, ctx: &StatementContext) -> Result<Vec<Row>>
         "data_lock_waits" => locks::Snapshot::of_waits(ctx).await?.data_lock_waits(),
         "rutile_lock_waits" => locks::Snapshot::of_waits(ctx).await?.innodb_lock_waits(),
         "metadata_locks" => locks::metadata_locks(ctx).await,
-        "INNODB_TABLES" => innodb::tables(ctx),
-        "INNODB_INDEXES" => innodb::indexes(ctx),
-        "INNODB_COLUMNS" => innodb::columns(ctx),
-        "INNODB_FIELDS" => innodb::fields(ctx),
-        "INNODB_FOREIGN" => innodb::foreign_keys(ctx),
-        "INNODB_FOREIGN_COLS" => innodb::foreign_key_columns(ctx),
+        "INNODB_TABLES" => innodb::tables(request),
+        "INNODB_INDEXES" => innodb::indexes(request),
+        "INNODB_COLUMNS" => innodb::columns(request),
+        "INNODB_FIELDS" => innodb::fields(request),
+        "INNODB_FOREIGN" => innodb::foreign_keys(request),
+        "INNODB_FOREIGN_COLS" => innodb::foreign_key_columns(request),
         "INNODB_FT_DEFAULT_STOPWORD" => DEFAULT_STOPWORDS.map(|word| vec![("value", string(word))]).into(),
         "INNODB_METRICS" => innodb::metrics(ctx),
         "threads" => sessions::threads(ctx).await,
@@ -58,8 +61,8 @@ pub async fn rows(table: &TableInfo, ctx: &StatementContext) -> Result<Vec<Row>>
         "rutile_user_summary" => sessions::user_summary(ctx).await?,
         "setup_instruments" => sessions::instruments(),
         "setup_consumers" => sessions::consumers(),
-        "table_io_waits_summary_by_table" => table_io::by_table(ctx).await,
-        "table_io_waits_summary_by_index_usage" => table_io::by_index(ctx).await,
+        "table_io_waits_summary_by_table" => table_io::by_table(request).await,
+        "table_io_waits_summary_by_index_usage" => table_io::by_index(request).await,
         _ => Vec::new(),
     };
     Ok(rows.into_iter().map(|row| complete(table, row)).collect())

@@ -18,9 +18,37 @@ pub fn propagate(mut plan: LogicalPlan) -> LogicalPlan {
         let mut conditions = predicates.clone();
         inner_conditions(input, &mut conditions);
         let new = derive_conditions(&conditions);
+        conditions.extend(new.iter().cloned());
+        restrict_system_tables(input, &conditions);
         predicates.extend(new);
     }
     plan
+}
+
+/// Derives constants for the system tables on the right of left joins, which have no indexes that a join could use. Every
+/// output row satisfies `conditions`.
+fn restrict_system_tables(plan: &mut LogicalPlan, conditions: &[Expr]) {
+    let LogicalPlan::Join(join) = plan else { return };
+    if !matches!(join.kind, JoinKind::Inner | JoinKind::Left) {
+        return;
+    }
+    restrict_system_tables(&mut join.left, conditions);
+    if join.kind == JoinKind::Inner || !matches!(&*join.right, LogicalPlan::Scan(scan) if scan.is_virtual) {
+        return;
+    }
+    // The matches of a left row that fails its own conditions do not matter.
+    let is_left = |id: ColumnId| join.left.schema().position(id).is_some();
+    let mut known = join.filter.clone();
+    for condition in conditions {
+        super::push_down::split_and(condition.clone(), &mut |part| {
+            if part.columns().into_iter().all(is_left) {
+                known.push(part);
+            }
+        });
+    }
+    let mut derived = derive_conditions(&known);
+    derived.retain(|condition| !equated_column(condition).is_some_and(is_left));
+    join.filter.extend(derived);
 }
 
 /// Collects the conditions of the inner joins below, which every output row satisfies.

@@ -1,0 +1,372 @@
+//! The databases and tables that a query on a system table has to visit.
+//!
+//! Conditions that fix a name become lookups in the schema, so their cost does not depend on the number of tables.
+//! Invariant: the selection includes every object whose rows satisfy the conditions. It may include others, because
+//! the conditions are evaluated again on the rows. The collations ignore accents, which lookups do not, so objects with
+//! names that are not [plain](is_plain_name) are always included.
+
+use std::sync::Arc;
+
+use rutile_auth::SecurityContext;
+use rutile_catalog::model::{
+    ColumnInfo, DatabaseEntry, DatabaseInfo, InfoSchema, NameHash, TableEntry, TableInfo, TableKey,
+    is_plain_name,
+};
+use rutile_catalog::system_schema;
+use rutile_error::Result;
+use rutile_expr::{Collation, Datum, EvalContext, Expr, Volatility};
+
+use super::{Row, batch, string};
+
+/// The objects that a system table describes.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Scope {
+    /// Neither databases nor tables.
+    Other,
+    /// Databases or their programs.
+    Databases,
+    /// The tables that are visible to the account.
+    VisibleTables,
+    /// All tables. The system table requires a global privilege.
+    AllTables,
+}
+
+impl Scope {
+    pub(super) fn of(system: &TableInfo) -> Scope {
+        match system.name.as_str() {
+            "SCHEMATA" | "SCHEMATA_EXTENSIONS" | "ROUTINES" | "PARAMETERS" | "EVENTS" => Scope::Databases,
+            "TABLES"
+            | "COLUMNS"
+            | "VIEWS"
+            | "VIEW_TABLE_USAGE"
+            | "TRIGGERS"
+            | "STATISTICS"
+            | "COLUMN_STATISTICS"
+            | "KEY_COLUMN_USAGE"
+            | "REFERENTIAL_CONSTRAINTS"
+            | "CHECK_CONSTRAINTS"
+            | "TABLE_CONSTRAINTS"
+            | "PARTITIONS"
+            | "TABLES_EXTENSIONS"
+            | "COLUMNS_EXTENSIONS"
+            | "TABLE_CONSTRAINTS_EXTENSIONS"
+            | "ST_GEOMETRY_COLUMNS"
+            | "table_io_waits_summary_by_table"
+            | "table_io_waits_summary_by_index_usage" => Scope::VisibleTables,
+            "INNODB_TABLES"
+            | "INNODB_INDEXES"
+            | "INNODB_COLUMNS"
+            | "INNODB_FIELDS"
+            | "INNODB_FOREIGN"
+            | "INNODB_FOREIGN_COLS" => Scope::AllTables,
+            _ => Scope::Other,
+        }
+    }
+}
+
+/// The name that a column of a system table holds.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum NameKind {
+    Database,
+    Table,
+    ParentDatabase,
+    ParentTable,
+}
+
+fn name_kind(system: &TableInfo, column: &ColumnInfo) -> Option<NameKind> {
+    match (system.name.as_str(), column.name.as_str()) {
+        (_, "VIEW_SCHEMA") => Some(NameKind::Database),
+        (_, "VIEW_NAME") => Some(NameKind::Table),
+        // The other names are those of the tables that a view reads.
+        ("VIEW_TABLE_USAGE", _) => None,
+        ("KEY_COLUMN_USAGE", "REFERENCED_TABLE_SCHEMA") => Some(NameKind::ParentDatabase),
+        ("KEY_COLUMN_USAGE", "REFERENCED_TABLE_NAME") => Some(NameKind::ParentTable),
+        (
+            _,
+            "TABLE_SCHEMA"
+            | "CONSTRAINT_SCHEMA"
+            | "SCHEMA_NAME"
+            | "INDEX_SCHEMA"
+            | "TRIGGER_SCHEMA"
+            | "EVENT_OBJECT_SCHEMA"
+            | "ROUTINE_SCHEMA"
+            | "SPECIFIC_SCHEMA"
+            | "EVENT_SCHEMA"
+            | "OBJECT_SCHEMA",
+        ) => Some(NameKind::Database),
+        (_, "TABLE_NAME" | "EVENT_OBJECT_TABLE" | "OBJECT_NAME") => Some(NameKind::Table),
+        _ => None,
+    }
+}
+
+/// The conditions of a scan of a system table, as far as they restrict names.
+pub(super) struct NameFilter<'a> {
+    pub system: &'a TableInfo,
+    /// The columns that are read. The conditions refer to them by their positions in this list.
+    pub offsets: &'a [usize],
+    pub conditions: &'a [Expr],
+    /// A context whose warnings are discarded.
+    pub eval: &'a EvalContext,
+}
+
+impl NameFilter<'_> {
+    fn kind_at(&self, position: usize) -> Option<NameKind> {
+        name_kind(self.system, &self.system.columns[self.offsets[position]])
+    }
+
+    /// Returns the databases that may have rows, in the order of their lowercase names.
+    pub(super) fn databases(&self, schema: &InfoSchema) -> Result<Vec<Arc<DatabaseInfo>>> {
+        Ok(self.database_entries(schema)?.into_iter().map(|entry| Arc::clone(&entry.info)).collect())
+    }
+
+    fn database_entries<'s>(&self, schema: &'s InfoSchema) -> Result<Vec<&'s DatabaseEntry>> {
+        let mut entries: Vec<&DatabaseEntry> = Vec::new();
+        if let Some(names) = self.fixed_names(NameKind::Database) {
+            entries.extend(names.iter().filter_map(|name| schema.database(name)));
+            entries.extend(schema.unusual_databases());
+            entries.sort_by_cached_key(|entry| entry.info.name.to_lowercase());
+            entries.dedup_by_key(|entry| entry.info.id);
+        } else {
+            entries.extend(schema.databases());
+        }
+        self.retain(&mut entries, &[NameKind::Database], |entry| [entry.info.name.clone(), String::new()])?;
+        Ok(entries)
+    }
+
+    /// Returns the tables that may have rows, in the order of their lowercase names. They need not be visible, but those
+    /// of a database that `access` hides may be omitted.
+    pub(super) fn tables(
+        &self,
+        schema: &InfoSchema,
+        access: Option<&SecurityContext>,
+    ) -> Result<Vec<TableEntry>> {
+        let mut tables: Vec<TableEntry> = Vec::new();
+        if let Some(keys) = self.table_keys() {
+            tables.extend(keys.into_iter().flat_map(|key| schema.tables_with(key)).cloned());
+            sort(&mut tables);
+            return Ok(tables);
+        }
+        let names = self.fixed_names(NameKind::Table);
+        for DatabaseEntry { info, tables: all } in self.database_entries(schema)? {
+            if access.is_some_and(|access| !access.can_see_database(&info.name)) {
+                continue;
+            }
+            let entry = |table: &Arc<TableInfo>| (Arc::clone(info), Arc::clone(table));
+            let unusual = || schema.tables_with(TableKey::UnusualName);
+            match &names {
+                // The unusual names of other databases could outnumber the tables of this one.
+                Some(names) if unusual().nth(all.size()).is_none() => {
+                    let named = names.iter().filter_map(|name| schema.permanent(&info.name, name));
+                    let mut found: Vec<TableEntry> = named.map(entry).collect();
+                    found.extend(unusual().filter(|(database, _)| database.id == info.id).cloned());
+                    sort(&mut found);
+                    tables.append(&mut found);
+                }
+                _ => tables.extend(all.values().map(entry)),
+            }
+        }
+        Ok(tables)
+    }
+
+    /// Returns the keys under which the tables are found, if the conditions fix those but not the database.
+    fn table_keys(&self) -> Option<Vec<TableKey>> {
+        if self.fixed_names(NameKind::Database).is_some() {
+            return None;
+        }
+        if let Some(names) = self.fixed_names(NameKind::Table) {
+            let keys = names.iter().map(|name| TableKey::Name(NameHash::of(&[name.as_str()])));
+            return Some(keys.chain([TableKey::UnusualName]).collect());
+        }
+        let databases = self.fixed_names(NameKind::ParentDatabase)?;
+        let [database] = databases.as_slice() else { return None };
+        let names = self.fixed_names(NameKind::ParentTable)?;
+        let keys =
+            names.iter().map(|name| TableKey::Parent(NameHash::of(&[database.as_str(), name.as_str()])));
+        Some(keys.chain([TableKey::UnusualParent]).collect())
+    }
+
+    /// Returns the plain names of which a condition requires one, ignoring case.
+    fn fixed_names(&self, kind: NameKind) -> Option<Vec<String>> {
+        self.conditions.iter().filter_map(|condition| self.names_in(condition, kind)).min_by_key(Vec::len)
+    }
+
+    fn names_in(&self, condition: &Expr, kind: NameKind) -> Option<Vec<String>> {
+        let Expr::Call(call) = condition else { return None };
+        let is_name =
+            |expr: &Expr| matches!(expr, Expr::Column { index, .. } if self.kind_at(*index) == Some(kind));
+        let values = match (call.func.name, call.args.as_slice()) {
+            ("or", parts) => {
+                let names: Option<Vec<Vec<String>>> =
+                    parts.iter().map(|part| self.names_in(part, kind)).collect();
+                return names.map(|names| names.concat());
+            }
+            ("and", parts) => return parts.iter().find_map(|part| self.names_in(part, kind)),
+            ("=" | "in", [column, values @ ..]) if is_name(column) => values,
+            ("=", [value, column]) if is_name(column) => std::slice::from_ref(value),
+            _ => return None,
+        };
+        // Other collations may consider different ASCII strings equal.
+        let known = [system_schema::COLLATION, Collation::Utf8mb4GeneralCi, Collation::DEFAULT];
+        if !known.contains(&call.collation) && !call.collation.is_bin() {
+            return None;
+        }
+        let mut names = Vec::new();
+        for value in values {
+            if !value.is_constant() {
+                return None;
+            }
+            let value = value.eval_scalar(self.eval).ok()?;
+            if !value.is_null() {
+                let name = value.as_str()?.trim_end_matches(' ');
+                names.push(is_plain_name(name).then(|| name.to_owned())?);
+            }
+        }
+        Some(names)
+    }
+
+    /// Retains the tables that pass the conditions on the names of databases and tables.
+    pub(super) fn retain_tables(&self, tables: &mut Vec<&TableEntry>) -> Result<()> {
+        let kinds = [NameKind::Database, NameKind::Table];
+        self.retain(tables, &kinds, |(database, table)| [database.name.clone(), table.name.clone()])
+    }
+
+    /// Retains the objects that pass the conditions on names of these `kinds`. `names_of` returns the names of an object's
+    /// database and table.
+    fn retain<T>(
+        &self,
+        objects: &mut Vec<&T>,
+        kinds: &[NameKind],
+        names_of: impl Fn(&T) -> [String; 2],
+    ) -> Result<()> {
+        let is_on_names = |condition: &&Expr| {
+            let used = condition.columns();
+            let is_name =
+                |position: &usize| self.kind_at(*position).is_some_and(|kind| kinds.contains(&kind));
+            !used.is_empty() && used.iter().all(is_name) && condition.volatility() < Volatility::Volatile
+        };
+        let conditions: Vec<&Expr> = self.conditions.iter().filter(is_on_names).collect();
+        if conditions.is_empty() || objects.is_empty() {
+            return Ok(());
+        }
+        let column_kinds: Vec<_> = (0..self.offsets.len()).map(|position| self.kind_at(position)).collect();
+        let mut rows: Vec<Row> = Vec::with_capacity(objects.len());
+        for &object in objects.iter() {
+            let [database, table] = names_of(object);
+            let value = |kind: &Option<NameKind>| match kind {
+                Some(NameKind::Database) => string(&database),
+                Some(NameKind::Table) => string(&table),
+                _ => Datum::Null,
+            };
+            rows.push(column_kinds.iter().map(value).collect());
+        }
+        let columns = self.offsets.iter().map(|offset| &self.system.columns[*offset]);
+        let types: Vec<_> = columns.map(|column| (column.name.as_str(), &column.ty)).collect();
+        let names = batch(&types, &rows)?;
+        let mut selected = vec![true; rows.len()];
+        for condition in conditions {
+            // The conditions are evaluated again on the full rows, which reports any errors and warnings.
+            let Ok(passes) = condition.eval_predicate(self.eval, &names) else { continue };
+            selected
+                .iter_mut()
+                .zip(&passes)
+                .for_each(|(is_selected, passes)| *is_selected &= passes == Some(true));
+        }
+        let mut selected = selected.into_iter();
+        objects.retain(|_| selected.next() == Some(true));
+        Ok(())
+    }
+}
+
+/// Sorts tables by their lowercase names, and removes duplicates.
+fn sort(tables: &mut Vec<TableEntry>) {
+    tables.sort_by_cached_key(|(database, table)| (database.name.to_lowercase(), table.name.to_lowercase()));
+    tables.dedup_by_key(|(_, table)| table.id);
+}
+
+#[cfg(test)]
+mod tests {
+    use rutile_catalog::model::{DatabaseId, TableId, TableKind};
+    use rutile_expr::registry;
+
+    use super::*;
+
+    /// The positions of `TABLE_SCHEMA` and `TABLE_NAME` in `TABLES`.
+    const OFFSETS: [usize; 2] = [1, 2];
+
+    /// Returns a schema in which each of `databases` has all of `tables`.
+    fn schema(databases: &[String], tables: &[&str]) -> InfoSchema {
+        let (mut entries, mut id) = (Vec::new(), 0);
+        for database in databases {
+            let mut infos = Vec::new();
+            for name in tables {
+                id += 1;
+                let table =
+                    TableInfo::new(TableId(id), (*name).to_owned(), TableKind::Base, Collation::DEFAULT);
+                infos.push(Arc::new(table));
+            }
+            let info =
+                DatabaseInfo { id: DatabaseId(id), name: database.clone(), collation: Collation::DEFAULT };
+            entries.push((info, infos));
+        }
+        InfoSchema::new(1, entries)
+    }
+
+    fn call(function: &str, args: Vec<Expr>) -> Expr {
+        registry::resolve(&EvalContext::default(), function, args).expect("valid arguments")
+    }
+
+    /// Compares the column at `position` of [`OFFSETS`] with `values`.
+    fn compare(function: &str, position: usize, values: &[&str]) -> Expr {
+        let mut args = vec![Expr::column(position, "name", system_schema::text(64))];
+        args.extend(values.iter().map(|value| Expr::string(value, Collation::DEFAULT)));
+        call(function, args)
+    }
+
+    /// Checks that the selection loses no table and keeps the order, and returns its size.
+    fn check(schema: &InfoSchema, conditions: &[Expr]) -> usize {
+        let mut system_tables = system_schema::databases().flat_map(|(_, tables)| tables);
+        let system = system_tables.find(|table| table.name == "TABLES").expect("a system table");
+        let eval = EvalContext::default();
+        let filter = NameFilter { system: &system, offsets: &OFFSETS, conditions, eval: &eval };
+        let all = NameFilter { conditions: &[], ..filter }.tables(schema, None).expect("all tables");
+        let selected = filter.tables(schema, None).expect("a selection");
+        let passing = |tables: &[TableEntry]| -> Vec<TableId> {
+            let mut tables: Vec<&TableEntry> = tables.iter().collect();
+            filter.retain_tables(&mut tables).expect("a batch of names");
+            tables.iter().map(|(_, table)| table.id).collect()
+        };
+        assert_eq!(passing(&selected), passing(&all), "{conditions:?}");
+        selected.len()
+    }
+
+    #[test]
+    fn lookups_visit_only_the_named_objects() {
+        let databases: Vec<String> = (0..1000).map(|number| format!("tenant{number}")).collect();
+        let schema = schema(&databases, &["a", "b", "c"]);
+        assert_eq!(check(&schema, &[compare("=", 0, &["Tenant7"]), compare("=", 1, &["b"])]), 1);
+        assert_eq!(check(&schema, &[compare("in", 0, &["tenant7", "tenant8", "none"])]), 6);
+        assert_eq!(check(&schema, &[compare("=", 1, &["b"])]), 1000);
+        assert_eq!(check(&schema, &[compare("<", 0, &["tenant1"])]), 3);
+        let either = call("or", vec![compare("=", 1, &["a"]), compare("=", 1, &["c"])]);
+        assert_eq!(check(&schema, &[compare("=", 0, &["tenant7"]), either]), 2);
+    }
+
+    #[test]
+    fn lookups_find_every_name_that_the_collation_considers_equal() {
+        let values = ["cafe", "CAFE", "cafe ", "café", "CAFÉ", "b", ""];
+        // With one database, the unusual names are fewer than its tables.
+        for databases in [vec!["Cafe"], vec!["b", "Cafe", "café", "cafè", "x", "y"]] {
+            let databases: Vec<String> = databases.into_iter().map(str::to_owned).collect();
+            let schema = schema(&databases, &["b", "Cafe", "café"]);
+            for database in values {
+                check(&schema, &[compare("=", 0, &[database])]);
+                check(&schema, &[compare("in", 1, &[database, "B"])]);
+                for table in values {
+                    let both = [compare("=", 0, &[database]), compare("=", 1, &[table])];
+                    check(&schema, &both);
+                    check(&schema, &[call("or", both.to_vec())]);
+                }
+            }
+        }
+    }
+}
