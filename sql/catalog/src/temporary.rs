@@ -53,8 +53,6 @@ struct TemporaryState {
     tables: Arc<Vec<TemporaryTable>>,
     /// The last base snapshot and its cached overlay.
     view: Option<(Arc<InfoSchema>, Arc<InfoSchema>)>,
-    /// Memory reserved for the tables' rows.
-    reservation: Option<Reservation>,
     definitions: HashMap<TableId, Reservation>,
 }
 
@@ -139,34 +137,13 @@ impl TemporaryTables {
     pub fn delete_rows(&self, table: TableId) {
         self.keys.close(&key_prefix(table));
         auto_id::remove_table(self.cluster, table);
-        let mut state = self.state.lock();
-        state.definitions.remove(&table);
-        if let Some(reservation) = &mut state.reservation {
-            // Shrinking a reservation cannot fail.
-            let _ = reservation.resize(self.keys.memory_bytes());
-        }
+        self.state.lock().definitions.remove(&table);
     }
 
     /// Removes all temporary tables when the session ends or is reset.
     pub fn clear(&self) {
         let tables = Arc::clone(&self.state.lock().tables);
         tables.iter().for_each(|(_, table)| self.remove(table.id));
-    }
-
-    /// Reserves memory for the existing rows plus `additional_bytes` that are about to be committed.
-    ///
-    /// # Errors
-    ///
-    /// Fails if the server's memory budget is exhausted.
-    pub fn charge(&self, additional_bytes: usize) -> rutile_base::Result<()> {
-        let mut state = self.state.lock();
-        if state.tables.is_empty() {
-            return Ok(());
-        }
-        state
-            .reservation
-            .get_or_insert_with(|| self.memory.reserve())
-            .resize(self.keys.memory_bytes() + additional_bytes)
     }
 
     fn change(&self, change: impl FnOnce(&mut Vec<TemporaryTable>)) {

@@ -227,7 +227,7 @@ impl<V: Record> SpillMap<V> {
     }
 
     /// Charges the current memory usage, and returns whether to spill.
-    fn update_charge(&mut self, config: &SpillConfig) -> bool {
+    pub(crate) fn update_charge(&mut self, config: &SpillConfig) -> bool {
         let (memory_bytes, unwritten_bytes) = (self.memory_bytes(), self.runs.unwritten_bytes(config));
         self.charge.update(config, memory_bytes, self.memtable_bytes + unwritten_bytes)
     }

@@ -109,6 +109,17 @@ impl TakenWrites {
         self.resident.is_empty() && self.versions.is_empty()
     }
 
+    /// Returns the write of `key`, which lies in the taken range. `Some(None)` is a delete.
+    ///
+    /// # Errors
+    ///
+    /// Fails if a spill file cannot be read.
+    pub fn get(&self, key: &[u8]) -> Result<Option<Option<Bytes>>> {
+        let flushed = || self.versions.get(key, u64::MAX).map(|payload| BufferEntry::decode(payload).value);
+        let write = self.resident.get(key).cloned().or_else(flushed);
+        self.versions.check().map(|()| write)
+    }
+
     /// Returns at most `limit` of the writes in a range, in scan order. `None` is a delete.
     ///
     /// # Errors

@@ -71,9 +71,9 @@ pub struct PrivateWrites {
 
 impl PrivateWrites {
     /// Applies the writes, after the transaction has committed.
-    pub fn apply(self) {
+    pub async fn apply(self) {
         if let Some(keys) = self.keys {
-            keys.install(&self.writes);
+            keys.commit(self.writes).await;
         }
     }
 }
@@ -111,6 +111,7 @@ impl Transaction {
     ) -> BoxFuture<'a, Result<(Option<PreparedTransaction>, PrivateWrites)>> {
         Box::pin(async move {
             self.lock_writes(LockWait::NoWait).await?;
+            self.settle_private_keys().await?;
             let writes = self.with_state(|state| self.take_private_writes(state));
             let private = PrivateWrites { keys: self.core().private.clone(), writes };
             if !self.is_dirty() {

@@ -1,43 +1,91 @@
 //! Session-private keys, stored in this process instead of the cluster and dropped with the session.
 //!
 //! A client may have one such range ([`Client::with_private_range`](crate::Client::with_private_range)).
-//! Transactions write to it as usual, with savepoints and rollback, but commits go to memory. There are no
-//! other writers, so nothing is locked and only the latest version of each key is stored.
+//! Transactions write to it as usual, with savepoints and rollback, but commits go to [spilling maps](crate::spill).
+//! There are no other writers, so nothing is locked and only the latest version of each key is stored.
+//!
+//! The contents are the maps overlaid with the *pending* commits, within the open prefixes. A commit only becomes
+//! pending, which cannot fail, so a full disk never leaves half a transaction. *Settling* then moves its writes into the
+//! maps, and may stop and resume at any point.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::Bound;
 
 use bytes::Bytes;
 use parking_lot::RwLock;
 
 use crate::error::Result;
-use crate::spill::range_after;
+use crate::spill::{Page, SpillConfig, SpillMap, entries_in, merge_pages, range_after};
 use crate::txn::membuffer::TakenWrites;
-use crate::txn::{KeyRange, KvPair};
-
-/// Memory overhead of an entry beyond its key and value: the tree node and allocator overhead.
-const ENTRY_OVERHEAD_BYTES: usize = 120;
-/// Maximum number of committed writes that are applied in one step.
-const PAGE_WRITES_MAX: usize = 4096;
+use crate::txn::{KeyRange, Transaction};
 
 /// The committed pairs of a private range.
 #[derive(Debug)]
 pub struct PrivateKeys {
     range: KeyRange,
+    config: SpillConfig,
     state: RwLock<PrivateState>,
 }
 
 #[derive(Debug, Default)]
 struct PrivateState {
-    pairs: BTreeMap<Bytes, Bytes>,
-    /// The open key prefixes.
-    prefixes: BTreeSet<Bytes>,
-    memory_bytes: usize,
+    /// The pairs of each open prefix.
+    tables: BTreeMap<Bytes, SpillMap>,
+    /// The pending commits, oldest first, each with the range of the writes that are yet to be moved.
+    pending: VecDeque<(TakenWrites, KeyRange)>,
+    /// The prefixes whose maps have changed since they could last spill.
+    changed: BTreeSet<Bytes>,
+}
+
+impl PrivateState {
+    /// Returns the open prefix that `key` starts with, and its map.
+    fn table_of(&self, key: &[u8]) -> Option<(&Bytes, &SpillMap)> {
+        let mut before = self.tables.range::<[u8], _>((Bound::Unbounded, Bound::Included(key)));
+        before.next_back().filter(|(prefix, _)| key.starts_with(prefix))
+    }
+
+    /// Returns a page of `range`, which lies within the prefix of `table`.
+    fn page(&self, table: &SpillMap, range: &KeyRange, reverse: bool, limit: usize) -> Result<Page<Bytes>> {
+        let (pairs, last) = table.page(range, reverse, limit);
+        table.check()?;
+        if self.pending.is_empty() {
+            return Ok((pairs, last));
+        }
+        let mut page: Page<Option<Bytes>> =
+            (pairs.into_iter().map(|(key, value)| (key, Some(value))).collect(), last);
+        for (writes, _) in &self.pending {
+            page = merge_pages(writes.page(range, reverse, limit)?, page, reverse, limit);
+        }
+        Ok((page.0.into_iter().filter_map(|(key, value)| Some((key, value?))).collect(), page.1))
+    }
+
+    /// Moves at most `limit` writes of the oldest pending commit into the maps.
+    fn move_page(&mut self, limit: usize) -> Result<()> {
+        let Some((writes, range)) = self.pending.front_mut() else { return Ok(()) };
+        let (page, last) = writes.page(range, false, limit)?;
+        match range_after(range, last, false) {
+            Some(rest) => *range = rest,
+            None => drop(self.pending.pop_front()),
+        }
+        for (key, value) in page {
+            let bounds = (Bound::Unbounded, Bound::Included(&key[..]));
+            let before = self.tables.range_mut::<[u8], _>(bounds).next_back();
+            let Some((prefix, table)) = before.filter(|(prefix, _)| key.starts_with(prefix)) else {
+                continue;
+            };
+            match value {
+                Some(value) => table.put(key, value),
+                None => table.delete(&key),
+            }
+            self.changed.insert(prefix.clone());
+        }
+        Ok(())
+    }
 }
 
 impl PrivateKeys {
     pub(crate) fn new(range: KeyRange) -> Self {
-        PrivateKeys { range, state: RwLock::default() }
+        PrivateKeys { range, config: SpillConfig::default(), state: RwLock::default() }
     }
 
     pub(crate) fn range(&self) -> &KeyRange {
@@ -51,109 +99,189 @@ impl PrivateKeys {
 
     /// Starts storing keys with this prefix, until [`PrivateKeys::close`].
     pub fn open(&self, prefix: impl Into<Bytes>) {
-        self.state.write().prefixes.insert(prefix.into());
+        self.state.write().tables.entry(prefix.into()).or_default();
     }
 
     /// Deletes all keys with this prefix, and discards any that a running transaction commits later.
     pub fn close(&self, prefix: &[u8]) {
         let mut state = self.state.write();
-        state.prefixes.remove(prefix);
-        let KeyRange { start, end } = KeyRange::prefix(prefix);
-        let mut removed = state.pairs.split_off(&start);
-        let mut tail = removed.split_off(&end);
-        state.pairs.append(&mut tail);
-        state.memory_bytes -= removed.iter().map(|(key, value)| size_of(key, value)).sum::<usize>();
+        state.tables.remove(prefix);
+        state.changed.remove(prefix);
+        if state.tables.is_empty() {
+            state.pending.clear();
+        }
     }
 
-    /// Returns the approximate memory usage.
-    #[must_use]
-    pub fn memory_bytes(&self) -> usize {
-        self.state.read().memory_bytes
+    /// Returns the value of `key`. Fails if a spill file cannot be read.
+    pub(crate) fn get(&self, key: &[u8]) -> Result<Option<Bytes>> {
+        let state = self.state.read();
+        let Some((_, table)) = state.table_of(key) else { return Ok(None) };
+        for (writes, _) in state.pending.iter().rev() {
+            if let Some(value) = writes.get(key)? {
+                return Ok(value);
+            }
+        }
+        let value = table.get(key).as_deref().cloned();
+        table.check().map(|()| value)
     }
 
-    pub(crate) fn get(&self, key: &[u8]) -> Option<Bytes> {
-        self.state.read().pairs.get(key).cloned()
-    }
-
-    /// Returns up to `limit` pairs from the start of a range, or from its end if `reverse` is set.
-    pub(crate) fn page(&self, range: &KeyRange, reverse: bool, limit: usize, key_only: bool) -> Vec<KvPair> {
+    /// Returns at most `limit` pairs from the start of a range, or from its end if `reverse` is set. Fails if a spill
+    /// file cannot be read.
+    pub(crate) fn page(&self, range: &KeyRange, reverse: bool, limit: usize) -> Result<Page<Bytes>> {
         if range.is_empty() {
-            return Vec::new();
+            return Ok((Vec::new(), None));
         }
         let state = self.state.read();
-        let end = if range.end.is_empty() { Bound::Unbounded } else { Bound::Excluded(&range.end[..]) };
-        let pairs = state.pairs.range::<[u8], _>((Bound::Included(&range.start[..]), end));
-        let pair = |(key, value): (&Bytes, &Bytes)| KvPair {
-            key: key.clone(),
-            value: if key_only { Bytes::new() } else { value.clone() },
-        };
-        match reverse {
-            false => pairs.take(limit).map(pair).collect(),
-            true => pairs.rev().take(limit).map(pair).collect(),
+        let first = state.table_of(&range.start).map_or(&range.start, |(prefix, _)| prefix);
+        let mut tables = entries_in(&state.tables, &KeyRange::new(first.clone(), range.end.clone()));
+        while let Some((prefix, table)) = if reverse { tables.next_back() } else { tables.next() } {
+            let part = KeyRange::prefix(prefix).intersection(&range.start, &range.end);
+            let (pairs, mut last) = state.page(table, &part, reverse, limit)?;
+            if last.is_none() && tables.clone().next().is_some() {
+                last = pairs.last().map(|(key, _)| key.clone());
+            }
+            if last.is_some() || !pairs.is_empty() {
+                return Ok((pairs, last));
+            }
+        }
+        Ok((Vec::new(), None))
+    }
+
+    /// Makes the writes of a committed transaction visible, and then tries to settle them.
+    pub(crate) async fn commit(&self, writes: TakenWrites) {
+        if writes.is_empty() {
+            return;
+        }
+        self.state.write().pending.push_back((writes, KeyRange::default()));
+        if let Err(error) = Box::pin(self.settle()).await {
+            tracing::debug!(%error, "committed writes to temporary tables stay pending");
         }
     }
 
-    /// Applies the writes of a committed transaction.
-    pub(crate) fn install(&self, writes: &TakenWrites) {
-        if let Err(error) = self.apply_pages(writes) {
-            tracing::error!(%error, "committed writes to temporary tables are lost");
+    fn is_settled(&self) -> bool {
+        let state = self.state.read();
+        state.pending.is_empty() && state.changed.is_empty()
+    }
+
+    /// Moves the pending commits into the maps, and spills those. Cancel-safe.
+    async fn settle(&self) -> Result<()> {
+        loop {
+            let changed: Vec<Bytes> = self.state.read().changed.iter().cloned().collect();
+            for prefix in changed {
+                self.spill_if_needed(&prefix).await?;
+                self.state.write().changed.remove(&prefix);
+            }
+            if self.is_settled() {
+                return Ok(());
+            }
+            self.state.write().move_page(self.config.chunk_keys)?;
+            let has_more = !self.state.read().pending.is_empty();
+            if has_more {
+                tokio::task::yield_now().await;
+            }
         }
     }
 
-    fn apply_pages(&self, writes: &TakenWrites) -> Result<()> {
-        let mut rest = (!writes.is_empty()).then(KeyRange::default);
-        while let Some(range) = rest {
-            let (page, last) = writes.page(&range, false, PAGE_WRITES_MAX)?;
-            self.apply(page);
-            rest = range_after(&range, last, false);
+    /// Like [`SpillMap::spill_if_needed`], but holds no lock while it writes.
+    async fn spill_if_needed(&self, prefix: &[u8]) -> Result<()> {
+        let config = &self.config;
+        if self.with_table(prefix, |table| table.update_charge(config)) == Some(true) {
+            self.with_table(prefix, |table| table.flush(config));
+            while let Some(job) = self.with_table(prefix, |table| table.next_job(config)).flatten() {
+                let done = job.run().await?;
+                self.with_table(prefix, |table| table.install(done, config));
+            }
+            self.with_table(prefix, |table| table.update_charge(config));
         }
         Ok(())
     }
 
-    fn apply(&self, writes: Vec<(Bytes, Option<Bytes>)>) {
-        let mut state = self.state.write();
-        for (key, value) in writes {
-            let old = match value {
-                Some(value) => {
-                    let before =
-                        state.prefixes.range::<[u8], _>((Bound::Unbounded, Bound::Included(&key[..])));
-                    if !before.last().is_some_and(|prefix| key.starts_with(prefix)) {
-                        continue;
-                    }
-                    state.memory_bytes += size_of(&key, &value);
-                    state.pairs.insert(key.clone(), value)
-                }
-                None => state.pairs.remove(&key),
-            };
-            state.memory_bytes -= old.map_or(0, |old| size_of(&key, &old));
-        }
+    fn with_table<T>(&self, prefix: &[u8], action: impl FnOnce(&mut SpillMap) -> T) -> Option<T> {
+        self.state.write().tables.get_mut(prefix).map(action)
     }
 }
 
-fn size_of(key: &Bytes, value: &Bytes) -> usize {
-    key.len() + value.len() + ENTRY_OVERHEAD_BYTES
+impl Transaction {
+    /// Settles earlier commits if this transaction has private writes, so that a full disk stops their growth.
+    pub(super) async fn settle_private_keys(&self) -> Result<()> {
+        let Some(private) = self.core().private.as_ref().filter(|private| !private.is_settled()) else {
+            return Ok(());
+        };
+        if self.with_buffer(|buffer| buffer.has_writes_in(private.range(), buffer.savepoint())) {
+            Box::pin(private.settle()).await?;
+        }
+        Ok(())
+    }
 }
 
 #[cfg(test)]
 mod tests {
-    use super::*;
+    use proptest::prelude::*;
 
-    #[test]
-    fn closed_prefix_is_deleted_and_ignores_writes() {
-        let keys = PrivateKeys::new(KeyRange::prefix(b"p"));
-        let write = |key: &'static str| (Bytes::from_static(key.as_bytes()), Some(Bytes::from_static(b"v")));
-        keys.open(&b"p1"[..]);
-        keys.open(&b"p2"[..]);
-        keys.apply(vec![write("p1a"), write("p1b"), write("p2a"), write("p3a")]);
-        let all = |reverse| {
-            let pairs = keys.page(&KeyRange::prefix(b"p"), reverse, 9, true).into_iter();
-            pairs.map(|pair| String::from_utf8(pair.key.to_vec()).unwrap()).collect::<Vec<_>>()
-        };
-        assert_eq!(all(false), ["p1a", "p1b", "p2a"]);
-        keys.close(b"p1");
-        keys.apply(vec![write("p1c"), (Bytes::from_static(b"p2x"), None)]);
-        assert_eq!(all(true), ["p2a"]);
-        keys.close(b"p2");
-        assert_eq!(keys.memory_bytes(), 0);
+    use super::*;
+    use crate::txn::membuffer::MemBuffer;
+
+    fn scan(keys: &PrivateKeys, reverse: bool) -> Vec<(Bytes, Bytes)> {
+        let (mut pairs, mut rest) = (Vec::new(), Some(keys.range().clone()));
+        while let Some(range) = rest {
+            let (page, last) = keys.page(&range, reverse, 3).unwrap();
+            pairs.extend(page);
+            rest = range_after(&range, last, reverse);
+        }
+        pairs
+    }
+
+    proptest! {
+        #![proptest_config(ProptestConfig::with_cases(64))]
+
+        #[test]
+        fn reads_match_a_map_however_far_commits_are_settled(
+            commits in prop::collection::vec(
+                (prop::collection::vec((0u8..3, 0u8..6, any::<Option<u8>>()), 1..12), any::<bool>(), 0usize..4),
+                1..8,
+            ),
+        ) {
+            let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
+            let config = SpillConfig::tiny();
+            let keys = PrivateKeys { config, ..PrivateKeys::new(KeyRange::prefix(b"p")) };
+            let mut model = BTreeMap::<Bytes, Bytes>::new();
+            keys.open(vec![b'p', 0]);
+            keys.open(vec![b'p', 2]);
+            for (writes, is_large, steps) in commits {
+                let mut buffer = MemBuffer::default();
+                for (table, row, value) in writes {
+                    let key = Bytes::from(vec![b'p', table, row]);
+                    model.remove(&key);
+                    if let Some(value) = value {
+                        model.insert(key.clone(), Bytes::from(vec![value]));
+                        buffer.put(key, Bytes::from(vec![value]));
+                    } else {
+                        buffer.delete(key);
+                    }
+                }
+                model.retain(|key, _| key[1] != 1);
+                if is_large {
+                    buffer.flush(&config);
+                }
+                let writes = buffer.take(keys.range());
+                if steps == 3 {
+                    runtime.block_on(keys.commit(writes));
+                    prop_assert!(keys.is_settled());
+                } else {
+                    keys.state.write().pending.push_back((writes, KeyRange::default()));
+                    keys.state.write().move_page(steps + 1).unwrap();
+                }
+                for key in (0u8..18).map(|number| Bytes::from(vec![b'p', number / 6, number % 6])) {
+                    prop_assert_eq!(keys.get(&key).unwrap(), model.get(&key).cloned());
+                }
+                let mut expected: Vec<(Bytes, Bytes)> = model.clone().into_iter().collect();
+                prop_assert_eq!(scan(&keys, false), expected.clone());
+                expected.reverse();
+                prop_assert_eq!(scan(&keys, true), expected);
+            }
+            keys.close(b"p\0");
+            model.retain(|key, _| key[1] != 0);
+            prop_assert_eq!(scan(&keys, false), model.into_iter().collect::<Vec<_>>());
+        }
     }
 }

@@ -297,12 +297,16 @@ impl TxnScanner {
             self.rows.clear();
             let Some(first) = self.ranges.front().cloned() else { return Ok(Vec::new()) };
             if let Some(private) = self.snapshot.core().private_keys_for(&first.start) {
-                let pairs = private.page(&first, self.reverse, limit, key_only);
-                match pairs.last() {
-                    Some(last) if pairs.len() == limit => self.move_past(&last.key),
-                    _ => self.move_past_ranges(1, first),
+                let (pairs, last) = private.page(&first, self.reverse, limit)?;
+                match last {
+                    Some(last) => self.move_past(&last),
+                    None => self.move_past_ranges(1, first),
                 }
-                return Ok(pairs);
+                let pair = |(key, value): (Bytes, Bytes)| KvPair {
+                    key,
+                    value: if key_only { Bytes::new() } else { value },
+                };
+                return Ok(pairs.into_iter().map(pair).collect());
             }
             let limit =
                 if key_only { limit } else { limit.min(self.snapshot.core().page_limit(&first.start)) };

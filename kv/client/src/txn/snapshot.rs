@@ -156,7 +156,7 @@ impl Snapshot {
     #[must_use]
     pub fn try_get(&self, key: &[u8]) -> Option<Option<Bytes>> {
         if let Some(private) = self.core.private_keys_for(key) {
-            return Some(private.get(key));
+            return private.get(key).ok();
         }
         if self.from != ReadFrom::Leader {
             return None;
@@ -189,6 +189,9 @@ impl Snapshot {
 
     fn request_value<'a>(&'a self, key: &'a [u8]) -> BoxFuture<'a, Result<Option<Bytes>>> {
         Box::pin(async move {
+            if let Some(private) = self.core.private_keys_for(key) {
+                return private.get(key);
+            }
             let mut backoff = Backoff::new(Backoff::READ_MS);
             let pd_key = txn_pd_key(key);
             let request =
@@ -239,8 +242,9 @@ impl Snapshot {
             let mut backoff = Backoff::new(Backoff::READ_MS);
             let mut pending = keys;
             if let Some(private) = &self.core.private {
-                let owned = pending.extract_if(.., |key| private.owns(key));
-                page.values.extend(owned.filter_map(|key| private.get(&key).map(|value| (key, value))));
+                for key in pending.extract_if(.., |key| private.owns(key)) {
+                    page.values.extend(private.get(&key)?.map(|value| (key, value)));
+                }
             }
             while !pending.is_empty() {
                 let encode = |key: &Bytes, out: &mut Vec<u8>| codec::encode_bytes(out, key);

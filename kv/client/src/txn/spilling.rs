@@ -145,8 +145,10 @@ impl Transaction {
         })
     }
 
-    /// Spills before the commit, if that is due. A full disk does not matter, because the runs may stay in memory.
+    /// Spills before the commit, if that is due. A full disk matters only for private keys, because the transaction's own
+    /// runs may stay in memory.
     pub(super) async fn spill_before_commit(&self) -> Result<()> {
+        self.settle_private_keys().await?;
         let Some(config) = &self.options().spill else { return Ok(()) };
         if self.with_state(|state| state.update_charge(config)) {
             drop(self.spill().await);

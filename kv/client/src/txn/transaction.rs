@@ -408,7 +408,7 @@ impl Transaction {
         let mut state = self.inner.state.lock();
         state.check_running()?;
         let exists = match (self.inner.core.private_keys_for(&key), self.mode()) {
-            (Some(private), _) => Some(private.get(&key).is_some()),
+            (Some(private), _) => Some(private.get(&key)?.is_some()),
             (None, TxnMode::Pessimistic) => {
                 state.locks.get(&key).filter(|lock| !lock.blind).map(|lock| lock.exists)
             }
@@ -551,7 +551,7 @@ impl Transaction {
             let result = Box::pin(self.commit_state(state, gate)).await;
             self.inner.gc_guard.lock().take();
             if let (Ok(_), Some(private)) = (&result, &self.inner.core.private) {
-                private.install(&private_writes);
+                private.commit(private_writes).await;
             }
             result
         })

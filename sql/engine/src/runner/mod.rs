@@ -59,7 +59,7 @@ use crate::transaction::{OpenTransaction, TransactionScope, TransactionState, co
 use rutile_base::checkpoint::THREAD_STACK_BYTES;
 use rutile_catalog::meta::binlog::mark_unlogged;
 use rutile_catalog::metadata_lock::LockSet;
-use rutile_catalog::model::{TableId, TableInfo};
+use rutile_catalog::model::TableInfo;
 use rutile_catalog::schema_use::SchemaPin;
 use rutile_catalog::service::commit_gate::SchemaGate;
 use rutile_error::{Error, Result};
@@ -660,11 +660,6 @@ impl Runner<'_> {
         if let Some(txn) = ctx.txn.active_transaction() {
             txn.check_spill()?;
         }
-        if let Some(table) = ctx.effects.changed_temporary() {
-            let txn = ctx.txn.active_transaction();
-            let written = txn.map_or(0, |txn| txn.memory_bytes() + txn.progress().spilled_bytes as usize);
-            self.frame.temporary.charge(written).map_err(|_| table_full(table, ctx))?;
-        }
         if !ctx.txn.is_explicit()
             && let Some(txn) = ctx.txn.active_transaction()
             // A bulk load ends the transaction itself.
@@ -825,12 +820,6 @@ async fn execute_on_thread(plan: Arc<Plan>, ctx: Arc<StatementContext>) -> Resul
         .spawn(move || drop(sender.send(cpu::paced(task, || runtime.block_on(execution)))))
         .map_err(|error| Error::internal(format!("cannot start a thread for the statement: {error}")))?;
     receiver.await.unwrap_or_else(|_| Err(Error::internal("the statement's thread panicked")))
-}
-
-/// Returns error 1114 for a temporary table that exceeds the server's memory quota.
-fn table_full(table: TableId, ctx: &StatementContext) -> Error {
-    let name = ctx.schema.table_by_id(table).map_or("", |(_, table)| &table.name);
-    Error::RecordFileFull { table: name.to_owned() }
 }
 
 /// Returns whether a statement that has a plan can refer to a table.

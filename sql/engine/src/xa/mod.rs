@@ -277,7 +277,7 @@ impl XaManager {
             }
         }
         if matches!(branch.record.state, BranchState::Committing(_)) {
-            branch.temporary.apply();
+            branch.temporary.apply().await;
         }
         Ok(())
     }

@@ -155,10 +155,4 @@ impl Effects {
         changes.retain(|change| !change.table.is_temporary());
         changes
     }
-
-    /// Returns the last temporary table that was modified.
-    pub fn changed_temporary(&self) -> Option<TableId> {
-        let changes = self.changes.lock();
-        changes.iter().map(|change| change.table).rfind(|table| table.is_temporary())
-    }
 }

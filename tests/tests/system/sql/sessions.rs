@@ -195,11 +195,10 @@ async fn kill_respects_system_user() -> Result<()> {
     db.stop()
 }
 
-/// Temporary tables are held in memory. One that exhausts the quota reports that it is full, without
+/// Temporary tables spill to disk, so one can be larger than the memory quota without
 /// affecting other sessions.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn temporary_table_is_full_when_memory_quota_is_exhausted() -> Result<()> {
-    const TABLE_FULL: u16 = 1114;
+async fn temporary_table_outgrows_the_memory_quota() -> Result<()> {
     const ROW_BYTES: usize = 200_000;
     let mut db = Playground::start_configured("[sql]\nmemory_quota_total_bytes = 67108864\n")?;
     let mut conn = db.connect("").await?;
@@ -207,17 +206,14 @@ async fn temporary_table_is_full_when_memory_quota_is_exhausted() -> Result<()> 
     conn.query_drop("CREATE DATABASE f").await?;
     conn.query_drop("CREATE TEMPORARY TABLE f.t (id INT AUTO_INCREMENT PRIMARY KEY, a LONGTEXT)").await?;
     let insert = format!("INSERT INTO f.t (a) VALUES ('{}')", "x".repeat(ROW_BYTES));
-    let mut rows = 0;
-    let error = loop {
-        match error_code(&mut conn, &insert).await? {
-            0 => rows += 1,
-            error => break error,
-        }
-        ensure!(rows < 2000, "400 MB were stored despite a 64 MiB quota");
-    };
-    ensure!(error == TABLE_FULL, "error {error} after {rows} rows");
+    for _ in 0..400 {
+        conn.query_drop(&insert).await?;
+    }
+    conn.query_drop("DELETE FROM f.t WHERE id = 7").await?;
     let count: Option<u32> = conn.query_first("SELECT COUNT(*) FROM f.t").await?;
-    ensure!(count == Some(rows), "{count:?} of {rows} rows");
+    ensure!(count == Some(399), "{count:?} rows");
+    let length: Option<usize> = conn.query_first("SELECT LENGTH(a) FROM f.t WHERE id = 8").await?;
+    ensure!(length == Some(ROW_BYTES), "{length:?} bytes");
     other.query_drop("CREATE TABLE f.p (id INT)").await?;
     conn.query_drop("DROP TEMPORARY TABLE f.t").await?;
     conn.query_drop("CREATE TEMPORARY TABLE f.t (id INT, a LONGTEXT)").await?;

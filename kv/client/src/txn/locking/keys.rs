@@ -172,7 +172,7 @@ impl<'a> KeyLocker<'a> {
                     continue;
                 }
                 let (exists, value) = if let Some(private) = txn.core().private_keys_for(key) {
-                    let value = private.get(key);
+                    let value = private.get(key)?;
                     (value.is_some(), value)
                 } else {
                     let Some(lock) = state.locks.get(key).map(Cow::into_owned) else { continue };
