@@ -284,3 +284,24 @@ async fn dropped_transaction_releases_spilled_locks() {
     assert_eq!(count_with_value(&client, &keys, "next").await, keys.len());
     playground.shutdown().await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn overlay_spills_with_the_write_buffer() {
+    let playground = playground(|_| ()).await;
+    let client = playground.client();
+    let keys = old_keys(&client).await;
+    let txn = client.begin(spilling(pessimistic())).await.unwrap();
+    txn.put(key("other", 0), "new").unwrap();
+    for batch in keys.chunks(100) {
+        let entry = |(index, key): (usize, &Bytes)| {
+            (key.clone(), (index % 2 == 0).then(|| Bytes::from(vec![7; 200])))
+        };
+        txn.update_overlay(batch.iter().enumerate().map(entry).collect());
+        txn.spill_if_needed().await.unwrap();
+    }
+    assert!(txn.memory_bytes() < 128 << 10, "{}", txn.memory_bytes());
+    assert_eq!(txn.overlay_entry(&keys[1]), Some(None));
+    assert_eq!(txn.overlay_entry(&keys[2]), Some(Some(Bytes::from(vec![7; 200]))));
+    txn.rollback().await.unwrap();
+    playground.shutdown().await;
+}

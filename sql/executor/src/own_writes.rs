@@ -18,6 +18,9 @@ use rutile_client::{KeyRange, Snapshot, Transaction};
 use rutile_error::Result;
 use rutile_planner::plan::Plan;
 
+/// Maximum number of written keys that are reconciled at once.
+const BATCH_KEYS_MAX: usize = 1024;
+
 /// Returns the transaction if a query needs [`reconcile_indexes`] before it reads.
 pub(crate) fn needing_reconciliation<'a>(plan: &Plan, ctx: &'a StatementContext) -> Option<&'a Transaction> {
     // A statement that writes reads only the newest data, unless it belongs to a function that a query has called.
@@ -38,11 +41,16 @@ pub(crate) async fn reconcile_indexes(plan: &Plan, txn: &Transaction, ctx: &Stat
     let tables: Vec<&TableInfo> = tables.flat_map(|table| table.physical_tables()).collect();
     for table in tables {
         let range = row::table_range(table.id);
-        let written = txn.writes_since_overlay(&range);
         let reconciler = Reconciler { table, txn, snapshot: &snapshot, ctx };
-        let corrections =
-            if written.is_empty() { Vec::new() } else { reconciler.corrections(&written).await? };
-        txn.update_overlay(&range, corrections);
+        // Corrections depend only on the final writes and on the overlay, so batches may come in any order.
+        while let Some((written, position)) = txn.writes_since_overlay(&range)? {
+            ctx.check_cancelled()?;
+            for batch in written.chunks(BATCH_KEYS_MAX) {
+                txn.update_overlay(reconciler.corrections(batch).await?);
+                txn.spill_if_needed().await?;
+            }
+            txn.advance_overlay(&range, position);
+        }
     }
     Ok(())
 }

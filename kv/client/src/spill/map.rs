@@ -189,6 +189,10 @@ impl<V: Record> SpillMap<V> {
         SpillMap { runs: self.runs.since(seq), ..SpillMap::default() }
     }
 
+    pub(crate) fn runs_mut(&mut self) -> &mut RunSet {
+        &mut self.runs
+    }
+
     pub(crate) fn runs(&self) -> &RunSet {
         &self.runs
     }

@@ -173,6 +173,7 @@ impl MemBuffer {
     /// Returns `Error::Spill` if a read has ever failed.
     pub fn check(&self) -> Result<()> {
         self.versions.check()?;
+        self.overlay.entries.check()?;
         self.log.check()
     }
 

@@ -4,49 +4,38 @@
 //! those writes. Keys that are derived from other keys, such as index entries, can disagree with that mixture.
 //! The layer that derives them puts the right values here.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::HashMap;
 
 use bytes::Bytes;
 
-use crate::spill::entries_in;
+use crate::error::Result;
+use crate::spill::SpillMap;
 use crate::txn::{KeyRange, Transaction};
 
 /// The state of a key that takes precedence over both the snapshot and the write buffer.
 #[derive(Debug, Default)]
 pub(crate) struct SnapshotOverlay {
-    /// `None` hides a key.
-    entries: BTreeMap<Bytes, Option<Bytes>>,
+    /// `None` hides a key. It spills together with the write buffer.
+    pub entries: SpillMap<Option<Bytes>>,
     /// For the start key of each range, the length of the undo log that the overlay accounts for.
     covered: HashMap<Bytes, usize>,
+    /// The length of the undo log at the last change. Entries may depend on all writes before it.
+    changed_at: usize,
 }
 
 impl SnapshotOverlay {
     pub fn get(&self, key: &[u8]) -> Option<Option<Bytes>> {
-        self.entries.get(key).cloned()
+        self.entries.get(key).as_deref().cloned()
     }
 
-    /// Iterates over the entries in a range, in key order.
-    pub fn range(&self, range: &KeyRange) -> impl Iterator<Item = (&Bytes, &Option<Bytes>)> {
-        entries_in(&self.entries, range)
-    }
-
-    /// Applies the entries in a range to the buffered writes in it, which are in key order.
-    pub fn apply(
-        &self,
-        range: &KeyRange,
-        writes: Vec<(Bytes, Option<Bytes>)>,
-    ) -> Vec<(Bytes, Option<Bytes>)> {
-        if self.range(range).next().is_none() {
-            return writes;
-        }
-        let mut merged: BTreeMap<Bytes, Option<Bytes>> = writes.into_iter().collect();
-        merged.extend(self.range(range).map(|(key, value)| (key.clone(), value.clone())));
-        merged.into_iter().collect()
+    /// Returns `false` if a range certainly has no entries.
+    pub fn may_have_entries_in(&self, range: &KeyRange) -> bool {
+        self.entries.page(range, false, 1).1.is_some() || self.entries.check().is_err()
     }
 
     /// Discards the overlay if it depends on writes that a rollback to `savepoint` undoes.
     pub fn rollback_to(&mut self, savepoint: usize) {
-        if self.covered.values().any(|covered| *covered > savepoint) {
+        if self.changed_at > savepoint {
             *self = SnapshotOverlay::default();
         }
     }
@@ -60,24 +49,32 @@ impl Transaction {
         self.try_read_ts().is_some_and(|read_ts| read_ts < self.newest_commit_ts())
     }
 
-    /// Returns the keys in `range` that were written since [`Transaction::update_overlay`] was last called for
-    /// it, sorted and without duplicates. See [`Transaction::check_spill`].
-    #[must_use]
-    pub fn writes_since_overlay(&self, range: &KeyRange) -> Vec<Bytes> {
-        let mut keys: Vec<Bytes> = self.with_buffer(|buffer| {
-            let mut position = buffer.overlay.covered.get(&range.start).copied().unwrap_or_default();
-            let mut keys = Vec::new();
-            while position < buffer.savepoint()
-                && let Ok((written, next)) = buffer.written_from(position, |key| range.contains(key))
-            {
-                keys.extend(written);
-                position = next;
+    /// Examines a bounded number of the writes that the overlay does not account for in `range`. Returns their keys in
+    /// `range`, sorted and without duplicates, and the position for [`Transaction::advance_overlay`]. Returns `None` if
+    /// there are no such writes.
+    ///
+    /// # Errors
+    ///
+    /// Fails if a spill file cannot be read.
+    pub fn writes_since_overlay(&self, range: &KeyRange) -> Result<Option<(Vec<Bytes>, usize)>> {
+        self.with_buffer(|buffer| {
+            let start = buffer.overlay.covered.get(&range.start).copied().unwrap_or_default();
+            if start >= buffer.savepoint() {
+                return Ok(None);
             }
-            keys
+            let (mut keys, position) = buffer.written_from(start, |key| range.contains(key))?;
+            keys.sort_unstable();
+            keys.dedup();
+            Ok(Some((keys, position)))
+        })
+    }
+
+    /// Records that the overlay accounts for the writes in `range` before `position`.
+    pub fn advance_overlay(&self, range: &KeyRange, position: usize) {
+        self.with_state(|state| {
+            state.buffer.overlay.covered.insert(range.start.clone(), position);
+            state.buffer.overlay.changed_at = state.buffer.savepoint();
         });
-        keys.sort_unstable();
-        keys.dedup();
-        keys
     }
 
     /// Returns the overlay's entry for `key`: `Some(None)` if it hides the key, and `None` if it has none.
@@ -86,20 +83,18 @@ impl Transaction {
         self.with_buffer(|buffer| buffer.overlay.get(key))
     }
 
-    /// Sets what reads at [`Transaction::read_ts`] see for keys of `range`, and records that this accounts for
-    /// all writes so far. A value of `None` hides the key.
-    pub fn update_overlay(&self, range: &KeyRange, entries: Vec<(Bytes, Option<Bytes>)>) {
+    /// Sets what reads at [`Transaction::read_ts`] see for some keys. A value of `None` hides the key.
+    pub fn update_overlay(&self, entries: Vec<(Bytes, Option<Bytes>)>) {
         self.with_state(|state| {
             let buffer = &mut state.buffer;
             for (key, value) in entries {
                 if buffer.get(&key).as_ref() == Some(&value) {
-                    buffer.overlay.entries.remove(&key);
+                    buffer.overlay.entries.delete(&key);
                 } else {
-                    buffer.overlay.entries.insert(key, value);
+                    buffer.overlay.entries.put(key, value);
                 }
             }
-            let covered = buffer.savepoint();
-            buffer.overlay.covered.insert(range.start.clone(), covered);
+            buffer.overlay.changed_at = buffer.savepoint();
         });
     }
 }

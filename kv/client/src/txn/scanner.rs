@@ -15,6 +15,7 @@ use crate::error::Result;
 use crate::read_from::ReadFrom;
 use crate::region_cache::Region;
 use crate::sender::SendOutcome;
+use crate::spill::merge_pages;
 use crate::txn::snapshot::{ReadThrough, extract_lock};
 use crate::txn::{KeyRange, KvPair, RESPONSE_BYTES_MAX, ScanOptions, Snapshot, Transaction};
 
@@ -101,10 +102,12 @@ impl TxnScanner {
             while self.buffered.len() < self.page_size
                 && let Some(mut part) = own.rest.pop_front()
             {
-                let (mut writes, last) = buffer.page(&part, self.reverse, self.page_size, own.savepoint);
-                if self.reverse {
-                    writes.reverse();
+                let mut page = buffer.page(&part, self.reverse, self.page_size, own.savepoint);
+                if own.has_overlay {
+                    let corrections = buffer.overlay.entries.page(&part, self.reverse, self.page_size);
+                    page = merge_pages(corrections, page, self.reverse, self.page_size);
                 }
+                let (writes, last) = page;
                 let is_cut = last.is_some();
                 if let Some(KeyRange { start: last, end: next }) = last.map(|last| KeyRange::point(&last)) {
                     let rest = if self.reverse {
@@ -115,12 +118,6 @@ impl TxnScanner {
                     if !rest.is_empty() {
                         own.rest.push_front(rest);
                     }
-                }
-                if own.has_overlay {
-                    writes = buffer.overlay.apply(&part, writes);
-                }
-                if self.reverse {
-                    writes.reverse();
                 }
                 self.buffered.extend(writes);
                 self.ranges.push_back(part);

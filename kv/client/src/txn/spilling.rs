@@ -181,13 +181,15 @@ impl TxnState {
         self.locks.keys().check()
     }
 
-    fn runs(&self) -> [&RunSet; 3] {
+    fn runs(&self) -> [&RunSet; 4] {
         let [versions, log] = self.buffer.runs();
-        [versions, log, self.locks.runs()]
+        [versions, log, self.buffer.overlay.entries.runs(), self.locks.runs()]
     }
 
     fn memtable_bytes(&self) -> usize {
-        self.buffer.memtable_bytes() + self.locks.memtable_bytes()
+        self.buffer.memtable_bytes()
+            + self.buffer.overlay.entries.memtable_bytes()
+            + self.locks.memtable_bytes()
     }
 
     fn memory_bytes(&self) -> usize {
@@ -228,6 +230,7 @@ impl TxnState {
 
     fn flush(&mut self, config: &SpillConfig) {
         self.buffer.flush(config);
+        self.buffer.overlay.entries.flush(config);
         self.locks.flush(config);
     }
 
@@ -237,6 +240,7 @@ impl TxnState {
 
     fn install(&mut self, done: Merged, config: &SpillConfig) {
         self.buffer.install(&done, config);
+        self.buffer.overlay.entries.runs_mut().install(&done, config);
         self.locks.install(done, config);
     }
 }

@@ -134,7 +134,7 @@ impl ReadView {
                 .any(|range| buffer.has_writes_in(range, buffer.read_savepoint(self.before_statement)))
         };
         let corrections = |buffer: &MemBuffer| {
-            self.has_overlay && ranges.iter().any(|range| buffer.overlay.range(range).next().is_some())
+            self.has_overlay && ranges.iter().any(|range| buffer.overlay.may_have_entries_in(range))
         };
         self.txn.as_ref().is_some_and(|txn| txn.with_buffer(|buffer| writes(buffer) || corrections(buffer)))
     }
