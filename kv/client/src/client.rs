@@ -44,7 +44,7 @@ impl Client {
         Client { core: Arc::new(TxnCore::new(Arc::new(ClusterHandle::new(transport)))) }
     }
 
-    /// Restores a prepared transaction from the output of [`PreparedTransaction::encode`].
+    /// Restores a prepared transaction from all its [parts](PreparedTransaction::part).
     ///
     /// # Errors
     ///

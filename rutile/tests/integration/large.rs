@@ -6,8 +6,8 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
 use bytes::Bytes;
 use rutile_client::{
-    AbsentKey, Client, CommitGate, Error, KeyRange, LockOptions, LockWait, ScanOptions, SpillConfig,
-    Timestamp, Transaction, TxnOptions, TxnPhase,
+    AbsentKey, Client, CommitGate, Error, KeyRange, LockOptions, LockWait, PreparedTransaction, ScanOptions,
+    SpillConfig, Timestamp, Transaction, TxnOptions, TxnPhase,
 };
 use tokio::sync::Barrier;
 
@@ -303,5 +303,37 @@ async fn overlay_spills_with_the_write_buffer() {
     assert_eq!(txn.overlay_entry(&keys[1]), Some(None));
     assert_eq!(txn.overlay_entry(&keys[2]), Some(Some(Bytes::from(vec![7; 200]))));
     txn.rollback().await.unwrap();
+    playground.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn prepared_transaction_is_finished_from_its_stored_parts() {
+    let playground = playground(|_| ()).await;
+    let client = playground.client();
+    let keys = old_keys(&client).await;
+    for (commits, expected) in [(false, "old"), (true, "new")] {
+        let txn = client.begin(spilling(pessimistic())).await.unwrap();
+        for key in &keys {
+            txn.put(key.clone(), "new").unwrap();
+        }
+        txn.spill().await.unwrap();
+        let prepared = txn.prepare(b"primary").await.unwrap().0.unwrap();
+        let part_keys: Vec<Bytes> = (0..prepared.part_count()).map(|index| key("part", index)).collect();
+        assert!(part_keys.len() >= KEYS / 100);
+        let store = client.begin(optimistic()).await.unwrap();
+        for (index, key) in part_keys.iter().enumerate() {
+            store.put(key.clone(), prepared.part(index).await.unwrap()).unwrap();
+        }
+        store.commit().await.unwrap();
+        prepared.make_permanent().await.unwrap();
+
+        let now = client.timestamp().await.unwrap();
+        let loaded = PreparedTransaction::load(client.snapshot(now), part_keys).await.unwrap().unwrap();
+        let finished = if commits { loaded.commit(now).await } else { loaded.rollback().await };
+        finished.unwrap();
+        let values =
+            client.snapshot(client.timestamp().await.unwrap()).batch_get(keys.clone()).await.unwrap();
+        assert_eq!(values.values().filter(|value| value[..] == *expected.as_bytes()).count(), KEYS);
+    }
     playground.shutdown().await;
 }

@@ -8,6 +8,8 @@
 //! heartbeat, which fails if the lock is gone. So once the primary lock is released, no delayed request can leave
 //! a lock behind that never expires.
 //!
+//! The write set consists of *parts* of bounded size. Each pass over it reads one part at a time.
+//!
 //! Range locks stay in the leader's memory. As in InnoDB, a crash after the prepare loses them, which is safe
 //! because the transaction reads nothing more.
 
@@ -17,7 +19,6 @@ use std::time::Instant;
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use prost::Message;
-use rutile_base::memory;
 use rutile_proto::codec;
 use rutile_proto::ids::{GrantId, Timestamp};
 use rutile_proto::key::txn_pd_key;
@@ -34,6 +35,7 @@ use crate::batch;
 use crate::error::{Error, Result};
 use crate::region_cache::Region;
 use crate::sender::SendOutcome;
+use crate::spill::SpillMap;
 use crate::txn::active_ts::ActiveTsGuard;
 use crate::txn::heartbeat::{ENDLESS_TTL_MS, LOCK_TTL_MS, keep_alive};
 use crate::txn::locking::{LockOwner, LockSet};
@@ -42,17 +44,54 @@ use crate::txn::mutations::{LargeWrites, TxnMutation, build_mutations};
 use crate::txn::read_set::ReadValidator;
 use crate::txn::resolver::resolve_request;
 use crate::txn::transaction::TxnState;
-use crate::txn::{LockWait, PrivateKeys, Transaction, TxnCore, TxnMode, TxnPhase};
+use crate::txn::{LockWait, PrivateKeys, Snapshot, Transaction, TxnCore, TxnMode, TxnPhase};
 
-/// A prepared transaction is held in memory, so its spill files may have only one part in this many of the memory limit.
-const MEMORY_DIVISOR: usize = 8;
+/// Number of stored parts up to which they are read in one request and kept: one of mutations, and one of range locks.
+const CACHED_PARTS_MAX: usize = 2;
+
+/// The serialized write set: the writes, the keys that are only locked, and the range locks.
+#[derive(Default)]
+struct Parts {
+    len: usize,
+    /// The parts by big-endian index, unless they are `stored`.
+    local: SpillMap,
+    /// The keys of the parts in the cluster. The snapshot holds back GC, and hides a concurrent deletion.
+    stored: Option<(Snapshot, Vec<Bytes>)>,
+}
+
+impl Parts {
+    fn push(&mut self, part: Bytes) {
+        self.local.put(Bytes::copy_from_slice(&self.len.to_be_bytes()), part);
+        self.len += 1;
+    }
+
+    async fn get(&self, index: usize) -> Result<Bytes> {
+        let part = match &self.stored {
+            Some((snapshot, keys)) => snapshot.get(&keys[index]).await?,
+            None => self.local.get(&index.to_be_bytes()).as_deref().cloned(),
+        };
+        self.local.check()?;
+        part.ok_or_else(|| Error::Protocol(format!("part {index} of a prepared transaction is missing")))
+    }
+
+    async fn mutations(&self, index: usize) -> Result<Vec<Mutation>> {
+        let mut part = PrewriteRequest::default();
+        merge_part(&mut part, self.get(index).await?)?;
+        Ok(part.mutations)
+    }
+}
+
+/// Adds the contents of a part to `all`, where its mutations replace the earlier ones.
+fn merge_part(all: &mut PrewriteRequest, part: Bytes) -> Result<()> {
+    all.mutations.clear();
+    all.merge(part).map_err(|error| Error::Protocol(format!("a prepared transaction is corrupt: {error}")))
+}
 
 /// A transaction whose locks are replicated. See [`Transaction::prepare`].
 pub struct PreparedTransaction {
     owner: LockOwner,
     primary: Bytes,
-    /// The writes and the keys that are only locked.
-    mutations: Vec<Mutation>,
+    parts: Parts,
     ranges: Vec<RangeLock>,
     /// The grant of the primary lock, until it is made permanent.
     primary_grant: GrantId,
@@ -103,8 +142,8 @@ impl Transaction {
     ///
     /// # Errors
     ///
-    /// Fails with `LockLost` or `AlreadyExists`, if the transaction began before the cluster had range locks or does
-    /// not fit in memory, or if a region stays unavailable. The transaction must then be rolled back.
+    /// Fails with `LockLost` or `AlreadyExists`, if the transaction began before the cluster had range locks, if a spill
+    /// file cannot be written, or if a region stays unavailable. The transaction must then be rolled back.
     pub fn prepare<'a>(
         &'a self,
         primary_prefix: &'a [u8],
@@ -123,14 +162,13 @@ impl Transaction {
                 let message = "only a transaction with range locks can be prepared".to_owned();
                 return Err(Error::Aborted { start_ts: owner.start_ts, message });
             }
-            if self.progress().spilled_bytes > (memory::limit_bytes() / MEMORY_DIVISOR) as u64 {
-                let message = "it is too large to be prepared; see memory-limit".to_owned();
-                return Err(Error::Aborted { start_ts: owner.start_ts, message });
-            }
-            let items = self.with_state(|state| self.all_mutations(state))?;
+            let primary = Bytes::from([primary_prefix, &owner.start_ts.0.to_be_bytes()].concat());
+            let mut txn = PreparedTransaction::new(owner, primary, Parts::default(), Vec::new());
+            // Until the transaction has ended, a full disk leaves an ordinary one to roll back.
+            txn.add_writes(self).await?;
             // The state keeps the heartbeats of the old primary key running until no lock refers to it.
             let state = self.end(TxnPhase::Prewriting)?;
-            let mut txn = PreparedTransaction::new(owner, primary_prefix, &state, items);
+            txn.add_range_locks(&state);
             if let Err(error) = Box::pin(txn.persist(&state)).await {
                 if let Err(error) = txn.rollback().await {
                     tracing::warn!(%error, start_ts = %txn.owner.start_ts, "locks of a failed prepare are left to expire");
@@ -140,63 +178,99 @@ impl Transaction {
             Ok((Some(txn), private))
         })
     }
-
-    fn all_mutations(&self, state: &TxnState) -> Result<Vec<TxnMutation>> {
-        if !state.is_large() {
-            return Ok(build_mutations(state, true));
-        }
-        let (writes, mut items, mut next) = (LargeWrites::new(self, state), Vec::new(), Some(Bytes::new()));
-        while let Some(start) = next {
-            let (chunk, rest) = writes.chunk(&start)?;
-            items.extend(chunk);
-            next = rest;
-        }
-        Ok(items)
-    }
 }
 
 impl PreparedTransaction {
-    fn new(
-        owner: LockOwner,
-        primary_prefix: &[u8],
-        state: &TxnState,
-        items: Vec<TxnMutation>,
-    ) -> PreparedTransaction {
-        let primary = Bytes::from([primary_prefix, &owner.start_ts.0.to_be_bytes()].concat());
+    fn new(owner: LockOwner, primary: Bytes, parts: Parts, ranges: Vec<RangeLock>) -> PreparedTransaction {
+        PreparedTransaction {
+            primary,
+            parts,
+            ranges,
+            primary_grant: GrantId::UNSET,
+            heartbeat: None,
+            _gc_guard: owner.core.active_ts.register(owner.start_ts),
+            owner,
+        }
+    }
+
+    /// Serializes the writes and key locks of `txn`, whose private writes have been taken.
+    async fn add_writes(&mut self, txn: &Transaction) -> Result<()> {
+        let Some(writes) = txn.with_state(|state| state.is_large().then(|| LargeWrites::new(txn, state)))
+        else {
+            self.add_mutations(txn.with_state(|state| build_mutations(state, true)));
+            return Ok(());
+        };
+        let (config, mut next) = (txn.options().spill.unwrap_or_default(), Some(Bytes::new()));
+        while let Some(start) = next {
+            let (chunk, rest) = writes.chunk(&start)?;
+            self.add_mutations(chunk);
+            self.parts.local.spill_if_needed(&config).await?;
+            next = rest;
+        }
+        Ok(())
+    }
+
+    fn add_mutations(&mut self, items: Vec<TxnMutation>) {
         let mutation = |item: TxnMutation| Mutation {
             op: item.op as i32,
             key: item.key,
             value: item.value,
             ..Mutation::default()
         };
+        let mutations: Vec<Mutation> = items.into_iter().map(mutation).collect();
+        let mut rest = &mutations[..];
+        while let len @ 1.. = batch::leading_len(rest.iter().map(|mutation| self.entry_bytes(mutation))) {
+            self.add_part(&rest[..len], &[]);
+            rest = &rest[len..];
+        }
+    }
+
+    fn add_range_locks(&mut self, state: &TxnState) {
         // The uncertain range locks are released at the end too.
         let mut ranges = state.locks.range_locks();
         ranges.extend(state.locks.uncertain.ranges.iter().cloned());
-        let heartbeat =
-            keep_alive(Arc::clone(&owner.core), owner.start_ts, owner.started, primary.clone(), LOCK_TTL_MS);
-        PreparedTransaction {
-            primary,
-            mutations: items.into_iter().map(mutation).collect(),
-            ranges,
-            primary_grant: GrantId::UNSET,
-            heartbeat: Some(tokio::spawn(heartbeat).abort_handle()),
-            _gc_guard: owner.core.active_ts.register(owner.start_ts),
-            owner,
+        let mut rest = &ranges[..];
+        while let len @ 1.. = batch::leading_len(rest.iter().map(Message::encoded_len)) {
+            self.add_part(&[], &rest[..len]);
+            rest = &rest[len..];
         }
+        self.ranges = ranges;
+    }
+
+    fn add_part(&mut self, mutations: &[Mutation], range_locks: &[RangeLock]) {
+        let part = PrewriteRequest {
+            start_version: self.owner.start_ts.0,
+            primary_lock: self.primary.clone(),
+            mutations: mutations.to_vec(),
+            range_locks: range_locks.to_vec(),
+            ..PrewriteRequest::default()
+        };
+        self.parts.push(Bytes::from(part.encode_to_vec()));
     }
 
     /// Validates and replicates the key locks.
     async fn persist(&mut self, state: &TxnState) -> Result<()> {
+        let owner = &self.owner;
+        let heartbeat = keep_alive(
+            Arc::clone(&owner.core),
+            owner.start_ts,
+            owner.started,
+            self.primary.clone(),
+            LOCK_TTL_MS,
+        );
+        self.heartbeat = Some(tokio::spawn(heartbeat).abort_handle());
         let unused = state.locks.uncertain.keys.iter().filter(|key| state.locks.get(key).is_none());
         let unused = LockSet { keys: unused.cloned().collect(), ranges: Vec::new() };
         self.owner.release(unused).await?;
         self.primary_grant = self.lock_durably(vec![&self.primary_mutation()], &|_| GrantId::UNSET).await?;
         // A lock that leads to a key with another primary counts as stale, so the old primary is moved last.
-        let (last, first) =
-            self.mutations.iter().partition(|mutation| state.locks.primary() == Some(&mutation.key));
-        for mutations in [first, last] {
-            self.lock_durably(mutations, &|key| state.locks.grant(key)).await?;
+        let mut last: Vec<Mutation> = Vec::new();
+        for index in 0..self.parts.len {
+            let mut mutations = self.parts.mutations(index).await?;
+            last.extend(mutations.extract_if(.., |mutation| state.locks.primary() == Some(&mutation.key)));
+            self.lock_durably(mutations.iter().collect(), &|key| state.locks.grant(key)).await?;
         }
+        self.lock_durably(last.iter().collect(), &|key| state.locks.grant(key)).await?;
         let reads = ReadValidator::new(&self.owner.core, self.owner.start_ts, state.locks.unlocked_ranges());
         state.check_spill()?;
         match reads {
@@ -288,58 +362,57 @@ impl PreparedTransaction {
         }
     }
 
-    /// Serializes the transaction into parts, each of which is small enough to be stored as one value.
+    /// Returns the number of parts that the transaction is serialized into.
     #[must_use]
-    pub fn encode(&self) -> Vec<Bytes> {
-        let part = |mutations: &[Mutation], range_locks: &[RangeLock]| {
-            let part = PrewriteRequest {
-                start_version: self.owner.start_ts.0,
-                primary_lock: self.primary.clone(),
-                mutations: mutations.to_vec(),
-                range_locks: range_locks.to_vec(),
-                ..PrewriteRequest::default()
-            };
-            Bytes::from(part.encode_to_vec())
-        };
-        let (mut parts, mut mutations, mut ranges) = (Vec::new(), &self.mutations[..], &self.ranges[..]);
-        while let len @ 1.. = batch::leading_len(mutations.iter().map(|mutation| self.entry_bytes(mutation)))
-        {
-            parts.push(part(&mutations[..len], &[]));
-            mutations = &mutations[len..];
-        }
-        while let len @ 1.. = batch::leading_len(ranges.iter().map(Message::encoded_len)) {
-            parts.push(part(&[], &ranges[..len]));
-            ranges = &ranges[len..];
-        }
-        parts
+    pub fn part_count(&self) -> usize {
+        self.parts.len
     }
 
-    /// Restores a transaction from the result of [`PreparedTransaction::encode`].
+    /// Returns a part, which is small enough to be stored as one value. `index` must be below the number of parts.
     ///
     /// # Errors
     ///
-    /// Returns `Error::Protocol` if a part is corrupt.
-    pub(crate) fn decode(core: &Arc<TxnCore>, parts: Vec<Bytes>) -> Result<PreparedTransaction> {
-        let mut all = PrewriteRequest::default();
-        for part in parts {
-            all.merge(part)
-                .map_err(|error| Error::Protocol(format!("a prepared transaction is corrupt: {error}")))?;
+    /// Fails if the part cannot be read.
+    pub async fn part(&self, index: usize) -> Result<Bytes> {
+        self.parts.get(index).await
+    }
+
+    /// Restores a transaction from its parts. Returns `Error::Protocol` if one is corrupt.
+    pub(crate) fn decode(core: &Arc<TxnCore>, encoded: Vec<Bytes>) -> Result<PreparedTransaction> {
+        let (mut all, mut parts) = (PrewriteRequest::default(), Parts::default());
+        for part in encoded {
+            merge_part(&mut all, part.clone())?;
+            parts.push(part);
         }
+        Ok(PreparedTransaction::restored(core, all, parts))
+    }
+
+    /// Restores a transaction whose parts are stored under `keys`. Returns `None` if they have been deleted.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the snapshot cannot be read or a part is corrupt.
+    pub async fn load(snapshot: Snapshot, keys: Vec<Bytes>) -> Result<Option<PreparedTransaction>> {
+        let core = Arc::clone(snapshot.core());
+        if keys.len() <= CACHED_PARTS_MAX {
+            let mut stored = snapshot.batch_get(keys.clone()).await?;
+            let parts: Option<Vec<Bytes>> = keys.iter().map(|key| stored.remove(key)).collect();
+            return parts.map(|parts| PreparedTransaction::decode(&core, parts)).transpose();
+        }
+        let mut all = PrewriteRequest::default();
+        for key in &keys {
+            let Some(part) = snapshot.get(key).await? else { return Ok(None) };
+            merge_part(&mut all, part)?;
+        }
+        let parts = Parts { len: keys.len(), local: SpillMap::default(), stored: Some((snapshot, keys)) };
+        Ok(Some(PreparedTransaction::restored(&core, all, parts)))
+    }
+
+    fn restored(core: &Arc<TxnCore>, all: PrewriteRequest, parts: Parts) -> PreparedTransaction {
         let start_ts = Timestamp(all.start_version);
-        Ok(PreparedTransaction {
-            owner: LockOwner {
-                core: Arc::clone(core),
-                start_ts,
-                started: Instant::now(),
-                uses_range_locks: true,
-            },
-            primary: all.primary_lock,
-            mutations: all.mutations,
-            ranges: all.range_locks,
-            primary_grant: GrantId::UNSET,
-            heartbeat: None,
-            _gc_guard: core.active_ts.register(start_ts),
-        })
+        let owner =
+            LockOwner { core: Arc::clone(core), start_ts, started: Instant::now(), uses_range_locks: true };
+        PreparedTransaction::new(owner, all.primary_lock, parts, all.range_locks)
     }
 
     /// Validates the range locks and stops all locks from expiring. The caller must have stored the transaction,
@@ -376,33 +449,47 @@ impl PreparedTransaction {
     /// Fails if PD or a region stays unavailable. The commit must then be repeated.
     pub fn commit(&self, decided: Timestamp) -> BoxFuture<'_, Result<()>> {
         Box::pin(async move {
-            self.prewrite(&[self.primary_mutation()], decided).await?;
-            self.prewrite(&self.mutations, decided).await?;
-            let commit_ts = self.commit_primary().await?;
-            let mut backoff = Backoff::new(Backoff::WRITE_MS);
-            let mut pending: Vec<&Mutation> = self.mutations.iter().collect();
-            while !pending.is_empty() {
-                for (region, batch) in self.batches(std::mem::take(&mut pending), &mut backoff).await? {
-                    let keys = batch.iter().map(|mutation| mutation.key.clone()).collect();
-                    let request = resolve_request(self.owner.start_ts.0, commit_ts.0, keys);
-                    match self
-                        .owner
-                        .core
-                        .cluster
-                        .send(&region, request, allow_on_almost_full, &mut backoff)
-                        .await?
-                    {
-                        SendOutcome::Relocate => pending.extend(batch),
-                        SendOutcome::Response(response) => check(response.error)?,
-                    }
+            let mut is_committed = self.prewrite(&[self.primary_mutation()], decided).await?;
+            for index in 0..self.parts.len {
+                if is_committed {
+                    break;
                 }
+                let mutations = self.parts.mutations(index).await?;
+                is_committed = self.prewrite(&mutations, decided).await?;
+            }
+            let commit_ts = self.commit_primary().await?;
+            for index in 0..self.parts.len {
+                let mutations = self.parts.mutations(index).await?;
+                self.commit_secondaries(&mutations, commit_ts).await?;
             }
             self.owner.release_at(LockSet { keys: Vec::new(), ranges: self.ranges.clone() }, commit_ts).await
         })
     }
 
-    /// Prewrites mutations, unless the transaction turns out to be committed already.
-    async fn prewrite(&self, mutations: &[Mutation], decided: Timestamp) -> Result<()> {
+    async fn commit_secondaries(&self, mutations: &[Mutation], commit_ts: Timestamp) -> Result<()> {
+        let mut backoff = Backoff::new(Backoff::WRITE_MS);
+        let mut pending: Vec<&Mutation> = mutations.iter().collect();
+        while !pending.is_empty() {
+            for (region, batch) in self.batches(std::mem::take(&mut pending), &mut backoff).await? {
+                let keys = batch.iter().map(|mutation| mutation.key.clone()).collect();
+                let request = resolve_request(self.owner.start_ts.0, commit_ts.0, keys);
+                match self
+                    .owner
+                    .core
+                    .cluster
+                    .send(&region, request, allow_on_almost_full, &mut backoff)
+                    .await?
+                {
+                    SendOutcome::Relocate => pending.extend(batch),
+                    SendOutcome::Response(response) => check(response.error)?,
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Prewrites mutations. Stops and returns `true` if the transaction turns out to be committed already.
+    async fn prewrite(&self, mutations: &[Mutation], decided: Timestamp) -> Result<bool> {
         let mut backoff = Backoff::new(Backoff::WRITE_MS);
         let mut pending: Vec<&Mutation> = mutations.iter().collect();
         while !pending.is_empty() {
@@ -427,12 +514,12 @@ impl PreparedTransaction {
                 {
                     SendOutcome::Relocate => pending.extend(batch),
                     SendOutcome::Response(response) if response.errors.is_empty() => {}
-                    SendOutcome::Response(_) if self.is_committed().await? => return Ok(()),
-                    SendOutcome::Response(response) => return check(response.errors.into_iter().next()),
+                    SendOutcome::Response(_) if self.is_committed().await? => return Ok(true),
+                    SendOutcome::Response(response) => check(response.errors.into_iter().next())?,
                 }
             }
         }
-        Ok(())
+        Ok(false)
     }
 
     async fn is_committed(&self) -> Result<bool> {
@@ -476,8 +563,10 @@ impl PreparedTransaction {
         Box::pin(async move {
             // `UpdateLocks` spares prepared key locks, so these are released with `PessimisticRollback`.
             let key_owner = LockOwner { uses_range_locks: false, ..self.owner.clone() };
-            let keys = self.mutations.iter().map(|mutation| mutation.key.clone()).collect();
-            for keys in [vec![self.primary.clone()], keys] {
+            key_owner.release(LockSet { keys: vec![self.primary.clone()], ranges: Vec::new() }).await?;
+            for index in 0..self.parts.len {
+                let mutations = self.parts.mutations(index).await?;
+                let keys = mutations.into_iter().map(|mutation| mutation.key).collect();
                 key_owner.release(LockSet { keys, ranges: Vec::new() }).await?;
             }
             self.owner.release(LockSet { keys: Vec::new(), ranges: self.ranges.clone() }).await

@@ -47,7 +47,10 @@ pub(super) async fn run_branch(
     txn: PreparedTransaction,
     commits: bool,
 ) -> Result<()> {
-    let (state, parts, commit) = (State::Preparing, txn.encode(), Interval::default());
+    let (state, mut parts, commit) = (State::Preparing, Vec::new(), Interval::default());
+    for part in 0..txn.part_count() {
+        parts.push(txn.part(part).await.expect("the parts are in memory"));
+    }
     session
         .workload
         .lock()

@@ -22,7 +22,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use dashmap::DashSet;
 use rutile_client::{
-    Client, CommitGate, PreparedTransaction, PrivateWrites, Timestamp, Transaction, TxnOptions,
+    Client, CommitGate, PreparedTransaction, PrivateWrites, SpillConfig, Timestamp, Transaction, TxnOptions,
 };
 use serde::{Deserialize, Serialize};
 use tokio_util::sync::CancellationToken;
@@ -176,7 +176,6 @@ impl XaManager {
             Some(txn) => txn.prepare(prepared::PRIMARY_PREFIX).await?,
             None => (None, PrivateWrites::default()),
         };
-        let parts = txn.as_ref().map_or_else(Vec::new, PreparedTransaction::encode);
         let record = PreparedBranch {
             id,
             gtrid: xid.gtrid.clone(),
@@ -184,12 +183,12 @@ impl XaManager {
             format_id: xid.format_id,
             state: BranchState::Preparing,
             server: self.catalog.server_id(),
-            parts: parts.len() as u32,
+            parts: txn.as_ref().map_or(0, PreparedTransaction::part_count) as u32,
             tables: work.tables,
             changes: work.changes.to_vec(),
         };
         let stored = async {
-            self.insert(&record, parts).await?;
+            self.insert(&record, txn.as_ref()).await?;
             if let Some(txn) = &txn {
                 txn.make_permanent().await?;
             }
@@ -326,14 +325,19 @@ impl XaManager {
     }
 
     /// Stores a new record and its write set atomically.
-    async fn insert(&self, record: &PreparedBranch, parts: Vec<Bytes>) -> Result<()> {
-        let txn = self.client().begin(TxnOptions::default()).await?;
+    async fn insert(&self, record: &PreparedBranch, write_set: Option<&PreparedTransaction>) -> Result<()> {
+        let options = TxnOptions { spill: Some(SpillConfig::default()), ..TxnOptions::default() };
+        let txn = self.client().begin(options).await?;
         if txn.get(&record.key()).await?.is_some() {
             return Err(Error::XaDuplicateXid);
         }
         txn.put(record.key(), meta::encode(record)?)?;
-        for (key, part) in record.part_keys().into_iter().zip(parts) {
-            txn.put(key, part)?;
+        if let Some(write_set) = write_set {
+            for (index, key) in record.part_keys().into_iter().enumerate() {
+                let part = write_set.part(index).await?;
+                txn.put(key, part)?;
+                txn.spill_if_needed().await?;
+            }
         }
         match txn.commit().await {
             Err(rutile_client::Error::WriteConflict { key, .. }) if key == record.key() => {
@@ -398,12 +402,10 @@ impl XaManager {
         let keys: Vec<Bytes> = record.part_keys().into_iter().map(Bytes::from).collect();
         if !keys.is_empty() {
             let snapshot = self.client().snapshot(self.client().timestamp().await?);
-            let mut stored = snapshot.batch_get(keys.clone()).await?;
-            let Some(parts) = keys.iter().map(|key| stored.remove(key)).collect::<Option<Vec<_>>>() else {
+            let Some(txn) = PreparedTransaction::load(snapshot, keys).await? else {
                 // Another server has finished the branch.
                 return Ok(());
             };
-            let txn = self.client().restore_prepared(parts)?;
             match record.state {
                 BranchState::Committing(decided) => txn.commit(Timestamp(decided)).await?,
                 _ => txn.rollback().await?,
