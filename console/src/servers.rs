@@ -5,6 +5,7 @@ use std::sync::Arc;
 use rutile_catalog::peers::{PeerError, PeerRequest};
 use rutile_client::{Timestamp, clock};
 use rutile_engine::instance::Instance;
+use rutile_engine::instance::resource_groups::GroupUsage;
 use rutile_net::Vitals;
 use serde::{Deserialize, Serialize};
 
@@ -22,6 +23,7 @@ pub struct ActiveSession {
     pub state: String,
     pub statement: Option<String>,
     pub transaction: Option<u64>,
+    pub group: Option<String>,
 }
 
 /// The status of one SQL server.
@@ -33,6 +35,8 @@ pub struct ServerStatus {
     pub connections: usize,
     /// Active sessions, longest-running first.
     pub sessions: Vec<ActiveSession>,
+    #[serde(default)]
+    pub groups: Vec<GroupUsage>,
 }
 
 /// Asks a server for its [`ServerStatus`].
@@ -66,6 +70,7 @@ fn active_sessions(instance: &Instance) -> Vec<ActiveSession> {
             state: process.state.into_owned(),
             statement: process.info.map(|text| text[..text.floor_char_boundary(TEXT_BYTES_MAX)].to_owned()),
             transaction: process.transaction,
+            group: instance.group_of(process.id),
         })
         .collect();
     sessions.sort_by_key(|session| std::cmp::Reverse(session.seconds));
@@ -86,6 +91,7 @@ impl ServerStatus {
             vitals: Vitals::current(),
             connections: instance.connection_count(),
             sessions: active_sessions(instance),
+            groups: instance.group_usage(),
         }
     }
 }

@@ -1,11 +1,14 @@
 //! Sessions page: running statements, open transactions and lock waits, with buttons to kill them.
 
+use std::collections::BTreeMap;
+
 use axum::Form;
 use axum::http::StatusCode;
 use axum::response::{IntoResponse, Redirect, Response};
 use maud::{Markup, html};
 use rutile_auth::GlobalPrivilege as Global;
 use rutile_engine::instance::kill::KillRequest;
+use rutile_engine::instance::resource_groups::GroupUsage;
 use rutile_error::{Error, Result};
 use rutile_monitor::audit::Event;
 use serde::Deserialize;
@@ -37,7 +40,7 @@ pub async fn page(request: &PageRequest) -> Result<Markup> {
     let rows = html! {
         @for (server, session) in sessions.iter().take(ROWS_MAX) {
             tr id=(session.id) {
-                td { b { (session.id) } " at " (server.address) br; span.quiet { (session.user_host) } }
+                td { b { (session.id) } " at " (server.address) br; span.quiet { (session.user_host) @if let Some(group) = &session.group { " in " (group) } } }
                 td { (session.seconds) }
                 td {
                     @if let Some(statement) = &session.statement { code { (statement) } br; span.quiet { (session.state) } }
@@ -64,7 +67,41 @@ pub async fn page(request: &PageRequest) -> Result<Markup> {
         p.quiet { "Running statements and open transactions." }
         @for address in &servers.unreachable { p { span.chip.problem { "The SQL server at " (address) " is unreachable" } } }
         (table("Sessions", &["Connection", "Seconds", "Statement", "Locks", "Actions"], &rows, "No active sessions."))
+        (resource_groups(&servers.reachable))
     })
+}
+
+/// Renders the usage of the resource groups, summed over the servers.
+fn resource_groups(servers: &[ServerStatus]) -> Markup {
+    let mut groups: BTreeMap<&str, GroupUsage> = BTreeMap::new();
+    for usage in servers.iter().flat_map(|server| &server.groups) {
+        let sum = groups.entry(usage.name.as_str()).or_default();
+        sum.weight = usage.weight;
+        sum.sessions += usage.sessions;
+        sum.cpu_ms += usage.cpu_ms;
+        sum.cpu_wait_ms += usage.cpu_wait_ms;
+        sum.runaways += usage.runaways;
+        if let Some(bytes) = usage.memory_bytes {
+            *sum.memory_bytes.get_or_insert(0) += bytes;
+        }
+    }
+    let total_ms = groups.values().map(|group| group.cpu_ms).sum::<u64>().max(1);
+    let rows = html! {
+        @for (name, group) in &groups {
+            tr {
+                td { (name) }
+                td { (group.weight) }
+                td { (group.sessions) }
+                td { (group.cpu_ms * 100 / total_ms) " %" }
+                td { (group.cpu_wait_ms / 1000) " s" }
+                td { @if let Some(bytes) = group.memory_bytes { (crate::units::bytes(bytes as f64)) } @else { "no limit" } }
+                td { (group.runaways) }
+            }
+        }
+    };
+    let titles =
+        ["Group", "Weight", "Sessions", "Share of CPU since start", "Wait for CPU", "Memory", "Runaways"];
+    table("Resource groups", &titles, &rows, "No resource groups.")
 }
 
 fn buttons(session: &ActiveSession) -> Markup {

@@ -62,6 +62,9 @@ pub struct AccountOptions {
     pub past: Vec<PastPassword>,
     /// COMMENT and ATTRIBUTE.
     pub attribute: Option<Map<String, Value>>,
+    /// RESOURCE GROUP. A name that does not resolve means the default group.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub resource_group: Option<String>,
 }
 
 impl AccountOptions {

@@ -9,6 +9,7 @@ use super::account_set::AccountSet;
 use super::options::{AccountOptions, Tls};
 use super::pattern;
 use super::privileges::Privileges;
+use rutile_parser::extension::Extension;
 
 /// Formats a privilege list: `ALL PRIVILEGES`, the individual names, or `USAGE`.
 fn format_privileges(privileges: Privileges, all: Privileges) -> String {
@@ -197,6 +198,13 @@ impl AccountOptions {
         }
         if let Some(attribute) = self.attribute_text() {
             text.push_str(&format!(" ATTRIBUTE '{attribute}'"));
+        }
+        let clause = self
+            .resource_group
+            .as_deref()
+            .map(|name| format!("RESOURCE GROUP {}", rutile_parser::ast::quote_name(name)));
+        if let Some(comment) = clause.and_then(|clause| Extension::ResourceGroup.comment(&clause)) {
+            text.push_str(&format!(" {comment}"));
         }
     }
 }

@@ -100,7 +100,12 @@ impl RestoreTarget {
             }
         }
         let is_global_object = |record: &CatalogChange| {
-            matches!(record, CatalogChange::PutAccount(_) | CatalogChange::PutBindings(_))
+            matches!(
+                record,
+                CatalogChange::PutAccount(_)
+                    | CatalogChange::PutBindings(_)
+                    | CatalogChange::PutResourceGroups(_)
+            )
         };
         // Restored columns may need their spatial reference systems, whatever the scope is.
         let is_restored = |record: &CatalogChange| {
@@ -205,6 +210,9 @@ impl RestoreTarget {
                         // First, so that a replica knows the systems before it creates the tables.
                         changes.insert(0, CatalogChange::PutSpatialSystems(merged));
                     }
+                }
+                CatalogChange::PutResourceGroups(_) if *schema.resource_groups() == Arc::default() => {
+                    changes.push(object.clone())
                 }
                 CatalogChange::PutBindings(_) if *schema.bindings() == Arc::default() => {
                     changes.push(object.clone())

@@ -240,6 +240,7 @@ pub fn for_statement(statement: &Statement, schema: &InfoSchema, ctx: &Statement
         S::AlterDatabase(_)
         | S::RecoverTable(_)
         | S::SpatialSystem(_)
+        | S::ResourceGroup(_)
         | S::CreateRoutine(_)
         | S::AlterRoutine { .. }
         | S::CreateEvent(_)

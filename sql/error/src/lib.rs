@@ -714,6 +714,13 @@ errors! {
     UnresolvedSetVarName { name: String } => 3128u16, "HY000", "Unresolved name '{name}' for SET_VAR hint";
     SqlModeMerged => 3135u16, "HY000", "'NO_ZERO_DATE', 'NO_ZERO_IN_DATE' and 'ERROR_FOR_DIVISION_BY_ZERO' sql modes should be used with strict mode. They will be merged with strict mode in a future release.";
     NotHintUpdatableVariable { name: String } => 3637u16, "HY000", "Variable '{name}' cannot be set using SET_VAR hint.";
+    ResourceGroupExists { name: String } => 3650u16, "HY000", "Resource Group '{name}' exists";
+    InvalidThreadPriority { priority: i64, kind: &'static str, name: String, min: i64, max: i64 } => 3654u16, "HY000", "Invalid thread priority value {priority} for {kind} resource group {name}. Allowed range is [{min}, {max}].";
+    DefaultResourceGroup { operation: &'static str } => 3655u16, "HY000", "{operation} operation is disallowed on default resource groups.";
+    ResourceGroupBusy { name: String } => 3656u16, "HY000", "Resource group {name} is busy.";
+    ResourceGroupDisabled { name: String } => 3657u16, "HY000", "Resource group {name} is disabled.";
+    SystemResourceGroup { name: String, id: u64 } => 3661u16, "HY000", "Unable to bind resource group {name} with thread id ({id}).(System resource group can't be applied to user thread.).";
+    RunawayQuery => 8253u16, "HY000", "Query execution was interrupted, identified as runaway query";
     ResourceGroupNotExists { name: String } => 3651u16, "HY000", "Resource Group '{name}' does not exist.";
     UserReferencedAsDefiner { user: String, object: &'static str } => 4005u16, "HY000", "User {user} is referenced as a definer account in {object}.";
 

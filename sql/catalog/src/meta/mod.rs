@@ -16,6 +16,7 @@
 //! m/a                       last schema version that changed accounts, decimal
 //! m/b                       Bindings as JSON: global plan bindings
 //! m/B                       the most recent backup as JSON; see `rutile_backup::LastBackup`
+//! m/R                       ResourceGroups as JSON
 //! m/q                       SpatialSystems as JSON: created and dropped spatial reference systems
 //! m/f                       StoredVariables as JSON: the values of SET GLOBAL and SET PERSIST
 //! m/w                       the RSA private key for password exchange, PEM in a JSON string
@@ -66,6 +67,7 @@ use self::schema_diff::{SchemaDiff, VERSIONS_MAX};
 use super::model::{CatalogChange, DatabaseId, DatabaseInfo, ProgramKey, StoredProgram, TableId, TableInfo};
 use crate::model::binding::Bindings;
 use crate::model::job::{ControlRequest, DdlJob, JobId, JobProgress, Subtasks};
+use crate::model::resource_group::ResourceGroups;
 use crate::model::variables::StoredVariables;
 use crate::schema_use::VersionsInUse;
 use rutile_auth::{Account, AccountName, AccountSet};
@@ -80,6 +82,7 @@ const VERSION_KEY: &[u8] = b"m/v";
 const VERSION_SUFFIX: &str = " (needs Rutile 0.5 or later)";
 const LAST_ID_KEY: &[u8] = b"m/n";
 const BINDINGS_KEY: &[u8] = b"m/b";
+const RESOURCE_GROUPS_KEY: &[u8] = b"m/R";
 const SPATIAL_SYSTEMS_KEY: &[u8] = b"m/q";
 const VARIABLES_KEY: &[u8] = b"m/f";
 /// Key of the RSA private key for password exchange.
@@ -103,8 +106,15 @@ const ACCOUNTS_VERSION_KEY: &[u8] = b"m/a";
 pub const ACCOUNT_PREFIX: &[u8] = rutile_proto::reserved::ACCOUNTS;
 
 /// Key prefixes of the records included in a backup. Databases come before programs and tables.
-pub const BACKUP_PREFIXES: [&[u8]; 6] =
-    [BINDINGS_KEY, DATABASE_PREFIX, SPATIAL_SYSTEMS_KEY, PROGRAM_PREFIX, TABLE_PREFIX, ACCOUNT_PREFIX];
+pub const BACKUP_PREFIXES: [&[u8]; 7] = [
+    RESOURCE_GROUPS_KEY,
+    BINDINGS_KEY,
+    DATABASE_PREFIX,
+    SPATIAL_SYSTEMS_KEY,
+    PROGRAM_PREFIX,
+    TABLE_PREFIX,
+    ACCOUNT_PREFIX,
+];
 
 /// Key prefixes of the records of databases and tables.
 pub const DEFINITION_PREFIXES: [&[u8]; 2] = [DATABASE_PREFIX, TABLE_PREFIX];
@@ -121,6 +131,7 @@ pub fn change_from_record(key: &[u8], value: &[u8]) -> Result<Option<CatalogChan
             CatalogChange::PutAccount(Arc::new(Account::decode(value)?))
         }
         None if key == BINDINGS_KEY => CatalogChange::PutBindings(decode(key, value)?),
+        None if key == RESOURCE_GROUPS_KEY => CatalogChange::PutResourceGroups(decode(key, value)?),
         None if key == SPATIAL_SYSTEMS_KEY => CatalogChange::PutSpatialSystems(decode(key, value)?),
         None => return Ok(None),
     }))
@@ -482,6 +493,12 @@ pub async fn bindings(snapshot: &Snapshot) -> Result<Arc<Bindings>> {
     stored.map_or_else(|| Ok(Arc::default()), |value| decode(BINDINGS_KEY, &value).map(Arc::new))
 }
 
+/// Loads the resource groups.
+pub async fn resource_groups(snapshot: &Snapshot) -> Result<Arc<ResourceGroups>> {
+    let stored = snapshot.get(RESOURCE_GROUPS_KEY).await?;
+    stored.map_or_else(|| Ok(Arc::default()), |value| decode(RESOURCE_GROUPS_KEY, &value).map(Arc::new))
+}
+
 /// Loads the spatial reference systems.
 pub async fn spatial_systems(snapshot: &Snapshot) -> Result<SpatialSystems> {
     let stored = snapshot.get(SPATIAL_SYSTEMS_KEY).await?;
@@ -578,6 +595,10 @@ impl<'a> Meta<'a> {
 
     pub fn put_bindings(&self, bindings: &Bindings) -> Result<()> {
         Ok(self.txn.put(BINDINGS_KEY.to_vec(), encode(bindings)?)?)
+    }
+
+    pub fn put_resource_groups(&self, groups: &ResourceGroups) -> Result<()> {
+        Ok(self.txn.put(RESOURCE_GROUPS_KEY.to_vec(), encode(groups)?)?)
     }
 
     pub fn put_spatial_systems(&self, systems: &SpatialSystems) -> Result<()> {

@@ -66,6 +66,7 @@ impl SchemaDiff {
                 CatalogChange::PutAccount(account) => drop(diff.accounts.insert(account.name.clone())),
                 CatalogChange::DropAccount(name) => drop(diff.accounts.insert(name.clone())),
                 CatalogChange::PutBindings(_)
+                | CatalogChange::PutResourceGroups(_)
                 | CatalogChange::DropData(_)
                 | CatalogChange::KeepData(_)
                 | CatalogChange::DropIndexData(..)

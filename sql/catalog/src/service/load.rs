@@ -43,7 +43,8 @@ impl Catalog {
             let changed_accounts = diff.map(|diff| diff.accounts).unwrap_or_default();
             let accounts = meta::accounts(&snapshot, cached.accounts(), changed_accounts).await?;
             let bindings = meta::bindings(&snapshot).await?;
-            self.install(schema.with_accounts(accounts).with_bindings(bindings));
+            let groups = meta::resource_groups(&snapshot).await?;
+            self.install(schema.with_accounts(accounts).with_bindings(bindings).with_resource_groups(groups));
             Ok(())
         })
     }

@@ -75,6 +75,7 @@ pub fn write(meta: &Meta<'_>, schema: &InfoSchema, changes: &[CatalogChange]) ->
             CatalogChange::PutAccount(account) => meta.put_account(account)?,
             CatalogChange::DropAccount(name) => meta.delete_account(name)?,
             CatalogChange::PutBindings(bindings) => meta.put_bindings(bindings)?,
+            CatalogChange::PutResourceGroups(groups) => meta.put_resource_groups(groups)?,
             CatalogChange::PutSpatialSystems(systems) => meta.put_spatial_systems(systems)?,
             CatalogChange::PutVariables(variables) => meta.put_variables(variables)?,
             CatalogChange::SetBinlog(enabled) => meta.set_binlog(*enabled)?,

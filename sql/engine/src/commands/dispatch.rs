@@ -13,8 +13,8 @@ use rutile_parser::ast::{self, Statement};
 use super::program::{call, diagnostics};
 use super::{
     Caller, QueryResult, accounts, admin, analyze, bindings, binlog, create_select, definition,
-    explain_connection, globals, handler, maintenance, prepared, privileges, set, table_locks, tracking,
-    transaction, xa,
+    explain_connection, globals, handler, maintenance, prepared, privileges, resource_groups, set,
+    table_locks, tracking, transaction, xa,
 };
 use crate::runner::StatementRequest;
 use crate::transaction::no_savepoint;
@@ -61,7 +61,8 @@ impl Class {
             S::CreateUser(_) | S::AlterUser(_) | S::DropUser { .. } | S::RenameUser(_) => Class::Account,
             S::CreateRole { .. } | S::DropRole { .. } | S::SetDefaultRole { .. } => Class::Account,
             S::Grant(_) | S::Revoke(_) | S::GrantRoles { .. } | S::RevokeRoles { .. } => Class::Account,
-            S::SetPassword(_) => Class::Account,
+            S::SetPassword(_) | S::ResourceGroup(_) => Class::Account,
+            S::SetResourceGroup { .. } => Class::Other,
             S::Flush { .. } | S::Binlog(_) | S::Backup(_) | S::Shutdown => Class::Administration,
             S::Begin(_) | S::Commit(_) | S::Rollback(_) | S::Xa(_) => Class::Other,
             S::Savepoint(_) | S::RollbackTo(_) | S::ReleaseSavepoint(_) => Class::Other,
@@ -236,6 +237,8 @@ async fn run_command(
         S::Flush { .. } => table_locks::flush(caller, statement, ctx).await?,
         S::LockTables(tables) => table_locks::lock_tables(caller, tables, false, ctx).await?,
         S::Analyze(analyze) => return analyze::analyze(caller, analyze, ctx).await,
+        S::ResourceGroup(group) => Box::pin(resource_groups::define(caller, group)).await?,
+        S::SetResourceGroup { name, connections } => resource_groups::set(caller.frame, name, connections)?,
         S::Bind(bind) => bindings::bind(caller, bind).await?,
         S::Binlog(binlog) => Box::pin(binlog::delete_binlogs(caller, binlog, ctx)).await?,
         S::Backup(backup) => return Box::pin(admin::backup(caller, backup, ctx)).await,

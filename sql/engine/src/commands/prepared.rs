@@ -185,7 +185,10 @@ pub(crate) fn parse(frame: &Frame, text: &[u8]) -> Result<Parsed> {
     if text.len() < LONG_TEXT_BYTES {
         return parse_first(text, settings.parse);
     }
-    let memory = Arc::new(MemoryTracker::with_budget(&frame.instance().memory, settings.memory_quota_bytes));
+    let memory = Arc::new(MemoryTracker::with_budget(
+        &frame.state.connection.memory_budget(),
+        settings.memory_quota_bytes,
+    ));
     let parsed = interruptible(killed, &memory, || parse_first(text, settings.parse))?;
     if killed.load(Ordering::Relaxed) { Err(Error::QueryInterrupted) } else { Ok(parsed) }
 }

@@ -258,6 +258,12 @@ impl PrivilegeChecker<'_> {
                 _ => &[Global::SUPER, Global::BINLOG_ADMIN],
             }),
             Statement::LockInstance { lock: true } => self.access.check_global(&[Global::BACKUP_ADMIN]),
+            Statement::SetResourceGroup { connections, .. } if connections.is_empty() => {
+                self.access.check_global(&[Global::RESOURCE_GROUP_ADMIN, Global::RESOURCE_GROUP_USER])
+            }
+            Statement::ResourceGroup(_) | Statement::SetResourceGroup { .. } => {
+                self.access.check_global(&[Global::RESOURCE_GROUP_ADMIN])
+            }
             Statement::Shutdown => self.access.check_global(&[Global::SHUTDOWN]),
             Statement::Describe { table, .. } => self.check_show_table(table),
             Statement::Bind(bind) if bind.global => {

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use parking_lot::Mutex;
-use rutile_base::{MemoryTracker, cpu};
+use rutile_base::{MemoryBudget, MemoryTracker, cpu};
 use rutile_client::txn::GrantedLock;
 use rutile_client::{Transaction, TxnPhase, TxnProgress};
 use rutile_executor::system_tables::cluster::ListSessions;
@@ -20,12 +20,14 @@ use tokio_util::sync::CancellationToken;
 
 use super::logins::{PendingLogin, source_of};
 use super::memory_backstop::StatementMemory;
+use super::resource_groups::Membership;
 use rutile_catalog::metadata_lock::LockOwner;
 use rutile_catalog::service::liveness::LeasedLocks;
 use rutile_executor::context::{ProcessInfo, RowLockInfo, TransactionInfo};
 use rutile_executor::context::{SessionInfo, StatementContext, StatementTxn, TransactionProperties};
 use rutile_monitor::secrets;
 use rutile_monitor::status::StatusCounters;
+use rutile_parser::ast::RunawayAction;
 use rutile_planner::plan::Plan;
 
 /// The user name of a connection that has not logged in.
@@ -75,6 +77,8 @@ pub struct ConnectionHandle {
     pub leased_locks: Arc<LeasedLocks>,
     /// The replica that uses the connection, if any.
     pub replica: Mutex<super::replicas::ReplicaState>,
+    /// The resource group. It may be locked while `activity` is, but not the other way around.
+    pub(crate) group: Mutex<Membership>,
 }
 
 pub(crate) struct ConnectionActivity {
@@ -90,6 +94,10 @@ pub(crate) struct ConnectionActivity {
     pub(crate) cancel: CancellationToken,
     /// Whether `cancel` was cancelled because the server is short of memory.
     pub(super) is_out_of_memory: bool,
+    /// The time for which the statement has waited for admission.
+    pub(crate) admission_wait: Duration,
+    /// What was done to the statement when it exceeded the `QUERY_LIMIT` of its group.
+    pub(super) runaway: Option<RunawayAction>,
     pub(crate) transaction: Weak<OnceCell<Transaction>>,
     pub(crate) properties: TransactionProperties,
     pub(crate) user_vars: Weak<UserVars>,
@@ -122,6 +130,7 @@ impl ConnectionHandle {
         activity.command = command;
         activity.since = Instant::now();
         activity.statement = statement;
+        (activity.admission_wait, activity.runaway) = (Duration::ZERO, None);
         self.stage.clear_changed();
         if activity.cancel.is_cancelled() {
             activity.cancel = self.ended.child_token();
@@ -167,6 +176,16 @@ impl ConnectionHandle {
     /// Returns whether the last statement was stopped because the server is short of memory.
     pub(crate) fn is_out_of_memory(&self) -> bool {
         self.activity.lock().is_out_of_memory
+    }
+
+    /// Returns whether the last statement was stopped by the `QUERY_LIMIT` of its group.
+    pub(crate) fn is_killed_as_runaway(&self) -> bool {
+        self.activity.lock().runaway == Some(RunawayAction::Kill)
+    }
+
+    /// Returns the budget of the session's statements.
+    pub(crate) fn memory_budget(&self) -> Arc<MemoryBudget> {
+        Arc::clone(&self.group.lock().memory)
     }
 
     /// The plan of the running statement, if it has one.

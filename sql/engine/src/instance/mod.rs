@@ -18,6 +18,7 @@ pub mod logins;
 mod memory_backstop;
 pub mod named_locks;
 pub mod replicas;
+pub mod resource_groups;
 pub mod rsa_key;
 mod status;
 
@@ -40,6 +41,7 @@ use self::gc_holds::GcRound;
 use self::globals::Globals;
 pub use self::globals::Modes;
 use self::named_locks::NamedLockManager;
+use self::resource_groups::{GroupStates, Membership};
 use self::rsa_key::RsaKey;
 use self::status::RetiredStatus;
 use super::variables::VariableValue;
@@ -114,6 +116,7 @@ pub struct Instance {
     last_gc_round: Mutex<GcRound>,
     retired: Mutex<RetiredStatus>,
     globals: Globals,
+    groups: Mutex<GroupStates>,
     connections: DashMap<u64, Arc<ConnectionHandle>>,
     /// The number of connections whose client has logged in.
     clients: AtomicUsize,
@@ -184,6 +187,7 @@ impl Instance {
             last_deadlock: Mutex::default(),
             last_gc_round: Mutex::default(),
             retired: Mutex::default(),
+            groups: Mutex::default(),
             globals,
             connections: DashMap::new(),
             clients: AtomicUsize::new(0),
@@ -286,6 +290,8 @@ impl Instance {
             plan: None,
             memory: Vec::new(),
             is_out_of_memory: false,
+            admission_wait: Default::default(),
+            runaway: None,
             cancel: ended.child_token(),
         };
         let connection = Arc::new(ConnectionHandle {
@@ -307,6 +313,7 @@ impl Instance {
             activity: Mutex::new(activity),
             leased_locks: Arc::default(),
             replica: Mutex::default(),
+            group: Mutex::new(Membership::new(&self.memory)),
         });
         self.connections.insert(id, Arc::clone(&connection));
         self.counters.connections_max.fetch_max(self.connections.len() as u64, Ordering::Relaxed);

@@ -269,8 +269,10 @@ impl Frame {
     ) -> StatementContext {
         let settings = self.settings();
         let strict = strict && settings.sql_mode.is_strict();
-        let memory =
-            Arc::new(MemoryTracker::with_budget(&self.instance().memory, settings.memory_quota_bytes));
+        let memory = Arc::new(MemoryTracker::with_budget(
+            &self.state.connection.memory_budget(),
+            settings.memory_quota_bytes,
+        ));
         let schema = self.schema(session_txn);
         let eval = EvalContext {
             sql_mode: settings.sql_mode,

@@ -342,6 +342,7 @@ impl Session {
         Box::pin(async move {
             let command = if request.prepared.is_some() { "Execute" } else { "Query" };
             self.frame.cancel = self.connection.begin(command, Some(request.text.clone()));
+            self.instance.enter_group(&self.connection, &self.frame.identity.account);
             self.begin_record(&statement, &request);
             self.connection.status.lock()[Counter::Questions] += 1;
             self.frame.state.begin_statement();
@@ -426,11 +427,14 @@ impl Session {
         )
     }
 
-    /// Converts an interruption caused by `max_execution_time` into `QueryTimeout`, and one for lack of memory into
-    /// `ServerMemoryExceeded`.
+    /// Converts an interruption caused by `max_execution_time` into `QueryTimeout`, one for lack of memory into
+    /// `ServerMemoryExceeded`, and one by a resource group into `RunawayQuery`.
     fn map_timeout_error(&self, error: Error) -> Error {
         if error.code() == Error::QueryInterrupted.code() && self.connection.is_out_of_memory() {
             return Error::ServerMemoryExceeded;
+        }
+        if error.code() == Error::QueryInterrupted.code() && self.connection.is_killed_as_runaway() {
+            return Error::RunawayQuery;
         }
         let exceeded = self.frame.statement.has_timed_out();
         if exceeded && error.code() == Error::QueryInterrupted.code() { Error::QueryTimeout } else { error }
@@ -540,6 +544,7 @@ impl Session {
             self.instance.counters.prepared.fetch_sub(closed, Ordering::Relaxed);
             *self.frame.state.variables.write() = SessionVariables::new(self.instance.globals());
             self.tracker = SessionTracker::default();
+            self.connection.group.lock().choose(None);
             *self.frame.state.changes.lock() = Default::default();
             self.objects.handlers = Default::default();
             *self.frame.state.bindings.write() = Arc::default();

@@ -1,6 +1,8 @@
 //! Decides which statements pass the [admission queue](crate::instance::admission_queue): the first of each transaction
 //! that may use a table, unless the session may hold a lock. The permit lasts until the transaction ends.
 
+use std::time::Instant;
+
 use rutile_error::{Error, Result};
 use rutile_parser::ast::Statement;
 
@@ -48,7 +50,9 @@ impl Session {
     pub(super) async fn wait_for_permit(&mut self) -> Result<()> {
         let _stage = self.connection.stage.enter("waiting for admission");
         let group = self.connection.cpu.group();
+        let start = Instant::now();
         let permit = self.frame.cancel.run_until_cancelled(self.instance.admission.admit(&group)).await;
+        self.connection.activity.lock().admission_wait = start.elapsed();
         self.permit = Some(permit.ok_or(Error::QueryInterrupted)?);
         Ok(())
     }

@@ -12,6 +12,7 @@ mod partitions;
 mod processes;
 pub mod programs;
 mod request;
+mod resource_groups;
 mod selection;
 pub mod server;
 mod spatial;
@@ -78,6 +79,7 @@ fn rows<'a>(database: &'a str, request: &'a TableRequest<'a>) -> BoxFuture<'a, R
             "ST_SPATIAL_REFERENCE_SYSTEMS" => spatial::reference_systems(ctx),
             "RUTILE_TTL_STATUS" => ttl::status(ctx).await?,
             "ST_UNITS_OF_MEASURE" => spatial::units(),
+            "RESOURCE_GROUPS" => resource_groups::rows(ctx),
             "KEYWORDS" => server::keywords(),
             "time_zone" => server::time_zones(),
             "time_zone_name" => server::time_zone_names(),

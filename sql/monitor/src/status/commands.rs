@@ -1,8 +1,8 @@
 //! The `Com_*` counter of each kind of statement.
 
 use rutile_parser::ast::{
-    BinlogStatement, InsertSource, MaintenanceOp, ProgramKind, ShowTarget, Statement, TableHandler, TableRef,
-    Xa,
+    BinlogStatement, GroupAction, InsertSource, MaintenanceOp, ProgramKind, ShowTarget, Statement,
+    TableHandler, TableRef, Xa,
 };
 
 use super::Counter::{self, *};
@@ -47,6 +47,12 @@ pub fn command_counter(statement: &Statement) -> Option<Counter> {
             ComDropSpatialReferenceSystem
         }
         S::SpatialSystem(_) => ComCreateSpatialReferenceSystem,
+        S::ResourceGroup(statement) => match statement.action {
+            GroupAction::Create(_) => ComCreateResourceGroup,
+            GroupAction::Alter(_) => ComAlterResourceGroup,
+            GroupAction::Drop { .. } => ComDropResourceGroup,
+        },
+        S::SetResourceGroup { .. } => ComSetResourceGroup,
         S::CreateRoutine(create) if create.kind == ProgramKind::Function => ComCreateFunction,
         S::CreateRoutine(_) => ComCreateProcedure,
         S::AlterRoutine { kind: ProgramKind::Function, .. } => ComAlterFunction,

@@ -32,6 +32,7 @@ macro_rules! counters {
 
 counters! {
     BytesReceived BytesSent ComAdminCommands ComAlterDb ComAlterEvent ComAlterFunction ComAlterProcedure
+    ComAlterResourceGroup ComCreateResourceGroup ComDropResourceGroup ComSetResourceGroup
     ComAlterTable ComAlterUser ComAlterUserDefaultRole ComAnalyze ComBegin ComCallProcedure ComChangeDb ComCheck
     ComChecksum ComCommit ComCreateDb ComCreateEvent ComCreateFunction ComCreateIndex ComCreateProcedure
     ComCreateRole ComCreateSpatialReferenceSystem ComCreateTable ComCreateTrigger ComCreateUser ComCreateView

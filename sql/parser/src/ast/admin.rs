@@ -391,6 +391,7 @@ pub struct CreateUser {
     pub account_locked: Option<bool>,
     pub comment: Option<String>,
     pub attribute: Option<String>,
+    pub resource_group: Option<String>,
 }
 
 /// One TLS option of REQUIRE. An empty list means `REQUIRE NONE`.

@@ -17,6 +17,7 @@ mod print;
 mod program;
 mod query;
 mod resolved_names;
+mod resource_group;
 mod table_handler;
 mod view;
 mod walk;
@@ -34,6 +35,7 @@ pub use partition::*;
 pub use print::quote_name;
 pub use program::*;
 pub use query::*;
+pub use resource_group::*;
 pub use table_handler::*;
 pub use view::*;
 pub use walk::ObjectReference;
@@ -203,6 +205,12 @@ pub enum Statement {
         ignore_unknown: bool,
     },
     SetRole(SetRole),
+    ResourceGroup(Box<ResourceGroupStatement>),
+    SetResourceGroup {
+        name: Ident,
+        /// The ids after FOR. Without any, the statement applies to its own session.
+        connections: Vec<u64>,
+    },
     SetDefaultRole {
         roles: SetRole,
         users: Vec<AccountRef>,
@@ -228,6 +236,7 @@ impl Statement {
             | S::CreateView(_)
             | S::DropView(_)
             | S::SpatialSystem(_)
+            | S::ResourceGroup(_)
             | S::CreateRoutine(_)
             | S::AlterRoutine { .. }
             | S::CreateTrigger(_)
@@ -277,6 +286,7 @@ impl Statement {
             | S::Set(_)
             | S::SetTransaction(_)
             | S::ResetPersist { .. }
+            | S::SetResourceGroup { .. }
             | S::Use(_)
             | S::Show(_)
             | S::Explain(_)

@@ -12,7 +12,7 @@ use crate::lexer::Tok;
 impl Parser<'_> {
     /// # Errors
     ///
-    /// Returns a syntax error, or a not-supported error for SET RESOURCE GROUP.
+    /// Returns a syntax error.
     pub fn set(&mut self) -> Result<Statement> {
         self.expect_kw("SET")?;
         if self.is_kw("PASSWORD") && !matches!(self.peek().kind, Tok::Dot) {
@@ -39,8 +39,8 @@ impl Parser<'_> {
             self.bump();
             return self.statement_with_variables();
         }
-        if self.is_kw("RESOURCE") && self.next_is("GROUP") {
-            return self.unsupported("SET RESOURCE GROUP");
+        if self.eat_kws(&["RESOURCE", "GROUP"]) {
+            return self.set_resource_group();
         }
         let mark = self.mark();
         let scope = self.var_scope();

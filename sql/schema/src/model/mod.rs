@@ -15,6 +15,7 @@ mod objects;
 pub mod partition;
 pub mod program;
 pub mod references;
+pub mod resource_group;
 mod schema;
 mod shared;
 mod table_index;

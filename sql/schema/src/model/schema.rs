@@ -12,6 +12,7 @@ use super::{
 use crate::model::binding::Bindings;
 use crate::model::implied_locks::ImpliedLocks;
 use crate::model::job::DdlJob;
+use crate::model::resource_group::ResourceGroups;
 use crate::model::variables::StoredVariables;
 use rutile_auth::{Account, AccountName, AccountSet};
 
@@ -44,6 +45,8 @@ pub enum CatalogChange {
     DropAccount(AccountName),
     /// Replaces all global plan bindings.
     PutBindings(Arc<Bindings>),
+    /// Replaces all resource groups.
+    PutResourceGroups(Arc<ResourceGroups>),
     /// Replaces the spatial reference systems.
     PutSpatialSystems(SpatialSystems),
     /// Replaces the stored values of global variables.
@@ -74,6 +77,7 @@ pub struct InfoSchema {
     accounts: Arc<AccountSet>,
     /// Global plan bindings.
     bindings: Arc<Bindings>,
+    resource_groups: Arc<ResourceGroups>,
     spatial_systems: SpatialSystems,
     variables: Arc<StoredVariables>,
     binlog_enabled: bool,
@@ -157,6 +161,17 @@ impl InfoSchema {
         Self { bindings, ..self }
     }
 
+    /// Returns this snapshot with its resource groups replaced.
+    #[must_use]
+    pub fn with_resource_groups(self, resource_groups: Arc<ResourceGroups>) -> Self {
+        Self { resource_groups, ..self }
+    }
+
+    /// Returns the resource groups.
+    pub fn resource_groups(&self) -> &Arc<ResourceGroups> {
+        &self.resource_groups
+    }
+
     /// Returns the global plan bindings.
     pub fn bindings(&self) -> &Arc<Bindings> {
         &self.bindings
@@ -232,6 +247,7 @@ impl InfoSchema {
                 Arc::make_mut(&mut self.accounts).remove(name);
             }
             CatalogChange::PutBindings(bindings) => self.bindings = Arc::clone(bindings),
+            CatalogChange::PutResourceGroups(groups) => self.resource_groups = Arc::clone(groups),
             CatalogChange::PutSpatialSystems(systems) => self.spatial_systems = systems.clone(),
             CatalogChange::PutVariables(variables) => self.variables = Arc::clone(variables),
             CatalogChange::SetBinlog(enabled) => self.binlog_enabled = *enabled,

@@ -160,3 +160,60 @@ async fn lock_waiters_beyond_the_admission_limit_stall_nobody() -> Result<()> {
     ensure!(reader.query_first("SELECT MAX(v) FROM t").await? == Some(sessions + 2));
     Ok(())
 }
+
+/// Runs a statement, and returns its error number or 0.
+async fn error_code(conn: &mut Conn, sql: &str) -> Result<u16> {
+    match conn.query_drop(sql).await {
+        Ok(()) => Ok(0),
+        Err(Error::Server(error)) => Ok(error.code),
+        Err(error) => Err(error.into()),
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn resource_groups_limit_their_sessions() -> Result<()> {
+    let db = Playground::start()?;
+    let mut conn = db.connect("test").await?;
+    let large = "SELECT LENGTH(GROUP_CONCAT(REPEAT(id, 3000000))) FROM t";
+    let steps = [
+        ("CREATE TABLE t (id INT PRIMARY KEY)", 0),
+        ("INSERT INTO t VALUES (1), (2), (3)", 0),
+        ("SET rutile_result_cache = OFF, group_concat_max_len = 100000000", 0),
+        (
+            "CREATE RESOURCE GROUP brief PRIORITY = LOW, QUERY_LIMIT = (EXEC_ELAPSED = '200ms', ACTION = KILL)",
+            0,
+        ),
+        ("CREATE RESOURCE GROUP small TYPE = USER THREAD_PRIORITY = 5 MEMORY_LIMIT = '1MiB'", 0),
+        ("CREATE RESOURCE GROUP BRIEF", 3650),
+        ("CREATE RESOURCE GROUP IF NOT EXISTS brief", 0),
+        ("CREATE RESOURCE GROUP g TYPE = USER THREAD_PRIORITY = -1", 3654),
+        ("CREATE RESOURCE GROUP g TYPE = USER VCPU = 0", 1235),
+        ("CREATE RESOURCE GROUP `a*/b`", 1525),
+        ("DROP RESOURCE GROUP default", 3655),
+        ("SET RESOURCE GROUP missing", 3651),
+        ("SET RESOURCE GROUP SYS_default", 3661),
+        ("SET RESOURCE GROUP brief", 0),
+        ("SELECT BENCHMARK(1000000000, MD5(id)) FROM t", 8253),
+        ("SET RESOURCE GROUP small", 0),
+        (large, 8175),
+        ("ALTER RESOURCE GROUP small DISABLE", 0),
+        (large, 0),
+        ("SET RESOURCE GROUP small", 3657),
+        ("CREATE USER early RESOURCE GROUP missing", 0),
+        ("CREATE USER analyst RESOURCE GROUP brief", 0),
+        ("DROP RESOURCE GROUP brief", 3656),
+    ];
+    for (sql, expected) in steps {
+        let code = error_code(&mut conn, sql).await?;
+        ensure!(code == expected, "{sql}: {code}");
+    }
+    let shown: String = conn.query_first("SHOW CREATE USER analyst").await?.context("no row")?;
+    ensure!(shown.ends_with("/*T![resource_group] RESOURCE GROUP `brief` */"), "{shown}");
+    conn.query_drop("DROP RESOURCE GROUP brief FORCE").await?;
+    let shown: String = conn.query_first("SHOW CREATE USER analyst").await?.context("no row")?;
+    ensure!(!shown.contains("RESOURCE GROUP"), "{shown}");
+    ensure!(
+        conn.query_first("SELECT COUNT(*) FROM information_schema.RESOURCE_GROUPS").await? == Some(3_u64)
+    );
+    Ok(())
+}

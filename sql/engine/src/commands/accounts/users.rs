@@ -15,6 +15,7 @@ use rutile_auth::{
     GlobalPrivilege as Global,
     password::{hash_password, is_hash, random_password, verify},
 };
+use rutile_catalog::model::resource_group::{DEFAULT_KEY, group_key};
 use rutile_catalog::model::{NameHash, ProgramKind, StoredProgram, TableInfo, TableKey};
 use rutile_error::{Error, Result};
 use rutile_executor::context::Output;
@@ -59,6 +60,7 @@ impl AccountCommand<'_> {
             _ => Vec::new(),
         };
         self.check_role_admin(&roles)?;
+        self.check_resource_group(create)?;
         self.check_new_definers("CREATE USER", &names)?;
         let (mut existing, mut generated) = (Vec::new(), Vec::new());
         let policy = self.password_policy();
@@ -100,6 +102,7 @@ impl AccountCommand<'_> {
 
     /// Runs `ALTER USER`. Any account may change its own password; everything else requires CREATE USER.
     pub(super) async fn alter_users(&mut self, alter: &CreateUser) -> Result<Output> {
+        self.check_resource_group(alter)?;
         let names: Vec<_> = alter.users.iter().map(|(account, _)| self.resolve_account(account)).collect();
         if let Some(roles) = &alter.default_roles {
             self.change_default_roles(roles, names).await?;
@@ -158,6 +161,17 @@ impl AccountCommand<'_> {
             .password_expired
             .fetch_and(!(only_password && names.contains(&current_user)), Ordering::Relaxed);
         generated_passwords_result(generated)
+    }
+
+    /// Authorizes the clause RESOURCE GROUP. An unknown group is only a warning, because a dump or the binary log names
+    /// groups without creating them.
+    fn check_resource_group(&self, statement: &CreateUser) -> Result<()> {
+        let Some(name) = &statement.resource_group else { return Ok(()) };
+        self.frame.identity.security_context().check_global(&[Global::RESOURCE_GROUP_ADMIN])?;
+        if self.frame.instance().catalog.snapshot().resource_groups().get(name).is_none() {
+            self.frame.warnings.warn(&Error::ResourceGroupNotExists { name: name.clone() });
+        }
+        Ok(())
     }
 
     /// `DROP USER`
@@ -449,6 +463,9 @@ fn apply_account_options(mut options: AccountOptions, statement: &CreateUser) ->
             }
             PasswordOption::LockDays(days) => options.lock_days = days.map_or(-1, |days| days as i64),
         }
+    }
+    if let Some(name) = &statement.resource_group {
+        options.resource_group = (group_key(name) != DEFAULT_KEY).then(|| name.clone());
     }
     if let Some(comment) = &statement.comment {
         let attribute = options.attribute.get_or_insert_default();

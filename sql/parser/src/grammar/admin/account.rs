@@ -98,6 +98,9 @@ impl Parser<'_> {
         } else if self.eat_kw("ATTRIBUTE") {
             user.attribute = Some(self.string()?);
         }
+        if self.eat_kws(&["RESOURCE", "GROUP"]) {
+            user.resource_group = Some(self.resource_group_name()?);
+        }
         Ok(())
     }
 

@@ -17,6 +17,9 @@ impl Parser<'_> {
     /// Returns a syntax error, or a not-supported error for object types such as PROCEDURE.
     pub fn alter(&mut self) -> Result<Statement> {
         self.expect_kw("ALTER")?;
+        if self.eat_kws(&["RESOURCE", "GROUP"]) {
+            return self.alter_resource_group();
+        }
         if self.eat_kw("TABLE") {
             return self.alter_table();
         }
@@ -38,7 +41,7 @@ impl Parser<'_> {
                 return self.alter_routine(kind);
             }
         }
-        const UNSUPPORTED: &[&str] = &["SERVER", "TABLESPACE", "INSTANCE", "LOGFILE", "UNDO", "RESOURCE"];
+        const UNSUPPORTED: &[&str] = &["SERVER", "TABLESPACE", "INSTANCE", "LOGFILE", "UNDO"];
         let word = self.eat_any(UNSUPPORTED).ok_or_else(|| self.error())?;
         self.unsupported(&format!("ALTER {word}"))
     }
@@ -350,10 +353,13 @@ impl Parser<'_> {
         if let Some(kind) = self.eat_program_kind() {
             return self.drop_program(kind);
         }
+        if self.eat_kws(&["RESOURCE", "GROUP"]) {
+            return self.drop_resource_group();
+        }
         if self.eat_kws(&["SPATIAL", "REFERENCE", "SYSTEM"]) {
             return self.drop_spatial_system();
         }
-        const UNSUPPORTED: &[&str] = &["SERVER", "TABLESPACE", "LOGFILE", "UNDO", "RESOURCE"];
+        const UNSUPPORTED: &[&str] = &["SERVER", "TABLESPACE", "LOGFILE", "UNDO"];
         let word = self.eat_any(UNSUPPORTED).ok_or_else(|| self.error())?;
         self.unsupported(&format!("DROP {word}"))
     }

@@ -18,6 +18,9 @@ impl Parser<'_> {
     /// Returns a syntax error, or a not-supported error for object types such as PROCEDURE.
     pub fn create(&mut self) -> Result<Statement> {
         self.expect_kw("CREATE")?;
+        if self.eat_kws(&["RESOURCE", "GROUP"]) {
+            return self.create_resource_group();
+        }
         if self.eat_kw("DATABASE") || self.eat_kw("SCHEMA") {
             return self.create_database();
         }
@@ -54,7 +57,7 @@ impl Parser<'_> {
                 None => {}
             }
         }
-        const UNSUPPORTED: &[&str] = &["AGGREGATE", "SERVER", "TABLESPACE", "LOGFILE", "UNDO", "RESOURCE"];
+        const UNSUPPORTED: &[&str] = &["AGGREGATE", "SERVER", "TABLESPACE", "LOGFILE", "UNDO"];
         let word = self.eat_any(UNSUPPORTED).ok_or_else(|| self.error())?;
         self.unsupported(&format!("CREATE {word}"))
     }

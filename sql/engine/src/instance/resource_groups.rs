@@ -1,0 +1,197 @@
+//! Resource groups on one server: the group of each connection, their usage, and the watch for runaway statements.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+use rutile_auth::AccountName;
+use rutile_base::{MemoryBudget, cpu};
+use rutile_catalog::model::resource_group::{BACKGROUND_KEY, DEFAULT_KEY, ResourceGroup, group_key};
+use rutile_parser::ast::{QueryLimit, RunawayAction};
+use serde::{Deserialize, Serialize};
+
+use super::Instance;
+use super::connection::ConnectionHandle;
+
+/// Interval between the checks for runaway statements.
+const TICK: Duration = Duration::from_millis(100);
+
+/// The states of the groups, by key.
+pub(super) type GroupStates = BTreeMap<String, Arc<GroupState>>;
+
+/// What the sessions of a group share on this server.
+pub(super) struct GroupState {
+    name: String,
+    cpu: Arc<cpu::Group>,
+    /// Charged only while the group has a memory limit.
+    memory: Arc<MemoryBudget>,
+    runaways: AtomicU64,
+}
+
+/// The group of a connection.
+pub(crate) struct Membership {
+    /// The name from SET RESOURCE GROUP.
+    chosen: Option<String>,
+    /// The session does the server's own work, and all its statements yield the CPU.
+    pub(crate) is_background: bool,
+    /// The schema version for which the fields below are valid.
+    version: Option<i64>,
+    state: Option<Arc<GroupState>>,
+    query_limit: Option<QueryLimit>,
+    pub(super) memory: Arc<MemoryBudget>,
+}
+
+impl Membership {
+    pub(super) fn new(memory: &Arc<MemoryBudget>) -> Membership {
+        let memory = Arc::clone(memory);
+        Membership {
+            chosen: None,
+            is_background: false,
+            version: None,
+            state: None,
+            query_limit: None,
+            memory,
+        }
+    }
+
+    /// Chooses the group of the following statements. `None` is that of the account.
+    pub(crate) fn choose(&mut self, name: Option<String>) {
+        (self.chosen, self.version) = (name, None);
+    }
+}
+
+/// The usage of a group on one server since its start.
+#[derive(Default, Serialize, Deserialize)]
+pub struct GroupUsage {
+    pub name: String,
+    pub weight: u32,
+    pub sessions: usize,
+    pub cpu_ms: u64,
+    pub cpu_wait_ms: u64,
+    /// The memory in use, if the group has a limit.
+    pub memory_bytes: Option<usize>,
+    pub runaways: u64,
+}
+
+impl Instance {
+    /// Puts the statement that is starting into its group: the chosen one, that of the account, or the default.
+    pub(crate) fn enter_group(&self, connection: &ConnectionHandle, account: &AccountName) {
+        let mut member = connection.group.lock();
+        if member.is_background {
+            connection.cpu.set_group(cpu::background_group());
+            connection.cpu.demote();
+            return;
+        }
+        if member.version == Some(self.catalog.snapshot().version()) {
+            return;
+        }
+        // The snapshot is taken under the lock, so that older limits never replace newer ones.
+        let mut states = self.groups.lock();
+        let schema = self.catalog.snapshot();
+        let of_account =
+            schema.accounts().get(account).and_then(|account| account.options.resource_group.as_deref());
+        let group = schema.resource_groups().resolve([member.chosen.as_deref(), of_account]);
+        let state = self.group_state(&mut states, group);
+        connection.cpu.set_group(Arc::clone(&state.cpu));
+        member.memory =
+            Arc::clone(if group.memory_limit_bytes.is_some() { &state.memory } else { &self.memory });
+        (member.version, member.state, member.query_limit) =
+            (Some(schema.version()), Some(state), group.query_limit);
+    }
+
+    /// Returns the state of a group, with the weight and the memory limit of this definition.
+    fn group_state(&self, states: &mut GroupStates, group: &ResourceGroup) -> Arc<GroupState> {
+        let key = group_key(&group.name);
+        let cpu = match key.as_str() {
+            DEFAULT_KEY => cpu::group("", group.weight),
+            BACKGROUND_KEY => cpu::background_group(),
+            name => cpu::group(name, group.weight),
+        };
+        if !states.contains_key(&key) {
+            let schema = self.catalog.snapshot();
+            states.retain(|key, _| schema.resource_groups().get(key).is_some());
+        }
+        let state = states.entry(key).or_insert_with(|| {
+            let memory = MemoryBudget::child(&self.memory, usize::MAX);
+            Arc::new(GroupState { name: group.name.clone(), cpu, memory, runaways: AtomicU64::new(0) })
+        });
+        state.memory.set_limit_bytes(group.memory_limit_bytes.map_or(usize::MAX, |bytes| bytes as usize));
+        Arc::clone(state)
+    }
+
+    /// Returns the name of the group in which a connection has started its last statement.
+    pub fn group_of(&self, connection: u64) -> Option<String> {
+        let state = self.connection(connection)?.group.lock().state.clone()?;
+        Some(state.name.clone())
+    }
+
+    /// Returns the usage of every group.
+    pub fn group_usage(&self) -> Vec<GroupUsage> {
+        let members: Vec<Arc<GroupState>> =
+            self.connections.iter().filter_map(|entry| entry.group.lock().state.clone()).collect();
+        let mut states = self.groups.lock();
+        let schema = self.catalog.snapshot();
+        let mut usage = Vec::new();
+        for group in schema.resource_groups().iter() {
+            let state = self.group_state(&mut states, group);
+            usage.push(GroupUsage {
+                name: group.name.clone(),
+                weight: group.weight,
+                sessions: members.iter().filter(|member| Arc::ptr_eq(member, &state)).count(),
+                cpu_ms: state.cpu.cpu().as_millis() as u64,
+                cpu_wait_ms: state.cpu.waited().as_millis() as u64,
+                memory_bytes: group.memory_limit_bytes.map(|_| state.memory.used_bytes()),
+                runaways: state.runaways.load(Ordering::Relaxed),
+            });
+        }
+        usage
+    }
+
+    /// Applies the `QUERY_LIMIT` of each group, until the task is aborted.
+    pub async fn watch_runaways(self: Arc<Self>) {
+        loop {
+            tokio::time::sleep(TICK).await;
+            let has_limits =
+                self.catalog.snapshot().resource_groups().iter().any(|group| group.query_limit.is_some());
+            if has_limits {
+                for connection in &self.connections {
+                    check_runaway(&connection);
+                }
+            }
+        }
+    }
+}
+
+/// Acts once on a statement that has a plan and has exceeded its limit. The wait for admission does not count.
+fn check_runaway(connection: &ConnectionHandle) {
+    let mut activity = connection.activity.lock();
+    if activity.plan.is_none() || activity.command == "Sleep" || activity.runaway.is_some() {
+        return;
+    }
+    let mut member = connection.group.lock();
+    let (Some(limit), Some(state)) = (member.query_limit, member.state.clone()) else { return };
+    if activity.since.elapsed().saturating_sub(activity.admission_wait)
+        < Duration::from_millis(limit.elapsed_ms)
+    {
+        return;
+    }
+    activity.runaway = Some(limit.action);
+    state.runaways.fetch_add(1, Ordering::Relaxed);
+    match limit.action {
+        RunawayAction::Kill => {
+            connection.killed.store(true, Ordering::Relaxed);
+            activity.cancel.cancel();
+            connection.cpu.set_urgent();
+        }
+        RunawayAction::Cooldown => {
+            // No group has an uppercase key. The next statement returns to its own group.
+            connection.cpu.set_group(cpu::group("COOLDOWN", 1));
+            connection.cpu.demote();
+            member.version = None;
+        }
+        RunawayAction::DryRun => {}
+    }
+    drop((member, activity));
+    tracing::warn!(connection = connection.id, group = %state.name, action = ?limit.action, "runaway statement");
+}
