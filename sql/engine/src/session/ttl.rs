@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use rutile_auth::AccountName;
+use rutile_base::cpu;
 use rutile_error::panic::catch_panic;
 use rutile_error::{Error, Result};
 use rutile_expr::types::Collation;
@@ -26,6 +27,12 @@ const USER: &str = "system user";
 ///
 /// Fails as the DELETE or its commit does, or if the server has no connection to spare.
 pub(crate) async fn delete_expired(instance: &Arc<Instance>, table: &str, rows: ExpiredRows) -> Result<u64> {
+    cpu::scheduled(cpu::Task::background(), Box::pin(delete(instance, table, rows))).await
+}
+
+async fn delete(instance: &Arc<Instance>, table: &str, rows: ExpiredRows) -> Result<u64> {
+    // The best time to wait for the CPU is before any lock is held.
+    cpu::yield_turn().await;
     let mut session = open(instance)?;
     let deleted = catch_panic("row expiry", async {
         // The explicit transaction rules out an optimistic attempt.
@@ -58,6 +65,7 @@ fn open(instance: &Arc<Instance>) -> Result<Session> {
         tls: None,
     };
     let mut session = Session::new(Arc::clone(instance), instance.connect(String::new())?, login);
+    session.connection.group.lock().is_background = true;
     let identity = Identity::system(&session.frame.state, account);
     session.frame.set_identity(identity);
     session.frame.state.variables.write().set([
