@@ -87,7 +87,7 @@ $(CARGO_TARGET_DIR)/previous/rutile:
 	rm -rf $(@D)/source
 
 soak: export RUTILE_OLD_BIN ?= $(CARGO_TARGET_DIR)/previous/rutile
-soak: setup build $(if $(RUTILE_OLD_BIN),,$(CARGO_TARGET_DIR)/previous/rutile) ## Run the randomized tests for hours. docs/testing.md lists the options.
+soak: setup-bench build $(if $(RUTILE_OLD_BIN),,$(CARGO_TARGET_DIR)/previous/rutile) ## Run the randomized tests for hours. docs/testing.md lists the options.
 	SIM_SEEDS=1-$${SIMULATIONS:-2000} SIM_EDGES=1 cargo test --release --locked --workspace --lib -- sim::tests --nocapture
 	SIM_SEEDS=1-$${SIMULATIONS:-2000} cargo test --release --locked --workspace --lib -- sim::txn::tests::histories --nocapture
 	cargo test --release --locked --workspace --lib -- sim::txn::enumeration::all_schedules --ignored --nocapture
@@ -108,6 +108,7 @@ soak: setup build $(if $(RUTILE_OLD_BIN),,$(CARGO_TARGET_DIR)/previous/rutile) #
 	SLT_TIKV_FILTER=.slt cargo test --release --locked --workspace --test slt -- cases_against_tikv
 	COMMIT_ROUNDS=$${ROUNDS:-200} cargo test --release --locked --workspace --test integration -- multi_region_commits
 	LINEAR_SEEDS=$$(seq -s, 1 $${SEEDS:-100}) cargo test --release --locked --workspace --test integration -- linearizability:: --nocapture
+	RUTILE_BIN=$(CARGO_TARGET_DIR)/release/rutile bench/large.sh --full
 
 dist: ## Build a self-contained executable, dist/rutile, and an archive with a systemd unit and shell completions.
 	ROCKSDB_COMPILE=1 cargo build --profile dist --locked --workspace --bin rutile

@@ -1,6 +1,5 @@
 #!/usr/bin/env bash
-# Measures, on the Rutile playground, single-threaded scans from the storage engine and from the column cache,
-# and the memory usage of one large transaction.
+# Measures, on the Rutile playground, single-threaded scans from the storage engine and from the column cache.
 #   BENCH_ROWS=3000000  RUTILE_BIN=…
 set -euo pipefail
 # shellcheck source=bench/lib.sh
@@ -9,16 +8,9 @@ rows=${BENCH_ROWS:-3000000}
 
 start_rutile
 sql() { query "${ports[0]}" "$1"; }
-megabytes() { awk -v field="$1:" '$1 == field { print int($2 / 1024) }' "/proc/${pids[0]}/status"; }
 lines() { seq "$1" | awk -v width="$2" '{ printf "%d\t%d\t%d\t%0" width "d\n", $1, $1 % 20, $1 * 7919 % 100003, $1 }' >"$work/rows"; }
 
-sql 'CREATE DATABASE b; CREATE TABLE b.written (id INT PRIMARY KEY, g INT, v INT, s VARCHAR(200)); CREATE TABLE b.scanned LIKE b.written'
-lines 1000000 180
-before=$(megabytes VmRSS)
-sql "BEGIN; LOAD DATA LOCAL INFILE '$work/rows' INTO TABLE b.written; COMMIT"
-sleep 10
-echo "A transaction of a million rows, $(du -m "$work/rows" | cut -f1) MB: $before MB before, $(megabytes VmHWM) MB peak, $(megabytes VmRSS) MB after."
-
+sql 'CREATE DATABASE b; CREATE TABLE b.scanned (id INT PRIMARY KEY, g INT, v INT, s VARCHAR(200))'
 lines "$rows" 10
 sql "LOAD DATA LOCAL INFILE '$work/rows' INTO TABLE b.scanned; ANALYZE TABLE b.scanned" >/dev/null
 rate() {

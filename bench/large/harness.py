@@ -1,0 +1,242 @@
+"""Settings, checks, servers and SQL helpers that the workloads of large.sh share."""
+
+import contextlib
+import json
+import os
+import re
+import shutil
+import socket
+import subprocess
+import sys
+import threading
+import time
+import urllib.request
+from concurrent.futures import Future
+from pathlib import Path
+
+import MySQLdb
+
+MEMORY_MIB = int(os.environ.get("LARGE_MEMORY_MIB", 2048))
+INTERVAL_SECONDS = int(os.environ.get("LARGE_INTERVAL_SECONDS", 60))
+BATCH_ROWS = 10_000
+
+
+class Run:
+    """The settings and the outcome of one workload. A failed check does not stop it."""
+
+    def __init__(self, binary, work, is_full):
+        self.binary, self.work, self.is_full = binary, work, is_full
+        self.title = ""
+        self.has_failed = False
+
+    def size(self, variable, short, full):
+        return int(os.environ.get(variable) or (full if self.is_full else short))
+
+    def steps(self, *names):
+        chosen = os.environ.get("LARGE_STEPS", "").split() or names
+        if not set(chosen) <= set(names):
+            raise ValueError(f"LARGE_STEPS: choose from {' '.join(names)}")
+        return chosen
+
+    def report(self, what, unit, figure):
+        print(f"{self.title}, {what}\t{unit}\tRutile\t{figure:.2f}", flush=True)
+
+    def check(self, is_met, failure):
+        if not is_met:
+            self.has_failed = True
+            print(f"FAILED: {self.title}: {failure}", file=sys.stderr, flush=True)
+
+    def report_ratio(self, what, ratio, ratio_max):
+        """Reports a ratio of times. Only a full run is long enough to check it."""
+        self.report(what, "ratio", ratio)
+        self.check(ratio <= ratio_max or not self.is_full, f"{what} exceeds {ratio_max}")
+
+
+def require_disk(directory, size_bytes):
+    if shutil.disk_usage(directory).free < size_bytes:
+        raise RuntimeError(f"{directory} needs {size_bytes >> 20} MiB of free space")
+
+
+def free_ports(count):
+    with contextlib.ExitStack() as stack:
+        return [stack.enter_context(socket.create_server(("127.0.0.1", 0))).getsockname()[1] for _ in range(count)]
+
+
+def wait_until(what, condition, seconds=600):
+    """Polls until `condition` returns a true value, which it returns. A connection or SQL error counts as false."""
+    deadline, last_error = time.monotonic() + seconds, None
+    while time.monotonic() < deadline:
+        try:
+            if value := condition():
+                return value
+        except (MySQLdb.Error, OSError) as error:
+            last_error = error
+        time.sleep(0.05)
+    raise TimeoutError(f"waited {seconds} s for {what}; last error: {last_error}")
+
+
+def spawn(work):
+    """Runs `work` on a thread that does not delay the exit, and returns its future."""
+    future = Future()
+
+    def complete():
+        try:
+            future.set_result(work())
+        except Exception as error:
+            future.set_exception(error)
+
+    threading.Thread(target=complete, daemon=True).start()
+    return future
+
+
+@contextlib.contextmanager
+def repeating(work, pause_seconds):
+    """Repeats `work` in the background during the block, and then raises its error, if any."""
+    stop = threading.Event()
+
+    def repeat():
+        while not stop.wait(pause_seconds):
+            work()
+
+    future = spawn(repeat)
+    try:
+        yield
+    finally:
+        stop.set()
+    future.result()
+
+
+def query(connection, statement):
+    with connection.cursor() as cursor:
+        cursor.execute(statement)
+        return cursor.fetchall()
+
+
+def timed(connection, *statements):
+    """Returns the seconds that the statements take."""
+    start = time.monotonic()
+    for statement in statements:
+        query(connection, statement)
+    return time.monotonic() - start
+
+
+class Server:
+    """A process that speaks the MySQL protocol, and can be restarted."""
+
+    def __init__(self, command, directory, port):
+        self.command, self.directory, self.port = [str(word) for word in command], directory, port
+        self.log = Path(f"{directory}.log")
+        self.process = None
+        self.peak_mib = 0
+
+    def start(self):
+        with self.log.open("ab") as log:
+            self.process = subprocess.Popen(self.command, stdout=log, stderr=log)
+
+    def wait_ready(self):
+        def is_ready():
+            if self.process.poll() is not None:
+                raise RuntimeError(f"{self.directory.name} has exited")
+            return self.query("SELECT 1", database="")
+
+        wait_until(self.directory.name, is_ready)
+
+    def stop(self, kill=False):
+        if self.process and self.process.poll() is None:
+            self.peak_mib = max(self.peak_mib, self.counter("status", "VmHWM") / 1024)
+            self.process.kill() if kill else self.process.terminate()
+            self.process.wait()
+
+    def restart(self):
+        """Returns the seconds from the start to the first answer."""
+        self.stop()
+        start = time.monotonic()
+        self.start()
+        self.wait_ready()
+        return time.monotonic() - start
+
+    def connect(self, database="large", user="root"):
+        return MySQLdb.connect(host="127.0.0.1", port=self.port, user=user, database=database, autocommit=True)
+
+    def query(self, statement, **options):
+        with self.connect(**options) as connection:
+            return query(connection, statement)
+
+    def counter(self, file, name):
+        return int(re.search(rf"^{name}:\s+(\d+)", Path(f"/proc/{self.process.pid}/{file}").read_text(), re.M)[1])
+
+    def cpu_seconds(self):
+        fields = Path(f"/proc/{self.process.pid}/stat").read_text().rsplit(")")[-1].split()
+        return (int(fields[11]) + int(fields[12])) / os.sysconf("SC_CLK_TCK")
+
+    def disk_mib(self):
+        return int(subprocess.run(["du", "-sm", self.directory], capture_output=True).stdout.split()[0])
+
+
+@contextlib.contextmanager
+def cluster(run, count, directory=None):
+    """Yields running nodes with a database `large`. Afterwards, checks their peak memory and kills them."""
+    directory = directory or run.work
+    config, saved_ports = directory / "node.toml", directory / "ports.json"
+    config.write_text(f"[sql]\nbackup-dir = '{run.work}'\n")
+    if not saved_ports.exists():
+        saved_ports.write_text(json.dumps(free_ports(4 * count)))
+    ports = json.loads(saved_ports.read_text())
+    members = [f"127.0.0.1:{port}" for port in ports[::4]]
+    nodes = []
+    for n in range(count):
+        pd, sql, kv, status = ports[4 * n : 4 * n + 4]
+        data = directory / f"node{n + 1}"
+        command = [run.binary, "start", "--config", config, "--data-dir", data]
+        command += ["--join", ",".join(members)] if count > 1 else []
+        command += ["--pd-port", pd, "--sql-port", sql, "--kv-port", kv, "--status-port", status]
+        nodes.append(Server(command + ["--memory-limit", f"{MEMORY_MIB}MiB"], data, sql))
+
+    def is_replicated():
+        regions = json.load(urllib.request.urlopen(f"http://{members[0]}/pd/api/v1/regions"))["regions"]
+        return regions and all(len(region["peers"]) == count and not region["pending_peers"] for region in regions)
+
+    try:
+        for node in nodes:
+            node.start()
+        for node in nodes:
+            node.wait_ready()
+        wait_until("all replicas", is_replicated)
+        nodes[0].query("CREATE DATABASE IF NOT EXISTS large", database="")
+        yield nodes
+    finally:
+        down = [node for node in nodes if node.process and node.process.poll() is not None]
+        for node in nodes:
+            node.stop(kill=True)
+        for node in down:
+            run.check(False, f"{node.directory.name} is down:\n{node.log.read_text(errors='replace')[-2000:]}")
+        peak_mib = max(node.peak_mib for node in nodes)
+        run.report("peak memory of a node", "MiB", peak_mib)
+        run.check(peak_mib < 0.9 * MEMORY_MIB, "a node has reached 90 % of its memory limit")
+
+
+def create_sequence(connection):
+    query(connection, "CREATE TABLE seq (n INT PRIMARY KEY)")
+    query(connection, "INSERT INTO seq VALUES " + ",".join(f"({n + 1})" for n in range(BATCH_ROWS)))
+
+
+def load(connection, rows):
+    """Creates sysbench's table, with `k = CRC32(id) % rows`. Returns the seconds that its inserts take."""
+    create_sequence(connection)
+    query(
+        connection,
+        "CREATE TABLE sbtest1 (id INT PRIMARY KEY AUTO_INCREMENT, k INT NOT NULL, c CHAR(120) NOT NULL,"
+        " pad CHAR(60) NOT NULL, KEY (k))",
+    )
+    inserts = (
+        f"INSERT INTO sbtest1 SELECT id, CRC32(id) % {rows},"
+        " CONCAT(SHA1(id), ' was ordered by customer ', n, ' and will be sent by standard delivery'),"
+        f" CONCAT('user', id, '@example.org') FROM (SELECT n, n + {base} AS id FROM seq) ids WHERE id <= {rows}"
+        for base in range(0, rows, BATCH_ROWS)
+    )
+    return timed(connection, *inserts)
+
+
+def checksum(server):
+    """Returns the number of rows, the sum of `k` and a hash of all columns."""
+    return server.query("SELECT COUNT(*), SUM(k), BIT_XOR(CRC32(CONCAT_WS('#', id, k, c, pad))) FROM sbtest1")[0]

@@ -1,0 +1,51 @@
+"""Jobs pass through a queue table, whose deleted rows must not slow down its readers."""
+
+import statistics
+import time
+
+from harness import INTERVAL_SECONDS, cluster, create_sequence, query, timed
+
+ROUND_JOBS = 1000
+ROUND = (
+    f"INSERT INTO job (state, due, body) SELECT 0, {{}} + n, REPEAT('x', 100) FROM seq WHERE n <= {ROUND_JOBS}",
+    "UPDATE job SET state = 1 WHERE state = 0",
+    "DELETE FROM job WHERE state = 1",
+)
+TAKE = (
+    "BEGIN",
+    "SELECT id INTO @id FROM job WHERE state = 0 ORDER BY due LIMIT 1 FOR UPDATE SKIP LOCKED",
+    "DELETE FROM job WHERE id = @id",
+    "COMMIT",
+    "SELECT COUNT(*) FROM job",
+)
+
+
+def take_seconds(connection):
+    """Returns the median time to take one job and count the others."""
+    query(connection, "INSERT INTO job (state, due, body) SELECT 0, 9e12 + n, 'x' FROM seq WHERE n <= 20")
+    return statistics.median(timed(connection, *TAKE) for _ in range(20))
+
+
+def measure(run):
+    seconds = run.size("LARGE_QUEUE_SECONDS", 60, 1800)
+    run.title = f"Queue for {seconds:,} s"
+    with cluster(run, 1) as (node,):
+        connection = node.connect()
+        create_sequence(connection)
+        query(
+            connection,
+            "CREATE TABLE job (id BIGINT PRIMARY KEY AUTO_INCREMENT, state INT, due BIGINT, body VARCHAR(200), KEY (state, due))",
+        )
+        fresh, worn, jobs, busy_seconds = take_seconds(connection), [], 0, 0
+        while busy_seconds < seconds:
+            interval_end = min(busy_seconds + INTERVAL_SECONDS, seconds)
+            while busy_seconds < interval_end:
+                busy_seconds += timed(connection, *(statement.format(jobs) for statement in ROUND))
+                jobs += ROUND_JOBS
+            worn.append(take_seconds(connection))
+        run.check(not query(connection, "SELECT id FROM job"), "jobs are left")
+        run.report("throughput", "jobs/s", jobs / busy_seconds)
+        run.report("taking a job, new table", "ms", 1000 * fresh)
+        run.report("taking a job, worst interval", "ms", 1000 * max(worn))
+        run.report_ratio("the last interval relative to the new table", worn[-1] / fresh, 2)
+        run.report("data directory", "MiB", node.disk_mib())

@@ -1,0 +1,184 @@
+"""One transaction updates every row on three nodes, with kills around its commit point and a MySQL replica."""
+
+import contextlib
+import re
+import subprocess
+import sys
+import time
+from pathlib import Path
+
+import MySQLdb
+import MySQLdb.cursors
+
+from harness import Server, checksum, cluster, free_ports, load, query, repeating, require_disk, spawn, timed, wait_until
+
+UPDATE = "UPDATE sbtest1 SET k = k + 1"
+# The state in the process list while some keys are prewritten, and the commit point is still far.
+PREWRITING = re.compile(r"preparing commit: ([1-9]|[1-7]\d)%")
+WAIT_SECONDS = 4 * 3600
+
+
+@contextlib.contextmanager
+def mysql_replica(run, source):
+    """Yields a MySQL server that follows `source` from now on, or None if MySQL is not installed."""
+    script = Path(__file__).resolve().parents[2] / "scripts/mysql.sh"
+    if subprocess.run([script, "is-installed"]).returncode != 0:
+        print("SKIPPED: MySQL is not installed", file=sys.stderr)
+        run.check(not run.is_full, "the binary log was not replayed")
+        yield None
+        return
+    directory, (port,) = run.work / "mysql", free_ports(1)
+    subprocess.run([script, "initialize", directory], check=True)
+    options = ["--server-id=100", "--skip-log-bin", "--gtid-mode=ON", "--enforce-gtid-consistency=ON"]
+    options += ["--innodb-buffer-pool-size=1G", "--innodb-redo-log-capacity=512M"]
+    replica = Server([script, "serve", directory, port, *options], directory, port)
+    replica.start()
+    try:
+        replica.wait_ready()
+        file, position = source.query("SHOW BINARY LOG STATUS")[0][:2]
+        replica.query("CREATE DATABASE large", database="")
+        replica.query(
+            f"CHANGE REPLICATION SOURCE TO SOURCE_HOST = '127.0.0.1', SOURCE_PORT = {source.port}, SOURCE_USER = 'root',"
+            f" SOURCE_LOG_FILE = '{file}', SOURCE_LOG_POS = {position}, SOURCE_AUTO_POSITION = 0,"
+            " SOURCE_CONNECT_RETRY = 1, SOURCE_RETRY_COUNT = 1000, GET_SOURCE_PUBLIC_KEY = 1"
+        )
+        replica.query("START REPLICA")
+        yield replica
+    finally:
+        replica.stop(kill=True)
+
+
+class Workload:
+    """The first node runs the transactions. The third is never killed, and serves the observer and the replica."""
+
+    def __init__(self, run, nodes, replica, rows):
+        self.run, self.nodes, self.replica, self.rows = run, nodes, replica, rows
+        self.survivor = nodes[2]
+        self.expected = checksum(self.survivor)
+        self.commits = 0
+        self.observed_at, self.pause_seconds_max = time.monotonic(), 0
+
+    def visible_commits(self):
+        """Returns how many updates a reader sees, and checks that the first and the last row agree."""
+        first, last = self.survivor.query(f"SELECT k - CRC32(id) % {self.rows} FROM sbtest1 WHERE id IN (1, {self.rows})")
+        self.run.check(first == last, "a reader has seen part of a transaction")
+        return first[0]
+
+    def observe(self):
+        with contextlib.suppress(MySQLdb.OperationalError):
+            self.visible_commits()
+            self.survivor.query("INSERT INTO marker VALUES ()")
+            self.observed_at = time.monotonic()
+        self.pause_seconds_max = max(self.pause_seconds_max, time.monotonic() - self.observed_at)
+
+    def wait_for_replica(self):
+        """Returns the seconds until the replica has all that is committed now."""
+        start = time.monotonic()
+        with self.survivor.connect() as connection:
+            query(connection, "INSERT INTO marker VALUES ()")
+            marker = connection.insert_id()
+
+        def has_marker():
+            with self.replica.connect() as connection, connection.cursor(MySQLdb.cursors.DictCursor) as cursor:
+                cursor.execute("SHOW REPLICA STATUS")
+                status = cursor.fetchone()
+                if "No" in (status["Replica_IO_Running"], status["Replica_SQL_Running"]):
+                    raise RuntimeError(f"the replica has stopped: {status['Last_IO_Error']} {status['Last_SQL_Error']}")
+                return query(connection, f"SELECT 1 FROM marker WHERE id = {marker}")
+
+        wait_until("the replica", has_marker, WAIT_SECONDS)
+        return time.monotonic() - start
+
+    def begin(self):
+        connection = self.nodes[0].connect()
+        timed(connection, "BEGIN", UPDATE)
+        return connection
+
+    def verify(self, step, must_commit):
+        """Checks that the transaction has left all or nothing, as `must_commit` demands unless it is None.
+
+        Returns whether it has committed.
+        """
+        start = time.monotonic()
+        locking_read = f"SELECT id FROM sbtest1 WHERE id IN (1, {self.rows}) FOR UPDATE"
+        wait_until("the release of the locks", lambda: self.survivor.query(locking_read), WAIT_SECONDS)
+        self.run.report(f"{step}, until the rows can be locked", "s", time.monotonic() - start)
+        found = wait_until("the checksum", lambda: checksum(self.survivor), WAIT_SECONDS)
+        has_committed = found[:2] == (self.rows, self.expected[1] + self.rows)
+        is_atomic = has_committed or found == self.expected
+        self.run.check(is_atomic and must_commit in (None, has_committed), f"{step}: {self.expected} became {found}")
+        self.expected = found
+        self.commits += has_committed
+        return has_committed
+
+    def commit(self):
+        with self.nodes[0].connect() as connection:
+            self.run.report("UPDATE", "s", timed(connection, "BEGIN", UPDATE))
+            if self.replica:
+                self.run.report("replication of another transaction before COMMIT", "s", self.wait_for_replica())
+            self.run.report("COMMIT", "s", timed(connection, "COMMIT"))
+        self.verify("commit", True)
+
+    def kill_before(self):
+        with self.begin():
+            self.nodes[0].stop(kill=True)
+        self.verify("kill before COMMIT", False)
+        self.nodes[0].restart()
+
+    def kill_in_commit(self, victim, is_due):
+        """Kills the victim once `is_due()` holds or COMMIT has returned."""
+        with self.begin() as connection:
+            commit = spawn(lambda: query(connection, "COMMIT"))
+            wait_until("the moment of the kill", lambda: commit.done() or is_due(), WAIT_SECONDS)
+            if commit.done():
+                commit.result()
+            victim.stop(kill=True)
+            return commit.exception() is None
+
+    def kill_during(self):
+        def is_prewriting():
+            return PREWRITING.search(str(self.nodes[0].query("SHOW PROCESSLIST")))
+
+        for _ in range(3):
+            is_acknowledged = self.kill_in_commit(self.nodes[0], is_prewriting)
+            has_committed = self.verify("kill during COMMIT", is_acknowledged or None)
+            self.nodes[0].restart()
+            if not has_committed:
+                return
+        print("SKIPPED: no kill during COMMIT came before the commit point", file=sys.stderr)
+        self.run.check(not self.run.is_full, "the kill during COMMIT was missed")
+
+    def kill_after(self, victim):
+        self.kill_in_commit(victim, lambda: self.visible_commits() > self.commits)
+        self.verify(f"kill of {victim.directory.name} after the commit point", True)
+        victim.restart()
+
+
+def measure(run):
+    rows = run.size("LARGE_TRANSACTION_ROWS", 1_000_000, 10_000_000)
+    run.title = f"Transaction of {rows:,} rows"
+    steps = run.steps("commit", "kill-before", "kill-during", "kill-after", "kill-other")
+    require_disk(run.work, 3000 * rows)
+    with cluster(run, 3) as nodes:
+        nodes[2].query("SET GLOBAL rutile_binlog = ON")
+        with mysql_replica(run, nodes[2]) as replica:
+            nodes[0].query("CREATE TABLE marker (id BIGINT PRIMARY KEY AUTO_INCREMENT)")
+            run.report("load", "s", load(nodes[0].connect(), rows))
+            workload = Workload(run, nodes, replica, rows)
+            if replica:
+                workload.wait_for_replica()
+            actions = {
+                "commit": workload.commit,
+                "kill-before": workload.kill_before,
+                "kill-during": workload.kill_during,
+                "kill-after": lambda: workload.kill_after(nodes[0]),
+                "kill-other": lambda: workload.kill_after(nodes[1]),
+            }
+            workload.observed_at = time.monotonic()
+            with repeating(workload.observe, 0.2):
+                for step in steps:
+                    actions[step]()
+            run.report("longest pause of another client", "s", workload.pause_seconds_max)
+            if replica:
+                run.report("until the replica has caught up", "s", workload.wait_for_replica())
+                run.check(checksum(replica) == workload.expected, "the replica has other rows")
