@@ -23,8 +23,9 @@ impl Catalog {
     /// Applies the schema diffs since the cached version, or does a full reload.
     pub(super) fn reload<'a>(&'a self, client: &'a Client) -> BoxFuture<'a, Result<()>> {
         Box::pin(async move {
-            let snapshot = client.snapshot(client.timestamp().await?);
+            // In the other order, a concurrent change could make `cached` newer than the snapshot, which means a full load.
             let cached = self.snapshot();
+            let snapshot = client.snapshot(client.timestamp().await?);
             let version = meta::latest_version(&snapshot).await?;
             let diff = if version >= cached.version() {
                 schema_diff::between(&snapshot, cached.version(), version).await?
