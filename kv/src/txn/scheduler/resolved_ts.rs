@@ -199,7 +199,7 @@ fn epoch_version(region: &metapb::Region) -> u64 {
 struct Candidate {
     state: PeerStatus,
     resolved: Timestamp,
-    /// Whether the region is known to have no prewrite locks.
+    /// Whether the region is known to have no prewrite locks at the applied index of `state`.
     is_idle: bool,
 }
 
@@ -417,8 +417,10 @@ impl Scheduler {
             }
             if let Some(smallest) = tracker.min_bound() {
                 // A commit may have removed a lock since the status was read.
-                state.applied_index = state.applied_index.max(tracker.applied_index());
-                let is_idle = smallest == Timestamp::MAX;
+                let seen_index = tracker.applied_index();
+                // The locks of entries beyond the status may not have been in the tracker yet.
+                let is_idle = smallest == Timestamp::MAX && seen_index <= state.applied_index;
+                state.applied_index = state.applied_index.max(seen_index);
                 candidates.push(Candidate { state, resolved: upper_bound.min(smallest), is_idle });
             }
         }
