@@ -461,14 +461,30 @@ impl WriteBatch {
     }
 }
 
+/// The purpose for which [`open_lenient`] opens a database.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Access {
+    /// Reading as the engine does, which cannot open a file with a damaged partition of its filter.
+    Verify,
+    /// Reading without the filters, so that damage to them loses no data.
+    Salvage,
+    Write,
+}
+
 /// Opens an existing database even if some of its SST files are unreadable. It runs no compactions.
-pub(super) fn open_lenient(dir: &Path, is_read_only: bool) -> Result<DB> {
+pub(super) fn open_lenient(dir: &Path, access: Access) -> Result<DB> {
     manifest::check_current(dir)?;
     let config = EngineConfig { write_buffer_size: ByteSize::mib(16), ..EngineConfig::default() };
     let (cache, gc_filter) = (Cache::new_lru_cache(8 << 20), GcFilterFactory::default());
     let families = Cf::ALL.map(|cf| {
         let mut options = cf_options(cf, &config, &cache, &gc_filter);
         options.set_disable_auto_compactions(true);
+        if access == Access::Salvage {
+            let mut table = BlockBasedOptions::default();
+            table.set_block_cache(&cache);
+            table.set_cache_index_and_filter_blocks(true);
+            options.set_block_based_table_factory(&table);
+        }
         ColumnFamilyDescriptor::new(cf.name(), options)
     });
     let mut options = Options::default();
@@ -478,9 +494,9 @@ pub(super) fn open_lenient(dir: &Path, is_read_only: bool) -> Result<DB> {
     options.set_max_file_opening_threads(1);
     options.set_stats_dump_period_sec(0);
     options.set_stats_persist_period_sec(0);
-    let db = match is_read_only {
-        true => DB::open_cf_descriptors_read_only(&options, dir, families, false),
-        false => DB::open_cf_descriptors(&options, dir, families),
+    let db = match access {
+        Access::Verify | Access::Salvage => DB::open_cf_descriptors_read_only(&options, dir, families, false),
+        Access::Write => DB::open_cf_descriptors(&options, dir, families),
     };
     db.map_err(|e| open_error(dir, e))
 }

@@ -17,7 +17,7 @@ use rocksdb::{ColumnFamily, DB, DBRawIterator, FlushOptions, LiveFile, ReadOptio
 
 use super::error::sst_numbers;
 use super::manifest::{self, FilePosition};
-use super::rocks::open_lenient;
+use super::rocks::{Access, open_lenient};
 use super::{Cf, DataGap, Engine, Error, Result};
 use crate::config::EngineConfig;
 
@@ -48,7 +48,7 @@ pub fn salvage(
     verified_bytes_max: u64,
 ) -> Result<Salvaged> {
     manifest::repair_current(source)?;
-    let db = match open_lenient(source, true) {
+    let db = match open_lenient(source, Access::Salvage) {
         Err(Error::Corruption(_)) => return remove_dir(target).map(|()| Salvaged::MetadataLost),
         opened => opened?,
     };
@@ -164,7 +164,7 @@ impl Source {
             }
         }
         // Opening writes a new MANIFEST, which does not end in a torn record.
-        let db = open_lenient(dir, false)?;
+        let db = open_lenient(dir, Access::Write)?;
         let mut removed = Vec::new();
         for file in db.live_files()?.iter().filter(|file| self.bad.contains(&number(file))) {
             let cf = Cf::from_name(&file.column_family_name).expect("only these families are opened");
@@ -172,7 +172,7 @@ impl Source {
         }
         drop(db);
         manifest::remove_files(dir, &removed)?;
-        open_lenient(dir, false)
+        open_lenient(dir, Access::Write)
     }
 
     /// Makes `target` equal to this database wherever a bad file of a column family has keys, and adds the ranges that

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use rocksdb::DB;
 
-use super::rocks::open_lenient;
+use super::rocks::{Access, open_lenient};
 use super::salvage::{damaged_files_in, iterate, pieces};
 use super::{Cf, Engine, Error, Result};
 
@@ -85,7 +85,7 @@ impl Engine {
         let (db, opened_at) =
             match instance.take().filter(|(_, opened_at)| opened_at.elapsed() < INSTANCE_AGE_MAX) {
                 Some(recent) => recent,
-                None => (open_lenient(self.dir(), true)?, Instant::now()),
+                None => (open_lenient(self.dir(), Access::Verify)?, Instant::now()),
             };
         let (mut iter, mut bytes) = (iterate(&db, cf, start, end), 0);
         iter.seek_to_first();
