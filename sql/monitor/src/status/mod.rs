@@ -32,29 +32,28 @@ macro_rules! counters {
 
 counters! {
     BytesReceived BytesSent ComAdminCommands ComAlterDb ComAlterEvent ComAlterFunction ComAlterProcedure
-    ComAlterResourceGroup ComCreateResourceGroup ComDropResourceGroup ComSetResourceGroup
-    ComAlterTable ComAlterUser ComAlterUserDefaultRole ComAnalyze ComBegin ComCallProcedure ComChangeDb ComCheck
-    ComChecksum ComCommit ComCreateDb ComCreateEvent ComCreateFunction ComCreateIndex ComCreateProcedure
-    ComCreateRole ComCreateSpatialReferenceSystem ComCreateTable ComCreateTrigger ComCreateUser ComCreateView
-    ComDeallocSql ComDelete ComDeleteMulti ComDo ComDropDb ComDropEvent ComDropFunction ComDropIndex
-    ComDropProcedure ComDropRole ComDropSpatialReferenceSystem ComDropTable ComDropTrigger ComDropUser ComDropView
-    ComEmptyQuery ComExecuteSql ComFlush ComGetDiagnostics ComGrant ComGrantRoles ComHaClose ComHaOpen ComHaRead
-    ComHelp ComInsert ComInsertSelect ComKill ComLoad ComLockTables ComOptimize ComPrepareSql ComPurge
-    ComPurgeBeforeDate ComReleaseSavepoint ComRenameTable ComRenameUser ComRepair ComReplace ComReplaceSelect
-    ComReset ComResignal ComRevoke ComRevokeRoles ComRollback ComRollbackToSavepoint ComSavepoint ComSelect
-    ComSetOption ComSetPassword ComSetRole ComShowBinaryLogStatus ComShowBinlogEvents ComShowBinlogs ComShowCharsets
-    ComShowCollations ComShowCreateDb ComShowCreateEvent ComShowCreateFunc ComShowCreateProc ComShowCreateTable
-    ComShowCreateTrigger ComShowCreateUser ComShowDatabases ComShowEngineStatus ComShowErrors ComShowEvents
-    ComShowFields ComShowFunctionStatus ComShowGrants ComShowKeys ComShowOpenTables ComShowPlugins ComShowPrivileges
-    ComShowProcedureStatus ComShowProcesslist ComShowProfile ComShowProfiles ComShowReplicaStatus ComShowReplicas
-    ComShowStatus ComShowStorageEngines ComShowTableStatus ComShowTables ComShowTriggers ComShowVariables
-    ComShowWarnings ComSignal ComStmtClose ComStmtExecute ComStmtFetch ComStmtPrepare ComStmtReset
-    ComStmtSendLongData ComTruncate ComUnlockTables ComUpdate ComUpdateMulti ComXaCommit ComXaEnd ComXaPrepare
-    ComXaRecover ComXaRollback ComXaStart CreatedTmpTables HandlerCommit HandlerDelete HandlerReadFirst
-    HandlerReadKey HandlerReadNext HandlerReadRndNext HandlerRollback HandlerSavepoint HandlerSavepointRollback
-    HandlerUpdate HandlerWrite InnodbRowsRead MaxExecutionTimeExceeded Queries Questions RutileDeadlocks
-    RutileLockWaitTimeouts RutileLostLocks SelectFullJoin SelectFullRangeJoin SelectRange SelectScan SortRange
-    SortRows SortScan
+    ComAlterResourceGroup ComAlterTable ComAlterUser ComAlterUserDefaultRole ComAnalyze ComBegin ComCallProcedure
+    ComChangeDb ComCheck ComChecksum ComCommit ComCreateDb ComCreateEvent ComCreateFunction ComCreateIndex
+    ComCreateProcedure ComCreateResourceGroup ComCreateRole ComCreateSpatialReferenceSystem ComCreateTable
+    ComCreateTrigger ComCreateUser ComCreateView ComDeallocSql ComDelete ComDeleteMulti ComDo ComDropDb ComDropEvent
+    ComDropFunction ComDropIndex ComDropProcedure ComDropResourceGroup ComDropRole ComDropSpatialReferenceSystem
+    ComDropTable ComDropTrigger ComDropUser ComDropView ComEmptyQuery ComExecuteSql ComFlush ComGetDiagnostics
+    ComGrant ComGrantRoles ComHaClose ComHaOpen ComHaRead ComHelp ComInsert ComInsertSelect ComKill ComLoad
+    ComLockTables ComOptimize ComPrepareSql ComPurge ComPurgeBeforeDate ComReleaseSavepoint ComRenameTable
+    ComRenameUser ComRepair ComReplace ComReplaceSelect ComReset ComResignal ComRevoke ComRevokeRoles ComRollback
+    ComRollbackToSavepoint ComSavepoint ComSelect ComSetOption ComSetPassword ComSetResourceGroup ComSetRole
+    ComShowBinaryLogStatus ComShowBinlogEvents ComShowBinlogs ComShowCharsets ComShowCollations ComShowCreateDb
+    ComShowCreateEvent ComShowCreateFunc ComShowCreateProc ComShowCreateTable ComShowCreateTrigger ComShowCreateUser
+    ComShowDatabases ComShowEngineStatus ComShowErrors ComShowEvents ComShowFields ComShowFunctionStatus
+    ComShowGrants ComShowKeys ComShowOpenTables ComShowPlugins ComShowPrivileges ComShowProcedureStatus
+    ComShowProcesslist ComShowProfile ComShowProfiles ComShowReplicaStatus ComShowReplicas ComShowStatus
+    ComShowStorageEngines ComShowTableStatus ComShowTables ComShowTriggers ComShowVariables ComShowWarnings ComSignal
+    ComStmtClose ComStmtExecute ComStmtFetch ComStmtPrepare ComStmtReset ComStmtSendLongData ComTruncate
+    ComUnlockTables ComUpdate ComUpdateMulti ComXaCommit ComXaEnd ComXaPrepare ComXaRecover ComXaRollback ComXaStart
+    CreatedTmpTables HandlerCommit HandlerDelete HandlerReadFirst HandlerReadKey HandlerReadNext HandlerReadRndNext
+    HandlerRollback HandlerSavepoint HandlerSavepointRollback HandlerUpdate HandlerWrite InnodbRowsRead
+    MaxExecutionTimeExceeded Queries Questions RutileDeadlocks RutileLockWaitTimeouts RutileLostLocks SelectFullJoin
+    SelectFullRangeJoin SelectRange SelectScan SortRange SortRows SortScan
 }
 
 /// The names of the status variables, in the order of [`Counter`].
