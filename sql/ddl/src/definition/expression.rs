@@ -40,9 +40,10 @@ const STATEFUL_FUNCTIONS: [&str; 17] = [
 ];
 
 /// Functions whose result depends on the time, the user or randomness. They are allowed only in defaults.
-const NONDETERMINISTIC_FUNCTIONS: [&str; 20] = [
+const NONDETERMINISTIC_FUNCTIONS: [&str; 21] = [
     "connection_id",
     "curdate",
+    "current_resource_group",
     "current_role",
     "current_user",
     "curtime",

@@ -489,6 +489,7 @@ impl PrivilegeChecker<'_> {
             | ShowTarget::CharacterSet
             | ShowTarget::Collation
             | ShowTarget::Privileges
+            | ShowTarget::CreateResourceGroup(_)
             | ShowTarget::Plugins
             | ShowTarget::Profiles
             | ShowTarget::Profile => Ok(()),

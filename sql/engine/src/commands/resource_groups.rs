@@ -48,17 +48,10 @@ fn changes(statement: &ResourceGroupStatement, schema: &InfoSchema) -> Result<Ve
 pub(super) fn set(frame: &Frame, name: &str, ids: &[u64]) -> Result<()> {
     let (instance, own) = (frame.instance(), [frame.state.connection.id]);
     let ids = if ids.is_empty() { own.as_slice() } else { ids };
-    let schema = instance.catalog.snapshot();
-    let name = name.to_owned();
-    match schema.resource_groups().get(&name) {
-        None => return Err(Error::ResourceGroupNotExists { name }),
-        Some(group) if group.is_system => return Err(Error::SystemResourceGroup { name, id: ids[0] }),
-        Some(group) if !group.is_enabled => return Err(Error::ResourceGroupDisabled { name }),
-        Some(_) => {}
-    }
+    instance.check_usable_group(name, ids[0])?;
     let connections = ids.iter().map(|&id| instance.connection(id).ok_or(Error::NoSuchThread { id }));
     for connection in connections.collect::<Result<Vec<_>>>()? {
-        connection.group.lock().choose(Some(name.clone()));
+        connection.group.lock().choose(Some(name.to_owned()));
     }
     Ok(())
 }

@@ -410,7 +410,7 @@ const HINTABLE: &[&str] = &[
 /// warning.
 pub(crate) fn apply_set_var_hints(caller: &mut Caller<'_>, set_vars: &[SetVar]) {
     let mut values = Vec::with_capacity(set_vars.len());
-    for SetVar { name, value } in set_vars {
+    for SetVar { name, value } in set_vars.iter().filter(|set| set.resource_group().is_none()) {
         let variable = match lookup(name) {
             Ok(variable) => variable,
             Err(_) => {

@@ -8,6 +8,7 @@ use std::time::Duration;
 use rutile_auth::AccountName;
 use rutile_base::{MemoryBudget, cpu};
 use rutile_catalog::model::resource_group::{BACKGROUND_KEY, DEFAULT_KEY, ResourceGroup, group_key};
+use rutile_error::{Error, Result};
 use rutile_parser::ast::{QueryLimit, RunawayAction};
 use serde::{Deserialize, Serialize};
 
@@ -55,6 +56,11 @@ impl Membership {
         }
     }
 
+    /// Returns the name of the group in which the last statement has started.
+    pub(crate) fn name(&self) -> Option<String> {
+        self.state.as_ref().map(|state| state.name.clone())
+    }
+
     /// Chooses the group of the following statements. `None` is that of the account.
     pub(crate) fn choose(&mut self, name: Option<String>) {
         (self.chosen, self.version) = (name, None);
@@ -75,29 +81,47 @@ pub struct GroupUsage {
 }
 
 impl Instance {
-    /// Puts the statement that is starting into its group: the chosen one, that of the account, or the default.
-    pub(crate) fn enter_group(&self, connection: &ConnectionHandle, account: &AccountName) {
+    /// Puts the statement that is starting into its group: that of its hint, the chosen one, that of the account, or the
+    /// default. Returns whether the group may have changed.
+    pub(crate) fn enter_group(
+        &self,
+        connection: &ConnectionHandle,
+        account: &AccountName,
+        hint: Option<&str>,
+    ) -> bool {
         let mut member = connection.group.lock();
         if member.is_background {
             connection.cpu.set_group(cpu::background_group());
             connection.cpu.demote();
-            return;
+            return false;
         }
-        if member.version == Some(self.catalog.snapshot().version()) {
-            return;
+        if hint.is_none() && member.version == Some(self.catalog.snapshot().version()) {
+            return false;
         }
         // The snapshot is taken under the lock, so that older limits never replace newer ones.
         let mut states = self.groups.lock();
         let schema = self.catalog.snapshot();
         let of_account =
             schema.accounts().get(account).and_then(|account| account.options.resource_group.as_deref());
-        let group = schema.resource_groups().resolve([member.chosen.as_deref(), of_account]);
+        let group = schema.resource_groups().resolve([hint.or(member.chosen.as_deref()), of_account]);
         let state = self.group_state(&mut states, group);
         connection.cpu.set_group(Arc::clone(&state.cpu));
         member.memory =
             Arc::clone(if group.memory_limit_bytes.is_some() { &state.memory } else { &self.memory });
         (member.version, member.state, member.query_limit) =
-            (Some(schema.version()), Some(state), group.query_limit);
+            (hint.is_none().then_some(schema.version()), Some(state), group.query_limit);
+        true
+    }
+
+    /// Checks that the connection `id` can run in a group.
+    pub(crate) fn check_usable_group(&self, name: &str, id: u64) -> Result<()> {
+        let (schema, name) = (self.catalog.snapshot(), name.to_owned());
+        match schema.resource_groups().get(&name) {
+            None => Err(Error::ResourceGroupNotExists { name }),
+            Some(group) if group.is_system => Err(Error::SystemResourceGroup { name, id }),
+            Some(group) if !group.is_enabled => Err(Error::ResourceGroupDisabled { name }),
+            Some(_) => Ok(()),
+        }
     }
 
     /// Returns the state of a group, with the weight and the memory limit of this definition.
@@ -122,8 +146,7 @@ impl Instance {
 
     /// Returns the name of the group in which a connection has started its last statement.
     pub fn group_of(&self, connection: u64) -> Option<String> {
-        let state = self.connection(connection)?.group.lock().state.clone()?;
-        Some(state.name.clone())
+        self.connection(connection)?.group.lock().name()
     }
 
     /// Returns the usage of every group.

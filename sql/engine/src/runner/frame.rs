@@ -214,6 +214,7 @@ impl Frame {
             database: self.database.clone(),
             version: VERSION.to_owned(),
             current_role: Some(self.identity.current_role()),
+            resource_group: connection.group.lock().name(),
         });
     }
 

@@ -58,7 +58,7 @@ impl Session {
         cancel: CancellationToken,
     ) -> Result<()> {
         (self.frame.cancel, self.programs.sink) = (cancel, ResultSink::Discarded);
-        self.instance.enter_group(&self.connection, &self.frame.identity.account);
+        self.enter_group(None);
         call::run_event(&mut self.caller(), database, event).await
     }
 }

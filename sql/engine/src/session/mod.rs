@@ -342,7 +342,6 @@ impl Session {
         Box::pin(async move {
             let command = if request.prepared.is_some() { "Execute" } else { "Query" };
             self.frame.cancel = self.connection.begin(command, Some(request.text.clone()));
-            self.instance.enter_group(&self.connection, &self.frame.identity.account);
             self.begin_record(&statement, &request);
             self.connection.status.lock()[Counter::Questions] += 1;
             self.frame.state.begin_statement();
@@ -357,6 +356,7 @@ impl Session {
             for Warning { level, code, message } in &request.warnings {
                 self.frame.warnings.push(*level, *code, message.clone());
             }
+            self.enter_group(request.set_vars.iter().find_map(|set| set.resource_group()));
             if !self.is_admitted()
                 && let Err(error) = Box::pin(self.admit_statement(&statement)).await
             {

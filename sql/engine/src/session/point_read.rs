@@ -45,7 +45,7 @@ impl Session {
         if self.permit.is_none() && self.instance.admission.has_waiters() {
             return None;
         }
-        self.instance.enter_group(&self.connection, &self.frame.identity.account);
+        self.enter_group(None);
         let start = Instant::now();
         let (plan, read, row) = point_read::try_read(cached, text, params, &self.frame, &self.txn)?;
         let summary = match prepared {

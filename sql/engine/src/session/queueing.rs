@@ -1,8 +1,10 @@
 //! Decides which statements pass the [admission queue](crate::instance::admission_queue): the first of each transaction
-//! that may use a table, unless the session may hold a lock. The permit lasts until the transaction ends.
+//! that may use a table, unless the session may hold a lock. The permit lasts until the transaction ends. The statement's
+//! resource group decides its place in the queue.
 
 use std::time::Instant;
 
+use rutile_auth::GlobalPrivilege as Global;
 use rutile_error::{Error, Result};
 use rutile_parser::ast::Statement;
 
@@ -21,6 +23,25 @@ fn is_queued(statement: &Statement) -> bool {
 }
 
 impl Session {
+    /// Puts the statement that is starting into its resource group. A `hint` that cannot be followed raises a warning.
+    pub(super) fn enter_group(&mut self, mut hint: Option<&str>) {
+        if let Some(name) = hint
+            && let Err(error) = self.check_group_hint(name)
+        {
+            self.frame.warnings.warn(&error);
+            hint = None;
+        }
+        if self.instance.enter_group(&self.connection, &self.frame.identity.account, hint) {
+            self.frame.refresh_info();
+        }
+    }
+
+    fn check_group_hint(&self, name: &str) -> Result<()> {
+        self.instance.check_usable_group(name, self.connection.id)?;
+        let privileges = [Global::RESOURCE_GROUP_ADMIN, Global::RESOURCE_GROUP_USER];
+        self.frame.identity.security_context().check_global(&privileges)
+    }
+
     /// Returns whether the open transaction has a timestamp or has used a table.
     fn has_active_transaction(&self) -> bool {
         self.txn.open.as_ref().is_some_and(|open| {

@@ -81,6 +81,7 @@ async fn rows(target: &ShowTarget, pattern: Option<String>, ctx: &StatementConte
         W::Triggers { schema } => programs::triggers(schema.as_ref(), ctx),
         W::Events { schema } => programs::events(schema.as_ref(), ctx).await,
         W::CreateUser(user) => server::create_user(user.as_ref(), ctx),
+        W::CreateResourceGroup(name) => server::create_resource_group(name, ctx),
         W::Variables { scope } => Ok(server::pairs(ctx.environment.variables(scope_of(*scope)))),
         W::Status { scope } => {
             let shows = |name: &&str| {

@@ -5,11 +5,12 @@ use rutile_expr::types::{Datum, FieldType};
 
 use super::result::ShowResult;
 use rutile_auth::{AccountName, Privileges, SecurityContext};
+use rutile_base::units::{ByteSize, ReadableDuration};
 use rutile_catalog::system_schema::text;
 use rutile_error::{Error, Result};
 use rutile_executor::context::StatementContext;
 use rutile_executor::system_tables::{cluster, opt_string, server, string, uint};
-use rutile_parser::ast::{AccountRef, ShowTarget};
+use rutile_parser::ast::{AccountRef, RunawayAction, ShowTarget, quote_name};
 
 /// Maximum statement length in SHOW PROCESSLIST without FULL, in characters.
 const INFO_LENGTH_MAX: usize = 100;
@@ -122,6 +123,36 @@ pub fn create_user(user: Option<&AccountRef>, ctx: &StatementContext) -> Result<
     let as_hex = ctx.environment.variable(None, "print_identified_with_as_hex")?.0.as_i64() == Some(1);
     let columns = vec![(format!("CREATE USER for {}@{}", name.user, name.host), text(1024))];
     Ok(ShowResult { columns, rows: vec![vec![string(account.create_statement(reads_accounts, as_hex))]] })
+}
+
+/// `SHOW CREATE RESOURCE GROUP`
+///
+/// # Errors
+///
+/// Fails if the group does not exist.
+pub fn create_resource_group(name: &str, ctx: &StatementContext) -> Result<ShowResult> {
+    let group = ctx.schema.resource_groups().get(name);
+    let group = group.ok_or_else(|| Error::ResourceGroupNotExists { name: name.to_owned() })?;
+    let mut words = vec![
+        format!("CREATE RESOURCE GROUP {}", quote_name(&group.name)),
+        format!("TYPE = {}", if group.is_system { "SYSTEM" } else { "USER" }),
+        format!("THREAD_PRIORITY = {} WEIGHT = {}", group.thread_priority, group.weight),
+    ];
+    words.extend(group.memory_limit_bytes.map(|bytes| format!("MEMORY_LIMIT = '{}'", ByteSize(bytes))));
+    if let Some(limit) = group.query_limit {
+        let action = match limit.action {
+            RunawayAction::Kill => "KILL",
+            RunawayAction::Cooldown => "COOLDOWN",
+            RunawayAction::DryRun => "DRYRUN",
+        };
+        let elapsed = ReadableDuration::ms(limit.elapsed_ms);
+        words.push(format!("QUERY_LIMIT = (EXEC_ELAPSED = '{elapsed}', ACTION = {action})"));
+    }
+    if !group.is_enabled {
+        words.push("DISABLE".to_owned());
+    }
+    let row = vec![string(group.name.clone()), string(words.join(" "))];
+    Ok(ShowResult::empty("Resource_Group:64 Create~Resource~Group").with_rows(vec![row]))
 }
 
 fn resolve_account(user: Option<&AccountRef>, access: &SecurityContext) -> AccountName {

@@ -151,6 +151,8 @@ pub struct ConnectionInfo {
     pub version: String,
     /// CURRENT_ROLE().
     pub current_role: Option<String>,
+    /// CURRENT_RESOURCE_GROUP().
+    pub resource_group: Option<String>,
 }
 
 /// Memory of a user variable besides its name and a string value.

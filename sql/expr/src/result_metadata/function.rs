@@ -426,6 +426,7 @@ fn string_chars(call: &Call, args: &[FieldType]) -> Option<u32> {
         "inet_ntoa" => 31,
         "inet6_ntoa" => 39,
         "user" | "current_user" => 288,
+        "current_resource_group" => 64,
         "database" | "charset" | "collation" | "statement_digest" => 64,
         "json_type" | "get_format" => 17,
         "dayname" | "monthname" => 9,

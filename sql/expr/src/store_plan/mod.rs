@@ -98,13 +98,14 @@ impl StorePlan {
 }
 
 /// Functions that belong to subqueries or read session state, which only the SQL server has.
-const SESSION_FUNCTIONS: [&str; 15] = [
+const SESSION_FUNCTIONS: [&str; 16] = [
     "aes_decrypt",
     "aes_encrypt",
     "database",
     "user",
     "current_user",
     "current_role",
+    "current_resource_group",
     "version",
     "connection_id",
     "found_rows",

@@ -146,6 +146,7 @@ pub enum ShowTarget {
         name: Ident,
     },
     CreateUser(Option<AccountRef>),
+    CreateResourceGroup(Ident),
     /// `SHOW CREATE PROCEDURE | FUNCTION | TRIGGER | EVENT name`.
     CreateRoutine {
         kind: ProgramKind,

@@ -114,6 +114,21 @@ pub struct SetVar {
     pub value: Literal,
 }
 
+impl SetVar {
+    /// The name under which the hint `RESOURCE_GROUP` accompanies its statement. No variable has it.
+    pub const RESOURCE_GROUP: &'static str = "resource group";
+
+    /// Returns the name of the group, if this is the hint `RESOURCE_GROUP`.
+    pub fn resource_group(&self) -> Option<&str> {
+        match &self.value {
+            Literal::Str { value, .. } if self.name == Self::RESOURCE_GROUP => {
+                std::str::from_utf8(value).ok()
+            }
+            _ => None,
+        }
+    }
+}
+
 /// One item of a select list.
 #[derive(Debug, Clone, PartialEq)]
 pub enum SelectItem {

@@ -182,9 +182,8 @@ impl Parser<'_> {
             }
             Some(HintSyntax::Name) if hint.name == "RESOURCE_GROUP" => {
                 let name = hint.tables.first().map_or("", |group| &group.name);
-                if !["USR_default", "SYS_default"].contains(&name) {
-                    self.warn(&Error::ResourceGroupNotExists { name: name.to_owned() });
-                }
+                let value = Literal::Str { value: name.as_bytes().to_vec(), charset: None };
+                self.set_vars.push(SetVar { name: SetVar::RESOURCE_GROUP.to_owned(), value });
             }
             _ => {}
         }

@@ -28,6 +28,20 @@ fn incorrect(kind: &str, value: String) -> Error {
     Error::IncorrectValue { kind: kind.to_owned(), value }
 }
 
+/// Parses a duration of one or more parts, such as `1m30s`.
+fn duration_ms(mut text: &str) -> Option<u64> {
+    let mut total_ms = 0_u64;
+    loop {
+        let unit = text.find(char::is_alphabetic)?;
+        let end = text[unit..].find(|c: char| c.is_ascii_digit()).map_or(text.len(), |len| unit + len);
+        total_ms = total_ms.checked_add(text[..end].parse::<ReadableDuration>().ok()?.as_ms())?;
+        text = &text[end..];
+        if text.is_empty() {
+            return Some(total_ms);
+        }
+    }
+}
+
 fn definition(name: String, is_conditional: bool, action: GroupAction) -> Statement {
     Statement::ResourceGroup(Box::new(ResourceGroupStatement { name, is_conditional, action }))
 }
@@ -142,9 +156,7 @@ impl Parser<'_> {
             match word {
                 "EXEC_ELAPSED" => {
                     let text = self.string()?;
-                    let elapsed =
-                        text.parse::<ReadableDuration>().map_err(|_| incorrect(word, text.clone()))?;
-                    elapsed_ms = Some(elapsed.as_ms());
+                    elapsed_ms = Some(duration_ms(&text).ok_or_else(|| incorrect(word, text.clone()))?);
                 }
                 "ACTION" => {
                     action = Some(match self.eat_any(&["KILL", "COOLDOWN", "DRYRUN", "SWITCH_GROUP"]) {

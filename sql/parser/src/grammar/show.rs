@@ -201,6 +201,10 @@ impl Parser<'_> {
                 ShowTarget::CreateDatabase { if_not_exists, name: self.ident()? }
             }
             "USER" => ShowTarget::CreateUser(Some(self.account()?)),
+            "RESOURCE" => {
+                self.expect_kw("GROUP")?;
+                ShowTarget::CreateResourceGroup(self.resource_group_name()?)
+            }
             "PROCEDURE" => {
                 ShowTarget::CreateRoutine { kind: ProgramKind::Procedure, name: self.object_name()? }
             }

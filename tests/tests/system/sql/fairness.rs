@@ -6,13 +6,14 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use mysql_async::prelude::Queryable;
-use mysql_async::{Conn, Error};
+use mysql_async::{Conn, Error, OptsBuilder};
 use rutile_tests::limiter::{Permit, Weight};
 use rutile_tests::process::{Playground, Ports, ServerProcess, connect, localhost, words};
 use rutile_tests::tools;
 use rutile_tests::wait::{TIMEOUT, until_async};
 use tokio::task::JoinHandle;
 
+const ACCESS_DENIED: u16 = 1227;
 const INTERRUPTED: u16 = 1317;
 /// Queries that use far more CPU time than a short statement: in the SQL server, and in the store.
 const JOIN: &str = "SELECT MAX(MD5(CONCAT(a.id, b.id))) FROM t a, t b WHERE a.id < 1200 AND b.id < 1200";
@@ -215,5 +216,39 @@ async fn resource_groups_limit_their_sessions() -> Result<()> {
     ensure!(
         conn.query_first("SELECT COUNT(*) FROM information_schema.RESOURCE_GROUPS").await? == Some(3_u64)
     );
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn choosing_a_resource_group_needs_a_privilege() -> Result<()> {
+    let db = Playground::start()?;
+    let mut root = db.connect("").await?;
+    root.query_drop("CREATE RESOURCE GROUP a QUERY_LIMIT = (EXEC_ELAPSED = '1m30s', ACTION = DRYRUN)")
+        .await?;
+    root.query_drop("CREATE RESOURCE GROUP b").await?;
+    root.query_drop("CREATE USER analyst RESOURCE GROUP a").await?;
+    let (_, shown): (String, String) =
+        root.query_first("SHOW CREATE RESOURCE GROUP a").await?.context("no row")?;
+    ensure!(shown.ends_with("WEIGHT = 100 QUERY_LIMIT = (EXEC_ELAPSED = '90s', ACTION = DRYRUN)"), "{shown}");
+    root.query_drop(shown.replace("`a`", "c")).await?;
+
+    let options = OptsBuilder::from_opts(root.opts().clone()).user(Some("analyst"));
+    let (plain, hinted) =
+        ("SELECT CURRENT_RESOURCE_GROUP()", "SELECT /*+ RESOURCE_GROUP(b) */ CURRENT_RESOURCE_GROUP()");
+    let mut conn = Conn::new(options.clone()).await?;
+    ensure!(error_code(&mut conn, "SET RESOURCE GROUP b").await? == ACCESS_DENIED);
+    ensure!(conn.query_first(hinted).await? == Some("a".to_owned()));
+
+    root.query_drop("GRANT RESOURCE_GROUP_USER ON *.* TO analyst").await?;
+    let mut conn = Conn::new(options).await?;
+    for sql in
+        ["CREATE RESOURCE GROUP d", "SET RESOURCE GROUP b FOR 1", "ALTER USER analyst RESOURCE GROUP b"]
+    {
+        ensure!(error_code(&mut conn, sql).await? == ACCESS_DENIED, "{sql}");
+    }
+    ensure!(conn.query_first(hinted).await? == Some("b".to_owned()));
+    ensure!(conn.query_first(plain).await? == Some("a".to_owned()));
+    conn.query_drop("SET RESOURCE GROUP c").await?;
+    ensure!(conn.query_first(plain).await? == Some("c".to_owned()));
     Ok(())
 }

@@ -22,6 +22,13 @@ pub(crate) const ENTRIES: &[FunctionEntry] = &[
     FunctionEntry::fixed(stable("user", user), 0, 0, &[], ret::system_text),
     FunctionEntry::fixed(stable("current_user", current_user), 0, 0, &[], ret::system_text),
     FunctionEntry::fixed(stable("current_role", current_role), 0, 0, &[], ret::system_text),
+    FunctionEntry::fixed(
+        stable("current_resource_group", current_resource_group),
+        0,
+        0,
+        &[],
+        ret::system_text,
+    ),
     FunctionEntry::fixed(stable("version", version), 0, 0, &[], ret::system_text),
     FunctionEntry::fixed(
         stable("mysql_query_attribute_string", query_attribute),
@@ -86,6 +93,10 @@ fn current_user(scope: &CallContext<'_>, _: &[Datum]) -> Result<Datum> {
 fn current_role(scope: &CallContext<'_>, _: &[Datum]) -> Result<Datum> {
     let role = scope.ctx.connection.current_role.clone();
     Ok(Datum::String(role.unwrap_or_else(|| "NONE".to_string())))
+}
+
+fn current_resource_group(scope: &CallContext<'_>, _: &[Datum]) -> Result<Datum> {
+    Ok(Datum::String(scope.ctx.connection.resource_group.clone().unwrap_or_default()))
 }
 
 fn version(scope: &CallContext<'_>, _: &[Datum]) -> Result<Datum> {
