@@ -81,6 +81,15 @@ async fn statements_resolve_few_locks_of_a_large_transaction() -> Result<()> {
     let scan = ScanLockRequest { context, max_version: start_ts.0, ..Default::default() };
     let remaining = store.kv_scan_lock(scan).await?.into_inner().locks.len();
     ensure!(remaining > ROWS, "only {remaining} locks remain");
+
+    // A scan that locks the rest of the table at once resolves those locks in steps, and leaves no row out.
+    conn.query_drop("BEGIN").await?;
+    let locked: Vec<String> = conn.query("SELECT note FROM t WHERE note = 'changed' FOR UPDATE").await?;
+    ensure!(locked.len() == 200);
+    let mut other = db.connect("s").await?;
+    let free: Vec<String> = other.query("SELECT note FROM t FOR UPDATE SKIP LOCKED").await?;
+    ensure!(free.is_empty(), "{} rows are not locked", free.len());
+    conn.query_drop("COMMIT").await?;
     conn.query_drop("ADMIN CHECK TABLE t").await?;
     db.stop()
 }

@@ -19,6 +19,7 @@ use super::{AbsentKey, LockOptions, LockWait, fallback};
 use crate::backoff::Backoff;
 use crate::error::{Error, Result};
 use crate::sender::SendOutcome;
+use crate::txn::resolver::is_of_large_txn;
 use crate::txn::{KeyRange, KvPair, ScanFilter, ScanOptions, Snapshot, Transaction, TxnMode};
 
 /// Maximum number of keys per request.
@@ -636,19 +637,29 @@ async fn try_lock_range(
     shared: bool,
 ) -> Result<(Vec<RangeSlot>, bool)> {
     let request = RangeRequest { scan: Scan { shared, ..Scan::default() }, key_only: true, may_wait: false };
-    let (mut rest, mut slots, mut waiter) = (Some(range), Vec::new(), Waiter::new(LockWait::NoWait));
-    while let Some(range) = rest {
+    let (forward, mut waiter) = (Direction { reverse: false }, Waiter::new(LockWait::NoWait));
+    // The parts that are not locked yet, in descending order.
+    let (mut parts, mut slots) = (vec![range], Vec::new());
+    while let Some(range) = parts.pop() {
         let (fetched, part_slots, _) = request.send(txn, owner, &range, &waiter).await?;
         slots.extend(part_slots);
-        if let Some(obstacle) = fetched.obstacle
-            && !waiter.remove_leftovers(owner, vec![obstacle.lock]).await?
-        {
-            return Ok((slots, false));
-        }
-        rest = match fetched.read {
-            Some(read) => Direction { reverse: false }.remainder(&range, &read),
+        let mut rest = match fetched.read {
+            Some(read) => forward.remainder(&range, &read),
             None => Some(range),
         };
+        if let Some(Obstacle { lock, .. }) = fetched.obstacle {
+            // The keys before the lock get a request of their own. Otherwise each attempt would step through the
+            // tombstones of all locks resolved so far, under a latch that holds up the commit of the others.
+            if let Some(blocked) = rest.take_if(|_| is_of_large_txn(&lock)) {
+                let (before, after) = forward.cut_before(&blocked, &lock.key);
+                parts.extend(after);
+                rest = before;
+            }
+            if !waiter.remove_leftovers(owner, vec![lock]).await? {
+                return Ok((slots, false));
+            }
+        }
+        parts.extend(rest);
     }
     Ok((slots, true))
 }
