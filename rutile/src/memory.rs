@@ -80,7 +80,7 @@ impl Monitor {
     fn check(&mut self) -> Duration {
         let before = self.state;
         let mut resident = self.sample();
-        // Work gives way before the slow steps, but is cancelled only if they do not help.
+        // Work is throttled before the slow steps, but is cancelled only if they do not help.
         let mut provisional = self.state;
         provisional.pressure = provisional.pressure.min(before.pressure.max(Pressure::Queue));
         provisional.publish();

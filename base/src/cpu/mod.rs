@@ -152,7 +152,7 @@ fn update<T>(change: impl FnOnce(&mut Policy<Waiter>, Instant) -> T) -> T {
     }
     for (id, group, waiter) in grants {
         group.add_wait(now - waiter.since);
-        // A turn that nobody receives is dropped, which passes it on.
+        // A turn without a receiver is dropped, which passes it on.
         let _ = waiter.sender.send(Turn { id: Some(id) });
     }
     result

@@ -1,5 +1,5 @@
 //! The decisions of the CPU scheduler: a token bucket whose rate is what short work leaves, in front of a fair queue.
-//! It reads no clock and wakes nobody.
+//! It reads no clock and wakes no task.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -36,7 +36,7 @@ pub(super) enum Mode {
 #[derive(Debug, Clone, Copy, Default)]
 pub(super) struct ShortWork {
     pub cpu: Duration,
-    /// Whether it includes a statement, which shares the runtime's workers with long statements.
+    /// Whether this work includes a statement, which shares the runtime's workers with long statements.
     pub has_statement: bool,
 }
 

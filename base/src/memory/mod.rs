@@ -1,7 +1,7 @@
 //! Memory control: one limit for the whole process.
 //!
 //! Two quantities are compared with the limit. *Charges* to the [`MemoryBudget`], which is half of the limit, decide
-//! which consumer spills or fails. *Resident memory* decides when the process as a whole must give way, and also covers
+//! which consumer spills or fails. *Resident memory* decides when the process as a whole must free memory, and also covers
 //! what is not charged: the storage engine, Raft, idle sessions, fragmentation and the executable.
 //!
 //! | resident, % of the limit | [`Pressure`] | effect, in addition to those above |

@@ -20,7 +20,7 @@ static PRESSURE: AtomicU8 = AtomicU8::new(0);
 static CACHE_SCALE: AtomicUsize = AtomicUsize::new(SCALE_FULL);
 static CACHES: Mutex<Vec<Weak<dyn Cache>>> = Mutex::new(Vec::new());
 
-/// How close the process is to its memory limit. Each level includes the measures of the lower ones.
+/// The level of memory pressure. Each level includes the measures of the lower ones.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default)]
 pub enum Pressure {
     #[default]
@@ -90,7 +90,7 @@ pub fn trim_caches() {
     }
 }
 
-/// What the monitor has concluded from the samples of resident memory so far.
+/// The monitor's state, derived from the samples of resident memory so far.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct PressureState {
     pub pressure: Pressure,

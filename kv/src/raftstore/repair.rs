@@ -34,7 +34,7 @@ const VOTERS_FILE: &str = "VOTERS";
 /// Name of the directory of the Raft log, within the store's.
 pub(crate) const LOG_DIR: &str = "raft";
 
-/// What the repair worker shares with the rest of the store.
+/// The state that the repair worker shares with the rest of the store.
 #[derive(Default)]
 pub(crate) struct RepairState {
     /// The last line of `REASON`, until the repair is complete.

@@ -58,7 +58,7 @@ impl Verifier {
         }
     }
 
-    /// Makes one pass. One that nobody has requested reads `rate` bytes per second, and yields to a request.
+    /// Makes one pass. An unrequested pass reads `rate` bytes per second, and yields to a request.
     fn pass(&self, rate: u64, stop: &watch::Receiver<bool>) {
         let (requests, is_requested) = {
             let mut state = self.state.lock();

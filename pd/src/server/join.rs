@@ -39,7 +39,7 @@ const CONTACT_WAIT: Duration = Duration::from_millis(1500);
 const INCOMPATIBLE_WAIT: Duration = Duration::from_secs(2);
 /// Time after which a damaged node that knows no other and has not been contacted takes itself for a single node.
 const SINGLE_NODE_WAIT: Duration = Duration::from_secs(5);
-/// What a node adds to its reason for waiting if its member has lost its state.
+/// The text that a node adds to its reason for waiting if its member has lost its state.
 const REJOINING: &str = "this node's PD member is damaged or outdated, and only a majority of the other voters can \
     replace it (docs/operations/runbooks.md#no-quorum)";
 /// Why a node whose list names only itself waits.

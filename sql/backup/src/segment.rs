@@ -198,7 +198,7 @@ pub async fn layers(
 struct LayerSearch {
     /// For each incomplete span, the timestamp up to which data is still missing, unless `ceiling` is lower.
     missing: BTreeMap<SpanId, u64>,
-    /// How often each timestamp occurs in `missing`.
+    /// The number of occurrences of each timestamp in `missing`.
     counts: BTreeMap<u64, usize>,
     /// No span lacks data after this timestamp.
     ceiling: u64,

@@ -19,7 +19,7 @@ pub struct RowSize {
     pub index_bytes: f64,
 }
 
-/// How much of a table's size is needed. Each level includes those before it.
+/// The required detail of a table's size. Each level includes those before it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Detail {
     Rows,

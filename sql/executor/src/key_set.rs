@@ -7,7 +7,7 @@ use rutile_error::Result;
 
 /// A set of keys that spills to local disk. It is charged to the memory budget of the process, not to a statement.
 ///
-/// Its methods fail if a spill file cannot be written or read.
+/// The methods fail if a spill file cannot be written or read.
 #[derive(Default)]
 pub(crate) struct KeySet(SpillMap);
 

@@ -16,7 +16,7 @@ use crate::txn::membuffer::TakenWrites;
 use crate::txn::transaction::TxnState;
 use crate::txn::{KeyRange, Transaction};
 
-/// What a transaction is doing.
+/// The current phase of a transaction.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum TxnPhase {
     /// It has not ended, or it was not large when it did.

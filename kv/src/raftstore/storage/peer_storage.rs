@@ -427,7 +427,7 @@ mod tests {
         batch.append(region.id(), &entries).unwrap();
         log.write(&mut batch, true).unwrap();
         let mut storage = PeerStorage::load(engine, log, &region, 8).unwrap();
-        // The clock stands still, and a byte costs a second.
+        // The clock is frozen, and a byte costs a second.
         storage.set_pacer(Arc::new(Pacer::new(MonotonicClock::manual(Arc::default()), 1)));
         let is_read = |storage: &PeerStorage, is_for_follower: bool| {
             let context = GetEntriesContext::empty(is_for_follower);

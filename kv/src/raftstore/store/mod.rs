@@ -376,7 +376,7 @@ impl RaftStore {
         gc_progress::load(&self.ctx.engine, region_id)
     }
 
-    /// Replicates the progress of a sweep that runs in `term`. With `begins`, the replicas count written records anew.
+    /// Replicates the progress of a sweep that runs in `term`. With `begins`, the replicas reset their write counts.
     ///
     /// # Errors
     ///

@@ -33,7 +33,7 @@ const PAUSE_MAX: Duration = Duration::from_secs(10);
 struct LocalReplica {
     region: Region,
     is_fenced: bool,
-    /// Whether it has lost keys.
+    /// Whether the replica has lost keys.
     has_gap: bool,
     /// The region into which it waits to be merged.
     merge_target: Option<Region>,

@@ -67,10 +67,10 @@ pub struct Replica {
     pub positions: Vec<LogPosition>,
     /// Whether the region is merging, or its tail has a membership change.
     pub is_changing: bool,
-    /// Whether it is fenced, and so may have acknowledged more than its log holds.
+    /// Whether the replica is fenced, and so may have acknowledged more than its log holds.
     pub is_fenced: bool,
     pub has_locks: bool,
-    /// Whether it has lost keys to a damaged file.
+    /// Whether the replica has lost keys to a damaged file.
     pub has_gap: bool,
     /// The newest commit of the SQL layer in the usable log, or zero if none was found.
     pub newest_commit: Timestamp,

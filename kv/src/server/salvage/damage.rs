@@ -112,7 +112,7 @@ fn finish_replacement(dir: &Path) -> Result<()> {
     Ok(())
 }
 
-/// What a salvage has prepared.
+/// The changes that a salvage has prepared.
 #[derive(Default)]
 struct Changes {
     /// The directories that have a new version, in the order in which they must be moved away.

@@ -34,7 +34,7 @@ struct Replica {
     applied: RaftTruncatedState,
 }
 
-/// What the log of one region has lost.
+/// The kind of loss in the log of one region.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum LogLoss {
     None,

@@ -1,4 +1,4 @@
-//! What a starting store does about state that it has lost.
+//! Recovery of a starting store from lost state.
 //!
 //! A running store that finds such a loss only leaves a *note* in its directory, and restarts. The note is `OUTDATED` if
 //! the directory is an old copy, and `DAMAGED` if a file is corrupt. Each has one line per finding.

@@ -202,7 +202,7 @@ impl Locks {
     }
 }
 
-/// What a transaction has left in its range.
+/// The result of searching a transaction's range for its locks.
 enum ProbeResult {
     /// The encoded key of its first lock.
     Found(Vec<u8>),

@@ -31,7 +31,7 @@ struct ChosenRange {
     scale: f64,
 }
 
-/// What a pass has learned about the whole table.
+/// The estimates of one pass for the whole table.
 #[derive(Default)]
 pub(super) struct Estimate {
     pub rows: f64,

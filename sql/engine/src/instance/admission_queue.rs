@@ -2,7 +2,7 @@
 //! CockroachDB's, it adapts the number of slots to the delay in the runtime's scheduler.
 //!
 //! Transactions that are idle or wait for locks leave the runtime idle, so the limit soon grows past them. Whatever the load
-//! and the memory pressure, waiters keep being admitted, so the queue is never part of a lasting deadlock. It refuses nobody:
+//! and the memory pressure, waiters keep being admitted, so the queue is never part of a lasting deadlock. It never rejects:
 //! `max_connections` bounds its length.
 
 use std::sync::Arc;
@@ -23,7 +23,7 @@ const TICK: Duration = Duration::from_millis(10);
 const DELAY_MAX: Duration = Duration::from_millis(1);
 /// Number of ticks without an admission after which one waiter is admitted regardless of the limit.
 const STALLED_TICKS_MAX: u32 = 10;
-/// What an admission costs its group. It is the same for all, so only the weights matter.
+/// The cost of an admission to its group. It is constant, so only the weights matter.
 const COST: Duration = Duration::from_millis(1);
 
 /// The queue of a SQL server. It is first in, first out within a group, and serves the groups by weight.
@@ -141,7 +141,7 @@ impl AdmissionQueue {
         self.has_waiters.store(!state.waiters.is_empty(), Ordering::Relaxed);
         drop(state);
         for waiter in admitted {
-            // A permit that nobody receives is dropped, which passes it on.
+            // A permit without a receiver is dropped, which passes it on.
             let _ = waiter.send(Permit(Arc::clone(self)));
         }
     }
@@ -247,7 +247,7 @@ mod tests {
         let mut order = Vec::new();
         for _ in 0..50 {
             permits.pop();
-            assert!(queue.try_admit().is_none(), "nobody overtakes a waiter");
+            assert!(queue.try_admit().is_none(), "a waiter is never overtaken");
             order.extend(admitted(&mut waiters, &mut permits));
         }
         let (light, heavy): (Vec<usize>, Vec<usize>) = order.into_iter().partition(|number| *number < 100);

@@ -96,7 +96,7 @@ pub(crate) struct ConnectionActivity {
     pub(super) is_out_of_memory: bool,
     /// The time for which the statement has waited for admission.
     pub(crate) admission_wait: Duration,
-    /// What was done to the statement when it exceeded the `QUERY_LIMIT` of its group.
+    /// The action taken when the statement exceeded the `QUERY_LIMIT` of its group.
     pub(super) runaway: Option<RunawayAction>,
     pub(crate) transaction: Weak<OnceCell<Transaction>>,
     pub(crate) properties: TransactionProperties,

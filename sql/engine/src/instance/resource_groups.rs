@@ -21,7 +21,7 @@ const TICK: Duration = Duration::from_millis(100);
 /// The states of the groups, by key.
 pub(super) type GroupStates = BTreeMap<String, Arc<GroupState>>;
 
-/// What the sessions of a group share on this server.
+/// The state that the sessions of a group share on this server.
 pub(super) struct GroupState {
     name: String,
     cpu: Arc<cpu::Group>,

@@ -43,7 +43,7 @@ pub(super) struct Chunks {
     _charge: MemoryCharge,
 }
 
-/// What to do with each chunk.
+/// The operation to apply to each chunk.
 #[derive(Clone, Copy)]
 enum Step {
     /// Prewrite it with this lower bound on the commit timestamp.
