@@ -19,9 +19,10 @@ pub(super) struct TrackedProgress {
     stored_written: u64,
 }
 
-impl From<GcProgress> for TrackedProgress {
-    fn from(progress: GcProgress) -> Self {
-        TrackedProgress { stored_written: progress.written, progress }
+impl TrackedProgress {
+    /// Starts to track a progress that is stored.
+    pub(super) fn boxed(progress: GcProgress) -> Box<Self> {
+        Box::new(TrackedProgress { stored_written: progress.written, progress })
     }
 }
 
@@ -37,7 +38,7 @@ impl Applier {
 
     /// Counts the write records that an entry adds.
     pub(super) fn count_written(&mut self, delegate: &mut ApplyDelegate, records: u64) {
-        let Some(TrackedProgress { progress, stored_written }) = &mut delegate.gc else { return };
+        let Some(TrackedProgress { progress, stored_written }) = delegate.gc.as_deref_mut() else { return };
         progress.written += records;
         if progress.written > *stored_written + *stored_written / 4 {
             *stored_written = progress.written;
@@ -55,17 +56,17 @@ impl Applier {
         };
         let progress = GcProgress { written, ..report.progress.unwrap_or_default() };
         self.put_gc_progress(delegate.region.id(), &progress);
-        delegate.gc = Some(progress.into());
+        delegate.gc = Some(TrackedProgress::boxed(progress));
     }
 
     /// Copies the progress to the regions that a split creates. Each may have all of the garbage.
     pub(super) fn split_gc_progress(&mut self, delegate: &mut ApplyDelegate, regions: &[metapb::Region]) {
-        let Some(TrackedProgress { mut progress, .. }) = delegate.gc.take() else { return };
+        let Some(mut progress) = delegate.gc.take().map(|tracked| tracked.progress) else { return };
         progress.records /= regions.len() as u64;
         for region in regions {
             self.put_gc_progress(region.id(), &progress);
         }
-        delegate.gc = Some(progress.into());
+        delegate.gc = Some(TrackedProgress::boxed(progress));
     }
 
     /// Forgets the progress of two regions that are merged.

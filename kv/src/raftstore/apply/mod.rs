@@ -94,8 +94,8 @@ struct ApplyDelegate {
     locks: LockChanges,
     /// Record changes in the current batch, for the record observer.
     records: RecordChanges,
-    /// The progress of garbage collection, if this replica knows it.
-    gc: Option<TrackedProgress>,
+    /// The progress of garbage collection, if this replica knows it. Boxed to keep the delegate small.
+    gc: Option<Box<TrackedProgress>>,
     /// Tasks held back while the region is paused, for example until a merge source is ready.
     paused_tasks: Option<VecDeque<ApplyTask>>,
 }
@@ -227,7 +227,7 @@ impl Applier {
             region,
             applied_index: handle.applied_index(),
             applied_term: handle.applied_term(),
-            gc: gc_progress::load(&self.engine, handle.region_id).map(TrackedProgress::from),
+            gc: gc_progress::load(&self.engine, handle.region_id).map(TrackedProgress::boxed),
             handle,
             bytes: 0,
             keys: 0,
