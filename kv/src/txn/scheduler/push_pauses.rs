@@ -5,6 +5,7 @@
 //! committer can therefore ask readers to wait for its next attempt. A pause only delays requests, so it may be lost.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -34,13 +35,17 @@ impl Drop for Pause {
 
 /// The transactions of a store that readers may not push for the moment.
 #[derive(Default)]
-pub(in crate::txn) struct PushPauses(Mutex<Vec<Pause>>);
+pub(in crate::txn) struct PushPauses {
+    pauses: Mutex<Vec<Pause>>,
+    /// The length of `pauses`, so that requests skip the mutex while there is none.
+    count: AtomicUsize,
+}
 
 impl PushPauses {
     /// Starts a pause for the transaction with this raw primary key.
     pub fn start(&self, start_ts: Timestamp, primary: &Bytes, duration: Duration) {
         self.end(start_ts, std::slice::from_ref(primary));
-        let mut pauses = self.0.lock();
+        let mut pauses = self.pauses.lock();
         if pauses.len() >= PAUSES_MAX {
             pauses.remove(0);
         }
@@ -51,12 +56,18 @@ impl PushPauses {
             until,
             readers: Arc::new(Semaphore::new(0)),
         });
+        self.count.store(pauses.len(), Ordering::Release);
     }
 
     /// Ends the transaction's pause if `keys` include its primary key, and forgets the expired pauses.
     pub fn end(&self, start_ts: Timestamp, keys: &[Bytes]) {
+        if self.is_empty() {
+            return;
+        }
         let is_ended = |pause: &Pause| pause.start_ts == start_ts && keys.contains(&pause.primary);
-        self.0.lock().retain(|pause| !is_ended(pause) && Instant::now() < pause.until);
+        let mut pauses = self.pauses.lock();
+        pauses.retain(|pause| !is_ended(pause) && Instant::now() < pause.until);
+        self.count.store(pauses.len(), Ordering::Release);
     }
 
     /// Waits until the transaction's current pause, if any, has ended.
@@ -66,8 +77,15 @@ impl PushPauses {
         }
     }
 
+    fn is_empty(&self) -> bool {
+        self.count.load(Ordering::Acquire) == 0
+    }
+
     fn find(&self, start_ts: Timestamp, primary: &Bytes) -> Option<(Instant, Arc<Semaphore>)> {
-        let pauses = self.0.lock();
+        if self.is_empty() {
+            return None;
+        }
+        let pauses = self.pauses.lock();
         let pause = pauses.iter().find(|pause| pause.start_ts == start_ts && pause.primary == *primary)?;
         Some((pause.until, Arc::clone(&pause.readers)))
     }
