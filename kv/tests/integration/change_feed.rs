@@ -337,6 +337,14 @@ async fn slow_reader_blocks_no_writer_and_misses_nothing() {
 #[tokio::test(flavor = "multi_thread")]
 async fn large_transaction_holds_back_no_other_and_arrives_whole() {
     let mut model = Model::start(1).await;
+    // A feed pushes a transaction only after an interval of PD's time.
+    let pd = model.nodes.pd.clone();
+    let clock = tokio::spawn(async move {
+        loop {
+            tokio::time::sleep(Duration::from_millis(50)).await;
+            pd.advance_clock(50);
+        }
+    });
     model.nodes.split("m").await;
     let mut feed = model.feed(model.client.timestamp().await.unwrap());
     let keys = |prefix: &str| -> Vec<String> { (0..300).map(|i| format!("{prefix}{i:03}")).collect() };
@@ -372,6 +380,7 @@ async fn large_transaction_holds_back_no_other_and_arrives_whole() {
         }
         model.check(&mut feed).await;
     }
+    clock.abort();
     drop(feed);
     model.shutdown().await;
 }

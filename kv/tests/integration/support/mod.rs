@@ -71,6 +71,11 @@ impl MemoryPd {
         self.response_streams.lock().retain(|responses| responses.send(step.clone()).is_ok());
     }
 
+    /// Advances the physical part of the timestamps, which otherwise stands still.
+    pub fn advance_clock(&self, ms: u64) {
+        self.timestamps.fetch_add(Timestamp::compose(ms, 0).0, Ordering::SeqCst);
+    }
+
     /// Returns the address of a store.
     pub fn store_address(&self, store_id: u64) -> String {
         self.stores.lock()[&store_id].address.clone()
