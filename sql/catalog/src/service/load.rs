@@ -105,14 +105,15 @@ impl Catalog {
             let latest = self.client.snapshot(self.client.timestamp().await?);
             let (older, newer) = (version.min(cached.version()), version.max(cached.version()));
             let Some(mut diff) = schema_diff::between(&latest, older, newer).await? else {
-                let schema = load_objects(snapshot).await?;
-                let tables: Vec<TableId> = schema.all_tables().map(|(_, table)| table.id).collect();
-                return Ok((schema, tables));
+                return load_with_table_ids(snapshot).await;
             };
             if version == older {
                 diff.add_dropped_contents(snapshot, cached).await?;
             }
             let changes = diff.read_changes(snapshot).await?;
+            if changes.iter().any(|change| drops_system_tables(cached, change)) {
+                return load_with_table_ids(snapshot).await;
+            }
             let mut tables = Vec::new();
             for change in &changes {
                 if let CatalogChange::PutTable(_, table) = change {
@@ -122,6 +123,21 @@ impl Catalog {
             Ok((apply(cached, version, changes).await?, tables))
         })
     }
+}
+
+/// Returns whether `change` removes a stored database that also holds system tables, which no diff restores.
+fn drops_system_tables(schema: &InfoSchema, change: &CatalogChange) -> bool {
+    let CatalogChange::DropDatabase(id) = change else { return false };
+    schema.database_by_id(*id).is_some_and(|dropped| {
+        system_schema::databases().any(|(system, _)| system.name.eq_ignore_ascii_case(&dropped.info.name))
+    })
+}
+
+/// Like [`load_objects`], and also returns the IDs of all tables.
+async fn load_with_table_ids(snapshot: &Snapshot) -> Result<(InfoSchema, Vec<TableId>)> {
+    let schema = load_objects(snapshot).await?;
+    let tables: Vec<TableId> = schema.all_tables().map(|(_, table)| table.id).collect();
+    Ok((schema, tables))
 }
 
 async fn apply(schema: &InfoSchema, version: i64, changes: Vec<CatalogChange>) -> Result<InfoSchema> {
