@@ -6,7 +6,7 @@ use std::time::Instant;
 
 use rutile_auth::GlobalPrivilege as Global;
 use rutile_error::{Error, Result};
-use rutile_parser::ast::Statement;
+use rutile_parser::ast::{ObjectReference, Statement};
 
 use super::Session;
 use crate::runner::may_use_tables;
@@ -20,6 +20,23 @@ fn is_queued(statement: &Statement) -> bool {
         S::Insert(_) | S::Update(_) | S::Delete(_) | S::LoadData(_) | S::Call(_) | S::Execute { .. } => true,
         _ => false,
     }
+}
+
+/// Returns whether a statement is a query on nothing but the server's own state, such as the process list. An operator
+/// needs those most under overload. `database` is the current one.
+fn inspects_server(statement: &Statement, database: Option<&str>) -> bool {
+    if !matches!(statement, Statement::Query(_)) {
+        return false;
+    }
+    let references = statement.references();
+    let is_system_table = |reference: &ObjectReference| match reference {
+        ObjectReference::Table { name, .. } => name.schema.as_deref().or(database).is_some_and(|schema| {
+            schema.eq_ignore_ascii_case("information_schema")
+                || schema.eq_ignore_ascii_case("performance_schema")
+        }),
+        ObjectReference::Routine(..) => false,
+    };
+    !references.is_empty() && references.iter().all(is_system_table)
 }
 
 impl Session {
@@ -64,7 +81,8 @@ impl Session {
             return true;
         }
         self.permit = self.instance.admission.try_admit();
-        self.permit.is_some()
+        // Only a statement that would wait pays for the walk over its syntax tree.
+        self.permit.is_some() || inspects_server(statement, self.database())
     }
 
     /// Waits in the queue. Fails only if the statement is killed.
@@ -82,6 +100,28 @@ impl Session {
     pub(super) fn release_permit(&mut self) {
         if self.permit.is_some() && !self.has_active_transaction() {
             self.permit = None;
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use rutile_parser::{ParseOptions, parse_one};
+
+    use super::*;
+
+    #[test]
+    fn only_queries_on_system_tables_inspect_the_server() {
+        for (sql, database, expected) in [
+            ("SELECT id FROM INFORMATION_SCHEMA.PROCESSLIST ORDER BY id", None, true),
+            ("SELECT * FROM threads", Some("performance_schema"), true),
+            ("SELECT * FROM threads", Some("test"), false),
+            ("SELECT * FROM information_schema.processlist, test.t", None, false),
+            ("SELECT (SELECT 1 FROM test.t) FROM information_schema.processlist", None, false),
+            ("SELECT test.f(id) FROM information_schema.processlist", None, false),
+        ] {
+            let statement = parse_one(sql.as_bytes(), ParseOptions::default()).unwrap().statement;
+            assert_eq!(inspects_server(&statement, database), expected, "{sql}");
         }
     }
 }
