@@ -114,6 +114,8 @@ pub struct Catalog {
     pub views_checked: AtomicI64,
     /// When the version of `current` was installed.
     installed_at: Mutex<Instant>,
+    /// Version of `current`.
+    version: AtomicI64,
     /// Version of the accounts in `current`.
     accounts_version: AtomicI64,
     variables_observer: OnceLock<VariablesObserver>,
@@ -150,6 +152,7 @@ impl Catalog {
                 current: RwLock::new(SchemaPin::new(Arc::new(InfoSchema::default()))),
                 installed_at: Mutex::new(Instant::now()),
                 views_checked: AtomicI64::new(0),
+                version: AtomicI64::new(0),
                 accounts_version: AtomicI64::new(0),
                 variables_observer: OnceLock::new(),
                 schema_users: Arc::default(),
@@ -201,6 +204,11 @@ impl Catalog {
     /// Returns the latest cached snapshot. Holding it does not block schema changes.
     pub fn snapshot(&self) -> Arc<InfoSchema> {
         Arc::clone(&self.current.read().schema)
+    }
+
+    /// Returns the version of the latest snapshot, without taking a lock.
+    pub fn version(&self) -> i64 {
+        self.version.load(Ordering::Relaxed)
     }
 
     /// Pins the latest snapshot for use by a statement. Schema changes wait while the pin is held.
@@ -261,6 +269,7 @@ impl Catalog {
         {
             observer(schema.variables());
         }
+        self.version.store(schema.version(), Ordering::Relaxed);
         self.accounts_version.store(schema.accounts().version(), Ordering::Relaxed);
         let old = std::mem::replace(&mut *current, SchemaPin::new(Arc::new(schema)));
         self.schema_users.retire(&old);

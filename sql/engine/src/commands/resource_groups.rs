@@ -51,7 +51,7 @@ pub(super) fn set(frame: &Frame, name: &str, ids: &[u64]) -> Result<()> {
     instance.check_usable_group(name, ids[0])?;
     let connections = ids.iter().map(|&id| instance.connection(id).ok_or(Error::NoSuchThread { id }));
     for connection in connections.collect::<Result<Vec<_>>>()? {
-        connection.group.lock().choose(Some(name.to_owned()));
+        connection.choose_group(Some(name.to_owned()));
     }
     Ok(())
 }

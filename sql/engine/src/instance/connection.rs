@@ -2,7 +2,7 @@
 //! `performance_schema`.
 
 use std::borrow::Cow;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::{Duration, Instant};
 
@@ -79,6 +79,8 @@ pub struct ConnectionHandle {
     pub replica: Mutex<super::replicas::ReplicaState>,
     /// The resource group. It may be locked while `activity` is, but not the other way around.
     pub(crate) group: Mutex<Membership>,
+    /// The schema version for which `group` is valid. It is written under that lock, and read without it.
+    pub(super) group_version: AtomicI64,
 }
 
 pub(crate) struct ConnectionActivity {

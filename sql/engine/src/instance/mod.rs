@@ -41,7 +41,7 @@ use self::gc_holds::GcRound;
 use self::globals::Globals;
 pub use self::globals::Modes;
 use self::named_locks::NamedLockManager;
-use self::resource_groups::{GroupStates, Membership};
+use self::resource_groups::{GroupStates, Membership, STALE_VERSION};
 use self::rsa_key::RsaKey;
 use self::status::RetiredStatus;
 use super::variables::VariableValue;
@@ -314,6 +314,7 @@ impl Instance {
             leased_locks: Arc::default(),
             replica: Mutex::default(),
             group: Mutex::new(Membership::new(&self.memory)),
+            group_version: STALE_VERSION.into(),
         });
         self.connections.insert(id, Arc::clone(&connection));
         self.counters.connections_max.fetch_max(self.connections.len() as u64, Ordering::Relaxed);

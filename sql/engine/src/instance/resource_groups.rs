@@ -18,6 +18,9 @@ use super::connection::ConnectionHandle;
 /// Interval between the checks for runaway statements.
 const TICK: Duration = Duration::from_millis(100);
 
+/// The `group_version` of a connection whose next statement must look its group up.
+pub(super) const STALE_VERSION: i64 = -1;
+
 /// The states of the groups, by key.
 pub(super) type GroupStates = BTreeMap<String, Arc<GroupState>>;
 
@@ -36,8 +39,6 @@ pub(crate) struct Membership {
     chosen: Option<String>,
     /// The session does the server's own work, and all its statements yield the CPU.
     pub(crate) is_background: bool,
-    /// The schema version for which the fields below are valid.
-    version: Option<i64>,
     state: Option<Arc<GroupState>>,
     query_limit: Option<QueryLimit>,
     pub(super) memory: Arc<MemoryBudget>,
@@ -46,24 +47,21 @@ pub(crate) struct Membership {
 impl Membership {
     pub(super) fn new(memory: &Arc<MemoryBudget>) -> Membership {
         let memory = Arc::clone(memory);
-        Membership {
-            chosen: None,
-            is_background: false,
-            version: None,
-            state: None,
-            query_limit: None,
-            memory,
-        }
+        Membership { chosen: None, is_background: false, state: None, query_limit: None, memory }
     }
 
     /// Returns the name of the group in which the last statement has started.
     pub(crate) fn name(&self) -> Option<String> {
         self.state.as_ref().map(|state| state.name.clone())
     }
+}
 
+impl ConnectionHandle {
     /// Chooses the group of the following statements. `None` is that of the account.
-    pub(crate) fn choose(&mut self, name: Option<String>) {
-        (self.chosen, self.version) = (name, None);
+    pub(crate) fn choose_group(&self, name: Option<String>) {
+        let mut member = self.group.lock();
+        member.chosen = name;
+        self.group_version.store(STALE_VERSION, Ordering::Relaxed);
     }
 }
 
@@ -89,13 +87,13 @@ impl Instance {
         account: &AccountName,
         hint: Option<&str>,
     ) -> bool {
+        if hint.is_none() && connection.group_version.load(Ordering::Relaxed) == self.catalog.version() {
+            return false;
+        }
         let mut member = connection.group.lock();
         if member.is_background {
             connection.cpu.set_group(cpu::background_group());
             connection.cpu.demote();
-            return false;
-        }
-        if hint.is_none() && member.version == Some(self.catalog.snapshot().version()) {
             return false;
         }
         // The snapshot is taken under the lock, so that older limits never replace newer ones.
@@ -108,8 +106,9 @@ impl Instance {
         connection.cpu.set_group(Arc::clone(&state.cpu));
         member.memory =
             Arc::clone(if group.memory_limit_bytes.is_some() { &state.memory } else { &self.memory });
-        (member.version, member.state, member.query_limit) =
-            (hint.is_none().then_some(schema.version()), Some(state), group.query_limit);
+        (member.state, member.query_limit) = (Some(state), group.query_limit);
+        let version = if hint.is_none() { schema.version() } else { STALE_VERSION };
+        connection.group_version.store(version, Ordering::Relaxed);
         true
     }
 
@@ -192,7 +191,7 @@ fn check_runaway(connection: &ConnectionHandle) {
     if activity.plan.is_none() || activity.command == "Sleep" || activity.runaway.is_some() {
         return;
     }
-    let mut member = connection.group.lock();
+    let member = connection.group.lock();
     let (Some(limit), Some(state)) = (member.query_limit, member.state.clone()) else { return };
     if activity.since.elapsed().saturating_sub(activity.admission_wait)
         < Duration::from_millis(limit.elapsed_ms)
@@ -211,7 +210,7 @@ fn check_runaway(connection: &ConnectionHandle) {
             // No group has an uppercase key. The next statement returns to its own group.
             connection.cpu.set_group(cpu::group("COOLDOWN", 1));
             connection.cpu.demote();
-            member.version = None;
+            connection.group_version.store(STALE_VERSION, Ordering::Relaxed);
         }
         RunawayAction::DryRun => {}
     }

@@ -544,7 +544,7 @@ impl Session {
             self.instance.counters.prepared.fetch_sub(closed, Ordering::Relaxed);
             *self.frame.state.variables.write() = SessionVariables::new(self.instance.globals());
             self.tracker = SessionTracker::default();
-            self.connection.group.lock().choose(None);
+            self.connection.choose_group(None);
             *self.frame.state.changes.lock() = Default::default();
             self.objects.handlers = Default::default();
             *self.frame.state.bindings.write() = Arc::default();
