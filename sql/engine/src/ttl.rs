@@ -177,7 +177,7 @@ impl Worker {
         let step_start = Instant::now();
         let ExpiredKeys { keys, cursor } = expire::scan(&self.instance.client, table, cutoff, &from).await?;
         rest(step_start.elapsed(), Duration::ZERO).await;
-        let mut done = 0;
+        let (mut done, mut batch_rows) = (0, BATCH_ROWS_MAX);
         while done < keys.len() {
             if self.is_paused() || (done > 0 && step_start.elapsed() > STEP_TIME_MAX) {
                 return Ok(());
@@ -187,15 +187,25 @@ impl Worker {
                 0 => u64::MAX,
                 rows_per_s => rows_per_s,
             };
-            let len = (keys.len() - done).min(BATCH_ROWS_MAX).min(rate as usize);
+            let len = (keys.len() - done).min(batch_rows).min(rate as usize);
             let batch = keys[done..done + len].to_vec();
             let rows = ExpiredRows { table: table.id, version: table.version, cutoff, keys: batch };
             let (start, token) = (Instant::now(), self.connections.token());
-            let deleted = match delete_expired(&self.instance, name, rows).await {
+            let result = delete_expired(&self.instance, name, rows).await;
+            drop(token);
+            let deleted = match result {
+                // A locked index entry fails the whole transaction. Halving the batch finds its row.
+                Err(Error::LockNowait) if len > 1 => {
+                    batch_rows = len / 2;
+                    rest(start.elapsed(), Duration::ZERO).await;
+                    continue;
+                }
                 Err(Error::LockNowait) => 0,
                 result => result?,
             };
-            drop(token);
+            if deleted > 0 {
+                batch_rows = (batch_rows * 2).min(BATCH_ROWS_MAX);
+            }
             done += len;
             job.cursor = Some(expire::key_after(&keys[done - 1]));
             job.deleted += deleted;

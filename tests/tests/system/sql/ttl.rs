@@ -122,6 +122,23 @@ async fn locked_and_refreshed_rows_are_kept() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn locked_index_entry_does_not_keep_the_rest_of_its_batch() -> Result<()> {
+    let mut db = Playground::start()?;
+    let (mut conn, mut other) = (db.connect("test").await?, db.connect("test").await?);
+    conn.query_drop("SET GLOBAL rutile_ttl_job_enable = OFF").await?;
+    conn.query_drop(format!("CREATE TABLE t (id INT PRIMARY KEY, c DATETIME, k INT, KEY (k)) {TTL}")).await?;
+    let rows: Vec<String> = (1..=20).map(|id| format!("({id}, {OLD}, {id})")).collect();
+    conn.query_drop(format!("INSERT INTO t VALUES {}", rows.join(","))).await?;
+    other.query_drop("BEGIN; SELECT k FROM t FORCE INDEX (k) WHERE k = 10 FOR SHARE").await?;
+    conn.query_drop("SET GLOBAL rutile_ttl_job_enable = ON").await?;
+    // The gap locks may also keep the neighbours.
+    await_count(&mut conn, "t WHERE id NOT BETWEEN 9 AND 11", 0).await?;
+    ensure!(count(&mut conn, "t WHERE id = 10").await? == 1);
+    drop((conn, other));
+    db.stop()
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn parents_and_copies_do_not_expire() -> Result<()> {
     let (mut db, dir) = (Playground::start()?, tempfile::tempdir()?);
     let mut conn = db.connect("test").await?;
