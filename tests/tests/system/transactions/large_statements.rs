@@ -199,3 +199,72 @@ async fn ctes_and_cursors_may_exceed_the_memory_quota() -> Result<()> {
     drop(conn);
     db.stop()
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn large_xa_transaction_reads_its_own_writes_and_commits() -> Result<()> {
+    const BY_INDEX: &str = "SELECT CONCAT_WS(' ', COUNT(*), SUM(k - id)) FROM t FORCE INDEX (k) WHERE k > 0";
+    const SIZE: &str = "SELECT SUM(LENGTH(pad)) FROM t";
+    let mut db = Playground::start_configured(CONFIG)?;
+    let mut conn = with_numbers(&db, "x", 2500).await?;
+    conn.query_drop("CREATE TABLE t (id INT PRIMARY KEY, k INT, pad TEXT, KEY (k))").await?;
+    conn.query_drop("INSERT INTO t SELECT i, i, '' FROM n").await?;
+    conn.query_drop("XA START 'large'").await?;
+    ensure!(value(&mut conn, BY_INDEX).await? == "2500 0");
+    let mut other = db.connect("x").await?;
+    other.query_drop("UPDATE t SET k = k + 10000").await?;
+    // The index entries in the snapshot do not fit the written rows. The first query corrects them in the overlay,
+    // which spills with the second update.
+    for letter in ['a', 'b'] {
+        conn.query_drop(format!("UPDATE t SET pad = REPEAT('{letter}', 8000)")).await?;
+        let digest = value(&mut conn, BY_INDEX).await?;
+        ensure!(digest == "2500 25000000", "{letter}: {digest}");
+    }
+    ensure!(spill_bytes(&mut other).await? > 0, "nothing was spilled");
+    conn.query_drop("XA END 'large'; XA PREPARE 'large'").await?;
+    ensure!(value(&mut other, SIZE).await? == "0");
+    other.query_drop("XA COMMIT 'large'").await?;
+    ensure!(value(&mut other, &format!("{SIZE} WHERE ASCII(pad) = 98")).await? == "20000000");
+    other.query_drop("ADMIN CHECK TABLE t").await?;
+    drop((conn, other));
+    db.stop()
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn spilled_temporary_table_can_be_altered_and_truncated() -> Result<()> {
+    let mut db = Playground::start_configured(CONFIG)?;
+    let mut conn = with_numbers(&db, "a", 3000).await?;
+    conn.query_drop("CREATE TEMPORARY TABLE t (id INT PRIMARY KEY, pad TEXT)").await?;
+    conn.query_drop("INSERT INTO t SELECT i, REPEAT('x', 8000) FROM n").await?;
+    ensure!(spill_bytes(&mut conn).await? > 0, "nothing was spilled");
+    conn.query_drop("ALTER TABLE t ADD COLUMN k INT NOT NULL DEFAULT 7, ADD KEY (k)").await?;
+    let by_index = "SELECT CONCAT_WS(' ', SUM(id), SUM(LENGTH(pad))) FROM t FORCE INDEX (k) WHERE k = 7";
+    let digest = value(&mut conn, by_index).await?;
+    ensure!(digest == "4501500 24000000", "{digest}");
+    conn.query_drop("TRUNCATE TABLE t; INSERT INTO t (id, pad) VALUES (1, 'ab')").await?;
+    ensure!(value(&mut conn, by_index).await? == "1 2");
+    until_async("the spill files are gone", async || Ok(spill_bytes(&mut conn).await? == 0)).await?;
+    drop(conn);
+    db.stop()
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn temporary_table_stops_growing_at_the_spill_limit() -> Result<()> {
+    let mut db = Playground::start_configured(&format!("{CONFIG}spill-limit = '1MiB'\n"))?;
+    let mut conn = with_numbers(&db, "l", 500).await?;
+    conn.query_drop("CREATE TEMPORARY TABLE t (id INT PRIMARY KEY, pad TEXT)").await?;
+    let mut rows = 0;
+    let code = loop {
+        let insert = format!("INSERT INTO t SELECT i + {rows}, REPEAT('x', 8000) FROM n");
+        match error_code(&mut conn, &insert).await? {
+            0 => rows += 500,
+            code => break code,
+        }
+        ensure!(rows < 20_000, "the table has no limit");
+    };
+    ensure!(code == 1114, "error {code}");
+    ensure!(value(&mut conn, "SELECT COUNT(*) FROM t").await? == format!("{rows}"));
+    conn.query_drop("TRUNCATE TABLE t; INSERT INTO t VALUES (1, '')").await?;
+    ensure!(value(&mut conn, "SELECT COUNT(*) FROM t").await? == "1");
+    drop(conn);
+    db.stop()
+}
