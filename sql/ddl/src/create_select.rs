@@ -101,7 +101,7 @@ pub fn begin<'a>(
                 super::definition::index::cover_primary_key(&mut table.indexes, &[]);
                 partition::check(&table, ctx)?;
                 super::spatial_system::check_references(&table, schema)?;
-                super::definition::ttl::check_new_table(&table, &database, schema)?;
+                super::definition::ttl::check_new_name(&table, &database, &table.name, schema)?;
                 id = ids.allocate_for(&table);
                 table.renumber(id);
                 table.change = Some(TableChange { creates: true, ..*guard });

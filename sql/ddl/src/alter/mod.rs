@@ -283,6 +283,9 @@ async fn start_job(
                 return Err(Error::TableExists { table: name.clone() });
             }
             let altered = alter_table(&table, actions, ForeignKeyContext::new(schema, database, ctx), ctx)?;
+            if let Some((database, name)) = new_name {
+                super::definition::ttl::check_new_name(&altered.table, database, name, schema)?;
+            }
             let rebuild =
                 (altered.needs_rebuild || altered.adds_indexes() && rows == TableSize::Empty).then_some(rows);
             let conditions = altered.conditions.clone();

@@ -65,13 +65,13 @@ fn check_column(table: &TableInfo, old: Option<&TableInfo>) -> Result<()> {
     Ok(())
 }
 
-/// Checks that a new table in `database` has no TTL if foreign keys already refer to its name.
+/// Checks that a table that takes `name` in `database` has no TTL if foreign keys already refer to that name.
 ///
 /// # Errors
 ///
 /// Returns `TtlOnParentTable`.
-pub fn check_new_table(table: &TableInfo, database: &str, schema: &InfoSchema) -> Result<()> {
-    if table.ttl.is_some() && !schema.referrers_by_name(database, &table.name).is_empty() {
+pub fn check_new_name(table: &TableInfo, database: &str, name: &str, schema: &InfoSchema) -> Result<()> {
+    if table.ttl.is_some() && !schema.referrers_by_name(database, name).is_empty() {
         return Err(Error::TtlOnParentTable);
     }
     Ok(())

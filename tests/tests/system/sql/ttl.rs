@@ -149,6 +149,12 @@ async fn parents_and_copies_do_not_expire() -> Result<()> {
         (format!("ALTER TABLE parent {TTL}"), 8152),
         ("ALTER TABLE child ADD FOREIGN KEY (id) REFERENCES t (id)".to_owned(), 8152),
         (format!("CREATE TEMPORARY TABLE scratch (c DATE) {TTL}"), 8151),
+        ("SET foreign_key_checks = 0".to_owned(), 0),
+        ("CREATE TABLE early (id INT, FOREIGN KEY (id) REFERENCES later (id))".to_owned(), 0),
+        ("SET foreign_key_checks = 1".to_owned(), 0),
+        ("RENAME TABLE t TO later".to_owned(), 8152),
+        ("ALTER TABLE t RENAME TO later".to_owned(), 8152),
+        ("DROP TABLE early".to_owned(), 0),
     ] {
         ensure!(error_code(&mut conn, &sql).await? == expected, "{sql}");
     }
