@@ -617,6 +617,25 @@ impl Scheduler {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::raftstore::LockObserver;
+    use crate::txn::test_kv::test_scheduler;
+
+    #[tokio::test]
+    async fn region_is_not_idle_at_an_index_whose_locks_may_be_untracked() {
+        let (scheduler, _kv) = test_scheduler();
+        let _subscription = scheduler.resolved_ts().subscribe(RegionId(1));
+        // The first round scans the locks.
+        scheduler.resolve_round(RoundScope::Subscribed).await;
+        let examine = || {
+            let (candidates, _) = scheduler.resolve_candidates(Timestamp(100), RoundScope::Subscribed);
+            (candidates[0].state.applied_index, candidates[0].is_idle)
+        };
+        assert_eq!(examine(), (0, true));
+        // This is what a round sees if the apply thread stalls between the index of an entry and its locks.
+        let tracker = Arc::clone(&scheduler.resolved_ts().trackers.lock()[&RegionId(1)]);
+        tracker.on_changes(1, &mut Vec::new());
+        assert_eq!(examine(), (1, false));
+    }
 
     #[test]
     fn read_states_require_matching_version_and_applied_index() {
