@@ -577,7 +577,9 @@ fn cf_options(cf: Cf, config: &EngineConfig, cache: &Cache, gc_filter: &GcFilter
     options.set_target_file_size_base(16 << 20);
     // RocksDB counts from the first level in use, so the files of the bottom level grow with the data.
     options.set_target_file_size_multiplier(2);
-    options.set_max_bytes_for_level_base((4 * config.write_buffer_size.bytes()).max(256 << 20));
+    // A file of level 0 spans most keys, so each compaction of that level rewrites all of the next. That one is therefore
+    // about as large as level 0.
+    options.set_max_bytes_for_level_base((4 * config.write_buffer_size.bytes()).max(64 << 20));
     options.set_level_zero_file_num_compaction_trigger(4);
     options.set_level_zero_slowdown_writes_trigger(LEVEL_0_FILES_SLOWDOWN);
     options.set_soft_pending_compaction_bytes_limit(PENDING_COMPACTION_BYTES_SLOWDOWN);
