@@ -173,7 +173,7 @@ pub struct RaftConfig {
     pub entry_size_max: ByteSize,
     /// Maximum number of proposals queued for one store thread.
     pub proposals_max: usize,
-    /// Size above which a region is split.
+    /// Size above which a region is split. That can happen from halfway between `region_split_size` and this size.
     pub region_size_max: ByteSize,
     /// Target size of the regions that a split produces.
     pub region_split_size: ByteSize,

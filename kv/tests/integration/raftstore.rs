@@ -203,6 +203,26 @@ async fn large_regions_split_automatically() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn region_measured_close_to_the_maximum_splits() {
+    let (dir, pd) = (tempfile::tempdir().unwrap(), MemoryPd::new(7));
+    let mut config = config(dir.path());
+    config.raft.region_size_max = ByteSize(256 << 10);
+    config.raft.region_split_size = ByteSize(128 << 10);
+    config.raft.split_check_diff = ByteSize(32 << 10);
+    let store = TestStore::start(&config, &pd).await;
+    let regions_before = store.store.regions().len();
+    let lock = |i: u32| {
+        let key = rutile_proto::codec::encoded_bytes(format!("key{i:05}").as_bytes());
+        Modify::Put(Cf::Lock, key.into(), vec![b'v'; 1000].into())
+    };
+    // Each key is written twice, so the bound exceeds the maximum and the size does not.
+    let writes = WriteData::new((0..220).chain(0..220).map(lock).collect());
+    store.store.write(&store.ctx(b"key"), writes).await.unwrap();
+    wait_until("the region has split", || store.store.regions().len() > regions_before).await;
+    store.close().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn regions_full_of_locks_split() {
     let (dir, pd) = (tempfile::tempdir().unwrap(), MemoryPd::new(7));
     let mut config = config(dir.path());

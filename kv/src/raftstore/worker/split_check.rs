@@ -1,7 +1,8 @@
 //! Split checker: splits regions that have grown too large.
 //!
 //! The bytes written since the last check are an upper bound on a region's growth. Only when that bound
-//! exceeds the maximum is the region scanned to measure it and find split keys.
+//! exceeds the maximum is the region scanned to measure it and find split keys. The bound counts a transactional write two or
+//! three times, so a region that turns out to be close to the maximum is split at once instead of being scanned again and again.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -50,7 +51,7 @@ pub(super) async fn run(
         metrics::SPLIT_SCANS.inc();
         let Some(handle) = ctx.registry.get(region_id) else { continue };
         handle.approximate_size.store(size_bytes, Ordering::Relaxed);
-        if size_bytes <= max || keys.is_empty() {
+        if size_bytes <= split_size.midpoint(max) || keys.is_empty() {
             continue;
         }
         let delegate = handle.delegate();
