@@ -23,14 +23,18 @@ const CHUNKS_AHEAD_MAX: u32 = 16;
 /// The cost of a fill, in the unit of [`VersionCache::earns_fill`]. It is prime, so that the fills do not always go to
 /// the same key of a repeated statement.
 const FILL_COST: u32 = if cfg!(test) { 7 } else { 127 };
+/// The same while the cache is full. A fill then displaces as many keys as it adds, and gains nothing unless reads are skewed.
+const DISPLACING_FILL_COST: u32 = if cfg!(test) { FILL_COST } else { 1021 };
 
 impl VersionCache {
     /// Accounts for a miss of the given cost, and returns whether the misses have now paid for a fill. Reading one
     /// key from the engine costs about 4.
     pub fn earns_fill(&self, cost: u32) -> bool {
-        let (cost, before) =
-            (cost.min(FILL_COST), self.fill_credit.fetch_add(cost.min(FILL_COST), Ordering::Relaxed));
-        before % FILL_COST + cost >= FILL_COST
+        let SharedQuota { bytes, bytes_max } = &*self.quota;
+        let is_full = bytes.load(Ordering::Relaxed) > bytes_max.load(Ordering::Relaxed) / 8 * 7;
+        let fill_cost = if is_full { DISPLACING_FILL_COST } else { FILL_COST };
+        let cost = cost.min(FILL_COST);
+        self.fill_credit.fetch_add(cost, Ordering::Relaxed) % fill_cost + cost >= fill_cost
     }
 
     /// Returns whether at most half of the quota is used.
