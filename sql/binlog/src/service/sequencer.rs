@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use futures::future::BoxFuture;
 use rutile_catalog::Catalog;
 use rutile_catalog::meta::binlog::{self as catalog_log, FollowedRecord, LoggedStatement};
-use rutile_client::{Client, FeedEvent, FeedOptions, KeyChange, KeyRange, Timestamp};
+use rutile_client::{Client, FeedEvent, FeedOptions, KeyChange, KeyRange, Timestamp, clock};
 use rutile_error::panic::catch_panic;
 use rutile_error::{Error, Result};
 use rutile_expr::EvalContext;
@@ -33,6 +33,8 @@ const PAUSE_MIN: Duration = Duration::from_millis(500);
 const PAUSE_MAX: Duration = Duration::from_secs(30);
 /// Duration from which a failed attempt of the sequencer is too expensive to repeat at once.
 const LONG_ATTEMPT: Duration = Duration::from_secs(5);
+/// Age of the checkpoint from which deposing the sequencer may discard much work. It exceeds an ordinary failover.
+const LONG_LAG_MS: u64 = 10_000;
 
 impl Binlog {
     /// Runs this server's share of the background work until `stop` is cancelled. A cluster that has never had a
@@ -75,13 +77,23 @@ impl Binlog {
             let _ = tokio::time::timeout(TICK, changes.changed()).await;
             let (started_at, checkpoint) = (Instant::now(), self.cached().checkpoint);
             if self.cached().is_running()
-                && self.catalog.is_leader().await.unwrap_or(false)
+                && self.may_lead(Timestamp(checkpoint)).await.unwrap_or(false)
                 && let Err(error) = catch_panic("the binary log", self.lead(server_version)).await
             {
                 tracing::warn!(%error, "the binary log's sequencer stopped; it resumes at its checkpoint");
                 pause = next_pause(pause, started_at.elapsed(), self.cached().checkpoint != checkpoint);
                 tokio::time::sleep(pause).await;
             }
+        }
+    }
+
+    /// Returns whether this server should be the sequencer. A new sequencer starts a large transaction over, so one late
+    /// renewal of a busy leader must not be enough to depose it then.
+    async fn may_lead(&self, checkpoint: Timestamp) -> Result<bool> {
+        if clock::age_ms(checkpoint) < LONG_LAG_MS {
+            self.catalog.is_leader().await
+        } else {
+            self.catalog.is_undisputed_leader().await
         }
     }
 

@@ -554,6 +554,16 @@ impl Catalog {
         self.membership.is_leader().await
     }
 
+    /// Like [`Catalog::is_leader`], for work that is expensive to take over: an unresponsive leader is replaced only when its
+    /// lease has expired.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the server registry cannot be read.
+    pub async fn is_undisputed_leader(&self) -> Result<bool> {
+        self.membership.is_undisputed_leader().await
+    }
+
     /// Returns this server's ID as used in catalog records.
     pub fn server_id(&self) -> u64 {
         self.membership.id()

@@ -362,12 +362,13 @@ impl Membership {
     ///
     /// Fails if the registry cannot be read or updated.
     pub async fn responsive(&self) -> Result<Vec<u64>> {
-        let mut live = self.live().await?;
-        let now_ms = self.client.timestamp().await?.physical_ms();
-        let is_unresponsive = |entry: &ServerEntry| entry.until_ms + UNRESPONSIVE_MS < now_ms + LEASE_MS;
-        live.retain(|(_, entry)| !is_unresponsive(entry));
-        live.sort_unstable_by_key(|(id, entry)| (entry.has_wrong_clock, *id));
-        Ok(live.into_iter().map(|(id, _)| id).collect())
+        self.renewed_within(UNRESPONSIVE_MS).await
+    }
+
+    /// Returns the IDs of the servers whose entries are at most `age_ms` old, in the order in which they lead.
+    async fn renewed_within(&self, age_ms: u64) -> Result<Vec<u64>> {
+        let live = self.live().await?;
+        Ok(succession(live, self.client.timestamp().await?.physical_ms(), age_ms))
     }
 
     /// Returns whether this server is the leader. Two servers may briefly both believe so: a new one with a
@@ -381,6 +382,15 @@ impl Membership {
             return Ok(false);
         }
         Ok(self.responsive().await?.first() == Some(&self.id))
+    }
+
+    /// Returns whether this server is the leader even if all servers with a valid lease count as responsive.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the registry cannot be read or updated.
+    pub async fn is_undisputed_leader(&self) -> Result<bool> {
+        Ok(self.has_lease() && self.renewed_within(LEASE_MS).await?.first() == Some(&self.id))
     }
 
     /// Waits until no server has one of `users`. Reports the blocker in `stage`.
@@ -470,6 +480,36 @@ impl<'a> WaitReporter<'a> {
     }
 }
 
+/// Returns the IDs of the servers whose entries are at most `age_ms` old at `now_ms`, in the order in which they lead.
+fn succession(mut servers: Vec<(u64, ServerEntry)>, now_ms: u64, age_ms: u64) -> Vec<u64> {
+    servers.retain(|(_, entry)| entry.until_ms + age_ms >= now_ms + LEASE_MS);
+    servers.sort_unstable_by_key(|(id, entry)| (entry.has_wrong_clock, *id));
+    servers.into_iter().map(|(id, _)| id).collect()
+}
+
 fn optimistic() -> TxnOptions {
     TxnOptions { mode: TxnMode::Optimistic, allow_on_almost_full: true, ..TxnOptions::default() }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn unresponsive_server_disputes_the_leadership_until_its_lease_ends() {
+        let entry = |renewed_ms: u64, has_wrong_clock: bool| ServerEntry {
+            until_ms: renewed_ms + LEASE_MS,
+            in_use: VersionsInUse::default(),
+            release: None,
+            liveness: None,
+            predecessor: None,
+            locks: ServerLocks::default(),
+            endpoint: None,
+            has_wrong_clock,
+        };
+        let servers = || vec![(1, entry(3000, true)), (2, entry(0, false)), (3, entry(3000, false))];
+        assert_eq!(succession(servers(), 3000, UNRESPONSIVE_MS), [3, 1]);
+        assert_eq!(succession(servers(), 3000, LEASE_MS), [2, 3, 1]);
+        assert_eq!(succession(servers(), LEASE_MS + 1, LEASE_MS), [3, 1]);
+    }
 }
