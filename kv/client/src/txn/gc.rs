@@ -52,7 +52,7 @@ pub(crate) async fn resolve_locks_for_gc(core: &TxnCore, safe_point: Timestamp) 
     // such a lock must not be applied to reserved keys, so it goes into a separate cache, and the lock is
     // resolved by key instead of with the rest of its region.
     let unreserved_resolver = LockResolver::new(core.cluster.clone());
-    let mut usable = safe_point;
+    let (mut usable, mut max_version) = (safe_point, safe_point);
     let mut pd_key = Bytes::new();
     let unlocked = unlocked_regions(core, safe_point).await?;
     loop {
@@ -70,7 +70,7 @@ pub(crate) async fn resolve_locks_for_gc(core: &TxnCore, safe_point: Timestamp) 
         let (mut start, end) = region.txn_bounds().unwrap_or_default();
         let moved = loop {
             let request = ScanLockRequest {
-                max_version: safe_point.0,
+                max_version: max_version.0,
                 start_key: start,
                 end_key: end.clone(),
                 limit: LOCKS_MAX,
@@ -95,6 +95,10 @@ pub(crate) async fn resolve_locks_for_gc(core: &TxnCore, safe_point: Timestamp) 
                 let resolution = resolver.resolve(locks, Timestamp::ZERO, scope, &mut backoff).await?;
                 if let Some(oldest) = resolution.oldest_alive {
                     usable = usable.min(oldest.prev());
+                    // The transaction that holds the safe point back may have millions of locks.
+                    if oldest == max_version {
+                        max_version = oldest.prev();
+                    }
                 }
             }
             match last.filter(|_| full) {

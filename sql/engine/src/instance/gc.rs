@@ -92,7 +92,21 @@ impl GcWorker {
                 return Ok(());
             }
             let mut round = GcRound::default();
-            let result = self.run_round(target, &status, &mut round).await;
+            // A round that resolves a large transaction can outlast the TTL of the service safe point.
+            let (client, service, ttl_s, tick) =
+                (self.client.clone(), self.service_id(), self.service_ttl_s(), self.tick);
+            let renew = async {
+                loop {
+                    tokio::time::sleep(tick).await;
+                    if let Err(error) = client.hold_safe_point(&service, ttl_s, target).await {
+                        break Error::from(error);
+                    }
+                }
+            };
+            let result = tokio::select! {
+                result = self.run_round(target, &status, &mut round) => result,
+                error = renew => Err(error),
+            };
             if let Err(error) = &result {
                 round.error = Some(error.to_string());
             }
@@ -150,8 +164,8 @@ impl GcWorker {
         gc_holds::service_of(self.instance.catalog.server_id())
     }
 
-    fn service_ttl_ms(&self) -> u64 {
-        (self.tick * SERVICE_TTL_TICKS).as_millis() as u64
+    fn service_ttl_s(&self) -> u32 {
+        (self.tick * SERVICE_TTL_TICKS).as_millis().div_ceil(1000).max(2) as u32
     }
 
     /// Sets this server's service safe point to its oldest open timestamp. It is capped at the target, one life
@@ -159,8 +173,7 @@ impl GcWorker {
     async fn renew_service_safe_point(&self) -> Result<Timestamp> {
         let now_ms = self.client.timestamp().await?.physical_ms();
         let target = Timestamp::compose(now_ms.saturating_sub(self.life_time.as_millis() as u64), 0);
-        let ttl_s = self.service_ttl_ms().div_ceil(1000).max(2) as u32;
-        self.client.hold_safe_point(&self.service_id(), ttl_s, target).await?;
+        self.client.hold_safe_point(&self.service_id(), self.service_ttl_s(), target).await?;
         Ok(target)
     }
 
