@@ -2,7 +2,6 @@
 //! serialization or a thread switch. In a node, it reaches the rest of the cluster over gRPC.
 
 use std::collections::HashMap;
-use std::future::poll_fn;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -13,7 +12,7 @@ use futures::{FutureExt, StreamExt};
 use rutile_client::{
     FeedResponses, PdRequest, PdResponse, StoreRequest, StoreResponse, Transport, TransportError,
 };
-use rutile_kv::engine::blocking_reads::detect_plain;
+use rutile_kv::engine::blocking_reads::{detect_plain, detect_polls};
 use rutile_kv::server::service::Service;
 use rutile_pd::PdService;
 use rutile_proto::ids::{ClusterId, RegionId, StoreId, Timestamp};
@@ -120,8 +119,7 @@ macro_rules! dispatch_store {
                     let request: $request = request;
                     // Box each call separately. Otherwise every request would build and move a future as
                     // large as the largest one.
-                    let mut call = Box::pin(service.$method(request));
-                    let response: $response = poll_fn(|cx| detect_plain(|| call.poll_unpin(cx))).await;
+                    let response: $response = detect_polls(Box::pin(service.$method(request))).await;
                     StoreResponse::$variant(response)
                 })*
             }

@@ -8,6 +8,8 @@
 //! done only while requests have recently read from a storage device. The first such read after a pause blocks.
 
 use std::cell::{Cell, RefCell};
+use std::future::{Future, poll_fn};
+use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
@@ -117,6 +119,11 @@ pub fn detect_plain<T>(work: impl FnOnce() -> T) -> T {
     within(Scope::Plain, work)
 }
 
+/// Polls `work` within [`detect_plain`].
+pub fn detect_polls<F: Future + Unpin>(mut work: F) -> impl Future<Output = F::Output> {
+    poll_fn(move |cx| detect_plain(|| Pin::new(&mut work).poll(cx)))
+}
+
 fn within<T>(scope: Scope, work: impl FnOnce() -> T) -> T {
     let _guard = ScopeGuard(CURRENT_SCOPE.replace(Some(scope)));
     let (start, result, end) = (Instant::now(), work(), Instant::now());
@@ -212,7 +219,9 @@ mod tests {
         let second = first.clone();
         let read = runtime.spawn(async move {
             first.send(()).unwrap();
-            detect_plain(|| snapshot.get(Cf::Default, &1_u32.to_be_bytes())).unwrap()
+            detect_polls(Box::pin(async move { snapshot.get(Cf::Default, &1_u32.to_be_bytes()) }))
+                .await
+                .unwrap()
         });
         events.recv().unwrap();
         runtime.spawn(async move { second.send(()) });

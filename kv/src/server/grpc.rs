@@ -17,6 +17,7 @@ use super::batch_commands;
 use super::client_service::ClientService;
 use super::import::ImportService;
 use super::service::Service;
+use crate::engine::blocking_reads::detect_polls;
 
 /// Maximum request size in bytes. One `BatchCommands` message carries up to 128 requests.
 const MESSAGE_SIZE_BYTES_MAX: usize = 256 << 20;
@@ -119,8 +120,8 @@ macro_rules! unary {
                 let (is_client, request) = (is_client(&request), request.into_inner());
                 check_cluster(&self.service, request.context.as_ref())?;
                 let response = match is_client {
-                    true => Box::pin(ClientService(&self.service).$open(request)).await,
-                    false => self.service.$open(request).await,
+                    true => detect_polls(Box::pin(ClientService(&self.service).$open(request))).await,
+                    false => detect_polls(Box::pin(self.service.$open(request))).await,
                 };
                 Ok(Response::new(response))
             })*

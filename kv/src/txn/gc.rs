@@ -29,6 +29,7 @@ use super::actions::gc::collect_garbage;
 use super::error::Result;
 use super::scheduler::Scheduler;
 use super::scheduler::blocking::run_blocking;
+use crate::engine::blocking_reads::detect_polls;
 use crate::engine::{Cf, GcFilter, GcRule, IterOptions, WriteRecordKind};
 use crate::mvcc::key::{Key, split_ts};
 use crate::mvcc::write::{WriteRef, WriteType};
@@ -197,7 +198,11 @@ impl GcWorker {
             let scan = move || find_garbage(&snapshot, &mut progress).map(|found| (found, progress));
             let ((keys, read_bytes), advanced) = run_blocking(CommandPri::Low, scan).await??;
             progress = advanced;
-            while !keys.is_empty() && self.scheduler.collect_garbage(&ctx, &keys, safe_point).await? {}
+            // The search has left nothing in the block cache.
+            while !keys.is_empty()
+                && detect_polls(Box::pin(self.scheduler.collect_garbage(&ctx, &keys, safe_point))).await?
+            {
+            }
             if progress.resume_key.is_none() || progress.records >= recorded + CHECKPOINT_RECORDS {
                 recorded = progress.records;
                 self.raft.record_gc_progress(&ctx, term, progress.clone(), false).await?;
