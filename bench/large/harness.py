@@ -10,6 +10,7 @@ import subprocess
 import sys
 import threading
 import time
+import traceback
 import urllib.request
 from concurrent.futures import Future
 from pathlib import Path
@@ -46,10 +47,24 @@ class Run:
             self.has_failed = True
             print(f"FAILED: {self.title}: {failure}", file=sys.stderr, flush=True)
 
+    @contextlib.contextmanager
+    def step(self, name, nodes):
+        """Reports the peak memory after the block. An error in it fails the run, but not the later steps."""
+        progress(name)
+        try:
+            yield
+        except Exception:
+            self.check(False, f"{name}: {traceback.format_exc()}")
+        progress(f"{name} has ended; peak MiB so far: {[round(node.update_peak()) for node in nodes]}")
+
     def report_ratio(self, what, ratio, ratio_max):
         """Reports a ratio of times. Only a full run is long enough to check it."""
         self.report(what, "ratio", ratio)
         self.check(ratio <= ratio_max or not self.is_full, f"{what} exceeds {ratio_max}")
+
+
+def progress(text):
+    print(time.strftime("%T"), text, file=sys.stderr, flush=True)
 
 
 def require_disk(directory, size_bytes):
@@ -123,8 +138,9 @@ def timed(connection, *statements):
 class Server:
     """A process that speaks the MySQL protocol, and can be restarted."""
 
-    def __init__(self, command, directory, port):
+    def __init__(self, command, directory, port, pd_port=None):
         self.command, self.directory, self.port = [str(word) for word in command], directory, port
+        self.pd_port = pd_port
         self.log = Path(f"{directory}.log")
         self.process = None
         self.peak_mib = 0
@@ -141,9 +157,17 @@ class Server:
 
         wait_until(self.directory.name, is_ready)
 
-    def stop(self, kill=False):
-        if self.process and self.process.poll() is None:
+    def is_running(self):
+        return self.process is not None and self.process.poll() is None
+
+    def update_peak(self):
+        if self.is_running():
             self.peak_mib = max(self.peak_mib, self.counter("status", "VmHWM") / 1024)
+        return self.peak_mib
+
+    def stop(self, kill=False):
+        if self.is_running():
+            self.update_peak()
             self.process.kill() if kill else self.process.terminate()
             self.process.wait()
 
@@ -173,6 +197,12 @@ class Server:
         return int(subprocess.run(["du", "-sm", self.directory], capture_output=True).stdout.split()[0])
 
 
+def is_replicated(nodes):
+    """Returns whether every region has a replica on each node, and none of them lags."""
+    regions = json.load(urllib.request.urlopen(f"http://127.0.0.1:{nodes[0].pd_port}/pd/api/v1/regions"))["regions"]
+    return regions and all(len(region["peers"]) == len(nodes) and not region["pending_peers"] for region in regions)
+
+
 @contextlib.contextmanager
 def cluster(run, count, directory=None):
     """Yields running nodes with a database `large`. Afterwards, checks their peak memory and kills them."""
@@ -190,18 +220,14 @@ def cluster(run, count, directory=None):
         command = [run.binary, "start", "--config", config, "--data-dir", data]
         command += ["--join", ",".join(members)] if count > 1 else []
         command += ["--pd-port", pd, "--sql-port", sql, "--kv-port", kv, "--status-port", status]
-        nodes.append(Server(command + ["--memory-limit", f"{MEMORY_MIB}MiB"], data, sql))
-
-    def is_replicated():
-        regions = json.load(urllib.request.urlopen(f"http://{members[0]}/pd/api/v1/regions"))["regions"]
-        return regions and all(len(region["peers"]) == count and not region["pending_peers"] for region in regions)
+        nodes.append(Server(command + ["--memory-limit", f"{MEMORY_MIB}MiB"], data, sql, pd))
 
     try:
         for node in nodes:
             node.start()
         for node in nodes:
             node.wait_ready()
-        wait_until("all replicas", is_replicated)
+        wait_until("all replicas", lambda: is_replicated(nodes))
         nodes[0].query("CREATE DATABASE IF NOT EXISTS large", database="")
         yield nodes
     finally:
@@ -234,7 +260,12 @@ def load(connection, rows):
         f" CONCAT('user', id, '@example.org') FROM (SELECT n, n + {base} AS id FROM seq) ids WHERE id <= {rows}"
         for base in range(0, rows, BATCH_ROWS)
     )
-    return timed(connection, *inserts)
+    seconds = 0
+    for batches, insert in enumerate(inserts, 1):
+        seconds += timed(connection, insert)
+        if batches % 100 == 0:
+            progress(f"{batches * BATCH_ROWS:,} rows loaded in {seconds:.0f} s")
+    return seconds
 
 
 def checksum(server):

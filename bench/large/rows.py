@@ -6,11 +6,10 @@ import random
 import re
 import statistics
 import subprocess
-import tempfile
 import time
 from pathlib import Path
 
-from harness import INTERVAL_SECONDS, checksum, cluster, load, repeating, require_disk, timed
+from harness import INTERVAL_SECONDS, checksum, cluster, load, progress, repeating, require_disk, spawn, timed, wait_until
 
 
 def evict(directory):
@@ -23,24 +22,33 @@ def evict(directory):
 
 @contextlib.contextmanager
 def sysbench(node, rows, threads):
-    """Runs mixed traffic during the block. Yields a list that then holds the rate and the p99 of each interval."""
+    """Runs mixed traffic during the block. Yields a list that collects the rate and the p99 of each interval."""
     command = ["sysbench", "oltp_read_write", "--db-driver=mysql", "--mysql-host=127.0.0.1", f"--mysql-port={node.port}"]
     command += ["--mysql-user=root", "--mysql-db=large", f"--table-size={rows}", f"--threads={threads}", "--time=0"]
     command += ["--rand-type=uniform", "--percentile=99", f"--report-interval={INTERVAL_SECONDS}", "run"]
     intervals = []
-    with tempfile.TemporaryFile("w+") as output:
-        process = subprocess.Popen(["stdbuf", "-oL", *command], stdout=output, stderr=output)
-        try:
-            yield intervals
-            has_exited = process.poll() is not None
-        finally:
-            process.kill()
-            process.wait()
-        output.seek(0)
-        text = output.read()
+    process = subprocess.Popen(["stdbuf", "-oL", *command], stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True)
+
+    def follow():
+        for line in process.stdout:
+            if found := re.search(r"tps: ([\d.]+).*99%\): ([\d.]+)", line):
+                intervals.append((float(found[1]), float(found[2])))
+            if found or "FATAL" in line:
+                progress(line.rstrip())
+
+    output = spawn(follow)
+    try:
+        yield intervals
+        has_exited = process.poll() is not None
+    finally:
+        process.kill()
+        process.wait()
+    output.result()
     if has_exited:
-        raise RuntimeError(f"sysbench has failed: {text[-500:]}")
-    intervals += [(float(rate), float(p99)) for rate, p99 in re.findall(r"tps: ([\d.]+).*99%\): ([\d.]+)", text)]
+        raise RuntimeError("sysbench has failed")
+    # A commit that was under way must not change the rows during the next step.
+    active = "SELECT id FROM information_schema.processlist WHERE db = 'large' AND command != 'Sleep'"
+    wait_until("the last statements of sysbench", lambda: not node.query(active, database=""))
 
 
 def traffic(run, node, rows):
@@ -71,30 +79,45 @@ def beside_traffic(run, node, rows, what, statement):
         run.report(f"worst p99 beside {what}", "ms", max(p99 for _, p99 in intervals))
 
 
+def load_table(run, node, rows):
+    run.report("load", "s", load(node.connect(), rows))
+    run.report("ANALYZE", "s", timed(node.connect(), "ANALYZE TABLE sbtest1"))
+    run.report("data directory", "MiB", node.disk_mib())
+
+
+def add_index(run, node, rows):
+    # An earlier run in LARGE_DIR may have left it.
+    if any(row[2] == "pad" for row in node.query("SHOW INDEX FROM sbtest1")):
+        node.query("ALTER TABLE sbtest1 DROP INDEX pad")
+    beside_traffic(run, node, rows, "ADD INDEX", "ALTER TABLE sbtest1 ADD INDEX pad (pad)")
+    sums = "(SELECT CONCAT(COUNT(*), ' ', BIT_XOR(CRC32(CONCAT(id, pad)))) FROM sbtest1 FORCE INDEX ({}))"
+    ((indexed, stored),) = node.query(f"SELECT {sums.format('pad')}, {sums.format('PRIMARY')}")
+    run.check(indexed == stored, "the new index differs from the table")
+
+
+def back_up(run, node, rows):
+    beside_traffic(run, node, rows, "BACKUP", f"BACKUP DATABASE large TO 'file://{run.work}/backup' KEEP_VERSIONS = 0 HOUR")
+
+
+def restart(run, node, _rows):
+    before = checksum(node)
+    run.report("start", "s", node.restart())
+    run.check(checksum(node) == before, "the restart has changed the rows")
+
+
 def measure(run):
     rows = run.size("LARGE_ROWS", 5_000_000, 50_000_000)
     run.title = f"Table of {rows:,} rows"
-    steps = run.steps("load", "traffic", "index", "backup", "restart")
+    actions = {"traffic": traffic, "index": add_index, "backup": back_up, "restart": restart}
+    steps = run.steps("load", *actions)
     directory = Path(os.environ.get("LARGE_DIR") or run.work).resolve()
     directory.mkdir(parents=True, exist_ok=True)
     if "load" in steps:
         require_disk(directory, 500 * rows)
     with cluster(run, 1, directory) as (node,), repeating(lambda: evict(node.directory), 0.2):
         if "load" in steps:
-            run.report("load", "s", load(node.connect(), rows))
-            run.report("ANALYZE", "s", timed(node.connect(), "ANALYZE TABLE sbtest1"))
-            run.report("data directory", "MiB", node.disk_mib())
-        if "traffic" in steps:
-            traffic(run, node, rows)
-        if "index" in steps:
-            beside_traffic(run, node, rows, "ADD INDEX", "ALTER TABLE sbtest1 ADD INDEX pad (pad)")
-            sums = "(SELECT CONCAT(COUNT(*), ' ', BIT_XOR(CRC32(CONCAT(id, pad)))) FROM sbtest1 FORCE INDEX ({}))"
-            ((indexed, stored),) = node.query(f"SELECT {sums.format('pad')}, {sums.format('PRIMARY')}")
-            run.check(indexed == stored, "the new index differs from the table")
-        if "backup" in steps:
-            backup = f"BACKUP DATABASE large TO 'file://{run.work}/backup' KEEP_VERSIONS = 0 HOUR"
-            beside_traffic(run, node, rows, "BACKUP", backup)
-        if "restart" in steps:
-            before = checksum(node)
-            run.report("start", "s", node.restart())
-            run.check(checksum(node) == before, "the restart has changed the rows")
+            load_table(run, node, rows)
+        for name, action in actions.items():
+            if name in steps:
+                with run.step(name, [node]):
+                    action(run, node, rows)

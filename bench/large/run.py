@@ -4,6 +4,7 @@ import argparse
 import shutil
 import signal
 import sys
+import tempfile
 import traceback
 from pathlib import Path
 
@@ -11,7 +12,7 @@ import job_queue
 import rows
 import tables
 import transaction
-from harness import Run
+from harness import Run, progress
 
 WORKLOADS = {"transaction": transaction, "rows": rows, "tables": tables, "queue": job_queue}
 
@@ -36,6 +37,11 @@ def main():
         except Exception:
             run.check(False, traceback.format_exc())
         has_failed |= run.has_failed
+        if run.has_failed:
+            logs = tempfile.mkdtemp(prefix="large-logs-")
+            for log in run.work.glob("*.log"):
+                shutil.copy(log, logs)
+            progress(f"the servers' logs are in {logs}")
         shutil.rmtree(run.work)
     sys.exit(has_failed)
 

@@ -10,7 +10,8 @@ from pathlib import Path
 import MySQLdb
 import MySQLdb.cursors
 
-from harness import Server, checksum, cluster, free_ports, load, query, repeating, require_disk, spawn, timed, wait_until
+from harness import Server, checksum, cluster, free_ports, is_replicated, load, query, repeating, require_disk, spawn, timed
+from harness import wait_until
 
 UPDATE = "UPDATE sbtest1 SET k = k + 1"
 # The state in the process list while some keys are prewritten, and the commit point is still far.
@@ -89,6 +90,14 @@ class Workload:
         wait_until("the replica", has_marker, WAIT_SECONDS)
         return time.monotonic() - start
 
+    def restart(self, node):
+        """Restarts a node, and waits until it has caught up. Otherwise the next kill could leave no quorum."""
+        node.restart()
+        try:
+            wait_until("all replicas", lambda: is_replicated(self.nodes), 1200)
+        except TimeoutError as error:
+            self.run.check(False, error)
+
     def begin(self):
         connection = self.nodes[0].connect()
         timed(connection, "BEGIN", UPDATE)
@@ -123,7 +132,7 @@ class Workload:
         with self.begin():
             self.nodes[0].stop(kill=True)
         self.verify("kill before COMMIT", False)
-        self.nodes[0].restart()
+        self.restart(self.nodes[0])
 
     def kill_in_commit(self, victim, is_due):
         """Kills the victim once `is_due()` holds or COMMIT has returned."""
@@ -142,7 +151,7 @@ class Workload:
         for _ in range(3):
             is_acknowledged = self.kill_in_commit(self.nodes[0], is_prewriting)
             has_committed = self.verify("kill during COMMIT", is_acknowledged or None)
-            self.nodes[0].restart()
+            self.restart(self.nodes[0])
             if not has_committed:
                 return
         print("SKIPPED: no kill during COMMIT came before the commit point", file=sys.stderr)
@@ -151,7 +160,7 @@ class Workload:
     def kill_after(self, victim):
         self.kill_in_commit(victim, lambda: self.visible_commits() > self.commits)
         self.verify(f"kill of {victim.directory.name} after the commit point", True)
-        victim.restart()
+        self.restart(victim)
 
 
 def measure(run):
@@ -177,7 +186,12 @@ def measure(run):
             workload.observed_at = time.monotonic()
             with repeating(workload.observe, 0.2):
                 for step in steps:
-                    actions[step]()
+                    with run.step(step, nodes):
+                        actions[step]()
+                    for node in nodes:
+                        if not node.is_running():
+                            run.check(False, f"{node.directory.name} is down after {step}")
+                            workload.restart(node)
             run.report("longest pause of another client", "s", workload.pause_seconds_max)
             if replica:
                 run.report("until the replica has caught up", "s", workload.wait_for_replica())
