@@ -12,7 +12,7 @@
 //! A leader enforces the *region's level*: its own, or that of the followers that it needs for a majority if they are
 //! fuller. Followers report their level in responses, and learn the region's from appends. A follower that is fuller than
 //! its region accepts only a trickle of entries. Below the reserve it accepts only snapshots that shrink its
-//! replica, and when exhausted no entry. Reads and range destruction are always allowed.
+//! replica, and when exhausted no entry with data. Reads and range destruction are always allowed.
 //!
 //! Invariant: a level only decides whether a proposal is refused before Raft, or an append is dropped as if it were lost.
 //! An outdated one is therefore harmless, and every store protects its own last quarter.

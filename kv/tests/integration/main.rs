@@ -5,6 +5,7 @@
 mod change_feed;
 mod corruption;
 mod deadlock;
+mod full_disks;
 mod gc;
 mod group_commit;
 mod grpc_cluster;

@@ -94,8 +94,9 @@ impl Peer {
             );
             return;
         }
+        // A new leader serves no reads until its empty entry is committed, which takes no more space than the vote for it.
         if message.get_msg_type() == MessageType::MsgAppend
-            && !message.entries.is_empty()
+            && message.entries.iter().any(|entry| !entry.data.is_empty())
             && (ctx.backlog.is_full()
                 || !ctx
                     .disk

@@ -95,6 +95,11 @@ impl TestCluster {
         &self.slots[i].config
     }
 
+    /// Returns the configuration of a store's next start.
+    pub fn config_mut(&mut self, i: usize) -> &mut Config {
+        &mut self.slots[i].config
+    }
+
     pub fn id(&self, i: usize) -> u64 {
         self.slots[i].id
     }

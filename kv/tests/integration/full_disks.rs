@@ -1,0 +1,30 @@
+//! Tests of stores whose disks are full. The test's PD moves no leaders.
+
+use rutile_kv::config::ByteSize;
+
+use crate::support::cluster::TestCluster;
+
+/// Starts three stores with the same log, of which the first `full_count` then restart with exhausted disks.
+async fn start_with_full_stores(full_count: usize) -> TestCluster {
+    let mut cluster = TestCluster::start(3).await;
+    cluster.replicate(b"").await;
+    cluster.put(b"k", b"v").await;
+    for i in 0..3 {
+        cluster.wait_value(i, b"k", Some(b"v")).await;
+    }
+    for i in 0..full_count {
+        cluster.stop(i).await;
+        cluster.config_mut(i).raft.disk_reserve = Some(ByteSize(u64::MAX));
+    }
+    for i in 0..full_count {
+        cluster.restart(i).await;
+    }
+    cluster
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn exhausted_stores_elect_a_leader_that_serves_reads() {
+    let cluster = start_with_full_stores(3).await;
+    assert_eq!(cluster.get(b"k").await.unwrap(), "v");
+    cluster.shutdown().await;
+}
