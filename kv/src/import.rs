@@ -67,6 +67,10 @@ impl Importer {
             !is_full
         });
         let filled = files.fill(batches);
+        if is_full {
+            // The client tries again if the leader lacks the files.
+            self.raft.ctx.disk.request_handover(meta.region_id());
+        }
         let has_space = if is_full { Err("the store's disk is full".to_owned()) } else { Ok(()) };
         let written = filled.and(has_space).and_then(|()| files.finish());
         if written.is_err() {

@@ -9,19 +9,22 @@
 //! | `VeryLow` | A quarter of it | Commits, rollbacks, locks, garbage collection and small essential writes |
 //! | `Exhausted` | Less | None |
 //!
-//! A leader enforces the *region's level*: its own, or that of the followers that it needs for a majority if they are
-//! fuller. Followers report their level in responses, and learn the region's from appends. A follower that is fuller than
+//! The *region's level* is that of the majority of its voters that has the most space. A write above it fails. A write that
+//! only the leader's own disk cannot take makes the leader hand over, and the client repeats it at the next one.
+//!
+//! Followers report their level in responses, and learn the region's from appends. A follower that is fuller than
 //! its region accepts only a trickle of entries. Below the reserve it accepts only snapshots that shrink its
 //! replica, and when exhausted no entry with data. Reads and range destruction are always allowed.
 //!
-//! Invariant: a level only decides whether a proposal is refused before Raft, or an append is dropped as if it were lost.
-//! An outdated one is therefore harmless, and every store protects its own last quarter.
+//! Invariant: a level only decides whether a proposal is refused before Raft, an append is dropped as if it were lost, or a
+//! leader transfer is requested. An outdated one is therefore safe, and every store protects its own last quarter.
 
+use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering};
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use rutile_proto::ids::StoreId;
+use rutile_proto::ids::{RegionId, StoreId};
 use rutile_proto::metapb::{self, PeerRole};
 
 use super::registry::FollowerHealth;
@@ -86,6 +89,8 @@ pub(crate) struct DiskState {
     full_peers: Mutex<Vec<FullPeer>>,
     /// Whether `full_peers` has entries. It spares writes the lock while no disk is full.
     has_full_peers: AtomicBool,
+    /// The regions that have refused a write because of this disk alone, and need another leader.
+    handover_requests: Mutex<BTreeSet<RegionId>>,
 }
 
 #[derive(Default)]
@@ -107,6 +112,7 @@ impl DiskState {
             is_slow: AtomicBool::new(false),
             full_peers: Mutex::default(),
             has_full_peers: AtomicBool::new(false),
+            handover_requests: Mutex::default(),
         }
     }
 
@@ -160,6 +166,12 @@ impl DiskState {
         self.has_full_peers.store(!peers.is_empty(), Ordering::Relaxed);
     }
 
+    /// Returns the level that another store has last reported.
+    pub(crate) fn peer_level(&self, store_id: StoreId) -> DiskLevel {
+        let peers = self.full_peers.lock();
+        peers.iter().find(|peer| peer.store_id == store_id).map_or(DiskLevel::Normal, |peer| peer.level)
+    }
+
     /// Returns the level of a region that is led by this store, whose ID is `own_id`, and a store at that level.
     pub(crate) fn region_level(
         &self,
@@ -168,30 +180,33 @@ impl DiskState {
         followers: &Mutex<FollowerHealth>,
     ) -> (DiskLevel, StoreId) {
         let own = (self.level(), own_id);
-        if !self.has_full_peers() {
+        if own.0 == DiskLevel::Normal && !self.has_full_peers() {
             return own;
         }
-        let health = followers.lock().clone();
-        let is_behind = |voter: &metapb::Peer| {
-            health
-                .pending
-                .iter()
-                .chain(health.down.iter().map(|(peer, _)| peer))
-                .any(|peer| peer.id == voter.id)
-        };
-        let (full_peers, mut levels, mut voters) = (self.full_peers.lock(), Vec::new(), 0_usize);
+        let down = followers.lock().down.clone();
+        let (mut levels, mut voters) = (Vec::new(), 0_usize);
         for voter in region.peers.iter().filter(|peer| peer.role() != PeerRole::Learner) {
             voters += 1;
-            match full_peers.iter().find(|full| full.store_id == voter.store_id()) {
-                Some(full) => levels.push((full.level, full.store_id)),
-                // Its space is of no use while it cannot acknowledge entries.
-                None if is_behind(voter) => {}
-                None => levels.push((DiskLevel::Normal, voter.store_id())),
+            // The space of a voter that is down is of no use. One that merely lags only delays the write.
+            if voter.store_id() == own_id {
+                levels.push(own);
+            } else if down.iter().all(|(peer, _)| peer.id != voter.id) {
+                levels.push((self.peer_level(voter.store_id()), voter.store_id()));
             }
         }
         levels.sort_unstable();
         levels.truncate(voters / 2 + 1);
-        levels.pop().filter(|fullest| fullest.0 > own.0).unwrap_or(own)
+        levels.pop().filter(|fullest| fullest.0 != own.0).unwrap_or(own)
+    }
+
+    /// Asks the disk monitor to transfer a region's leadership, if this store is fuller than the region.
+    pub(crate) fn request_handover(&self, region_id: RegionId) {
+        self.handover_requests.lock().insert(region_id);
+    }
+
+    /// Takes the regions for which [`DiskState::request_handover`] has been called.
+    pub(crate) fn take_handover_requests(&self) -> BTreeSet<RegionId> {
+        std::mem::take(&mut *self.handover_requests.lock())
     }
 
     /// Returns whether replication may write more data without the disk getting fuller than `level_max`, and counts it. A
@@ -313,8 +328,8 @@ mod tests {
     }
 
     #[test]
-    fn region_is_as_full_as_its_leader_or_its_majority() {
-        // Store 1 leads. The voters are followed by an exhausted learner.
+    fn region_is_as_full_as_its_emptiest_majority() {
+        // Store 1 leads, and all others lag. The voters are followed by an exhausted learner.
         let level = |available: u64, others: &[DiskLevel], down: Option<usize>| {
             let (disk, mut region) = (DiskState::new(1000), metapb::Region::default());
             disk.refresh(available, SECOND);
@@ -324,14 +339,17 @@ mod tests {
             }
             region.peers.last_mut().unwrap().set_role(PeerRole::Learner);
             let down = down.map(|index| (region.peers[index], Duration::ZERO)).into_iter().collect();
-            let followers = Mutex::new(FollowerHealth { down, ..FollowerHealth::default() });
+            let followers = Mutex::new(FollowerHealth { down, pending: region.peers[1..].to_vec() });
             let (level, store_id) = disk.region_level(StoreId(1), &region, &followers);
             (level, store_id.get())
         };
         assert_eq!(level(1000, &[], None), (Normal, 1));
         assert_eq!(level(1000, &[Exhausted, Normal], None), (Normal, 1));
         assert_eq!(level(1000, &[Exhausted, Low], None), (Low, 3));
-        assert_eq!(level(300, &[Low, Low], None), (VeryLow, 1));
+        assert_eq!(level(300, &[], None), (VeryLow, 1));
+        assert_eq!(level(300, &[Low, Low], None), (Low, 3));
+        assert_eq!(level(0, &[Normal, Normal], None), (Normal, 3));
+        assert_eq!(level(0, &[Normal, Low], Some(2)), (Exhausted, 1));
         assert_eq!(level(1000, &[Low, Normal], Some(2)), (Low, 2));
         assert_eq!(level(1000, &[Low, Low, Normal, Normal], None), (Normal, 1));
         assert_eq!(level(1000, &[Low, VeryLow, VeryLow, Normal], None), (Low, 2));

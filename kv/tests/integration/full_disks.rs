@@ -1,5 +1,7 @@
 //! Tests of stores whose disks are full. The test's PD moves no leaders.
 
+use std::time::Duration;
+
 use rutile_kv::config::ByteSize;
 
 use crate::support::cluster::TestCluster;
@@ -26,5 +28,24 @@ async fn start_with_full_stores(full_count: usize) -> TestCluster {
 async fn exhausted_stores_elect_a_leader_that_serves_reads() {
     let cluster = start_with_full_stores(3).await;
     assert_eq!(cluster.get(b"k").await.unwrap(), "v");
+    let refusal = async {
+        loop {
+            let (leader, _) = cluster.wait_leader(b"").await;
+            if cluster.try_put(leader, b"k", b"w").await.unwrap_err().disk_full.is_some() {
+                break;
+            }
+            tokio::time::sleep(Duration::from_millis(10)).await;
+        }
+    };
+    tokio::time::timeout(Duration::from_secs(90), refusal).await.expect("the write is retried forever");
+    cluster.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn full_leader_hands_over_when_it_refuses_a_write() {
+    let cluster = start_with_full_stores(1).await;
+    cluster.transfer_leader(b"", 0).await;
+    cluster.put(b"k", b"w").await;
+    cluster.wait_value(1, b"k", Some(b"w")).await;
     cluster.shutdown().await;
 }

@@ -21,11 +21,35 @@ use crate::raftstore::api::{Handover, RegionResult, WriteData};
 use crate::raftstore::context::StoreContext;
 use crate::raftstore::messages::{Callback, StoreMsg};
 use crate::raftstore::region::leader_context;
+use crate::raftstore::registry::RegionHandle;
 use crate::raftstore::{command, region_error};
 
 /// Bounds of the growing interval at which the leader checks whether a transfer has ended.
 const POLL_INTERVAL_MIN: Duration = Duration::from_millis(2);
 const POLL_INTERVAL_MAX: Duration = Duration::from_millis(50);
+
+/// Returns a region that this store leads, and the voter that should lead it next. Successive values of `attempt` rotate
+/// through equally good ones.
+pub(in crate::raftstore) fn successor(
+    ctx: &StoreContext,
+    handle: &RegionHandle,
+    attempt: usize,
+) -> Option<(Arc<metapb::Region>, metapb::Peer)> {
+    let (delegate, followers) = (handle.delegate(), handle.followers.lock().clone());
+    let can_lead = |peer: &metapb::Peer| {
+        delegate.is_leader
+            && peer.store_id() != ctx.store_id
+            && peer.role() == metapb::PeerRole::Voter
+            && followers.down.iter().all(|(down, _)| down.id() != peer.id())
+    };
+    // The region accepts no writes while the target catches up.
+    let rank = |peer: &metapb::Peer| (followers.pending.contains(peer), ctx.disk.peer_level(peer.store_id()));
+    let mut peers: Vec<metapb::Peer> = delegate.region.peers.iter().copied().filter(can_lead).collect();
+    let best = peers.iter().map(rank).min()?;
+    peers.retain(|peer| rank(peer) <= best);
+    let index = (delegate.region.id().get() as usize + attempt).checked_rem(peers.len())?;
+    Some((Arc::clone(&delegate.region), peers[index]))
+}
 
 /// Transfers the leadership of `region` to `peer`. The task ends when this store has stepped down or the transfer
 /// has failed.

@@ -29,7 +29,7 @@ use super::apply::ApplyMsg;
 use super::context::StoreContext;
 use super::messages::Callback;
 use super::region_error;
-use super::registry::{ReadDelegate, RegionHandle};
+use super::registry::{FollowerHealth, ReadDelegate, RegionHandle};
 use super::storage::peer_storage::PeerStorage;
 use crate::engine::{Error, Result};
 use crate::metrics;
@@ -365,6 +365,7 @@ impl Peer {
             (false, true) => {
                 metrics::LEADER_ELECTIONS_WON.inc();
                 self.last_heard.clear();
+                *self.handle.followers.lock() = FollowerHealth::default();
                 self.lease_blocked_until = None;
                 ctx.registry.expire_lease(&self.handle);
                 if self.is_only_voter() && !self.is_merging() {

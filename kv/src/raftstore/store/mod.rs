@@ -339,23 +339,8 @@ impl RaftStore {
     /// Successive values of `attempt` rotate through the candidates.
     #[must_use]
     pub fn transfer_candidates(&self, attempt: usize) -> Vec<(Arc<metapb::Region>, metapb::Peer)> {
-        let successor = |handle: Arc<RegionHandle>| {
-            let (delegate, followers) = (handle.delegate(), handle.followers.lock().clone());
-            let can_lead = |peer: &&metapb::Peer| {
-                delegate.is_leader
-                    && peer.store_id() != self.ctx.store_id
-                    && peer.role() == metapb::PeerRole::Voter
-                    && followers.down.iter().all(|(down, _)| down.id() != peer.id())
-            };
-            let mut peers: Vec<_> = delegate.region.peers.iter().filter(can_lead).collect();
-            // The region accepts no writes while the target catches up.
-            if peers.iter().any(|peer| !followers.pending.contains(peer)) {
-                peers.retain(|peer| !followers.pending.contains(peer));
-            }
-            let index = (delegate.region.id().get() as usize + attempt).checked_rem(peers.len())?;
-            Some((Arc::clone(&delegate.region), *peers[index]))
-        };
-        self.ctx.registry.all().into_iter().filter_map(successor).collect()
+        let handles = self.ctx.registry.all();
+        handles.iter().filter_map(|handle| handover::successor(&self.ctx, handle, attempt)).collect()
     }
 
     /// Returns the data engine.
@@ -428,7 +413,7 @@ impl RaftStore {
         Ok((handle, delegate))
     }
 
-    /// Checks that this peer leads its region, and that the region's disks are no fuller than `level_max`.
+    /// Checks that this peer leads its region, and that neither the region nor this disk is fuller than `level_max`.
     fn check_writable(
         &self,
         ctx: &kvrpcpb::Context,
@@ -437,15 +422,19 @@ impl RaftStore {
         let (handle, delegate) = self.check_leader(ctx)?;
         let (level, store_id) =
             self.ctx.disk.region_level(self.ctx.store_id, &delegate.region, &handle.followers);
-        if level <= level_max {
+        let region_id = ctx.region_id();
+        if level.max(self.ctx.disk.level()) <= level_max {
             return Ok(delegate);
         }
-        if store_id != self.ctx.store_id && handle.hibernating.load(Ordering::Acquire) {
-            // The follower may have space again, which it reports when it answers a heartbeat.
-            let region_id = ctx.region_id();
+        if handle.hibernating.load(Ordering::Acquire) {
+            // The followers' levels may have changed, which they report when they answer a heartbeat.
             let _ = self.ctx.store_sender(region_id).send(StoreMsg::WakeUp { region_id });
         }
-        Err(region_error::disk_full(store_id))
+        if level > level_max {
+            return Err(region_error::disk_full(store_id));
+        }
+        self.ctx.disk.request_handover(region_id);
+        Err(region_error::leader_disk_full(region_id, self.ctx.store_id))
     }
 
     /// Validates and encodes a write. Returns the entry and the term in which it was validated.

@@ -1,12 +1,18 @@
-//! Disk monitor: keeps the store's [`DiskState`](crate::raftstore::disk_state::DiskState) and its write throttle up to date.
+//! Disk monitor: keeps the store's [`DiskState`](crate::raftstore::disk_state::DiskState) and its write throttle up to date,
+//! and hands over the regions whose writes a full disk has refused.
 
+use std::collections::BTreeMap;
+use std::collections::btree_map::Entry;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use rutile_base::memory::{self, Pressure};
+use rutile_proto::ids::RegionId;
+use tokio::task::JoinHandle;
 
 use crate::config::RaftConfig;
 use crate::engine::{Engine, RaftLog};
+use crate::raftstore::admin::handover;
 use crate::raftstore::context::StoreContext;
 
 const INTERVAL: Duration = Duration::from_millis(250);
@@ -18,6 +24,7 @@ const LOW_MEMORY_WRITE_PRESSURE: f64 = 0.5;
 
 /// Refreshes the state periodically.
 pub(super) async fn run(ctx: Arc<StoreContext>) {
+    let mut transfers = BTreeMap::new();
     loop {
         let start = Instant::now();
         tokio::time::sleep(if ctx.disk.usable_bytes() < LOW_SPACE_BYTES {
@@ -29,6 +36,22 @@ pub(super) async fn run(ctx: Arc<StoreContext>) {
         refresh(&ctx, start.elapsed());
         let least = if memory::pressure() >= Pressure::Queue { LOW_MEMORY_WRITE_PRESSURE } else { 0.0 };
         ctx.throttle.set_pressure(ctx.engine.write_pressure().max(least));
+        hand_over(&ctx, &mut transfers);
+    }
+}
+
+/// Starts the requested leader transfers that are still needed. One that fails is requested again by the next write.
+fn hand_over(ctx: &Arc<StoreContext>, transfers: &mut BTreeMap<RegionId, JoinHandle<()>>) {
+    transfers.retain(|_, transfer| !transfer.is_finished());
+    let attempt = ctx.clock.now().as_secs() as usize;
+    for region_id in ctx.disk.take_handover_requests() {
+        if let Entry::Vacant(entry) = transfers.entry(region_id)
+            && let Some(handle) = ctx.registry.get(region_id)
+            && let Some((region, peer)) = handover::successor(ctx, &handle, attempt)
+            && ctx.disk.region_level(ctx.store_id, &region, &handle.followers).0 < ctx.disk.level()
+        {
+            entry.insert(handover::spawn_transfer(Arc::clone(ctx), region, peer));
+        }
     }
 }
 

@@ -56,7 +56,7 @@ async fn store_with_a_full_disk_stays_up_and_catches_up() -> Result<()> {
     cluster.add_sql()?;
     let mut conn = cluster.connect("test").await?;
     conn.query_drop("CREATE TABLE t (id INT PRIMARY KEY AUTO_INCREMENT, data BLOB)").await?;
-    // 100 MB that cannot be compressed. A statement fails while the full store still leads its region.
+    // 100 MB that cannot be compressed. A statement can fail on a busy machine.
     let insert = format!("INSERT INTO t (data) VALUES {}", vec!["(RANDOM_BYTES(1000))"; 500].join(", "));
     let mut inserted = 0;
     for _ in 0..2000 {
