@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use rutile_kv::config::ByteSize;
+use rutile_kv::engine::Error;
 
 use crate::support::cluster::TestCluster;
 
@@ -47,5 +48,15 @@ async fn full_leader_hands_over_when_it_refuses_a_write() {
     cluster.transfer_leader(b"", 0).await;
     cluster.put(b"k", b"w").await;
     cluster.wait_value(1, b"k", Some(b"w")).await;
+    cluster.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn halted_leader_sends_writes_to_other_stores() {
+    let cluster = TestCluster::start(1).await;
+    cluster.put(b"k", b"v").await;
+    cluster.store(0).engine.fail(Error::RaftLog("no space left on device".to_owned()));
+    let error = cluster.try_put(0, b"k", b"w").await.unwrap_err();
+    assert!(error.not_leader.is_some(), "{error:?}");
     cluster.shutdown().await;
 }

@@ -420,6 +420,10 @@ impl RaftStore {
         level_max: DiskLevel,
     ) -> RegionResult<Arc<ReadDelegate>> {
         let (handle, delegate) = self.check_leader(ctx)?;
+        // A store thread that has failed cannot publish that it was replaced.
+        if self.ctx.engine.is_halted() {
+            return Err(region_error::not_leader(ctx.region_id(), None));
+        }
         let (level, store_id) =
             self.ctx.disk.region_level(self.ctx.store_id, &delegate.region, &handle.followers);
         let region_id = ctx.region_id();
