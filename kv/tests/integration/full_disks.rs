@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
-use rutile_kv::config::ByteSize;
+use rutile_kv::config::{ByteSize, Config, ReadableDuration};
 use rutile_kv::engine::Error;
 
-use crate::support::cluster::TestCluster;
+use crate::support::cluster::{TestCluster, wait_until};
 
 /// Starts three stores with the same log, of which the first `full_count` then restart with exhausted disks.
 async fn start_with_full_stores(full_count: usize) -> TestCluster {
@@ -58,5 +58,16 @@ async fn halted_leader_sends_writes_to_other_stores() {
     cluster.store(0).engine.fail(Error::RaftLog("no space left on device".to_owned()));
     let error = cluster.try_put(0, b"k", b"w").await.unwrap_err();
     assert!(error.not_leader.is_some(), "{error:?}");
+    cluster.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn store_reports_between_heartbeats_that_it_is_busy() {
+    let rarely = |config: &mut Config| config.raft.store_heartbeat_interval = ReadableDuration::ms(3_600_000);
+    let cluster = TestCluster::start_with(1, rarely).await;
+    let is_busy = || cluster.pd.is_busy(cluster.id(0));
+    wait_until("the first heartbeat has arrived", || is_busy().is_some()).await;
+    cluster.store(0).engine.fail(Error::RaftLog("no space left on device".to_owned()));
+    wait_until("PD knows that the store is busy", || is_busy() == Some(true)).await;
     cluster.shutdown().await;
 }

@@ -34,22 +34,27 @@ fn now_s() -> u64 {
     SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_secs()
 }
 
-/// Sends store heartbeats periodically, when the broken replicas change, and more often from the start of a stall to its
-/// end.
+/// Returns whether PD should move leaders away from this store, and none to it.
+fn is_busy(ctx: &StoreContext) -> bool {
+    ctx.is_stalled() || ctx.engine.failure().is_some() || ctx.disk.is_slow() || !ctx.disk.has_space(false)
+}
+
+/// Sends store heartbeats periodically, when the broken replicas or [`is_busy`] change, and more often from the start of a
+/// stall to its end.
 pub(super) async fn store_heartbeats(ctx: Arc<StoreContext>, pd: Arc<dyn PdClient>, start_time_s: u32) {
     let mut ticks = tokio::time::interval(ctx.config.store_heartbeat_interval.0);
     ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     let (mut last, mut reported) = (now_s(), FlowTotals::default());
-    let mut was_stalled = false;
+    let (mut was_stalled, mut was_busy) = (false, false);
     loop {
         let is_due = tokio::time::timeout(STALL_REPORT_INTERVAL, ticks.tick()).await.is_ok();
-        let has_changed = ctx.repair.take_change();
+        let has_changed = ctx.repair.take_change() || is_busy(&ctx) != was_busy;
         if !is_due && !has_changed && !was_stalled && !ctx.is_stalled() {
             continue;
         }
         let (now, totals) = (now_s(), FlowTotals::collect(&ctx));
         let mut stats = store_stats(&ctx, start_time_s, last, now);
-        was_stalled = stats.is_stalled;
+        (was_stalled, was_busy) = (stats.is_stalled, stats.is_busy);
         // The totals can decrease when a peer is removed.
         stats.bytes_written = totals.written.0.saturating_sub(reported.written.0);
         stats.keys_written = totals.written.1.saturating_sub(reported.written.1);
@@ -88,14 +93,12 @@ fn store_stats(ctx: &StoreContext, start_time: u32, from: u64, to: u64) -> pdpb:
     metrics::RAFT_LOG_BYTES.with_label_values(&label).set(ctx.raft_log.used_size_bytes() as i64);
     let broken_peers = ctx.repair.broken();
     metrics::BROKEN_REPLICAS.with_label_values(&label).set(broken_peers.len() as i64);
-    let is_stalled = ctx.is_stalled();
-    let has_failed = ctx.engine.failure().is_some();
     pdpb::StoreStats {
         store_id: ctx.store_id.get(),
         capacity: disk::capacity_bytes(ctx),
         available: ctx.disk.usable_bytes(),
-        is_busy: is_stalled || has_failed || ctx.disk.is_slow() || !ctx.disk.has_space(false),
-        is_stalled,
+        is_busy: is_busy(ctx),
+        is_stalled: ctx.is_stalled(),
         broken_peers,
         region_count: handles.len() as u32,
         start_time,

@@ -86,6 +86,11 @@ impl MemoryPd {
         self.stats.lock().get(&store_id).map(|stats| stats.broken_peers.clone()).unwrap_or_default()
     }
 
+    /// Returns whether a store was busy at its last heartbeat, if it has sent one.
+    pub fn is_busy(&self, store_id: u64) -> Option<bool> {
+        self.stats.lock().get(&store_id).map(|stats| stats.is_busy)
+    }
+
     /// Discards all further heartbeats.
     pub fn ignore_heartbeats(&self) {
         self.ignores_heartbeats.store(true, Ordering::SeqCst);
