@@ -71,7 +71,7 @@ impl MemoryPd {
         self.response_streams.lock().retain(|responses| responses.send(step.clone()).is_ok());
     }
 
-    /// Advances the physical part of the timestamps, which otherwise stands still.
+    /// Advances the physical part of the timestamps, which is otherwise constant.
     pub fn advance_clock(&self, ms: u64) {
         self.timestamps.fetch_add(Timestamp::compose(ms, 0).0, Ordering::SeqCst);
     }
