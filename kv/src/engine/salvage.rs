@@ -398,6 +398,20 @@ mod tests {
     }
 
     #[test]
+    fn bad_filter_loses_no_keys() {
+        let damage_filter = |file: &Path| {
+            // The filter follows the data blocks, whose size is the property `rocksdb.data.size`. Its entry
+            // shares 13 bytes with the previous name, adds 4, and has a varint of 3.
+            let (mut data, name) = (fs::read(file).unwrap(), b"\x0d\x04\x03size");
+            let value_at = data.windows(name.len()).rposition(|bytes| bytes == name).unwrap() + name.len();
+            let data_size = prost::encoding::decode_varint(&mut &data[value_at..]).unwrap();
+            data[data_size as usize + 10] ^= 1;
+            fs::write(file, data).unwrap();
+        };
+        assert_eq!(lost_keys(true, damage_filter), 0);
+    }
+
+    #[test]
     fn older_versions_stay_hidden_beneath_an_unreadable_file() {
         let truncate = |file: &Path| fs::write(file, &fs::read(file).unwrap()[..5000]).unwrap();
         // The file's last key is the one before the last.
