@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use rutile_catalog::meta;
 use rutile_client::Client;
-use rutile_net::checks::DATA_DAMAGED;
+use rutile_net::checks::{DATA_DAMAGED, OUTDATED_DIRECTORY};
 use rutile_net::damage::LostKeys;
 use rutile_net::health::{Finding, Severity};
 use rutile_proto::codec;
@@ -20,7 +20,7 @@ use crate::timeout::with_timeout;
 const NAMES_MAX: usize = 50;
 
 /// Replaces a store's own advice, which is to wait for the other replicas.
-const ALL_DAMAGED_ADVICE: &str = "Check the disk. The other replicas are damaged too, so waiting does not help. See the finding about the lost keys.";
+const ALL_DAMAGED_ADVICE: &str = "Check the disk. The other replicas are damaged or outdated too, so waiting does not help. See the finding about the lost keys.";
 
 /// Adds a finding for each store that reports damage and has gaps.
 pub(crate) async fn add_findings(client: &Client, survey: &Survey, findings: &mut Vec<Finding>) {
@@ -28,11 +28,14 @@ pub(crate) async fn add_findings(client: &Client, survey: &Survey, findings: &mu
     for Store { store, .. } in &survey.topology.stores {
         let reported =
             survey.vitals(&store.address).map(|vitals| vitals.findings.as_slice()).unwrap_or_default();
-        if !reported.iter().any(|finding| finding.check == DATA_DAMAGED.name) {
+        if !reported
+            .iter()
+            .any(|finding| finding.check == DATA_DAMAGED.name || finding.check == OUTDATED_DIRECTORY.name)
+        {
             continue;
         }
         let lost = get::<LostKeys>(&store.address, LostKeys::PATH).await.unwrap_or_default();
-        if !lost.gaps.is_empty() {
+        if !lost.gaps.is_empty() || !lost.fenced_peers.is_empty() {
             damaged.insert(store.id, lost);
         }
     }
@@ -41,7 +44,7 @@ pub(crate) async fn add_findings(client: &Client, survey: &Survey, findings: &mu
         let scan = client.pd().scan_regions(Default::default(), Default::default(), 0);
         regions.extend(with_timeout(scan).await.unwrap_or_default().into_iter().map(|found| found.region));
     }
-    for (store_id, lost) in &damaged {
+    for (store_id, lost) in damaged.iter().filter(|(_, lost)| !lost.gaps.is_empty()) {
         let needs_force = !lost.is_final && has_no_intact_source(*store_id, &damaged, &regions);
         if needs_force {
             let subject = format!("store {store_id} has damaged data");
@@ -53,8 +56,9 @@ pub(crate) async fn add_findings(client: &Client, survey: &Survey, findings: &mu
     }
 }
 
-/// Returns whether all voters are damaged in every region that is damaged on a store. A store forgets all its gaps at
-/// once, so it must first get back the keys of any other region.
+/// Returns whether all voters are damaged or fenced in every region that is damaged on a store. A store forgets all its
+/// gaps at once, so it must first get back the keys of any other region. A region without a majority that is not fenced
+/// needs an unsafe recovery instead, which may find the keys in a fenced replica.
 fn has_no_intact_source(
     store_id: StoreId,
     damaged: &BTreeMap<StoreId, LostKeys>,
@@ -64,6 +68,8 @@ fn has_no_intact_source(
         let (first, after) = (data_key(&region.start_key), data_end_key(&region.end_key));
         damaged.get(&peer.store_id()).is_some_and(|lost| has_gap(lost, &first, &after))
     };
+    let is_fenced =
+        |peer: &Peer| damaged.get(&peer.store_id()).is_some_and(|lost| lost.fenced_peers.contains(&peer.id));
     let mut affected = regions
         .iter()
         .filter(|region| {
@@ -72,7 +78,9 @@ fn has_no_intact_source(
         .peekable();
     affected.peek().is_some()
         && affected.all(|region| {
-            region.peers.iter().all(|peer| peer.role() == PeerRole::Learner || is_damaged(region, peer))
+            let voters = region.peers.iter().filter(|peer| peer.role() != PeerRole::Learner);
+            let (fenced, voting): (Vec<&Peer>, Vec<&Peer>) = voters.partition(|peer| is_fenced(peer));
+            voting.len() > fenced.len() && voting.iter().all(|peer| is_damaged(region, peer))
         })
 }
 
@@ -147,7 +155,19 @@ mod tests {
     /// Returns gaps that each hold one key.
     fn lost(keys: &[u8]) -> LostKeys {
         let gaps = keys.iter().map(|key| (data_key(&[*key]), data_key(&[*key, 0]))).collect();
-        LostKeys { gaps, is_final: false }
+        LostKeys { gaps, ..LostKeys::default() }
+    }
+
+    #[test]
+    fn fenced_replica_is_not_an_intact_source() {
+        let regions = [region("", "")];
+        let fenced = |peer_id: u64| LostKeys { fenced_peers: vec![peer_id], ..LostKeys::default() };
+        let mut damaged = BTreeMap::from([(StoreId(1), lost(b"a")), (StoreId(3), fenced(3))]);
+        assert!(!has_no_intact_source(StoreId(1), &damaged, &regions));
+        damaged.insert(StoreId(2), lost(b"b"));
+        assert!(has_no_intact_source(StoreId(1), &damaged, &regions));
+        damaged.insert(StoreId(2), fenced(2));
+        assert!(!has_no_intact_source(StoreId(1), &damaged, &regions), "the region has no majority");
     }
 
     #[test]

@@ -33,6 +33,8 @@ pub struct LostKeys {
     pub gaps: Vec<(Vec<u8>, Vec<u8>)>,
     /// Whether their regions have no other voter.
     pub is_final: bool,
+    /// The IDs of the store's fenced peers, from which no other replica can get its keys.
+    pub fenced_peers: Vec<u64>,
 }
 
 impl LostKeys {

@@ -52,7 +52,7 @@ impl RepairState {
     }
 
     /// Returns the broken replicas that are still members of their regions.
-    pub(super) fn broken(&self) -> Vec<BrokenPeer> {
+    pub(crate) fn broken(&self) -> Vec<BrokenPeer> {
         self.broken.lock().clone()
     }
 

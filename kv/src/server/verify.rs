@@ -124,7 +124,9 @@ impl Verifier {
     fn lost_keys(&self) -> LostKeys {
         let engine = self.raft.engine();
         let gaps = engine.gaps().into_iter().map(|gap| (gap.start, gap.end)).collect();
-        LostKeys { gaps, is_final: engine.are_gaps_final() }
+        let broken = self.raft.ctx.repair.broken();
+        let fenced_peers = broken.iter().filter(|peer| peer.is_fenced).map(|peer| peer.peer_id).collect();
+        LostKeys { gaps, is_final: engine.are_gaps_final(), fenced_peers }
     }
 
     async fn forget_damage(self: Arc<Self>) -> (StatusCode, String) {
