@@ -1,7 +1,10 @@
 //! TLS, certificate roles and the audit log.
 
 use anyhow::{Result, ensure};
+use rutile_tests::devices::{self, Devices};
+use rutile_tests::limiter::{Permit, Weight};
 use rutile_tests::ports;
+use rutile_tests::process::{Ports, ServerProcess, localhost, words};
 use rutile_tests::wait::wait_until;
 
 use super::machines::{Shell, TlsCluster, expect_contains, expect_failure, sql};
@@ -84,6 +87,37 @@ async fn certificate_roles_limit_access() -> Result<()> {
     txn.put("k".to_owned(), "v").await?;
     txn.commit().await?;
     expect_contains(&cluster.admin("ctl mvcc k")?, "\"v\"")
+}
+
+#[test]
+fn relay_carries_tls_for_nodes_only() -> Result<()> {
+    let _permit = Permit::acquire(Weight::Cluster);
+    let shell = Shell::new()?;
+    shell.run("rutile cert ca; rutile cert node node 127.0.0.1; rutile cert admin admin")?;
+    let (library, certs) = (devices::build_library(shell.dir()), shell.path("node"));
+    let [first, relay, cut_off] = [Ports::free()?, Ports::free()?, Ports::free()?];
+    let mut nodes = Vec::new();
+    for (name, ports) in [("first", first), ("relay", relay), ("cut-off", cut_off)] {
+        let mut args =
+            words(&["start", "--host", "127.0.0.1", "--certs", &certs, "--data-dir", &shell.path(name)]);
+        args.extend(ports.args());
+        if !nodes.is_empty() {
+            args.extend(["--join".to_owned(), localhost(first.pd).to_string()]);
+        }
+        let mut node = ServerProcess::new(shell.dir(), name, localhost(ports.sql), args);
+        node.use_devices(&library, &shell.dir().join(name));
+        node.restart()?;
+        wait_until("the node serves", || sql(ports.sql, "DO 1").map(|_| true))?;
+        nodes.push(node);
+    }
+    let response = curl(&shell, "admin", relay.pd, "/relay");
+    ensure!(response.as_ref().ok().is_none_or(|response| response.contains("certificate")), "{response:?}");
+
+    // The first node leads PD, so the write needs timestamps from it.
+    let muted_ports = vec![first.pd, first.kv, first.status];
+    nodes[2].set_devices(&Devices { muted_ports, ..Devices::default() });
+    wait_until("a relay is used", || Ok(nodes[2].log().contains("connecting through another node")))?;
+    wait_until("the node writes", || sql(cut_off.sql, "CREATE DATABASE IF NOT EXISTS d").map(|_| true))
 }
 
 #[test]
