@@ -11,6 +11,7 @@ use futures::{FutureExt, Stream, StreamExt};
 use parking_lot::{Mutex, RwLock};
 use rutile_base::units::ReadableDuration;
 use rutile_proto::ids::{PeerId, RegionId, StoreId};
+use rutile_proto::liveness::STALL_SUSPECTED;
 use rutile_proto::metapb::StoreState;
 use rutile_proto::pdpb::{RegionHeartbeatRequest, RegionHeartbeatResponse};
 use tokio::sync::{Notify, mpsc};
@@ -37,6 +38,8 @@ use crate::schedule::{builder, patrol};
 const CONFIG_KEY: &[u8] = b"config/schedule";
 /// Interval between scheduling rounds.
 const SCHEDULE_INTERVAL: Duration = Duration::from_millis(500);
+/// Interval at which a heartbeat stream checks whether its member has stalled.
+const STALL_POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// Pause after a scheduling round that has panicked.
 const PANIC_BACKOFF: Duration = Duration::from_secs(5);
 /// Capacity of each store's queue of heartbeat responses.
@@ -310,7 +313,7 @@ impl PdService {
     }
 
     /// Serves one store's region heartbeat stream, including commands pushed without a preceding heartbeat.
-    /// Ends when this member loses leadership.
+    /// Ends when this member loses leadership, or loses its lease in a stall, in which it cannot learn of its successor.
     pub fn region_heartbeats(
         self: Arc<Self>,
         requests: impl Stream<Item = std::result::Result<RegionHeartbeatRequest, Status>> + Send + 'static,
@@ -328,6 +331,8 @@ impl PdService {
             };
             let term = leader_state.store.bound_term();
             let mut store = StoreId::UNSET;
+            let mut stall_checks = tokio::time::interval(STALL_POLL_INTERVAL);
+            stall_checks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
             loop {
                 let response = tokio::select! {
                     request = requests.next() => match request {
@@ -344,6 +349,10 @@ impl PdService {
                     },
                     Some(reply) = pushed.recv() => Ok(Some(reply)),
                     () = super::watch::wait_for_term_end(&mut roles, term) => Err(Error::NotLeader.into()),
+                    _ = stall_checks.tick() => {
+                        let is_replaced = self.stalled_for() >= STALL_SUSPECTED && !leader_state.is_valid();
+                        if is_replaced { Err(Error::NotLeader.into()) } else { Ok(None) }
+                    }
                 };
                 match response {
                     Ok(Some(response)) => yield Ok(response),

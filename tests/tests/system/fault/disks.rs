@@ -9,6 +9,8 @@ use anyhow::{Context, Result, ensure};
 use futures::future::{join, try_join_all};
 use mysql_async::Conn;
 use mysql_async::prelude::Queryable;
+use rutile_proto::pdpb::RegionHeartbeatRequest;
+use rutile_proto::pdpb::pd_client::PdClient;
 use rutile_tests::cluster::{Cluster, ClusterSpec, Role, sql};
 use rutile_tests::devices::{Devices, Disk};
 use rutile_tests::tools;
@@ -97,6 +99,25 @@ async fn leaders_leave_a_store_with_a_slow_disk() {
     eventually("the slow store has no leaders", leads_nothing).await;
     load.check(&cluster).await;
     cluster.assert_no_crashes();
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn pd_leader_with_a_full_disk_ends_idle_heartbeat_streams() -> Result<()> {
+    let spec = ClusterSpec { stores: 1, sqls: 1, fail_points: true, ..ClusterSpec::default() };
+    let cluster = Cluster::launch(spec).await;
+    eventually("PD has a leader", || async { cluster.pd_leader().await.is_some() }).await;
+    let leader = cluster.pd_leader().await.context("PD has lost its leader")?;
+    let mut pd = PdClient::connect(rutile_net::endpoint(&cluster.address(leader).to_string())?).await?;
+    // The stream is open long before PD has used up its window of timestamps, and lost its lease.
+    cluster[leader].inject("pd-disk-full")?;
+    let has_failed = async {
+        match pd.region_heartbeat(futures::stream::pending::<RegionHeartbeatRequest>()).await {
+            Ok(responses) => responses.into_inner().message().await.is_err(),
+            Err(_) => true,
+        }
+    };
+    ensure!(tokio::time::timeout(TIMEOUT, has_failed).await?);
+    Ok(())
 }
 
 /// Returns the response to `/ready`, with its status line.
