@@ -6,6 +6,9 @@
 //! exists and already existed before it asked. A wait in a cycle never ends by itself, so all edges existing
 //! at one instant proves the deadlock.
 //!
+//! The answers carry the weights by which that store chooses the victim. If that is another waiter, it tells the
+//! victim's store and reports its own edge again, so a lost message only leads to the same choice once more.
+//!
 //! No state is transferred when the detector changes: it closes its streams, and each store resends its edges
 //! to the new detector.
 
@@ -22,7 +25,8 @@ use rutile_net::Dial;
 use rutile_proto::deadlock::deadlock_client::DeadlockClient;
 use rutile_proto::deadlock::deadlock_server::{Deadlock, DeadlockServer};
 use rutile_proto::deadlock::{
-    DeadlockRequest, DeadlockRequestType, DeadlockResponse, WaitForEntriesRequest, WaitForEntriesResponse,
+    DeadlockRequest, DeadlockRequestType, DeadlockResponse, FailWaitRequest, FailWaitResponse,
+    WaitForEntriesRequest, WaitForEntriesResponse,
 };
 use rutile_proto::ids::{RegionId, StoreId, Timestamp};
 use rutile_proto::kvrpcpb::{self, WaitForEntry};
@@ -35,7 +39,7 @@ use tonic::{Request, Response, Status, Streaming};
 use crate::metrics;
 use crate::pd_client::PdClient;
 use crate::raftstore::RaftKv;
-use crate::txn::lock_manager::deadlock::{Edge, WaitForGraph, key_hash};
+use crate::txn::lock_manager::deadlock::{Edge, WaitForGraph, for_waiter, victim_position};
 use crate::txn::lock_manager::lock_wait::LockWaitQueues;
 
 /// Maximum number of queued wait-for updates.
@@ -165,6 +169,14 @@ impl Deadlock for DeadlockService {
         _: Request<WaitForEntriesRequest>,
     ) -> Result<Response<WaitForEntriesResponse>, Status> {
         Ok(Response::new(WaitForEntriesResponse { entries: self.lock_wait.edges(|| ()) }))
+    }
+
+    async fn fail_wait(
+        &self,
+        request: Request<FailWaitRequest>,
+    ) -> Result<Response<FailWaitResponse>, Status> {
+        fail_victim(&self.lock_wait, request.into_inner().cycle.unwrap_or_default());
+        Ok(Response::new(FailWaitResponse {}))
     }
 
     type DetectStream = ResponseStream;
@@ -405,8 +417,8 @@ struct Confirmer {
     clients: HashMap<StoreId, DeadlockClient<Channel>>,
 }
 
-/// Wait-for edges from all stores that existed at the same instant.
-type EdgeSet = std::collections::HashSet<(u64, u64, Bytes)>;
+/// Wait-for edges from all stores that existed at the same instant, each with its store and the weight of its waiter.
+type EdgeSet = HashMap<(u64, u64, Bytes), (StoreId, u64)>;
 
 impl Confirmer {
     async fn run(mut self, mut suspects: mpsc::Receiver<DeadlockResponse>, mut stop: watch::Receiver<bool>) {
@@ -419,18 +431,17 @@ impl Confirmer {
             // The edge that closes the cycle is too recent to be counted yet; see `collect_edges`.
             tokio::time::sleep(CONFIRM_DELAY).await;
             let edges = self.collect_edges().await;
-            let mut unconfirmed = Vec::new();
+            let mut remaining = Vec::new();
             for suspect in batch.drain(..) {
                 if !self.confirm(&suspect, &edges) {
-                    metrics::UNCONFIRMED_DEADLOCKS.inc();
-                    unconfirmed.extend(suspect.entry);
+                    remaining.extend(suspect.entry);
                 }
             }
-            if !unconfirmed.is_empty() {
+            if !remaining.is_empty() {
                 let lock_wait = self.lock_wait.clone();
                 tokio::spawn(async move {
                     tokio::time::sleep(RETRY_BACKOFF).await;
-                    unconfirmed.iter().for_each(|wait| lock_wait.report_again(wait));
+                    remaining.iter().for_each(|wait| lock_wait.report_again(wait));
                 });
             }
         }
@@ -440,12 +451,15 @@ impl Confirmer {
     async fn collect_edges(&mut self) -> EdgeSet {
         let started_at = Instant::now();
         let mut edges = EdgeSet::new();
-        let mut add_edges = |entries: Vec<WaitForEntry>| {
+        let mut add_edges = |store_id: StoreId, entries: Vec<WaitForEntry>| {
             let elapsed_ms = started_at.elapsed().as_millis() as u64 + 1;
             let preexisting = entries.into_iter().filter(|entry| entry.wait_time >= elapsed_ms);
-            edges.extend(preexisting.map(|entry| (entry.txn, entry.wait_for_txn, entry.key)));
+            edges.extend(
+                preexisting
+                    .map(|entry| ((entry.txn, entry.wait_for_txn, entry.key), (store_id, entry.weight))),
+            );
         };
-        add_edges(self.lock_wait.edges(|| ()));
+        add_edges(self.store_id, self.lock_wait.edges(|| ()));
         let stores = self.pd.get_all_stores().await.unwrap_or_default();
         let other_stores =
             stores.into_iter().filter(|s| s.id() != self.store_id && s.state() != StoreState::Tombstone);
@@ -462,7 +476,7 @@ impl Confirmer {
         }
         for (store_id, response) in futures::future::join_all(requests).await {
             match response {
-                Some(entries) => add_edges(entries),
+                Some(entries) => add_edges(store_id, entries),
                 // The store may come back at a different address.
                 None => drop(self.clients.remove(&store_id)),
             }
@@ -470,25 +484,41 @@ impl Confirmer {
         edges
     }
 
-    /// Aborts the wait if its whole cycle is in `edges`. Returns false if the cycle is not confirmed.
+    /// Aborts the victim of a cycle that is entirely in `edges`. Returns false if the suspected wait goes on, and so must
+    /// be reported again.
     fn confirm(&self, suspect: &DeadlockResponse, edges: &EdgeSet) -> bool {
         let Some(entry) = &suspect.entry else { return true };
-        let exists = |e: &WaitForEntry| edges.contains(&(e.txn, e.wait_for_txn, e.key.clone()));
-        if !exists(entry) || !suspect.wait_chain.iter().all(exists) {
-            return false;
+        let (mut cycle, mut stores) = (Vec::new(), Vec::new());
+        for wait in suspect.wait_chain.iter().chain([entry]) {
+            let Some(&(store_id, weight)) = edges.get(&(wait.txn, wait.wait_for_txn, wait.key.clone()))
+            else {
+                metrics::UNCONFIRMED_DEADLOCKS.inc();
+                return false;
+            };
+            cycle.push(WaitForEntry { weight, ..wait.clone() });
+            stores.push(store_id);
         }
-        let deadlock = kvrpcpb::Deadlock {
-            lock_ts: entry.wait_for_txn,
-            lock_key: entry.key.clone(),
-            deadlock_key_hash: key_hash(&suspect.deadlock_key),
-            deadlock_key: suspect.deadlock_key.clone(),
-            wait_chain: suspect.wait_chain.iter().chain([entry]).cloned().collect(),
-        };
-        if self.lock_wait.fail(entry, deadlock) {
-            metrics::CROSS_STORE_DEADLOCKS.inc();
-            tracing::debug!(txn = entry.txn, waits_for = entry.wait_for_txn, "cross-store deadlock detected");
+        let position = victim_position(&cycle);
+        let deadlock = for_waiter(cycle, position);
+        if stores[position] == self.store_id {
+            fail_victim(&self.lock_wait, deadlock);
+        } else if let Some(mut client) = self.clients.get(&stores[position]).cloned() {
+            let request = FailWaitRequest { cycle: Some(deadlock) };
+            tokio::spawn(async move {
+                drop(tokio::time::timeout(CALL_TIMEOUT, client.fail_wait(request)).await);
+            });
         }
-        true
+        position == suspect.wait_chain.len()
+    }
+}
+
+/// Ends the last wait of a confirmed cycle, if this store still has it.
+fn fail_victim(lock_wait: &LockWaitQueues, deadlock: kvrpcpb::Deadlock) {
+    if let Some(wait) = deadlock.wait_chain.last().cloned()
+        && lock_wait.fail(&wait, deadlock)
+    {
+        metrics::CROSS_STORE_DEADLOCKS.inc();
+        tracing::debug!(txn = wait.txn, waits_for = wait.wait_for_txn, "cross-store deadlock detected");
     }
 }
 
@@ -504,6 +534,7 @@ async fn fetch_edges(
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::txn::lock_manager::deadlock::key_hash;
 
     fn request(tp: DeadlockRequestType, waiter: u64, holder: u64, key: &'static str) -> DeadlockRequest {
         let entry = WaitForEntry { txn: waiter, wait_for_txn: holder, key: key.into(), ..Default::default() };

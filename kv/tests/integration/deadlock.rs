@@ -10,7 +10,9 @@ use rutile_kv::txn::lock_manager::deadlock::key_hash;
 use rutile_proto::deadlock::DeadlockRequest;
 use rutile_proto::deadlock::deadlock_client::DeadlockClient;
 use rutile_proto::ids::Timestamp;
-use rutile_proto::kvrpcpb::{KeyError, PessimisticRollbackRequest, WaitForEntry};
+use rutile_proto::kvrpcpb::{
+    KeyError, LockReadRequest, PessimisticRollbackRequest, WaitForEntry, lock_read_request,
+};
 
 /// Starts three regions, beginning at "", "b" and "c", each led by a different node.
 async fn three_regions() -> TestNodes {
@@ -104,6 +106,51 @@ async fn deadlock_is_detected_before_and_after_detector_moves() {
     nodes.transfer_leader("a", 2).await;
     run_deadlock_cycle(&nodes, &["b4", "c4"]).await;
     run_deadlock_cycle(&nodes, &["a5", "b5", "c5"]).await;
+    nodes.shutdown().await;
+}
+
+/// Like [`lock`], for a transaction that has a weight.
+async fn lock_with_weight(nodes: &TestNodes, key: &str, txn: Timestamp, weight: u64) -> Result<(), KeyError> {
+    let deadline = Instant::now() + Duration::from_secs(60);
+    loop {
+        assert!(Instant::now() < deadline, "{txn} timed out waiting for {key}");
+        let (leader, ctx) = nodes.wait_leader(key).await;
+        let request = LockReadRequest {
+            context: Some(ctx),
+            start_version: txn.0,
+            lock_ttl: 600_000,
+            keys: vec![lock_read_request::Key { key: key.to_owned().into(), ..Default::default() }],
+            wait_timeout_ms: 500,
+            weight,
+            ..Default::default()
+        };
+        let response = nodes.nodes[leader].service().kv_lock_read(request).await;
+        match response.error {
+            Some(error) => return Err(error),
+            None if !response.entries.is_empty() => return Ok(()),
+            None => tokio::time::sleep(Duration::from_millis(5)).await,
+        }
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn lighter_transaction_on_another_store_is_the_victim() {
+    let nodes = three_regions().await;
+    let (light, heavy) = (nodes.timestamp().await, nodes.timestamp().await);
+    lock_with_weight(&nodes, "b1", light, 0).await.unwrap();
+    lock_with_weight(&nodes, "c1", heavy, 5000).await.unwrap();
+    let waits = async {
+        let error = lock_with_weight(&nodes, "c1", light, 0).await.unwrap_err();
+        assert_eq!(error.deadlock.unwrap().lock_ts, heavy.0);
+        unlock(&nodes, "b1", light).await;
+    };
+    let closes = async {
+        let waiting =
+            || nodes.nodes.iter().any(|node| node.service().scheduler().lock_wait().waiter_count() > 0);
+        crate::support::cluster::wait_until("the light transaction is waiting", waiting).await;
+        lock_with_weight(&nodes, "b1", heavy, 5000).await.unwrap();
+    };
+    futures::future::join(waits, closes).await;
     nodes.shutdown().await;
 }
 

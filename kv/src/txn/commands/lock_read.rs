@@ -117,6 +117,7 @@ impl<'a> LockRead<'a> {
             ttl: self.req.lock_ttl,
             range_lock_id: self.req.range_lock_id,
             is_scan: self.req.scan.is_some(),
+            weight: self.req.weight,
         }
     }
 

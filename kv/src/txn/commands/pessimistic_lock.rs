@@ -110,6 +110,7 @@ impl Scheduler {
                         ttl: props.ttl,
                         range_lock_id: 0,
                         is_scan: false,
+                        weight: 0,
                     };
                     self.enqueue(&mut latched.reader, &request.key, wait, place)?;
                     return Ok(Attempt::Waiting(Box::new(info.clone())));

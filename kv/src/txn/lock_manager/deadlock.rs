@@ -1,7 +1,7 @@
 //! The wait-for graph of transactions blocked on pessimistic locks.
 //!
 //! An edge means that one transaction waits for another on a key. An edge that would close a cycle is
-//! refused, and its waiter is usually the deadlock victim. The graph is pure: it reads no clock and takes no locks.
+//! refused, and the lightest waiter of the cycle is the victim. The graph is pure: it reads no clock and takes no locks.
 //!
 //! Every store keeps a graph of its own waiters, which detects local deadlocks immediately. The store that
 //! leads the first region also keeps a cluster-wide graph; see `server::deadlock`.
@@ -179,16 +179,29 @@ fn deadlock(
     describe(wait_chain)
 }
 
-/// Describes a deadlock to the transaction that its victim waits for, which becomes the victim instead.
+/// Returns the position of the victim in a cycle of waits, the last of which has closed it.
+///
+/// The victim has the smallest weight, as in InnoDB. Among equals it is the last, or else preferably one that holds what
+/// its predecessor waits for: without one that is only ahead in the same queue, the cycle would remain.
+#[must_use]
+pub fn victim_position(cycle: &[kvrpcpb::WaitForEntry]) -> usize {
+    let last = cycle.len().saturating_sub(1);
+    let rank = |position: &usize| {
+        let (wait, predecessor) = (&cycle[*position], &cycle[position.checked_sub(1).unwrap_or(last)]);
+        (wait.weight, *position != last, wait.key == predecessor.key)
+    };
+    (0..cycle.len()).min_by_key(rank).unwrap_or(last)
+}
+
+/// Describes a cycle of waits to the transaction of the one at `position`.
 ///
 /// # Panics
 ///
-/// Panics if the deadlock has no waits.
+/// Panics if the cycle has no such wait.
 #[must_use]
-pub fn for_next_waiter(deadlock: kvrpcpb::Deadlock) -> kvrpcpb::Deadlock {
-    let mut wait_chain = deadlock.wait_chain;
-    wait_chain.rotate_left(1);
-    describe(wait_chain)
+pub fn for_waiter(mut cycle: Vec<kvrpcpb::WaitForEntry>, position: usize) -> kvrpcpb::Deadlock {
+    cycle.rotate_left(position + 1);
+    describe(cycle)
 }
 
 /// Describes a cycle of waits to the transaction of the last one.
@@ -239,6 +252,18 @@ mod tests {
         assert_eq!(chain, [(1, 2), (2, 3), (3, 1)]);
         graph.remove(0, ts(2), ts(3), &B);
         add(&mut graph, 3, 1, &C, now).unwrap();
+    }
+
+    #[test]
+    fn victim_is_the_lightest_waiter() {
+        let victim = |waits: [(Bytes, u64); 3]| {
+            let wait = |(key, weight)| kvrpcpb::WaitForEntry { key, weight, ..Default::default() };
+            victim_position(&waits.map(wait))
+        };
+        assert_eq!(victim([(A, 0), (B, 0), (C, 0)]), 2);
+        assert_eq!(victim([(A, 7), (B, 9), (C, 8)]), 0);
+        // The first waiter is only queued ahead of the last.
+        assert_eq!(victim([(A, 0), (B, 0), (A, 9)]), 1);
     }
 
     #[test]

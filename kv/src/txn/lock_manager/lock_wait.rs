@@ -26,7 +26,7 @@ use rutile_proto::kvrpcpb::{Deadlock, WaitForEntry};
 use smallvec::SmallVec;
 use tokio::sync::{Notify, mpsc};
 
-use super::deadlock::{Edge, WaitForGraph, for_next_waiter, wait_entry};
+use super::deadlock::{Edge, WaitForGraph, for_waiter, victim_position, wait_entry};
 use super::mode::{Access, Holder, LockMode, Standing};
 use super::range_locks::RangeLockId;
 use super::span::KeySpan;
@@ -51,6 +51,8 @@ pub struct WaitRequest {
     pub range_lock_id: u64,
     /// Whether the request is a scan, which holds the gap before the key while it waits.
     pub is_scan: bool,
+    /// The cost of rolling the transaction back, by which deadlock victims are chosen.
+    pub weight: u64,
 }
 
 /// The channel from a queue to one waiting request.
@@ -571,7 +573,7 @@ impl LockWaitQueues {
         self.0.updates_dropped.swap(false, Ordering::SeqCst)
     }
 
-    /// Returns this store's wait-for edges with their ages. `under_lock` runs while the queues cannot change.
+    /// Returns this store's wait-for edges with their ages and weights. `under_lock` runs while the queues cannot change.
     #[must_use]
     pub fn edges(&self, under_lock: impl FnOnce()) -> Vec<WaitForEntry> {
         let state = self.0.state.lock();
@@ -579,10 +581,10 @@ impl LockWaitQueues {
         let mut edges = Vec::new();
         for queue in state.queues.values() {
             for waiter in queue.waiters.values() {
-                let start_ts = waiter.request.start_ts;
-                edges.extend(
-                    waiter.edges.iter().map(|(txn, since)| aged_entry(start_ts, *txn, &queue.key, *since)),
-                );
+                for (txn, since) in &waiter.edges {
+                    let WaitRequest { start_ts, weight, .. } = waiter.request;
+                    edges.push(WaitForEntry { weight, ..aged_entry(start_ts, *txn, &queue.key, *since) });
+                }
             }
         }
         edges
@@ -616,7 +618,7 @@ impl LockWaitQueues {
         }
     }
 
-    /// Fails a wait that closes a cross-store cycle. Returns false if the wait has already ended.
+    /// Fails the wait of the victim of a cross-store cycle. Returns false if the wait has already ended.
     pub fn fail(&self, wait: &WaitForEntry, deadlock: Deadlock) -> bool {
         let mut guard = self.0.state.lock();
         let state = &mut *guard;
@@ -652,25 +654,33 @@ fn aged_entry(waiter: Timestamp, holder: Timestamp, key: &Key, since: Instant) -
 /// Chooses the victim of the cycle that the waiter with `ticket` in the queue of `encoded` would close. Returns the
 /// victim's encoded key and ticket, and the cycle from its point of view.
 ///
-/// The victim is that waiter, unless it is an insert that a waiting scan blocks. Scans that queue for the last row of
-/// a range all hold the gap after it, so each one would otherwise get the row only to fail at its own insert.
+/// The victim is the one at [`victim_position`], unless the cycle is closed by an insert whose blocker waits in a scan and
+/// is just as light. Scans that queue for the last row of a range all hold the gap after it, so each one would
+/// otherwise get the row only to fail at its own insert.
 fn choose_victim(
     state: &mut WaitState,
     encoded: &[u8],
     ticket: u64,
     deadlock: Deadlock,
 ) -> (Vec<u8>, u64, Deadlock) {
-    let queue = &state.queues[encoded];
+    let (mut cycle, mut places) = (deadlock.wait_chain, Vec::new());
+    for wait in &mut cycle {
+        // Only the last wait has no edge yet.
+        let (key, place) = find_ticket(state, wait).unwrap_or_else(|| (encoded.to_vec(), ticket));
+        wait.weight = state.queues[&key].waiters[&place].request.weight;
+        places.push((key, place));
+    }
+    let (queue, mut position) = (&state.queues[encoded], victim_position(&cycle));
     if !queue.exists
         && queue.waiters[&ticket].request.mode.access(false) == Access::Exclusive
-        && let Some((key, scan)) = deadlock.wait_chain.first().and_then(|wait| find_ticket(state, wait))
-        && state.queues[&key].waiters[&scan].request.is_scan
+        && state.queues[&places[0].0].waiters[&places[0].1].request.is_scan
+        && cycle[0].weight <= cycle[position].weight
         && let Some(insert) = state.queues.get_mut(encoded).and_then(|queue| queue.waiters.get_mut(&ticket))
     {
-        insert.has_priority = true;
-        return (key, scan, for_next_waiter(deadlock));
+        (insert.has_priority, position) = (true, 0);
     }
-    (encoded.to_vec(), ticket, deadlock)
+    let (key, place) = places.swap_remove(position);
+    (key, place, for_waiter(cycle, position))
 }
 
 /// Returns the encoded key and ticket of a wait.
@@ -748,6 +758,9 @@ mod tests {
     use super::*;
     use futures::FutureExt;
 
+    /// The only transaction that has a weight.
+    const HEAVY: u64 = 100;
+
     fn key(k: &'static str) -> Key {
         Key::from_raw(&Bytes::from_static(k.as_bytes()))
     }
@@ -761,6 +774,7 @@ mod tests {
             ttl: 0,
             range_lock_id: 0,
             is_scan: false,
+            weight: if waiter == HEAVY { 5000 } else { 0 },
         };
         let holder = Holder { start_ts: Timestamp(holder), ..Holder::default() };
         waits.enqueue(place, key, request, true, || vec![holder]);
@@ -819,6 +833,15 @@ mod tests {
         let two = enqueue(&waits, &b, 2, 3);
         requeue(&waits, &mut three, &c, 3, 2);
         assert_eq!((poll(&three.unwrap()), poll(&two)), (Some(false), None));
+    }
+
+    #[tokio::test]
+    async fn heavy_transaction_survives_the_cycle_that_it_closes() {
+        let waits = LockWaitQueues::default();
+        let light = enqueue(&waits, &key("a"), 1, HEAVY);
+        let heavy = enqueue(&waits, &key("b"), HEAVY, 1);
+        assert_eq!((poll(&light), poll(&heavy)), (Some(false), None));
+        assert_eq!(edges(&waits), [(HEAVY, 1)]);
     }
 
     #[tokio::test]

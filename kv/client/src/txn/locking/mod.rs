@@ -42,6 +42,9 @@ use crate::error::{Error, Result};
 use crate::txn::transaction::TxnState;
 use crate::txn::{KeyRange, Savepoint, Snapshot, Transaction, TxnMode, TxnPhase};
 
+/// Number of writes and locks below which transactions are equally cheap to roll back.
+const WEIGHT_MIN: usize = 1024;
+
 /// Policy for waiting on another transaction's lock.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum LockWait {
@@ -518,8 +521,18 @@ impl Transaction {
             range_lock_id: state.locks.next_range_lock_id(),
             max_bytes: super::RESPONSE_BYTES_MAX,
             large: state.is_large(),
+            weight: state.deadlock_weight(),
             ..Default::default()
         })
+    }
+}
+
+impl TxnState {
+    /// Returns the weight by which the victim of a deadlock is chosen: the number of writes and locks, or zero if they are
+    /// few and have not spilled.
+    fn deadlock_weight(&self) -> u64 {
+        let count = self.buffer.savepoint() + self.locks.key_count() + self.locks.range_count();
+        if count >= WEIGHT_MIN || self.is_large() { count.max(WEIGHT_MIN) as u64 } else { 0 }
     }
 }
 
