@@ -109,7 +109,7 @@ impl Transaction {
         let Some(config) = &self.options().spill else { return Ok(()) };
         let (spills, escalates) = self.with_state(|state| {
             let escalates =
-                state.locks.range_count() > config.range_locks_max.max(state.locks.escalates_above);
+                state.locks.range_count() > config.range_locks_max.max(state.locks.escalations.due_above);
             state.check_spill().map(|()| (state.update_charge(config), escalates))
         })?;
         if spills {

@@ -4,14 +4,18 @@
 //! keep them in memory. Escalation never waits, and leaves alone the locks between which another transaction has one.
 //!
 //! Each key stays locked without interruption, because the old locks are validated after the new one is granted, and
-//! forgotten only then.
+//! forgotten only then. The new lock has the same mode and covers them, so escalation can only lock more.
+//!
+//! An escalation removes about three tenths of the locks or more, and the next is due when their number has grown by a
+//! quarter. It therefore stays near the limit, unless the locks of other transactions prevent most merges.
 
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use rutile_proto::ids::Timestamp;
 
-use super::held::RangeSlot;
-use super::scanner;
+use super::held::{HeldLocks, RangeSlot};
+use super::scanner::try_lock_range;
+use super::update::PARALLEL_REQUESTS;
 use crate::error::{Error, Result};
 use crate::txn::{KeyRange, Transaction};
 
@@ -26,31 +30,79 @@ struct Group<S> {
     shared: bool,
 }
 
+/// The history of a transaction's escalations.
+#[derive(Default)]
+pub(crate) struct Escalations {
+    /// The number of ranges up to which none is due, even if that exceeds the configured limit.
+    pub due_above: usize,
+    /// The locks that they have taken, in ascending order.
+    merged: Vec<RangeSlot>,
+}
+
+impl HeldLocks {
+    fn postpone_escalation(&mut self) {
+        self.escalations.due_above = self.range_count() + self.range_count() / 4;
+    }
+
+    /// Returns the locks that an escalation may merge.
+    fn begin_escalation(&mut self) -> Vec<(RangeSlot, KeyRange, bool)> {
+        self.postpone_escalation();
+        let mut locks = self.locked_ranges();
+        // Running scans may yet release the newest ones.
+        locks.truncate(locks.len() - locks.len() / 8);
+        // A store steps through all key locks in a range to lock it, so what was merged is seldom merged again.
+        if self.escalations.merged.len() > self.range_count() / 4 {
+            self.escalations.merged.clear();
+        }
+        locks.retain(|(slot, ..)| self.escalations.merged.binary_search(slot).is_err());
+        locks
+    }
+
+    /// Records the locks that an escalation has taken, after it has released those that they replace.
+    fn end_escalation(&mut self, merged: Vec<RangeSlot>) {
+        self.escalations.merged.extend(merged);
+        self.escalations.merged.sort_unstable();
+        self.postpone_escalation();
+    }
+}
+
 impl Transaction {
-    /// Reduces the number of range locks. The next escalation is due when that has doubled.
+    /// Reduces the number of range locks.
     pub(in crate::txn) fn escalate_range_locks(&self) -> BoxFuture<'_, Result<()>> {
         Box::pin(async move {
-            let mut locks = self.with_state(|state| {
-                state.locks.escalates_above = 2 * state.locks.range_count();
-                state.locks.locked_ranges()
-            });
-            // Running scans may yet release the newest ones.
-            locks.truncate(locks.len() - locks.len() / 8);
-            let mut replaced: Vec<RangeSlot> = Vec::new();
-            for group in choose_groups(locks) {
-                if scanner::try_lock_ranges(self, vec![group.range], group.shared).await? {
-                    replaced.extend(group.slots);
-                }
+            let groups = choose_groups(self.with_state(|state| state.locks.begin_escalation()));
+            if groups.is_empty() {
+                return Ok(());
             }
+            let owner = self.begin_locking().await?;
+            let (mut merged, mut replaced) = (Vec::<RangeSlot>::new(), Vec::<RangeSlot>::new());
+            for groups in groups.chunks(PARALLEL_REQUESTS) {
+                let calls = groups
+                    .iter()
+                    .map(|group| try_lock_range(self, &owner, group.range.clone(), group.shared));
+                let results = futures::future::join_all(calls).await;
+                let mut incomplete: Vec<RangeSlot> = Vec::new();
+                for (group, result) in groups.iter().zip(results) {
+                    let (slots, is_locked) = result?;
+                    if is_locked {
+                        merged.extend(slots);
+                        replaced.extend_from_slice(&group.slots);
+                    } else {
+                        incomplete.extend(slots);
+                    }
+                }
+                self.unlock_ranges(&incomplete).await?;
+            }
+            // The stores have examined no versions, so only the current time bounds their commit timestamps.
+            self.observe_commit_ts(owner.core.cluster.timestamp().await?);
             let old_locks = self.with_state(|state| state.locks.range_locks_of(&replaced));
-            let owner = self.lock_owner().await?;
             match owner.validate(old_locks, Timestamp::ZERO).await {
                 // Either a scan has released one meanwhile, or the commit will fail.
                 Err(Error::LockLost { .. }) => return Ok(()),
                 validated => validated?,
             }
             self.unlock_ranges(&replaced).await?;
-            self.with_state(|state| state.locks.escalates_above = 2 * state.locks.range_count());
+            self.with_state(|state| state.locks.end_escalation(merged));
             Ok(())
         })
     }
@@ -95,7 +147,10 @@ fn closeness(end: &Bytes, next_start: &Bytes) -> usize {
 
 #[cfg(test)]
 mod tests {
+    use rutile_proto::ids::GrantId;
+
     use super::*;
+    use crate::txn::locking::held::Protection;
 
     fn groups(locks: &[(&'static str, &'static str, bool)]) -> Vec<Group<usize>> {
         let lock = |(slot, &(start, end, shared)): (usize, &(&'static str, &'static str, bool))| {
@@ -118,6 +173,29 @@ mod tests {
             Group { slots: vec![2, 0], range: KeyRange::new("b1", "b4"), shared: true },
         ];
         assert_eq!(groups(&locks), expected);
+    }
+
+    #[test]
+    fn number_of_locks_stays_near_the_limit() {
+        const LIMIT: usize = 256;
+        let hold = |locks: &mut HeldLocks, range: KeyRange| {
+            locks.hold_range(range, Protection::Lock { id: 0, grant: GrantId::UNSET, shared: false })
+        };
+        let mut locks = HeldLocks::default();
+        for number in 0..20 * LIMIT as u32 {
+            // Scattered keys with a byte for each bit leave few neighbours equally close.
+            let key = format!("{:032b}", number.wrapping_mul(0x9E37_79B9));
+            hold(&mut locks, KeyRange::point(key.as_bytes()));
+            if locks.range_count() > LIMIT.max(locks.escalations.due_above) {
+                let mut merged = Vec::new();
+                for group in choose_groups(locks.begin_escalation()) {
+                    locks.forget_ranges(&group.slots);
+                    merged.push(hold(&mut locks, group.range));
+                }
+                locks.end_escalation(merged);
+            }
+            assert!(locks.range_count() <= LIMIT, "{} locks after {number}", locks.range_count());
+        }
     }
 
     #[test]

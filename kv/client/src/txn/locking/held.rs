@@ -15,6 +15,7 @@ use rutile_proto::ids::{GrantId, Timestamp};
 use rutile_proto::kvrpcpb::{PendingVersion, RangeLock};
 use tokio::task::AbortHandle;
 
+use super::escalation::Escalations;
 use super::update::{LockOwner, LockSet};
 use crate::error::Result;
 use crate::spill::{Merged, Record, RunSet, SpillConfig, SpillMap, range_after};
@@ -178,8 +179,7 @@ pub(crate) struct HeldLocks {
     range_count: usize,
     /// Approximate memory usage of `ranges`.
     range_bytes: usize,
-    /// The number of ranges up to which no escalation is due, even if that exceeds the configured limit.
-    pub escalates_above: usize,
+    pub escalations: Escalations,
     range_heartbeat: Option<Heartbeat>,
     /// The last number given to a range lock or a slot.
     last_id: u64,

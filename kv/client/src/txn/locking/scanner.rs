@@ -630,7 +630,7 @@ pub(super) fn try_lock_ranges(
 }
 
 /// Locks a range up to the first conflict. Returns the locked parts, and whether they are the whole range.
-async fn try_lock_range(
+pub(super) async fn try_lock_range(
     txn: &Transaction,
     owner: &LockOwner,
     range: KeyRange,
