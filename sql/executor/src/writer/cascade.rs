@@ -7,8 +7,8 @@
 //!
 //! MySQL visits the children of a row before it touches the row's index entries. A writer does so too where the
 //! order cannot change the result. The range lock then keeps new children out until the parent's key is locked.
-//! READ COMMITTED locks no gaps, and instead looks for children once more afterwards. So does a transaction that has
-//! spilled, because range locks stay in memory, and it would take one for each parent.
+//! READ COMMITTED locks no gaps, and instead looks for children once more afterwards. So does any pessimistic
+//! transaction on TiKV, which has no range locks.
 //!
 //! The children of several parents are first locked together, without waiting. If that is not possible, those locks
 //! are released and the parents are handled one by one. Several updated parents are likewise written tentatively
@@ -19,7 +19,7 @@ use std::collections::HashSet;
 use ahash::AHashSet;
 use bytes::Bytes;
 use futures::future::BoxFuture;
-use rutile_client::{KeyRange, LockScanOptions, LockScanner, LockWait, LockedPair, Transaction, TxnMode};
+use rutile_client::{KeyRange, LockScanOptions, LockScanner, LockWait, LockedPair, TxnMode};
 use rutile_expr::types::Datum;
 
 use super::{KeyMode, TableWriter, is_row_error};
@@ -45,7 +45,7 @@ const BATCH_CHILDREN_MAX: usize = 64;
 const BATCH_UPDATES_MIN: usize = 8;
 /// Maximum number of children that a cascade locks and changes at a time.
 const CASCADE_PAGE_ROWS: usize = 1024;
-/// Number of parents above which a transaction that has spilled forgets that it has found them.
+/// Number of parents above which a writer forgets that it has found them.
 const FOUND_PARENTS_MAX: usize = 65_536;
 
 /// The foreign key state of a table that is being written.
@@ -64,9 +64,6 @@ pub(crate) struct ForeignKeyState<'a> {
     deleted_ancestors: Vec<(TableId, Row)>,
     /// Whether the actions of updated rows are always queued, because the writes are tentative.
     queues_actions: bool,
-    /// Whether the transaction is pessimistic and had spilled when the chunk began. This decides how a search for children
-    /// is protected, so it must not change between a parent's change and its actions.
-    is_large: bool,
 }
 
 /// A child row, and the change of the parent that it refers to.
@@ -100,23 +97,16 @@ impl<'a> ForeignKeyState<'a> {
         let children =
             ctx.schema.referrers(table.id).iter().filter(|child| child.foreign_key().state.is_writable());
         let children = children.map(|referrer| ChildKey::new(table, referrer));
-        let mut state = ForeignKeyState {
+        Ok(ForeignKeyState {
             parents: parents.collect(),
             children: children.collect::<Result<_>>()?,
             ..ForeignKeyState::default()
-        };
-        state.begin_chunk(ctx);
-        Ok(state)
+        })
     }
 
-    /// Adapts to the size of the transaction. A writer that lasts for several chunks calls this before each, while no
-    /// referential action is queued.
-    pub(crate) fn begin_chunk(&mut self, ctx: &StatementContext) {
-        let has_foreign_keys = self.has_parents() || !self.children.is_empty();
-        if !has_foreign_keys || !ctx.txn.active_transaction().is_some_and(Transaction::is_large) {
-            return;
-        }
-        self.is_large = ctx.txn.is_pessimistic();
+    /// Bounds the memory for the parents that were found, which stay locked. A writer that lasts for several chunks calls
+    /// this before each.
+    pub(crate) fn begin_chunk(&mut self) {
         if self.found_ranges.len() > FOUND_PARENTS_MAX {
             self.found_ranges.clear();
         }
@@ -328,7 +318,8 @@ impl<'a> TableWriter<'a> {
 
     /// Returns whether a search for children protects its range until the transaction ends.
     fn locks_child_gaps(&self) -> bool {
-        (self.ctx.txn.locks_gaps() && !self.references.is_large) || self.txn.mode() != TxnMode::Pessimistic
+        (self.ctx.txn.locks_gaps() && !self.ctx.client.is_on_tikv())
+            || self.txn.mode() != TxnMode::Pessimistic
     }
 
     /// Returns whether only the lock on the parent's index entry keeps new children out: no gaps are locked, and the
@@ -496,10 +487,6 @@ impl<'a> TableWriter<'a> {
             let children = writer.read_children(child, handles).await?;
             writer.apply_action(child, children).await?;
         }
-        if self.references.is_large {
-            // The children's rows have key locks now, and new children wait for the parents' rows.
-            locked.release().await?;
-        }
         Ok(true)
     }
 
@@ -510,8 +497,10 @@ impl<'a> TableWriter<'a> {
         let options = LockScanOptions { wait: self.locks.wait, ..LockScanOptions::default() };
         let mut scanner = self.txn.lock_scan(range.clone(), options);
         let parent = ChildRange { change, range };
-        // A few gaps are cheaper to keep, and do no harm while new children wait for the parent's row anyway.
-        let releases_gaps = self.references.is_large || self.relies_on_entry_lock(child);
+        // Gaps are cheaper to keep, and do no harm while new children wait for the parent's row anyway. On TiKV, they would
+        // only be ranges that stay in memory for the commit to read again.
+        let is_pessimistic_on_tikv = self.txn.mode() == TxnMode::Pessimistic && self.ctx.client.is_on_tikv();
+        let releases_gaps = is_pessimistic_on_tikv || self.relies_on_entry_lock(child);
         if releases_gaps {
             scanner = scanner.without_gaps();
         }

@@ -91,7 +91,7 @@ async fn statements_that_spill_change_the_same_rows() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn large_transaction_keeps_new_children_out_without_gap_locks() -> Result<()> {
+async fn large_transaction_locks_the_gaps_of_its_children() -> Result<()> {
     const CHILDREN: [(&str, &str, &str); 4] = [
         ("id_cascade", "id", "CASCADE"),
         ("code_cascade", "code", "CASCADE"),
@@ -116,16 +116,13 @@ async fn large_transaction_keeps_new_children_out_without_gap_locks() -> Result<
     conn.query_drop("DELETE FROM p WHERE id < 90").await?;
     conn.query_drop("DELETE FROM p WHERE id = 95").await?;
     let mut other = db.connect("f").await?;
-    other.query_drop("SET innodb_lock_wait_timeout = 1").await?;
+    // Without the checks, only the gap locks can hold up an insert.
+    other.query_drop("SET foreign_key_checks = 0, innodb_lock_wait_timeout = 1").await?;
     for ((table, ..), parent) in CHILDREN.into_iter().zip([50, 95, 95, 50]) {
         let code = error_code(&mut other, &format!("INSERT INTO {table} VALUES (1000, {parent})")).await?;
         ensure!(code == 1205, "{table}: error {code}");
     }
-    other.query_drop("SET foreign_key_checks = 0; BEGIN").await?;
-    for (table, ..) in CHILDREN {
-        other.query_drop(format!("INSERT INTO {table} VALUES (1000, 50), (1001, 95)")).await?;
-    }
-    other.query_drop("ROLLBACK; SET foreign_key_checks = 1, innodb_lock_wait_timeout = DEFAULT").await?;
+    other.query_drop("SET foreign_key_checks = 1, innodb_lock_wait_timeout = DEFAULT").await?;
     ensure!(error_code(&mut conn, "DELETE FROM p WHERE id = 100").await? == 1451);
     conn.query_drop("COMMIT").await?;
     for (table, _, action) in CHILDREN {

@@ -55,7 +55,7 @@ impl Inserter<'_> {
     pub(super) async fn load_rows(&mut self, new_rows: Vec<NewRow>) -> Result<()> {
         // The rows cannot be undone, so they are never written tentatively.
         self.writer.set_lock_wait(LockWait::TimeoutMs(self.ctx.settings.lock_wait_timeout_ms));
-        self.writer.references.begin_chunk(self.ctx);
+        self.writer.references.begin_chunk();
         let mut rows = new_rows.into_iter();
         loop {
             if self.writer.references.has_parents() && self.writer.needs_prefetch() {

@@ -517,7 +517,7 @@ impl<'a> Inserter<'a> {
 
     async fn write_in_transaction(&mut self, mut new_rows: Vec<NewRow>) -> Result<()> {
         self.ctx.spill_writes().await?;
-        self.writer.references.begin_chunk(self.ctx);
+        self.writer.references.begin_chunk();
         if self.plan.ignore {
             for new in std::mem::take(&mut new_rows) {
                 match dml::ignore_violation(self.eval, self.writer.check_partition(&new.row))? {
