@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
 use bytes::Bytes;
+use rutile_base::MemoryBudget;
 use rutile_client::{
     AbsentKey, Client, CommitGate, Error, KeyRange, LockOptions, LockWait, PreparedTransaction, ScanOptions,
     SpillConfig, Timestamp, Transaction, TxnOptions, TxnPhase,
@@ -154,8 +155,11 @@ async fn rollback_releases_spilled_locks() {
     let client = playground.client();
     let keys: Vec<Bytes> = (0..KEYS).map(|i| key("undone", i)).collect();
     let (kept, undone) = keys.split_at(550);
-    let txn = client.begin(spilling(pessimistic())).await.unwrap();
+    let budget = MemoryBudget::new(16 << 20);
+    let options = TxnOptions { memory_budget: Some(Arc::clone(&budget)), ..pessimistic() };
+    let txn = client.begin(spilling(options)).await.unwrap();
     put_all(&txn, kept, "kept").await;
+    assert!(budget.used_bytes() > 0);
     let savepoint = txn.savepoint();
     put_all(&txn, &keys[500..], "undone").await;
     txn.rollback_to(savepoint);
@@ -164,7 +168,7 @@ async fn rollback_releases_spilled_locks() {
     assert_eq!(txn.buffered_write(&kept[549]), Some(Some(Bytes::from("kept"))));
     assert!(are_free(&client, undone).await && !are_free(&client, &kept[549..]).await);
     txn.rollback().await.unwrap();
-    assert!(are_free(&client, &keys).await);
+    assert!(are_free(&client, &keys).await && budget.used_bytes() == 0);
     // A transaction that has only locked keys validates and releases them.
     let txn = client.begin(spilling(pessimistic())).await.unwrap();
     for batch in keys.chunks(100) {

@@ -11,9 +11,10 @@
 use std::collections::BTreeMap;
 use std::io;
 use std::ops::Bound;
+use std::sync::Arc;
 
 use bytes::{Buf, Bytes};
-use rutile_base::memory::{self, Reservation};
+use rutile_base::memory::{self, MemoryBudget, MemoryTracker, Reservation};
 use rutile_proto::key::KeyRange;
 
 use crate::error::Error;
@@ -76,17 +77,26 @@ impl SpillConfig {
         }
     }
 
+    /// Lowers the threshold, and with it the size of the Bloom filters, to suit a budget of `limit_bytes`.
+    pub(crate) fn fit_into(&mut self, limit_bytes: usize) {
+        self.threshold_bytes = self.threshold_bytes.min((limit_bytes / 16).max(SPILL_BYTES_MIN));
+    }
+
     /// Returns the size that the Bloom filters of one map may have together.
     fn filter_bytes_max(&self) -> usize {
         (self.threshold_bytes / 4 * 3).max(4 << 10)
     }
 }
 
-/// A charge to the memory budget of the process. It costs nothing while the memory usage is small.
+/// A charge to a memory budget. By default that is the process's, and the charge costs nothing while the usage is small.
 #[derive(Debug, Default)]
 pub(crate) struct MemoryCharge(Option<Reservation>);
 
 impl MemoryCharge {
+    pub fn in_budget(budget: &Arc<MemoryBudget>) -> Self {
+        MemoryCharge(Some(Arc::new(MemoryTracker::with_budget(budget, usize::MAX)).reserve()))
+    }
+
     /// Records a usage of `memory_bytes`, and returns whether to spill, which would free `spillable_bytes`.
     pub fn update(&mut self, config: &SpillConfig, memory_bytes: usize, spillable_bytes: usize) -> bool {
         let is_charged = config.on_disk && (self.0.is_some() || memory_bytes >= CHARGED_BYTES_MIN);

@@ -1,7 +1,7 @@
 //! Transactions of any size: the write buffer and the key locks [spill](crate::spill) to local disk.
 //!
 //! A transaction that has spilled is *large*. The stores see no difference until its commit, which is a two-phase commit
-//! in chunks. The transaction charges what stays in memory to the budget of the process.
+//! in chunks. The transaction charges what stays in memory to [its budget](crate::TxnOptions::memory_budget).
 //!
 //! After a failed read of a spill file, every operation but a rollback fails. A failed write only fails its caller.
 
@@ -97,8 +97,8 @@ impl Transaction {
         self.with_state(|state| state.check_spill())
     }
 
-    /// Bounds the transaction's memory usage, if [`TxnOptions::spill`](crate::TxnOptions::spill) is set: charges it to the
-    /// budget of the process, spills if it is too high, and merges range locks if they are too many. A caller that writes
+    /// Bounds the transaction's memory usage, if [`TxnOptions::spill`](crate::TxnOptions::spill) is set: charges it to its
+    /// budget, spills if it is too high, and merges range locks if they are too many. A caller that writes
     /// much should call this between batches, unless it locks keys meanwhile. Cancel-safe.
     ///
     /// # Errors

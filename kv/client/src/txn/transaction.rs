@@ -9,12 +9,13 @@ use std::time::Instant;
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use parking_lot::Mutex;
+use rutile_base::MemoryBudget;
 use rutile_proto::ids::Timestamp;
 use tokio::sync::OnceCell;
 
 use crate::error::{Error, Result};
 use crate::read_from::ReadFrom;
-use crate::spill::SpillConfig;
+use crate::spill::{MemoryCharge, SpillConfig};
 use crate::txn::active_ts::ActiveTsGuard;
 use crate::txn::committer::Committer;
 use crate::txn::gate::CommitGate;
@@ -77,6 +78,9 @@ pub struct TxnOptions {
     /// When the writes and key locks spill to local disk, or `None` to keep them in memory. See
     /// [`Transaction::spill_if_needed`].
     pub spill: Option<SpillConfig>,
+    /// The budget that a transaction which can spill is charged to, or `None` for that of the process. The transaction never
+    /// fails for lack of room in it, but spills earlier.
+    pub memory_budget: Option<Arc<MemoryBudget>>,
 }
 
 /// A point to which writes can be rolled back. Rolling back to it invalidates all later savepoints.
@@ -121,7 +125,12 @@ pub(crate) struct TxnState {
 }
 
 impl Transaction {
-    pub(crate) async fn begin(core: Arc<TxnCore>, options: TxnOptions) -> Result<Self> {
+    pub(crate) async fn begin(core: Arc<TxnCore>, mut options: TxnOptions) -> Result<Self> {
+        let mut state = TxnState::default();
+        if let (Some(config), Some(budget)) = (&mut options.spill, &options.memory_budget) {
+            config.fit_into(budget.limit_bytes());
+            state.spill.charge = MemoryCharge::in_budget(budget);
+        }
         let start = OnceCell::new_with(options.start_ts.map(|ts| (ts, Instant::now())));
         let lazy = options.lazy;
         let gc_guard = Mutex::new(options.start_ts.and_then(|ts| core.active_ts.register(ts)));
@@ -134,7 +143,7 @@ impl Transaction {
             start,
             read_ts: OnceCell::new(),
             uses_range_locks: OnceLock::new(),
-            state: Mutex::default(),
+            state: Mutex::new(state),
             gc_guard,
         };
         let txn = Transaction { inner: Arc::new(inner) };

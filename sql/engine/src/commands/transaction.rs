@@ -28,6 +28,7 @@ pub(super) async fn begin(caller: &mut Caller<'_>, begin: &Begin, ctx: &Statemen
     let read_only = begin.read_only.or(read_only).unwrap_or(settings.read_only);
     let open = OpenTransaction::new(settings.optimistic, isolation, read_only, true);
     let mut open = open.read_from(settings.read_from);
+    open.join_group(&caller.frame.state.connection);
     if begin.consistent_snapshot {
         // As in InnoDB, no other isolation level keeps a snapshot.
         if isolation == IsolationLevel::RepeatableRead {

@@ -57,6 +57,13 @@ impl Membership {
 }
 
 impl ConnectionHandle {
+    /// Returns the budget of the running statement's group, if that has a memory limit.
+    pub(crate) fn group_budget(&self) -> Option<Arc<MemoryBudget>> {
+        let member = self.group.lock();
+        let state = member.state.as_ref()?;
+        Arc::ptr_eq(&state.memory, &member.memory).then(|| Arc::clone(&state.memory))
+    }
+
     /// Chooses the group of the following statements. `None` is that of the account.
     pub(crate) fn choose_group(&self, name: Option<String>) {
         let mut member = self.group.lock();

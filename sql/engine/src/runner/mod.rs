@@ -331,6 +331,9 @@ impl Runner<'_> {
                         self.txn.open.get_or_insert_with(|| OpenTransaction::for_statement(autocommit));
                     open.pin(&self.frame.instance().catalog, &pin.schema, &self.frame.locks);
                 }
+                if let Some(open) = &mut self.txn.open {
+                    open.join_group(&self.frame.state.connection);
+                }
                 let mode = self.choose_mode(plan.as_deref().ok(), &ctx, history);
                 ctx.txn = self.statement_txn(properties, mode, autocommit);
                 if properties.runs_programs {
@@ -474,6 +477,7 @@ impl Runner<'_> {
             .deferring_write_locks(mode == Mode::Deferred)
             .pipelined(mode == Mode::Pipelined)
             .with_isolation(isolation)
+            .with_memory_budget(if locks { self.frame.state.connection.group_budget() } else { None })
             .with_lock_wait(settings.lock_wait_timeout_ms)
             .read_from(settings.read_from, if allows_stale_read { settings.read_staleness_s } else { 0 })
     }

@@ -14,6 +14,7 @@ use tokio_util::sync::CancellationToken;
 
 use self::explicit_locks::ExplicitLocks;
 use self::xa::{XaBranch, XaState};
+use crate::instance::connection::ConnectionHandle;
 use crate::variables::SessionSettings;
 use crate::xa::BranchWork;
 use rutile_auth::AccountSet;
@@ -273,6 +274,13 @@ impl OpenTransaction {
         self.savepoints.clear();
         if let Some((txn, start)) = self.cell.get().zip(statement_start) {
             txn.resume_statement(start);
+        }
+    }
+
+    /// Charges the writes and locks to the resource group of the connection's statement, unless the transaction has begun.
+    pub(crate) fn join_group(&mut self, connection: &ConnectionHandle) {
+        if self.cell.get().is_none() {
+            self.options.memory_budget = connection.group_budget();
         }
     }
 

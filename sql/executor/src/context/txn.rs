@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use parking_lot::Mutex;
+use rutile_base::MemoryBudget;
 use rutile_client::{
     Client, KeyRange, ReadFrom, ReadView, SpillConfig, Timestamp, Transaction, TxnMode, TxnOptions,
 };
@@ -185,6 +186,13 @@ impl StatementTxn {
     #[must_use]
     pub fn with_lock_wait(mut self, lock_wait_ms: u64) -> StatementTxn {
         self.options.lock_wait_ms = Some(lock_wait_ms);
+        self
+    }
+
+    /// Sets the [budget](TxnOptions::memory_budget) of an autocommit statement's writes and locks.
+    #[must_use]
+    pub fn with_memory_budget(mut self, budget: Option<Arc<MemoryBudget>>) -> StatementTxn {
+        self.options.memory_budget = budget;
         self
     }
 

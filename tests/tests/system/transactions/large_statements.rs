@@ -137,6 +137,21 @@ async fn large_transaction_locks_the_gaps_of_its_children() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn transaction_spills_within_the_limit_of_its_group() -> Result<()> {
+    let mut db = Playground::start_configured(CONFIG)?;
+    let mut conn = with_numbers(&db, "g", 400).await?;
+    conn.query_drop("CREATE TABLE t (id INT PRIMARY KEY, pad TEXT)").await?;
+    conn.query_drop("CREATE RESOURCE GROUP small MEMORY_LIMIT = '32MiB'").await?;
+    conn.query_drop("SET RESOURCE GROUP small").await?;
+    conn.query_drop("BEGIN; INSERT INTO t SELECT i, REPEAT('x', 8000) FROM n").await?;
+    ensure!(spill_bytes(&mut conn).await? > 0, "nothing was spilled");
+    conn.query_drop("COMMIT").await?;
+    ensure!(value(&mut conn, "SELECT SUM(LENGTH(pad)) FROM t").await? == "3200000");
+    drop(conn);
+    db.stop()
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn large_statement_shows_its_progress_and_can_be_killed() -> Result<()> {
     let mut db = Playground::start_configured(CONFIG)?;
     let mut conn = with_numbers(&db, "k", 12_000).await?;
