@@ -68,6 +68,25 @@ const WRITES_PER_STEP_MAX: usize = 32_768;
 /// Number of spilled keys that [`MemBuffer::has_writes_in`] examines in its last or largest step.
 const PROBED_KEYS_MAX: usize = 4096;
 
+/// The smallest and the largest of some keys.
+#[derive(Debug, Default)]
+struct KeyBounds(Option<(Bytes, Bytes)>);
+
+impl KeyBounds {
+    fn add(&mut self, key: &Bytes) {
+        let (first, last) = self.0.get_or_insert_with(|| (key.clone(), key.clone()));
+        if *key < *first {
+            *first = key.clone();
+        } else if *key > *last {
+            *last = key.clone();
+        }
+    }
+
+    fn contains(&self, key: &[u8]) -> bool {
+        self.0.as_ref().is_some_and(|(first, last)| first[..] <= *key && *key <= last[..])
+    }
+}
+
 /// The uncommitted writes of a transaction.
 #[derive(Debug, Default)]
 pub(crate) struct MemBuffer {
@@ -87,6 +106,10 @@ pub(crate) struct MemBuffer {
     log: RunSet,
     /// An upper bound of what `size_bytes` would be for them.
     flushed_bytes: usize,
+    /// The bounds of those that [must not exist](BufferEntry::must_not_exist), and of those that are not
+    /// [dependent](BufferEntry::is_dependent). Elsewhere a write inherits nothing from the runs, and need not read them.
+    flushed_inserts: KeyBounds,
+    flushed_independent: KeyBounds,
     /// The range whose flushed writes have been [taken](MemBuffer::take).
     taken: Option<KeyRange>,
     /// The savepoint at which the current statement began.
@@ -236,7 +259,8 @@ impl MemBuffer {
 
     /// Returns whether `key` was inserted without a check for duplicates.
     pub fn must_not_exist(&self, key: &[u8]) -> bool {
-        self.newest(key).is_some_and(|entry| entry.must_not_exist)
+        (self.entries.contains_key(key) || self.flushed_inserts.contains(key))
+            && self.newest(key).is_some_and(|entry| entry.must_not_exist)
     }
 
     /// Examines the first `limit` entries of a range in scan order, or fewer large ones. Returns their writes as of a
@@ -274,10 +298,12 @@ impl MemBuffer {
     ///
     /// Returns `Error::AlreadyExists` if the buffer already holds a value for the key.
     pub fn insert(&mut self, key: Bytes, value: Bytes, known_absent: bool) -> Result<()> {
-        if self.newest(&key).is_some_and(|entry| entry.value.is_some()) {
+        let old = self.newest(&key).map(|old| (old.value.is_some(), old.must_not_exist));
+        let (exists, must_not_exist) = old.unwrap_or((false, !known_absent));
+        if exists {
             return Err(Error::AlreadyExists { key });
         }
-        self.write(key, Some(value), !known_absent, false);
+        self.write(key, Some(value), must_not_exist, false);
         Ok(())
     }
 
@@ -401,6 +427,12 @@ impl MemBuffer {
         }
         let mut versions = RunWriter::new(config, self.entries.len());
         for (key, newest) in &self.entries {
+            if newest.must_not_exist {
+                self.flushed_inserts.add(key);
+            }
+            if !newest.is_dependent {
+                self.flushed_independent.add(key);
+            }
             for entry in std::iter::successors(Some(newest), |entry| self.replaced_by(entry)) {
                 versions.add(key, entry.undo_position as u64, |out| entry.encode(out));
             }
@@ -437,13 +469,17 @@ impl MemBuffer {
         self.entries.iter()
     }
 
-    /// Writes a key. `must_not_exist` applies only to its first write, because later ones see the transaction's own.
+    /// Writes a key. `must_not_exist` applies only to its first write, because later ones see the transaction's own. A
+    /// caller that sets it has checked that no earlier write lacks it.
     fn write(&mut self, key: Bytes, value: Option<Bytes>, must_not_exist: bool, is_dependent: bool) {
         let entry = BufferEntry { value, must_not_exist, is_dependent, undo_position: self.savepoint() };
         self.size_bytes += size_of(&key, &entry);
         let before = match self.entries.entry(key.clone()) {
             Entry::Vacant(slot) => {
-                slot.insert(match self.versions.get(&key, u64::MAX) {
+                let may_inherit = (!must_not_exist && self.flushed_inserts.contains(&key))
+                    || (is_dependent && self.flushed_independent.contains(&key));
+                let flushed = if may_inherit { self.versions.get(&key, u64::MAX) } else { None };
+                slot.insert(match flushed {
                     Some(flushed) => entry.replacing(&BufferEntry::decode(flushed)),
                     None => entry,
                 });
