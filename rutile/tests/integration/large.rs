@@ -203,6 +203,33 @@ async fn escalation_keeps_every_gap_locked() {
     playground.shutdown().await;
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn exclusive_range_lock_replaces_the_key_locks_of_stored_keys() {
+    let playground = playground(|_| ()).await;
+    let client = playground.client();
+    let keys = old_keys(&client).await;
+    assert!(are_free(&client, &keys).await);
+    let txn = client.begin(spilling(pessimistic())).await.unwrap();
+    assert!(txn.try_lock_ranges(vec![KeyRange::prefix(b"large")], false).await.unwrap());
+    for batch in keys.chunks(100) {
+        for key in batch {
+            txn.overwrite(key.clone(), Some(Bytes::from("new"))).unwrap();
+        }
+        txn.lock_writes(LockWait::default()).await.unwrap();
+    }
+    let count = txn.lock_count();
+    assert!(count < KEYS / 4, "{count} locks");
+    assert!(!are_free(&client, &keys[KEYS - 1..]).await);
+    // A range lock does not keep others from locking a gap, so a new key needs its write intent.
+    txn.put(key("large", KEYS), "first").unwrap();
+    txn.overwrite(key("large", KEYS), None).unwrap();
+    txn.lock_writes(LockWait::default()).await.unwrap();
+    assert_eq!(txn.lock_count(), count + 1);
+    txn.commit().await.unwrap();
+    assert_eq!(count_with_value(&client, &keys, "new").await, KEYS);
+    playground.shutdown().await;
+}
+
 async fn scan_all(txn: &Transaction, prefix: &[u8]) -> BTreeMap<Bytes, Bytes> {
     let scanner = txn.scan(KeyRange::prefix(prefix), ScanOptions::default()).await.unwrap();
     scanner.collect().await.unwrap().into_iter().map(|pair| (pair.key, pair.value)).collect()

@@ -405,6 +405,32 @@ impl Transaction {
         Ok(())
     }
 
+    /// Writes a key that the transaction has seen to exist, or deletes it if `value` is `None`.
+    ///
+    /// Once the writes have spilled, it gets no key lock if [`Transaction::try_lock_ranges`] has locked it exclusively. On a
+    /// stored key, that lock conflicts with the same requests.
+    ///
+    /// # Errors
+    ///
+    /// Returns `Error::TransactionEnded` after commit or rollback.
+    pub fn overwrite(&self, key: Bytes, value: Option<Bytes>) -> Result<()> {
+        let mut state = self.inner.state.lock();
+        state.check_running()?;
+        if state.buffer.is_spilled()
+            && !self.defers_write_locks()
+            && state.locks.is_in_whole_range(&key)
+            // Otherwise it may exist only in the buffer.
+            && state.buffer.get(&key).is_none()
+        {
+            state.locks.add_covered_write(key.clone());
+        }
+        match value {
+            Some(value) => state.buffer.put(key, value),
+            None => state.buffer.delete(key),
+        }
+        Ok(())
+    }
+
     /// Inserts a key that must not exist. This is checked at commit, unless the key is locked and known to be
     /// absent.
     ///

@@ -11,7 +11,7 @@
 //!
 //! A pessimistic transaction locks every key that it writes, non-unique index entries included, so that the write
 //! waits for other transactions' range locks and their locking reads wait for it. [`TableWriter::finish`] takes
-//! the locks that duplicate detection has not, unless the transaction defers them.
+//! the locks that duplicate detection has not, unless the transaction defers them or a range lock covers the row.
 //!
 //! Writes respect schema states: an index or column in the delete-only state has entries deleted but never added.
 
@@ -530,7 +530,7 @@ impl<'a> TableWriter<'a> {
         }
         self.effects.record_row_change(self.table.id, -1);
         self.count_change(|io| io.deletes += 1);
-        Ok(self.txn.delete(row::row_key(table.id, handle))?)
+        Ok(self.txn.overwrite(row::row_key(table.id, handle), None)?)
     }
 
     /// Updates a row, possibly changing its primary key. Only index entries that change are written.
@@ -632,7 +632,7 @@ impl<'a> TableWriter<'a> {
         }
         self.effects.record_row_change(self.table.id, 0);
         self.count_change(|io| io.updates += 1);
-        Ok(self.txn.put(row::row_key(table.id, handle), row::encode_row(self.table, new)?)?)
+        Ok(self.txn.overwrite(row::row_key(table.id, handle), Some(row::encode_row(self.table, new)?))?)
     }
 
     /// Updates a row's entries in an index in which it may have any number of them.

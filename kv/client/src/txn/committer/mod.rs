@@ -102,6 +102,8 @@ pub(crate) struct Committer {
     fails_on_locks: bool,
     /// Whether a pessimistic transaction has not locked its writes. A duplicate then counts as a conflict.
     has_deferred_locks: bool,
+    /// Whether only range locks protect some writes. The prewrite then meets another lock only if one of them was lost.
+    has_covered_writes: bool,
     /// Maximum time to wait for other transactions' locks.
     lock_wait_ms: u64,
     disk_full_opt: DiskFullOpt,
@@ -180,6 +182,7 @@ impl Committer {
             skips_commit_ts_floor: txn.sufficient_commit_bound(state).is_some(),
             fails_on_locks: txn.fails_on_locks() || has_deferred_locks,
             has_deferred_locks,
+            has_covered_writes: state.locks.has_covered_writes,
             uncertain_locks: state.locks.uncertain.clone(),
             range_locks,
             owner,
@@ -528,6 +531,7 @@ impl Committer {
         let (mut locks, mut duplicate) = (Vec::new(), None);
         for error in errors {
             match error.locked {
+                Some(lock) if self.has_covered_writes => return Err(Error::LockLost { key: lock.key }),
                 Some(lock) => locks.push(lock),
                 // The owner of a lock may yet change which key is the duplicate.
                 None if error.already_exist.is_some() => duplicate = duplicate.or(Some(error)),

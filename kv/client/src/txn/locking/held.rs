@@ -4,7 +4,7 @@
 //! their number.
 
 use std::borrow::Cow;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -197,6 +197,12 @@ pub(crate) struct HeldLocks {
     undone_flushed: Vec<UndoneLocks>,
     /// The savepoint before which all writes are locked.
     pub writes_locked_until: usize,
+    /// The ranges that were last locked exclusively as a whole, sorted. They stay locked until the transaction ends.
+    whole_ranges: Vec<KeyRange>,
+    /// Stored keys in such ranges that were written since `writes_locked_until`, and need no key locks.
+    covered_writes: BTreeSet<Bytes>,
+    /// Whether a write was left without a key lock because a range lock covers it.
+    pub has_covered_writes: bool,
     pub newest_commit_ts: Timestamp,
     /// Whether a key was locked without being read, so that `newest_commit_ts` does not cover it.
     pub has_blind_locks: bool,
@@ -313,9 +319,41 @@ impl HeldLocks {
         self.keys.update(key, |lock| (lock.implicit, lock.becomes_range_on_undo) = (true, true));
     }
 
+    /// Records that ranges were locked exclusively, and will not be released.
+    pub(super) fn set_whole_ranges(&mut self, mut ranges: Vec<KeyRange>) {
+        ranges.sort_by(|a, b| a.start.cmp(&b.start));
+        self.whole_ranges = ranges;
+    }
+
+    /// Returns whether `key` lies in one of those ranges.
+    pub fn is_in_whole_range(&self, key: &[u8]) -> bool {
+        let after = self.whole_ranges.partition_point(|range| range.start[..] <= *key);
+        self.whole_ranges[..after].last().is_some_and(|range| range.contains(key))
+    }
+
+    /// Records a write of a stored key [in such a range](HeldLocks::is_in_whole_range).
+    pub fn add_covered_write(&mut self, key: Bytes) {
+        self.covered_writes.insert(key);
+        self.has_covered_writes = true;
+    }
+
+    /// Returns whether a written key still needs an exclusive key lock.
+    pub(super) fn needs_write_lock(&self, key: &Bytes) -> bool {
+        !self.covered_writes.contains(key) && self.get(key).is_none_or(|lock| lock.shared)
+    }
+
+    /// Notes that the writes of `buffer` before `savepoint` are locked.
+    pub(super) fn on_writes_locked(&mut self, savepoint: usize, buffer: &MemBuffer) {
+        self.writes_locked_until = savepoint.min(buffer.savepoint());
+        if savepoint >= buffer.savepoint() {
+            self.covered_writes.clear();
+        }
+    }
+
     /// Notes that `buffer` has been rolled back to `savepoint`.
     pub fn on_rollback(&mut self, savepoint: usize, buffer: &MemBuffer) {
         self.writes_locked_until = self.writes_locked_until.min(savepoint);
+        self.covered_writes.clear();
         let first = self.implicit.partition_point(|(taken_at, _)| *taken_at < savepoint);
         for (_, key) in self.implicit.split_off(first) {
             match buffer.get(&key) {

@@ -251,9 +251,7 @@ impl Transaction {
             let (keys, savepoint, is_last) = self.unlocked_writes()?;
             if !keys.is_empty() {
                 self.lock_written_keys(&keys, wait).await?;
-                self.with_state(|state| {
-                    state.locks.writes_locked_until = savepoint.min(state.buffer.savepoint())
-                });
+                self.with_state(|state| state.locks.on_writes_locked(savepoint, &state.buffer));
             }
             if is_last {
                 return Ok(());
@@ -275,13 +273,12 @@ impl Transaction {
     fn unlocked_writes(&self) -> Result<(Vec<Bytes>, usize, bool)> {
         self.with_state(|state| {
             let is_unlocked = |key: &Bytes| {
-                state.locks.get(key).is_none_or(|lock| lock.shared)
-                    && self.core().private_keys_for(key).is_none()
+                state.locks.needs_write_lock(key) && self.core().private_keys_for(key).is_none()
             };
             let (keys, savepoint) =
                 state.buffer.written_from(state.locks.writes_locked_until, is_unlocked)?;
             if keys.is_empty() {
-                state.locks.writes_locked_until = savepoint;
+                state.locks.on_writes_locked(savepoint, &state.buffer);
             }
             Ok((keys, savepoint, savepoint == state.buffer.savepoint()))
         })
@@ -471,7 +468,11 @@ impl Transaction {
             return Ok(false);
         }
         self.spill_if_needed().await?;
-        scanner::try_lock_ranges(self, ranges, shared).await
+        let is_locked = scanner::try_lock_ranges(self, ranges.clone(), shared).await?;
+        if is_locked && !shared {
+            self.with_state(|state| state.locks.set_whole_ranges(ranges));
+        }
+        Ok(is_locked)
     }
 
     /// Locks and reads several short ranges at once and without waiting, either all of them or none. Returns `None`
