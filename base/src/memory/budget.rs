@@ -72,6 +72,11 @@ impl MemoryBudget {
         self.used_bytes.load(Ordering::Relaxed)
     }
 
+    /// Returns the part of the limit for what can spill or shrink. The last quarter is for what cannot.
+    fn shared_bytes(&self) -> usize {
+        self.limit_bytes() / 4 * 3
+    }
+
     /// Charges this budget and its ancestors, or none of them, for a tracker whose new total is `tracker_bytes`.
     ///
     /// Small consumers may overdraw by an eighth, so that reports which fill a budget do not fail short transactions.
@@ -211,6 +216,17 @@ impl MemoryTracker {
         smallest.map_or(usize::MAX, |limit| (limit / 32).clamp(4 << 20, 64 << 20)).min(self.quota_bytes)
     }
 
+    /// Returns how much of the shared part of the budgets nobody uses, or 0 if the process is short of memory. Buffers that
+    /// only speed work up take a small fraction of it, so that any number of them fit.
+    #[must_use]
+    pub fn spare_bytes(&self) -> usize {
+        if super::pressure() >= Pressure::Spill {
+            return 0;
+        }
+        let spare = |budget: &MemoryBudget| budget.shared_bytes().saturating_sub(budget.used_bytes());
+        self.budgets().map(spare).min().unwrap_or(usize::MAX)
+    }
+
     fn share_at(&self, pressure: Pressure) -> usize {
         if pressure >= Pressure::Spill {
             return self.share_bytes_min();
@@ -222,8 +238,7 @@ impl MemoryTracker {
             }
         }
         let share = |budget: &MemoryBudget| {
-            // The last quarter is for what cannot spill.
-            let shared = budget.limit_bytes() / 4 * 3;
+            let shared = budget.shared_bytes();
             let left = shared.saturating_sub(budget.used_bytes().saturating_sub(used));
             left.min(shared / budget.sharers.load(Ordering::Relaxed).max(1))
         };

@@ -152,6 +152,7 @@ impl Endpoint {
             ctx: eval,
             input,
             rows_max: request.paging_size,
+            bytes_max: if request.page_bytes_max == 0 { usize::MAX } else { request.page_bytes_max as usize },
             parts: if desc { 1 } else { self.threads.min(request.parts_max as usize) },
             contended_time: match ctx.priority() {
                 CommandPri::High => Duration::MAX,

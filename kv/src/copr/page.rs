@@ -22,6 +22,8 @@ use super::source::{BATCH_ROWS_MAX, BatchSource, Error, PageBounds, ScanInput, S
 
 /// Maximum size of the rows in a page.
 const PAGE_BYTES_MAX: usize = 4 << 20;
+/// Approximate memory of an aggregation's groups for each byte of its result.
+const GROUP_BYTES_PER_PAGE_BYTE: usize = 4;
 /// Size above which batches are not coalesced.
 const COALESCE_BYTES_MAX: usize = 128 << 10;
 /// Time limit for a page of plain rows.
@@ -40,6 +42,8 @@ pub struct PageTask {
     pub input: ScanInput,
     /// Maximum number of rows requested, or 0 for no limit.
     pub rows_max: u64,
+    /// Approximate size of the result for which the caller has memory.
+    pub bytes_max: usize,
     /// Number of threads that may share the rest of the scan after this page.
     pub parts: usize,
     /// See [`PageBounds::contended_time`].
@@ -66,7 +70,7 @@ pub struct PageResult {
 /// Evaluation errors are returned inside the page.
 pub fn run(task: PageTask) -> Result<PageResult, Error> {
     let started = Instant::now();
-    let PageTask { plan, ctx, mut input, rows_max, parts, contended_time, cancelled } = task;
+    let PageTask { plan, ctx, mut input, rows_max, bytes_max, parts, contended_time, cancelled } = task;
     let (filter, steps) = split_filter(plan.steps);
     input.filter = filter;
     input.projection = steps
@@ -75,9 +79,15 @@ pub fn run(task: PageTask) -> Result<PageResult, Error> {
         .unwrap_or_else(|| (0..input.spec.columns.len()).collect());
     let is_blocking = steps.iter().any(StoreStep::is_blocking);
     let is_distinct = matches!(steps.last(), Some(StoreStep::Aggregate { calls, .. }) if calls.is_empty());
+    // The page ends before its groups would be flushed, because flushed groups stay in its result.
+    let memory_bytes = match steps.iter().any(|step| matches!(step, StoreStep::Aggregate { .. })) {
+        true => bytes_max.saturating_mul(GROUP_BYTES_PER_PAGE_BYTE).min(ctx.memory.share_bytes() / 4),
+        false => usize::MAX,
+    };
     let bounds = PageBounds {
         rows: if (is_blocking && !is_distinct) || rows_max == 0 { usize::MAX } else { rows_max as usize },
-        bytes: if is_blocking { usize::MAX } else { PAGE_BYTES_MAX },
+        bytes: if is_blocking { usize::MAX } else { bytes_max.min(PAGE_BYTES_MAX) },
+        memory_bytes,
         keys: if parts > 1 { SPLIT_AFTER_KEYS } else { u64::MAX },
         time: if is_blocking { COLLECT_TIME_MAX } else { ROWS_TIME_MAX },
         contended_time,

@@ -54,6 +54,8 @@ pub struct PageBounds {
     /// Maximum number of output rows. `usize::MAX` for steps that reduce their input.
     pub rows: usize,
     pub bytes: usize,
+    /// Maximum memory of the steps that consume the rows.
+    pub memory_bytes: usize,
     /// Maximum number of scanned keys.
     pub keys: u64,
     pub time: Duration,
@@ -223,10 +225,11 @@ impl BatchSource {
     fn page_is_full(&self) -> bool {
         let yields = self.progress.scanned_keys >= CONTENDED_KEYS_MIN && cpu::is_contended();
         let time = if yields { self.bounds.time.min(self.bounds.contended_time) } else { self.bounds.time };
+        let is_memory_full = self.input.ctx.memory.used_bytes() >= self.bounds.memory_bytes;
         self.output_rows >= self.bounds.rows
             || self.output_bytes >= self.bounds.bytes
             || self.progress.scanned_keys >= self.bounds.keys
-            || (self.progress.scanned_keys > 0 && self.started.elapsed() >= time)
+            || (self.progress.scanned_keys > 0 && (is_memory_full || self.started.elapsed() >= time))
     }
 
     fn is_caching(&self) -> bool {

@@ -249,6 +249,26 @@ async fn pages_resume_where_they_stopped() {
 }
 
 #[tokio::test]
+async fn pages_end_at_the_size_for_which_the_caller_has_memory() {
+    let store = store_with_rows(5000).await;
+    let count = AggregateCall { name: "count".into(), args: Vec::new(), ..AggregateCall::default() };
+    let grouped = StoreStep::Aggregate { group: vec![column(0)], calls: vec![count], streaming: false };
+    for steps in [Vec::new(), vec![grouped]] {
+        let mut next = coprocessor::Request { page_bytes_max: 1000, ..request(steps, false, 30) };
+        let mut handles = Vec::new();
+        loop {
+            let (rows, response) = store.rows(next.clone()).await;
+            assert!(rows.len() < 5000, "a page of all rows");
+            handles.extend(ints(&rows, 0));
+            let Some(covered) = response.range else { break };
+            next.ranges[0].start = covered.end;
+        }
+        handles.sort_unstable();
+        assert_eq!(handles, (1..=5000).collect::<Vec<i64>>());
+    }
+}
+
+#[tokio::test]
 async fn aggregate_top_n_and_limit() {
     let store = store_with_rows(1000).await;
     let count = AggregateCall { name: "count".into(), args: Vec::new(), ..AggregateCall::default() };

@@ -3,6 +3,9 @@
 //!
 //! If there are fewer regions than the concurrency limit, a region's first page supplies split keys for the
 //! rest of its range, and the parts are requested in parallel. Their pages are still delivered in key order.
+//!
+//! Pages are read ahead of a consumer that may be slow. They are charged to the memory budget from their request on, and
+//! their size follows what the budget has to spare. At the smallest size, one region is read at a time.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -10,7 +13,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use rutile_base::cpu;
+use rutile_base::{MemoryTracker, Reservation, cpu};
 use rutile_proto::{codec, coprocessor};
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
@@ -24,6 +27,12 @@ use crate::txn::{KeyRange, Snapshot, copr_cache};
 
 /// Maximum number of buffered pages per region.
 const PAGES_AHEAD: usize = 2;
+/// The fraction of the spare memory that a page may take. A scan holds up to three pages for each region.
+const SPARE_BYTES_PER_PAGE_BYTE: usize = 256;
+/// The smallest size to which a page is limited.
+const PAGE_BYTES_MIN: usize = 256 << 10;
+/// The largest charge for a page that has not arrived.
+const EXPECTED_PAGE_BYTES_MAX: usize = 4 << 20;
 
 /// A coprocessor plan and its execution options.
 #[derive(Debug, Clone)]
@@ -42,6 +51,16 @@ pub struct CoprRequest {
     pub first_page_rows: u64,
     /// Whether to use the coprocessor cache for regions that have not changed.
     pub use_cache: bool,
+    /// The pages are charged to this tracker's budget, but not to its quota.
+    pub memory: Arc<MemoryTracker>,
+}
+
+/// Returns the size of the next page, and the number of regions that may be read at once.
+fn read_ahead(memory: &MemoryTracker, concurrency: usize) -> (usize, usize) {
+    match memory.spare_bytes() / SPARE_BYTES_PER_PAGE_BYTE {
+        bytes if bytes < PAGE_BYTES_MIN => (PAGE_BYTES_MIN, 1),
+        bytes => (bytes, concurrency.max(1)),
+    }
 }
 
 /// One page of results from a store.
@@ -66,7 +85,7 @@ pub struct CoprStats {
 }
 
 enum TaskMessage {
-    Page(CoprPage),
+    Page(CoprPage, Reservation),
     End,
     Failed(Error),
 }
@@ -85,10 +104,13 @@ pub struct CoprStream {
     unordered: Option<(mpsc::Sender<TaskMessage>, mpsc::Receiver<TaskMessage>)>,
     active: usize,
     tasks: JoinSet<()>,
+    /// The charge for the page that the consumer is working on.
+    last_page: Reservation,
 }
 
 impl CoprStream {
-    pub(crate) fn new(snapshot: Snapshot, mut ranges: Vec<KeyRange>, request: CoprRequest) -> Self {
+    pub(crate) fn new(snapshot: Snapshot, mut ranges: Vec<KeyRange>, mut request: CoprRequest) -> Self {
+        request.memory = Arc::new(request.memory.sibling(usize::MAX));
         if request.desc {
             ranges.reverse();
         }
@@ -96,6 +118,7 @@ impl CoprStream {
             (!request.keep_order).then(|| mpsc::channel(PAGES_AHEAD * request.concurrency.max(1)));
         CoprStream {
             snapshot: snapshot.with_read_through(ReadThrough::LargeTransactions),
+            last_page: request.memory.reserve(),
             request: Arc::new(request),
             stats: Arc::default(),
             ranges: Some(ranges),
@@ -119,15 +142,17 @@ impl CoprStream {
     ///
     /// Fails if a region stays unavailable, a lock cannot be resolved or the plan fails in a store.
     pub async fn next_page(&mut self) -> Result<Option<CoprPage>> {
+        self.last_page.force_resize(0);
         if let Some(ranges) = self.ranges.take() {
             self.waiting = split_by_region(&self.snapshot, ranges, self.request.desc).await?;
             self.stats.regions.store(self.waiting.len() as u64, Ordering::Relaxed);
         }
         loop {
-            while self.active < self.request.concurrency.max(1)
+            let (_, concurrency) = read_ahead(&self.request.memory, self.request.concurrency);
+            while self.active < concurrency
                 && let Some(ranges) = self.waiting.pop_front()
             {
-                self.start(ranges);
+                self.start(ranges, concurrency);
             }
             if self.active == 0 {
                 return Ok(None);
@@ -140,7 +165,8 @@ impl CoprStream {
                 },
             };
             match received {
-                Some(TaskMessage::Page(page)) => {
+                Some(TaskMessage::Page(page, charge)) => {
+                    self.last_page = charge;
                     let transferred = if page.cache_hit { 0 } else { page.data.len() };
                     self.stats.bytes.fetch_add(transferred as u64, Ordering::Relaxed);
                     return Ok(Some(page));
@@ -155,7 +181,7 @@ impl CoprStream {
         }
     }
 
-    fn start(&mut self, ranges: VecDeque<KeyRange>) {
+    fn start(&mut self, ranges: VecDeque<KeyRange>, concurrency: usize) {
         let pages = match &self.unordered {
             Some((pages, _)) => pages.clone(),
             None => {
@@ -171,7 +197,7 @@ impl CoprStream {
             request: Arc::clone(&self.request),
             stats: Arc::clone(&self.stats),
             page_rows: self.request.first_page_rows,
-            parts_max: if self.request.first_page_rows == 0 { self.request.concurrency / regions } else { 1 },
+            parts_max: if self.request.first_page_rows == 0 { concurrency / regions } else { 1 },
         };
         self.tasks.spawn(cpu::inherit(async move {
             let last = match task.run(ranges, &pages).await {
@@ -241,7 +267,10 @@ impl CoprTask {
         while !ranges.is_empty() {
             let region = locate(&self.snapshot, ranges, self.request.desc, &mut backoff).await?;
             let within = take_within(ranges, &region, self.request.desc)?;
-            let Some(response) = self.send_request(&region, &within, &mut backoff).await? else {
+            let (page_bytes, _) = read_ahead(&self.request.memory, self.request.concurrency);
+            let mut charge = self.request.memory.reserve();
+            charge.force_resize(page_bytes.min(EXPECTED_PAGE_BYTES_MAX));
+            let Some(response) = self.send_request(&region, &within, page_bytes, &mut backoff).await? else {
                 self.stats.retries.fetch_add(1, Ordering::Relaxed);
                 push_unread(ranges, within);
                 continue;
@@ -252,8 +281,9 @@ impl CoprTask {
                 let resume_key = if self.request.desc { covered.start } else { covered.end };
                 push_unread(ranges, ranges_after(within, &resume_key, self.request.desc));
             }
+            charge.force_resize(response.data.len());
             let page = CoprPage { data: response.data, cache_hit: response.is_cache_hit };
-            pages.send(TaskMessage::Page(page)).await.map_err(|_| abandoned())?;
+            pages.send(TaskMessage::Page(page, charge)).await.map_err(|_| abandoned())?;
             if std::mem::take(&mut self.parts_max) > 1 && !response.cuts.is_empty() {
                 return Ok(response.cuts);
             }
@@ -266,6 +296,7 @@ impl CoprTask {
         &self,
         region: &Arc<Region>,
         ranges: &VecDeque<KeyRange>,
+        page_bytes: usize,
         backoff: &mut Backoff,
     ) -> Result<Option<coprocessor::Response>> {
         let mut sent: Vec<_> = ranges
@@ -288,6 +319,7 @@ impl CoprTask {
             self.request.use_cache.then(|| copr_cache::build_key(region.id(), &request)).flatten();
         let cached = cache_key.as_ref().and_then(|key| cache.get(key, ts));
         request.start_ts = ts.0;
+        request.page_bytes_max = page_bytes as u64;
         request.is_cache_enabled = cache_key.is_some();
         request.cache_if_match_version = cached.as_ref().map_or(0, |response| response.cache_last_version);
         self.stats.requests.fetch_add(1, Ordering::Relaxed);
@@ -414,6 +446,19 @@ mod tests {
 
     fn range(start: &str, end: &str) -> KeyRange {
         KeyRange::new(start.to_owned(), end.to_owned())
+    }
+
+    #[test]
+    fn stalled_scans_read_less_and_less_ahead() {
+        let budget = rutile_base::MemoryBudget::new(512 << 20);
+        let memory = MemoryTracker::with_budget(&budget, usize::MAX);
+        assert_eq!(read_ahead(&memory, 8), (3 << 19, 8));
+        for _ in 0..100 {
+            let (page_bytes, regions) = read_ahead(&memory, 8);
+            memory.force_grow(page_bytes * regions * (PAGES_AHEAD + 1));
+        }
+        assert_eq!(read_ahead(&memory, 8), (PAGE_BYTES_MIN, 1));
+        assert!(budget.used_bytes() < budget.limit_bytes(), "{memory}");
     }
 
     #[test]

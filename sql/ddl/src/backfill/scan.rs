@@ -76,6 +76,7 @@ impl EntryEncoder {
             concurrency: 1,
             first_page_rows: 0,
             use_cache: false,
+            memory: Arc::clone(&self.eval.memory),
         })
     }
 

@@ -148,6 +148,7 @@ fn filter_request(column: &ColumnInfo, cutoff: Time) -> Result<CoprRequest> {
         concurrency: 1,
         first_page_rows: 0,
         use_cache: false,
+        memory: Arc::clone(&eval.memory),
     })
 }
 

@@ -236,6 +236,7 @@ pub(crate) fn build_request(plan: &StorePlan, keep_order: bool, ctx: &ExecContex
         concurrency: settings.scan_concurrency,
         first_page_rows: 0,
         use_cache: settings.result_cache && plan.is_deterministic(),
+        memory: Arc::clone(&ctx.eval.memory),
     }
 }
 
