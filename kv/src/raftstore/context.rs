@@ -75,7 +75,7 @@ impl RaftRouter {
 
     /// Delivers a Raft message from another store.
     pub fn step(&self, message: RaftMessage) {
-        self.send(message.region_id(), StoreMsg::Raft(Box::new(message)));
+        self.send(message.region_id(), StoreMsg::Raft(Box::new(message), None));
     }
 
     /// Reports that a message to a peer was lost.
@@ -140,6 +140,8 @@ pub(crate) struct StoreContext {
     pub(crate) log_reads: Arc<Pacer>,
     /// Committed entries waiting for the apply threads.
     pub(crate) backlog: Backlog,
+    /// Raft messages waiting for the store threads.
+    pub(crate) received: Backlog,
     /// Ingested SST files that are retained until the next flush.
     pub(crate) ingested: IngestedFiles,
     /// Start time of each store thread's current round, in clock nanoseconds; 0 between rounds.

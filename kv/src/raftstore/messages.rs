@@ -10,6 +10,7 @@ use rutile_proto::{errorpb, metapb};
 use tokio::sync::oneshot;
 
 use super::api::{FailureFlag, RegionResult, WriteCallback};
+use super::apply::BacklogGuard;
 use super::command::CommitMergeCommand;
 use crate::engine::{EngineSnapshot, GcRule};
 
@@ -66,8 +67,8 @@ pub(crate) enum StoreMsg {
         index: u64,
         callback: ReadCallback,
     },
-    /// A Raft message from a peer on another store.
-    Raft(Box<RaftMessage>),
+    /// A Raft message from a peer on another store, and its part of the backlog of received messages.
+    Raft(Box<RaftMessage>, Option<BacklogGuard>),
     /// Results from an apply thread.
     Applied {
         region_id: RegionId,

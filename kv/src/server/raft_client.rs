@@ -1,13 +1,14 @@
 //! gRPC transport for Raft messages and snapshots.
 //!
 //! One task per destination store resolves its address, keeps one stream open and sends queued messages in
-//! batches. Messages are dropped when the queue is full or the stream breaks; Raft is then notified that the
+//! batches. Messages are dropped when the queue is full, by count or by size, or the stream breaks; Raft is then notified that the
 //! peer is unreachable and resends what it needs.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use ahash::AHashMap;
+use bytes::Bytes;
 use parking_lot::Mutex;
 use rutile_base::supervisor;
 use rutile_net::Dial;
@@ -24,6 +25,7 @@ use tonic::transport::Channel;
 use crate::config::ByteSize;
 use crate::metrics;
 use crate::pd_client::PdClient;
+use crate::raftstore::apply::{Backlog, BacklogGuard};
 use crate::raftstore::clock::MonotonicClock;
 use crate::raftstore::pacer::Pacer;
 use crate::raftstore::{RaftRouter, RaftTransport, SnapshotSource};
@@ -57,8 +59,38 @@ struct Inner {
 }
 
 struct Connection {
-    queue: mpsc::Sender<RaftMessage>,
+    queue: Queue,
     task: JoinHandle<()>,
+}
+
+/// The queue of the messages for one store.
+#[derive(Clone)]
+struct Queue {
+    messages: mpsc::Sender<RaftMessage>,
+    /// Also counts the messages that have left the queue, but have not been written to the stream.
+    backlog: Backlog,
+}
+
+/// The payload of a message, which counts towards a backlog for as long as it exists.
+struct QueuedPayload {
+    data: Bytes,
+    _guard: BacklogGuard,
+}
+
+impl AsRef<[u8]> for QueuedPayload {
+    fn as_ref(&self) -> &[u8] {
+        &self.data
+    }
+}
+
+impl Queue {
+    /// Queues a message. Returns false if there is no room for it.
+    fn push(&self, mut message: RaftMessage) -> bool {
+        let Some(guard) = self.backlog.admit_message(message.message.len()) else { return false };
+        let data = std::mem::take(&mut message.message);
+        message.message = Bytes::from_owner(QueuedPayload { data, _guard: guard });
+        self.messages.try_send(message).is_ok()
+    }
 }
 
 impl RaftClient {
@@ -77,14 +109,14 @@ impl RaftClient {
         Self { inner: Arc::new(inner) }
     }
 
-    fn queue_to(&self, store_id: StoreId) -> Option<mpsc::Sender<RaftMessage>> {
+    fn queue_to(&self, store_id: StoreId) -> Option<Queue> {
         let router = self.inner.router.lock().clone()?;
         let mut stores = self.inner.stores.lock();
         let connection = stores.entry(store_id).or_insert_with(|| {
             let (queue, messages) = mpsc::channel(QUEUE_MAX);
             let sender = StoreSender { store_id, pd: Arc::clone(&self.inner.pd), router, messages };
             Connection {
-                queue,
+                queue: Queue { messages: queue, backlog: Backlog::default() },
                 task: self.inner.runtime.spawn(supervisor::task("raft-sender", sender.run())),
             }
         });
@@ -102,12 +134,12 @@ impl RaftTransport for RaftClient {
     }
 
     fn send(&self, message: RaftMessage) {
-        let (store_id, peer_id) = to_peer(&message);
+        let (region_id, (store_id, peer_id)) = (message.region_id(), to_peer(&message));
         let Some(queue) = self.queue_to(store_id) else { return };
-        if let Err(rejected) = queue.try_send(message) {
+        if !queue.push(message) {
             metrics::RAFT_MESSAGES_DROPPED.inc();
             if let Some(router) = &*self.inner.router.lock() {
-                router.unreachable(rejected.into_inner().region_id(), peer_id);
+                router.unreachable(region_id, peer_id);
             }
         }
     }
@@ -289,4 +321,25 @@ async fn send_snapshot(
     let response = client.snapshot(ReceiverStream::new(rx)).await;
     reader.await.map_err(|e| e.to_string())??;
     response.map(drop).map_err(|status| status.message().to_owned())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn queue_to_a_slow_store_is_bounded_in_bytes() {
+        let (messages, mut receiver) = mpsc::channel(QUEUE_MAX);
+        let queue = Queue { messages, backlog: Backlog::default() };
+        let data = Bytes::from(vec![0_u8; 1 << 20]);
+        let message = |bytes: usize| RaftMessage { message: data.slice(..bytes), ..RaftMessage::default() };
+        let queued = (0..1000).take_while(|_| queue.push(message(data.len()))).count();
+        assert!((1..100).contains(&queued), "{queued} MiB");
+        assert!(queue.push(message(30)), "heartbeats pass");
+
+        let unsent: Vec<RaftMessage> = std::iter::from_fn(|| receiver.try_recv().ok()).collect();
+        assert!(!queue.push(message(data.len())));
+        drop(unsent);
+        assert!(queue.push(message(data.len())));
+    }
 }

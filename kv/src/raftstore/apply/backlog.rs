@@ -1,14 +1,16 @@
-//! Apply backlog accounting, used for backpressure on followers.
+//! Accounting of the entries that wait to be sent, received or applied. Appends beyond the limit are dropped.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use raft::eraftpb::Entry;
 
-/// Above this backlog, or less in a small process, followers drop appends; their leaders resend them.
+/// Above this backlog, or less in a small process, appends are dropped; their leaders resend them.
 const BYTES_MAX: usize = 64 << 20;
+/// A smaller message joins even a full backlog, so that heartbeats, votes and responses are not lost.
+const LARGE_MESSAGE_BYTES_MIN: usize = 8 << 10;
 
-/// Total size of the committed entries queued for a store's apply threads. Cheap to clone.
+/// Total size of the entries or Raft messages in a queue. Cheap to clone.
 #[derive(Clone, Default)]
 pub(crate) struct Backlog(Arc<AtomicUsize>);
 
@@ -27,6 +29,11 @@ impl Backlog {
     pub(crate) fn add_bytes(&self, bytes: usize) -> BacklogGuard {
         self.0.fetch_add(bytes, Ordering::Relaxed);
         BacklogGuard { backlog: self.clone(), bytes }
+    }
+
+    /// Adds a Raft message of this size to the backlog. Returns `None` if it must be dropped.
+    pub(crate) fn admit_message(&self, bytes: usize) -> Option<BacklogGuard> {
+        (bytes < LARGE_MESSAGE_BYTES_MIN || !self.is_full()).then(|| self.add_bytes(bytes))
     }
 
     /// Returns the size of the queued entries.

@@ -155,6 +155,7 @@ impl RaftStore {
             raft_logger: slog::Logger::root(slog::Discard, slog::o!()),
             throttle: WriteThrottle::default(),
             backlog: Backlog::default(),
+            received: Backlog::default(),
             ingested: IngestedFiles::default(),
             round_started_at: stores.iter().map(|_| AtomicU64::new(0)).collect(),
             stall_grace_until: AtomicU64::new(0),
@@ -312,15 +313,16 @@ impl RaftStore {
         RaftRouter::new(self.ctx.stores.clone(), &self.ctx.engine)
     }
 
-    /// Delivers a Raft message from another store. It is dropped if its thread is stalled, because that thread's queue
-    /// would grow without a bound, and if the engine has halted.
+    /// Delivers a Raft message from another store. It is dropped if its thread is stalled or far behind, because that
+    /// thread's queue would grow without a bound, and if the engine has halted.
     pub fn step(&self, message: RaftMessage) {
         let is_stalled = self.ctx.thread_stalled_for(self.ctx.thread_of(message.region_id())) >= STALL;
-        if is_stalled || self.ctx.engine.is_halted() {
+        let queued = self.ctx.received.admit_message(message.message.len());
+        if queued.is_none() || is_stalled || self.ctx.engine.is_halted() {
             metrics::RAFT_MESSAGES_DROPPED.inc();
             return;
         }
-        let _ = self.ctx.store_sender(message.region_id()).send(StoreMsg::Raft(Box::new(message)));
+        let _ = self.ctx.store_sender(message.region_id()).send(StoreMsg::Raft(Box::new(message), queued));
     }
 
     /// Transfers a region's leadership to another peer, without its in-memory state.

@@ -274,7 +274,7 @@ impl StoreLoop {
             // Raft messages are classified after they are decoded.
             StoreMsg::LogWritten
             | StoreMsg::ProposeAfter { .. }
-            | StoreMsg::Raft(_)
+            | StoreMsg::Raft(..)
             | StoreMsg::ReadIndex { .. }
             | StoreMsg::AwaitApplied { .. } => true,
             _ => false,
@@ -319,7 +319,7 @@ impl StoreLoop {
             },
             StoreMsg::Applied { region_id, results } => self.on_applied(region_id, results),
             StoreMsg::Truncate { region_id, index } => self.truncate(region_id, index),
-            StoreMsg::Raft(message) => {
+            StoreMsg::Raft(message, _queued) => {
                 let raft = incoming::decode(&message);
                 let peer = self.peers.get(message.region_id());
                 let is_replication = peer

@@ -334,7 +334,7 @@ fn conf_changes(response: &pdpb::RegionHeartbeatResponse) -> Option<Vec<(ConfCha
 async fn validate_peer(ctx: &StoreContext, pd: &dyn PdClient, region_id: RegionId, peer: metapb::Peer) {
     let Ok(Some((region, _))) = pd.get_region_by_id(region_id).await else { return };
     if let Some(tombstone) = tombstone_message(&region, peer) {
-        let _ = ctx.store_sender(region_id).send(StoreMsg::Raft(Box::new(tombstone)));
+        let _ = ctx.store_sender(region_id).send(StoreMsg::Raft(Box::new(tombstone), None));
     }
 }
 

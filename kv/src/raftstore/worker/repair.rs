@@ -124,7 +124,7 @@ fn pass(ctx: &StoreContext, listing: &Listing) -> engine::Result<bool> {
         if is_succeeded(ctx.store_id, &replica.region, regions, &broken_regions)
             && let Some(message) = tombstone_for(ctx.store_id, replica, listing, &local)
         {
-            let _ = ctx.store_sender(replica.region.id()).send(StoreMsg::Raft(Box::new(message)));
+            let _ = ctx.store_sender(replica.region.id()).send(StoreMsg::Raft(Box::new(message), None));
         }
     }
     if !listing.is_complete {
