@@ -10,7 +10,6 @@ use arrow::compute::take;
 use arrow::ipc::reader::StreamReader;
 use arrow::ipc::writer::StreamWriter;
 use arrow::record_batch::RecordBatch;
-use rutile_base::memory::{Pressure, pressure};
 use rutile_base::spill::SpillFile;
 use rutile_base::{MemoryTracker, Reservation};
 use rutile_expr::array::from_arrays;
@@ -31,7 +30,7 @@ pub struct RowBuffer {
 }
 
 impl RowBuffer {
-    /// Creates an empty buffer, which uses at most a quarter of the quota of `memory`.
+    /// Creates an empty buffer, which uses at most a quarter of the share of `memory`.
     pub fn new(memory: &Arc<MemoryTracker>) -> RowBuffer {
         let (reservation, memory) = (memory.reserve(), Arc::clone(memory));
         RowBuffer { memory, resident: Vec::new(), reservation, file: None, rows: 0 }
@@ -59,9 +58,8 @@ impl RowBuffer {
 
     /// Charges a batch if it may stay in memory.
     fn try_charge(&mut self, bytes: usize) -> bool {
-        let is_short = pressure() >= Pressure::Spill;
-        let quota_bytes = if is_short { self.memory.share_bytes_min() } else { self.memory.quota_bytes() };
-        self.reservation.bytes() + bytes <= quota_bytes / 4 && self.reservation.grow(bytes).is_ok()
+        self.reservation.bytes() + bytes <= self.memory.share_bytes() / 4
+            && self.reservation.grow(bytes).is_ok()
     }
 
     /// Returns the number of rows.
@@ -173,6 +171,21 @@ mod tests {
         let numbers = Int64Array::from_iter_values(numbers);
         RecordBatch::try_from_iter([("n", Arc::new(numbers) as ArrayRef), ("t", Arc::new(texts) as ArrayRef)])
             .unwrap()
+    }
+
+    #[test]
+    fn open_cursors_leave_memory_for_other_statements() {
+        let budget = rutile_base::MemoryBudget::new(64 << 20);
+        let numbers = Arc::new(Int64Array::from_iter_values(0..1 << 16)) as ArrayRef;
+        let part = RecordBatch::try_from_iter([("n", numbers)]).unwrap();
+        let mut cursors = Vec::new();
+        for _ in 0..10 {
+            let mut buffer = RowBuffer::new(&Arc::new(MemoryTracker::with_budget(&budget, 32 << 20)));
+            (0..15).for_each(|_| buffer.push(part.clone()).unwrap());
+            cursors.push(buffer.into_cursor());
+        }
+        MemoryTracker::with_budget(&budget, usize::MAX).grow(16 << 20).unwrap();
+        drop(cursors);
     }
 
     #[test]

@@ -175,7 +175,7 @@ impl WindowState {
     fn buffer(&mut self, part: BufferedRows) -> Result<()> {
         self.pending.push(part);
         let rows: usize = self.pending.iter().map(BufferedRows::row_bytes).sum();
-        if rows > self.eval.memory.quota_bytes() / 4 {
+        if rows > self.eval.memory.share_bytes() / 4 {
             let rows: Vec<RecordBatch> =
                 self.pending.iter_mut().filter_map(|part| part.rows.take()).collect();
             let manager = self.spill_manager.get_or_insert_with(|| {
