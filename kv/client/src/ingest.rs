@@ -12,6 +12,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use futures::future::{BoxFuture, join_all};
+use rutile_base::cpu;
 use rutile_proto::codec;
 use rutile_proto::ids::{StoreId, Timestamp};
 use rutile_proto::import_sstpb::{MultiIngestRequest, Pair, SstMeta, WriteBatch, WriteResponse};
@@ -45,8 +46,8 @@ impl Client {
         result.map_err(|error| Error::Pd(error.message))
     }
 
-    /// Commits pairs, sorted by key, at `ts`. They become visible one region at a time. At low priority, the
-    /// stores yield to foreground requests.
+    /// Commits pairs, sorted by key, at `ts`. They become visible one region at a time. At low priority, or for a
+    /// long statement, the stores write the files as background work.
     ///
     /// # Errors
     ///
@@ -151,6 +152,8 @@ impl Client {
             |pairs: &[KvPair]| WriteBatch { commit_ts: ts.0, pairs: pairs.iter().map(pair).collect() };
         let batches: Vec<WriteBatch> = pairs.chunks(BATCH_PAIRS).map(batch).collect();
         let transport = self.core.cluster.transport();
+        let priority =
+            if cpu::current().is_some_and(|task| task.is_long()) { CommandPri::Low } else { priority };
         let stores: Vec<StoreId> =
             region.peers().iter().filter_map(|peer| peer.store_id().if_set()).collect();
         // One copy for each store; the last one takes the original.

@@ -3,7 +3,7 @@
 use futures::StreamExt;
 use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
-use rutile_base::Reservation;
+use rutile_base::{Reservation, cpu};
 use rutile_client::{KvPair, Timestamp};
 use rutile_proto::kvrpcpb::CommandPri;
 use tokio::sync::mpsc;
@@ -13,8 +13,6 @@ use super::{MEMORY_BYTES_MAX, Priority, run_in_background, spill};
 use crate::context::StatementContext;
 use rutile_error::{Error, Result};
 
-/// Number of pairs that a merge produces between two checks for its turn.
-const PAIRS_PER_THROTTLE: usize = 4096;
 /// Approximate size of the keys and values in one SST file.
 pub const FILE_BYTES: usize = 16 << 20;
 /// Minimum number of files for a small input. Smaller files shorten the start and the end of the pipeline,
@@ -24,6 +22,12 @@ const FILES_MIN: usize = 12;
 const FILE_BYTES_MIN: usize = 2 << 20;
 /// Maximum number of files ingested concurrently.
 const FILES_IN_FLIGHT_MAX: usize = 2;
+/// Memory of a pair beyond its data: its own handles, and those in the requests to three stores.
+const PAIR_OVERHEAD_BYTES: usize = 4 * size_of::<KvPair>();
+/// The fraction of the statement's share that one file may take. Four exist at a time for each of up to two key spaces.
+const FILES_PER_SHARE: usize = 16;
+/// The memory that a file may take however small the share is.
+const FILE_MEMORY_BYTES_MIN: usize = 8 << 20;
 /// Buffered size at which already ordered input is flushed.
 const GROUP_BYTES: usize = 4 * FILE_BYTES;
 
@@ -65,12 +69,14 @@ pub async fn ingest_all(
     ctx: &StatementContext,
 ) -> Result<IngestOutcome> {
     let (files, receiver) = mpsc::channel(1);
-    let merge_task = tokio::spawn(priority.run(move || {
+    let memory_bytes_max = (ctx.memory.share_bytes() / FILES_PER_SHARE).max(FILE_MEMORY_BYTES_MIN);
+    let merge = priority.run(move || {
         let (mut last, mut count): (Option<KvPair>, u64) = (None, 0);
         let mut expected = 0;
         loop {
             let (mut pairs, mut bytes) = (Vec::with_capacity(expected), 0);
             while bytes < file_bytes
+                && bytes + pairs.len() * PAIR_OVERHEAD_BYTES < memory_bytes_max
                 && let Some(pair) = next()?
             {
                 if let Some(last) = pairs.last().or(last.as_ref()).filter(|last| last.key == pair.key) {
@@ -82,11 +88,8 @@ pub async fn ingest_all(
                 }
                 bytes += pair.key.len() + pair.value.len();
                 pairs.push(pair);
-                if pairs.len().is_multiple_of(PAIRS_PER_THROTTLE) {
-                    priority.throttle();
-                }
             }
-            priority.throttle();
+            cpu::pace();
             last = pairs.last().cloned();
             count += pairs.len() as u64;
             expected = pairs.len();
@@ -94,7 +97,8 @@ pub async fn ingest_all(
                 return Ok((count, None));
             }
         }
-    }));
+    });
+    let merge_task = tokio::spawn(cpu::inherit(merge));
     let sent = send(receiver, ts, priority, ctx).await;
     match merge_task.await.map_err(|e| Error::internal(e.to_string()))?? {
         (_, Some(pair)) => Ok(IngestOutcome::Duplicate(pair)),

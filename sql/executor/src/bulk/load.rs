@@ -14,7 +14,7 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use futures::{StreamExt, TryStreamExt};
-use rutile_base::Reservation;
+use rutile_base::{Reservation, cpu};
 use rutile_client::{KvPair, ScanOptions, Snapshot, Timestamp, Transaction, TxnScanner};
 use rutile_expr::EvalContext;
 use rutile_expr::types::Datum;
@@ -229,7 +229,8 @@ impl BulkLoad {
         while self.encoding.len() >= threads {
             self.next_encoded().await?;
         }
-        self.encoding.push_back(tokio::task::spawn_blocking(move || encoder.encode(&batch)));
+        let encode = Priority::Foreground.run(move || encoder.encode(&batch));
+        self.encoding.push_back(tokio::spawn(cpu::inherit(encode)));
         Ok(())
     }
 

@@ -7,9 +7,9 @@ pub mod load;
 mod publish;
 pub mod sort;
 
-use rutile_base::background;
+use rutile_base::{background, cpu};
 
-use self::sort::{MergeIterator, Run, SortedSource};
+use self::sort::SortedSource;
 use rutile_error::{Error, Result};
 
 /// Maximum size of the pairs buffered in memory, regardless of the statement's memory quota.
@@ -18,20 +18,13 @@ pub const MEMORY_BYTES_MAX: usize = 512 << 20;
 /// Scheduling priority of long-running work.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Priority {
-    /// Yields to foreground requests.
+    /// Background work, which always yields to short statements.
     Background,
-    /// Runs at full speed because a client is waiting.
+    /// Part of the calling statement, which yields once it is long.
     Foreground,
 }
 
 impl Priority {
-    /// Blocks the thread until its next turn, if it does background work.
-    pub fn throttle(self) {
-        if self == Priority::Background {
-            background::throttle();
-        }
-    }
-
     /// Runs CPU-bound work off the async runtime at this priority.
     ///
     /// # Errors
@@ -45,7 +38,12 @@ impl Priority {
         match self {
             Priority::Background => background::run(work).await.map_err(|error| failed(&error))?,
             Priority::Foreground => {
-                tokio::task::spawn_blocking(work).await.map_err(|error| failed(&error))?
+                let task = cpu::current();
+                let paced = move || match task {
+                    Some(task) => cpu::paced(task, work),
+                    None => work(),
+                };
+                tokio::task::spawn_blocking(paced).await.map_err(|error| failed(&error))?
             }
         }
     }
@@ -57,11 +55,8 @@ impl Priority {
 ///
 /// Fails if the temporary file cannot be written.
 pub async fn spill(sorted: &mut Vec<SortedSource>, prefix_len: usize, priority: Priority) -> Result<()> {
-    let in_memory: Vec<SortedSource> =
-        sorted.extract_if(.., |sorted| matches!(sorted, SortedSource::InMemory(_))).collect();
-    let run =
-        priority.run(move || Run::write(&mut MergeIterator::new(in_memory, prefix_len)?, priority)).await?;
-    sorted.push(SortedSource::OnDisk(run));
+    let sources = std::mem::take(sorted);
+    *sorted = priority.run(move || sort::spill(sources, prefix_len)).await?;
     Ok(())
 }
 

@@ -8,14 +8,18 @@ use std::io::{BufWriter, ErrorKind, Write};
 use std::sync::Arc;
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
+use rutile_base::cpu;
 use rutile_base::spill::SpillFile;
 use rutile_client::KvPair;
 
-use super::Priority;
 use rutile_error::{Error, Result};
 
 /// Approximate size of the frames in which runs are written and read.
 const FRAME_BYTES: usize = 256 << 10;
+/// Number of runs at which the smaller half of them is merged. The final merge holds a frame and a file for each.
+const RUNS_MAX: usize = 128;
+/// Number of pairs that a merge produces between two checks for its turn.
+const PAIRS_PER_PACE: usize = 1024;
 
 /// Typical size of an entry in an index on one integer column.
 const PAIR_BYTES_TYPICAL: usize = 48;
@@ -162,7 +166,7 @@ impl Run {
     /// # Errors
     ///
     /// Fails if the merge fails or the spill file cannot be written.
-    pub fn write(merge: &mut MergeIterator, priority: Priority) -> Result<Run> {
+    pub fn write(merge: &mut MergeIterator) -> Result<Run> {
         let mut file = BufWriter::with_capacity(FRAME_BYTES, SpillFile::create().map_err(Error::spill)?);
         let mut frame = BytesMut::with_capacity(FRAME_BYTES + (4 << 10));
         loop {
@@ -171,7 +175,6 @@ impl Run {
                 let len = (frame.len() as u64).to_le_bytes();
                 file.write_all(&len).and_then(|()| file.write_all(&frame)).map_err(Error::spill)?;
                 frame.clear();
-                priority.throttle();
             }
             let Some(pair) = pair else { break };
             for bytes in [&pair.key, &pair.value] {
@@ -219,6 +222,24 @@ impl SortedSource {
     }
 }
 
+/// Merges the in-memory chunks among `sources` into one run, and returns all runs, which are fewer than [`RUNS_MAX`].
+pub(super) fn spill(sources: Vec<SortedSource>, prefix_len: usize) -> Result<Vec<SortedSource>> {
+    let (mut chunks, mut runs) = (Vec::new(), Vec::new());
+    for source in sources {
+        match source {
+            SortedSource::OnDisk(run) => runs.push(run),
+            chunk => chunks.push(chunk),
+        }
+    }
+    runs.push(Run::write(&mut MergeIterator::new(chunks, prefix_len)?)?);
+    if runs.len() >= RUNS_MAX {
+        runs.sort_by_key(|run| run.file.len());
+        let smallest = runs.drain(..RUNS_MAX / 2).map(SortedSource::OnDisk).collect();
+        runs.push(Run::write(&mut MergeIterator::new(smallest, prefix_len)?)?);
+    }
+    Ok(runs.into_iter().map(SortedSource::OnDisk).collect())
+}
+
 struct HeapEntry {
     abbreviated_key: u128,
     pair: KvPair,
@@ -246,11 +267,12 @@ impl PartialEq for HeapEntry {
 
 impl Eq for HeapEntry {}
 
-/// A k-way merge of sorted sources.
+/// A k-way merge of sorted sources. On a [paced](cpu::paced) thread, it waits for its turns.
 pub struct MergeIterator {
     prefix_len: usize,
     sources: Vec<SortedSource>,
     heap: BinaryHeap<HeapEntry>,
+    returned: usize,
 }
 
 impl MergeIterator {
@@ -266,7 +288,7 @@ impl MergeIterator {
                 heap.push(HeapEntry { abbreviated_key: abbreviate_key(&pair.key, prefix_len), pair, source });
             }
         }
-        Ok(MergeIterator { prefix_len, sources, heap })
+        Ok(MergeIterator { prefix_len, sources, heap, returned: 0 })
     }
 
     /// Returns the total size of all keys and values, or `None` if any source is on disk.
@@ -284,6 +306,10 @@ impl MergeIterator {
     ///
     /// Fails if a run cannot be read.
     pub fn next(&mut self) -> Result<Option<KvPair>> {
+        self.returned += 1;
+        if self.returned.is_multiple_of(PAIRS_PER_PACE) {
+            cpu::pace();
+        }
         let Some(mut first) = self.heap.peek_mut() else { return Ok(None) };
         match self.sources[first.source].next()? {
             Some(pair) => {
@@ -308,9 +334,7 @@ mod tests {
             }
             SortedSource::InMemory(builder.sorted())
         };
-        let run =
-            Run::write(&mut MergeIterator::new(vec![chunk(0), chunk(1)], 1).unwrap(), Priority::Foreground)
-                .unwrap();
+        let run = Run::write(&mut MergeIterator::new(vec![chunk(0), chunk(1)], 1).unwrap()).unwrap();
         let mut merge = MergeIterator::new(vec![SortedSource::OnDisk(run), chunk(2)], 1).unwrap();
         for i in 0..40_000 {
             let pair = merge.next().unwrap().unwrap();
@@ -318,6 +342,24 @@ mod tests {
                 (&pair.key[..], &pair.value[..]),
                 (format!("k{i:07}").as_bytes(), i.to_string().as_bytes())
             );
+        }
+        assert!(merge.next().unwrap().is_none());
+    }
+
+    #[test]
+    fn number_of_runs_is_bounded() {
+        let key = |number: usize| format!("k{number:04}");
+        let mut sources = Vec::new();
+        for number in (0..2 * RUNS_MAX).rev() {
+            let mut builder = ChunkBuilder::new(1);
+            builder.push(key(number).as_bytes(), b"").unwrap();
+            sources.push(SortedSource::InMemory(builder.sorted()));
+            sources = spill(sources, 1).unwrap();
+            assert!(sources.len() < RUNS_MAX);
+        }
+        let mut merge = MergeIterator::new(sources, 1).unwrap();
+        for number in 0..2 * RUNS_MAX {
+            assert_eq!(merge.next().unwrap().unwrap().key, key(number));
         }
         assert!(merge.next().unwrap().is_none());
     }

@@ -120,6 +120,26 @@ async fn long_statements_wait_for_the_cpu_unless_others_wait_for_them() -> Resul
     Ok(())
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn long_inserts_wait_for_the_cpu() -> Result<()> {
+    let _permit = Permit::acquire(Weight::Light);
+    let server = Server::start()?;
+    let mut conn = server.connect().await?;
+    conn.query_drop("CREATE TABLE t (id INT PRIMARY KEY, v TEXT)").await?;
+    server.process.inject("cpu-exhausted")?;
+    until_async("the CPU is exhausted", async || Ok(server.metric("rutile_cpu_short_cores")? > 0.95)).await?;
+    let rows: Vec<_> = (0..12_000).map(|id| format!("({id}, MD5(REPEAT('{id}', 2000)))")).collect();
+    let sql = format!("INSERT INTO t VALUES {}", rows.join(", "));
+    let insert = tokio::spawn(async move { conn.query_drop(sql).await });
+    until_async("long work waits", async || {
+        Ok(insert.is_finished() || server.metric("rutile_cpu_long_waiting")? > 0.0)
+    })
+    .await?;
+    ensure!(!insert.is_finished(), "the statement has run without turns");
+    server.process.inject("")?;
+    Ok(insert.await??)
+}
+
 async fn status(conn: &mut Conn, name: &str) -> Result<u64> {
     let row: Option<(String, u64)> = conn.query_first(format!("SHOW GLOBAL STATUS LIKE '{name}'")).await?;
     Ok(row.with_context(|| format!("no status variable {name}"))?.1)

@@ -7,6 +7,7 @@ use std::collections::VecDeque;
 
 use self::auto_increment::IdGenerator;
 use self::bulk_load::BulkLoadState;
+use rutile_base::cpu;
 use rutile_expr::convert::assignment::implicit_default;
 use rutile_expr::types::Datum;
 use rutile_expr::{EvalContext, Expr, FieldType};
@@ -482,10 +483,14 @@ impl<'a> Inserter<'a> {
     pub(crate) async fn add(&mut self, new: NewRow) -> Result<()> {
         self.pending_bytes += dml::row_bytes(&new.row) + dml::row_bytes(&new.source);
         self.pending.push(new);
+        let is_full = self.pending.len() >= CHUNK_ROWS || self.pending_bytes >= CHUNK_BYTES;
         // Triggers and stored functions must see all earlier rows of the statement.
-        if self.ctx.programs.is_none() && self.pending.len() < CHUNK_ROWS && self.pending_bytes < CHUNK_BYTES
-        {
+        if self.ctx.programs.is_none() && !is_full {
             return Ok(());
+        }
+        // A file or a list of values passes through no operator, which would have a yield point.
+        if is_full || (self.counts.records + 1).is_multiple_of(CHUNK_ROWS as u64) {
+            cpu::yield_turn().await;
         }
         self.ctx.check_cancelled()?;
         Box::pin(self.write_pending()).await
