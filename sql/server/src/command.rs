@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use mysql_common::constants::{CapabilityFlags, StatusFlags};
+use rutile_base::Reservation;
 use rutile_expr::types::{Charset, Datum};
 
 use super::codec::PayloadReader;
@@ -200,7 +201,7 @@ impl Conn {
             let shape =
                 self.session.shape(&rest, false).filter(|shape| allows_multi || shape.end == rest.len());
             let cache = &self.session.instance().plan_cache;
-            let (statement, mut request) = match shape.map(|shape| cache.get(shape)) {
+            let (statement, mut request, _tree_memory) = match shape.map(|shape| cache.get(shape)) {
                 Some(Ok(cached)) => {
                     if cached.shape.end == rest.len() && self.try_text_point_read(&cached, &rest) {
                         return Ok(());
@@ -213,7 +214,7 @@ impl Conn {
                         cached: Some(cached),
                         ..StatementRequest::default()
                     };
-                    (Arc::clone(&entry.statement), request)
+                    (Arc::clone(&entry.statement), request, None)
                 }
                 missed => match self.parse(&rest, missed.and_then(|missed| missed.err()), allows_multi) {
                     Ok(parsed) => parsed,
@@ -234,14 +235,17 @@ impl Conn {
         }
     }
 
-    /// Parses the first statement of `text`, and gives it an entry in the plan cache if it has a `shape`.
+    /// Parses the first statement of `text`, and gives it an entry in the plan cache if it has a `shape`. Also returns
+    /// the charge for its syntax tree.
     fn parse(
         &self,
         text: &Bytes,
         shape: Option<Shape>,
         allows_multi: bool,
-    ) -> Result<(Arc<Statement>, StatementRequest)> {
-        let Parsed { statement, params, warnings, set_vars, end, .. } = self.session.parse_query(text)?;
+    ) -> Result<(Arc<Statement>, StatementRequest, Option<Reservation>)> {
+        let parsed = self.session.parse_query(text)?;
+        let memory = self.session.charge_tree(&parsed)?;
+        let Parsed { statement, params, warnings, set_vars, end, .. } = parsed;
         if params > 0 {
             return Err(syntax_error(text, memchr::memchr(b'?', text).unwrap_or(0)));
         }
@@ -255,6 +259,7 @@ impl Conn {
         Ok((
             statement,
             StatementRequest { text: text.slice(..end), set_vars, warnings, ..StatementRequest::default() },
+            memory,
         ))
     }
 

@@ -195,7 +195,7 @@ impl Conn {
         let (mut active_at, mut was_ping) = (Instant::now(), false);
         loop {
             let settings = self.session.settings();
-            self.io.begin_command();
+            self.io.begin_command(!self.session.may_hold_locks());
             self.io.set_payload_bytes_max(settings.max_allowed_packet as usize);
             self.io.limits.read_timeout = Duration::from_secs(settings.read_timeout_s);
             self.io.limits.write_timeout = Duration::from_secs(settings.write_timeout_s);

@@ -11,6 +11,7 @@ mod compression;
 mod connection;
 mod dump;
 mod handshake;
+mod input_memory;
 mod login;
 mod packet;
 mod params;

@@ -13,7 +13,6 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use bytes::{Buf, Bytes, BytesMut};
-use rutile_base::Reservation;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio_rustls::TlsAcceptor;
@@ -21,6 +20,7 @@ use tokio_rustls::server::TlsStream;
 use tokio_util::sync::CancellationToken;
 
 use super::compression::{Algorithm, FRAME_DATA_BYTES_MAX, FRAME_HEADER_BYTES, FrameCodec, FrameHeader};
+use super::input_memory::InputMemory;
 use super::proxy_protocol;
 
 /// The longest payload one packet carries; a packet of exactly this length is continued by the next.
@@ -30,10 +30,6 @@ pub const OUT_BYTES_MAX: usize = 64 << 10;
 /// Larger buffers are freed after each command.
 const IDLE_BUFFER_BYTES_MAX: usize = 16 << 10;
 const READ_BYTES: usize = 4 << 10;
-/// Larger payloads are charged to the memory budget. Only a client that has logged in may send one.
-const UNCHARGED_BYTES_MAX: usize = 1 << 20;
-/// Interval at which a payload asks again for the memory that it was refused.
-const CHARGE_RETRY_INTERVAL: Duration = Duration::from_millis(50);
 /// Limits on the size and duration of draining a rejected packet before closing the connection.
 const DRAINED_BYTES_MAX: usize = 1 << 30;
 const DRAIN_TIME_MAX: Duration = Duration::from_secs(2);
@@ -82,7 +78,7 @@ pub struct WaitLimits {
 
 impl WaitLimits {
     /// Completes an operation. One that need not wait succeeds even on a killed connection, and starts no timer.
-    async fn run<T>(
+    pub(super) async fn run<T>(
         &self,
         timeout: Duration,
         operation: impl Future<Output = io::Result<T>>,
@@ -179,6 +175,7 @@ impl Frames {
         stream: &mut Stream,
         data: &mut BytesMut,
         bytes: usize,
+        memory: &mut InputMemory,
         (limits, is_idle): (&WaitLimits, bool),
     ) -> Result<(), PacketError> {
         while data.len() < bytes {
@@ -187,6 +184,7 @@ impl Frames {
             if header.sequence != self.sequence {
                 return Err(PacketError::OutOfOrder { expected: self.sequence, got: header.sequence });
             }
+            memory.charge(header.data_bytes.max(header.body_bytes), limits).await?;
             stream.fill(&mut self.input, FRAME_HEADER_BYTES + header.body_bytes, Some(limits)).await?;
             self.sequence = self.sequence.wrapping_add(1);
             let frame = self.input.split_to(FRAME_HEADER_BYTES + header.body_bytes);
@@ -232,7 +230,7 @@ pub struct PacketIo {
     frames: Option<Box<Frames>>,
     input: BytesMut,
     /// The charge for a large payload, which lasts until the next command.
-    input_memory: Option<Reservation>,
+    input_memory: InputMemory,
     out: Vec<u8>,
     /// Length of the prefix of `out` that an unfinished flush has sent.
     flushed: usize,
@@ -255,7 +253,7 @@ impl PacketIo {
             is_idle: false,
             frames: None,
             input: BytesMut::new(),
-            input_memory: None,
+            input_memory: InputMemory::default(),
             out: Vec::new(),
             flushed: 0,
             sequence: 0,
@@ -292,10 +290,11 @@ impl PacketIo {
         Ok(())
     }
 
-    /// Starts a new command: resets the sequence number and frees oversized buffers.
-    pub fn begin_command(&mut self) {
+    /// Starts a new command: resets the sequence number and frees oversized buffers. `may_queue` says whether a large
+    /// command may be kept waiting behind others.
+    pub fn begin_command(&mut self, may_queue: bool) {
         (self.sequence, self.is_idle) = (0, true);
-        self.input_memory = None;
+        self.input_memory = InputMemory::new(may_queue);
         if self.out.capacity() > IDLE_BUFFER_BYTES_MAX {
             self.out = Vec::new();
         }
@@ -334,6 +333,7 @@ impl PacketIo {
     /// Fails on an I/O error, an oversized payload, a lack of memory, a wrong sequence number or a corrupt frame.
     pub async fn read(&mut self) -> Result<Bytes, PacketError> {
         let (first, mut more) = self.read_one(0).await?;
+        self.input_memory.end_queueing();
         if !more {
             return Ok(first);
         }
@@ -361,29 +361,12 @@ impl PacketIo {
         if received_bytes + length > self.payload_bytes_max {
             return Err(PacketError::TooLarge { limit_bytes: self.payload_bytes_max });
         }
-        if received_bytes + length > UNCHARGED_BYTES_MAX {
-            Box::pin(self.charge_input(received_bytes + length)).await?;
-        }
+        self.input_memory.charge(received_bytes + length, &self.limits).await?;
         self.input.advance(4);
         self.fill(length).await?;
         self.traffic.0 += 4 + length as u64;
         self.response_sequence = Some(self.sequence);
         Ok((self.input.split_to(length).freeze(), length == PACKET_PAYLOAD_BYTES_MAX))
-    }
-
-    /// Waits until the memory budget has room for a payload of `bytes`. Meanwhile TCP holds the client back.
-    async fn charge_input(&mut self, bytes: usize) -> Result<(), PacketError> {
-        let memory = self.input_memory.get_or_insert_with(Reservation::in_process);
-        let charged = async {
-            while memory.resize(bytes).is_err() {
-                tokio::time::sleep(CHARGE_RETRY_INTERVAL).await;
-            }
-            Ok(())
-        };
-        self.limits.run(self.limits.read_timeout, charged).await.map_err(|error| match error.kind() {
-            io::ErrorKind::TimedOut => PacketError::OutOfMemory,
-            _ => PacketError::Io(error),
-        })
     }
 
     /// Reads until `input` holds `bytes`.
@@ -392,9 +375,8 @@ impl PacketIo {
             let limits = (!self.is_idle).then_some(&self.limits);
             return Ok(self.stream.fill(&mut self.input, bytes, limits).await?);
         };
-        let filled =
-            Box::pin(frames.fill(&mut self.stream, &mut self.input, bytes, (&self.limits, self.is_idle)))
-                .await;
+        let (memory, waits) = (&mut self.input_memory, (&self.limits, self.is_idle));
+        let filled = Box::pin(frames.fill(&mut self.stream, &mut self.input, bytes, memory, waits)).await;
         // As in MySQL, the packets of a response are numbered from the number of its first frame.
         self.sequence = frames.sequence;
         filled
@@ -604,7 +586,7 @@ mod tests {
     async fn waits_for_a_stalled_client_end() {
         let (mut io, mut client) = pair().await;
         io.limits.read_timeout = Duration::from_millis(20);
-        io.begin_command();
+        io.begin_command(false);
         client.write_all(b"\x09\0\0\0half").await.unwrap();
         assert!(
             matches!(io.read().await, Err(PacketError::Io(error)) if error.kind() == io::ErrorKind::TimedOut)

@@ -111,6 +111,12 @@ impl ConnectionActivity {
         self.memory.iter().filter_map(Weak::upgrade).map(|memory| memory.used_bytes()).sum()
     }
 
+    /// Counts a tracker as memory of the running statement, until that ends.
+    pub(crate) fn add_memory(&mut self, tracker: &Arc<MemoryTracker>) {
+        self.memory.retain(|memory| memory.strong_count() > 0 && memory.as_ptr() != Arc::as_ptr(tracker));
+        self.memory.push(Arc::downgrade(tracker));
+    }
+
     /// Records the transaction that the session uses.
     pub(crate) fn set_transaction(&mut self, txn: &StatementTxn, foreign_key_checks: bool) {
         let previous = std::mem::replace(&mut self.transaction, txn.downgrade());
@@ -147,10 +153,7 @@ impl ConnectionHandle {
         let mut activity = self.activity.lock();
         activity.plan = Some(plan);
         activity.set_transaction(&ctx.txn, ctx.settings.foreign_key_checks);
-        activity
-            .memory
-            .retain(|memory| memory.strong_count() > 0 && memory.as_ptr() != Arc::as_ptr(&ctx.memory));
-        activity.memory.push(Arc::downgrade(&ctx.memory));
+        activity.add_memory(&ctx.memory);
     }
 
     pub(super) fn statement_memory(&self) -> StatementMemory {

@@ -1,9 +1,11 @@
 //! Parsing and preparing the client's statements.
 
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Instant;
 
 use bytes::Bytes;
+use rutile_base::{MemoryTracker, Reservation};
 use rutile_error::Result;
 use rutile_parser::Parsed;
 use rutile_parser::text::shape::Shape;
@@ -24,6 +26,23 @@ impl Session {
             self.connection.begin("Query", Some(text.clone()));
         }
         prepared::parse(&self.frame, text)
+    }
+
+    /// Charges the syntax tree of a long statement, and as much again for its plan. The charge must last until the
+    /// statement ends. Each was checked against the statement's quota while it was built, so only the budget applies.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the budget has no room.
+    pub fn charge_tree(&self, parsed: &Parsed) -> Result<Option<Reservation>> {
+        if parsed.end < LONG_TEXT_BYTES {
+            return Ok(None);
+        }
+        let memory = Arc::new(MemoryTracker::with_budget(&self.connection.memory_budget(), usize::MAX));
+        let mut reservation = memory.reserve();
+        reservation.grow(2 * parsed.tree_bytes)?;
+        self.connection.activity.lock().add_memory(&memory);
+        Ok(Some(reservation))
     }
 
     /// Prepares a statement and returns its id.

@@ -67,7 +67,8 @@ impl Session {
         })
     }
 
-    fn may_hold_locks(&self) -> bool {
+    /// Returns whether others may have to wait for the session, which must then not be queued.
+    pub fn may_hold_locks(&self) -> bool {
         self.has_active_transaction()
             || self.txn.has_locked_tables()
             || self.txn.backup_lock.is_some()

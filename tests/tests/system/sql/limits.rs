@@ -607,6 +607,26 @@ async fn session_state_counts_against_a_memory_quota() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn syntax_tree_is_charged_while_its_statement_runs() -> Result<()> {
+    let mut db = Playground::start()?;
+    let (mut conn, mut other) = (db.connect("test").await?, db.connect("test").await?);
+    other.query_drop("CREATE TABLE t (a INT PRIMARY KEY, b INT); INSERT INTO t VALUES (0, 0)").await?;
+    other.query_drop("BEGIN; UPDATE t SET b = 1 WHERE a = 0").await?;
+    conn.query_drop("SET innodb_lock_wait_timeout = 600").await?;
+    let sql = format!("INSERT IGNORE INTO t VALUES {}", chain(",", "(0,0)", 35_000));
+    let waiting = tokio::spawn(async move { conn.query_drop(sql).await });
+    until_async("the waiting statement is charged", async || {
+        let used = status_value(&mut other, "Rutile_memory_used_bytes").await?;
+        Ok(waiting.is_finished() || used > 12_000_000)
+    })
+    .await?;
+    other.query_drop("COMMIT").await?;
+    waiting.await??;
+    drop(other);
+    db.stop()
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn reset_releases_session_bindings() -> Result<()> {
     let mut db = Playground::start()?;
     let mut conn = db.connect("").await?;
