@@ -43,7 +43,7 @@ const REPLICA_STATUS_COLUMNS: &str = "Replica_IO_State Source_Host Source_User S
 /// Fails if a named object does not exist, access is denied or the metadata cannot be read.
 pub async fn execute(statement: &Statement, ctx: &StatementContext) -> Result<ShowResult> {
     match statement {
-        Statement::Show(show) => rows(&show.target, pattern(&show.filter), ctx).await,
+        Statement::Show(show) => rows(statement, &show.target, pattern(&show.filter), ctx).await,
         Statement::Describe { table, .. } => columns::columns(table, false, ctx),
         Statement::Help(search) => Ok(help::help(search)),
         _ => Err(Error::internal("not a SHOW statement")),
@@ -58,7 +58,12 @@ fn pattern(filter: &Option<ShowFilter>) -> Option<String> {
     }
 }
 
-async fn rows(target: &ShowTarget, pattern: Option<String>, ctx: &StatementContext) -> Result<ShowResult> {
+async fn rows(
+    statement: &Statement,
+    target: &ShowTarget,
+    pattern: Option<String>,
+    ctx: &StatementContext,
+) -> Result<ShowResult> {
     use ShowTarget as W;
     match target {
         W::Bindings { global } => Ok(bindings::bindings(*global, ctx)),
@@ -102,9 +107,9 @@ async fn rows(target: &ShowTarget, pattern: Option<String>, ctx: &StatementConte
         W::CharacterSet | W::Collation | W::Engines | W::Plugins | W::Privileges => Ok(server::list(target)),
         W::Tasks { kind } => tasks::tasks(kind, ctx).await,
         W::DdlJobs { limit } => jobs::jobs(*limit, ctx).await,
-        W::StatsMeta => Ok(statistics::meta(ctx)),
-        W::StatsHistograms => statistics::histograms(ctx).await,
-        W::StatsHealthy => Ok(statistics::healthy(ctx)),
+        W::StatsMeta => statistics::meta(statement, ctx),
+        W::StatsHistograms => statistics::histograms(statement, ctx).await,
+        W::StatsHealthy => statistics::healthy(statement, ctx),
         W::BinaryLogs
         | W::BinaryLogStatus
         | W::BinlogEvents { .. }

@@ -9,19 +9,31 @@ use rutile_catalog::model::{TableInfo, TableKind};
 use rutile_catalog::statistics::TableStats;
 use rutile_error::Result;
 use rutile_executor::context::StatementContext;
-use rutile_executor::system_tables::{datetime_from_ms, string, uint};
+use rutile_executor::system_tables::{datetime_from_ms, select_tables, string, uint};
+use rutile_parser::ast::Statement;
+use rutile_planner::binder;
 
-/// Returns the base tables that are visible to the account, with the summaries of their statistics.
-fn tables(ctx: &StatementContext) -> Vec<(String, Arc<TableInfo>, Arc<TableStats>)> {
-    let access = ctx.environment.security_context();
+/// Returns the visible base tables whose rows in `result` may pass the statement's filter, with the summaries of their
+/// statistics.
+fn tables(
+    result: &ShowResult,
+    statement: &Statement,
+    ctx: &StatementContext,
+) -> Result<Vec<(String, Arc<TableInfo>, Arc<TableStats>)>> {
+    let (param_types, warnings) = (ctx.param_types(), ctx.eval.warnings.count());
+    let conditions = result.condition(statement).and_then(|condition| {
+        binder::bind_filter(&result.columns, &condition, ctx.bind_context(&param_types))
+    });
+    // The filter is bound again when it is applied to the rows.
+    ctx.eval.warnings.truncate(warnings);
     let mut tables = Vec::new();
-    for entry in ctx.schema.databases() {
-        let base_tables = entry.tables.values().filter(|table| table.kind == TableKind::Base);
-        for table in base_tables.filter(|table| access.can_see_table(&entry.info.name, &table.name)) {
-            tables.push((entry.info.name.clone(), Arc::clone(table), ctx.statistics.summary_stats(table)));
+    for (database, table) in select_tables(&result.columns, &conditions.unwrap_or_default(), ctx)? {
+        if table.kind == TableKind::Base {
+            let stats = ctx.statistics.summary_stats(&table);
+            tables.push((database.name.clone(), table, stats));
         }
     }
-    tables
+    Ok(tables)
 }
 
 /// Returns the time of the table's last ANALYZE, or NULL.
@@ -36,9 +48,14 @@ fn analyze_time(stats: &TableStats, ctx: &StatementContext) -> Datum {
 }
 
 /// Builds the result of SHOW STATS_META.
-pub fn meta(ctx: &StatementContext) -> ShowResult {
-    let mut rows = Vec::new();
-    for (db, table, stats) in tables(ctx) {
+///
+/// # Errors
+///
+/// Fails if the tables cannot be selected.
+pub fn meta(statement: &Statement, ctx: &StatementContext) -> Result<ShowResult> {
+    let titles = "Db_name Table_name Partition_name Update_time Modify_count:n Row_count:n Last_analyze_time";
+    let (result, mut rows) = (ShowResult::empty(titles), Vec::new());
+    for (db, table, stats) in tables(&result, statement, ctx)? {
         let Some(counts) = ctx.statistics.counts(table.id) else { continue };
         let time = analyze_time(&stats, ctx);
         let count_columns = [uint(counts.modified), uint(counts.rows.max(0) as u64)];
@@ -47,11 +64,10 @@ pub fn meta(ctx: &StatementContext) -> ShowResult {
         row.push(time);
         rows.push(row);
     }
-    let titles = "Db_name Table_name Partition_name Update_time Modify_count:n Row_count:n Last_analyze_time";
-    let mut result = ShowResult::empty(titles).with_rows(rows);
+    let mut result = result.with_rows(rows);
     result.columns[3].1 = FieldType::datetime(0);
     result.columns[6].1 = FieldType::datetime(0);
-    result
+    Ok(result)
 }
 
 /// Builds the result of SHOW STATS_HISTOGRAMS.
@@ -59,9 +75,12 @@ pub fn meta(ctx: &StatementContext) -> ShowResult {
 /// # Errors
 ///
 /// Fails if an analysis cannot be loaded or the statement is interrupted.
-pub async fn histograms(ctx: &StatementContext) -> Result<ShowResult> {
-    let mut rows = Vec::new();
-    for (db, table, summary) in tables(ctx) {
+pub async fn histograms(statement: &Statement, ctx: &StatementContext) -> Result<ShowResult> {
+    let titles = "Db_name Table_name Partition_name Column_name Is_index:n Update_time Distinct_count:n Null_count:n \
+                  Avg_col_size Correlation Buckets:n Top_values:n";
+    let (result, mut rows) = (ShowResult::empty(titles), Vec::new());
+    let selected = tables(&result, statement, ctx)?;
+    for (db, table, summary) in selected {
         if summary.is_pseudo() {
             continue;
         }
@@ -99,9 +118,7 @@ pub async fn histograms(ctx: &StatementContext) -> Result<ShowResult> {
             rows.push(row);
         }
     }
-    let titles = "Db_name Table_name Partition_name Column_name Is_index:n Update_time Distinct_count:n Null_count:n \
-                  Avg_col_size Correlation Buckets:n Top_values:n";
-    let mut result = ShowResult::empty(titles).with_rows(rows);
+    let mut result = result.with_rows(rows);
     result.columns[5].1 = FieldType::datetime(0);
     result.columns[8].1 = FieldType::double();
     result.columns[9].1 = FieldType::double();
@@ -109,12 +126,17 @@ pub async fn histograms(ctx: &StatementContext) -> Result<ShowResult> {
 }
 
 /// Builds the result of SHOW STATS_HEALTHY.
-pub fn healthy(ctx: &StatementContext) -> ShowResult {
-    let analyzed = tables(ctx).into_iter().filter(|(_, _, stats)| !stats.is_pseudo());
+///
+/// # Errors
+///
+/// Fails if the tables cannot be selected.
+pub fn healthy(statement: &Statement, ctx: &StatementContext) -> Result<ShowResult> {
+    let result = ShowResult::empty("Db_name Table_name Partition_name Healthy:n");
+    let analyzed = tables(&result, statement, ctx)?.into_iter().filter(|(_, _, stats)| !stats.is_pseudo());
     let rows = analyzed
         .map(|(db, table, stats)| {
             vec![string(db), string(&table.name), string(""), uint(stats.healthy_percent() as u64)]
         })
         .collect();
-    ShowResult::empty("Db_name Table_name Partition_name Healthy:n").with_rows(rows)
+    Ok(result.with_rows(rows))
 }

@@ -22,7 +22,7 @@ mod ttl;
 mod views;
 
 pub use monitoring::{deadlock_report, engine_status};
-pub use request::SystemScan;
+pub use request::{SystemScan, select_tables};
 pub use tables::{next_auto_id, sizes};
 
 use std::sync::Arc;

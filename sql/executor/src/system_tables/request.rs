@@ -4,10 +4,10 @@
 use std::sync::Arc;
 
 use arrow::record_batch::RecordBatch;
-use rutile_catalog::model::{DatabaseInfo, TableEntry, TableInfo};
+use rutile_catalog::model::{ColumnId, ColumnInfo, DatabaseInfo, TableEntry, TableId, TableInfo, TableKind};
 use rutile_error::Result;
-use rutile_expr::EvalContext;
 use rutile_expr::types::FieldType;
+use rutile_expr::{Collation, EvalContext, Expr};
 use rutile_planner::plan::physical::MemTable;
 use tokio::sync::OnceCell;
 
@@ -94,6 +94,34 @@ impl SystemScan {
             offsets: filter.offsets,
         })
     }
+}
+
+/// Returns the visible tables whose rows in a SHOW result with these `columns` may satisfy the conditions, which refer to
+/// the columns by position. They are in the order of their lowercase names.
+///
+/// # Errors
+///
+/// Fails if a batch of names cannot be built.
+pub fn select_tables(
+    columns: &[(String, FieldType)],
+    conditions: &[Expr],
+    ctx: &StatementContext,
+) -> Result<Vec<TableEntry>> {
+    let mut system = TableInfo::new(TableId(0), String::new(), TableKind::System, Collation::DEFAULT);
+    for (name, ty) in columns {
+        system.columns.push(ColumnInfo::new(ColumnId(0), name.clone(), ty.clone()));
+    }
+    let offsets: Vec<usize> = (0..columns.len()).collect();
+    let eval = EvalContext { params: ctx.eval.params.clone(), ..ctx.eval.for_folding() };
+    let filter = NameFilter { system: &system, offsets: &offsets, conditions, eval: &eval };
+    let (access, mut selected) = (ctx.environment.security_context(), Vec::new());
+    for chunk in filter.tables(&ctx.schema, Some(&*access))?.chunks(CHUNK_TABLES) {
+        let mut tables: Vec<&TableEntry> = chunk.iter().collect();
+        tables.retain(|(database, table)| access.can_see_table(&database.name, &table.name));
+        filter.retain_tables(&mut tables)?;
+        selected.extend(tables.into_iter().cloned());
+    }
+    Ok(selected)
 }
 
 fn name_filter<'a>(node: &'a MemTable, eval: &'a EvalContext) -> NameFilter<'a> {

@@ -9,13 +9,14 @@ use std::sync::Arc;
 
 use rutile_auth::SecurityContext;
 use rutile_catalog::model::{
-    ColumnInfo, DatabaseEntry, DatabaseInfo, InfoSchema, NameHash, TableEntry, TableInfo, TableKey,
+    ColumnInfo, DatabaseEntry, DatabaseInfo, InfoSchema, NameHash, TableEntry, TableId, TableInfo, TableKey,
     is_plain_name,
 };
 use rutile_catalog::system_schema;
 use rutile_error::Result;
 use rutile_expr::{Collation, Datum, EvalContext, Expr, Volatility};
 
+use super::monitoring::INDEX_ID_BITS;
 use super::{Row, batch, string};
 
 /// The objects that a system table describes.
@@ -64,17 +65,31 @@ impl Scope {
     }
 }
 
-/// The name that a column of a system table holds.
+/// The name or ID that a column of a system table holds.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum NameKind {
     Database,
     Table,
     ParentDatabase,
     ParentTable,
+    /// `database/table`
+    TablePath,
+    /// The `database/table` of a foreign key's parent.
+    ParentPath,
+    /// `database/name` of a foreign key.
+    ForeignKeyPath,
+    TableId,
+    /// An ID that has the table's ID above its low [`INDEX_ID_BITS`].
+    IndexId,
 }
 
 fn name_kind(system: &TableInfo, column: &ColumnInfo) -> Option<NameKind> {
     match (system.name.as_str(), column.name.as_str()) {
+        ("INNODB_TABLES", "NAME") | ("INNODB_FOREIGN", "FOR_NAME") => Some(NameKind::TablePath),
+        ("INNODB_FOREIGN", "REF_NAME") => Some(NameKind::ParentPath),
+        ("INNODB_FOREIGN" | "INNODB_FOREIGN_COLS", "ID") => Some(NameKind::ForeignKeyPath),
+        ("INNODB_TABLES" | "INNODB_COLUMNS" | "INNODB_INDEXES", "TABLE_ID") => Some(NameKind::TableId),
+        ("INNODB_INDEXES" | "INNODB_FIELDS", "INDEX_ID") => Some(NameKind::IndexId),
         (_, "VIEW_SCHEMA") => Some(NameKind::Database),
         (_, "VIEW_NAME") => Some(NameKind::Table),
         // The other names are those of the tables that a view reads.
@@ -92,9 +107,10 @@ fn name_kind(system: &TableInfo, column: &ColumnInfo) -> Option<NameKind> {
             | "ROUTINE_SCHEMA"
             | "SPECIFIC_SCHEMA"
             | "EVENT_SCHEMA"
-            | "OBJECT_SCHEMA",
+            | "OBJECT_SCHEMA"
+            | "Db_name",
         ) => Some(NameKind::Database),
-        (_, "TABLE_NAME" | "EVENT_OBJECT_TABLE" | "OBJECT_NAME") => Some(NameKind::Table),
+        (_, "TABLE_NAME" | "EVENT_OBJECT_TABLE" | "OBJECT_NAME" | "Table_name") => Some(NameKind::Table),
         _ => None,
     }
 }
@@ -140,12 +156,14 @@ impl NameFilter<'_> {
         schema: &InfoSchema,
         access: Option<&SecurityContext>,
     ) -> Result<Vec<TableEntry>> {
-        let mut tables: Vec<TableEntry> = Vec::new();
-        if let Some(keys) = self.table_keys() {
-            tables.extend(keys.into_iter().flat_map(|key| schema.tables_with(key)).cloned());
+        let by_keys = || Some(tables_with(schema, self.table_keys()?));
+        if let Some(mut tables) =
+            self.tables_by_id(schema).or_else(|| self.tables_by_path(schema)).or_else(by_keys)
+        {
             sort(&mut tables);
             return Ok(tables);
         }
+        let mut tables: Vec<TableEntry> = Vec::new();
         let names = self.fixed_names(NameKind::Table);
         for DatabaseEntry { info, tables: all } in self.database_entries(schema)? {
             if access.is_some_and(|access| !access.can_see_database(&info.name)) {
@@ -185,43 +203,106 @@ impl NameFilter<'_> {
         Some(keys.chain([TableKey::UnusualParent]).collect())
     }
 
-    /// Returns the plain names of which a condition requires one, ignoring case.
-    fn fixed_names(&self, kind: NameKind) -> Option<Vec<String>> {
-        self.conditions.iter().filter_map(|condition| self.names_in(condition, kind)).min_by_key(Vec::len)
+    /// Returns the tables if the conditions fix their IDs, or those of indexes.
+    fn tables_by_id(&self, schema: &InfoSchema) -> Option<Vec<TableEntry>> {
+        let kinds = [(NameKind::TableId, 0), (NameKind::IndexId, INDEX_ID_BITS)];
+        let (values, shift) =
+            kinds.into_iter().find_map(|(kind, shift)| Some((self.fixed_values(kind)?, shift)))?;
+        let mut tables = Vec::new();
+        for value in values {
+            let id = match value {
+                Datum::Int(id) => id,
+                Datum::UInt(id) => id as i64,
+                _ => return None,
+            };
+            tables.extend(
+                schema
+                    .table_by_id(TableId(id >> shift))
+                    .filter(|(_, table)| !table.id.is_temporary())
+                    .cloned(),
+            );
+        }
+        Some(tables)
     }
 
-    fn names_in(&self, condition: &Expr, kind: NameKind) -> Option<Vec<String>> {
+    /// Returns the tables if the conditions fix a name of the form `database/name`.
+    fn tables_by_path(&self, schema: &InfoSchema) -> Option<Vec<TableEntry>> {
+        let kinds = [NameKind::TablePath, NameKind::ForeignKeyPath, NameKind::ParentPath];
+        let (paths, kind) = kinds.into_iter().find_map(|kind| Some((self.fixed_names(kind)?, kind)))?;
+        let mut tables = tables_with(schema, vec![TableKey::UnusualName, TableKey::UnusualParent]);
+        for entry in schema.unusual_databases() {
+            tables.extend(entry.tables.values().map(|table| (Arc::clone(&entry.info), Arc::clone(table))));
+        }
+        for path in &paths {
+            // Both names may contain slashes.
+            for (slash, _) in path.match_indices('/') {
+                let (database, name) = (&path[..slash], &path[slash + 1..]);
+                let hash = NameHash::of(&[database, name]);
+                match kind {
+                    NameKind::ForeignKeyPath => {
+                        tables.extend(schema.tables_with(TableKey::ForeignKeyName(hash)).cloned())
+                    }
+                    NameKind::ParentPath => {
+                        tables.extend(schema.tables_with(TableKey::Parent(hash)).cloned())
+                    }
+                    _ => tables.extend(
+                        schema
+                            .permanent(database, name)
+                            .and_then(|table| schema.table_by_id(table.id))
+                            .cloned(),
+                    ),
+                }
+            }
+        }
+        Some(tables)
+    }
+
+    /// Returns the plain names of which a condition requires one, ignoring case.
+    fn fixed_names(&self, kind: NameKind) -> Option<Vec<String>> {
+        let plain_name = |value: &Datum| {
+            let name = value.as_str()?.trim_end_matches(' ');
+            is_plain_name(name).then(|| name.to_owned())
+        };
+        self.fixed_values(kind)?.iter().map(plain_name).collect()
+    }
+
+    /// Returns the values of which a condition requires one.
+    fn fixed_values(&self, kind: NameKind) -> Option<Vec<Datum>> {
+        self.conditions.iter().filter_map(|condition| self.values_in(condition, kind)).min_by_key(Vec::len)
+    }
+
+    fn values_in(&self, condition: &Expr, kind: NameKind) -> Option<Vec<Datum>> {
         let Expr::Call(call) = condition else { return None };
         let is_name =
             |expr: &Expr| matches!(expr, Expr::Column { index, .. } if self.kind_at(*index) == Some(kind));
-        let values = match (call.func.name, call.args.as_slice()) {
+        let operands = match (call.func.name, call.args.as_slice()) {
             ("or", parts) => {
-                let names: Option<Vec<Vec<String>>> =
-                    parts.iter().map(|part| self.names_in(part, kind)).collect();
-                return names.map(|names| names.concat());
+                let values: Option<Vec<Vec<Datum>>> =
+                    parts.iter().map(|part| self.values_in(part, kind)).collect();
+                return values.map(|values| values.concat());
             }
-            ("and", parts) => return parts.iter().find_map(|part| self.names_in(part, kind)),
-            ("=" | "in", [column, values @ ..]) if is_name(column) => values,
-            ("=", [value, column]) if is_name(column) => std::slice::from_ref(value),
+            ("and", parts) => return parts.iter().find_map(|part| self.values_in(part, kind)),
+            ("=" | "in", [column, operands @ ..]) if is_name(column) => operands,
+            ("=", [operand, column]) if is_name(column) => std::slice::from_ref(operand),
             _ => return None,
         };
         // Other collations may consider different ASCII strings equal.
         let known = [system_schema::COLLATION, Collation::Utf8mb4GeneralCi, Collation::DEFAULT];
-        if !known.contains(&call.collation) && !call.collation.is_bin() {
+        let is_id = matches!(kind, NameKind::TableId | NameKind::IndexId);
+        if !is_id && !known.contains(&call.collation) && !call.collation.is_bin() {
             return None;
         }
-        let mut names = Vec::new();
-        for value in values {
-            if !value.is_constant() {
+        let mut values = Vec::new();
+        for operand in operands {
+            if !operand.is_constant() {
                 return None;
             }
-            let value = value.eval_scalar(self.eval).ok()?;
+            let value = operand.eval_scalar(self.eval).ok()?;
             if !value.is_null() {
-                let name = value.as_str()?.trim_end_matches(' ');
-                names.push(is_plain_name(name).then(|| name.to_owned())?);
+                values.push(value);
             }
         }
-        Some(names)
+        Some(values)
     }
 
     /// Retains the tables that pass the conditions on the names of databases and tables.
@@ -277,6 +358,10 @@ impl NameFilter<'_> {
     }
 }
 
+fn tables_with(schema: &InfoSchema, keys: Vec<TableKey>) -> Vec<TableEntry> {
+    keys.into_iter().flat_map(|key| schema.tables_with(key)).cloned().collect()
+}
+
 /// Sorts tables by their lowercase names, and removes duplicates.
 fn sort(tables: &mut Vec<TableEntry>) {
     tables.sort_by_cached_key(|(database, table)| (database.name.to_lowercase(), table.name.to_lowercase()));
@@ -285,7 +370,7 @@ fn sort(tables: &mut Vec<TableEntry>) {
 
 #[cfg(test)]
 mod tests {
-    use rutile_catalog::model::{DatabaseId, TableId, TableKind};
+    use rutile_catalog::model::{DatabaseId, TableKind};
     use rutile_expr::registry;
 
     use super::*;
@@ -349,6 +434,29 @@ mod tests {
         assert_eq!(check(&schema, &[compare("<", 0, &["tenant1"])]), 3);
         let either = call("or", vec![compare("=", 1, &["a"]), compare("=", 1, &["c"])]);
         assert_eq!(check(&schema, &[compare("=", 0, &["tenant7"]), either]), 2);
+    }
+
+    #[test]
+    fn innodb_lookups_visit_only_the_named_tables() {
+        let databases = ["x", "x/y", "z"].map(str::to_owned);
+        let schema = schema(&databases, &["a", "y/a", "c"]);
+        let selected = |system: &str, column: &str, value: Expr| -> Vec<i64> {
+            let mut system_tables = system_schema::databases().flat_map(|(_, tables)| tables);
+            let system = system_tables.find(|table| table.name == system).expect("a system table");
+            let (offset, column) = system.column(column).expect("a column");
+            let conditions = [call("=", vec![Expr::column(0, "name", column.ty.clone()), value])];
+            let (offsets, eval) = ([offset], EvalContext::default());
+            let filter =
+                NameFilter { system: &system, offsets: &offsets, conditions: &conditions, eval: &eval };
+            filter.tables(&schema, None).expect("a selection").iter().map(|(_, table)| table.id.0).collect()
+        };
+        let path = |path: &str| Expr::string(path, Collation::DEFAULT);
+        assert_eq!(selected("INNODB_TABLES", "NAME", path("Z/c")), [9]);
+        assert_eq!(selected("INNODB_TABLES", "NAME", path("x/y/a")), [2, 4]);
+        assert_eq!(selected("INNODB_FOREIGN", "FOR_NAME", path("x/a")), [1]);
+        assert!(selected("INNODB_FOREIGN_COLS", "ID", path("x/a")).is_empty());
+        assert_eq!(selected("INNODB_COLUMNS", "TABLE_ID", Expr::int(5)), [5]);
+        assert_eq!(selected("INNODB_FIELDS", "INDEX_ID", Expr::int((5 << INDEX_ID_BITS) + 1)), [5]);
     }
 
     #[test]

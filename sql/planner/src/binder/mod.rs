@@ -200,6 +200,27 @@ pub fn plan_filter(
     optimizer::optimize(bound, ctx.eval, ctx.cancel)
 }
 
+/// Binds the conjuncts of the WHERE clause of SHOW, which then refer to `columns` by position, so that rows need not be
+/// built if they fail. Returns `None` if the condition is invalid or cannot be evaluated without a plan.
+pub fn bind_filter(
+    columns: &[(String, FieldType)],
+    condition: &ast::Expr,
+    ctx: BindContext<'_>,
+) -> Option<Vec<Expr>> {
+    let mut binder = Binder::new(ctx, ctx.param_types.len());
+    let outputs: Vec<_> = columns.iter().map(|(name, ty)| binder.output(name, ty.clone())).collect();
+    let mut scope = scope::Scope::default();
+    scope.add_table("", "", outputs.iter().map(|column| (column.clone(), true))).ok()?;
+    let chain = Rc::new(ScopeChain::new(scope, None));
+    let (mut names, mut conjuncts) = (ExprScope::new(&chain, Clause::Where), Vec::new());
+    for part in expr::conjuncts(condition) {
+        conjuncts.push(binder.bind_condition(part, &mut names).ok()?);
+    }
+    let needs_plan =
+        !binder.subqueries.is_empty() || !names.applies.is_empty() || !binder.routines.is_empty();
+    (!needs_plan && !binder.properties.has_side_effects()).then_some(conjuncts)
+}
+
 /// Binds an expression that cannot reference columns, such as the bound of a partition.
 ///
 /// # Errors

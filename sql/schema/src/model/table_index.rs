@@ -32,7 +32,7 @@ pub enum TableKey {
     Expiring,
     /// A view that is not built in.
     View,
-    /// The name is not [plain](is_plain_name).
+    /// The name of the table, or of one of its foreign keys, is not [plain](is_plain_name).
     UnusualName,
     /// The database or the name of a foreign key's parent is not plain. The parent need not exist.
     UnusualParent,
@@ -84,6 +84,7 @@ pub(super) fn keys_of(database: &DatabaseInfo, table: &TableInfo) -> Vec<TableKe
         keys.push(TableKey::Parent(NameHash::of(&[&key.parent_database, &key.parent])));
         let is_plain = is_plain_name(&key.parent_database) && is_plain_name(&key.parent);
         keys.extend((!is_plain).then_some(TableKey::UnusualParent));
+        keys.extend((!is_plain_name(&key.name)).then_some(TableKey::UnusualName));
         keys.push(TableKey::ForeignKeyName(NameHash::of(&[&database.name, &key.name])));
     }
     for trigger in &table.triggers {

@@ -87,6 +87,16 @@ async fn skewed_values_get_different_plans_on_all_servers() -> Result<()> {
     .await?;
     let health: Vec<(String, String, String, u64)> = conn.query("SHOW STATS_HEALTHY").await?;
     ensure!(health == [("d".to_owned(), "t".to_owned(), String::new(), 93)], "{health:?}");
+    for (filter, count) in [
+        ("WHERE Db_name = 'd' AND Table_name IN ('t', 'none') AND Healthy > 90", 1),
+        ("WHERE Db_name = 'none' OR Healthy > 90", 1),
+        ("WHERE Db_name = (SELECT 'd')", 1),
+        ("WHERE Table_name = 'none'", 0),
+        ("LIKE 'd%'", 1),
+    ] {
+        let rows: Vec<Row> = conn.query(format!("SHOW STATS_HEALTHY {filter}")).await?;
+        ensure!(rows.len() == count, "{filter}: {rows:?}");
+    }
 
     drop((conn, remote_conn, other));
     db.stop()?;

@@ -12,6 +12,8 @@ use rutile_planner::context::VariableScope;
 
 /// InnoDB counts the columns `DB_ROW_ID`, `DB_TRX_ID` and `DB_ROLL_PTR` in `N_COLS`.
 const HIDDEN_COLUMNS: usize = 3;
+/// Number of low bits of an `INDEX_ID` that identify the index within its table.
+pub const INDEX_ID_BITS: u32 = 20;
 
 /// The name, subsystem and type of each metric, and the status variable that holds its value.
 const METRICS: [(&str, &str, &str, &str); 10] = [
@@ -86,7 +88,7 @@ fn main_type_and_length(ty: &FieldType) -> (i64, u32) {
 
 /// Returns an id that is unique among the indexes of all tables.
 fn index_id(table: &TableInfo, index: &IndexInfo) -> Datum {
-    uint(((table.id.0 as u64) << 20) + index.id.0 as u64)
+    uint(((table.id.0 as u64) << INDEX_ID_BITS) + index.id.0 as u64)
 }
 
 /// Returns the rows of `INNODB_FIELDS`.

@@ -15,6 +15,7 @@ use rutile_expr::fulltext::DEFAULT_STOPWORDS;
 use rutile_expr::types::Datum;
 
 pub use self::engine_status::{deadlock_report, engine_status};
+pub(super) use self::innodb::INDEX_ID_BITS;
 pub use self::table_io::IoCounts;
 use super::request::TableRequest;
 use super::{Row, string, uint};
