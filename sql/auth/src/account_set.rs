@@ -1,21 +1,25 @@
 //! All accounts of the cluster as of one schema version.
 
-use std::collections::BTreeMap;
+use std::collections::BTreeSet;
 use std::sync::Arc;
+
+use rpds::RedBlackTreeMapSync;
 
 use super::access::SecurityContext;
 use super::account::{Account, AccountName};
 use super::pattern;
 use super::privileges::Privileges;
 
-/// All accounts as of one schema version.
+/// All accounts as of one schema version. A clone shares them, so the cost of a change does not grow with their number.
 #[derive(Debug, Clone)]
 pub struct AccountSet {
     /// The last schema version that changed the accounts.
     version: i64,
     /// Whether any account has ever been stored.
     stored: bool,
-    accounts: BTreeMap<AccountName, Arc<Account>>,
+    accounts: RedBlackTreeMapSync<AccountName, Arc<Account>>,
+    /// The accounts that may differ from those of `version`.
+    modified: BTreeSet<AccountName>,
 }
 
 impl Default for AccountSet {
@@ -30,7 +34,7 @@ impl AccountSet {
         let stored = !accounts.is_empty();
         let accounts = if stored { accounts } else { vec![Account::root()] };
         let accounts = accounts.into_iter().map(|account| (account.name.clone(), Arc::new(account)));
-        AccountSet { version, stored, accounts: accounts.collect() }
+        AccountSet { version, stored, accounts: accounts.collect(), modified: BTreeSet::new() }
     }
 
     /// Returns the last schema version that changed the accounts.
@@ -50,6 +54,7 @@ impl AccountSet {
 
     /// Returns the account with this name, mutably.
     pub fn get_mut(&mut self, name: &AccountName) -> Option<&mut Account> {
+        self.modified.insert(name.clone());
         self.accounts.get_mut(name).map(Arc::make_mut)
     }
 
@@ -58,19 +63,27 @@ impl AccountSet {
         self.accounts.values()
     }
 
-    /// Iterates mutably over all accounts.
-    pub fn iter_mut(&mut self) -> impl Iterator<Item = &mut Arc<Account>> {
-        self.accounts.values_mut()
+    /// Applies `change` to the accounts that satisfy `is_affected`.
+    pub fn update(&mut self, is_affected: impl Fn(&Account) -> bool, mut change: impl FnMut(&mut Account)) {
+        let affected = self.iter().filter(|account| is_affected(account));
+        let names: Vec<AccountName> = affected.map(|account| account.name.clone()).collect();
+        for name in &names {
+            change(self.get_mut(name).expect("the account was just found"));
+        }
     }
 
     /// Inserts or replaces an account.
     pub fn put(&mut self, account: Account) {
-        self.accounts.insert(account.name.clone(), Arc::new(account));
+        self.modified.insert(account.name.clone());
+        self.accounts.insert_mut(account.name.clone(), Arc::new(account));
     }
 
     /// Removes an account.
     pub fn remove(&mut self, name: &AccountName) -> Option<Arc<Account>> {
-        self.accounts.remove(name)
+        let removed = Arc::clone(self.accounts.get(name)?);
+        self.modified.insert(name.clone());
+        self.accounts.remove_mut(name);
+        Some(removed)
     }
 
     /// Finds the account for a client login. Specific hosts take precedence over patterns, and named users
@@ -136,21 +149,31 @@ impl AccountSet {
         host == "localhost" || !account.auth.is_empty() || !is_admin()
     }
 
-    /// Compares with `new`. Returns the accounts that were added or changed, and the names of those that were
-    /// dropped.
+    /// Returns whether `new`, a modified clone of this set, differs from it.
+    pub fn differs_from(&self, new: &AccountSet) -> bool {
+        new.modified.iter().any(|name| self.get(name) != new.get(name))
+    }
+
+    /// Compares with `new`, a modified clone of this set. Returns the accounts that were added or changed, and the names of
+    /// those that were dropped.
     pub fn changes(&self, new: &AccountSet) -> (Vec<Arc<Account>>, Vec<AccountName>) {
-        let is_same = |account: &Arc<Account>| {
-            let old = self.accounts.get(&account.name);
-            self.stored && old.is_some_and(|old| Arc::ptr_eq(old, account) || old == account)
-        };
-        let put = new.accounts.values().filter(|account| !is_same(account)).cloned().collect();
-        let dropped = self.accounts.keys().filter(|name| self.stored && !new.accounts.contains_key(name));
-        (put, dropped.cloned().collect())
+        if !self.stored {
+            return (new.iter().cloned().collect(), Vec::new());
+        }
+        let (mut put, mut dropped) = (Vec::new(), Vec::new());
+        for name in new.modified.iter().filter(|name| self.get(name) != new.get(name)) {
+            match new.get(name) {
+                Some(account) => put.push(Arc::clone(account)),
+                None => dropped.push(name.clone()),
+            }
+        }
+        (put, dropped)
     }
 
     /// Marks the set as stored by schema version `version`.
     pub fn mark_stored(&mut self, version: i64) {
         (self.version, self.stored) = (version, true);
+        self.modified.clear();
     }
 }
 
@@ -194,6 +217,21 @@ mod tests {
         assert!(admits(&set, &app, "10.0.0.1") && !admits(&set, &admin, "10.0.0.1"));
         set.get_mut(&root).unwrap().auth = vec![1];
         assert!(admits(&set, &root, "10.0.0.1"));
+    }
+
+    #[test]
+    fn changes_list_only_accounts_that_differ() {
+        let old = set(&[("a", "%"), ("b", "%"), ("c", "%")]);
+        let [a, b, c, d] = ["a", "b", "c", "d"].map(|user| AccountName::new(user, "%"));
+        let mut new = old.clone();
+        assert!(new.get_mut(&a).is_some());
+        new.put(Account::new(d.clone()));
+        new.remove(&d);
+        assert!(!old.differs_from(&new));
+        new.update(|account| account.name == b, |account| account.auth = vec![1]);
+        new.remove(&c);
+        assert_eq!(old.changes(&new), (vec![Arc::clone(new.get(&b).unwrap())], vec![c]));
+        assert!(old.get(&b).unwrap().auth.is_empty());
     }
 
     #[test]

@@ -1,7 +1,5 @@
 //! Privileges on individual procedures and functions.
 
-use std::sync::Arc;
-
 use serde::{Deserialize, Serialize};
 
 use super::access::SecurityContext;
@@ -107,12 +105,10 @@ impl AccountSet {
 
     /// Revokes the privileges on a dropped routine from all accounts.
     pub fn revoke_on_routine(&mut self, kind: ProgramKind, database: &str, name: &str) {
-        for account in self.iter_mut() {
-            let routines = &account.grants.routines;
-            if let Some(position) = routines.iter().position(|grant| grant.is_on(kind, database, name)) {
-                Arc::make_mut(account).grants.routines.remove(position);
-            }
-        }
+        self.update(
+            |account| account.grants.routines.iter().any(|grant| grant.is_on(kind, database, name)),
+            |account| account.grants.routines.retain(|grant| !grant.is_on(kind, database, name)),
+        );
     }
 }
 

@@ -220,7 +220,7 @@ impl RestoreTarget {
                 _ => {}
             }
         }
-        if accounts.iter().count() > schema.accounts().iter().count() {
+        if schema.accounts().differs_from(&accounts) {
             changes.extend(schema.accounts().changes(&accounts).0.into_iter().map(CatalogChange::PutAccount));
         }
         Ok(changes)

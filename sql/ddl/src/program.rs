@@ -289,7 +289,7 @@ fn account_changes(schema: &InfoSchema, edit: impl FnOnce(&mut AccountSet)) -> V
     let mut accounts = AccountSet::clone(schema.accounts());
     edit(&mut accounts);
     // The initial accounts stay unstored until one of them changes.
-    if accounts.iter().eq(schema.accounts().iter()) {
+    if !schema.accounts().differs_from(&accounts) {
         return Vec::new();
     }
     schema.accounts().changes(&accounts).0.into_iter().map(CatalogChange::PutAccount).collect()

@@ -200,13 +200,13 @@ impl AccountCommand<'_> {
                     missing.push(name.clone());
                 }
             }
-            for account in accounts.iter_mut() {
-                if names.iter().any(|name| account.roles.contains_key(name)) {
-                    let account = Arc::make_mut(account);
+            accounts.update(
+                |account| names.iter().any(|name| account.roles.contains_key(name)),
+                |account| {
                     account.roles.retain(|role, _| !names.contains(role));
                     account.default_roles.retain(|role| !names.contains(role));
-                }
-            }
+                },
+            );
             match missing.is_empty() || if_exists {
                 true => Ok(()),
                 false => Err(operation_failed(operation, &missing, MISSING)),
