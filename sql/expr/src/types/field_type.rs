@@ -80,8 +80,11 @@ pub enum Family {
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct FieldType {
     pub tp: MysqlType,
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub unsigned: bool,
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub not_null: bool,
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub zerofill: bool,
     /// Length in characters of a string (bytes if binary), precision of a DECIMAL, number of bits of a BIT,
     /// and display width otherwise. [`LENGTH_UNSPECIFIED`] if unknown.
@@ -92,9 +95,10 @@ pub struct FieldType {
     /// Character set and collation; `Binary` for types without text.
     pub collation: Collation,
     /// The members of an ENUM or SET.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub elems: Option<Arc<[String]>>,
     /// The value is a boolean. JSON distinguishes TRUE and FALSE from 1 and 0.
-    #[serde(default)]
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub boolean: bool,
     /// The subtype of a geometry, such as POINT. `None` for GEOMETRY and for all other types.
     #[serde(default, skip_serializing_if = "Option::is_none", with = "geometry::wkb_code")]

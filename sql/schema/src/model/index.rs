@@ -15,15 +15,20 @@ pub struct IndexInfo {
     pub kind: IndexKind,
     /// The declared key parts. See [`IndexInfo::ordered_parts`] for those by which the entries are sorted.
     pub columns: Vec<IndexColumnInfo>,
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub unique: bool,
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub primary: bool,
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub invisible: bool,
+    #[serde(default, skip_serializing_if = "String::is_empty")]
     pub comment: String,
     /// The declared index type (`USING BTREE` or `USING HASH`), if any.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub using: Option<String>,
     /// Whether the index was created implicitly for a foreign key. It is dropped once another index can
     /// support the key.
-    #[serde(default)]
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub generated: bool,
     /// Whether all columns of a non-integer primary key can be read from the entries. It is false for an index
     /// that was created before release 0.3, or on TiKV before 0.5.
@@ -74,10 +79,12 @@ pub struct IndexColumnInfo {
     /// Position in `TableInfo::columns`, updated when columns move.
     pub offset: usize,
     /// Prefix length in characters, or in bytes for a binary column.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub prefix: Option<u32>,
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub desc: bool,
     /// Whether this is a multi-valued key part, with one entry per array element.
-    #[serde(default)]
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub multi: bool,
 }
 

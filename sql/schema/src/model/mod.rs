@@ -176,15 +176,19 @@ pub struct TableInfo {
     pub indexes: Vec<Arc<IndexInfo>>,
     pub handle: HandleKind,
     pub collation: Collation,
+    #[serde(default, skip_serializing_if = "String::is_empty")]
     pub comment: String,
     /// The minimum of generated AUTO_INCREMENT values. The counter itself is in the KV store.
     pub auto_increment: u64,
     /// The number of times that the AUTO_INCREMENT counter was restarted. Each epoch has its own counter.
     #[serde(default)]
     pub auto_increment_epoch: u32,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub checks: Vec<CheckInfo>,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub foreign_keys: Vec<ForeignKeyInfo>,
     /// Options that SHOW CREATE TABLE shows, such as `ROW_FORMAT`. Only `AUTO_ID_CACHE` has an effect.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub options: Vec<(String, String)>,
     /// The view definition. The table's columns are those of the view's query.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -397,21 +401,26 @@ pub struct ColumnInfo {
     /// The instant of a TIMESTAMP `origin_default`, in the form of `utc_default`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub utc_origin_default: Option<u64>,
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub auto_increment: bool,
     /// `ON UPDATE CURRENT_TIMESTAMP`
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub on_update_now: bool,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub generated: Option<GeneratedColumn>,
+    #[serde(default, skip_serializing_if = "String::is_empty")]
     pub comment: String,
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub invisible: bool,
     /// Whether this is the hidden column of a functional key part, which statements cannot reference.
-    #[serde(default)]
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub hidden: bool,
     /// The element type, if the column holds the JSON arrays of a multi-valued key part.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub elements: Option<FieldType>,
     /// Whether a character set or collation was declared. SHOW CREATE TABLE then shows it even if it matches
     /// the table's.
-    #[serde(default)]
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub explicit_collation: bool,
     /// The SRID attribute of a geometry column, which all its values must have.
     #[serde(default, skip_serializing_if = "Option::is_none")]
