@@ -75,7 +75,7 @@ impl TransactionRows {
         old: Option<&[u8]>,
         new: Option<&[u8]>,
     ) -> Result<()> {
-        let (info, map) = (&*table.info, table.map());
+        let (info, map) = (&*table.info, &table.map);
         let handle = row::handle_of_row_key(info, key)?;
         let decode =
             |value: Option<&[u8]>| value.map(|value| row::decode_row(eval, info, &handle, value)).transpose();

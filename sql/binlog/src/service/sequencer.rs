@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use futures::future::BoxFuture;
 use rutile_catalog::Catalog;
 use rutile_catalog::meta::binlog::{self as catalog_log, FollowedRecord, LoggedStatement};
-use rutile_client::{Client, FeedEvent, FeedOptions, KeyChange, KeyRange, Timestamp, clock};
+use rutile_client::{FeedEvent, FeedOptions, KeyChange, KeyRange, Timestamp, clock};
 use rutile_error::panic::catch_panic;
 use rutile_error::{Error, Result};
 use rutile_expr::EvalContext;
@@ -225,7 +225,7 @@ struct OpenTransaction {
 
 /// Groups the changes of the feed into transactions and appends them to the log.
 struct Sequencer<'a> {
-    client: &'a Client,
+    catalog: &'a Catalog,
     writer: LogWriter<'a>,
     tables: LoggedTables,
     eval: EvalContext,
@@ -247,7 +247,7 @@ impl<'a> Sequencer<'a> {
         };
         let mut feed = client.change_feed(ranges, checkpoint, options);
         let tables = LoggedTables::load(catalog, &client.snapshot(checkpoint)).await?;
-        let mut sequencer = Sequencer { client, writer, tables, eval: EvalContext::default(), open: None };
+        let mut sequencer = Sequencer { catalog, writer, tables, eval: EvalContext::default(), open: None };
         loop {
             match feed.next().await? {
                 FeedEvent::Changes(changes) => {
@@ -286,12 +286,12 @@ impl<'a> Sequencer<'a> {
         // The catalog's keys sort before the rows, so they come first within a transaction.
         if !key.starts_with(TABLES) {
             match catalog_log::decode_record(&key, value.as_deref())? {
-                Some(FollowedRecord::Change(change)) => self.tables.apply(change),
+                Some(FollowedRecord::Change(change)) => self.tables.apply(change, &self.catalog.snapshot()),
                 Some(FollowedRecord::Diff { diff, .. }) => open.statements.extend(diff.logged),
                 Some(FollowedRecord::Unlogged) => open.is_logged = false,
                 None => {}
             }
-        } else if let Some(table) = self.tables.of_row(&key).filter(|_| open.is_logged) {
+        } else if let Some(table) = self.tables.describe_row(&key).filter(|_| open.is_logged) {
             open.rows.add(&self.eval, table, &key, old_value.as_deref(), value.as_deref());
             open.rows.spill_if_large().await?;
         }
@@ -325,8 +325,8 @@ impl<'a> Sequencer<'a> {
                 self.writer.statement(commit_ts, &statement);
             }
             for id in statement.contents {
-                if let Some(table) = self.tables.get(id) {
-                    let snapshot = self.client.snapshot(commit_ts);
+                if let Some(table) = self.tables.describe(id) {
+                    let snapshot = self.catalog.client().snapshot(commit_ts);
                     self.writer.table_contents(&snapshot, table, &self.eval).await?;
                 }
             }

@@ -1,36 +1,36 @@
 //! The table definitions at the sequencer's position in the change feed. The server's own schema cannot be used,
 //! because it may be ahead of that position.
 
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
 
 use crate::TableMap;
 use ahash::AHashMap;
-use rutile_catalog::model::{CatalogChange, DatabaseId, DatabaseInfo, TableId, TableInfo};
+use rutile_catalog::model::{
+    CatalogChange, DatabaseId, DatabaseInfo, InfoSchema, TableEntry, TableId, TableInfo,
+};
 use rutile_catalog::table::row;
 use rutile_catalog::{Catalog, meta};
 use rutile_client::Snapshot;
 use rutile_error::Result;
 
+/// Number of cached descriptions at which the cache starts over.
+const DESCRIBED_MAX: usize = 16_384;
+
 /// One version of a table whose rows are logged.
 pub struct LoggedTable {
     pub info: Arc<TableInfo>,
-    database_id: DatabaseId,
-    database: String,
-    map: OnceLock<TableMap>,
-}
-
-impl LoggedTable {
-    pub fn map(&self) -> &TableMap {
-        self.map.get_or_init(|| TableMap::new(self.info.id.0 as u64, &self.database, &self.info))
-    }
+    pub map: TableMap,
 }
 
 /// The logged tables.
 #[derive(Default)]
 pub struct LoggedTables {
-    databases: AHashMap<DatabaseId, DatabaseInfo>,
-    by_id: AHashMap<TableId, Arc<LoggedTable>>,
-    by_physical_id: AHashMap<TableId, Arc<LoggedTable>>,
+    databases: AHashMap<DatabaseId, Arc<DatabaseInfo>>,
+    by_id: AHashMap<TableId, TableEntry>,
+    /// The table of each physical ID.
+    owners: AHashMap<TableId, TableId>,
+    /// The descriptions of some tables whose rows have been logged.
+    described: AHashMap<TableId, LoggedTable>,
 }
 
 impl LoggedTables {
@@ -43,37 +43,49 @@ impl LoggedTables {
         let schema = catalog.schema_at(snapshot).await?;
         let mut loaded = LoggedTables::default();
         for entry in schema.databases() {
-            loaded.databases.insert(entry.info.id, DatabaseInfo::clone(&entry.info));
+            loaded.databases.insert(entry.info.id, Arc::clone(&entry.info));
             entry.tables.values().for_each(|table| loaded.put(entry.info.id, Arc::clone(table)));
         }
         Ok(loaded)
     }
 
-    pub fn get(&self, id: TableId) -> Option<&Arc<LoggedTable>> {
-        self.by_id.get(&id)
+    /// Returns a table, and describes it if necessary.
+    pub fn describe(&mut self, id: TableId) -> Option<&LoggedTable> {
+        let (database, info) = self.by_id.get(&id)?;
+        if self.described.len() >= DESCRIBED_MAX {
+            self.described.clear();
+        }
+        let describe =
+            || LoggedTable { info: Arc::clone(info), map: TableMap::new(id.0 as u64, &database.name, info) };
+        let table: &LoggedTable = self.described.entry(id).or_insert_with(describe);
+        Some(table)
     }
 
     /// Returns the table of a row key. Returns `None` for other keys and for rows that no table shows, such as
     /// the copies that a rebuild makes.
-    pub fn of_row(&self, key: &[u8]) -> Option<&Arc<LoggedTable>> {
+    pub fn describe_row(&mut self, key: &[u8]) -> Option<&LoggedTable> {
         let is_row = key.get(..row::PREFIX_LEN)?.ends_with(&row::RECORD_PREFIX_SEP[..]);
-        self.by_physical_id.get(&row::table_of_key(key)).filter(|_| is_row)
+        let id = *self.owners.get(&row::table_of_key(key)).filter(|_| is_row)?;
+        self.describe(id)
     }
 
     /// Applies a changed record. A table may move to another database, and a partition to another table, with
-    /// the two records in either order.
-    pub fn apply(&mut self, change: CatalogChange) {
+    /// the two records in either order. A definition that the server's own schema also has is shared with it.
+    pub fn apply(&mut self, change: CatalogChange, own: &InfoSchema) {
         match change {
             CatalogChange::PutDatabase(database) => {
-                self.databases.insert(database.id, database);
+                self.databases.insert(database.id, Arc::new(database));
             }
             // The same transaction deletes the records of its tables.
             CatalogChange::DropDatabase(database) => {
                 self.databases.remove(&database);
             }
-            CatalogChange::PutTable(database, table) => self.put(database, table),
+            CatalogChange::PutTable(database, table) => match own.table_by_id(table.id) {
+                Some((_, known)) if *known == table => self.put(database, Arc::clone(known)),
+                _ => self.put(database, table),
+            },
             CatalogChange::DetachTable(database, id)
-                if self.get(id).is_some_and(|table| table.database_id == database) =>
+                if self.by_id.get(&id).is_some_and(|(info, _)| info.id == database) =>
             {
                 self.remove(id);
             }
@@ -87,24 +99,44 @@ impl LoggedTables {
         let Some(database) = database.filter(|database| meta::binlog::is_logged(database, &info)) else {
             return;
         };
-        let table = Arc::new(LoggedTable {
-            info,
-            database_id,
-            database: database.name.clone(),
-            map: OnceLock::new(),
-        });
-        for id in table.info.physical_ids() {
-            self.by_physical_id.insert(id, Arc::clone(&table));
+        for id in info.physical_ids() {
+            self.owners.insert(id, info.id);
         }
-        self.by_id.insert(table.info.id, table);
+        self.by_id.insert(info.id, (Arc::clone(database), info));
     }
 
     fn remove(&mut self, id: TableId) {
-        let Some(table) = self.by_id.remove(&id) else { return };
-        for id in table.info.physical_ids() {
-            if self.by_physical_id.get(&id).is_some_and(|owner| Arc::ptr_eq(owner, &table)) {
-                self.by_physical_id.remove(&id);
+        let Some((_, table)) = self.by_id.remove(&id) else { return };
+        self.described.remove(&id);
+        for physical in table.physical_ids() {
+            if self.owners.get(&physical) == Some(&id) {
+                self.owners.remove(&physical);
             }
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use rutile_catalog::model::TableKind;
+    use rutile_expr::types::Collation;
+
+    use super::*;
+
+    #[test]
+    fn definitions_are_shared_with_the_server_only_if_equal() {
+        let (database, id, collation) = (DatabaseId(1), TableId(2), Collation::DEFAULT);
+        let info = DatabaseInfo { id: database, name: "d".to_owned(), collation };
+        let table = |name: &str| Arc::new(TableInfo::new(id, name.to_owned(), TableKind::Base, collation));
+        let known = table("new");
+        let own = InfoSchema::new(1, [(info.clone(), vec![Arc::clone(&known)])]);
+        let mut tables = LoggedTables::default();
+        tables.apply(CatalogChange::PutDatabase(info), &own);
+        tables.apply(CatalogChange::PutTable(database, table("old")), &own);
+        assert_eq!(tables.describe(id).unwrap().info.name, "old");
+        tables.apply(CatalogChange::PutTable(database, table("new")), &own);
+        assert!(Arc::ptr_eq(&tables.describe(id).unwrap().info, &known));
+        tables.apply(CatalogChange::DetachTable(database, id), &own);
+        assert!(tables.describe(id).is_none() && tables.owners.is_empty());
     }
 }
