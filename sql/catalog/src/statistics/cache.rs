@@ -44,6 +44,8 @@ pub struct Statistics {
     load_locks: [tokio::sync::Mutex<()>; LOAD_LOCKS],
     /// Changes from this server's commits that have not been flushed to the cluster.
     pending: Mutex<ahash::AHashMap<TableId, TableCounts>>,
+    /// The tables whose counts or summaries may have changed since [`Statistics::take_changed`].
+    changed: Mutex<ahash::AHashSet<TableId>>,
     /// Held during a flush, so that a second one returns only after all earlier changes are stored.
     flush_lock: tokio::sync::Mutex<()>,
     /// Incremented whenever a table's statistics are replaced, which may make earlier plans obsolete.
@@ -318,6 +320,12 @@ impl Statistics {
         self.tables.len()
     }
 
+    /// Returns the tables whose records have been replaced, or that had pending changes at a
+    /// [`Statistics::rescale_changed`], since the last call.
+    pub(super) fn take_changed(&self) -> ahash::AHashSet<TableId> {
+        std::mem::take(&mut *self.changed.lock())
+    }
+
     /// Records the changes of a committed transaction.
     pub fn record_changes(&self, changes: &[TableDelta]) {
         if changes.is_empty() {
@@ -370,6 +378,7 @@ impl Statistics {
             is_replaced |= entry.record.summary.as_deref().map(id_of) != record.summary.as_deref().map(id_of);
             *entry = StatsEntry { as_of: version, record, planned: None };
             drop(entry);
+            self.changed.lock().insert(table);
             // A late update may bring a dropped table back, until the worker removes it again.
             if is_empty {
                 self.tables.remove_if(&table, |_, entry| entry.as_of == version);
@@ -433,6 +442,7 @@ impl Statistics {
     pub(super) fn rescale_changed(&self) {
         for table in self.pending_tables() {
             self.tables.entry(table).or_default().planned = None;
+            self.changed.lock().insert(table);
         }
     }
 
@@ -518,6 +528,18 @@ mod tests {
             statistics.apply(Update { version: 11, records: [(TABLE, TableRecord::default())].into() });
             assert_eq!(statistics.table_count(), 0);
         }
+    }
+
+    #[test]
+    fn stored_and_pending_changes_are_reported_once() {
+        let statistics = Statistics::default();
+        statistics.apply(update(1, 3000, None));
+        assert!(statistics.take_changed().contains(&TABLE));
+        statistics.rescale_changed();
+        assert!(statistics.take_changed().is_empty());
+        statistics.record_changes(&[TableDelta { table: TABLE, rows: 1, modified: 1 }]);
+        statistics.rescale_changed();
+        assert!(statistics.take_changed().contains(&TABLE));
     }
 
     #[test]

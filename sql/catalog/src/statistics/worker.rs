@@ -1,7 +1,7 @@
 //! ANALYZE TABLE, and the background task that keeps a server's statistics current: it flushes modification
 //! counts, loads other servers' results and runs auto-analyze.
 
-use std::collections::{HashMap, VecDeque};
+use std::collections::{BTreeSet, HashMap, VecDeque};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -17,7 +17,7 @@ use super::model::PSEUDO_ROWS_MIN;
 use super::sample;
 use super::store::{StoredStats, TableCounts};
 use crate::metadata_lock::LockKey;
-use crate::model::{ColumnId, TableAccess, TableEntry, TableId, TableInfo, TableKind};
+use crate::model::{ColumnId, InfoSchema, TableAccess, TableEntry, TableId, TableInfo, TableKind};
 use crate::peers::PeerRequest;
 use crate::service::Catalog;
 use rutile_error::panic::catch_panic;
@@ -159,6 +159,22 @@ impl LastAnalysis {
     }
 }
 
+/// The progress of auto-analyze. A table is examined only when its statistics, its definition or the settings change.
+#[derive(Default)]
+struct Candidates {
+    /// The settings and the schema version with which the tables were last examined.
+    examined: Option<(AutoAnalyze, i64)>,
+    /// The tables whose statistics were outdated then.
+    outdated: BTreeSet<TableId>,
+    /// Those of them that wait for their analysis.
+    due: VecDeque<TableId>,
+}
+
+/// Returns the number of ticks between two searches through this many tables.
+fn search_ticks(tables: usize) -> u32 {
+    1 + (tables / TABLES_PER_TICK) as u32
+}
+
 impl StatsWorker {
     /// Runs until `stop` fires, then flushes the pending counts.
     pub async fn run(mut self, settings: impl Fn() -> AutoAnalyze, stop: CancellationToken) {
@@ -171,7 +187,7 @@ impl StatsWorker {
                 }
             }
         });
-        let (mut tick, mut due) = (0u32, VecDeque::new());
+        let (mut tick, mut candidates) = (0u32, Candidates::default());
         loop {
             tokio::select! {
                 () = stop.cancelled() => break,
@@ -180,7 +196,7 @@ impl StatsWorker {
             tick = tick.wrapping_add(1);
             tokio::select! {
                 () = stop.cancelled() => break,
-                result = catch_panic("statistics", self.run_tick(tick, &mut due, settings())) => {
+                result = catch_panic("statistics", self.run_tick(tick, &mut candidates, settings())) => {
                     if let Err(error) = result {
                         tracing::info!(%error, "statistics update failed; retrying on the next tick");
                     }
@@ -190,11 +206,10 @@ impl StatsWorker {
         let _ = tokio::time::timeout(SHUTDOWN_FLUSH_TIMEOUT, self.statistics.flush(&self.client)).await;
     }
 
-    /// `due` holds the tables that wait for auto-analyze.
     fn run_tick<'a>(
         &'a mut self,
         tick: u32,
-        due: &'a mut VecDeque<TableId>,
+        candidates: &'a mut Candidates,
         settings: AutoAnalyze,
     ) -> BoxFuture<'a, Result<()>> {
         Box::pin(async move {
@@ -203,16 +218,21 @@ impl StatsWorker {
             if tick.is_multiple_of(FLUSH_TICKS) {
                 self.statistics.flush(&self.client).await?;
             }
-            let search_ticks = 1 + (self.statistics.table_count() / TABLES_PER_TICK) as u32;
-            if tick.is_multiple_of(REMOVAL_TICKS_MIN * search_ticks) {
+            if tick.is_multiple_of(REMOVAL_TICKS_MIN * search_ticks(self.statistics.table_count())) {
+                let schema = self.catalog.snapshot();
+                self.analyzed.retain(|id, _| schema.table_by_id(*id).is_some());
                 self.remove_dropped().await?;
             }
+            let changed = self.statistics.take_changed();
             if !settings.enabled {
-                due.clear();
-            } else if due.is_empty() && tick.is_multiple_of(search_ticks) {
-                *due = self.find_due(settings);
+                *candidates = Candidates::default();
+                return Ok(());
             }
-            self.analyze_due(due, settings).await
+            self.examine(changed, candidates, settings);
+            if candidates.due.is_empty() && tick.is_multiple_of(search_ticks(candidates.outdated.len())) {
+                candidates.due = self.find_due(&candidates.outdated, settings);
+            }
+            self.analyze_due(&mut candidates.due, settings).await
         })
     }
 
@@ -235,11 +255,38 @@ impl StatsWorker {
         tables.retain(|id| schema.table_by_id(*id).is_none());
     }
 
-    fn find_due(&mut self, settings: AutoAnalyze) -> VecDeque<TableId> {
+    /// Updates the outdated tables. `changed` has those whose statistics have changed since the last tick.
+    fn examine(
+        &self,
+        mut changed: ahash::AHashSet<TableId>,
+        candidates: &mut Candidates,
+        settings: AutoAnalyze,
+    ) {
         let schema = self.catalog.snapshot();
-        self.analyzed.retain(|id, _| schema.table_by_id(*id).is_some());
+        match candidates.examined.replace((settings, schema.version())) {
+            Some((previous, version)) if previous == settings => {
+                changed.extend(schema.tables_changed_since(version).map(|(_, table)| table.id));
+            }
+            _ => changed.extend(self.statistics.table_ids()),
+        }
+        for id in changed {
+            if self.has_outdated_statistics(id, &schema, settings) {
+                candidates.outdated.insert(id);
+            } else {
+                candidates.outdated.remove(&id);
+            }
+        }
+    }
+
+    fn has_outdated_statistics(&self, id: TableId, schema: &InfoSchema, settings: AutoAnalyze) -> bool {
+        let found = schema.table_by_id(id).zip(self.statistics.counts(id));
+        found.is_some_and(|((_, table), counts)| self.is_outdated(table, counts, settings))
+    }
+
+    fn find_due(&mut self, outdated: &BTreeSet<TableId>, settings: AutoAnalyze) -> VecDeque<TableId> {
+        let schema = self.catalog.snapshot();
         let (mut due, mut small_tables) = (VecDeque::new(), 0);
-        for id in self.statistics.table_ids() {
+        for &id in outdated {
             let Some(counts) = self.statistics.counts(id) else { continue };
             let is_small = (counts.rows as f64) < PSEUDO_ROWS_MIN;
             if is_small && small_tables == SMALL_TABLES_MAX {
@@ -293,6 +340,12 @@ impl StatsWorker {
     }
 
     fn is_due(&self, (database, table): &TableEntry, counts: TableCounts, settings: AutoAnalyze) -> bool {
+        // A dump is loaded under LOCK TABLES … WRITE, and statistics of a part of it would soon be outdated.
+        self.is_outdated(table, counts, settings)
+            && !self.catalog.metadata_locks().is_write_locked(&LockKey::table(&database.name, &table.name))
+    }
+
+    fn is_outdated(&self, table: &TableInfo, counts: TableCounts, settings: AutoAnalyze) -> bool {
         let stats = self.statistics.summary_stats(table);
         let rows = stats.analyzed_rows.max(counts.rows as f64);
         if table.kind != TableKind::Base
@@ -305,11 +358,6 @@ impl StatsWorker {
             .indexes
             .iter()
             .any(|index| index.state.is_public() && !stats.indexes.contains_key(&index.id));
-        let is_outdated = stats.is_pseudo()
-            || has_new_index
-            || counts.modified as f64 > settings.ratio * stats.analyzed_rows;
-        // A dump is loaded under LOCK TABLES … WRITE, and statistics of a part of it would soon be outdated.
-        is_outdated
-            && !self.catalog.metadata_locks().is_write_locked(&LockKey::table(&database.name, &table.name))
+        stats.is_pseudo() || has_new_index || counts.modified as f64 > settings.ratio * stats.analyzed_rows
     }
 }
