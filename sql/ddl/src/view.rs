@@ -352,6 +352,17 @@ fn select_list_names(body: &SetExpr, resolved: &ViewQuery) -> Vec<(Ident, bool)>
 
 /// Returns the views that read a table or view which has changed after `version`, and possibly others.
 fn views_on_changed_tables(schema: &InfoSchema, version: i64) -> Vec<&TableEntry> {
+    // The views may be far fewer than the changes, as on a server that has just started.
+    let all_views = || schema.tables_with(TableKey::View);
+    let shorter = all_views().zip(schema.tables_changed_since(version)).count();
+    if all_views().nth(shorter).is_none() {
+        let has_changed = |(database, name): &(String, String)| {
+            schema.permanent(database, name).is_some_and(|source| source.version > version)
+        };
+        return all_views()
+            .filter(|(_, table)| table.view.iter().flat_map(|view| &view.tables).any(has_changed))
+            .collect();
+    }
     let mut views: BTreeMap<TableId, &TableEntry> = BTreeMap::new();
     for (database, table) in schema.tables_changed_since(version) {
         let source = TableKey::ViewSource(NameHash::of(&[&database.name, &table.name]));
