@@ -544,7 +544,9 @@ impl<'a> Meta<'a> {
 
     /// Writes the diff of a schema version and deletes the oldest retained diff.
     pub fn put_schema_diff(&self, version: i64, diff: &SchemaDiff) -> Result<()> {
-        self.txn.delete(id_key(SCHEMA_DIFF_PREFIX, &[version - VERSIONS_MAX]))?;
+        if version > VERSIONS_MAX {
+            self.txn.delete(id_key(SCHEMA_DIFF_PREFIX, &[version - VERSIONS_MAX]))?;
+        }
         Ok(self.txn.put(id_key(SCHEMA_DIFF_PREFIX, &[version]), encode(diff)?)?)
     }
 
@@ -664,14 +666,26 @@ impl<'a> Meta<'a> {
         Ok(self.txn.put(id_key(SUBTASKS_PREFIX, &[id.0]), encode(subtasks)?)?)
     }
 
-    /// Deletes all records of a job.
-    pub fn delete_job(&self, id: JobId) -> Result<()> {
-        for prefix in
-            [JOB_PREFIX, PROGRESS_PREFIX, CONTROL_REQUEST_PREFIX, RATE_LIMIT_PREFIX, SUBTASKS_PREFIX]
-        {
-            self.txn.delete(id_key(prefix, &[id.0]))?;
-        }
-        Ok(())
+    /// Deletes all records of these jobs. Most jobs have only one, and deleting a key that does not exist would cost as
+    /// much as any other write.
+    pub fn delete_jobs<'b>(&'b self, ids: &'b BTreeSet<JobId>) -> BoxFuture<'b, Result<()>> {
+        Box::pin(async move {
+            let Some((first, last)) = ids.first().zip(ids.last()) else { return Ok(()) };
+            for id in ids {
+                self.txn.delete(job_key(*id))?;
+            }
+            for prefix in [PROGRESS_PREFIX, CONTROL_REQUEST_PREFIX, RATE_LIMIT_PREFIX, SUBTASKS_PREFIX] {
+                let range = KeyRange::new(id_key(prefix, &[first.0]), id_key(prefix, &[last.0 + 1]));
+                let options = ScanOptions { key_only: true, ..ScanOptions::default() };
+                let pairs = self.view.scan(range, options).collect().await?;
+                for pair in pairs {
+                    if ids.contains(&JobId(id_at(&pair.key, prefix.len())?)) {
+                        self.txn.delete(pair.key)?;
+                    }
+                }
+            }
+            Ok(())
+        })
     }
 
     /// Writes a server's entry.

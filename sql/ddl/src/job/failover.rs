@@ -1,6 +1,6 @@
 //! DDL job failover: resumes jobs whose owner has died, runs backfill subtasks, and prunes the job history.
 
-use std::collections::HashMap;
+use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -194,7 +194,8 @@ async fn prune_history(host: &JobHost, first: JobId) -> Result<JobId> {
         .begin(TxnOptions { mode: TxnMode::Optimistic, allow_on_almost_full: true, ..TxnOptions::default() })
         .await?;
     let meta = Meta::new(&txn).await?;
-    old.iter().try_for_each(|id| meta.delete_job(*id))?;
+    let old: BTreeSet<JobId> = old.into_iter().collect();
+    meta.delete_jobs(&old).await?;
     txn.commit().await?;
     Ok(oldest)
 }
