@@ -5,7 +5,7 @@
 //! notification is lost.
 
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use rutile_client::Client;
 use rutile_error::panic::catch_panic;
@@ -109,7 +109,7 @@ impl Catalog {
 
     /// Reads the registry, loads the catalog, and only then acts on the metadata locks in the registry.
     async fn follow(&self, client: &Client) -> Result<()> {
-        let sequence = self.metadata_locks.sequence();
+        let (sequence, started) = (self.metadata_locks.sequence(), Instant::now());
         let (ts, servers) = self.membership.lock_servers(client).await?;
         let mut view = ClusterView { ts, sequence, servers, prepared: Vec::new() };
         if self.metadata_locks.has_strong_request() {
@@ -117,7 +117,9 @@ impl Catalog {
             view.prepared =
                 branches.iter().flat_map(|branch| &branch.tables).map(|(table, _)| *table).collect();
         }
-        self.refresh_with(client).await?;
+        // A lock is released after its holder's commit, so the changes up to `ts` suffice. A read of the newest version
+        // would also wait for all later changes, of which a busy cluster may always have one in progress.
+        self.refresh_to(client, ts, started).await?;
         self.metadata_locks.set_view(view);
         Ok(())
     }

@@ -221,19 +221,19 @@ impl Catalog {
         &self.client
     }
 
-    /// Reloads the schema if the stored version differs from the cached one.
+    /// Reloads the schema if the stored version is newer than the cached one.
     ///
     /// # Errors
     ///
     /// Fails if the catalog cannot be read or decoded.
     pub async fn refresh(&self) -> Result<()> {
-        self.refresh_with(&self.client).await
+        self.refresh_to(&self.client, Timestamp::MAX, Instant::now()).await
     }
 
-    async fn refresh_with(&self, client: &Client) -> Result<()> {
-        let started = Instant::now();
-        let latest = meta::latest_version(&client.snapshot(Timestamp::MAX)).await?;
-        if latest != self.snapshot().version() {
+    /// Loads at least the changes up to `ts`, which covers every commit that ended before `started`.
+    async fn refresh_to(&self, client: &Client, ts: Timestamp, started: Instant) -> Result<()> {
+        let latest = meta::latest_version(&client.snapshot(ts)).await?;
+        if latest > self.snapshot().version() {
             self.reload(client).await?;
         }
         self.membership.record_load(started);
