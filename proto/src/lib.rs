@@ -37,5 +37,6 @@ pub mod export;
 pub mod ids;
 pub mod key;
 pub mod liveness;
+pub mod lock;
 pub mod release;
 pub mod reserved;

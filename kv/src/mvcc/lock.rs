@@ -16,9 +16,6 @@ use smallvec::{SmallVec, smallvec};
 use super::inline_value;
 use super::varint::{decode_compact_bytes, decode_u8, decode_var_u64, encode_compact_bytes, encode_var_u64};
 
-/// Number of keys in a prewrite request from which its transaction counts as large.
-pub const LARGE_TXN_SIZE_MIN: u64 = 256;
-
 const TAG_FOR_UPDATE_TS: u8 = b'f';
 const TAG_TXN_SIZE: u8 = b't';
 const TAG_MIN_COMMIT_TS: u8 = b'c';

@@ -21,6 +21,7 @@ use rutile_proto::ids::{RegionId, Timestamp};
 use rutile_proto::kvrpcpb::{
     CommandPri, Context, EventFeedRequest, EventFeedResponse, FeedSubscription, LockInfo, SubscriptionEvent,
 };
+use rutile_proto::lock::is_of_large_txn;
 use rutile_proto::reserved::TXN_KEYS;
 use tokio::sync::{mpsc, watch};
 use tokio::time::{Instant, timeout};
@@ -33,7 +34,7 @@ use super::scheduler::quiet::WokenRegions;
 use super::scheduler::resolved_ts::SubscribedRegion;
 use crate::engine::{self, Cf, Engine};
 use crate::mvcc::feed::{data_start_ts, find_versions, read_changes};
-use crate::mvcc::lock::{LARGE_TXN_SIZE_MIN, Lock};
+use crate::mvcc::lock::Lock;
 use crate::raftstore::region_error::key_not_in_region;
 use crate::raftstore::{
     CommitBuffer, KeyFilter, RaftKv, RegionChanges, RegionSnapshot, ResolvedMark, SharedMark, region_error,
@@ -382,7 +383,7 @@ impl Feed {
                 continue;
             }
             stalled = self.find_lock(&self.snapshot(subscription)?, start_ts, keys)?;
-            if stalled.as_ref().is_some_and(|lock| lock.txn_size >= LARGE_TXN_SIZE_MIN) {
+            if stalled.as_ref().is_some_and(is_of_large_txn) {
                 subscription.lock_owners.insert(start_ts, now + LARGE_REPORT_DELAY);
             }
         }

@@ -17,13 +17,14 @@ use rutile_proto::key::txn_pd_key;
 use rutile_proto::kvrpcpb::{
     Action, CheckTxnStatusRequest, CheckTxnStatusResponse, LockInfo, Op, ScanLockRequest, TxnHeartBeatRequest,
 };
+use rutile_proto::lock::is_of_large_txn;
 use tokio::sync::Semaphore;
 
 use crate::backoff::Backoff;
 use crate::client::Client;
 use crate::error::Result;
 use crate::txn::heartbeat::{ENDLESS_TTL_MS, LOCK_TTL_MS};
-use crate::txn::resolver::{ResolveScope, is_of_large_txn};
+use crate::txn::resolver::ResolveScope;
 
 /// Minimum time between two pushes of a primary lock, however many regions and feeds ask for them. It leaves the
 /// transaction time to commit.

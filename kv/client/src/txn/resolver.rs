@@ -19,6 +19,7 @@ use rutile_proto::kvrpcpb::{
     Action, CheckSecondaryLocksRequest, CheckTxnStatusRequest, CheckTxnStatusResponse, LockInfo, Op,
     PessimisticRollbackRequest, RangeLock, ResolveLockRequest, ScanLockRequest, UpdateLocksRequest,
 };
+use rutile_proto::lock::is_of_large_txn;
 
 use crate::backoff::{Backoff, BackoffKind};
 use crate::batch;
@@ -33,8 +34,6 @@ const ASYNC_COMMIT_STALL_MS: u64 = 1000;
 const OVERDUE_WAIT: Duration = Duration::from_secs(1);
 /// Maximum number of cached transaction statuses.
 const CACHE_MAX: usize = 4096;
-/// Number of keys in a prewrite request from which its transaction counts as large.
-pub(crate) const LARGE_TXN_SIZE_MIN: u64 = 256;
 /// Number of times that an operation resolves only the locks that it has met.
 const KEY_RESOLUTIONS_MAX: u32 = 2;
 /// Number of resolutions after which an operation resolves whole regions.
@@ -649,11 +648,6 @@ pub(crate) fn flatten_shared_locks(locks: Vec<LockInfo>) -> Vec<LockInfo> {
         shared => shared,
     };
     locks.into_iter().flat_map(expand).collect()
-}
-
-/// Returns whether many other locks of the same transaction are likely to be near this one.
-pub(crate) fn is_of_large_txn(lock: &LockInfo) -> bool {
-    lock.txn_size >= LARGE_TXN_SIZE_MIN
 }
 
 fn is_pessimistic(lock: &LockInfo) -> bool {

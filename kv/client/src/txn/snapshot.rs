@@ -14,6 +14,7 @@ use rutile_proto::kvrpcpb::{
     BatchGetRequest, CommandPri, Context, ExportRequest, ExportResponse, GetRequest, KeyError, LockInfo,
     ResourceControlContext, SampleRowsRequest, SampleRowsResponse,
 };
+use rutile_proto::lock::is_of_large_txn;
 
 use crate::backoff::{Backoff, BackoffKind};
 use crate::error::{Error, Result};
@@ -21,7 +22,7 @@ use crate::read_from::ReadFrom;
 use crate::region_cache::Region;
 use crate::sender::SendOutcome;
 use crate::txn::active_ts::ActiveTsGuard;
-use crate::txn::resolver::{ResolutionCount, is_of_large_txn, key_is_locked};
+use crate::txn::resolver::{ResolutionCount, key_is_locked};
 use crate::txn::{KeyRange, RESPONSE_BYTES_MAX, ScanOptions, TxnCore, TxnScanner};
 
 /// Maximum number of keys per `BatchGet` request.

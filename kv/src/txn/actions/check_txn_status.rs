@@ -2,12 +2,12 @@
 
 use rutile_proto::ids::Timestamp;
 use rutile_proto::kvrpcpb::{Action, LockInfo};
+use rutile_proto::lock::LARGE_TXN_SIZE_MIN;
 
 use super::find_undecided_lock;
 use super::reader::{CommandReader, FoundLock};
 use super::rollback::{MissingLock, recorded_status, rollback_lock, rollback_missing_lock};
 use crate::mvcc::key::Key;
-use crate::mvcc::lock::LARGE_TXN_SIZE_MIN;
 use crate::mvcc::txn::MvccTxn;
 use crate::txn::error::{Error, Result};
 

@@ -28,6 +28,7 @@ use rutile_proto::kvrpcpb::{
     BatchRollbackRequest, CommitRequest, Context, DiskFullOpt, KeyError, LockInfo, Mutation, Op,
     PendingVersion, PrewriteRequest, PrewriteResponse, RangeLock, TxnHeartBeatRequest,
 };
+use rutile_proto::lock::LARGE_TXN_SIZE_MIN;
 
 use self::large::Chunks;
 use crate::backoff::{Backoff, BackoffKind};
@@ -40,9 +41,7 @@ use crate::txn::heartbeat::keep_alive;
 use crate::txn::locking::{LockOwner, LockSet};
 use crate::txn::mutations::TxnMutation;
 use crate::txn::read_set::ReadValidator;
-use crate::txn::resolver::{
-    LARGE_TXN_SIZE_MIN, ResolveScope, flatten_shared_locks, key_is_locked, resolve_request,
-};
+use crate::txn::resolver::{ResolveScope, flatten_shared_locks, key_is_locked, resolve_request};
 use crate::txn::transaction::TxnState;
 use crate::txn::{KeyRange, Transaction, TxnCore, TxnMode};
 

@@ -9,6 +9,7 @@ use rutile_proto::codec;
 use rutile_proto::ids::Timestamp;
 use rutile_proto::kvrpcpb::lock_read_request::{OnConflict, Scan};
 use rutile_proto::kvrpcpb::{LockInfo, RangeLock};
+use rutile_proto::lock::is_of_large_txn;
 
 use super::diagnostics::RequestRecorder;
 use super::held::{Protection, RangeSlot};
@@ -19,7 +20,6 @@ use super::{AbsentKey, LockOptions, LockWait, fallback};
 use crate::backoff::Backoff;
 use crate::error::{Error, Result};
 use crate::sender::SendOutcome;
-use crate::txn::resolver::is_of_large_txn;
 use crate::txn::{KeyRange, KvPair, ScanFilter, ScanOptions, Snapshot, Transaction, TxnMode};
 
 /// Maximum number of keys per request.
