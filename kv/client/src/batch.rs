@@ -1,13 +1,22 @@
-//! Size limits of write requests.
+//! Batches of write requests, and their size limits.
 //!
 //! A store turns each request into one Raft entry, which TiKV limits to 8 MiB by default. The entry is larger
 //! than the request: keys are encoded and appear in several records, and every lock repeats the primary key.
 //! Batches are therefore bounded by an estimate of the entry, and by their number of keys, which determines how
 //! long a request holds its latches.
 
+use std::collections::VecDeque;
 use std::sync::Arc;
 
+use bytes::Bytes;
+use rutile_proto::codec;
+use rutile_proto::kvrpcpb::{Context, Mutation};
+
+use crate::backoff::Backoff;
+use crate::error::Result;
 use crate::region_cache::Region;
+use crate::sender::{ClusterHandle, SendOutcome};
+use crate::transport::StoreRpc;
 
 /// Maximum number of keys in a write request.
 pub(crate) const KEYS_MAX: usize = 8192;
@@ -62,6 +71,79 @@ pub(crate) fn split<T>(
         }
     }
     batches
+}
+
+/// An item of a request that concerns one transactional key.
+pub(crate) trait Keyed {
+    /// Returns the key in request form.
+    fn raw_key(&self) -> &[u8];
+}
+
+impl Keyed for Bytes {
+    fn raw_key(&self) -> &[u8] {
+        self
+    }
+}
+
+impl Keyed for Mutation {
+    fn raw_key(&self) -> &[u8] {
+        &self.key
+    }
+}
+
+fn encode_key<T: Keyed>(item: &T, out: &mut Vec<u8>) {
+    codec::encode_bytes(out, item.raw_key());
+}
+
+/// Items that are sent to their regions, one batch at a time.
+pub(crate) struct BatchQueue<T> {
+    /// The items whose regions are not known. They follow `batches`.
+    ungrouped: Vec<T>,
+    batches: VecDeque<(Arc<Region>, Vec<T>)>,
+}
+
+impl<T: Keyed> BatchQueue<T> {
+    pub fn new(items: Vec<T>) -> Self {
+        BatchQueue { ungrouped: items, batches: VecDeque::new() }
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.ungrouped.is_empty() && self.batches.is_empty()
+    }
+
+    /// Adds items that must be sent again.
+    pub fn put_back(&mut self, items: Vec<T>) {
+        self.ungrouped.extend(items);
+    }
+
+    /// Sends batches until a region responds to one, and returns that batch and the response. The queue must not be
+    /// empty.
+    ///
+    /// # Errors
+    ///
+    /// Fails if a region stays unavailable.
+    pub async fn send<R: StoreRpc>(
+        &mut self,
+        cluster: &ClusterHandle,
+        entry_bytes: impl Fn(&T) -> usize,
+        request: impl Fn(&[T]) -> R,
+        adjust: impl Fn(&mut Context),
+        backoff: &mut Backoff,
+    ) -> Result<(Vec<T>, R::Response)> {
+        loop {
+            if self.batches.is_empty() {
+                let items = std::mem::take(&mut self.ungrouped);
+                let groups = cluster.group_by_region(items, encode_key::<T>, backoff).await?;
+                self.batches = split(groups, &entry_bytes).into();
+            }
+            let (region, batch) = self.batches.pop_front().expect("the queue is not empty");
+            let sent = cluster.send(&region, request(&batch), &adjust, backoff).await?;
+            match sent {
+                SendOutcome::Response(response) => return Ok((batch, response)),
+                SendOutcome::Relocate => self.put_back(batch),
+            }
+        }
+    }
 }
 
 #[cfg(test)]

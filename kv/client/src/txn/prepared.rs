@@ -19,7 +19,6 @@ use std::time::Instant;
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use prost::Message;
-use rutile_proto::codec;
 use rutile_proto::ids::{GrantId, Timestamp};
 use rutile_proto::key::txn_pd_key;
 use rutile_proto::kvrpcpb::lock_read_request::{self, AbsentKey, OnConflict};
@@ -31,10 +30,8 @@ use rutile_proto::kvrpcpb::{
 use tokio::task::AbortHandle;
 
 use crate::backoff::Backoff;
-use crate::batch;
+use crate::batch::{self, BatchQueue};
 use crate::error::{Error, Result};
-use crate::region_cache::Region;
-use crate::sender::SendOutcome;
 use crate::spill::SpillMap;
 use crate::txn::active_ts::ActiveTsGuard;
 use crate::txn::heartbeat::{ENDLESS_TTL_MS, LOCK_TTL_MS, keep_alive};
@@ -262,15 +259,15 @@ impl PreparedTransaction {
         let unused = state.locks.uncertain.keys.iter().filter(|key| state.locks.get(key).is_none());
         let unused = LockSet { keys: unused.cloned().collect(), ranges: Vec::new() };
         self.owner.release(unused).await?;
-        self.primary_grant = self.lock_durably(vec![&self.primary_mutation()], &|_| GrantId::UNSET).await?;
+        self.primary_grant = self.lock_durably(vec![self.primary_mutation()], &|_| GrantId::UNSET).await?;
         // A lock that leads to a key with another primary counts as stale, so the old primary is moved last.
         let mut last: Vec<Mutation> = Vec::new();
         for index in 0..self.parts.len {
             let mut mutations = self.parts.mutations(index).await?;
             last.extend(mutations.extract_if(.., |mutation| state.locks.primary() == Some(&mutation.key)));
-            self.lock_durably(mutations.iter().collect(), &|key| state.locks.grant(key)).await?;
+            self.lock_durably(mutations, &|key| state.locks.grant(key)).await?;
         }
-        self.lock_durably(last.iter().collect(), &|key| state.locks.grant(key)).await?;
+        self.lock_durably(last, &|key| state.locks.grant(key)).await?;
         let reads = ReadValidator::new(&self.owner.core, self.owner.start_ts, state.locks.unlocked_ranges());
         state.check_spill()?;
         match reads {
@@ -288,62 +285,46 @@ impl PreparedTransaction {
         prewrite.max(batch::unlock_entry_bytes(&mutation.key, Some(mutation.value.len())))
     }
 
-    /// Groups mutations by region into batches that fit in any request.
-    async fn batches<'a>(
-        &self,
-        mutations: Vec<&'a Mutation>,
-        backoff: &mut Backoff,
-    ) -> Result<Vec<(Arc<Region>, Vec<&'a Mutation>)>> {
-        let pd_key = |mutation: &&Mutation, out: &mut Vec<u8>| codec::encode_bytes(out, &mutation.key);
-        let groups = self.owner.core.cluster.group_by_region(mutations, pd_key, backoff).await?;
-        Ok(batch::split(groups, |mutation| self.entry_bytes(mutation)))
-    }
-
     /// Takes replicated locks, each of which must still have the grant that `held` returns for its key. Returns the
     /// grant of the last one.
     async fn lock_durably(
         &self,
-        mut pending: Vec<&Mutation>,
+        mutations: Vec<Mutation>,
         held: &(dyn Fn(&[u8]) -> GrantId + Sync),
     ) -> Result<GrantId> {
-        let (mut backoff, mut grant) = (Backoff::new(Backoff::WRITE_MS), GrantId::UNSET);
-        while !pending.is_empty() {
+        let (cluster, mut backoff) = (&self.owner.core.cluster, Backoff::new(Backoff::WRITE_MS));
+        let (mut queue, mut grant) = (BatchQueue::new(mutations), GrantId::UNSET);
+        let entry_bytes = |mutation: &Mutation| self.entry_bytes(mutation);
+        while !queue.is_empty() {
             // With a newer `for_update_ts`, a resolver that has seen the old lock cannot release the new one.
-            let now = self.owner.core.cluster.timestamp().await?;
-            for (region, batch) in self.batches(std::mem::take(&mut pending), &mut backoff).await? {
-                let request = self.lock_request(&batch, now, held);
-                let SendOutcome::Response(response) =
-                    self.owner.core.cluster.send(&region, request, |_| (), &mut backoff).await?
-                else {
-                    pending.extend(batch);
-                    continue;
-                };
-                if let Some(error) = response.error {
-                    return Err(Error::from_key_error(self.owner.start_ts, error));
-                }
-                if let Some(blocker) = response.blocked_by {
-                    return Err(Error::LockLost { key: blocker.key });
-                }
-                let mut locked = batch.iter().zip(&response.entries);
-                if let Some((inserted, _)) =
-                    locked.find(|(mutation, entry)| mutation.op() == Op::Insert && entry.exists)
-                {
-                    return Err(Error::AlreadyExists { key: inserted.key.clone() });
-                }
-                grant = response.entries.last().map_or(grant, |entry| GrantId(entry.grant));
-                pending.extend(batch.into_iter().skip(response.entries.len()));
+            let now = cluster.timestamp().await?;
+            let request = |batch: &[Mutation]| self.lock_request(batch, now, held);
+            let (batch, response) = queue.send(cluster, entry_bytes, request, |_| (), &mut backoff).await?;
+            if let Some(error) = response.error {
+                return Err(Error::from_key_error(self.owner.start_ts, error));
             }
+            if let Some(blocker) = response.blocked_by {
+                return Err(Error::LockLost { key: blocker.key });
+            }
+            let mut locked = batch.iter().zip(&response.entries);
+            if let Some((inserted, _)) =
+                locked.find(|(mutation, entry)| mutation.op() == Op::Insert && entry.exists)
+            {
+                return Err(Error::AlreadyExists { key: inserted.key.clone() });
+            }
+            grant = response.entries.last().map_or(grant, |entry| GrantId(entry.grant));
+            queue.put_back(batch.into_iter().skip(response.entries.len()).collect());
         }
         Ok(grant)
     }
 
     fn lock_request(
         &self,
-        batch: &[&Mutation],
+        batch: &[Mutation],
         now: Timestamp,
         held: impl Fn(&[u8]) -> GrantId,
     ) -> LockReadRequest {
-        let key = |mutation: &&Mutation| lock_read_request::Key {
+        let key = |mutation: &Mutation| lock_read_request::Key {
             key: mutation.key.clone(),
             shared: mutation.op() == Op::SharedLock,
             absent: AbsentKey::WriteIntent as i32,
@@ -435,7 +416,7 @@ impl PreparedTransaction {
             return Err(Error::LockLost { key: self.primary.clone() });
         }
         // Had the primary lock been lost for a while, the locks that refer to it might have been removed.
-        self.lock_durably(vec![&self.primary_mutation()], &|_| self.primary_grant).await?;
+        self.lock_durably(vec![self.primary_mutation()], &|_| self.primary_grant).await?;
         self.owner.renew(self.ranges.clone(), ENDLESS_TTL_MS).await?;
         let granted = self.ranges.iter().filter(|lock| lock.grant() != GrantId::UNSET);
         self.owner.validate(granted.cloned().collect(), Timestamp::ZERO).await
@@ -449,75 +430,62 @@ impl PreparedTransaction {
     /// Fails if PD or a region stays unavailable. The commit must then be repeated.
     pub fn commit(&self, decided: Timestamp) -> BoxFuture<'_, Result<()>> {
         Box::pin(async move {
-            let mut is_committed = self.prewrite(&[self.primary_mutation()], decided).await?;
+            let mut is_committed = self.prewrite(vec![self.primary_mutation()], decided).await?;
             for index in 0..self.parts.len {
                 if is_committed {
                     break;
                 }
                 let mutations = self.parts.mutations(index).await?;
-                is_committed = self.prewrite(&mutations, decided).await?;
+                is_committed = self.prewrite(mutations, decided).await?;
             }
             let commit_ts = self.commit_primary().await?;
             for index in 0..self.parts.len {
                 let mutations = self.parts.mutations(index).await?;
-                self.commit_secondaries(&mutations, commit_ts).await?;
+                self.commit_secondaries(mutations, commit_ts).await?;
             }
             self.owner.release_at(LockSet { keys: Vec::new(), ranges: self.ranges.clone() }, commit_ts).await
         })
     }
 
-    async fn commit_secondaries(&self, mutations: &[Mutation], commit_ts: Timestamp) -> Result<()> {
-        let mut backoff = Backoff::new(Backoff::WRITE_MS);
-        let mut pending: Vec<&Mutation> = mutations.iter().collect();
-        while !pending.is_empty() {
-            for (region, batch) in self.batches(std::mem::take(&mut pending), &mut backoff).await? {
-                let keys = batch.iter().map(|mutation| mutation.key.clone()).collect();
-                let request = resolve_request(self.owner.start_ts.0, commit_ts.0, keys);
-                match self
-                    .owner
-                    .core
-                    .cluster
-                    .send(&region, request, allow_on_almost_full, &mut backoff)
-                    .await?
-                {
-                    SendOutcome::Relocate => pending.extend(batch),
-                    SendOutcome::Response(response) => check(response.error)?,
-                }
-            }
+    async fn commit_secondaries(&self, mutations: Vec<Mutation>, commit_ts: Timestamp) -> Result<()> {
+        let (cluster, mut backoff) = (&self.owner.core.cluster, Backoff::new(Backoff::WRITE_MS));
+        let entry_bytes = |mutation: &Mutation| self.entry_bytes(mutation);
+        let request = |batch: &[Mutation]| {
+            let keys = batch.iter().map(|mutation| mutation.key.clone()).collect();
+            resolve_request(self.owner.start_ts.0, commit_ts.0, keys)
+        };
+        let mut queue = BatchQueue::new(mutations);
+        while !queue.is_empty() {
+            let (_, response) =
+                queue.send(cluster, entry_bytes, request, allow_on_almost_full, &mut backoff).await?;
+            check(response.error)?;
         }
         Ok(())
     }
 
     /// Prewrites mutations. Stops and returns `true` if the transaction turns out to be committed already.
-    async fn prewrite(&self, mutations: &[Mutation], decided: Timestamp) -> Result<bool> {
-        let mut backoff = Backoff::new(Backoff::WRITE_MS);
-        let mut pending: Vec<&Mutation> = mutations.iter().collect();
-        while !pending.is_empty() {
-            for (region, batch) in self.batches(std::mem::take(&mut pending), &mut backoff).await? {
-                let request = PrewriteRequest {
-                    mutations: batch.iter().copied().cloned().collect(),
-                    primary_lock: self.primary.clone(),
-                    start_version: self.owner.start_ts.0,
-                    lock_ttl: LOCK_TTL_MS,
-                    pessimistic_actions: vec![PessimisticAction::DoPessimisticCheck as i32; batch.len()],
-                    txn_size: batch.len() as u64,
-                    for_update_ts: decided.0,
-                    min_commit_ts: decided.next().0,
-                    ..PrewriteRequest::default()
-                };
-                match self
-                    .owner
-                    .core
-                    .cluster
-                    .send(&region, request, allow_on_almost_full, &mut backoff)
-                    .await?
-                {
-                    SendOutcome::Relocate => pending.extend(batch),
-                    SendOutcome::Response(response) if response.errors.is_empty() => {}
-                    SendOutcome::Response(_) if self.is_committed().await? => return Ok(true),
-                    SendOutcome::Response(response) => check(response.errors.into_iter().next())?,
-                }
+    async fn prewrite(&self, mutations: Vec<Mutation>, decided: Timestamp) -> Result<bool> {
+        let (cluster, mut backoff) = (&self.owner.core.cluster, Backoff::new(Backoff::WRITE_MS));
+        let entry_bytes = |mutation: &Mutation| self.entry_bytes(mutation);
+        let request = |batch: &[Mutation]| PrewriteRequest {
+            mutations: batch.to_vec(),
+            primary_lock: self.primary.clone(),
+            start_version: self.owner.start_ts.0,
+            lock_ttl: LOCK_TTL_MS,
+            pessimistic_actions: vec![PessimisticAction::DoPessimisticCheck as i32; batch.len()],
+            txn_size: batch.len() as u64,
+            for_update_ts: decided.0,
+            min_commit_ts: decided.next().0,
+            ..PrewriteRequest::default()
+        };
+        let mut queue = BatchQueue::new(mutations);
+        while !queue.is_empty() {
+            let (_, response) =
+                queue.send(cluster, entry_bytes, request, allow_on_almost_full, &mut backoff).await?;
+            if !response.errors.is_empty() && self.is_committed().await? {
+                return Ok(true);
             }
+            check(response.errors.into_iter().next())?;
         }
         Ok(false)
     }

@@ -22,7 +22,7 @@ use rutile_proto::kvrpcpb::{
 use rutile_proto::lock::is_of_large_txn;
 
 use crate::backoff::{Backoff, BackoffKind};
-use crate::batch;
+use crate::batch::{self, BatchQueue};
 use crate::error::{Error, Result};
 use crate::sender::{ClusterHandle, SendOutcome};
 use crate::txn::KeyRange;
@@ -519,18 +519,15 @@ impl LockResolver {
         &self,
         lock_ts: u64,
         status: TxnStatus,
-        mut keys: Vec<Bytes>,
+        keys: Vec<Bytes>,
         backoff: &mut Backoff,
     ) -> Result<()> {
-        while !keys.is_empty() {
-            let groups = self.cluster.group_by_region(std::mem::take(&mut keys), encode, backoff).await?;
-            for (region, group) in batch::split(groups, |key| batch::unlock_entry_bytes(key, None)) {
-                let request = resolve_request(lock_ts, status.commit_version(), group.clone());
-                match self.cluster.send(&region, request, |_| (), backoff).await? {
-                    SendOutcome::Response(response) => check_resolved(response.error)?,
-                    SendOutcome::Relocate => keys.extend(group),
-                }
-            }
+        let entry_bytes = |key: &Bytes| batch::unlock_entry_bytes(key, None);
+        let request = |keys: &[Bytes]| resolve_request(lock_ts, status.commit_version(), keys.to_vec());
+        let mut queue = BatchQueue::new(keys);
+        while !queue.is_empty() {
+            let (_, response) = queue.send(&self.cluster, entry_bytes, request, |_| (), backoff).await?;
+            check_resolved(response.error)?;
         }
         Ok(())
     }
@@ -598,23 +595,20 @@ impl LockResolver {
         &self,
         lock_ts: u64,
         for_update_ts: u64,
-        mut keys: Vec<Bytes>,
+        keys: Vec<Bytes>,
         backoff: &mut Backoff,
     ) -> Result<()> {
-        while !keys.is_empty() {
-            let groups = self.cluster.group_by_region(std::mem::take(&mut keys), encode, backoff).await?;
-            for (region, group) in batch::split(groups, |key| batch::unlock_entry_bytes(key, Some(0))) {
-                let request = PessimisticRollbackRequest {
-                    start_version: lock_ts,
-                    for_update_ts,
-                    keys: group.clone(),
-                    ..Default::default()
-                };
-                match self.cluster.send(&region, request, |_| (), backoff).await? {
-                    SendOutcome::Response(response) => check_resolved(response.errors.into_iter().next())?,
-                    SendOutcome::Relocate => keys.extend(group),
-                }
-            }
+        let entry_bytes = |key: &Bytes| batch::unlock_entry_bytes(key, Some(0));
+        let request = |keys: &[Bytes]| PessimisticRollbackRequest {
+            start_version: lock_ts,
+            for_update_ts,
+            keys: keys.to_vec(),
+            ..Default::default()
+        };
+        let mut queue = BatchQueue::new(keys);
+        while !queue.is_empty() {
+            let (_, response) = queue.send(&self.cluster, entry_bytes, request, |_| (), backoff).await?;
+            check_resolved(response.errors.into_iter().next())?;
         }
         Ok(())
     }
