@@ -230,6 +230,9 @@ async fn requests_for_all_locks_of_a_region_skip_reserved_keys() {
     let resolve = ResolveLockRequest { txn_infos, keys: own_keys(), ..Default::default() };
     assert_eq!(client.kv_resolve_lock(resolve).await.error, None);
     assert_eq!(locked_keys(service.kv_scan_lock(scan_lock(0)).await), sql_keys());
+    let page = ResolveLockRequest { start_version: 30, page_start: Some(Bytes::new()), ..Default::default() };
+    assert_eq!(client.kv_resolve_lock(page).await.next_page_start, None, "it would reveal a reserved key");
+    assert_eq!(locked_keys(service.kv_scan_lock(scan_lock(0)).await), sql_keys());
 }
 
 #[tokio::test]

@@ -91,7 +91,10 @@ pub(super) fn apply(cmd: &mut Cmd, region: Option<&metapb::Region>) -> Result<Op
         Cmd::Prewrite(prewrite) => return apply_to_prewrite(prewrite),
         Cmd::Commit(commit) => check_entry("commit", unlock_bytes(&commit.keys))?,
         Cmd::BatchRollback(rollback) => check_entry("rollback", unlock_bytes(&rollback.keys))?,
-        Cmd::ResolveLock(resolve) => check_entry("resolve", unlock_bytes(&resolve.keys))?,
+        Cmd::ResolveLock(resolve) => {
+            resolve.page_start = None;
+            check_entry("resolve", unlock_bytes(&resolve.keys))?;
+        }
         Cmd::PessimisticRollback(release) => {
             check_entry("release", release.keys.iter().map(|key| record_bytes(key, 0)).sum())?;
         }

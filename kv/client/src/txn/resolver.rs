@@ -537,20 +537,41 @@ impl LockResolver {
         &self,
         lock_ts: u64,
         status: TxnStatus,
-        mut locks: Vec<LockInfo>,
+        locks: Vec<LockInfo>,
         backoff: &mut Backoff,
     ) -> Result<()> {
         let pd_key = |l: &LockInfo, out: &mut Vec<u8>| encode(&l.key, out);
-        while !locks.is_empty() {
-            for (region, group) in
-                self.cluster.group_by_region(std::mem::take(&mut locks), pd_key, backoff).await?
-            {
-                let request = resolve_request(lock_ts, status.commit_version(), Vec::new());
-                match self.cluster.send(&region, request, |_| (), backoff).await? {
-                    SendOutcome::Response(response) => check_resolved(response.error)?,
-                    SendOutcome::Relocate => locks.extend(group),
-                }
-            }
+        for (region, _) in self.cluster.group_by_region(locks, pd_key, backoff).await? {
+            let span = KeyRange::new(region.start_key().clone(), region.end_key().clone());
+            self.resolve_span(lock_ts, status.commit_version(), span).await?;
+        }
+        Ok(())
+    }
+
+    /// Resolves all locks of a finished transaction in `span`, whose bounds are in PD form, and perhaps others in the same
+    /// regions. A `commit_version` of 0 rolls them back.
+    ///
+    /// # Errors
+    ///
+    /// Fails if a region stays unavailable, or a store returns a key error.
+    pub async fn resolve_span(&self, lock_ts: u64, commit_version: u64, mut span: KeyRange) -> Result<()> {
+        let mut backoff = Backoff::new(Backoff::WRITE_MS);
+        while !span.is_empty() {
+            let region = self.cluster.locate(&span.start, &mut backoff).await?;
+            // TiKV knows no pages, and resolves the whole region.
+            let request = ResolveLockRequest {
+                page_start: Some(span.start.clone()),
+                ..resolve_request(lock_ts, commit_version, Vec::new())
+            };
+            let sent = self.cluster.send(&region, request, |_| (), &mut backoff).await?;
+            let SendOutcome::Response(response) = sent else { continue };
+            check_resolved(response.error)?;
+            span.start = match response.next_page_start {
+                Some(start) => start,
+                None if region.end_key().is_empty() => break,
+                None => region.end_key().clone(),
+            };
+            backoff = Backoff::new(Backoff::WRITE_MS);
         }
         Ok(())
     }

@@ -42,6 +42,7 @@ recovery_branches! {
     SecondariesRolledBack: "async recovery: a key is missing",
     ResolveCommit: "resolve: commit",
     ResolveRollback: "resolve: roll back",
+    ResolveFullPage: "resolve: another page follows",
     PrewriteRetryCommitted: "prewrite: a retried one-phase commit succeeds",
     PrewriteFellBack: "prewrite: falls back to two phases",
     PrewriteLockLost: "prewrite: lock lost",
@@ -85,6 +86,9 @@ impl RecoveryBranch {
                     (0, _) => Self::SecondariesLocked,
                     _ => Self::SecondariesCommitted,
                 })
+            }
+            (_, Response::ResolveLock(response)) if response.next_page_start.is_some() => {
+                Some(Self::ResolveFullPage)
             }
             (Request::ResolveLock(request), Response::ResolveLock(response))
                 if response.region_error.is_none() =>

@@ -16,7 +16,7 @@ use crate::txn::lock_manager::memory_locks::RegionView;
 use crate::txn::lock_manager::span::KeySpan;
 
 /// Number of locks that a command for a whole region reads at a time.
-const PAGE_LOCKS_MAX: usize = if cfg!(test) { 4 } else { 8192 };
+const PAGE_LOCKS_MAX: usize = if cfg!(test) { 2 } else { 8192 };
 
 /// A part of the locks of a region.
 pub struct LockPage {

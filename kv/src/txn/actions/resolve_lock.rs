@@ -3,7 +3,7 @@
 use rutile_proto::ids::Timestamp;
 
 use super::commit::commit_lock;
-use super::reader::CommandReader;
+use super::reader::{CommandReader, FoundLock};
 use super::rollback::rollback_lock;
 use crate::mvcc::key::Key;
 use crate::mvcc::txn::MvccTxn;
@@ -24,12 +24,27 @@ pub fn resolve_lock(
 ) -> Result<()> {
     match reader.find_lock(key, start_ts)? {
         Some(found) if found.lock.start_ts == start_ts => {
-            if commit_ts.is_zero() {
-                rollback_lock(txn, reader, key, &found, false)
-            } else {
-                commit_lock(txn, reader, key, &found, commit_ts)
-            }
+            resolve_found_lock(txn, reader, key, &found, commit_ts)
         }
         _ => Ok(()),
+    }
+}
+
+/// Like [`resolve_lock`], for a lock that was read under the key's latch.
+///
+/// # Errors
+///
+/// Fails as [`resolve_lock`] does.
+pub fn resolve_found_lock(
+    txn: &mut MvccTxn,
+    reader: &mut CommandReader,
+    key: &Key,
+    found: &FoundLock,
+    commit_ts: Timestamp,
+) -> Result<()> {
+    if commit_ts.is_zero() {
+        rollback_lock(txn, reader, key, found, false)
+    } else {
+        commit_lock(txn, reader, key, found, commit_ts)
     }
 }

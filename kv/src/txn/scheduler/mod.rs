@@ -83,6 +83,8 @@ struct Inner {
     concurrency: ConcurrencyManager,
     latches: Latches,
     range_latches: RangeLatches,
+    /// The latches of [`Scheduler::resolution_turn`].
+    resolutions: Latches,
     pending: Arc<PendingWrites>,
     lock_wait: LockWaitQueues,
     memory_locks: MemoryLocks,
@@ -144,6 +146,7 @@ impl Scheduler {
             concurrency: ConcurrencyManager::default(),
             latches: Latches::default(),
             range_latches: RangeLatches::default(),
+            resolutions: Latches::default(),
             pending: Arc::default(),
             lock_wait,
             memory_locks,
@@ -444,6 +447,13 @@ impl Scheduler {
             predecessors,
             reader,
         })
+    }
+
+    /// Waits until no other request is resolving a page of a transaction's locks in a region. The caller must hold no
+    /// latch.
+    pub(in crate::txn) async fn resolution_turn(&self, region: RegionId, start_ts: Timestamp) -> LatchGuard {
+        let name = [region.get().to_be_bytes(), start_ts.0.to_be_bytes()].concat();
+        self.0.resolutions.acquire(std::iter::once(name.as_slice())).await
     }
 
     /// Returns whether a command is in flight in a raw range.

@@ -205,6 +205,30 @@ async fn whole_regions_are_resolved_in_pages() {
 }
 
 #[tokio::test]
+async fn concurrent_requests_resolve_different_pages() {
+    let s = TxnHarness::new();
+    s.prewrite(prewrite_request(10, ["a", "b", "d", "e", "f", "g"].map(|key| put(key, "1")).into()))
+        .await
+        .unwrap();
+    s.prewrite(prewrite_request(11, vec![put("c", "1")])).await.unwrap();
+    let page = |page_start| ResolveLockRequest {
+        start_version: 10,
+        commit_version: 20,
+        page_start,
+        ..Default::default()
+    };
+    let locked = || async { s.locks(11).await.into_iter().map(|lock| lock.key).collect::<Vec<_>>() };
+    let from_b = page(Some(rutile_proto::key::txn_pd_key(b"b").into()));
+    let (first, second) = tokio::join!(s.scheduler.resolve_lock(&from_b), s.scheduler.resolve_lock(&from_b));
+    assert_eq!(locked().await, [b("a"), b("c"), b("g")]);
+    let next = first.unwrap().next_page_start.max(second.unwrap().next_page_start);
+    assert!(next.is_some());
+    assert_eq!(s.scheduler.resolve_lock(&page(next)).await.unwrap().next_page_start, None);
+    assert_eq!(locked().await, [b("a"), b("c")]);
+    s.expect("d", 20, Some("1")).await;
+}
+
+#[tokio::test]
 async fn heartbeat_only_raises_ttl() {
     let s = TxnHarness::new();
     let beat = |key, ttl| TxnHeartBeatRequest {

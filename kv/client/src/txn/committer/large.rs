@@ -5,9 +5,10 @@
 //! a committer of its own, which sends its requests.
 //!
 //! The primary is prewritten before any other key, so readers can always push it instead of waiting. The other keys follow
-//! in ascending order. They are committed in the background; what fails there is left to readers, writers and garbage
-//! collection.
+//! in ascending order. They are committed in the background by key range, for which the spill files are not needed. What
+//! fails there is left to readers, writers and garbage collection.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -17,11 +18,13 @@ use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
 use parking_lot::Mutex;
 use rutile_proto::ids::Timestamp;
+use rutile_proto::key::txn_pd_key;
 use rutile_proto::kvrpcpb::Op;
 
 use super::{Committer, PrewriteResult, TTL_MS_MAX, rank};
 use crate::backoff::Backoff;
 use crate::error::{Error, Result};
+use crate::region_cache::Region;
 use crate::spill::MemoryCharge;
 use crate::txn::gate::CommitGate;
 use crate::txn::locking::{LockOwner, LockPages, LockSet};
@@ -29,10 +32,42 @@ use crate::txn::mutations::{LargeWrites, TxnMutation};
 use crate::txn::read_set::ReadValidator;
 use crate::txn::spilling::SharedProgress;
 use crate::txn::transaction::TxnState;
-use crate::txn::{Transaction, TxnMode, TxnPhase};
+use crate::txn::{KeyRange, Transaction, TxnMode, TxnPhase};
 
 /// Maximum number of chunks whose requests are in flight.
 const PARALLEL_CHUNKS: usize = 4;
+/// Maximum number of spans that are committed at the same time.
+const PARALLEL_SPANS: usize = 4;
+
+/// The first and the last prewritten key of each region, by the start key that the region had then.
+#[derive(Default)]
+pub(super) struct PrewrittenSpans(Mutex<BTreeMap<Bytes, (Bytes, Bytes)>>);
+
+impl PrewrittenSpans {
+    /// Records keys that a region has prewritten.
+    pub fn add<'a>(&self, region: &Region, mut keys: impl Iterator<Item = &'a Bytes>) {
+        let Some(key) = keys.next() else { return };
+        let (min, max) = keys.fold((key, key), |(min, max), key| (min.min(key), max.max(key)));
+        let mut spans = self.0.lock();
+        // A key may share the memory of a whole block of a spill file.
+        let copy = |key: &Bytes| Bytes::copy_from_slice(key);
+        let (first, last) = spans.entry(region.start_key().clone()).or_insert_with(|| (copy(min), copy(max)));
+        if *min < *first {
+            *first = copy(min);
+        }
+        if *max > *last {
+            *last = copy(max);
+        }
+    }
+
+    /// Returns ranges in PD form that contain all recorded keys.
+    fn ranges(&self) -> Vec<KeyRange> {
+        let range = |(first, last): &(Bytes, Bytes)| {
+            KeyRange::new(txn_pd_key(first), KeyRange::point(&txn_pd_key(last)).end)
+        };
+        self.0.lock().values().map(range).collect()
+    }
+}
 
 /// The mutations of a large transaction, and how far they have been sent.
 pub(super) struct Chunks {
@@ -48,7 +83,6 @@ pub(super) struct Chunks {
 enum Step {
     /// Prewrite it with this lower bound on the commit timestamp.
     Prewrite(u64),
-    Commit(Timestamp),
     RollBack,
 }
 
@@ -81,7 +115,7 @@ impl Committer {
                 // A repeated prewrite of an unlocked key must not fail on a version that the transaction has read.
                 committer.for_update_ts = committer.for_update_ts.max(state.locks.newest_commit_ts);
             }
-            (committer.is_large, committer.multi_batch) = (true, AtomicBool::new(true));
+            (committer.spans, committer.multi_batch) = (Some(Arc::default()), AtomicBool::new(true));
             (committer.async_commit, committer.skips_commit_ts_floor) = (false, false);
             committer.base_ttl_ms = TTL_MS_MAX;
             committer.chunks = Some(Arc::new(Chunks {
@@ -102,12 +136,25 @@ impl Committer {
         Ok(PrewriteResult::default())
     }
 
-    /// Commits the chunks in the background, after the primary key has been committed.
-    pub(super) fn commit_chunks_in_background(self, chunks: Arc<Chunks>, commit_ts: Timestamp) {
-        self.core.resolver.on_committed(self.start_ts, commit_ts);
+    /// Commits the secondary keys in the background, after the primary key has been committed.
+    pub(super) fn commit_spans_in_background(&self, spans: &PrewrittenSpans, commit_ts: Timestamp) {
+        let (core, start_ts) = (Arc::clone(&self.core), self.start_ts);
+        core.resolver.on_committed(start_ts, commit_ts);
+        let mut spans = spans.ranges().into_iter();
         tokio::spawn(async move {
-            if let Err(error) = self.for_each_chunk(&chunks, Step::Commit(commit_ts), None).await {
-                tracing::warn!(%error, start_ts = %self.start_ts, "locks of a committed transaction are left to readers");
+            let mut running = FuturesUnordered::new();
+            loop {
+                while running.len() < PARALLEL_SPANS
+                    && let Some(span) = spans.next()
+                {
+                    let core = Arc::clone(&core);
+                    running
+                        .push(async move { core.resolver.resolve_span(start_ts.0, commit_ts.0, span).await });
+                }
+                let Some(result) = running.next().await else { return };
+                if let Err(error) = result {
+                    tracing::warn!(%error, %start_ts, "locks of a committed transaction are left to readers");
+                }
             }
         });
     }
@@ -181,6 +228,7 @@ impl Committer {
             core: Arc::clone(&self.core),
             owner: self.owner.clone(),
             items,
+            spans: self.spans.clone(),
             chunks: None,
             primary: self.primary.clone(),
             range_locks: Vec::new(),
@@ -198,15 +246,17 @@ impl Committer {
     /// Applies `step` to the committer's own mutations, and returns their number.
     fn run_step(self, step: Step) -> BoxFuture<'static, Result<usize>> {
         Box::pin(async move {
-            let (count, locked): (usize, Vec<usize>) = (self.items.len(), self.locked_items().collect());
+            let count = self.items.len();
             match step {
                 _ if count == 0 => {}
                 Step::Prewrite(floor) => {
                     let (all_items, mut backoff) = ((0..count).collect(), Backoff::new(Backoff::WRITE_MS));
                     self.prewrite(all_items, false, floor, &mut backoff).await?;
                 }
-                Step::Commit(commit_ts) => self.commit_keys(locked, commit_ts).await?,
-                Step::RollBack => self.roll_back_keys(locked).await?,
+                Step::RollBack => {
+                    let locked: Vec<usize> = self.locked_items().collect();
+                    self.roll_back_keys(locked).await?;
+                }
             }
             Ok(count)
         })

@@ -30,7 +30,7 @@ use rutile_proto::kvrpcpb::{
 };
 use rutile_proto::lock::LARGE_TXN_SIZE_MIN;
 
-use self::large::Chunks;
+use self::large::{Chunks, PrewrittenSpans};
 use crate::backoff::{Backoff, BackoffKind};
 use crate::batch;
 use crate::error::{Error, Result};
@@ -84,8 +84,8 @@ pub(crate) struct Committer {
     owner: LockOwner,
     for_update_ts: Timestamp,
     items: Vec<TxnMutation>,
-    /// Whether the transaction is large, so that `items` is only its primary key or one of its chunks.
-    is_large: bool,
+    /// Set if the transaction is large, so that `items` is only its primary key or one of its chunks.
+    spans: Option<Arc<PrewrittenSpans>>,
     /// The other mutations, if `items` is the primary key of a large transaction.
     chunks: Option<Arc<Chunks>>,
     primary: Bytes,
@@ -198,7 +198,7 @@ impl Committer {
             multi_batch: AtomicBool::new(false),
             prewrite_may_commit: AtomicBool::new(false),
             has_met_lock: AtomicBool::new(false),
-            is_large: false,
+            spans: None,
             chunks: None,
             items,
         }
@@ -361,6 +361,10 @@ impl Committer {
         failure.map_or(Ok(to_retry), Err)
     }
 
+    fn is_large(&self) -> bool {
+        self.spans.is_some()
+    }
+
     fn is_cancelled(&self) -> bool {
         self.gate.as_ref().is_some_and(|gate| gate.is_cancelled())
     }
@@ -434,6 +438,9 @@ impl Committer {
                 SendOutcome::Relocate => return Ok(None),
             };
             if response.errors.is_empty() {
+                if let Some(spans) = &self.spans {
+                    spans.add(region, items.iter().map(|i| &self.items[*i].key));
+                }
                 return Ok(Some(self.prewrite_result(&response, one_pc)));
             }
             self.has_met_lock.store(true, Ordering::Relaxed);
@@ -493,7 +500,7 @@ impl Committer {
             } else {
                 Vec::new()
             },
-            txn_size: (items.len() as u64).max(if self.is_large { LARGE_TXN_SIZE_MIN } else { 0 }),
+            txn_size: (items.len() as u64).max(if self.is_large() { LARGE_TXN_SIZE_MIN } else { 0 }),
             for_update_ts: self.for_update_ts.0,
             min_commit_ts: floor.max(self.start_ts.0 + 1).max(self.for_update_ts.0 + 1),
             // If 1PC falls back, it leaves ordinary locks that are committed with 2PC.
@@ -697,7 +704,7 @@ impl Committer {
             attempts += 1;
             let attempt_start = Instant::now();
             let committed = match self.validated_commit_ts().await {
-                Ok(_) if self.is_large && self.is_cancelled() => Err(Error::Cancelled),
+                Ok(_) if self.is_large() && self.is_cancelled() => Err(Error::Cancelled),
                 Ok(commit_ts) => self.commit_primary(commit_ts, &mut backoff).await,
                 Err(error) => Err(error),
             };
@@ -768,8 +775,8 @@ impl Committer {
     /// Commits all keys except `committed_key` in the background. Readers that encounter the locks also
     /// resolve them.
     fn commit_in_background(mut self, commit_ts: Timestamp, committed_key: Option<Bytes>) {
-        if let Some(chunks) = self.chunks.take() {
-            self.commit_chunks_in_background(chunks, commit_ts);
+        if let Some(spans) = &self.spans {
+            self.commit_spans_in_background(spans, commit_ts);
             return;
         }
         // The stores already have the values.
@@ -824,9 +831,8 @@ impl Committer {
         backoff: &mut Backoff,
     ) -> Result<SendOutcome<Option<KeyError>>> {
         let (cluster, keys) = (&self.core.cluster, self.keys(items));
-        if self.is_large || items.iter().any(|i| self.items[*i].op == Op::SharedLock) {
-            // A commit request requires commit records where the locks are gone. Shared locks may not leave any, and
-            // garbage collection may overtake a large transaction.
+        if items.iter().any(|i| self.items[*i].op == Op::SharedLock) {
+            // A commit request requires commit records where the locks are gone. Shared locks may not leave any.
             let request = resolve_request(self.start_ts.0, commit_ts.0, keys);
             Ok(cluster.send(region, request, |_| (), backoff).await?.map(|response| response.error))
         } else {
