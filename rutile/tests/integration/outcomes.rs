@@ -9,8 +9,8 @@ use bytes::Bytes;
 use rutile::playground::Playground;
 use rutile_client::grpc::GrpcTransport;
 use rutile_client::{
-    Client, CommitGate, Error, KeyRange, LockOptions, LockWait, PdRequest, PdResponse, StoreRequest,
-    StoreResponse, Timestamp, Transaction, Transport, TransportError, TxnOptions,
+    Client, CommitGate, Error, KeyRange, LockOptions, LockWait, PdRequest, PdResponse, SpillConfig,
+    StoreRequest, StoreResponse, Timestamp, Transaction, Transport, TransportError, TxnOptions,
 };
 use rutile_proto::ids::{ClusterId, StoreId};
 use tokio::sync::oneshot;
@@ -38,12 +38,15 @@ type Trap = (fn(&StoreRequest) -> bool, oneshot::Sender<Held>);
 struct HoldingTransport {
     inner: Arc<GrpcTransport>,
     trap: Mutex<Option<Trap>>,
+    /// The start key of each locking scan that a lock has stopped.
+    blocked_scans: Mutex<Vec<Bytes>>,
 }
 
 impl HoldingTransport {
     async fn connect(playground: &Playground) -> (Arc<HoldingTransport>, Client) {
         let inner = GrpcTransport::connect(&[playground.addresses().pd.to_string()]).await.unwrap();
-        let transport = Arc::new(HoldingTransport { inner, trap: Mutex::default() });
+        let transport =
+            Arc::new(HoldingTransport { inner, trap: Mutex::default(), blocked_scans: Mutex::default() });
         let client = Client::new(transport.clone());
         (transport, client)
     }
@@ -71,7 +74,17 @@ impl Transport for HoldingTransport {
 
     async fn store(&self, store: StoreId, request: StoreRequest) -> Result<StoreResponse, TransportError> {
         let trap = self.trap.lock().unwrap().take_if(|(matches, _)| matches(&request));
-        let Some((_, test)) = trap else { return self.inner.store(store, request).await };
+        let Some((_, test)) = trap else {
+            let start = match &request {
+                StoreRequest::LockRead(request) => request.scan.as_ref().map(|scan| scan.start_key.clone()),
+                _ => None,
+            };
+            let response = self.inner.store(store, request).await?;
+            if matches!(&response, StoreResponse::LockRead(response) if response.blocked_by.is_some()) {
+                self.blocked_scans.lock().unwrap().extend(start);
+            }
+            return Ok(response);
+        };
         let (_connection, failure) = oneshot::channel();
         drop(test.send(Held { inner: self.inner.clone(), store, request, _connection }));
         drop(failure.await);
@@ -122,6 +135,31 @@ async fn late_lock_request_does_not_roll_back_a_secondary_key() {
     request.keys.truncate(1);
     transport.store(store, StoreRequest::LockRead(request)).await.unwrap();
     assert_eq!(read(&direct, &keys[1]).await.as_deref(), Some("130"));
+    playground.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn range_lock_passes_the_locks_of_a_large_commit_only_once() {
+    let playground = playground(|_| ()).await;
+    let (transport, client) = HoldingTransport::connect(&playground).await;
+    let spill = Some(SpillConfig { chunk_keys: 500, ..SpillConfig::tiny() });
+    let large = client.begin(TxnOptions { spill, ..optimistic() }).await.unwrap();
+    for i in 0..1000 {
+        large.put(key("large", i), "new").unwrap();
+    }
+    large.spill().await.unwrap();
+    let background = transport.hold_next(|request| matches!(request, StoreRequest::ResolveLock(_)));
+    large.commit().await.unwrap();
+    let stalled = background.await.unwrap();
+    assert!(matches!(&stalled.request, StoreRequest::ResolveLock(request) if request.keys.is_empty()));
+
+    let next = client.begin(pessimistic()).await.unwrap();
+    assert!(next.try_lock_ranges(vec![KeyRange::prefix(b"large")], false).await.unwrap());
+    // A scan that began at the same key again would step through the tombstones of all locks resolved so far.
+    let starts = transport.blocked_scans.lock().unwrap().clone();
+    assert!((3..16).contains(&starts.len()) && starts.is_sorted_by(|a, b| a < b), "{starts:?}");
+    next.rollback().await.unwrap();
+    assert_eq!(read(&client, &key("large", 999)).await.as_deref(), Some("new"));
     playground.shutdown().await;
 }
 

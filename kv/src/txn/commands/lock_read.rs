@@ -10,6 +10,7 @@ use rutile_proto::kvrpcpb::lock_read_response::Entry;
 use rutile_proto::kvrpcpb::{
     Context, LockInfo, LockReadRequest, LockReadResponse, PendingVersion, RangeLock,
 };
+use rutile_proto::lock::is_of_large_txn;
 
 use super::read::bytes_max;
 use crate::mvcc::key::Key;
@@ -261,7 +262,13 @@ impl Scheduler {
     /// queued.
     async fn wait_for_lock(&self, read: &mut LockRead<'_>) -> Result<()> {
         let req = read.req;
-        let timeout = Duration::from_millis(req.wait_timeout_ms.min(WAIT_MS_MAX));
+        // The locks of a large transaction outlast its commit for a long time, so the client should check its status
+        // before it waits. It keeps its place, and returns with a ticket.
+        let inspects_first = req.wait_ticket == 0
+            && req.wait_timeout_ms > WAIT_MS_MAX
+            && read.reply.blocked_by.as_deref().is_some_and(is_of_large_txn);
+        let timeout =
+            Duration::from_millis(if inspects_first { 0 } else { req.wait_timeout_ms.min(WAIT_MS_MAX) });
         let deadline = tokio::time::Instant::now() + timeout;
         loop {
             let Some(place) = &read.place else { return Ok(()) };

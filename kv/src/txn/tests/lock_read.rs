@@ -1,5 +1,6 @@
 //! Tests of locking reads: what they return, what they lock, and how they wait.
 
+use futures::FutureExt;
 use rutile_proto::ids::Timestamp;
 use rutile_proto::kvrpcpb::lock_read_request::{AbsentKey, Key, OnConflict, Scan};
 use rutile_proto::kvrpcpb::update_locks_request::Action;
@@ -142,6 +143,22 @@ impl TxnHarness {
     fn waits(&self) -> Vec<(u64, u64)> {
         self.scheduler.lock_wait().all_waits().iter().map(|wait| (wait.txn, wait.wait_for_txn)).collect()
     }
+}
+
+#[tokio::test]
+async fn large_transaction_is_reported_before_the_wait() {
+    let s = TxnHarness::new();
+    s.prewrite(PrewriteRequest { txn_size: 256, ..prewrite_request(10, vec![put("a", "1")]) }).await.unwrap();
+    let req = LockReadRequest {
+        on_conflict: OnConflict::Wait as i32,
+        wait_timeout_ms: TTL_MS,
+        ..exclusive(20, &["a"])
+    };
+    let first = s.scheduler.lock_read(&req).now_or_never().expect("the first request does not wait").unwrap();
+    assert_eq!(first.blocked_by.map(|lock| lock.lock_version), Some(10));
+    assert_ne!(first.wait_ticket, 0);
+    let resumed = LockReadRequest { wait_ticket: first.wait_ticket, ..req };
+    assert!(s.scheduler.lock_read(&resumed).now_or_never().is_none());
 }
 
 #[tokio::test]
