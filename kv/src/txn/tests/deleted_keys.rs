@@ -131,6 +131,19 @@ async fn one_scan_learns_a_run_of_any_length() {
 }
 
 #[tokio::test]
+async fn work_of_a_queue_does_not_grow_with_its_past_jobs() {
+    let s = TxnHarness::new();
+    for round in 0..24 {
+        let (jobs, ts) = (4 * round..4 * round + 4, 10 * (round as u64 + 1));
+        s.write(ts, ts + 1, jobs.clone().map(|index| put(&key(index), "1")).collect()).await;
+        assert_eq!(s.grant(scan(ts + 2, "k", "l")).await.entries.len(), 4, "round {round}");
+        assert_eq!(s.unskipped_records(), 4, "round {round}");
+        s.update(ts + 2, Action::Release, &[], &[range("k", "l")]).await.unwrap();
+        s.write(ts + 3, ts + 4, jobs.map(|index| mutation(Op::Del, &key(index), "")).collect()).await;
+    }
+}
+
+#[tokio::test]
 async fn scans_agree_with_a_model_that_mostly_deletes() {
     for seed in 0..20 {
         let (s, mut rng) = (TxnHarness::new(), StdRng::seed_from_u64(seed));
