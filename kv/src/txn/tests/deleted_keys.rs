@@ -133,7 +133,7 @@ async fn one_scan_learns_a_run_of_any_length() {
 #[tokio::test]
 async fn work_of_a_queue_does_not_grow_with_its_past_jobs() {
     let s = TxnHarness::new();
-    for round in 0..24 {
+    for round in 0..24_usize {
         let (jobs, ts) = (4 * round..4 * round + 4, 10 * (round as u64 + 1));
         s.write(ts, ts + 1, jobs.clone().map(|index| put(&key(index), "1")).collect()).await;
         assert_eq!(s.grant(scan(ts + 2, "k", "l")).await.entries.len(), 4, "round {round}");
