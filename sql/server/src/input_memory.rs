@@ -39,7 +39,8 @@ impl Window {
     }
 }
 
-static WINDOW: LazyLock<Window> = LazyLock::new(|| Window::new(memory::limit_bytes() / 64));
+/// A statement is charged up to 66 times the size of its text, so a full window takes at most about half of the budget.
+static WINDOW: LazyLock<Window> = LazyLock::new(|| Window::new(memory::limit_bytes() / 256));
 
 /// The memory of one command's packets.
 #[derive(Default)]
