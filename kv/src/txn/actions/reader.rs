@@ -17,6 +17,10 @@ use crate::txn::lock_manager::span::KeySpan;
 
 /// Number of locks that a command for a whole region reads at a time.
 const PAGE_LOCKS_MAX: usize = if cfg!(test) { 2 } else { 8192 };
+/// Size of the keys and inline values at which a page ends early. A commit writes them all again.
+const PAGE_BYTES_MAX: usize = if cfg!(test) { 1 << 10 } else { 2 << 20 };
+/// Number of locks that are added to a page between two checks of its size.
+const PAGE_STEP_LOCKS: usize = if cfg!(test) { 1 } else { 512 };
 
 /// A part of the locks of a region.
 pub struct LockPage {
@@ -163,19 +167,26 @@ impl CommandReader {
         Ok(locks)
     }
 
-    /// Returns a bounded number of the region's locks that pass `filter`, from the encoded bound `start` on.
+    /// Returns a page of the region's locks that pass `filter`, from the encoded bound `start` on.
     ///
     /// # Errors
     ///
     /// Fails if storage cannot be read or a lock record is corrupt.
     pub fn lock_page(&self, start: &[u8], filter: impl Fn(&Lock) -> bool) -> Result<LockPage> {
-        let locks = self.find_locks(start, b"", PAGE_LOCKS_MAX, filter)?;
-        let last = locks.last().filter(|_| locks.len() >= PAGE_LOCKS_MAX);
-        let rest = last.map(|(key, _)| [key.encoded(), &[0]].concat());
-        Ok(LockPage {
-            locks: locks.into_iter().map(|(key, found)| (key, found.lock.start_ts)).collect(),
-            rest,
-        })
+        let (mut locks, mut bytes, mut rest) = (Vec::new(), 0, Some(start.to_vec()));
+        while locks.len() < PAGE_LOCKS_MAX
+            && bytes < PAGE_BYTES_MAX
+            && let Some(start) = rest.take()
+        {
+            let step = self.find_locks(&start, b"", PAGE_STEP_LOCKS, &filter)?;
+            let last = step.last().filter(|_| step.len() >= PAGE_STEP_LOCKS);
+            rest = last.map(|(key, _)| [key.encoded(), &[0]].concat());
+            for (key, found) in step {
+                bytes += key.encoded().len() + found.lock.short_value.as_deref().map_or(0, <[u8]>::len);
+                locks.push((key, found.lock.start_ts));
+            }
+        }
+        Ok(LockPage { locks, rest })
     }
 }
 

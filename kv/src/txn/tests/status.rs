@@ -231,6 +231,21 @@ async fn whole_regions_are_resolved_in_pages() {
 }
 
 #[tokio::test]
+async fn pages_of_locks_are_bounded_in_bytes() {
+    let s = TxnHarness::new();
+    let value = "v".repeat(2000);
+    s.prewrite(prewrite_request(10, vec![put("a", &value), put("b", &value)])).await.unwrap();
+    let page = ResolveLockRequest {
+        start_version: 10,
+        commit_version: 20,
+        page_start: Some(bytes::Bytes::new()),
+        ..Default::default()
+    };
+    assert!(s.scheduler.resolve_lock(&page).await.unwrap().next_page_start.is_some());
+    assert_eq!(s.locks(10).await.len(), 1);
+}
+
+#[tokio::test]
 async fn concurrent_requests_resolve_different_pages() {
     let s = TxnHarness::new();
     s.prewrite(prewrite_request(10, ["a", "b", "d", "e", "f", "g"].map(|key| put(key, "1")).into()))
