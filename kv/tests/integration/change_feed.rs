@@ -27,7 +27,7 @@ use crate::support::nodes::{TestNodes, put};
 const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Answers for PD from the state of the nodes, and reads change feeds over gRPC. Counts the quiet subscriptions.
-struct NodeTransport(Arc<TestNodes>, Arc<AtomicIsize>);
+pub struct NodeTransport(pub Arc<TestNodes>, pub Arc<AtomicIsize>);
 
 macro_rules! dispatch_store {
     ($(($variant:ident, $request:ty, $response:ty, $method:ident),)*) => {

@@ -14,6 +14,7 @@ mod ingest;
 mod linearizability;
 mod lock_handover;
 mod log_retention;
+mod lost_locks;
 mod many_regions;
 mod merge;
 mod raftstore;
