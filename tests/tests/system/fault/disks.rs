@@ -6,11 +6,12 @@ use std::process::Command;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
+use futures::StreamExt;
 use futures::future::{join, try_join_all};
 use mysql_async::Conn;
 use mysql_async::prelude::Queryable;
-use rutile_proto::pdpb::RegionHeartbeatRequest;
 use rutile_proto::pdpb::pd_client::PdClient;
+use rutile_proto::pdpb::{RegionHeartbeatRequest, RequestHeader};
 use rutile_tests::cluster::{Cluster, ClusterSpec, Role, sql};
 use rutile_tests::devices::{Devices, Disk};
 use rutile_tests::tools;
@@ -108,15 +109,27 @@ async fn pd_leader_with_a_full_disk_ends_idle_heartbeat_streams() -> Result<()> 
     eventually("PD has a leader", || async { cluster.pd_leader().await.is_some() }).await;
     let leader = cluster.pd_leader().await.context("PD has lost its leader")?;
     let mut pd = PdClient::connect(rutile_net::endpoint(&cluster.address(leader).to_string())?).await?;
-    // The stream is open long before PD has used up its window of timestamps, and lost its lease.
-    cluster[leader].inject("pd-disk-full")?;
-    let has_failed = async {
-        match pd.region_heartbeat(futures::stream::pending::<RegionHeartbeatRequest>()).await {
-            Ok(responses) => responses.into_inner().message().await.is_err(),
-            Err(_) => true,
+    let cluster_id = cluster.client().await.cluster_id().get();
+    let header = Some(RequestHeader { cluster_id, ..Default::default() });
+    let heartbeat = RegionHeartbeatRequest { header, ..Default::default() };
+    // PD answers a heartbeat without a region with an error header, which proves that it serves the stream.
+    let open = async {
+        loop {
+            let requests = futures::stream::iter([heartbeat.clone()]).chain(futures::stream::pending());
+            if let Ok(mut responses) =
+                pd.region_heartbeat(requests).await.map(|response| response.into_inner())
+                && let Ok(Some(_)) = responses.message().await
+            {
+                break responses;
+            }
+            tokio::time::sleep(Duration::from_millis(50)).await;
         }
     };
-    ensure!(tokio::time::timeout(TIMEOUT, has_failed).await?);
+    let mut responses = tokio::time::timeout(TIMEOUT, open).await.context("PD serves no stream")?;
+
+    cluster[leader].inject("pd-disk-full")?;
+    let end = tokio::time::timeout(TIMEOUT, responses.message()).await.context("the stream stays open")?;
+    ensure!(end.as_ref().is_err_and(|status| status.message().contains("not leader")), "{end:?}");
     Ok(())
 }
 
