@@ -79,6 +79,12 @@ pub(crate) enum StoreMsg {
         region_id: RegionId,
         index: u64,
     },
+    /// Find out whether a peer could take over leadership. `ready` is dropped if it could not.
+    ProbeTransfer {
+        region_id: RegionId,
+        target: PeerId,
+        ready: oneshot::Sender<()>,
+    },
     /// Transfer leadership to a peer.
     TransferLeader {
         region_id: RegionId,

@@ -38,6 +38,39 @@ async fn new_leader_has_all_acknowledged_writes() {
     cluster.shutdown().await;
 }
 
+/// Requests a leader transfer to store `target`, which cannot take over, and checks that the next write is accepted.
+async fn check_transfer_blocks_no_write(cluster: &TestCluster, target: usize) {
+    // On a busy machine, an election can spoil an attempt.
+    for _ in 0..5 {
+        cluster.put(b"k", b"before").await;
+        let (leader, region) = cluster.wait_leader(b"").await;
+        let peer = region.peers.iter().find(|p| p.store_id == cluster.id(target)).copied().unwrap();
+        cluster.store(leader).store.transfer_leader_gracefully(&region, peer).await;
+        if cluster.try_put(leader, b"k", b"after").await.is_ok() {
+            return;
+        }
+    }
+    panic!("the region refuses writes after each request for a transfer");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn transfer_to_a_lagging_or_dead_follower_blocks_no_write() {
+    let mut cluster = TestCluster::start(3).await;
+    cluster.replicate(b"").await;
+    cluster.transfer_leader(b"", 0).await;
+    let deaf = cluster.id(2);
+    cluster.net.filter("appends", move |message| {
+        match endpoints(message).1 == deaf && kind(message) == MessageType::MsgAppend {
+            true => FilterAction::Drop,
+            false => FilterAction::Pass,
+        }
+    });
+    check_transfer_blocks_no_write(&cluster, 2).await;
+    cluster.crash(2).await;
+    check_transfer_blocks_no_write(&cluster, 2).await;
+    cluster.shutdown().await;
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn follower_that_drops_entries_is_reported_as_behind() {
     let cluster = TestCluster::start(3).await;

@@ -42,7 +42,7 @@ pub(in crate::raftstore) fn successor(
             && peer.role() == metapb::PeerRole::Voter
             && followers.down.iter().all(|(down, _)| down.id() != peer.id())
     };
-    // The region accepts no writes while the target catches up.
+    // The transfer waits for the target to catch up.
     let rank = |peer: &metapb::Peer| (followers.pending.contains(peer), ctx.disk.peer_level(peer.store_id()));
     let mut peers: Vec<metapb::Peer> = delegate.region.peers.iter().copied().filter(can_lead).collect();
     let best = peers.iter().map(rank).min()?;
@@ -51,8 +51,8 @@ pub(in crate::raftstore) fn successor(
     Some((Arc::clone(&delegate.region), peers[index]))
 }
 
-/// Transfers the leadership of `region` to `peer`. The task ends when this store has stepped down or the transfer
-/// has failed.
+/// Transfers the leadership of `region` to `peer`, provided that it answers and has caught up. The task ends when this
+/// store has stepped down or the transfer has failed.
 pub(in crate::raftstore) fn spawn_transfer(
     ctx: Arc<StoreContext>,
     region: Arc<metapb::Region>,
@@ -60,6 +60,14 @@ pub(in crate::raftstore) fn spawn_transfer(
 ) -> tokio::task::JoinHandle<()> {
     tokio::spawn(async move {
         let region_id = region.id();
+        // PD's knowledge of the target is seconds old, and it repeats its request.
+        let (ready, is_ready) = oneshot::channel();
+        let _ =
+            ctx.store_sender(region_id).send(StoreMsg::ProbeTransfer { region_id, target: peer.id(), ready });
+        if is_ready.await.is_err() {
+            tracing::debug!(%region_id, store_id = %peer.store_id(), "the target of a leader transfer is not ready");
+            return;
+        }
         let handover_since = ctx.registry.get(region_id).map(|handle| handle.applied_index());
         let handover = match begin(&ctx, &region).await {
             Ok(handover) => handover,

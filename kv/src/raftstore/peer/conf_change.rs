@@ -186,6 +186,7 @@ impl Peer {
         }
         self.peer_cache.retain(|s| region.peers.iter().all(|p| p.id() != s.id()));
         self.last_heard.retain(|(id, _)| region.peers.iter().any(|p| p.id() == *id));
+        self.transfer_probes.retain(|probe| region.peers.iter().any(|p| p.id() == probe.target));
         tracing::info!(
             region_id = %region.id(),
             store_id = %ctx.store_id,

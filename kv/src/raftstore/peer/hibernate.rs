@@ -137,6 +137,7 @@ impl Peer {
         let is_idle = self.proposals.is_empty()
             && self.reads.is_empty()
             && self.pending_removal.is_none()
+            && self.transfer_probes.is_empty()
             && self.applying_snapshot.is_none()
             && !self.is_merging()
             && raft.lead_transferee.is_none()

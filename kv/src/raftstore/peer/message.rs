@@ -1,7 +1,5 @@
 //! Handling of Raft messages between the peers of a region, and follower health tracking.
 
-use std::time::Duration;
-
 use raft::eraftpb::{Message, MessageType};
 use raft::{INVALID_ID, SnapshotStatus};
 use rutile_proto::ids::{PeerId, StoreId};
@@ -18,8 +16,6 @@ use crate::raftstore::registry::FollowerHealth;
 const PEER_CACHE_LEN_MAX: usize = 8;
 /// A follower is considered down after this many election timeouts of silence.
 const DOWN_ELECTION_TIMEOUTS: u32 = 3;
-/// Maximum time for which an unanswered leader transfer request may still be in flight.
-const TRANSFER_IN_FLIGHT_MAX: Duration = Duration::from_secs(30);
 
 /// Returns whether a message may be the first one sent to a peer, causing its store to create the peer.
 pub(crate) fn is_initial_message(message: &Message) -> bool {
@@ -109,6 +105,7 @@ impl Peer {
         if let Err(error) = self.raft.step(message) {
             tracing::debug!(region_id = %self.region.id(), %error, "raft message rejected");
         }
+        self.complete_transfer_probes(from.id());
     }
 
     /// Returns whether a message proves that this peer has lost entries: the commit index of a heartbeat is at most what
@@ -226,21 +223,6 @@ impl Peer {
     pub(crate) fn on_snapshot_sent(&mut self, peer_id: PeerId, delivered: bool) {
         let status = if delivered { SnapshotStatus::Finish } else { SnapshotStatus::Failure };
         self.raft.report_snapshot(peer_id.get(), status);
-    }
-
-    /// Asks a member to take over leadership. The request may arrive late, so no lease is granted until it
-    /// can no longer be in flight.
-    pub(crate) fn transfer_leader(&mut self, ctx: &StoreContext, to: &metapb::Peer) {
-        if !self.is_leader
-            || to.id() == self.peer.id()
-            || !self.region.peers.iter().any(|p| p.id() == to.id())
-        {
-            return;
-        }
-        self.wake();
-        ctx.registry.expire_lease(&self.handle);
-        self.lease_blocked_until = Some(ctx.clock.now() + TRANSFER_IN_FLIGHT_MAX);
-        self.raft.transfer_leader(to.id);
     }
 
     /// Updates the replicated index, and the lists of pending and down followers that are reported to PD.

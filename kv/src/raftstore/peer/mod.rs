@@ -11,6 +11,7 @@ mod read;
 mod ready;
 mod snapshot;
 mod split;
+mod transfer;
 mod unloaded;
 mod validate;
 
@@ -86,6 +87,7 @@ pub(crate) struct Peer {
     /// until it is given their results.
     applying_conf_changes: VecDeque<u64>,
     pending_removal: Option<Box<conf_change::PendingRemoval>>,
+    transfer_probes: Vec<transfer::TransferProbe>,
     /// Message senders that are not (yet) known as members, cached so that replies can be addressed.
     peer_cache: Vec<metapb::Peer>,
     /// Index and term of a snapshot that is passed to Raft once all applied data is flushed.
@@ -199,6 +201,7 @@ impl Peer {
             last_applying_index,
             applying_conf_changes: VecDeque::new(),
             pending_removal: None,
+            transfer_probes: Vec::new(),
             peer_cache: Vec::new(),
             snapshot_awaiting_flush: None,
             applying_snapshot: None,
@@ -269,6 +272,7 @@ impl Peer {
         self.offer_merge(ctx);
         self.maybe_request_snapshot(ctx);
         self.advance_removal(ctx);
+        self.expire_transfer_probes();
         if self.is_leader {
             let committed = self.raft.raft.raft_log.committed;
             self.raft.mut_store().on_leader_tick(committed, self.region.peers.len());
@@ -376,6 +380,7 @@ impl Peer {
             }
             (true, false) => {
                 self.raft.skip_bcast_commit(true);
+                self.transfer_probes.clear();
                 ctx.registry.expire_lease(&self.handle);
                 publish();
                 ctx.notify_then_publish(&RegionEvent::LostLeader { region, term }, || ());

@@ -336,6 +336,12 @@ impl StoreLoop {
                     return false;
                 }
             }
+            StoreMsg::ProbeTransfer { region_id, target, ready } => {
+                if let Some(peer) = self.peers.get(region_id) {
+                    peer.probe_transfer(&self.ctx, target, ready);
+                    self.mark_pending(region_id);
+                }
+            }
             StoreMsg::TransferLeader { region_id, peer: to, handover_since } => {
                 if let Some(peer) = self.peers.get(region_id)
                     && handover_since.is_none_or(|index| !peer.has_admin_proposal_after(index))
