@@ -290,7 +290,8 @@ pub trait RaftKv: Send + Sync + 'static {
     /// Returns the region error of the first check that fails.
     fn check(&self, ctx: &kvrpcpb::Context) -> RegionResult<(Arc<metapb::Region>, u64)>;
 
-    /// Returns the current status of a local peer without contacting or waking it. A fenced peer has none.
+    /// Returns the current status of a local peer without contacting or waking it. A fenced peer has none, and neither
+    /// has a peer of a store that has halted or stopped.
     fn peer_status(&self, region_id: RegionId) -> Option<PeerStatus>;
 
     /// Returns a number that changes at a restart, and after any local peer appears, disappears, or changes its term,

@@ -1,9 +1,11 @@
 //! Tests of stores whose disks are full. The test's PD moves no leaders.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use rutile_kv::config::{ByteSize, Config, ReadableDuration};
-use rutile_kv::engine::Error;
+use rutile_kv::engine::{Cf, Error};
+use rutile_kv::raftstore::{RaftKv, RecordObserver};
 
 use crate::support::cluster::{TestCluster, wait_until};
 
@@ -59,6 +61,39 @@ async fn halted_leader_sends_writes_to_other_stores() {
     let error = cluster.try_put(0, b"k", b"w").await.unwrap_err();
     assert!(error.not_leader.is_some(), "{error:?}");
     cluster.shutdown().await;
+}
+
+struct IdleObserver;
+
+impl RecordObserver for IdleObserver {
+    fn on_change(&self, _: Cf, _: &[u8], _: Option<&[u8]>) {}
+    fn on_visible(&self) {}
+    fn on_changes_missed(&self) {}
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn leader_that_has_given_up_its_proposals_serves_no_reads() {
+    for halts in [true, false] {
+        // The lease of a sole voter never expires.
+        let cluster = TestCluster::start(1).await;
+        cluster.put(b"k", b"v").await;
+        {
+            let store = cluster.store(0);
+            let (raft, ctx, cache) = (&store.store, store.ctx(b"k"), Arc::new(IdleObserver));
+            assert!(raft.set_record_observer(ctx.region_id(), Arc::<IdleObserver>::clone(&cache)));
+            wait_until("the leader has a lease", || raft.check_cached_read(&ctx, &*cache).is_some()).await;
+            if halts {
+                store.engine.fail(Error::RaftLog("no space left on device".to_owned()));
+            } else {
+                raft.stop().await;
+            }
+            let error = raft.snapshot(&ctx).await.unwrap_err();
+            assert!(error.not_leader.is_some(), "{error:?}");
+            assert!(raft.check_cached_read(&ctx, &*cache).is_none());
+            assert!(raft.peer_status(ctx.region_id()).is_none());
+        }
+        cluster.shutdown().await;
+    }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -6,7 +6,7 @@ pub(crate) mod load;
 mod progress;
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
@@ -89,6 +89,7 @@ pub struct RaftStore {
     permits: Vec<Arc<Semaphore>>,
     threads: Mutex<Vec<JoinHandle<()>>>,
     workers: Mutex<Option<worker::Workers>>,
+    is_stopped: AtomicBool,
 }
 
 impl RaftStore {
@@ -174,7 +175,8 @@ impl RaftStore {
             pd_events: pd_rx,
             size_checks: check_rx,
         };
-        Ok((Self { ctx, pd, permits, threads: Mutex::default(), workers: Mutex::new(None) }, components))
+        let (threads, workers) = (Mutex::default(), Mutex::default());
+        Ok((Self { ctx, pd, permits, threads, workers, is_stopped: AtomicBool::new(false) }, components))
     }
 
     /// Stops all threads. All acknowledged writes are in the Raft log; the caller flushes the engine.
@@ -183,6 +185,7 @@ impl RaftStore {
         if let Some(workers) = workers {
             workers.stop().await;
         }
+        self.is_stopped.store(true, Ordering::SeqCst);
         for store in &self.ctx.stores {
             let _ = store.send(StoreMsg::Stop);
         }
@@ -393,9 +396,18 @@ impl RaftStore {
         self.ctx.raft_log.used_size_bytes()
     }
 
+    /// Returns whether the published states still hold. Threads that fail or stop give up their proposals, which other
+    /// stores may yet commit. That releases the in-flight locks, so a read under the rest of a lease would miss those writes.
+    fn is_running(&self) -> bool {
+        !self.is_stopped.load(Ordering::SeqCst) && !self.ctx.engine.is_halted()
+    }
+
     /// Validates a request. If a hibernating follower rejects it, the follower is woken, because its leader
     /// may be down.
     fn check_request(&self, ctx: &kvrpcpb::Context) -> RegionResult<(Arc<RegionHandle>, Arc<ReadDelegate>)> {
+        if !self.is_running() {
+            return Err(region_error::not_leader(ctx.region_id(), None));
+        }
         let result = self.ctx.registry.check(ctx);
         if result.as_ref().is_err_and(|e| e.not_leader.is_some())
             && let Some(handle) = self.ctx.registry.get(ctx.region_id())
@@ -422,10 +434,6 @@ impl RaftStore {
         level_max: DiskLevel,
     ) -> RegionResult<Arc<ReadDelegate>> {
         let (handle, delegate) = self.check_leader(ctx)?;
-        // A store thread that has failed cannot publish that it was replaced.
-        if self.ctx.engine.is_halted() {
-            return Err(region_error::not_leader(ctx.region_id(), None));
-        }
         let (level, store_id) =
             self.ctx.disk.region_level(self.ctx.store_id, &delegate.region, &handle.followers);
         let region_id = ctx.region_id();
@@ -648,7 +656,8 @@ impl RaftKv for RaftStore {
     }
 
     fn peer_status(&self, region_id: RegionId) -> Option<PeerStatus> {
-        let handle = self.ctx.registry.get(region_id).filter(|handle| !handle.is_fenced())?;
+        let handle =
+            self.ctx.registry.get(region_id).filter(|handle| !handle.is_fenced() && self.is_running())?;
         let delegate = handle.delegate();
         Some(PeerStatus {
             region: Arc::clone(&delegate.region),
@@ -713,7 +722,7 @@ impl RaftKv for RaftStore {
         ctx: &kvrpcpb::Context,
         observer: &dyn RecordObserver,
     ) -> Option<Arc<FlowCounter>> {
-        let (handle, delegate) = self.ctx.registry.check(ctx).ok()?;
+        let (handle, delegate) = self.ctx.registry.check(ctx).ok().filter(|_| self.is_running())?;
         let is_registered = handle
             .record_observer
             .read()
