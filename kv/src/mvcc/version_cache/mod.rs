@@ -727,7 +727,10 @@ impl RecordObserver for VersionCache {
             }
             if let Some(entry) = state.entries.get_mut(&key) {
                 let bytes = entry.bytes(&key);
-                entry.apply(change);
+                // A rollback can rewrite an old version, beneath a deletion of which a fill has kept no entry.
+                let may_be_deleted = entry.commit_ts.is_zero()
+                    && matches!(change, CacheChange::Version { commit_ts, .. } if commit_ts <= state.read_ts_min);
+                entry.apply(if may_be_deleted { CacheChange::Unknown } else { change });
                 state.bytes = state.bytes + entry.bytes(&key) - bytes;
             }
         }

@@ -11,6 +11,7 @@ use rutile_proto::kvrpcpb::*;
 use super::{TxnHarness, b, mutation, prewrite_request};
 use crate::mvcc::key::Key;
 use crate::mvcc::version_cache::RowLoader;
+use crate::raftstore::RecordObserver;
 
 const KEYS: usize = 40;
 
@@ -250,4 +251,19 @@ async fn eviction_keeps_the_keys_that_are_read() {
         assert!((KEYS / 2..KEYS).step_by(7).all(is_cached));
     }
     assert!((0..KEYS).filter(|index| is_cached(*index)).count() <= KEYS / 3);
+}
+
+#[tokio::test]
+async fn rollback_at_an_old_version_does_not_restore_a_deleted_key() {
+    let harness = TxnHarness::new();
+    harness.write(10, 11, ["a", "k", "z"].map(|key| mutation(Op::Put, key, "v")).into()).await;
+    harness.write(20, 21, vec![mutation(Op::Del, "k", "")]).await;
+    let cache = harness.scheduler.version_caches().create(RegionId::UNSET).unwrap();
+    assert!(harness.scheduler.raft().set_record_observer(RegionId::UNSET, Arc::clone(&cache) as _));
+    cache.on_changes_missed();
+    cache.fill(Vec::new()).unwrap().load(&harness.kv.snapshot_now()).unwrap();
+    harness.expect("k", 30, None).await;
+    let request = CleanupRequest { key: b("k"), start_version: 11, ..CleanupRequest::default() };
+    harness.scheduler.cleanup(&request).await.unwrap();
+    harness.expect("k", 30, None).await;
 }
