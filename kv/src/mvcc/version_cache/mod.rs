@@ -214,14 +214,14 @@ impl VersionCaches {
         self.regions.get(&region_id).map(|cache| Arc::clone(&cache))
     }
 
-    /// Creates a cache for a region, replacing any existing one. Returns `None` if caching is disabled.
+    /// Creates a cache for a region, unless it has one, and returns the region's cache. Returns `None` if caching is
+    /// disabled. A second cache could become the region's observer in the middle of a batch, and miss its changes.
     pub fn create(&self, region_id: RegionId) -> Option<Arc<VersionCache>> {
         if self.quota.bytes_max.load(Ordering::Relaxed) == 0 {
             return None;
         }
-        let cache = Arc::new(VersionCache::new(Arc::clone(&self.quota)));
-        self.regions.insert(region_id, Arc::clone(&cache));
-        Some(cache)
+        let new = || Arc::new(VersionCache::new(Arc::clone(&self.quota)));
+        Some(Arc::clone(self.regions.entry(region_id).or_insert_with(new).value()))
     }
 }
 

@@ -267,3 +267,11 @@ async fn rollback_at_an_old_version_does_not_restore_a_deleted_key() {
     harness.scheduler.cleanup(&request).await.unwrap();
     harness.expect("k", 30, None).await;
 }
+
+#[tokio::test]
+async fn racing_misses_create_one_cache() {
+    let harness = TxnHarness::new();
+    let create = || harness.scheduler.version_caches().create(RegionId::UNSET).unwrap();
+    let first = create();
+    assert!(Arc::ptr_eq(&first, &create()));
+}
