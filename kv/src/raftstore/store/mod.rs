@@ -4,6 +4,7 @@ pub mod bootstrap;
 mod health;
 pub(crate) mod load;
 mod progress;
+mod proposed_write;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -24,6 +25,7 @@ use rutile_proto::{key, kvrpcpb, metapb};
 use tokio::sync::{Semaphore, mpsc, oneshot};
 
 use self::load::load_peers;
+use self::proposed_write::ProposedWrite;
 use super::admin::{handover, split};
 use super::api::{
     AppliedRegions, FailureFlag, LockObserver, Modify, PeerStatus, RaftKv, RecordObserver, RegionEvent,
@@ -253,7 +255,7 @@ impl RaftStore {
     /// Returns a region error if this peer is not the leader, the disk is full, or a file is missing, stale
     /// or out of range.
     pub async fn ingest(&self, ctx: &kvrpcpb::Context, files: Vec<SstMeta>) -> RegionResult<()> {
-        let delegate = self.check_writable(ctx, DiskLevel::Normal)?;
+        let (_, delegate) = self.check_writable(ctx, DiskLevel::Normal)?;
         let region = &delegate.region;
         for meta in &files {
             if meta.region_id() != region.id()
@@ -379,8 +381,8 @@ impl RaftStore {
         progress: GcProgress,
         begins: bool,
     ) -> RegionResult<()> {
-        let version =
-            self.check_writable(ctx, DiskLevel::VeryLow)?.region.region_epoch.unwrap_or_default().version;
+        let (_, delegate) = self.check_writable(ctx, DiskLevel::VeryLow)?;
+        let version = delegate.region.region_epoch.unwrap_or_default().version;
         let data =
             command::encode_gc_progress(version, &GcProgressCommand { progress: Some(progress), begins });
         let (tx, rx) = oneshot::channel();
@@ -432,13 +434,13 @@ impl RaftStore {
         &self,
         ctx: &kvrpcpb::Context,
         level_max: DiskLevel,
-    ) -> RegionResult<Arc<ReadDelegate>> {
+    ) -> RegionResult<(Arc<RegionHandle>, Arc<ReadDelegate>)> {
         let (handle, delegate) = self.check_leader(ctx)?;
         let (level, store_id) =
             self.ctx.disk.region_level(self.ctx.store_id, &delegate.region, &handle.followers);
         let region_id = ctx.region_id();
         if level.max(self.ctx.disk.level()) <= level_max {
-            return Ok(delegate);
+            return Ok((handle, delegate));
         }
         if handle.hibernating.load(Ordering::Acquire) {
             // The followers' levels may have changed, which they report when they answer a heartbeat.
@@ -451,9 +453,13 @@ impl RaftStore {
         Err(region_error::leader_disk_full(region_id, self.ctx.store_id))
     }
 
-    /// Validates and encodes a write. Returns the entry and the term in which it was validated.
-    fn prepare(&self, ctx: &kvrpcpb::Context, data: &WriteData) -> RegionResult<(Vec<u8>, u64)> {
-        let delegate = self.check_writable(ctx, data.disk_level_max)?;
+    /// Validates and encodes a write. Returns the entry, and the peer and the term for which it was validated.
+    fn prepare(
+        &self,
+        ctx: &kvrpcpb::Context,
+        data: &WriteData,
+    ) -> RegionResult<(Vec<u8>, Arc<RegionHandle>, u64)> {
+        let (handle, delegate) = self.check_writable(ctx, data.disk_level_max)?;
         for modify in &data.modifies {
             check_bounds(&delegate.region, modify)?;
         }
@@ -462,7 +468,7 @@ impl RaftStore {
             return Err(region_error::raft_entry_too_large(ctx.region_id(), size));
         }
         let version = delegate.region.region_epoch.unwrap_or_default().version;
-        Ok((command::encode_write(version, data), delegate.term))
+        Ok((command::encode_write(version, data), handle, delegate.term))
     }
 
     fn permits_for(&self, region_id: RegionId, size_bytes: usize) -> (&Arc<Semaphore>, u32) {
@@ -587,7 +593,7 @@ impl RaftKv for RaftStore {
         if data.disk_level_max == DiskLevel::Normal && self.ctx.throttle.is_active() {
             Box::pin(self.ctx.throttle.delay(data.size_bytes())).await;
         }
-        let (entry, term) = self.prepare(ctx, &data)?;
+        let (entry, handle, term) = self.prepare(ctx, &data)?;
         drop(data);
         let (semaphore, permits) = self.permits_for(ctx.region_id(), entry.len());
         let permit = Arc::clone(semaphore).acquire_many_owned(permits).await;
@@ -596,7 +602,8 @@ impl RaftKv for RaftStore {
             drop(permit);
             let _ = tx.send(result);
         });
-        let (region_id, callback) = (ctx.region_id(), Callback::Write(callback));
+        let callback = Callback::Write(ProposedWrite::wrap(handle, term, callback));
+        let region_id = ctx.region_id();
         let _ = self.ctx.store_sender(region_id).send(StoreMsg::Propose {
             region_id,
             term,
@@ -626,7 +633,7 @@ impl RaftKv for RaftStore {
         predecessors: Vec<FailureFlag>,
         callback: WriteCallback,
     ) {
-        let (entry, term) = match self.prepare(ctx, &data) {
+        let (entry, handle, term) = match self.prepare(ctx, &data) {
             Ok(prepared) => prepared,
             Err(error) => return callback(Err(error)),
         };
@@ -637,6 +644,7 @@ impl RaftKv for RaftStore {
                     drop(permit);
                     callback(result);
                 });
+                let callback = ProposedWrite::wrap(handle, term, callback);
                 let region_id = ctx.region_id();
                 let propose = StoreMsg::ProposeAfter { region_id, term, data: entry, predecessors, callback };
                 let _ = self.ctx.store_sender(region_id).send(propose);
@@ -662,7 +670,7 @@ impl RaftKv for RaftStore {
         Some(PeerStatus {
             region: Arc::clone(&delegate.region),
             term: delegate.term,
-            is_leader: delegate.is_leader,
+            is_leader: handle.leads(&delegate),
             leader: delegate.leader,
             has_lease: self.ctx.registry.has_valid_lease(&handle, &delegate),
             applied_index: handle.applied_index(),
