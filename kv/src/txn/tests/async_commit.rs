@@ -53,6 +53,16 @@ async fn check_only_prewrite_returns_min_commit_ts() {
 }
 
 #[tokio::test]
+async fn retried_prewrite_reports_the_timestamp_of_its_locks() {
+    let s = TxnHarness::new();
+    let request = async_commit(10, vec![put("a", "1")]);
+    let first = s.prewrite(request.clone()).await.unwrap().min_commit_ts;
+    // The client raises its bound after it has met a lock, while a late copy of its request succeeds.
+    let retry = s.prewrite(PrewriteRequest { min_commit_ts: first + 100, ..request }).await.unwrap();
+    assert_eq!(retry.min_commit_ts, s.locks(u64::MAX).await[0].min_commit_ts);
+}
+
+#[tokio::test]
 async fn resolved_transaction_is_not_committed_at_another_timestamp() {
     let s = TxnHarness::new();
     let commit_ts =
