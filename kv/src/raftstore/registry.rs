@@ -52,8 +52,6 @@ pub(crate) struct RegionHandle {
     watcher: Mutex<Option<Arc<AppliedRegions>>>,
     /// Lease expiry, in nanoseconds of the store's clock.
     lease_until: AtomicU64,
-    /// The last term in which this peer gave up a write whose outcome was unknown.
-    abandoned_term: AtomicU64,
     /// Bytes written since the last split check.
     pub(crate) unchecked_bytes: AtomicU64,
     /// A split check is pending.
@@ -130,7 +128,6 @@ impl RegionHandle {
             notify_index: AtomicU64::new(u64::MAX),
             watcher: Mutex::default(),
             lease_until: AtomicU64::new(0),
-            abandoned_term: AtomicU64::new(0),
             unchecked_bytes: AtomicU64::new(0),
             split_check_pending: AtomicBool::new(false),
             approximate_size: AtomicU64::new(0),
@@ -160,16 +157,6 @@ impl RegionHandle {
 
     pub(crate) fn is_current(&self, delegate: &Arc<ReadDelegate>) -> bool {
         Arc::ptr_eq(&self.delegate.read(), delegate)
-    }
-
-    /// Records that a write of `term` may take effect without this peer applying it.
-    pub(crate) fn abandon_term(&self, term: u64) {
-        self.abandoned_term.fetch_max(term, Ordering::SeqCst);
-    }
-
-    /// Returns whether the peer is the leader according to `delegate`, and has not abandoned that term.
-    pub(crate) fn leads(&self, delegate: &ReadDelegate) -> bool {
-        delegate.is_leader && delegate.term > self.abandoned_term.load(Ordering::SeqCst)
     }
 
     pub(crate) fn applied_index(&self) -> u64 {
@@ -459,7 +446,7 @@ impl Registry {
 
     /// Returns whether the peer may serve reads under its leader lease.
     pub(crate) fn has_valid_lease(&self, handle: &RegionHandle, delegate: &ReadDelegate) -> bool {
-        if !handle.leads(delegate) || delegate.merging || handle.applied_term() != delegate.term {
+        if !delegate.is_leader || delegate.merging || handle.applied_term() != delegate.term {
             return false;
         }
         match handle.lease_until.load(Ordering::Acquire) {

@@ -42,29 +42,6 @@ async fn reads_return_written_values() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn write_with_an_unknown_outcome_ends_the_lease() {
-    for is_pipelined in [false, true] {
-        let (dir, pd) = (tempfile::tempdir().unwrap(), MemoryPd::new(7));
-        let store = TestStore::start(&config(dir.path()), &pd).await;
-        store.put(b"k", b"v1").await;
-        let ctx = store.ctx(b"k");
-        wait_until("the sole voter has its lease", || store.store.try_snapshot(&ctx).is_some()).await;
-        // The store threads end as they do when the Raft log fails, and drop their proposals.
-        store.store.stop().await;
-        let data = WriteData::new(vec![Modify::Put(Cf::Default, "k".into(), "v2".into())]);
-        if is_pipelined {
-            store.store.write_after(&ctx, data, Vec::new(), Box::new(|_| ()));
-        } else {
-            assert!(store.store.write(&ctx, data).await.unwrap_err().undetermined_result.is_some());
-        }
-        assert!(store.store.snapshot(&ctx).await.is_err(), "the read may miss the write");
-        let status = store.store.peer_status(ctx.region_id()).unwrap();
-        assert!(!status.is_leader && !status.has_lease, "the resolved timestamp may pass the write");
-        store.close().await;
-    }
-}
-
-#[tokio::test(flavor = "multi_thread")]
 async fn restarts_and_crashes_keep_acknowledged_writes() {
     let (dir, pd) = (tempfile::tempdir().unwrap(), MemoryPd::new(7));
     let config = config(dir.path());

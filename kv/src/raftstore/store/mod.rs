@@ -4,7 +4,6 @@ pub mod bootstrap;
 mod health;
 pub(crate) mod load;
 mod progress;
-mod proposed_write;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -25,7 +24,6 @@ use rutile_proto::{key, kvrpcpb, metapb};
 use tokio::sync::{Semaphore, mpsc, oneshot};
 
 use self::load::load_peers;
-use self::proposed_write::ProposedWrite;
 use super::admin::{handover, split};
 use super::api::{
     AppliedRegions, FailureFlag, LockObserver, Modify, PeerStatus, RaftKv, RecordObserver, RegionEvent,
@@ -255,7 +253,7 @@ impl RaftStore {
     /// Returns a region error if this peer is not the leader, the disk is full, or a file is missing, stale
     /// or out of range.
     pub async fn ingest(&self, ctx: &kvrpcpb::Context, files: Vec<SstMeta>) -> RegionResult<()> {
-        let (_, delegate) = self.check_writable(ctx, DiskLevel::Normal)?;
+        let delegate = self.check_writable(ctx, DiskLevel::Normal)?;
         let region = &delegate.region;
         for meta in &files {
             if meta.region_id() != region.id()
@@ -381,8 +379,8 @@ impl RaftStore {
         progress: GcProgress,
         begins: bool,
     ) -> RegionResult<()> {
-        let (_, delegate) = self.check_writable(ctx, DiskLevel::VeryLow)?;
-        let version = delegate.region.region_epoch.unwrap_or_default().version;
+        let version =
+            self.check_writable(ctx, DiskLevel::VeryLow)?.region.region_epoch.unwrap_or_default().version;
         let data =
             command::encode_gc_progress(version, &GcProgressCommand { progress: Some(progress), begins });
         let (tx, rx) = oneshot::channel();
@@ -434,13 +432,13 @@ impl RaftStore {
         &self,
         ctx: &kvrpcpb::Context,
         level_max: DiskLevel,
-    ) -> RegionResult<(Arc<RegionHandle>, Arc<ReadDelegate>)> {
+    ) -> RegionResult<Arc<ReadDelegate>> {
         let (handle, delegate) = self.check_leader(ctx)?;
         let (level, store_id) =
             self.ctx.disk.region_level(self.ctx.store_id, &delegate.region, &handle.followers);
         let region_id = ctx.region_id();
         if level.max(self.ctx.disk.level()) <= level_max {
-            return Ok((handle, delegate));
+            return Ok(delegate);
         }
         if handle.hibernating.load(Ordering::Acquire) {
             // The followers' levels may have changed, which they report when they answer a heartbeat.
@@ -453,13 +451,9 @@ impl RaftStore {
         Err(region_error::leader_disk_full(region_id, self.ctx.store_id))
     }
 
-    /// Validates and encodes a write. Returns the entry, and the peer and the term for which it was validated.
-    fn prepare(
-        &self,
-        ctx: &kvrpcpb::Context,
-        data: &WriteData,
-    ) -> RegionResult<(Vec<u8>, Arc<RegionHandle>, u64)> {
-        let (handle, delegate) = self.check_writable(ctx, data.disk_level_max)?;
+    /// Validates and encodes a write. Returns the entry and the term in which it was validated.
+    fn prepare(&self, ctx: &kvrpcpb::Context, data: &WriteData) -> RegionResult<(Vec<u8>, u64)> {
+        let delegate = self.check_writable(ctx, data.disk_level_max)?;
         for modify in &data.modifies {
             check_bounds(&delegate.region, modify)?;
         }
@@ -468,7 +462,7 @@ impl RaftStore {
             return Err(region_error::raft_entry_too_large(ctx.region_id(), size));
         }
         let version = delegate.region.region_epoch.unwrap_or_default().version;
-        Ok((command::encode_write(version, data), handle, delegate.term))
+        Ok((command::encode_write(version, data), delegate.term))
     }
 
     fn permits_for(&self, region_id: RegionId, size_bytes: usize) -> (&Arc<Semaphore>, u32) {
@@ -593,7 +587,7 @@ impl RaftKv for RaftStore {
         if data.disk_level_max == DiskLevel::Normal && self.ctx.throttle.is_active() {
             Box::pin(self.ctx.throttle.delay(data.size_bytes())).await;
         }
-        let (entry, handle, term) = self.prepare(ctx, &data)?;
+        let (entry, term) = self.prepare(ctx, &data)?;
         drop(data);
         let (semaphore, permits) = self.permits_for(ctx.region_id(), entry.len());
         let permit = Arc::clone(semaphore).acquire_many_owned(permits).await;
@@ -602,8 +596,7 @@ impl RaftKv for RaftStore {
             drop(permit);
             let _ = tx.send(result);
         });
-        let callback = Callback::Write(ProposedWrite::wrap(handle, term, callback));
-        let region_id = ctx.region_id();
+        let (region_id, callback) = (ctx.region_id(), Callback::Write(callback));
         let _ = self.ctx.store_sender(region_id).send(StoreMsg::Propose {
             region_id,
             term,
@@ -633,7 +626,7 @@ impl RaftKv for RaftStore {
         predecessors: Vec<FailureFlag>,
         callback: WriteCallback,
     ) {
-        let (entry, handle, term) = match self.prepare(ctx, &data) {
+        let (entry, term) = match self.prepare(ctx, &data) {
             Ok(prepared) => prepared,
             Err(error) => return callback(Err(error)),
         };
@@ -644,7 +637,6 @@ impl RaftKv for RaftStore {
                     drop(permit);
                     callback(result);
                 });
-                let callback = ProposedWrite::wrap(handle, term, callback);
                 let region_id = ctx.region_id();
                 let propose = StoreMsg::ProposeAfter { region_id, term, data: entry, predecessors, callback };
                 let _ = self.ctx.store_sender(region_id).send(propose);
@@ -670,7 +662,7 @@ impl RaftKv for RaftStore {
         Some(PeerStatus {
             region: Arc::clone(&delegate.region),
             term: delegate.term,
-            is_leader: handle.leads(&delegate),
+            is_leader: delegate.is_leader,
             leader: delegate.leader,
             has_lease: self.ctx.registry.has_valid_lease(&handle, &delegate),
             applied_index: handle.applied_index(),
