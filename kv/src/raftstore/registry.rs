@@ -449,10 +449,12 @@ impl Registry {
         if !delegate.is_leader || delegate.merging || handle.applied_term() != delegate.term {
             return false;
         }
-        match handle.lease_until.load(Ordering::Acquire) {
+        let is_held = match handle.lease_until.load(Ordering::Acquire) {
             LEASE_UNBOUNDED => true,
             until => (self.clock.now().as_nanos() as u64) < until,
-        }
+        };
+        // The lease may belong to a later term, whose entries are not applied yet.
+        is_held && handle.delegate.read().term == delegate.term
     }
 
     /// Grants an unbounded lease to the sole voter of a region.
@@ -592,6 +594,20 @@ mod tests {
         assert_eq!(registry.peers_version(), version);
         registry.remove(&handle);
         assert_ne!(registry.peers_version(), version);
+    }
+
+    #[test]
+    fn lease_of_a_later_term_does_not_confirm_an_earlier_state() {
+        let registry = Registry::new(StoreId(1), MonotonicClock::system(), 0);
+        let handle = insert_leader(&registry, region(1, "", "", 1));
+        let earlier = handle.delegate();
+        let region = Arc::clone(&earlier.region);
+        registry.publish(
+            &handle,
+            ReadDelegate { region, term: 8, is_leader: true, merging: false, leader: None },
+        );
+        registry.grant_unbounded_lease(&handle);
+        assert!(!registry.has_valid_lease(&handle, &earlier));
     }
 
     #[test]

@@ -2,6 +2,7 @@
 
 use std::time::{Duration, Instant};
 
+use futures::FutureExt;
 use raft::eraftpb::{ConfChangeType, MessageType};
 use rand::RngCore;
 use rutile_kv::config::{ByteSize, Config};
@@ -696,5 +697,28 @@ async fn leader_transfer_to_a_peer_applying_a_snapshot_is_safe() {
             wait_until("the peer is destroyed", || cluster.peer(i, b"").is_none()).await;
         }
     }
+    cluster.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn read_index_of_an_earlier_term_yields_no_snapshot() {
+    let cluster = TestCluster::start(3).await;
+    cluster.replicate(b"").await;
+    let (leader, region) = cluster.wait_leader(b"").await;
+    let store = &cluster.store(leader).store;
+    let ctx = Context { term: 0, ..store.context_for(&region) };
+    // Once the lease has expired, a read asks for an index. Its task then stalls for two elections.
+    let stalled = loop {
+        cluster.transfer_leader(b"", leader).await;
+        let mut read = store.snapshot(&ctx);
+        if read.as_mut().now_or_never().is_none() {
+            break read;
+        }
+        tokio::time::sleep(Duration::from_millis(150)).await;
+    };
+    cluster.get(b"k").await;
+    cluster.transfer_leader(b"", (leader + 1) % 3).await;
+    cluster.transfer_leader(b"", leader).await;
+    assert!(stalled.await.is_err());
     cluster.shutdown().await;
 }

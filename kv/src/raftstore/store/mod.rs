@@ -573,14 +573,16 @@ impl RaftKv for RaftStore {
         if let Some(result) = self.try_snapshot(ctx) {
             return result;
         }
-        self.check_request(ctx)?;
+        let term = self.check_request(ctx)?.1.term;
         let (tx, rx) = oneshot::channel();
         let callback = Box::new(move |result| drop(tx.send(result)));
         let read =
             StoreMsg::ReadIndex { region_id: ctx.region_id(), requested_at: self.ctx.clock.now(), callback };
         let _ = self.ctx.store_sender(ctx.region_id()).send(read);
         rx.await.unwrap_or_else(|_| Err(region_error::region_not_found(ctx.region_id())))?;
-        self.local_snapshot(ctx)
+        let snapshot = self.local_snapshot(ctx)?;
+        // A write is accepted in its snapshot's term, but the index does not cover the leaders before a later term.
+        if snapshot.term() == term { Ok(snapshot) } else { Err(region_error::stale_command()) }
     }
 
     async fn write(&self, ctx: &kvrpcpb::Context, data: WriteData) -> RegionResult<()> {
