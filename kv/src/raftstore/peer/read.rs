@@ -1,17 +1,19 @@
 //! Read index: confirms leadership with a round of heartbeats, then waits until the read index is applied.
+//!
+//! Invariant: no two rounds share a context. Raft matches acknowledgements by context alone, and a round also confirms
+//! all earlier ones, so a late acknowledgement of a reused context would confirm reads that began after it was sent.
 
 use std::collections::VecDeque;
 use std::time::Duration;
 
-use raft::{RawNode, ReadState};
+use raft::{RawNode, ReadState, Storage};
 
 use super::Peer;
 use crate::raftstore::context::StoreContext;
 use crate::raftstore::messages::ReadCallback;
 use crate::raftstore::region_error;
-use crate::raftstore::storage::peer_storage::PeerStorage;
 
-/// Ticks after which an unanswered read index request is resent.
+/// Ticks after which unanswered read index requests get another round.
 const RETRY_TICKS: u32 = 4;
 
 struct ReadIndexRequest {
@@ -70,15 +72,23 @@ impl ReadIndexQueue {
         callbacks.for_each(|callback| callback(Err(error.clone())));
     }
 
-    /// Periodically resends in-flight requests, because Raft messages can be lost.
-    pub(super) fn retry(&mut self, raft: &mut RawNode<PeerStorage>) {
+    /// Starts a round and returns its ID. The context names the peer, because followers forward theirs to the leader.
+    fn start_round(&mut self, raft: &mut RawNode<impl Storage>) -> u64 {
+        self.last_id += 1;
+        let context = [self.last_id.to_be_bytes(), raft.raft.id.to_be_bytes()].concat();
+        raft.read_index(context);
+        self.last_id
+    }
+
+    /// Periodically starts another round for the in-flight requests, because Raft messages can be lost.
+    pub(super) fn retry(&mut self, raft: &mut RawNode<impl Storage>) {
         self.ticks += 1;
         if self.ticks < RETRY_TICKS {
             return;
         }
         self.ticks = 0;
-        for request in &self.in_flight {
-            raft.read_index(request.id.to_be_bytes().to_vec());
+        if !self.in_flight.is_empty() {
+            self.start_round(raft);
         }
     }
 }
@@ -110,8 +120,7 @@ impl Peer {
         if self.reads.queued.is_empty() || (self.is_leader && !self.raft.raft.commit_to_current_term()) {
             return;
         }
-        self.reads.last_id += 1;
-        let id = self.reads.last_id;
+        let id = self.reads.start_round(&mut self.raft);
         let queued = std::mem::take(&mut self.reads.queued);
         let requested_at = queued.iter().map(|(at, _)| *at).min().unwrap_or_default();
         self.reads.in_flight.push_back(ReadIndexRequest {
@@ -119,7 +128,6 @@ impl Peer {
             requested_at,
             callbacks: queued.into_iter().map(|(_, c)| c).collect(),
         });
-        self.raft.read_index(id.to_be_bytes().to_vec());
     }
 
     /// Extends the lease after a quorum acknowledged this leader at or after `confirmed_at`.
@@ -142,7 +150,9 @@ impl Peer {
     /// Handles read index requests confirmed by Raft, which also extend the lease.
     pub(super) fn on_read_states(&mut self, ctx: &StoreContext, states: Vec<ReadState>) {
         for state in states {
-            let Ok(id) = state.request_ctx[..].try_into().map(u64::from_be_bytes) else { continue };
+            let Some(id) = state.request_ctx.first_chunk::<8>().copied().map(u64::from_be_bytes) else {
+                continue;
+            };
             while self.reads.in_flight.front().is_some_and(|r| r.id <= id) {
                 let Some(request) = self.reads.in_flight.pop_front() else { break };
                 self.extend_lease(ctx, request.requested_at);
@@ -177,5 +187,45 @@ impl Peer {
             callback(Err(region_error::not_leader(self.region.id(), self.read_delegate().leader)));
         }
         self.reads.confirmed = reads.confirmed;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use raft::eraftpb::{Message, MessageType};
+    use raft::storage::MemStorage;
+
+    use super::*;
+
+    #[test]
+    fn late_acknowledgement_confirms_no_later_read() {
+        let storage = MemStorage::new_with_conf_state((vec![1_u64, 2, 3], Vec::<u64>::new()));
+        let logger = slog::Logger::root(slog::Discard, slog::o!());
+        let mut node = RawNode::new(&raft::Config::new(1), storage, &logger).unwrap();
+        node.raft.become_candidate();
+        node.raft.become_leader();
+        node.raft.raft_log.commit_to(1);
+        let mut reads = ReadIndexQueue::default();
+        let [first, _second] = [(); 2].map(|()| {
+            let id = reads.start_round(&mut node);
+            reads.in_flight.push_back(ReadIndexRequest {
+                id,
+                requested_at: Duration::ZERO,
+                callbacks: Vec::new(),
+            });
+            node.raft.msgs.last().unwrap().context.clone()
+        });
+        let acknowledge_first = |node: &mut RawNode<MemStorage>, from: u64| {
+            let mut response = Message { from, to: 1, term: 1, context: first.clone(), ..Default::default() };
+            response.set_msg_type(MessageType::MsgHeartbeatResponse);
+            node.step(response).unwrap();
+        };
+        acknowledge_first(&mut node, 2);
+        // The peer has not seen the confirmation yet.
+        for _ in 0..RETRY_TICKS {
+            reads.retry(&mut node);
+        }
+        acknowledge_first(&mut node, 3);
+        assert_eq!(node.raft.read_states.len(), 1);
     }
 }
