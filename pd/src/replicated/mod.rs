@@ -418,12 +418,15 @@ impl ReplicatedStore {
     }
 
     /// Transfers leadership to member `to`, or to the most up-to-date member if `to` is 0. Returns whether
-    /// this member stepped down within `timeout`.
+    /// this member was replaced within `timeout`.
     pub async fn transfer_leader(&self, to: u64, timeout: Duration) -> bool {
         let mut leadership = self.watch_leadership();
+        let before = self.leadership();
         drop(self.requests.send(RaftRequest::TransferLeader(to)).await);
-        let stepped_down = leadership.wait_for(|role| !role.is_leader);
-        tokio::time::timeout(timeout, stepped_down).await.is_ok_and(|role| role.is_ok())
+        // After a failed transfer, this member steps down only to be elected again.
+        let replaced =
+            leadership.wait_for(|role| !before.is_leader || ![0, before.leader].contains(&role.leader));
+        tokio::time::timeout(timeout, replaced).await.is_ok_and(|role| role.is_ok())
     }
 
     /// Sets the replacement members. While it is the leader, this member makes each of them a voter in place

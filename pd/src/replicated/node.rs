@@ -94,6 +94,9 @@ pub(super) struct RaftNode {
     /// Send times of the outstanding heartbeats that renew the lease when acknowledged.
     heartbeats: HashMap<u64, Instant>,
     next_heartbeat: u64,
+    /// The last term in which this member has offered its leadership to another. It holds no lease in the rest of that
+    /// term, because the offer may arrive at any time.
+    transfer_term: u64,
     /// Vote requests are ignored until this time, because a leader may hold a lease that this member has
     /// acknowledged. Raft ensures this only while it knows the leader, which it forgets on a restart and on any
     /// response from a later term.
@@ -150,6 +153,7 @@ impl RaftNode {
             heard_at: HashMap::new(),
             heartbeats: HashMap::new(),
             next_heartbeat: 1,
+            transfer_term: 0,
             no_vote_until,
             election_timeout: options.election_timeout,
             reported_timeouts: HashMap::new(),
@@ -342,7 +346,13 @@ impl RaftNode {
         }
         self.raft.tick();
         self.ticks += 1;
-        let transferring = self.raft.raft.lead_transferee.is_some();
+        let transferring = self.raft.raft.term == self.transfer_term;
+        if transferring
+            && self.raft.raft.state == StateRole::Leader
+            && self.raft.raft.lead_transferee.is_none()
+        {
+            return self.start_next_term();
+        }
         if self.leadership.is_leader && !transferring && self.ticks.is_multiple_of(HEARTBEAT_TICKS) {
             let number = self.next_heartbeat;
             self.next_heartbeat += 1;
@@ -352,6 +362,18 @@ impl RaftNode {
         }
         if self.leadership.is_leader && self.ticks.is_multiple_of(ELECTION_TICKS) {
             self.record_acknowledgements();
+        }
+    }
+
+    /// Voids a failed transfer by an election. The others may vote at once, because this member has given up its lease.
+    fn start_next_term(&mut self) {
+        let raft = &mut self.raft.raft;
+        let (id, term) = (raft.id, raft.term);
+        raft.become_follower(term, INVALID_ID);
+        let mut timeout = Message { from: id, to: id, term, ..Default::default() };
+        timeout.set_msg_type(MessageType::MsgTimeoutNow);
+        if let Err(error) = raft.step(timeout) {
+            tracing::debug!(%error, "failed to campaign after a leader transfer");
         }
     }
 
@@ -463,6 +485,9 @@ impl RaftNode {
         self.shared.lease.expire();
         self.heartbeats.clear();
         self.raft.transfer_leader(to);
+        if self.raft.raft.lead_transferee.is_some() {
+            self.transfer_term = self.raft.raft.term;
+        }
     }
 
     fn drive(&mut self) -> Result<()> {
@@ -542,7 +567,7 @@ impl RaftNode {
         let raft = &self.raft.raft;
         if let Some(sent) = sent
             && raft.state == StateRole::Leader
-            && raft.lead_transferee.is_none()
+            && raft.term != self.transfer_term
         {
             match self.is_sole_voter() {
                 true => self.shared.lease.hold(raft.term),

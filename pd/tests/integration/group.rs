@@ -425,6 +425,27 @@ async fn leader_transfer_takes_one_election() {
     assert_eq!(group.store(next).leadership().term, term + 1, "one election, without a timeout");
 }
 
+/// The request to campaign could still arrive, and that election would ignore a lease.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn failed_leader_transfer_ends_the_term() {
+    let group = Group::start(3, 1 << 20);
+    let offered_term = Arc::new(Mutex::new(None));
+    let seen = Arc::clone(&offered_term);
+    group.add_filter(move |message| {
+        let is_offer = message.get_msg_type() == MessageType::MsgTimeoutNow;
+        if is_offer {
+            seen.lock().get_or_insert(message.term);
+        }
+        !is_offer
+    });
+    while offered_term.lock().is_none() {
+        let leader = group.leader().await;
+        group.store(leader).transfer_leader(0, Duration::from_millis(100)).await;
+    }
+    let leader = group.leader().await;
+    assert!(Some(group.store(leader).leadership().term) > *offered_term.lock());
+}
+
 /// With message loss and member restarts, no acknowledged write is lost and all members converge.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn acknowledged_writes_survive_restarts_on_a_lossy_network() {
