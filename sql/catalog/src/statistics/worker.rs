@@ -17,7 +17,7 @@ use super::model::PSEUDO_ROWS_MIN;
 use super::sample;
 use super::store::{StoredStats, TableCounts};
 use crate::metadata_lock::LockKey;
-use crate::model::{ColumnId, InfoSchema, TableAccess, TableEntry, TableId, TableInfo, TableKind};
+use crate::model::{ColumnId, TableAccess, TableEntry, TableId, TableInfo, TableKind};
 use crate::peers::PeerRequest;
 use crate::service::Catalog;
 use rutile_error::panic::catch_panic;
@@ -164,8 +164,10 @@ impl LastAnalysis {
 struct Candidates {
     /// The settings and the schema version with which the tables were last examined.
     examined: Option<(AutoAnalyze, i64)>,
-    /// The tables whose statistics were outdated then.
-    outdated: BTreeSet<TableId>,
+    /// The tables below [`PSEUDO_ROWS_MIN`] rows whose statistics were outdated then.
+    small: BTreeSet<TableId>,
+    /// The other tables whose statistics were outdated then.
+    large: BTreeSet<TableId>,
     /// Those of them that wait for their analysis.
     due: VecDeque<TableId>,
 }
@@ -229,8 +231,14 @@ impl StatsWorker {
                 return Ok(());
             }
             self.examine(changed, candidates, settings);
-            if candidates.due.is_empty() && tick.is_multiple_of(search_ticks(candidates.outdated.len())) {
-                candidates.due = self.find_due(&candidates.outdated, settings);
+            if candidates.due.is_empty() {
+                for (outdated, limit) in
+                    [(&candidates.large, usize::MAX), (&candidates.small, SMALL_TABLES_MAX)]
+                {
+                    if tick.is_multiple_of(search_ticks(outdated.len())) {
+                        candidates.due.extend(self.find_due(outdated, limit, settings));
+                    }
+                }
             }
             self.analyze_due(&mut candidates.due, settings).await
         })
@@ -270,33 +278,35 @@ impl StatsWorker {
             _ => changed.extend(self.statistics.table_ids()),
         }
         for id in changed {
-            if self.has_outdated_statistics(id, &schema, settings) {
-                candidates.outdated.insert(id);
-            } else {
-                candidates.outdated.remove(&id);
+            candidates.small.remove(&id);
+            candidates.large.remove(&id);
+            if let Some(((_, table), counts)) = schema.table_by_id(id).zip(self.statistics.counts(id))
+                && self.is_outdated(table, counts, settings)
+            {
+                let is_small = (counts.rows as f64) < PSEUDO_ROWS_MIN;
+                let outdated = if is_small { &mut candidates.small } else { &mut candidates.large };
+                outdated.insert(id);
             }
         }
     }
 
-    fn has_outdated_statistics(&self, id: TableId, schema: &InfoSchema, settings: AutoAnalyze) -> bool {
-        let found = schema.table_by_id(id).zip(self.statistics.counts(id));
-        found.is_some_and(|((_, table), counts)| self.is_outdated(table, counts, settings))
-    }
-
-    fn find_due(&mut self, outdated: &BTreeSet<TableId>, settings: AutoAnalyze) -> VecDeque<TableId> {
-        let schema = self.catalog.snapshot();
-        let (mut due, mut small_tables) = (VecDeque::new(), 0);
+    /// Returns up to `limit` of the `outdated` tables that may be analyzed now.
+    fn find_due(
+        &mut self,
+        outdated: &BTreeSet<TableId>,
+        limit: usize,
+        settings: AutoAnalyze,
+    ) -> Vec<TableId> {
+        let (schema, mut due) = (self.catalog.snapshot(), Vec::new());
         for &id in outdated {
-            let Some(counts) = self.statistics.counts(id) else { continue };
-            let is_small = (counts.rows as f64) < PSEUDO_ROWS_MIN;
-            if is_small && small_tables == SMALL_TABLES_MAX {
-                continue;
+            if due.len() == limit {
+                break;
             }
+            let Some(counts) = self.statistics.counts(id) else { continue };
             if self.analyzed.get_mut(&id).is_none_or(|last| last.allows_next(counts.modified))
                 && schema.table_by_id(id).is_some_and(|entry| self.is_due(entry, counts, settings))
             {
-                small_tables += usize::from(is_small);
-                due.push_back(id);
+                due.push(id);
             }
         }
         due
