@@ -45,7 +45,7 @@ use tokio::sync::{Notify, watch};
 use tokio_util::sync::CancellationToken;
 
 pub use self::published::ServerLocks;
-pub(crate) use self::published::{ClusterView, RegisteredServer};
+pub(crate) use self::published::{Audience, ClusterView, RegisteredServer};
 use self::queue::{Goal, HeldLock, Holder, Progress, Queue, Step, Waiter};
 pub use crate::model::implied_locks::RowChanges;
 pub use crate::model::lock::{LockKey, LockMode, LockRequest};

@@ -23,6 +23,28 @@ pub struct ServerLocks {
     pub(super) waits: Vec<Wait>,
 }
 
+/// The servers that have to act on a new registry entry.
+#[derive(Debug, PartialEq, Eq)]
+pub enum Audience {
+    /// All servers, including the entry's own.
+    All,
+    Servers(Vec<u64>),
+}
+
+impl ServerLocks {
+    /// Returns the servers that the change from `before` concerns. An acknowledgement concerns only the server that gets it.
+    pub(crate) fn audience(&self, before: &ServerLocks) -> Audience {
+        let ServerLocks { sequence, is_alone, acknowledged, tickets, waits } = self;
+        if (sequence, is_alone, tickets, waits)
+            != (&before.sequence, &before.is_alone, &before.tickets, &before.waits)
+        {
+            return Audience::All;
+        }
+        let new = acknowledged.iter().filter(|&(server, seen)| before.acknowledged.get(server) != Some(seen));
+        Audience::Servers(new.map(|(server, _)| *server).collect())
+    }
+}
+
 /// A lock that is held or requested.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(super) struct Ticket {
@@ -95,4 +117,18 @@ pub struct RegisteredServer {
     /// Whether the server's schema lease is valid.
     pub is_live: bool,
     pub locks: ServerLocks,
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn acknowledgement_concerns_only_its_recipient() {
+        let before = ServerLocks { acknowledged: [(1, 5), (2, 5)].into(), ..ServerLocks::default() };
+        assert_eq!(before.audience(&before), Audience::Servers(Vec::new()));
+        let after = ServerLocks { acknowledged: [(1, 5), (2, 6), (3, 0)].into(), ..ServerLocks::default() };
+        assert_eq!(after.audience(&before), Audience::Servers(vec![2, 3]));
+        assert_eq!(ServerLocks { sequence: 1, ..after }.audience(&before), Audience::All);
+    }
 }

@@ -1,10 +1,11 @@
 //! The thread that keeps a server in touch with the others. It has its own connections, so that statements cannot delay it.
 //!
 //! One loop writes the server's [registry](super::servers) entry, and another reads the registry and the catalog, so that a
-//! slow read does not cost the lease. Whoever writes an entry with news notifies all readers. They also poll, in case a
+//! slow read does not cost the lease. Whoever writes an entry notifies the readers that it concerns. They also poll, in case a
 //! notification is lost.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use rutile_client::Client;
@@ -15,7 +16,7 @@ use tokio::sync::{Notify, oneshot};
 
 use super::{Catalog, spawn_thread};
 use crate::meta::prepared;
-use crate::metadata_lock::ClusterView;
+use crate::metadata_lock::{Audience, ClusterView};
 use crate::peers::PeerRequest;
 
 /// Polling interval of both loops.
@@ -88,9 +89,15 @@ impl Catalog {
 
     /// Writes the registry entry if it has changed or the lease is due for renewal.
     async fn announce(self: &Arc<Self>, client: &Client) -> Result<()> {
+        let has_committed = self.has_committed.swap(false, Ordering::Relaxed);
         let locks = self.metadata_locks.published();
         let in_use = self.schema_users.in_use(&self.snapshot());
-        let Some(renewal) = self.membership.announce(client, in_use, locks).await? else { return Ok(()) };
+        let Some(renewal) = self.membership.announce(client, in_use, locks).await? else {
+            if has_committed {
+                self.notify(&Audience::All);
+            }
+            return Ok(());
+        };
         if renewal.expired {
             self.reload(client).await?;
             self.follow(client).await?;
@@ -98,13 +105,24 @@ impl Catalog {
         if renewal.was_deleted {
             self.metadata_locks.lose_all();
         }
-        if renewal.has_news {
-            self.metadata_locks.has_news().notify_one();
-            let catalog = Arc::clone(self);
-            tokio::spawn(async move { catalog.peers().call_others(EntryWritten, POLL_INTERVAL).await });
-        }
+        self.notify(if has_committed { &Audience::All } else { &renewal.audience });
         self.membership.activate(renewal);
         Ok(())
+    }
+
+    /// Prompts servers to read the registry and the catalog.
+    fn notify(self: &Arc<Self>, audience: &Audience) {
+        let servers = match audience {
+            Audience::All => {
+                self.metadata_locks.has_news().notify_one();
+                self.peers().others()
+            }
+            Audience::Servers(servers) => servers.clone(),
+        };
+        for server in servers {
+            let catalog = Arc::clone(self);
+            tokio::spawn(async move { catalog.peers().call(server, EntryWritten, POLL_INTERVAL).await });
+        }
     }
 
     /// Reads the registry, loads the catalog, and only then acts on the metadata locks in the registry.

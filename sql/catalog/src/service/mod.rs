@@ -18,7 +18,7 @@ pub(crate) mod write;
 
 use std::collections::BTreeSet;
 use std::path::Path;
-use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
@@ -118,6 +118,8 @@ pub struct Catalog {
     version: AtomicI64,
     /// Version of the accounts in `current`.
     accounts_version: AtomicI64,
+    /// Whether this server has committed a change of which it has not notified the others.
+    has_committed: AtomicBool,
     variables_observer: OnceLock<VariablesObserver>,
     /// Serializes schema changes within this server. Changes from other servers are serialized by write
     /// conflicts.
@@ -154,6 +156,7 @@ impl Catalog {
                 views_checked: AtomicI64::new(0),
                 version: AtomicI64::new(0),
                 accounts_version: AtomicI64::new(0),
+                has_committed: AtomicBool::new(false),
                 variables_observer: OnceLock::new(),
                 schema_users: Arc::default(),
                 next_job: AtomicU64::new(1),
@@ -483,6 +486,8 @@ impl Catalog {
                 match txn.commit_with_gate(gate).await {
                     Ok(_) => {
                         self.install(schema.with_changes(version, &changes));
+                        self.has_committed.store(true, Ordering::Relaxed);
+                        self.metadata_locks.outdated().notify_one();
                         self.job_counters.record(&changes);
                         return Ok(self.snapshot());
                     }

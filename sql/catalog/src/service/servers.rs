@@ -32,7 +32,7 @@ use tokio::sync::watch;
 
 use crate::meta;
 use crate::meta::{Meta, ServerEntry};
-use crate::metadata_lock::{RegisteredServer, ServerLocks};
+use crate::metadata_lock::{Audience, RegisteredServer, ServerLocks};
 use crate::model::TableId;
 use crate::peers::Peers;
 use crate::schema_use::{OlderUsers, SchemaUsers, VersionsInUse};
@@ -115,8 +115,8 @@ pub struct Renewal {
     pub expired: bool,
     /// Whether other servers have deleted the previous entry.
     pub was_deleted: bool,
-    /// Whether the entry has changed beyond its lease.
-    pub has_news: bool,
+    /// The servers that have to read the entry. A wait for the versions in use polls the registry by itself.
+    pub audience: Audience,
 }
 
 impl Membership {
@@ -218,11 +218,13 @@ impl Membership {
         let unchanged = previous
             .as_ref()
             .filter(|before| before.entry.in_use.has_same_versions(&in_use) && before.entry.locks == locks);
-        let has_news = unchanged.is_none();
         if unchanged.is_some_and(|before| now_ms < before.at_ms + RENEW_MS) {
             return Ok(None);
         }
-        let until_ms = client.timestamp().await?.physical_ms() + LEASE_MS;
+        let audience = previous.as_ref().map_or(Audience::All, |before| locks.audience(&before.entry.locks));
+        let txn = client.begin(optimistic()).await?;
+        let (meta, now) = (Meta::new(&txn).await?, txn.start_ts().await?);
+        let until_ms = now.physical_ms() + LEASE_MS;
         let release = Some(Release::current().to_string());
         let endpoint = Some(self.peers.endpoint());
         let (liveness, predecessor) = (self.client.lease_id(), self.predecessor);
@@ -237,8 +239,6 @@ impl Membership {
             endpoint,
             has_wrong_clock,
         };
-        let txn = client.begin(optimistic()).await?;
-        let (meta, now) = (Meta::new(&txn).await?, txn.start_ts().await?);
         // A deletion starts after the lease, so it conflicts with a renewal that starts within it.
         if previous.as_ref().is_some_and(|before| before.entry.until_ms < now.physical_ms())
             && !meta.has_server(self.id).await?
@@ -252,7 +252,7 @@ impl Membership {
         };
         let expired = !previous.is_some_and(was_valid);
         let was_deleted = self.was_deleted.load(Ordering::Relaxed);
-        Ok(Some(Renewal { written: PublishedEntry { at_ms: now_ms, entry }, expired, was_deleted, has_news }))
+        Ok(Some(Renewal { written: PublishedEntry { at_ms: now_ms, entry }, expired, was_deleted, audience }))
     }
 
     /// Activates a renewed lease. After an expiration, the caller must have reloaded the schema first.
