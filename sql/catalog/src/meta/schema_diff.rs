@@ -33,6 +33,10 @@ pub struct SchemaDiff {
     spatial_systems: bool,
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     variables: bool,
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) bindings: bool,
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) resource_groups: bool,
     /// Set if this version enables or disables the binary log.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub binlog: Option<bool>,
@@ -65,9 +69,9 @@ impl SchemaDiff {
                 CatalogChange::SetBinlog(enabled) => diff.binlog = Some(*enabled),
                 CatalogChange::PutAccount(account) => drop(diff.accounts.insert(account.name.clone())),
                 CatalogChange::DropAccount(name) => drop(diff.accounts.insert(name.clone())),
-                CatalogChange::PutBindings(_)
-                | CatalogChange::PutResourceGroups(_)
-                | CatalogChange::DropData(_)
+                CatalogChange::PutBindings(_) => diff.bindings = true,
+                CatalogChange::PutResourceGroups(_) => diff.resource_groups = true,
+                CatalogChange::DropData(_)
                 | CatalogChange::KeepData(_)
                 | CatalogChange::DropIndexData(..)
                 | CatalogChange::PutJob(_) => {}
@@ -84,6 +88,8 @@ impl SchemaDiff {
         self.accounts.extend(later.accounts);
         self.spatial_systems |= later.spatial_systems;
         self.variables |= later.variables;
+        self.bindings |= later.bindings;
+        self.resource_groups |= later.resource_groups;
         self.binlog = later.binlog.or(self.binlog);
     }
 
@@ -104,7 +110,8 @@ impl SchemaDiff {
         Ok(())
     }
 
-    /// Returns the changes that give the diff's records, except for accounts, the values that they have in `snapshot`.
+    /// Returns the changes that give the diff's records the values that they have in `snapshot`, except for accounts,
+    /// bindings and resource groups.
     pub(crate) async fn read_changes(&self, snapshot: &Snapshot) -> Result<Vec<CatalogChange>> {
         let (mut changes, mut puts) = (Vec::new(), Vec::new());
         let databases: Vec<DatabaseId> = self.databases.iter().copied().map(DatabaseId).collect();

@@ -15,7 +15,7 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::{Notify, oneshot};
 
 use super::{Catalog, spawn_thread};
-use crate::meta::prepared;
+use crate::meta::{self, prepared};
 use crate::metadata_lock::{Audience, ClusterView};
 use crate::peers::PeerRequest;
 
@@ -137,7 +137,13 @@ impl Catalog {
         }
         // A lock is released after its holder's commit, so the changes up to `ts` suffice. A read of the newest version
         // would also wait for all later changes, of which a busy cluster may always have one in progress.
-        self.refresh_to(client, ts, started).await?;
+        let snapshot = client.snapshot(ts);
+        let version = meta::latest_version(&snapshot).await?;
+        let cached = self.snapshot();
+        if version > cached.version() {
+            self.load(&cached, &snapshot, version).await?;
+        }
+        self.membership.record_load(started);
         self.metadata_locks.set_view(view);
         Ok(())
     }

@@ -27,25 +27,41 @@ impl Catalog {
             let cached = self.snapshot();
             let snapshot = client.snapshot(client.timestamp().await?);
             let version = meta::latest_version(&snapshot).await?;
+            self.load(&cached, &snapshot, version).await
+        })
+    }
+
+    /// Installs the catalog of `snapshot`, which has `version`. It is derived from `cached` if possible.
+    pub(super) fn load<'a>(
+        &'a self,
+        cached: &'a InfoSchema,
+        snapshot: &'a Snapshot,
+        version: i64,
+    ) -> BoxFuture<'a, Result<()>> {
+        Box::pin(async move {
             let diff = if version >= cached.version() {
-                schema_diff::between(&snapshot, cached.version(), version).await?
+                schema_diff::between(snapshot, cached.version(), version).await?
             } else {
                 None
             };
-            let schema = match &diff {
-                Some(diff) => apply(&cached, version, diff.read_changes(&snapshot).await?).await?,
+            let mut schema = match &diff {
+                Some(diff) => apply(cached, version, diff.read_changes(snapshot).await?).await?,
                 None => {
-                    let schema = load_objects(&snapshot).await?;
-                    let schema = schema.with_binlog(meta::binlog::is_enabled(&snapshot).await?);
-                    let schema = schema.with_spatial_systems(meta::spatial_systems(&snapshot).await?);
-                    schema.with_variables(meta::variables(&snapshot).await?)
+                    let schema = load_objects(snapshot).await?;
+                    let schema = schema.with_binlog(meta::binlog::is_enabled(snapshot).await?);
+                    let schema = schema.with_spatial_systems(meta::spatial_systems(snapshot).await?);
+                    schema.with_variables(meta::variables(snapshot).await?)
                 }
             };
+            if diff.as_ref().is_none_or(|diff| diff.bindings) {
+                schema = schema.with_bindings(meta::bindings(snapshot).await?);
+            }
+            if diff.as_ref().is_none_or(|diff| diff.resource_groups) {
+                schema = schema.with_resource_groups(meta::resource_groups(snapshot).await?);
+            }
             let changed_accounts = diff.map(|diff| diff.accounts).unwrap_or_default();
-            let accounts = meta::accounts(&snapshot, cached.accounts(), changed_accounts).await?;
-            let bindings = meta::bindings(&snapshot).await?;
-            let groups = meta::resource_groups(&snapshot).await?;
-            self.install(schema.with_accounts(accounts).with_bindings(bindings).with_resource_groups(groups));
+            let accounts = meta::accounts(snapshot, cached.accounts(), changed_accounts).await?;
+            self.install(schema.with_accounts(accounts));
             Ok(())
         })
     }

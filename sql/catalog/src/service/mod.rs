@@ -230,14 +230,10 @@ impl Catalog {
     ///
     /// Fails if the catalog cannot be read or decoded.
     pub async fn refresh(&self) -> Result<()> {
-        self.refresh_to(&self.client, Timestamp::MAX, Instant::now()).await
-    }
-
-    /// Loads at least the changes up to `ts`, which covers every commit that ended before `started`.
-    async fn refresh_to(&self, client: &Client, ts: Timestamp, started: Instant) -> Result<()> {
-        let latest = meta::latest_version(&client.snapshot(ts)).await?;
+        let started = Instant::now();
+        let latest = meta::latest_version(&self.client.snapshot(Timestamp::MAX)).await?;
         if latest > self.snapshot().version() {
-            self.reload(client).await?;
+            self.reload(&self.client).await?;
         }
         self.membership.record_load(started);
         Ok(())
