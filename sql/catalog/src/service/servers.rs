@@ -222,7 +222,10 @@ impl Membership {
             return Ok(None);
         }
         let audience = previous.as_ref().map_or(Audience::All, |before| locks.audience(&before.entry.locks));
-        let txn = client.begin(optimistic()).await?;
+        // The entry reflects nothing after the start timestamp, so its commit needs no second one. It still follows every
+        // read that has missed it.
+        let txn =
+            client.begin(TxnOptions { autocommit: true, waits_for_locks: true, ..optimistic() }).await?;
         let (meta, now) = (Meta::new(&txn).await?, txn.start_ts().await?);
         let until_ms = now.physical_ms() + LEASE_MS;
         let release = Some(Release::current().to_string());
