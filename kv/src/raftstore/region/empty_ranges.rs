@@ -256,9 +256,10 @@ impl Probe {
             if state.containing(first).is_some() {
                 continue;
             }
-            // The new range extends to its neighbors if nothing lies between them.
+            // The new range starts as early as possible, to cover the engine's tombstones of keys that garbage collection
+            // has removed. It leaves the space after its last key to appends, unless it reaches the next range.
             let previous = state.ranges.range::<Bytes, _>(..first).next_back().map(|(_, range)| &range.end);
-            let start = previous.filter(|end| **end >= verified.start).unwrap_or(first).clone();
+            let start = previous.filter(|end| **end >= verified.start).unwrap_or(&verified.start).clone();
             let next = state.ranges.range::<Bytes, _>(first..).next().map(|(start, _)| start.clone());
             let precedes_next = |(key, _): &&(Bytes, Timestamp)| next.as_ref().is_none_or(|next| key < next);
             let (mut last, mut newest_ts, mut keys) = (first, *first_ts, 1);
@@ -308,6 +309,16 @@ mod tests {
         assert_eq!(skipped(&ranges, 9, 8), [1, 2, 3, 4, 6, 7]);
         ranges.record(&key(2));
         assert_eq!(skipped(&ranges, 9, 9), [1, 3, 4, 6, 7]);
+    }
+
+    #[test]
+    fn range_covers_the_collected_keys_before_its_run() {
+        let ranges = Arc::new(EmptyRanges::default());
+        let deleted = [5, 6].map(|number| (key(number), Timestamp(1)));
+        ranges.probe(&key(5), 7, 7).unwrap().finish(key(1)..key(9), &deleted);
+        assert_eq!(skipped(&ranges, 9, 7), [1, 2, 3, 4, 5, 6]);
+        ranges.record(&key(3));
+        assert_eq!(skipped(&ranges, 9, 8), [1, 2, 4, 5, 6]);
     }
 
     #[test]
