@@ -89,7 +89,10 @@ pub(super) fn apply(cmd: &mut Cmd, region: Option<&metapb::Region>) -> Result<Op
             check_entry("lock", locks.sum())?;
         }
         Cmd::Prewrite(prewrite) => return apply_to_prewrite(prewrite),
-        Cmd::Commit(commit) => check_entry("commit", unlock_bytes(&commit.keys))?,
+        Cmd::Commit(commit) => {
+            commit.max_commit_version = 0;
+            check_entry("commit", unlock_bytes(&commit.keys))?;
+        }
         Cmd::BatchRollback(rollback) => check_entry("rollback", unlock_bytes(&rollback.keys))?,
         Cmd::ResolveLock(resolve) => {
             resolve.page_start = None;

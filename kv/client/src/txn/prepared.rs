@@ -511,11 +511,12 @@ impl PreparedTransaction {
                 keys: vec![self.primary.clone()],
                 commit_version: self.owner.core.cluster.timestamp().await?.0,
                 primary_key: self.primary.clone(),
+                max_commit_version: u64::MAX,
                 ..CommitRequest::default()
             };
             let response =
                 self.owner.core.cluster.call(&pd_key, &request, allow_on_almost_full, &mut backoff).await?;
-            // A reader may have pushed `min_commit_ts`, so that a later timestamp is needed.
+            // Even the store's own timestamp may be below a `min_commit_ts` that a reader has pushed.
             if response.error.as_ref().is_none_or(|error| error.commit_ts_expired.is_none()) {
                 return check(response.error).map(|()| Timestamp(response.commit_version));
             }

@@ -48,6 +48,7 @@ recovery_branches! {
     PrewriteLockLost: "prewrite: lock lost",
     PrewriteRolledBack: "prewrite: rolled back before",
     CommitTsExpired: "commit: timestamp too small",
+    CommitTsChosen: "commit: the store takes a later timestamp",
     CommitRolledBack: "commit: rolled back before",
     RollbackDone: "rollback: done",
     ValidationFailed: "validation: lock lost",
@@ -94,6 +95,11 @@ impl RecoveryBranch {
                 if response.region_error.is_none() =>
             {
                 Some(if request.commit_version == 0 { Self::ResolveRollback } else { Self::ResolveCommit })
+            }
+            (Request::Commit(request), Response::Commit(response))
+                if request.max_commit_version > 0 && response.commit_version > request.commit_version =>
+            {
+                Some(Self::CommitTsChosen)
             }
             (_, Response::Commit(response)) => match response.error.as_ref()? {
                 KeyError { commit_ts_expired: Some(_), .. } => Some(Self::CommitTsExpired),

@@ -213,7 +213,7 @@ impl Scheduler {
     }
 
     /// Allocates a timestamp that a command requires. A failure becomes a retryable region error.
-    async fn required_timestamp(&self) -> Result<Timestamp> {
+    pub(in crate::txn) async fn required_timestamp(&self) -> Result<Timestamp> {
         let failed = |e| errorpb::Error {
             message: format!("failed to get a timestamp from the placement driver: {e}"),
             stale_command: Some(errorpb::StaleCommand {}),

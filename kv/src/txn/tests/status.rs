@@ -76,6 +76,32 @@ async fn large_transaction_is_pushed_past_all_readers() {
 }
 
 #[tokio::test]
+async fn store_chooses_the_timestamp_of_a_pushed_commit() {
+    let s = TxnHarness::new();
+    let req = prewrite_request(10, vec![put("a", "1"), put("b", "1")]);
+    s.prewrite(PrewriteRequest { min_commit_ts: 15, ..req }).await.unwrap();
+    s.check(CheckTxnStatusRequest { lock_ts: 10, ..status_request("a", 30, 30) }).await;
+    let commit = |key, commit_version, max_commit_version| CommitRequest {
+        start_version: 10,
+        commit_version,
+        keys: vec![b(key)],
+        primary_key: b("a"),
+        max_commit_version,
+        ..Default::default()
+    };
+    for refused in [commit("a", 20, 0), commit("a", 20, 40), commit("b", 12, u64::MAX)] {
+        let error = s.scheduler.commit(&refused).await.unwrap_err().split().unwrap();
+        assert!(error.commit_ts_expired.is_some(), "{refused:?}");
+    }
+    let (request, before) = (commit("a", 20, u64::MAX), s.scheduler.timestamp().await.unwrap().0);
+    let commit_ts = s.scheduler.commit(&request).await.unwrap().commit_version;
+    assert!(commit_ts > before);
+    assert_eq!(s.scheduler.commit(&request).await.unwrap().commit_version, commit_ts);
+    s.expect("a", commit_ts - 1, None).await;
+    s.expect("a", commit_ts, Some("1")).await;
+}
+
+#[tokio::test]
 async fn paused_push_waits_for_the_commit() {
     let s = TxnHarness::new();
     let req = prewrite_request(START, vec![put("a", "1")]);

@@ -697,7 +697,7 @@ impl Committer {
 
     /// Runs the second phase. `is_in_doubt` means that an earlier prewrite, whose response was lost, may have
     /// committed the transaction.
-    async fn commit_in_two_phases(self, is_in_doubt: bool) -> Result<Timestamp> {
+    async fn commit_in_two_phases(self, mut is_in_doubt: bool) -> Result<Timestamp> {
         let mut backoff = Backoff::new(Backoff::WRITE_MS);
         let mut attempts = 0;
         let commit_ts = loop {
@@ -710,7 +710,11 @@ impl Committer {
             };
             match committed {
                 Ok(Some(commit_ts)) => break commit_ts,
-                Ok(None) => self.pause_pushes(attempt_start.elapsed(), attempts).await,
+                Ok(None) => {
+                    // A late copy of the request may get a timestamp that suffices.
+                    is_in_doubt |= !self.validates_ranges();
+                    self.pause_pushes(attempt_start.elapsed(), attempts).await;
+                }
                 Err(error) => return self.decide(error, is_in_doubt || backoff.maybe_executed()).await,
             }
         };
@@ -758,11 +762,19 @@ impl Committer {
         Ok(commit_ts)
     }
 
+    /// Returns whether the transaction may commit only at a timestamp at which its ranges have been validated.
+    fn validates_ranges(&self) -> bool {
+        !self.range_locks.is_empty() || self.reads.is_some()
+    }
+
     /// Commits the primary key and returns its commit timestamp, which is `commit_ts` unless a lock resolver
-    /// committed it first. Returns `None` if a reader has pushed `min_commit_ts`, so that a later timestamp
-    /// is needed.
+    /// committed it first or the store has chosen a later one. Returns `None` if a reader has pushed `min_commit_ts`,
+    /// so that a later timestamp must be validated.
     async fn commit_primary(&self, commit_ts: Timestamp, backoff: &mut Backoff) -> Result<Option<Timestamp>> {
-        let request = self.commit_request(vec![self.primary.clone()], commit_ts);
+        let mut request = self.commit_request(vec![self.primary.clone()], commit_ts);
+        if !self.validates_ranges() {
+            request.max_commit_version = self.gate.as_ref().map_or(u64::MAX, |gate| gate.max_commit_ts().0);
+        }
         let pd_key = codec::encoded_bytes(&self.primary);
         let response = self.core.cluster.call(&pd_key, &request, |_| (), backoff).await?;
         match response.error {
