@@ -24,6 +24,10 @@ use super::{
 use crate::engine::{Cf, IterOptions};
 use crate::raftstore::{RegionIterator, RegionSnapshot};
 
+/// Number of write records in the first and in the largest window of the lock cursor.
+const WINDOW_RECORDS_MIN: usize = if cfg!(test) { 1 } else { 32 };
+const WINDOW_RECORDS_MAX: usize = if cfg!(test) { 2 } else { 4096 };
+
 /// A raw key with its visible version, or with the error caused by its lock.
 pub type ScanItem = (Bytes, std::result::Result<VersionedValue, Error>);
 
@@ -35,6 +39,10 @@ pub struct MvccScanner {
     write: RegionIterator,
     /// Cursor over the `lock` CF; `None` if locks are ignored or checked after the scan.
     lock: Option<RegionIterator>,
+    /// The encoded bound at which the window of `lock` ends in scan order, unless it reaches the end of the range.
+    window_end: Option<Vec<u8>>,
+    /// Number of write records in the next window.
+    window_records: usize,
     started: bool,
     /// Buffer for the current key. After `visit`, it holds the last visited key.
     encoded: Vec<u8>,
@@ -50,7 +58,7 @@ pub struct MvccScanner {
     deleted_run: DeletedRun,
     /// Bounds of the range, as encoded keys.
     bounds: (Vec<u8>, Vec<u8>),
-    /// Exclusive end of the range that `visit` has already checked for locks.
+    /// The bound up to which `visit` has already checked the range for locks, in scan order.
     checked_to: Vec<u8>,
 }
 
@@ -80,6 +88,8 @@ impl MvccScanner {
             reverse,
             write,
             lock: None,
+            window_end: None,
+            window_records: WINDOW_RECORDS_MIN,
             started: false,
             encoded: Vec::with_capacity(64),
             arena: Arena::default(),
@@ -88,7 +98,7 @@ impl MvccScanner {
             newer_seen: false,
             commit_ts_max: Timestamp::ZERO,
             bounds: (lower.to_vec(), upper.to_vec()),
-            checked_to: lower.to_vec(),
+            checked_to: if reverse { upper.to_vec() } else { lower.to_vec() },
         }
     }
 
@@ -106,23 +116,29 @@ impl MvccScanner {
         &mut self,
         visitor: &mut dyn FnMut(PairKey<'_>, &[u8]) -> std::result::Result<bool, E>,
     ) -> std::result::Result<bool, E> {
-        let simple = !self.reverse
-            && self.options.isolation == IsolationLevel::Si
-            && self.options.access_locks.is_empty();
+        let simple = self.options.isolation == IsolationLevel::Si && self.options.access_locks.is_empty();
         if !simple || self.lock.is_some() {
             return self.visit_merged(visitor);
         }
         if !self.started {
             self.started = true;
-            self.write.seek_to_first().map_err(Error::from)?;
+            self.position()?;
         }
+        self.newer_seen |= self.reverse;
         let more = loop {
-            let proceed = match self.visit_fast_path(visitor)? {
+            let fast = if self.reverse { None } else { self.visit_fast_path(visitor)? };
+            let proceed = match fast {
                 Some(should_continue) => should_continue,
                 None if !self.write.valid() => break false,
                 None => match self.step_committed()? {
-                    None => true,
+                    None => {
+                        if self.reverse && self.deleted_run.push(true) {
+                            record_run(&self.snapshot, &self.bounds.0, &self.bounds.1, &self.encoded)?;
+                        }
+                        true
+                    }
                     Some(version) => {
+                        self.deleted_run.push(false);
                         self.visited = true;
                         visitor(PairKey::Encoded(&self.encoded), &version.value)?
                     }
@@ -158,7 +174,7 @@ impl MvccScanner {
         Ok(self.check_locks(false)?)
     }
 
-    /// General path of `visit`, for any direction and isolation level.
+    /// General path of `visit`, for any isolation level and for reads through locks.
     fn visit_merged<E: From<Error>>(
         &mut self,
         visitor: &mut dyn FnMut(PairKey<'_>, &[u8]) -> std::result::Result<bool, E>,
@@ -185,26 +201,36 @@ impl MvccScanner {
         let mut encoded = std::mem::take(&mut self.encoded);
         encoded.clear();
         encoded.extend_from_slice(split_ts(self.write.key())?.0);
-        let version = self.committed_forward(&encoded);
+        let version = self.committed(&encoded);
         self.encoded = encoded;
         version
+    }
+
+    /// Returns the bound at which the range ends in scan order.
+    fn range_end(&self) -> &[u8] {
+        if self.reverse { &self.bounds.0 } else { &self.bounds.1 }
+    }
+
+    /// Returns the bound that directly follows an encoded key in scan order.
+    fn bound_after(&self, encoded: &[u8]) -> Vec<u8> {
+        // Appending a zero byte gives the key's immediate successor.
+        if self.reverse { encoded.to_vec() } else { [encoded, &[0]].concat() }
+    }
+
+    /// Returns a cursor between two bounds in scan order. Without an `end`, it reaches the end of the range.
+    fn cursor(&self, cf: Cf, start: &[u8], end: Option<&[u8]>) -> RegionIterator {
+        let (start, end) = (start.to_vec(), end.unwrap_or(self.range_end()).to_vec());
+        let (lower, upper) = if self.reverse { (end, start) } else { (start, end) };
+        self.snapshot
+            .iter(cf, IterOptions { lower, upper, prefix_seek: false, skip_cache: self.options.skip_cache })
     }
 
     /// Checks for blocking locks from `checked_to` through the last visited key, or to the end of the range
     /// if `more` is false.
     fn check_locks(&mut self, more: bool) -> Result<()> {
-        let upper = match more {
-            // Appending a zero byte gives the key's immediate successor.
-            true => self.encoded.iter().copied().chain([0]).collect(),
-            false => self.bounds.1.clone(),
-        };
-        let bounds = IterOptions {
-            lower: std::mem::replace(&mut self.checked_to, upper.clone()),
-            upper,
-            prefix_seek: false,
-            skip_cache: self.options.skip_cache,
-        };
-        let mut locks = self.snapshot.iter(Cf::Lock, bounds);
+        let end = more.then(|| self.bound_after(&self.encoded));
+        let mut locks = self.cursor(Cf::Lock, &self.checked_to, end.as_deref());
+        self.checked_to = end.unwrap_or_else(|| self.range_end().to_vec());
         let mut valid = locks.seek_to_first()?;
         self.newer_seen |= valid;
         while valid {
@@ -335,13 +361,11 @@ impl MvccScanner {
     pub fn next(&mut self) -> Result<Option<ScanItem>> {
         if !self.started {
             self.started = true;
-            if self.options.checks_locks() {
-                let (lower, upper) = self.bounds.clone();
-                let bounds =
-                    IterOptions { lower, upper, prefix_seek: false, skip_cache: self.options.skip_cache };
-                self.lock = Some(self.snapshot.iter(Cf::Lock, bounds));
-            }
             self.position()?;
+            if self.options.checks_locks() {
+                let start = self.checked_to.clone();
+                self.open_window(&start)?;
+            }
         }
         let mut encoded = std::mem::take(&mut self.encoded);
         let item = self.next_into(&mut encoded);
@@ -352,6 +376,11 @@ impl MvccScanner {
     fn next_into(&mut self, encoded: &mut Vec<u8>) -> Result<Option<ScanItem>> {
         loop {
             encoded.clear();
+            if self.has_left_window()?
+                && let Some(start) = self.window_end.take()
+            {
+                self.open_window(&start)?;
+            }
             let Some((locked, written)) = self.current(encoded)? else { return Ok(None) };
             let encoded = &encoded[..];
             let visible = if locked { self.step_lock(encoded)? } else { Ok(LockView::Committed) };
@@ -385,16 +414,56 @@ impl MvccScanner {
         }
     }
 
+    /// Moves the write cursor to the start of the scan.
     fn position(&mut self) -> Result<()> {
-        let reverse = self.reverse;
-        for cursor in [Some(&mut self.write), self.lock.as_mut()].into_iter().flatten() {
-            if reverse {
-                cursor.seek_to_last()?;
-            } else {
-                cursor.seek_to_first()?;
-            }
+        if self.reverse {
+            self.write.seek_to_last()?;
+        } else {
+            self.write.seek_to_first()?;
         }
         Ok(())
+    }
+
+    /// Opens the lock cursor from the bound `start` on, in a window that includes the key under the write cursor.
+    ///
+    /// A read through the locks of a committed transaction competes with their removal. Without a window, each of its
+    /// pages would step through all tombstones up to the first remaining lock.
+    fn open_window(&mut self, start: &[u8]) -> Result<()> {
+        self.window_end = None;
+        if !self.options.access_locks.is_empty() && self.write.valid() {
+            let (mut ahead, key) = (self.cursor(Cf::Write, start, None), self.write.key());
+            let mut valid = if self.reverse { ahead.seek_for_prev(key)? } else { ahead.seek(key)? };
+            let mut records = 1;
+            while valid && records < self.window_records {
+                valid = if self.reverse { ahead.prev()? } else { ahead.next()? };
+                records += 1;
+            }
+            if valid {
+                self.window_end = Some(self.bound_after(split_ts(ahead.key())?.0));
+            }
+            self.window_records = (2 * self.window_records).min(WINDOW_RECORDS_MAX);
+        }
+        let mut locks = self.cursor(Cf::Lock, start, self.window_end.as_deref());
+        if self.reverse {
+            locks.seek_to_last()?;
+        } else {
+            locks.seek_to_first()?;
+        }
+        self.lock = Some(locks);
+        Ok(())
+    }
+
+    /// Returns whether both cursors have passed all keys of a window that another one follows.
+    fn has_left_window(&self) -> Result<bool> {
+        let Some(end) = &self.window_end else { return Ok(false) };
+        if self.lock.as_ref().is_some_and(RegionIterator::valid) {
+            return Ok(false);
+        }
+        if !self.write.valid() {
+            return Ok(true);
+        }
+        let key = split_ts(self.write.key())?.0;
+        Ok(if self.reverse { key < end.as_slice() } else { key >= end.as_slice() })
     }
 
     /// Copies the next key of the two cursors to `encoded` and returns which cursors (lock, write) are

@@ -72,6 +72,56 @@ async fn deleted_head_is_skipped_until_it_is_written() {
 }
 
 #[tokio::test]
+async fn scans_read_through_locks_between_removed_ones() {
+    let s = TxnHarness::new();
+    // Both ends of the range have locks on keys without versions.
+    s.write(5, 6, (2..KEYS - 2).step_by(2).map(|index| put(&key(index), "old")).collect()).await;
+    let is_deleted = |index: &usize| index % 5 == 2;
+    let write =
+        |index: usize| mutation(if is_deleted(&index) { Op::Del } else { Op::Put }, &key(index), "new");
+    s.prewrite(prewrite_request(10, (0..KEYS).map(write).collect())).await.unwrap();
+    for index in (8..20).chain([24]) {
+        s.commit(10, 11, &[&key(index)]).await.unwrap();
+    }
+    let mut expected: Vec<String> =
+        (0..KEYS).filter(|index| !is_deleted(index)).map(|index| format!("{}=new", key(index))).collect();
+    for (start_key, end_key, reverse) in [(b("k"), b("l"), false), (b("l"), b("k"), true)] {
+        let context = Some(Context { committed_locks: vec![10], not_fill_cache: true, ..Context::default() });
+        let request = ScanRequest {
+            context,
+            start_key,
+            end_key,
+            limit: 100,
+            version: 20,
+            reverse,
+            ..Default::default()
+        };
+        assert_eq!(s.scan(request).await, expected, "reverse: {reverse}");
+        expected.reverse();
+    }
+}
+
+#[tokio::test]
+async fn reverse_page_meets_only_its_own_locks() {
+    let s = TxnHarness::new();
+    s.write(5, 6, [2, 4, 6].map(|index| put(&key(index), "1")).into()).await;
+    s.prewrite(prewrite_request(10, vec![put(&key(3), "2")])).await.unwrap();
+    let page = |limit| ScanRequest {
+        context: Some(Context { not_fill_cache: true, ..Context::default() }),
+        start_key: b("l"),
+        end_key: b("k"),
+        limit,
+        version: 20,
+        reverse: true,
+        ..Default::default()
+    };
+    assert_eq!(s.scan(page(2)).await, ["k06=1", "k04=1"]);
+    assert_eq!(s.scan(page(3)).await, ["k06=1", "k04=1", "locked by 10"]);
+    s.prewrite(prewrite_request(11, vec![put(&key(7), "2")])).await.unwrap();
+    assert_eq!(s.scan(page(1)).await, ["locked by 11"]);
+}
+
+#[tokio::test]
 async fn one_scan_learns_a_run_of_any_length() {
     let s = TxnHarness::new();
     s.write(10, 11, (0..KEYS).map(|index| mutation(Op::Del, &key(index), "")).collect()).await;

@@ -248,7 +248,7 @@ impl PageScan {
         let before = (self.pairs.len(), self.bytes);
         let (reverse, options) = (self.reverse, self.options.clone());
         let scanner = || MvccScanner::new(snapshot, &lower, &upper, reverse, options.clone());
-        let is_simple = !reverse && options.isolation == IsolationLevel::Si;
+        let is_simple = options.isolation == IsolationLevel::Si;
         if !is_simple || !self.read_unless_locked(scanner())? {
             self.truncate(before);
             self.read_with_locks(scanner())?;
