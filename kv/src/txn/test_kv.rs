@@ -20,8 +20,8 @@ use crate::mvcc::version_cache::VersionCache;
 use crate::pd_client;
 use crate::raftstore::keys::apply_state;
 use crate::raftstore::{
-    FailureFlag, FlowCounter, LockObserver, Modify, PeerStatus, RaftKv, RecordObserver, RegionChanges,
-    RegionObserver, RegionResult, RegionSnapshot, WriteCallback, WriteData,
+    AppliedRegions, FailureFlag, FlowCounter, LockObserver, Modify, PeerStatus, RaftKv, RecordObserver,
+    RegionChanges, RegionObserver, RegionResult, RegionSnapshot, WriteCallback, WriteData,
 };
 
 /// One region without replication.
@@ -114,6 +114,13 @@ impl TestKv {
         changed.end_key = Bytes::from(rutile_proto::codec::encoded_bytes(end));
         changed.region_epoch.as_mut().unwrap().version += 1;
         *region = Arc::new(changed);
+    }
+
+    /// Lists a voter on each of these stores in the region. Nothing is replicated to them.
+    pub fn add_voters(&self, store_ids: &[u64]) {
+        let mut region = self.region.lock();
+        let voter = |id: &u64| metapb::Peer { id: *id, store_id: *id, ..Default::default() };
+        Arc::make_mut(&mut *region).peers.extend(store_ids.iter().map(voter));
     }
 
     /// While set, writes bypass change tracking, like data from a merge or an SST file. Clearing it applies a
@@ -286,6 +293,11 @@ impl RaftKv for TestKv {
             merging: false,
             hibernating: false,
         })
+    }
+
+    /// Never reports a write, so a quiet region does not wake.
+    fn watch_applied(&self, _: RegionId, applied_index: u64, _: &Arc<AppliedRegions>) -> bool {
+        self.writes.load(Ordering::SeqCst) == applied_index
     }
 
     async fn await_applied(&self, _: RegionId, _: u64) -> RegionResult<()> {

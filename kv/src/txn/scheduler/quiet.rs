@@ -115,6 +115,12 @@ impl SubscribedRegions {
         self.quiet_ts = ts;
     }
 
+    /// Returns whether [`SubscribedRegions::count_idle_round`] would let the region become quiet.
+    pub fn is_due(&self, region_id: RegionId, state: IdleState) -> bool {
+        let region = self.regions.get(&region_id);
+        region.is_some_and(|region| region.state == state && region.idle_rounds >= IDLE_ROUNDS_MIN - 1)
+    }
+
     /// Counts a round that has found a region without locks. Returns whether the region may become quiet.
     pub fn count_idle_round(&mut self, region_id: RegionId, state: IdleState) -> bool {
         let Some(region) = self.regions.get_mut(&region_id) else { return false };

@@ -195,12 +195,18 @@ fn epoch_version(region: &metapb::Region) -> u64 {
     region.region_epoch.map_or(0, |epoch| epoch.version)
 }
 
+fn idle_state(state: &PeerStatus) -> IdleState {
+    IdleState { term: state.term, version: epoch_version(&state.region), applied_index: state.applied_index }
+}
+
 /// A locally led region whose resolved timestamp awaits leadership confirmation.
 struct Candidate {
     state: PeerStatus,
     resolved: Timestamp,
     /// Whether the region is known to have no prewrite locks at the applied index of `state`.
     is_idle: bool,
+    /// Whether it may become quiet in this round. A lease is not enough for that, because it expires.
+    needs_witnesses: bool,
 }
 
 /// The responses to a broadcast of `CheckLeader`.
@@ -349,10 +355,7 @@ impl Scheduler {
         subscribed.end_round(ts, is_witnessed);
         for candidate in confirmed.iter().filter(|candidate| candidate.is_idle) {
             let (region, applied_index) = (&candidate.state.region, candidate.state.applied_index);
-            let state =
-                IdleState { term: candidate.state.term, version: epoch_version(region), applied_index };
-            // A lease is not enough, because it expires. It does so soon after the last read or write.
-            if subscribed.count_idle_round(region.id(), state)
+            if subscribed.count_idle_round(region.id(), idle_state(&candidate.state))
                 && candidate.has_quorum(raft.store_id(), acks.of(candidate))
                 && raft.watch_applied(region.id(), applied_index, &self.resolved_ts().applied)
             {
@@ -421,7 +424,11 @@ impl Scheduler {
                 // The locks of entries beyond the status may not have been in the tracker yet.
                 let is_idle = smallest == Timestamp::MAX && seen_index <= state.applied_index;
                 state.applied_index = state.applied_index.max(seen_index);
-                candidates.push(Candidate { state, resolved: upper_bound.min(smallest), is_idle });
+                let needs_witnesses = is_idle
+                    && !covers_all
+                    && self.resolved_ts().subscribed.lock().is_due(region.id(), idle_state(&state));
+                let resolved = upper_bound.min(smallest);
+                candidates.push(Candidate { state, resolved, is_idle, needs_witnesses });
             }
         }
         if covers_all {
@@ -454,7 +461,9 @@ impl Scheduler {
             let leaders =
                 states.filter(|state| state.is_leader && !state.merging && state.applied_term == state.term);
             let unlocked = leaders.filter(|state| this.is_unlocked(state, max_ts) == Some(true));
-            unlocked.map(|state| Candidate { state, resolved: max_ts, is_idle: false }).collect()
+            unlocked
+                .map(|state| Candidate { state, resolved: max_ts, is_idle: false, needs_witnesses: false })
+                .collect()
         };
         let (confirmed, _) = self.confirm_leadership(run_blocking(CommandPri::Normal, find).await?).await;
         let bounds = |Candidate { state, .. }| KeyRange {
@@ -477,7 +486,7 @@ impl Scheduler {
     }
 
     /// Returns the candidates whose leadership was confirmed at some point during this call, and the acknowledgements of
-    /// those without a lease.
+    /// those that have no lease or need witnesses.
     async fn confirm_leadership(&self, candidates: Vec<Candidate>) -> (Vec<Candidate>, Acknowledgements) {
         let store_id = self.raft().store_id();
         let is_still_leader = |candidate: &Candidate, require_lease: bool| {
@@ -489,11 +498,13 @@ impl Scheduler {
                     && (status.has_lease || !require_lease)
             })
         };
-        let (mut confirmed, without_lease): (Vec<_>, Vec<_>) =
-            candidates.into_iter().partition(|candidate| is_still_leader(candidate, true));
-        let acks = self.broadcast_check_leader(&without_lease, false).await;
-        confirmed.extend(without_lease.into_iter().filter(|candidate| {
-            candidate.has_quorum(store_id, acks.of(candidate)) && is_still_leader(candidate, false)
+        let (mut confirmed, asked): (Vec<_>, Vec<_>) = candidates
+            .into_iter()
+            .partition(|candidate| !candidate.needs_witnesses && is_still_leader(candidate, true));
+        let acks = self.broadcast_check_leader(&asked, false).await;
+        confirmed.extend(asked.into_iter().filter(|candidate| {
+            let require_lease = !candidate.has_quorum(store_id, acks.of(candidate));
+            is_still_leader(candidate, require_lease)
         }));
         (confirmed, acks)
     }
@@ -616,9 +627,65 @@ impl Scheduler {
 
 #[cfg(test)]
 mod tests {
+    use std::sync::atomic::AtomicBool;
+
+    use async_trait::async_trait;
+    use rutile_proto::kvrpcpb::{ReadIndexRequest, ReadIndexResponse};
+
     use super::*;
     use crate::raftstore::LockObserver;
+    use crate::txn::scheduler::store_rpc::StoreRpc;
     use crate::txn::test_kv::test_scheduler;
+
+    /// Stores that acknowledge every leader while they are reachable.
+    #[derive(Default)]
+    struct Followers {
+        is_reachable: AtomicBool,
+    }
+
+    #[async_trait]
+    impl StoreRpc for Followers {
+        async fn read_index(
+            &self,
+            _: StoreId,
+            _: ReadIndexRequest,
+        ) -> std::result::Result<ReadIndexResponse, String> {
+            Err("not the leader".to_owned())
+        }
+
+        async fn check_leader(
+            &self,
+            _: StoreId,
+            request: CheckLeaderRequest,
+        ) -> std::result::Result<CheckLeaderResponse, String> {
+            if !self.is_reachable.load(Ordering::SeqCst) {
+                return Err("unreachable".to_owned());
+            }
+            let regions = request.regions.iter().map(|info| info.region_id).collect();
+            Ok(CheckLeaderResponse { regions, ..CheckLeaderResponse::default() })
+        }
+    }
+
+    #[tokio::test]
+    async fn leader_with_a_lease_becomes_quiet_once_it_has_witnesses() {
+        let ((scheduler, kv), followers) = (test_scheduler(), Arc::new(Followers::default()));
+        kv.add_voters(&[2, 3]);
+        scheduler.set_store_rpc(followers.clone());
+        let (resolved, status) =
+            (scheduler.resolved_ts(), scheduler.raft().peer_status(RegionId(1)).unwrap());
+        let _subscription = resolved.subscribe(RegionId(1));
+        let is_quiet = || resolved.is_quiet(RegionId(1), status.term, epoch_version(&status.region));
+        scheduler.resolve_round(RoundScope::Subscribed).await;
+        for _ in 0..5 {
+            let before = resolved.feed_ts(&status);
+            scheduler.resolve_round(RoundScope::Subscribed).await;
+            assert!(resolved.feed_ts(&status) > before, "the lease confirms each round");
+            assert!(!is_quiet());
+        }
+        followers.is_reachable.store(true, Ordering::SeqCst);
+        scheduler.resolve_round(RoundScope::Subscribed).await;
+        assert!(is_quiet());
+    }
 
     #[tokio::test]
     async fn region_is_not_idle_at_an_index_whose_locks_may_be_untracked() {
@@ -691,7 +758,7 @@ mod tests {
                 merging: false,
                 hibernating: false,
             };
-            Candidate { state, resolved: Timestamp(1), is_idle: false }
+            Candidate { state, resolved: Timestamp(1), is_idle: false, needs_witnesses: false }
         };
         use PeerRole::{DemotingVoter, IncomingVoter, Learner, Voter};
         assert!(candidate(&[Voter]).has_quorum(StoreId(1), &[]));
