@@ -152,7 +152,6 @@ pub fn for_statement(statement: &Statement, schema: &InfoSchema, ctx: &Statement
                     let database = parent.schema.as_ref().unwrap_or(&database);
                     locks.related.push(LockRequest::table(database, &parent.name, Exclusive));
                 }
-                locks.names_parents = true;
             }
         }
         S::DropTable(drop) => {
@@ -282,8 +281,6 @@ struct Locks {
     named: Vec<LockRequest>,
     read: Vec<LockRequest>,
     related: Vec<LockRequest>,
-    /// Whether the statement itself names the parents in `related`, so that they need not be looked up under a lock.
-    names_parents: bool,
 }
 
 impl Locks {
@@ -338,10 +335,6 @@ impl Locks {
         for requests in [&mut self.named, &mut self.related] {
             requests.sort_unstable_by(|a, b| a.key.cmp(&b.key).then(b.mode.cmp(&a.mode)));
             requests.dedup_by(|later, earlier| later.key == earlier.key);
-        }
-        // Each batch with a strong lock takes a round through all servers.
-        if self.names_parents && self.read.is_empty() {
-            self.named.append(&mut self.related);
         }
         vec![
             Batch::new(self.named),
