@@ -210,7 +210,7 @@ impl Scheduler {
         // Recovery derives the commit timestamp from the locks, so a retry must not report more than they hold.
         if props.kind == CommitKind::Async && min_commit_ts.is_zero() {
             // Existence checks leave no lock, but returning zero would signal a fallback to two-phase commit.
-            min_commit_ts = props.min_commit_ts.max(props.start_ts.next());
+            min_commit_ts = props.start_ts.next();
         }
         Ok(PrewriteOutcome::Prewritten(txn, in_flight, min_commit_ts))
     }

@@ -48,8 +48,8 @@ async fn future_reads_are_rejected() {
 async fn check_only_prewrite_returns_min_commit_ts() {
     let s = TxnHarness::new();
     let check = Mutation { op: Op::CheckNotExists as i32, key: b("a"), ..Default::default() };
-    let response = s.prewrite(async_commit(10, vec![check])).await.unwrap();
-    assert!(response.min_commit_ts > 10);
+    let request = PrewriteRequest { min_commit_ts: 100, ..async_commit(10, vec![check]) };
+    assert_eq!(s.prewrite(request).await.unwrap().min_commit_ts, 11, "no lock records a higher bound");
 }
 
 #[tokio::test]
