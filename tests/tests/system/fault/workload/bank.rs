@@ -3,6 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use std::time::{SystemTime, UNIX_EPOCH};
 
 use parking_lot::Mutex;
 use rand::Rng;
@@ -31,7 +32,8 @@ pub const TABLES: [Table; 2] = [
 pub struct Bank {
     committed: Mutex<BTreeSet<i64>>,
     rejected: Mutex<BTreeSet<i64>>,
-    violations: Mutex<BTreeSet<String>>,
+    /// The first sighting of each wrong total.
+    violations: Mutex<BTreeMap<i64, String>>,
 }
 
 impl Bank {
@@ -56,23 +58,29 @@ impl Bank {
     /// Reads and checks the total balance until the workload stops.
     pub async fn audit(self: Arc<Self>, mut client: WorkloadClient) {
         while client.proceed().await {
-            let total = if client.rng.random() {
-                let work = total_per_account(&mut client.session).await;
-                client.session.finish(work).await
+            let (server, start) = (client.session.server(), time_of_day());
+            let (reader, seen) = if client.rng.random() {
+                let work = read_per_account(&mut client.session).await;
+                ("a transaction of point reads", client.session.finish(work).await)
             } else {
-                total(&mut client.session).await
+                ("one aggregating scan", read_at_once(&mut client.session).await)
             };
-            if let Ok(total) = total
-                && total != ACCOUNTS_TOTAL
+            if let Ok((total, balances)) = &seen
+                && *total != ACCOUNTS_TOTAL
             {
-                self.violations.lock().insert(format!("a reader saw the total {total}"));
+                let end = time_of_day();
+                let violation = format!(
+                    "a reader saw the total {total}: {reader} on server {server}, balances {balances:?}, \
+                     from {start} to {end} UTC"
+                );
+                self.violations.lock().entry(*total).or_insert(violation);
             }
-            client.record(&total);
+            client.record(&seen);
         }
     }
 
     pub async fn check(&self, clients: &WorkloadContext) -> Vec<String> {
-        let mut violations: Vec<String> = self.violations.lock().iter().cloned().collect();
+        let mut violations: Vec<String> = self.violations.lock().values().cloned().collect();
         let ledger: Vec<(i64, i64, i64, i64)> =
             query_with_retry(clients, "SELECT id, source, target, amount FROM ledger").await;
         let accounts: Vec<(i64, i64)> = query_with_retry(clients, "SELECT id, balance FROM accounts").await;
@@ -100,20 +108,38 @@ impl Bank {
 
 const ACCOUNTS_TOTAL: i64 = ACCOUNTS * BALANCE;
 
-async fn total(session: &mut FailoverClient) -> Result<i64, StatementFailure> {
-    let (rows, _) = session.run::<i64>("SELECT CAST(SUM(balance) AS SIGNED) FROM accounts", ()).await?;
-    Ok(rows.iter().sum())
+/// Returns the wall-clock time in UTC.
+fn time_of_day() -> String {
+    let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+    let seconds = now.as_secs();
+    format!(
+        "{:02}:{:02}:{:02}.{:03}",
+        seconds / 3600 % 24,
+        seconds / 60 % 60,
+        seconds % 60,
+        now.subsec_millis()
+    )
 }
 
-/// Begins a transaction, and sums the balances with one query per account.
-async fn total_per_account(session: &mut FailoverClient) -> Result<i64, StatementFailure> {
+/// Returns the total and the balances by account, from one aggregation.
+async fn read_at_once(session: &mut FailoverClient) -> Result<(i64, Vec<i64>), StatementFailure> {
+    let balances: Vec<String> =
+        (0..ACCOUNTS).map(|id| format!("CAST(SUM(IF(id = {id}, balance, 0)) AS SIGNED)")).collect();
+    let query = format!("SELECT CAST(SUM(balance) AS SIGNED), {} FROM accounts", balances.join(", "));
+    let (rows, _) = session.run::<mysql_async::Row>(&query, ()).await?;
+    let mut sums = rows.iter().flat_map(|row| (0..row.len()).filter_map(move |i| row.get::<i64, _>(i)));
+    Ok((sums.next().unwrap_or_default(), sums.collect()))
+}
+
+/// Begins a transaction, and returns the total and the balances, from one query per account.
+async fn read_per_account(session: &mut FailoverClient) -> Result<(i64, Vec<i64>), StatementFailure> {
     session.change("START TRANSACTION READ ONLY", ()).await?;
-    let mut total = 0;
+    let mut balances = Vec::new();
     for id in 0..ACCOUNTS {
         let (rows, _) = session.run::<i64>("SELECT balance FROM accounts WHERE id = ?", (id,)).await?;
-        total += rows.iter().sum::<i64>();
+        balances.push(rows.iter().sum::<i64>());
     }
-    Ok(total)
+    Ok((balances.iter().sum(), balances))
 }
 
 /// Runs a random transfer up to its commit. Weakened, it commits in the middle.
