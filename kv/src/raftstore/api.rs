@@ -291,7 +291,7 @@ pub trait RaftKv: Send + Sync + 'static {
     fn check(&self, ctx: &kvrpcpb::Context) -> RegionResult<(Arc<metapb::Region>, u64)>;
 
     /// Returns the current status of a local peer without contacting or waking it. A fenced peer has none, and neither
-    /// has a peer of a store that has halted or stopped.
+    /// has a leader that has given up a write with an unknown outcome.
     fn peer_status(&self, region_id: RegionId) -> Option<PeerStatus>;
 
     /// Returns a number that changes at a restart, and after any local peer appears, disappears, or changes its term,

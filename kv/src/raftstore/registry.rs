@@ -52,6 +52,8 @@ pub(crate) struct RegionHandle {
     watcher: Mutex<Option<Arc<AppliedRegions>>>,
     /// Lease expiry, in nanoseconds of the store's clock.
     lease_until: AtomicU64,
+    /// The last term in which this peer gave up a write whose outcome was unknown.
+    abandoned_term: AtomicU64,
     /// Bytes written since the last split check.
     pub(crate) unchecked_bytes: AtomicU64,
     /// A split check is pending.
@@ -128,6 +130,7 @@ impl RegionHandle {
             notify_index: AtomicU64::new(u64::MAX),
             watcher: Mutex::default(),
             lease_until: AtomicU64::new(0),
+            abandoned_term: AtomicU64::new(0),
             unchecked_bytes: AtomicU64::new(0),
             split_check_pending: AtomicBool::new(false),
             approximate_size: AtomicU64::new(0),
@@ -157,6 +160,17 @@ impl RegionHandle {
 
     pub(crate) fn is_current(&self, delegate: &Arc<ReadDelegate>) -> bool {
         Arc::ptr_eq(&self.delegate.read(), delegate)
+    }
+
+    /// Records that a write of `term` may take effect without this peer applying it.
+    pub(crate) fn abandon_term(&self, term: u64) {
+        self.abandoned_term.fetch_max(term, Ordering::SeqCst);
+    }
+
+    /// Returns whether `delegate` claims the leadership of a term that this peer has abandoned.
+    pub(crate) fn has_abandoned(&self, delegate: &ReadDelegate) -> bool {
+        let abandoned = self.abandoned_term.load(Ordering::SeqCst);
+        delegate.is_leader && abandoned != 0 && delegate.term <= abandoned
     }
 
     pub(crate) fn applied_index(&self) -> u64 {
@@ -424,6 +438,9 @@ impl Registry {
             if peer.id() != handle.peer.id() {
                 return Err(region_error::mismatch_peer_id(peer.id(), handle.peer.id()));
             }
+        }
+        if handle.has_abandoned(delegate) {
+            return Err(region_error::not_leader(ctx.region_id(), None));
         }
         let needs_leader = !ctx.replica_read && !ctx.stale_read;
         if !delegate.is_leader && (needs_leader || handle.is_fenced()) {

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use rutile_kv::config::{ByteSize, Config, ReadableDuration};
 use rutile_kv::engine::{Cf, Error};
-use rutile_kv::raftstore::{RaftKv, RecordObserver};
+use rutile_kv::raftstore::{Modify, RaftKv, RecordObserver, WriteData};
 
 use crate::support::cluster::{TestCluster, wait_until};
 
@@ -73,7 +73,7 @@ impl RecordObserver for IdleObserver {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn leader_that_has_given_up_its_proposals_serves_no_reads() {
-    for halts in [true, false] {
+    for is_pipelined in [true, false] {
         // The lease of a sole voter never expires.
         let cluster = TestCluster::start(1).await;
         cluster.put(b"k", b"v").await;
@@ -82,11 +82,15 @@ async fn leader_that_has_given_up_its_proposals_serves_no_reads() {
             let (raft, ctx, cache) = (&store.store, store.ctx(b"k"), Arc::new(IdleObserver));
             assert!(raft.set_record_observer(ctx.region_id(), Arc::<IdleObserver>::clone(&cache)));
             wait_until("the leader has a lease", || raft.check_cached_read(&ctx, &*cache).is_some()).await;
-            if halts {
-                store.engine.fail(Error::RaftLog("no space left on device".to_owned()));
+            // Threads that have ended drop their proposals, as after a panic. Nothing else records that they are gone.
+            raft.stop().await;
+            let data = WriteData::new(vec![Modify::Put(Cf::Default, "k".into(), "w".into())]);
+            if is_pipelined {
+                raft.write_after(&ctx, data, Vec::new(), Box::new(|_| ()));
             } else {
-                raft.stop().await;
+                assert!(raft.write(&ctx, data).await.unwrap_err().undetermined_result.is_some());
             }
+            assert!(raft.local_snapshot(&ctx).is_err(), "a confirmed read index is no longer enough");
             let error = raft.snapshot(&ctx).await.unwrap_err();
             assert!(error.not_leader.is_some(), "{error:?}");
             assert!(raft.check_cached_read(&ctx, &*cache).is_none());

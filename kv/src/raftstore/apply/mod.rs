@@ -246,7 +246,7 @@ impl Applier {
     fn apply(&mut self, mut task: ApplyTask) {
         let Some(mut delegate) = self.delegates.remove(&task.region_id) else {
             for (_, callback) in task.callbacks {
-                callback.fail(region_error::region_not_found(task.region_id));
+                callback.fail(region_error::undetermined("the entry is committed, but the peer is gone"));
             }
             return;
         };

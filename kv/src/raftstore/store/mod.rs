@@ -4,9 +4,10 @@ pub mod bootstrap;
 mod health;
 pub(crate) mod load;
 mod progress;
+mod proposed_write;
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
@@ -24,6 +25,7 @@ use rutile_proto::{key, kvrpcpb, metapb};
 use tokio::sync::{Semaphore, mpsc, oneshot};
 
 use self::load::load_peers;
+use self::proposed_write::ProposedWrite;
 use super::admin::{handover, split};
 use super::api::{
     AppliedRegions, FailureFlag, LockObserver, Modify, PeerStatus, RaftKv, RecordObserver, RegionEvent,
@@ -89,7 +91,6 @@ pub struct RaftStore {
     permits: Vec<Arc<Semaphore>>,
     threads: Mutex<Vec<JoinHandle<()>>>,
     workers: Mutex<Option<worker::Workers>>,
-    is_stopped: AtomicBool,
 }
 
 impl RaftStore {
@@ -175,8 +176,7 @@ impl RaftStore {
             pd_events: pd_rx,
             size_checks: check_rx,
         };
-        let (threads, workers) = (Mutex::default(), Mutex::default());
-        Ok((Self { ctx, pd, permits, threads, workers, is_stopped: AtomicBool::new(false) }, components))
+        Ok((Self { ctx, pd, permits, threads: Mutex::default(), workers: Mutex::new(None) }, components))
     }
 
     /// Stops all threads. All acknowledged writes are in the Raft log; the caller flushes the engine.
@@ -185,7 +185,6 @@ impl RaftStore {
         if let Some(workers) = workers {
             workers.stop().await;
         }
-        self.is_stopped.store(true, Ordering::SeqCst);
         for store in &self.ctx.stores {
             let _ = store.send(StoreMsg::Stop);
         }
@@ -253,7 +252,7 @@ impl RaftStore {
     /// Returns a region error if this peer is not the leader, the disk is full, or a file is missing, stale
     /// or out of range.
     pub async fn ingest(&self, ctx: &kvrpcpb::Context, files: Vec<SstMeta>) -> RegionResult<()> {
-        let delegate = self.check_writable(ctx, DiskLevel::Normal)?;
+        let (_, delegate) = self.check_writable(ctx, DiskLevel::Normal)?;
         let region = &delegate.region;
         for meta in &files {
             if meta.region_id() != region.id()
@@ -379,8 +378,8 @@ impl RaftStore {
         progress: GcProgress,
         begins: bool,
     ) -> RegionResult<()> {
-        let version =
-            self.check_writable(ctx, DiskLevel::VeryLow)?.region.region_epoch.unwrap_or_default().version;
+        let (_, delegate) = self.check_writable(ctx, DiskLevel::VeryLow)?;
+        let version = delegate.region.region_epoch.unwrap_or_default().version;
         let data =
             command::encode_gc_progress(version, &GcProgressCommand { progress: Some(progress), begins });
         let (tx, rx) = oneshot::channel();
@@ -396,18 +395,9 @@ impl RaftStore {
         self.ctx.raft_log.used_size_bytes()
     }
 
-    /// Returns whether the published states still hold. Threads that fail or stop give up their proposals, which other
-    /// stores may yet commit. That releases the in-flight locks, so a read under the rest of a lease would miss those writes.
-    fn is_running(&self) -> bool {
-        !self.is_stopped.load(Ordering::SeqCst) && !self.ctx.engine.is_halted()
-    }
-
     /// Validates a request. If a hibernating follower rejects it, the follower is woken, because its leader
     /// may be down.
     fn check_request(&self, ctx: &kvrpcpb::Context) -> RegionResult<(Arc<RegionHandle>, Arc<ReadDelegate>)> {
-        if !self.is_running() {
-            return Err(region_error::not_leader(ctx.region_id(), None));
-        }
         let result = self.ctx.registry.check(ctx);
         if result.as_ref().is_err_and(|e| e.not_leader.is_some())
             && let Some(handle) = self.ctx.registry.get(ctx.region_id())
@@ -432,13 +422,17 @@ impl RaftStore {
         &self,
         ctx: &kvrpcpb::Context,
         level_max: DiskLevel,
-    ) -> RegionResult<Arc<ReadDelegate>> {
+    ) -> RegionResult<(Arc<RegionHandle>, Arc<ReadDelegate>)> {
         let (handle, delegate) = self.check_leader(ctx)?;
+        // A store thread that has failed cannot publish that it was replaced.
+        if self.ctx.engine.is_halted() {
+            return Err(region_error::not_leader(ctx.region_id(), None));
+        }
         let (level, store_id) =
             self.ctx.disk.region_level(self.ctx.store_id, &delegate.region, &handle.followers);
         let region_id = ctx.region_id();
         if level.max(self.ctx.disk.level()) <= level_max {
-            return Ok(delegate);
+            return Ok((handle, delegate));
         }
         if handle.hibernating.load(Ordering::Acquire) {
             // The followers' levels may have changed, which they report when they answer a heartbeat.
@@ -451,9 +445,13 @@ impl RaftStore {
         Err(region_error::leader_disk_full(region_id, self.ctx.store_id))
     }
 
-    /// Validates and encodes a write. Returns the entry and the term in which it was validated.
-    fn prepare(&self, ctx: &kvrpcpb::Context, data: &WriteData) -> RegionResult<(Vec<u8>, u64)> {
-        let delegate = self.check_writable(ctx, data.disk_level_max)?;
+    /// Validates and encodes a write. Returns the entry, and the peer and the term for which it was validated.
+    fn prepare(
+        &self,
+        ctx: &kvrpcpb::Context,
+        data: &WriteData,
+    ) -> RegionResult<(Vec<u8>, Arc<RegionHandle>, u64)> {
+        let (handle, delegate) = self.check_writable(ctx, data.disk_level_max)?;
         for modify in &data.modifies {
             check_bounds(&delegate.region, modify)?;
         }
@@ -462,7 +460,7 @@ impl RaftStore {
             return Err(region_error::raft_entry_too_large(ctx.region_id(), size));
         }
         let version = delegate.region.region_epoch.unwrap_or_default().version;
-        Ok((command::encode_write(version, data), delegate.term))
+        Ok((command::encode_write(version, data), handle, delegate.term))
     }
 
     fn permits_for(&self, region_id: RegionId, size_bytes: usize) -> (&Arc<Semaphore>, u32) {
@@ -589,7 +587,7 @@ impl RaftKv for RaftStore {
         if data.disk_level_max == DiskLevel::Normal && self.ctx.throttle.is_active() {
             Box::pin(self.ctx.throttle.delay(data.size_bytes())).await;
         }
-        let (entry, term) = self.prepare(ctx, &data)?;
+        let (entry, handle, term) = self.prepare(ctx, &data)?;
         drop(data);
         let (semaphore, permits) = self.permits_for(ctx.region_id(), entry.len());
         let permit = Arc::clone(semaphore).acquire_many_owned(permits).await;
@@ -598,7 +596,8 @@ impl RaftKv for RaftStore {
             drop(permit);
             let _ = tx.send(result);
         });
-        let (region_id, callback) = (ctx.region_id(), Callback::Write(callback));
+        let callback = Callback::Write(ProposedWrite::wrap(handle, term, callback));
+        let region_id = ctx.region_id();
         let _ = self.ctx.store_sender(region_id).send(StoreMsg::Propose {
             region_id,
             term,
@@ -628,7 +627,7 @@ impl RaftKv for RaftStore {
         predecessors: Vec<FailureFlag>,
         callback: WriteCallback,
     ) {
-        let (entry, term) = match self.prepare(ctx, &data) {
+        let (entry, handle, term) = match self.prepare(ctx, &data) {
             Ok(prepared) => prepared,
             Err(error) => return callback(Err(error)),
         };
@@ -639,6 +638,7 @@ impl RaftKv for RaftStore {
                     drop(permit);
                     callback(result);
                 });
+                let callback = ProposedWrite::wrap(handle, term, callback);
                 let region_id = ctx.region_id();
                 let propose = StoreMsg::ProposeAfter { region_id, term, data: entry, predecessors, callback };
                 let _ = self.ctx.store_sender(region_id).send(propose);
@@ -658,9 +658,11 @@ impl RaftKv for RaftStore {
     }
 
     fn peer_status(&self, region_id: RegionId) -> Option<PeerStatus> {
-        let handle =
-            self.ctx.registry.get(region_id).filter(|handle| !handle.is_fenced() && self.is_running())?;
+        let handle = self.ctx.registry.get(region_id).filter(|handle| !handle.is_fenced())?;
         let delegate = handle.delegate();
+        if handle.has_abandoned(&delegate) {
+            return None;
+        }
         Some(PeerStatus {
             region: Arc::clone(&delegate.region),
             term: delegate.term,
@@ -724,7 +726,7 @@ impl RaftKv for RaftStore {
         ctx: &kvrpcpb::Context,
         observer: &dyn RecordObserver,
     ) -> Option<Arc<FlowCounter>> {
-        let (handle, delegate) = self.ctx.registry.check(ctx).ok().filter(|_| self.is_running())?;
+        let (handle, delegate) = self.ctx.registry.check(ctx).ok()?;
         let is_registered = handle
             .record_observer
             .read()
