@@ -249,8 +249,8 @@ impl Tso {
             match self.last.compare_exchange_weak(last, next.0, Ordering::AcqRel, Ordering::Relaxed) {
                 Ok(_) => {
                     // Check the lease after taking the timestamp. This proves that no other leader had
-                    // allocated a larger one.
-                    if !self.store.holds_lease(term) {
+                    // allocated a larger one. The term proves that `close` will keep it inside the window.
+                    if !self.store.holds_lease(term) || self.term.load(Ordering::Acquire) != term {
                         return Err(Error::NotLeader);
                     }
                     if next.physical_ms() + self.window_ms / 2 > window_end_ms {
@@ -332,7 +332,8 @@ impl Tso {
             return Ok(());
         }
         self.deactivate();
-        let end_ms = self.last().physical_ms() + 1;
+        // This is a write, so that an allocation which it does not see is certain to see the deactivation.
+        let end_ms = Timestamp(self.last.fetch_add(1, Ordering::AcqRel)).physical_ms() + 1;
         self.store
             .in_term(term)
             .write_system(SystemBatch::default().put(WINDOW_KEY, end_ms.to_be_bytes().to_vec()))
@@ -472,6 +473,23 @@ mod tests {
         tso.clock.step(-HOUR_US);
         while tso.try_allocate(COUNT_MAX).unwrap().is_ok() {}
         assert!(tso.try_allocate(1).unwrap().is_ok());
+    }
+
+    #[test]
+    fn close_refuses_an_allocation_in_progress() {
+        let (dir, runtime) = (tempfile::tempdir().unwrap(), tokio::runtime::Runtime::new().unwrap());
+        let tso = runtime.block_on(async { Tso::open(open_store(dir.path()), 60_000).await }).unwrap();
+        tso.clock.step(-HOUR_US);
+        tso.try_allocate(1).unwrap().unwrap();
+        // A batch that borrows a millisecond needs this lock after it has checked the window.
+        let debt = tso.debt_paid_at.lock();
+        std::thread::scope(|scope| {
+            let allocation = scope.spawn(|| tso.try_allocate(COUNT_MAX));
+            std::thread::sleep(Duration::from_millis(50));
+            runtime.block_on(tso.close()).unwrap();
+            drop(debt);
+            assert!(matches!(allocation.join().unwrap(), Err(Error::NotLeader)));
+        });
     }
 
     #[tokio::test]
