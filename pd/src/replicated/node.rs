@@ -347,9 +347,13 @@ impl RaftNode {
         self.raft.tick();
         self.ticks += 1;
         let transferring = self.raft.raft.term == self.transfer_term;
+        // A sole voter wins at once, and Raft asserts that a new leader's log is persisted.
+        let log = &self.raft.raft.raft_log;
+        let can_campaign = !self.is_sole_voter() || log.persisted == log.last_index();
         if transferring
             && self.raft.raft.state == StateRole::Leader
             && self.raft.raft.lead_transferee.is_none()
+            && can_campaign
         {
             return self.start_next_term();
         }
