@@ -195,7 +195,7 @@ impl Peer {
             raft,
             proposals: VecDeque::new(),
             orphaned_ticks: 0,
-            reads: ReadIndexQueue::default(),
+            reads: ReadIndexQueue::new(ctx.seed),
             is_leader: false,
             is_pending: false,
             last_applying_index,

@@ -36,6 +36,12 @@ pub(super) struct ReadIndexQueue {
 }
 
 impl ReadIndexQueue {
+    /// Creates a queue whose IDs start at the random `seed` of this process, because responses to the previous process may
+    /// still be in flight.
+    pub(super) fn new(seed: u64) -> Self {
+        ReadIndexQueue { last_id: seed / 2, ..Default::default() }
+    }
+
     /// Returns whether no reads are pending.
     pub(super) fn is_empty(&self) -> bool {
         self.queued.is_empty() && self.in_flight.is_empty() && self.confirmed.is_empty()
@@ -78,6 +84,13 @@ impl ReadIndexQueue {
         let context = [self.last_id.to_be_bytes(), raft.raft.id.to_be_bytes()].concat();
         raft.read_index(context);
         self.last_id
+    }
+
+    /// Removes the next request that the round with this context confirms. A round of another process confirms none.
+    fn pop_confirmed(&mut self, context: &[u8]) -> Option<ReadIndexRequest> {
+        let id = u64::from_be_bytes(*context.first_chunk::<8>()?);
+        let is_confirmed = (self.in_flight.front()?.id..=self.last_id).contains(&id);
+        if is_confirmed { self.in_flight.pop_front() } else { None }
     }
 
     /// Periodically starts another round for the in-flight requests, because Raft messages can be lost.
@@ -150,11 +163,7 @@ impl Peer {
     /// Handles read index requests confirmed by Raft, which also extend the lease.
     pub(super) fn on_read_states(&mut self, ctx: &StoreContext, states: Vec<ReadState>) {
         for state in states {
-            let Some(id) = state.request_ctx.first_chunk::<8>().copied().map(u64::from_be_bytes) else {
-                continue;
-            };
-            while self.reads.in_flight.front().is_some_and(|r| r.id <= id) {
-                let Some(request) = self.reads.in_flight.pop_front() else { break };
+            while let Some(request) = self.reads.pop_confirmed(&state.request_ctx) {
                 self.extend_lease(ctx, request.requested_at);
                 self.reads.confirmed.extend(request.callbacks.into_iter().map(|c| (state.index, c)));
             }
@@ -196,6 +205,21 @@ mod tests {
     use raft::storage::MemStorage;
 
     use super::*;
+
+    #[test]
+    fn round_of_another_process_confirms_no_read() {
+        let [lower, mut reads, higher] = [100, 200, 300].map(|seed| {
+            let mut reads = ReadIndexQueue::new(seed);
+            reads.last_id += 1;
+            let request =
+                ReadIndexRequest { id: reads.last_id, requested_at: Duration::ZERO, callbacks: Vec::new() };
+            reads.in_flight.push_back(request);
+            reads
+        });
+        for (id, confirms) in [(lower.last_id, false), (higher.last_id, false), (reads.last_id, true)] {
+            assert_eq!(reads.pop_confirmed(&id.to_be_bytes()).is_some(), confirms, "round {id}");
+        }
+    }
 
     #[test]
     fn late_acknowledgement_confirms_no_later_read() {
