@@ -80,7 +80,7 @@ impl World {
     /// Delivers a Raft message to `receiver` as if `sender` had sent it.
     fn inject(&self, sender: usize, receiver: usize, mut message: Message) {
         let Some(live) = &self.nodes[receiver].live else { return };
-        let region = live.store.region_by_key(b"").expect("the store has the region");
+        let Some(region) = live.store.region_by_key(b"") else { return };
         let peer =
             |i: usize| *region.peers.iter().find(|p| p.store_id() == self.nodes[i].id).expect("a member");
         let (from, to) = (peer(sender), peer(receiver));
@@ -106,6 +106,11 @@ impl World {
 /// each follower. Checks that no follower votes or campaigns until the lease has expired, and that one is elected
 /// afterwards.
 fn check_lease_is_respected(disturb: fn(&mut World, usize)) {
+    check_lease_is_respected_after(|_| (), disturb);
+}
+
+/// Like [`check_lease_is_respected`], but runs `prepare` before the leader is isolated.
+fn check_lease_is_respected_after(prepare: fn(&mut World), disturb: fn(&mut World, usize)) {
     for seed in seeds("1-2") {
         replayable(seed, || {
             let mut world = World::with_leader(seed);
@@ -115,6 +120,7 @@ fn check_lease_is_respected(disturb: fn(&mut World, usize)) {
             config.election_ticks = 42;
             world.crash(LEADER, MS);
             world.elect_leader();
+            prepare(&mut world);
             let (_, term) = world.leadership().expect("there is a leader");
 
             world.isolate(LEADER, true, true);
@@ -156,6 +162,22 @@ fn lease_is_respected_after_a_message_from_a_later_term() {
 #[test]
 fn lease_is_respected_after_a_restart() {
     check_lease_is_respected(|world, follower| world.crash(follower, MS));
+}
+
+/// The followers lose the split in the crash, and create the peers of the new region again when they replay it.
+#[test]
+fn lease_is_respected_after_a_replayed_split() {
+    let split = |world: &mut World| {
+        world.split_at(&register_key(100));
+        world.run_until("all stores have the new region", |w| {
+            (0..3).all(|i| {
+                w.store(i).and_then(|store| store.region_by_key(b"")).is_some_and(|r| !r.end_key.is_empty())
+            })
+        });
+        world.run_until("the new region has a leader", |w| w.leader(b"").is_some());
+        world.elect_leader();
+    };
+    check_lease_is_respected_after(split, |world, follower| world.crash(follower, MS));
 }
 
 /// Checks that `disturb` changes neither the leader nor the term. The election timeout is 1 s, and a follower that

@@ -13,6 +13,7 @@ use rutile_proto::metapb;
 use super::Peer;
 use crate::config::RaftConfig;
 use crate::raftstore::context::StoreContext;
+use crate::raftstore::storage::peer_storage::INIT_LOG_TERM;
 
 /// Maximum duration of a lease. A follower forgets its promise when it restarts, and then assumes this one.
 const LEASE_MAX: Duration = Duration::from_millis(400);
@@ -64,6 +65,16 @@ impl Peer {
     pub(crate) fn suppress_votes_after_restart(&mut self, ctx: &StoreContext) {
         // Counted in ticks, because a clock jump produces only one tick.
         self.vote_suppression_ticks = ticks_to_outlast(LEASE_MAX, &ctx.config).max(ctx.config.election_ticks);
+    }
+
+    /// Suppresses voting if a peer that has just been created finds a term in its log, as it does when a split is replayed
+    /// after a restart. Returns whether it does, in which case the region may have a leader.
+    pub(crate) fn suppress_votes_if_recreated(&mut self, ctx: &StoreContext) -> bool {
+        let is_recreated = self.term() > INIT_LOG_TERM;
+        if is_recreated {
+            self.suppress_votes_after_restart(ctx);
+        }
+        is_recreated
     }
 
     /// Records an append or a heartbeat that Raft has just handled.

@@ -138,7 +138,8 @@ impl StoreLoop {
             return false;
         }
         match Peer::uninitialized(&self.ctx, region_id, *to) {
-            Ok(peer) => {
+            Ok(mut peer) => {
+                peer.suppress_votes_if_recreated(&self.ctx);
                 self.peers.insert(region_id, peer);
                 true
             }

@@ -78,7 +78,8 @@ impl StoreLoop {
             }
         };
         peer.register(&self.ctx);
-        if campaign || peer.is_only_voter() {
+        let is_recreated = peer.suppress_votes_if_recreated(&self.ctx);
+        if (campaign && !is_recreated) || peer.is_only_voter() {
             peer.campaign_without_pre_vote();
         }
         self.peers.insert(region_id, peer);
