@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use raft::eraftpb::ConfChangeType;
 use rutile_kv::raftstore::RaftKv;
 use rutile_proto::ids::Timestamp;
 use rutile_proto::key::txn_pd_key;
@@ -225,11 +226,21 @@ async fn locks_released_after_a_failed_handover_stay_released() {
 async fn leader_keeps_its_locks_if_a_transfer_fails() {
     let nodes = start_nodes().await;
     let holder = Holder::lock(&nodes).await;
-    nodes.nodes[2].shutdown().await;
-    try_transfer(&nodes, "a", 2).await;
+    // A learner answers the probe, so the locks are handed over before Raft refuses the transfer.
+    let target = (nodes.wait_leader("a").await.0 + 1) % 3;
+    on_leader(&nodes, "a", async |leader, ctx| {
+        let (region, store_id) = (region(&nodes, leader, "a"), nodes.nodes[target].store_id());
+        let peer = *region.peers.iter().find(|peer| peer.store_id() == store_id).unwrap();
+        if peer.role() == metapb::PeerRole::Learner {
+            return Some(());
+        }
+        let demotion = vec![(ConfChangeType::AddLearnerNode, peer)];
+        let _ = nodes.nodes[leader].raft().change_peers(ctx.region_id(), None, demotion).await;
+        None
+    })
+    .await;
+    try_transfer(&nodes, "a", target).await;
     holder.assert_blocks_others(&nodes).await;
     holder.commit(&nodes).await;
-    for node in &nodes.nodes[..2] {
-        node.shutdown().await;
-    }
+    nodes.shutdown().await;
 }
