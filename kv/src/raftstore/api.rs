@@ -295,7 +295,8 @@ pub trait RaftKv: Send + Sync + 'static {
     fn peer_status(&self, region_id: RegionId) -> Option<PeerStatus>;
 
     /// Returns a number that changes at a restart, and after any local peer appears, disappears, or changes its term,
-    /// leader or region. It does so before the peer votes or serves in its new state.
+    /// leader or region. It does so before the peer votes or serves in its new state. It also changes before a proposer
+    /// learns that the outcome of its write is unknown.
     fn peers_version(&self) -> u64 {
         0
     }

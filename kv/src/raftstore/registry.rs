@@ -162,11 +162,6 @@ impl RegionHandle {
         Arc::ptr_eq(&self.delegate.read(), delegate)
     }
 
-    /// Records that a write of `term` may take effect without this peer applying it.
-    pub(crate) fn abandon_term(&self, term: u64) {
-        self.abandoned_term.fetch_max(term, Ordering::SeqCst);
-    }
-
     /// Returns whether `delegate` claims the leadership of a term that this peer has abandoned.
     pub(crate) fn has_abandoned(&self, delegate: &ReadDelegate) -> bool {
         let abandoned = self.abandoned_term.load(Ordering::SeqCst);
@@ -250,6 +245,12 @@ impl Registry {
     /// Implements [`RaftKv::peers_version`](super::RaftKv::peers_version).
     pub(crate) fn peers_version(&self) -> u64 {
         self.peers_version.load(Ordering::SeqCst)
+    }
+
+    /// Records that a write of `term` may take effect without the peer applying it.
+    pub(crate) fn abandon_term(&self, handle: &RegionHandle, term: u64) {
+        handle.abandoned_term.fetch_max(term, Ordering::SeqCst);
+        self.on_peers_changed();
     }
 
     fn on_peers_changed(&self) {

@@ -84,6 +84,7 @@ async fn leader_that_has_given_up_its_proposals_serves_no_reads() {
             wait_until("the leader has a lease", || raft.check_cached_read(&ctx, &*cache).is_some()).await;
             // Threads that have ended drop their proposals, as after a panic. Nothing else records that they are gone.
             raft.stop().await;
+            let peers_version = raft.peers_version();
             let data = WriteData::new(vec![Modify::Put(Cf::Default, "k".into(), "w".into())]);
             if is_pipelined {
                 raft.write_after(&ctx, data, Vec::new(), Box::new(|_| ()));
@@ -95,6 +96,7 @@ async fn leader_that_has_given_up_its_proposals_serves_no_reads() {
             assert!(error.not_leader.is_some(), "{error:?}");
             assert!(raft.check_cached_read(&ctx, &*cache).is_none());
             assert!(raft.peer_status(ctx.region_id()).is_none());
+            assert_ne!(raft.peers_version(), peers_version, "quiet regions must wake");
         }
         cluster.shutdown().await;
     }

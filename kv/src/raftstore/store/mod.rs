@@ -596,7 +596,7 @@ impl RaftKv for RaftStore {
             drop(permit);
             let _ = tx.send(result);
         });
-        let callback = Callback::Write(ProposedWrite::wrap(handle, term, callback));
+        let callback = Callback::Write(ProposedWrite::wrap(&self.ctx.registry, handle, term, callback));
         let region_id = ctx.region_id();
         let _ = self.ctx.store_sender(region_id).send(StoreMsg::Propose {
             region_id,
@@ -638,7 +638,7 @@ impl RaftKv for RaftStore {
                     drop(permit);
                     callback(result);
                 });
-                let callback = ProposedWrite::wrap(handle, term, callback);
+                let callback = ProposedWrite::wrap(&self.ctx.registry, handle, term, callback);
                 let region_id = ctx.region_id();
                 let propose = StoreMsg::ProposeAfter { region_id, term, data: entry, predecessors, callback };
                 let _ = self.ctx.store_sender(region_id).send(propose);

@@ -11,10 +11,11 @@
 use std::sync::Arc;
 
 use crate::raftstore::api::{RegionResult, WriteCallback};
-use crate::raftstore::registry::RegionHandle;
+use crate::raftstore::registry::{RegionHandle, Registry};
 
 /// Abandons the term of a write before its proposer can learn that the outcome is unknown.
 pub(super) struct ProposedWrite {
+    registry: Arc<Registry>,
     handle: Arc<RegionHandle>,
     term: u64,
     callback: Option<WriteCallback>,
@@ -22,14 +23,19 @@ pub(super) struct ProposedWrite {
 
 impl ProposedWrite {
     /// Wraps the callback of a write that is proposed in `term`. Dropping the result counts as an unknown outcome.
-    pub(super) fn wrap(handle: Arc<RegionHandle>, term: u64, callback: WriteCallback) -> WriteCallback {
-        let write = ProposedWrite { handle, term, callback: Some(callback) };
+    pub(super) fn wrap(
+        registry: &Arc<Registry>,
+        handle: Arc<RegionHandle>,
+        term: u64,
+        callback: WriteCallback,
+    ) -> WriteCallback {
+        let write = ProposedWrite { registry: Arc::clone(registry), handle, term, callback: Some(callback) };
         Box::new(move |result| write.finish(result))
     }
 
     fn finish(mut self, result: RegionResult<()>) {
         if result.as_ref().is_err_and(|error| error.undetermined_result.is_some()) {
-            self.handle.abandon_term(self.term);
+            self.registry.abandon_term(&self.handle, self.term);
         }
         if let Some(callback) = self.callback.take() {
             callback(result);
@@ -41,7 +47,7 @@ impl Drop for ProposedWrite {
     fn drop(&mut self) {
         // The callback, and whatever it holds, is dropped after this.
         if self.callback.is_some() {
-            self.handle.abandon_term(self.term);
+            self.registry.abandon_term(&self.handle, self.term);
         }
     }
 }

@@ -5,7 +5,7 @@
 //! The timestamp of a later round holds for every quiet region if, after taking it, the round finds that:
 //!
 //! 1. the region has applied nothing since it had no locks;
-//! 2. no local peer has changed, so this store still leads it;
+//! 2. no local peer has changed or given up a write, so this store still leads it;
 //! 3. no peer of a witness has changed, so the quorum has elected no other leader.
 //!
 //! Any doubt *wakes* the region, or all of them. They then take part in the rounds again, so a false alarm is harmless.
