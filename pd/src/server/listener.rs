@@ -64,7 +64,7 @@ impl Listener {
 ///
 /// A client can change nothing, not even a GC safe point, which also applies to SQL tables. It may read the
 /// etcd key space, where TiKV clients look for the safe point; neither PD nor the SQL layer stores data there.
-fn required_role(path: &str) -> CertRole {
+pub(super) fn required_role(path: &str) -> CertRole {
     match path.rsplit_once('/').unwrap_or_default() {
         ("", "status" | "health" | "metrics") => CertRole::Anonymous,
         ("/pdpeerpb.Peer", _)

@@ -1,6 +1,7 @@
 //! The PD server: starts its components, serves gRPC and HTTP on one port, and shuts down in reverse order.
 
 mod clock;
+mod completion;
 mod etcd_api;
 mod files;
 mod forward;
