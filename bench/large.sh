@@ -6,13 +6,14 @@
 #
 # --full selects the sizes in parentheses, and also fails on unsteady latency or a missed kill.
 #   transaction   LARGE_TRANSACTION_ROWS=1000000 (10000000)
-#                 LARGE_STEPS='commit kill-before kill-during kill-after kill-other'
+#                 LARGE_STEPS='load commit replay kill-before kill-during kill-after kill-other replay', in any order
 #   rows          LARGE_ROWS=5000000 (50000000)  LARGE_TRAFFIC_SECONDS=300 (3600)
-#                 LARGE_STEPS='load traffic index backup restart'  LARGE_DIR=… keeps the data between runs
+#                 LARGE_STEPS='load traffic index backup restart'
 #   tables        LARGE_TABLES=20000 (200000)
 #   queue         LARGE_QUEUE_SECONDS=60 (1800)
 #   all           LARGE_MEMORY_MIB=2048  LARGE_INTERVAL_SECONDS=60, the length of one measurement
-# The data is in $TMPDIR, which must be on a disk.
+# The data is in $TMPDIR, which must be on a disk. LARGE_DIR=… keeps that of `transaction` and `rows` there instead, so
+# that their steps can run separately, and `load` continues where it was interrupted.
 set -euo pipefail
 # shellcheck source=bench/lib.sh
 source "$(dirname "$0")/lib.sh"

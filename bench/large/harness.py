@@ -3,6 +3,7 @@
 import contextlib
 import json
 import os
+import random
 import re
 import shutil
 import socket
@@ -39,6 +40,13 @@ class Run:
             raise ValueError(f"LARGE_STEPS: choose from {' '.join(names)}")
         return chosen
 
+    def directory(self):
+        """Returns the place for data that LARGE_DIR keeps between runs."""
+        kept = os.environ.get("LARGE_DIR")
+        directory = Path(kept).resolve() / self.work.name if kept else self.work
+        directory.mkdir(parents=True, exist_ok=True)
+        return directory
+
     def report(self, what, unit, figure):
         print(f"{self.title}, {what}\t{unit}\tRutile\t{figure:.2f}", flush=True)
 
@@ -48,14 +56,37 @@ class Run:
             print(f"FAILED: {self.title}: {failure}", file=sys.stderr, flush=True)
 
     @contextlib.contextmanager
-    def step(self, name, nodes):
-        """Reports the peak memory after the block. An error in it fails the run, but not the later steps."""
-        progress(name)
+    def attempt(self, name):
+        """An error in the block fails the run, but does not stop it."""
         try:
             yield
         except Exception:
             self.check(False, f"{name}: {traceback.format_exc()}")
+
+    @contextlib.contextmanager
+    def step(self, name, nodes):
+        """Attempts the block, and then shows the peak memory."""
+        progress(name)
+        with self.attempt(name):
+            yield
         progress(f"{name} has ended; peak MiB so far: {[round(node.update_peak()) for node in nodes]}")
+
+    @contextlib.contextmanager
+    def repeating(self, work, pause_seconds):
+        """Attempts `work` repeatedly in the background during the block."""
+        stop = threading.Event()
+
+        def repeat():
+            while not stop.wait(pause_seconds):
+                with self.attempt("background work"):
+                    work()
+
+        future = spawn(repeat)
+        try:
+            yield
+        finally:
+            stop.set()
+        future.result()
 
     def report_ratio(self, what, ratio, ratio_max):
         """Reports a ratio of times. Only a full run is long enough to check it."""
@@ -64,7 +95,7 @@ class Run:
 
 
 def progress(text):
-    print(time.strftime("%T"), text, file=sys.stderr, flush=True)
+    print(f"{time.strftime('%T')} {text}\n", end="", file=sys.stderr, flush=True)
 
 
 def require_disk(directory, size_bytes):
@@ -73,20 +104,27 @@ def require_disk(directory, size_bytes):
 
 
 def free_ports(count):
-    with contextlib.ExitStack() as stack:
-        return [stack.enter_context(socket.create_server(("127.0.0.1", 0))).getsockname()[1] for _ in range(count)]
+    """Returns ports below the ephemeral range, which the kernel does not give away while their server is down."""
+    ports = set()
+    while len(ports) < count:
+        with contextlib.suppress(OSError), socket.create_server(("127.0.0.1", random.randrange(21000, 32000))) as listener:
+            ports.add(listener.getsockname()[1])
+    return list(ports)
 
 
 def wait_until(what, condition, seconds=600):
     """Polls until `condition` returns a true value, which it returns. A connection or SQL error counts as false."""
-    deadline, last_error = time.monotonic() + seconds, None
-    while time.monotonic() < deadline:
+    start, last_error, shown_minutes = time.monotonic(), None, 0
+    while (waited := time.monotonic() - start) < seconds:
+        if waited // 60 > shown_minutes:
+            shown_minutes = waited // 60
+            progress(f"waiting for {what} for {waited:.0f} s; last error: {last_error}")
         try:
             if value := condition():
                 return value
         except (MySQLdb.Error, OSError) as error:
             last_error = error
-        time.sleep(0.05)
+        time.sleep(min(0.05 + waited / 100, 1))
     raise TimeoutError(f"waited {seconds} s for {what}; last error: {last_error}")
 
 
@@ -102,23 +140,6 @@ def spawn(work):
 
     threading.Thread(target=complete, daemon=True).start()
     return future
-
-
-@contextlib.contextmanager
-def repeating(work, pause_seconds):
-    """Repeats `work` in the background during the block, and then raises its error, if any."""
-    stop = threading.Event()
-
-    def repeat():
-        while not stop.wait(pause_seconds):
-            work()
-
-    future = spawn(repeat)
-    try:
-        yield
-    finally:
-        stop.set()
-    future.result()
 
 
 def query(connection, statement):
@@ -161,8 +182,10 @@ class Server:
         return self.process is not None and self.process.poll() is None
 
     def update_peak(self):
-        if self.is_running():
-            self.peak_mib = max(self.peak_mib, self.counter("status", "VmHWM") / 1024)
+        # The process can end at any moment, and then has no such counter.
+        with contextlib.suppress(OSError, TypeError):
+            if self.is_running():
+                self.peak_mib = max(self.peak_mib, self.counter("status", "VmHWM") / 1024)
         return self.peak_mib
 
     def stop(self, kill=False):
@@ -199,8 +222,20 @@ class Server:
 
 def is_replicated(nodes):
     """Returns whether every region has a replica on each node, and none of them lags."""
-    regions = json.load(urllib.request.urlopen(f"http://127.0.0.1:{nodes[0].pd_port}/pd/api/v1/regions"))["regions"]
+    with urllib.request.urlopen(f"http://127.0.0.1:{nodes[0].pd_port}/pd/api/v1/regions", timeout=10) as response:
+        regions = json.load(response)["regions"]
     return regions and all(len(region["peers"]) == len(nodes) and not region["pending_peers"] for region in regions)
+
+
+def show_status(nodes):
+    """Shows the use of memory and disk, and the long statements of the first node."""
+    statements = ()
+    with contextlib.suppress(MySQLdb.Error):
+        long = "SELECT LEFT(info, 30), time, state FROM information_schema.processlist WHERE command = 'Query' AND time > 5"
+        statements = nodes[0].query(long, database="")
+    peaks = [round(node.update_peak()) if node.is_running() else "down" for node in nodes]
+    free_gib = shutil.disk_usage(nodes[0].directory).free >> 30
+    progress(f"peak MiB: {peaks}; {free_gib} GiB of disk free" + "".join(f"; {row}" for row in statements))
 
 
 @contextlib.contextmanager
@@ -229,7 +264,9 @@ def cluster(run, count, directory=None):
             node.wait_ready()
         wait_until("all replicas", lambda: is_replicated(nodes))
         nodes[0].query("CREATE DATABASE IF NOT EXISTS large", database="")
-        yield nodes
+        progress(f"the nodes are ready in {directory}, on the ports {[node.port for node in nodes]}")
+        with run.repeating(lambda: show_status(nodes), INTERVAL_SECONDS):
+            yield nodes
     finally:
         down = [node for node in nodes if node.process and node.process.poll() is not None]
         for node in nodes:
@@ -242,30 +279,51 @@ def cluster(run, count, directory=None):
 
 
 def create_sequence(connection):
-    query(connection, "CREATE TABLE seq (n INT PRIMARY KEY)")
-    query(connection, "INSERT INTO seq VALUES " + ",".join(f"({n + 1})" for n in range(BATCH_ROWS)))
+    query(connection, "CREATE TABLE IF NOT EXISTS seq (n INT PRIMARY KEY)")
+    query(connection, "INSERT IGNORE INTO seq VALUES " + ",".join(f"({n + 1})" for n in range(BATCH_ROWS)))
 
 
-def load(connection, rows):
-    """Creates sysbench's table, with `k = CRC32(id) % rows`. Returns the seconds that its inserts take."""
-    create_sequence(connection)
-    query(
-        connection,
-        "CREATE TABLE sbtest1 (id INT PRIMARY KEY AUTO_INCREMENT, k INT NOT NULL, c CHAR(120) NOT NULL,"
-        " pad CHAR(60) NOT NULL, KEY (k))",
-    )
-    inserts = (
-        f"INSERT INTO sbtest1 SELECT id, CRC32(id) % {rows},"
-        " CONCAT(SHA1(id), ' was ordered by customer ', n, ' and will be sent by standard delivery'),"
-        f" CONCAT('user', id, '@example.org') FROM (SELECT n, n + {base} AS id FROM seq) ids WHERE id <= {rows}"
-        for base in range(0, rows, BATCH_ROWS)
-    )
-    seconds = 0
-    for batches, insert in enumerate(inserts, 1):
-        seconds += timed(connection, insert)
-        if batches % 100 == 0:
-            progress(f"{batches * BATCH_ROWS:,} rows loaded in {seconds:.0f} s")
+def last_id(server):
+    return server.query("SELECT MAX(id) FROM sbtest1")[0][0] or 0
+
+
+def has_index(server, name):
+    return any(row[2] == name for row in server.query("SHOW INDEX FROM sbtest1"))
+
+
+def insert_rows(server, rows):
+    """Fills sysbench's table, with `k = CRC32(id) % rows`, or continues to. Returns the seconds that the inserts take."""
+    with server.connect() as connection:
+        create_sequence(connection)
+        query(
+            connection,
+            "CREATE TABLE IF NOT EXISTS sbtest1 (id INT PRIMARY KEY AUTO_INCREMENT, k INT NOT NULL, c CHAR(120) NOT NULL,"
+            " pad CHAR(60) NOT NULL)",
+        )
+        seconds = 0
+        for base in range(last_id(server), rows, BATCH_ROWS):
+            seconds += timed(
+                connection,
+                f"INSERT INTO sbtest1 SELECT id, CRC32(id) % {rows},"
+                " CONCAT(SHA1(id), ' was ordered by customer ', n, ' and will be sent by standard delivery'),"
+                f" CONCAT('user', id, '@example.org') FROM (SELECT n, n + {base} AS id FROM seq) ids WHERE id <= {rows}",
+            )
+            if (base + BATCH_ROWS) % 1_000_000 == 0:
+                progress(f"{server.directory.name} has {base + BATCH_ROWS:,} rows after {seconds:.0f} s")
     return seconds
+
+
+def load(run, node, rows):
+    """Loads the table as sysbench does: first the rows, and then the index. Continues an interrupted load."""
+    if seconds := insert_rows(node, rows):
+        run.report("load, rows", "s", seconds)
+    if not has_index(node, "k"):
+        run.report("load, index", "s", timed(node.connect(), "ALTER TABLE sbtest1 ADD INDEX k (k)"))
+
+
+def require_rows(node, rows):
+    if (found := last_id(node)) != rows:
+        raise RuntimeError(f"the table has {found:,} rows instead of {rows:,}")
 
 
 def checksum(server):

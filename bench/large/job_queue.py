@@ -3,7 +3,7 @@
 import statistics
 import time
 
-from harness import INTERVAL_SECONDS, cluster, create_sequence, query, timed
+from harness import INTERVAL_SECONDS, cluster, create_sequence, progress, query, timed
 
 ROUND_JOBS = 1000
 ROUND = (
@@ -43,6 +43,7 @@ def measure(run):
                 busy_seconds += timed(connection, *(statement.format(jobs) for statement in ROUND))
                 jobs += ROUND_JOBS
             worn.append(take_seconds(connection))
+            progress(f"{jobs:,} jobs in {busy_seconds:.0f} s; taking one: {1000 * worn[-1]:.2f} ms, new {1000 * fresh:.2f} ms")
         run.check(not query(connection, "SELECT id FROM job"), "jobs are left")
         run.report("throughput", "jobs/s", jobs / busy_seconds)
         run.report("taking a job, new table", "ms", 1000 * fresh)

@@ -7,9 +7,9 @@ import re
 import statistics
 import subprocess
 import time
-from pathlib import Path
 
-from harness import INTERVAL_SECONDS, checksum, cluster, load, progress, repeating, require_disk, spawn, timed, wait_until
+from harness import INTERVAL_SECONDS, checksum, cluster, has_index, load, progress, require_disk, require_rows, spawn, timed
+from harness import wait_until
 
 
 def evict(directory):
@@ -21,8 +21,8 @@ def evict(directory):
 
 
 @contextlib.contextmanager
-def sysbench(node, rows, threads):
-    """Runs mixed traffic during the block. Yields a list that collects the rate and the p99 of each interval."""
+def sysbench(run, node, rows, threads):
+    """Runs mixed traffic during the block. Yields its process, and a list of the rate and the p99 of each interval."""
     command = ["sysbench", "oltp_read_write", "--db-driver=mysql", "--mysql-host=127.0.0.1", f"--mysql-port={node.port}"]
     command += ["--mysql-user=root", "--mysql-db=large", f"--table-size={rows}", f"--threads={threads}", "--time=0"]
     command += ["--rand-type=uniform", "--percentile=99", f"--report-interval={INTERVAL_SECONDS}", "run"]
@@ -38,17 +38,16 @@ def sysbench(node, rows, threads):
 
     output = spawn(follow)
     try:
-        yield intervals
-        has_exited = process.poll() is not None
+        yield process, intervals
+        run.check(process.poll() is None, "sysbench has failed")
     finally:
         process.kill()
         process.wait()
     output.result()
-    if has_exited:
-        raise RuntimeError("sysbench has failed")
     # A commit that was under way must not change the rows during the next step.
     active = "SELECT id FROM information_schema.processlist WHERE db = 'large' AND command != 'Sleep'"
-    wait_until("the last statements of sysbench", lambda: not node.query(active, database=""))
+    with run.attempt("sysbench"):
+        wait_until("the last statements of sysbench", lambda: not node.query(active, database=""), 120)
 
 
 def traffic(run, node, rows):
@@ -58,8 +57,9 @@ def traffic(run, node, rows):
 
     seconds = max(run.size("LARGE_TRAFFIC_SECONDS", 300, 3600), INTERVAL_SECONDS)
     read_before = node.counter("io", "read_bytes")
-    with sysbench(node, rows, 16) as intervals, repeating(aggregate, INTERVAL_SECONDS / 2):
-        time.sleep(INTERVAL_SECONDS + seconds + 1)
+    with sysbench(run, node, rows, 16) as (process, intervals), run.repeating(aggregate, INTERVAL_SECONDS / 2):
+        while len(intervals) <= seconds // INTERVAL_SECONDS and process.poll() is None:
+            time.sleep(0.5)
     # The first interval warms the caches.
     rates, p99s = zip(*intervals[1:])
     read_bytes = node.counter("io", "read_bytes") - read_before
@@ -73,21 +73,21 @@ def traffic(run, node, rows):
 
 
 def beside_traffic(run, node, rows, what, statement):
-    with sysbench(node, rows, 4) as intervals:
+    with sysbench(run, node, rows, 4) as (_, intervals):
         run.report(what, "s", timed(node.connect(), statement))
     if intervals:
         run.report(f"worst p99 beside {what}", "ms", max(p99 for _, p99 in intervals))
 
 
 def load_table(run, node, rows):
-    run.report("load", "s", load(node.connect(), rows))
+    load(run, node, rows)
     run.report("ANALYZE", "s", timed(node.connect(), "ANALYZE TABLE sbtest1"))
     run.report("data directory", "MiB", node.disk_mib())
 
 
 def add_index(run, node, rows):
     # An earlier run in LARGE_DIR may have left it.
-    if any(row[2] == "pad" for row in node.query("SHOW INDEX FROM sbtest1")):
+    if has_index(node, "pad"):
         node.query("ALTER TABLE sbtest1 DROP INDEX pad")
     beside_traffic(run, node, rows, "ADD INDEX", "ALTER TABLE sbtest1 ADD INDEX pad (pad)")
     sums = "(SELECT CONCAT(COUNT(*), ' ', BIT_XOR(CRC32(CONCAT(id, pad)))) FROM sbtest1 FORCE INDEX ({}))"
@@ -110,13 +110,14 @@ def measure(run):
     run.title = f"Table of {rows:,} rows"
     actions = {"traffic": traffic, "index": add_index, "backup": back_up, "restart": restart}
     steps = run.steps("load", *actions)
-    directory = Path(os.environ.get("LARGE_DIR") or run.work).resolve()
-    directory.mkdir(parents=True, exist_ok=True)
-    if "load" in steps:
+    directory = run.directory()
+    if not (directory / "node1").exists():
         require_disk(directory, 500 * rows)
-    with cluster(run, 1, directory) as (node,), repeating(lambda: evict(node.directory), 0.2):
+    with cluster(run, 1, directory) as (node,), run.repeating(lambda: evict(node.directory), 0.5):
         if "load" in steps:
-            load_table(run, node, rows)
+            with run.step("load", [node]):
+                load_table(run, node, rows)
+        require_rows(node, rows)
         for name, action in actions.items():
             if name in steps:
                 with run.step(name, [node]):

@@ -39,7 +39,7 @@ def main():
         has_failed |= run.has_failed
         if run.has_failed:
             logs = tempfile.mkdtemp(prefix="large-logs-")
-            for log in run.work.glob("*.log"):
+            for log in {*run.work.glob("*.log"), *run.directory().glob("*.log")}:
                 shutil.copy(log, logs)
             progress(f"the servers' logs are in {logs}")
         shutil.rmtree(run.work)

@@ -3,7 +3,7 @@
 import statistics
 import time
 
-from harness import INTERVAL_SECONDS, cluster, query, repeating, require_disk, spawn, timed
+from harness import INTERVAL_SECONDS, cluster, progress, query, require_disk, spawn, timed
 
 TENANT_TABLES = 50
 # The first and the last tenants are created by one connection alone, and timed.
@@ -36,6 +36,17 @@ def create_tenants(node, tenants):
     return times
 
 
+def fill(run, node, tenants):
+    """Creates tenants, and continues with the next one after an error."""
+    for tenant in tenants:
+        with run.attempt(f"tenant{tenant}"):
+            seconds = statistics.mean(create_tenants(node, [tenant]))
+            if tenant % 100 == 0:
+                progress(f"about {tenant * TENANT_TABLES:,} tables; {1000 * seconds:.1f} ms each on {CLIENTS} connections")
+        if not node.is_running():
+            return
+
+
 def idle_cpu_percent(nodes):
     """Returns the CPU use of the busiest node, after a pause in which background work can end."""
     time.sleep(INTERVAL_SECONDS / 2)
@@ -53,25 +64,26 @@ def measure(run):
         nodes[0].query("SET GLOBAL rutile_binlog = ON")
         start = time.monotonic()
         first = statistics.mean(create_tenants(nodes[0], range(edge)))
+        run.report("CREATE TABLE and INSERT, the first", "ms", 1000 * first)
         middle = range(edge, tenants - edge)
-        for client in [spawn(lambda n=n: create_tenants(nodes[n % 3], middle[n::CLIENTS])) for n in range(CLIENTS)]:
+        for client in [spawn(lambda n=n: fill(run, nodes[n % 3], middle[n::CLIENTS])) for n in range(CLIENTS)]:
             client.result()
         last = statistics.mean(create_tenants(nodes[0], range(tenants - edge, tenants)))
         run.report("creating all", "s", time.monotonic() - start)
-        run.report("CREATE TABLE and INSERT, the first", "ms", 1000 * first)
         run.report("CREATE TABLE and INSERT, the last", "ms", 1000 * last)
         run.report_ratio("the last relative to the first", last / first, 1.5)
 
         connection, sample = nodes[0].connect(), range(min(tenants, 15))
         for what, statement in STATEMENTS.items():
-            run.report(what, "ms", 1000 * statistics.median(timed(connection, statement.format(n)) for n in sample))
+            with run.attempt(what):
+                run.report(what, "ms", 1000 * statistics.median(timed(connection, statement.format(n)) for n in sample))
         start = time.monotonic()
         for n in sample:
             nodes[0].query("SELECT * FROM v", database=f"tenant{n}", user=f"tenant{n}")
         run.report("login and first query", "ms", 1000 * (time.monotonic() - start) / len(sample))
         run.report("idle CPU of a node", "% of a core", idle_cpu_percent(nodes))
 
-        with repeating(lambda: timed(connection, "CREATE TABLE passing (id INT PRIMARY KEY)", "DROP TABLE passing"), 0.1):
+        with run.repeating(lambda: timed(connection, "CREATE TABLE passing (id INT PRIMARY KEY)", "DROP TABLE passing"), 0.1):
             run.report("start of a node beside DDL", "s", nodes[1].restart())
         count = "SELECT COUNT(*) FROM information_schema.tables WHERE table_schema LIKE 'tenant%'"
         for node in nodes:

@@ -10,39 +10,48 @@ from pathlib import Path
 import MySQLdb
 import MySQLdb.cursors
 
-from harness import Server, checksum, cluster, free_ports, is_replicated, load, query, repeating, require_disk, spawn, timed
-from harness import wait_until
+from harness import Server, checksum, cluster, free_ports, insert_rows, is_replicated, load, progress, query, require_disk
+from harness import require_rows, spawn, timed, wait_until
 
 UPDATE = "UPDATE sbtest1 SET k = k + 1"
 # The state in the process list while some keys are prewritten, and the commit point is still far.
 PREWRITING = re.compile(r"preparing commit: ([1-9]|[1-7]\d)%")
-WAIT_SECONDS = 4 * 3600
+WAIT_SECONDS = 3600
+OBSERVER_SECONDS = 0.5
+STEPS = ("commit", "replay", "kill-before", "kill-during", "kill-after", "kill-other", "replay")
 
 
 @contextlib.contextmanager
-def mysql_replica(run, source):
-    """Yields a MySQL server that follows `source` from now on, or None if MySQL is not installed."""
+def mysql_replica(run, source, rows):
+    """Yields a MySQL server that follows `source`, or None if MySQL is not installed.
+
+    It generates the rows that `source` had when its binary log began, and needs no index on them.
+    """
     script = Path(__file__).resolve().parents[2] / "scripts/mysql.sh"
     if subprocess.run([script, "is-installed"]).returncode != 0:
         print("SKIPPED: MySQL is not installed", file=sys.stderr)
         run.check(not run.is_full, "the binary log was not replayed")
         yield None
         return
-    directory, (port,) = run.work / "mysql", free_ports(1)
-    subprocess.run([script, "initialize", directory], check=True)
+    directory, (port,) = run.directory() / "mysql", free_ports(1)
+    if not directory.exists():
+        subprocess.run([script, "initialize", directory], check=True)
     options = ["--server-id=100", "--skip-log-bin", "--gtid-mode=ON", "--enforce-gtid-consistency=ON"]
-    options += ["--innodb-buffer-pool-size=1G", "--innodb-redo-log-capacity=512M"]
+    options += ["--innodb-buffer-pool-size=1G", "--innodb-redo-log-capacity=512M", "--relay-log=relay"]
+    # A replica that was killed fetches the rest of the log again.
+    options += ["--relay-log-recovery=ON", "--replica-parallel-workers=1"]
     replica = Server([script, "serve", directory, port, *options], directory, port)
     replica.start()
     try:
         replica.wait_ready()
-        file, position = source.query("SHOW BINARY LOG STATUS")[0][:2]
-        replica.query("CREATE DATABASE large", database="")
-        replica.query(
-            f"CHANGE REPLICATION SOURCE TO SOURCE_HOST = '127.0.0.1', SOURCE_PORT = {source.port}, SOURCE_USER = 'root',"
-            f" SOURCE_LOG_FILE = '{file}', SOURCE_LOG_POS = {position}, SOURCE_AUTO_POSITION = 0,"
-            " SOURCE_CONNECT_RETRY = 1, SOURCE_RETRY_COUNT = 1000, GET_SOURCE_PUBLIC_KEY = 1"
-        )
+        if not replica.query("SHOW REPLICA STATUS", database=""):
+            replica.query("CREATE DATABASE IF NOT EXISTS large", database="")
+            insert_rows(replica, rows)
+            replica.query("FLUSH ENGINE LOGS")
+            replica.query(
+                f"CHANGE REPLICATION SOURCE TO SOURCE_HOST = '127.0.0.1', SOURCE_PORT = {source.port}, SOURCE_USER = 'root',"
+                " SOURCE_AUTO_POSITION = 1, SOURCE_CONNECT_RETRY = 1, SOURCE_RETRY_COUNT = 1000, GET_SOURCE_PUBLIC_KEY = 1"
+            )
         replica.query("START REPLICA")
         yield replica
     finally:
@@ -56,7 +65,7 @@ class Workload:
         self.run, self.nodes, self.replica, self.rows = run, nodes, replica, rows
         self.survivor = nodes[2]
         self.expected = checksum(self.survivor)
-        self.commits = 0
+        self.commits = self.visible_commits()
         self.observed_at, self.pause_seconds_max = time.monotonic(), 0
 
     def visible_commits(self):
@@ -66,11 +75,12 @@ class Workload:
         return first[0]
 
     def observe(self):
+        previous = self.observed_at
         with contextlib.suppress(MySQLdb.OperationalError):
             self.visible_commits()
             self.survivor.query("INSERT INTO marker VALUES ()")
             self.observed_at = time.monotonic()
-        self.pause_seconds_max = max(self.pause_seconds_max, time.monotonic() - self.observed_at)
+        self.pause_seconds_max = max(self.pause_seconds_max, time.monotonic() - previous - OBSERVER_SECONDS)
 
     def wait_for_replica(self):
         """Returns the seconds until the replica has all that is committed now."""
@@ -90,6 +100,13 @@ class Workload:
         wait_until("the replica", has_marker, WAIT_SECONDS)
         return time.monotonic() - start
 
+    def replay(self):
+        if self.replica:
+            self.run.report("until the replica has caught up", "s", self.wait_for_replica())
+            found = checksum(self.replica)
+            progress(f"after {self.commits} commits, the cluster has {self.expected} and the replica {found}")
+            self.run.check(found == self.expected, "the replica has other rows")
+
     def restart(self, node):
         """Restarts a node, and waits until it has caught up. Otherwise the next kill could leave no quorum."""
         node.restart()
@@ -100,7 +117,7 @@ class Workload:
 
     def begin(self):
         connection = self.nodes[0].connect()
-        timed(connection, "BEGIN", UPDATE)
+        progress(f"UPDATE took {timed(connection, 'BEGIN', UPDATE):.0f} s")
         return connection
 
     def verify(self, step, must_commit):
@@ -116,6 +133,7 @@ class Workload:
         has_committed = found[:2] == (self.rows, self.expected[1] + self.rows)
         is_atomic = has_committed or found == self.expected
         self.run.check(is_atomic and must_commit in (None, has_committed), f"{step}: {self.expected} became {found}")
+        progress(f"{step} has left {'everything' if has_committed else 'nothing' if is_atomic else 'a part'}: {found}")
         self.expected = found
         self.commits += has_committed
         return has_committed
@@ -141,7 +159,9 @@ class Workload:
             wait_until("the moment of the kill", lambda: commit.done() or is_due(), WAIT_SECONDS)
             if commit.done():
                 commit.result()
+            moment = "after COMMIT has returned" if commit.done() else "during COMMIT"
             victim.stop(kill=True)
+            progress(f"killed {victim.directory.name} {moment}")
             return commit.exception() is None
 
     def kill_during(self):
@@ -166,33 +186,40 @@ class Workload:
 def measure(run):
     rows = run.size("LARGE_TRANSACTION_ROWS", 1_000_000, 10_000_000)
     run.title = f"Transaction of {rows:,} rows"
-    steps = run.steps("commit", "kill-before", "kill-during", "kill-after", "kill-other")
-    require_disk(run.work, 3000 * rows)
-    with cluster(run, 3) as nodes:
+    steps = run.steps("load", *STEPS)
+    directory = run.directory()
+    if not (directory / "node1").exists():
+        require_disk(directory, 3000 * rows)
+    with cluster(run, 3, directory) as nodes, contextlib.ExitStack() as replication:
+        if "load" in steps:
+            load(run, nodes[0], rows)
+        require_rows(nodes[0], rows)
         nodes[2].query("SET GLOBAL rutile_binlog = ON")
-        with mysql_replica(run, nodes[2]) as replica:
-            nodes[0].query("CREATE TABLE marker (id BIGINT PRIMARY KEY AUTO_INCREMENT)")
-            run.report("load", "s", load(nodes[0].connect(), rows))
-            workload = Workload(run, nodes, replica, rows)
-            if replica:
-                workload.wait_for_replica()
-            actions = {
-                "commit": workload.commit,
-                "kill-before": workload.kill_before,
-                "kill-during": workload.kill_during,
-                "kill-after": lambda: workload.kill_after(nodes[0]),
-                "kill-other": lambda: workload.kill_after(nodes[1]),
-            }
-            workload.observed_at = time.monotonic()
-            with repeating(workload.observe, 0.2):
-                for step in steps:
-                    with run.step(step, nodes):
-                        actions[step]()
-                    for node in nodes:
-                        if not node.is_running():
-                            run.check(False, f"{node.directory.name} is down after {step}")
-                            workload.restart(node)
-            run.report("longest pause of another client", "s", workload.pause_seconds_max)
-            if replica:
-                run.report("until the replica has caught up", "s", workload.wait_for_replica())
-                run.check(checksum(replica) == workload.expected, "the replica has other rows")
+        nodes[2].query("CREATE TABLE IF NOT EXISTS marker (id BIGINT PRIMARY KEY AUTO_INCREMENT)")
+        replica = replication.enter_context(mysql_replica(run, nodes[2], rows)) if "replay" in steps else None
+        workload = Workload(run, nodes, replica, rows)
+        if replica:
+            workload.wait_for_replica()
+        actions = {
+            "commit": workload.commit,
+            "replay": workload.replay,
+            "kill-before": workload.kill_before,
+            "kill-during": workload.kill_during,
+            "kill-after": lambda: workload.kill_after(nodes[0]),
+            "kill-other": lambda: workload.kill_after(nodes[1]),
+        }
+        steps = [step for step in steps if step != "load"]
+        workload.observed_at = time.monotonic()
+        with run.repeating(workload.observe, OBSERVER_SECONDS):
+            for done, step in enumerate(steps, 1):
+                with run.step(step, nodes):
+                    actions[step]()
+                progress(f"longest pause of another client so far: {workload.pause_seconds_max:.1f} s")
+                if "replay" not in steps[done:]:
+                    replication.close()
+                    workload.replica = None
+                for node in nodes:
+                    if not node.is_running():
+                        run.check(False, f"{node.directory.name} is down after {step}")
+                        workload.restart(node)
+        run.report("longest pause of another client", "s", workload.pause_seconds_max)
