@@ -545,7 +545,7 @@ impl Runner<'_> {
             false => tokio::select! {
                 biased;
                 output = rutile_executor::execute(&plan, ctx) => output?,
-                () = ctx.cancel.cancelled() => return Err(Error::QueryInterrupted),
+                () = interruption(ctx) => return Err(Error::QueryInterrupted),
             },
         };
         if let Output::Rows { schema, rows } = output {
@@ -796,6 +796,20 @@ impl Drop for TimeLimit {
     }
 }
 
+/// Returns whether the statement is a bulk load that has ended its transaction in order to publish its rows. As with a
+/// commit, only the load itself can tell from then on whether it has taken effect.
+fn is_publishing(ctx: &StatementContext) -> bool {
+    !ctx.txn.is_explicit() && ctx.txn.active_transaction().is_some_and(Transaction::is_ended)
+}
+
+/// Completes when the statement is cancelled, unless its execution must not be dropped any more.
+async fn interruption(ctx: &StatementContext) {
+    ctx.cancel.cancelled().await;
+    if is_publishing(ctx) {
+        std::future::pending::<()>().await;
+    }
+}
+
 /// Runs a plan that may block to completion on a new thread, so that it stalls no runtime worker and this task
 /// can keep watching the client. A thread pool would let enough sleeping statements hold up all others.
 async fn execute_on_thread(plan: Arc<Plan>, ctx: Arc<StatementContext>) -> Result<Output> {
@@ -812,9 +826,15 @@ async fn execute_on_thread(plan: Arc<Plan>, ctx: Arc<StatementContext>) -> Resul
         if plan.uses.is_empty() {
             return materialized.await;
         }
-        let output = ctx.cancel.run_until_cancelled(materialized).await;
-        ctx.check_cancelled()?;
-        output.unwrap_or(Err(Error::QueryInterrupted))
+        let output = tokio::select! {
+            biased;
+            output = materialized => output,
+            () = interruption(&ctx) => Err(Error::QueryInterrupted),
+        };
+        if !is_publishing(&ctx) {
+            ctx.check_cancelled()?;
+        }
+        output
     };
     let (runtime, (sender, receiver)) = (Handle::current(), tokio::sync::oneshot::channel());
     let thread =

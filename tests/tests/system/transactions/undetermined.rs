@@ -199,3 +199,27 @@ async fn commit_returns_true_result_after_network_recovers() -> Result<()> {
     drop(conn);
     Ok(())
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn kill_does_not_interrupt_the_publication_of_a_bulk_load() -> Result<()> {
+    let (cluster, faults, mut conn) = start_behind_proxy().await?;
+    conn.query_drop("CREATE TABLE d.loaded (id INT PRIMARY KEY)").await?;
+    let mut loader = cluster.connect("d").await?;
+    let id: u64 = loader.query_first("SELECT CONNECTION_ID()").await?.context("no connection id")?;
+    // Only the definition of a table that a bulk load has replaced has this field.
+    faults.arm("original_id");
+    let insert =
+        "INSERT INTO loaded WITH RECURSIVE r (n) AS (SELECT 0 UNION ALL SELECT n + 1 FROM r WHERE n < 139)
+        SELECT a.n * 140 + b.n FROM r a, r b";
+    let load = tokio::spawn(async move { loader.query_drop(insert).await });
+    wait_for_dropped_response(&faults).await?;
+    conn.query_drop(format!("KILL QUERY {id}")).await?;
+    // A short outage closes the connections that have lost responses.
+    faults.down.store(true, Ordering::SeqCst);
+    tokio::time::sleep(Duration::from_millis(300)).await;
+    faults.reset();
+    load.await?.context("the load")?;
+    let rows: Option<u64> = conn.query_first("SELECT COUNT(*) FROM d.loaded").await?;
+    ensure!(rows == Some(140 * 140), "{rows:?}");
+    Ok(())
+}
