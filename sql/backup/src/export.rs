@@ -23,7 +23,7 @@ use super::clock::save_history;
 use super::definitions::{self, BackupScope, CATALOG, SegmentPlan, span_range, table_spans};
 use super::incident::Incident;
 use super::last::LastBackup;
-use super::progress::BackupProgress;
+use super::progress::{BackupProgress, until_killed};
 use super::segment::{BackupBlock, KvChecksum, Manifest, Segment, SpanBackup, SpanId};
 use super::storage::{BackupMetadata, BackupStorage};
 use super::{BackupSummary, RESUME_TTL_S, ServiceSafePoint, backup_error, check_stores, format_utc, log};
@@ -119,7 +119,12 @@ pub fn back_up<'a>(
             })
         };
         progress
-            .run_with_progress("backup", format!("{scope} to {}", storage.location), ctx, Box::pin(run))
+            .run_with_progress(
+                "backup",
+                format!("{scope} to {}", storage.location),
+                ctx,
+                until_killed(ctx, Box::pin(run)),
+            )
             .await
     })
 }

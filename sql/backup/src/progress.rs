@@ -60,12 +60,11 @@ impl BackupProgress {
         }
     }
 
-    /// Runs `work` until it ends or the statement is killed, reporting its progress as a task and in the
-    /// process list.
+    /// Runs `work`, reporting its progress as a task and in the process list.
     ///
     /// # Errors
     ///
-    /// Returns the error of `work`. Also fails if the statement is killed, or there is no memory for its buffers.
+    /// Returns the error of `work`. Also fails if there is no memory for its buffers.
     pub async fn run_with_progress<T>(
         &self,
         kind: &str,
@@ -83,7 +82,7 @@ impl BackupProgress {
         };
         let (end, ended) = tokio::sync::watch::channel(None);
         let working = async {
-            let done = ctx.cancel.run_until_cancelled(work).await.unwrap_or(Err(Error::QueryInterrupted));
+            let done = work.await;
             end.send_replace(Some(
                 done.as_ref().map_or_else(Error::to_string, |_| BackgroundTask::DONE.to_owned()),
             ));
@@ -111,4 +110,13 @@ impl BackupProgress {
         };
         tokio::join!(working, reporting).0
     }
+}
+
+/// Runs `work` until it ends or the statement is killed.
+///
+/// # Errors
+///
+/// Returns the error of `work`, or `QueryInterrupted`.
+pub async fn until_killed<T>(ctx: &StatementContext, work: impl Future<Output = Result<T>>) -> Result<T> {
+    ctx.cancel.run_until_cancelled(work).await.unwrap_or(Err(Error::QueryInterrupted))
 }

@@ -21,7 +21,7 @@ use serde::{Deserialize, Serialize};
 use super::clock::{describe_unclear_time, load_history};
 use super::definitions::{self, BackupScope, CATALOG, span_range, table_spans};
 use super::incident::Incident;
-use super::progress::BackupProgress;
+use super::progress::{BackupProgress, until_killed};
 use super::segment::{BackupBlock, KvChecksum, Segment, layers};
 use super::storage::BackupStorage;
 use super::target::{Renaming, RestoreTarget};
@@ -113,7 +113,7 @@ pub fn restore<'a>(
             key: [rutile_proto::reserved::RESTORES, subject.as_bytes()].concat(),
         };
         let safe_point = ServiceSafePoint::new(client, "restore", &subject);
-        let run = async {
+        let prepare = async {
             let (records, bounds) = restorer.catalog(&segments).await?;
             let mut target = RestoreTarget::new(records, &scope, renaming.as_ref())?;
             target.check_names_available(&catalog.snapshot())?;
@@ -128,6 +128,11 @@ pub fn restore<'a>(
                     restorer.verify_checksums(&target, checksum_segment).await
                 })
                 .await?;
+            Ok::<_, Error>((target, bytes, checksum_segment.map(|_| checksum), rows))
+        };
+        let run = async {
+            let (target, bytes, checksum, rows) = until_killed(ctx, Box::pin(prepare)).await?;
+            // KILL must not interrupt the commit, whose outcome would be unknown.
             let mut warnings = Vec::new();
             catalog
                 .change(|schema, ids| {
@@ -148,7 +153,7 @@ pub fn restore<'a>(
                 as_of_ms: history.wall_ms(ts),
                 tables: target.tables.len(),
                 bytes,
-                checksum: checksum_segment.map(|_| checksum),
+                checksum,
             })
         };
         progress.run_with_progress("restore", subject, ctx, Box::pin(run)).await
