@@ -32,6 +32,7 @@ mod read_only;
 mod retry;
 mod select_into;
 pub mod state;
+mod undetermined;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -654,7 +655,10 @@ impl Runner<'_> {
                 let (schema, eval) = (instance.catalog.snapshot(), rutile_expr::EvalContext::default());
                 let error =
                     commit_error(error, &schema, &self.frame.client, &eval, open.started_transaction()).await;
-                self.txn.is_undetermined |= error == Error::ResultUndetermined;
+                if error == Error::ResultUndetermined {
+                    self.txn.is_undetermined = true;
+                    Box::pin(undetermined::outlast_commit(instance)).await;
+                }
                 Err(error)
             }
         }
@@ -687,7 +691,10 @@ impl Runner<'_> {
             self.frame.writes_hot_row |= txn.has_unconfirmed_reads();
             let committed = txn.commit_with_gate(gate.map(|gate| gate as _)).await;
             if let Err(error) = committed {
-                self.txn.is_undetermined |= matches!(error, rutile_client::Error::ResultUndetermined(_));
+                if matches!(error, rutile_client::Error::ResultUndetermined(_)) {
+                    self.txn.is_undetermined = true;
+                    Box::pin(undetermined::outlast_commit(self.frame.instance())).await;
+                }
                 let client = &self.frame.client;
                 return Err(Box::pin(commit_error(error, &ctx.schema, client, &ctx.eval, Some(txn))).await);
             }

@@ -84,10 +84,7 @@ impl Mutexes {
         for kind in MutexKind::ALL {
             let mut by_number: BTreeMap<i64, Vec<i64>> = BTreeMap::new();
             for (_, n, id) in tickets.iter().filter(|ticket| ticket.0 == kind as u8) {
-                // A named lock is not part of the transaction, so an undetermined commit may follow its release.
-                if kind != MutexKind::Named || acknowledged.contains(id) {
-                    by_number.entry(*n).or_default().push(*id);
-                }
+                by_number.entry(*n).or_default().push(*id);
             }
             by_number.retain(|_, ids| ids.len() > 1);
             if !by_number.is_empty() {
