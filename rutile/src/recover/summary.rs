@@ -37,8 +37,12 @@ pub(super) fn describe(member: &MemberReport, plan: &Plan, tables: &[TableName])
         let width = losses.keys().map(|name| name.chars().count()).max().unwrap_or(0);
         lines.extend(losses.iter().map(|(name, loss)| format!("  {name:width$}  {loss}")));
     } else if !has_schema_loss {
-        lines.push("No table has lost data.".into());
+        lines.push("The survivors show no sign that a table has lost data.".into());
     }
+    lines.push(
+        "A data directory from an older copy cannot always be detected. With one, any table may lack later writes."
+            .into(),
+    );
     if has_schema_loss {
         lines.push(
             "Recent schema and account changes may be lost, and new tables missing. Check XA RECOVER.".into(),

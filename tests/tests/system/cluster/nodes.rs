@@ -319,7 +319,8 @@ async fn last_node_is_recovered_and_grows_again() -> Result<()> {
     cluster.nodes.iter().for_each(ServerProcess::kill);
     let dir = |index: usize| cluster.dir().join(&cluster.nodes[index].name);
     let summary = recover(&cluster, &["--data-dir", &cluster.nodes[survivor].name])?;
-    ensure!(summary.contains("test.t"), "{summary}");
+    let (_, tables) = summary.split_once("Tables that may have lost data:").context(summary.clone())?;
+    ensure!(tables.contains("\n  test.t ") && !summary.contains("no sign"), "{summary}");
     cluster.nodes[survivor].spawn()?;
     expect_table(&cluster, survivor).await?;
     expect_refusal(&cluster.nodes[(survivor + 1) % 3].args, "was recovered")?;

@@ -42,7 +42,8 @@ async fn recovery_neither_reuses_gtids_nor_hides_backed_up_writes() -> Result<()
     let before = checksums()?;
     let summary = shell.run(&format!("rutile recover --data-dir {data} --dry-run"))?;
     // Nothing tells a sole voter that it is a copy.
-    expect_contains(&summary, "No table has lost data")?;
+    expect_contains(&summary, "show no sign that a table has lost data")?;
+    expect_contains(&summary, "older copy cannot always be detected")?;
     expect_contains(&summary, "The newest commit")?;
     ensure!(checksums()? == before, "the dry run has changed files");
     shell.run(&format!("rutile recover --data-dir {data}"))?;
