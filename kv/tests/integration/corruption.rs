@@ -9,7 +9,7 @@ use std::time::Duration;
 use raft::eraftpb::{ConfChangeType, HardState};
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
-use rutile_kv::config::Config;
+use rutile_kv::config::{ByteSize, Config, ReadableDuration};
 use rutile_kv::engine::{Cf, DataGap, Error, RaftLog};
 use rutile_kv::raftstore::RaftKv;
 use rutile_kv::server::node::StoreNode;
@@ -18,6 +18,7 @@ use rutile_proto::key::data_key;
 use rutile_proto::raft_serverpb::{RaftSnapshotData, RaftTruncatedState};
 
 use crate::support::cluster::{TestCluster, wait_until};
+use crate::support::nodes::start_node;
 use crate::support::{MemoryPd, TestStore, config};
 
 /// A value that compression leaves as it is.
@@ -216,6 +217,24 @@ async fn only_store_serves_around_a_gap_but_keeps_its_replicas() {
     assert_eq!(store.get(b"lost").await, None);
     wait_until("the finding has ended", || !reports_damage(&store)).await;
     store.close().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn background_verification_finds_damage_without_a_request() {
+    let (dir, pd) = (tempfile::tempdir().unwrap(), MemoryPd::new(7));
+    let store = TestStore::start(&config(dir.path()), &pd).await;
+    store.put(b"unread", MARKER).await;
+    store.close().await;
+    let node = start_node(dir.path(), &pd, |config| {
+        config.engine.verify_interval = ReadableDuration::ms(200);
+        config.engine.verify_rate = ByteSize::mib(64);
+    })
+    .await;
+    damage_marker(&files(&dir.path().join("db"), "sst"));
+    let is_found = || matches!(node.raft().engine().failure(), Some(Error::Corruption(_)));
+    wait_until("a pass finds the damage", is_found).await;
+    assert!(node.failed().await.is_repairable);
+    node.shutdown().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
