@@ -12,7 +12,7 @@ use anyhow::{Context, Result, bail, ensure};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
-use crate::devices::Devices;
+use crate::devices::{Devices, build_library};
 use crate::limiter::{Permit, Weight};
 use crate::{ports, wait};
 
@@ -404,6 +404,18 @@ impl Playground {
         self.process.spawn()?;
         self.process.poll_ready(PLAYGROUND_POLL)?;
         Ok(start.elapsed())
+    }
+
+    /// Restarts the process with [simulated devices](crate::devices), and returns it.
+    ///
+    /// # Errors
+    ///
+    /// Fails if it is not running, exits or is not ready in time.
+    pub fn restart_with_devices(&mut self) -> Result<&ServerProcess> {
+        self.kill()?;
+        self.process.use_devices(&build_library(self.temp.path()), &self.data_dir);
+        self.spawn()?;
+        Ok(&self.process)
     }
 
     /// Returns the process's output so far.

@@ -104,6 +104,16 @@ async fn wait_for_finding(cluster: &Cluster, check: &str, text: &str) -> Result<
     .await
 }
 
+/// Waits until the GC safe point has passed the present.
+async fn wait_for_gc(cluster: &Cluster) -> Result<()> {
+    let client = cluster.client().await;
+    let now = client.timestamp().await?;
+    until_async("the GC safe point advances", async || {
+        Ok(client.pd().gc_safe_point().await.is_ok_and(|safe_point| safe_point > now))
+    })
+    .await
+}
+
 /// Checks that the timestamps, the event and these servers have had the right time.
 async fn check_time(cluster: &Cluster, servers: &[SocketAddr]) -> Result<()> {
     wait_for_runs(servers[0], 2).await?;
@@ -159,8 +169,11 @@ async fn one_wrong_clock_only_raises_an_alert() -> Result<()> {
 async fn cluster_works_after_all_clocks_were_wrong() -> Result<()> {
     let mut cluster =
         Cluster::launch(ClusterSpec { pds: 1, sqls: 1, devices: true, ..ClusterSpec::default() }).await;
-    std::fs::write(cluster.dir().join("sql-1.toml"), "backup-dir = '/'")?;
+    std::fs::write(cluster.dir().join("sql-1.toml"), "backup-dir = '/'\ngc-life-time = '1s'")?;
     cluster.sql[0].stop()?;
+    // Keep the versions for the stale reads.
+    let client = cluster.client().await;
+    client.pd().update_service_safe_point("test", u32::MAX.into(), client.timestamp().await?).await?;
     cluster.sql[0].spawn()?;
     let server = cluster.address(cluster.with_role(Role::Sql).next().context("no SQL server")?);
     let set_clocks =
@@ -202,6 +215,9 @@ async fn cluster_works_after_all_clocks_were_wrong() -> Result<()> {
     // This fails until the backup has reached that time.
     execute(server, &format!("RESTORE DATABASE test AS earlier FROM '{url}' {then}")).await?;
     ensure!(number(server, "SELECT v FROM earlier.t").await? == 3);
+    execute(server, &format!("BACKUP STOP '{url}'")).await?;
+    client.release_safe_point("test").await?;
+    wait_for_gc(&cluster).await?;
 
     cluster.assert_no_crashes();
     cluster.processes().for_each(|process| process.kill());
@@ -210,5 +226,12 @@ async fn cluster_works_after_all_clocks_were_wrong() -> Result<()> {
     ensure!(is_near(number(server, NOW).await?, 30 * DAY_MS));
     ensure!(number(server, "SELECT v FROM t").await? == 4);
     execute(server, "PURGE BINARY LOGS BEFORE NOW() - INTERVAL 7 DAY").await?;
-    Ok(())
+
+    // The lock of a dead server expires.
+    let mut holder = execute(server, "BEGIN").await?;
+    holder.query_drop("SELECT * FROM t WHERE id = 1 FOR UPDATE").await?;
+    cluster.sql[0].kill();
+    cluster.sql[0].spawn()?;
+    execute(server, "UPDATE t SET v = 5").await?;
+    wait_for_gc(&cluster).await
 }

@@ -14,6 +14,7 @@ use rutile_proto::pdpb::pd_client::PdClient;
 use rutile_proto::pdpb::{RegionHeartbeatRequest, RequestHeader};
 use rutile_tests::cluster::{Cluster, ClusterSpec, Role, sql};
 use rutile_tests::devices::{Devices, Disk};
+use rutile_tests::process::{Playground, connect};
 use rutile_tests::tools;
 use rutile_tests::wait::{TIMEOUT, eventually, wait_until};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -220,4 +221,26 @@ async fn one_hung_disk_is_survived_and_three_only_delay() {
     hang_one_disk(&cluster).await.unwrap();
     hang_all_disks(&cluster).await.unwrap();
     cluster.assert_no_crashes();
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn hung_disk_of_a_playground_only_delays() -> Result<()> {
+    let mut db = Playground::start()?;
+    let port = db.ports.sql;
+    let process = db.restart_with_devices()?;
+    let mut conn = connect(port, "test").await?;
+    conn.query_drop("CREATE TABLE t (id INT PRIMARY KEY)").await?;
+    process.set_devices(&Devices { disk: Disk::Hung, ..Devices::default() });
+    let insert = async {
+        tokio::time::sleep(WINDOW_USED_UP).await;
+        connect(port, "test").await?.query_drop("INSERT INTO t VALUES (1)").await?;
+        anyhow::Ok(())
+    };
+    let heal = async {
+        tokio::time::sleep(Duration::from_secs(tools::env_number("STALL_SECONDS", 13))).await;
+        process.set_devices(&Devices::default());
+    };
+    tokio::time::timeout(TIMEOUT * 2, join(insert, heal)).await?.0?;
+    ensure!(conn.query_first("SELECT COUNT(*) FROM t").await? == Some(1));
+    Ok(())
 }

@@ -2,6 +2,7 @@
 //! node in turn is killed or paused, and finally one node's disk hangs.
 
 use std::net::SocketAddr;
+use std::time::Instant;
 
 use anyhow::{Context, Result, bail, ensure};
 use futures::future::{join_all, try_join_all};
@@ -14,6 +15,7 @@ use rutile_proto::kvrpcpb::{TxnHeartBeatRequest, UpdateLocksRequest};
 use rutile_proto::tikvpb::tikv_client::TikvClient;
 use rutile_tests::cluster::{Cluster, ClusterSpec, NodeId, Role, TablePrefix, sql};
 use rutile_tests::devices::{Devices, Disk};
+use rutile_tests::tools::env_number;
 use rutile_tests::wait::{TIMEOUT, eventually};
 
 const NODES: usize = 3;
@@ -230,8 +232,15 @@ impl Scenario {
             Failure::Pause => process.signal(Signal::SIGSTOP)?,
             Failure::HangDisk => process.set_devices(&Devices { disk: Disk::Hung, ..Devices::default() }),
         }
+        let failed_at = Instant::now();
         let take_over = lost.iter().zip(successors).map(|((lock, _), mut conn)| async move {
             ensure!(lock.acquire(&mut conn, TIMEOUT.as_secs()).await?, "{lock:?} has outlived its owner");
+            let pause = failed_at.elapsed();
+            println!("  {lock:?} was released after {pause:?}");
+            ensure!(
+                lock.kind == LockKind::Named || pause.as_secs() < env_number("PAUSE_SECONDS_MAX", u64::MAX),
+                "{lock:?} was held for {pause:?}"
+            );
             lock.finish(conn).await
         });
         try_join_all(take_over).await?;
