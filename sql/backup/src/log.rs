@@ -143,9 +143,12 @@ impl LogBackup {
         })
         .await?;
         if is_current && error.is_none() {
-            ServiceSafePoint::new(client, "log", &self.location)
-                .hold(Timestamp(last.to), self.keep_s)
-                .await?;
+            let safe_point = ServiceSafePoint::new(client, "log", &self.location);
+            safe_point.hold(Timestamp(last.to), self.keep_s).await?;
+            // BACKUP STOP may have released the safe point since the update, and would not do so again.
+            if LogBackup::list(client).await?.iter().all(|log| log.location != self.location) {
+                return safe_point.release().await;
+            }
             // Release the safe point of the last snapshot backup: an incremental backup would now start from
             // this segment.
             ServiceSafePoint::new(client, "backup", &self.location).release().await?;
