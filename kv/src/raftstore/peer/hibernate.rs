@@ -121,7 +121,8 @@ impl Peer {
             .filter(|p| p.id() != self.peer.id() && !self.hibernation.agreed.contains(&p.id()))
             .copied()
             .collect();
-        if missing.is_empty() {
+        // A hibernating leader does not check its followers, so it would keep reporting one as down after its return.
+        if missing.is_empty() && self.handle.followers.lock().down.is_empty() {
             self.hibernate();
             return;
         }
