@@ -299,7 +299,16 @@ impl Incidents<'_> {
     async fn wait_for_health(&self) {
         if !holds_within(TIMEOUT, || async { is_nothing(&self.cluster.doctor().await) }).await {
             let findings = self.cluster.doctor().await;
-            panic!("the cluster does not heal: {findings:#?}");
+            let mut unhealthy = self.cluster.region_infos().await;
+            unhealthy.retain(|region| !region.is_healthy || region.leader.is_none());
+            let mut regions = String::new();
+            for region in unhealthy {
+                // Only PD's own description names the down and pending peers.
+                let json = self.cluster.pd_get(&format!("/region/id/{}", region.id)).await;
+                regions.push('\n');
+                regions.push_str(&json.map_or_else(|| format!("{region:?}"), |json| json.to_string()));
+            }
+            panic!("the cluster does not heal: {findings:#?}\nunhealthy regions according to PD:{regions}");
         }
     }
 
