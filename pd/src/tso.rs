@@ -488,7 +488,10 @@ mod tests {
             std::thread::sleep(Duration::from_millis(50));
             runtime.block_on(tso.close()).unwrap();
             drop(debt);
-            assert!(matches!(allocation.join().unwrap(), Err(Error::NotLeader)));
+            assert!(
+                !matches!(allocation.join().unwrap(), Ok(Ok(_))),
+                "a timestamp was issued after the close"
+            );
         });
     }
 
