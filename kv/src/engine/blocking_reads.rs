@@ -5,7 +5,8 @@
 //! the thread hand its other work over, and then read from the disk.
 //!
 //! That would cost a quarter of the throughput if the operating system's page cache serves all of these misses. So it is
-//! done only while requests have recently read from a storage device. The first such read after a pause blocks.
+//! done only for a time after each request that has read from a storage device, in proportion to that request's duration.
+//! Frequent or slow device reads keep it on. An occasional one blocks its worker, which costs less.
 
 use std::cell::{Cell, RefCell};
 use std::future::{Future, poll_fn};
@@ -19,8 +20,11 @@ use tokio::runtime::{Handle, RuntimeFlavor};
 
 /// Work that takes longer than this may have waited for a slow device.
 const FAST_WORK_MAX: Duration = Duration::from_micros(500);
-/// Time without device reads after which none are expected.
-const IDLE_DEVICE_TIME: Duration = Duration::from_secs(if cfg!(test) { 60 } else { 5 });
+/// Work that has read from a device extends the time of hand-overs by this multiple of its duration. Reads that are not
+/// handed over therefore take at most about a twentieth of a worker's time, which is well below the cost of hand-overs.
+const ACTIVE_TIME_FACTOR: u32 = 20;
+/// Maximum time for which device reads are expected after the last one.
+const ACTIVE_TIME_MAX: Duration = Duration::from_secs(if cfg!(test) { 60 } else { 5 });
 /// Maximum number of threads that have given up their worker. They count against tokio's 512 blocking threads, which
 /// scans need too.
 const HAND_OVERS_MAX: usize = 128;
@@ -33,21 +37,22 @@ static BLOCKING_THREADS: AtomicUsize = AtomicUsize::new(0);
 /// Tracks whether reads from a storage device are expected.
 struct DeviceActivity {
     is_active: AtomicBool,
-    last_read: Mutex<Option<Instant>>,
+    active_until: Mutex<Option<Instant>>,
 }
 
 impl DeviceActivity {
     const fn new() -> DeviceActivity {
-        DeviceActivity { is_active: AtomicBool::new(false), last_read: Mutex::new(None) }
+        DeviceActivity { is_active: AtomicBool::new(false), active_until: Mutex::new(None) }
     }
 
-    /// Records whether work that ended at `now` has read from a device.
-    fn record(&self, now: Instant, has_read: bool) {
-        let mut last_read = self.last_read.lock();
+    /// Records work that ended at `now`. `waited` is its duration if it has read from a device, and zero otherwise.
+    fn record(&self, now: Instant, waited: Duration) {
+        let mut active_until = self.active_until.lock();
+        let remaining = active_until.map_or(Duration::ZERO, |until| until.saturating_duration_since(now));
+        let remaining = (remaining + waited * ACTIVE_TIME_FACTOR).min(ACTIVE_TIME_MAX);
         // Threads can report out of order.
-        *last_read = (*last_read).max(has_read.then_some(now));
-        let is_active = last_read.is_some_and(|last| now.saturating_duration_since(last) <= IDLE_DEVICE_TIME);
-        self.is_active.store(is_active, Ordering::Relaxed);
+        *active_until = (*active_until).max((!remaining.is_zero()).then_some(now + remaining));
+        self.is_active.store(!remaining.is_zero(), Ordering::Relaxed);
     }
 }
 
@@ -73,7 +78,7 @@ fn has_read_device() -> bool {
 
 /// Declares that reads from a storage device are likely, as they are when an engine has just been opened.
 pub(super) fn expect_device_reads() {
-    DEVICE.record(Instant::now(), true);
+    DEVICE.record(Instant::now(), ACTIVE_TIME_MAX);
 }
 
 /// A function that is called before a thread blocks, to move the caller's other work to a new task.
@@ -128,7 +133,7 @@ fn within<T>(scope: Scope, work: impl FnOnce() -> T) -> T {
     let _guard = ScopeGuard(CURRENT_SCOPE.replace(Some(scope)));
     let (start, result, end) = (Instant::now(), work(), Instant::now());
     if end - start > FAST_WORK_MAX {
-        DEVICE.record(end, has_read_device());
+        DEVICE.record(end, if has_read_device() { end - start } else { Duration::ZERO });
     }
     result
 }
@@ -199,13 +204,26 @@ mod tests {
     }
 
     #[test]
-    fn device_reads_are_expected_until_a_minute_after_the_last() {
+    fn device_reads_are_expected_in_proportion_to_the_time_spent_on_them() {
         let (device, start) = (DeviceActivity::new(), Instant::now());
-        for (seconds, has_read, is_active) in
-            [(50, true, true), (100, false, true), (111, false, false), (112, true, true)]
-        {
-            device.record(start + Duration::from_secs(seconds), has_read);
-            assert_eq!(device.is_active.load(Ordering::Relaxed), is_active, "after {seconds} s");
+        for (now_ms, waited_ms, is_active) in [
+            (0, 0, false),
+            // One short read has a short effect.
+            (100, 1, true),
+            (119, 0, true),
+            (121, 0, false),
+            // Reads add up, also if they are reported out of order.
+            (1000, 10, true),
+            (990, 10, true),
+            (1399, 0, true),
+            (1401, 0, false),
+            // The effect of a long stall is limited.
+            (20_000, 10_000, true),
+            (79_000, 0, true),
+            (81_000, 0, false),
+        ] {
+            device.record(start + Duration::from_millis(now_ms), Duration::from_millis(waited_ms));
+            assert_eq!(device.is_active.load(Ordering::Relaxed), is_active, "after {now_ms} ms");
         }
     }
 
