@@ -9,6 +9,7 @@ mod compaction_space;
 mod crash_image;
 mod error;
 mod gaps;
+mod key_timestamps;
 #[cfg(test)]
 pub(crate) mod lossy_fs;
 mod manifest;

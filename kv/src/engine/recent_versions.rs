@@ -34,11 +34,16 @@ pub(super) struct IngestedFiles(Mutex<IngestState>);
 struct IngestState {
     started: u64,
     finished: u64,
-    /// No ingested file holds a later version.
+    /// No ingested file holds a later version, and none existed when the engine was opened.
     bound: Option<Timestamp>,
 }
 
 impl IngestedFiles {
+    /// Returns a bound on the versions that were ingested or stored before the engine was opened, if one is known.
+    pub(super) fn bound(&self) -> Option<Timestamp> {
+        self.0.lock().bound
+    }
+
     /// Runs an ingestion.
     pub(super) fn during<T>(&self, ingest: impl FnOnce() -> T) -> T {
         {
@@ -158,7 +163,7 @@ impl EngineSnapshot {
         let old_files = load_bounds(inner)?.into_iter().filter(|[_, ts]| *ts <= since.0);
         let skipped = SkippedFiles {
             largest_number: old_files.map(|[number, _]| number).max().unwrap_or(0),
-            ingested: inner.ingested.0.lock().bound.is_some_and(|ts| ts <= since),
+            ingested: inner.ingested.bound().is_some_and(|ts| ts <= since),
         };
         // SAFETY: the database, `upper` and `skipped` outlive the options and the iterator, which are destroyed in this
         // block. `skipped` is only read. A key is lent out only while the iterator is valid and does not move.

@@ -20,6 +20,7 @@ use rutile_base::memory;
 use super::compaction_filter::GcFilterFactory;
 use super::compaction_space::CompactionSpace;
 use super::gaps::{GapChange, Gaps};
+use super::key_timestamps::KeyTimestamps;
 use super::recent_versions::IngestedFiles;
 use super::reclaim::{DataRange, DeletedRanges};
 use super::{Cf, DataGap, EngineSnapshot, Error, Result, blocking_reads, manifest};
@@ -69,6 +70,7 @@ pub(super) struct Inner {
     pub(super) db: DB,
     pub(super) gc_filter: GcFilterFactory,
     pub(super) ingested: IngestedFiles,
+    pub(super) key_timestamps: KeyTimestamps,
     pub(super) compaction_space: CompactionSpace,
     pub(super) deleted: DeletedRanges,
     pub(super) gaps: Gaps,
@@ -159,6 +161,7 @@ impl Engine {
             db,
             gc_filter,
             ingested: IngestedFiles::default(),
+            key_timestamps: KeyTimestamps::default(),
             compaction_space,
             deleted: DeletedRanges::default(),
             gaps: Gaps::default(),
@@ -420,6 +423,9 @@ pub struct WriteBatch {
 impl WriteBatch {
     /// Sets a key.
     pub fn put(&mut self, cf: Cf, key: &[u8], value: &[u8]) {
+        if cf == Cf::Write {
+            self.inner.key_timestamps.record(key);
+        }
         self.batch.put_cf(self.inner.handle(cf), key, value);
     }
 

@@ -240,6 +240,13 @@ impl MvccReader {
         }
     }
 
+    /// Returns whether `key` may have a record at or after `ts`, without reading storage.
+    #[must_use]
+    pub fn may_have_record_since(&self, key: &Key, ts: Timestamp) -> bool {
+        self.pending.iter().any(|record| record.key == key.encoded())
+            || self.snapshot.timestamp_bound(key.encoded()) >= ts
+    }
+
     /// Returns the commit or rollback record of transaction `start_ts` on `key`.
     ///
     /// A pessimistic transaction with a smaller `start_ts` can have a larger `commit_ts`, so all versions

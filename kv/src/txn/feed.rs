@@ -101,7 +101,8 @@ impl Scheduler {
         futures::stream::unfold((receiver, Arc::downgrade(self.raft())), next).boxed()
     }
 
-    /// Gives the engine's new SST files a timestamp bound until stopped, so that incremental scans can skip them.
+    /// Gives the engine's new SST files a timestamp bound until stopped, so that incremental scans and the
+    /// checks for late requests can skip them.
     pub async fn bound_file_timestamps(self, engine: Engine, mut stop: watch::Receiver<bool>) {
         let mut bounded = None;
         loop {

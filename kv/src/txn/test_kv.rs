@@ -65,6 +65,8 @@ impl TestKv {
     pub fn new() -> Arc<Self> {
         let dir = tempfile::tempdir().unwrap();
         let engine = Engine::open(dir.path(), &EngineConfig::default()).unwrap();
+        // The engine is empty. With a bound, the checks for late requests skip reads as they do in a running store.
+        engine.bound_files(engine.file_set().unwrap(), Timestamp::ZERO).unwrap();
         let region = metapb::Region {
             id: 1,
             region_epoch: Some(metapb::RegionEpoch { conf_ver: 1, version: 1 }),

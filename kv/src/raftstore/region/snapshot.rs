@@ -154,6 +154,12 @@ impl RegionSnapshot {
         with_data_key(pd_key, |data_key| self.snapshot.get(cf, data_key))
     }
 
+    /// Calls [`EngineSnapshot::timestamp_bound`] for an encoded key.
+    #[must_use]
+    pub fn timestamp_bound(&self, pd_key: &[u8]) -> Timestamp {
+        with_data_key(pd_key, |data_key| self.snapshot.timestamp_bound(data_key))
+    }
+
     /// Calls [`EngineSnapshot::first_key`] for the keys of the region from `lower` on. Keys are encoded.
     pub fn first_key(&self, cf: Cf, lower: &[u8], tombstones_max: u64) -> Result<FirstKey> {
         let (lower, upper) = self.clamp(lower, &[]);

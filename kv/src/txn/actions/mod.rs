@@ -22,7 +22,7 @@ use rutile_proto::kvrpcpb::LockInfo;
 
 use self::conflict::{Claim, find_conflict};
 use self::reader::{CommandReader, FoundLock};
-use self::rollback::{MissingLock, recorded_status};
+use self::rollback::{MissingLock, own_status};
 use super::error::{Error, Result};
 use crate::mvcc::key::Key;
 use crate::mvcc::txn::MvccTxn;
@@ -51,7 +51,7 @@ fn find_undecided_lock(
     if let Some(FoundLock { lock, in_memory }) = &found
         && lock.start_ts == start_ts
         && (lock.is_pessimistic() || lock.shared)
-        && recorded_status(reader, key, start_ts)?.is_ok()
+        && own_status(reader, key, start_ts)?.is_some()
     {
         txn.unlock(key, lock, *in_memory);
         return Ok(None);
@@ -61,12 +61,12 @@ fn find_undecided_lock(
 
 /// Refuses a lock for a transaction that has a record on the key, with `Committed` or `PessimisticLockRolledBack`.
 fn check_undecided(reader: &mut CommandReader, key: &Key, start_ts: Timestamp) -> Result<()> {
-    match recorded_status(reader, key, start_ts)? {
-        Ok(MissingLock::Committed(commit_ts)) => {
+    match own_status(reader, key, start_ts)? {
+        Some(MissingLock::Committed(commit_ts)) => {
             Err(Error::Committed { start_ts, commit_ts, key: key.raw().clone() })
         }
-        Ok(_) => Err(Error::PessimisticLockRolledBack { start_ts, key: key.raw().clone() }),
-        Err(_) => Ok(()),
+        Some(_) => Err(Error::PessimisticLockRolledBack { start_ts, key: key.raw().clone() }),
+        None => Ok(()),
     }
 }
 

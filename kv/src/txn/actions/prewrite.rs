@@ -9,7 +9,7 @@ use rutile_proto::kvrpcpb::{Assertion, AssertionLevel, LockInfo, Op, PendingVers
 use super::commit::put_commit_record;
 use super::conflict::Claim;
 use super::reader::{CommandReader, FoundLock};
-use super::rollback::{MissingLock, recorded_status};
+use super::rollback::{MissingLock, own_status};
 use super::validate_locks::is_granted;
 use super::{check_not_exists, is_rollback_of, own_lock_and_conflict};
 use crate::mvcc::inline_value;
@@ -188,10 +188,10 @@ fn may_miss_own_record(props: &PrewriteProps, mutation: &Mutation, has_checked_v
 
 /// Fails with `WriteConflict` if the transaction has already committed or rolled back `key`.
 fn check_no_own_record(reader: &mut CommandReader, props: &PrewriteProps, key: &Key) -> Result<()> {
-    let (commit_ts, reason) = match recorded_status(reader, key, props.start_ts)? {
-        Ok(MissingLock::Committed(commit_ts)) => (commit_ts, Reason::Optimistic),
-        Ok(_) => (props.start_ts, Reason::SelfRolledBack),
-        Err(_) => return Ok(()),
+    let (commit_ts, reason) = match own_status(reader, key, props.start_ts)? {
+        Some(MissingLock::Committed(commit_ts)) => (commit_ts, Reason::Optimistic),
+        Some(_) => (props.start_ts, Reason::SelfRolledBack),
+        None => return Ok(()),
     };
     Err(conflict(props, key, commit_ts, props.start_ts, reason))
 }

@@ -135,6 +135,19 @@ pub fn recorded_status(
     })
 }
 
+/// Like [`recorded_status`], for callers that expect no record and will not write one. It seldom reads storage.
+///
+/// # Errors
+///
+/// Fails if storage cannot be read.
+pub fn own_status(reader: &mut CommandReader, key: &Key, start_ts: Timestamp) -> Result<Option<MissingLock>> {
+    // A transaction's rollback is recorded at `start_ts`, and its commit later.
+    if !reader.may_have_record_since(key, start_ts) {
+        return Ok(None);
+    }
+    Ok(recorded_status(reader, key, start_ts)?.ok())
+}
+
 /// Returns whether a lock may commit at `ts`. An async-commit timestamp is derived, so it can equal another
 /// transaction's `start_ts`.
 fn may_commit_at(lock: &Lock, ts: Timestamp) -> bool {
