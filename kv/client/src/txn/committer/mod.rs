@@ -415,12 +415,11 @@ impl Committer {
         region: &Arc<Region>,
         items: &[usize],
         one_pc: bool,
-        floor: u64,
+        mut floor: u64,
         backoff: &mut Backoff,
     ) -> Result<Option<PrewriteResult>> {
-        let mut request = self.prewrite_request(items, one_pc, floor);
         items.iter().for_each(|i| self.items[*i].is_sent.store(true, Ordering::Relaxed));
-        if one_pc || request.use_async_commit {
+        if one_pc || self.async_commit {
             self.prewrite_may_commit.store(true, Ordering::Relaxed);
         }
         let mut is_retry = false;
@@ -433,7 +432,8 @@ impl Committer {
                 context.is_retry_request = retry;
                 context.disk_full_opt = self.disk_full_opt as i32;
             };
-            let response = match self.core.cluster.send(region, request.clone(), adjust, backoff).await? {
+            let request = self.prewrite_request(items, one_pc, floor);
+            let response = match self.core.cluster.send(region, request, adjust, backoff).await? {
                 SendOutcome::Response(reply) => reply,
                 SendOutcome::Relocate => return Ok(None),
             };
@@ -446,9 +446,8 @@ impl Committer {
             self.has_met_lock.store(true, Ordering::Relaxed);
             lock_backoff.set_deadline(deadline);
             Box::pin(self.on_prewrite_errors(response.errors, start, backoff, &mut lock_backoff)).await?;
-            request.lock_ttl = self.lock_ttl_ms();
             // The commit must follow the wait.
-            request.min_commit_ts = request.min_commit_ts.max(self.core.cluster.timestamp().await?.0 + 1);
+            floor = floor.max(self.core.cluster.timestamp().await?.0 + 1);
             is_retry = true;
         }
     }
