@@ -9,6 +9,7 @@
 //! fails there is left to readers, writers and garbage collection.
 
 use std::collections::BTreeMap;
+use std::future::poll_fn;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -17,9 +18,12 @@ use futures::StreamExt;
 use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
 use parking_lot::Mutex;
+use rutile_base::cpu;
 use rutile_proto::ids::Timestamp;
 use rutile_proto::key::txn_pd_key;
 use rutile_proto::kvrpcpb::Op;
+use tokio::runtime::{Handle, RuntimeFlavor};
+use tokio::task::JoinSet;
 
 use super::{Committer, PrewriteResult, TTL_MS_MAX, rank};
 use crate::backoff::Backoff;
@@ -36,6 +40,8 @@ use crate::txn::{KeyRange, Transaction, TxnMode, TxnPhase};
 
 /// Maximum number of chunks whose requests are in flight.
 const PARALLEL_CHUNKS: usize = 4;
+/// Number of keys from which a chunk is worth a thread of its own.
+const THREAD_KEYS_MIN: usize = 1024;
 /// Maximum number of spans that are committed at the same time.
 const PARALLEL_SPANS: usize = 4;
 
@@ -185,7 +191,10 @@ impl Committer {
             {
                 match self.read_chunk(chunks, step, &start) {
                     Ok((items, rest)) => {
-                        running.push(self.with_items(items).run_step(step));
+                        // Commits take no turns, so beside other work they keep to one core.
+                        let is_parallel = items.len() >= THREAD_KEYS_MIN && !cpu::is_contended();
+                        let work = self.with_items(items).run_step(step);
+                        running.push(if is_parallel { in_parallel(work) } else { work });
                         next = rest;
                     }
                     Err(error) => failure = Some(error),
@@ -263,6 +272,25 @@ impl Committer {
     }
 }
 
+/// Starts `work` beside the caller, if the runtime has several threads. A store in this process executes a request
+/// within the poll that sends it, so each poll first hands its runtime worker over. Dropping the result cancels `work`.
+fn in_parallel(work: BoxFuture<'static, Result<usize>>) -> BoxFuture<'static, Result<usize>> {
+    if Handle::current().runtime_flavor() != RuntimeFlavor::MultiThread {
+        return work;
+    }
+    let mut work: BoxFuture<'static, Result<usize>> = Box::pin(cpu::inherit(work));
+    let mut task = JoinSet::new();
+    task.spawn(poll_fn(move |cx| tokio::task::block_in_place(|| work.as_mut().poll(cx))));
+    Box::pin(async move {
+        match task.join_next().await {
+            Some(Ok(result)) => result,
+            Some(Err(error)) if error.is_panic() => std::panic::resume_unwind(error.into_panic()),
+            // The runtime is shutting down.
+            _ => Err(Error::Cancelled),
+        }
+    })
+}
+
 /// Returns the mutation of the key to which the pessimistic locks refer. Without one, it prefers an exclusive lock to a
 /// shared one, and that to an existence check.
 async fn choose_primary(writes: &LargeWrites, locked: Option<Bytes>) -> Result<TxnMutation> {
@@ -284,4 +312,25 @@ async fn choose_primary(writes: &LargeWrites, locked: Option<Bytes>) -> Result<T
         tokio::task::yield_now().await;
     }
     Ok(best.expect("the transaction has writes"))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Barrier;
+
+    use super::*;
+
+    #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+    async fn chunks_compute_at_the_same_time_without_occupying_workers() {
+        let barrier = Arc::new(Barrier::new(PARALLEL_CHUNKS));
+        let start = |keys: usize| {
+            let barrier = Arc::clone(&barrier);
+            in_parallel(Box::pin(async move {
+                barrier.wait();
+                Ok(keys)
+            }))
+        };
+        let results = futures::future::try_join_all((0..PARALLEL_CHUNKS).map(start)).await.unwrap();
+        assert_eq!(results, (0..PARALLEL_CHUNKS).collect::<Vec<usize>>());
+    }
 }
