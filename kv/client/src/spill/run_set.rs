@@ -346,30 +346,53 @@ impl Job {
             cursors.push((cursor, part.end));
         }
         let mut last_key: Option<Bytes> = None;
-        while caller.strong_count() > 0 {
-            let heads = cursors
-                .iter()
-                .enumerate()
-                .filter_map(|(index, (cursor, _))| Some((index, cursor.current()?)));
-            // Of equal keys, this is the first, which is in the newest run.
-            let Some((index, entry)) = heads.min_by_key(|(_, entry)| entry.key) else {
-                return match file {
-                    Some(file) => writer.finish_in(file),
-                    None => Ok(writer.finish()),
-                };
-            };
-            let (cursor, end) = &cursors[index];
-            if entry.seq < *end && last_key.as_deref() != Some(entry.key) {
-                writer.add(entry.key, entry.seq, |out| out.extend_from_slice(entry.payload));
-                last_key = (!self.keeps_versions).then(|| cursor.share(entry.key));
-            }
-            cursors[index].0.next()?;
-            if let Some(file) = &file {
-                writer.write_to(file, WRITE_BYTES)?;
+        let mut bound = Vec::new();
+        while let Some((index, next_key)) = first_cursor(&cursors) {
+            let is_last = next_key.is_none();
+            bound.clear();
+            bound.extend_from_slice(next_key.unwrap_or_default());
+            // Keys are often written in order, so one run supplies many records in a row.
+            let (cursor, end) = &mut cursors[index];
+            let mut is_first = true;
+            while let Some(entry) = cursor.current()
+                && (is_first || is_last || entry.key < bound.as_slice())
+            {
+                if caller.strong_count() == 0 {
+                    return Err(io::ErrorKind::Interrupted.into());
+                }
+                if entry.seq < *end && last_key.as_deref() != Some(entry.key) {
+                    writer.add(entry.key, entry.seq, |out| out.extend_from_slice(entry.payload));
+                    last_key = (!self.keeps_versions).then(|| cursor.share(entry.key));
+                }
+                cursor.next()?;
+                is_first = false;
+                if let Some(file) = &file {
+                    writer.write_to(file, WRITE_BYTES)?;
+                }
             }
         }
-        Err(io::ErrorKind::Interrupted.into())
+        match file {
+            Some(file) => writer.finish_in(file),
+            None => Ok(writer.finish()),
+        }
     }
+}
+
+/// Returns the index of the cursor with the smallest key, and the smallest key of the others. Of cursors with equal keys
+/// it chooses the first, which is in the newest run.
+fn first_cursor<'a>(cursors: &'a [(Cursor<'_>, u64)]) -> Option<(usize, Option<&'a [u8]>)> {
+    let mut heads =
+        cursors.iter().enumerate().filter_map(|(index, (cursor, _))| Some((index, cursor.current()?.key)));
+    let mut first = heads.next()?;
+    let mut second: Option<&[u8]> = None;
+    for head in heads {
+        if head.1 < first.1 {
+            (second, first) = (Some(first.1), head);
+        } else if second.is_none_or(|second| head.1 < second) {
+            second = Some(head.1);
+        }
+    }
+    Some((first.0, second))
 }
 
 #[cfg(test)]
