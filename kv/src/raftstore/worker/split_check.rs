@@ -3,6 +3,9 @@
 //! The bytes written since the last check are an upper bound on a region's growth. Only when that bound
 //! exceeds the maximum is the region scanned to measure it and find split keys. The bound counts a transactional write two or
 //! three times, so a region that turns out to be close to the maximum is split at once instead of being scanned again and again.
+//!
+//! The scan of a large region reads only samples. After each one it skips a part that takes several times as much space in
+//! the files, and assumes the same compression there. An error only affects the sizes of the resulting regions.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -11,10 +14,10 @@ use ahash::AHashMap;
 use bytes::Bytes;
 use rutile_base::background;
 use rutile_proto::ids::RegionId;
-use rutile_proto::metapb;
+use rutile_proto::{key, metapb};
 use tokio::sync::mpsc::UnboundedReceiver;
 
-use crate::engine::{Cf, IterOptions, Result};
+use crate::engine::{Cf, Engine, IterOptions, Result};
 use crate::metrics;
 use crate::pd_client::PdClient;
 use crate::raftstore::RegionSnapshot;
@@ -26,6 +29,14 @@ use crate::raftstore::registry::data_range;
 const THROTTLE_BYTES: u64 = 256 << 10;
 /// Larger scans run at background priority, so that they yield to client requests.
 const FOREGROUND_SCAN_BYTES_MAX: u64 = 16 << 20;
+/// The ratio of the split size to the size of a sample.
+const SAMPLE_DIVISOR: u64 = 256;
+/// The smallest sample, which spans enough blocks to tell its size in the files. Smaller regions are read in full.
+const SAMPLE_BYTES_MIN: u64 = if cfg!(test) { 64 << 10 } else { 256 << 10 };
+/// The largest ratio of a skipped part to the preceding sample.
+const SKIP_FACTOR: u64 = 15;
+/// Maximum number of bisections in the search for the end of a skipped part.
+const BISECTIONS_MAX: usize = 48;
 
 /// Checks the regions that the apply threads report.
 pub(super) async fn run(
@@ -41,7 +52,8 @@ pub(super) async fn run(
         let check = tokio::task::spawn_blocking(move || snapshot_if_oversized(&worker_ctx, region_id, last));
         let Ok(Some(snapshot)) = check.await else { continue };
         let (max, split_size) = (ctx.config.region_size_max.bytes(), ctx.config.region_split_size.bytes());
-        let read = move || measure(&snapshot, snapshot.region(), split_size);
+        let engine = ctx.engine.clone();
+        let read = move || measure(&engine, &snapshot, split_size);
         let read = match max > FOREGROUND_SCAN_BYTES_MAX {
             true => background::run(read).await.ok(),
             false => tokio::task::spawn_blocking(read).await.ok(),
@@ -67,8 +79,8 @@ pub(super) async fn run(
 /// Returns the key that splits a region into roughly equal halves, or `None` if it has too few keys.
 pub(super) fn midpoint(ctx: &StoreContext, region: &Arc<metapb::Region>) -> Result<Option<Bytes>> {
     let snapshot = RegionSnapshot::new(Arc::new(ctx.engine.snapshot()), Arc::clone(region), 0);
-    let (size, _) = measure(&snapshot, region, u64::MAX)?;
-    let (_, keys) = measure(&snapshot, region, (size / 2).max(1))?;
+    let (size, _) = measure(&ctx.engine, &snapshot, u64::MAX)?;
+    let (_, keys) = measure(&ctx.engine, &snapshot, (size / 2).max(1))?;
     Ok(keys.into_iter().next())
 }
 
@@ -95,7 +107,10 @@ fn snapshot_if_oversized(
 }
 
 /// Returns the size of a region and the keys that split it into parts of `split_size` bytes.
-fn measure(snapshot: &RegionSnapshot, region: &metapb::Region, split_size: u64) -> Result<(u64, Vec<Bytes>)> {
+fn measure(engine: &Engine, snapshot: &RegionSnapshot, split_size: u64) -> Result<(u64, Vec<Bytes>)> {
+    let region = snapshot.region();
+    let (mut sample_start, end) = (key::data_key(&region.start_key), key::data_end_key(&region.end_key));
+    let (sample_size_max, mut sample_size) = (split_size / SAMPLE_DIVISOR, 0);
     let options = || IterOptions { skip_cache: true, ..Default::default() };
     // Until a large transaction commits, most of its data is in its locks.
     let mut iters = Cf::DATA.map(|cf| snapshot.iter(cf, options()));
@@ -119,11 +134,110 @@ fn measure(snapshot: &RegionSnapshot, region: &metapb::Region, split_size: u64) 
         }
         size += bytes;
         part_size += bytes;
+        sample_size += bytes;
+        if sample_size_max < SAMPLE_BYTES_MIN || sample_size < sample_size_max {
+            iter.next()?;
+            continue;
+        }
+        let mut position = key::data_key(iter.key());
         iter.next()?;
+        let stored = engine.approximate_size_bytes(&sample_start, &position);
+        // A sample takes more space than its size if it lies among deleted data, which may end anywhere.
+        let skip_max = SKIP_FACTOR * stored.min(sample_size);
+        if let Some((target, skipped)) = skip_target(engine, &position, &end, skip_max) {
+            let bytes = skipped.saturating_mul(sample_size) / stored;
+            size += bytes;
+            part_size += bytes;
+            // An iterator that is further ahead would step over the same tombstones again.
+            for iter in iters.iter_mut().filter(|iter| iter.valid() && iter.key() < &target[1..]) {
+                iter.seek(&target[1..])?;
+            }
+            position = target;
+        }
+        (sample_start, sample_size) = (position, 0);
     }
     // Avoid a small final region.
     if part_size < split_size / 2 && keys.len() > 1 {
         keys.pop();
     }
     Ok((size, keys))
+}
+
+/// Returns a data key between `start` and `end`, and the size of the files from `start` to it, which is close to
+/// `bytes_max` but not larger. The last part of a range is never skipped, because appended data is in no file yet.
+fn skip_target(engine: &Engine, start: &[u8], end: &[u8], bytes_max: u64) -> Option<(Vec<u8>, u64)> {
+    if bytes_max == 0 || engine.approximate_size_bytes(start, end) <= bytes_max {
+        return None;
+    }
+    let candidate =
+        |prefix_len: usize, suffix: u128| [&start[..prefix_len], &suffix.to_be_bytes()[..]].concat();
+    let distance = |key: &[u8]| match (key <= start, key >= end) {
+        (true, _) => 0,
+        (_, true) => u64::MAX,
+        _ => engine.approximate_size_bytes(start, key),
+    };
+    // Find the longest prefix that the target shares with `start`, and then the bytes that follow it.
+    let lengths: Vec<usize> = (1..=start.len()).collect();
+    let prefix_len = lengths.partition_point(|len| distance(&candidate(*len, u128::MAX)) > bytes_max);
+    let (mut low, mut high, mut best) = (0, u128::MAX, None);
+    for _ in 0..BISECTIONS_MAX {
+        let middle = u128::midpoint(low, high);
+        let key = candidate(prefix_len, middle);
+        let bytes = distance(&key);
+        if bytes > bytes_max {
+            high = middle;
+            continue;
+        }
+        low = middle;
+        if bytes > 0 {
+            best = Some((key, bytes));
+        }
+        if bytes > bytes_max / 4 * 3 {
+            break;
+        }
+    }
+    best
+}
+
+#[cfg(test)]
+mod tests {
+    use rutile_proto::codec;
+
+    use super::*;
+    use crate::config::EngineConfig;
+
+    #[test]
+    fn samples_give_the_size_and_the_split_key() {
+        const ROWS: u64 = 32 << 10;
+        const ROW_BYTES: u64 = 1 << 10;
+        let dir = tempfile::tempdir().unwrap();
+        let config = EngineConfig { background_jobs: 0, ..EngineConfig::default() };
+        let engine = Engine::open(dir.path(), &config).unwrap();
+        let encoded = |row: u64| codec::encoded_bytes(format!("row{row:08}").as_bytes());
+        let write = |cf: Cf, rows: std::ops::Range<u64>, random_words: usize| {
+            let mut batch = engine.batch();
+            for row in rows {
+                let key = [encoded(row), vec![0xff; 8]].concat();
+                let mut value: Vec<u8> = (0..random_words).flat_map(|_| rand::random::<[u8; 8]>()).collect();
+                value.resize(ROW_BYTES as usize - key.len(), 0);
+                batch.put(cf, &key::data_key(&key), &value);
+            }
+            engine.write(batch).unwrap();
+        };
+        // The parts differ in their compression, and the last one is in no file.
+        write(Cf::Write, 0..ROWS / 2, 20);
+        write(Cf::Default, ROWS / 2..ROWS / 4 * 3, 40);
+        engine.flush().unwrap();
+        write(Cf::Write, ROWS / 4 * 3..ROWS, 1);
+
+        let snapshot = RegionSnapshot::new(Arc::new(engine.snapshot()), Arc::default(), 0);
+        let (size, keys) = measure(&engine, &snapshot, ROWS * ROW_BYTES / 8 * 5).unwrap();
+        assert!(size.abs_diff(ROWS * ROW_BYTES) < ROWS * ROW_BYTES / 5, "{size} bytes");
+        assert_eq!(keys.len(), 1);
+        assert!((encoded(ROWS / 2)..encoded(ROWS / 4 * 3)).contains(&keys[0].to_vec()), "{keys:?}");
+
+        let (start, end) = (key::data_key(&encoded(999)), key::data_end_key(&[]));
+        let (_, skipped) = skip_target(&engine, &start, &end, 1 << 20).unwrap();
+        assert!((1 << 19..=1 << 20).contains(&skipped), "{skipped} bytes");
+    }
 }
