@@ -120,7 +120,7 @@ pub struct GcConfig {
 pub struct EngineConfig {
     /// Capacity of the cache of uncompressed blocks.
     pub block_cache_size: ByteSize,
-    /// Maximum size of one memtable.
+    /// Maximum size of one memtable. Those for locks are half as large.
     pub write_buffer_size: ByteSize,
     /// Maximum total size of all memtables.
     pub write_buffer_total: ByteSize,
@@ -248,7 +248,7 @@ impl Default for EngineConfig {
         EngineConfig {
             block_cache_size: share_of_memory(8).max(ByteSize::mib(32)),
             // Memtable contents are replayed after a crash, so their size is capped on large machines.
-            write_buffer_size: share_of_memory(512).clamp(ByteSize::mib(16), ByteSize::mib(128)),
+            write_buffer_size: share_of_memory(256).clamp(ByteSize::mib(32), ByteSize::mib(128)),
             write_buffer_total: share_of_memory(128).clamp(ByteSize::mib(64), ByteSize::mib(512)),
             background_jobs: threads,
             background_write_rate: None,

@@ -574,7 +574,9 @@ fn cf_options(cf: Cf, config: &EngineConfig, cache: &Cache, gc_filter: &GcFilter
         options.set_memtable_prefix_bloom_ratio(0.02);
         options.set_memtable_whole_key_filtering(true);
     }
-    options.set_write_buffer_size(config.write_buffer_size.bytes() as usize);
+    // Scans step over the released locks in a memtable until it is flushed.
+    let memtable_bytes = config.write_buffer_size.bytes() / if cf == Cf::Lock { 2 } else { 1 };
+    options.set_write_buffer_size(memtable_bytes as usize);
     // The simulation configures no background jobs, and compacts at times that its seed determines.
     options.set_disable_auto_compactions(cfg!(test) && config.background_jobs == 0);
     options.set_max_write_buffer_number(MEMTABLES_MAX);
@@ -584,8 +586,8 @@ fn cf_options(cf: Cf, config: &EngineConfig, cache: &Cache, gc_filter: &GcFilter
     // RocksDB counts from the first level in use, so the files of the bottom level grow with the data.
     options.set_target_file_size_multiplier(2);
     // A file of level 0 spans most keys, so each compaction of that level rewrites all of the next. That one is therefore
-    // about as large as level 0.
-    options.set_max_bytes_for_level_base((4 * config.write_buffer_size.bytes()).max(64 << 20));
+    // not much larger than level 0, whose four files are compressed.
+    options.set_max_bytes_for_level_base((2 * memtable_bytes).max(32 << 20));
     options.set_level_zero_file_num_compaction_trigger(4);
     options.set_level_zero_slowdown_writes_trigger(LEVEL_0_FILES_SLOWDOWN);
     options.set_soft_pending_compaction_bytes_limit(PENDING_COMPACTION_BYTES_SLOWDOWN);
