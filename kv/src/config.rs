@@ -349,10 +349,6 @@ impl Config {
         require(
             self.raft_log.purge_threshold >= self.raft_log.file_size,
             "raft-log.purge-threshold must be at least raft-log.file-size",
-        )?;
-        require(
-            self.engine.write_buffer_size <= self.engine.write_buffer_total,
-            "engine.write-buffer-size must not exceed engine.write-buffer-total",
         )
     }
 }

@@ -575,7 +575,8 @@ fn cf_options(cf: Cf, config: &EngineConfig, cache: &Cache, gc_filter: &GcFilter
         options.set_memtable_whole_key_filtering(true);
     }
     // Scans step over the released locks in a memtable until it is flushed.
-    let memtable_bytes = config.write_buffer_size.bytes() / if cf == Cf::Lock { 2 } else { 1 };
+    let memtable_bytes_max = config.write_buffer_size.min(config.write_buffer_total).bytes();
+    let memtable_bytes = memtable_bytes_max / if cf == Cf::Lock { 2 } else { 1 };
     options.set_write_buffer_size(memtable_bytes as usize);
     // The simulation configures no background jobs, and compacts at times that its seed determines.
     options.set_disable_auto_compactions(cfg!(test) && config.background_jobs == 0);
