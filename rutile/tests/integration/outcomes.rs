@@ -40,13 +40,19 @@ struct HoldingTransport {
     trap: Mutex<Option<Trap>>,
     /// The start key of each locking scan that a lock has stopped.
     blocked_scans: Mutex<Vec<Bytes>>,
+    /// The number of `CheckTxnStatus` requests that a store has executed.
+    status_checks: AtomicUsize,
 }
 
 impl HoldingTransport {
     async fn connect(playground: &Playground) -> (Arc<HoldingTransport>, Client) {
         let inner = GrpcTransport::connect(&[playground.addresses().pd.to_string()]).await.unwrap();
-        let transport =
-            Arc::new(HoldingTransport { inner, trap: Mutex::default(), blocked_scans: Mutex::default() });
+        let transport = Arc::new(HoldingTransport {
+            inner,
+            trap: Mutex::default(),
+            blocked_scans: Mutex::default(),
+            status_checks: AtomicUsize::new(0),
+        });
         let client = Client::new(transport.clone());
         (transport, client)
     }
@@ -82,6 +88,9 @@ impl Transport for HoldingTransport {
             let response = self.inner.store(store, request).await?;
             if matches!(&response, StoreResponse::LockRead(response) if response.blocked_by.is_some()) {
                 self.blocked_scans.lock().unwrap().extend(start);
+            }
+            if matches!(&response, StoreResponse::CheckTxnStatus(status) if status.region_error.is_none()) {
+                self.status_checks.fetch_add(1, Ordering::Relaxed);
             }
             return Ok(response);
         };
@@ -313,6 +322,28 @@ async fn reader_recovers_a_stalled_async_commit() {
     drop(held);
     assert!(commit.await.unwrap().is_err());
     assert_eq!(read(&direct, &keys[1]).await.as_deref(), Some("old"));
+    playground.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn reader_passes_all_locks_of_a_live_transaction_with_one_status_check() {
+    let playground = playground(|_| ()).await;
+    let (transport, client) = HoldingTransport::connect(&playground).await;
+    let keys: Vec<Bytes> = (0..100).map(|i| key("row", i)).collect();
+    let txn = client.begin(TxnOptions { spill: Some(SpillConfig::default()), ..optimistic() }).await.unwrap();
+    keys.iter().for_each(|key| txn.put(key.clone(), "new").unwrap());
+    txn.spill().await.unwrap();
+    assert!(txn.is_large());
+    let held = transport.hold_next(|request| matches!(request, StoreRequest::Commit(_)));
+    let (commit, held) = (spawn_commit(txn), held.await.unwrap());
+
+    let snapshot = client.snapshot(client.timestamp().await.unwrap());
+    assert!(snapshot.batch_get(keys.clone()).await.unwrap().is_empty());
+    assert_eq!(transport.status_checks.load(Ordering::Relaxed), 1);
+
+    drop(held);
+    assert!(commit.await.unwrap().unwrap().unwrap() > snapshot.ts());
+    assert_eq!(read(&client, &keys[99]).await.as_deref(), Some("new"));
     playground.shutdown().await;
 }
 

@@ -5,7 +5,7 @@
 //! elapsed, measured in TSO time from its start timestamp, or its owner's liveness lease has ended. An async commit,
 //! which blocks readers, is also recovered when it stalls.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -284,6 +284,8 @@ impl LockResolver {
         let mut finished = FinishedTxns::new();
         // The stale pessimistic locks, by start timestamp and primary key.
         let mut stale: BTreeMap<(u64, Bytes), Vec<LockInfo>> = BTreeMap::new();
+        // One response can report thousands of locks of a live transaction, and each check takes a round trip.
+        let mut alive: BTreeSet<(u64, Bytes)> = BTreeSet::new();
         for lock in flatten_shared_locks(locks) {
             let owner = (lock.lock_version, lock.primary_lock.clone());
             let txn_status = match finished.get(&lock.lock_version) {
@@ -294,8 +296,12 @@ impl LockResolver {
                 _ if lock.unresolvable => TxnStatus::Alive { pushed: false, ttl_ms_left: u64::MAX },
                 Some((status @ (TxnStatus::Committed(_) | TxnStatus::RolledBack), _)) => *status,
                 _ if is_pessimistic(&lock) && stale.contains_key(&owner) => TxnStatus::StaleLock,
+                _ if alive.contains(&owner) => continue,
                 _ => self.txn_status(&lock, reader_ts, backoff).await?,
             };
+            if !lock.unresolvable && matches!(txn_status, TxnStatus::Alive { .. }) {
+                alive.insert(owner.clone());
+            }
             match txn_status {
                 TxnStatus::Alive { pushed: true, .. } if !reader_ts.is_zero() => {
                     resolution.ignore.push(lock.lock_version);
