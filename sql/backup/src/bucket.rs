@@ -12,6 +12,7 @@ use std::sync::Arc;
 
 use async_trait::async_trait;
 use axum::http::{StatusCode, header};
+use chrono::{DateTime, Utc};
 use object_store::aws::{AmazonS3Builder, AmazonS3ConfigKey};
 use object_store::azure::{AzureConfigKey, MicrosoftAzureBuilder};
 use object_store::client::{
@@ -23,6 +24,10 @@ use url::Url;
 
 use super::backup_error;
 use rutile_error::Result;
+
+/// Clock offset from which a refusal is attributed to the clock. S3 and Azure tolerate 15 minutes; the margin covers
+/// the time that a response takes.
+const SUSPECT_OFFSET_MINUTES_MIN: i64 = 14;
 
 /// The effect of an option on where requests go and how they are signed.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -162,7 +167,7 @@ macro_rules! build {
             .with_config($key::Client(ClientConfigKey::AllowHttp), "true")
             .with_url($bucket)
             .with_retry(RetryConfig { max_retries: 2, ..RetryConfig::default() })
-            .with_http_connector(PartialContentConnector)
+            .with_http_connector(BucketConnector)
             .build();
         Arc::new(store.map_err(backup_error)?)
     }};
@@ -188,30 +193,56 @@ pub fn open(url: &Url) -> Result<Option<Arc<dyn ObjectStore>>> {
     Ok(Some(store))
 }
 
-/// Creates [`PartialContentClient`]s.
+/// Creates [`BucketClient`]s.
 #[derive(Debug)]
-struct PartialContentConnector;
+struct BucketConnector;
 
-impl HttpConnector for PartialContentConnector {
+impl HttpConnector for BucketConnector {
     fn connect(&self, options: &ClientOptions) -> object_store::Result<HttpClient> {
-        Ok(HttpClient::new(PartialContentClient(ReqwestConnector::default().connect(options)?)))
+        Ok(HttpClient::new(BucketClient(ReqwestConnector::default().connect(options)?)))
     }
 }
 
-/// An HTTP client that treats a response with `Content-Range` as partial. `rclone serve s3` answers a range
-/// request with the right bytes but status 200 instead of 206, which `object_store` rejects.
+/// An HTTP client that adjusts two kinds of response:
+///
+/// - One with `Content-Range` is partial. `rclone serve s3` answers a range request with the right bytes but status
+///   200 instead of 206, which `object_store` rejects.
+/// - A refusal names this machine's clock if that is wrong. `object_store` signs with it, and accepts no other time.
 #[derive(Debug)]
-struct PartialContentClient(HttpClient);
+struct BucketClient(HttpClient);
 
 #[async_trait]
-impl HttpService for PartialContentClient {
+impl HttpService for BucketClient {
     async fn call(&self, request: HttpRequest) -> std::result::Result<HttpResponse, HttpError> {
         let mut response = self.0.execute(request).await?;
         if response.status() == StatusCode::OK && response.headers().contains_key(header::CONTENT_RANGE) {
             *response.status_mut() = StatusCode::PARTIAL_CONTENT;
         }
+        if response.status() == StatusCode::FORBIDDEN
+            && let Some(explanation) = explain_clock_offset(&response)
+        {
+            // `object_store` quotes the body in its error.
+            let (parts, body) = response.into_parts();
+            let body = body.bytes().await.unwrap_or_default();
+            let text = format!("{explanation} {}", String::from_utf8_lossy(&body));
+            return Ok(HttpResponse::from_parts(parts, text.into()));
+        }
         Ok(response)
     }
+}
+
+/// Returns an explanation for the user if this machine's clock is too far from the `Date` of a response.
+fn explain_clock_offset(response: &HttpResponse) -> Option<String> {
+    let date = response.headers().get(header::DATE)?.to_str().ok()?;
+    let lead_minutes =
+        Utc::now().signed_duration_since(DateTime::parse_from_rfc2822(date).ok()?).num_minutes();
+    let (minutes, direction) = (lead_minutes.abs(), if lead_minutes > 0 { "ahead of" } else { "behind" });
+    (minutes >= SUSPECT_OFFSET_MINUTES_MIN).then(|| {
+        format!(
+            "the clock of this SQL server's machine, which signs the requests, is {minutes} minutes {direction} the \
+             object store's; correct it, or run the statement through another server."
+        )
+    })
 }
 
 #[cfg(test)]
@@ -290,5 +321,31 @@ mod tests {
         let url = format!("s3://b?endpoint=http://{address}&skip-signature=true&skip-signature=false");
         let store = open(&Url::parse(&url).unwrap()).unwrap().unwrap();
         assert_eq!(store.get_range(&"hello".into(), 1..3).await.unwrap(), "el");
+    }
+
+    #[tokio::test]
+    async fn refusal_names_a_wrong_clock() {
+        for (store_lead_minutes, expected) in [
+            (-60, Some("minutes ahead of the object store's; correct it")),
+            (60, Some("minutes behind the object store's; correct it")),
+            (0, None),
+        ] {
+            let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+            let address = listener.local_addr().unwrap();
+            let router = axum::Router::new().fallback(move || async move {
+                let now = Utc::now() + chrono::Duration::minutes(store_lead_minutes);
+                let date = now.format("%a, %d %b %Y %H:%M:%S GMT").to_string();
+                (StatusCode::FORBIDDEN, [(header::DATE, date)], "the store's reason")
+            });
+            tokio::spawn(async move { axum::serve(listener, router).await });
+            let url = format!("s3://b?endpoint=http://{address}&access-key=a&secret-access-key=b");
+            let store = open(&Url::parse(&url).unwrap()).unwrap().unwrap();
+            let message = store.get_range(&"hello".into(), 1..3).await.unwrap_err().to_string();
+            assert!(message.contains("the store's reason"), "{message}");
+            match expected {
+                Some(expected) => assert!(message.contains(expected), "{message}"),
+                None => assert!(!message.contains("clock"), "{message}"),
+            }
+        }
     }
 }
