@@ -43,6 +43,12 @@ impl World {
         followers.retain(|i| *i != leader && self.store(*i).is_some());
         followers.shuffle(&mut self.rng);
         let Some(recipients) = followers.get(..region.peers.len() / 2) else { return };
+        self.ingest_at(key, recipients);
+    }
+
+    /// Ingests a file with `key` that has reached only the leader of its region and the nodes `recipients`.
+    pub(super) fn ingest_at(&mut self, key: bytes::Bytes, recipients: &[usize]) {
+        let Some((leader, region)) = self.leader(&key) else { return };
         self.record("ingest", &[region.id]);
         let uuid = self.now.to_be_bytes().to_vec().into();
         let meta =

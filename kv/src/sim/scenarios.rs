@@ -189,6 +189,43 @@ fn snapshot_is_applied_while_its_region_splits() {
     }
 }
 
+/// Checks that a follower is sent no further snapshots while it flushes for one. `cause` gets the follower's node, and
+/// makes it need a snapshot.
+fn check_slow_flush(cause: fn(&mut World, usize)) {
+    let mut world = World::with_leader(1);
+    let (leader, _) = world.leader(b"").unwrap();
+    let slow = (leader + 1) % 3;
+    world.nodes[slow].is_region_worker_stalled = true;
+    cause(&mut world, slow);
+    world.run_until("a snapshot has arrived", |w| w.snapshots > 0);
+    // Rejections from before its arrival may still be in flight.
+    world.run_for(100);
+    let snapshots = world.snapshots;
+    world.run_for(200);
+    assert_eq!(world.snapshots, snapshots);
+    world.nodes[slow].is_region_worker_stalled = false;
+    world.finish_and_check();
+}
+
+#[test]
+fn requested_snapshot_is_not_repeated_during_a_slow_flush() {
+    check_slow_flush(|world, slow| world.ingest_at(middle(), &[(slow + 1) % 3]));
+}
+
+#[test]
+fn snapshot_for_a_truncated_log_is_not_repeated_during_a_slow_flush() {
+    check_slow_flush(|world, slow| {
+        world.isolate(slow, true, true);
+        world.run_for(150);
+        for i in 0..3 {
+            world.nodes[i].live.as_ref().unwrap().engine.flush().unwrap();
+            world.truncate_store_logs(i);
+        }
+        world.run_for(30);
+        world.net.blocked_links.clear();
+    });
+}
+
 #[test]
 fn membership_changes_while_a_peer_is_partitioned() {
     for seed in 1..=4 {

@@ -59,6 +59,8 @@ pub(super) struct SimNode {
     pub(super) rate: u64,
     /// The store is paused until this time.
     pub(super) paused_until: u64,
+    /// The region worker runs no tasks, as during a slow flush.
+    pub(super) is_region_worker_stalled: bool,
     /// Time at which a crashed store restarts.
     pub(super) restart_at: u64,
     pub(super) live: Option<RunningStore>,
@@ -206,6 +208,7 @@ impl World {
             clock: Arc::new(AtomicU64::new(self.rng.random_range(0..1_000_000 * MS))),
             rate: self.rng.random_range(960_000..1_040_000),
             paused_until: 0,
+            is_region_worker_stalled: false,
             restart_at: 0,
             live: None,
         });
@@ -384,7 +387,7 @@ impl World {
         let mut parts: Vec<usize> = (0..=loops + appliers).collect();
         parts.shuffle(&mut self.rng);
         for part in parts {
-            if self.rng.random_bool(0.3) {
+            if self.rng.random_bool(0.3) || (part == 0 && self.nodes[i].is_region_worker_stalled) {
                 continue;
             }
             let limit = *[1, 3, 4096].get(self.rng.random_range(0..3)).expect("three");

@@ -160,6 +160,14 @@ impl Peer {
         for message in join_appends(messages) {
             crash_point!("raftstore::send::before");
             let (kind, to) = (message.get_msg_type(), message.to);
+            // The leader resumes probing once a snapshot is delivered, and would answer a rejection with another one.
+            // If Raft refuses the snapshot, the next heartbeat or append leads to a new rejection.
+            if message.reject
+                && kind == MessageType::MsgAppendResponse
+                && self.snapshot_in_progress().is_some()
+            {
+                continue;
+            }
             let Some(mut message) = self.to_raft_message(&message) else { continue };
             let disk_level = match kind {
                 MessageType::MsgAppend => {

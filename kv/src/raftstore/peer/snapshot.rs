@@ -72,7 +72,7 @@ impl Peer {
     }
 
     /// Returns the index and term of the snapshot in progress.
-    fn snapshot_in_progress(&self) -> Option<(u64, u64)> {
+    pub(super) fn snapshot_in_progress(&self) -> Option<(u64, u64)> {
         let accepted = self.raft.snap().filter(|s| !s.is_empty());
         let accepted = accepted.map(|s| (s.get_metadata().index, s.get_metadata().term));
         self.snapshot_awaiting_flush
