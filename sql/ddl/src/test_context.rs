@@ -133,5 +133,6 @@ pub fn context(tables: &[Arc<TableInfo>]) -> StatementContext {
         stopwords: std::sync::OnceLock::new(),
         variable_types: None,
         programs: None,
+        memory_queue: None,
     }
 }

@@ -34,6 +34,8 @@ use rutile_base::MemoryTracker;
 pub const BATCH_ROWS_MAX: usize = 8192;
 /// Size to which an operator that repeats or combines rows limits its batches.
 pub const BATCH_BYTES_MAX: usize = 64 << 20;
+/// Maximum number of spill files that are merged at once. Without it, a merge takes all the memory that it can get.
+pub const MERGE_FILES_MAX: usize = 16;
 
 /// Returns the offsets of a column's values, if they are strings.
 fn string_offsets(column: &ArrayRef) -> Option<&[i32]> {
@@ -90,10 +92,10 @@ pub fn task_context(memory: &Arc<MemoryTracker>) -> Arc<TaskContext> {
     task_context_with_batches(memory, BATCH_ROWS_MAX)
 }
 
-/// Creates a task context for a sort, which leaves memory for merging.
+/// Creates a task context for a sort, which leaves memory for merging and produces batches of at most `rows`.
 #[must_use]
-pub fn sort_context(memory: &Arc<MemoryTracker>) -> Arc<TaskContext> {
-    context_with_pool(memory, true, BATCH_ROWS_MAX)
+pub fn sort_context(memory: &Arc<MemoryTracker>, rows: usize) -> Arc<TaskContext> {
+    context_with_pool(memory, true, rows)
 }
 
 fn context_with_pool(memory: &Arc<MemoryTracker>, is_for_sort: bool, batch_rows: usize) -> Arc<TaskContext> {
@@ -103,7 +105,7 @@ fn context_with_pool(memory: &Arc<MemoryTracker>, is_for_sort: bool, batch_rows:
         LazyLock::new(|| RuntimeEnv { disk_manager: spill::disk_manager(), ..RuntimeEnv::default() });
     let pool = Arc::new(StatementPool { memory: Arc::clone(memory), is_for_sort });
     // Memory that a sort reserves for merging its spill files.
-    let merge_reservation_bytes = memory.quota_bytes() / 8;
+    let merge_reservation_bytes = (memory.quota_bytes() / 8).min(memory.share_bytes_min() / 2);
     let config = match merge_reservation_bytes < CONFIG.options().execution.sort_spill_reservation_bytes {
         true => CONFIG.clone().with_sort_spill_reservation_bytes(merge_reservation_bytes),
         false => CONFIG.clone(),

@@ -15,7 +15,9 @@ const READ_BYTES: u64 = 128 << 10;
 
 /// Returns a disk manager that creates its files with [`SpillFile::create`].
 pub fn disk_manager() -> Arc<DiskManager> {
-    let builder = DiskManager::builder().with_temp_file_factory(Arc::new(Factory));
+    let builder = DiskManager::builder()
+        .with_temp_file_factory(Arc::new(Factory))
+        .with_max_spill_merge_fan_in(crate::operator::MERGE_FILES_MAX);
     Arc::new(builder.build().expect("a factory needs no directory"))
 }
 

@@ -92,6 +92,7 @@ impl JobHost {
             stopwords: OnceLock::new(),
             variable_types: None,
             programs: None,
+            memory_queue: None,
         }
     }
 }

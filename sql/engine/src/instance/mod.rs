@@ -30,6 +30,7 @@ use dashmap::DashMap;
 use parking_lot::Mutex;
 use rutile_base::{MemoryBudget, cpu, memory, spill, system_memory};
 use rutile_client::Client;
+use rutile_executor::operator::memory_queue::MemoryQueue;
 use tokio_util::sync::CancellationToken;
 
 use self::account_usage::AccountLimiter;
@@ -95,6 +96,8 @@ pub struct Instance {
     pub account_limiter: Arc<AccountLimiter>,
     /// Queues new transactions under overload.
     pub admission: Arc<AdmissionQueue>,
+    /// Queues large statements for working memory.
+    pub memory_queue: MemoryQueue,
     /// Blocks accounts after failed logins.
     pub failed_logins: Arc<FailedLogins>,
     /// The key pair for password exchange.
@@ -164,6 +167,7 @@ impl Instance {
         // The budget of the process makes room for a `memory-quota-total` above the default.
         let process = MemoryBudget::process();
         process.set_limit_bytes(process.limit_bytes().max(config.memory_limit_bytes()));
+        let budget = MemoryBudget::child(process, config.memory_limit_bytes());
         let instance = Arc::new(Instance {
             rsa_key: RsaKey::new(client.clone()),
             failed_logins: FailedLogins::new(&catalog),
@@ -176,7 +180,8 @@ impl Instance {
             statistics,
             plan_cache: Arc::default(),
             audit: AuditLog::new(config.audit_log_file.clone()),
-            memory: MemoryBudget::child(process, config.memory_limit_bytes()),
+            memory_queue: MemoryQueue::new(&budget),
+            memory: budget,
             config,
             account_limiter: Arc::default(),
             admission: AdmissionQueue::new(memory::pressure),

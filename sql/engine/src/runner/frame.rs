@@ -310,6 +310,11 @@ impl Frame {
             server: Some(Arc::clone(&self.identity) as _),
             query_attributes: Arc::clone(&request.attributes),
         };
+        // The executor checks for row locks. The statement that invokes a stored function may hold any.
+        let may_hold_locks = self.invocation.is_some()
+            || session_txn.has_locked_tables()
+            || session_txn.backup_lock.is_some()
+            || self.state.connection.leased_locks.generation().is_some();
         StatementContext {
             connection_id: self.state.connection.id,
             client: self.client.clone(),
@@ -324,6 +329,7 @@ impl Frame {
             txn,
             environment: Arc::clone(&self.identity) as _,
             memory,
+            memory_queue: (!may_hold_locks).then(|| self.instance().memory_queue.clone()),
             settings: self.executor_settings(&settings),
             effects: Effects::default(),
             cancel: self.cancel.clone(),

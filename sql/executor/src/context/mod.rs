@@ -32,6 +32,7 @@ pub use self::programs::Programs;
 pub use self::row_buffer::{BufferedBatches, RowBuffer, RowCursor};
 pub use self::sessions::{RowLockInfo, SessionInfo, TransactionInfo, TransactionProperties};
 pub use self::txn::{IsolationLevel, SharedReads, StatementTxn};
+use crate::operator::memory_queue::MemoryQueue;
 use rutile_catalog::Catalog;
 use rutile_catalog::metadata_lock::{LockSet, LockWait};
 use rutile_catalog::model::{IndexInfo, InfoSchema, TableId, TableInfo};
@@ -80,6 +81,8 @@ pub struct StatementContext {
     /// Memory quota of the statement. Any allocation that grows with the data must be charged here first and
     /// its `Reservation` held while the allocation lives.
     pub memory: Arc<MemoryTracker>,
+    /// The queue in which the statement waits for working memory. `None` if it must not wait, as when its session holds locks.
+    pub memory_queue: Option<MemoryQueue>,
     /// Session variables that affect execution.
     pub settings: ExecutionSettings,
     /// Counters reported in the OK packet.

@@ -9,6 +9,7 @@ pub mod filter;
 pub mod join;
 pub(crate) mod json_table;
 pub mod limit;
+pub mod memory_queue;
 mod row_wise;
 pub mod scan;
 pub(crate) mod small_input;
@@ -164,6 +165,7 @@ pub struct ExecContext {
     /// The current new rows of each enclosing recursive CTE, by its number.
     new_rows: Arc<[(usize, Arc<[RecordBatch]>)]>,
     time_slice: Arc<cooperative::TimeSlice>,
+    memory_slot: Arc<memory_queue::MemorySlot>,
     /// Runtime statistics, collected for EXPLAIN ANALYZE.
     pub(crate) profile: Option<Arc<explain::Profile>>,
     /// The properties of the statement's plan.
@@ -194,6 +196,7 @@ impl ExecContext {
             searches: Arc::default(),
             new_rows: Arc::default(),
             time_slice: Arc::default(),
+            memory_slot: Arc::default(),
             profile: None,
             properties: PlanProperties::default(),
             semi_consistent: None,

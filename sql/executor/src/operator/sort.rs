@@ -6,9 +6,11 @@ use std::sync::Arc;
 use arrow::array::UInt32Array;
 use arrow::compute::{SortColumn, SortOptions, concat_batches, lexsort_to_indices, take_record_batch};
 use arrow::record_batch::RecordBatch;
+use datafusion_common::utils::memory::RecordBatchMemoryCounter;
 use datafusion_physical_expr_common::sort_expr::{LexOrdering, PhysicalSortExpr};
 use datafusion_physical_plan::sorts::sort::SortExec;
 use futures::{StreamExt, TryStreamExt};
+use rutile_base::MemoryTracker;
 use rutile_expr::physical::PhysicalExpression;
 use rutile_expr::registry;
 
@@ -48,11 +50,15 @@ pub(crate) fn open(
             Buffered::Large(rows) => {
                 let memory = &ctx.statement.memory;
                 let batch_bytes_max = (memory.quota_bytes() / 16).min(memory.share_bytes_min() / 4);
+                // A TopN heap cannot spill to disk.
+                let fetch = fetch.filter(|fetch| *fetch <= HEAP_ROWS_MAX);
+                let (rows, batch_rows) = match fetch {
+                    Some(_) => (rows, datafusion::BATCH_ROWS_MAX),
+                    None => read_ahead(rows, &ctx).await?,
+                };
                 let (batches, task) =
-                    (split_batches(rows, batch_bytes_max), datafusion::sort_context(memory));
+                    (split_batches(rows, batch_bytes_max), datafusion::sort_context(memory, batch_rows));
                 if bounds.is_some() {
-                    // A TopN heap cannot spill to disk.
-                    let fetch = fetch.filter(|fetch| *fetch <= HEAP_ROWS_MAX);
                     return datafusion::stable_top_n(batches, &schema, ordering(&keys, &ctx), fetch, &task);
                 }
                 let Some(ordering) = LexOrdering::new(ordering(&keys, &ctx)) else { return Ok(batches) };
@@ -66,6 +72,36 @@ pub(crate) fn open(
         Some((clause, bounds)) => limit::apply(sorted, clause, bounds, limit_ctx),
         None => sorted,
     })
+}
+
+/// Reads until the input ends or the statement is large, and then waits for memory, before the sort reserves any. Returns
+/// the whole input, and the number of rows for the sort's batches.
+async fn read_ahead(rows: RowStream, ctx: &ExecContext) -> Result<(RowStream, usize)> {
+    let (mut rows, mut reservation) = (rows.fuse(), ctx.statement.memory.reserve());
+    let (mut counter, mut bytes, mut batches) = (RecordBatchMemoryCounter::new(), 0, Vec::new());
+    while let Some(batch) = rows.try_next().await? {
+        bytes += counter.count_batch(&batch);
+        reservation.force_resize(bytes);
+        batches.push(batch);
+        if ctx.is_large() {
+            break;
+        }
+    }
+    ctx.wait_for_memory().await?;
+    let batch_rows = merge_batch_rows(&batches, &ctx.statement.memory);
+    Ok((futures::stream::iter(batches.into_iter().map(Ok)).chain(rows).boxed(), batch_rows))
+}
+
+/// Returns how many rows like those of `sample` a sorted batch may have, so that a merge of spill files fits in twice the
+/// minimum share. A merge reserves four batches for each file.
+fn merge_batch_rows(sample: &[RecordBatch], memory: &MemoryTracker) -> usize {
+    let size = |batch: &RecordBatch| {
+        datafusion::string_bytes(batch.columns()) + batch.num_rows() * batch.num_columns() * size_of::<u64>()
+    };
+    let rows: usize = sample.iter().map(RecordBatch::num_rows).sum();
+    let row_bytes = sample.iter().map(size).sum::<usize>() / rows.max(1);
+    let batch_bytes = memory.share_bytes_min() / (2 * datafusion::MERGE_FILES_MAX);
+    (batch_bytes / row_bytes.max(1)).clamp(1, datafusion::BATCH_ROWS_MAX)
 }
 
 /// Splits batches to at most `bytes_max` bytes each where the row size allows, because a sort must hold
@@ -124,4 +160,31 @@ fn ordering(keys: &[SortKey], ctx: &ExecContext) -> Vec<PhysicalSortExpr> {
         options: options(key),
     };
     keys.iter().map(order).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use arrow::array::{ArrayRef, StringArray};
+    use rutile_base::MemoryBudget;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn merge_of_wide_rows_stays_near_the_minimum_share() {
+        let memory = Arc::new(MemoryTracker::with_budget(&MemoryBudget::new(128 << 20), 64 << 20));
+        let others = memory.sibling(usize::MAX);
+        others.force_grow(90 << 20);
+        let text: ArrayRef = Arc::new(StringArray::from(vec!["x".repeat(1000); 256]));
+        let batch = RecordBatch::try_from_iter([("text", text)]).unwrap();
+        let (schema, batches) = (batch.schema(), vec![batch; 64]);
+        let task = datafusion::sort_context(&memory, merge_batch_rows(&batches, &memory));
+        let input: RowStream = futures::stream::iter(batches.into_iter().map(Ok)).boxed();
+        let mut sorted = datafusion::stable_top_n(input, &schema, Vec::new(), None, &task).unwrap();
+        let mut rows = 0;
+        while let Some(batch) = sorted.try_next().await.unwrap() {
+            rows += batch.num_rows();
+            assert!(memory.used_bytes() <= 3 * memory.share_bytes_min(), "{memory}");
+        }
+        assert_eq!(rows, 64 * 256);
+    }
 }

@@ -20,7 +20,7 @@ use rutile_expr::{Expr, registry};
 use self::distinct::SeenRows;
 use super::scan::gather;
 use super::small_input::Buffered;
-use super::{ExecContext, RowStream, datafusion, filter, small_input};
+use super::{ExecContext, RowStream, datafusion, filter, memory_queue, small_input};
 use crate::operator;
 use rutile_error::{Error, Result};
 use rutile_planner::plan::logical::BoundAggregateCall;
@@ -114,6 +114,7 @@ fn spilling(
     ctx: &ExecContext,
 ) -> Result<RowStream> {
     let input_schema = if stage == AggregatePhase::Final { grouping.partial_schema()? } else { input_schema };
+    let input = memory_queue::with_waiting(input, ctx);
     datafusion::execute(grouping.operator(stage, datafusion::input(input, input_schema))?, &ctx.task())
 }
 

@@ -77,6 +77,7 @@ pub(crate) fn run(
             } else if memory.resize(bytes).is_err() {
                 break;
             }
+            ctx.wait_for_memory().await?;
         }
         let (build_plan, probe_plan) = join.build_and_probe();
         let keys = |is_build: bool| {
