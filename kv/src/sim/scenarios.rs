@@ -213,6 +213,25 @@ fn requested_snapshot_is_not_repeated_during_a_slow_flush() {
 }
 
 #[test]
+fn follower_keeps_its_leader_in_office_during_a_slow_flush() {
+    let mut world = World::with_leader(1);
+    let (leader, _) = world.leader(b"").unwrap();
+    let (slow, other) = ((leader + 1) % 3, (leader + 2) % 3);
+    world.nodes[slow].is_region_worker_stalled = true;
+    world.ingest_at(middle(), &[other]);
+    world.run_until("a snapshot has arrived", |w| w.snapshots > 0);
+    world.isolate(other, true, true);
+    let end = world.now + 500 * MS;
+    while world.now < end {
+        world.step();
+        assert_eq!(world.leader(b"").map(|(i, _)| i), Some(leader));
+    }
+    world.net.blocked_links.clear();
+    world.nodes[slow].is_region_worker_stalled = false;
+    world.finish_and_check();
+}
+
+#[test]
 fn snapshot_for_a_truncated_log_is_not_repeated_during_a_slow_flush() {
     check_slow_flush(|world, slow| {
         world.isolate(slow, true, true);

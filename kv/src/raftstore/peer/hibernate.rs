@@ -139,6 +139,7 @@ impl Peer {
             && self.reads.is_empty()
             && self.pending_removal.is_none()
             && self.transfer_probes.is_empty()
+            && !self.needs_snapshot
             && self.applying_snapshot.is_none()
             && !self.is_merging()
             && raft.lead_transferee.is_none()

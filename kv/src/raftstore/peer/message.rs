@@ -102,8 +102,16 @@ impl Peer {
             return;
         }
         self.record_sender(ctx, from);
+        // Raft would answer by repeating its snapshot request, which is not sent during the flush. A leader that needs
+        // this peer for its quorum would then step down, and the next term would void the snapshot.
+        let hidden_request = (message.get_msg_type() == MessageType::MsgHeartbeat
+            && self.snapshot_awaiting_flush.is_some())
+        .then(|| std::mem::replace(&mut self.raft.raft.pending_request_snapshot, raft::INVALID_INDEX));
         if let Err(error) = self.raft.step(message) {
             tracing::debug!(region_id = %self.region.id(), %error, "raft message rejected");
+        }
+        if let Some(index) = hidden_request {
+            self.raft.raft.pending_request_snapshot = index;
         }
         self.complete_transfer_probes(from.id());
     }
