@@ -61,9 +61,12 @@ impl TimeSlice {
 pub(crate) fn with_yielding(mut rows: RowStream, ctx: &ExecContext) -> RowStream {
     let statement = Arc::clone(&ctx.statement);
     let slice = Arc::clone(&ctx.time_slice);
+    let memory_slot = Arc::clone(&ctx.memory_slot);
     // A pending stream may be in the middle of a request that holds latches, so it must not wait for a turn.
     let mut is_between_batches = true;
     futures::stream::poll_fn(move |cx| {
+        // An operator may drop its context with its input, but needs the slot until it has produced its output.
+        let _ = &memory_slot;
         if is_between_batches && cpu::poll_turn(cx).is_pending() {
             return Poll::Pending;
         }

@@ -534,6 +534,43 @@ async fn large_rows_are_streamed_and_memory_is_released() -> Result<()> {
     db.stop()
 }
 
+/// A large sort waits while the only slot is taken and memory is scarce, but not behind a stalled query that needs little.
+#[tokio::test(flavor = "multi_thread")]
+async fn large_queries_queue_while_memory_is_scarce() -> Result<()> {
+    const SORTED: &str = "(SELECT v FROM q.t ORDER BY v LIMIT 100000) sorted";
+    let mut db = Playground::start_configured("[sql]\nmemory-quota-total = '31MiB'\n")?;
+    let mut conn = db.connect("").await?;
+    conn.query_drop("CREATE DATABASE q; CREATE TABLE q.t (id INT PRIMARY KEY, v VARBINARY(1100))").await?;
+    for first in [0, 500, 1000] {
+        let rows: Vec<_> = (first..first + 500).map(|id| format!("({id}, REPEAT('x', 1000))")).collect();
+        conn.query_drop(format!("INSERT INTO q.t VALUES {}", rows.join(","))).await?;
+    }
+    for variable in ["a", "b", "c", "d"] {
+        conn.query_drop(format!("SET @{variable} = REPEAT('x', 3250000)")).await?;
+    }
+    let mut start = async |select: &str, state: &str| {
+        let mut other = db.connect("").await?;
+        let (id, sql) = (other.id(), format!("SELECT {select} FROM {SORTED}"));
+        let task = tokio::spawn(async move { error_code(&mut other, &sql).await });
+        let query = format!(
+            "SELECT COUNT(*) FROM information_schema.processlist WHERE id = {id} AND state = '{state}'"
+        );
+        until_async(state, async || Ok(conn.query_first(&query).await? == Some(1))).await?;
+        anyhow::Ok((id, task))
+    };
+    let (holder_id, holder) = start("SLEEP(600)", "User sleep").await?;
+    let (killed_id, killed) = start("v", "waiting for memory").await?;
+    let (_, waiting) = start("v", "waiting for memory").await?;
+    conn.query_drop(format!("KILL QUERY {killed_id}")).await?;
+    ensure!(killed.await?? == INTERRUPTED);
+    conn.query_drop("SET @a = NULL, @b = NULL, @c = NULL, @d = NULL").await?;
+    ensure!(waiting.await?? == 0 && !holder.is_finished());
+    conn.query_drop(format!("KILL QUERY {holder_id}")).await?;
+    holder.await??;
+    drop(conn);
+    db.stop()
+}
+
 /// The server-wide memory quota applies even if each statement is far below its own.
 #[tokio::test(flavor = "multi_thread")]
 async fn server_memory_quota_limits_all_statements() -> Result<()> {
