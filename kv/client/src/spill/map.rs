@@ -49,6 +49,25 @@ impl<V: Record> SpillMap<V> {
         }
     }
 
+    /// Like [`SpillMap::get`], for a key that will be inserted if it is absent. Its absence is noted in the memtable, so
+    /// that no lookup searches the runs for it again before the next flush.
+    pub(crate) fn get_before_insert(&mut self, key: &[u8]) -> Option<Cow<'_, V>> {
+        if self.runs.is_empty() {
+            return self.get(key);
+        }
+        match self.memtable.entry(Bytes::copy_from_slice(key)) {
+            Entry::Occupied(entry) => entry.into_mut().as_ref().map(Cow::Borrowed),
+            Entry::Vacant(entry) => {
+                let value = spilled_value::<V>(&self.runs, key);
+                if value.is_none() {
+                    self.memtable_bytes += Self::ENTRY_OVERHEAD_BYTES + key.len();
+                    entry.insert(None);
+                }
+                value.map(Cow::Owned)
+            }
+        }
+    }
+
     /// Sets the value of `key`. The memory usage assumes that neither is a slice of a larger buffer.
     pub fn put(&mut self, key: Bytes, value: V) {
         self.set(key, Some(value));
@@ -278,12 +297,27 @@ mod tests {
         map.check().unwrap();
     }
 
+    #[test]
+    fn key_to_insert_is_looked_up_in_the_runs_once() {
+        let (mut map, value) = (SpillMap::<Bytes>::default(), Bytes::from_static(b"value"));
+        map.put(Bytes::from_static(b"old"), value.clone());
+        map.flush(&SpillConfig::tiny());
+        assert_eq!(map.get_before_insert(b"old").as_deref(), Some(&value));
+        assert_eq!(map.memtable_bytes(), 0);
+        assert!(map.get_before_insert(b"new").is_none());
+        assert_eq!(map.memtable.get(&b"new"[..]), Some(&None));
+        let noted_bytes = map.memtable_bytes();
+        map.upsert(Bytes::from_static(b"new"), |old| old.unwrap_or_else(|| value.clone()));
+        assert_eq!(map.get_before_insert(b"new").as_deref(), Some(&value));
+        assert_eq!(map.memtable_bytes(), noted_bytes + value.len());
+    }
+
     proptest! {
         #![proptest_config(ProptestConfig::with_cases(128))]
 
         #[test]
         fn behaves_like_a_tree(
-            steps in prop::collection::vec((0u8..10, prop::collection::vec(0u8..3, 0..3), 0usize..90), 0..120),
+            steps in prop::collection::vec((0u8..11, prop::collection::vec(0u8..3, 0..3), 0usize..90), 0..120),
             limit in 1usize..6,
         ) {
             let config = SpillConfig::tiny();
@@ -304,6 +338,10 @@ mod tests {
                         model.entry(key.clone()).and_modify(|old| old.truncate(len));
                     }
                     8 => map.flush(&config),
+                    9 => {
+                        let found = map.get_before_insert(&key).map(Cow::into_owned);
+                        prop_assert_eq!(found, model.get(&key).cloned());
+                    }
                     _ => map.spill_blocking(&config).unwrap(),
                 }
                 prop_assert_eq!(map.get(&key).map(Cow::into_owned), model.get(&key).cloned());

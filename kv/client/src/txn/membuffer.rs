@@ -325,7 +325,11 @@ impl MemBuffer {
     /// # Errors
     ///
     /// Fails if a spill file cannot be read.
-    pub fn written_from(&self, start: usize, filter: impl Fn(&Bytes) -> bool) -> Result<(Vec<Bytes>, usize)> {
+    pub fn written_from(
+        &self,
+        start: usize,
+        mut filter: impl FnMut(&Bytes) -> bool,
+    ) -> Result<(Vec<Bytes>, usize)> {
         if start >= self.base {
             let end = (start - self.base + WRITES_PER_STEP_MAX).min(self.undo.len());
             let keys = self.undo.get(start - self.base..end).unwrap_or_default().iter().map(|(key, _)| key);

@@ -337,9 +337,10 @@ impl HeldLocks {
         self.has_covered_writes = true;
     }
 
-    /// Returns whether a written key still needs an exclusive key lock.
-    pub(super) fn needs_write_lock(&self, key: &Bytes) -> bool {
-        !self.covered_writes.contains(key) && self.get(key).is_none_or(|lock| lock.shared)
+    /// Returns whether a written key still needs an exclusive key lock. Taking that lock looks the key up several more
+    /// times, but only this call searches the runs for a new key.
+    pub(super) fn needs_write_lock(&mut self, key: &Bytes) -> bool {
+        !self.covered_writes.contains(key) && self.keys.get_before_insert(key).is_none_or(|lock| lock.shared)
     }
 
     /// Notes that the writes of `buffer` before `savepoint` are locked.

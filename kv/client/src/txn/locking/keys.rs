@@ -114,7 +114,10 @@ impl<'a> KeyLocker<'a> {
     ///
     /// Fails as [`Transaction::lock_keys`] does.
     pub async fn run(mut self, required: usize) -> Result<Vec<LockedValue>> {
-        self.txn.spill_if_needed().await?;
+        // `lock_writes` spills before it looks its keys up. A flush now would send the remaining lookups to the runs.
+        if !self.for_writes {
+            self.txn.spill_if_needed().await?;
+        }
         let upgrades = self.use_held_locks()?;
         // An upgrade cannot be undone, so a key that may not be needed ends the result instead.
         if upgrades.len() <= SERIAL_UPGRADES_MAX

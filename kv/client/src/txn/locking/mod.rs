@@ -257,6 +257,7 @@ impl Transaction {
                 return Ok(());
             }
             tokio::task::yield_now().await;
+            self.spill_if_needed().await?;
         }
     }
 
@@ -272,11 +273,10 @@ impl Transaction {
     /// savepoint after them, and whether that is the current one.
     fn unlocked_writes(&self) -> Result<(Vec<Bytes>, usize, bool)> {
         self.with_state(|state| {
-            let is_unlocked = |key: &Bytes| {
-                state.locks.needs_write_lock(key) && self.core().private_keys_for(key).is_none()
-            };
-            let (keys, savepoint) =
-                state.buffer.written_from(state.locks.writes_locked_until, is_unlocked)?;
+            let (start, locks) = (state.locks.writes_locked_until, &mut state.locks);
+            let is_unlocked =
+                |key: &Bytes| self.core().private_keys_for(key).is_none() && locks.needs_write_lock(key);
+            let (keys, savepoint) = state.buffer.written_from(start, is_unlocked)?;
             if keys.is_empty() {
                 state.locks.on_writes_locked(savepoint, &state.buffer);
             }
