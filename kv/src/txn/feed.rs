@@ -374,15 +374,17 @@ impl Feed {
 
     /// Returns a lock of a transaction that has held back the region for a while. The client finds the others itself.
     fn stalled_lock(&self, subscription: &mut Subscription) -> Result<Option<LockInfo>> {
-        let owners = self.scheduler.resolved_ts().lock_owners(subscription.ctx.region_id(), LOCK_OWNERS_MAX);
+        let region_id = subscription.ctx.region_id();
+        let owners = self.scheduler.resolved_ts().lock_owners(region_id, LOCK_OWNERS_MAX);
         let (known, now) = (std::mem::take(&mut subscription.lock_owners), Instant::now());
         let mut stalled: Option<LockInfo> = None;
-        for (start_ts, keys) in owners {
+        for start_ts in owners {
             let seen_at = known.get(&start_ts).copied().unwrap_or(now);
             subscription.lock_owners.insert(start_ts, seen_at);
             if stalled.is_some() || now.saturating_duration_since(seen_at) < LOCK_REPORT_DELAY {
                 continue;
             }
+            let keys = self.scheduler.resolved_ts().lock_keys(region_id, start_ts);
             stalled = self.find_lock(&self.snapshot(subscription)?, start_ts, keys)?;
             if stalled.as_ref().is_some_and(is_of_large_txn) {
                 subscription.lock_owners.insert(start_ts, now + LARGE_REPORT_DELAY);

@@ -159,21 +159,18 @@ impl Locks {
         }
     }
 
-    fn owners(&self, limit: usize) -> Vec<(Timestamp, Vec<Vec<u8>>)> {
-        let mut last_listed: BTreeMap<Timestamp, &[u8]> = BTreeMap::new();
-        for (key, start_ts) in &self.keys {
-            let last = last_listed.entry(*start_ts).or_default();
-            *last = std::cmp::max(*last, &key[..]);
-        }
+    fn owners(&self, limit: usize) -> Vec<Timestamp> {
         let mut txns: Vec<_> = self.txns.iter().map(|(start_ts, txn)| (txn.bound, *start_ts)).collect();
         txns.sort_unstable();
-        let owner = |(_, start_ts): (Timestamp, Timestamp)| {
-            let range = self.ranges.get(&start_ts);
-            let mut keys = range.map_or_else(Vec::new, |range| vec![range.last.clone(), range.first.clone()]);
-            keys.extend(last_listed.get(&start_ts).map(|key| key.to_vec()));
-            (start_ts, keys)
-        };
-        txns.into_iter().take(limit).map(owner).collect()
+        txns.into_iter().take(limit).map(|(_, start_ts)| start_ts).collect()
+    }
+
+    fn keys_of(&self, start_ts: Timestamp) -> Vec<Vec<u8>> {
+        let range = self.ranges.get(&start_ts);
+        let mut keys = range.map_or_else(Vec::new, |range| vec![range.last.clone(), range.first.clone()]);
+        let listed = self.keys.iter().filter(|(_, owner)| **owner == start_ts);
+        keys.extend(listed.map(|(key, _)| &key[..]).max().map(<[u8]>::to_vec));
+        keys
     }
 
     /// Returns the ranges to probe. The snapshot must be taken afterwards.
@@ -297,10 +294,15 @@ impl LockTracker {
         self.applied_index.load(Ordering::SeqCst)
     }
 
-    /// Returns the start timestamps of the `limit` transactions with the smallest bounds, each with encoded keys that it has
-    /// locked or once had. The last keys are preferred, because locks are resolved in key order.
-    pub fn owners(&self, limit: usize) -> Vec<(Timestamp, Vec<Vec<u8>>)> {
+    /// Returns the start timestamps of the `limit` transactions with the smallest bounds.
+    pub fn owners(&self, limit: usize) -> Vec<Timestamp> {
         self.with_locks(|locks| locks.owners(limit)).unwrap_or_default()
+    }
+
+    /// Returns encoded keys that a transaction has locked or once had. The last keys are preferred, because locks are
+    /// resolved in key order. Visits all listed keys of the region.
+    pub fn keys_of(&self, start_ts: Timestamp) -> Vec<Vec<u8>> {
+        self.with_locks(|locks| locks.keys_of(start_ts)).unwrap_or_default()
     }
 
     /// Forgets the locks in a destroyed range.
@@ -424,7 +426,8 @@ mod tests {
                     (Some(oldest), false),
                     "step {step}"
                 );
-                for (start_ts, keys) in tracker.owners(9) {
+                for start_ts in tracker.owners(9) {
+                    let keys = tracker.keys_of(start_ts);
                     assert!(keys.iter().any(|key| model.get(&key[1]) == Some(&start_ts)), "step {step}");
                 }
                 let is_bounded = |locks: &mut Locks| locks.keys.len() <= KEYS_PER_TXN_MAX * locks.txns.len();
@@ -439,10 +442,8 @@ mod tests {
         put(&tracker, &["a", "b"], 10, 10);
         put(&tracker, &["c"], 20, 20);
         put(&tracker, &["a"], 10, 50);
-        assert_eq!(
-            tracker.owners(9),
-            [(Timestamp(20), vec![b"c".to_vec()]), (Timestamp(10), vec![b"b".to_vec()])]
-        );
+        assert_eq!(tracker.owners(9), [Timestamp(20), Timestamp(10)]);
+        assert_eq!(tracker.keys_of(Timestamp(10)), [b"b"]);
         remove(&tracker, &["a", "c"]);
         assert_eq!(tracker.min_bound(), Some(Timestamp(50)));
         tracker.remove_range(b"b", b"c");

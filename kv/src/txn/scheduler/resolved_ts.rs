@@ -150,15 +150,16 @@ impl ResolvedTs {
         self.round_ends.subscribe()
     }
 
-    /// Returns the start timestamps of the `limit` transactions that hold back a region the most, each with encoded
-    /// keys at which to look for one of its locks.
-    pub(in crate::txn) fn lock_owners(
-        &self,
-        region_id: RegionId,
-        limit: usize,
-    ) -> Vec<(Timestamp, Vec<Vec<u8>>)> {
+    /// Returns the start timestamps of the `limit` transactions that hold back a region the most.
+    pub(in crate::txn) fn lock_owners(&self, region_id: RegionId, limit: usize) -> Vec<Timestamp> {
         let tracker = self.trackers.lock().get(&region_id).cloned();
         tracker.map(|tracker| tracker.owners(limit)).unwrap_or_default()
+    }
+
+    /// Returns encoded keys at which to look for one of a transaction's locks in a region.
+    pub(in crate::txn) fn lock_keys(&self, region_id: RegionId, start_ts: Timestamp) -> Vec<Vec<u8>> {
+        let tracker = self.trackers.lock().get(&region_id).cloned();
+        tracker.map(|tracker| tracker.keys_of(start_ts)).unwrap_or_default()
     }
 
     fn record(&self, region_id: RegionId, read_state: SafeReadState) {
