@@ -42,6 +42,8 @@ const SNAPSHOTS_MAX: usize = 8;
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 const KEEP_ALIVE: Duration = Duration::from_secs(1);
 const RECONNECT_BACKOFF: Duration = Duration::from_millis(300);
+/// Failures that are closer than this belong to one outage, which is logged once.
+const OUTAGE_GAP: Duration = Duration::from_secs(30);
 
 /// The Raft transport to the other stores of a cluster. Cheap to clone.
 #[derive(Clone)]
@@ -200,27 +202,20 @@ struct StoreSender {
 impl StoreSender {
     /// Runs until the transport is dropped.
     async fn run(mut self) {
-        let mut reported = false;
+        let mut failed_at: Option<Instant> = None;
         loop {
             // Connect only when there is a message to send.
             let Some(first) = self.messages.recv().await else { return };
             let ended = match dial(&*self.pd, self.store_id).await {
-                Ok(client) => {
-                    reported = false;
-                    self.stream(client, first).await
-                }
+                Ok(client) => self.stream(client, first).await,
                 Err(error) => {
                     self.report_dropped([first]);
                     Err(error)
                 }
             };
-            match ended {
-                Ok(()) => return,
-                Err(error) if !reported => {
-                    reported = true;
-                    tracing::info!(store_id = %self.store_id, %error, "raft stream to a store failed");
-                }
-                Err(_) => {}
+            let Err(error) = ended else { return };
+            if failed_at.replace(Instant::now()).is_none_or(|last| last.elapsed() >= OUTAGE_GAP) {
+                tracing::info!(store_id = %self.store_id, %error, "raft stream to a store failed");
             }
             self.router.store_unreachable(self.store_id);
             self.drop_for(RECONNECT_BACKOFF).await;
