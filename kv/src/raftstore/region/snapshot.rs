@@ -143,6 +143,13 @@ impl RegionSnapshot {
         key::in_range(pd_key, &self.region.start_key, &self.region.end_key)
     }
 
+    /// Returns whether a column family has a [gap](crate::engine::DataGap) in the region.
+    #[must_use]
+    pub fn has_gap(&self, cf: Cf) -> bool {
+        let (lower, upper) = self.clamp(&[], &[]);
+        self.snapshot.gap_in(cf, &key::data_key(lower), &key::data_end_key(upper)).is_some()
+    }
+
     /// Returns the value of a key.
     ///
     /// # Panics
