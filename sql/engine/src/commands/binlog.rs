@@ -88,13 +88,9 @@ pub(crate) async fn binlog_rows(
         }
         ShowTarget::BinaryLogs if !is_enabled => return Err(Error::NoBinaryLogging),
         ShowTarget::BinaryLogs => {
-            // The log may be waiting for the space that this list helps to free.
-            let status = ctx.client.pd().gc_status().await?;
-            if status.full_stores.is_empty() {
-                let synced = ctx.cancel.run_until_cancelled(caller.frame.instance().binlog.sync()).await;
-                synced.ok_or(Error::QueryInterrupted)??;
-            }
-            let files = caller.frame.instance().binlog.files().await?.into_iter();
+            // This does not wait for the log, which may be far behind, or lack the space that the list helps to free.
+            let files = ctx.cancel.run_until_cancelled(caller.frame.instance().binlog.files()).await;
+            let files = files.ok_or(Error::QueryInterrupted)??.into_iter();
             files.map(|file| vec![string(file.name), uint(file.size_bytes), string("No")]).collect()
         }
         ShowTarget::BinlogEvents { file, position, limit } if is_enabled => {

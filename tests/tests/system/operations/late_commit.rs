@@ -99,6 +99,8 @@ async fn late_commit_stops_the_binary_log_and_the_backup() -> Result<()> {
     db.spawn()?;
     run("INSERT INTO d.t VALUES (3, 'after the gap')")?;
     expect_failure(run("SHOW BINARY LOG STATUS"), MISSING)?;
+    // The list of files does not depend on the log making progress.
+    expect_contains(&run("SHOW BINARY LOGS")?, "binlog.000001")?;
     expect_failure(run("SET GLOBAL rutile_binlog = ON"), MISSING)?;
     expect_stopped(subscribe(&db).await?).await?;
     expect_contains(&run("SHOW BACKUPS")?, MISSING)?;
