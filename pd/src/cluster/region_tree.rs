@@ -142,6 +142,8 @@ pub struct StoreTotals {
     pub peers: i64,
     /// Number of leaders.
     pub leaders: i64,
+    /// Number of voters that are catching up.
+    pub pending_voters: i64,
     /// Size of the peers' regions in bytes.
     pub peer_bytes: i64,
     /// Size of the leaders' regions in bytes.
@@ -312,6 +314,9 @@ impl RegionTree {
         for peer in &region.meta.peers {
             let totals = self.totals.entry(peer.store_id()).or_default();
             totals.peers += sign;
+            if peer.role() == PeerRole::Voter && region.pending_peers.iter().any(|p| p.id() == peer.id()) {
+                totals.pending_voters += sign;
+            }
             totals.peer_bytes += bytes;
             totals.weight += sign * region.weight();
         }

@@ -185,7 +185,7 @@ pub fn schedule(view: &ClusterView<'_>, count: usize) -> Vec<Proposal> {
             .iter()
             .find(|peer| peer.store_id() == target && peer.role() == PeerRole::Voter)?;
         let can_lead = region.is_responsive(peer.id())
-            && view.stores.get(&target).is_some_and(StoreView::can_take_leader);
+            && view.stores.get(&target).is_some_and(StoreView::is_good_leader_target);
         (can_lead && view.is_idle(region) && region.leader?.store_id() != target)
             .then(|| Proposal::transfer_leader(region, target, "leader-affinity"))
     });

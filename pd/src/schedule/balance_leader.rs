@@ -40,6 +40,7 @@ pub fn schedule(view: &ClusterView<'_>, seed: u64, count: usize) -> Vec<Proposal
 }
 
 /// Returns the index in `stores` of the store with the fewest leaders that could lead a region instead of `source`.
+/// A store that is catching up is the last resort of a busy source.
 fn best_follower(stores: &[StoreView], region: &RegionInfo, source: usize) -> Option<usize> {
     let followers = region
         .meta
@@ -49,5 +50,6 @@ fn best_follower(stores: &[StoreView], region: &RegionInfo, source: usize) -> Op
     followers
         .filter_map(|peer| stores.iter().position(|store| store.id == peer.store_id()))
         .filter(|at| *at != source && stores[*at].can_take_leader())
-        .min_by_key(|at| (stores[*at].leaders, stores[*at].id))
+        .filter(|at| stores[source].is_busy || stores[*at].is_good_leader_target())
+        .min_by_key(|at| (stores[*at].is_catching_up, stores[*at].leaders, stores[*at].id))
 }

@@ -8,7 +8,7 @@ use rutile_proto::ids::StoreId;
 
 use super::placement::isolation;
 use super::proposal::{Goal, OperatorKind, Proposal};
-use super::view::ClusterView;
+use super::view::{ClusterView, StoreView};
 use crate::cluster::region_tree::RegionInfo;
 
 /// The kind of load to balance.
@@ -68,7 +68,9 @@ pub fn schedule(view: &ClusterView<'_>, kind: LoadKind) -> Option<Proposal> {
     // A move helps only if the target's new load is more than 10% below the source's current load.
     let helps = |region: &RegionInfo, target: StoreId| {
         let after = load.get(&target).copied().unwrap_or(u64::MAX).saturating_add(kind.bytes_per_s(region));
-        after < heaviest && (heaviest - after) * 10 > heaviest
+        after < heaviest
+            && (heaviest - after) * 10 > heaviest
+            && view.stores.get(&target).is_some_and(StoreView::is_good_leader_target)
     };
     for region in candidates {
         let peer_stores: BTreeSet<StoreId> = region.meta.peers.iter().map(|peer| peer.store_id()).collect();

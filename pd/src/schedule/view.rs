@@ -89,6 +89,8 @@ pub struct StoreView {
     pub is_nearly_full: bool,
     /// Whether the store reports a slow or full disk, so that leaders are moved away.
     pub is_busy: bool,
+    /// Whether any voter on the store lags behind its leader, as after an outage.
+    pub is_catching_up: bool,
     /// Whether the store is sending, receiving or applying too many snapshots.
     pub has_many_snapshots: bool,
     /// The peers that have lost state, by id.
@@ -129,6 +131,13 @@ impl StoreView {
     #[must_use]
     pub fn can_take_leader(&self) -> bool {
         self.health == StoreHealth::Up && !self.is_busy
+    }
+
+    /// Returns whether a leader that could stay where it is may be transferred to this store. Regions share the
+    /// store's apply threads, so the writes of an up-to-date region would wait behind the entries of lagging ones.
+    #[must_use]
+    pub fn is_good_leader_target(&self) -> bool {
+        self.can_take_leader() && !self.is_catching_up
     }
 }
 
@@ -348,6 +357,7 @@ fn store_view(
         spare_bytes: available - low_space - pending.weight.max(0),
         is_nearly_full: available < low_space / 2,
         is_busy: stats.is_busy,
+        is_catching_up: totals.pending_voters > 0,
         has_many_snapshots: snapshots >= config.max_snapshot_count,
         broken: stats.broken_peers.iter().map(|peer| (peer.peer_id(), *peer)).collect(),
     }
