@@ -1,5 +1,7 @@
 //! Statements on the binary log: SHOW, PURGE and RESET.
 
+use std::time::Duration;
+
 use rutile_binlog::Event;
 use rutile_error::{Error, Result};
 use rutile_executor::context::StatementContext;
@@ -19,6 +21,8 @@ type Row = Vec<Datum>;
 
 /// The approximate memory that a row of SHOW BINLOG EVENTS needs apart from its `Info`.
 const EVENT_ROW_BYTES: usize = 400;
+/// Maximum time for which SHOW BINARY LOGS waits until the log has all earlier commits.
+const LIST_WAIT_MAX: Duration = Duration::from_secs(2);
 
 /// Runs PURGE BINARY LOGS or RESET BINARY LOGS AND GTIDS.
 pub(crate) async fn delete_binlogs(
@@ -88,8 +92,13 @@ pub(crate) async fn binlog_rows(
         }
         ShowTarget::BinaryLogs if !is_enabled => return Err(Error::NoBinaryLogging),
         ShowTarget::BinaryLogs => {
-            // This does not wait for the log, which may be far behind, or lack the space that the list helps to free.
-            let files = ctx.cancel.run_until_cancelled(caller.frame.instance().binlog.files()).await;
+            let binlog = &caller.frame.instance().binlog;
+            let list = async {
+                // The log may be far behind or stopped, or lack the space that the list helps to free.
+                drop(tokio::time::timeout(LIST_WAIT_MAX, binlog.sync()).await);
+                binlog.files().await
+            };
+            let files = ctx.cancel.run_until_cancelled(list).await;
             let files = files.ok_or(Error::QueryInterrupted)??.into_iter();
             files.map(|file| vec![string(file.name), uint(file.size_bytes), string("No")]).collect()
         }
