@@ -5,7 +5,7 @@
 #   large.sh [--full] [transaction] [rows] [tables] [queue]
 #
 # --full selects the sizes in parentheses, and also fails on unsteady latency or a missed kill.
-#   transaction   LARGE_TRANSACTION_ROWS=1000000 (10000000)
+#   transaction   LARGE_TRANSACTION_ROWS=1000000 (10000000)  LARGE_TRANSACTION_INDEX=1, or 0 to load no index
 #                 LARGE_STEPS='load commit replay kill-before kill-during kill-after kill-other replay', in any order
 #   rows          LARGE_ROWS=5000000 (50000000)  LARGE_TRAFFIC_SECONDS=300 (3600)
 #                 LARGE_STEPS='load traffic index backup restart'

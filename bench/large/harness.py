@@ -313,11 +313,11 @@ def insert_rows(server, rows):
     return seconds
 
 
-def load(run, node, rows):
+def load(run, node, rows, adds_index=True):
     """Loads the table as sysbench does: first the rows, and then the index. Continues an interrupted load."""
     if seconds := insert_rows(node, rows):
         run.report("load, rows", "s", seconds)
-    if not has_index(node, "k"):
+    if adds_index and not has_index(node, "k"):
         run.report("load, index", "s", timed(node.connect(), "ALTER TABLE sbtest1 ADD INDEX k (k)"))
 
 

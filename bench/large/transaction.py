@@ -1,6 +1,7 @@
 """One transaction updates every row on three nodes, with kills around its commit point and a MySQL replica."""
 
 import contextlib
+import os
 import re
 import subprocess
 import sys
@@ -192,7 +193,7 @@ def measure(run):
         require_disk(directory, 3000 * rows)
     with cluster(run, 3, directory) as nodes, contextlib.ExitStack() as replication:
         if "load" in steps:
-            load(run, nodes[0], rows)
+            load(run, nodes[0], rows, adds_index=os.environ.get("LARGE_TRANSACTION_INDEX") != "0")
         require_rows(nodes[0], rows)
         nodes[2].query("SET GLOBAL rutile_binlog = ON")
         nodes[2].query("CREATE TABLE IF NOT EXISTS marker (id BIGINT PRIMARY KEY AUTO_INCREMENT)")
