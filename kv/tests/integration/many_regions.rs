@@ -56,7 +56,10 @@ async fn measure_idle_regions() {
     let (dir, pd) = (tempfile::tempdir().unwrap(), MemoryPd::new(7));
     pd.ignore_heartbeats();
     let config = config(dir.path());
+    let without_store = LIVE_BYTES.load(Ordering::Relaxed);
     let store = TestStore::start(&config, &pd).await;
+    // What a store needs regardless of its regions.
+    let fixed_bytes = LIVE_BYTES.load(Ordering::Relaxed).saturating_sub(without_store);
     let keys: Vec<String> = (0..REGIONS).map(|i| format!("k{i:06}")).collect();
     for batch in keys.chunks(PER_SPLIT) {
         let batch: Vec<&[u8]> = batch.iter().map(String::as_bytes).collect();
@@ -65,7 +68,7 @@ async fn measure_idle_regions() {
     assert_eq!(store.store.regions().len(), REGIONS + 1);
     store.close().await;
 
-    let before = LIVE_BYTES.load(Ordering::Relaxed);
+    let before = LIVE_BYTES.load(Ordering::Relaxed) + fixed_bytes;
     let start = Instant::now();
     let store = TestStore::start(&config, &pd).await;
     let startup_time = start.elapsed();
