@@ -60,7 +60,10 @@ mod tests {
     use super::*;
     use crate::config::EngineConfig;
     use crate::engine::{Cf, Engine, SstWriter};
-    use crate::mvcc::key::append_ts;
+
+    fn append_ts(key: &[u8], ts: Timestamp) -> Vec<u8> {
+        [key, &(!ts.0).to_be_bytes()].concat()
+    }
 
     #[test]
     fn bounds_cover_written_ingested_and_reopened_records() {

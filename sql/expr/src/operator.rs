@@ -28,14 +28,13 @@ use parking_lot::Mutex;
 use crate::error::{Result, from_datafusion, to_datafusion};
 use crate::memory_pool::StatementPool;
 use crate::spill;
+pub use crate::spill::MERGE_FILES_MAX;
 use rutile_base::MemoryTracker;
 
 /// Maximum number of rows per batch.
 pub const BATCH_ROWS_MAX: usize = 8192;
 /// Size to which an operator that repeats or combines rows limits its batches.
 pub const BATCH_BYTES_MAX: usize = 64 << 20;
-/// Maximum number of spill files that are merged at once. Without it, a merge takes all the memory that it can get.
-pub const MERGE_FILES_MAX: usize = 16;
 
 /// Returns the offsets of a column's values, if they are strings.
 fn string_offsets(column: &ArrayRef) -> Option<&[i32]> {

@@ -12,12 +12,14 @@ use rutile_base::spill::SpillFile;
 
 /// Size of the chunks in which a file is read.
 const READ_BYTES: u64 = 128 << 10;
+/// Maximum number of spill files that are merged at once. Without it, a merge takes all the memory that it can get.
+pub const MERGE_FILES_MAX: usize = 16;
 
 /// Returns a disk manager that creates its files with [`SpillFile::create`].
 pub fn disk_manager() -> Arc<DiskManager> {
     let builder = DiskManager::builder()
         .with_temp_file_factory(Arc::new(Factory))
-        .with_max_spill_merge_fan_in(crate::operator::MERGE_FILES_MAX);
+        .with_max_spill_merge_fan_in(MERGE_FILES_MAX);
     Arc::new(builder.build().expect("a factory needs no directory"))
 }
 

@@ -30,7 +30,6 @@ use dashmap::DashMap;
 use parking_lot::Mutex;
 use rutile_base::{MemoryBudget, cpu, memory, spill, system_memory};
 use rutile_client::Client;
-use rutile_executor::operator::memory_queue::MemoryQueue;
 use tokio_util::sync::CancellationToken;
 
 use self::account_usage::AccountLimiter;
@@ -57,7 +56,7 @@ use rutile_catalog::model::job::JobState;
 use rutile_catalog::statistics::Statistics;
 use rutile_catalog::statistics::worker::AutoAnalyze;
 use rutile_error::{Error, Result};
-use rutile_executor::context::ProcessInfo;
+use rutile_executor::context::{MemoryQueue, ProcessInfo};
 use rutile_executor::system_tables::cluster::DeadlockReport;
 use rutile_monitor::audit::AuditLog;
 use rutile_monitor::slow_log::SlowLog;

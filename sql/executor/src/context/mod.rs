@@ -6,6 +6,7 @@
 
 mod effects;
 mod local_file;
+mod memory_queue;
 mod programs;
 mod row_buffer;
 mod sessions;
@@ -28,11 +29,12 @@ use tokio_util::sync::CancellationToken;
 
 pub use self::effects::{Effects, RowCounts};
 pub use self::local_file::{LocalFileReader, LocalFileRequest, LocalFiles};
+pub use self::memory_queue::MemoryQueue;
+pub(crate) use self::memory_queue::MemorySlot;
 pub use self::programs::Programs;
 pub use self::row_buffer::{BufferedBatches, RowBuffer, RowCursor};
 pub use self::sessions::{RowLockInfo, SessionInfo, TransactionInfo, TransactionProperties};
 pub use self::txn::{IsolationLevel, SharedReads, StatementTxn};
-use crate::operator::memory_queue::MemoryQueue;
 use rutile_catalog::Catalog;
 use rutile_catalog::metadata_lock::{LockSet, LockWait};
 use rutile_catalog::model::{IndexInfo, InfoSchema, TableId, TableInfo};

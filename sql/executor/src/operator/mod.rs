@@ -9,7 +9,7 @@ pub mod filter;
 pub mod join;
 pub(crate) mod json_table;
 pub mod limit;
-pub mod memory_queue;
+mod memory_queue;
 mod row_wise;
 pub mod scan;
 pub(crate) mod small_input;
@@ -28,7 +28,7 @@ use rutile_expr::operator as datafusion;
 use rutile_expr::types::Datum;
 use rutile_expr::{EvalContext, Expr};
 
-use crate::context::{IsolationLevel, StatementContext};
+use crate::context::{IsolationLevel, MemorySlot, StatementContext};
 use rutile_catalog::model::TableId;
 use rutile_error::Result;
 use rutile_planner::plan::exprs::column_id;
@@ -165,7 +165,7 @@ pub struct ExecContext {
     /// The current new rows of each enclosing recursive CTE, by its number.
     new_rows: Arc<[(usize, Arc<[RecordBatch]>)]>,
     time_slice: Arc<cooperative::TimeSlice>,
-    memory_slot: Arc<memory_queue::MemorySlot>,
+    memory_slot: Arc<MemorySlot>,
     /// Runtime statistics, collected for EXPLAIN ANALYZE.
     pub(crate) profile: Option<Arc<explain::Profile>>,
     /// The properties of the statement's plan.

@@ -1,0 +1,122 @@
+//! The queue for working memory. Spilling cannot reduce a statement below its minimum share, so only as many large
+//! statements run at once as the budget has such minimums. The others wait, first in, first out, while they hold little.
+//!
+//! The queue is never part of a deadlock: a statement needs only one slot for all its operators, and one that may hold or
+//! request locks neither waits nor takes a slot.
+
+use std::pin::pin;
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+
+use futures::FutureExt;
+use futures::future::{BoxFuture, Shared};
+use parking_lot::Mutex;
+use rutile_base::{MemoryBudget, MemoryTracker};
+use rutile_error::{Error, Result};
+use rutile_expr::ExecutionStage;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tokio::time::Instant;
+use tokio_util::sync::CancellationToken;
+
+/// The minimum shares per slot: three for buffered rows and their merge, and one for the part of the budget that is not shared.
+const SHARES_PER_SLOT: usize = 4;
+/// The time that a statement without a slot gets to take its memory, before the next one may follow it.
+const BYPASS_INTERVAL: Duration = Duration::from_secs(1);
+
+/// The slots for the large statements of one SQL server.
+#[derive(Clone)]
+pub struct MemoryQueue(Arc<Slots>);
+
+struct Slots {
+    free: Arc<Semaphore>,
+    budget: Arc<MemoryBudget>,
+    /// When a waiting statement last went on without a slot.
+    last_bypass: Mutex<Instant>,
+}
+
+impl MemoryQueue {
+    /// Creates the queue for the statements that are charged to `budget`.
+    pub fn new(budget: &Arc<MemoryBudget>) -> MemoryQueue {
+        let share_bytes = MemoryTracker::with_budget(budget, usize::MAX).share_bytes_min();
+        let slots = budget.limit_bytes() / (SHARES_PER_SLOT * share_bytes);
+        MemoryQueue(Arc::new(Slots {
+            free: Arc::new(Semaphore::new(slots.max(1))),
+            budget: Arc::clone(budget),
+            last_bypass: Mutex::new(Instant::now()),
+        }))
+    }
+
+    /// Waits for a slot. Returns `None` if the statement may go on without one.
+    async fn wait(self, stage: Arc<ExecutionStage>) -> Option<Arc<OwnedSemaphorePermit>> {
+        let _stage = stage.enter("waiting for memory");
+        let mut permit = pin!(Arc::clone(&self.0.free).acquire_owned());
+        loop {
+            match tokio::time::timeout(BYPASS_INTERVAL, permit.as_mut()).await {
+                Ok(permit) => return permit.ok().map(Arc::new),
+                Err(_) if self.try_bypass() => return None,
+                Err(_) => {}
+            }
+        }
+    }
+
+    /// Lets one statement per interval pass while half of the shared memory is spare. The slots are then held by statements
+    /// that need little, and that may wait for their clients for hours.
+    fn try_bypass(&self) -> bool {
+        let budget = &self.0.budget;
+        let spare_bytes = MemoryTracker::with_budget(budget, usize::MAX).spare_bytes();
+        let mut last_bypass = self.0.last_bypass.lock();
+        let may_pass =
+            spare_bytes >= budget.limit_bytes() / 8 * 3 && last_bypass.elapsed() >= BYPASS_INTERVAL;
+        if may_pass {
+            *last_bypass = Instant::now();
+        }
+        may_pass
+    }
+}
+
+/// A statement's slot, or its place in the queue. Dropping it gives up either. The request is shared, so that an operator
+/// that is no longer polled cannot block the statement's other operators.
+#[derive(Default)]
+pub(crate) struct MemorySlot(OnceLock<Shared<BoxFuture<'static, Option<Arc<OwnedSemaphorePermit>>>>>);
+
+impl MemorySlot {
+    pub(crate) async fn acquire(
+        &self,
+        queue: &MemoryQueue,
+        stage: &Arc<ExecutionStage>,
+        cancel: &CancellationToken,
+    ) -> Result<()> {
+        let request = self.0.get_or_init(|| queue.clone().wait(Arc::clone(stage)).boxed().shared());
+        cancel.run_until_cancelled(request.clone()).await.map(drop).ok_or(Error::QueryInterrupted)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn statements_get_slots_in_order_until_cancelled() {
+        let budget = MemoryBudget::new(512 << 20);
+        let (queue, stage) = (MemoryQueue::new(&budget), Arc::new(ExecutionStage::default()));
+        let used = MemoryTracker::with_budget(&budget, usize::MAX);
+        used.force_grow(256 << 20);
+        let cancel = CancellationToken::new();
+        let poll = |slot: &MemorySlot| slot.acquire(&queue, &stage, &cancel).now_or_never();
+        let mut running: Vec<MemorySlot> = (0..8).map(|_| MemorySlot::default()).collect();
+        assert!(running.iter().all(|slot| poll(slot) == Some(Ok(()))));
+        let [killed, first, second]: [MemorySlot; 3] = Default::default();
+        assert_eq!([poll(&killed), poll(&first), poll(&second)], [None, None, None]);
+        // Another operator of a running statement does not queue.
+        assert_eq!(poll(&running[0]), Some(Ok(())));
+
+        let kill = CancellationToken::new();
+        kill.cancel();
+        assert_eq!(killed.acquire(&queue, &stage, &kill).now_or_never(), Some(Err(Error::QueryInterrupted)));
+        drop(killed);
+        running.pop();
+        assert_eq!([poll(&second), poll(&first)], [None, Some(Ok(()))]);
+        drop(first);
+        assert_eq!(poll(&second), Some(Ok(())));
+    }
+}
