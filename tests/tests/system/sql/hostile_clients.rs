@@ -98,7 +98,15 @@ async fn idle_sockets_leave_file_descriptors_for_storage() -> Result<()> {
     let mut root = connect(ports.sql, "").await?;
     root.query_drop("CREATE DATABASE s; CREATE TABLE s.t (t BLOB)").await?;
     for port in [ports.status, ports.pd, ports.kv, ports.sql] {
-        let _silent = (0..330).map(|_| TcpStream::connect(localhost(port))).collect::<Result<Vec<_>, _>>()?;
+        let silent = (0..330).map(|_| TcpStream::connect(localhost(port))).collect::<Result<Vec<_>, _>>()?;
+        if port == ports.sql {
+            // Connections register in any order, and each may displace an unfinished login. Wait until every one
+            // has been greeted or closed.
+            for socket in &silent {
+                socket.set_read_timeout(Some(std::time::Duration::from_secs(60)))?;
+                drop(socket.peek(&mut [0]));
+            }
+        }
         let mut admin = connect(ports.sql, "s").await?;
         admin
             .query_drop(format!("INSERT INTO t SELECT REPEAT(RANDOM_BYTES(1000), 5) FROM {NUMBERS}"))
