@@ -9,7 +9,7 @@ use super::{ExecContext, RowStream};
 
 /// The fraction of the spare memory that a statement may hold without a slot.
 const SPARE_BYTES_PER_SMALL_BYTE: usize = 128;
-/// What a statement may hold without a slot when no memory is spare.
+/// Lower bound on the memory that a statement may use without a slot.
 const SMALL_BYTES_MIN: usize = 1 << 20;
 
 impl ExecContext {
