@@ -99,7 +99,7 @@ pub static MERGES: LazyLock<IntCounter> =
 pub static SPLIT_SCANS: LazyLock<IntCounter> =
     LazyLock::new(|| counter("rutile_kv_split_scans_total", "Regions scanned to find split keys"));
 
-/// Writes delayed because flushes or compactions were behind.
+/// Writes delayed, and appends dropped, because flushes or compactions were behind.
 pub static THROTTLED_WRITES: LazyLock<IntCounter> = LazyLock::new(|| {
     counter("rutile_kv_throttled_writes_total", "Writes delayed because flushes or compactions were behind")
 });

@@ -363,7 +363,8 @@ impl Engine {
         self.inner.compaction_space.set_free_bytes(free_bytes);
     }
 
-    /// Returns how close RocksDB is to delaying writes, from 0 (flushes and compactions keep up) to 1.
+    /// Returns how close RocksDB is to delaying writes, from 0 (flushes and compactions keep up) to 1. Above 1, it
+    /// is on its way to stopping them.
     #[must_use]
     pub fn write_pressure(&self) -> f64 {
         use rocksdb::properties::{
@@ -376,7 +377,7 @@ impl Engine {
         ];
         let usage = |cf| limits.map(|(name, limit)| self.property(cf, name) as f64 / limit);
         // The pressure starts to rise at half of a limit.
-        (Cf::DATA.into_iter().flat_map(usage).fold(0.0, f64::max) * 2.0 - 1.0).clamp(0.0, 1.0)
+        (Cf::DATA.into_iter().flat_map(usage).fold(0.0, f64::max) * 2.0 - 1.0).max(0.0)
     }
 
     /// Returns the memory used by memtables, the block cache and table readers.

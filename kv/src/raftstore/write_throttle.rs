@@ -2,27 +2,43 @@
 //! threads, and with them the commits and rollbacks that release locks. Counterpart of TiKV's flow controller.
 //!
 //! Concurrent writes share the permitted rate equally, so a small write hardly waits for large ones.
+//!
+//! The regions that a store follows write to the same engine, and their leaders do not know its pressure. The store limits
+//! them by dropping large appends, which Raft resends.
+//!
+//! Invariant: the throttle acts only before an entry enters this store's log, and its rate is never zero. Whatever is in the
+//! log is applied without delay.
 
-use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
 use std::time::Duration;
 
+use super::clock::MonotonicClock;
+use super::pacer::Pacer;
 use crate::metrics;
 
-/// The permitted rate in bytes per second, at the lowest and at the highest pressure.
+/// The permitted rate in bytes per second, at the lowest pressure and from a pressure of 1.
 const RATE_MAX: f64 = (128 << 20) as f64;
 const RATE_MIN: f64 = (2 << 20) as f64;
 /// Shorter delays are skipped, because timers would round them up.
 const DELAY_MIN: Duration = Duration::from_micros(250);
 /// Maximum delay of one write. It is below the time after which a lock expires or a client gives up.
 const DELAY_MAX: Duration = Duration::from_secs(1);
+/// Smaller appends are always accepted, so that short transactions and most administrative commands are not delayed.
+const LARGE_APPEND_BYTES_MIN: usize = 8 << 10;
+/// The pressure from which even appends that a commit may wait for are limited. It is reached at 24 files in level 0, and
+/// RocksDB stops writes at 36.
+const CRITICAL_PRESSURE: f64 = 1.4;
 
 /// The write rate limit of a store.
-#[derive(Default)]
 pub(crate) struct WriteThrottle {
     /// Bytes per second, or 0 for no limit.
     rate: AtomicU64,
     /// Number of writes that are being delayed.
     waiting: AtomicU32,
+    /// Whether the pressure is at least [`CRITICAL_PRESSURE`].
+    is_critical: AtomicBool,
+    /// Paces the appends from other stores. It is charged with time, because the rate varies.
+    appends: Pacer,
 }
 
 struct Waiting<'a>(&'a AtomicU32);
@@ -34,10 +50,22 @@ impl Drop for Waiting<'_> {
 }
 
 impl WriteThrottle {
+    /// Creates a throttle without a limit.
+    pub(crate) fn new(clock: MonotonicClock) -> Self {
+        Self {
+            rate: AtomicU64::new(0),
+            waiting: AtomicU32::new(0),
+            is_critical: AtomicBool::new(false),
+            appends: Pacer::new(clock, 0),
+        }
+    }
+
     /// Sets the rate from the engine's [write pressure](crate::engine::Engine::write_pressure).
     pub(crate) fn set_pressure(&self, pressure: f64) {
-        let rate = if pressure > 0.0 { RATE_MAX * (RATE_MIN / RATE_MAX).powf(pressure) } else { 0.0 };
+        let rate =
+            if pressure > 0.0 { RATE_MAX * (RATE_MIN / RATE_MAX).powf(pressure.min(1.0)) } else { 0.0 };
         self.rate.store(rate as u64, Ordering::Relaxed);
+        self.is_critical.store(pressure >= CRITICAL_PRESSURE, Ordering::Relaxed);
     }
 
     /// Returns whether the rate is limited.
@@ -56,15 +84,38 @@ impl WriteThrottle {
         }
     }
 
-    fn delay_of(&self, bytes: usize) -> Duration {
+    /// Returns whether a follower may append entries of this size, and counts them if they are limited. `is_committed` says
+    /// that a quorum already has them, as when the follower catches up.
+    pub(crate) fn admit_append(&self, bytes: usize, is_committed: bool) -> bool {
+        let is_limited =
+            if is_committed { self.is_active() } else { self.is_critical.load(Ordering::Relaxed) };
+        if !is_limited || bytes < LARGE_APPEND_BYTES_MIN {
+            return true;
+        }
+        let is_due = self.appends.delay().is_zero();
+        if is_due {
+            self.appends.charge(0, self.time_at_rate(bytes));
+        } else {
+            metrics::THROTTLED_WRITES.inc();
+        }
+        is_due
+    }
+
+    fn time_at_rate(&self, bytes: usize) -> Duration {
         let nanos = (bytes as u64 * 1_000_000_000).checked_div(self.rate.load(Ordering::Relaxed));
-        let delay = Duration::from_nanos(nanos.unwrap_or(0)) * self.waiting.load(Ordering::Relaxed).max(1);
+        Duration::from_nanos(nanos.unwrap_or(0))
+    }
+
+    fn delay_of(&self, bytes: usize) -> Duration {
+        let delay = self.time_at_rate(bytes) * self.waiting.load(Ordering::Relaxed).max(1);
         if delay < DELAY_MIN { Duration::ZERO } else { delay.min(DELAY_MAX) }
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use std::sync::Arc;
+
     use super::*;
     use crate::config::EngineConfig;
     use crate::engine::{Cf, Engine};
@@ -74,21 +125,49 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         // Nothing is compacted automatically.
         let config = EngineConfig { background_jobs: 0, ..EngineConfig::default() };
-        let (engine, throttle) = (Engine::open(dir.path(), &config).unwrap(), WriteThrottle::default());
-        let mut delays = Vec::new();
-        for _ in 0..19 {
+        let engine = Engine::open(dir.path(), &config).unwrap();
+        let throttle = WriteThrottle::new(MonotonicClock::system());
+        let add_file = || {
             let mut batch = engine.batch();
             batch.put(Cf::Write, b"key and timestamp", b"value");
             engine.write(batch).unwrap();
             engine.flush().unwrap();
             throttle.set_pressure(engine.write_pressure());
+        };
+        let mut delays = Vec::new();
+        for _ in 0..19 {
+            add_file();
             delays.push(throttle.delay_of(1 << 20));
         }
         assert!(delays[7].is_zero() && delays[10..].is_sorted_by(|a, b| a < b), "{delays:?}");
         throttle.waiting.store(2, Ordering::Relaxed);
         assert!(throttle.delay_of(1 << 20) > delays[18] && throttle.delay_of(100).is_zero());
+        assert!(!throttle.is_critical.load(Ordering::Relaxed));
+        for _ in 19..25 {
+            add_file();
+        }
+        assert!(throttle.is_critical.load(Ordering::Relaxed));
         engine.compact_versions();
         throttle.set_pressure(engine.write_pressure());
         assert!(!throttle.is_active());
+    }
+
+    #[test]
+    fn large_appends_are_admitted_at_the_rate() {
+        let nanos = Arc::new(AtomicU64::new(0));
+        let throttle = WriteThrottle::new(MonotonicClock::manual(Arc::clone(&nanos)));
+        // Offers 1 MiB every 10 ms for 10 s, and returns the number of MiB that are admitted.
+        let admitted = |pressure: f64, is_committed: bool| {
+            throttle.set_pressure(pressure);
+            let offer = |_: &u32| {
+                nanos.fetch_add(10_000_000, Ordering::Release);
+                throttle.admit_append(1 << 20, is_committed)
+            };
+            (0..1000).filter(offer).count()
+        };
+        assert_eq!(admitted(0.0, true), 1000);
+        assert!((155..=165).contains(&admitted(0.5, true)));
+        assert_eq!(admitted(1.0, false), 1000);
+        assert!((19..=22).contains(&admitted(2.0, false)));
     }
 }

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use futures::FutureExt;
 use raft::eraftpb::ConfChangeType::{AddLearnerNode, AddNode, RemoveNode};
 use rand::Rng;
 use rutile_proto::ids::RegionId;
@@ -10,8 +11,8 @@ use rutile_proto::metapb::{self, PeerRole};
 
 use super::clients::register_key;
 use super::world::{MS, World};
-use crate::raftstore::RaftKv;
-use crate::raftstore::sim_hooks;
+use crate::engine::Cf;
+use crate::raftstore::{Modify, RaftKv, WriteData, sim_hooks};
 
 /// Registers in the left and right halves of the key space.
 const LEFT: usize = 50;
@@ -124,6 +125,46 @@ fn follower_with_full_apply_backlog_drops_appends() {
     assert!(applied(&world, slow) <= before + 2, "{} after {before}", applied(&world, slow));
     drop(queued);
     world.run_until("it catches up", |w| applied(w, slow) > before + 20);
+    world.finish_and_check();
+}
+
+#[test]
+fn follower_under_write_pressure_drops_large_appends() {
+    let mut world = World::with_leader(7);
+    world.clients = 0;
+    world.run_until("no operation is pending", |w| !w.is_busy());
+    world.run_for(50);
+    let (leader, region) = world.leader(b"").unwrap();
+    let (first, second) = ((leader + 1) % 3, (leader + 2) % 3);
+    let applied =
+        |w: &World, i: usize| w.store(i).unwrap().ctx.registry.get(region.id()).unwrap().applied_index();
+    let set_pressure =
+        |w: &World, i: usize, pressure: f64| w.store(i).unwrap().ctx.throttle.set_pressure(pressure);
+    let write = |w: &World, keys: usize| {
+        let store = w.store(leader).unwrap();
+        let data = WriteData::new(vec![Modify::Delete(Cf::Default, "unused".into()); keys]);
+        store.write(&store.context_for(&region), data).now_or_never();
+    };
+    for follower in [first, second] {
+        set_pressure(&world, follower, 2.0);
+        // Use up the rate for the rest of the test.
+        assert!(world.store(follower).unwrap().ctx.throttle.admit_append(1 << 30, true));
+    }
+    let small = applied(&world, leader) + 1;
+    write(&world, 1);
+    world.run_until("all peers apply a small write", |w| (0..3).all(|i| applied(w, i) == small));
+
+    write(&world, 2000);
+    world.run_for(300);
+    assert_eq!(applied(&world, leader), small, "a large write waits, and causes no election");
+    set_pressure(&world, first, 0.5);
+    world.run_until("a follower under less pressure lets it commit", |w| applied(w, leader) > small);
+    world.run_for(50);
+    set_pressure(&world, second, 0.5);
+    world.run_for(100);
+    assert_eq!(applied(&world, second), small, "catching up is limited at any pressure");
+    set_pressure(&world, second, 0.0);
+    world.run_until("the other follower catches up", |w| applied(w, second) > small);
     world.finish_and_check();
 }
 

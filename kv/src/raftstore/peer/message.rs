@@ -90,14 +90,7 @@ impl Peer {
             );
             return;
         }
-        // A new leader serves no reads until its empty entry is committed, which takes no more space than the vote for it.
-        if message.get_msg_type() == MessageType::MsgAppend
-            && message.entries.iter().any(|entry| !entry.data.is_empty())
-            && (ctx.backlog.is_full()
-                || !ctx
-                    .disk
-                    .admit_entries(disk_level, || message.entries.iter().map(|entry| entry.data.len()).sum()))
-        {
+        if message.get_msg_type() == MessageType::MsgAppend && !self.admit_append(ctx, &message, disk_level) {
             // Backpressure: drop the append as if it were lost. The leader resends it.
             return;
         }
@@ -114,6 +107,21 @@ impl Peer {
             self.raft.raft.pending_request_snapshot = index;
         }
         self.complete_transfer_probes(from.id());
+    }
+
+    /// Returns whether the apply threads, the engine and the disk can take the entries of an append.
+    fn admit_append(&self, ctx: &StoreContext, append: &Message, disk_level: DiskLevel) -> bool {
+        let bytes: usize = append.entries.iter().map(|entry| entry.data.len()).sum();
+        // A new leader serves no reads until its empty entry is committed, which takes no more space than the vote for it.
+        if bytes == 0 {
+            return true;
+        }
+        // Raft rejects an append that follows a dropped one. It writes nothing, and the rejection stops the leader's stream.
+        let leaves_gap = append.index > self.raft.raft.raft_log.last_index();
+        let is_committed = append.entries.last().is_some_and(|last| last.index <= append.commit);
+        !ctx.backlog.is_full()
+            && (leaves_gap || ctx.throttle.admit_append(bytes, is_committed))
+            && ctx.disk.admit_entries(disk_level, || bytes)
     }
 
     /// Returns whether a message proves that this peer has lost entries: the commit index of a heartbeat is at most what
