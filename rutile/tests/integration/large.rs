@@ -230,6 +230,56 @@ async fn exclusive_range_lock_replaces_the_key_locks_of_stored_keys() {
     playground.shutdown().await;
 }
 
+/// Overwrites rows and adds their index entries in batches, as an UPDATE does.
+async fn update_with_entries(txn: &Transaction, rows: &[Bytes], entries: &[Bytes]) {
+    for (rows, entries) in rows.chunks(100).zip(entries.chunks(100)) {
+        for (row, entry) in rows.iter().zip(entries) {
+            txn.write_dependent(entry.clone(), Some(Bytes::from("new"))).unwrap();
+            txn.overwrite(row.clone(), Some(Bytes::from("new"))).unwrap();
+        }
+        txn.lock_writes_or_postpone(LockWait::NoWait, &|key| key.starts_with(b"index")).await.unwrap();
+        assert!(txn.memory_bytes() < 256 << 10, "{} bytes", txn.memory_bytes());
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn postponed_locks_are_taken_in_key_order_for_the_writes_that_remain() {
+    let playground = playground(|_| ()).await;
+    let client = playground.client();
+    let rows = old_keys(&client).await;
+    assert!(are_free(&client, &rows).await);
+    // The rows are written in the reverse order of their entries.
+    let mut entries: Vec<Bytes> = (0..KEYS).map(|i| key("index", i)).collect();
+    entries.sort_unstable_by(|a, b| b.cmp(a));
+    let txn = client.begin(spilling(pessimistic())).await.unwrap();
+    update_with_entries(&txn, &rows[..200], &entries[..200]).await;
+    assert!(txn.is_large() && !txn.has_postponed_locks(), "the rows are not locked ahead");
+    assert!(txn.try_lock_ranges(vec![KeyRange::prefix(b"large")], false).await.unwrap());
+
+    update_with_entries(&txn, &rows[200..500], &entries[200..500]).await;
+    let savepoint = txn.savepoint();
+    update_with_entries(&txn, &rows[500..], &entries[500..]).await;
+    assert!(txn.has_unlocked_writes() && are_free(&client, &entries[200..]).await);
+    txn.rollback_to(savepoint);
+    txn.lock_writes(LockWait::NoWait).await.unwrap();
+    assert!(!are_free(&client, &entries[200..201]).await && !are_free(&client, &entries[499..500]).await);
+    assert!(are_free(&client, &entries[500..]).await);
+
+    update_with_entries(&txn, &rows[500..], &entries[500..]).await;
+    let other = client.begin(pessimistic()).await.unwrap();
+    let gap = LockOptions { absent: AbsentKey::Gap, ..LockOptions::default() };
+    other.lock_keys(vec![entries[1000].clone()], gap).await.unwrap();
+    let blocked = txn.lock_writes(LockWait::NoWait).await;
+    assert!(matches!(blocked, Err(Error::LockNoWait { .. })), "{blocked:?}");
+    assert!(!are_free(&client, &entries[1001..1002]).await && are_free(&client, &entries[500..1000]).await);
+    other.rollback().await.unwrap();
+    txn.lock_writes(LockWait::default()).await.unwrap();
+    assert!(!txn.has_unlocked_writes() && !are_free(&client, &entries[500..501]).await);
+    txn.commit().await.unwrap();
+    assert_eq!(count_with_value(&client, &entries, "new").await, KEYS);
+    playground.shutdown().await;
+}
+
 async fn scan_all(txn: &Transaction, prefix: &[u8]) -> BTreeMap<Bytes, Bytes> {
     let scanner = txn.scan(KeyRange::prefix(prefix), ScanOptions::default()).await.unwrap();
     scanner.collect().await.unwrap().into_iter().map(|pair| (pair.key, pair.value)).collect()

@@ -181,15 +181,22 @@ impl TxnState {
         self.locks.keys().check()
     }
 
-    fn runs(&self) -> [&RunSet; 4] {
+    fn runs(&self) -> [&RunSet; 5] {
         let [versions, log] = self.buffer.runs();
-        [versions, log, self.buffer.overlay.entries.runs(), self.locks.runs()]
+        [
+            versions,
+            log,
+            self.buffer.overlay.entries.runs(),
+            self.locks.runs(),
+            self.locks.postponed.keys.runs(),
+        ]
     }
 
     fn memtable_bytes(&self) -> usize {
         self.buffer.memtable_bytes()
             + self.buffer.overlay.entries.memtable_bytes()
             + self.locks.memtable_bytes()
+            + self.locks.postponed.keys.memtable_bytes()
     }
 
     fn memory_bytes(&self) -> usize {
@@ -232,6 +239,7 @@ impl TxnState {
         self.buffer.flush(config);
         self.buffer.overlay.entries.flush(config);
         self.locks.flush(config);
+        self.locks.postponed.keys.flush(config);
     }
 
     fn next_job(&self, config: &SpillConfig) -> Option<Job> {
@@ -241,6 +249,7 @@ impl TxnState {
     fn install(&mut self, done: Merged, config: &SpillConfig) {
         self.buffer.install(&done, config);
         self.buffer.overlay.entries.runs_mut().install(&done, config);
+        self.locks.postponed.keys.runs_mut().install(&done, config);
         self.locks.install(done, config);
     }
 }

@@ -405,6 +405,19 @@ impl StatementContext {
         Ok(())
     }
 
+    /// Takes the locks that the statement's writers have postponed.
+    ///
+    /// # Errors
+    ///
+    /// Fails on a lock wait timeout, a deadlock or a storage error.
+    pub async fn take_postponed_locks(&self) -> Result<()> {
+        if let Some(txn) = self.txn.active_transaction().filter(|txn| txn.has_postponed_locks()) {
+            let wait = rutile_client::LockWait::TimeoutMs(self.settings.lock_wait_timeout_ms);
+            Box::pin(txn.lock_writes(wait)).await?;
+        }
+        Ok(())
+    }
+
     /// Returns the database used to resolve unqualified names.
     ///
     /// # Errors

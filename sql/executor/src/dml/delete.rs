@@ -29,7 +29,7 @@ pub async fn execute(plan: &DeletePlan, ctx: &ExecContext) -> Result<()> {
         let result = delete_chunk(plan, ctx, &eval, &chunk, candidates.source.lock_wait()).await;
         candidates.source.finish_chunk(result).await?;
     }
-    Ok(())
+    ctx.statement.take_postponed_locks().await
 }
 
 /// Deletes the rows of a chunk from all targets.
@@ -43,6 +43,7 @@ async fn delete_chunk(
     for (index, target) in plan.targets.iter().enumerate() {
         let mut writer = TableWriter::new(&ctx.statement, eval, &target.table).await?;
         writer.set_lock_wait(wait);
+        writer.postpone_entry_locks();
         let may_have_cascaded = dml::may_have_cascaded(plan.targets.len(), &target.table, ctx);
         let one_by_one = plan.ignore
             || !target.table.triggers.is_empty()

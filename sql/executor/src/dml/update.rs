@@ -45,6 +45,7 @@ pub async fn execute(plan: &UpdatePlan, ctx: &ExecContext) -> Result<()> {
             counts = after;
         }
     }
+    ctx.statement.take_postponed_locks().await?;
     let Counts { matched, changed: changed_rows, .. } = counts;
     ctx.statement.effects.add_affected(if ctx.statement.settings.found_rows {
         matched
@@ -337,6 +338,7 @@ async fn apply(
     let writer = TableWriter::new(&ctx.statement, eval, &target.table).await?;
     let mut writer = writer.with_partitions(target.partitions.as_deref());
     writer.set_lock_wait(options.wait);
+    writer.postpone_entry_locks();
     // Even a later alias of the table may have changed the row, in an earlier chunk.
     let repeated = plan.targets.iter().enumerate().any(|(position, other)| {
         position != target_index && other.table.id == target.table.id && is_assigned(plan, position)

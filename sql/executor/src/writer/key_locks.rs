@@ -314,6 +314,24 @@ impl<'a> KeyLocks<'a> {
         Ok(())
     }
 
+    /// Like [`KeyLocks::lock_writes`], but a large statement may postpone the locks of the keys that pass `may_postpone`.
+    ///
+    /// # Errors
+    ///
+    /// Fails as [`Transaction::lock_writes`] does.
+    pub async fn lock_writes_or_postpone(
+        &mut self,
+        may_postpone: &(dyn Fn(&[u8]) -> bool + Sync),
+    ) -> Result<()> {
+        if !self.rechecked.is_empty() {
+            return Box::pin(self.lock_writes()).await;
+        }
+        if self.txn.mode() == TxnMode::Pessimistic {
+            self.txn.lock_writes_or_postpone(self.wait, may_postpone).await?;
+        }
+        Ok(())
+    }
+
     /// Releases the locks that were not needed, including the write intents of rows that were not inserted,
     /// and forgets all values.
     ///

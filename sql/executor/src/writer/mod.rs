@@ -11,7 +11,8 @@
 //!
 //! A pessimistic transaction locks every key that it writes, non-unique index entries included, so that the write
 //! waits for other transactions' range locks and their locking reads wait for it. [`TableWriter::finish`] takes
-//! the locks that duplicate detection has not, unless the transaction defers them or a range lock covers the row.
+//! the locks that duplicate detection has not, unless the transaction defers them or a range lock covers the row. A
+//! large UPDATE or DELETE may [postpone](TableWriter::postpone_entry_locks) those of index entries.
 //!
 //! Writes respect schema states: an index or column in the delete-only state has entries deleted but never added.
 
@@ -62,6 +63,8 @@ pub struct TableWriter<'a> {
     unique_mode: KeyMode,
     /// Whether writes of the current chunk were undone.
     has_undone_rows: bool,
+    /// Whether [`TableWriter::finish`] may leave index entries unlocked.
+    postpones_entry_locks: bool,
     directories: vector::Directories,
 }
 
@@ -97,6 +100,7 @@ impl<'a> TableWriter<'a> {
             named_partitions: None,
             unique_mode: KeyMode::Insert,
             has_undone_rows: false,
+            postpones_entry_locks: false,
             directories: Vec::new(),
             may_check_at_commit: true,
             updated_id_max: 0,
@@ -117,6 +121,12 @@ impl<'a> TableWriter<'a> {
     /// Sets whether the writer waits for locks.
     pub fn set_lock_wait(&mut self, wait: LockWait) {
         self.locks.wait = wait;
+    }
+
+    /// Lets a large statement postpone the locks of index entries, unless a search for child rows or a stored program could
+    /// rely on them. The statement must end with [`StatementContext::take_postponed_locks`].
+    pub fn postpone_entry_locks(&mut self) {
+        self.postpones_entry_locks = !self.has_children() && self.ctx.programs.is_none();
     }
 
     /// Returns the physical table of a row: its partition, or the table itself.
@@ -316,7 +326,12 @@ impl<'a> TableWriter<'a> {
         if std::mem::take(&mut self.has_undone_rows) {
             Box::pin(self.txn.release_undone_locks()).await?;
         }
-        self.locks.lock_writes().await?;
+        if self.postpones_entry_locks {
+            let table = self.table;
+            self.locks.lock_writes_or_postpone(&move |key| is_dependent_entry(table, key)).await?;
+        } else {
+            self.locks.lock_writes().await?;
+        }
         match std::mem::take(&mut self.updated_id_max) {
             0 => Ok(()),
             id => Box::pin(auto_id::rebase(self.ctx.server_catalog()?, None, self.table, id)).await,
@@ -721,6 +736,15 @@ fn has_same_values(index: &IndexInfo, old: &[Datum], new: &[Datum]) -> bool {
 
 fn is_index_key(key: &[u8]) -> bool {
     key.get(PREFIX_LEN - 2..PREFIX_LEN) == Some(&INDEX_PREFIX_SEP[..])
+}
+
+/// Returns whether `key` is an index entry of `table` that is only written together with its row.
+fn is_dependent_entry(table: &TableInfo, key: &[u8]) -> bool {
+    let id = decode_index_id(key);
+    table
+        .indexes
+        .iter()
+        .any(|index| Some(index.id.0) == id && index.state.is_public() && !index.kind.is_vector())
 }
 
 /// Returns the ID of the index that a key belongs to, or `None` for a row key.

@@ -16,6 +16,7 @@ use rutile_proto::kvrpcpb::{PendingVersion, RangeLock};
 use tokio::task::AbortHandle;
 
 use super::escalation::Escalations;
+use super::postponed::PostponedLocks;
 use super::update::{LockOwner, LockSet};
 use crate::error::Result;
 use crate::spill::{Merged, Record, RunSet, SpillConfig, SpillMap, range_after};
@@ -195,8 +196,9 @@ pub(crate) struct HeldLocks {
     /// The keys of implicit locks whose writes were rolled back.
     undone: Vec<Bytes>,
     undone_flushed: Vec<UndoneLocks>,
-    /// The savepoint before which all writes are locked.
+    /// The savepoint before which all writes are locked, or their locks are postponed.
     pub writes_locked_until: usize,
+    pub postponed: PostponedLocks,
     /// The ranges that were last locked exclusively as a whole, sorted. They stay locked until the transaction ends.
     whole_ranges: Vec<KeyRange>,
     /// Stored keys in such ranges that were written since `writes_locked_until`, and need no key locks.
@@ -337,6 +339,11 @@ impl HeldLocks {
         self.has_covered_writes = true;
     }
 
+    /// Returns whether there is such a write since `writes_locked_until`.
+    pub(super) fn has_recent_covered_writes(&self) -> bool {
+        !self.covered_writes.is_empty()
+    }
+
     /// Returns whether a written key still needs an exclusive key lock. Taking that lock looks the key up several more
     /// times, but only this call searches the runs for a new key.
     pub(super) fn needs_write_lock(&mut self, key: &Bytes) -> bool {
@@ -353,7 +360,7 @@ impl HeldLocks {
 
     /// Notes that `buffer` has been rolled back to `savepoint`.
     pub fn on_rollback(&mut self, savepoint: usize, buffer: &MemBuffer) {
-        self.writes_locked_until = self.writes_locked_until.min(savepoint);
+        self.writes_locked_until = self.writes_locked_until.min(self.postponed.on_rollback(savepoint));
         self.covered_writes.clear();
         let first = self.implicit.partition_point(|(taken_at, _)| *taken_at < savepoint);
         for (_, key) in self.implicit.split_off(first) {

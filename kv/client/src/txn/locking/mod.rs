@@ -16,6 +16,7 @@ mod escalation;
 mod fallback;
 mod held;
 mod keys;
+mod postponed;
 mod scanner;
 mod tentative;
 mod update;
@@ -235,20 +236,38 @@ impl Transaction {
         });
     }
 
-    /// Takes exclusive locks on all buffered writes that have none yet, in the order written. In an optimistic
-    /// transaction, or while [write locks are deferred](Transaction::defers_write_locks), it only
-    /// [spills if needed](Transaction::spill_if_needed).
+    /// Takes exclusive locks on all buffered writes that have none yet: first the postponed ones in key order, and then
+    /// the others in the order written. In an optimistic transaction, or while
+    /// [write locks are deferred](Transaction::defers_write_locks), it only [spills if needed](Transaction::spill_if_needed).
     ///
     /// # Errors
     ///
     /// Fails as [`Transaction::lock_keys`] does, or with `AlreadyExists` if an inserted key turns out to exist.
     pub async fn lock_writes(&self, wait: LockWait) -> Result<()> {
+        if self.has_postponed_locks() {
+            self.take_postponed_locks(wait).await?;
+        }
+        self.lock_writes_or_postpone(wait, &|_| false).await
+    }
+
+    /// Like [`Transaction::lock_writes`], but takes no lock that was postponed, and may postpone those of the keys that
+    /// pass `may_postpone`. It does so once the current statement has spilled, and [overwrites](Transaction::overwrite) keys
+    /// under a range lock. The statement must call [`Transaction::lock_writes`] before it relies on these locks or succeeds.
+    ///
+    /// # Errors
+    ///
+    /// Fails as [`Transaction::lock_writes`] does.
+    pub async fn lock_writes_or_postpone(
+        &self,
+        wait: LockWait,
+        may_postpone: &(dyn Fn(&[u8]) -> bool + Sync),
+    ) -> Result<()> {
         self.spill_if_needed().await?;
         if self.mode() == TxnMode::Optimistic || self.defers_write_locks() {
             return Ok(());
         }
         loop {
-            let (keys, savepoint, is_last) = self.unlocked_writes()?;
+            let (keys, savepoint, is_last) = self.unlocked_writes(may_postpone)?;
             if !keys.is_empty() {
                 self.lock_written_keys(&keys, wait).await?;
                 self.with_state(|state| state.locks.on_writes_locked(savepoint, &state.buffer));
@@ -266,16 +285,30 @@ impl Transaction {
     pub fn has_unlocked_writes(&self) -> bool {
         self.mode() == TxnMode::Pessimistic
             && !self.defers_write_locks()
-            && !self.unlocked_writes().is_ok_and(|(keys, _, is_last)| keys.is_empty() && is_last)
+            && (self.has_postponed_locks()
+                || !self
+                    .unlocked_writes(&|_| false)
+                    .is_ok_and(|(keys, _, is_last)| keys.is_empty() && is_last))
     }
 
-    /// Examines a bounded number of writes. Returns their keys that have no exclusive lock, in the order written, the
-    /// savepoint after them, and whether that is the current one.
-    fn unlocked_writes(&self) -> Result<(Vec<Bytes>, usize, bool)> {
+    /// Examines a bounded number of writes. Returns their keys whose exclusive locks are missing and not postponed, in the
+    /// order written, the savepoint after them, and whether that is the current one.
+    fn unlocked_writes(&self, may_postpone: &dyn Fn(&[u8]) -> bool) -> Result<(Vec<Bytes>, usize, bool)> {
         self.with_state(|state| {
             let (start, locks) = (state.locks.writes_locked_until, &mut state.locks);
-            let is_unlocked =
-                |key: &Bytes| self.core().private_keys_for(key).is_none() && locks.needs_write_lock(key);
+            let (statement_start, end) = (state.buffer.read_savepoint(true), state.buffer.savepoint());
+            let postpones =
+                locks.has_recent_covered_writes() && state.buffer.has_spilled_since(statement_start);
+            let is_unlocked = |key: &Bytes| {
+                if self.core().private_keys_for(key).is_some() {
+                    return false;
+                }
+                if postpones && may_postpone(key) {
+                    locks.postponed.add(key, start..end);
+                    return false;
+                }
+                locks.needs_write_lock(key)
+            };
             let (keys, savepoint) = state.buffer.written_from(start, is_unlocked)?;
             if keys.is_empty() {
                 state.locks.on_writes_locked(savepoint, &state.buffer);
