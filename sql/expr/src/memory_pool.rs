@@ -7,6 +7,23 @@ use datafusion_common::{DataFusionError, Result};
 use datafusion_execution::memory_pool::{MemoryLimit, MemoryPool, MemoryReservation};
 use rutile_base::MemoryTracker;
 
+/// Returns the memory with which each buffer of a statement must be able to work, whatever the others hold.
+#[must_use]
+pub fn working_bytes(memory: &MemoryTracker) -> usize {
+    memory.share_bytes_min().min(memory.quota_bytes() / 16)
+}
+
+/// Returns whether a buffer of `held_bytes` may grow by `additional_bytes`, or should spill instead.
+///
+/// The first operator to fill its buffer may take all that it can get, and keeps it while it returns its rows. The last quarter
+/// of the quota is therefore left for the [`working_bytes`] of the others, and for what cannot spill.
+#[must_use]
+pub fn may_buffer(memory: &MemoryTracker, held_bytes: usize, additional_bytes: usize) -> bool {
+    let quota = memory.quota_bytes();
+    held_bytes.saturating_add(additional_bytes) <= working_bytes(memory)
+        || memory.used_bytes().saturating_add(additional_bytes) <= quota - quota / 4
+}
+
 #[derive(Debug)]
 pub struct StatementPool {
     pub memory: Arc<MemoryTracker>,
@@ -49,8 +66,7 @@ impl MemoryPool for StatementPool {
     fn try_grow(&self, reservation: &MemoryReservation, additional: usize) -> Result<()> {
         let quota = self.memory.quota_bytes();
         let is_buffering = self.is_for_sort && reservation.consumer().can_spill();
-        // Operators use all the memory they can get before spilling, so leave headroom for computing their input.
-        let fits = self.memory.used_bytes().saturating_add(additional) <= quota - quota / 4
+        let fits = may_buffer(&self.memory, reservation.size(), additional)
             && !(is_buffering && reservation.size().saturating_add(additional) > quota / 3)
             && !self.exceeds_share(reservation, additional);
         match fits && self.memory.grow(additional).is_ok() {
@@ -90,5 +106,17 @@ mod tests {
         assert!(matches!(groups.try_grow(1), Err(DataFusionError::ResourcesExhausted(_))));
         groups.free();
         groups.try_grow(50 << 20).unwrap();
+    }
+
+    #[test]
+    fn operator_gets_working_memory_above_one_that_is_full() {
+        let memory = Arc::new(MemoryTracker::with_quota(64 << 20));
+        let pool: Arc<dyn MemoryPool> = Arc::new(StatementPool { memory, is_for_sort: false });
+        let [lower, upper] =
+            ["lower", "upper"].map(|name| MemoryConsumer::new(name).with_can_spill(true).register(&pool));
+        lower.try_grow(48 << 20).unwrap();
+        assert!(lower.try_grow(1).is_err());
+        upper.try_grow(4 << 20).unwrap();
+        assert!(upper.try_grow(1).is_err());
     }
 }

@@ -27,6 +27,7 @@ use parking_lot::Mutex;
 
 use crate::error::{Result, from_datafusion, to_datafusion};
 use crate::memory_pool::StatementPool;
+pub use crate::memory_pool::{may_buffer, working_bytes};
 use crate::spill;
 pub use crate::spill::MERGE_FILES_MAX;
 use rutile_base::MemoryTracker;
@@ -104,7 +105,7 @@ fn context_with_pool(memory: &Arc<MemoryTracker>, is_for_sort: bool, batch_rows:
         LazyLock::new(|| RuntimeEnv { disk_manager: spill::disk_manager(), ..RuntimeEnv::default() });
     let pool = Arc::new(StatementPool { memory: Arc::clone(memory), is_for_sort });
     // Memory that a sort reserves for merging its spill files.
-    let merge_reservation_bytes = (memory.quota_bytes() / 8).min(memory.share_bytes_min() / 2);
+    let merge_reservation_bytes = working_bytes(memory) / 2;
     let config = match merge_reservation_bytes < CONFIG.options().execution.sort_spill_reservation_bytes {
         true => CONFIG.clone().with_sort_spill_reservation_bytes(merge_reservation_bytes),
         false => CONFIG.clone(),

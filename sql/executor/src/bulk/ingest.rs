@@ -9,7 +9,7 @@ use rutile_proto::kvrpcpb::CommandPri;
 use tokio::sync::mpsc;
 
 use super::sort::{Chunk, MergeIterator, SortedSource};
-use super::{MEMORY_BYTES_MAX, Priority, run_in_background, spill};
+use super::{Priority, run_in_background, spill, try_buffer};
 use crate::context::StatementContext;
 use rutile_error::{Error, Result};
 
@@ -160,14 +160,14 @@ impl<'a> SstIngester<'a> {
     ///
     /// # Errors
     ///
-    /// Fails if the memory quota is exceeded, or if spilling or ingestion fails.
+    /// Fails if spilling or ingestion fails.
     pub async fn add(&mut self, chunk: Chunk) -> Result<Option<KvPair>> {
-        self.reservation.grow(chunk.bytes())?;
+        let is_buffered = try_buffer(&mut self.reservation, chunk.bytes(), &self.ctx.memory);
         self.pending.push(SortedSource::InMemory(chunk));
         if self.in_order && self.reservation.bytes() >= GROUP_BYTES {
             return self.finish().await;
         }
-        if self.reservation.bytes() > MEMORY_BYTES_MAX.min(self.ctx.memory.share_bytes() / 3) {
+        if !is_buffered {
             spill(&mut self.pending, self.prefix_len, Priority::Background).await?;
             self.reservation.force_resize(0);
         }

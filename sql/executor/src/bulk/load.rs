@@ -24,7 +24,7 @@ use tokio::task::JoinHandle;
 use super::duplicates::{Duplicates, RowNumbers};
 use super::ingest::{FILE_BYTES, IngestOutcome, ingest_all};
 use super::sort::{Chunk, ChunkBuilder, MergeIterator, SortedSource};
-use super::{MEMORY_BYTES_MAX, Priority, duplicates, publish, spill};
+use super::{Priority, duplicates, publish, spill, try_buffer};
 use crate::context::StatementContext;
 use crate::writer::decode_index_id;
 use rutile_catalog::Catalog;
@@ -139,8 +139,7 @@ impl BulkLoad {
     ///
     /// # Errors
     ///
-    /// Fails if a storage request or the creation of the staging table fails, or the memory quota is
-    /// exceeded.
+    /// Fails if a storage request or the creation of the staging table fails, or spilling does.
     pub async fn begin(
         table: &Arc<TableInfo>,
         eval: &EvalContext,
@@ -208,7 +207,7 @@ impl BulkLoad {
     ///
     /// # Errors
     ///
-    /// Fails if encoding or spilling fails, the memory quota is exceeded, or the statement is cancelled.
+    /// Fails if encoding or spilling fails, or the statement is cancelled.
     pub async fn push(&mut self, number: u64, row: Row, handle: Handle) -> Result<()> {
         self.rows += 1;
         self.batch_bytes += row.iter().filter_map(Datum::as_bytes).map(<[u8]>::len).sum::<usize>();
@@ -241,9 +240,9 @@ impl BulkLoad {
     }
 
     async fn add(&mut self, chunks: Vec<Chunk>) -> Result<()> {
-        self.reservation.grow(chunks.iter().map(Chunk::bytes).sum())?;
+        let bytes = chunks.iter().map(Chunk::bytes).sum();
         self.key_spaces.iter_mut().zip(chunks).for_each(|(space, chunk)| space.add(chunk));
-        if self.reservation.bytes() > MEMORY_BYTES_MAX.min(self.ctx.memory.share_bytes() / 3) {
+        if !try_buffer(&mut self.reservation, bytes, &self.ctx.memory) {
             for space in &mut self.key_spaces {
                 spill(&mut space.sorted, space.prefix_len, Priority::Foreground).await?;
             }

@@ -7,7 +7,8 @@ pub mod load;
 mod publish;
 pub mod sort;
 
-use rutile_base::{background, cpu};
+use rutile_base::{MemoryTracker, Reservation, background, cpu};
+use rutile_expr::operator::may_buffer;
 
 use self::sort::SortedSource;
 use rutile_error::{Error, Result};
@@ -47,6 +48,13 @@ impl Priority {
             }
         }
     }
+}
+
+/// Charges `bytes` of new pairs to the reservation of the buffered ones. Returns false if they must all be spilled instead.
+fn try_buffer(reservation: &mut Reservation, bytes: usize, memory: &MemoryTracker) -> bool {
+    may_buffer(memory, reservation.bytes(), bytes)
+        && reservation.grow(bytes).is_ok()
+        && reservation.bytes() <= MEMORY_BYTES_MAX.min(memory.share_bytes() / 3)
 }
 
 /// Merges the in-memory chunks into one run on disk. All keys share their first `prefix_len` bytes.

@@ -13,6 +13,7 @@ use arrow::record_batch::RecordBatch;
 use rutile_base::spill::SpillFile;
 use rutile_base::{MemoryTracker, Reservation};
 use rutile_expr::array::from_arrays;
+use rutile_expr::operator::may_buffer;
 
 use rutile_error::{Error, Result};
 
@@ -59,6 +60,7 @@ impl RowBuffer {
     /// Charges a batch if it may stay in memory.
     fn try_charge(&mut self, bytes: usize) -> bool {
         self.reservation.bytes() + bytes <= self.memory.share_bytes() / 4
+            && may_buffer(&self.memory, self.reservation.bytes(), bytes)
             && self.reservation.grow(bytes).is_ok()
     }
 

@@ -10,7 +10,6 @@ use std::sync::Arc;
 
 use arrow::record_batch::RecordBatch;
 use futures::StreamExt;
-use rutile_base::Reservation;
 use rutile_client::{LockWait, Savepoint};
 use rutile_expr::array::DatumReader;
 use rutile_expr::{Expr, Warnings};
@@ -126,10 +125,9 @@ struct RowChunks {
     batches: RowStream,
     schema: SchemaRef,
     ctx: ExecContext,
-    /// Rows that were read but not returned yet.
+    /// Rows that were read but not returned yet. They are at most a chunk and a batch, and are not charged, like any batch
+    /// between two operators.
     rows: VecDeque<Row>,
-    /// Memory reserved for `rows`, approximately.
-    reservation: Reservation,
     ended: bool,
     /// Number of rows to collect before returning a chunk.
     rows_min: usize,
@@ -144,29 +142,25 @@ impl RowChunks {
             schema: Arc::clone(&plan.schema),
             ctx: ctx.clone(),
             rows: VecDeque::new(),
-            reservation: ctx.statement.memory.reserve(),
             ended: false,
             rows_min: if is_paced || filters_by_variables(plan) { 1 } else { CHUNK_ROWS },
         })
     }
 
     async fn next(&mut self) -> Result<Vec<Row>> {
-        while self.rows.len() < self.rows_min && self.reservation.bytes() < CHUNK_BYTES && !self.ended {
+        let mut bytes = 0;
+        while self.rows.len() < self.rows_min && bytes < CHUNK_BYTES && !self.ended {
             self.ctx.statement.check_cancelled()?;
             match self.batches.next().await {
                 Some(batch) => {
-                    let batch = batch?;
-                    self.reservation.grow(batch.get_array_memory_size())?;
-                    self.rows.extend(to_rows(&batch, &self.schema));
+                    let rows = to_rows(&batch?, &self.schema);
+                    bytes += rows.iter().map(|row| super::row_bytes(row)).sum::<usize>();
+                    self.rows.extend(rows);
                 }
                 None => self.ended = true,
             }
         }
-        let rows: Vec<Row> = self.rows.drain(..self.rows.len().min(CHUNK_ROWS)).collect();
-        if self.rows.is_empty() {
-            self.reservation.resize(0)?;
-        }
-        Ok(rows)
+        Ok(self.rows.drain(..self.rows.len().min(CHUNK_ROWS)).collect())
     }
 
     fn is_exhausted(&self) -> bool {

@@ -2,6 +2,7 @@
 
 use rutile_client::LockWait;
 use rutile_expr::EvalContext;
+use rutile_expr::operator::working_bytes;
 use rutile_expr::types::Datum;
 
 use super::candidates::{Candidate, Candidates};
@@ -125,7 +126,7 @@ async fn update_chunk(
 ) -> Result<()> {
     let mut changes: Vec<Vec<RowChange>> = plan.targets.iter().map(|_| Vec::new()).collect();
     let (mut reservation, mut uncharged_bytes, mut part_bytes) = (None, 0, 0);
-    let part_bytes_max = CHUNK_BYTES.min(ctx.statement.memory.quota_bytes() / 4);
+    let part_bytes_max = CHUNK_BYTES.min(working_bytes(&ctx.statement.memory));
     for Candidate { mut row, handles } in chunk {
         counts.read += 1;
         if handles.iter().all(Option::is_none) {

@@ -2,7 +2,7 @@
 
 use arrow::record_batch::RecordBatch;
 use datafusion_common::utils::memory::RecordBatchMemoryCounter;
-use futures::StreamExt;
+use futures::{StreamExt, TryStreamExt};
 
 use super::RowStream;
 use crate::context::StatementContext;
@@ -32,6 +32,20 @@ pub async fn read(input: RowStream, ctx: &StatementContext) -> Result<Buffered> 
         true => read_up_to(ROWS_MAX, input).await,
         false => Ok(Buffered::Large(input)),
     }
+}
+
+/// Returns the first batch that has rows, if there is one, and the whole input.
+///
+/// # Errors
+///
+/// Returns the input's error.
+pub async fn peek(mut input: RowStream) -> Result<(Option<RecordBatch>, RowStream)> {
+    while let Some(batch) = input.try_next().await? {
+        if batch.num_rows() > 0 {
+            return Ok((Some(batch.clone()), futures::stream::iter([Ok(batch)]).chain(input).boxed()));
+        }
+    }
+    Ok((None, futures::stream::empty().boxed()))
 }
 
 /// Like [`read`], with a custom row limit, and regardless of `rutile_fast_paths`.

@@ -49,7 +49,7 @@ pub(crate) fn open(
             }
             Buffered::Large(rows) => {
                 let memory = &ctx.statement.memory;
-                let batch_bytes_max = (memory.quota_bytes() / 16).min(memory.share_bytes_min() / 4);
+                let batch_bytes_max = datafusion::working_bytes(memory) / 4;
                 // A TopN heap cannot spill to disk.
                 let fetch = fetch.filter(|fetch| *fetch <= HEAP_ROWS_MAX);
                 let (rows, batch_rows) = match fetch {
@@ -92,16 +92,20 @@ async fn read_ahead(rows: RowStream, ctx: &ExecContext) -> Result<(RowStream, us
     Ok((futures::stream::iter(batches.into_iter().map(Ok)).chain(rows).boxed(), batch_rows))
 }
 
-/// Returns how many rows like those of `sample` a sorted batch may have, so that a merge of spill files fits in twice the
-/// minimum share. A merge reserves four batches for each file.
-fn merge_batch_rows(sample: &[RecordBatch], memory: &MemoryTracker) -> usize {
+/// Returns the average size of the rows of `sample`, and at least 1.
+fn row_bytes(sample: &[RecordBatch]) -> usize {
     let size = |batch: &RecordBatch| {
         datafusion::string_bytes(batch.columns()) + batch.num_rows() * batch.num_columns() * size_of::<u64>()
     };
     let rows: usize = sample.iter().map(RecordBatch::num_rows).sum();
-    let row_bytes = sample.iter().map(size).sum::<usize>() / rows.max(1);
-    let batch_bytes = memory.share_bytes_min() / (2 * datafusion::MERGE_FILES_MAX);
-    (batch_bytes / row_bytes.max(1)).clamp(1, datafusion::BATCH_ROWS_MAX)
+    (sample.iter().map(size).sum::<usize>() / rows.max(1)).max(1)
+}
+
+/// Returns how many rows like those of `sample` a sorted batch may have, so that a merge of spill files fits in twice the
+/// working memory. A merge reserves four batches for each file.
+pub(super) fn merge_batch_rows(sample: &[RecordBatch], memory: &MemoryTracker) -> usize {
+    let batch_bytes = datafusion::working_bytes(memory) / (2 * datafusion::MERGE_FILES_MAX);
+    (batch_bytes / row_bytes(sample)).clamp(1, datafusion::BATCH_ROWS_MAX)
 }
 
 /// Splits batches to at most `bytes_max` bytes each where the row size allows, because a sort must hold

@@ -213,6 +213,36 @@ async fn ctes_and_cursors_may_exceed_the_memory_quota() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn source_of_a_write_may_exceed_the_memory_quota() -> Result<()> {
+    let _permit = Permit::acquire(Weight::CpuHeavy);
+    let mut db = Playground::start_configured(CONFIG)?;
+    let mut conn = with_numbers(&db, "q", 12_000).await?;
+    conn.query_drop("CREATE TABLE s (id INT PRIMARY KEY, k INT, pad VARBINARY(2000)); CREATE TABLE t LIKE s")
+        .await?;
+    conn.query_drop("INSERT INTO s SELECT i, i, RPAD(MD5(i), 2000, 'x') FROM n").await?;
+    conn.query_drop("SET rutile_mem_quota_query = 32 << 20").await?;
+    for (sql, rows) in [
+        ("INSERT INTO t SELECT MIN(id), MIN(k), pad FROM s GROUP BY pad", 12_000),
+        ("INSERT INTO t SELECT * FROM s UNION SELECT * FROM s ORDER BY pad", 12_000),
+    ] {
+        conn.query_drop("BEGIN").await?;
+        conn.query_drop(sql).await.context(sql)?;
+        ensure!(conn.affected_rows() == rows, "{sql}: {} rows", conn.affected_rows());
+        conn.query_drop("ROLLBACK").await?;
+    }
+    // A bulk load takes over more rows from the transaction than the quota holds.
+    conn.query_drop("SET rutile_mem_quota_query = 16 << 20").await?;
+    conn.query_drop(
+        "INSERT INTO t SELECT i + 12000 * half, i, RPAD(MD5(i), 1000, 'x') AS pad \
+        FROM n, (SELECT 0 AS half UNION ALL SELECT 1) halves ORDER BY pad",
+    )
+    .await?;
+    ensure!(value(&mut conn, "SELECT COUNT(*) FROM t").await? == "24000");
+    drop(conn);
+    db.stop()
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn large_xa_transaction_reads_its_own_writes_and_commits() -> Result<()> {
     const BY_INDEX: &str = "SELECT CONCAT_WS(' ', COUNT(*), SUM(k - id)) FROM t FORCE INDEX (k) WHERE k > 0";
     const SIZE: &str = "SELECT SUM(LENGTH(pad)) FROM t";

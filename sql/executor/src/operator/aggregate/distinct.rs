@@ -75,7 +75,7 @@ pub(super) fn incremental(
         let (rows, seen, _, ctx) = &mut *state;
         if seen.memory.bytes() > SEEN_BYTES_MAX {
             let (rows, seen, schema, ctx) = *state;
-            return Ok(Some((remaining(rows, seen, schema, ctx)?, None)));
+            return Ok(Some((remaining(rows, seen, schema, ctx).await?, None)));
         }
         let Some(batch) = rows.try_next().await? else { return Ok(None) };
         let new = futures::stream::iter([seen.insert(&batch, ctx)]).boxed();
@@ -85,9 +85,14 @@ pub(super) fn incremental(
 }
 
 /// Returns the distinct `rows` that have not been seen.
-fn remaining(rows: RowStream, seen: SeenRows, schema: SchemaRef, ctx: ExecContext) -> Result<RowStream> {
+async fn remaining(
+    rows: RowStream,
+    seen: SeenRows,
+    schema: SchemaRef,
+    ctx: ExecContext,
+) -> Result<RowStream> {
     let grouping = Grouping::new(&seen.columns, &[], &schema, &ctx.eval)?;
-    let groups = spilling(&grouping, AggregatePhase::Complete, rows, Arc::clone(&schema), &ctx)?;
+    let groups = spilling(&grouping, AggregatePhase::Complete, rows, Arc::clone(&schema), &ctx).await?;
     let groups = in_plan_order(groups, grouping.order().to_vec(), schema);
     Ok(groups.map(move |batch| seen.unseen(&batch?, &ctx)).boxed())
 }

@@ -20,7 +20,7 @@ use rutile_expr::{Expr, registry};
 use self::distinct::SeenRows;
 use super::scan::gather;
 use super::small_input::Buffered;
-use super::{ExecContext, RowStream, datafusion, filter, memory_queue, small_input};
+use super::{ExecContext, RowStream, datafusion, filter, memory_queue, small_input, sort};
 use crate::operator;
 use rutile_error::{Error, Result};
 use rutile_planner::plan::logical::BoundAggregateCall;
@@ -75,7 +75,7 @@ pub(crate) fn open(node: &AggregateNode, plan: &PhysicalPlan, ctx: &ExecContext)
                         let rows = futures::stream::iter(batches.into_iter().map(Ok)).boxed();
                         grouping.hash_aggregate(stage, rows)
                     }
-                    Buffered::Large(rows) => spilling(&grouping, stage, rows, input_schema, &ctx),
+                    Buffered::Large(rows) => spilling(&grouping, stage, rows, input_schema, &ctx).await,
                 }
             };
             futures::stream::once(groups).try_flatten().boxed()
@@ -106,7 +106,7 @@ fn input_context(node: &AggregateNode, plan: &PhysicalPlan, ctx: &ExecContext) -
 
 /// Runs DataFusion's hash aggregation, which can spill to disk. `input_schema` describes the input of the
 /// complete phase.
-fn spilling(
+async fn spilling(
     grouping: &Grouping,
     stage: AggregatePhase,
     input: RowStream,
@@ -114,8 +114,15 @@ fn spilling(
     ctx: &ExecContext,
 ) -> Result<RowStream> {
     let input_schema = if stage == AggregatePhase::Final { grouping.partial_schema()? } else { input_schema };
+    let (sample, input) = small_input::peek(input).await?;
+    // Spilled groups are merged like sorted rows.
+    let memory = &ctx.statement.memory;
+    let task = match sort::merge_batch_rows(sample.as_slice(), memory) {
+        datafusion::BATCH_ROWS_MAX => ctx.task(),
+        rows => datafusion::task_context_with_batches(memory, rows),
+    };
     let input = memory_queue::with_waiting(input, ctx);
-    datafusion::execute(grouping.operator(stage, datafusion::input(input, input_schema))?, &ctx.task())
+    datafusion::execute(grouping.operator(stage, datafusion::input(input, input_schema))?, &task)
 }
 
 /// Converts complete groups to the plan's schema; see [`Grouping::order`].
@@ -141,7 +148,7 @@ fn distinct(node: &AggregateNode, input: RowStream, schema: ArrowSchemaRef, ctx:
                 let order = grouping.order().to_vec();
                 let groups = match is_streaming {
                     true => grouping.stream_aggregate(stage, rows)?,
-                    false => spilling(&grouping, stage, rows, input_schema, &ctx)?,
+                    false => spilling(&grouping, stage, rows, input_schema, &ctx).await?,
                 };
                 Ok(in_plan_order(groups, order, schema))
             }

@@ -18,7 +18,7 @@ use datafusion_physical_plan::spill::spill_pool::{self, SpillPoolSink};
 use futures::{FutureExt, StreamExt, TryStreamExt};
 use rutile_expr::Expr;
 use rutile_expr::error::from_datafusion;
-use rutile_expr::operator::{row_bytes_max, string_bytes};
+use rutile_expr::operator::{may_buffer, row_bytes_max, string_bytes};
 
 use crate::operator::datafusion::BATCH_ROWS_MAX;
 use crate::operator::{ExecContext, RowStream, join};
@@ -70,11 +70,12 @@ pub(crate) fn run(
                 return join::in_memory(&join, (build_rows, probe), row_bytes, &schema, &ctx);
             };
             let batch = batch?;
-            bytes += counter.count_batch(&batch);
+            let batch_bytes = counter.count_batch(&batch);
+            bytes += batch_bytes;
             buffered.push(batch);
             if depth == DEPTH_MAX {
                 memory.resize(bytes)?;
-            } else if memory.resize(bytes).is_err() {
+            } else if !may_buffer(statement, memory.bytes(), batch_bytes) || memory.resize(bytes).is_err() {
                 break;
             }
             ctx.wait_for_memory().await?;
