@@ -23,6 +23,8 @@ use rutile_planner::plan::physical::PhysicalPlan;
 
 /// Maximum limit for a TopN heap. With a larger limit, all rows are sorted.
 const HEAP_ROWS_MAX: usize = 16_384;
+/// Limit up to which a heap is used however wide the rows are.
+const WIDE_HEAP_ROWS_MAX: usize = 1024;
 
 pub(crate) fn open(
     input: &PhysicalPlan,
@@ -50,8 +52,11 @@ pub(crate) fn open(
             Buffered::Large(rows) => {
                 let memory = &ctx.statement.memory;
                 let batch_bytes_max = datafusion::working_bytes(memory) / 4;
+                let (sample, rows) = small_input::peek(rows).await?;
                 // A TopN heap cannot spill to disk.
-                let fetch = fetch.filter(|fetch| *fetch <= HEAP_ROWS_MAX);
+                let fitting_rows = datafusion::working_bytes(memory) / row_bytes(sample.as_slice());
+                let fetch =
+                    fetch.filter(|fetch| *fetch <= fitting_rows.clamp(WIDE_HEAP_ROWS_MAX, HEAP_ROWS_MAX));
                 let (rows, batch_rows) = match fetch {
                     Some(_) => (rows, datafusion::BATCH_ROWS_MAX),
                     None => read_ahead(rows, &ctx).await?,

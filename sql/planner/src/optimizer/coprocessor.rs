@@ -15,7 +15,11 @@ use crate::plan::physical::{AggregateNode, AggregatePhase, Gather, PhysicalNode,
 use rutile_schema::model::HandleKind;
 
 /// Maximum limit of a TopN in a store.
-const HEAP_ROWS_MAX: u64 = 16_384;
+const HEAP_ROWS_MAX: usize = 16_384;
+/// Limit up to which a store runs a TopN however wide the rows are.
+const WIDE_HEAP_ROWS_MAX: usize = 1024;
+/// Maximum declared size of the rows of a TopN with a higher limit.
+const HEAP_BYTES_MAX: usize = 16 << 20;
 /// Maximum length, in characters, of a string that a store computes.
 const COMPUTED_LENGTH_MAX: u32 = 1 << 16;
 /// Minimum number of scanned rows for pushdown.
@@ -231,7 +235,8 @@ fn push_sort(
     make_plan: impl Fn(PhysicalNode) -> PhysicalPlan,
 ) -> PhysicalPlan {
     let can_push = keys.iter().all(|key| can_push_down(&key.expr));
-    let region_limit = limit.as_ref().and_then(LimitClause::without_offset).filter(fits_in_heap);
+    let region_limit =
+        limit.as_ref().and_then(LimitClause::without_offset).filter(|limit| fits_in_heap(limit, &input));
     let input = match (input.node, region_limit) {
         (PhysicalNode::Gather(gather), Some(region_limit)) if can_push && can_extend(&gather) => {
             let options = GatherOptions::unordered(&gather);
@@ -273,7 +278,9 @@ fn push_limit(
     make_plan(PhysicalNode::Limit { input: Box::new(input), limit })
 }
 
-/// Returns whether a store can hold this many rows in its TopN heap.
-fn fits_in_heap(limit: &LimitClause) -> bool {
-    limit.count_estimate().is_none_or(|rows| rows <= HEAP_ROWS_MAX as f64)
+/// Returns whether a store can hold this many rows of `input` in its TopN heap, which cannot spill.
+fn fits_in_heap(limit: &LimitClause, input: &PhysicalPlan) -> bool {
+    let fitting_rows = input.schema.declared_row_bytes().map_or(0, |bytes| HEAP_BYTES_MAX / bytes.max(1));
+    let rows_max = fitting_rows.clamp(WIDE_HEAP_ROWS_MAX, HEAP_ROWS_MAX);
+    limit.count_estimate().is_none_or(|rows| rows <= rows_max as f64)
 }

@@ -224,6 +224,7 @@ async fn source_of_a_write_may_exceed_the_memory_quota() -> Result<()> {
     for (sql, rows) in [
         ("INSERT INTO t SELECT MIN(id), MIN(k), pad FROM s GROUP BY pad", 12_000),
         ("INSERT INTO t SELECT * FROM s UNION SELECT * FROM s ORDER BY pad", 12_000),
+        ("DELETE FROM s ORDER BY pad LIMIT 11000", 11_000),
     ] {
         conn.query_drop("BEGIN").await?;
         conn.query_drop(sql).await.context(sql)?;
