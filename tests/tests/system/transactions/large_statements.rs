@@ -225,6 +225,9 @@ async fn source_of_a_write_may_exceed_the_memory_quota() -> Result<()> {
         ("INSERT INTO t SELECT MIN(id), MIN(k), pad FROM s GROUP BY pad", 12_000),
         ("INSERT INTO t SELECT * FROM s UNION SELECT * FROM s ORDER BY pad", 12_000),
         ("DELETE FROM s ORDER BY pad LIMIT 11000", 11_000),
+        ("DELETE FROM s WHERE NULLIF(k, 1) NOT IN (SELECT NULLIF(i + 1000, 0) FROM n)", 999),
+        ("DELETE FROM s WHERE k NOT IN (SELECT NULLIF(i + 1000, 13000) FROM n)", 0),
+        ("DELETE FROM s WHERE NULLIF(k, 1) NOT IN (SELECT k FROM t)", 12_000),
     ] {
         conn.query_drop("BEGIN").await?;
         conn.query_drop(sql).await.context(sql)?;

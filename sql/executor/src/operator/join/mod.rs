@@ -5,6 +5,7 @@
 pub mod apply;
 pub mod index_join;
 mod matcher;
+mod null_aware;
 pub(crate) mod runtime_filter;
 pub(crate) mod spill;
 
@@ -148,8 +149,7 @@ fn run_hash_join(
     ctx: &ExecContext,
 ) -> Result<RowStream> {
     if join.kind == JoinKind::NullAwareAnti {
-        // A single NULL affects all rows, so this join cannot be partitioned for spilling.
-        return in_memory(join, sides, 0, schema, ctx);
+        return Ok(null_aware::run(join, sides, schema, ctx));
     }
     let follows_probe = follows_probe(join);
     let matcher = hash_matcher(join, follows_probe == join.build_right, schema, ctx);
