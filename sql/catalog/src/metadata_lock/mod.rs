@@ -110,13 +110,14 @@ impl LockManager {
         self.queue.read().table().strong(key).iter().any(|entry| entry.mode == LockMode::SharedNoReadWrite)
     }
 
-    /// Changes the queue and advances it.
+    /// Changes the queue and advances it. A change that concerns no other server is written with the next one that does,
+    /// or at the next poll.
     fn update<T>(&self, change: impl FnOnce(&mut Queue) -> T) -> T {
         let mut queue = self.queue.write();
         let (before, sequence) = (queue.published(), queue.sequence());
         let result = change(&mut queue);
         queue.advance(Instant::now());
-        if queue.published() != before {
+        if !queue.published().audience(&before).is_empty() {
             self.outdated.notify_one();
         } else if queue.sequence() != sequence {
             self.has_news.notify_one();

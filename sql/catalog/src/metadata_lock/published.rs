@@ -1,6 +1,6 @@
 //! The part of a server's lock state that it writes into its registry entry, and the view of all entries.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use rutile_client::Timestamp;
 use serde::{Deserialize, Serialize};
@@ -31,17 +31,37 @@ pub enum Audience {
     Servers(Vec<u64>),
 }
 
+impl Audience {
+    /// Returns whether no server has to act.
+    pub(super) fn is_empty(&self) -> bool {
+        matches!(self, Audience::Servers(servers) if servers.is_empty())
+    }
+}
+
 impl ServerLocks {
     /// Returns the servers that the change from `before` concerns. An acknowledgement concerns only the server that gets it.
+    /// A grant concerns none, because a claim excludes the same locks, and the acknowledgement of a rival reports it.
     pub(crate) fn audience(&self, before: &ServerLocks) -> Audience {
-        let ServerLocks { sequence, is_alone, acknowledged, tickets, waits } = self;
-        if (sequence, is_alone, tickets, waits)
-            != (&before.sequence, &before.is_alone, &before.tickets, &before.waits)
-        {
+        let ServerLocks { sequence, is_alone, acknowledged, tickets: _, waits: _ } = self;
+        if (sequence, is_alone) != (&before.sequence, &before.is_alone) || !self.has_only_granted(before) {
             return Audience::All;
         }
         let new = acknowledged.iter().filter(|&(server, seen)| before.acknowledged.get(server) != Some(seen));
         Audience::Servers(new.map(|(server, _)| *server).collect())
+    }
+
+    /// Returns whether the tickets and waits are those of `before`, apart from claims whose grant has ended a wait.
+    fn has_only_granted(&self, before: &ServerLocks) -> bool {
+        let mut owners = BTreeSet::new();
+        for (old, new) in before.tickets.iter().zip(&self.tickets).filter(|(old, new)| old != new) {
+            let granted = Ticket { state: TicketState::Granted, ..old.clone() };
+            if !matches!(old.state, TicketState::Claimed(_)) || *new != granted {
+                return false;
+            }
+            owners.insert(new.owner);
+        }
+        self.tickets.len() == before.tickets.len()
+            && self.waits.iter().eq(before.waits.iter().filter(|wait| !owners.contains(&wait.owner)))
     }
 }
 

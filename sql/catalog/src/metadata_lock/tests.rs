@@ -175,6 +175,28 @@ fn conflicts_are_symmetric_and_a_request_yields_only_to_a_conflict() {
 }
 
 #[test]
+fn grant_concerns_no_other_server_but_release_does() {
+    let mut cluster = Cluster::new(2);
+    cluster.settle();
+    cluster.request(0, &[lock("t", Exclusive)]);
+    let claimed = cluster.queues[0].published();
+    cluster.settle();
+    assert_eq!(cluster.progress(0), Progress::Granted);
+    let granted = cluster.queues[0].published();
+    assert!(granted != claimed && granted.audience(&claimed).is_empty());
+
+    let idle = cluster.queues[1].published();
+    cluster.request(1, &[lock("t", SharedRead)]);
+    let waiting = cluster.queues[1].published();
+    assert!(!waiting.audience(&idle).is_empty());
+    cluster.release(0);
+    assert!(!cluster.queues[0].published().audience(&granted).is_empty());
+    cluster.settle();
+    assert_eq!(cluster.progress(1), Progress::Granted);
+    assert!(!cluster.queues[1].published().audience(&waiting).is_empty());
+}
+
+#[test]
 fn rename_goes_before_the_writes_that_waited_longer() {
     let mut cluster = Cluster::new(3);
     let steps: [(usize, &[LockRequest]); 4] = [
