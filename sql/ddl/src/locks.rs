@@ -41,7 +41,8 @@ impl Batch {
 }
 
 /// Takes the locks that `batches` derives from the schema. They are derived again after every batch, because the tables may
-/// have changed during a wait, until that adds none.
+/// have changed during a wait, until that adds none. The exclusive locks of the following batch are taken along with a batch
+/// if nothing has to wait, which saves a round through all servers.
 ///
 /// # Errors
 ///
@@ -52,13 +53,19 @@ pub async fn acquire<'a>(
     wait: impl Fn() -> LockWait<'a>,
     batches: impl Fn(&InfoSchema) -> Vec<Batch>,
 ) -> Result<()> {
-    let (mut held, mut backs_off_until) = (HashSet::new(), None);
+    let (mut held, mut backs_off_until) = (HashSet::<LockRequest>::new(), None);
     loop {
-        let next = batches(&catalog.snapshot()).into_iter().find_map(|mut batch| {
+        let mut remaining = batches(&catalog.snapshot()).into_iter();
+        let next = remaining.find_map(|mut batch| {
             batch.requests.retain(|request| held.insert(request.clone()));
             (!batch.requests.is_empty()).then_some(batch)
         });
         let Some(Batch { requests, on_deadlock }) = next else { return Ok(()) };
+        let optional: Vec<LockRequest> = remaining
+            .flat_map(|batch| batch.requests)
+            .filter(|request| !held.contains(request))
+            .take_while(|request| request.mode == LockMode::Exclusive)
+            .collect();
         let on_deadlock = match locks.is_alone() {
             // The statement that it has made way for may still be taking its locks.
             true if backs_off_until.is_some() => OnDeadlock::GiveWay,
@@ -66,7 +73,7 @@ pub async fn acquire<'a>(
             false => OnDeadlock::Fail,
         };
         let gives_way = on_deadlock == OnDeadlock::GiveWay;
-        match locks.acquire(&requests, LockWait { gives_way, ..wait() }).await {
+        match locks.acquire_with_optional(&requests, &optional, LockWait { gives_way, ..wait() }).await {
             Err(Error::Deadlock) if on_deadlock != OnDeadlock::Fail => {
                 let LockWait { timeout, cancel, .. } = wait();
                 let deadline = *backs_off_until.get_or_insert_with(|| Instant::now() + timeout);
@@ -77,7 +84,9 @@ pub async fn acquire<'a>(
                 }
                 held.clear();
             }
-            acquired => acquired?,
+            Err(error) => return Err(error),
+            Ok(()) if optional.is_empty() => {}
+            Ok(()) => held.extend(locks.requests()),
         }
     }
 }

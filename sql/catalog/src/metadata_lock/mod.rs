@@ -260,11 +260,27 @@ impl LockSet {
     /// Returns `LockWaitTimeout`, `QueryInterrupted`, `Deadlock`, `LockLost` if the server lost its lease meanwhile, or
     /// another error if the cluster is unavailable.
     pub async fn acquire(&self, requests: &[LockRequest], wait: LockWait<'_>) -> Result<()> {
+        self.acquire_with_optional(requests, &[], wait).await
+    }
+
+    /// Like [`LockSet::acquire`], and takes the strong locks `optional` in the same round of acknowledgements, unless a
+    /// strong request has to wait. [`LockSet::requests`] tells which of them have been granted.
+    ///
+    /// # Errors
+    ///
+    /// Fails as [`LockSet::acquire`] does.
+    pub async fn acquire_with_optional(
+        &self,
+        requests: &[LockRequest],
+        optional: &[LockRequest],
+        wait: LockWait<'_>,
+    ) -> Result<()> {
         if self.try_acquire(requests) {
             return Ok(());
         }
-        let requests = requests.iter().map(|request| (request.clone(), Step::Unsent)).collect();
-        Box::pin(self.wait(Goal::Locks(requests), wait)).await
+        let requests =
+            requests.iter().chain(optional).map(|request| (request.clone(), Step::Unsent)).collect();
+        Box::pin(self.wait(Goal::Locks(requests), optional.len(), wait)).await
     }
 
     /// Waits for a schema version after `version`, in which `change` denies the owner access to a table.
@@ -273,10 +289,10 @@ impl LockSet {
     ///
     /// Fails as [`LockSet::acquire`] does.
     pub async fn await_step(&self, change: TableChange, version: i64, wait: LockWait<'_>) -> Result<()> {
-        Box::pin(self.wait(Goal::NextStep(change.into(), version), wait)).await
+        Box::pin(self.wait(Goal::NextStep(change.into(), version), 0, wait)).await
     }
 
-    async fn wait(&self, goal: Goal, wait: LockWait<'_>) -> Result<()> {
+    async fn wait(&self, goal: Goal, optional_count: usize, wait: LockWait<'_>) -> Result<()> {
         /// Withdraws the requests that have not been granted.
         struct Withdrawal<'a>(&'a LockSet);
         impl Drop for Withdrawal<'_> {
@@ -296,6 +312,7 @@ impl LockSet {
                 holder,
                 set: self.id,
                 goal,
+                optional_count,
                 since,
                 advanced_at: 0,
                 gives_way,
@@ -348,6 +365,12 @@ impl LockSet {
                 return;
             }
         }
+    }
+
+    /// Returns the locks in the set.
+    pub fn requests(&self) -> Vec<LockRequest> {
+        let locks = self.owner.holder.locks.lock();
+        locks.iter().filter(|held| held.set == self.id).map(|held| held.request.clone()).collect()
     }
 
     /// Returns the number of locks in the set that satisfy `test`.

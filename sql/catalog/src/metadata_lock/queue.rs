@@ -93,6 +93,8 @@ pub(super) struct Waiter {
     pub holder: Arc<Holder>,
     pub set: u64,
     pub goal: Goal,
+    /// The number of strong requests at the end of the goal that are withdrawn as soon as a strong request has to wait.
+    pub optional_count: usize,
     /// The timestamp at which the wait began.
     pub since: u64,
     /// A timestamp after the waits that had begun when the last of its locks was granted, or 0.
@@ -127,6 +129,13 @@ impl Waiter {
             };
             Some(Ticket { owner: self.holder.id, serial: self.set, request: request.clone(), state })
         })
+    }
+
+    fn withdraw_optional(&mut self) {
+        let count = std::mem::take(&mut self.optional_count);
+        if let Goal::Locks(requests) = &mut self.goal {
+            requests.truncate(requests.len().saturating_sub(count));
+        }
     }
 
     fn turn(&self) -> Turn {
@@ -421,6 +430,10 @@ impl Queue {
                     break;
                 }
             }
+        }
+        if waiter.optional_count > 0 && matches!(steps.last(), Some(Step::Pending(_))) {
+            self.waiters[index].withdraw_optional();
+            return true;
         }
         steps.resize(strong().count() - granted, Step::Unsent);
         if granted > 0 {

@@ -101,6 +101,10 @@ impl Cluster {
     }
 
     fn request(&mut self, session: usize, requests: &[LockRequest]) {
+        self.request_with_optional(session, requests, 0);
+    }
+
+    fn request_with_optional(&mut self, session: usize, requests: &[LockRequest], optional_count: usize) {
         self.ts += 1;
         let (queue, session) = (&mut self.queues[session % SERVERS], &mut self.sessions[session]);
         let (holder, set) = (Arc::clone(&session.holder), self.ts);
@@ -115,6 +119,7 @@ impl Cluster {
             holder,
             set,
             goal,
+            optional_count,
             since: self.ts,
             advanced_at: 0,
             gives_way: false,
@@ -194,6 +199,34 @@ fn grant_concerns_no_other_server_but_release_does() {
     cluster.settle();
     assert_eq!(cluster.progress(1), Progress::Granted);
     assert!(!cluster.queues[1].published().audience(&waiting).is_empty());
+}
+
+#[test]
+fn optional_lock_shares_the_round_and_is_never_waited_for() {
+    let both = [lock("child", Exclusive), lock("parent", Exclusive)];
+    let held_count = |cluster: &Cluster| cluster.sessions[0].holder.locks.lock().len();
+    let mut cluster = Cluster::new(1);
+    cluster.settle();
+    let sequence = cluster.queues[0].sequence();
+    cluster.request_with_optional(0, &both, 1);
+    cluster.settle();
+    assert_eq!((held_count(&cluster), cluster.queues[0].sequence()), (2, sequence + 1));
+
+    // The reader is on another server, or on the same one.
+    for reader in [1, 3] {
+        let mut cluster = Cluster::new(4);
+        cluster.run(&[(reader, &[lock("parent", SharedRead)])]);
+        cluster.request_with_optional(0, &both, 1);
+        cluster.settle();
+        assert_eq!((cluster.progress(0), held_count(&cluster)), (Progress::Granted, 1));
+
+        let mut cluster = Cluster::new(4);
+        cluster.run(&[(reader, &[lock("child", SharedRead)])]);
+        cluster.request_with_optional(0, &both, 1);
+        assert_eq!(cluster.run(&[(2, &[lock("parent", SharedWrite)])]), [0]);
+        assert!(cluster.run(&[(2, &[]), (reader, &[])]).is_empty());
+        assert_eq!(held_count(&cluster), 1);
+    }
 }
 
 #[test]
@@ -282,7 +315,9 @@ fn random_schedules_exclude_conflicts_and_end() {
                         lock(["a", "b", "c"][rng.random_range(0..3)], modes[rng.random_range(0..modes.len())])
                     };
                     let requests: Vec<_> = (0..count).map(request).collect();
-                    cluster.request(session, &requests);
+                    let has_optional =
+                        seed >= 200 && requests.last().is_some_and(|last| last.mode.is_strong());
+                    cluster.request_with_optional(session, &requests, usize::from(has_optional));
                 }
                 _ => {
                     victims += usize::from(cluster.progress(session) == Progress::Deadlock);
