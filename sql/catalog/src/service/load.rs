@@ -62,6 +62,9 @@ impl Catalog {
             let changed_accounts = diff.map(|diff| diff.accounts).unwrap_or_default();
             let accounts = meta::accounts(snapshot, cached.accounts(), changed_accounts).await?;
             self.install(schema.with_accounts(accounts));
+            if version > cached.version() {
+                self.metadata_locks.outdated().notify_one();
+            }
             Ok(())
         })
     }

@@ -261,7 +261,6 @@ impl Catalog {
         }
         if schema.version() > current.schema.version() {
             *self.installed_at.lock() = Instant::now();
-            self.metadata_locks.outdated().notify_one();
         }
         if schema.variables().revision != current.schema.variables().revision
             && let Some(observer) = self.variables_observer.get()
@@ -380,16 +379,8 @@ impl Catalog {
         if version > previous_version {
             // A server that is unreachable for longer loses its lease and reloads before it is used again.
             let limit = Duration::from_millis(LEASE_MS);
-            if let Err(error) = self
-                .membership
-                .wait_for(
-                    &self.schema_users,
-                    OlderUsers::all(&[], version),
-                    limit,
-                    &ExecutionStage::default(),
-                )
-                .await
-            {
+            let users = OlderUsers::all(&[], version);
+            if let Err(error) = self.wait_for(users, limit, &ExecutionStage::default()).await {
                 tracing::warn!(%error, "not all servers have loaded the catalog change yet");
             }
         }
@@ -483,7 +474,10 @@ impl Catalog {
                     Ok(_) => {
                         self.install(schema.with_changes(version, &changes));
                         self.has_committed.store(true, Ordering::Relaxed);
-                        self.metadata_locks.outdated().notify_one();
+                        // A statement announces a finished change in the entry that releases its locks.
+                        if !is_under_locks || self.is_changing() {
+                            self.metadata_locks.outdated().notify_one();
+                        }
                         self.job_counters.record(&changes);
                         return Ok(self.snapshot());
                     }
@@ -694,6 +688,8 @@ impl Catalog {
         timeout: Duration,
         stage: &ExecutionStage,
     ) -> Result<()> {
+        // The other servers may not have been told of the last change yet.
+        self.metadata_locks.outdated().notify_one();
         self.membership.wait_for(&self.schema_users, users, timeout, stage).await
     }
 
