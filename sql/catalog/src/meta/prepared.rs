@@ -7,10 +7,10 @@
 //! ```
 
 use futures::future::BoxFuture;
-use rutile_client::Client;
+use rutile_client::{Client, KeyRange, ScanOptions, Snapshot};
 use serde::{Deserialize, Serialize};
 
-use super::{id_key, scan_records};
+use super::{decode, id_key, scan_records};
 use crate::model::{TableDelta, TableId};
 use rutile_error::Result;
 use rutile_parser::ast::Xid;
@@ -86,4 +86,21 @@ impl PreparedBranch {
 /// Fails if the scan fails or a record is corrupt.
 pub fn branches(client: &Client) -> BoxFuture<'_, Result<Vec<PreparedBranch>>> {
     Box::pin(scan_records(client, BRANCH_PREFIX))
+}
+
+/// Reads the tables that the branches in `snapshot` have locked.
+///
+/// # Errors
+///
+/// Fails if the scan fails or a record is corrupt.
+pub(crate) fn tables(snapshot: &Snapshot) -> BoxFuture<'_, Result<Vec<TableId>>> {
+    Box::pin(async move {
+        let pairs = snapshot.scan(KeyRange::prefix(BRANCH_PREFIX), ScanOptions::default()).collect().await?;
+        let mut tables = Vec::new();
+        for pair in &pairs {
+            let branch: PreparedBranch = decode(&pair.key, &pair.value)?;
+            tables.extend(branch.tables.into_iter().map(|(table, _)| table));
+        }
+        Ok(tables)
+    })
 }

@@ -26,7 +26,7 @@ pub struct ServerLocks {
 /// The servers that have to act on a new registry entry.
 #[derive(Debug, PartialEq, Eq)]
 pub enum Audience {
-    /// All servers, including the entry's own.
+    /// All other servers, or the entry's own if there are none.
     All,
     Servers(Vec<u64>),
 }
@@ -125,7 +125,7 @@ pub struct ClusterView {
     pub sequence: u64,
     /// The servers whose locks are valid, including this one.
     pub servers: Vec<RegisteredServer>,
-    /// The tables of prepared XA transactions. They must be read after the registry, because a session releases its
+    /// The tables of prepared XA transactions. They must be no older than the registry, because a session releases its
     /// locks after it has stored its branch. They are needed only while this server has a strong request.
     pub prepared: Vec<TableId>,
 }

@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
+use futures::future::try_join3;
 use rutile_client::Client;
 use rutile_error::panic::catch_panic;
 use rutile_error::{Error, Result};
@@ -114,8 +115,12 @@ impl Catalog {
     fn notify(self: &Arc<Self>, audience: &Audience) {
         let servers = match audience {
             Audience::All => {
-                self.metadata_locks.has_news().notify_one();
-                self.peers().others()
+                // This server reads its own entry along with the acknowledgements, if there will be any.
+                let others = self.peers().others();
+                if others.is_empty() {
+                    self.metadata_locks.has_news().notify_one();
+                }
+                others
             }
             Audience::Servers(servers) => servers.clone(),
         };
@@ -128,23 +133,25 @@ impl Catalog {
     /// Reads the registry, loads the catalog, and only then acts on the metadata locks in the registry.
     async fn follow(&self, client: &Client) -> Result<()> {
         let (sequence, started) = (self.metadata_locks.sequence(), Instant::now());
-        let (ts, servers) = self.membership.lock_servers(client).await?;
-        let mut view = ClusterView { ts, sequence, servers, prepared: Vec::new() };
-        if self.metadata_locks.has_strong_request() {
-            let branches = prepared::branches(client).await?;
-            view.prepared =
-                branches.iter().flat_map(|branch| &branch.tables).map(|(table, _)| *table).collect();
-        }
-        // A lock is released after its holder's commit, so the changes up to `ts` suffice. A read of the newest version
-        // would also wait for all later changes, of which a busy cluster may always have one in progress.
+        let ts = client.timestamp().await?;
+        // A lock is released after its holder's commit, so the changes and branches up to `ts` suffice. A read of the newest
+        // version would also wait for all later changes, of which a busy cluster may always have one in progress.
         let snapshot = client.snapshot(ts);
-        let version = meta::latest_version(&snapshot).await?;
+        let read_prepared = async {
+            match self.metadata_locks.has_strong_request() {
+                true => prepared::tables(&snapshot).await,
+                false => Ok(Vec::new()),
+            }
+        };
+        let read_servers = self.membership.lock_servers(client, started, ts);
+        let (servers, prepared, version) =
+            try_join3(read_servers, read_prepared, meta::latest_version(&snapshot)).await?;
         let cached = self.snapshot();
         if version > cached.version() {
             self.load(&cached, &snapshot, version).await?;
         }
         self.membership.record_load(started);
-        self.metadata_locks.set_view(view);
+        self.metadata_locks.set_view(ClusterView { ts, sequence, servers, prepared });
         Ok(())
     }
 }

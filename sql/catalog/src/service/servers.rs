@@ -307,9 +307,14 @@ impl Membership {
         Ok(servers.into_iter().map(|(id, _)| id).collect())
     }
 
-    /// Returns the servers whose metadata locks are valid, and the timestamp at which they were read.
-    pub(super) async fn lock_servers(&self, client: &Client) -> Result<(Timestamp, Vec<RegisteredServer>)> {
-        let (ts, servers) = self.read(client).await?;
+    /// Returns the servers whose metadata locks are valid at `ts`, which was requested after `started`.
+    pub(super) async fn lock_servers(
+        &self,
+        client: &Client,
+        started: Instant,
+        ts: Timestamp,
+    ) -> Result<Vec<RegisteredServer>> {
+        let servers = self.read_at(client, started, ts).await?;
         // The entry of a dead process stays for the commits that it may have sent, but it has no sessions.
         let dead: Vec<LeaseId> = servers.iter().filter_map(|(_, entry)| entry.predecessor).collect();
         let servers = servers
@@ -320,14 +325,27 @@ impl Membership {
             is_live: entry.until_ms >= ts.physical_ms(),
             locks: entry.locks,
         });
-        Ok((ts, servers.collect()))
+        Ok(servers.collect())
     }
 
-    /// Reads the registry at a new timestamp. Deletes the entries of the servers that have failed, and returns the others.
+    /// Like [`Membership::read_at`], at a new timestamp.
     fn read<'a>(&'a self, client: &'a Client) -> BoxFuture<'a, Result<(Timestamp, Vec<(u64, ServerEntry)>)>> {
         Box::pin(async move {
-            let read_at = Instant::now();
+            let started = Instant::now();
             let ts = client.timestamp().await?;
+            Ok((ts, self.read_at(client, started, ts).await?))
+        })
+    }
+
+    /// Reads the registry at `ts`, which was requested after `started`. Deletes the entries of the servers that have failed,
+    /// and returns the others.
+    fn read_at<'a>(
+        &'a self,
+        client: &'a Client,
+        started: Instant,
+        ts: Timestamp,
+    ) -> BoxFuture<'a, Result<Vec<(u64, ServerEntry)>>> {
+        Box::pin(async move {
             let has_been_writable = self.has_lease() && self.lease().began_ms + GRACE_MS < self.elapsed_ms();
             let has_failed = |entry: &ServerEntry| {
                 let is_overdue = entry.until_ms + GRACE_MS < ts.physical_ms();
@@ -343,8 +361,8 @@ impl Membership {
                     registered.push((id, entry));
                 }
             }
-            self.peers.update(read_at, &registered);
-            Ok((ts, registered))
+            self.peers.update(started, &registered);
+            Ok(registered)
         })
     }
 
