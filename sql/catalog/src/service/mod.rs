@@ -22,7 +22,7 @@ use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
-use futures::future::BoxFuture;
+use futures::future::{BoxFuture, try_join};
 use parking_lot::{Mutex, RwLock};
 use rutile_base::supervisor;
 use rutile_client::{Client, Timestamp, TxnOptions};
@@ -429,14 +429,18 @@ impl Catalog {
                 let options = TxnOptions { allow_on_almost_full: true, ..TxnOptions::default() };
                 let txn = self.client.begin(options).await?;
                 let meta = Meta::new(&txn).await?;
-                let version = meta.version().await?;
+                let (version, first_id) = try_join(meta.version(), meta.last_id()).await?;
+                let cached = self.snapshot();
+                if version > cached.version() {
+                    let snapshot = self.client.snapshot(txn.start_ts().await?);
+                    self.load(&cached, &snapshot, version).await?;
+                }
                 let schema = self.snapshot();
                 if version != schema.version() {
+                    // A later change has committed since the transaction began.
                     txn.rollback().await?;
-                    self.reload(&self.client).await?;
                     continue;
                 }
-                let first_id = meta.last_id().await?;
                 let mut ids = IdAllocator { last: first_id };
                 let record = match job {
                     Some(id) => meta.job(id).await?,
@@ -489,7 +493,6 @@ impl Catalog {
                     ) => {
                         let backoff_ms = rand::random_range(0..=CONFLICT_BACKOFF_MS_MAX);
                         tokio::time::sleep(Duration::from_millis(backoff_ms)).await;
-                        self.refresh().await?;
                     }
                     Err(error) => {
                         if is_under_locks && matches!(error, rutile_client::Error::ResultUndetermined(_)) {
