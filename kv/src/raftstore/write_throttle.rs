@@ -3,8 +3,9 @@
 //!
 //! Concurrent writes share the permitted rate equally, so a small write hardly waits for large ones.
 //!
-//! The regions that a store follows write to the same engine, and their leaders do not know its pressure. The store limits
-//! them by dropping large appends, which Raft resends.
+//! A follower that catches up writes to the same engine, and its leaders do not know the pressure. Shortly before a write
+//! stop, the store drops large appends of committed entries, which Raft resends. It does not do so earlier, because a drop
+//! delays its region until the next heartbeat, wastes the appends behind it, and the region may need this store for its quorum.
 //!
 //! Invariant: the throttle acts only before an entry enters this store's log, and its rate is never zero. Whatever is in the
 //! log is applied without delay.
@@ -23,10 +24,9 @@ const RATE_MIN: f64 = (2 << 20) as f64;
 const DELAY_MIN: Duration = Duration::from_micros(250);
 /// Maximum delay of one write. It is below the time after which a lock expires or a client gives up.
 const DELAY_MAX: Duration = Duration::from_secs(1);
-/// Smaller appends are always accepted, so that short transactions and most administrative commands are not delayed.
+/// Smaller appends are always accepted, so that regions with few writes do not fall behind.
 const LARGE_APPEND_BYTES_MIN: usize = 8 << 10;
-/// The pressure from which even appends that a commit may wait for are limited. It is reached at 24 files in level 0, and
-/// RocksDB stops writes at 36.
+/// The pressure from which catching up is limited. It is reached at 24 files in level 0, and RocksDB stops writes at 36.
 const CRITICAL_PRESSURE: f64 = 1.4;
 
 /// The write rate limit of a store.
@@ -37,8 +37,8 @@ pub(crate) struct WriteThrottle {
     waiting: AtomicU32,
     /// Whether the pressure is at least [`CRITICAL_PRESSURE`].
     is_critical: AtomicBool,
-    /// Paces the appends from other stores. It is charged with time, because the rate varies.
-    appends: Pacer,
+    /// Paces the appends of committed entries while the pressure is critical.
+    catch_up: Pacer,
 }
 
 struct Waiting<'a>(&'a AtomicU32);
@@ -56,7 +56,7 @@ impl WriteThrottle {
             rate: AtomicU64::new(0),
             waiting: AtomicU32::new(0),
             is_critical: AtomicBool::new(false),
-            appends: Pacer::new(clock, 0),
+            catch_up: Pacer::new(clock, RATE_MIN as u64),
         }
     }
 
@@ -84,30 +84,23 @@ impl WriteThrottle {
         }
     }
 
-    /// Returns whether a follower may append entries of this size, and counts them if they are limited. `is_committed` says
-    /// that a quorum already has them, as when the follower catches up.
-    pub(crate) fn admit_append(&self, bytes: usize, is_committed: bool) -> bool {
-        let is_limited =
-            if is_committed { self.is_active() } else { self.is_critical.load(Ordering::Relaxed) };
-        if !is_limited || bytes < LARGE_APPEND_BYTES_MIN {
+    /// Returns whether a follower may append committed entries of this size, and counts them if they are limited.
+    pub(crate) fn admit_catch_up(&self, bytes: usize) -> bool {
+        if bytes < LARGE_APPEND_BYTES_MIN || !self.is_critical.load(Ordering::Relaxed) {
             return true;
         }
-        let is_due = self.appends.delay().is_zero();
+        let is_due = self.catch_up.delay().is_zero();
         if is_due {
-            self.appends.charge(0, self.time_at_rate(bytes));
+            self.catch_up.charge(bytes as u64, Duration::ZERO);
         } else {
             metrics::THROTTLED_WRITES.inc();
         }
         is_due
     }
 
-    fn time_at_rate(&self, bytes: usize) -> Duration {
-        let nanos = (bytes as u64 * 1_000_000_000).checked_div(self.rate.load(Ordering::Relaxed));
-        Duration::from_nanos(nanos.unwrap_or(0))
-    }
-
     fn delay_of(&self, bytes: usize) -> Duration {
-        let delay = self.time_at_rate(bytes) * self.waiting.load(Ordering::Relaxed).max(1);
+        let nanos = (bytes as u64 * 1_000_000_000).checked_div(self.rate.load(Ordering::Relaxed));
+        let delay = Duration::from_nanos(nanos.unwrap_or(0)) * self.waiting.load(Ordering::Relaxed).max(1);
         if delay < DELAY_MIN { Duration::ZERO } else { delay.min(DELAY_MAX) }
     }
 }
@@ -153,21 +146,20 @@ mod tests {
     }
 
     #[test]
-    fn large_appends_are_admitted_at_the_rate() {
+    fn catching_up_is_limited_only_at_critical_pressure() {
         let nanos = Arc::new(AtomicU64::new(0));
         let throttle = WriteThrottle::new(MonotonicClock::manual(Arc::clone(&nanos)));
         // Offers 1 MiB every 10 ms for 10 s, and returns the number of MiB that are admitted.
-        let admitted = |pressure: f64, is_committed: bool| {
+        let admitted = |pressure: f64| {
             throttle.set_pressure(pressure);
             let offer = |_: &u32| {
                 nanos.fetch_add(10_000_000, Ordering::Release);
-                throttle.admit_append(1 << 20, is_committed)
+                throttle.admit_catch_up(1 << 20)
             };
             (0..1000).filter(offer).count()
         };
-        assert_eq!(admitted(0.0, true), 1000);
-        assert!((155..=165).contains(&admitted(0.5, true)));
-        assert_eq!(admitted(1.0, false), 1000);
-        assert!((19..=22).contains(&admitted(2.0, false)));
+        assert_eq!(admitted(1.0), 1000);
+        assert!((19..=22).contains(&admitted(2.0)));
+        assert!(throttle.admit_catch_up(100));
     }
 }

@@ -129,7 +129,7 @@ fn follower_with_full_apply_backlog_drops_appends() {
 }
 
 #[test]
-fn follower_under_write_pressure_drops_large_appends() {
+fn follower_under_write_pressure_drops_only_committed_entries() {
     let mut world = World::with_leader(7);
     world.clients = 0;
     world.run_until("no operation is pending", |w| !w.is_busy());
@@ -140,31 +140,28 @@ fn follower_under_write_pressure_drops_large_appends() {
         |w: &World, i: usize| w.store(i).unwrap().ctx.registry.get(region.id()).unwrap().applied_index();
     let set_pressure =
         |w: &World, i: usize, pressure: f64| w.store(i).unwrap().ctx.throttle.set_pressure(pressure);
-    let write = |w: &World, keys: usize| {
-        let store = w.store(leader).unwrap();
-        let data = WriteData::new(vec![Modify::Delete(Cf::Default, "unused".into()); keys]);
-        store.write(&store.context_for(&region), data).now_or_never();
-    };
     for follower in [first, second] {
         set_pressure(&world, follower, 2.0);
         // Use up the rate for the rest of the test.
-        assert!(world.store(follower).unwrap().ctx.throttle.admit_append(1 << 30, true));
+        assert!(world.store(follower).unwrap().ctx.throttle.admit_catch_up(1 << 30));
     }
-    let small = applied(&world, leader) + 1;
-    write(&world, 1);
-    world.run_until("all peers apply a small write", |w| (0..3).all(|i| applied(w, i) == small));
-
-    write(&world, 2000);
-    world.run_for(300);
-    assert_eq!(applied(&world, leader), small, "a large write waits, and causes no election");
-    set_pressure(&world, first, 0.5);
-    world.run_until("a follower under less pressure lets it commit", |w| applied(w, leader) > small);
+    // One follower misses a large write.
+    let queued = world.store(second).unwrap().ctx.backlog.add_bytes(1 << 30);
+    let before = applied(&world, leader);
+    {
+        let store = world.store(leader).unwrap();
+        let data = WriteData::new(vec![Modify::Delete(Cf::Default, "unused".into()); 2000]);
+        store.write(&store.context_for(&region), data).now_or_never();
+    }
+    world.run_until("the other follower lets it commit", |w| applied(w, first) > before);
     world.run_for(50);
-    set_pressure(&world, second, 0.5);
-    world.run_for(100);
-    assert_eq!(applied(&world, second), small, "catching up is limited at any pressure");
-    set_pressure(&world, second, 0.0);
-    world.run_until("the other follower catches up", |w| applied(w, second) > small);
+    drop(queued);
+    world.run_for(300);
+    assert_eq!(applied(&world, second), before, "catching up is limited");
+    for follower in [first, second] {
+        set_pressure(&world, follower, 1.0);
+    }
+    world.run_until("it catches up under less pressure", |w| applied(w, second) > before);
     world.finish_and_check();
 }
 

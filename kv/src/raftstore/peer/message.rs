@@ -118,9 +118,10 @@ impl Peer {
         }
         // Raft rejects an append that follows a dropped one. It writes nothing, and the rejection stops the leader's stream.
         let leaves_gap = append.index > self.raft.raft.raft_log.last_index();
+        // The leader's own throttle has paced the entries that are not yet committed, and clients wait for them.
         let is_committed = append.entries.last().is_some_and(|last| last.index <= append.commit);
         !ctx.backlog.is_full()
-            && (leaves_gap || ctx.throttle.admit_append(bytes, is_committed))
+            && (leaves_gap || !is_committed || ctx.throttle.admit_catch_up(bytes))
             && ctx.disk.admit_entries(disk_level, || bytes)
     }
 
