@@ -41,7 +41,7 @@ use rutile_catalog::table::{index, row};
 use rutile_error::{Error, Result};
 use rutile_executor::bulk::ingest::IngestOutcome;
 use rutile_executor::bulk::sort::{Chunk, MergeIterator, SortedSource};
-use rutile_executor::bulk::{MEMORY_BYTES_MAX, Priority, ingest, run_in_background, spill};
+use rutile_executor::bulk::{Priority, ingest, run_in_background, spill, try_buffer};
 use rutile_executor::context::StatementContext;
 
 /// Tables with fewer rows are backfilled with transactions.
@@ -197,9 +197,9 @@ impl<'a> IngestBackfill<'a> {
             };
             let Some((rows, chunks)) = chunks else { continue };
             self.progress.add_rows_throttled(rows).await;
-            reservation.grow(chunks.iter().map(Chunk::bytes).sum())?;
+            let bytes = chunks.iter().map(Chunk::bytes).sum();
             sources.iter_mut().zip(chunks).for_each(|(all, chunk)| all.push(SortedSource::InMemory(chunk)));
-            if reservation.bytes() > MEMORY_BYTES_MAX.min(self.ctx.memory.share_bytes() / 3) {
+            if !try_buffer(reservation, bytes, &self.ctx.memory) {
                 for sorted in &mut sources {
                     spill(sorted, INDEX_PREFIX_LEN, Priority::Background).await?;
                 }

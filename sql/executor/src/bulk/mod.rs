@@ -14,7 +14,7 @@ use self::sort::SortedSource;
 use rutile_error::{Error, Result};
 
 /// Maximum size of the pairs buffered in memory, regardless of the statement's memory quota.
-pub const MEMORY_BYTES_MAX: usize = 512 << 20;
+const MEMORY_BYTES_MAX: usize = 512 << 20;
 
 /// Scheduling priority of long-running work.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -51,7 +51,8 @@ impl Priority {
 }
 
 /// Charges `bytes` of new pairs to the reservation of the buffered ones. Returns false if they must all be spilled instead.
-fn try_buffer(reservation: &mut Reservation, bytes: usize, memory: &MemoryTracker) -> bool {
+#[must_use]
+pub fn try_buffer(reservation: &mut Reservation, bytes: usize, memory: &MemoryTracker) -> bool {
     may_buffer(memory, reservation.bytes(), bytes)
         && reservation.grow(bytes).is_ok()
         && reservation.bytes() <= MEMORY_BYTES_MAX.min(memory.share_bytes() / 3)
