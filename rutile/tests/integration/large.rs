@@ -280,6 +280,26 @@ async fn postponed_locks_are_taken_in_key_order_for_the_writes_that_remain() {
     playground.shutdown().await;
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn commit_takes_the_locks_that_are_still_postponed() {
+    let playground = playground(|_| ()).await;
+    let client = playground.client();
+    let rows = old_keys(&client).await;
+    assert!(are_free(&client, &rows).await);
+    let entries: Vec<Bytes> = (0..KEYS).map(|i| key("index", i)).collect();
+    let txn = client.begin(spilling(pessimistic())).await.unwrap();
+    assert!(txn.try_lock_ranges(vec![KeyRange::prefix(b"large")], false).await.unwrap());
+    update_with_entries(&txn, &rows[..500], &entries[..500]).await;
+    let reader = client.begin(pessimistic()).await.unwrap();
+    let gap = LockOptions { absent: AbsentKey::Gap, ..LockOptions::default() };
+    reader.lock_keys(vec![entries[499].clone()], gap).await.unwrap();
+    let result = txn.commit().await;
+    assert!(matches!(result, Err(Error::LockNoWait { .. })), "{result:?}");
+    reader.commit().await.unwrap();
+    assert_eq!(count_with_value(&client, &rows, "old").await, KEYS);
+    playground.shutdown().await;
+}
+
 async fn scan_all(txn: &Transaction, prefix: &[u8]) -> BTreeMap<Bytes, Bytes> {
     let scanner = txn.scan(KeyRange::prefix(prefix), ScanOptions::default()).await.unwrap();
     scanner.collect().await.unwrap().into_iter().map(|pair| (pair.key, pair.value)).collect()

@@ -565,6 +565,13 @@ impl Transaction {
         gate: Option<Arc<dyn CommitGate>>,
     ) -> BoxFuture<'_, Result<Option<Timestamp>>> {
         Box::pin(async move {
+            // Only a caller that has skipped `lock_writes` leaves any.
+            if self.has_postponed_locks()
+                && let Err(error) = self.take_postponed_locks(LockWait::NoWait).await
+            {
+                drop(self.rollback().await);
+                return Err(error);
+            }
             if let Err(error) = self.spill_before_commit().await {
                 drop(self.rollback().await);
                 return Err(error);

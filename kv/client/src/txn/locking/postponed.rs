@@ -5,7 +5,7 @@
 //!
 //! Invariant: a write before [`HeldLocks::writes_locked_until`](super::HeldLocks::writes_locked_until) has a key lock, is
 //! covered by a range lock, or has its key in [`PostponedLocks`]. That set is empty after [`Transaction::lock_writes`] has
-//! succeeded, and has no key whose writes were all undone.
+//! succeeded and before any key is prewritten, and has no key whose writes were all undone.
 //!
 //! Only a statement that has locked its rows ahead, as whole ranges, postpones locks. To other transactions, an entry that
 //! is not locked yet looks like that of a row which the statement has locked but not reached.
@@ -61,7 +61,11 @@ impl Transaction {
     }
 
     /// Takes the postponed locks in key order. After a failure, the next call skips those that were granted.
-    pub(super) fn take_postponed_locks(&self, wait: LockWait) -> BoxFuture<'_, Result<()>> {
+    ///
+    /// # Errors
+    ///
+    /// Fails as [`Transaction::lock_writes`] does.
+    pub(crate) fn take_postponed_locks(&self, wait: LockWait) -> BoxFuture<'_, Result<()>> {
         Box::pin(async move {
             let mut rest = Some(KeyRange::default());
             while let Some(range) = rest {
