@@ -22,6 +22,8 @@ pub enum TxnPhase {
     /// It has not ended, or it was not large when it did.
     #[default]
     Running,
+    /// It has not ended, and takes the locks that a statement has [postponed](Transaction::lock_writes_or_postpone).
+    Locking,
     /// It sends its writes to the stores.
     Prewriting,
     /// It commits its primary key, or has done so and commits the others.
@@ -37,7 +39,7 @@ pub struct TxnProgress {
     pub phase: TxnPhase,
     /// The number of writes that were not undone. A key counts each time that it is written.
     pub keys_written: u64,
-    /// The number of keys that the phase has prewritten, committed or rolled back, including those that are only locked.
+    /// The number of keys that the phase has locked, prewritten, committed or rolled back, whether or not they are written.
     pub keys_done: u64,
     /// The size of the spilled writes and locks.
     pub spilled_bytes: u64,
@@ -205,12 +207,14 @@ impl TxnState {
     }
 
     pub(super) fn progress(&self) -> TxnProgress {
+        let keys_locked = self.locks.postponed.keys_locked;
         match &self.spill.progress {
             Some(shared) => *shared.0.lock(),
             None => TxnProgress {
+                phase: if keys_locked.is_some() { TxnPhase::Locking } else { TxnPhase::Running },
                 keys_written: self.buffer.savepoint() as u64,
+                keys_done: keys_locked.unwrap_or(0),
                 spilled_bytes: self.runs().into_iter().map(RunSet::size_bytes).sum(),
-                ..TxnProgress::default()
             },
         }
     }
@@ -218,7 +222,7 @@ impl TxnState {
     /// Makes the progress of a large transaction outlive this state, and returns the spill state of its successor.
     pub(super) fn share_progress(&mut self, phase: TxnPhase) -> SpillState {
         if self.is_large() {
-            let progress = TxnProgress { phase, ..self.progress() };
+            let progress = TxnProgress { phase, keys_done: 0, ..self.progress() };
             self.spill.progress = Some(SharedProgress(Arc::new(Mutex::new(progress))));
         }
         SpillState { progress: self.spill.progress.clone(), ..SpillState::default() }

@@ -383,6 +383,7 @@ fn state_text(progress: TxnProgress, (changed, examined): (u64, u64)) -> Cow<'st
     match phase {
         TxnPhase::Running if changed < PROGRESS_ROWS_MIN => "executing".into(),
         TxnPhase::Running => format!("updating: {changed} rows changed, {examined} examined").into(),
+        TxnPhase::Locking => format!("locking index entries: {keys_done} done").into(),
         TxnPhase::Prewriting => {
             // Keys that are only locked are prewritten too.
             let percent = (keys_done * 100 / keys_written.max(1)).min(99);
@@ -402,6 +403,7 @@ mod tests {
         for (phase, keys_done, changed, expected) in [
             (TxnPhase::Running, 0, 25, "executing"),
             (TxnPhase::Running, 0, 10_000, "updating: 10000 rows changed, 20000 examined"),
+            (TxnPhase::Locking, 30, 10_000, "locking index entries: 30 done"),
             (TxnPhase::Prewriting, 10, 10_000, "preparing commit: 20% of 50 keys"),
             (TxnPhase::Prewriting, 60, 0, "preparing commit: 99% of 50 keys"),
             (TxnPhase::Committing, 50, 10_000, "committing"),

@@ -177,6 +177,48 @@ async fn large_statement_shows_its_progress_and_can_be_killed() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn large_update_waits_for_readers_of_the_entries_that_it_locks_last() -> Result<()> {
+    let read = |k: u32| format!("SELECT COUNT(*) FROM t FORCE INDEX (k) WHERE k = {k} FOR SHARE");
+    let _permit = Permit::acquire(Weight::CpuHeavy);
+    let mut db = Playground::start_configured(CONFIG)?;
+    let mut conn = with_numbers(&db, "p", 5000).await?;
+    conn.query_drop("CREATE TABLE t (id INT PRIMARY KEY, k INT, pad TEXT, KEY (k))").await?;
+    conn.query_drop("INSERT INTO t SELECT i, i, '' FROM n").await?;
+    conn.query_drop("SET innodb_lock_wait_timeout = 1000; BEGIN").await?;
+    let mut reader = db.connect("p").await?;
+    // A read of a covering index locks no row.
+    reader.query_drop(format!("BEGIN; {}", read(4980))).await?;
+    let id = conn.id();
+    let state = format!("SELECT state FROM information_schema.processlist WHERE id = {id}");
+    for (ending, expected_code, sum) in
+        [(format!("KILL QUERY {id}"), 1317, "12502500"), ("COMMIT".to_owned(), 0, "-12502500")]
+    {
+        let update = tokio::spawn(async move {
+            let code = error_code(&mut conn, "UPDATE t SET k = -k, pad = REPEAT('x', 8000)").await;
+            (conn, code)
+        });
+        until_async("the statement locks its index entries", async || {
+            let state: Option<Option<String>> = reader.query_first(&state).await?;
+            Ok(state.flatten().is_some_and(|state| state.starts_with("locking index entries: ")))
+        })
+        .await?;
+        // This entry is deleted but not locked yet, so the reader precedes the update.
+        ensure!(value(&mut reader, &read(4990)).await? == "1");
+        reader.query_drop(&ending).await?;
+        let (returned, code) = update.await?;
+        conn = returned;
+        ensure!(code? == expected_code, "{ending}");
+        ensure!(value(&mut conn, "SELECT SUM(k) FROM t FORCE INDEX (k)").await? == sum, "{ending}");
+    }
+    ensure!(error_code(&mut reader, &format!("{} NOWAIT", read(5000))).await? == 3572);
+    conn.query_drop("COMMIT").await?;
+    ensure!(value(&mut reader, &read(5000)).await? == "0");
+    reader.query_drop("ADMIN CHECK TABLE t").await?;
+    drop((conn, reader));
+    db.stop()
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn ctes_and_cursors_may_exceed_the_memory_quota() -> Result<()> {
     // 27 MB.
     const CTE: &str = "WITH RECURSIVE c (i, pad) AS \

@@ -30,6 +30,8 @@ pub(crate) struct PostponedLocks {
     pub keys: SpillMap,
     /// The savepoints between which the keys were written, or `None` if there are no keys.
     writes: Option<Range<usize>>,
+    /// The number of keys that the latest pass has locked, or `None` if none has begun.
+    pub keys_locked: Option<u64>,
 }
 
 impl PostponedLocks {
@@ -48,7 +50,7 @@ impl PostponedLocks {
     /// be examined again.
     pub(super) fn on_rollback(&mut self, savepoint: usize) -> usize {
         let Some(undone) = self.writes.take_if(|writes| savepoint < writes.end) else { return savepoint };
-        self.keys = SpillMap::default();
+        *self = PostponedLocks::default();
         undone.start.min(savepoint)
     }
 }
@@ -67,10 +69,12 @@ impl Transaction {
     /// Fails as [`Transaction::lock_writes`] does.
     pub(crate) fn take_postponed_locks(&self, wait: LockWait) -> BoxFuture<'_, Result<()>> {
         Box::pin(async move {
-            let mut rest = Some(KeyRange::default());
+            let (mut rest, mut keys_locked) = (Some(KeyRange::default()), 0);
             while let Some(range) = rest {
                 let (keys, last) = self.with_state(|state| {
+                    state.locks.postponed.keys_locked = Some(keys_locked);
                     let (page, last) = state.locks.postponed.keys.page(&range, false, STEP_KEYS_MAX);
+                    keys_locked += page.len() as u64;
                     let mut keys: Vec<Bytes> = page.into_iter().map(|(key, _)| key).collect();
                     keys.retain(|key| state.locks.needs_write_lock(key));
                     state.locks.postponed.keys.check().map(|()| (keys, last))
