@@ -539,6 +539,9 @@ impl RunningTxn<'_> {
                 let rows = self.random_rows();
                 self.select_rows(&rows, choice < 4, wait).await?;
             }
+            _ if is_scan && self.txn.is_large() && self.locks_gaps() && self.chance(0.5) => {
+                self.update_range(wait).await?;
+            }
             _ if is_scan => {
                 let rows = self.locking_scan(false, wait).await?;
                 rows.into_iter().take(2).try_for_each(|row| self.append(row))?;
@@ -555,6 +558,27 @@ impl RunningTxn<'_> {
             }
         }
         self.txn.lock_writes(wait).await
+    }
+
+    /// A large `UPDATE`, which locks its rows as a whole range and postpones the locks of their index entries.
+    async fn update_range(&mut self, wait: LockWait) -> Result<()> {
+        let start = self.random(0..ROWS - 5);
+        let rows = start..start + 6;
+        let is_whole = self.txn.try_lock_ranges(vec![KeySpace::Rows.range(&rows)], false).await?;
+        self.log(&format!("update rows {rows:?}, locked as a whole {is_whole}"));
+        self.lock_range(rows.clone(), false, wait).await?;
+        let exists = |row: &Row| self.known.get(row).is_some_and(|list| !list.is_empty());
+        let rows: Vec<Row> = rows.filter(exists).take(3).collect();
+        for row in rows {
+            self.append(row)?;
+            self.txn.lock_writes_or_postpone(wait, &|key| key.starts_with(b"i")).await?;
+        }
+        if self.txn.has_postponed_locks() {
+            self.session.network.count("postponed locks");
+            // Others may lock the entries meanwhile.
+            sleep_ms(self.random(1..30) as u64).await;
+        }
+        Ok(())
     }
 
     /// Picks a row, preferring those that the transaction has locked before.
@@ -813,7 +837,7 @@ impl RunningTxn<'_> {
         list.push(element);
         let (key, value) = (KeySpace::Rows.key(row), table::encode(row, list));
         match previous {
-            Some(_) => self.txn.put(key, value.clone())?,
+            Some(_) => self.txn.overwrite(key, Some(value.clone()))?,
             None => self.txn.insert(key, value.clone())?,
         }
         self.record.ops.push(Op::Append(row, element));
