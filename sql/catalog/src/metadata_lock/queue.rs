@@ -93,7 +93,8 @@ pub(super) struct Waiter {
     pub holder: Arc<Holder>,
     pub set: u64,
     pub goal: Goal,
-    /// The number of strong requests at the end of the goal that are withdrawn as soon as a strong request has to wait.
+    /// The number of strong requests at the end of the goal that are withdrawn as soon as a strong request has to wait,
+    /// or has been claimed for [`CLAIM_PATIENCE`].
     pub optional_count: usize,
     /// The timestamp at which the wait began.
     pub since: u64,
@@ -431,7 +432,9 @@ impl Queue {
                 }
             }
         }
-        if waiter.optional_count > 0 && matches!(steps.last(), Some(Step::Pending(_))) {
+        // The acknowledgement of a stalled server is awaited until its entry is deleted.
+        let waits = |step: &Step| !matches!(step, Step::Claimed { at, .. } if now < *at + CLAIM_PATIENCE);
+        if waiter.optional_count > 0 && steps.iter().any(waits) {
             self.waiters[index].withdraw_optional();
             return true;
         }

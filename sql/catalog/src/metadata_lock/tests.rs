@@ -230,6 +230,29 @@ fn optional_lock_shares_the_round_and_is_never_waited_for() {
 }
 
 #[test]
+fn optional_lock_does_not_hold_up_readers_while_a_server_stalls() {
+    let exchange_without_server_1 = |cluster: &mut Cluster| {
+        for server in [0, 2, 0, 2] {
+            cluster.write(server);
+            cluster.read(server);
+            cluster.act(server);
+        }
+    };
+    let mut cluster = Cluster::new(3);
+    cluster.settle();
+    cluster.request_with_optional(0, &[lock("child", Exclusive), lock("parent", Exclusive)], 1);
+    exchange_without_server_1(&mut cluster);
+    cluster.request(2, &[lock("parent", SharedRead)]);
+    assert!(cluster.is_waiting(2));
+    cluster.now += CLAIM_PATIENCE;
+    exchange_without_server_1(&mut cluster);
+    assert_eq!(cluster.progress(2), Progress::Granted);
+    assert!(cluster.is_waiting(0));
+    cluster.settle();
+    assert_eq!(cluster.progress(0), Progress::Granted);
+}
+
+#[test]
 fn rename_goes_before_the_writes_that_waited_longer() {
     let mut cluster = Cluster::new(3);
     let steps: [(usize, &[LockRequest]); 4] = [
