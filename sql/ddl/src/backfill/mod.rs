@@ -31,7 +31,7 @@ use rutile_base::Reservation;
 use rutile_client::{Client, CoprStream, KeyRange, KvPair, ReadView, ScanOptions, Snapshot, Timestamp};
 
 use self::scan::EntryEncoder;
-use self::splitter::RangeSplitter;
+use self::splitter::{RangeSize, RangeSplitter};
 use crate::job::progress::ProgressTracker;
 use rutile_catalog::model::job::{BackfillResult, JobId};
 use rutile_catalog::model::{IndexId, IndexInfo, TableInfo};
@@ -81,10 +81,9 @@ pub async fn fill(
     }
     let indexes = indexes_by_id(table, indexes);
     let table_range = row::row_range(table.id);
-    let mut splitter = RangeSplitter::new(table_range.clone(), progress, &ctx.client);
+    let mut splitter = RangeSplitter::new(table_range.clone(), RangeSize::Largest, progress, &ctx.client);
     if !indexes.iter().any(|index| index.unique) {
         // Non-unique indexes need no cross-range check.
-        splitter.begin_small();
         while let Some(range) = splitter.next().await? {
             let backfill =
                 IngestBackfill::begin(table, &indexes, ctx.client.ingest_timestamp().await?, progress, ctx);

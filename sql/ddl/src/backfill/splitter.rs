@@ -11,42 +11,63 @@ use rutile_error::Result;
 
 /// Number of regions in the first range. Most tables have fewer.
 const INITIAL_REGIONS: usize = 16;
-/// Number of regions in the first range when extra ranges cost nothing.
-const INITIAL_REGIONS_SMALL: usize = 2;
 /// Maximum number of regions whose rows are scanned and sorted at once.
 const REGIONS_MAX: usize = 64;
-/// Target duration of one range, which bounds the work lost in a failover.
+/// Target duration of a timed range, which bounds the work lost in a failover.
 const TARGET_DURATION: Duration = Duration::from_secs(20);
+
+/// How the ranges after the first one are sized.
+#[derive(Clone, Copy)]
+pub enum RangeSize {
+    /// By the duration of the previous range. For work whose cost does not depend on the number of ranges.
+    Timed,
+    /// As large as possible. For work in which the output of each range overlaps that of all earlier ones, so that the
+    /// stores must merge them. Timed ranges would shrink when the stores fall behind, which causes still more merging.
+    Largest,
+}
+
+impl RangeSize {
+    /// Returns the number of regions in the range that follows one of `regions` that took `elapsed`.
+    fn next_regions(self, regions: usize, elapsed: Duration) -> usize {
+        match self {
+            RangeSize::Timed => {
+                let scale = TARGET_DURATION.as_secs_f64() / elapsed.as_secs_f64().max(0.001);
+                ((regions as f64 * scale) as usize).clamp(1, REGIONS_MAX)
+            }
+            RangeSize::Largest => REGIONS_MAX,
+        }
+    }
+}
 
 /// Yields the unfinished parts of a key range.
 pub struct RangeSplitter<'a> {
     range: KeyRange,
     progress: &'a ProgressTracker,
     client: &'a Client,
+    size: RangeSize,
     regions: usize,
     started_at: Option<Instant>,
 }
 
 impl<'a> RangeSplitter<'a> {
     /// Creates a splitter. Each range must be recorded in `progress` before the next one is requested.
-    pub fn new(range: KeyRange, progress: &'a ProgressTracker, client: &'a Client) -> RangeSplitter<'a> {
-        RangeSplitter { range, progress, client, regions: INITIAL_REGIONS, started_at: None }
+    pub fn new(
+        range: KeyRange,
+        size: RangeSize,
+        progress: &'a ProgressTracker,
+        client: &'a Client,
+    ) -> RangeSplitter<'a> {
+        RangeSplitter { range, progress, client, size, regions: INITIAL_REGIONS, started_at: None }
     }
 
-    /// Starts with a small range that finishes quickly.
-    pub fn begin_small(&mut self) {
-        self.regions = INITIAL_REGIONS_SMALL;
-    }
-
-    /// Returns the next range, sized by the duration of the previous one.
+    /// Returns the next range.
     ///
     /// # Errors
     ///
     /// Fails if the regions cannot be looked up.
     pub async fn next(&mut self) -> Result<Option<KeyRange>> {
         if let Some(started_at) = self.started_at.replace(Instant::now()) {
-            let scale = TARGET_DURATION.as_secs_f64() / started_at.elapsed().as_secs_f64().max(0.001);
-            self.regions = ((self.regions as f64 * scale) as usize).clamp(1, REGIONS_MAX);
+            self.regions = self.size.next_regions(self.regions, started_at.elapsed());
         }
         let Some(remaining) = self.progress.remaining_in(&self.range).into_iter().next() else {
             return Ok(None);
@@ -58,5 +79,17 @@ impl<'a> RangeSplitter<'a> {
     async fn range_end(&self, remaining: &KeyRange) -> Result<Bytes> {
         let regions = self.client.regions(remaining).await?;
         Ok(regions.get(self.regions - 1).map_or_else(|| remaining.end.clone(), |(_, part)| part.end.clone()))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_timed_ranges_shrink_after_a_slow_one() {
+        let slow = 4 * TARGET_DURATION;
+        assert_eq!(RangeSize::Timed.next_regions(16, slow), 4);
+        assert_eq!(RangeSize::Largest.next_regions(16, slow), REGIONS_MAX);
     }
 }

@@ -34,7 +34,7 @@ use rutile_executor::context::StatementContext;
 
 use super::{BATCH_BYTES, Copier, CopyResult, EncodedPair};
 use crate::backfill;
-use crate::backfill::splitter::RangeSplitter;
+use crate::backfill::splitter::{RangeSize, RangeSplitter};
 use crate::job::ownership::JobOwnership;
 use crate::job::progress::ProgressTracker;
 use rutile_catalog::change_cursor::ChangeCursor;
@@ -175,7 +175,8 @@ impl OnlineRebuild {
         let (is_single_table, mut is_single_range) = (ids.len() == 1, false);
         for id in ids {
             let table_range = row::row_range(id);
-            let mut splitter = RangeSplitter::new(table_range.clone(), progress, &ctx.client);
+            let mut splitter =
+                RangeSplitter::new(table_range.clone(), RangeSize::Timed, progress, &ctx.client);
             while let Some(range) = splitter.next().await? {
                 is_single_range = is_single_table && range == table_range;
                 if !self.copy_range(&range, ctx, progress).await? {

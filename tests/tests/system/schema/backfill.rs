@@ -103,7 +103,7 @@ async fn check_resumes_from_checkpoint(
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn job_rate_limit_can_change_while_running() -> Result<()> {
     let _permit = Permit::acquire(Weight::TimingSensitive);
-    check_resumes_from_checkpoint("ALTER TABLE t ADD INDEX k (k)", 1500, 6000).await
+    check_resumes_from_checkpoint("ALTER TABLE t ADD INDEX k (k)", 5000, 30_000).await
 }
 
 /// A unique index backfill reads all rows at one timestamp, which the GC safe point has reached by the time
