@@ -79,7 +79,7 @@ impl Importer {
         let metas = written?;
         // Ingestion must wait for overlapping memtables to be flushed, so flush them now, outside the apply
         // path.
-        let overlaps = |meta| ingest::range_has_data(engine, meta);
+        let overlaps = |meta| ingest::overlaps_memtables(engine, meta);
         if metas.iter().map(overlaps).any(|overlaps| overlaps.unwrap_or(false)) {
             engine.flush_shared().map_err(|e| e.to_string())?;
         }

@@ -2,7 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
-use rocksdb::{IngestExternalFileOptions, Options, SstFileWriter};
+use rocksdb::{IngestExternalFileOptions, Options, ReadOptions, ReadTier, SstFileWriter};
 
 use super::rocks::{self, Inner};
 use super::{Cf, Engine, Error, Result, sst_numbers};
@@ -43,6 +43,22 @@ impl Engine {
             })?;
         }
         Ok(())
+    }
+
+    /// Returns whether the memtables hold a value in `[start, end)`. Ingesting a file with that range would flush them.
+    ///
+    /// # Errors
+    ///
+    /// Fails on corruption, which also marks the engine as failed.
+    pub fn memtables_overlap(&self, cf: Cf, start: &[u8], end: &[u8]) -> Result<bool> {
+        let mut read = ReadOptions::default();
+        read.set_read_tier(ReadTier::Memtable);
+        read.set_total_order_seek(true);
+        read.set_iterate_upper_bound(end);
+        let mut iter = self.inner.db.raw_iterator_cf_opt(self.inner.handle(cf), read);
+        iter.seek(start);
+        iter.status().map_err(|e| self.inner.read_failed(e))?;
+        Ok(iter.valid())
     }
 
     /// Flushes, and hard-links into `dir` the SST files that overlap a range of data keys or hold region states.

@@ -105,6 +105,25 @@ async fn ingested_files_survive_crash_before_flush() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn upload_flushes_only_memtables_that_it_overlaps() {
+    let (dir, pd) = (tempfile::tempdir().unwrap(), MemoryPd::new(7));
+    let store = TestStore::start(&crate::support::config(dir.path()), &pd).await;
+    let region = store.store.region_by_key(b"").unwrap();
+    ingest(&store, &region, write(&store, &region, 1, 0..100)).await.unwrap();
+    let mut versioned_key = data_key(&txn_pd_key(&key(150)));
+    codec::encode_u64_desc(&mut versioned_key, TS + 1);
+    let mut batch = store.engine.batch();
+    batch.put(Cf::Write, &versioned_key, b"record");
+    store.engine.write(batch).unwrap();
+    let is_flushed = || store.engine.get_flushed(Cf::Write, &versioned_key).unwrap().is_some();
+    write(&store, &region, 2, 0..100);
+    assert!(!is_flushed());
+    write(&store, &region, 3, 100..200);
+    assert!(is_flushed());
+    store.close().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn incomplete_upload_leaves_no_file() {
     let (dir, pd) = (tempfile::tempdir().unwrap(), MemoryPd::new(7));
     let config = crate::support::config(dir.path());

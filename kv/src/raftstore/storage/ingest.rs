@@ -16,7 +16,7 @@ use rutile_proto::ids::RegionId;
 use rutile_proto::import_sstpb::SstMeta;
 use rutile_proto::key;
 
-use crate::engine::{Cf, Engine, Error, IterOptions, Result};
+use crate::engine::{Cf, Engine, Error, Result};
 
 /// Returns the column family and path of a file, or `None` if its metadata is invalid.
 pub(crate) fn sst_location(engine: &Engine, meta: &SstMeta) -> Option<(Cf, PathBuf)> {
@@ -69,17 +69,11 @@ pub(crate) fn check_file(engine: &Engine, meta: &SstMeta) -> std::result::Result
     std::fs::metadata(&path).map(drop).map_err(|_| file_error("not found"))
 }
 
-/// Returns whether any transaction has written a key within the file's range.
-pub(crate) fn range_has_data(engine: &Engine, meta: &SstMeta) -> Result<bool> {
+/// Returns whether a transaction has written a key since the last flush within the file's range.
+pub(crate) fn overlaps_memtables(engine: &Engine, meta: &SstMeta) -> Result<bool> {
     let range = meta.range.clone().unwrap_or_default();
     let (start, mut end) = (key::txn_pd_key(&range.start), key::txn_pd_key(&range.end));
     // Sorts after all versions of the last key.
     end.extend_from_slice(&[0xFF; 9]);
-    let options = IterOptions {
-        lower: key::data_key(&start),
-        upper: key::data_key(&end),
-        skip_cache: true,
-        ..Default::default()
-    };
-    Arc::new(engine.snapshot()).iter(Cf::Write, options).seek_to_first()
+    engine.memtables_overlap(Cf::Write, &key::data_key(&start), &key::data_key(&end))
 }
