@@ -7,6 +7,7 @@
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
 
 use bytes::Bytes;
 use rutile_proto::ids::Timestamp;
@@ -21,6 +22,11 @@ use crate::raftstore::{RaftStore, RegionResult};
 
 /// Counter that makes temporary file names unique.
 static NEXT_FILE_ID: AtomicU64 = AtomicU64::new(0);
+
+/// The longest wait of an upload for compactions. It is well below the client's request timeout.
+const COMPACTION_WAIT_MAX: Duration = Duration::from_secs(30);
+/// Interval at which a waiting upload checks the write pressure.
+const PRESSURE_POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Writes SST files on this store and ingests them.
 #[derive(Clone)]
@@ -76,14 +82,26 @@ impl Importer {
         if written.is_err() {
             files.open.iter().flatten().for_each(|file| drop(std::fs::remove_file(&file.temporary)));
         }
-        let metas = written?;
-        // Ingestion must wait for overlapping memtables to be flushed, so flush them now, outside the apply
-        // path.
-        let overlaps = |meta| ingest::overlaps_memtables(engine, meta);
-        if metas.iter().map(overlaps).any(|overlaps| overlaps.unwrap_or(false)) {
-            engine.flush_shared().map_err(|e| e.to_string())?;
-        }
-        Ok(metas)
+        written
+    }
+
+    /// Prepares the engine for written files, so that ingesting them delays neither the apply thread nor other writers:
+    /// waits for compactions that have fallen behind, then flushes the memtables if the files overlap them.
+    /// Ingestion is correct without this.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the flush does.
+    pub async fn prepare(&self, files: Vec<SstMeta>) -> Result<Vec<SstMeta>, String> {
+        let engine = self.raft.engine().clone();
+        wait_for_compactions(|| engine.write_pressure()).await;
+        let flush = move || -> Result<Vec<SstMeta>, String> {
+            if files.iter().any(|meta| ingest::overlaps_memtables(&engine, meta).unwrap_or(false)) {
+                engine.flush_shared().map_err(|e| e.to_string())?;
+            }
+            Ok(files)
+        };
+        tokio::task::spawn_blocking(flush).await.map_err(|e| e.to_string())?
     }
 
     /// Ingests previously written files on all peers of their region.
@@ -93,6 +111,16 @@ impl Importer {
     /// Returns a region error, for example if this peer is not the leader or the epoch has changed.
     pub async fn ingest(&self, ctx: &kvrpcpb::Context, files: Vec<SstMeta>) -> RegionResult<()> {
         self.raft.ingest(ctx, files).await
+    }
+}
+
+/// Waits until there is no [write pressure](Engine::write_pressure). The wait is limited in proportion to the pressure, so
+/// that a load still advances when other writers keep the pressure up.
+async fn wait_for_compactions(pressure: impl Fn() -> f64) {
+    let mut waited = Duration::ZERO;
+    while waited < COMPACTION_WAIT_MAX.mul_f64(pressure().min(1.0)) {
+        tokio::time::sleep(PRESSURE_POLL_INTERVAL).await;
+        waited += PRESSURE_POLL_INTERVAL;
     }
 }
 
@@ -176,5 +204,21 @@ impl SstFileSet<'_> {
         }
         std::fs::File::open(self.dir).and_then(|dir| dir.sync_all()).map_err(|e| e.to_string())?;
         Ok(metas)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::cell::Cell;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn upload_waits_until_the_pressure_ends_or_for_a_time_in_proportion() {
+        for (pressures, checks) in [([0.0; 4], 1), ([2.0, 1.0, 0.5, 0.0], 4), ([0.0025; 4], 3)] {
+            let checked = Cell::new(0_usize);
+            wait_for_compactions(|| pressures[checked.replace(checked.get() + 1)]).await;
+            assert_eq!(checked.get(), checks, "{pressures:?}");
+        }
     }
 }

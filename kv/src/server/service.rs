@@ -384,15 +384,18 @@ impl Service {
             return error_response("SST import is not enabled on this store");
         };
         let writing = async move {
-            match priority {
+            let writer = importer.clone();
+            let written = match priority {
                 CommandPri::Low => {
-                    let write = move || importer.write(&meta, batches.inspect(|_| background::throttle()));
+                    let write = move || writer.write(&meta, batches.inspect(|_| background::throttle()));
                     background::run(write).await.map_err(|error| error.to_string())
                 }
-                _ => tokio::task::spawn_blocking(move || importer.write(&meta, batches))
+                _ => tokio::task::spawn_blocking(move || writer.write(&meta, batches))
                     .await
                     .map_err(|error| error.to_string()),
-            }
+            };
+            // Waiting before the upload is read would hold up the other requests on its connection.
+            importer.prepare(written??).await
         };
         // The client waits for the answers of all replicas, but needs the files on a majority only.
         let written = tokio::select! {
@@ -401,8 +404,7 @@ impl Service {
             written = writing => written,
         };
         match written {
-            Ok(Ok(metas)) => WriteResponse { metas, error: None },
-            Ok(Err(error)) => error_response(error),
+            Ok(metas) => WriteResponse { metas, error: None },
             Err(error) => error_response(error),
         }
     }

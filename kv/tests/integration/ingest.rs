@@ -116,9 +116,10 @@ async fn upload_flushes_only_memtables_that_it_overlaps() {
     batch.put(Cf::Write, &versioned_key, b"record");
     store.engine.write(batch).unwrap();
     let is_flushed = || store.engine.get_flushed(Cf::Write, &versioned_key).unwrap().is_some();
-    write(&store, &region, 2, 0..100);
+    let importer = Importer::new(store.store.clone());
+    importer.prepare(write(&store, &region, 2, 0..100)).await.unwrap();
     assert!(!is_flushed());
-    write(&store, &region, 3, 100..200);
+    importer.prepare(write(&store, &region, 3, 100..200)).await.unwrap();
     assert!(is_flushed());
     store.close().await;
 }
