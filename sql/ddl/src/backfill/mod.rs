@@ -87,15 +87,17 @@ pub async fn fill(
         while let Some(range) = splitter.next().await? {
             let backfill =
                 IngestBackfill::begin(table, &indexes, ctx.client.ingest_timestamp().await?, progress, ctx);
-            backfill.fill_distributed(job, &range).await?;
-            progress.finish(range);
+            if backfill.fill_or_shrink(job, &range, &mut splitter).await?.is_some() {
+                progress.finish(range);
+            }
         }
         return Ok(None);
     }
     let ts = progress.checkpoint_ts(table.id, &ctx.client).await?;
     let backfill = IngestBackfill::begin(table, &indexes, ts, progress, ctx);
     while let Some(range) = splitter.next().await? {
-        let (BackfillResult { entries, .. }, parts) = backfill.fill_distributed(job, &range).await?;
+        let filled = backfill.fill_or_shrink(job, &range, &mut splitter).await?;
+        let Some((BackfillResult { entries, .. }, parts)) = filled else { continue };
         let is_single_range = range == table_range && parts == 1;
         progress
             .finish_with(range, |checkpoint| *checkpoint.entries.entry(table.id.0).or_default() += entries);
@@ -133,6 +135,22 @@ impl<'a> IngestBackfill<'a> {
         let entries = Arc::new(EntryEncoder::new(table, indexes.to_vec(), &ctx.eval));
         let snapshot = ctx.client.snapshot(ts).in_background();
         IngestBackfill { table, entries, indexes, ts, snapshot, progress, ctx }
+    }
+
+    /// Like `fill_distributed`, but returns `None` if the spill files have no room and `splitter` can divide the range.
+    async fn fill_or_shrink(
+        &self,
+        job: JobId,
+        range: &KeyRange,
+        splitter: &mut RangeSplitter<'_>,
+    ) -> Result<Option<(BackfillResult, usize)>> {
+        let filled = self.fill_distributed(job, range).await;
+        if matches!(filled, Err(Error::RecordFileFull { .. })) && splitter.shrink(range).await? {
+            tracing::info!(job = job.0, "no room for spill files; backfilling in smaller ranges");
+            self.progress.rewind();
+            return Ok(None);
+        }
+        filled.map(Some)
     }
 
     async fn fill_range(&self, rows: KeyRange) -> Result<BackfillResult> {

@@ -46,6 +46,7 @@ pub struct RangeSplitter<'a> {
     client: &'a Client,
     size: RangeSize,
     regions: usize,
+    regions_max: usize,
     started_at: Option<Instant>,
 }
 
@@ -57,7 +58,27 @@ impl<'a> RangeSplitter<'a> {
         progress: &'a ProgressTracker,
         client: &'a Client,
     ) -> RangeSplitter<'a> {
-        RangeSplitter { range, progress, client, size, regions: INITIAL_REGIONS, started_at: None }
+        RangeSplitter {
+            range,
+            progress,
+            client,
+            size,
+            regions: INITIAL_REGIONS,
+            regions_max: REGIONS_MAX,
+            started_at: None,
+        }
+    }
+
+    /// Limits all later ranges to half of one that was too large. Returns false if that has only one region.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the regions cannot be looked up.
+    pub async fn shrink(&mut self, range: &KeyRange) -> Result<bool> {
+        // Reading the range may have revealed splits that the region cache did not know.
+        let regions = self.client.regions(range).await?.len();
+        self.regions_max = (regions / 2).clamp(1, self.regions_max);
+        Ok(regions > 1)
     }
 
     /// Returns the next range.
@@ -67,7 +88,7 @@ impl<'a> RangeSplitter<'a> {
     /// Fails if the regions cannot be looked up.
     pub async fn next(&mut self) -> Result<Option<KeyRange>> {
         if let Some(started_at) = self.started_at.replace(Instant::now()) {
-            self.regions = self.size.next_regions(self.regions, started_at.elapsed());
+            self.regions = self.size.next_regions(self.regions, started_at.elapsed()).min(self.regions_max);
         }
         let Some(remaining) = self.progress.remaining_in(&self.range).into_iter().next() else {
             return Ok(None);

@@ -10,11 +10,15 @@ const ROWS: u64 = 40_000;
 
 /// Starts two SQL servers with a populated table, and returns a connection to each.
 async fn start_populated_cluster() -> Result<(Cluster, Conn, Conn)> {
+    start_populated_cluster_with("gc-life-time = '1s'").await
+}
+
+async fn start_populated_cluster_with(sql_settings: &str) -> Result<(Cluster, Conn, Conn)> {
     let small = "region-size-max = '256KiB'\nregion-split-size = '128KiB'\nsplit-check-diff = '32KiB'\n";
     let mut cluster = Cluster::start_configured(small)?;
     cluster.add_stores(1)?;
     for _ in 0..2 {
-        cluster.add_sql_configured("gc-life-time = '1s'")?;
+        cluster.add_sql_configured(sql_settings)?;
     }
     let connect = |server: usize| rutile_tests::process::connect(cluster.sql[server].port, "test");
     let (mut conn, second_conn) = (connect(0).await?, connect(1).await?);
@@ -50,6 +54,15 @@ async fn all_servers_share_index_backfill() -> Result<()> {
     cluster.sql[1].kill();
     change.await??;
     Ok(conn.query_drop("ADMIN CHECK TABLE t").await?)
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn backfill_uses_smaller_ranges_at_the_spill_limit() -> Result<()> {
+    let _permit = Permit::acquire(Weight::CpuHeavy);
+    let (_cluster, mut conn, mut checker) = start_populated_cluster_with("spill-limit = '1MiB'").await?;
+    conn.query_drop("SET rutile_mem_quota_query = 8000000").await?;
+    conn.query_drop("ALTER TABLE t ADD INDEX p (pad, k), ADD UNIQUE u (k, pad)").await?;
+    Ok(checker.query_drop("ADMIN CHECK TABLE t").await?)
 }
 
 /// Starts an ALTER on the first server, rate-limited from the beginning. Returns the job id and the
