@@ -128,6 +128,8 @@ async fn send(
                 None => at_end = true,
             },
             Some(result) = sending.next() => result?,
+            // A store may delay an upload for many seconds.
+            () = ctx.cancel.cancelled() => return Err(Error::QueryInterrupted),
         }
     }
     Ok(())
