@@ -23,8 +23,10 @@ use crate::raftstore::{RaftStore, RegionResult};
 /// Counter that makes temporary file names unique.
 static NEXT_FILE_ID: AtomicU64 = AtomicU64::new(0);
 
-/// The longest wait of an upload for compactions. It is well below the client's request timeout.
+/// The longest time to which waiting for compactions extends an upload. It is well below the client's request timeout.
 const COMPACTION_WAIT_MAX: Duration = Duration::from_secs(30);
+/// Uploads below this size wait less, in proportion, because they cause little compaction.
+const FULL_WAIT_BYTES_MIN: u64 = 1 << 20;
 /// Interval at which a waiting upload checks the write pressure.
 const PRESSURE_POLL_INTERVAL: Duration = Duration::from_millis(50);
 
@@ -87,14 +89,15 @@ impl Importer {
 
     /// Prepares the engine for written files, so that ingesting them delays neither the apply thread nor other writers:
     /// waits for compactions that have fallen behind, then flushes the memtables if the files overlap them.
-    /// Ingestion is correct without this.
+    /// `elapsed` is the time that the upload has taken so far. Ingestion is correct without this.
     ///
     /// # Errors
     ///
     /// Fails if the flush does.
-    pub async fn prepare(&self, files: Vec<SstMeta>) -> Result<Vec<SstMeta>, String> {
+    pub async fn prepare(&self, files: Vec<SstMeta>, elapsed: Duration) -> Result<Vec<SstMeta>, String> {
         let engine = self.raft.engine().clone();
-        wait_for_compactions(|| engine.write_pressure()).await;
+        let bytes = files.iter().map(|meta| meta.total_bytes).sum();
+        wait_for_compactions(bytes, elapsed, || engine.write_pressure()).await;
         let flush = move || -> Result<Vec<SstMeta>, String> {
             if files.iter().any(|meta| ingest::overlaps_memtables(&engine, meta).unwrap_or(false)) {
                 engine.flush_shared().map_err(|e| e.to_string())?;
@@ -116,11 +119,11 @@ impl Importer {
 
 /// Waits until there is no [write pressure](Engine::write_pressure). The wait is limited in proportion to the pressure, so
 /// that a load still advances when other writers keep the pressure up.
-async fn wait_for_compactions(pressure: impl Fn() -> f64) {
-    let mut waited = Duration::ZERO;
-    while waited < COMPACTION_WAIT_MAX.mul_f64(pressure().min(1.0)) {
+async fn wait_for_compactions(bytes: u64, mut elapsed: Duration, pressure: impl Fn() -> f64) {
+    let limit = COMPACTION_WAIT_MAX.mul_f64((bytes as f64 / FULL_WAIT_BYTES_MIN as f64).min(1.0));
+    while elapsed < limit.mul_f64(pressure().min(1.0)) {
         tokio::time::sleep(PRESSURE_POLL_INTERVAL).await;
-        waited += PRESSURE_POLL_INTERVAL;
+        elapsed += PRESSURE_POLL_INTERVAL;
     }
 }
 
@@ -215,9 +218,15 @@ mod tests {
 
     #[tokio::test]
     async fn upload_waits_until_the_pressure_ends_or_for_a_time_in_proportion() {
-        for (pressures, checks) in [([0.0; 4], 1), ([2.0, 1.0, 0.5, 0.0], 4), ([0.0025; 4], 3)] {
+        for (bytes, elapsed, pressures, checks) in [
+            (FULL_WAIT_BYTES_MIN, Duration::ZERO, [0.0; 4], 1),
+            (FULL_WAIT_BYTES_MIN, Duration::ZERO, [2.0, 1.0, 0.5, 0.0], 4),
+            (FULL_WAIT_BYTES_MIN, Duration::ZERO, [0.0025; 4], 3),
+            (FULL_WAIT_BYTES_MIN, COMPACTION_WAIT_MAX, [2.0; 4], 1),
+            (1000, Duration::ZERO, [2.0; 4], 2),
+        ] {
             let checked = Cell::new(0_usize);
-            wait_for_compactions(|| pressures[checked.replace(checked.get() + 1)]).await;
+            wait_for_compactions(bytes, elapsed, || pressures[checked.replace(checked.get() + 1)]).await;
             assert_eq!(checked.get(), checks, "{pressures:?}");
         }
     }

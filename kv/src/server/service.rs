@@ -384,7 +384,7 @@ impl Service {
             return error_response("SST import is not enabled on this store");
         };
         let writing = async move {
-            let writer = importer.clone();
+            let (writer, started_at) = (importer.clone(), tokio::time::Instant::now());
             let written = match priority {
                 CommandPri::Low => {
                     let write = move || writer.write(&meta, batches.inspect(|_| background::throttle()));
@@ -395,7 +395,7 @@ impl Service {
                     .map_err(|error| error.to_string()),
             };
             // Waiting before the upload is read would hold up the other requests on its connection.
-            importer.prepare(written??).await
+            importer.prepare(written??, started_at.elapsed()).await
         };
         // The client waits for the answers of all replicas, but needs the files on a majority only.
         let written = tokio::select! {

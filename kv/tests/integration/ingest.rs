@@ -1,5 +1,7 @@
 //! Tests of SST ingestion on one and three stores, with crashes, splits and an unavailable store.
 
+use std::time::Duration;
+
 use crate::support::cluster::{TestCluster, wait_until};
 use crate::support::{MemoryPd, TestStore};
 use bytes::Bytes;
@@ -117,9 +119,9 @@ async fn upload_flushes_only_memtables_that_it_overlaps() {
     store.engine.write(batch).unwrap();
     let is_flushed = || store.engine.get_flushed(Cf::Write, &versioned_key).unwrap().is_some();
     let importer = Importer::new(store.store.clone());
-    importer.prepare(write(&store, &region, 2, 0..100)).await.unwrap();
+    importer.prepare(write(&store, &region, 2, 0..100), Duration::ZERO).await.unwrap();
     assert!(!is_flushed());
-    importer.prepare(write(&store, &region, 3, 100..200)).await.unwrap();
+    importer.prepare(write(&store, &region, 3, 100..200), Duration::ZERO).await.unwrap();
     assert!(is_flushed());
     store.close().await;
 }
