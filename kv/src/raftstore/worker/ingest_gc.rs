@@ -13,6 +13,9 @@ use crate::raftstore::storage::ingest::{IngestedFiles, dir, sst_location};
 
 /// Time after which an unreferenced file is deleted. A restart resets it, so that the store can catch up first.
 const UNUSED_FILE_TTL: Duration = Duration::from_secs(3600);
+/// Number of ingestions above which the store flushes to release their files. Ingestion does not fill the memtables, so
+/// nothing else would bound the disk space of the files, or the work of a restart.
+const RETAINED_INGESTIONS_MAX: usize = 64;
 /// Number of log bytes read at a time.
 const LOG_PAGE_BYTES: usize = 1 << 20;
 
@@ -21,6 +24,9 @@ impl IngestedFiles {
     pub(super) fn remove_flushed(&self, ctx: &StoreContext) -> Result<()> {
         // Do not lock in the loop header: the guard would be held for the whole loop.
         let records = self.take();
+        if records.len() > RETAINED_INGESTIONS_MAX {
+            ctx.engine.flush_shared()?;
+        }
         let mut removed_regions = ahash::AHashSet::new();
         for ingested in records {
             if ctx.registry.get(ingested.region_id).is_none() {
