@@ -5,9 +5,11 @@ use std::sync::Arc;
 use bytes::Bytes;
 use futures::FutureExt;
 use raft::eraftpb::ConfChangeType::{AddLearnerNode, AddNode, RemoveNode};
+use raft::eraftpb::{Message, MessageType};
 use rand::Rng;
 use rutile_proto::ids::RegionId;
 use rutile_proto::metapb::{self, PeerRole};
+use rutile_proto::raft_serverpb::RaftMessage;
 
 use super::clients::register_key;
 use super::world::{MS, World};
@@ -281,6 +283,38 @@ fn snapshot_for_a_truncated_log_is_not_repeated_during_a_slow_flush() {
         world.run_for(30);
         world.net.blocked_links.clear();
     });
+}
+
+#[test]
+fn peer_is_replaced_within_one_round() {
+    let mut world = World::with_leader(1);
+    let (_, region) = world.leader(b"").unwrap();
+    let (from, epoch) = (region.peers[0], region.region_epoch.unwrap());
+    world.switch_store();
+    let spare = &mut world.nodes[3];
+    let live = spare.live.as_mut().unwrap();
+    // The heartbeats create a peer, destroy it, and create its successor.
+    for id in [1001, 1003, 1003] {
+        let mut heartbeat = Message { from: from.id, to: id, term: 100, ..Default::default() };
+        heartbeat.set_msg_type(MessageType::MsgHeartbeat);
+        live.router.step(RaftMessage {
+            region_id: region.id,
+            from_peer: Some(from),
+            to_peer: Some(metapb::Peer { id, store_id: spare.id.get(), ..from }),
+            region_epoch: Some(metapb::RegionEpoch { conf_ver: id, ..epoch }),
+            message: protobuf::Message::write_to_bytes(&heartbeat).unwrap().into(),
+            ..Default::default()
+        });
+        assert!(live.components.loops.iter_mut().all(|store_loop| store_loop.poll_messages(100)));
+        for applier in live.components.appliers.iter_mut().filter(|applier| applier.has_work()) {
+            assert!(applier.run_once(None, 100));
+        }
+        while live.components.region_worker.has_work() {
+            assert!(live.components.region_worker.run_once());
+        }
+    }
+    live.components.loops.iter_mut().for_each(|store_loop| store_loop.round().unwrap());
+    assert_eq!(live.log.hard_state(region.id()).unwrap().map(|state| state.term), Some(100));
 }
 
 #[test]

@@ -43,7 +43,7 @@ pub(super) struct RunningStore {
     pub(super) store: Arc<RaftStore>,
     pub(super) engine: Engine,
     pub(super) log: RaftLog,
-    components: StoreComponents,
+    pub(super) components: StoreComponents,
     pub(super) router: RaftRouter,
     fs: LossyFs,
 }

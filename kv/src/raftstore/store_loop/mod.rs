@@ -222,7 +222,10 @@ impl StoreLoop {
         let mut readies: Vec<PendingReady> = Vec::with_capacity(touched.len());
         for region_id in touched {
             let Some(peer) = self.peers.get(region_id) else { continue };
-            peer.is_pending = false;
+            // A region is listed twice if its peer was replaced during the round. Raft allows one `Ready` at a time.
+            if !std::mem::take(&mut peer.is_pending) {
+                continue;
+            }
             if let Some((ready, sync)) = peer.begin_ready(&self.ctx, &mut self.batch)? {
                 self.sync |= sync;
                 readies.push(ready);
