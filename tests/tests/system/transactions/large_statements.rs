@@ -276,14 +276,16 @@ async fn source_of_a_write_may_exceed_the_memory_quota() -> Result<()> {
         ensure!(conn.affected_rows() == rows, "{sql}: {} rows", conn.affected_rows());
         conn.query_drop("ROLLBACK").await?;
     }
-    // A bulk load takes over more rows from the transaction than the quota holds.
-    conn.query_drop("SET rutile_mem_quota_query = 16 << 20").await?;
-    conn.query_drop(
-        "INSERT INTO t SELECT i + 12000 * half, i, RPAD(MD5(i), 1000, 'x') AS pad \
-        FROM n, (SELECT 0 AS half UNION ALL SELECT 1) halves ORDER BY pad",
-    )
-    .await?;
-    ensure!(value(&mut conn, "SELECT COUNT(*) FROM t").await? == "24000");
+    // A bulk load shares the quota with a sort, or takes over more rows from the transaction than the quota holds.
+    for (quota_mib, order) in [(32, "ORDER BY pad"), (16, "")] {
+        let sql = format!(
+            "TRUNCATE t; SET rutile_mem_quota_query = {quota_mib} << 20; \
+            INSERT INTO t SELECT i + 12000 * half, i, RPAD(MD5(i), 1000, 'x') AS pad \
+            FROM n, (SELECT 0 AS half UNION ALL SELECT 1) halves {order}"
+        );
+        conn.query_drop(sql.as_str()).await.context(sql.clone())?;
+        ensure!(value(&mut conn, "SELECT COUNT(*) FROM t").await? == "24000", "{sql}");
+    }
     drop(conn);
     db.stop()
 }
