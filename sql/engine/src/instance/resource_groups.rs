@@ -64,6 +64,15 @@ impl ConnectionHandle {
         Arc::ptr_eq(&state.memory, &member.memory).then(|| Arc::clone(&state.memory))
     }
 
+    /// Applies the group's `QUERY_LIMIT` between two instructions of a stored program. The periodic check skips a program that
+    /// has had no plan, because it may be running a command that has no limit, such as DDL or COMMIT.
+    pub(crate) fn check_program_runaway(&self) {
+        let has_limit = self.group.lock().query_limit.is_some();
+        if has_limit {
+            check_runaway(self, true);
+        }
+    }
+
     /// Chooses the group of the following statements. `None` is that of the account.
     pub(crate) fn choose_group(&self, name: Option<String>) {
         let mut member = self.group.lock();
@@ -185,17 +194,19 @@ impl Instance {
                 self.catalog.snapshot().resource_groups().iter().any(|group| group.query_limit.is_some());
             if has_limits {
                 for connection in &self.connections {
-                    check_runaway(&connection);
+                    check_runaway(&connection, false);
                 }
             }
         }
     }
 }
 
-/// Acts once on a statement that has a plan and has exceeded its limit. The wait for admission does not count.
-fn check_runaway(connection: &ConnectionHandle) {
+/// Acts once on a statement that has exceeded its limit, if it has a plan or is between two instructions of a stored program.
+/// The wait for admission does not count.
+fn check_runaway(connection: &ConnectionHandle, is_between_instructions: bool) {
     let mut activity = connection.activity.lock();
-    if activity.plan.is_none() || activity.command == "Sleep" || activity.runaway.is_some() {
+    let is_limited = is_between_instructions || activity.plan.is_some();
+    if !is_limited || activity.command == "Sleep" || activity.runaway.is_some() {
         return;
     }
     let member = connection.group.lock();

@@ -240,6 +240,30 @@ async fn resource_groups_limit_their_sessions() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn query_limit_applies_to_procedures_without_queries() -> Result<()> {
+    let db = Playground::start()?;
+    let mut conn = db.connect("test").await?;
+    let steps = [
+        ("CREATE PROCEDURE spin() BEGIN DECLARE i INT DEFAULT 0; LOOP SET i = 1 - i; END LOOP; END", 0),
+        ("CREATE PROCEDURE recurse(n INT) IF n > 0 THEN CALL recurse(n - 1); CALL recurse(n - 1); END IF", 0),
+        ("CREATE PROCEDURE nap(n INT) WHILE n > 0 DO DO SLEEP(0.1); SET n = n - 1; END WHILE", 0),
+        ("SET max_sp_recursion_depth = 50", 0),
+        ("CREATE RESOURCE GROUP brief QUERY_LIMIT = (EXEC_ELAPSED = '50ms', ACTION = KILL)", 0),
+        ("SET RESOURCE GROUP brief", 0),
+        ("CALL spin()", 8253),
+        ("CALL recurse(40)", 8253),
+        ("CALL nap(2)", 8253),
+        ("ALTER RESOURCE GROUP brief QUERY_LIMIT = (EXEC_ELAPSED = '50ms', ACTION = COOLDOWN)", 0),
+        ("CALL nap(2)", 0),
+    ];
+    for (sql, expected) in steps {
+        let code = tokio::time::timeout(TIMEOUT, error_code(&mut conn, sql)).await.context(sql)??;
+        ensure!(code == expected, "{sql}: {code}");
+    }
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn choosing_a_resource_group_needs_a_privilege() -> Result<()> {
     let db = Playground::start()?;
     let mut root = db.connect("").await?;

@@ -180,11 +180,16 @@ pub(super) fn run_program<'a>(
 }
 
 async fn interpret(caller: &mut Caller<'_>, activation: &mut Activation<'_>) -> Result<Option<Datum>> {
-    let (mut position, mut executed) = (0, 0_u32);
+    let (mut position, mut previous, mut executed) = (0, 0, 0_u32);
     loop {
         let Some(instruction) = activation.compiled.program.instructions.get(position) else {
             return Ok(None);
         };
+        // Every recursion starts a program, and every loop jumps back.
+        if position <= previous {
+            caller.frame.state.connection.check_program_runaway();
+        }
+        previous = position;
         executed = executed.wrapping_add(1);
         let yields = executed.is_multiple_of(INSTRUCTIONS_PER_YIELD);
         if caller.frame.state.connection.killed.load(Ordering::Relaxed)
