@@ -239,8 +239,10 @@ impl ExecutionPlan for StreamExec {
 
     fn execute(&self, _: usize, _: Arc<TaskContext>) -> DfResult<SendableRecordBatchStream> {
         let stream = self.stream.lock().take();
-        let stream = stream
-            .ok_or_else(|| DataFusionError::Internal("operator input was executed twice".to_owned()))?;
+        // Only a nested loop join executes an input again, after it has run out of memory.
+        let stream = stream.ok_or_else(|| {
+            DataFusionError::ResourcesExhausted("operator input was executed twice".to_owned())
+        })?;
         Ok(Box::pin(RecordBatchStreamAdapter::new(Arc::clone(&self.schema), stream.map_err(to_datafusion))))
     }
 }

@@ -214,6 +214,40 @@ async fn exceeding_memory_quota_fails_only_that_statement() -> Result<()> {
     db.stop()
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn nested_loop_joins_spill() -> Result<()> {
+    let _permit = Permit::acquire(Weight::CpuHeavy);
+    let mut db = Playground::start()?;
+    let mut conn = db.connect("").await?;
+    fill(&mut conn).await?;
+    conn.query_drop("CREATE TABLE b.s (a INT, c VARCHAR(200), wide LONGTEXT)").await?;
+    conn.query_drop(
+        "INSERT INTO b.s VALUES (5, 'y', 'y'), (900, 'z', 'z'), (0, 'a', 'a'), (NULL, NULL, NULL)",
+    )
+    .await?;
+    for column in ["c", "wide"] {
+        let on = format!("x.a < y.a AND x.c < y.{column}");
+        let pairs =
+            format!("SELECT CONCAT_WS(',', COUNT(*), SUM(x.a), SUM(y.a), MAX(CONCAT(x.c, y.{column}))) FROM");
+        let exists = format!("EXISTS (SELECT * FROM b.s y WHERE {on})");
+        for sql in [
+            format!("{pairs} b.t x STRAIGHT_JOIN b.s y"),
+            format!("{pairs} b.t x STRAIGHT_JOIN b.s y ON {on}"),
+            format!("{pairs} b.t x LEFT JOIN b.s y ON {on}"),
+            format!("{pairs} b.t x RIGHT JOIN b.s y ON {on}"),
+            format!("SELECT SUM(x.a) FROM b.t x WHERE {exists}"),
+            format!("SELECT SUM(x.a) FROM b.t x WHERE NOT {exists}"),
+            format!("SELECT SUM(x.a) FROM b.t x WHERE x.a % 7 = 0 OR {exists}"),
+        ] {
+            conn.query_drop("SET rutile_mem_quota_query = DEFAULT").await?;
+            let expected = query_value(&mut conn, &sql).await?;
+            conn.query_drop("SET rutile_mem_quota_query = 8000000").await?;
+            ensure!(query_value(&mut conn, &sql).await? == expected, "{sql}");
+        }
+    }
+    db.stop()
+}
+
 /// Waits until connection `id` has started a statement, and then lets it get well into execution.
 async fn wait_until_executing(conn: &mut mysql_async::Conn, id: u32) -> Result<()> {
     let query =

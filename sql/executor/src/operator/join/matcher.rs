@@ -33,7 +33,7 @@ use rutile_planner::plan::physical::PhysicalPlan;
 /// Maximum number of rows in a table that is searched without hashing.
 const UNHASHED_ROWS_MAX: usize = 8;
 /// Memory of a table's hash index per row.
-const INDEX_BYTES_PER_ROW: usize = 24;
+pub(super) const INDEX_BYTES_PER_ROW: usize = 24;
 /// The end of a chain of rows.
 const END: u32 = u32::MAX;
 

@@ -1,8 +1,9 @@
 //! Join operators: hash join and merge join for equi-joins, and otherwise a nested loop join over one side
-//! held in memory. Small inputs are joined by the `matcher`, and large ones by DataFusion's operators.
+//! held in memory, whole or in blocks. Small inputs are joined by the `matcher`, and large ones by DataFusion's operators.
 //! Those have a fixed number of rows per batch, so the matcher also joins large inputs whose rows can be very wide.
 
 pub mod apply;
+mod block_loop;
 pub mod index_join;
 mod matcher;
 mod null_aware;
@@ -258,11 +259,37 @@ pub(crate) fn loop_join(join: &LoopJoin, plan: &PhysicalPlan, ctx: &ExecContext)
     };
     let matcher = loop_matcher(join, !follows_right, &plan.schema, ctx);
     let (join, schema) = (join.clone(), Arc::clone(&plan.schema));
-    let join_large = move |sides| run_loop_join(&join, sides, &schema, &whole);
+    let join_large = move |sides| Ok(run_loop_join(join, sides, schema, whole));
     Ok(by_size(matcher, (left, right), follows_right, ctx, join_large))
 }
 
+/// Joins the left and right streams with a nested loop, spilling to disk if necessary.
 fn run_loop_join(
+    join: LoopJoin,
+    (left, right): (RowStream, RowStream),
+    schema: SchemaRef,
+    ctx: ExecContext,
+) -> RowStream {
+    let joined = async move {
+        let is_for_matcher = declared_pair_bytes(&join.left, &join.right).is_none();
+        let left = block_loop::read_left(left, is_for_matcher, &ctx).await?;
+        match left {
+            Buffered::Small(batches) => {
+                let left = futures::stream::iter(batches.into_iter().map(Ok)).boxed();
+                loop_join_in_memory(&join, (left, right), &schema, &ctx)
+            }
+            Buffered::Large(left) => {
+                let probes_with_left = join.kind == JoinKind::Right;
+                let matcher = loop_matcher(&join, probes_with_left, &schema, &ctx);
+                block_loop::run(matcher, (left, right), probes_with_left, ctx).await
+            }
+        }
+    };
+    futures::stream::once(joined).try_flatten().boxed()
+}
+
+/// Joins the left and right streams with the whole left side in memory.
+fn loop_join_in_memory(
     join: &LoopJoin,
     (left, right): (RowStream, RowStream),
     schema: &SchemaRef,
