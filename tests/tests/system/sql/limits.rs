@@ -248,6 +248,20 @@ async fn nested_loop_joins_spill() -> Result<()> {
     db.stop()
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn recursive_union_distinct_exceeds_the_quota() -> Result<()> {
+    let mut db = Playground::start()?;
+    let mut conn = db.connect("").await?;
+    conn.query_drop("SET rutile_mem_quota_query = 4000000").await?;
+    // Each of 200 chains of 400 rows returns to an early or a late row, in upper case, which the collation ignores.
+    let sql = "WITH RECURSIVE seeds (n) AS (SELECT 0 UNION ALL SELECT n + 1 FROM seeds WHERE n < 199), \
+        r (n, c, missing) AS (SELECT n, CAST('a' AS CHAR(10)) COLLATE utf8mb4_0900_ai_ci, NULLIF(n, n) FROM seeds \
+        UNION SELECT IF(n < 79800, n + 200, n % 200 + n % 2 * 60000), IF(n < 79800, c, UPPER(c)), missing FROM r) \
+        SELECT CONCAT_WS(',', COUNT(*), SUM(n), COUNT(missing)) FROM r";
+    ensure!(query_value(&mut conn, sql).await? == text("80000,3199960000,0"));
+    db.stop()
+}
+
 /// Waits until connection `id` has started a statement, and then lets it get well into execution.
 async fn wait_until_executing(conn: &mut mysql_async::Conn, id: u32) -> Result<()> {
     let query =

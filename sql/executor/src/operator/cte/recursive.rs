@@ -22,7 +22,7 @@ use rutile_expr::{EvalContext, OnBadValue};
 
 use crate::context::RowBuffer;
 use crate::operator;
-use crate::operator::aggregate::distinct::SeenRows;
+use crate::operator::aggregate::distinct::SpillingSeenRows;
 use crate::operator::{ExecContext, RowStream, filter, limit};
 use rutile_error::{Error, Result};
 use rutile_planner::plan::physical::PhysicalRecursion;
@@ -62,7 +62,7 @@ struct RecursionRows {
     rows: usize,
     rows_max: usize,
     /// All rows, for UNION DISTINCT.
-    seen: Option<SeenRows>,
+    seen: Option<SpillingSeenRows>,
     /// The context in which values are converted to the CTE's column types.
     eval: Arc<EvalContext>,
     /// The charge for `recent`.
@@ -73,7 +73,7 @@ impl RecursionRows {
     fn new(schema: SchemaRef, recursion: &PhysicalRecursion, ctx: &ExecContext) -> Result<RecursionRows> {
         let types = schema.columns.iter().map(|column| &column.ty);
         Ok(RecursionRows {
-            seen: recursion.distinct.then(|| SeenRows::new(types, ctx)),
+            seen: recursion.distinct.then(|| SpillingSeenRows::new(types, ctx)),
             schema,
             processed: RowBuffer::new(&ctx.statement.memory),
             recent: Vec::new(),
@@ -120,7 +120,7 @@ impl RecursionRows {
         {
             let mut batch = self.converted(&batch?, plan)?;
             if let Some(seen) = &mut self.seen {
-                batch = seen.insert(&batch, ctx)?;
+                batch = seen.insert(&batch, ctx).await?;
             }
             if batch.num_rows() > 0 {
                 self.reservation.grow(batch.get_array_memory_size())?;
