@@ -125,6 +125,9 @@ impl Parser<'_> {
                 self.eat_any(&["TRUE", "UNLIMITED", "MODERATED"]);
                 return Ok(None);
             }
+            "VCPU" | "RU_PER_SEC" => {
+                return self.unsupported(&format!("{word} of a resource group; use WEIGHT"));
+            }
             _ => return self.unsupported(&format!("{word} of a resource group")),
         }))
     }
