@@ -215,6 +215,29 @@ async fn exceeding_memory_quota_fails_only_that_statement() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn count_distinct_spills() -> Result<()> {
+    let _permit = Permit::acquire(Weight::CpuHeavy);
+    let mut db = Playground::start()?;
+    let mut conn = db.connect("").await?;
+    conn.query_drop("CREATE DATABASE b; CREATE TABLE b.n (i INT PRIMARY KEY)").await?;
+    let rows: Vec<String> = (1..=20_000).map(|i| format!("({i})")).collect();
+    conn.query_drop(format!("INSERT INTO b.n VALUES {}", rows.join(","))).await?;
+    conn.query_drop("SET rutile_mem_quota_query = 32 << 20").await?;
+    let sorted = "(SELECT RPAD(MD5(i), 2000, 'x') p FROM b.n ORDER BY 1 LIMIT 19999) s";
+    for (args, from, count) in [
+        ("p", sorted, "19999"),
+        // Duplicates are in different spill files, and NULL is not counted.
+        ("RPAD(MD5(NULLIF(i % 15000, 0)), 2000, 'x')", "b.n", "14999"),
+        ("IF(i % 2, 'a', 'A')", "b.n", "1"),
+        ("i % 2, NULLIF(i % 3, 0)", "b.n", "4"),
+    ] {
+        let sql = format!("SELECT COUNT(DISTINCT {args}) FROM {from}");
+        ensure!(query_value(&mut conn, &sql).await? == text(count), "{sql}");
+    }
+    db.stop()
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn nested_loop_joins_spill() -> Result<()> {
     let _permit = Permit::acquire(Weight::CpuHeavy);
     let mut db = Playground::start()?;

@@ -2,6 +2,7 @@
 //!
 //! DataFusion's operator, which is costly to start, runs only for a hash aggregation of a large input.
 
+mod count_distinct;
 pub(crate) mod distinct;
 pub(crate) mod window;
 
@@ -62,6 +63,11 @@ pub(crate) fn open(node: &AggregateNode, plan: &PhysicalPlan, ctx: &ExecContext)
         return Ok(distinct(node, input, schema, ctx));
     }
     let grouping = grouping(node, ctx)?;
+    if stage == AggregatePhase::Complete
+        && let Some(key) = count_distinct::key(node, ctx)?
+    {
+        return Ok(count_distinct::open(key, grouping, input, schema, ctx));
+    }
     let order = grouping.order().to_vec();
     let groups = match stage {
         _ if node.group.is_empty() => grouping.single_group(stage, input)?,
