@@ -35,11 +35,13 @@ use rutile_base::{MemoryTracker, cpu, supervisor};
 use rutile_client::Client;
 use rutile_client::clock::ClusterClock;
 use tokio::net::TcpListener;
+use tokio::sync::Semaphore;
 use tokio::task::JoinHandle;
 use tokio_rustls::TlsAcceptor;
 use tokio_util::task::TaskTracker;
 
 use auth::AuthState;
+use futures::FutureExt;
 use futures::future::BoxFuture;
 use rutile_catalog::Catalog;
 use rutile_catalog::peers::Peers;
@@ -55,6 +57,8 @@ use rutile_engine::variables::value_by_name;
 
 /// Time for killed connections to roll back.
 const KILL_TIMEOUT: Duration = Duration::from_secs(2);
+/// Number of sockets beyond the port's share of descriptors. Each is about to be rejected, or to displace an unfinished login.
+const EXCESS_SOCKETS_MAX: usize = 16;
 
 /// A startup error, as a one-line message for the operator.
 #[derive(Debug, thiserror::Error)]
@@ -293,11 +297,13 @@ async fn poll_cluster_version(client: Client) {
 }
 
 async fn accept(shared: Arc<Shared>, listener: TcpListener, connections: TaskTracker) {
-    loop {
+    // A connection counts against the limits only once its task runs, and this loop can get far ahead of the tasks.
+    let sockets = Arc::new(Semaphore::new(rutile_net::descriptors::for_mysql_port() + EXCESS_SOCKETS_MAX));
+    while let Ok(permit) = Arc::clone(&sockets).acquire_owned().await {
         match listener.accept().await {
             Ok((stream, peer)) => {
                 let connection = Box::pin(connection::serve(Arc::clone(&shared), stream, peer));
-                connections.spawn(cpu::scheduled(cpu::Task::new(), connection));
+                connections.spawn(cpu::scheduled(cpu::Task::new(), connection).map(move |()| drop(permit)));
             }
             Err(error) => {
                 // Most likely out of file descriptors. Wait for some to be released.
