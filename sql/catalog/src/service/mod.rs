@@ -691,7 +691,7 @@ impl Catalog {
         timeout: Duration,
         stage: &ExecutionStage,
     ) -> Result<()> {
-        // The other servers may not have been told of the last change yet.
+        // The last change may not have been announced to the other servers yet.
         self.metadata_locks.outdated().notify_one();
         self.membership.wait_for(&self.schema_users, users, timeout, stage).await
     }

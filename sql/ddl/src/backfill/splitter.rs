@@ -16,7 +16,7 @@ const REGIONS_MAX: usize = 64;
 /// Target duration of a timed range, which bounds the work lost in a failover.
 const TARGET_DURATION: Duration = Duration::from_secs(20);
 
-/// How the ranges after the first one are sized.
+/// The sizing policy for all ranges but the first.
 #[derive(Clone, Copy)]
 pub enum RangeSize {
     /// By the duration of the previous range. For work whose cost does not depend on the number of ranges.
