@@ -1,14 +1,17 @@
 """Three nodes with the binary log on hold a database, an account and a view for each tenant."""
 
 import statistics
+import subprocess
 import time
 
-from harness import INTERVAL_SECONDS, cluster, progress, query, require_disk, spawn, timed
+from harness import INTERVAL_SECONDS, cluster, progress, query, require_disk, spawn, timed, wait_until
 
 TENANT_TABLES = 50
 # The first and the last tenants are created by one connection alone, and timed.
 TIMED_TENANTS = 4
 CLIENTS = 6
+# Between the DDL jobs, the servers, the table definitions and the schema version.
+CATALOG_SPLIT_KEYS = ["m/s", "m/t", "m/u"]
 STATEMENTS = {
     "ADD COLUMN": "ALTER TABLE tenant{0}.t1 ADD extra INT",
     "columns of one table": "SELECT * FROM information_schema.columns WHERE table_schema = 'tenant{0}' AND table_name = 't2'",
@@ -16,6 +19,20 @@ STATEMENTS = {
     " JOIN information_schema.referential_constraints r USING (constraint_schema, constraint_name)"
     " WHERE k.table_schema = 'tenant{0}' AND r.constraint_schema = 'tenant{0}'",
 }
+
+
+def split_catalog(run, node):
+    """Splits the catalog. While it is one region, DDL commits in one phase, which it cannot do in a large catalog."""
+
+    def ctl(*words):
+        command = [run.binary, "ctl", "--pd", f"127.0.0.1:{node.pd_port}", *words]
+        return subprocess.run(command, check=True, capture_output=True, text=True).stdout
+
+    def region_of(key):
+        return ctl("region", "key", key).splitlines()[1].split("\t")[0]
+
+    ctl("operators", "add", "split", region_of("m/j"), *CATALOG_SPLIT_KEYS)
+    wait_until("the split", lambda: region_of("m/j") != region_of("m/v"))
 
 
 def create_tenants(node, tenants):
@@ -48,11 +65,13 @@ def fill(run, node, tenants):
 
 
 def idle_cpu_percent(nodes):
-    """Returns the CPU use of the busiest node, after a pause in which background work can end."""
-    time.sleep(INTERVAL_SECONDS / 2)
-    before = [node.cpu_seconds() for node in nodes]
-    time.sleep(INTERVAL_SECONDS)
-    return 100 * max(node.cpu_seconds() - seconds for node, seconds in zip(nodes, before)) / INTERVAL_SECONDS
+    """Returns the CPU use of the busiest node in the median of five intervals, since one may collect the garbage of the DDL."""
+    percents = []
+    for _ in range(5):
+        before = [node.cpu_seconds() for node in nodes]
+        time.sleep(INTERVAL_SECONDS / 2)
+        percents.append(200 * max(node.cpu_seconds() - seconds for node, seconds in zip(nodes, before)) / INTERVAL_SECONDS)
+    return statistics.median(percents)
 
 
 def measure(run):
@@ -61,6 +80,7 @@ def measure(run):
     run.title = f"{tables:,} tables"
     require_disk(run.work, 50_000 * tables)
     with cluster(run, 3) as nodes:
+        split_catalog(run, nodes[0])
         nodes[0].query("SET GLOBAL rutile_binlog = ON")
         start = time.monotonic()
         first = statistics.mean(create_tenants(nodes[0], range(edge)))
