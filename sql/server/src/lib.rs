@@ -1,7 +1,7 @@
 //! The MySQL protocol server: listener, handshake, authentication, commands and result sets.
 //!
-//! Each connection has one task, one input buffer and one output buffer. Rows are encoded directly from Arrow
-//! columns into the output buffer, which is flushed once per response. A failure in one connection does not
+//! Each connection has one task and one input buffer. Rows are encoded directly from Arrow
+//! columns into an output buffer, which is flushed once per response. A failure in one connection does not
 //! affect the others.
 
 mod auth;

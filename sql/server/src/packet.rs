@@ -1,9 +1,9 @@
 //! MySQL packet framing: `length (3 B, little endian) | sequence (1 B) | payload`. A payload of 2^24 - 1
 //! bytes continues in the next packet.
 //!
-//! Each connection has one input and one output buffer. Nothing is written before [`PacketIo::flush`], unless
-//! the output buffer exceeds [`OUT_BYTES_MAX`]. With compression, the packets travel inside the frames of
-//! [`super::compression`].
+//! Each connection has one input buffer, and an output buffer while it responds. Nothing is written before
+//! [`PacketIo::flush`], unless the output buffer exceeds [`OUT_BYTES_MAX`]. With compression, the packets travel inside the
+//! frames of [`super::compression`].
 //!
 //! Every wait for the socket ends when the connection is killed or makes no progress in time; see [`WaitLimits`]. The
 //! exception is the wait for the start of a command, which the caller limits.
@@ -27,7 +27,9 @@ use super::proxy_protocol;
 pub const PACKET_PAYLOAD_BYTES_MAX: usize = 0xff_ffff;
 /// Size at which the output buffer is flushed in the middle of a result set.
 pub const OUT_BYTES_MAX: usize = 64 << 10;
-/// Larger buffers are freed after each command.
+/// Initial size of the output buffer. Each response allocates its own, so that all connections reuse the same few blocks.
+const OUT_BYTES_MIN: usize = 16 << 10;
+/// A larger input buffer is freed after each command.
 const IDLE_BUFFER_BYTES_MAX: usize = 16 << 10;
 const READ_BYTES: usize = 4 << 10;
 /// Limits on the size and duration of draining a rejected packet before closing the connection.
@@ -290,12 +292,12 @@ impl PacketIo {
         Ok(())
     }
 
-    /// Starts a new command: resets the sequence number and frees oversized buffers. `may_queue` says whether a large
-    /// command may be kept waiting behind others.
+    /// Starts a new command: resets the sequence number, and frees the output buffer and an oversized input buffer.
+    /// `may_queue` says whether a large command may be kept waiting behind others.
     pub fn begin_command(&mut self, may_queue: bool) {
         (self.sequence, self.is_idle) = (0, true);
         self.input_memory = InputMemory::new(may_queue);
-        if self.out.capacity() > IDLE_BUFFER_BYTES_MAX {
+        if self.out.is_empty() {
             self.out = Vec::new();
         }
         if self.input.is_empty() && self.input.capacity() > IDLE_BUFFER_BYTES_MAX {
@@ -384,6 +386,9 @@ impl PacketIo {
 
     /// Starts a packet; the caller appends its payload to the returned buffer and calls [`PacketIo::end_packet`].
     pub fn begin_packet(&mut self) -> &mut Vec<u8> {
+        if self.out.capacity() == 0 {
+            self.out.reserve(OUT_BYTES_MIN);
+        }
         self.packet_start = self.out.len();
         self.out.extend_from_slice(&[0; 4]);
         &mut self.out
@@ -580,6 +585,15 @@ mod tests {
         assert_eq!(&io.read().await.unwrap()[..], b"a");
         assert_eq!(&io.read().await.unwrap()[..], b"bc");
         assert_eq!(&io.read().await.unwrap()[..], b"");
+    }
+
+    #[tokio::test]
+    async fn idle_connection_has_no_output_buffer() {
+        let (mut io, _client) = pair().await;
+        io.write(b"response");
+        io.flush().await.unwrap();
+        io.begin_command(false);
+        assert_eq!(io.out.capacity(), 0);
     }
 
     #[tokio::test]
