@@ -267,7 +267,9 @@ impl Conn {
         if let Err(error) = self.session.admit_command().await {
             return self.error(&error);
         }
-        let id = match self.session.prepare(self.client_text(text)).await {
+        // The statement keeps its text, which must not keep the input buffer.
+        let text = Bytes::copy_from_slice(&self.client_text(text));
+        let id = match self.session.prepare(text).await {
             Ok(id) => id,
             Err(error) => return self.error(&error),
         };

@@ -31,6 +31,8 @@ pub const OUT_BYTES_MAX: usize = 64 << 10;
 const OUT_BYTES_MIN: usize = 16 << 10;
 /// A larger input buffer is freed after each command.
 const IDLE_BUFFER_BYTES_MAX: usize = 16 << 10;
+/// Room in the input buffer at the start of a command, so that most commands take one read.
+const COMMAND_BYTES: usize = 1 << 10;
 const READ_BYTES: usize = 4 << 10;
 /// Limits on the size and duration of draining a rejected packet before closing the connection.
 const DRAINED_BYTES_MAX: usize = 1 << 30;
@@ -300,8 +302,13 @@ impl PacketIo {
         if self.out.is_empty() {
             self.out = Vec::new();
         }
-        if self.input.is_empty() && self.input.capacity() > IDLE_BUFFER_BYTES_MAX {
-            self.input = BytesMut::new();
+        if self.input.is_empty() {
+            // Unlike `capacity`, this includes the part that earlier packets have used.
+            if self.input.try_reclaim(IDLE_BUFFER_BYTES_MAX + 1) {
+                self.input = BytesMut::new();
+            }
+            // A login must not read ahead, because a TLS handshake may follow its first packet.
+            self.input.reserve(COMMAND_BYTES);
         }
         if let Some(frames) = &mut self.frames {
             frames.sequence = 0;
@@ -517,10 +524,9 @@ impl PacketIo {
             Stream::Upgrading => return,
         };
         let mut byte = [0u8; 1];
-        match socket.peek(&mut byte).await {
-            Ok(0) | Err(_) => {}
+        if !self.input.is_empty() || socket.peek(&mut byte).await.is_ok_and(|read| read > 0) {
             // The next command has arrived, so the client is alive.
-            Ok(_) => std::future::pending().await,
+            std::future::pending::<()>().await;
         }
     }
 
@@ -566,6 +572,7 @@ impl PacketIo {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use futures::FutureExt;
     use tokio::net::TcpListener;
 
     async fn pair() -> (PacketIo, TcpStream) {
@@ -594,6 +601,28 @@ mod tests {
         io.flush().await.unwrap();
         io.begin_command(false);
         assert_eq!(io.out.capacity(), 0);
+    }
+
+    #[tokio::test]
+    async fn idle_connection_frees_the_buffer_of_a_large_command() {
+        let (mut io, client) = pair().await;
+        let mut client = PacketIo::new(client, 64 << 20, io.limits.clone());
+        client.write(&vec![0; IDLE_BUFFER_BYTES_MAX + 1]);
+        client.flush().await.unwrap();
+        drop(io.read().await.unwrap());
+        io.begin_command(false);
+        assert!(!io.input.try_reclaim(IDLE_BUFFER_BYTES_MAX + 1));
+    }
+
+    #[tokio::test]
+    async fn command_that_was_read_ahead_hides_a_disconnect() {
+        let (mut io, mut client) = pair().await;
+        client.write_all(b"\x08\0\0\0\x03DO 1234\x01\0\0\0\x01").await.unwrap();
+        drop(client);
+        io.begin_command(false);
+        assert_eq!(&io.read().await.unwrap()[..], b"\x03DO 1234");
+        assert_eq!(io.stream.read_buf(&mut BytesMut::new()).await.unwrap(), 0, "one read takes both");
+        assert!(io.closed().now_or_never().is_none());
     }
 
     #[tokio::test]
