@@ -1,6 +1,9 @@
 //! Definitions of all system variables: name, scopes, type and default. Names and defaults are MySQL's unless
 //! a comment says otherwise.
 
+use std::sync::LazyLock;
+
+use ahash::AHashMap;
 use rutile_planner::context::FastPaths;
 
 /// The scopes in which a variable exists.
@@ -558,5 +561,7 @@ pub const VARIABLES: &[Variable] = &[
 
 /// Looks up a variable by name, ignoring case.
 pub fn find(name: &str) -> Option<&'static Variable> {
-    VARIABLES.iter().find(|variable| variable.name.eq_ignore_ascii_case(name))
+    static BY_NAME: LazyLock<AHashMap<&'static str, &'static Variable>> =
+        LazyLock::new(|| VARIABLES.iter().map(|variable| (variable.name, variable)).collect());
+    BY_NAME.get(name).or_else(|| BY_NAME.get(name.to_ascii_lowercase().as_str())).copied()
 }

@@ -717,6 +717,9 @@ mod tests {
         sorted.sort_unstable();
         sorted.dedup();
         assert_eq!(names.len(), sorted.len());
+        for name in names {
+            assert_eq!(find(&name.to_ascii_uppercase()).map(|variable| variable.name), Some(name));
+        }
         VARIABLES.iter().for_each(|variable| drop(default_of(variable)));
         let variables = SessionVariables::new(Arc::default());
         assert!(variables.derived.autocommit);
