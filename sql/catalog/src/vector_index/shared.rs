@@ -1,7 +1,8 @@
 //! The state that the sessions of one SQL server share for each vector index: its cached directory, and the backlog
 //! of partitions to maintain. Losing it costs only speed and recall, until writes or searches fill the backlog again.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
+use std::sync::atomic::{AtomicI64, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
@@ -11,7 +12,7 @@ use parking_lot::Mutex;
 use rutile_client::{Client, ReadView, ScanOptions, Transaction};
 use rutile_error::Result;
 use rutile_error::panic::catch_panic;
-use tokio::sync::OnceCell;
+use tokio::sync::{OnceCell, OwnedMutexGuard};
 use tokio_util::sync::CancellationToken;
 
 use super::directory::{Directory, PartitionId};
@@ -28,13 +29,24 @@ const PAUSE_FACTOR: u32 = 10;
 const PAUSE_MIN: Duration = Duration::from_millis(500);
 const PAUSE_MAX: Duration = Duration::from_secs(10);
 
+type IndexKey = (TableId, IndexId);
+
 /// The vector indexes that this server has used.
 #[derive(Default)]
-pub struct VectorIndexes(Mutex<HashMap<(TableId, IndexId), Arc<VectorIndex>>>);
+pub struct VectorIndexes {
+    indexes: Mutex<HashMap<IndexKey, Arc<VectorIndex>>>,
+    /// The indexes that are new or may have a backlog. Whoever adds to a backlog marks its index afterwards.
+    marked: Arc<Mutex<HashSet<IndexKey>>>,
+    /// The schema version with which all indexes were last compared.
+    schema_version: AtomicI64,
+}
 
 /// One server's state of a vector index.
 pub struct VectorIndex {
     pub keys: Keys,
+    id: IndexKey,
+    /// See [`VectorIndexes::marked`].
+    marked: Arc<Mutex<HashSet<IndexKey>>>,
     directory: Mutex<Arc<Directory>>,
     backlog: Mutex<Backlog>,
     /// Held while this server maintains the index. Other servers may do so at the same time.
@@ -62,6 +74,10 @@ struct Backlog {
 }
 
 impl Backlog {
+    fn is_empty(&self) -> bool {
+        self.running.is_empty() && self.changes.is_empty()
+    }
+
     fn add(&mut self, changes: Changes) {
         for (partition, count) in changes {
             *self.changes.entry(partition).or_default() += count;
@@ -94,36 +110,64 @@ impl Backlog {
 impl VectorIndexes {
     /// Returns the state of an index.
     pub fn get(&self, table: &TableInfo, index: &IndexInfo) -> Arc<VectorIndex> {
+        let id = (table.id, index.id);
         let new = || {
-            Arc::new(VectorIndex {
+            let created = VectorIndex {
                 keys: Keys::new(table, index),
+                id,
+                marked: Arc::clone(&self.marked),
                 directory: Mutex::default(),
                 backlog: Mutex::default(),
                 maintaining: Arc::default(),
-            })
+            };
+            // The schema may lack the index already.
+            created.mark();
+            Arc::new(created)
         };
-        Arc::clone(self.0.lock().entry((table.id, index.id)).or_insert_with(new))
+        Arc::clone(self.indexes.lock().entry(id).or_insert_with(new))
     }
 
     /// Forgets the dropped indexes, and starts a maintenance task for each public index that needs one.
     pub fn start_maintenance(&self, schema: &InfoSchema, client: &Client, stop: &CancellationToken) {
-        self.0.lock().retain(|(table, id), index| {
-            let table = schema.table_by_id(*table).map(|(_, table)| table);
-            let Some(info) = table.and_then(|table| table.indexes.iter().find(|info| info.id == *id)) else {
-                return false;
+        for (index, guard) in self.take_due(schema) {
+            let (client, stop) = (client.clone(), stop.clone());
+            tokio::spawn(async move {
+                stop.run_until_cancelled(index.work_off_backlog(&client)).await;
+                drop(guard);
+            });
+        }
+    }
+
+    /// Forgets the dropped indexes, and locks and returns those that need maintenance. Unless the schema has changed, it
+    /// examines only the marked ones.
+    fn take_due(&self, schema: &InfoSchema) -> Vec<(Arc<VectorIndex>, OwnedMutexGuard<()>)> {
+        let mut indexes = self.indexes.lock();
+        let mut candidates = std::mem::take(&mut *self.marked.lock());
+        if self.schema_version.swap(schema.version(), Ordering::Relaxed) != schema.version() {
+            candidates.extend(indexes.keys().copied());
+        }
+        let mut due = Vec::new();
+        for (table_id, index_id) in candidates {
+            let table = schema.table_by_id(table_id).map(|(_, table)| table);
+            let Some(info) = table.and_then(|table| table.indexes.iter().find(|info| info.id == index_id))
+            else {
+                indexes.remove(&(table_id, index_id));
+                continue;
             };
+            let Some(index) = indexes.get(&(table_id, index_id)) else { continue };
+            let mut backlog = index.backlog.lock();
+            if backlog.is_empty() {
+                continue;
+            }
+            index.mark();
             if let Ok(guard) = Arc::clone(&index.maintaining).try_lock_owned()
-                && index.backlog.lock().collect_ended(Instant::now())
+                && backlog.collect_ended(Instant::now())
                 && info.state.is_public()
             {
-                let (index, client, stop) = (Arc::clone(index), client.clone(), stop.clone());
-                tokio::spawn(async move {
-                    stop.run_until_cancelled(index.work_off_backlog(&client)).await;
-                    drop(guard);
-                });
+                due.push((Arc::clone(index), guard));
             }
-            true
-        });
+        }
+        due
     }
 
     /// Clusters the unassigned entries of a table's public vector indexes, and waits for that. Whatever remains after
@@ -155,6 +199,11 @@ impl VectorIndexes {
 }
 
 impl VectorIndex {
+    /// Has the next search for maintenance examine this index.
+    fn mark(&self) {
+        self.marked.lock().insert(self.id);
+    }
+
     /// Reads the directory and the markers of a snapshot. If the cache is current, this is one short scan.
     pub(super) async fn layout(&self, view: &ReadView) -> Result<Layout> {
         let mut directory = Arc::clone(&*self.directory.lock());
@@ -203,11 +252,13 @@ impl VectorIndex {
         let (_, changes) =
             backlog.running.entry(txn.as_ptr().addr()).or_insert_with(|| (txn, Changes::new()));
         *changes.entry(partition).or_default() += 1;
+        self.mark();
     }
 
     /// Makes a partition due for a visit.
     pub(super) fn request_visit(&self, partition: PartitionId) {
         self.backlog.lock().changes.insert(partition, VISIT_CHANGES);
+        self.mark();
     }
 
     /// Visits partitions until none is due. The changes of transactions that end meanwhile wait for the next call.
@@ -225,6 +276,7 @@ impl VectorIndex {
             });
             let mut backlog = self.backlog.lock();
             backlog.add(changes);
+            self.mark();
             if !is_finished {
                 let pause = PAUSE_MIN.max(started_at.elapsed() * PAUSE_FACTOR);
                 backlog.paused_until.insert(partition, Instant::now() + pause.min(PAUSE_MAX));
@@ -235,7 +287,55 @@ impl VectorIndex {
 
 #[cfg(test)]
 mod tests {
+    use rutile_expr::types::Collation;
+
     use super::*;
+    use crate::model::{CatalogChange, DatabaseId, DatabaseInfo, TableKind};
+
+    #[test]
+    fn only_indexes_with_a_backlog_stay_marked() {
+        let info = r#"{"id": 1, "name": "v", "columns": [], "state": "Public"}"#;
+        let info: Arc<IndexInfo> = Arc::new(serde_json::from_str(info).unwrap());
+        let mut table = TableInfo::new(TableId(7), "t".into(), TableKind::Base, Collation::DEFAULT);
+        table.indexes.push(Arc::clone(&info));
+        let (table, database) = (Arc::new(table), DatabaseId(1));
+        let created = [
+            CatalogChange::PutDatabase(DatabaseInfo {
+                id: database,
+                name: "d".into(),
+                collation: Collation::DEFAULT,
+            }),
+            CatalogChange::PutTable(database, Arc::clone(&table)),
+        ];
+        let schema = InfoSchema::default().with_changes(1, &created);
+        let indexes = VectorIndexes::default();
+        // Returns the numbers of due, marked and known indexes.
+        let search = |schema: &InfoSchema| {
+            let due = indexes.take_due(schema).len();
+            let marked = indexes.marked.lock().len();
+            (due, marked, indexes.indexes.lock().len())
+        };
+        let index = indexes.get(&table, &info);
+        assert_eq!(search(&schema), (0, 0, 1));
+
+        let txn = Arc::new(OnceCell::new());
+        index.record_write(Arc::downgrade(&txn), PartitionId(1));
+        assert_eq!(search(&schema), (0, 1, 1));
+        drop(txn);
+        assert_eq!(search(&schema), (1, 1, 1));
+        index.backlog.lock().changes.clear();
+        assert_eq!(search(&schema), (0, 0, 1));
+
+        index.request_visit(PartitionId(1));
+        assert_eq!(search(&schema), (1, 1, 1));
+        index.backlog.lock().changes.clear();
+        assert_eq!(search(&schema), (0, 0, 1));
+
+        let dropped = schema.with_changes(2, &[CatalogChange::DropTable(database, table.id)]);
+        assert_eq!(search(&dropped), (0, 0, 0));
+        indexes.get(&table, &info);
+        assert_eq!(search(&dropped), (0, 0, 0), "a late use is forgotten too");
+    }
 
     #[test]
     fn changes_are_due_after_their_transaction_ends() {
