@@ -43,7 +43,7 @@ const SILENCE_MAX: Duration = Duration::from_secs(2);
 const POLL_INTERVAL: Duration = Duration::from_millis(25);
 /// Time limit for finding a leader that answers.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
-/// Interval at which the counters of dropped tables are removed from memory.
+/// Minimum interval at which the counters of dropped tables are removed from memory.
 const EVICT_INTERVAL: Duration = Duration::from_secs(600);
 
 /// Identifies a counter. Lowering a table's AUTO_INCREMENT starts a new epoch, because a counter never decreases.
@@ -179,13 +179,14 @@ impl Counters {
         counters
     }
 
-    /// Renews the leader's lease and evicts counters until `stop`.
+    /// Renews the leader's lease and evicts counters until `stop`. An eviction visits all counters, so there is none
+    /// unless the schema has changed. A counter that one has to spare stays until the next.
     pub async fn maintain(
         self: Arc<Self>,
         current_schema: impl Fn() -> Arc<InfoSchema>,
         stop: CancellationToken,
     ) {
-        let mut evicted_at = Instant::now();
+        let (mut evicted_at, mut evicted_version) = (Instant::now(), 0);
         loop {
             tokio::select! {
                 () = stop.cancelled() => return,
@@ -196,9 +197,9 @@ impl Counters {
             {
                 tracing::debug!(%error, "cannot renew the lease of the counter leader");
             }
-            if evicted_at.elapsed() > EVICT_INTERVAL {
-                evicted_at = Instant::now();
-                let schema = current_schema();
+            let schema = current_schema();
+            if evicted_at.elapsed() > EVICT_INTERVAL && schema.version() != evicted_version {
+                (evicted_at, evicted_version) = (Instant::now(), schema.version());
                 self.queues.retain(|id, queue| queue.is_sending || id.exists_in(&schema));
                 self.election.with_term(|term| {
                     term.evict(&schema, EVICT_INTERVAL);
