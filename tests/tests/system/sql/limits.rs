@@ -14,6 +14,7 @@ const INTERRUPTED: u16 = 1317;
 const TIMED_OUT: u16 = 3024;
 const OUT_OF_MEMORY: u16 = 8175;
 const LOCK_LOST: u16 = 1213;
+const SPILL_LIMIT_REACHED: u16 = 1114;
 
 /// Returns a statement's error number, or 0 if it succeeds.
 async fn error_code(conn: &mut Conn, sql: &str) -> Result<u16> {
@@ -214,6 +215,14 @@ async fn exceeding_memory_quota_fails_only_that_statement() -> Result<()> {
     db.stop()
 }
 
+/// Starts another SQL server, on which a statement proves that it spills by failing with [`SPILL_LIMIT_REACHED`]. Its memory
+/// limit makes a set of keys spill at 16 MiB.
+async fn with_spill_limit(db: &Playground, limit: &str) -> Result<(SqlServer, Conn)> {
+    let server = SqlServer::start_with(db, &["--memory-limit", "1GiB", "--spill-limit", limit])?;
+    let conn = rutile_tests::process::connect(server.port, "").await?;
+    Ok((server, conn))
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn count_distinct_spills() -> Result<()> {
     let _permit = Permit::acquire(Weight::CpuHeavy);
@@ -248,40 +257,70 @@ async fn nested_loop_joins_spill() -> Result<()> {
         "INSERT INTO b.s VALUES (5, 'y', 'y'), (900, 'z', 'z'), (0, 'a', 'a'), (NULL, NULL, NULL)",
     )
     .await?;
+    let (server, mut limited) = with_spill_limit(&db, "1MiB").await?;
+    limited.query_drop("SET rutile_mem_quota_query = 8000000").await?;
     for column in ["c", "wide"] {
         let on = format!("x.a < y.a AND x.c < y.{column}");
-        let pairs =
-            format!("SELECT CONCAT_WS(',', COUNT(*), SUM(x.a), SUM(y.a), MAX(CONCAT(x.c, y.{column}))) FROM");
+        // Without STRAIGHT_JOIN, the small table would become the side that is held in memory.
+        let pairs = format!(
+            "SELECT STRAIGHT_JOIN CONCAT_WS(',', COUNT(*), SUM(x.a), SUM(y.a), MAX(CONCAT(x.c, y.{column}))) FROM"
+        );
         let exists = format!("EXISTS (SELECT * FROM b.s y WHERE {on})");
-        for sql in [
-            format!("{pairs} b.t x STRAIGHT_JOIN b.s y"),
-            format!("{pairs} b.t x STRAIGHT_JOIN b.s y ON {on}"),
-            format!("{pairs} b.t x LEFT JOIN b.s y ON {on}"),
-            format!("{pairs} b.t x RIGHT JOIN b.s y ON {on}"),
-            format!("SELECT SUM(x.a) FROM b.t x WHERE {exists}"),
-            format!("SELECT SUM(x.a) FROM b.t x WHERE NOT {exists}"),
-            format!("SELECT SUM(x.a) FROM b.t x WHERE x.a % 7 = 0 OR {exists}"),
+        for (kind, sql) in [
+            ("inner join", format!("{pairs} b.t x JOIN b.s y")),
+            ("inner join", format!("{pairs} b.t x JOIN b.s y ON {on}")),
+            ("left outer join", format!("{pairs} b.t x LEFT JOIN b.s y ON {on}")),
+            ("right outer join", format!("{pairs} b.t x RIGHT JOIN b.s y ON {on}")),
+            ("semi join", format!("SELECT SUM(x.a) FROM b.t x WHERE {exists}")),
+            ("anti semi join", format!("SELECT SUM(x.a) FROM b.t x WHERE NOT {exists}")),
+            ("mark join", format!("SELECT SUM(x.a) FROM b.t x WHERE x.a % 7 = 0 OR {exists}")),
         ] {
+            let plan: Vec<(String, String, String, String, String)> =
+                conn.query(format!("EXPLAIN FORMAT=ROW {sql}")).await?;
+            let has_join =
+                plan.iter().any(|(id, .., info)| id.contains("LoopJoin") && info.starts_with(kind));
+            ensure!(has_join, "{sql}: {plan:?}");
             conn.query_drop("SET rutile_mem_quota_query = DEFAULT").await?;
             let expected = query_value(&mut conn, &sql).await?;
             conn.query_drop("SET rutile_mem_quota_query = 8000000").await?;
             ensure!(query_value(&mut conn, &sql).await? == expected, "{sql}");
+            let code = error_code(&mut limited, &sql).await?;
+            ensure!(code == SPILL_LIMIT_REACHED, "error {code}: {sql}");
         }
     }
+    drop((limited, server));
     db.stop()
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn recursive_union_distinct_exceeds_the_quota() -> Result<()> {
-    let mut db = Playground::start()?;
+async fn recursive_union_distinct_spills() -> Result<()> {
+    let _permit = Permit::acquire(Weight::CpuHeavy);
+    let mut db = Playground::start_configured("memory-limit = '1GiB'\n")?;
     let mut conn = db.connect("").await?;
-    conn.query_drop("SET rutile_mem_quota_query = 4000000").await?;
-    // Each of 200 chains of 400 rows returns to an early or a late row, in upper case, which the collation ignores.
-    let sql = "WITH RECURSIVE seeds (n) AS (SELECT 0 UNION ALL SELECT n + 1 FROM seeds WHERE n < 199), \
-        r (n, c, missing) AS (SELECT n, CAST('a' AS CHAR(10)) COLLATE utf8mb4_0900_ai_ci, NULLIF(n, n) FROM seeds \
-        UNION SELECT IF(n < 79800, n + 200, n % 200 + n % 2 * 60000), IF(n < 79800, c, UPPER(c)), missing FROM r) \
-        SELECT CONCAT_WS(',', COUNT(*), SUM(n), COUNT(missing)) FROM r";
-    ensure!(query_value(&mut conn, sql).await? == text("80000,3199960000,0"));
+    // The rows take less than 7 MB of disk space. Their set takes more than 10 MB, because sort keys are longer.
+    let (server, mut limited) = with_spill_limit(&db, "8MiB").await?;
+    for conn in [&mut conn, &mut limited] {
+        conn.query_drop("SET rutile_mem_quota_query = 8000000").await?;
+    }
+    let query = |step: &str| {
+        format!(
+            "WITH RECURSIVE seeds (n) AS (SELECT 0 UNION ALL SELECT n + 1 FROM seeds WHERE n < 199), \
+            r (n, c, missing) AS (SELECT n, CAST(REPEAT('a', 80) AS CHAR(80)) COLLATE utf8mb4_0900_ai_ci, NULLIF(n, n) \
+            FROM seeds {step}) SELECT CONCAT_WS(',', COUNT(*), SUM(n), COUNT(missing), MAX(LENGTH(c))) FROM r"
+        )
+    };
+    // Each of 200 chains of 320 rows returns to an early or a late row, in upper case, which the collation ignores.
+    let distinct = query(
+        "UNION SELECT IF(n < 63800, n + 200, n % 200 + n % 2 * 60000), IF(n < 63800, c, UPPER(c)), missing FROM r",
+    );
+    let expected = text("64000,2047968000,0,80");
+    ensure!(query_value(&mut conn, &distinct).await? == expected);
+    // The same rows stay within the spill limit without their set, and exceed it with their set.
+    let all = query("UNION ALL SELECT n + 200, c, missing FROM r WHERE n < 63800");
+    ensure!(query_value(&mut limited, &all).await? == expected);
+    let code = error_code(&mut limited, &distinct).await?;
+    ensure!(code == SPILL_LIMIT_REACHED, "error {code}");
+    drop((limited, server));
     db.stop()
 }
 
@@ -525,7 +564,7 @@ async fn exceeding_spill_limit_fails_only_that_statement() -> Result<()> {
     conn.query_drop("SET rutile_mem_quota_query = 8000000").await?;
     let joined = "SELECT COUNT(*) FROM b.t x JOIN b.t y ON CONCAT(x.c, x.a) = CONCAT(y.c, y.a)";
     let code = error_code(&mut conn, joined).await?;
-    ensure!(code == 1114, "error {code}");
+    ensure!(code == SPILL_LIMIT_REACHED, "error {code}");
     ensure!(std::fs::read_dir(&dir)?.next().is_none(), "spill files have names");
     conn.query_drop("SET rutile_mem_quota_query = DEFAULT").await?;
     ensure!(query_value(&mut conn, joined).await? == text("131072"));
