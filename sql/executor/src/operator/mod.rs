@@ -10,6 +10,7 @@ pub mod join;
 pub(crate) mod json_table;
 pub mod limit;
 mod memory_queue;
+mod row_set;
 mod row_wise;
 pub mod scan;
 pub(crate) mod small_input;

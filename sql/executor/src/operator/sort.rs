@@ -115,7 +115,7 @@ pub(super) fn merge_batch_rows(sample: &[RecordBatch], memory: &MemoryTracker) -
 
 /// Splits batches to at most `bytes_max` bytes each where the row size allows, because a sort must hold
 /// several at once.
-pub(super) fn split_batches(rows: RowStream, bytes_max: usize) -> RowStream {
+fn split_batches(rows: RowStream, bytes_max: usize) -> RowStream {
     let split = move |batch: RecordBatch| {
         let slice_count =
             batch.get_array_memory_size().div_ceil(bytes_max.max(1)).clamp(1, batch.num_rows().max(1));

@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use arrow::datatypes::{Field, Schema, SchemaRef};
+use arrow::datatypes::{DataType, Field, Schema, SchemaRef};
 use datafusion_physical_expr::aggregate::{AggregateExprBuilder, AggregateFunctionExpr};
 use datafusion_physical_plan::ExecutionPlan;
 use datafusion_physical_plan::aggregates::{AggregateExec, AggregateMode, PhysicalGroupBy};
@@ -34,6 +34,47 @@ pub struct Grouping {
     /// Position in the operator's output of each result column: first the keys, then the calls.
     order: Vec<usize>,
     input: SchemaRef,
+    distinct_input: Option<Arc<DistinctInput>>,
+}
+
+/// The columns that a grouping with DISTINCT calls reads instead of the input rows: its keys, and then the arguments of all
+/// calls. They are computed beforehand, so that duplicates can be removed without evaluating anything twice.
+pub struct DistinctInput {
+    /// The expressions that compute the columns from the input rows.
+    pub exprs: Vec<Expr>,
+    pub schema: SchemaRef,
+    pub key_count: usize,
+    /// The positions of the columns in which a value must be NULL if its group has had it before.
+    pub distinct_args: Vec<usize>,
+}
+
+impl DistinctInput {
+    /// Moves the expressions out of the keys and calls, and leaves references to the columns in their place.
+    fn extract(keys: &mut [Expr], calls: &mut [agg::ResolvedAggregate], input: &Schema) -> DistinctInput {
+        let (mut exprs, mut fields, mut distinct_args) = (Vec::new(), Vec::new(), Vec::new());
+        let mut add_column = |expr: &mut Expr, is_distinct: bool| {
+            let position = exprs.len();
+            distinct_args.extend(is_distinct.then_some(position));
+            fields.push(Field::new(format!("c{position}"), data_type(expr, input), true));
+            let column = Expr::column(position, "", expr.field_type().clone());
+            exprs.push(std::mem::replace(expr, column));
+        };
+        keys.iter_mut().for_each(|key| add_column(key, false));
+        for call in calls {
+            call.args.iter_mut().for_each(|arg| add_column(arg, call.distinct));
+        }
+        DistinctInput { exprs, schema: Arc::new(Schema::new(fields)), key_count: keys.len(), distinct_args }
+    }
+}
+
+/// Returns the type of the arrays that an expression yields.
+fn data_type(expr: &Expr, input: &Schema) -> DataType {
+    match expr {
+        Expr::Column { index, .. } if *index < input.fields().len() => {
+            input.field(*index).data_type().clone()
+        }
+        _ => expr.field_type().arrow(),
+    }
 }
 
 /// An aggregate computed for each group.
@@ -45,7 +86,8 @@ pub(super) struct GroupAggregate {
 }
 
 impl Grouping {
-    /// Resolves the keys and calls against the `input` schema.
+    /// Resolves the keys and calls against the `input` schema. With DISTINCT calls, the caller must convert the rows; see
+    /// [`Grouping::distinct_input`].
     ///
     /// # Errors
     ///
@@ -56,24 +98,6 @@ impl Grouping {
         input: &SchemaRef,
         ctx: &Arc<EvalContext>,
     ) -> Result<Grouping> {
-        let build = |call: agg::AggregateCall, index: usize| -> Result<GroupAggregate> {
-            let is_first = !group.is_empty() && call.name.eq_ignore_ascii_case("any_value");
-            let resolved = agg::resolve(ctx, call)?;
-            let args = resolved
-                .args
-                .iter()
-                .cloned()
-                .map(|arg| PhysicalExpression::with_schema(arg, input, ctx))
-                .collect();
-            let udaf = if is_first { agg::first::udaf(resolved.field_type.arrow()) } else { resolved.udaf };
-            let builder = AggregateExprBuilder::new(udaf, args)
-                .schema(Arc::clone(input))
-                .alias(format!("a{index}"))
-                .with_distinct(resolved.distinct);
-            let function = Arc::new(builder.build().map_err(from_datafusion)?);
-            Ok(GroupAggregate { function, args: resolved.args, is_first })
-        };
-        let mut built = Vec::with_capacity(calls.len());
         let mut order = Vec::with_capacity(group.len() + calls.len());
         let mut keys = Vec::with_capacity(group.len());
         let mut originals = Vec::new();
@@ -88,16 +112,52 @@ impl Grouping {
             }
             keys.push(key);
         }
-        for (index, call) in calls.iter().enumerate() {
-            order.push(group.len() + index);
-            built.push(build(call.clone(), index)?);
+        order.extend(group.len()..group.len() + calls.len());
+        let originals = originals.into_iter().map(|expr| agg::AggregateCall {
+            name: "any_value".to_owned(),
+            args: vec![expr],
+            ..agg::AggregateCall::default()
+        });
+        let (mut resolved, mut firsts) = (Vec::new(), Vec::new());
+        for call in calls.iter().cloned().chain(originals) {
+            firsts.push(!group.is_empty() && call.name.eq_ignore_ascii_case("any_value"));
+            resolved.push(agg::resolve(ctx, call)?);
         }
-        for expr in originals {
-            let name = "any_value".to_owned();
-            let call = agg::AggregateCall { name, args: vec![expr], ..agg::AggregateCall::default() };
-            built.push(build(call, built.len())?);
+        let has_distinct = resolved.iter().any(|call| call.distinct);
+        let distinct_input =
+            has_distinct.then(|| Arc::new(DistinctInput::extract(&mut keys, &mut resolved, input)));
+        let input = Arc::clone(distinct_input.as_ref().map_or(input, |columns| &columns.schema));
+        let mut built = Vec::with_capacity(resolved.len());
+        for (index, (call, is_first)) in resolved.into_iter().zip(firsts).enumerate() {
+            let args = call
+                .args
+                .iter()
+                .cloned()
+                .map(|arg| PhysicalExpression::with_schema(arg, &input, ctx))
+                .collect();
+            let udaf = if is_first { agg::first::udaf(call.field_type.arrow()) } else { call.udaf };
+            let builder =
+                AggregateExprBuilder::new(udaf, args).schema(Arc::clone(&input)).alias(format!("a{index}"));
+            let function = Arc::new(builder.build().map_err(from_datafusion)?);
+            built.push(GroupAggregate { function, args: call.args, is_first });
         }
-        Ok(Grouping { keys, calls: built, ctx: Arc::clone(ctx), order, input: Arc::clone(input) })
+        Ok(Grouping { keys, calls: built, ctx: Arc::clone(ctx), order, input, distinct_input })
+    }
+
+    /// Returns the columns to which the caller must convert the input rows, if there are DISTINCT calls. Such a grouping
+    /// has only the complete phase.
+    #[must_use]
+    pub fn distinct_input(&self) -> Option<&Arc<DistinctInput>> {
+        self.distinct_input.as_ref()
+    }
+
+    /// Returns the schema of the batches that a phase reads.
+    ///
+    /// # Errors
+    ///
+    /// Fails if an aggregate cannot describe its state.
+    pub fn input_schema(&self, phase: AggregatePhase) -> Result<SchemaRef> {
+        if phase == AggregatePhase::Final { self.partial_schema() } else { Ok(Arc::clone(&self.input)) }
     }
 
     /// Builds the DataFusion operator for a phase. The input of the final phase consists of partial results.
@@ -146,13 +206,7 @@ impl Grouping {
     /// Returns the output schema of a phase.
     pub(super) fn schema(&self, phase: AggregatePhase) -> Result<SchemaRef> {
         let key = |(index, key): (usize, &Expr)| {
-            let data_type = match key {
-                Expr::Column { index, .. } if *index < self.input.fields().len() => {
-                    self.input.field(*index).data_type().clone()
-                }
-                _ => key.field_type().arrow(),
-            };
-            Arc::new(Field::new(format!("g{index}"), data_type, true))
+            Arc::new(Field::new(format!("g{index}"), data_type(key, &self.input), true))
         };
         let mut fields: Vec<_> = self.keys.iter().enumerate().map(key).collect();
         for call in &self.calls {

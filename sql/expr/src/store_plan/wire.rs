@@ -203,6 +203,9 @@ fn decode_step(step: copr::Step, input: &[FieldType]) -> Result<StoreStep> {
         WireStep::Project(project) => StoreStep::Project(decode_exprs(project.exprs, input)?),
         WireStep::Aggregate(aggregate) => {
             let call = |call: copr::AggregateCall| -> Result<AggregateCall> {
+                if call.distinct {
+                    return Err(malformed("a DISTINCT aggregate has no partial phase"));
+                }
                 Ok(AggregateCall {
                     name: call.name,
                     args: decode_exprs(call.args, input)?,

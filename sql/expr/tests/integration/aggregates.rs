@@ -65,7 +65,7 @@ fn call(name: &str, args: &str, distinct: bool) -> AggregateCall {
 fn build(aggregate: &ResolvedAggregate, ctx: &Arc<EvalContext>) -> AggregateFunctionExpr {
     let args = aggregate.args.iter().map(|a| PhysicalExpression::value(a.clone(), ctx)).collect();
     let builder = AggregateExprBuilder::new(aggregate.udaf.clone(), args).schema(batch().schema()).alias("x");
-    builder.with_distinct(aggregate.distinct).build().unwrap()
+    builder.build().unwrap()
 }
 
 fn inputs(function: &AggregateFunctionExpr, batch: &RecordBatch) -> Vec<ArrayRef> {
@@ -133,8 +133,6 @@ fn sums_and_averages_keep_mysql_types() {
     assert_eq!(run(call("avg", "d", false)), "3.000000");
     assert_eq!(run(call("sum", "f", false)), "5.5");
     assert_eq!(run(call("avg", "f", false)), "1.8333333333333333");
-    assert_eq!(run(call("sum", "b", true)), "5");
-    assert_eq!(run(call("avg", "d", true)), "3.000000");
     let ctx = Arc::new(EvalContext::default());
     let result_type = |name, args| agg::resolve(&ctx, call(name, args, false)).unwrap().field_type.sql_name();
     assert_eq!(result_type("sum", "i"), "decimal(32,0)");
@@ -148,8 +146,6 @@ fn sums_and_averages_keep_mysql_types() {
 fn count_min_max_variance_and_bit_aggregates() {
     assert_eq!(run(call("count", "", false)), "4");
     assert_eq!(run(call("count", "i", false)), "3");
-    assert_eq!(run(call("count", "s", true)), "2");
-    assert_eq!(run(call("count", "ib", true)), "3");
     assert_eq!(run(call("min", "s", false)), "a");
     assert_eq!(run(call("max", "s", false)), "B");
     assert_eq!(run(call("max", "i", false)), "3");

@@ -224,7 +224,43 @@ async fn with_spill_limit(db: &Playground, limit: &str) -> Result<(SqlServer, Co
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn count_distinct_spills() -> Result<()> {
+async fn distinct_aggregates_spill() -> Result<()> {
+    let _permit = Permit::acquire(Weight::CpuHeavy);
+    let mut db = Playground::start_configured("memory-limit = '1GiB'\n")?;
+    let mut conn = db.connect("").await?;
+    conn.query_drop("CREATE DATABASE b; CREATE TABLE b.n (i INT PRIMARY KEY)").await?;
+    let rows: Vec<String> = (0..400).map(|i| format!("({i})")).collect();
+    conn.query_drop(format!("INSERT INTO b.n VALUES {}", rows.join(","))).await?;
+    let (server, mut limited) = with_spill_limit(&db, "1MiB").await?;
+    for conn in [&mut conn, &mut limited] {
+        conn.query_drop("SET rutile_mem_quota_query = 4000000").await?;
+    }
+    // There are 160,000 rows, in which `v` starts again from 0 after 149,999.
+    let from = "(SELECT x.i * 400 + y.i AS id, (x.i * 400 + y.i) % 150000 AS v FROM b.n x, b.n y) s";
+    for (calls, group, expected) in [
+        (
+            "SUM(DISTINCT v), AVG(DISTINCT v), COUNT(*), SUM(v)",
+            "",
+            "11249925000,74999.5000,160000,11299920000",
+        ),
+        ("COUNT(DISTINCT v DIV 7, v % 7), COUNT(DISTINCT NULLIF(v, 5))", "", "150000,149999"),
+        // The repeated values have the other case, and the repeated zero has the other sign.
+        ("COUNT(DISTINCT CONCAT(IF(id = v, 'a', 'A'), v))", "", "150000"),
+        ("COUNT(DISTINCT IF(id = 150000, -0e0, v * 1e0))", "", "150000"),
+        ("COUNT(DISTINCT v DIV 2), COUNT(*)", "GROUP BY v % 2", "75000,80000;75000,80000"),
+    ] {
+        let sql = format!("SELECT CONCAT_WS(',', {calls}) FROM {from} {group}");
+        let groups: Vec<String> = conn.query(&sql).await?;
+        ensure!(groups.join(";") == expected, "{groups:?}: {sql}");
+        let code = error_code(&mut limited, &sql).await?;
+        ensure!(code == SPILL_LIMIT_REACHED, "error {code}: {sql}");
+    }
+    drop((limited, server));
+    db.stop()
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn distinct_aggregates_accept_large_inputs() -> Result<()> {
     let _permit = Permit::acquire(Weight::CpuHeavy);
     let mut db = Playground::start()?;
     let mut conn = db.connect("").await?;
@@ -235,7 +271,7 @@ async fn count_distinct_spills() -> Result<()> {
     let sorted = "(SELECT RPAD(MD5(i), 2000, 'x') p FROM b.n ORDER BY 1 LIMIT 19999) s";
     for (args, from, count) in [
         ("p", sorted, "19999"),
-        // Duplicates are in different spill files, and NULL is not counted.
+        // The duplicates come after their originals have left the hash table, and NULL is not counted.
         ("RPAD(MD5(NULLIF(i % 15000, 0)), 2000, 'x')", "b.n", "14999"),
         ("IF(i % 2, 'a', 'A')", "b.n", "1"),
         ("i % 2, NULLIF(i % 3, 0)", "b.n", "4"),
@@ -243,6 +279,15 @@ async fn count_distinct_spills() -> Result<()> {
         let sql = format!("SELECT COUNT(DISTINCT {args}) FROM {from}");
         ensure!(query_value(&mut conn, &sql).await? == text(count), "{sql}");
     }
+    // A stream aggregation forgets complete groups, but not the one that continues in the next batch.
+    conn.query_drop("CREATE TABLE b.g (k INT, i INT, v INT, PRIMARY KEY (k, i))").await?;
+    conn.query_drop("INSERT INTO b.g SELECT (i - 1) DIV 5000, i, i % 3000 FROM b.n").await?;
+    let sql = "SELECT COUNT(DISTINCT v) FROM b.g GROUP BY k";
+    let plan: Vec<(String, String, String, String, String)> =
+        conn.query(format!("EXPLAIN FORMAT=ROW {sql}")).await?;
+    ensure!(plan.iter().any(|(id, ..)| id.contains("StreamAgg")), "{plan:?}");
+    let counts: Vec<u64> = conn.query(sql).await?;
+    ensure!(counts == [3000; 4], "{counts:?}");
     db.stop()
 }
 

@@ -1,7 +1,5 @@
 //! DISTINCT that returns each row as soon as it is first seen, so that a LIMIT can stop its input early.
 
-use std::sync::Arc;
-
 use ahash::AHashSet;
 use arrow::array::BooleanArray;
 use arrow::compute::filter_record_batch;
@@ -10,12 +8,10 @@ use arrow::record_batch::RecordBatch;
 use futures::{StreamExt, TryStreamExt};
 use rutile_base::Reservation;
 use rutile_expr::Expr;
-use rutile_expr::operator::working_bytes;
 use rutile_expr::store_plan::aggregate::{AggregatePhase, Grouping};
 use rutile_expr::types::FieldType;
 
 use super::{in_plan_order, keys, spilling};
-use crate::key_set::KeySet;
 use crate::operator::{ExecContext, RowStream};
 use rutile_error::{Error, Result};
 
@@ -64,36 +60,6 @@ impl SeenRows {
     }
 }
 
-/// A set of rows of any size. The first rows are in a hash set, which is faster, and the rest in a set that spills.
-pub(crate) struct SpillingSeenRows {
-    first: SeenRows,
-    rest: Option<KeySet>,
-}
-
-impl SpillingSeenRows {
-    pub(crate) fn new<'t>(types: impl Iterator<Item = &'t FieldType>, ctx: &ExecContext) -> SpillingSeenRows {
-        SpillingSeenRows { first: SeenRows::new(types, ctx), rest: None }
-    }
-
-    /// Adds the rows of a batch to the set, and returns those that were new.
-    ///
-    /// # Errors
-    ///
-    /// Fails if the memory quota is exceeded, or a spill file cannot be written or read.
-    pub(crate) async fn insert(&mut self, batch: &RecordBatch, ctx: &ExecContext) -> Result<RecordBatch> {
-        if self.rest.is_none() && self.first.memory.bytes() <= working_bytes(&ctx.statement.memory) {
-            return self.first.insert(batch, ctx);
-        }
-        let rest = self.rest.get_or_insert_default();
-        let mut is_new = Vec::with_capacity(batch.num_rows());
-        for key in &keys(&self.first.columns, batch.columns(), batch, ctx)? {
-            is_new.push(!self.first.keys.contains(key.data()) && rest.insert(key.data())?);
-        }
-        Box::pin(rest.spill_if_needed()).await?;
-        Ok(filter_record_batch(batch, &BooleanArray::from(is_new))?)
-    }
-}
-
 /// Removes the duplicates from `rows`, without reading ahead until the set of seen rows is full.
 pub(super) fn incremental(
     rows: RowStream,
@@ -124,7 +90,7 @@ async fn remaining(
     ctx: ExecContext,
 ) -> Result<RowStream> {
     let grouping = Grouping::new(&seen.columns, &[], &schema, &ctx.eval)?;
-    let groups = spilling(&grouping, AggregatePhase::Complete, rows, Arc::clone(&schema), &ctx).await?;
+    let groups = spilling(&grouping, AggregatePhase::Complete, rows, &ctx).await?;
     let groups = in_plan_order(groups, grouping.order().to_vec(), schema);
     Ok(groups.map(move |batch| seen.unseen(&batch?, &ctx)).boxed())
 }

@@ -2,8 +2,8 @@
 //!
 //! DataFusion's operator, which is costly to start, runs only for a hash aggregation of a large input.
 
-mod count_distinct;
-pub(crate) mod distinct;
+mod distinct;
+mod distinct_args;
 pub(crate) mod window;
 
 use std::sync::Arc;
@@ -63,25 +63,24 @@ pub(crate) fn open(node: &AggregateNode, plan: &PhysicalPlan, ctx: &ExecContext)
         return Ok(distinct(node, input, schema, ctx));
     }
     let grouping = grouping(node, ctx)?;
-    if stage == AggregatePhase::Complete
-        && let Some(key) = count_distinct::key(node, ctx)?
-    {
-        return Ok(count_distinct::open(key, grouping, input, schema, ctx));
-    }
+    let input = match grouping.distinct_input() {
+        Some(columns) => distinct_args::open(input, columns, node.is_streaming, ctx),
+        None => input,
+    };
     let order = grouping.order().to_vec();
     let groups = match stage {
         _ if node.group.is_empty() => grouping.single_group(stage, input)?,
         _ if node.is_streaming => grouping.stream_aggregate(stage, input)?,
         AggregatePhase::Partial => grouping.hash_aggregate(stage, input)?,
         AggregatePhase::Complete | AggregatePhase::Final => {
-            let (input_schema, ctx) = (node.input.schema.arrow(), ctx.clone());
+            let ctx = ctx.clone();
             let groups = async move {
                 match small_input::read(input, &ctx.statement).await? {
                     Buffered::Small(batches) => {
                         let rows = futures::stream::iter(batches.into_iter().map(Ok)).boxed();
                         grouping.hash_aggregate(stage, rows)
                     }
-                    Buffered::Large(rows) => spilling(&grouping, stage, rows, input_schema, &ctx).await,
+                    Buffered::Large(rows) => spilling(&grouping, stage, rows, &ctx).await,
                 }
             };
             futures::stream::once(groups).try_flatten().boxed()
@@ -110,16 +109,14 @@ fn input_context(node: &AggregateNode, plan: &PhysicalPlan, ctx: &ExecContext) -
     }
 }
 
-/// Runs DataFusion's hash aggregation, which can spill to disk. `input_schema` describes the input of the
-/// complete phase.
+/// Runs DataFusion's hash aggregation, which can spill to disk.
 async fn spilling(
     grouping: &Grouping,
     stage: AggregatePhase,
     input: RowStream,
-    input_schema: ArrowSchemaRef,
     ctx: &ExecContext,
 ) -> Result<RowStream> {
-    let input_schema = if stage == AggregatePhase::Final { grouping.partial_schema()? } else { input_schema };
+    let input_schema = grouping.input_schema(stage)?;
     let (sample, input) = small_input::peek(input).await?;
     // Spilled groups are merged like sorted rows.
     let memory = &ctx.statement.memory;
@@ -154,7 +151,7 @@ fn distinct(node: &AggregateNode, input: RowStream, schema: ArrowSchemaRef, ctx:
                 let order = grouping.order().to_vec();
                 let groups = match is_streaming {
                     true => grouping.stream_aggregate(stage, rows)?,
-                    false => spilling(&grouping, stage, rows, input_schema, &ctx).await?,
+                    false => spilling(&grouping, stage, rows, &ctx).await?,
                 };
                 Ok(in_plan_order(groups, order, schema))
             }

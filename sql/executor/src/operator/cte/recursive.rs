@@ -8,7 +8,7 @@
 use std::sync::Arc;
 
 use arrow::array::{Array, ArrayRef};
-use arrow::compute::concat_batches;
+use arrow::compute::{concat_batches, filter_record_batch};
 use arrow::record_batch::RecordBatch;
 use futures::{StreamExt, TryStreamExt};
 use rutile_base::Reservation;
@@ -18,11 +18,11 @@ use rutile_expr::convert::assignment::AssignTarget;
 use rutile_expr::operator::{BATCH_BYTES_MAX, string_bytes};
 use rutile_expr::types::field_type::Family;
 use rutile_expr::types::{Datum, FieldType};
-use rutile_expr::{EvalContext, OnBadValue};
+use rutile_expr::{EvalContext, Expr, OnBadValue, registry};
 
 use crate::context::RowBuffer;
 use crate::operator;
-use crate::operator::aggregate::distinct::SpillingSeenRows;
+use crate::operator::row_set::RowSet;
 use crate::operator::{ExecContext, RowStream, filter, limit};
 use rutile_error::{Error, Result};
 use rutile_planner::plan::physical::PhysicalRecursion;
@@ -62,7 +62,7 @@ struct RecursionRows {
     rows: usize,
     rows_max: usize,
     /// All rows, for UNION DISTINCT.
-    seen: Option<SpillingSeenRows>,
+    seen: Option<RowSet>,
     /// The context in which values are converted to the CTE's column types.
     eval: Arc<EvalContext>,
     /// The charge for `recent`.
@@ -71,9 +71,11 @@ struct RecursionRows {
 
 impl RecursionRows {
     fn new(schema: SchemaRef, recursion: &PhysicalRecursion, ctx: &ExecContext) -> Result<RecursionRows> {
-        let types = schema.columns.iter().map(|column| &column.ty);
+        let columns = schema.columns.iter().enumerate();
+        let keys = columns
+            .map(|(position, column)| registry::sort_key(Expr::column(position, "", column.ty.clone())));
         Ok(RecursionRows {
-            seen: recursion.distinct.then(|| SpillingSeenRows::new(types, ctx)),
+            seen: recursion.distinct.then(|| RowSet::new(keys.collect(), ctx)),
             schema,
             processed: RowBuffer::new(&ctx.statement.memory),
             recent: Vec::new(),
@@ -120,7 +122,8 @@ impl RecursionRows {
         {
             let mut batch = self.converted(&batch?, plan)?;
             if let Some(seen) = &mut self.seen {
-                batch = seen.insert(&batch, ctx).await?;
+                let is_new = seen.insert(&batch, ctx).await?;
+                batch = filter_record_batch(&batch, &is_new)?;
             }
             if batch.num_rows() > 0 {
                 self.reservation.grow(batch.get_array_memory_size())?;

@@ -7,8 +7,8 @@ use datafusion_common::{Result as DfResult, ScalarValue};
 use datafusion_expr::Accumulator;
 use rutile_spatial::{Geometry, Stored, construct};
 
-use super::udaf::Udaf;
-use super::{AggregateCall, ResolvedAggregate, collected};
+use super::udaf::{Udaf, state_bytes};
+use super::{AggregateCall, ResolvedAggregate};
 use crate::context::EvalContext;
 use crate::error::{Error, Result, to_datafusion};
 use crate::func::registry;
@@ -85,7 +85,7 @@ impl Accumulator for Collector {
     }
 
     fn merge_batch(&mut self, states: &[ArrayRef]) -> DfResult<()> {
-        collected::state_bytes(states).into_iter().for_each(|state| self.values.extend_from_slice(state));
+        state_bytes(states).into_iter().for_each(|state| self.values.extend_from_slice(state));
         Ok(())
     }
 

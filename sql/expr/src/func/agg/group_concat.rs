@@ -9,8 +9,8 @@ use arrow::array::{Array, ArrayRef};
 use datafusion_common::{Result as DfResult, ScalarValue};
 use datafusion_expr::Accumulator;
 
-use super::udaf::Udaf;
-use super::{AggregateCall, ResolvedAggregate, collected};
+use super::udaf::{Udaf, state_bytes};
+use super::{AggregateCall, ResolvedAggregate};
 use crate::array::DatumReader;
 use crate::context::EvalContext;
 use crate::error::{Error, Result, to_datafusion};
@@ -158,7 +158,7 @@ impl Accumulator for GroupConcatAccumulator {
 
     fn merge_batch(&mut self, states: &[ArrayRef]) -> DfResult<()> {
         let types = self.spec.types.clone();
-        for mut bytes in collected::state_bytes(states) {
+        for mut bytes in state_bytes(states) {
             while let Some((len, rest)) = bytes.split_first_chunk::<4>() {
                 let (entry, rest) = rest.split_at(u32::from_le_bytes(*len) as usize);
                 bytes = rest;

@@ -5,8 +5,8 @@ use arrow::datatypes::DataType;
 use datafusion_common::{Result as DfResult, ScalarValue};
 use datafusion_expr::Accumulator;
 
-use super::udaf::Udaf;
-use super::{AggregateCall, ResolvedAggregate, collected};
+use super::udaf::{Udaf, state_bytes};
+use super::{AggregateCall, ResolvedAggregate};
 use crate::array::DatumReader;
 use crate::error::to_datafusion;
 use crate::func::json::member_name;
@@ -69,7 +69,7 @@ impl Accumulator for JsonAggAccumulator {
     }
 
     fn merge_batch(&mut self, states: &[ArrayRef]) -> DfResult<()> {
-        for state in collected::state_bytes(states) {
+        for state in state_bytes(states) {
             self.size += state.len();
             match JsonView::new(state).to_tree() {
                 Json::Array(values) => self.values.extend(values),

@@ -3,7 +3,6 @@
 //! others are implemented here.
 
 mod bits;
-mod collected;
 pub(crate) mod first;
 mod geometry;
 mod group_concat;
@@ -39,14 +38,13 @@ pub struct AggregateCall {
     pub separator: Option<String>,
 }
 
-/// A resolved aggregate. Pass it to DataFusion with `AggregateExprBuilder::new(udaf, args…)` and
-/// `.with_distinct(distinct)`.
+/// A resolved aggregate. Pass it to DataFusion with `AggregateExprBuilder::new(udaf, args…)`.
 #[derive(Debug, Clone)]
 pub struct ResolvedAggregate {
     pub udaf: Arc<AggregateUDF>,
     /// The converted arguments. Their number may differ from that of the call.
     pub args: Vec<Expr>,
-    /// True if DataFusion must apply DISTINCT.
+    /// True if the caller must apply DISTINCT, by replacing repeated values of the only argument with NULL.
     pub distinct: bool,
     /// Result type. Its Arrow type matches the output of `udaf`.
     pub field_type: FieldType,

@@ -11,9 +11,9 @@ use datafusion_common::Result as DfResult;
 use datafusion_expr::{EmitTo, GroupsAccumulator};
 use ethnum::I256;
 
-use super::single_group::{RetractableGroups, SingleGroup};
+use super::single_group::RetractableGroups;
 use super::udaf::Udaf;
-use super::{AggregateCall, ResolvedAggregate, collected};
+use super::{AggregateCall, ResolvedAggregate};
 use crate::array::{ColumnBuilder, from_arrow_i256, to_arrow_i256};
 use crate::context::EvalContext;
 use crate::error::{Error, to_datafusion};
@@ -51,13 +51,8 @@ pub fn resolve(ctx: &EvalContext, call: AggregateCall) -> ResolvedAggregate {
         _ => (Totals::Large(Vec::new()), exact_sum),
     };
     let empty = SumAccumulator { is_avg, scale, to: field_type.clone(), counts: Vec::new(), totals };
-    let udaf = if call.distinct {
-        let new = move || collected::Distinct::new(from.clone(), SingleGroup(empty.clone()));
-        Udaf::collecting(name, field_type.arrow(), new)
-    } else {
-        Udaf::vectorized(name, field_type.arrow(), vec![sum, DataType::Int64], empty)
-    };
-    ResolvedAggregate { udaf, args: vec![arg], distinct: false, field_type, empty: Datum::Null }
+    let udaf = Udaf::vectorized(name, field_type.arrow(), vec![sum, DataType::Int64], empty);
+    ResolvedAggregate { udaf, args: vec![arg], distinct: call.distinct, field_type, empty: Datum::Null }
 }
 
 #[derive(Debug, Clone)]

@@ -3,6 +3,7 @@
 use std::hash::{Hash, Hasher};
 use std::sync::Arc;
 
+use arrow::array::{ArrayRef, AsArray};
 use arrow::datatypes::{DataType, Field, FieldRef};
 use datafusion_common::{Result, internal_err};
 use datafusion_expr::function::{AccumulatorArgs, StateFieldsArgs};
@@ -66,6 +67,11 @@ impl Udaf {
         udaf.groups = Some(Box::new(move || -> Box<dyn GroupsAccumulator> { Box::new(new()) }));
         Arc::new(AggregateUDF::from(udaf))
     }
+}
+
+/// Returns the states of a [collecting](Udaf::collecting) function that are not NULL.
+pub fn state_bytes(states: &[ArrayRef]) -> Vec<&[u8]> {
+    states[0].as_binary::<i32>().iter().flatten().collect()
 }
 
 impl AggregateUDFImpl for Udaf {
