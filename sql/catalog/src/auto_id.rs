@@ -2,7 +2,7 @@
 //!
 //! | Values | Source |
 //! |---|---|
-//! | AUTO_INCREMENT | The table's [counter](crate::auto_increment) |
+//! | AUTO_INCREMENT, and the counter's part of AUTO_RANDOM | The table's [counter](crate::auto_increment) |
 //! | with `AUTO_ID_CACHE = n` | A range on each server, which takes `n` values at a time from that counter |
 //! | Hidden row ids, whose order does not matter | A range on each server, reserved directly in the store |
 //! | Both kinds in a temporary table | An unbounded range |
@@ -20,7 +20,8 @@ use tokio::sync::Mutex;
 use crate::Catalog;
 use crate::auto_increment::{CounterId, Demand, Series, try_commit};
 use crate::meta::sequence::{Sequence, decode_bound, encode_bound, key};
-use crate::model::{AUTO_ID_CACHE, TableId, TableInfo};
+use crate::model::{AUTO_ID_CACHE, ColumnInfo, TableId, TableInfo};
+use crate::table::{Handle, index};
 use rutile_error::{Error, Result};
 
 /// Size of the first range of row ids. Each further range is twice as large, up to `ROW_IDS_MAX`.
@@ -62,7 +63,7 @@ fn cache_size(table: &TableInfo) -> Option<u64> {
 }
 
 fn type_max(table: &TableInfo) -> u64 {
-    table.auto_column().map_or(u64::MAX, |(_, column)| max_value(&column.ty))
+    table.auto_column().map_or(u64::MAX, |(_, column)| counter_max(column))
 }
 
 /// Returns an operation on a table's counter, which also raises it to the table's `AUTO_INCREMENT = n` option.
@@ -235,9 +236,10 @@ pub fn to_number(value: &Datum) -> Option<i128> {
     }
 }
 
-/// Returns an AUTO_INCREMENT column's value if it can advance the counter, and 0 if it is NULL or negative.
-pub fn to_counter(value: &Datum) -> u64 {
-    to_number(value).map_or(0, |number| number.clamp(0, i128::from(u64::MAX)) as u64)
+/// Returns the value that the counter must pass once a column has stored `value`, or 0 if that is NULL or negative.
+pub fn to_counter(value: &Datum, column: &ColumnInfo) -> u64 {
+    let number = to_number(value).map_or(0, |number| number.clamp(0, i128::from(u64::MAX)) as u64);
+    column.auto_random.map_or(number, |layout| layout.counter_of(number))
 }
 
 /// Converts a generated AUTO_INCREMENT value to its column's type.
@@ -254,8 +256,24 @@ pub fn to_datum(value: u64, ty: &FieldType) -> Result<Datum> {
     }
 }
 
+/// Returns the handle of the row with this value in the first column of the primary key, or the start of the handles of
+/// all such rows if the key has more columns.
+///
+/// # Errors
+///
+/// Fails if the value is above the type's maximum, or the table has no primary key.
+pub fn to_handle(value: u64, table: &TableInfo, column: &ColumnInfo) -> Result<Handle> {
+    let handle = index::handle_of_values(table, &[to_datum(value, &column.ty)?])?;
+    handle.ok_or_else(|| Error::internal("an AUTO_RANDOM column is not in a primary key"))
+}
+
+/// Returns the largest value of a column's counter.
+pub fn counter_max(column: &ColumnInfo) -> u64 {
+    column.auto_random.map_or_else(|| max_value(&column.ty), |layout| layout.counter_max())
+}
+
 /// Returns the largest value that an AUTO_INCREMENT column of this type can generate.
-pub fn max_value(ty: &FieldType) -> u64 {
+fn max_value(ty: &FieldType) -> u64 {
     match ty {
         ty if !ty.is_integer() => u64::MAX - 1,
         ty if ty.unsigned => ty.unsigned_max(),

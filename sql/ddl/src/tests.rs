@@ -112,6 +112,64 @@ fn ttl_and_vector_indexes_are_shown_in_comments() {
 }
 
 #[test]
+fn auto_random_is_shown_in_comments() {
+    let table = build("CREATE TABLE t (id BIGINT AUTO_RANDOM(6, 54) PRIMARY KEY) AUTO_RANDOM_BASE = 70");
+    let show = |table: TableInfo| {
+        show_create::table("test", &table, table.auto_increment, &rutile_expr::TimeZone::utc())
+    };
+    let shown = show(table.expect("a table"));
+    assert!(shown.contains("`id` bigint NOT NULL /*T![auto_rand] AUTO_RANDOM(6, 54) */,"), "{shown}");
+    assert!(shown.contains(" /*T![auto_rand_base] AUTO_RANDOM_BASE=70 */ "), "{shown}");
+    assert_eq!(show(build(&shown).expect("a table")), shown);
+}
+
+#[test]
+fn invalid_auto_random_columns_are_refused() {
+    for definition in [
+        "(id INT AUTO_RANDOM PRIMARY KEY)",
+        "(id BIGINT AUTO_RANDOM UNIQUE)",
+        "(id BIGINT AUTO_RANDOM, a INT, PRIMARY KEY (a, id))",
+        "(id BIGINT AUTO_RANDOM AUTO_INCREMENT PRIMARY KEY)",
+        "(id BIGINT AUTO_RANDOM DEFAULT 1 PRIMARY KEY)",
+        "(id BIGINT AUTO_RANDOM(0) PRIMARY KEY)",
+        "(id BIGINT AUTO_RANDOM(16) PRIMARY KEY)",
+        "(id BIGINT AUTO_RANDOM(5, 65) PRIMARY KEY)",
+        "(id BIGINT AUTO_RANDOM(5, 32) PRIMARY KEY)",
+        "(id BIGINT AUTO_RANDOM(4, 32) PRIMARY KEY) AUTO_RANDOM_BASE = 134217728",
+        "(id BIGINT AUTO_INCREMENT PRIMARY KEY) AUTO_RANDOM_BASE = 5",
+    ] {
+        let error = build(&format!("CREATE TABLE t {definition}")).expect_err(definition);
+        assert_eq!(error.code(), 8216, "{definition}: {error}");
+    }
+}
+
+#[test]
+fn auto_random_may_only_gain_shard_bits() {
+    let table = |attribute: &str| {
+        build(&format!("CREATE TABLE t (id BIGINT {attribute} PRIMARY KEY, a BIGINT)")).expect("a table")
+    };
+    for (attribute, actions, shard_bits) in [
+        ("AUTO_INCREMENT", "MODIFY id BIGINT AUTO_RANDOM", Some(5)),
+        ("AUTO_RANDOM", "CHANGE id auto_random BIGINT AUTO_RANDOM(8)", Some(8)),
+        ("AUTO_RANDOM", "DROP PRIMARY KEY, ADD PRIMARY KEY (id, a)", Some(5)),
+        ("", "MODIFY id BIGINT AUTO_RANDOM", None),
+        ("", "DROP PRIMARY KEY, ADD b BIGINT AUTO_RANDOM PRIMARY KEY", None),
+        ("AUTO_RANDOM", "MODIFY id BIGINT", None),
+        ("AUTO_RANDOM", "MODIFY id BIGINT AUTO_INCREMENT", None),
+        ("AUTO_RANDOM", "MODIFY id BIGINT AUTO_RANDOM(4)", None),
+        ("AUTO_RANDOM", "MODIFY id BIGINT AUTO_RANDOM(5, 54)", None),
+        ("AUTO_RANDOM", "MODIFY id BIGINT UNSIGNED AUTO_RANDOM(5, 63)", None),
+        ("AUTO_RANDOM", "ALTER id SET DEFAULT 1", None),
+        ("AUTO_RANDOM", "DROP PRIMARY KEY", None),
+    ] {
+        let outcome = altered(&table(attribute), actions)
+            .map(|table| table.auto_random().expect("a layout").shard_bits)
+            .map_err(|error| error.code());
+        assert_eq!(outcome, shard_bits.ok_or(8216), "{attribute}: {actions}");
+    }
+}
+
+#[test]
 fn ttl_follows_its_column() {
     let sql = "CREATE TABLE t (id INT PRIMARY KEY, c DATE) TTL_ENABLE = 'OFF' TTL = c + INTERVAL 1 DAY";
     let table = build(sql).expect("a table");

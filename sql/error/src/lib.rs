@@ -575,6 +575,7 @@ errors! {
     TtlOnParentTable => 8152u16, "HY000", "Set TTL for a table referenced by foreign key is not allowed";
     DdlJobInterrupted { times: u32 } => 8214u16, "HY000", "Cancelled DDL job: its server stopped {times} times before the job made progress; check the servers' logs and memory";
     CancelledDdlJob => 8214u16, "HY000", "Cancelled DDL job";
+    InvalidAutoRandom { reason: String } => 8216u16, "HY000", "Invalid auto random: {reason}";
     DataInconsistent { table: String, index: String, fault: String } => 8223u16, "HY000", "data inconsistency in table: {table}, index: {index}: {fault}";
     DdlJobNotFound { id: i64 } => 8224u16, "HY000", "DDL Job:{id} not found";
     CancelFinishedDdlJob { id: i64 } => 8225u16, "HY000", "This job:{id} is finished, so can't be cancelled";

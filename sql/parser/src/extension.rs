@@ -9,17 +9,28 @@ const NAMES_BYTES_MAX: usize = 64;
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Extension {
     AutoIdCache,
+    AutoRandom,
+    AutoRandomBase,
     ResourceGroup,
     Ttl,
     VectorIndex,
 }
 
 impl Extension {
-    const ALL: [Extension; 4] = [Self::AutoIdCache, Self::ResourceGroup, Self::Ttl, Self::VectorIndex];
+    const ALL: [Extension; 6] = [
+        Self::AutoIdCache,
+        Self::AutoRandom,
+        Self::AutoRandomBase,
+        Self::ResourceGroup,
+        Self::Ttl,
+        Self::VectorIndex,
+    ];
 
     fn name(self) -> &'static str {
         match self {
             Self::AutoIdCache => "auto_id_cache",
+            Self::AutoRandom => "auto_rand",
+            Self::AutoRandomBase => "auto_rand_base",
             Self::ResourceGroup => "resource_group",
             Self::Ttl => "ttl",
             Self::VectorIndex => "vector_index",

@@ -210,8 +210,8 @@ pub fn table_options(table: &TableInfo) -> String {
     text
 }
 
-/// Formats an option that MySQL does not have. The comment lets MySQL load a dump.
-fn extension_option(extension: Extension, option: String) -> String {
+/// Formats an option or attribute that MySQL does not have. The comment lets MySQL load a dump.
+pub(super) fn extension_option(extension: Extension, option: String) -> String {
     format!(" {}", extension.comment(&option).unwrap_or(option))
 }
 
@@ -233,7 +233,15 @@ pub fn create_options(table: &TableInfo) -> String {
     // MySQL omits `partitioned` for tables partitioned by the implicit primary key.
     let partitioned = table.partitioning.as_ref().filter(|partitioning| !has_no_columns(partitioning));
     let partitioned = partitioned.map(|_| "partitioned".to_owned());
-    options_in(table, &CREATE_OPTIONS).map(option).chain(partitioned).collect::<Vec<_>>().join(" ")
+    let auto_random = table.auto_column().and_then(|(_, column)| {
+        Some(column.auto_random?.attribute(column.ty.unsigned).to_lowercase().replace(' ', ""))
+    });
+    options_in(table, &CREATE_OPTIONS)
+        .map(option)
+        .chain(auto_random)
+        .chain(partitioned)
+        .collect::<Vec<_>>()
+        .join(" ")
 }
 
 /// `ROW_FORMAT` of information_schema.TABLES.

@@ -5,7 +5,9 @@ use std::fmt::Write;
 use rutile_expr::TimeZone;
 use rutile_expr::types::{Charset, Collation, MysqlType};
 
-use super::describe::{column_type, default_clause, on_update_clause, quote, table_options};
+use super::describe::{
+    column_type, default_clause, extension_option, on_update_clause, quote, table_options,
+};
 use super::show_partitions;
 use crate::model::{
     ColumnInfo, DatabaseInfo, FullTextParser, IndexInfo, IndexKind, TableInfo, VectorMetric, ViewInfo,
@@ -41,7 +43,9 @@ pub fn table(database: &str, table: &TableInfo, next_auto_id: u64, zone: &TimeZo
         let _ = write!(sql, " /*!50100 TABLESPACE {} */", quote_name(tablespace));
     }
     let _ = write!(sql, " ENGINE={}", table.engine());
-    if table.auto_column().is_some() && next_auto_id > 1 {
+    if table.auto_random().is_some() && next_auto_id > 1 {
+        sql += &extension_option(Extension::AutoRandomBase, format!("AUTO_RANDOM_BASE={next_auto_id}"));
+    } else if table.auto_column().is_some() && next_auto_id > 1 {
         let _ = write!(sql, " AUTO_INCREMENT={next_auto_id}");
     }
     let _ = write!(sql, " DEFAULT CHARSET={}", table.collation.charset().name());
@@ -151,7 +155,9 @@ fn column_line(table: &TableInfo, column: &ColumnInfo, zone: &TimeZone) -> Strin
     if let Some(on_update) = on_update_clause(column, "ON UPDATE") {
         let _ = write!(line, " {on_update}");
     }
-    if column.auto_increment {
+    if let Some(layout) = column.auto_random {
+        line += &extension_option(Extension::AutoRandom, layout.attribute(ty.unsigned));
+    } else if column.auto_increment {
         line.push_str(" AUTO_INCREMENT");
     }
     if column.invisible {

@@ -5,24 +5,25 @@
 
 use std::sync::Arc;
 
-use rutile_client::ScanOptions;
+use bytes::Bytes;
+use rutile_client::{KeyRange, ScanOptions};
 
 use rutile_catalog::auto_id;
 use rutile_catalog::metadata_lock::{LockMode, LockRequest};
-use rutile_catalog::model::{CatalogChange, TableInfo};
+use rutile_catalog::model::{AutoRandom, CatalogChange, ColumnInfo, TableInfo};
 use rutile_catalog::service::Catalog;
 use rutile_catalog::table::{index, row};
 use rutile_error::{Error, Result};
 use rutile_executor::context::StatementContext;
-use rutile_parser::ast::{AlterAction, TableOption};
+use rutile_parser::ast::AlterAction;
 
 use super::partitions::lookup_table;
 use crate::locks;
 
-/// Returns the value of the statement's last `AUTO_INCREMENT = n` option.
+/// Returns the value of the statement's last `AUTO_INCREMENT = n` or `AUTO_RANDOM_BASE = n` option.
 pub fn requested(actions: &[AlterAction]) -> Option<u64> {
     actions.iter().rev().find_map(|action| match action {
-        AlterAction::Option(TableOption::AutoIncrement(value)) => Some(*value),
+        AlterAction::Option(option) => option.counter_start(),
         _ => None,
     })
 }
@@ -51,7 +52,7 @@ pub async fn after_rebuild(
 
 /// Returns the table's minimum generated value after raising it to `next`, within the range of its column.
 pub fn raised(table: &TableInfo, next: u64) -> u64 {
-    let type_max = table.auto_column().map_or(0, |(_, column)| auto_id::max_value(&column.ty));
+    let type_max = table.auto_column().map_or(0, |(_, column)| auto_id::counter_max(column));
     table.auto_increment.max(next.min(type_max))
 }
 
@@ -91,10 +92,10 @@ pub async fn lower(
     change.await.map(drop)
 }
 
-/// Returns the largest value of the AUTO_INCREMENT column, or 0 if none is positive. It is at one end of an index
-/// that starts with the column.
+/// Returns the largest value of the counter that is stored, or 0 if none is positive. It is at one end of an index
+/// that starts with the column, or of one of its shards.
 async fn largest_value(table: &TableInfo, ctx: &StatementContext) -> Result<u64> {
-    let Some((offset, _)) = table.auto_column() else { return Ok(0) };
+    let Some((offset, column)) = table.auto_column() else { return Ok(0) };
     let key = table.indexes.iter().find(|key| key.columns.first().is_some_and(|part| part.offset == offset));
     let key = key.ok_or(Error::WrongAutoKey)?;
     let snapshot = ctx.client.snapshot(ctx.client.timestamp().await?);
@@ -102,20 +103,41 @@ async fn largest_value(table: &TableInfo, ctx: &StatementContext) -> Result<u64>
     let mut largest = 0;
     let physical_tables: Vec<&TableInfo> = table.physical_tables().collect();
     for physical in physical_tables {
-        let range =
-            if is_clustered { row::row_range(physical.id) } else { index::index_range(physical, key) };
-        for reverse in [false, true] {
-            let options = ScanOptions { limit: Some(1), reverse, ..ScanOptions::default() };
-            for pair in snapshot.scan(range.clone(), options).collect().await? {
-                let value = if is_clustered {
-                    let handle = row::handle_of_row_key(physical, &pair.key)?;
-                    row::decode_row(&ctx.eval, physical, &handle, &pair.value)?.swap_remove(offset)
-                } else {
-                    index::values_of_entry(physical, key, &pair.key, &pair.value)?.swap_remove(0)
-                };
-                largest = largest.max(auto_id::to_counter(&value));
+        let ranges = match column.auto_random {
+            Some(layout) => shard_ranges(physical, column, layout)?,
+            None if is_clustered => vec![row::row_range(physical.id)],
+            None => vec![index::index_range(physical, key)],
+        };
+        for range in ranges {
+            ctx.check_cancelled()?;
+            for reverse in [false, true] {
+                let options = ScanOptions { limit: Some(1), reverse, ..ScanOptions::default() };
+                for pair in snapshot.scan(range.clone(), options).collect().await? {
+                    let value = if is_clustered {
+                        let handle = row::handle_of_row_key(physical, &pair.key)?;
+                        row::decode_row(&ctx.eval, physical, &handle, &pair.value)?.swap_remove(offset)
+                    } else {
+                        index::values_of_entry(physical, key, &pair.key, &pair.value)?.swap_remove(0)
+                    };
+                    largest = largest.max(auto_id::to_counter(&value, column));
+                }
             }
         }
     }
     Ok(largest)
+}
+
+/// Returns the range of the rows in each shard of an AUTO_RANDOM column.
+fn shard_ranges(physical: &TableInfo, column: &ColumnInfo, layout: AutoRandom) -> Result<Vec<KeyRange>> {
+    let key = |value: u64| -> Result<Bytes> {
+        Ok(row::row_key(physical.id, &auto_id::to_handle(value, physical, column)?))
+    };
+    let range = |shard: u64| -> Result<KeyRange> {
+        // The key may be descending.
+        let mut ends = [key(layout.value(shard, 0))?, key(layout.value(shard, layout.counter_max()))?];
+        ends.sort();
+        let [first, last] = ends;
+        Ok(KeyRange::new(first, KeyRange::prefix(&last).end))
+    };
+    (0..layout.shards()).map(range).collect()
 }

@@ -15,6 +15,7 @@ pub(crate) mod references;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use rutile_catalog::auto_id;
 use rutile_catalog::metadata_lock::{LockMode, LockRequest};
 use rutile_catalog::model::job::DdlJob;
 use rutile_catalog::model::{
@@ -36,7 +37,8 @@ use self::indexes::{
 use super::definition::foreign_key;
 use super::definition::foreign_key::{ForeignKeyContext, ForeignKeyDef};
 use super::definition::{
-    check, comment, create_table, generated_key, index, index_kind, key_expr, partition, table_options, ttl,
+    auto_random, check, comment, create_table, generated_key, index, index_kind, key_expr, partition,
+    table_options, ttl,
 };
 use super::job::{TableSize, queue};
 use super::rebuild::Copier;
@@ -202,6 +204,9 @@ async fn run(
             .is_deterministic()
     {
         return Err(Error::BinlogUnsafeSystemFunction);
+    }
+    if let Some(layout) = planned.table.auto_random().filter(|layout| table.auto_random() != Some(*layout)) {
+        auto_random::check_counter(layout, auto_id::next_unused(catalog, &table).await?)?;
     }
     if let Some(requested) = auto_increment::requested(actions)
         && auto_increment::keeps_counter(&table, &planned.table)
@@ -413,6 +418,7 @@ pub fn alter_table(
     generated_key::check_alter(table, &altered.table, actions, ctx)?;
     foreign_key::propagate(Some(table), &mut altered.table.clone(), fk_context.database, fk_context)?;
     comment::enforce_limits(&mut altered.table, &ctx.eval)?;
+    auto_random::check(&altered.table, Some(table), options_of(actions))?;
     create_table::check_table(&altered.table)?;
     partition::check_altered(table, &mut altered, actions, ctx)?;
     Ok(altered)

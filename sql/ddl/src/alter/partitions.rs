@@ -426,8 +426,10 @@ fn check_exchangeable(table: &TableInfo, partition: &str, other: &TableInfo) -> 
         return Err(Error::PartitionInsteadOfSubpartition);
     }
     let columns = |table: &TableInfo| -> Vec<_> {
-        let definition =
-            |column: &ColumnInfo| (column.name.to_lowercase(), column.ty.clone(), column.generated.clone());
+        // The counter of one AUTO_RANDOM layout says nothing about the values of another.
+        let definition = |column: &ColumnInfo| {
+            (column.name.to_lowercase(), column.ty.clone(), column.generated.clone(), column.auto_random)
+        };
         table.columns.iter().map(definition).collect()
     };
     let indexes = |table: &TableInfo| -> Vec<_> {

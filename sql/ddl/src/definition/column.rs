@@ -10,7 +10,7 @@ use rutile_error::{Error, Result};
 use rutile_parser::ast::{ColumnDef, ColumnOption, DataType, Expr, Function, Literal, TypeName, UnaryOp};
 
 use super::expression::{self, ExprOwner};
-use super::generated;
+use super::{auto_random, generated};
 use crate::types;
 
 /// A column built from its definition, with the key attributes that become table indexes.
@@ -64,6 +64,7 @@ pub fn build(def: &ColumnDef, id: ColumnId, table: Collation, ctx: &EvalContext)
         apply_attribute(&mut column, option, ctx)?;
     }
     let info = &mut column.info;
+    auto_random::apply_attribute(def, info)?;
     check_auto_increment(info)?;
     let default = def.options.iter().rev().find_map(|option| match option {
         ColumnOption::Default { expr, text, parenthesized } => Some((expr, text, *parenthesized)),
@@ -130,7 +131,8 @@ fn apply_attribute(column: &mut BuiltColumn, option: &ColumnOption, ctx: &EvalCo
         ColumnOption::Visible => info.invisible = false,
         ColumnOption::Srid(srid) => info.srid = Some(srid_attribute(*srid, &info.ty, ctx)?),
         // These options are handled elsewhere or have no effect.
-        ColumnOption::Check { .. }
+        ColumnOption::AutoRandom { .. }
+        | ColumnOption::Check { .. }
         | ColumnOption::Generated { .. }
         | ColumnOption::References(_)
         | ColumnOption::Default { .. }

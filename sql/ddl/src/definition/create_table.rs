@@ -16,7 +16,9 @@ use rutile_parser::ast::{
 
 use super::column::{self, BuiltColumn};
 use super::foreign_key::{self, ForeignKeyContext, ForeignKeyDef};
-use super::{check, comment, generated_key, index, index_kind, key_expr, partition, table_options, ttl};
+use super::{
+    auto_random, check, comment, generated_key, index, index_kind, key_expr, partition, table_options, ttl,
+};
 use crate::types;
 
 pub(crate) const COLUMNS_MAX: usize = 1017;
@@ -118,6 +120,7 @@ pub fn build_with(
     index_kind::warn_of_duplicates(&table, None, schema.unwrap_or_default(), ctx);
     comment::enforce_limits(&mut table, &ctx.eval)?;
     ttl::apply(&mut table, None, create.options.iter())?;
+    auto_random::check(&table, None, create.options.iter())?;
     check_table(&table)?;
     if let Some(clause) = &create.partition {
         if create.temporary {

@@ -24,6 +24,7 @@ pub fn from_column_def(def: &ast::ColumnDef, ctx: &EvalContext) -> Result<Option
         let attribute = match option {
             O::Default { .. } => "DEFAULT",
             O::AutoIncrement => "AUTO_INCREMENT",
+            O::AutoRandom { .. } => "AUTO_RANDOM",
             O::OnUpdate(_) => "ON UPDATE",
             O::ColumnFormat(_) => "COLUMN_FORMAT",
             O::Storage(_) => "STORAGE",

@@ -1,5 +1,6 @@
 //! Builds and validates table definitions from the syntax tree. These modules do no I/O.
 
+pub(crate) mod auto_random;
 pub(crate) mod check;
 pub mod column;
 pub(crate) mod comment;

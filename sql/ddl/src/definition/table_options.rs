@@ -49,7 +49,9 @@ pub fn read(list: &[TableOption], table: &str) -> Result<TableOptions> {
                 let value = engine.map(|engine| (engine::OPTION.to_owned(), engine.map(str::to_owned)));
                 options.display_options.extend(value);
             }
-            TableOption::AutoIncrement(value) => options.auto_increment = Some(*value),
+            TableOption::AutoIncrement(_) | TableOption::AutoRandomBase(_) => {
+                options.auto_increment = option.counter_start()
+            }
             TableOption::Charset(name) => options.charset = Some(name.clone()),
             TableOption::Collate(name) => options.collate = Some(name.clone()),
             TableOption::Comment(text) => options.comment = Some(text.clone()),

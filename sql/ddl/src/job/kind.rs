@@ -37,6 +37,7 @@ fn for_action(action: &AlterAction) -> Option<&'static str> {
         A::ConvertCharset { .. } => "modify table charset and collate",
         A::Option(TableOption::Comment(_)) => "modify table comment",
         A::Option(TableOption::AutoIncrement(_)) => "rebase auto_increment ID",
+        A::Option(TableOption::AutoRandomBase(_)) => "rebase auto_random ID",
         A::Option(TableOption::Ttl { .. } | TableOption::TtlEnable(_) | TableOption::TtlJobInterval(_)) => {
             "alter table ttl"
         }

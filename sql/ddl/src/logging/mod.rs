@@ -139,7 +139,10 @@ pub fn job_statement(
         let mut text = statement_text(schema, ctx);
         text.resolve_conditions(conditions);
         text.hide_extensions(|name| old.index(name).is_some_and(|index| !is_known_to_mysql(index)));
-        Box::new(in_session(text.finish(), schema, ctx))
+        let mut logged = in_session(text.finish(), schema, ctx);
+        // To MySQL, a column that becomes AUTO_RANDOM loses AUTO_INCREMENT, which a foreign key on it can prevent.
+        logged.foreign_key_checks &= !text.has_auto_random();
+        Box::new(logged)
     })
 }
 

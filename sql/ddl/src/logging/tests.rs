@@ -92,6 +92,19 @@ fn extensions_are_hidden_from_mysql_only() {
             "ALTER TABLE remove -- c",
         ),
         ("ALTER TABLE t CHANGE remove ttl INT", "ALTER TABLE t CHANGE remove ttl INT"),
+        (
+            "CREATE TABLE t (auto_random BIGINT(20) AUTO_RANDOM(5, 54) KEY, a INT) AUTO_RANDOM_BASE=7",
+            "CREATE TABLE t (auto_random BIGINT(20) KEY, a INT)",
+        ),
+        ("ALTER TABLE t MODIFY id INT8 auto_random, FORCE", "ALTER TABLE t MODIFY id INT8, FORCE"),
+        (
+            "ALTER TABLE auto_random ADD a BIGINT AFTER auto_random, DROP auto_random",
+            "ALTER TABLE auto_random ADD a BIGINT AFTER auto_random, DROP auto_random",
+        ),
+        (
+            "CREATE TABLE t (a BIGINT DEFAULT (auto_random) REFERENCES auto_random (a), auto_random INT)",
+            "CREATE TABLE t (a BIGINT DEFAULT (auto_random) REFERENCES auto_random (a), auto_random INT)",
+        ),
     ] {
         let logged = hidden(sql);
         assert_eq!(for_mysql(&logged), expected);

@@ -195,7 +195,7 @@ impl StatementText {
         }
     }
 
-    /// Puts the clauses that MySQL cannot parse into extension comments: table options, the definitions of VECTOR
+    /// Puts the clauses that MySQL cannot parse into extension comments: options, the definitions of VECTOR
     /// indexes, and references to an index for which `is_vector_index` is true. Only `finish` may follow.
     pub fn hide_extensions(&mut self, is_vector_index: impl Fn(&str) -> bool) {
         match (self.verb_and_object(), self.object_position()) {
@@ -235,7 +235,8 @@ impl StatementText {
         self.replace(tokens, format!("{space}{placeholder}{comment}"));
     }
 
-    /// Puts the table options that MySQL cannot parse into extension comments, also in the body of a stored program.
+    /// Puts the table and column options that MySQL cannot parse into extension comments, also in the body of a stored
+    /// program.
     pub fn hide_options(&mut self) {
         // The depth of parentheses within the definition of a table.
         let mut depth = None;
@@ -256,17 +257,53 @@ impl StatementText {
                 // A comma needs an option next to it. Both servers ignore this one.
                 let has_comma = self.is(at - 1, Tok::Comma) || self.is(end, Tok::Comma);
                 self.hide(at..end, extension, if has_comma { "INSERT_METHOD=NO " } else { "" });
+            } else if depth.is_some()
+                && self.replacements[at].is_none()
+                && let Some(end) = self.auto_random_attribute(at)
+            {
+                self.hide(at..end, Extension::AutoRandom, "");
             }
         }
+    }
+
+    /// Returns whether the statement defines an AUTO_RANDOM column.
+    pub fn has_auto_random(&self) -> bool {
+        (1..self.tokens.len()).any(|at| self.auto_random_attribute(at).is_some())
+    }
+
+    /// Matches `AUTO_RANDOM[(…)]` after the type of a column, and returns the position after it. Anywhere else, the word
+    /// is a name.
+    fn auto_random_attribute(&self, at: usize) -> Option<usize> {
+        if !self.is_word(at, "AUTO_RANDOM")
+            || self.word_among(at - 1, &["AFTER", "CONSTRAINT", "REFERENCES"]).is_some()
+            || self.is(at - 1, Tok::Dot)
+        {
+            return None;
+        }
+        let mut depth = 0;
+        for before in (0..at).rev() {
+            depth += i32::from(self.is(before, Tok::RParen)) - i32::from(self.is(before, Tok::LParen));
+            if depth < 0 || (depth == 0 && (self.is(before, Tok::Comma) || self.is_word(before, "TABLE"))) {
+                break;
+            }
+            if depth == 0 && self.word_among(before, &["BIGINT", "INT8"]).is_some() {
+                return match self.is(at + 1, Tok::LParen) {
+                    true => (at..self.tokens.len()).find(|end| self.is(*end, Tok::RParen)).map(|end| end + 1),
+                    false => Some(at + 1),
+                };
+            }
+        }
+        None
     }
 
     /// Matches a table option that MySQL does not have, and returns the position after it.
     fn extension_option(&self, at: usize) -> Option<(Extension, usize)> {
         let value = at + 1 + usize::from(self.is(at + 1, Tok::Eq));
         let is_number = [Tok::Int, Tok::HexNum, Tok::HexStr].iter().any(|kind| self.is(value, *kind));
-        let names = ["AUTO_ID_CACHE", "TTL", "TTL_ENABLE", "TTL_JOB_INTERVAL", "REMOVE"];
+        let names = ["AUTO_ID_CACHE", "AUTO_RANDOM_BASE", "TTL", "TTL_ENABLE", "TTL_JOB_INTERVAL", "REMOVE"];
         match self.word_among(at, &names)? {
             "AUTO_ID_CACHE" => is_number.then_some((Extension::AutoIdCache, value + 1)),
+            "AUTO_RANDOM_BASE" => is_number.then_some((Extension::AutoRandomBase, value + 1)),
             "TTL" => {
                 let is_option = self.is(value + 1, Tok::Plus) && self.is_word(value + 2, "INTERVAL");
                 (is_option && value + 5 <= self.tokens.len()).then_some((Extension::Ttl, value + 5))

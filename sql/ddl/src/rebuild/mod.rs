@@ -351,7 +351,7 @@ impl Copier {
         if auto_id::to_number(&value)
             .is_some_and(|number| number != 0 || self.old.columns.iter().any(keeps_zero))
         {
-            self.last_auto_id = self.last_auto_id.max(auto_id::to_counter(&value));
+            self.last_auto_id = self.last_auto_id.max(auto_id::to_counter(&value, column));
             return Ok(value);
         }
         self.generated_auto_id = true;

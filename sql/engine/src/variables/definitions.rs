@@ -153,6 +153,7 @@ const YEAR_SECONDS: u64 = 31_536_000;
 /// All system variables, in alphabetical order.
 pub const VARIABLES: &[Variable] = &[
     global("activate_all_roles_on_login", Bool, "OFF"),
+    both("allow_auto_random_explicit_insert", Bool, "ON"),
     global("authentication_policy", FixedText, "*,,"),
     both("auto_increment_increment", UInt(1, 65_535), "1"),
     both("auto_increment_offset", UInt(1, 65_535), "1"),

@@ -562,8 +562,8 @@ impl<'a> TableWriter<'a> {
         new_handle: &Handle,
     ) -> Result<()> {
         self.validate(new)?;
-        let id_offset = self.table.auto_column().map(|(offset, _)| offset);
-        let new_id = id_offset.filter(|offset| old[*offset] != new[*offset]).map(|offset| &new[offset]);
+        let changed_id = self.table.auto_column().filter(|(offset, _)| old[*offset] != new[*offset]);
+        let new_id = changed_id.map(|(offset, column)| auto_id::to_counter(&new[offset], column));
         // Only a row that is stored may raise the counter.
         self.may_check_at_commit &= new_id.is_none();
         // Check before writing, so that the updated row does not count as its own parent.
@@ -582,7 +582,7 @@ impl<'a> TableWriter<'a> {
             self.remove_record(old, old_handle).await?;
             Box::pin(self.add_record(new, new_handle)).await?;
         }
-        self.updated_id_max = self.updated_id_max.max(new_id.map_or(0, auto_id::to_counter));
+        self.updated_id_max = self.updated_id_max.max(new_id.unwrap_or(0));
         Ok(())
     }
 

@@ -200,6 +200,11 @@ pub enum ColumnOption {
         parenthesized: bool,
     },
     AutoIncrement,
+    /// `AUTO_RANDOM[(shard_bits[, range_bits])]`
+    AutoRandom {
+        shard_bits: Option<u64>,
+        range_bits: Option<u64>,
+    },
     PrimaryKey,
     Unique,
     /// `KEY` alone, which means PRIMARY KEY.
@@ -330,6 +335,7 @@ pub struct IndexOptions {
 pub enum TableOption {
     Engine(String),
     AutoIncrement(u64),
+    AutoRandomBase(u64),
     Charset(String),
     Collate(String),
     Comment(String),
@@ -352,6 +358,14 @@ pub enum TableOption {
 }
 
 impl TableOption {
+    /// Returns the value at which this option makes the table's counter continue.
+    pub fn counter_start(&self) -> Option<u64> {
+        match self {
+            TableOption::AutoIncrement(value) | TableOption::AutoRandomBase(value) => Some(*value),
+            _ => None,
+        }
+    }
+
     /// Returns whether this option can make rows expire that would not expire without it.
     pub fn expires_rows(&self) -> bool {
         matches!(self, TableOption::Ttl { .. } | TableOption::TtlEnable(true))

@@ -3,6 +3,7 @@
 //! A statement resolves all names in one immutable [`InfoSchema`] snapshot, so it never sees a partial schema
 //! change. Names preserve the case they were created with and are looked up case-insensitively.
 
+mod auto_random;
 pub mod binding;
 pub mod engine;
 pub mod event;
@@ -29,6 +30,7 @@ use rutile_expr::convert::assignment::implicit_default;
 use rutile_expr::types::{Collation, Datum, FieldType, MysqlType, Time, TimeZone, format};
 use serde::{Deserialize, Serialize};
 
+pub use self::auto_random::AutoRandom;
 pub use self::index::{
     FullTextOptions, FullTextParser, IndexColumnInfo, IndexInfo, IndexKind, Stopwords, Surface, VectorMetric,
     VectorOptions,
@@ -379,7 +381,7 @@ impl TableInfo {
             || self.columns.iter().any(|column| column.generated.is_some())
     }
 
-    /// The AUTO_INCREMENT column.
+    /// The AUTO_INCREMENT or AUTO_RANDOM column.
     pub fn auto_column(&self) -> Option<(usize, &ColumnInfo)> {
         self.columns.iter().enumerate().find(|(_, column)| column.auto_increment)
     }
@@ -403,6 +405,9 @@ pub struct ColumnInfo {
     pub utc_origin_default: Option<u64>,
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub auto_increment: bool,
+    /// The layout of the values of an AUTO_RANDOM column. Such a column also has `auto_increment` set.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub auto_random: Option<AutoRandom>,
     /// `ON UPDATE CURRENT_TIMESTAMP`
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub on_update_now: bool,
@@ -440,6 +445,7 @@ impl ColumnInfo {
             utc_default: None,
             utc_origin_default: None,
             auto_increment: false,
+            auto_random: None,
             on_update_now: false,
             generated: None,
             comment: String::new(),

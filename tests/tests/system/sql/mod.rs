@@ -2,6 +2,7 @@
 
 mod accounts;
 mod auto_increment;
+mod auto_random;
 mod bindings;
 mod bulk_load;
 mod coprocessor;

@@ -8,6 +8,9 @@
 //! A row that is not inserted, because it is a duplicate, passes its value on to the next row.
 //!
 //! `SET insert_id` replaces the allocation: the next statement that generates values counts from there.
+//!
+//! For an AUTO_RANDOM column, all of this concerns the counter's part of the values. The statement puts one shard
+//! above it, so its values are consecutive too.
 
 use std::collections::BTreeSet;
 
@@ -16,8 +19,9 @@ use rutile_expr::{Datum, SqlMode};
 use crate::context::StatementContext;
 use rutile_catalog::auto_id;
 use rutile_catalog::auto_increment::Series;
-use rutile_catalog::model::TableInfo;
+use rutile_catalog::model::{ColumnInfo, TableInfo};
 use rutile_error::{Error, Result};
+use rutile_planner::context::VariableScope;
 
 /// Largest interval that is allocated for an unknown number of rows.
 const INTERVAL_VALUES_MAX: u64 = 65_535;
@@ -28,6 +32,11 @@ pub(super) struct IdGenerator<'a> {
     table: &'a TableInfo,
     /// Offset of the AUTO_INCREMENT column.
     pub offset: usize,
+    column: &'a ColumnInfo,
+    /// The shard of an AUTO_RANDOM column's values, which is chosen with the first of them.
+    shard: Option<u64>,
+    /// Whether `allow_auto_random_explicit_insert` forbids explicit values.
+    refuses_explicit: bool,
     series: Series,
     /// Whether 0 is stored as it is (`NO_AUTO_VALUE_ON_ZERO`).
     keeps_zero: bool,
@@ -51,12 +60,15 @@ impl<'a> IdGenerator<'a> {
     /// Creates the generator of a statement that inserts `rows` rows, or an unknown number if that is 0. Returns
     /// `None` if the table has no AUTO_INCREMENT column.
     pub fn new(table: &'a TableInfo, rows: usize, ctx: &'a StatementContext) -> Option<Self> {
-        let (offset, _) = table.auto_column()?;
+        let (offset, column) = table.auto_column()?;
         let (increment, series_offset) = ctx.settings.auto_increment;
         Some(IdGenerator {
             ctx,
             table,
             offset,
+            column,
+            shard: None,
+            refuses_explicit: column.auto_random.is_some() && !allows_explicit_auto_random(ctx),
             series: Series::new(increment, series_offset),
             keeps_zero: ctx.eval.sql_mode.contains(SqlMode::NO_AUTO_VALUE_ON_ZERO),
             next: 1,
@@ -69,16 +81,22 @@ impl<'a> IdGenerator<'a> {
         })
     }
 
-    /// Generates the row's value if it is NULL or 0, and returns it. Returns `None` for an explicit value.
+    /// Generates the row's value if it is NULL or 0, and returns the counter's value. Returns `None` for an explicit
+    /// value.
     ///
     /// # Errors
     ///
-    /// Fails with `AutoIncrementFailed` if the values are exhausted, or on a storage error.
+    /// Fails with `AutoIncrementFailed` if the values are exhausted, with `InvalidAutoRandom` for a forbidden explicit
+    /// value, or on a storage error.
     pub async fn assign(&mut self, row: &mut [Datum]) -> Result<Option<u64>> {
         let is_explicit = auto_id::to_number(&row[self.offset]).is_some_and(|id| id != 0 || self.keeps_zero);
         let mut generated = None;
         if is_explicit {
-            let id = auto_id::to_counter(&row[self.offset]);
+            if self.refuses_explicit {
+                let reason = "an explicit value needs allow_auto_random_explicit_insert = ON".to_owned();
+                return Err(Error::InvalidAutoRandom { reason });
+            }
+            let id = auto_id::to_counter(&row[self.offset], self.column);
             self.next = self.next.max(id.saturating_add(1));
             self.discard_unused_up_to(id);
         } else {
@@ -131,13 +149,24 @@ impl<'a> IdGenerator<'a> {
             self.stored_max = self.stored_max.max(id);
         }
         self.next = id.saturating_add(1);
-        self.capped(id)
+        let Some(layout) = self.column.auto_random else { return self.capped(id) };
+        if self.shard.is_none() {
+            // The rows of a transaction share a shard, so that it writes to few regions.
+            let start_ts = self.ctx.txn.active_transaction().and_then(|txn| txn.try_start_ts());
+            self.shard = Some(layout.shard_for(start_ts.map_or(id, |ts| ts.0)));
+        }
+        if id > layout.counter_max() { Err(Error::AutoIncrementFailed) } else { Ok(id) }
+    }
+
+    /// Returns the column's value for a generated value of the counter.
+    pub fn column_value(&self, id: u64) -> u64 {
+        self.column.auto_random.zip(self.shard).map_or(id, |(layout, shard)| layout.value(shard, id))
     }
 
     /// Caps a value at its type's maximum. The maximum is returned again, which is a duplicate in a unique key.
     /// It is an error if the same statement needs it twice or the table's counter was set above it.
     fn capped(&mut self, id: u64) -> Result<u64> {
-        let type_max = auto_id::max_value(&self.table.columns[self.offset].ty);
+        let type_max = auto_id::counter_max(self.column);
         if id > type_max && (self.reached_type_max || self.table.auto_increment > type_max) {
             return Err(Error::AutoIncrementFailed);
         }
@@ -146,7 +175,7 @@ impl<'a> IdGenerator<'a> {
     }
 
     fn set(&self, row: &mut [Datum], id: u64) -> Result<()> {
-        row[self.offset] = auto_id::to_datum(id, &self.table.columns[self.offset].ty)?;
+        row[self.offset] = auto_id::to_datum(self.column_value(id), &self.column.ty)?;
         Ok(())
     }
 
@@ -176,7 +205,7 @@ impl<'a> IdGenerator<'a> {
 
     /// Returns whether rows with explicit values may move the counter further than generating their values would.
     pub fn would_skip_values<'r>(&self, rows: impl Iterator<Item = &'r [Datum]>) -> bool {
-        let ids = rows.map(|row| auto_id::to_counter(&row[self.offset]));
+        let ids = rows.map(|row| auto_id::to_counter(&row[self.offset], self.column));
         let (count, largest) = ids.fold((0, 0), |(count, largest), id| (count + 1, id.max(largest)));
         largest > count
             && !self
@@ -187,7 +216,7 @@ impl<'a> IdGenerator<'a> {
 
     /// Records that a row with an explicit value was inserted.
     pub fn record_explicit(&mut self, row: &[Datum]) {
-        let id = auto_id::to_counter(&row[self.offset]);
+        let id = auto_id::to_counter(&row[self.offset], self.column);
         self.stored_max = self.stored_max.max(id);
         self.discard_unused_up_to(id);
     }
@@ -209,4 +238,9 @@ impl<'a> IdGenerator<'a> {
             id => auto_id::rebase(self.ctx.server_catalog()?, self.ctx.txn.startable(), self.table, id).await,
         }
     }
+}
+
+fn allows_explicit_auto_random(ctx: &StatementContext) -> bool {
+    let value = ctx.environment.variable(Some(VariableScope::Session), "allow_auto_random_explicit_insert");
+    !matches!(value, Ok((Datum::Int(0) | Datum::UInt(0), _)))
 }

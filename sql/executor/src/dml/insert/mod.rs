@@ -76,7 +76,7 @@ fn reads_target(plan: &InsertPlan, query: &PhysicalPlan) -> bool {
 pub(crate) struct NewRow {
     pub row: Row,
     pub handle: Handle,
-    /// The AUTO_INCREMENT value, if it was generated.
+    /// The value that was taken from the table's counter, if any.
     pub generated: Option<u64>,
     /// The source query's columns, for ON DUPLICATE KEY UPDATE.
     source: Row,
@@ -649,10 +649,10 @@ impl<'a> Inserter<'a> {
     fn count_inserted(&mut self, new: &NewRow) {
         self.counts.inserted += 1;
         self.ctx.effects.add_affected(1);
-        if let Some(id) = new.generated {
-            self.ctx.effects.set_generated_id(id);
-        } else if let Some(ids) = &mut self.ids {
-            ids.record_explicit(&new.row);
+        match (&mut self.ids, new.generated) {
+            (Some(ids), Some(id)) => self.ctx.effects.set_generated_id(ids.column_value(id)),
+            (Some(ids), None) => ids.record_explicit(&new.row),
+            (None, _) => {}
         }
     }
 

@@ -212,6 +212,7 @@ impl Parser<'_> {
                 ColumnOption::Default { expr, text, parenthesized }
             }
             "AUTO_INCREMENT" => self.word_option(ColumnOption::AutoIncrement),
+            "AUTO_RANDOM" => self.auto_random()?,
             "SERIAL" => {
                 self.bump();
                 self.expect_kws(&["DEFAULT", "VALUE"])?;
@@ -273,6 +274,17 @@ impl Parser<'_> {
             _ => return Ok(None),
         };
         Ok(Some(option))
+    }
+
+    fn auto_random(&mut self) -> Result<ColumnOption> {
+        self.bump();
+        if !self.eat(Tok::LParen) {
+            return Ok(ColumnOption::AutoRandom { shard_bits: None, range_bits: None });
+        }
+        let shard_bits = Some(self.unsigned()?);
+        let range_bits = if self.eat(Tok::Comma) { Some(self.unsigned()?) } else { None };
+        self.expect(Tok::RParen)?;
+        Ok(ColumnOption::AutoRandom { shard_bits, range_bits })
     }
 
     fn word_option(&mut self, option: ColumnOption) -> ColumnOption {

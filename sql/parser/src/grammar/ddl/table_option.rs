@@ -32,6 +32,7 @@ impl Parser<'_> {
             "ENGINE",
             "AUTO_INCREMENT",
             "AUTO_ID_CACHE",
+            "AUTO_RANDOM_BASE",
             "DEFAULT",
             "CHARSET",
             "CHARACTER",
@@ -107,6 +108,7 @@ impl Parser<'_> {
         Ok(Some(match name.as_str() {
             "ENGINE" => TableOption::Engine(self.ident_or_string()?),
             "AUTO_INCREMENT" => TableOption::AutoIncrement(self.unsigned()?),
+            "AUTO_RANDOM_BASE" => TableOption::AutoRandomBase(self.unsigned()?),
             "AUTO_ID_CACHE" => TableOption::Other { name, value: self.unsigned()?.to_string() },
             "COMMENT" => TableOption::Comment(self.catalog_string()?),
             "TTL" => self.ttl()?,
