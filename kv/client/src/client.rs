@@ -8,8 +8,8 @@ use futures::future::BoxFuture;
 use rutile_proto::ids::{ClusterId, LeaseId, StoreId, Timestamp};
 use rutile_proto::key::txn_pd_key;
 use rutile_proto::kvrpcpb::{
-    DeleteRangeRequest, KeySample, MvccGetByKeyRequest, MvccInfo, MvccWrite, Op, SplitRegionRequest,
-    UnsafeDestroyRangeRequest, WaitForEntry,
+    DeleteRangeRequest, KeySample, MvccGetByKeyRequest, MvccInfo, MvccWrite, Op, UnsafeDestroyRangeRequest,
+    WaitForEntry,
 };
 use rutile_proto::liveness::STALL_SUSPECTED;
 use rutile_proto::release::Release;
@@ -342,18 +342,6 @@ impl Client {
             long.map_or(write.short_value, |long| long.value.clone())
         };
         Ok(puts.map(value).collect())
-    }
-
-    /// Splits a region so that `key` becomes the start key of a region.
-    ///
-    /// # Errors
-    ///
-    /// Fails if the region stays unavailable beyond the backoff budget.
-    pub async fn split_region(&self, key: &[u8]) -> Result<()> {
-        let request =
-            SplitRegionRequest { split_keys: vec![Bytes::copy_from_slice(key)], ..Default::default() };
-        let mut backoff = Backoff::new(Backoff::WRITE_MS);
-        self.core.cluster.call(&txn_pd_key(key), &request, |_| (), &mut backoff).await.map(drop)
     }
 
     /// Returns the lock waits on all stores, one entry per waiter and blocker. Stores that do not respond are

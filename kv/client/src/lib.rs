@@ -7,7 +7,8 @@
 //! 2. `pd_client`, `tso` (timestamp batching) and `liveness` (leases)
 //! 3. `region_cache`, `read_from`, `sender` (retries on region errors), `batch` and `backoff`
 //! 4. `txn` (transactions, snapshots and lock resolution) and `raw`
-//! 5. `client` (the entry point), `clock` (cluster time), `ingest` (bulk load through SST files) and `feed` (change feeds)
+//! 5. `client` (the entry point), `clock` (cluster time), `ingest` (bulk load through SST files), `split` (of regions)
+//!    and `feed` (change feeds)
 //!
 //! ```no_run
 //! # async fn example() -> rutile_client::Result<()> {
@@ -37,6 +38,7 @@ pub mod read_from;
 pub mod region_cache;
 pub mod sender;
 pub mod spill;
+mod split;
 pub mod transport;
 pub mod tso;
 pub mod txn;

@@ -117,6 +117,19 @@ impl PdClient {
         Ok(response.regions.into_iter().filter_map(convert).collect())
     }
 
+    /// Asks PD to place a region's peers and leader on the stores that have the fewest of `group`. Also fails if the
+    /// region cannot be moved now.
+    pub async fn scatter_region(&self, id: RegionId, group: &str) -> Result<()> {
+        call!(self, ScatterRegion, ScatterRegionRequest { region_id: id.get(), group: group.to_owned() });
+        Ok(())
+    }
+
+    /// Returns the status of a region's latest operator, or `Success` if it has had none.
+    #[allow(clippy::needless_update)]
+    pub async fn operator_status(&self, id: RegionId) -> Result<pdpb::OperatorStatus> {
+        Ok(call!(self, GetOperator, GetOperatorRequest { region_id: id.get() }).status())
+    }
+
     /// Returns a store's metadata.
     #[allow(clippy::needless_update)]
     pub async fn store(&self, id: StoreId) -> Result<Option<metapb::Store>> {

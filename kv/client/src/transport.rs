@@ -63,6 +63,8 @@ macro_rules! for_each_pd_rpc {
             (GetPrevRegion, pdpb::GetRegionRequest, pdpb::GetRegionResponse, get_prev_region),
             (GetRegionById, pdpb::GetRegionByIdRequest, pdpb::GetRegionResponse, get_region_by_id),
             (ScanRegions, pdpb::ScanRegionsRequest, pdpb::ScanRegionsResponse, scan_regions),
+            (ScatterRegion, pdpb::ScatterRegionRequest, pdpb::ScatterRegionResponse, scatter_region),
+            (GetOperator, pdpb::GetOperatorRequest, pdpb::GetOperatorResponse, get_operator),
             (GetStore, pdpb::GetStoreRequest, pdpb::GetStoreResponse, get_store),
             (GetAllStores, pdpb::GetAllStoresRequest, pdpb::GetAllStoresResponse, get_all_stores),
             (GetGcSafePoint, pdpb::GetGcSafePointRequest, pdpb::GetGcSafePointResponse, get_gc_safe_point),
@@ -122,7 +124,7 @@ macro_rules! define_store_rpcs {
 macro_rules! define_pd_rpcs {
     ($(($variant:ident, $request:ty, $response:ty, $method:ident),)*) => {
         /// A request to the placement driver.
-        #[allow(missing_docs)]
+        #[allow(missing_docs, clippy::large_enum_variant)]
         #[derive(Clone, Debug)]
         pub enum PdRequest { $($variant($request),)* }
 

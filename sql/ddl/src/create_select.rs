@@ -111,6 +111,7 @@ pub fn begin<'a>(
             })
             .await?;
         let (database, table) = schema.table_by_id(id).ok_or(Error::SchemaChanged)?;
+        rutile_executor::regions::pre_split(table, None, ctx).await;
         Ok(show(database, table, Some(guard)))
     })
 }

@@ -42,6 +42,7 @@ use rutile_catalog::model::{CatalogChange, DatabaseEntry, DatabaseId, InfoSchema
 use rutile_catalog::service::Catalog;
 use rutile_error::{Error, Result};
 use rutile_executor::context::StatementContext;
+use rutile_executor::regions;
 use rutile_parser::ast::{CreateTable, ObjectName, ProgramKind, Statement};
 
 /// A table and its database.
@@ -64,7 +65,8 @@ pub fn execute<'a>(
         ) {
             stopwords::load(ctx).await?;
         }
-        match statement {
+        let old = defined_table(statement, ctx, catalog);
+        let executed = match statement {
             Statement::CreateDatabase(create) => database::create(create, ctx, catalog).await,
             Statement::AlterDatabase(alter) => database::alter(alter, ctx, catalog).await,
             Statement::DropDatabase(drop) => database::drop(drop, ctx, catalog).await,
@@ -98,8 +100,25 @@ pub fn execute<'a>(
                 trigger::drop(name, *if_exists, ctx, catalog).await
             }
             _ => Err(Error::internal("not a schema change")),
+        };
+        executed?;
+        if let Some(table) = defined_table(statement, ctx, catalog) {
+            regions::pre_split(&table, old.as_deref(), ctx).await;
         }
+        Ok(())
     })
+}
+
+/// Returns the latest definition of the permanent table to which a statement may give a new key range.
+fn defined_table(statement: &Statement, ctx: &StatementContext, catalog: &Catalog) -> Option<Arc<TableInfo>> {
+    let name = match statement {
+        Statement::CreateTable(create) => &create.name,
+        Statement::TruncateTable(name) => name,
+        Statement::AlterTable(alter) => &alter.table,
+        Statement::CreateIndex(create) => &create.table,
+        _ => return None,
+    };
+    catalog.snapshot().permanent(ctx.database_of(name).ok()?, &name.name).cloned()
 }
 
 async fn execute_create_table(create: &CreateTable, ctx: &StatementContext, catalog: &Catalog) -> Result<()> {

@@ -113,13 +113,16 @@ fn ttl_and_vector_indexes_are_shown_in_comments() {
 
 #[test]
 fn auto_random_is_shown_in_comments() {
-    let table = build("CREATE TABLE t (id BIGINT AUTO_RANDOM(6, 54) PRIMARY KEY) AUTO_RANDOM_BASE = 70");
+    let table = build(
+        "CREATE TABLE t (id BIGINT AUTO_RANDOM(6, 54) PRIMARY KEY) AUTO_RANDOM_BASE = 70 PRE_SPLIT_REGIONS = 2",
+    );
     let show = |table: TableInfo| {
         show_create::table("test", &table, table.auto_increment, &rutile_expr::TimeZone::utc())
     };
     let shown = show(table.expect("a table"));
     assert!(shown.contains("`id` bigint NOT NULL /*T![auto_rand] AUTO_RANDOM(6, 54) */,"), "{shown}");
     assert!(shown.contains(" /*T![auto_rand_base] AUTO_RANDOM_BASE=70 */ "), "{shown}");
+    assert!(shown.ends_with(" /*T![auto_rand] PRE_SPLIT_REGIONS=2 */"), "{shown}");
     assert_eq!(show(build(&shown).expect("a table")), shown);
 }
 
@@ -137,6 +140,7 @@ fn invalid_auto_random_columns_are_refused() {
         "(id BIGINT AUTO_RANDOM(5, 32) PRIMARY KEY)",
         "(id BIGINT AUTO_RANDOM(4, 32) PRIMARY KEY) AUTO_RANDOM_BASE = 134217728",
         "(id BIGINT AUTO_INCREMENT PRIMARY KEY) AUTO_RANDOM_BASE = 5",
+        "(id BIGINT PRIMARY KEY) PRE_SPLIT_REGIONS = 2",
     ] {
         let error = build(&format!("CREATE TABLE t {definition}")).expect_err(definition);
         assert_eq!(error.code(), 8216, "{definition}: {error}");

@@ -13,6 +13,7 @@
 //! - `own_writes`: makes the snapshot of the indexes agree with the transaction's own rows.
 //! - `key_set`: a set of keys that spills to disk.
 //! - `bulk`: bulk load through SST ingestion.
+//! - `regions`: finds, splits and scatters the regions of a table.
 //! - `system_tables`: the rows of `information_schema` and the other virtual tables.
 //! - `confinement`: keeps access to server files within a directory.
 //! - `into_file`: `SELECT … INTO OUTFILE`.
@@ -25,6 +26,7 @@ pub mod into_file;
 mod key_set;
 pub mod operator;
 mod own_writes;
+pub mod regions;
 pub mod system_tables;
 pub mod writer;
 

@@ -318,3 +318,24 @@ fn title_does_not_keep_the_text_of_its_expression() {
     let SelectItem::Expr { title, .. } = &select.items[0] else { panic!("not an expression") };
     assert!(title.starts_with("LENGTH('é") && title.ends_with('é') && title.capacity() < 1000);
 }
+
+#[test]
+fn words_of_region_statements_stay_names() {
+    for sql in [
+        "CREATE TABLE split (auto_random INT, regions INT, region INT, pre_split_regions INT, auto_random_base INT)",
+        "ALTER TABLE auto_random_base ADD auto_random INT AFTER pre_split_regions",
+        "SPLIT TABLE split INDEX regions BY (1, 'a'), (-2)",
+        "SPLIT REGION FOR PARTITION TABLE d.t PARTITION (p) INDEX PRIMARY BETWEEN (0) AND (9) REGIONS 3",
+    ] {
+        parse(sql).expect(sql);
+    }
+    for (sql, is_status) in [
+        ("SHOW TABLE STATUS", true),
+        ("SHOW TABLE STATUS FROM regions", true),
+        ("SHOW TABLE status REGIONS", false),
+        ("SHOW TABLE status.t INDEX i REGIONS WHERE leader_store_id = 1", false),
+    ] {
+        let Ok(Statement::Show(show)) = parse(sql) else { panic!("{sql}") };
+        assert_eq!(matches!(show.target, ShowTarget::TableStatus { .. }), is_status, "{sql}");
+    }
+}

@@ -199,6 +199,9 @@ pub fn table_options(table: &TableInfo) -> String {
     for (name, value) in options_in(table, &[AUTO_ID_CACHE]) {
         text += &extension_option(Extension::AutoIdCache, format!("{name}={value}"));
     }
+    if let Some(bits) = table.pre_split_bits() {
+        text += &extension_option(Extension::AutoRandom, format!("PRE_SPLIT_REGIONS={bits}"));
+    }
     if let Some((ttl, (_, column))) = table.ttl.as_ref().zip(table.ttl_column()) {
         let options = [
             format!("TTL={} + INTERVAL {} {}", quote_name(&column.name), ttl.value, ttl.unit),

@@ -3,7 +3,7 @@
 //! No generated value may be stored already. A change of the layout must therefore leave the counter above the counter's
 //! part of all stored values: it may take high bits that the counter has not reached, but not give it any.
 
-use rutile_catalog::model::{AutoRandom, ColumnDefault, ColumnInfo, TableInfo};
+use rutile_catalog::model::{AutoRandom, ColumnDefault, ColumnInfo, PRE_SPLIT_REGIONS, TableInfo};
 use rutile_error::{Error, Result};
 use rutile_expr::types::MysqlType;
 use rutile_parser::ast::{ColumnDef, ColumnOption, TableOption};
@@ -81,10 +81,15 @@ pub fn check<'o>(
         }
     }
     for option in options {
-        match (table.auto_random(), option.counter_start()) {
-            (Some(layout), Some(start)) => check_counter(layout, start)?,
-            (None, _) if matches!(option, TableOption::AutoRandomBase(_)) => {
+        match (table.auto_random(), option) {
+            (Some(layout), _) => check_counter(layout, option.counter_start().unwrap_or(0))?,
+            (None, TableOption::AutoRandomBase(_)) => {
                 return invalid("AUTO_RANDOM_BASE needs an AUTO_RANDOM column");
+            }
+            (None, TableOption::Other { name, value }) if name == PRE_SPLIT_REGIONS && value != "0" => {
+                return invalid(
+                    "PRE_SPLIT_REGIONS needs an AUTO_RANDOM column; use SPLIT TABLE for other tables",
+                );
             }
             _ => {}
         }

@@ -2,7 +2,7 @@
 
 use rutile_expr::SqlMode;
 
-use rutile_catalog::model::{AUTO_ID_CACHE, engine};
+use rutile_catalog::model::{AUTO_ID_CACHE, PRE_SPLIT_REGIONS, engine};
 use rutile_error::{Error, Result};
 use rutile_executor::context::StatementContext;
 use rutile_parser::ast::{CreateTable, TableOption};
@@ -84,6 +84,7 @@ fn display_option(name: &str, value: &str, table: &str) -> Result<Option<(String
             (!text.eq_ignore_ascii_case("default") && number() > 0).then(|| number().to_string())
         }
         AUTO_ID_CACHE => (number() > 1).then(|| number().to_string()),
+        PRE_SPLIT_REGIONS => (number() > 0).then(|| number().to_string()),
         "PACK_KEYS" | "STATS_PERSISTENT" | "STATS_AUTO_RECALC" => {
             (!text.eq_ignore_ascii_case("default")).then(|| text.to_owned())
         }

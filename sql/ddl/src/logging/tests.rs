@@ -93,7 +93,7 @@ fn extensions_are_hidden_from_mysql_only() {
         ),
         ("ALTER TABLE t CHANGE remove ttl INT", "ALTER TABLE t CHANGE remove ttl INT"),
         (
-            "CREATE TABLE t (auto_random BIGINT(20) AUTO_RANDOM(5, 54) KEY, a INT) AUTO_RANDOM_BASE=7",
+            "CREATE TABLE t (auto_random BIGINT(20) AUTO_RANDOM(5, 54) KEY, a INT) AUTO_RANDOM_BASE=7 PRE_SPLIT_REGIONS 2",
             "CREATE TABLE t (auto_random BIGINT(20) KEY, a INT)",
         ),
         ("ALTER TABLE t MODIFY id INT8 auto_random, FORCE", "ALTER TABLE t MODIFY id INT8, FORCE"),

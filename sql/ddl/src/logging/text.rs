@@ -300,10 +300,19 @@ impl StatementText {
     fn extension_option(&self, at: usize) -> Option<(Extension, usize)> {
         let value = at + 1 + usize::from(self.is(at + 1, Tok::Eq));
         let is_number = [Tok::Int, Tok::HexNum, Tok::HexStr].iter().any(|kind| self.is(value, *kind));
-        let names = ["AUTO_ID_CACHE", "AUTO_RANDOM_BASE", "TTL", "TTL_ENABLE", "TTL_JOB_INTERVAL", "REMOVE"];
+        let names = [
+            "AUTO_ID_CACHE",
+            "AUTO_RANDOM_BASE",
+            "PRE_SPLIT_REGIONS",
+            "TTL",
+            "TTL_ENABLE",
+            "TTL_JOB_INTERVAL",
+            "REMOVE",
+        ];
         match self.word_among(at, &names)? {
             "AUTO_ID_CACHE" => is_number.then_some((Extension::AutoIdCache, value + 1)),
             "AUTO_RANDOM_BASE" => is_number.then_some((Extension::AutoRandomBase, value + 1)),
+            "PRE_SPLIT_REGIONS" => is_number.then_some((Extension::AutoRandom, value + 1)),
             "TTL" => {
                 let is_option = self.is(value + 1, Tok::Plus) && self.is_word(value + 2, "INTERVAL");
                 (is_option && value + 5 <= self.tokens.len()).then_some((Extension::Ttl, value + 5))

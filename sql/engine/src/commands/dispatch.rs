@@ -13,7 +13,7 @@ use rutile_parser::ast::{self, Statement};
 use super::program::{call, diagnostics};
 use super::{
     Caller, QueryResult, accounts, admin, analyze, bindings, binlog, create_select, definition,
-    explain_connection, globals, handler, maintenance, prepared, privileges, resource_groups, set,
+    explain_connection, globals, handler, maintenance, prepared, privileges, resource_groups, set, split,
     table_locks, tracking, transaction, xa,
 };
 use crate::runner::StatementRequest;
@@ -73,7 +73,7 @@ impl Class {
             }
             S::Call(_) | S::Signal(_) | S::GetDiagnostics(_) | S::Empty => Class::Other,
             S::Show(_) | S::Describe { .. } | S::Help(_) | S::Kill(_) => Class::Other,
-            S::Analyze(_) | S::TableMaintenance { .. } | S::Admin(_) => Class::Other,
+            S::Analyze(_) | S::TableMaintenance { .. } | S::SplitTable(_) | S::Admin(_) => Class::Other,
         }
     }
 }
@@ -242,6 +242,7 @@ async fn run_command(
         S::Bind(bind) => bindings::bind(caller, bind).await?,
         S::Binlog(binlog) => Box::pin(binlog::delete_binlogs(caller, binlog, ctx)).await?,
         S::Backup(backup) => return Box::pin(admin::backup(caller, backup, ctx)).await,
+        S::SplitTable(statement) => return Box::pin(split::split_table(caller, statement, ctx)).await,
         S::Admin(admin) => return admin::execute_admin(caller, admin, ctx).await,
         S::TableMaintenance { verb, tables } => {
             return maintenance::maintain(caller, *verb, tables, ctx).await;

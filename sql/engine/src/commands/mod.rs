@@ -20,6 +20,7 @@ pub(crate) mod privileges;
 pub mod program;
 mod resource_groups;
 pub(crate) mod set;
+mod split;
 mod stale_read;
 pub(crate) mod table_locks;
 pub(crate) mod tracking;

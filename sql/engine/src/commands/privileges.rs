@@ -96,7 +96,7 @@ impl PrivilegeChecker<'_> {
             S::Begin(begin) => begin.read_only == Some(false),
             S::Backup(backup) => matches!(backup.action, BackupAction::Restore { .. }),
             S::Bind(bind) => bind.global,
-            S::UnlockTables | S::Flush { .. } | S::Binlog(_) | S::Admin(_) => false,
+            S::UnlockTables | S::Flush { .. } | S::Binlog(_) | S::SplitTable(_) | S::Admin(_) => false,
             // The remaining statements that commit implicitly change definitions or accounts.
             _ => statement.commits_implicitly(),
         }
@@ -239,6 +239,7 @@ impl PrivilegeChecker<'_> {
                     _ => Ok(()),
                 }
             }),
+            Statement::SplitTable(split) => self.table(P::ALTER, &split.scope.table),
             Statement::Admin(Admin::Check { tables, .. }) => self.tables(P::SELECT, tables),
             Statement::Admin(Admin::Import { .. }) => self.access.check_global(&[Global::PROCESS]),
             // BACKUP and RESTORE read or create any table they name, and access the server's files and
@@ -430,6 +431,15 @@ impl PrivilegeChecker<'_> {
             ShowTarget::DdlJobs { .. } => self.access.check_global(&[Global::SUPER]),
             ShowTarget::Columns { table, .. } | ShowTarget::Index { table, .. } => {
                 self.check_show_table(table)
+            }
+            // The boundaries of regions are values of the indexed columns, so a grant on other columns is not enough.
+            ShowTarget::Regions(scope) => {
+                let (database, name) = (self.database_of(&scope.table)?, &scope.table.name);
+                let may_select = self.access.on_table(database, name).has(Privileges::SELECT);
+                match may_select || self.is_temporary(&scope.table) {
+                    true => Ok(()),
+                    false => Err(self.access.denied_command("SELECT", name)),
+                }
             }
             ShowTarget::CreateTable(table) if self.is_temporary(table) => Ok(()),
             ShowTarget::CreateTable(table) | ShowTarget::CreateView(table) => {

@@ -6,6 +6,7 @@ mod help;
 mod jobs;
 mod privileges;
 mod programs;
+mod regions;
 mod result;
 mod server;
 mod statistics;
@@ -77,6 +78,7 @@ async fn rows(
         W::OpenTables { .. } => Ok(ShowResult::empty("Database:64 Table:64 In_use:n Name_locked:n")),
         W::Columns { full, table, .. } => columns::columns(table, *full, ctx),
         W::Index { table, .. } => columns::indexes(table, ctx),
+        W::Regions(scope) => regions::regions(scope, ctx).await,
         W::CreateTable(name) => tables::create_table(name, ctx).await,
         W::CreateView(name) => tables::create_view(name, ctx),
         W::CreateDatabase { if_not_exists, name } => tables::create_database(name, *if_not_exists, ctx),

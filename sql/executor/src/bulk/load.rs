@@ -161,6 +161,7 @@ impl BulkLoad {
             true => Arc::clone(table),
             false => Arc::new(publish::create_staging_table(table, &catalog).await?),
         };
+        crate::regions::pre_split(&target, Some(&**table), ctx).await;
         let (target, eval) = (Arc::clone(&target), Arc::new(eval.for_folding()));
         let encoder = Arc::new(Encoder { target, eval, ctx: Arc::clone(ctx), table: Arc::clone(table) });
         let mut load = BulkLoad {

@@ -1,6 +1,6 @@
 //! AST of administrative statements: transactions, SET, SHOW, account management and other server statements.
 
-use super::{Expr, Ident, ObjectName, ProgramKind, Statement, VarScope};
+use super::{Expr, Ident, ObjectName, ProgramKind, RegionScope, Statement, VarScope};
 
 /// `BEGIN` or `START TRANSACTION`.
 #[derive(Debug, Clone, PartialEq, Default)]
@@ -127,6 +127,8 @@ pub enum ShowTarget {
     TableStatus {
         schema: Option<Ident>,
     },
+    /// `SHOW TABLE scope REGIONS`
+    Regions(Box<RegionScope>),
     OpenTables {
         schema: Option<Ident>,
     },

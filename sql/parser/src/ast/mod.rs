@@ -16,6 +16,7 @@ mod partition;
 mod print;
 mod program;
 mod query;
+mod regions;
 mod resolved_names;
 mod resource_group;
 mod table_handler;
@@ -35,6 +36,7 @@ pub use partition::*;
 pub use print::quote_name;
 pub use program::*;
 pub use query::*;
+pub use regions::*;
 pub use resource_group::*;
 pub use table_handler::*;
 pub use view::*;
@@ -170,6 +172,7 @@ pub enum Statement {
         verb: MaintenanceOp,
         tables: Vec<ObjectName>,
     },
+    SplitTable(Box<SplitTable>),
     Admin(Admin),
     Backup(Box<Backup>),
     Bind(BindingStatement),
@@ -251,6 +254,7 @@ impl Statement {
             | S::Binlog(_)
             | S::Analyze(_)
             | S::TableMaintenance { .. }
+            | S::SplitTable(_)
             | S::Admin(_)
             | S::Backup(_)
             | S::CreateUser(_)

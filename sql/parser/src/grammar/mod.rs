@@ -12,6 +12,7 @@ pub(crate) mod from;
 pub(crate) mod hints;
 pub(crate) mod program;
 pub(crate) mod query;
+mod regions;
 mod resource_group;
 pub(crate) mod set;
 pub(crate) mod show;

@@ -102,10 +102,11 @@ impl Parser<'_> {
         Ok(match word {
             "DATABASES" | "SCHEMAS" => ShowTarget::Databases,
             "TABLES" => ShowTarget::Tables { full: false, extended: false, schema: self.from_schema()? },
-            "TABLE" => {
-                self.expect_kw("STATUS")?;
+            "TABLE" if self.at_table_status() => {
+                self.bump();
                 ShowTarget::TableStatus { schema: self.from_schema()? }
             }
+            "TABLE" => return self.show_regions(),
             "OPEN" => {
                 self.expect_kw("TABLES")?;
                 ShowTarget::OpenTables { schema: self.from_schema()? }

@@ -101,6 +101,7 @@ impl Parser<'_> {
                 })?))
             }
             "ADMIN" => self.admin(),
+            "SPLIT" => self.split_table(),
             "BACKUP" | "RESTORE" => self.backup(word == "RESTORE"),
             "RECOVER" | "FLASHBACK" => self.recover_table(word == "FLASHBACK"),
             "KILL" => {

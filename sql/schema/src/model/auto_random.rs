@@ -11,6 +11,9 @@ use serde::{Deserialize, Serialize};
 
 use super::TableInfo;
 
+/// The name of the table option `n` that splits a new table with an AUTO_RANDOM column into 2^n regions.
+pub const PRE_SPLIT_REGIONS: &str = "PRE_SPLIT_REGIONS";
+
 /// The layout of the values of an AUTO_RANDOM column. The two fields add up to at most 64.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AutoRandom {
@@ -59,6 +62,12 @@ impl TableInfo {
     /// Returns the layout of the AUTO_RANDOM column, which is the first column of the primary key.
     pub fn auto_random(&self) -> Option<AutoRandom> {
         self.auto_column()?.1.auto_random
+    }
+
+    /// Returns `PRE_SPLIT_REGIONS`, up to the number of shard bits, or `None` if it is not in effect.
+    pub fn pre_split_bits(&self) -> Option<u32> {
+        let bits: u32 = self.options.iter().find(|(name, _)| name == PRE_SPLIT_REGIONS)?.1.parse().ok()?;
+        Some(bits.min(self.auto_random()?.shard_bits))
     }
 }
 

@@ -30,7 +30,7 @@ use rutile_expr::convert::assignment::implicit_default;
 use rutile_expr::types::{Collation, Datum, FieldType, MysqlType, Time, TimeZone, format};
 use serde::{Deserialize, Serialize};
 
-pub use self::auto_random::AutoRandom;
+pub use self::auto_random::{AutoRandom, PRE_SPLIT_REGIONS};
 pub use self::index::{
     FullTextOptions, FullTextParser, IndexColumnInfo, IndexInfo, IndexKind, Stopwords, Surface, VectorMetric,
     VectorOptions,
@@ -189,7 +189,8 @@ pub struct TableInfo {
     pub checks: Vec<CheckInfo>,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub foreign_keys: Vec<ForeignKeyInfo>,
-    /// Options that SHOW CREATE TABLE shows, such as `ROW_FORMAT`. Only `AUTO_ID_CACHE` has an effect.
+    /// Options that SHOW CREATE TABLE shows, such as `ROW_FORMAT`. Only `AUTO_ID_CACHE` and
+    /// `PRE_SPLIT_REGIONS` have an effect.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub options: Vec<(String, String)>,
     /// The view definition. The table's columns are those of the view's query.

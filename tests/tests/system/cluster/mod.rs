@@ -6,5 +6,6 @@ mod pd_group;
 mod reads;
 mod region_merge;
 mod rejoin;
+mod split_table;
 mod startup;
 mod store_identity;

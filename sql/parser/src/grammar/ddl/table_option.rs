@@ -45,6 +45,7 @@ impl Parser<'_> {
             "MAX_ROWS",
             "MIN_ROWS",
             "PACK_KEYS",
+            "PRE_SPLIT_REGIONS",
             "DELAY_KEY_WRITE",
             "KEY_BLOCK_SIZE",
             "STATS_AUTO_RECALC",
@@ -109,7 +110,9 @@ impl Parser<'_> {
             "ENGINE" => TableOption::Engine(self.ident_or_string()?),
             "AUTO_INCREMENT" => TableOption::AutoIncrement(self.unsigned()?),
             "AUTO_RANDOM_BASE" => TableOption::AutoRandomBase(self.unsigned()?),
-            "AUTO_ID_CACHE" => TableOption::Other { name, value: self.unsigned()?.to_string() },
+            "AUTO_ID_CACHE" | "PRE_SPLIT_REGIONS" => {
+                TableOption::Other { name, value: self.unsigned()?.to_string() }
+            }
             "COMMENT" => TableOption::Comment(self.catalog_string()?),
             "TTL" => self.ttl()?,
             "TTL_ENABLE" => {

@@ -42,6 +42,7 @@ impl Statement {
             | S::Describe { .. }
             | S::Explain(_)
             | S::Analyze(_)
+            | S::SplitTable(_)
             | S::TableMaintenance { .. } => Err(Error::ResultSetFromProgram { program }),
             S::Set(items) if items.iter().any(is_autocommit) => Err(Error::AutocommitInFunction),
             S::Commit(_) | S::Rollback(_) | S::Xa(_) => Err(Error::CommitInFunction),
