@@ -202,9 +202,8 @@ pub(crate) fn in_memory(
     schema: &SchemaRef,
     ctx: &ExecContext,
 ) -> Result<RowStream> {
-    let (build_plan, probe_plan) = join.build_and_probe();
-    let build = datafusion::input(build, build_plan.schema.arrow());
-    let probe = datafusion::input(probe, probe_plan.schema.arrow());
+    let build = datafusion::input(build, join.build_and_probe().0.schema.arrow());
+    let probe = probe_input(join, probe);
     let mut on = keys(join, ctx);
     let mut sides = [(&*join.left, JoinSide::Left), (&*join.right, JoinSide::Right)];
     let mut kind = join_type(join.kind);
@@ -224,6 +223,15 @@ pub(crate) fn in_memory(
     let operator = HashJoinExec::try_new(build, probe, on, residual, &kind, None, mode, nulls, null_aware)
         .map_err(from_datafusion)?;
     output(Arc::new(operator), row_bytes, schema, ctx)
+}
+
+/// Wraps the probe side of a hash join, so that the order of the result does not depend on the sizes of its batches.
+fn probe_input(join: &HashJoin, rows: RowStream) -> Arc<dyn ExecutionPlan> {
+    let schema = join.build_and_probe().1.schema.arrow();
+    match join.kind {
+        JoinKind::Right => datafusion::input_in_order(rows, schema),
+        _ => datafusion::input(rows, schema),
+    }
 }
 
 /// Returns the join keys of the left and right sides.

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use arrow::array::Array;
-use arrow::compute::{filter_record_batch, is_not_null};
+use arrow::compute::{concat_batches, filter_record_batch, is_not_null};
 use arrow::record_batch::RecordBatch;
 use futures::{StreamExt, TryStreamExt};
 
@@ -34,7 +34,9 @@ pub(super) fn run(
                 return as_anti_join(join, (left, right), schema, ctx).await;
             }
             Buffered::Large(left) => left,
-            Buffered::Small(batches) => futures::stream::iter(batches.into_iter().map(Ok)).boxed(),
+            Buffered::Small(batches) => {
+                futures::stream::iter([Ok(concat_batches(&join.left.schema.arrow(), &batches)?)]).boxed()
+            }
         };
         in_memory(&join, (left, right), 0, &schema, &ctx)
     };

@@ -7,7 +7,7 @@
 use std::sync::Arc;
 
 use arrow::array::UInt32Array;
-use arrow::compute::{BatchCoalescer, take_record_batch};
+use arrow::compute::{BatchCoalescer, concat_batches, take_record_batch};
 use arrow::datatypes::SchemaRef;
 use arrow::record_batch::RecordBatch;
 use datafusion_common::hash_utils::{RandomState, create_hashes};
@@ -66,7 +66,9 @@ pub(crate) fn run(
                     return matcher.table(buffered).map(|table| matcher.join(table, probe));
                 };
                 let row_bytes = probe_bytes + buffered.iter().map(row_bytes_max).max().unwrap_or(0);
-                let build_rows = futures::stream::iter(buffered.into_iter().map(Ok)).boxed();
+                // DataFusion would join several batches in reverse order.
+                let rows = concat_batches(&join.build_and_probe().0.schema.arrow(), &buffered)?;
+                let build_rows = futures::stream::iter([Ok(rows)]).boxed();
                 return join::in_memory(&join, (build_rows, probe), row_bytes, &schema, &ctx);
             };
             let batch = batch?;
