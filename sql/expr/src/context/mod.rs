@@ -2,6 +2,7 @@
 
 mod eval_state;
 
+use std::cell::RefCell;
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -55,6 +56,11 @@ pub struct Warnings {
     stored: Mutex<Vec<Warning>>,
 }
 
+thread_local! {
+    /// Within [`Warnings::divert`], the address of the diverted list, and the list that takes its warnings.
+    static DIVERSION: RefCell<Option<(usize, Arc<Warnings>)>> = const { RefCell::new(None) };
+}
+
 impl Default for Warnings {
     fn default() -> Warnings {
         Warnings::new(1024, true)
@@ -69,8 +75,40 @@ impl Warnings {
         Warnings { count: AtomicU64::new(0), stored_max, records_notes, stored: Mutex::new(Vec::new()) }
     }
 
+    /// Returns an empty list with the same settings.
+    #[must_use]
+    pub fn sibling(&self) -> Warnings {
+        Warnings::new(self.stored_max, self.records_notes)
+    }
+
+    /// Runs `work`. What the calling thread adds to this list meanwhile goes to `target` instead, so that the warnings of
+    /// parallel work can be put in order, or discarded with its result.
+    pub fn divert<T>(&self, target: &Arc<Warnings>, work: impl FnOnce() -> T) -> T {
+        /// Restores the previous diversion, even after a panic.
+        struct Restore(Option<(usize, Arc<Warnings>)>);
+        impl Drop for Restore {
+            fn drop(&mut self) {
+                DIVERSION.set(self.0.take());
+            }
+        }
+        let _restore =
+            Restore(DIVERSION.replace(Some((std::ptr::from_ref(self).addr(), Arc::clone(target)))));
+        work()
+    }
+
+    /// Returns the list to which the calling thread has diverted this one, if any.
+    fn diverted(&self) -> Option<Arc<Warnings>> {
+        DIVERSION.with_borrow(|diversion| {
+            let (address, target) = diversion.as_ref()?;
+            (*address == std::ptr::from_ref(self).addr()).then(|| Arc::clone(target))
+        })
+    }
+
     /// Adds a warning.
     pub fn push(&self, level: WarningLevel, code: u16, message: String) {
+        if let Some(target) = self.diverted() {
+            return target.push(level, code, message);
+        }
         if level == WarningLevel::Note && !self.records_notes {
             return;
         }
@@ -104,7 +142,7 @@ impl Warnings {
 
     /// Adds to the warning count without storing any messages.
     pub fn add_count(&self, count: u64) {
-        self.count.fetch_add(count, Ordering::Relaxed);
+        self.diverted().as_deref().unwrap_or(self).count.fetch_add(count, Ordering::Relaxed);
     }
 
     /// Returns the number of warnings raised, including those not stored.
