@@ -365,6 +365,7 @@ impl Frame {
             coprocessor: settings.coprocessor,
             result_cache: settings.result_cache,
             scan_concurrency: settings.scan_concurrency,
+            executor_concurrency: settings.executor_concurrency,
             vector_search_effort: settings.vector_search_effort,
             memory_quota_bytes: settings.memory_quota_bytes,
             recursion_depth_max: settings.recursion_depth_max,

@@ -411,6 +411,8 @@ pub struct SessionSettings {
     pub result_cache: bool,
     /// `rutile_scan_concurrency`
     pub scan_concurrency: usize,
+    /// `rutile_executor_concurrency`
+    pub executor_concurrency: usize,
     /// `mhnsw_ef_search`
     pub vector_search_effort: usize,
     /// `rutile_mem_quota_query`
@@ -627,6 +629,7 @@ fn derive_settings(get: &dyn Fn(&'static str) -> VariableValue) -> SessionSettin
         coprocessor: get("rutile_coprocessor").is_on(),
         result_cache: get("rutile_result_cache").is_on(),
         scan_concurrency: number("rutile_scan_concurrency") as usize,
+        executor_concurrency: number("rutile_executor_concurrency") as usize,
         vector_search_effort: number("mhnsw_ef_search") as usize,
         memory_quota_bytes: number("rutile_mem_quota_query") as usize,
         recursion_depth_max: number("cte_max_recursion_depth"),

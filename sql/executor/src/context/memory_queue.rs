@@ -46,6 +46,11 @@ impl MemoryQueue {
         }))
     }
 
+    /// Returns whether all slots are taken.
+    pub(crate) fn is_full(&self) -> bool {
+        self.0.free.available_permits() == 0
+    }
+
     /// Waits for a slot. Returns `None` if the statement may go on without one.
     async fn wait(self, stage: Arc<ExecutionStage>) -> Option<Arc<OwnedSemaphorePermit>> {
         let _stage = stage.enter("waiting for memory");
@@ -104,7 +109,9 @@ mod tests {
         let cancel = CancellationToken::new();
         let poll = |slot: &MemorySlot| slot.acquire(&queue, &stage, &cancel).now_or_never();
         let mut running: Vec<MemorySlot> = (0..8).map(|_| MemorySlot::default()).collect();
+        assert!(!queue.is_full());
         assert!(running.iter().all(|slot| poll(slot) == Some(Ok(()))));
+        assert!(queue.is_full());
         let [killed, first, second]: [MemorySlot; 3] = Default::default();
         assert_eq!([poll(&killed), poll(&first), poll(&second)], [None, None, None]);
         // Another operator of a running statement does not queue.

@@ -251,6 +251,8 @@ pub struct ExecutionSettings {
     pub result_cache: bool,
     /// `rutile_scan_concurrency`
     pub scan_concurrency: usize,
+    /// `rutile_executor_concurrency`; 0 stands for the number of cores.
+    pub executor_concurrency: usize,
     /// `mhnsw_ef_search`
     pub vector_search_effort: usize,
     /// `rutile_mem_quota_query`: the memory quota of one statement.
@@ -277,6 +279,7 @@ impl Default for ExecutionSettings {
             coprocessor: true,
             result_cache: true,
             scan_concurrency: 8,
+            executor_concurrency: 0,
             vector_search_effort: 20,
             memory_quota_bytes: 1 << 30,
             recursion_depth_max: 1000,

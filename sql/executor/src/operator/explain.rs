@@ -36,6 +36,8 @@ pub struct NodeStats {
     /// Time until the first batch, summed over all executions.
     pub first: Duration,
     pub time: Duration,
+    /// Number of parts of the node's work that ran as parallel jobs.
+    pub jobs: usize,
     /// Coprocessor statistics, if the node's input ran in the stores.
     pub stores: Option<CoprocessorStats>,
 }
@@ -104,6 +106,11 @@ impl Profile {
         self.copies.lock().get(&address).copied().unwrap_or(address)
     }
 
+    /// Counts a parallel job of a node.
+    pub(crate) fn add_job(&self, node: usize) {
+        self.nodes.lock().entry(node).or_default().jobs += 1;
+    }
+
     /// Updates a node's coprocessor statistics.
     pub fn add_coprocessor_stats(&self, node: usize, add: impl FnOnce(&mut CoprocessorStats)) {
         let mut nodes = self.nodes.lock();
@@ -113,7 +120,8 @@ impl Profile {
 
 impl NodeStats {
     fn text(&self) -> String {
-        let summary = format!("time:{:?}, loops:{}", self.time, self.batches);
+        let jobs = if self.jobs == 0 { String::new() } else { format!(", parallel jobs:{}", self.jobs) };
+        let summary = format!("time:{:?}, loops:{}{jobs}", self.time, self.batches);
         let Some(copr) = self.stores else { return summary };
         format!(
             "{summary}, regions:{}, requests:{}, retries:{}, cache hits:{}, scanned keys:{}, cached keys:{}, from files:{}, skipped:{}, returned rows:{}, bytes:{}, store time:{:?}",

@@ -1,5 +1,7 @@
 //! Filters and projections over record batches.
 
+use std::sync::Arc;
+
 use arrow::array::{ArrayRef, UInt32Array};
 use arrow::compute::take;
 use arrow::datatypes::SchemaRef;
@@ -8,6 +10,7 @@ use futures::StreamExt;
 pub use rutile_expr::array::from_arrays as batch;
 pub use rutile_expr::batch::{filter, project};
 use rutile_expr::operator::{row_bytes_max, rows_per_batch};
+use rutile_expr::{EvalContext, Expr};
 
 use super::RowStream;
 use super::datafusion::BATCH_ROWS_MAX;
@@ -24,6 +27,27 @@ pub fn select(input: &RecordBatch, positions: &[usize], schema: &SchemaRef) -> R
         positions.iter().map(|position| input.column(*position).clone()).collect(),
         input.num_rows(),
     )
+}
+
+/// Returns the rows that satisfy all predicates.
+pub(super) fn filter_all(rows: RowStream, predicates: Vec<Expr>, eval: &Arc<EvalContext>) -> RowStream {
+    let eval = Arc::clone(eval);
+    rows.map(move |batch| filter(batch?, &predicates, &eval)).boxed()
+}
+
+/// Evaluates `exprs` for all rows. A batch whose result does not fit is computed in parts.
+pub(super) fn project_all(
+    rows: RowStream,
+    exprs: Arc<[Expr]>,
+    schema: SchemaRef,
+    eval: &Arc<EvalContext>,
+) -> RowStream {
+    let eval = Arc::clone(eval);
+    let parts = move |batch: Result<RecordBatch>| {
+        let (exprs, schema, eval) = (Arc::clone(&exprs), Arc::clone(&schema), Arc::clone(&eval));
+        compute_in_slices(batch, move |part| project(part, &exprs, &schema, &eval))
+    };
+    rows.flat_map(move |batch| futures::stream::iter(parts(batch))).boxed()
 }
 
 /// Applies `compute` to a batch. If the result exceeds the memory quota, the batch is processed in slices,
@@ -88,8 +112,6 @@ pub(super) fn append_to_copies(
 
 #[cfg(test)]
 mod tests {
-    use std::sync::Arc;
-
     use arrow::array::{Array, Int64Array};
     use arrow::datatypes::{DataType, Field, Schema};
 

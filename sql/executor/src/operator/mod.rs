@@ -10,6 +10,7 @@ pub mod join;
 pub(crate) mod json_table;
 pub mod limit;
 mod memory_queue;
+mod parallel;
 mod row_set;
 mod row_wise;
 pub mod scan;
@@ -42,7 +43,10 @@ use rutile_planner::plan::{Plan, PlanBody, PlanProperties, SchemaRef};
 ///
 /// Fails if a node's constants, limits or key ranges cannot be evaluated, or its operator cannot be built.
 pub fn open(plan: &PhysicalPlan, ctx: &ExecContext) -> Result<RowStream> {
-    let stream = open_node(plan, ctx)?;
+    let stream = match &ctx.profile {
+        Some(profile) => open_node(plan, &ExecContext { profiled_node: profile.key(plan), ..ctx.clone() })?,
+        None => open_node(plan, ctx)?,
+    };
     // An operator that does no work of its own shares the yield point of its input.
     let is_trivial = match &plan.node {
         PhysicalNode::Project { exprs, .. } => exprs.iter().all(|expr| column_id(expr).is_some()),
@@ -84,9 +88,14 @@ fn open_node(plan: &PhysicalPlan, ctx: &ExecContext) -> Result<RowStream> {
             Ok(row_wise::filter(open(input, ctx)?, &input.schema, predicates, ctx))
         }
         PhysicalNode::Filter { input, predicates } => {
-            let (predicates, eval) = (predicates.clone(), Arc::clone(&ctx.eval));
-            let input = open(input, ctx)?;
-            Ok(input.map(move |batch| filter::filter(batch?, &predicates, &eval)).boxed())
+            let is_parallel = parallel::suits_expressions(predicates, input, ctx);
+            let (rows, predicates) = (open(input, ctx)?, predicates.clone());
+            if !is_parallel {
+                return Ok(filter::filter_all(rows, predicates, &ctx.eval));
+            }
+            Ok(parallel::flat_map(rows, parallel::MORSEL_ROWS_MAX, ctx, move |rows, ctx| {
+                Ok(filter::filter_all(rows, predicates.clone(), &ctx.eval))
+            }))
         }
         PhysicalNode::Project { input, exprs } => {
             if let Some(positions) = exprs.iter().map(column_id).collect::<Option<Vec<_>>>() {
@@ -95,14 +104,16 @@ fn open_node(plan: &PhysicalPlan, ctx: &ExecContext) -> Result<RowStream> {
                     .map(move |batch| filter::select(&batch?, &positions, &schema))
                     .boxed());
             }
-            let (mut exprs, eval, schema) = (exprs.clone(), Arc::clone(&ctx.eval), plan.schema.arrow());
-            let input = row_wise::precompute(open(input, ctx)?, &input.schema, &mut exprs, ctx);
+            let is_parallel = parallel::suits_expressions(exprs, input, ctx);
+            let (mut exprs, schema) = (exprs.clone(), plan.schema.arrow());
+            let rows = row_wise::precompute(open(input, ctx)?, &input.schema, &mut exprs, ctx);
             let exprs: Arc<[Expr]> = exprs.into();
-            let parts = move |batch: Result<RecordBatch>| {
-                let (exprs, schema, eval) = (exprs.clone(), schema.clone(), Arc::clone(&eval));
-                filter::compute_in_slices(batch, move |part| filter::project(part, &exprs, &schema, &eval))
-            };
-            Ok(input.flat_map(move |batch| futures::stream::iter(parts(batch))).boxed())
+            if !is_parallel {
+                return Ok(filter::project_all(rows, exprs, schema, &ctx.eval));
+            }
+            Ok(parallel::flat_map(rows, parallel::MORSEL_ROWS_MAX, ctx, move |rows, ctx| {
+                Ok(filter::project_all(rows, Arc::clone(&exprs), Arc::clone(&schema), &ctx.eval))
+            }))
         }
         PhysicalNode::HashJoin(join) => self::join::hash_join(join, plan, ctx),
         PhysicalNode::LoopJoin(join) => self::join::loop_join(join, plan, ctx),
@@ -169,6 +180,10 @@ pub struct ExecContext {
     memory_slot: Arc<MemorySlot>,
     /// Runtime statistics, collected for EXPLAIN ANALYZE.
     pub(crate) profile: Option<Arc<explain::Profile>>,
+    /// The key in `profile` of the node that is being opened.
+    profiled_node: usize,
+    /// Whether operators must not start parallel jobs, whatever the statement allows.
+    is_serial: bool,
     /// The properties of the statement's plan.
     pub(crate) properties: PlanProperties,
     /// The outermost table of an UPDATE under READ COMMITTED. Its scan does not wait for a locked row whose
@@ -199,6 +214,8 @@ impl ExecContext {
             time_slice: Arc::default(),
             memory_slot: Arc::default(),
             profile: None,
+            profiled_node: 0,
+            is_serial: false,
             properties: PlanProperties::default(),
             semi_consistent: None,
             semi_consistent_join: None,

@@ -26,6 +26,7 @@ pub enum AggregatePhase {
 }
 
 /// Resolved group keys and aggregate calls, which can run in any phase.
+#[derive(Clone)]
 pub struct Grouping {
     /// Sort keys of the GROUP BY expressions.
     pub(super) keys: Vec<Expr>,
@@ -34,24 +35,24 @@ pub struct Grouping {
     /// Position in the operator's output of each result column: first the keys, then the calls.
     order: Vec<usize>,
     input: SchemaRef,
-    distinct_input: Option<Arc<DistinctInput>>,
+    computed_input: Option<Arc<ComputedInput>>,
 }
 
-/// The columns that a grouping with DISTINCT calls reads instead of the input rows: its keys, and then the arguments of all
-/// calls. They are computed beforehand, so that duplicates can be removed without evaluating anything twice.
-pub struct DistinctInput {
+/// The columns that a grouping reads instead of the input rows: its keys, and then the arguments of all calls. They are
+/// computed beforehand, in parallel or so that DISTINCT can remove duplicates without evaluating anything twice.
+pub struct ComputedInput {
     /// The expressions that compute the columns from the input rows.
-    pub exprs: Vec<Expr>,
+    pub exprs: Arc<[Expr]>,
     pub schema: SchemaRef,
     pub key_count: usize,
     /// The positions of the columns in which a value must be NULL if its group has had it before.
     pub distinct_args: Vec<usize>,
 }
 
-impl DistinctInput {
+impl ComputedInput {
     /// Moves the expressions out of the keys and calls, and leaves references to the columns in their place.
-    fn extract(keys: &mut [Expr], calls: &mut [agg::ResolvedAggregate], input: &Schema) -> DistinctInput {
-        let (mut exprs, mut fields, mut distinct_args) = (Vec::new(), Vec::new(), Vec::new());
+    fn extract(keys: &mut [Expr], calls: &mut [agg::ResolvedAggregate], input: &Schema) -> ComputedInput {
+        let (mut exprs, mut fields, mut distinct_args) = (Vec::<Expr>::new(), Vec::new(), Vec::new());
         let mut add_column = |expr: &mut Expr, is_distinct: bool| {
             let position = exprs.len();
             distinct_args.extend(is_distinct.then_some(position));
@@ -63,7 +64,8 @@ impl DistinctInput {
         for call in calls {
             call.args.iter_mut().for_each(|arg| add_column(arg, call.distinct));
         }
-        DistinctInput { exprs, schema: Arc::new(Schema::new(fields)), key_count: keys.len(), distinct_args }
+        let schema = Arc::new(Schema::new(fields));
+        ComputedInput { exprs: Arc::from(exprs), schema, key_count: keys.len(), distinct_args }
     }
 }
 
@@ -78,6 +80,7 @@ fn data_type(expr: &Expr, input: &Schema) -> DataType {
 }
 
 /// An aggregate computed for each group.
+#[derive(Clone)]
 pub(super) struct GroupAggregate {
     pub function: Arc<AggregateFunctionExpr>,
     pub args: Vec<Expr>,
@@ -87,7 +90,7 @@ pub(super) struct GroupAggregate {
 
 impl Grouping {
     /// Resolves the keys and calls against the `input` schema. With DISTINCT calls, the caller must convert the rows; see
-    /// [`Grouping::distinct_input`].
+    /// [`Grouping::computed_input`].
     ///
     /// # Errors
     ///
@@ -96,6 +99,30 @@ impl Grouping {
         group: &[Expr],
         calls: &[agg::AggregateCall],
         input: &SchemaRef,
+        ctx: &Arc<EvalContext>,
+    ) -> Result<Grouping> {
+        Grouping::resolve(group, calls, input, false, ctx)
+    }
+
+    /// Like [`Grouping::new`], but the caller must convert the rows even without DISTINCT calls.
+    ///
+    /// # Errors
+    ///
+    /// Fails if an aggregate call cannot be resolved.
+    pub fn with_computed_input(
+        group: &[Expr],
+        calls: &[agg::AggregateCall],
+        input: &SchemaRef,
+        ctx: &Arc<EvalContext>,
+    ) -> Result<Grouping> {
+        Grouping::resolve(group, calls, input, true, ctx)
+    }
+
+    fn resolve(
+        group: &[Expr],
+        calls: &[agg::AggregateCall],
+        input: &SchemaRef,
+        computes_input: bool,
         ctx: &Arc<EvalContext>,
     ) -> Result<Grouping> {
         let mut order = Vec::with_capacity(group.len() + calls.len());
@@ -123,10 +150,10 @@ impl Grouping {
             firsts.push(!group.is_empty() && call.name.eq_ignore_ascii_case("any_value"));
             resolved.push(agg::resolve(ctx, call)?);
         }
-        let has_distinct = resolved.iter().any(|call| call.distinct);
-        let distinct_input =
-            has_distinct.then(|| Arc::new(DistinctInput::extract(&mut keys, &mut resolved, input)));
-        let input = Arc::clone(distinct_input.as_ref().map_or(input, |columns| &columns.schema));
+        let computes_input = computes_input || resolved.iter().any(|call| call.distinct);
+        let computed_input =
+            computes_input.then(|| Arc::new(ComputedInput::extract(&mut keys, &mut resolved, input)));
+        let input = Arc::clone(computed_input.as_ref().map_or(input, |columns| &columns.schema));
         let mut built = Vec::with_capacity(resolved.len());
         for (index, (call, is_first)) in resolved.into_iter().zip(firsts).enumerate() {
             let args = call
@@ -141,14 +168,20 @@ impl Grouping {
             let function = Arc::new(builder.build().map_err(from_datafusion)?);
             built.push(GroupAggregate { function, args: call.args, is_first });
         }
-        Ok(Grouping { keys, calls: built, ctx: Arc::clone(ctx), order, input, distinct_input })
+        Ok(Grouping { keys, calls: built, ctx: Arc::clone(ctx), order, input, computed_input })
     }
 
-    /// Returns the columns to which the caller must convert the input rows, if there are DISTINCT calls. Such a grouping
-    /// has only the complete phase.
+    /// Returns whether there are group keys. Otherwise all rows form one group.
     #[must_use]
-    pub fn distinct_input(&self) -> Option<&Arc<DistinctInput>> {
-        self.distinct_input.as_ref()
+    pub fn has_keys(&self) -> bool {
+        !self.keys.is_empty()
+    }
+
+    /// Returns the columns to which the caller must convert the input rows, if any. A grouping with DISTINCT calls has them,
+    /// and has only the complete phase.
+    #[must_use]
+    pub fn computed_input(&self) -> Option<&Arc<ComputedInput>> {
+        self.computed_input.as_ref()
     }
 
     /// Returns the schema of the batches that a phase reads.

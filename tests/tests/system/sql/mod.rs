@@ -12,6 +12,7 @@ mod globals;
 mod hostile_clients;
 mod limits;
 mod monitoring;
+mod parallel;
 mod pipeline;
 mod plan_cache;
 mod privileges;

@@ -4,31 +4,32 @@
 //! as without DISTINCT. None is dropped or moved, so other aggregates are not affected. The operator `MarkDistinct` of
 //! Trino works in the same way.
 
-use std::sync::Arc;
-
 use arrow::compute::{not, nullif, partition};
 use arrow::record_batch::RecordBatch;
 use futures::{StreamExt, TryStreamExt};
 use rutile_expr::Expr;
-use rutile_expr::store_plan::aggregate::DistinctInput;
+use rutile_expr::store_plan::aggregate::ComputedInput;
 
 use crate::operator::row_set::RowSet;
 use crate::operator::{ExecContext, RowStream, filter};
 use rutile_error::{Error, Result};
 
-/// Computes the columns of `input` from `rows`, with NULL for repeated arguments. `is_streaming` says that the rows of a
+/// Replaces the repeated arguments in `rows`, which have the columns of `input`. `is_streaming` says that the rows of a
 /// group are adjacent.
 pub(super) fn open(
     rows: RowStream,
-    input: &Arc<DistinctInput>,
+    input: &ComputedInput,
     is_streaming: bool,
     ctx: &ExecContext,
 ) -> RowStream {
+    if input.distinct_args.is_empty() {
+        return rows;
+    }
     let column = |position: usize| Expr::column(position, "", input.exprs[position].field_type().clone());
     let new_set =
         |arg: usize| (arg, RowSet::new((0..input.key_count).chain([arg]).map(column).collect(), ctx));
     let state = Box::new(Deduplicator {
-        rows: project(rows, input, ctx),
+        rows,
         seen: input.distinct_args.iter().copied().map(new_set).collect(),
         sorted_key_count: if is_streaming { input.key_count } else { 0 },
         ctx: ctx.clone(),
@@ -38,19 +39,6 @@ pub(super) fn open(
         Ok::<_, Error>(batch.map(|batch| (batch, state)))
     });
     batches.boxed()
-}
-
-fn project(rows: RowStream, input: &Arc<DistinctInput>, ctx: &ExecContext) -> RowStream {
-    let (input, eval) = (Arc::clone(input), Arc::clone(&ctx.eval));
-    // Without rows, a constant argument must raise no warning.
-    let rows = rows.try_filter(|batch| std::future::ready(batch.num_rows() > 0));
-    let parts = move |batch: Result<RecordBatch>| {
-        let (input, eval) = (Arc::clone(&input), Arc::clone(&eval));
-        filter::compute_in_slices(batch, move |part| {
-            filter::project(part, &input.exprs, &input.schema, &eval)
-        })
-    };
-    rows.flat_map(move |batch| futures::stream::iter(parts(batch))).boxed()
 }
 
 struct Deduplicator {

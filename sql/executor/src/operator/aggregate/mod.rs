@@ -4,6 +4,7 @@
 
 mod distinct;
 mod distinct_args;
+mod parallel;
 pub(crate) mod window;
 
 use std::sync::Arc;
@@ -14,7 +15,7 @@ use arrow::datatypes::SchemaRef as ArrowSchemaRef;
 use arrow::record_batch::RecordBatch;
 use arrow::row::{RowConverter, Rows, SortField};
 use futures::{StreamExt, TryStreamExt};
-use rutile_expr::store_plan::aggregate::{AggregatePhase, Grouping};
+use rutile_expr::store_plan::aggregate::{AggregatePhase, ComputedInput, Grouping};
 use rutile_expr::types::field_type::Family;
 use rutile_expr::{Expr, registry};
 
@@ -59,18 +60,40 @@ pub(crate) fn open(node: &AggregateNode, plan: &PhysicalPlan, ctx: &ExecContext)
         let seen = SeenRows::new(node.group.iter().map(Expr::field_type), ctx);
         return Ok(distinct::incremental(rows, seen, schema, ctx));
     }
+    if stage == AggregatePhase::Complete && parallel::suits(node, ctx) {
+        return parallel::open(node, input, schema, ctx);
+    }
     if is_bytewise_distinct(node) && stage == AggregatePhase::Complete && !ctx.has_demand() {
         return Ok(distinct(node, input, schema, ctx));
     }
     let grouping = grouping(node, ctx)?;
-    let input = match grouping.distinct_input() {
-        Some(columns) => distinct_args::open(input, columns, node.is_streaming, ctx),
+    let input = match grouping.computed_input() {
+        Some(columns) => distinct_args::open(compute(input, columns, ctx), columns, node.is_streaming, ctx),
         None => input,
     };
+    run(grouping, stage, node.is_streaming, input, schema, ctx)
+}
+
+/// Computes the columns that a grouping reads instead of `rows`.
+fn compute(rows: RowStream, columns: &ComputedInput, ctx: &ExecContext) -> RowStream {
+    // Without rows, a constant argument must raise no warning.
+    let rows = rows.try_filter(|batch| std::future::ready(batch.num_rows() > 0)).boxed();
+    filter::project_all(rows, Arc::clone(&columns.exprs), Arc::clone(&columns.schema), &ctx.eval)
+}
+
+/// Runs one stage over an input that has the columns of [`Grouping::input_schema`].
+fn run(
+    grouping: Grouping,
+    stage: AggregatePhase,
+    is_streaming: bool,
+    input: RowStream,
+    schema: ArrowSchemaRef,
+    ctx: &ExecContext,
+) -> Result<RowStream> {
     let order = grouping.order().to_vec();
     let groups = match stage {
-        _ if node.group.is_empty() => grouping.single_group(stage, input)?,
-        _ if node.is_streaming => grouping.stream_aggregate(stage, input)?,
+        _ if !grouping.has_keys() => grouping.single_group(stage, input)?,
+        _ if is_streaming => grouping.stream_aggregate(stage, input)?,
         AggregatePhase::Partial => grouping.hash_aggregate(stage, input)?,
         AggregatePhase::Complete | AggregatePhase::Final => {
             let ctx = ctx.clone();

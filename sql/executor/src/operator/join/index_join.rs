@@ -14,7 +14,7 @@ use super::matcher::{JoinSpec, Matcher};
 use crate::operator;
 use crate::operator::demand::{self, Demand};
 use crate::operator::explain::OriginalNodes;
-use crate::operator::{ExecContext, RowStream};
+use crate::operator::{ExecContext, RowStream, parallel};
 use rutile_catalog::model::{HandleKind, IndexInfo};
 use rutile_error::{Error, Result};
 use rutile_planner::plan::logical::{JoinKind, LockWaitPolicy};
@@ -64,9 +64,42 @@ pub(crate) fn open(node: &IndexJoin, plan: &PhysicalPlan, ctx: &ExecContext) -> 
         matcher: Matcher::new(&spec, plan.schema.arrow(), ctx),
         ctx: ctx.clone(),
     });
+    if suits_parallel_jobs(node, ctx) {
+        let schema = node.outer.schema.arrow();
+        return Ok(parallel::flat_map(outer, INDEX_JOIN_OUTER_ROWS_MAX, ctx, move |rows, ctx| {
+            let mut lookups = lookups.clone();
+            lookups.ctx = ctx.clone();
+            let chunks = chunks(rows, Arc::clone(&schema), INDEX_JOIN_OUTER_ROWS_MAX, true, None);
+            Ok(chunks.map(move |chunk| lookups.join(chunk?)).try_flatten().boxed())
+        }));
+    }
     let first_rows = first_rows.clamp(1, FIRST_OUTER_ROWS);
     let chunks = chunks(outer, node.outer.schema.arrow(), first_rows, reads_ahead, outer_ctx.demand);
     Ok(chunks.map(move |chunk| lookups.join(chunk?)).try_flatten().boxed())
+}
+
+/// Returns whether several batches of outer rows should be looked up at once.
+fn suits_parallel_jobs(node: &IndexJoin, ctx: &ExecContext) -> bool {
+    parallel::suits_input(&node.outer, ctx)
+        && node.keys.iter().chain(&node.filter).all(parallel::can_evaluate)
+        && node.on.iter().all(|(outer, inner)| parallel::can_evaluate(outer) && parallel::can_evaluate(inner))
+        && can_run_in_jobs(&node.inner)
+}
+
+fn can_run_in_jobs(inner: &PhysicalPlan) -> bool {
+    let all = |exprs: &[Expr]| exprs.iter().all(parallel::can_evaluate);
+    let can_run = match &inner.node {
+        PhysicalNode::Filter { predicates, .. } => all(predicates),
+        PhysicalNode::Project { exprs, .. } => all(exprs),
+        PhysicalNode::Aggregate(aggregate) => parallel::can_aggregate(aggregate),
+        PhysicalNode::Gather(_) => true,
+        PhysicalNode::TableReader(reader) => all(&reader.filter),
+        PhysicalNode::IndexReader(reader) => all(&reader.filter),
+        PhysicalNode::IndexLookup(reader) => all(&reader.filter),
+        _ => false,
+    };
+    // The rows of a lookup cannot spill, and several lookups are in memory at once.
+    can_run && inner.schema.declared_row_bytes().is_some() && inner.inputs().into_iter().all(can_run_in_jobs)
 }
 
 /// Returns a copy of a locking outer side whose scan rejects NULL keys, if that releases their rows. MySQL adds this
@@ -192,6 +225,7 @@ fn chunks(
 }
 
 /// The inner side of an index join.
+#[derive(Clone)]
 struct Lookups {
     kind: JoinKind,
     keys: Vec<Expr>,

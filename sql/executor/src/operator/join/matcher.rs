@@ -180,18 +180,7 @@ impl Matcher {
     fn preserved_rows(&self, table: &Table, range: Range<usize>, kind: JoinKind) -> Result<RecordBatch> {
         let rows = table.rows.slice(range.start, range.len());
         let matched = BooleanArray::from(table.matched.lock()[range].to_vec());
-        if kind == JoinKind::Mark {
-            let columns = rows.columns().iter().cloned().chain([bools_to_ints(&matched)]);
-            return filter::batch(&self.schema, columns.collect(), matched.len());
-        }
-        let selected = if kind == JoinKind::Semi { matched } else { not(&matched)? };
-        let rows = filter_record_batch(&rows, &selected)?;
-        // An outer join also has the columns of the probe side.
-        let (fields, mut columns) = (self.schema.fields(), rows.columns().to_vec());
-        let start = if self.probes_with_left { 0 } else { columns.len() };
-        let missing = fields.iter().skip(start).take(fields.len() - columns.len());
-        columns.splice(start..start, missing.map(|field| new_null_array(field.data_type(), rows.num_rows())));
-        filter::batch(&self.schema, columns, rows.num_rows())
+        preserved_output(&rows, matched, kind, self.probes_with_left, &self.schema)
     }
 
     /// Returns the batches that result from joining `rows` with a table. Some may be empty.
@@ -241,6 +230,28 @@ impl Matcher {
     fn tests_existence(&self) -> bool {
         !matches!(self.kind, JoinKind::Inner | JoinKind::Left)
     }
+}
+
+/// Returns what a left, semi, anti or mark join outputs after the last probe for some `rows` of its preserved side.
+pub(super) fn preserved_output(
+    rows: &RecordBatch,
+    matched: BooleanArray,
+    kind: JoinKind,
+    probes_with_left: bool,
+    schema: &SchemaRef,
+) -> Result<RecordBatch> {
+    if kind == JoinKind::Mark {
+        let columns = rows.columns().iter().cloned().chain([bools_to_ints(&matched)]);
+        return filter::batch(schema, columns.collect(), matched.len());
+    }
+    let selected = if kind == JoinKind::Semi { matched } else { not(&matched)? };
+    let rows = filter_record_batch(rows, &selected)?;
+    // An outer join also has the columns of the probe side.
+    let (fields, mut columns) = (schema.fields(), rows.columns().to_vec());
+    let start = if probes_with_left { 0 } else { columns.len() };
+    let missing = fields.iter().skip(start).take(fields.len() - columns.len());
+    columns.splice(start..start, missing.map(|field| new_null_array(field.data_type(), rows.num_rows())));
+    filter::batch(schema, columns, rows.num_rows())
 }
 
 /// Returns the hash of each row's keys, or nothing if there is only one bucket.

@@ -7,6 +7,7 @@ mod block_loop;
 pub mod index_join;
 mod matcher;
 mod null_aware;
+mod parallel;
 pub(crate) mod runtime_filter;
 pub(crate) mod spill;
 
@@ -17,6 +18,7 @@ use arrow::compute::SortOptions;
 use arrow::datatypes::Schema as ArrowSchema;
 use arrow::record_batch::RecordBatch;
 use datafusion_common::{JoinSide, JoinType, NullEquality};
+use datafusion_execution::TaskContext;
 use datafusion_physical_plan::ExecutionPlan;
 use datafusion_physical_plan::joins::utils::{ColumnIndex, JoinFilter, JoinOn};
 use datafusion_physical_plan::joins::{
@@ -154,7 +156,9 @@ fn run_hash_join(
     }
     let follows_probe = follows_probe(join);
     let matcher = hash_matcher(join, follows_probe == join.build_right, schema, ctx);
-    let (join, schema, whole) = (join.without_inputs(), Arc::clone(schema), ctx.without_demand());
+    // Parallel jobs would read far more probe rows than are wanted.
+    let whole = ExecContext { is_serial: ctx.is_serial || ctx.has_demand(), ..ctx.without_demand() };
+    let (join, schema) = (join.without_inputs(), Arc::clone(schema));
     let join_large = move |sides| Ok(spill::run(Arc::new(join), sides, schema, whole, 0));
     Ok(by_size(matcher, sides, follows_probe, ctx, join_large))
 }
@@ -203,10 +207,22 @@ pub(crate) fn in_memory(
     ctx: &ExecContext,
 ) -> Result<RowStream> {
     let build = datafusion::input(build, join.build_and_probe().0.schema.arrow());
-    let probe = probe_input(join, probe);
+    let operator = hash_operator(join, join.kind, (build, probe_input(join, probe)), None, ctx)?;
+    output(Arc::new(operator), row_bytes, schema, ctx)
+}
+
+/// Builds DataFusion's operator for the conditions of `join`. It outputs the columns of `projection`, or else all.
+fn hash_operator(
+    join: &HashJoin,
+    kind: JoinKind,
+    (build, probe): (Arc<dyn ExecutionPlan>, Arc<dyn ExecutionPlan>),
+    projection: Option<Vec<usize>>,
+    ctx: &ExecContext,
+) -> Result<HashJoinExec> {
+    let null_aware = kind == JoinKind::NullAwareAnti;
     let mut on = keys(join, ctx);
     let mut sides = [(&*join.left, JoinSide::Left), (&*join.right, JoinSide::Right)];
-    let mut kind = join_type(join.kind);
+    let mut kind = join_type(kind);
     if join.build_right {
         on.iter_mut().for_each(|(l, r)| std::mem::swap(l, r));
         sides = [(&*join.left, JoinSide::Right), (&*join.right, JoinSide::Left)];
@@ -217,12 +233,10 @@ pub(crate) fn in_memory(
         true => NullEquality::NullEqualsNull,
         false => NullEquality::NullEqualsNothing,
     };
-    let null_aware = join.kind == JoinKind::NullAwareAnti;
     let mode = PartitionMode::CollectLeft;
     // DataFusion builds on the left side.
-    let operator = HashJoinExec::try_new(build, probe, on, residual, &kind, None, mode, nulls, null_aware)
-        .map_err(from_datafusion)?;
-    output(Arc::new(operator), row_bytes, schema, ctx)
+    HashJoinExec::try_new(build, probe, on, residual, &kind, projection, mode, nulls, null_aware)
+        .map_err(from_datafusion)
 }
 
 /// Wraps the probe side of a hash join, so that the order of the result does not depend on the sizes of its batches.
@@ -348,11 +362,7 @@ fn output(
     ctx: &ExecContext,
 ) -> Result<RowStream> {
     let schema = schema.arrow();
-    let task = match rows_per_batch(row_bytes) {
-        BATCH_ROWS_MAX => ctx.task(),
-        rows => task_context_with_batches(&ctx.statement.memory, rows),
-    };
-    let rows = datafusion::execute(operator, &task)?;
+    let rows = datafusion::execute(operator, &task_for_rows(row_bytes, ctx))?;
     let renamed = rows.map(move |batch| {
         let batch = batch?;
         let mut columns = batch.columns().to_vec();
@@ -365,6 +375,14 @@ fn output(
         filter::batch(&schema, columns, batch.num_rows())
     });
     Ok(renamed.boxed())
+}
+
+/// Returns a task context whose batches suit rows of `row_bytes`.
+fn task_for_rows(row_bytes: usize, ctx: &ExecContext) -> Arc<TaskContext> {
+    match rows_per_batch(row_bytes) {
+        BATCH_ROWS_MAX => ctx.task(),
+        rows => task_context_with_batches(&ctx.statement.memory, rows),
+    }
 }
 
 fn join_type(kind: JoinKind) -> JoinType {

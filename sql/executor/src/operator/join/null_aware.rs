@@ -1,7 +1,7 @@
 //! The hash join for `NOT IN` with operands that can be NULL.
 //!
-//! A single NULL on the right side affects all rows, so the join cannot be partitioned as it is. For a large left side, the
-//! NULLs are therefore handled here, around a plain anti join that can spill.
+//! A single NULL on the right side affects all rows, so the join cannot be partitioned as it is. For large inputs, the
+//! NULLs are therefore handled here, around a plain anti join that can spill and run in parallel.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -11,7 +11,7 @@ use arrow::compute::{concat_batches, filter_record_batch, is_not_null};
 use arrow::record_batch::RecordBatch;
 use futures::{StreamExt, TryStreamExt};
 
-use super::{in_memory, spill};
+use super::{in_memory, parallel, spill};
 use crate::operator::small_input::{self, Buffered};
 use crate::operator::{ExecContext, RowStream, filter};
 use rutile_error::Result;
@@ -35,7 +35,16 @@ pub(super) fn run(
             }
             Buffered::Large(left) => left,
             Buffered::Small(batches) => {
-                futures::stream::iter([Ok(concat_batches(&join.left.schema.arrow(), &batches)?)]).boxed()
+                let rows = concat_batches(&join.left.schema.arrow(), &batches)?;
+                let is_parallel = is_one_equality
+                    && rows.num_rows() > 0
+                    && join.right.rows > small_input::ROWS_MAX as f64
+                    && parallel::suits(&join, &ctx);
+                let left: RowStream = futures::stream::iter([Ok(rows)]).boxed();
+                if is_parallel {
+                    return as_anti_join(join, (left, right), schema, ctx).await;
+                }
+                left
             }
         };
         in_memory(&join, (left, right), 0, &schema, &ctx)

@@ -68,6 +68,9 @@ pub(crate) fn run(
                 let row_bytes = probe_bytes + buffered.iter().map(row_bytes_max).max().unwrap_or(0);
                 // DataFusion would join several batches in reverse order.
                 let rows = concat_batches(&join.build_and_probe().0.schema.arrow(), &buffered)?;
+                if !is_empty && join::parallel::suits(&join, &ctx) {
+                    return join::parallel::run(join, (rows, probe), row_bytes, schema, ctx);
+                }
                 let build_rows = futures::stream::iter([Ok(rows)]).boxed();
                 return join::in_memory(&join, (build_rows, probe), row_bytes, &schema, &ctx);
             };
