@@ -28,6 +28,8 @@ pub(super) const LEASE_MS: u64 = 1_400;
 pub(super) const RENEW_INTERVAL: Duration = Duration::from_millis(400);
 /// Time without an answer after which a leader is replaced although it renews its lease.
 const UNREACHABLE_MAX: Duration = Duration::from_secs(5);
+/// Maximum number of attempts to step down. One conflicts with a reservation that was in flight when the term ended.
+const STEP_DOWN_ATTEMPTS_MAX: usize = 3;
 
 /// The stored record.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -119,6 +121,15 @@ impl Election {
         Ok(record.term)
     }
 
+    /// Reads the current record.
+    ///
+    /// # Errors
+    ///
+    /// Fails on a storage error.
+    pub async fn current(&self) -> Result<Leadership> {
+        Ok(self.read().await?.1)
+    }
+
     fn observe(&self, record: Leadership) {
         if record.term > self.known().term {
             let mut state = self.state.write();
@@ -201,20 +212,37 @@ impl Election {
         Ok(())
     }
 
-    /// Ends this server's term and gives up its lease. The answers that it has given stay valid, because they precede
-    /// everything that a successor does.
+    /// [Steps down](Election::step_down), and wins no further term.
     ///
     /// # Errors
     ///
     /// Fails on a storage error.
     pub async fn resign(&self) -> Result<()> {
         self.has_resigned.store(true, Ordering::Relaxed);
+        self.step_down(None).await
+    }
+
+    /// Ends this server's term, unless `number` names another, and gives up its lease and its unused values. The answers
+    /// that it has given stay valid, because they precede everything that a successor does.
+    ///
+    /// # Errors
+    ///
+    /// Fails on a storage error.
+    pub async fn step_down(&self, number: Option<u64>) -> Result<()> {
         let _writing = self.writing.lock().await;
-        let Some(term) = self.term() else { return Ok(()) };
+        let Some(term) = self.term().filter(|term| number.is_none_or(|number| number == term.number)) else {
+            return Ok(());
+        };
         term.end();
-        let (txn, record) = self.read().await?;
-        if record.term == term.number {
-            write(&txn, Leadership { term: record.term, server: None, until_ms: 0 }).await?;
+        for _ in 0..STEP_DOWN_ATTEMPTS_MAX {
+            let (txn, record) = self.read().await?;
+            if record.term != term.number {
+                break;
+            }
+            term.release_unused(&txn).await?;
+            if write(&txn, Leadership { term: record.term, server: None, until_ms: 0 }).await? {
+                break;
+            }
         }
         Ok(())
     }

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use dashmap::DashMap;
 use parking_lot::Mutex;
-use rutile_client::Client;
+use rutile_client::{Client, Transaction};
 use rutile_error::{Error, Result};
 
 use super::election::{LEADER_KEY, LEASE_MS, Leadership, optimistic, try_commit};
@@ -25,6 +25,8 @@ const REMAINDER_DIVISOR: u64 = 64;
 const IDLE_MS: u64 = 5_000;
 /// Maximum number of attempts to store a bound.
 const ATTEMPTS_MAX: usize = 50;
+/// Maximum number of counters whose unused values a leader gives back, so that its successor does not wait long.
+const RELEASED_COUNTERS_MAX: usize = 1024;
 
 /// The state of the leader in one term. It is discarded with the term.
 pub(super) struct Term {
@@ -135,10 +137,43 @@ impl Term {
         self.has_ended.load(Ordering::SeqCst)
     }
 
-    /// Returns the next value of a counter that is in memory.
+    /// Returns the next value of a counter that is in memory, unless the term has ended. Operations after its end go
+    /// unanswered, and a successor need not continue above them.
     pub fn next(&self, id: CounterId) -> Option<u64> {
-        let counter = self.counters.get(&id)?;
-        counter.state.lock().map(|state| state.next)
+        let next = self.counters.get(&id)?.state.lock().map(|state| state.next);
+        next.filter(|_| !self.has_ended())
+    }
+
+    /// Lowers the stored bounds to the last values that were used, so that a successor leaves no gap. The term must have
+    /// ended, and `txn` must have found it in the leader record and must write that record.
+    ///
+    /// # Errors
+    ///
+    /// Fails on a storage error.
+    pub async fn release_unused(&self, txn: &Transaction) -> Result<()> {
+        assert!(self.has_ended(), "a leader may still issue its reserved values");
+        let used = self.last_used();
+        if used.is_empty() {
+            return Ok(());
+        }
+        let keys: Vec<Bytes> = used.iter().map(|(key, _)| key.clone()).collect();
+        let stored = txn.batch_get(keys).await?;
+        for (key, last) in used {
+            // A dropped table has no bound any more.
+            if sequence::decode_bound(stored.get(&key))? > last {
+                txn.put(key, sequence::encode_bound(last))?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns the keys of the counters' bounds, each with the last value that was issued or skipped.
+    fn last_used(&self) -> Vec<(Bytes, u64)> {
+        let used = self.counters.iter().filter_map(|counter| {
+            let state = (*counter.state.lock())?;
+            Some((bound_key(*counter.key()), state.next - 1))
+        });
+        used.take(RELEASED_COUNTERS_MAX).collect()
     }
 
     /// Removes the counters that `schema` lacks, unless they have reserved values within `idle`: a bulk load fills a

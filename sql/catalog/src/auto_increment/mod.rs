@@ -6,13 +6,15 @@
 //! 1. **Unique.** A leader issues only values up to a bound that it has stored, and starts above the bound that it
 //!    found. The transaction that raises a bound checks the leader's term in its snapshot. It therefore starts before
 //!    any such transaction of a successor, which either sees its write or conflicts with it. No clock is involved.
+//!    A leader that steps down lowers the bounds to its last values. It has stopped answering by then, and the same
+//!    transaction writes the leader record, so it commits before the next term begins or not at all.
 //! 2. **Ordered.** A request that begins after another has ended sees its effect, whether that issued a value or
 //!    recorded an explicit one. Within a term, memory ensures this. Across terms, the *caller* checks that no successor
 //!    had begun to serve when the request began. It compares a new timestamp with the lease in the answer, which a
 //!    successor waits out (see `election`), and if that lease has expired, it reads the current term. The answers of
 //!    a leader that was stalled or cut off are thus rejected.
-//! 3. **Dense.** Values are skipped only if a new leader continues above the bound, or an answer is lost. Unused values
-//!    are never given back.
+//! 3. **Dense.** Values are skipped only if a new leader continues above the bound of one that has failed, or an answer is
+//!    lost. Values that a statement has taken are never given back.
 //!
 //! A request that is repeated or late takes values that remain unused, which only leaves a gap.
 
@@ -21,6 +23,7 @@ mod leader;
 
 use std::ops::Range;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use dashmap::DashMap;
@@ -43,6 +46,8 @@ const SILENCE_MAX: Duration = Duration::from_secs(2);
 const POLL_INTERVAL: Duration = Duration::from_millis(25);
 /// Time limit for finding a leader that answers.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
+/// Minimum interval between the attempts of a server that claims the counters to take them over.
+const CLAIM_INTERVAL: Duration = Duration::from_secs(2);
 /// Minimum interval at which the counters of dropped tables are removed from memory.
 const EVICT_INTERVAL: Duration = Duration::from_secs(600);
 
@@ -135,6 +140,17 @@ impl PeerRequest for Batch {
     type Response = Option<Answer>;
 }
 
+/// Asks the leader of a term to step down. A repeated or late request has no effect on later terms.
+#[derive(Clone, Serialize, Deserialize)]
+struct StepDown {
+    term: u64,
+}
+
+impl PeerRequest for StepDown {
+    const METHOD: &'static str = "auto_increment_step_down";
+    type Response = ();
+}
+
 #[derive(Debug, Clone, Copy, Serialize, Deserialize)]
 struct Answer {
     /// The counter's next value before the operations, from which the caller derives their results.
@@ -159,13 +175,26 @@ pub(crate) struct Counters {
     peers: Arc<Peers>,
     election: Election,
     queues: DashMap<CounterId, Queue>,
+    /// Whether this server should lead, even if another one does.
+    pub is_claimed: AtomicBool,
 }
 
 impl Counters {
-    /// Creates the service of a server, which becomes the leader only when it needs a counter and finds no other.
+    /// Creates the service of a server, which becomes the leader when it needs a counter and finds no other, or when it
+    /// claims the counters.
     pub fn new(client: Client, peers: Arc<Peers>) -> Arc<Counters> {
         let election = Election::new(client.clone(), peers.id());
-        let counters = Arc::new(Counters { client, peers, election, queues: DashMap::new() });
+        let (queues, is_claimed) = (DashMap::new(), AtomicBool::new(false));
+        let counters = Arc::new(Counters { client, peers, election, queues, is_claimed });
+        let this = Arc::clone(&counters);
+        counters.peers.handle(move |request: StepDown| {
+            let this = Arc::clone(&this);
+            async move {
+                if let Err(error) = this.election.step_down(Some(request.term)).await {
+                    tracing::debug!(%error, "cannot step down as the counter leader; the lease will expire");
+                }
+            }
+        });
         let this = Arc::clone(&counters);
         counters.peers.handle(move |batch: Batch| {
             let this = Arc::clone(&this);
@@ -179,14 +208,15 @@ impl Counters {
         counters
     }
 
-    /// Renews the leader's lease and evicts counters until `stop`. An eviction visits all counters, so there is none
-    /// unless the schema has changed. A counter that one has to spare stays until the next.
+    /// Renews the leader's lease, pursues a claim and evicts counters until `stop`. An eviction visits all counters, so
+    /// there is none unless the schema has changed. A counter that one has to spare stays until the next.
     pub async fn maintain(
         self: Arc<Self>,
         current_schema: impl Fn() -> Arc<InfoSchema>,
         stop: CancellationToken,
     ) {
         let (mut evicted_at, mut evicted_version) = (Instant::now(), 0);
+        let mut claimed_at = Instant::now();
         loop {
             tokio::select! {
                 () = stop.cancelled() => return,
@@ -196,6 +226,12 @@ impl Counters {
                 && let Err(error) = self.election.renew().await
             {
                 tracing::debug!(%error, "cannot renew the lease of the counter leader");
+            }
+            if self.is_claimed.load(Ordering::Relaxed) && claimed_at.elapsed() > CLAIM_INTERVAL {
+                claimed_at = Instant::now();
+                if let Err(error) = self.take_over().await {
+                    tracing::debug!(%error, "cannot take over the AUTO_INCREMENT counters");
+                }
             }
             let schema = current_schema();
             if evicted_at.elapsed() > EVICT_INTERVAL && schema.version() != evicted_version {
@@ -207,6 +243,20 @@ impl Counters {
                 });
             }
         }
+    }
+
+    /// Asks the leader to step down, and campaigns, unless this server leads. Another server may win instead.
+    async fn take_over(&self) -> Result<()> {
+        if self.election.with_term(|_| Some(())).is_some() {
+            return Ok(());
+        }
+        let leader = self.election.current().await?;
+        if let Some(server) = leader.server.filter(|server| *server != self.peers.id()) {
+            // A leader that does not answer is replaced once its lease has expired.
+            let _ = self.peers.call(server, StepDown { term: leader.term }, SILENCE_MAX).await;
+        }
+        self.election.campaign(leader, Duration::ZERO).await?;
+        Ok(())
     }
 
     /// Stops leading for good, so that another server can take over at once.

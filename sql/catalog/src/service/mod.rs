@@ -199,6 +199,11 @@ impl Catalog {
         self.peers().close();
     }
 
+    /// Sets whether this server takes the AUTO_INCREMENT counters over from a working leader. At most one server should.
+    pub fn claim_counters(&self, is_claimed: bool) {
+        self.counters.is_claimed.store(is_claimed, Ordering::Relaxed);
+    }
+
     /// Returns the RPC service between SQL servers.
     pub fn peers(&self) -> &Peers {
         &self.membership.peers

@@ -88,7 +88,10 @@ async fn check_counters(mut servers: [ServerProcess; 3]) -> Result<()> {
     last.insert(&mut conns[0], "on the other survivor").await?;
     conns.truncate(1);
     tokio::task::block_in_place(|| servers[2].stop())?;
-    last.insert(&mut conns[0], "after the leader has stopped").await
+    let expected = last.0.map(|id| id + 1);
+    last.insert(&mut conns[0], "after the leader has stopped").await?;
+    ensure!(last.0 == expected, "a leader that stopped left a gap: {:?} instead of {expected:?}", last.0);
+    Ok(())
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
