@@ -204,6 +204,39 @@ pub fn next_step(
     replace(voter, learner)
 }
 
+/// Returns the next step towards a group that `preferred` leads. If `may_promote` is set and that node is a learner, it
+/// takes the vote of another node, provided that the voters get no closer to each other. So [`next_step`] does not undo that.
+#[must_use]
+pub fn step_towards(
+    preferred: u64,
+    may_promote: bool,
+    nodes: &[(u64, NodeState)],
+    group: &Membership,
+    leader: u64,
+    distance: impl Fn(u64, u64) -> u64,
+) -> Option<Step> {
+    let is_healthy = |id: u64| group.caught_up.contains(&id) && nodes.contains(&(id, NodeState::Up));
+    if group.is_changing || preferred == leader || !is_healthy(preferred) {
+        return None;
+    }
+    if group.voters.contains(&preferred) {
+        return Some(Step::TransferLeader(preferred));
+    }
+    if !may_promote || !group.learners.contains(&preferred) {
+        return None;
+    }
+    let replaceable = group.voters.iter().copied().filter(|voter| {
+        let rest = without(&group.voters, *voter);
+        let isolation = |id: u64| -> u64 { rest.iter().map(|other| distance(id, *other)).sum() };
+        rest.iter().all(|id| is_healthy(*id)) && isolation(preferred) >= isolation(*voter)
+    });
+    let voter = replaceable.max_by_key(|voter| *voter != leader)?;
+    match voter == leader {
+        true => group.voters.iter().copied().find(|id| *id != leader).map(Step::TransferLeader),
+        false => Some(Step::Change(MemberChange::Replace { voter, learner: preferred })),
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::NodeState::{Disconnected, Down, Drained, Leaving, Removed, Starting, Up};
@@ -232,6 +265,24 @@ mod tests {
         let zone = |id: u64| zones.as_bytes()[id as usize - 1];
         let group = membership(voters, &learners, &caught_up);
         next_step(&nodes, &group, 1, replicas, |a, b| u64::from(zone(a) != zone(b)))
+    }
+
+    #[test]
+    fn preferred_node_gets_the_leadership_and_on_request_a_vote_of_its_zone() {
+        let nodes: Vec<_> = (1..=6).map(|id| (id, Up)).collect();
+        let distance = |a: u64, b: u64| u64::from(a.div_ceil(2) != b.div_ceil(2));
+        let step = |preferred: u64, may_promote: bool, caught_up: &[u64]| {
+            let group = membership(&[1, 3, 5], &[2, 4, 6], caught_up);
+            step_towards(preferred, may_promote, &nodes, &group, 1, distance)
+        };
+        let all = &[1, 2, 3, 4, 5, 6];
+        assert_eq!(step(1, true, all), None);
+        assert_eq!(step(3, false, all), Some(Step::TransferLeader(3)));
+        assert_eq!(step(3, false, &[1, 5]), None, "it lags");
+        assert_eq!(step(4, false, all), None);
+        assert_eq!(step(4, true, all), Some(Step::Change(MemberChange::Replace { voter: 3, learner: 4 })));
+        assert_eq!(step(4, true, &[1, 3, 4]), None, "node 3 is needed");
+        assert_eq!(step(2, true, all), Some(Step::TransferLeader(3)), "the leader cannot give up its vote");
     }
 
     #[test]

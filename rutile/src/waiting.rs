@@ -100,8 +100,12 @@ fn serve_status(
         });
         async { Json(body) }
     };
-    let ready = async || (StatusCode::SERVICE_UNAVAILABLE, Json(serde_json::json!({ "state": "waiting" })));
-    let router = Router::new().route("/status", get(status)).route("/ready", get(ready));
+    let ready =
+        || async { (StatusCode::SERVICE_UNAVAILABLE, Json(serde_json::json!({ "state": "waiting" }))) };
+    let router = Router::new()
+        .route("/status", get(status))
+        .route("/ready", get(ready))
+        .route("/preferred", get(ready));
     Ok(tokio::spawn(rutile_net::serve(
         copy,
         router,

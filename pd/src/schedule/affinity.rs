@@ -1,272 +1,634 @@
-//! The leader-affinity scheduler: moves region leaders to the node whose SQL server uses them, so that its requests
-//! are function calls instead of network round trips.
+//! The preferred node: the one node to which clients should connect, and on which the leader-affinity scheduler gathers
+//! all leaders, so that its requests are function calls instead of network round trips.
 //!
-//! Each node reports its request rates. A node is *active* if it sends at least `RATE_MIN` requests per second in all.
-//! A region's requests are counted in samples of at least `SAMPLE_MIN`, and an active node *dominates* the region if it
-//! sent three quarters of the last sample. No rate is required of a single region, so cutting a load into more regions
-//! only makes each sample take longer. Three delays keep leaders from oscillating:
+//! A cluster of nodes always has a preferred node, so that a load balancer can ask for it at any time. The choice is a
+//! replicated [`Preference`], which [`Affinity::decide`] changes for these reasons only:
 //!
-//! - A leader moves only after one node has dominated for `CONFIRM_MS`.
-//! - It does not follow another node within `COOLDOWN_MS`.
-//! - The balancers leave it alone from the first sign of dominance until `RELEASE_MS` after its end.
+//! | Reason | Delay |
+//! |---|---|
+//! | The node is stopping | None |
+//! | The node has not reported that it is ready | `SILENCE_MS` |
+//! | On request: another node is checked by the load balancer, has a better disk, or is in the preferred zone | `PROBATION_MS` |
+//! | Otherwise: another node has most of the clients | `CONFIRM_MS` and `CONFIRM_STATEMENTS`, and once in `COOLDOWN_MS` |
 //!
-//! PD's own leadership follows the sum over all regions by the same rules.
+//! The preference only routes clients and leaders. Neither isolation nor durability depends on it.
 
-use std::collections::{BTreeMap, HashMap};
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet};
 
-use rutile_proto::ids::{RegionId, StoreId};
-use rutile_proto::metapb::PeerRole;
+use rutile_proto::ids::StoreId;
+use rutile_proto::metapb::{Peer, PeerRole};
+use serde::{Deserialize, Serialize};
 
-use super::proposal::Proposal;
-use super::view::{ClusterView, LeaderPreferences, StoreView};
+use super::config::{LEADER_AFFINITY, ScheduleConfig};
+use super::placement::isolation;
+use super::proposal::{Goal, OperatorKind, Proposal};
+use super::view::{ClusterView, LeaderPreferences, StoreHealth, StoreView};
+use crate::cluster::region_tree::RegionInfo;
 
-/// Requests per second, to all regions, from which a node is active. Background tasks stay below it.
-const RATE_MIN: u64 = 50;
-/// Number of requests below which one node's share may be chance.
-const SAMPLE_MIN: u64 = 50;
+/// Time for which a node relies on its copy of the preference, from when it sent its last successful heartbeat.
+pub const LEASE_MS: u64 = 3_000;
+/// Time without a report of readiness after which the preferred node is replaced. Its lease has ended by then.
+const SILENCE_MS: u64 = LEASE_MS + 500;
+/// Age up to which a report describes its node.
+const REPORT_TTL_MS: u64 = 2_000;
+/// Time for which a node must have been ready to replace a failed one. After an outage of all nodes, the preferred one
+/// thus keeps its role even if it is not the first to report.
+const STEADY_MS: u64 = 2_000;
+/// Time for which a better node must have been available to replace a working one.
+const PROBATION_MS: u64 = 10_000;
+/// Statements per second, on all nodes together, below which the cluster counts as idle.
+const RATE_MIN: u64 = 10;
+/// Time for which a load must last before the leaders follow it. A pause of this length ends it.
 const CONFIRM_MS: u64 = 5_000;
+/// Statements that it must also have run, because a move pauses all clients, and saves a light load little.
+const CONFIRM_STATEMENTS: u64 = 500;
 const COOLDOWN_MS: u64 = 30_000;
-const RELEASE_MS: u64 = 60_000;
-/// Age at which a report is ignored, and time within which the reports cover a new region.
-const REPORT_TTL_MS: u64 = 5_000;
-/// Age of a node's latest report up to which leaders are moved to it. A transfer to a dead peer blocks writes.
-const LIVENESS_MS: u64 = 700;
-/// Stands for PD among the regions.
-const PD: RegionId = RegionId::UNSET;
+/// Time of load on other nodes, less that of load on the preferred node, after which the leaders are balanced again.
+const CONTESTED_MS_MAX: u64 = 10_000;
+/// Time without load after which the leaders are balanced again.
+const IDLE_MS_MAX: u64 = 60_000;
 
-/// The request rates of one node.
+/// Whether the leaders are gathered on the preferred node, and why.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum Gathering {
+    /// The leaders are balanced over all nodes.
+    #[default]
+    Off,
+    /// The node runs most statements. It leads the regions of which it has a replica.
+    ForLoad,
+    /// A load balancer asks for the preferred node, or there is a preferred zone. Replicas move to the node too.
+    OnRequest,
+}
+
+/// The replicated choice of the preferred node.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Preference {
+    /// The store of the node, or `StoreId::UNSET` until the first node is ready.
+    pub store: StoreId,
+    /// The number of times that `store` has changed.
+    pub version: u64,
+    /// Whether the leaders are gathered there.
+    pub gathering: Gathering,
+    /// When the node was chosen for its load, if it was, in Unix milliseconds.
+    pub followed_at_ms: Option<u64>,
+}
+
+/// What a node reports about its SQL server, once a second.
+#[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct NodeReport {
+    /// Whether its `/ready` succeeds.
+    pub is_ready: bool,
+    /// Whether it has begun to shut down.
+    pub is_stopping: bool,
+    /// Whether a load balancer checks its `/preferred`.
+    pub is_watched: bool,
+    /// Statements per second since the previous report.
+    pub statement_rate: u64,
+    /// The number of connections that have each run several of them.
+    pub busy_connections: u64,
+}
+
+/// A node's role in PD's Raft group, in ascending order of its fitness to be preferred.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum PdRole {
+    /// It has no vote.
+    Learner,
+    /// It votes.
+    Voter,
+    /// It leads.
+    Leader,
+}
+
+/// A node whose store is up.
+#[derive(Clone, Copy, Debug)]
+pub struct Candidate {
+    store: StoreId,
+    has_good_disk: bool,
+    is_in_zone: bool,
+    is_caught_up: bool,
+    pd_role: PdRole,
+}
+
+impl Candidate {
+    /// Describes the node of `store`. Returns `None` unless that store is up.
+    #[must_use]
+    pub fn new(view: &ClusterView<'_>, store: StoreId, pd_role: PdRole) -> Option<Candidate> {
+        let state = view.stores.get(&store).filter(|state| state.health == StoreHealth::Up)?;
+        Some(Candidate {
+            store,
+            has_good_disk: !state.is_busy && !state.is_nearly_full,
+            is_in_zone: view.config.is_in_preferred_zone(&state.labels),
+            is_caught_up: !state.is_catching_up,
+            pd_role,
+        })
+    }
+}
+
+/// An uninterrupted period in which one node has had most of the clients.
+#[derive(Clone, Copy, Debug, Default)]
+struct Dominance {
+    store: StoreId,
+    duration_ms: u64,
+    statements: u64,
+}
+
+/// The recent reports of one node.
+#[derive(Debug, Default)]
+struct History {
+    report: NodeReport,
+    reported_at_ms: u64,
+    /// The first and the last of its latest uninterrupted reports of readiness.
+    ready_since_ms: u64,
+    ready_at_ms: u64,
+}
+
+impl History {
+    fn is_current(&self, now_ms: u64) -> bool {
+        now_ms < self.reported_at_ms + REPORT_TTL_MS
+    }
+
+    fn is_watched(&self, now_ms: u64) -> bool {
+        self.report.is_watched && now_ms < self.reported_at_ms + PROBATION_MS
+    }
+
+    /// Returns for how long the node has been ready, or `None` if it is not.
+    fn ready_for_ms(&self, now_ms: u64) -> Option<u64> {
+        (self.report.is_ready && !self.report.is_stopping && self.is_current(now_ms))
+            .then(|| self.ready_at_ms.saturating_sub(self.ready_since_ms))
+    }
+}
+
+/// What one PD leader has observed of the nodes. It counts everything from the start of its term.
 #[derive(Debug)]
-struct Report {
-    at_ms: u64,
-    rates: Vec<(RegionId, u64)>,
-    total_rate: u64,
-}
-
-/// The history of a region that is in use.
-#[derive(Debug, Default)]
-struct Usage {
-    /// The thousandths of requests that each store's node has sent since the last complete sample.
-    sample: BTreeMap<StoreId, u64>,
-    last_used_ms: u64,
-    /// The store of the node that dominates now, and since when.
-    dominant: Option<(StoreId, u64)>,
-    last_dominated_ms: u64,
-    /// The store that should lead, and since when.
-    preferred: Option<(StoreId, u64)>,
-}
-
-/// Tracks which nodes use which regions. The default is for a cluster without nodes, which sends no reports.
-#[derive(Debug, Default)]
 pub struct Affinity {
-    expects_reports: bool,
-    reports: HashMap<StoreId, Report>,
-    regions: BTreeMap<RegionId, Usage>,
-    updated_at_ms: u64,
+    nodes: BTreeMap<StoreId, History>,
+    started_at_ms: u64,
+    observed_at_ms: u64,
+    /// When the cluster was last not idle.
+    active_at_ms: u64,
+    busiest: Option<Dominance>,
+    /// See `CONTESTED_MS_MAX`.
+    contested_ms: u64,
+    /// Since when there has been a better node than the preferred one.
+    outranked_since_ms: Option<u64>,
 }
 
 impl Affinity {
-    /// Creates the state of a PD leader in a cluster of nodes.
+    /// Creates the state of a PD leader whose term begins at `now_ms`.
     #[must_use]
-    pub fn of_nodes() -> Self {
-        Affinity { expects_reports: true, ..Affinity::default() }
-    }
-
-    /// Records the requests per second that the node of `store` sends to each region.
-    pub fn record(&mut self, store: StoreId, mut rates: Vec<(RegionId, u64)>, now_ms: u64) {
-        let total_rate = rates.iter().fold(0, |sum: u64, (_, rate)| sum.saturating_add(*rate));
-        rates.push((PD, total_rate));
-        rates.retain(|(_, rate)| *rate > 0);
-        self.reports.insert(store, Report { at_ms: now_ms, rates, total_rate });
-    }
-
-    /// Applies the latest reports to the time since the previous update.
-    pub fn update(&mut self, now_ms: u64) -> LeaderPreferences {
-        self.reports.retain(|_, report| now_ms < report.at_ms + REPORT_TTL_MS);
-        self.count_requests(now_ms);
-        let reports = &self.reports;
-        let is_active = |store| reports.get(&store).is_some_and(|report| report.total_rate >= RATE_MIN);
-        self.regions.retain(|_, usage| {
-            usage.evaluate(is_active, now_ms);
-            now_ms < usage.last_used_ms + RELEASE_MS
-        });
-        let pinned =
-            self.regions.iter().filter(|(region, usage)| **region != PD && usage.is_pinned(is_active));
-        LeaderPreferences {
-            regions: pinned.map(|(region, _)| (*region, self.target(*region, now_ms))).collect(),
-            unreported_since_ms: self.expects_reports.then_some(now_ms.saturating_sub(REPORT_TTL_MS)),
+    pub fn new(now_ms: u64) -> Self {
+        Affinity {
+            nodes: BTreeMap::new(),
+            started_at_ms: now_ms,
+            observed_at_ms: now_ms,
+            active_at_ms: now_ms,
+            busiest: None,
+            contested_ms: 0,
+            outranked_since_ms: None,
         }
     }
 
-    fn count_requests(&mut self, now_ms: u64) {
-        let previous_ms = std::mem::replace(&mut self.updated_at_ms, now_ms);
+    /// Records a report of the node of `store`.
+    pub fn record(&mut self, store: StoreId, report: NodeReport, now_ms: u64) {
+        let node = self.nodes.entry(store).or_default();
+        if report.is_ready {
+            if node.ready_for_ms(now_ms).is_none() {
+                node.ready_since_ms = now_ms;
+            }
+            node.ready_at_ms = now_ms;
+        }
+        (node.report, node.reported_at_ms) = (report, now_ms);
+    }
+
+    fn is_ready_for(&self, store: StoreId, duration_ms: u64, now_ms: u64) -> bool {
+        let ready_for_ms = self.nodes.get(&store).and_then(|node| node.ready_for_ms(now_ms));
+        ready_for_ms.is_some_and(|ready_for_ms| ready_for_ms >= duration_ms)
+    }
+
+    /// Returns what the schedulers should do about `preference`.
+    #[must_use]
+    pub fn leader_preferences(&self, preference: Preference, now_ms: u64) -> LeaderPreferences {
+        LeaderPreferences {
+            store: preference.store.if_set().filter(|_| preference.gathering != Gathering::Off),
+            is_ready: self.is_ready_for(preference.store, STEADY_MS, now_ms),
+            moves_replicas: preference.gathering == Gathering::OnRequest,
+        }
+    }
+
+    /// Returns the preference that should replace `current`, which is usually the same. Call it several times a second.
+    #[must_use]
+    pub fn decide(
+        &mut self,
+        current: Preference,
+        candidates: &[Candidate],
+        config: &ScheduleConfig,
+        now_ms: u64,
+    ) -> Preference {
+        self.observe_load(current.store, now_ms);
+        let is_enabled = config.is_enabled(LEADER_AFFINITY);
+        let has_good_disk =
+            |store: StoreId| candidates.iter().any(|other| other.store == store && other.has_good_disk);
+        let wanted = self.gathering(current.gathering, config, now_ms);
+        let gathering = match wanted {
+            _ if !is_enabled => Gathering::Off,
+            Gathering::ForLoad if !has_good_disk(current.store) => Gathering::Off,
+            _ => wanted,
+        };
+        let choose = |store: StoreId, gathering: Gathering, followed_at_ms: Option<u64>| {
+            let version = current.version + u64::from(store != current.store);
+            Preference { store, version, gathering, followed_at_ms }
+        };
+        if let Some(store) = self.successor(current.store, wanted == Gathering::OnRequest, candidates, now_ms)
+        {
+            self.contested_ms = 0;
+            // Unless they ask, the clients of the previous node may go anywhere.
+            let gathering = if gathering == Gathering::OnRequest { gathering } else { Gathering::Off };
+            return choose(store, gathering, None);
+        }
+        // Past load must not bring the preference back to a node that has failed meanwhile.
+        let may_follow = is_enabled
+            && self.active_at_ms == now_ms
+            && gathering != Gathering::OnRequest
+            && current.followed_at_ms.is_none_or(|at_ms| at_ms.abs_diff(now_ms) >= COOLDOWN_MS);
+        if may_follow
+            && let Some(Dominance { store, duration_ms, statements }) = self.busiest
+            && duration_ms >= CONFIRM_MS
+            && statements >= CONFIRM_STATEMENTS
+            && (store != current.store || gathering == Gathering::Off)
+            && self.is_ready_for(store, STEADY_MS, now_ms)
+            && has_good_disk(store)
+        {
+            self.contested_ms = 0;
+            return choose(store, Gathering::ForLoad, Some(now_ms));
+        }
+        Preference { gathering, ..current }
+    }
+
+    /// Applies the latest statement rates to the time since the previous call.
+    fn observe_load(&mut self, preferred: StoreId, now_ms: u64) {
+        let previous_ms = std::mem::replace(&mut self.observed_at_ms, now_ms);
         let elapsed_ms = now_ms.saturating_sub(previous_ms).min(1000);
-        // The background tasks of an idle node would outweigh a small enough piece of another node's load.
-        let highest = self.reports.values().map(|report| report.total_rate).max().unwrap_or(0);
-        let is_background = |report: &Report| report.total_rate < RATE_MIN.min(highest / 4);
-        for (store, report) in self.reports.iter().filter(|(_, report)| !is_background(report)) {
-            for (region, rate) in &report.rates {
-                let usage = self.regions.entry(*region).or_default();
-                let count = usage.sample.entry(*store).or_default();
-                *count = count.saturating_add(rate.saturating_mul(elapsed_ms));
-                usage.last_used_ms = now_ms;
+        let reporting = self.nodes.iter().filter(|(_, node)| node.is_current(now_ms));
+        let reports: Vec<(StoreId, NodeReport)> =
+            reporting.map(|(store, node)| (*store, node.report)).collect();
+        let total = reports.iter().map(|(_, report)| report.statement_rate).fold(0, u64::saturating_add);
+        if total < RATE_MIN {
+            if now_ms >= self.active_at_ms + CONFIRM_MS {
+                self.busiest = None;
+            }
+            return;
+        }
+        self.active_at_ms = now_ms;
+        // Clients that wait for each answer are many times faster beside the leaders, so the rates alone would take
+        // evenly spread clients for those of one node.
+        let connections =
+            reports.iter().map(|(_, report)| report.busy_connections).fold(0, u64::saturating_add);
+        let busiest = reports.iter().find(|(_, report)| {
+            report.statement_rate >= total - total / 4 && report.busy_connections >= connections.div_ceil(2)
+        });
+        let previous = self.busiest;
+        self.busiest = busiest.map(|&(store, report)| {
+            let earlier = previous.filter(|earlier| earlier.store == store).unwrap_or_default();
+            let added = report.statement_rate.saturating_mul(elapsed_ms) / 1000;
+            let statements = earlier.statements.saturating_add(added);
+            Dominance { store, duration_ms: earlier.duration_ms + elapsed_ms, statements }
+        });
+        self.contested_ms = match self.has_clients(preferred) {
+            true => self.contested_ms.saturating_sub(elapsed_ms),
+            false => (self.contested_ms + elapsed_ms).min(CONTESTED_MS_MAX),
+        };
+    }
+
+    fn has_clients(&self, store: StoreId) -> bool {
+        self.busiest.is_some_and(|busiest| busiest.store == store)
+    }
+
+    /// Returns whether the leaders should be gathered, short of beginning to follow a load.
+    fn gathering(&self, current: Gathering, config: &ScheduleConfig, now_ms: u64) -> Gathering {
+        let is_requested =
+            !config.preferred_zone.is_empty() || self.nodes.values().any(|node| node.is_watched(now_ms));
+        let has_load = self.contested_ms < CONTESTED_MS_MAX && now_ms < self.active_at_ms + IDLE_MS_MAX;
+        match current {
+            _ if is_requested => Gathering::OnRequest,
+            // The nodes may not have found this leader yet.
+            Gathering::OnRequest if now_ms < self.started_at_ms + PROBATION_MS => Gathering::OnRequest,
+            Gathering::OnRequest | Gathering::ForLoad if has_load => Gathering::ForLoad,
+            _ => Gathering::Off,
+        }
+    }
+
+    /// Returns the qualities for which a working node is replaced. A load balancer that does not know the preferred node, or
+    /// cannot reach it, has no node at all, so its checks come first.
+    fn merit(&self, candidate: &Candidate, now_ms: u64) -> (bool, bool, bool) {
+        let is_watched = self.nodes.get(&candidate.store).is_some_and(|node| node.is_watched(now_ms));
+        (is_watched, candidate.has_good_disk, candidate.is_in_zone)
+    }
+
+    /// Returns the node that should replace `preferred` regardless of the load, if any.
+    fn successor(
+        &mut self,
+        preferred: StoreId,
+        is_requested: bool,
+        candidates: &[Candidate],
+        now_ms: u64,
+    ) -> Option<StoreId> {
+        let since_ms = self.outranked_since_ms.take().unwrap_or(now_ms);
+        let best = |ready_ms_min: u64| {
+            let others = candidates.iter().copied().filter(|other| other.store != preferred);
+            others.filter(|other| self.is_ready_for(other.store, ready_ms_min, now_ms)).max_by_key(|other| {
+                let (merit, has_clients) = (self.merit(other, now_ms), self.has_clients(other.store));
+                (merit, other.is_caught_up, has_clients, other.pd_role, Reverse(other.store))
+            })
+        };
+        let node = self.nodes.get(&preferred);
+        if preferred == StoreId::UNSET || node.is_some_and(|node| node.report.is_stopping) {
+            return best(STEADY_MS).or_else(|| best(0)).map(|best| best.store);
+        }
+        let is_silent =
+            now_ms >= node.map_or(0, |node| node.ready_at_ms).max(self.started_at_ms) + SILENCE_MS;
+        let challenger = best(STEADY_MS)?;
+        if let Some(incumbent) =
+            candidates.iter().find(|candidate| candidate.store == preferred && !is_silent)
+        {
+            if !is_requested || self.merit(&challenger, now_ms) <= self.merit(incumbent, now_ms) {
+                return None;
+            }
+            if now_ms < since_ms + PROBATION_MS || !challenger.is_caught_up {
+                self.outranked_since_ms = Some(since_ms);
+                return None;
             }
         }
-    }
-
-    /// Returns the store of the node to which PD's leadership should be transferred now, as of the last update.
-    #[must_use]
-    pub fn pd_leader_target(&self, now_ms: u64) -> Option<StoreId> {
-        self.target(PD, now_ms)
-    }
-
-    fn target(&self, region: RegionId, now_ms: u64) -> Option<StoreId> {
-        let usage = self.regions.get(&region)?;
-        let ((dominant, _), (preferred, _)) = (usage.dominant?, usage.preferred?);
-        let is_alive = now_ms < self.reports.get(&preferred)?.at_ms + LIVENESS_MS;
-        (dominant == preferred && is_alive).then_some(preferred)
+        Some(challenger.store)
     }
 }
 
-impl Usage {
-    fn sample_total(&self) -> u64 {
-        self.sample.values().fold(0, |sum, count| sum.saturating_add(*count))
-    }
-
-    /// Returns the store of the active node that has sent three quarters of the sample so far.
-    fn main_sender(&self, is_active: impl Fn(StoreId) -> bool) -> Option<StoreId> {
-        let (store, count) =
-            self.sample.iter().max_by_key(|(_, count)| **count).filter(|(_, count)| **count > 0)?;
-        (*count >= self.sample_total() / 4 * 3 && is_active(*store)).then_some(*store)
-    }
-
-    fn is_pinned(&self, is_active: impl Fn(StoreId) -> bool) -> bool {
-        self.preferred.is_some() || self.dominant.is_some() || self.main_sender(is_active).is_some()
-    }
-
-    /// Completes the sample if it is large enough, and ends a dominance or a preference that has lapsed.
-    fn evaluate(&mut self, is_active: impl Fn(StoreId) -> bool, now_ms: u64) {
-        if self.sample_total() >= SAMPLE_MIN * 1000 {
-            self.observe(self.main_sender(&is_active), now_ms);
-            self.sample.clear();
-        }
-        self.dominant = self.dominant.filter(|(store, _)| is_active(*store));
-        if self.dominant.is_some() {
-            self.last_dominated_ms = now_ms;
-        } else if now_ms >= self.last_dominated_ms + RELEASE_MS {
-            self.preferred = None;
-        }
-    }
-
-    fn observe(&mut self, dominant: Option<StoreId>, now_ms: u64) {
-        let Some(store) = dominant else {
-            self.dominant = None;
-            return;
-        };
-        let since_ms =
-            self.dominant.filter(|(earlier, _)| *earlier == store).map_or(now_ms, |(_, since_ms)| since_ms);
-        self.dominant = Some((store, since_ms));
-        let may_change = self
-            .preferred
-            .is_none_or(|(preferred, at_ms)| preferred != store && now_ms >= at_ms + COOLDOWN_MS);
-        if may_change && now_ms >= since_ms + CONFIRM_MS {
-            self.preferred = Some((store, now_ms));
-        }
-    }
+/// Returns the preferred store if leaders and replicas should be moved to it now.
+fn target<'a>(view: &'a ClusterView<'_>) -> Option<&'a StoreView> {
+    let LeaderPreferences { store, is_ready, .. } = view.leader_preferences;
+    view.stores.get(&store?).filter(|store| is_ready && store.is_good_leader_target())
 }
 
-/// Proposes at most `count` leader transfers to preferred stores that have a healthy voter.
+/// Proposes at most `count` leader transfers to the preferred store. `seed` selects the region at which the scan starts.
 #[must_use]
-pub fn schedule(view: &ClusterView<'_>, count: usize) -> Vec<Proposal> {
-    let proposals = view.leader_preferences.regions.iter().filter_map(|(id, target)| {
-        let (region, target) = (view.regions.by_id(*id)?, (*target)?);
-        let peer = region
-            .meta
-            .peers
-            .iter()
-            .find(|peer| peer.store_id() == target && peer.role() == PeerRole::Voter)?;
-        let can_lead = region.is_responsive(peer.id())
-            && view.stores.get(&target).is_some_and(StoreView::is_good_leader_target);
-        (can_lead && view.is_idle(region) && region.leader?.store_id() != target)
-            .then(|| Proposal::transfer_leader(region, target, "leader-affinity"))
+pub fn gather_leaders(view: &ClusterView<'_>, seed: u64, count: usize) -> Vec<Proposal> {
+    let Some(target) = target(view) else { return Vec::new() };
+    let regions = view.regions_from(seed).filter(|region| {
+        let can_lead = |peer: &Peer| {
+            peer.store_id() == target.id && peer.role() == PeerRole::Voter && is_live(view, region, peer)
+        };
+        region.leader.is_some_and(|leader| leader.store_id() != target.id)
+            && view.is_idle(region)
+            && region.meta.peers.iter().any(can_lead)
     });
-    proposals.take(count).collect()
+    regions.take(count).map(|region| Proposal::transfer_leader(region, target.id, LEADER_AFFINITY)).collect()
+}
+
+/// Proposes to move replicas to the preferred store, as far as it has room and its `store-limit` allows.
+#[must_use]
+pub fn gather_replicas(view: &ClusterView<'_>, seed: u64) -> Vec<Proposal> {
+    let mut proposals = Vec::new();
+    let Some(mut target) = target(view).filter(|_| view.leader_preferences.moves_replicas).cloned() else {
+        return proposals;
+    };
+    for region in view.regions_from(seed) {
+        if target.can_take_peer(region, view.config)
+            && let Some(voters) = voters_with(view, region, &target)
+        {
+            target.add_peer(region);
+            proposals.push(Proposal {
+                region_id: region.meta.id(),
+                reason: LEADER_AFFINITY,
+                kind: OperatorKind::Region,
+                goal: Goal::Place { voters, leader: Some(target.id) },
+            });
+        }
+    }
+    proposals
+}
+
+fn is_live(view: &ClusterView<'_>, region: &RegionInfo, peer: &Peer) -> bool {
+    region.is_responsive(peer.id())
+        && view.broken(peer).is_none()
+        && view.stores.get(&peer.store_id()).is_some_and(|store| store.health == StoreHealth::Up)
+}
+
+/// Returns the stores of a region's voters after one of them has moved to `target`. Those that stay must be live, and the
+/// replicas must not get closer to each other.
+fn voters_with(view: &ClusterView<'_>, region: &RegionInfo, target: &StoreView) -> Option<BTreeSet<StoreId>> {
+    let (peers, labels) = (&region.meta.peers, &view.location_labels);
+    if !view.is_idle(region)
+        || peers.len() != view.target_replica_count()
+        || peers.iter().any(|peer| peer.store_id() == target.id || peer.role() != PeerRole::Voter)
+    {
+        return None;
+    }
+    let sources = view.stores_of(region).filter(|source| {
+        let remaining = || view.stores_of(region).filter(|store| store.id != source.id);
+        peers.iter().all(|peer| peer.store_id() == source.id || is_live(view, region, peer))
+            && isolation(labels, target, remaining()) >= isolation(labels, source, remaining())
+    });
+    let source = sources.max_by_key(|source| (source.weight, source.id))?.id;
+    Some(peers.iter().map(|peer| peer.store_id()).filter(|id| *id != source).chain([target.id]).collect())
 }
 
 #[cfg(test)]
 mod tests {
+    use super::Gathering::{ForLoad, Off, OnRequest};
     use super::*;
 
-    const REGION: RegionId = RegionId(7);
+    const READY: NodeReport = NodeReport {
+        is_ready: true,
+        is_stopping: false,
+        is_watched: false,
+        statement_rate: 0,
+        busy_connections: 0,
+    };
+    const WATCHED: Option<NodeReport> = Some(NodeReport { is_watched: true, ..READY });
 
-    /// Reports the rates of stores 1 to 3 in each of `seconds`. Returns the last preference for the region.
-    fn run(
-        affinity: &mut Affinity,
-        seconds: std::ops::Range<u64>,
-        rates: [u64; 3],
-    ) -> Option<Option<StoreId>> {
-        let mut preference = None;
-        for second in seconds {
-            for (store, rate) in (1..).zip(rates) {
-                affinity.record(StoreId(store), vec![(REGION, rate)], second * 1000);
-            }
-            preference = affinity.update(second * 1000).regions.get(&REGION).copied();
+    /// Nodes 1 to 3, of which the first is preferred.
+    struct Cluster {
+        affinity: Affinity,
+        preference: Preference,
+        candidates: [Candidate; 3],
+        config: ScheduleConfig,
+        now_ms: u64,
+    }
+
+    impl Cluster {
+        fn new() -> Cluster {
+            let candidates = [1, 2, 3].map(|id| Candidate {
+                store: StoreId(id),
+                has_good_disk: true,
+                is_in_zone: false,
+                is_caught_up: true,
+                pd_role: PdRole::Voter,
+            });
+            let (now_ms, preference, config) = (1_000_000, Preference::default(), ScheduleConfig::default());
+            let mut cluster =
+                Cluster { affinity: Affinity::new(now_ms), preference, candidates, config, now_ms };
+            assert_eq!(cluster.load(5, [0, 0, 0]), (1, Off));
+            cluster
         }
-        preference
-    }
 
-    #[test]
-    fn even_or_light_load_moves_nothing() {
-        let mut affinity = Affinity::default();
-        assert_eq!(run(&mut affinity, 0..100, [900, 1000, 1100]), None);
-        assert_eq!(run(&mut affinity, 100..200, [0, 20, 0]), None);
-        assert_eq!(run(&mut affinity, 200..300, [45, 55, 45]), None);
-        assert_eq!(affinity.pd_leader_target(299_000), None);
-    }
-
-    #[test]
-    fn leaders_follow_a_load_however_finely_it_is_cut() {
-        for pieces in [1, 4, 69, 1000] {
-            let mut affinity = Affinity::of_nodes();
-            for second in 1..=120 {
-                // Store 2 reads all pieces. The background tasks of the other nodes use the first one.
-                let rates = (1..=pieces).map(|id| (RegionId(id), 1000 / pieces)).collect();
-                affinity.record(StoreId(2), rates, second * 1000);
-                for store in [1, 3] {
-                    affinity.record(StoreId(store), vec![(RegionId(1), 15)], second * 1000);
+        /// Repeats the reports of the nodes that are not silent. Returns the preference after `seconds`.
+        fn run(&mut self, seconds: u64, reports: [Option<NodeReport>; 3]) -> (u64, Gathering) {
+            for _ in 0..seconds {
+                self.now_ms += 1000;
+                for (store, report) in (1..).zip(reports) {
+                    if let Some(report) = report {
+                        self.affinity.record(StoreId(store), report, self.now_ms);
+                    }
                 }
-                let regions = affinity.update(second * 1000).regions;
-                assert_eq!(regions.len() as u64, pieces, "the balancers may move a piece at {second} s");
-                assert!(
-                    second < 120 || regions.values().all(|target| *target == Some(StoreId(2))),
-                    "{pieces}"
-                );
+                self.preference =
+                    self.affinity.decide(self.preference, &self.candidates, &self.config, self.now_ms);
             }
+            (self.preference.store.get(), self.preference.gathering)
+        }
+
+        fn load(&mut self, seconds: u64, rates: [u64; 3]) -> (u64, Gathering) {
+            self.run(seconds, rates.map(|statement_rate| Some(NodeReport { statement_rate, ..READY })))
+        }
+
+        fn replace_pd_leader(&mut self) {
+            self.affinity = Affinity::new(self.now_ms);
         }
     }
 
     #[test]
-    fn sparse_requests_from_several_nodes_move_nothing() {
-        let mut affinity = Affinity::of_nodes();
-        for second in 1..300 {
-            // In any one second, each region hears from a single node.
-            for store in 1..=3 {
-                let regions = (1..=300).filter(|id| (id + second) % 3 == store % 3);
-                affinity.record(StoreId(store), regions.map(|id| (RegionId(id), 1)).collect(), second * 1000);
-            }
-            assert!(affinity.update(second * 1000).regions.values().all(Option::is_none));
+    fn spread_or_light_load_gathers_nothing() {
+        let mut cluster = Cluster::new();
+        for rates in [[900, 1000, 1100], [0, 5, 0], [0, 700, 300]] {
+            assert_eq!(cluster.load(100, rates), (1, Off));
+        }
+        assert_eq!(cluster.affinity.leader_preferences(cluster.preference, cluster.now_ms).store, None);
+    }
+
+    #[test]
+    fn light_load_must_last_longer_and_without_a_pause() {
+        let mut cluster = Cluster::new();
+        for _ in 0..30 {
+            cluster.load(1, [0, 50, 0]);
+            assert_eq!(cluster.load(14, [0, 0, 0]), (1, Off));
+        }
+        assert_eq!(cluster.load(24, [0, 20, 0]), (1, Off));
+        assert_eq!(cluster.load(1, [0, 20, 0]), (2, ForLoad));
+    }
+
+    #[test]
+    fn spread_clients_release_the_leaders_although_the_local_ones_are_faster() {
+        let mut cluster = Cluster::new();
+        let reports = |connections: [u64; 3]| {
+            [(9000, connections[0]), (300, connections[1]), (300, connections[2])].map(
+                |(statement_rate, busy_connections)| {
+                    Some(NodeReport { statement_rate, busy_connections, ..READY })
+                },
+            )
+        };
+        assert_eq!(cluster.run(10, reports([8, 1, 1])), (1, ForLoad));
+        assert_eq!(cluster.run(10, reports([8, 8, 8])), (1, Off));
+        assert_eq!(cluster.run(100, reports([8, 8, 8])), (1, Off));
+    }
+
+    #[test]
+    fn load_gathers_nothing_on_a_bad_disk() {
+        let mut cluster = Cluster::new();
+        assert_eq!(cluster.load(10, [1000, 0, 0]), (1, ForLoad));
+        cluster.candidates[0].has_good_disk = false;
+        assert_eq!(cluster.load(100, [1000, 0, 0]), (1, Off));
+    }
+
+    #[test]
+    fn role_moves_to_a_node_that_the_load_balancer_reaches() {
+        let mut cluster = Cluster::new();
+        assert_eq!(cluster.run(3, [Some(READY), WATCHED, WATCHED]), (1, OnRequest), "it may be checked next");
+        assert_eq!(cluster.run(20, [WATCHED; 3]), (1, OnRequest));
+        assert_eq!(cluster.run(11, [Some(READY), Some(READY), WATCHED]), (3, OnRequest));
+        assert_eq!(cluster.run(4, [Some(READY), WATCHED, None]), (2, OnRequest));
+    }
+
+    #[test]
+    fn preference_follows_sustained_load_with_hysteresis() {
+        let mut cluster = Cluster::new();
+        assert_eq!(cluster.load(3, [10, 200, 10]), (1, Off), "a burst moves nothing");
+        assert_eq!(cluster.load(2, [10, 200, 10]), (2, ForLoad));
+        cluster.replace_pd_leader();
+        assert_eq!(cluster.load(8, [1000, 10, 10]), (2, ForLoad), "the leaders have just moved");
+        assert_eq!(cluster.load(25, [1000, 10, 10]), (1, ForLoad));
+        assert_eq!(cluster.load(50, [0, 0, 0]), (1, ForLoad));
+        assert_eq!(cluster.load(20, [0, 0, 0]), (1, Off));
+        assert_eq!(cluster.load(5, [1000, 0, 0]), (1, ForLoad));
+        assert_eq!(cluster.load(10, [1000, 1000, 1000]), (1, Off), "the clients have spread");
+    }
+
+    #[test]
+    fn failed_node_is_replaced_and_its_return_moves_nothing() {
+        for failed in [None, Some(NodeReport::default())] {
+            let mut cluster = Cluster::new();
+            assert_eq!(cluster.run(1, [WATCHED; 3]), (1, OnRequest));
+            assert_eq!(cluster.run(3, [failed, WATCHED, WATCHED]), (1, OnRequest), "it has its lease");
+            assert_eq!(cluster.run(1, [failed, WATCHED, WATCHED]), (2, OnRequest));
+            let busy = Some(NodeReport { statement_rate: 1000, is_watched: true, ..READY });
+            assert_eq!(cluster.run(100, [busy, WATCHED, WATCHED]), (2, OnRequest));
+            assert_eq!(cluster.preference.version, 2);
+            assert_eq!(cluster.load(1, [300, 300, 300]), (2, Off), "the load balancer has stopped asking");
         }
     }
 
     #[test]
-    fn leader_follows_sustained_load_with_hysteresis() {
-        let mut affinity = Affinity::default();
-        assert_eq!(run(&mut affinity, 0..3, [10, 1000, 10]), Some(None), "a burst moves nothing");
-        assert_eq!(run(&mut affinity, 3..10, [10, 1000, 10]), Some(Some(StoreId(2))));
-        assert_eq!(affinity.pd_leader_target(9_000), Some(StoreId(2)));
-        assert_eq!(affinity.pd_leader_target(11_000), None, "the node may have died");
-        assert_eq!(run(&mut affinity, 10..30, [1000, 10, 10]), Some(None), "the leader has just moved");
-        assert_eq!(run(&mut affinity, 30..40, [1000, 10, 10]), Some(Some(StoreId(1))));
-        assert_eq!(run(&mut affinity, 40..90, [0, 0, 0]), Some(None), "the balancers still leave it alone");
-        assert_eq!(run(&mut affinity, 90..110, [0, 0, 0]), None);
+    fn load_before_a_failure_does_not_bring_the_preference_back() {
+        let mut cluster = Cluster::new();
+        assert_eq!(cluster.load(10, [1000, 0, 0]), (1, ForLoad));
+        assert_eq!(cluster.run(5, [None, Some(READY), Some(READY)]), (2, Off));
+        assert_eq!(cluster.load(30, [0, 0, 0]), (2, Off));
+    }
+
+    #[test]
+    fn stopping_node_is_replaced_at_once() {
+        let mut cluster = Cluster::new();
+        cluster.candidates[1].pd_role = PdRole::Learner;
+        assert_eq!(cluster.run(1, [Some(NodeReport { is_stopping: true, ..READY }), WATCHED, WATCHED]).0, 3);
+    }
+
+    #[test]
+    fn election_or_outage_of_all_nodes_moves_nothing() {
+        let mut cluster = Cluster::new();
+        cluster.run(1, [WATCHED; 3]);
+        cluster.replace_pd_leader();
+        assert_eq!(cluster.run(1, [None; 3]), (1, OnRequest));
+        assert_eq!(cluster.run(2, [None, WATCHED, WATCHED]), (1, OnRequest));
+        cluster.run(20, [WATCHED; 3]);
+        cluster.run(5, [None; 3]);
+        cluster.run(2, [None, WATCHED, WATCHED]);
+        assert_eq!(cluster.run(20, [WATCHED; 3]), (1, OnRequest));
+    }
+
+    #[test]
+    fn preferred_zone_is_left_only_while_it_cannot_serve() {
+        let mut cluster = Cluster::new();
+        cluster.config.preferred_zone = "c".into();
+        cluster.candidates[2].is_in_zone = true;
+        assert_eq!(cluster.load(11, [1000, 0, 0]), (3, OnRequest));
+        assert_eq!(cluster.run(5, [Some(READY), Some(READY), None]), (1, OnRequest));
+        assert_eq!(cluster.load(5, [0, 0, 0]).0, 1, "it may fail again");
+        assert_eq!(cluster.load(10, [0, 0, 0]).0, 3);
+        for has_good_disk in [false, true, false] {
+            cluster.candidates[2].has_good_disk = has_good_disk;
+            assert_eq!(cluster.load(8, [0, 0, 0]).0, 3, "the disk may recover");
+        }
+        assert_eq!(cluster.load(3, [0, 0, 0]).0, 1);
+        (cluster.candidates[2].has_good_disk, cluster.candidates[2].is_caught_up) = (true, false);
+        assert_eq!(cluster.load(20, [0, 0, 0]).0, 1, "it lags");
+    }
+
+    #[test]
+    fn paused_scheduler_gathers_nothing_but_still_names_a_node() {
+        let mut cluster = Cluster::new();
+        cluster.config.paused_schedulers.insert(LEADER_AFFINITY.into());
+        assert_eq!(cluster.load(20, [0, 0, 1000]), (1, Off));
+        assert_eq!(cluster.run(5, [None, WATCHED, None]), (2, Off));
     }
 }

@@ -34,8 +34,7 @@ pub fn schedule(view: &ClusterView<'_>, seed: u64, count: usize) -> Vec<Proposal
             if !view.is_healthy(region) || proposals.iter().any(|p| p.region_id == region.meta.id()) {
                 continue;
             }
-            let moves_leader = include_leaders && !view.leader_preferences.is_pinned(region);
-            let Some((source, target)) = best_move(view, &stores, region, total, moves_leader) else {
+            let Some((source, target)) = best_move(view, &stores, region, total, include_leaders) else {
                 continue;
             };
             stores[source].remove_peer(region);
@@ -71,6 +70,7 @@ fn best_move(
     let mut sources: Vec<usize> = (0..stores.len())
         .filter(|at| has_peer(stores[*at].id) && (include_leaders || !is_leader(stores[*at].id)))
         .filter(|at| stores[*at].removing < view.config.store_limit)
+        .filter(|at| !view.leader_preferences.holds_replica(region, &stores[*at]))
         .collect();
     sources.sort_by_key(|at| Reverse((stores[*at].is_nearly_full, stores[*at].weight, stores[*at].id)));
     sources.into_iter().find_map(|source| {

@@ -1,6 +1,6 @@
 //! Scheduling configuration. It is stored in the replicated state and can be changed at runtime.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use rutile_base::units::{ByteSize, ReadableDuration};
 use serde::{Deserialize, Serialize};
@@ -15,7 +15,7 @@ pub const BALANCE_LEADER: &str = "balance-leader";
 pub const BALANCE_REGION: &str = "balance-region";
 /// Spreads hot regions.
 pub const HOT_REGION: &str = "balance-hot-region";
-/// Moves leaders to the node that uses them.
+/// Gathers the leaders on the preferred node.
 pub const LEADER_AFFINITY: &str = "leader-affinity";
 /// Merges small adjacent regions.
 pub const MERGE: &str = "merge-checker";
@@ -40,6 +40,9 @@ pub struct ScheduleConfig {
     /// Store labels that describe the topology, from the widest (zone) to the narrowest (host). If empty, all
     /// labels of the stores are used.
     pub location_labels: Vec<String>,
+    /// The value of the `zone` label, or any `label=value`, of the nodes from which the preferred node is chosen as long
+    /// as one of them works. Unless it is empty, the leaders are gathered on the preferred node.
+    pub preferred_zone: String,
     /// Maximum number of concurrent leader-balancing operators.
     pub leader_schedule_limit: usize,
     /// Maximum number of concurrent region-balancing operators.
@@ -82,6 +85,7 @@ impl Default for ScheduleConfig {
         ScheduleConfig {
             max_replicas: 3,
             location_labels: Vec::new(),
+            preferred_zone: String::new(),
             leader_schedule_limit: 16,
             region_schedule_limit: 64,
             replica_schedule_limit: 64,
@@ -150,6 +154,14 @@ impl ScheduleConfig {
     #[must_use]
     pub fn is_enabled(&self, scheduler: &str) -> bool {
         !self.paused_schedulers.contains(scheduler)
+    }
+
+    /// Returns whether there is a preferred zone, and a store with these labels is in it.
+    #[must_use]
+    pub fn is_in_preferred_zone(&self, labels: &BTreeMap<String, String>) -> bool {
+        let (label, value) =
+            self.preferred_zone.split_once('=').unwrap_or(("zone", self.preferred_zone.as_str()));
+        !value.is_empty() && labels.get(label).is_some_and(|actual| actual == value)
     }
 
     /// Returns a copy with one setting parsed from `text`. Lists are comma-separated.

@@ -11,6 +11,8 @@ use super::{affinity, balance_leader, balance_region, merge_checker, replica_che
 
 /// Maximum number of balance-region proposals per round.
 const BALANCE_MAX: usize = 32;
+/// Multiple of `leader-schedule-limit` that applies to gathering leaders. Unlike balancing, statements wait for it.
+const GATHER_FACTOR: usize = 16;
 
 /// Collects the proposals of all checkers and schedulers, at most one per region. `seed` selects the region
 /// at which the scans start.
@@ -25,8 +27,13 @@ pub fn propose(
     let can_schedule =
         |kind: OperatorKind, name: &str| config.is_enabled(name) && controller.is_below_limit(kind, config);
     let mut proposals = check_regions(cluster, config, &can_schedule, keyspace_ids, seed);
-    if can_schedule(OperatorKind::Leader, config::LEADER_AFFINITY) {
-        proposals.extend(affinity::schedule(cluster, config.leader_schedule_limit));
+    if config.is_enabled(config::LEADER_AFFINITY) {
+        let limit = config.leader_schedule_limit.saturating_mul(GATHER_FACTOR);
+        let count = limit.saturating_sub(controller.count(OperatorKind::Leader));
+        proposals.extend(affinity::gather_leaders(cluster, seed, count));
+    }
+    if can_schedule(OperatorKind::Region, config::LEADER_AFFINITY) {
+        proposals.extend(affinity::gather_replicas(cluster, seed));
     }
     if can_schedule(OperatorKind::Region, config::BALANCE_REGION) {
         proposals.extend(balance_region::schedule(cluster, seed, BALANCE_MAX));

@@ -165,22 +165,31 @@ pub struct StoreInfluence {
     pub removing: usize,
 }
 
-/// The result of [leader affinity](super::affinity).
-#[derive(Clone, Debug, Default)]
+/// What the [preferred node](super::affinity) asks of the schedulers.
+#[derive(Clone, Copy, Debug, Default)]
 pub struct LeaderPreferences {
-    /// The regions that the balancers must leave alone, each with the store to transfer its leader to now, if any.
-    pub regions: BTreeMap<RegionId, Option<StoreId>>,
-    /// The time after which a new region may be missing from the reports, so that the balancers must leave it alone.
-    /// To a new PD leader, all regions are new.
-    pub unreported_since_ms: Option<u64>,
+    /// The store on which the leaders are gathered, if they are.
+    pub store: Option<StoreId>,
+    /// Whether its node is ready to receive them.
+    pub is_ready: bool,
+    /// Whether the regions that have no replica on it should get one.
+    pub moves_replicas: bool,
 }
 
 impl LeaderPreferences {
     /// Returns whether the balancers must not move a region's leader.
     #[must_use]
     pub fn is_pinned(&self, region: &RegionInfo) -> bool {
-        self.unreported_since_ms.is_some_and(|since_ms| region.split_ms > since_ms)
-            || self.regions.contains_key(&region.meta.id())
+        self.store.is_some_and(|store| region.meta.peers.iter().any(|peer| peer.store_id() == store))
+    }
+
+    /// Returns whether the balancers must not move a region's replica off `store`. Load alone holds only the regions that
+    /// are in use, and only while the disk has room, so that added nodes still take over data.
+    #[must_use]
+    pub fn holds_replica(&self, region: &RegionInfo, store: &StoreView) -> bool {
+        let is_used = region.flow.read_bytes_per_s > 0 || region.flow.written_bytes_per_s > 0;
+        self.store == Some(store.id)
+            && if self.moves_replicas { !store.is_nearly_full } else { is_used && store.spare_bytes >= 0 }
     }
 }
 
@@ -198,7 +207,7 @@ pub struct ClusterView<'a> {
     pub now_ms: u64,
     /// Regions with a running operator, which schedulers skip.
     pub busy: &'a HashSet<RegionId>,
-    /// The regions whose leaders belong on a particular node.
+    /// Whether the leaders belong on a particular node.
     pub leader_preferences: LeaderPreferences,
 }
 

@@ -67,7 +67,7 @@ async fn heartbeat(
     Ok(Json(service.handle_node_heartbeat(&leader_state, heartbeat).await?))
 }
 
-/// Lists the nodes, including removed ones that still have to be replaced as voters.
+/// Lists the nodes, including removed ones that still have to be replaced as voters, and names the preferred one.
 async fn list(State(service): Service) -> ApiResult {
     require_node(&service)?;
     let leader_state = service.leader_state()?;
@@ -88,10 +88,14 @@ async fn list(State(service): Service) -> ApiResult {
             "version": node.version,
         })
     };
-    let nodes = service.nodes();
+    let (nodes, preference) = (service.nodes(), service.stored_preference());
+    let preferred = nodes
+        .iter()
+        .find(|node| !node.is_removed && preference.store.if_set() == Some(StoreId(node.store_id)))
+        .map(|node| json!({ "id": node.id, "sql_address": node.sql_address, "gathering": preference.gathering }));
     let nodes: Vec<Value> =
         nodes.iter().filter(|node| !node.is_removed || voters.contains(&node.id)).map(describe).collect();
-    Ok(Json(json!({ "count": nodes.len(), "nodes": nodes })))
+    Ok(Json(json!({ "count": nodes.len(), "nodes": nodes, "preferred": preferred })))
 }
 
 /// Starts to remove a node by decommissioning its store. The leader does the rest.

@@ -41,7 +41,7 @@ pub struct LeaderState {
     pub scheduling: Coordinator,
     /// Prevents stores from joining while the cluster release is being raised.
     pub release_lock: tokio::sync::Mutex<()>,
-    /// Serializes changes of the node records.
+    /// Serializes changes of the node records and of the preferred node.
     pub nodes_lock: tokio::sync::Mutex<()>,
     tasks: Mutex<Vec<JoinHandle<()>>>,
 }
@@ -88,7 +88,7 @@ impl PdService {
             supervisor::spawn("pd-flush", cluster.clone().run_flush()),
             supervisor::spawn("pd-leases", leases.clone().run()),
         ];
-        let affinity = if self.members.is_node { Affinity::of_nodes() } else { Affinity::default() };
+        let affinity = Affinity::new(self.clock.now_ms());
         let leader_state = LeaderState {
             ids: IdAllocator::open(store.clone()),
             safe_points: SafePoints::new(store.clone()),

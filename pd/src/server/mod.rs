@@ -17,6 +17,7 @@ mod listener;
 mod meta_storage;
 mod nodes;
 mod peers;
+mod preference;
 mod presplit;
 mod progress;
 pub mod recover;
@@ -181,6 +182,7 @@ impl Server {
             metrics: Metrics::new().map_err(|e| Error::Config(e.to_string()))?,
             clock: SteadyClock::default(),
             founding_peers: Mutex::default(),
+            preference_lease: Mutex::default(),
             clock_floor: Mutex::new(Reading::at(Instant::now(), 0)),
         });
         service.check_stores_stopped().await?;

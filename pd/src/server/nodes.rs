@@ -2,10 +2,10 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use rutile_net::{http, strip_scheme};
-use rutile_proto::ids::{RegionId, StoreId};
+use rutile_proto::ids::StoreId;
 use rutile_proto::metapb::StoreState;
 use rutile_proto::pdpb::Member;
 use rutile_proto::pdpeerpb::Introduction;
@@ -15,10 +15,12 @@ use serde::{Deserialize, Serialize};
 use super::PdService;
 use super::join::{self, NodeDescription};
 use super::leader::LeaderState;
+use super::preference::PreferenceLease;
 use crate::error::{Error, Result};
-use crate::nodes::{NodeRecord, NodeState, Step, next_step};
+use crate::nodes::{NodeRecord, NodeState, Step, next_step, step_towards};
 use crate::replicated::command::SystemBatch;
-use crate::schedule::config::{LEADER_AFFINITY, ScheduleConfig};
+use crate::schedule::affinity::NodeReport;
+use crate::schedule::config::ScheduleConfig;
 use crate::schedule::placement;
 use crate::schedule::view::{StoreHealth, location_labels};
 
@@ -48,8 +50,8 @@ pub struct NodeStatus {
     pub store_id: StoreId,
     /// Advertised `host:port` of the SQL server.
     pub sql_address: String,
-    /// The requests per second that the SQL server sends to each of the regions that it uses most.
-    pub request_rates: Vec<(RegionId, u64)>,
+    /// The state and the load of the SQL server.
+    pub report: NodeReport,
 }
 
 /// The body of a heartbeat.
@@ -86,9 +88,19 @@ pub(super) enum Admission {
         /// An index up to which the node is known to have acknowledged PD's log.
         #[serde(default)]
         acknowledged_index: u64,
+        /// The version of the leader's choice of the preferred node.
+        #[serde(default)]
+        preference_version: u64,
     },
     /// The node cannot be a member, for this reason.
     Refused(String),
+}
+
+impl Admission {
+    /// Accepts a node without telling it about the preferred node, because it joins or is about to restart.
+    fn of_member(cluster_id: u64, id: u64, acknowledged_index: u64) -> Admission {
+        Admission::Accepted { cluster_id, id, acknowledged_index, preference_version: 0 }
+    }
 }
 
 /// Returns the version of this binary, as members report it.
@@ -291,7 +303,7 @@ impl PdService {
             .filter(|node| !node.is_removed && (node.address == address || node.id == predecessor.id))
         {
             if node.incarnation == incarnation {
-                return Ok(Admission::Accepted { cluster_id, id: node.id, acknowledged_index: 0 });
+                return Ok(Admission::of_member(cluster_id, node.id, 0));
             }
             tracing::warn!(node = node.id, address, "a node with a new PD member replaces this node");
             if !has_store && node.store_id != 0 {
@@ -306,10 +318,10 @@ impl PdService {
         let (first_id, store_id) = (predecessor.lineage(), if has_store { predecessor.store_id } else { 0 });
         let node = NodeRecord { id, incarnation, address, version, store_id, first_id, ..Default::default() };
         leader_state.store.write_system(node.put_into(batch)).await?;
-        Ok(Admission::Accepted { cluster_id, id, acknowledged_index: 0 })
+        Ok(Admission::of_member(cluster_id, id, 0))
     }
 
-    /// Updates a node's record and request rates.
+    /// Updates a node's record, and takes its report.
     pub(super) async fn handle_node_heartbeat(
         &self,
         leader_state: &LeaderState,
@@ -336,20 +348,22 @@ impl PdService {
         let Some(known) = self.node(id).filter(|node| !node.is_removed && node.incarnation == incarnation)
         else {
             return Ok(match self.has_rejoined(id, incarnation) {
-                true => Admission::Accepted { cluster_id, id, acknowledged_index: BEYOND_ANY_LOG },
+                true => Admission::of_member(cluster_id, id, BEYOND_ANY_LOG),
                 false => Admission::Refused(removed_message(id)),
             });
         };
-        let NodeStatus { store_id, sql_address, request_rates } = status;
+        let NodeStatus { store_id, sql_address, report } = status;
         let store_id = store_id.if_set().map_or(known.store_id, StoreId::get);
         let node = NodeRecord { address, version, store_id, sql_address, ..known.clone() };
         if node != known {
             leader_state.put_node(&node).await?;
         }
         if let Some(store) = StoreId(store_id).if_set() {
-            leader_state.scheduling.affinity.lock().record(store, request_rates, self.clock.now_ms());
+            leader_state.scheduling.affinity.lock().record(store, report, self.clock.now_ms());
         }
-        Ok(Admission::Accepted { cluster_id, id, acknowledged_index: self.store.acknowledged_index(id) })
+        let (acknowledged_index, preference_version) =
+            (self.store.acknowledged_index(id), self.stored_preference().version);
+        Ok(Admission::Accepted { cluster_id, id, acknowledged_index, preference_version })
     }
 
     /// Sends this node's heartbeat to the leader, through any member if necessary. `addresses` are further nodes to try.
@@ -368,13 +382,16 @@ impl PdService {
             version: version(),
             status,
         };
+        let since = Instant::now();
         let admission = match self.leader_state() {
             Ok(leader_state) => self.handle_node_heartbeat(&leader_state, heartbeat).await?,
             Err(_) => self.forward_node_heartbeat(&heartbeat, addresses).await?,
         };
         match admission {
-            Admission::Accepted { acknowledged_index, .. } => {
-                self.store.check_acknowledged(acknowledged_index).await
+            Admission::Accepted { acknowledged_index, preference_version, .. } => {
+                self.store.check_acknowledged(acknowledged_index).await?;
+                *self.preference_lease.lock() = Some(PreferenceLease { since, version: preference_version });
+                Ok(())
             }
             Admission::Refused(reason) => Err(Error::Rejected(reason)),
         }
@@ -410,40 +427,37 @@ impl PdService {
         Err(Error::NoLeader(failures.join("; ")))
     }
 
-    /// Keeps the Raft group in line with the node records, and moves the leadership to the node that sends most
-    /// requests. Runs until dropped.
+    /// Keeps the Raft group in line with the node records, chooses the preferred node, and moves the leadership
+    /// there. Runs until dropped.
     pub(super) async fn run_node_management(self: Arc<Self>, leader_state: Arc<LeaderState>) {
         loop {
             tokio::time::sleep(MANAGEMENT_INTERVAL).await;
             if leader_state.is_valid()
                 && let Err(error) = self.manage_nodes(&leader_state).await
             {
-                tracing::warn!(%error, "failed to update a node record");
+                tracing::warn!(%error, "failed to update the records of the nodes");
             }
         }
     }
 
     async fn manage_nodes(&self, leader_state: &LeaderState) -> Result<()> {
+        self.update_preference(leader_state).await?;
         let (nodes, now_ms, local) = (self.nodes(), self.clock.now_ms(), self.members.raft_id());
         let states: Vec<_> =
             nodes.iter().map(|node| (node.id, leader_state.node_state(node, now_ms))).collect();
         let group = self.store.membership();
-        let follow_requests = || {
-            let is_enabled = leader_state.scheduling.config().is_enabled(LEADER_AFFINITY);
-            let store =
-                leader_state.scheduling.affinity.lock().pd_leader_target(now_ms).filter(|_| is_enabled)?;
-            let id = nodes.iter().find(|node| !node.is_removed && node.store_id == store.get())?.id;
-            let can_lead = group.voters.contains(&id)
-                && group.caught_up.contains(&id)
-                && states.contains(&(id, NodeState::Up));
-            (can_lead && id != local && !group.is_changing).then_some(Step::TransferLeader(id))
-        };
         let (labels, locations) = leader_state.node_locations(&nodes);
         let distance = |a: u64, b: u64| {
             locations.get(&a).zip(locations.get(&b)).map_or(0, |(a, b)| placement::distance(&labels, a, b))
         };
+        let follow_preference = || {
+            let preferences = self.leader_preferences(leader_state, now_ms);
+            let store = preferences.store.filter(|_| preferences.is_ready)?;
+            let id = nodes.iter().find(|node| !node.is_removed && node.store_id == store.get())?.id;
+            step_towards(id, preferences.moves_replicas, &states, &group, local, distance)
+        };
         let replicas = leader_state.scheduling.config().max_replicas;
-        match next_step(&states, &group, local, replicas, distance).or_else(follow_requests) {
+        match next_step(&states, &group, local, replicas, distance).or_else(follow_preference) {
             Some(Step::Change(change)) => self.store.change_members(group, change).await,
             Some(Step::TransferLeader(id)) => {
                 tracing::info!(node = id, "transferring the leadership");

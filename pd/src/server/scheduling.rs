@@ -26,12 +26,12 @@ use crate::id_alloc::IdAllocator;
 use crate::replicated::ReplicatedStore;
 use crate::replicated::command::SystemBatch;
 use crate::schedule::affinity::Affinity;
-use crate::schedule::config::{LEADER_AFFINITY, ScheduleConfig};
+use crate::schedule::config::ScheduleConfig;
 use crate::schedule::controller::OperatorController;
 use crate::schedule::operator::{Operator, OperatorStep};
 use crate::schedule::proposal::{Goal, OperatorKind, Proposal};
 use crate::schedule::scatter::{self, ScatterGroup};
-use crate::schedule::view::{ClusterView, REGIONS_PER_ROUND, StoreHealth};
+use crate::schedule::view::{ClusterView, LeaderPreferences, REGIONS_PER_ROUND, StoreHealth};
 use crate::schedule::{builder, patrol};
 
 /// Key of the scheduling configuration, stored as JSON.
@@ -54,7 +54,7 @@ pub struct Coordinator {
     config: RwLock<Arc<ScheduleConfig>>,
     /// The operator controller.
     pub controller: Mutex<OperatorController>,
-    /// The nodes' use of the regions.
+    /// The nodes' reports, from which the preferred node is chosen.
     pub affinity: Mutex<Affinity>,
     streams: Mutex<HashMap<StoreId, mpsc::Sender<RegionHeartbeatResponse>>>,
     groups: Mutex<HashMap<String, ScatterGroup>>,
@@ -112,6 +112,13 @@ impl LeaderState {
     /// Returns `Error::Invalid` if the configuration is invalid. Also fails if it cannot be replicated.
     pub async fn set_config(&self, config: ScheduleConfig) -> Result<()> {
         config.validate().map_err(Error::Invalid)?;
+        let zone = &config.preferred_zone;
+        if !zone.is_empty()
+            && *zone != self.scheduling.config().preferred_zone
+            && !self.cluster.view().stores.iter().any(|store| config.is_in_preferred_zone(&store.labels()))
+        {
+            return Err(Error::Invalid(format!("no store is in zone \"{zone}\"; see `rutile ctl stores`")));
+        }
         let json = serde_json::to_vec(&config).map_err(|e| Error::Invalid(e.to_string()))?;
         self.store.write_system(SystemBatch::default().put(CONFIG_KEY, json)).await?;
         *self.scheduling.config.write() = Arc::new(config);
@@ -129,13 +136,10 @@ impl LeaderState {
     }
 
     /// Runs the schedulers and returns their proposals.
-    fn propose(&self, now_ms: u64) -> Vec<Proposal> {
+    fn propose(&self, preferences: LeaderPreferences, now_ms: u64) -> Vec<Proposal> {
         let seed = self.scheduling.seed.fetch_add(REGIONS_PER_ROUND as u64, Ordering::Relaxed);
-        let preferences = self.scheduling.affinity.lock().update(now_ms);
         self.with_view(now_ms, |cluster, _| {
-            if cluster.config.is_enabled(LEADER_AFFINITY) {
-                cluster.leader_preferences = preferences;
-            }
+            cluster.leader_preferences = preferences;
             patrol::propose(cluster, &self.scheduling.controller.lock(), &KEYSPACE_IDS, seed)
         })
     }
@@ -294,7 +298,7 @@ impl PdService {
             });
             leader_state.scheduling.controller.lock().cancel_for_stores(&unavailable);
             let begin = std::time::Instant::now();
-            for proposal in leader_state.propose(now_ms) {
+            for proposal in leader_state.propose(self.leader_preferences(leader_state, now_ms), now_ms) {
                 if let Err(error) = leader_state.start_proposal(&proposal, proposal.reason, now_ms).await {
                     tracing::debug!(%proposal, %error, "proposal rejected");
                 }

@@ -32,6 +32,7 @@ use tokio::sync::Notify;
 use tonic::Status;
 
 use super::leader::LeaderState;
+use super::preference::PreferenceLease;
 use crate::cluster::stores::PutStoreError;
 use crate::cluster::{RaftCluster, RegisterError};
 use crate::config::Config;
@@ -75,6 +76,8 @@ pub struct PdService {
     /// The other nodes of the `--join` list if this process created the cluster. Their clocks vote until the group
     /// has several voters or a store is removed.
     pub(super) founding_peers: Mutex<Vec<String>>,
+    /// Set by each successful heartbeat of this node.
+    pub(super) preference_lease: Mutex<Option<PreferenceLease>>,
 }
 
 impl PdService {

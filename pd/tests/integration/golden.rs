@@ -8,27 +8,26 @@
 //! store 1 zone=a host=h1 [silent 40] [offline] [full] [free 500] [busy] [adding 8]
 //! store 2 [damaged 1] [fenced 2] [blocked 3]
 //! region 1 a..m 1L 2 3l 4^ 5v [down 3] [pending 2] [size 64] [written 1000] [read 1000] [young]
-//! requests 1 to 2:40 3:5
+//! preferred 1 [requested] [unready]
 //! ```
 //!
 //! A peer is written as its store id. `L` marks the leader, `l` a learner, and `^` and `v` incoming and
 //! demoting voters in a joint state. Sizes are in MiB, rates in KiB per second and times in seconds. A disk has
-//! 10 GiB, and a `full` one is just below the low-space threshold. `requests` gives the rates that a store's node
-//! has sent to regions for the last minute. `damaged`, `fenced` and `blocked` name a region whose peer the store reports as
+//! 10 GiB, and a `full` one is just below the low-space threshold. `preferred` names the store on which the leaders
+//! are gathered. `damaged`, `fenced` and `blocked` name a region whose peer the store reports as
 //! broken; a `blocked` one is fenced and must wait.
 
 use std::path::Path;
 
 use rutile_pd::cluster::region_tree::{RegionInfo, RegionTree};
 use rutile_pd::cluster::stores::Stores;
-use rutile_pd::schedule::affinity::{self, Affinity};
 use rutile_pd::schedule::config::ScheduleConfig;
 use rutile_pd::schedule::hot_region::{self, LoadKind};
 use rutile_pd::schedule::proposal::Proposal;
 use rutile_pd::schedule::scatter::{self, ScatterGroup};
 use rutile_pd::schedule::view::{ClusterView, Influence, LeaderPreferences};
-use rutile_pd::schedule::{balance_leader, balance_region, merge_checker, replica_checker};
-use rutile_proto::ids::{RegionId, StoreId};
+use rutile_pd::schedule::{affinity, balance_leader, balance_region, merge_checker, replica_checker};
+use rutile_proto::ids::StoreId;
 use rutile_proto::metapb::{Peer, PeerRole, Region, RegionEpoch, Store, StoreLabel, StoreState};
 use rutile_proto::pdpb::{BrokenPeer, PeerStats, StoreStats};
 
@@ -40,7 +39,7 @@ struct Case {
     stores: Stores,
     regions: RegionTree,
     influence: Influence,
-    requests: Vec<(StoreId, Vec<(RegionId, u64)>)>,
+    preferences: LeaderPreferences,
 }
 
 /// Parses the `[name value]` options of a line.
@@ -58,7 +57,7 @@ impl Case {
                 "set" => case.config = case.config.with_setting(words[1], words[2]).unwrap(),
                 "store" => case.store(&words[1..], &options(line)),
                 "region" => case.region(&words[1..], &options(line)),
-                "requests" => case.requests(&words[1..]),
+                "preferred" => case.preferred(words[1], &options(line)),
                 other => panic!("\"{other}\" in a golden file"),
             }
         }
@@ -152,25 +151,17 @@ impl Case {
         self.regions.update(region);
     }
 
-    fn requests(&mut self, words: &[&str]) {
-        let rates = words[2..].iter().map(|word| {
-            let (region, rate) = word.split_once(':').unwrap();
-            (RegionId(region.parse().unwrap()), rate.parse().unwrap())
-        });
-        self.requests.push((StoreId(words[0].parse().unwrap()), rates.collect()));
-    }
-
-    fn leader_preferences(&self) -> LeaderPreferences {
-        let mut affinity = Affinity::of_nodes();
-        for now_ms in (NOW_MS - 60_000..=NOW_MS).step_by(1000) {
-            self.requests.iter().for_each(|(store, rates)| affinity.record(*store, rates.clone(), now_ms));
-            affinity.update(now_ms);
-        }
-        affinity.update(NOW_MS)
+    fn preferred(&mut self, store: &str, options: &[(&str, &str)]) {
+        self.preferences = LeaderPreferences {
+            store: Some(StoreId(store.parse().unwrap())),
+            is_ready: !options.contains(&("unready", "")),
+            moves_replicas: options.contains(&("requested", "")),
+        };
     }
 
     fn propose(&self, scheduler: &str) -> Vec<Proposal> {
         let mut view = ClusterView::new(&self.regions, &self.stores, &self.config, &self.influence, NOW_MS);
+        view.leader_preferences = self.preferences;
         let regions = || self.regions.iter();
         match scheduler {
             "replica_checker" => regions().filter_map(|r| replica_checker::check(&view, r)).collect(),
@@ -182,8 +173,8 @@ impl Case {
                 .filter_map(|f| hot_region::schedule(&view, f))
                 .collect(),
             "affinity" => {
-                view.leader_preferences = self.leader_preferences();
-                let mut proposals = affinity::schedule(&view, 8);
+                let mut proposals = affinity::gather_leaders(&view, 0, 8);
+                proposals.extend(affinity::gather_replicas(&view, 0));
                 proposals.extend(balance_leader::schedule(&view, 0, 8));
                 proposals.extend(hot_region::schedule(&view, LoadKind::Read));
                 proposals

@@ -9,7 +9,7 @@ use rutile_pd::schedule::config::ScheduleConfig;
 use rutile_pd::schedule::controller::OperatorController;
 use rutile_pd::schedule::operator::{Operator, OperatorStep};
 use rutile_pd::schedule::proposal::Goal;
-use rutile_pd::schedule::view::ClusterView;
+use rutile_pd::schedule::view::{ClusterView, LeaderPreferences};
 use rutile_pd::schedule::{builder, patrol};
 use rutile_proto::ids::{PeerId, StoreId};
 use rutile_proto::metapb::{Peer, PeerRole, Region, RegionEpoch, Store, StoreLabel, StoreState};
@@ -31,6 +31,7 @@ struct SimCluster {
     pd_regions: RegionTree,
     controller: OperatorController,
     config: ScheduleConfig,
+    preferences: LeaderPreferences,
     now_ms: u64,
     next_id: u64,
     operators: usize,
@@ -47,6 +48,7 @@ impl SimCluster {
             pd_regions: RegionTree::default(),
             controller: OperatorController::default(),
             config,
+            preferences: LeaderPreferences::default(),
             now_ms: 1_000_000,
             next_id: 10_000,
             operators: 0,
@@ -171,6 +173,7 @@ impl SimCluster {
         let influence = self.controller.influence(&self.pd_regions);
         let config = self.config.clone();
         let mut view = ClusterView::new(&self.pd_regions, &self.stores, &config, &influence, self.now_ms);
+        view.leader_preferences = self.preferences;
         for proposal in patrol::propose(&mut view, &self.controller, &[], seed) {
             let region = self.pd_regions.by_id(proposal.region_id).unwrap().clone();
             if let Goal::MergeInto { .. } = proposal.goal {
@@ -325,6 +328,31 @@ fn fourth_store_is_balanced_and_then_decommissioned() {
         assert!(cluster.regions.values().all(|region| region.meta.peers.len() == 3));
         cluster.assert_balanced(1..=3);
     }
+}
+
+#[test]
+fn leaders_gather_on_the_preferred_store_and_spread_again() {
+    let mut cluster = SimCluster::new(5, 100, ScheduleConfig::default());
+    cluster.run_until_idle();
+    cluster.preferences =
+        LeaderPreferences { store: Some(StoreId(4)), is_ready: true, moves_replicas: false };
+    cluster.run_until_idle();
+    assert_eq!(cluster.leaders_on(4), cluster.peers_on(4));
+    assert!(cluster.peers_on(4) < 100);
+
+    cluster.preferences.moves_replicas = true;
+    cluster.run_until_idle();
+    assert_eq!(cluster.leaders_on(4), 100);
+
+    cluster.dead.insert(4);
+    cluster.preferences.store = Some(StoreId(5));
+    cluster.run_until_idle();
+    assert_eq!(cluster.leaders_on(5), 100);
+
+    cluster.dead.clear();
+    cluster.preferences = LeaderPreferences::default();
+    cluster.run_until_idle();
+    assert!(cluster.leaders_on(5) < 50 && cluster.peers_on(5) < 100);
 }
 
 #[test]

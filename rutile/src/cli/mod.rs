@@ -360,6 +360,8 @@ pub enum NodeCommand {
         #[arg(long)]
         wait: bool,
     },
+    /// Show the node to which clients should connect, and whether the leaders are gathered on it.
+    Preferred,
     /// Move all regions and the PD vote off a node and remove it permanently. A running node then exits.
     Remove {
         /// The node's id, host or PD address.

@@ -73,6 +73,7 @@ async fn run_on_leader(args: &CtlArgs) -> Result<()> {
     }
     match &args.command {
         CtlCommand::Nodes => pd.nodes().await,
+        CtlCommand::Node { command: NodeCommand::Preferred } => pd.preferred_node().await,
         CtlCommand::Node { command: NodeCommand::Remove { node, wait } } => pd.remove_node(node, *wait).await,
         CtlCommand::Node { command: NodeCommand::CanStop { node, wait } } => {
             nodes::can_stop(&args.cluster.pd, node, *wait).await

@@ -5,6 +5,7 @@ use std::time::Instant;
 use rutile_catalog::peers::Peers;
 use rutile_client::Client;
 use rutile_console::assessment::Assessment;
+use rutile_pd::schedule::affinity::Gathering;
 use rutile_proto::ids::StoreId;
 use serde::Deserialize;
 
@@ -22,6 +23,14 @@ struct Node {
     pd_role: String,
     state_name: String,
     version: String,
+}
+
+/// The preferred node, as PD's HTTP API names it.
+#[derive(Deserialize)]
+struct PreferredNode {
+    id: u64,
+    sql_address: String,
+    gathering: Gathering,
 }
 
 impl Node {
@@ -43,6 +52,23 @@ impl Pd {
         for Node { id, address, sql_address, store_id, pd_role, state_name, version } in nodes {
             say!("{id}\t{address}\t{sql_address}\t{store_id}\t{pd_role}\t{state_name}\t{version}");
         }
+        Ok(())
+    }
+
+    pub(super) async fn preferred_node(&self) -> Result<()> {
+        let mut response = self.http("GET", "/nodes", None).await?;
+        let preferred: Option<PreferredNode> = serde_json::from_value(response["preferred"].take())
+            .map_err(|error| Error::Ctl(error.to_string()))?;
+        let PreferredNode { id, sql_address, gathering } =
+            preferred.ok_or_else(|| Error::Ctl("no node is ready to be preferred".to_owned()))?;
+        let leaders = match gathering {
+            Gathering::Off => "The leaders are not gathered on it",
+            Gathering::ForLoad => "The leaders are gathered on it, because it runs most statements",
+            Gathering::OnRequest => {
+                "The leaders are gathered on it, for a load balancer or the preferred zone"
+            }
+        };
+        say!("Node {id} at {sql_address} is preferred. {leaders}.");
         Ok(())
     }
 

@@ -7,36 +7,33 @@
 
 mod address;
 mod catch_up;
+mod heartbeat;
 mod pd_client;
 
 use std::sync::Arc;
-use std::time::{Duration, Instant};
 
 use rutile_base::supervisor;
 use rutile_client::grpc::GrpcTransport;
 use rutile_client::{Client, Timestamp};
 use rutile_kv::server::node::StoreNode;
 use rutile_kv::server::salvage;
-use rutile_pd::{JoinOptions, NodeStatus, PdService};
+use rutile_pd::{JoinOptions, PdService};
 use rutile_proto::ids::StoreId;
 use tokio::runtime::Handle;
 use tokio::task::JoinHandle;
 
 use self::address::NodeAddresses;
+use self::heartbeat::{HeartbeatSender, SqlState};
 use self::pd_client::NodePdClient;
 use crate::cli::StartArgs;
 use crate::config::{self, NodeConfig, Resources};
 use crate::error::{Error, Result};
-use crate::local_transport::{LocalTransport, RequestCounts};
+use crate::local_transport::LocalTransport;
 use crate::playground::{self, SqlServer, join_host_port, root_password_notice, store_error};
 use crate::ports::{self, Port};
 use crate::waiting::{self, WaitReporter};
 use crate::{logging, runtime, security};
 use rutile_base::signals::{StopMode, StopSignals};
-
-const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(1);
-/// Maximum number of regions whose request rates a heartbeat reports.
-const REPORTED_REGIONS_MAX: usize = 1024;
 
 /// Runs `rutile start`.
 ///
@@ -64,6 +61,7 @@ struct Node {
     pd: rutile_pd::Server,
     store: StoreNode,
     sql: SqlServer,
+    sql_state: Arc<SqlState>,
     /// Ends with the reason when the node has been removed from the cluster.
     heartbeats: JoinHandle<rutile_pd::Error>,
     /// Ends when the node has caught up.
@@ -109,9 +107,9 @@ impl Node {
             others: addresses.others.clone(),
             store_id: StoreId::UNSET,
             sql_address: addresses.advertised(config.sql_port),
-            counts: Arc::default(),
+            sql: Arc::default(),
         };
-        let register = async || heartbeat.send(HEARTBEAT_INTERVAL).await;
+        let register = async || heartbeat.send(0, 0).await;
         let Some(admitted) =
             waiting::until("a majority of the PD voters", Some(&status), signals, register).await?
         else {
@@ -130,14 +128,14 @@ impl Node {
         };
         let store = store?;
         heartbeat.store_id = store.store_id();
-        let counts = Arc::clone(&heartbeat.counts);
+        let sql_state = Arc::clone(&heartbeat.sql);
         let heartbeats = runtime.spawn(supervisor::task("node-heartbeats", heartbeat.run()));
 
         let connect = async || -> rutile_client::Result<Client> {
             let local = LocalTransport::new(pd.service(), [(store.store_id(), store.service())]);
             let local = local.ok_or_else(|| rutile_client::Error::Pd("the cluster has no id".into()))?;
             let remote = GrpcTransport::connect(&endpoints).await?;
-            let client = Client::new(Arc::new(local.with_remote(remote, Arc::clone(&counts))));
+            let client = Client::new(Arc::new(local.with_remote(remote, Arc::default())));
             client.snapshot(Timestamp::MAX).get(b"m").await?;
             Ok(client)
         };
@@ -152,8 +150,9 @@ impl Node {
             catch_up::start(client.clone(), store.store_id(), addresses.advertised(config.pd_port));
         let metrics = playground::store_and_pd_metrics(&pd);
         let sql = SqlServer::start(sql_config, client, sql_port, status, metrics).await?;
+        sql_state.attach(sql.sql.instance(), pd.service(), store.store_id());
         print_banner(config, addresses, &pd.service(), &sql);
-        Ok(Some(Node { pd, store, sql, heartbeats, catch_up }))
+        Ok(Some(Node { pd, store, sql, sql_state, heartbeats, catch_up }))
     }
 
     /// Runs until a stop signal, a failure of the store or the node's removal, and then shuts down. After a
@@ -169,13 +168,13 @@ impl Node {
                 (StopMode::Drain, None)
             }
         };
-        // Without heartbeats, PD no longer moves leaders here.
-        self.heartbeats.abort();
+        self.sql_state.announce_stop();
         let stopping = async {
             tokio::select! {
                 () = self.sql.shutdown(mode) => {}
                 never = self.store.step_aside(), if failure.is_some() => match never {},
             }
+            self.heartbeats.abort();
             self.catch_up.abort();
             if failure.as_ref().is_none_or(|failure| failure.is_repairable) {
                 self.store.transfer_leaders().await;
@@ -285,48 +284,4 @@ fn print_banner(config: &NodeConfig, addresses: &NodeAddresses, pd: &PdService, 
         nodes.join(","),
         config.data_dir.display(),
     );
-}
-
-/// Reports the node's store and request rates to the PD leader.
-struct HeartbeatSender {
-    pd: Arc<PdService>,
-    others: Vec<String>,
-    store_id: StoreId,
-    sql_address: String,
-    counts: Arc<RequestCounts>,
-}
-
-impl HeartbeatSender {
-    /// Reports the requests of the last `elapsed`. The outer error is temporary. The inner one means that the node
-    /// has been removed.
-    async fn send(&self, elapsed: Duration) -> rutile_pd::Result<rutile_pd::Result<()>> {
-        let mut request_rates = self.counts.take();
-        request_rates.sort_unstable_by_key(|(_, count)| std::cmp::Reverse(*count));
-        request_rates.truncate(REPORTED_REGIONS_MAX);
-        // Rounding down would hide the regions that got a single request.
-        request_rates
-            .iter_mut()
-            .for_each(|(_, count)| *count = (*count as f64 / elapsed.as_secs_f64()).ceil() as u64);
-        let status =
-            NodeStatus { store_id: self.store_id, sql_address: self.sql_address.clone(), request_rates };
-        match self.pd.send_node_heartbeat(status, &self.others).await {
-            removed @ Err(rutile_pd::Error::Rejected(_)) => Ok(removed),
-            result => result.map(Ok),
-        }
-    }
-
-    /// Sends heartbeats until the node is removed, and returns the reason.
-    async fn run(self) -> rutile_pd::Error {
-        let mut elapsed = HEARTBEAT_INTERVAL;
-        loop {
-            let started = Instant::now();
-            match self.send(elapsed).await {
-                Ok(Ok(())) => {}
-                Ok(Err(removed)) => return removed,
-                Err(error) => tracing::debug!(%error, "node heartbeat failed"),
-            }
-            tokio::time::sleep(HEARTBEAT_INTERVAL).await;
-            elapsed = started.elapsed();
-        }
-    }
 }

@@ -187,7 +187,7 @@ impl Conn {
     async fn run(&mut self) {
         let ended = self.session.connection().ended.clone();
         let instance = Arc::clone(&self.shared.instance);
-        let drain = &instance.drain;
+        let (drain, connected_at) = (&instance.drain, std::time::Instant::now());
         // These futures outlive the commands, so that a command does not register and deregister them.
         let (mut on_end, mut on_closing) = (pin!(ended.cancelled()), pin!(drain.closing.cancelled()));
         let mut idle = pin!(tokio::time::sleep(Duration::ZERO));
@@ -232,6 +232,12 @@ impl Conn {
                 Ok(payload)
                     if drain.has_reached(Phase::Handover)
                         && is_validation(&payload)
+                        && !has_unfinished_work() =>
+                {
+                    return;
+                }
+                Ok(payload)
+                    if instance.routing.must_move(connected_at, || is_validation(&payload))
                         && !has_unfinished_work() =>
                 {
                     return;

@@ -1,4 +1,5 @@
-//! HTTP status port: serves `/status` (liveness) and `/ready` (readiness) as JSON, and `/metrics` for Prometheus.
+//! HTTP status port: serves `/status` (liveness), `/ready` (readiness) and `/preferred` (routing) as JSON, and `/metrics`
+//! for Prometheus.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -38,7 +39,7 @@ const XA_PREPARED_SECONDS_MAX: u64 = 300;
 /// Renders the metrics of the other components in the process.
 pub type ExtraMetrics = Arc<dyn Fn() -> String + Send + Sync>;
 
-/// Returns the router for `/status`, `/ready` and `/metrics`, and for `/clock`, with which other nodes probe the port.
+/// Returns the router for these pages, and for `/clock`, with which other nodes probe the port.
 pub fn router(instance: Arc<Instance>, extra_metrics: ExtraMetrics) -> Router {
     let weak = Arc::downgrade(&instance);
     let registration = health::register(move |findings| {
@@ -49,6 +50,7 @@ pub fn router(instance: Arc<Instance>, extra_metrics: ExtraMetrics) -> Router {
     Router::new()
         .route("/status", get(status))
         .route("/ready", get(ready))
+        .route("/preferred", get(preferred))
         .route("/metrics", get(move |state| metrics(state, extra_metrics)))
         // The pages own the registration, because `/ready` must still fail after the server has shut down.
         .layer(Extension(Arc::new(registration)))
@@ -195,6 +197,19 @@ async fn ready(State(instance): State<Arc<Instance>>) -> impl IntoResponse {
     let state = unready_state();
     let code = if state.is_some() { StatusCode::SERVICE_UNAVAILABLE } else { StatusCode::OK };
     (code, Json(serde_json::json!({ "state": state.as_deref().unwrap_or("ready") })))
+}
+
+/// Like `/ready`, but succeeds only on the cluster's preferred node.
+async fn preferred(State(instance): State<Arc<Instance>>) -> impl IntoResponse {
+    instance.drain.record_check();
+    let (is_preferred, unready) = (instance.routing.check(), unready_state());
+    let (code, state) = match (unready.as_deref(), is_preferred) {
+        (Some(state), _) => (StatusCode::SERVICE_UNAVAILABLE, state),
+        (None, Some(true)) => (StatusCode::OK, "preferred"),
+        (None, Some(false)) => (StatusCode::SERVICE_UNAVAILABLE, "not-preferred"),
+        (None, None) => (StatusCode::NOT_IMPLEMENTED, "not-a-node"),
+    };
+    (code, Json(serde_json::json!({ "state": state })))
 }
 
 async fn status(State(instance): State<Arc<Instance>>) -> impl IntoResponse {

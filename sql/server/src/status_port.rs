@@ -14,7 +14,7 @@ use tokio::net::TcpListener;
 use tokio::sync::watch;
 use tower::ServiceExt;
 
-/// A status port whose pages do not exist yet. Requests for them wait, but `/ready` fails at once.
+/// A status port whose pages do not exist yet. Requests for them wait, but `/ready` and `/preferred` fail at once.
 pub struct StatusPort {
     pages: watch::Sender<Option<Router>>,
 }
@@ -26,7 +26,7 @@ impl StatusPort {
         let page = move |request: Request| {
             let mut installed = installed.clone();
             async move {
-                if request.uri().path() == "/ready" && installed.borrow().is_none() {
+                if matches!(request.uri().path(), "/ready" | "/preferred") && installed.borrow().is_none() {
                     return StatusCode::SERVICE_UNAVAILABLE.into_response();
                 }
                 let pages = installed.wait_for(Option::is_some).await.ok().and_then(|pages| pages.clone());

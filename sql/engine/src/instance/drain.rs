@@ -20,7 +20,7 @@ use tokio_util::sync::CancellationToken;
 /// Duration of [`Phase::Handover`].
 pub const HANDOVER: Duration = Duration::from_secs(2);
 /// The longest expected interval between the readiness checks of a load balancer.
-const CHECK_INTERVAL_MAX: Duration = Duration::from_secs(15);
+pub(super) const CHECK_INTERVAL_MAX: Duration = Duration::from_secs(15);
 
 /// The phases of a server's life, in order.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -37,7 +37,7 @@ pub enum Phase {
 #[derive(Default)]
 pub struct Drain {
     phase: AtomicU8,
-    /// When a load balancer last asked for `/ready`.
+    /// When a load balancer last asked for `/ready` or `/preferred`.
     checked_at: Mutex<Option<Instant>>,
     /// Cancelled from [`Phase::Closing`] on.
     pub closing: CancellationToken,
@@ -57,7 +57,7 @@ impl Drain {
         }
     }
 
-    /// Records a request for `/ready`.
+    /// Records a request for `/ready` or `/preferred`.
     pub fn record_check(&self) {
         *self.checked_at.lock() = Some(Instant::now());
     }

@@ -19,6 +19,7 @@ mod memory_backstop;
 pub mod named_locks;
 pub mod replicas;
 pub mod resource_groups;
+pub mod routing;
 pub mod rsa_key;
 mod status;
 
@@ -126,6 +127,8 @@ pub struct Instance {
     started: Instant,
     /// The progress of closing the connections before the server stops.
     pub drain: drain::Drain,
+    /// Whether this server's node is the preferred one.
+    pub routing: routing::Routing,
     /// Cancelled when the server stops, after its last connection has closed.
     pub shutdown: CancellationToken,
 }
@@ -197,6 +200,7 @@ impl Instance {
             clients: AtomicUsize::new(0),
             started: Instant::now(),
             drain: drain::Drain::default(),
+            routing: routing::Routing::default(),
             shutdown: CancellationToken::new(),
         });
         memory::register_cache(Arc::<PlanCache>::downgrade(&instance.plan_cache));

@@ -1,6 +1,6 @@
 //! Server-wide sums of the sessions' status counters.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashMap};
 use std::sync::atomic::Ordering;
 use std::time::Instant;
 
@@ -79,6 +79,15 @@ impl Instance {
         totals.add_counters(&retired.counters);
         self.connections.iter().for_each(|connection| totals.add_counters(&connection.status.lock()));
         totals
+    }
+
+    /// Returns the status variable `Questions` of the server, and of each connection by its id.
+    pub fn statement_counts(&self) -> (u64, HashMap<u64, u64>) {
+        let (retired, mut counts) = (self.retired.lock(), HashMap::<u64, u64>::new());
+        for connection in &self.connections {
+            counts.insert(*connection.key(), connection.status.lock()[Counter::Questions]);
+        }
+        (retired.counters[Counter::Questions] + counts.values().sum::<u64>(), counts)
     }
 
     /// Returns the table I/O of all current and past sessions.

@@ -10,6 +10,7 @@ mod late_commit;
 mod machines;
 mod maintenance;
 mod port_fuzz;
+mod preferred_node;
 mod readiness;
 mod recover;
 mod releases;

@@ -29,7 +29,7 @@ const HANDOVER: Duration = Duration::from_secs(2);
 const CLIENTS: u64 = 3;
 const OUT_OF_DATE: u16 = 8027;
 
-fn http_status(port: u16, path: &str) -> Result<u16> {
+pub(super) fn http_status(port: u16, path: &str) -> Result<u16> {
     let (mut stream, mut response) = (TcpStream::connect(("127.0.0.1", port))?, String::new());
     stream.write_all(format!("GET {path} HTTP/1.0\r\n\r\n").as_bytes())?;
     stream.read_to_string(&mut response)?;
@@ -40,7 +40,7 @@ fn wait_for_readiness(port: u16, status: u16) -> Result<()> {
     wait_until(&format!("/ready returns {status}"), || Ok(http_status(port, "/ready")? == status))
 }
 
-fn port_of(node: &ServerProcess, flag: &str) -> u16 {
+pub(super) fn port_of(node: &ServerProcess, flag: &str) -> u16 {
     node.flag(flag).expect("the flag is set").parse().unwrap()
 }
 
@@ -51,11 +51,19 @@ fn error_code<T>(result: mysql_async::Result<T>) -> Option<u16> {
     }
 }
 
-/// Runs `deploy/haproxy.cfg` with the nodes' addresses and the PROXY protocol.
-fn start_haproxy(shell: &Shell, cluster: &Cluster, port: u16) -> Result<BackgroundCommand> {
-    let mut config = std::fs::read_to_string(source("deploy/haproxy.cfg"))?
-        .replace(":3306", &format!("127.0.0.1:{port}"))
-        .replace("#default-server send-proxy", "default-server send-proxy");
+/// Runs `deploy/haproxy.cfg` with the nodes' addresses, and with the replacements `edits`.
+pub(super) fn start_haproxy(
+    shell: &Shell,
+    cluster: &Cluster,
+    port: u16,
+    edits: &[(&str, &str)],
+) -> Result<BackgroundCommand> {
+    let mut config =
+        std::fs::read_to_string(source("deploy/haproxy.cfg"))?.replace(":3306", &format!("127.0.0.1:{port}"));
+    for &(old, new) in edits {
+        ensure!(config.contains(old), "haproxy.cfg lacks {old}");
+        config = config.replace(old, new);
+    }
     for (number, node) in (1..).zip(&cluster.nodes) {
         let ports =
             format!("127.0.0.1:{} port {}", port_of(node, "--sql-port"), port_of(node, "--status-port"));
@@ -137,7 +145,8 @@ async fn rolling_restart_behind_haproxy_goes_unnoticed() -> Result<()> {
     std::fs::write(&settings, std::fs::read_to_string(&settings)? + SETTINGS)?;
     cluster.nodes.iter().try_for_each(ServerProcess::spawn)?;
     let [port] = ports::free()?;
-    let _haproxy = start_haproxy(&shell, &cluster, port)?;
+    let edits = [("#default-server send-proxy", "default-server send-proxy")];
+    let _haproxy = start_haproxy(&shell, &cluster, port, &edits)?;
     wait_for_haproxy(&shell)?;
     let table = "CREATE TABLE t (id INT PRIMARY KEY, n INT); INSERT INTO t VALUES (0, 0), (1, 0), (2, 0), (100, 0), (101, 0)";
     connect(port, "test").await?.query_drop(table).await?;

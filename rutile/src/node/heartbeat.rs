@@ -1,0 +1,111 @@
+//! A node's heartbeats. They report its store and its SQL server to the PD leader, and tell the SQL server whether the
+//! node is the [preferred one](rutile_pd::schedule::affinity).
+
+use std::collections::HashMap;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock};
+use std::time::{Duration, Instant};
+
+use rutile_engine::instance::Instance;
+use rutile_net::health;
+use rutile_pd::schedule::affinity::{Gathering, NodeReport};
+use rutile_pd::{NodeStatus, PdService};
+use rutile_proto::ids::StoreId;
+use tokio::sync::Notify;
+
+const INTERVAL: Duration = Duration::from_secs(1);
+/// Number of statements between two heartbeats from which a connection counts as busy.
+const BUSY_STATEMENTS_MIN: u64 = 3;
+
+/// The part of a node that starts after its heartbeats, and stops before them.
+#[derive(Default)]
+pub(super) struct SqlState {
+    instance: OnceLock<Arc<Instance>>,
+    is_stopping: AtomicBool,
+    changed: Notify,
+}
+
+impl SqlState {
+    /// Reports the SQL server from now on, and lets it answer `/preferred`.
+    pub fn attach(&self, instance: &Arc<Instance>, pd: Arc<PdService>, store: StoreId) {
+        instance.routing.attach(move || pd.preference().is_some_and(|preference| preference.store == store));
+        self.instance.get_or_init(|| Arc::clone(instance));
+    }
+
+    /// Tells PD at once that the node is stopping, so that another one is preferred before the clients must leave.
+    pub fn announce_stop(&self) {
+        self.is_stopping.store(true, Ordering::Relaxed);
+        self.changed.notify_one();
+    }
+}
+
+/// Sends the heartbeats of a node.
+pub(super) struct HeartbeatSender {
+    pub pd: Arc<PdService>,
+    pub others: Vec<String>,
+    pub store_id: StoreId,
+    pub sql_address: String,
+    pub sql: Arc<SqlState>,
+}
+
+impl HeartbeatSender {
+    /// Sends one heartbeat. The outer error is temporary. The inner one means that the node has been removed.
+    pub async fn send(
+        &self,
+        statement_rate: u64,
+        busy_connections: u64,
+    ) -> rutile_pd::Result<rutile_pd::Result<()>> {
+        let instance = self.sql.instance.get();
+        let report = NodeReport {
+            is_ready: instance.is_some()
+                && health::local_findings().iter().all(|finding| !finding.fails_ready),
+            is_stopping: self.sql.is_stopping.load(Ordering::Relaxed),
+            is_watched: instance.is_some_and(|instance| instance.routing.is_watched()),
+            statement_rate,
+            busy_connections,
+        };
+        let status = NodeStatus { store_id: self.store_id, sql_address: self.sql_address.clone(), report };
+        match self.pd.send_node_heartbeat(status, &self.others).await {
+            removed @ Err(rutile_pd::Error::Rejected(_)) => Ok(removed),
+            result => result.map(Ok),
+        }
+    }
+
+    /// Sends heartbeats until the node is removed, and returns the reason.
+    pub async fn run(self) -> rutile_pd::Error {
+        let (mut last_total, mut last_counts, mut counted_at) =
+            (0, HashMap::<u64, u64>::new(), Instant::now());
+        loop {
+            let (total, counts) =
+                self.sql.instance.get().map(|instance| instance.statement_counts()).unwrap_or_default();
+            let elapsed_ms = (counted_at.elapsed().as_millis() as u64).max(1);
+            let statement_rate = total.saturating_sub(last_total) * 1000 / elapsed_ms;
+            let busy_connections = counts
+                .iter()
+                .filter(|&(id, count)| {
+                    *count >= last_counts.get(id).copied().unwrap_or(0) + BUSY_STATEMENTS_MIN
+                })
+                .count();
+            (last_total, last_counts, counted_at) = (total, counts, Instant::now());
+            match self.send(statement_rate, busy_connections as u64).await {
+                Ok(Ok(())) => {}
+                Ok(Err(removed)) => return removed,
+                Err(error) => tracing::debug!(%error, "node heartbeat failed"),
+            }
+            self.apply_preference();
+            let _ = tokio::time::timeout(INTERVAL, self.sql.changed.notified()).await;
+        }
+    }
+
+    /// Lets the connections and the AUTO_INCREMENT counters follow the preferred node.
+    fn apply_preference(&self) {
+        let Some(instance) = self.sql.instance.get() else { return };
+        let mut gathers_leaders = false;
+        if let Some(preference) = self.pd.preference() {
+            let is_preferred = preference.store == self.store_id;
+            instance.routing.update(is_preferred, instance.config.shutdown_delay.0);
+            gathers_leaders = is_preferred && preference.gathering != Gathering::Off;
+        }
+        instance.catalog.claim_counters(gathers_leaders);
+    }
+}
