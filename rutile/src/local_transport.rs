@@ -3,11 +3,9 @@
 
 use std::collections::HashMap;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use async_trait::async_trait;
-use dashmap::DashMap;
 use futures::{FutureExt, StreamExt};
 use rutile_client::{
     FeedResponses, PdRequest, PdResponse, StoreRequest, StoreResponse, Transport, TransportError,
@@ -15,42 +13,11 @@ use rutile_client::{
 use rutile_kv::engine::blocking_reads::{detect_plain, detect_polls};
 use rutile_kv::server::service::Service;
 use rutile_pd::PdService;
-use rutile_proto::ids::{ClusterId, RegionId, StoreId, Timestamp};
+use rutile_proto::ids::{ClusterId, StoreId, Timestamp};
 use rutile_proto::import_sstpb::{IngestResponse, MultiIngestRequest, SstMeta, WriteBatch, WriteResponse};
-use rutile_proto::kvrpcpb::{CommandPri, Context, GetRequest, GetResponse};
+use rutile_proto::kvrpcpb::{CommandPri, GetRequest, GetResponse};
 use rutile_proto::liveness::STALL_SUSPECTED;
 use rutile_proto::{coprocessor, kvrpcpb, pdpb};
-
-/// The number of requests that a node's SQL server has sent to each region.
-#[derive(Default)]
-pub struct RequestCounts(DashMap<RegionId, AtomicU64, ahash::RandomState>);
-
-impl RequestCounts {
-    fn add(&self, context: Option<&Context>) {
-        let Some(region) = context.and_then(|context| context.region_id().if_set()) else { return };
-        if self.0.get(&region).map(|count| count.fetch_add(1, Ordering::Relaxed)).is_none() {
-            self.0.entry(region).or_default().fetch_add(1, Ordering::Relaxed);
-        }
-    }
-
-    /// Returns the counts since the previous call.
-    #[must_use]
-    pub fn take(&self) -> Vec<(RegionId, u64)> {
-        let mut counts = Vec::new();
-        self.0.retain(|region, count| {
-            counts.push((*region, *count.get_mut()));
-            false
-        });
-        counts
-    }
-}
-
-/// The connections of a node to the rest of its cluster.
-#[derive(Clone)]
-struct Remote {
-    transport: Arc<dyn Transport>,
-    counts: Arc<RequestCounts>,
-}
 
 /// A transport that calls a placement driver and stores in the same process.
 #[derive(Clone)]
@@ -58,7 +25,8 @@ pub struct LocalTransport {
     cluster_id: ClusterId,
     pd: Arc<PdService>,
     stores: HashMap<StoreId, Service>,
-    remote: Option<Remote>,
+    /// The connections of a node to the rest of its cluster.
+    remote: Option<Arc<dyn Transport>>,
 }
 
 impl LocalTransport {
@@ -68,32 +36,28 @@ impl LocalTransport {
         Some(LocalTransport { cluster_id, pd, stores: stores.into_iter().collect(), remote: None })
     }
 
-    /// Sends the requests for other stores and for another PD leader to `transport`, and counts all store requests.
+    /// Sends the requests for other stores and for another PD leader to `transport`.
     #[must_use]
-    pub fn with_remote(self, transport: Arc<dyn Transport>, counts: Arc<RequestCounts>) -> Self {
-        LocalTransport { remote: Some(Remote { transport, counts }), ..self }
+    pub fn with_remote(self, transport: Arc<dyn Transport>) -> Self {
+        LocalTransport { remote: Some(transport), ..self }
     }
 
     /// Returns the transport to a store that is not in this process.
     fn remote_store(&self, store: StoreId) -> Result<&dyn Transport, TransportError> {
         let missing = || TransportError::not_sent(format!("store {store} is not in this process"));
-        self.remote.as_ref().map(|remote| &*remote.transport).ok_or_else(missing)
+        let remote = self.remote.as_ref().ok_or_else(missing)?;
+        Ok(&**remote)
     }
 
     /// Returns the transport to the PD leader, unless that is in this process.
     fn remote_pd(&self) -> Option<&dyn Transport> {
-        self.remote.as_ref().filter(|_| !self.pd.is_leader()).map(|remote| &*remote.transport)
+        let remote = self.remote.as_ref().filter(|_| !self.pd.is_leader())?;
+        Some(&**remote)
     }
 
     /// Returns the longest time for which a store in this process has been waiting for its disk.
     fn stores_stalled_for(&self) -> Duration {
         self.stores.values().map(Service::stalled_for).max().unwrap_or_default()
-    }
-
-    fn count(&self, context: Option<&Context>) {
-        if let Some(remote) = &self.remote {
-            remote.counts.add(context);
-        }
     }
 }
 
@@ -122,12 +86,6 @@ macro_rules! dispatch_store {
                     let response: $response = detect_polls(Box::pin(service.$method(request))).await;
                     StoreResponse::$variant(response)
                 })*
-            }
-        }
-
-        fn context_of(request: &StoreRequest) -> Option<&Context> {
-            match request {
-                $(StoreRequest::$variant(request) => request.context.as_ref(),)*
             }
         }
     };
@@ -164,13 +122,10 @@ impl Transport for LocalTransport {
     fn try_get(&self, store: StoreId, request: &GetRequest) -> Option<GetResponse> {
         // With a valid leader lease and no conflicting lock, the future is ready on the first poll.
         let service = self.stores.get(&store)?;
-        let response = detect_plain(|| service.kv_get(request.clone()).now_or_never())?;
-        self.count(request.context.as_ref());
-        Some(response)
+        detect_plain(|| service.kv_get(request.clone()).now_or_never())
     }
 
     async fn store(&self, store: StoreId, request: StoreRequest) -> Result<StoreResponse, TransportError> {
-        self.count(context_of(&request));
         match self.stores.get(&store) {
             Some(service) => Ok(dispatch_store(service, request).await),
             None => self.remote_store(store)?.store(store, request).await,
@@ -213,18 +168,18 @@ impl Transport for LocalTransport {
     }
 
     fn with_dedicated_connections(&self) -> Option<Arc<dyn Transport>> {
-        let Remote { transport, counts } = self.remote.as_ref()?;
-        Some(Arc::new(self.clone().with_remote(transport.with_dedicated_connections()?, Arc::clone(counts))))
+        let remote = self.remote.as_ref()?.with_dedicated_connections()?;
+        Some(Arc::new(self.clone().with_remote(remote)))
     }
 
     fn invalidate_store(&self, store: StoreId) {
         if let Some(remote) = &self.remote {
-            remote.transport.invalidate_store(store);
+            remote.invalidate_store(store);
         }
     }
 
     fn slow_request_limit(&self) -> Option<Duration> {
-        self.remote.as_ref()?.transport.slow_request_limit()
+        self.remote.as_ref()?.slow_request_limit()
     }
 
     fn local_stall(&self) -> Duration {
@@ -233,13 +188,13 @@ impl Transport for LocalTransport {
 
     fn wait_out_stalls(&self) {
         if let Some(remote) = &self.remote {
-            remote.transport.wait_out_stalls();
+            remote.wait_out_stalls();
         }
     }
 
     fn is_waiting_for_disks(&self) -> bool {
         // The only voter of a playground or a single node keeps its lease during a stall, and is never searched for.
         (self.pd.is_leader() && self.pd.stalled_for().max(self.stores_stalled_for()) >= STALL_SUSPECTED)
-            || self.remote.as_ref().is_some_and(|remote| remote.transport.is_waiting_for_disks())
+            || self.remote.as_ref().is_some_and(|remote| remote.is_waiting_for_disks())
     }
 }

@@ -135,7 +135,7 @@ impl Node {
             let local = LocalTransport::new(pd.service(), [(store.store_id(), store.service())]);
             let local = local.ok_or_else(|| rutile_client::Error::Pd("the cluster has no id".into()))?;
             let remote = GrpcTransport::connect(&endpoints).await?;
-            let client = Client::new(Arc::new(local.with_remote(remote, Arc::default())));
+            let client = Client::new(Arc::new(local.with_remote(remote)));
             client.snapshot(Timestamp::MAX).get(b"m").await?;
             Ok(client)
         };
