@@ -700,7 +700,9 @@ impl RaftKv for RaftStore {
         loop {
             let (handle, delegate) = self.ctx.registry.check(ctx)?;
             let snapshot = Arc::new(self.ctx.engine.snapshot());
-            if handle.is_current(&delegate) {
+            // A follower leaves the registry, without publishing anything, before its data is replaced or removed.
+            let registered = self.ctx.registry.get(ctx.region_id());
+            if handle.is_current(&delegate) && registered.is_some_and(|other| Arc::ptr_eq(&other, &handle)) {
                 return Ok(region_snapshot(snapshot, &handle, &delegate));
             }
         }
