@@ -122,6 +122,7 @@ id_getters! {
     kvrpcpb::Context.lease_id: LeaseId,
     kvrpcpb::LockInfo.lease_id: LeaseId,
     kvrpcpb::RangeLock.grant: GrantId,
+    kvrpcpb::RegionReadIndex.region_id: RegionId,
     kvrpcpb::LeaderInfo.region_id: RegionId,
     kvrpcpb::LeaderInfo.peer_id: PeerId,
     raft_serverpb::RaftMessage.region_id: RegionId,

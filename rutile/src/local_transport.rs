@@ -125,6 +125,16 @@ impl Transport for LocalTransport {
         detect_plain(|| service.kv_get(request.clone()).now_or_never())
     }
 
+    fn local_store(&self) -> Option<StoreId> {
+        self.remote.as_ref()?;
+        self.stores.keys().next().copied()
+    }
+
+    async fn catch_up(&self, read_index: kvrpcpb::RegionReadIndex) -> bool {
+        let Some(service) = self.stores.values().next() else { return false };
+        service.scheduler().catch_up(read_index.region_id(), read_index.index, read_index.term).await.is_ok()
+    }
+
     async fn store(&self, store: StoreId, request: StoreRequest) -> Result<StoreResponse, TransportError> {
         match self.stores.get(&store) {
             Some(service) => Ok(dispatch_store(service, request).await),

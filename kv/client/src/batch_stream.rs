@@ -216,6 +216,7 @@ macro_rules! batched {
 }
 
 batched! {
+    BatchReadIndex,
     Get, BatchGet, Scan, Prewrite, Commit, BatchRollback, PessimisticLock, PessimisticRollback, TxnHeartBeat,
     CheckTxnStatus, CheckSecondaryLocks, ResolveLock, ScanLock, Coprocessor, RawGet, RawPut, LockRead, UpdateLocks,
 }

@@ -99,6 +99,12 @@ impl Client {
         self.core.cluster.id()
     }
 
+    /// Returns whether this process has a [local store](Transport::local_store).
+    #[must_use]
+    pub fn has_local_store(&self) -> bool {
+        self.core.cluster.transport().local_store().is_some()
+    }
+
     /// Returns the PD client.
     #[must_use]
     pub fn pd(&self) -> &PdClient {

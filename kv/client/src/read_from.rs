@@ -22,7 +22,10 @@ pub enum ReadFrom {
     /// The leader.
     #[default]
     Leader,
-    /// A follower, which first obtains a read index from the leader.
+    /// The replica on the [local store](crate::Transport::local_store) once it has applied the snapshot's read index,
+    /// and until then the leader. Coprocessor requests always go to the leader.
+    Local,
+    /// A follower, after it has applied a read index from the leader.
     Follower,
     /// Any peer.
     Any,
@@ -33,9 +36,16 @@ pub enum ReadFrom {
 
 impl ReadFrom {
     /// Picks the peer to try before falling back to the leader.
-    pub(crate) fn choose<'a>(self, region: &'a Region, avoided: &AvoidedStores) -> Option<&'a metapb::Peer> {
-        if self == ReadFrom::Leader {
-            return None;
+    pub(crate) fn choose<'a>(
+        self,
+        region: &'a Region,
+        avoided: &AvoidedStores,
+        local_store: impl FnOnce() -> Option<StoreId>,
+    ) -> Option<&'a metapb::Peer> {
+        match self {
+            ReadFrom::Leader => return None,
+            ReadFrom::Local => return region.follower_on(local_store()?),
+            ReadFrom::Follower | ReadFrom::Any | ReadFrom::Stale => {}
         }
         let leader = region.leader().id();
         let is_eligible = |peer: &&metapb::Peer| {
@@ -54,7 +64,7 @@ impl ReadFrom {
     pub(crate) fn set_flags(self, context: &mut Context) {
         match self {
             ReadFrom::Leader => {}
-            ReadFrom::Follower | ReadFrom::Any => context.replica_read = true,
+            ReadFrom::Local | ReadFrom::Follower | ReadFrom::Any => context.replica_read = true,
             ReadFrom::Stale => context.stale_read = true,
         }
     }
@@ -121,8 +131,11 @@ mod tests {
     fn each_mode_picks_eligible_replicas() {
         let (region, avoided) = (region(), AvoidedStores::default());
         let chosen = |from: ReadFrom| -> std::collections::BTreeSet<Option<u64>> {
-            (0..200).map(|_| from.choose(&region, &avoided).map(|peer| peer.store_id)).collect()
+            (0..200).map(|_| from.choose(&region, &avoided, || None).map(|peer| peer.store_id)).collect()
         };
+        let local =
+            |store| ReadFrom::Local.choose(&region, &avoided, || Some(StoreId(store))).map(|peer| peer.id);
+        assert_eq!([1, 2, 4].map(local), [Some(11), None, None]);
         assert_eq!(chosen(ReadFrom::Leader), [None].into());
         assert_eq!(chosen(ReadFrom::Follower), [Some(1), Some(3)].into());
         assert_eq!(chosen(ReadFrom::Any), [None, Some(1), Some(3)].into());

@@ -126,6 +126,12 @@ impl Region {
         self.leader().store_id().if_set()
     }
 
+    /// Returns the peer on `store`, unless it is the presumed leader.
+    pub(crate) fn follower_on(&self, store: StoreId) -> Option<&metapb::Peer> {
+        let peer = self.meta.peers.iter().find(|peer| peer.store_id() == store)?;
+        (peer.id != self.leader().id).then_some(peer)
+    }
+
     /// Records `peer` as the leader. Returns `false` if the region has no such peer.
     pub fn set_leader(&self, peer: &metapb::Peer) -> bool {
         let position = self.meta.peers.iter().position(|p| p.id() == peer.id());
@@ -266,6 +272,19 @@ impl RegionCache {
     #[must_use]
     pub fn cached(&self, pd_key: &[u8]) -> Option<Arc<Region>> {
         self.map.read().get(pd_key)
+    }
+
+    /// Returns the last `limit` cached regions that overlap `[pd_start, pd_end)`, in descending order. An empty end is
+    /// unbounded.
+    pub(crate) fn cached_in(&self, pd_start: &[u8], pd_end: &[u8], limit: usize) -> Vec<Arc<Region>> {
+        let below = if pd_end.is_empty() { Bound::Unbounded } else { Bound::Excluded(pd_end) };
+        let map = self.map.read();
+        let candidates = map.by_start.range::<[u8], _>((Bound::Unbounded, below)).rev().map(|(_, r)| r);
+        candidates
+            .take_while(|r| r.end_key().is_empty() || r.end_key()[..] > *pd_start)
+            .take(limit)
+            .cloned()
+            .collect()
     }
 
     /// Returns the region that contains `pd_key`, querying PD on a cache miss.

@@ -409,12 +409,12 @@ impl ClusterHandle {
         adjust: impl Fn(&mut Context),
         backoff: &mut Backoff,
     ) -> Result<SendOutcome<R::Response>> {
-        if let Some(peer) = from.choose(region, &self.avoided)
+        if let Some(peer) = from.choose(region, &self.avoided, || self.transport.local_store())
             && let Some(store) = peer.store_id().if_set()
         {
             let mut context = Context { peer: Some(*peer), ..region.context() };
-            adjust(&mut context);
             from.set_flags(&mut context);
+            adjust(&mut context);
             let call = self.send_to_store(store, request.clone(), context);
             let failure = match unpack_response::<R>(
                 store,
@@ -437,28 +437,6 @@ impl ClusterHandle {
             }
         }
         self.send(region, request, adjust, backoff).await
-    }
-
-    /// Sends a single-key read, retrying until the key's region responds.
-    ///
-    /// # Errors
-    ///
-    /// Fails if the backoff budget is exhausted or the error is not retryable.
-    pub async fn read_key<R: StoreRpc>(
-        &self,
-        pd_key: &[u8],
-        request: &R,
-        from: ReadFrom,
-        adjust: impl Fn(&mut Context),
-        backoff: &mut Backoff,
-    ) -> Result<R::Response> {
-        loop {
-            let region = self.locate(pd_key, backoff).await?;
-            let sent = self.read(&region, request.clone(), from, &adjust, backoff).await?;
-            if let SendOutcome::Response(response) = sent {
-                return Ok(response);
-            }
-        }
     }
 
     /// Sends a single-key request to the leader, retrying until the key's region responds.

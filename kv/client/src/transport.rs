@@ -24,6 +24,7 @@ macro_rules! for_each_store_rpc {
         $callback! {
             (Get, kvrpcpb::GetRequest, kvrpcpb::GetResponse, kv_get),
             (BatchGet, kvrpcpb::BatchGetRequest, kvrpcpb::BatchGetResponse, kv_batch_get),
+            (BatchReadIndex, kvrpcpb::BatchReadIndexRequest, kvrpcpb::BatchReadIndexResponse, batch_read_index),
             (Scan, kvrpcpb::ScanRequest, kvrpcpb::ScanResponse, kv_scan),
             (Prewrite, kvrpcpb::PrewriteRequest, kvrpcpb::PrewriteResponse, kv_prewrite),
             (Commit, kvrpcpb::CommitRequest, kvrpcpb::CommitResponse, kv_commit),
@@ -185,6 +186,17 @@ pub trait Transport: Send + Sync + 'static {
     /// Serves a point get without waiting, if the store runs in this process and can do so immediately.
     fn try_get(&self, _store: StoreId, _request: &GetRequest) -> Option<GetResponse> {
         None
+    }
+
+    /// Returns the store in this process, if the others are reached over the network.
+    fn local_store(&self) -> Option<StoreId> {
+        None
+    }
+
+    /// Waits until the replica on the [local store](Transport::local_store) has applied a read index. Returns false if
+    /// it cannot do that soon. Cancel-safe.
+    async fn catch_up(&self, _read_index: kvrpcpb::RegionReadIndex) -> bool {
+        false
     }
 
     /// Sends one request to a store.

@@ -319,6 +319,16 @@ pub trait RaftKv: Send + Sync + 'static {
     /// Returns `region_not_found` if the peer does not exist or is destroyed while waiting.
     async fn await_applied(&self, region_id: RegionId, index: u64) -> RegionResult<()>;
 
+    /// Like [`RaftKv::await_applied`], for an entry of `term` that the leader of that term has committed. A follower that
+    /// has the entry applies it without waiting for its leader's next message. A false report would corrupt the replica.
+    ///
+    /// # Errors
+    ///
+    /// Fails as [`RaftKv::await_applied`] does, and with `server_is_busy` if too many callers are waiting.
+    async fn catch_up(&self, region_id: RegionId, index: u64, _term: u64) -> RegionResult<()> {
+        self.await_applied(region_id, index).await
+    }
+
     /// Takes a snapshot of the peer's applied state without confirming leadership. The caller must ensure
     /// that it is recent enough.
     ///
@@ -334,8 +344,8 @@ pub trait RaftKv: Send + Sync + 'static {
     /// Returns false if the region does not exist.
     fn set_record_observer(&self, region_id: RegionId, observer: Arc<dyn RecordObserver>) -> bool;
 
-    /// Checks whether a leader read may be served from the observer's cache: the lease must be valid and the
-    /// observer must be the registered one. If so, returns the region's read counter.
+    /// Checks whether a read may be served from the observer's cache: the lease must be valid or the request's read
+    /// index applied, and the observer must be the registered one. If so, returns the region's read counter.
     fn check_cached_read(
         &self,
         ctx: &kvrpcpb::Context,

@@ -65,6 +65,8 @@ pub(crate) enum StoreMsg {
     AwaitApplied {
         region_id: RegionId,
         index: u64,
+        /// The term of the entry, if a leader has reported it as committed.
+        committed_term: Option<u64>,
         callback: ReadCallback,
     },
     /// A Raft message from a peer on another store, and its part of the backlog of received messages.

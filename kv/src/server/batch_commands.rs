@@ -216,6 +216,7 @@ fn start(service: &Service, is_client: bool, cmd: Option<RequestCmd>) -> Result<
         Commit => kv_commit,
         Cleanup => kv_cleanup,
         BatchGet => kv_batch_get,
+        BatchReadIndex => batch_read_index,
         BatchRollback => kv_batch_rollback,
         ScanLock => kv_scan_lock,
         ResolveLock => kv_resolve_lock,

@@ -8,6 +8,7 @@
 //! - A range lock must not include a reserved key. Locking less than was asked for would be unsafe.
 //! - A timestamp that PD has not issued is refused, because it would raise the store's `max_ts` and with it
 //!   the commit timestamps of SQL transactions.
+//! - A read index is refused, because a follower takes it as proof that an entry is committed.
 //!
 //! A refusal is an error inside the response, so it does not end a `BatchCommands` stream.
 
@@ -91,6 +92,13 @@ fn check_keys<'a>(reserved: &KeySet, keys: impl IntoIterator<Item = &'a Bytes>) 
     }
 }
 
+fn check_no_read_index(ctx: Option<&Context>) -> Result<(), Error> {
+    if ctx.is_some_and(|ctx| ctx.read_index.is_some()) {
+        return Err(Error::InvalidRequest("only nodes of the cluster may pass a read index".into()));
+    }
+    Ok(())
+}
+
 /// Refuses a range lock that would cover reserved keys.
 fn check_lock_range(start: &Bytes, end: &Bytes) -> Result<(), Error> {
     match &TXN_KEYS.gaps(start, end)[..] {
@@ -159,18 +167,21 @@ impl ClientService<'_> {
     }
 
     pub async fn kv_get(&self, req: GetRequest) -> GetResponse {
+        require!(check_no_read_index(req.context.as_ref()));
         require!(check_keys(&TXN_KEYS, [&req.key]));
         require!(self.check_timestamps(&[req.version]).await);
         self.0.kv_get(req).await
     }
 
     pub async fn kv_batch_get(&self, req: BatchGetRequest) -> BatchGetResponse {
+        require!(check_no_read_index(req.context.as_ref()));
         require!(check_keys(&TXN_KEYS, &req.keys));
         require!(self.check_timestamps(&[req.version]).await);
         self.0.kv_batch_get(req).await
     }
 
     pub async fn kv_scan(&self, req: ScanRequest) -> ScanResponse {
+        require!(check_no_read_index(req.context.as_ref()));
         require!(self.check_timestamps(&[req.version]).await);
         if !req.more_ranges.is_empty() || req.row_lookup.is_some() {
             let reason = "only nodes of the cluster may scan several ranges or look up rows";
@@ -321,6 +332,11 @@ impl ClientService<'_> {
     pub async fn coprocessor(&self, _: coprocessor::Request) -> coprocessor::Response {
         let other_error = "the coprocessor is reserved for SQL".to_owned();
         coprocessor::Response { other_error, ..Default::default() }
+    }
+
+    pub async fn batch_read_index(&self, _: BatchReadIndexRequest) -> BatchReadIndexResponse {
+        // The caller could not use any.
+        BatchReadIndexResponse::default()
     }
 
     pub async fn raw_coprocessor(&self, req: RawCoprocessorRequest) -> RawCoprocessorResponse {

@@ -79,6 +79,18 @@ macro_rules! assert_refused {
 }
 
 #[tokio::test]
+async fn read_indexes_are_refused() {
+    let service = store().await;
+    let client = ClientService(&service);
+    let context = || Some(Context { read_index: Some(RegionReadIndex::default()), ..Default::default() });
+    assert_refused! { client, "only nodes of the cluster":
+        kv_get(GetRequest { context: context() });
+        kv_batch_get(BatchGetRequest { context: context() });
+        kv_scan(ScanRequest { context: context() });
+    }
+}
+
+#[tokio::test]
 async fn scans_that_could_reach_reserved_keys_indirectly_are_refused() {
     let service = store().await;
     let client = ClientService(&service);

@@ -241,5 +241,6 @@ unary! {
         get_lock_wait_info(GetLockWaitInfoRequest) -> GetLockWaitInfoResponse;
         take_key_samples(TakeKeySamplesRequest) -> TakeKeySamplesResponse;
         read_index(ReadIndexRequest) -> ReadIndexResponse;
+        batch_read_index(BatchReadIndexRequest) -> BatchReadIndexResponse;
     }
 }

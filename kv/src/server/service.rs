@@ -455,6 +455,11 @@ impl Service {
         }
     }
 
+    /// Returns the read indexes with which any replica can serve the reads of a snapshot.
+    pub async fn batch_read_index(&self, req: BatchReadIndexRequest) -> BatchReadIndexResponse {
+        self.0.scheduler.batch_read_index(&req).await
+    }
+
     /// Confirms the leaders of regions and receives their resolved timestamps.
     pub async fn check_leader(&self, req: CheckLeaderRequest) -> CheckLeaderResponse {
         self.0.scheduler.check_leader(&req)

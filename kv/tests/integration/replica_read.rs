@@ -2,16 +2,22 @@
 //! locally.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
+use crate::change_feed::NodeTransport;
 use crate::support::nodes::{TestNodes, value};
+use async_trait::async_trait;
 use bytes::Bytes;
+use rutile_client::{
+    Client, ExpectedReads, PdRequest, PdResponse, ReadFrom, StoreRequest, StoreResponse, Transport,
+    TransportError, TxnOptions,
+};
 use rutile_kv::config::{Config, ReadableDuration};
 use rutile_kv::mvcc::key::Key;
 use rutile_kv::mvcc::lock::{Lock, LockType};
 use rutile_kv::raftstore::RaftKv;
-use rutile_proto::ids::Timestamp;
+use rutile_proto::ids::{ClusterId, StoreId, Timestamp};
 use rutile_proto::kvrpcpb::*;
 use rutile_proto::tikvpb::tikv_client::TikvClient;
 
@@ -326,4 +332,141 @@ async fn leaderless_follower_serves_only_stale_reads() {
     let rejected = nodes.get(1, "k", nodes.timestamp().await, replica).await;
     assert!(rejected.region_error.is_some(), "{rejected:?}");
     nodes.nodes[1].shutdown().await;
+}
+
+/// Returns node 0's read index for the region of a key.
+async fn read_index(nodes: &TestNodes, key: &str, ts: Timestamp) -> RegionReadIndex {
+    let request = BatchReadIndexRequest { ts: ts.0, regions: vec![nodes.context(0, key)], context: None };
+    let response = nodes.nodes[0].service().batch_read_index(request).await;
+    *response.indexes.first().expect("node 0 leads the region")
+}
+
+/// Reads a key once from node 1.
+async fn get_with(nodes: &TestNodes, key: &str, ts: Timestamp, index: RegionReadIndex) -> GetResponse {
+    nodes.get(1, key, ts, |ctx| (ctx.replica_read, ctx.read_index) = (true, Some(index))).await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn read_index_covers_one_epoch_up_to_its_timestamp() {
+    let nodes = TestNodes::start(3, disable_resolved_ts).await;
+    nodes.transfer_leader("k", 0).await;
+    // There are enough rounds for the follower to fill its version cache.
+    for round in 0..50 {
+        let text = format!("v{round}");
+        nodes.write("k", &text, nodes.timestamp().await).await;
+        let (start_ts, ts) = (nodes.timestamp().await, nodes.timestamp().await);
+        let index = read_index(&nodes, "k", ts).await;
+        assert_eq!(value(&get_with(&nodes, "k", ts, index).await), Some(text.into()));
+        assert!(nodes.write("other", "v", start_ts).await > ts, "the leader has raised max_ts");
+    }
+    let ts = nodes.timestamp().await;
+    let index = read_index(&nodes, "k", ts).await;
+    assert!(get_with(&nodes, "k", ts.next(), index).await.region_error.is_some());
+    nodes.split("m").await;
+    for key in ["k", "other"] {
+        assert!(get_with(&nodes, key, ts, index).await.region_error.is_some(), "{key}");
+    }
+    nodes.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn read_index_waits_for_in_flight_writes_in_the_whole_region() {
+    let nodes = TestNodes::start(3, disable_resolved_ts).await;
+    nodes.transfer_leader("k", 0).await;
+    nodes.write("k", "v", nodes.timestamp().await).await;
+    let leader = nodes.nodes[0].service();
+    let mut in_flight = leader.scheduler().concurrency().in_flight();
+    let mut lock = Lock::new(LockType::Put, Bytes::from("z"), nodes.timestamp().await, 60_000);
+    in_flight.add(&Key::from_raw(&Bytes::from("z")), &mut lock);
+    let ts = lock.min_commit_ts;
+    let request = BatchReadIndexRequest { ts: ts.0, regions: vec![nodes.context(0, "k")], context: None };
+    assert!(leader.batch_read_index(request).await.indexes.is_empty());
+    drop(in_flight);
+    assert!(read_index(&nodes, "k", ts).await.index > 0);
+
+    let request = BatchReadIndexRequest { ts: ts.0, regions: vec![nodes.context(1, "k")], context: None };
+    assert!(nodes.nodes[1].service().batch_read_index(request).await.indexes.is_empty());
+    nodes.shutdown().await;
+}
+
+/// The transport of a client that runs on node 1.
+struct OnSecondNode {
+    inner: NodeTransport,
+    read_index_requests: AtomicUsize,
+    /// Whether the other nodes never answer a point read. Otherwise, the local replicas never catch up.
+    reads_locally: AtomicBool,
+}
+
+#[async_trait]
+impl Transport for OnSecondNode {
+    fn cluster_id(&self) -> ClusterId {
+        self.inner.cluster_id()
+    }
+
+    async fn tso(&self, count: u32) -> Result<Timestamp, TransportError> {
+        self.inner.tso(count).await
+    }
+
+    async fn pd(&self, request: PdRequest) -> Result<PdResponse, TransportError> {
+        self.inner.pd(request).await
+    }
+
+    fn local_store(&self) -> Option<StoreId> {
+        Some(self.inner.0.nodes[1].store_id())
+    }
+
+    async fn catch_up(&self, index: RegionReadIndex) -> bool {
+        if !self.reads_locally.load(Ordering::SeqCst) {
+            std::future::pending::<()>().await;
+        }
+        let service = self.inner.0.nodes[1].service();
+        service.scheduler().catch_up(index.region_id(), index.index, index.term).await.is_ok()
+    }
+
+    async fn store(&self, store: StoreId, request: StoreRequest) -> Result<StoreResponse, TransportError> {
+        if matches!(request, StoreRequest::BatchReadIndex(_)) {
+            self.read_index_requests.fetch_add(1, Ordering::SeqCst);
+        }
+        let is_remote_read = matches!(request, StoreRequest::Get(_)) && self.local_store() != Some(store);
+        if is_remote_read && self.reads_locally.load(Ordering::SeqCst) {
+            std::future::pending::<()>().await;
+        }
+        self.inner.store(store, request).await
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn snapshot_asks_each_leader_once_and_does_not_depend_on_the_local_replica() {
+    let nodes = Arc::new(TestNodes::start(3, disable_resolved_ts).await);
+    nodes.split("m").await;
+    let transport = Arc::new(OnSecondNode {
+        inner: NodeTransport(Arc::clone(&nodes), Arc::default()),
+        read_index_requests: AtomicUsize::new(0),
+        reads_locally: AtomicBool::new(false),
+    });
+    let client = Client::new(Arc::<OnSecondNode>::clone(&transport));
+    for key in ["a", "z"] {
+        nodes.transfer_leader(key, 0).await;
+        // This fills the region cache.
+        client.snapshot(Timestamp::MAX).get(key.as_bytes()).await.unwrap();
+    }
+    for (text, reads_locally) in [("from the leader", false), ("from the local replica", true)] {
+        transport.reads_locally.store(reads_locally, Ordering::SeqCst);
+        for key in ["a", "z"] {
+            nodes.write(key, text, nodes.timestamp().await).await;
+        }
+        let options = TxnOptions { read_from: ReadFrom::Local, ..TxnOptions::default() };
+        let txn = client.begin(options).await.unwrap();
+        let ts = txn.read_ts().await.unwrap();
+        for key in ["a", "z", "a", "z"] {
+            let view = txn.view(ts);
+            view.expect_reads(&[rutile_client::KeyRange::default()], ExpectedReads::Several);
+            let read = tokio::time::timeout(Duration::from_secs(60), view.get(key.as_bytes())).await;
+            assert_eq!(read.expect(text).unwrap(), Some(Bytes::from(text)));
+        }
+        assert_eq!(transport.read_index_requests.swap(0, Ordering::SeqCst), 1, "{text}");
+    }
+    for node in &nodes.nodes {
+        node.shutdown().await;
+    }
 }

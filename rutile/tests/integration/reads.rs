@@ -101,7 +101,9 @@ async fn all_read_modes_see_committed_data() {
             let value = format!("v{round}");
             write(&client, optimistic(), &keys, &value).await.unwrap();
             let now = client.timestamp().await.unwrap();
-            for from in [ReadFrom::Follower, ReadFrom::Any, ReadFrom::Stale, ReadFrom::Leader] {
+            for from in
+                [ReadFrom::Local, ReadFrom::Follower, ReadFrom::Any, ReadFrom::Stale, ReadFrom::Leader]
+            {
                 let case = format!("{transport}, {from:?}, round {round}");
                 expect(&client, now, from, &keys, &value, &case).await;
                 if let Some((ts, value)) = &old {

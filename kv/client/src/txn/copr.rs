@@ -20,6 +20,7 @@ use tokio::task::JoinSet;
 
 use crate::backoff::Backoff;
 use crate::error::{Error, Result};
+use crate::read_from::ReadFrom;
 use crate::region_cache::Region;
 use crate::sender::SendOutcome;
 use crate::txn::snapshot::ReadThrough;
@@ -116,6 +117,9 @@ impl CoprStream {
         }
         let unordered =
             (!request.keep_order).then(|| mpsc::channel(PAGES_AHEAD * request.concurrency.max(1)));
+        // The leaders share the work of a long scan, and keep only one copy of its columns in their caches.
+        let is_local = snapshot.replica_mode() == ReadFrom::Local;
+        let snapshot = if is_local { snapshot.read_from(ReadFrom::Leader) } else { snapshot };
         CoprStream {
             snapshot: snapshot.with_read_through(ReadThrough::LargeTransactions),
             last_page: request.memory.reserve(),
@@ -323,8 +327,7 @@ impl CoprTask {
         request.is_cache_enabled = cache_key.is_some();
         request.cache_if_match_version = cached.as_ref().map_or(0, |response| response.cache_last_version);
         self.stats.requests.fetch_add(1, Ordering::Relaxed);
-        let (cluster, from) = (&self.snapshot.core().cluster, self.snapshot.replica_mode());
-        let sent = cluster.read(region, request, from, |c| self.snapshot.fill_context(c), backoff).await?;
+        let sent = self.snapshot.send_read(region, request, backoff).await?;
         let SendOutcome::Response(response) = sent else { return Ok(None) };
         // The store has done the waiting. A backoff would let a busy store fail the statement.
         if response.deferred {

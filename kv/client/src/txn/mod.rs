@@ -26,6 +26,7 @@ mod overlay;
 mod page_limits;
 mod prepared;
 mod private;
+mod read_indexes;
 mod read_set;
 pub(crate) mod resolver;
 mod safe_point;
@@ -44,6 +45,7 @@ pub use locking::{
 pub use locking::{GrantedLock, LockWaitStats};
 pub use prepared::{PreparedTransaction, PrivateWrites};
 pub use private::PrivateKeys;
+pub use read_indexes::ExpectedReads;
 pub use read_set::ScanFilter;
 pub use rutile_proto::key::KeyRange;
 pub use scanner::TxnScanner;

@@ -144,8 +144,8 @@ impl TxnScanner {
     /// Asks the stores to send the rows of the scanned index entries along with them, or no longer to do so. See
     /// [`TxnScanner::take_rows`].
     pub fn set_row_lookup(&mut self, lookup: Option<RowLookup>) {
-        let is_leader_read = self.snapshot.replica_mode() == ReadFrom::Leader;
-        self.row_lookup = lookup.filter(|_| is_leader_read && !self.snapshot.core().is_on_tikv());
+        let is_supported = matches!(self.snapshot.replica_mode(), ReadFrom::Leader | ReadFrom::Local);
+        self.row_lookup = lookup.filter(|_| is_supported && !self.snapshot.core().is_on_tikv());
     }
 
     /// Returns the row of each of the first entries in the last page, or `None` where the store did not send it.
@@ -321,9 +321,8 @@ impl TxnScanner {
                 let more = self.more_ranges(&region, ranges_max)?;
                 let (count, last_range) = (1 + more.len(), more.last().unwrap_or(&within).clone());
                 let request = self.request(within, more, limit, key_only);
-                let (from, snapshot) = (self.snapshot.replica_mode(), &self.snapshot);
-                let sent =
-                    cluster.read(&region, request, from, |c| snapshot.fill_context(c), &mut backoff).await?;
+                let snapshot = &self.snapshot;
+                let sent = snapshot.send_read(&region, request, &mut backoff).await?;
                 let SendOutcome::Response(mut response) = sent else { continue };
                 snapshot.core().check_safe_point(snapshot.ts()).await?;
                 if let Some(error) = response.error {

@@ -21,7 +21,9 @@ use crate::error::{Error, Result};
 use crate::read_from::ReadFrom;
 use crate::region_cache::Region;
 use crate::sender::SendOutcome;
+use crate::transport::StoreRpc;
 use crate::txn::active_ts::ActiveTsGuard;
+use crate::txn::read_indexes::{ExpectedReads, ReadIndexes};
 use crate::txn::resolver::{ResolutionCount, key_is_locked};
 use crate::txn::{KeyRange, RESPONSE_BYTES_MAX, ScanOptions, TxnCore, TxnScanner};
 
@@ -48,6 +50,8 @@ struct MetLocks {
     /// Whether a read with [`ReadThrough::LargeTransactions`] has met such a transaction.
     has_large_txn: bool,
     resolutions: ResolutionCount,
+    /// Whether a read has had locks removed. A follower may still have them, although it has applied its read index.
+    has_removed_locks: bool,
 }
 
 impl MetLocks {
@@ -78,6 +82,8 @@ pub struct Snapshot {
     core: Arc<TxnCore>,
     ts: Timestamp,
     from: ReadFrom,
+    /// Set if followers serve reads with a read index for the whole snapshot, as always with `ReadFrom::Local`.
+    read_indexes: Option<Arc<ReadIndexes>>,
     locks: Arc<Mutex<MetLocks>>,
     /// Whether point reads fail with `WriteConflict` if a locking read of the key would have to wait.
     reports_locks: bool,
@@ -95,6 +101,7 @@ impl Snapshot {
             core,
             ts,
             from,
+            read_indexes: None,
             locks,
             reports_locks: false,
             read_through: ReadThrough::Always,
@@ -128,7 +135,21 @@ impl Snapshot {
     /// Returns a snapshot that reads from the given replicas.
     #[must_use]
     pub fn read_from(self, from: ReadFrom) -> Self {
-        Snapshot { from, ..self }
+        let read_indexes = ReadIndexes::for_snapshot(&self.core, self.ts, from);
+        self.with_read_indexes(from, read_indexes)
+    }
+
+    /// Like [`Snapshot::read_from`], with read indexes that were created for this timestamp and for `from`.
+    pub(crate) fn with_read_indexes(self, from: ReadFrom, read_indexes: Option<Arc<ReadIndexes>>) -> Self {
+        let from = if from == ReadFrom::Local && read_indexes.is_none() { ReadFrom::Leader } else { from };
+        Snapshot { from, read_indexes, ..self }
+    }
+
+    /// Implements [`ReadView::expect_reads`](crate::ReadView::expect_reads).
+    pub(crate) fn expect_reads(&self, ranges: &[KeyRange], reads: ExpectedReads) {
+        if let Some(indexes) = &self.read_indexes {
+            indexes.request_ranges(ranges, reads);
+        }
     }
 
     /// Returns the replica selection mode.
@@ -152,24 +173,29 @@ impl Snapshot {
         self.ts
     }
 
-    /// Returns the value of `key` without waiting, if the leader store is in this process and no lock blocks
-    /// the read. On `None`, call [`Snapshot::get`].
+    /// Returns the value of `key` without waiting, if a store in this process can serve the read and no lock
+    /// blocks it. On `None`, call [`Snapshot::get`].
     #[must_use]
     pub fn try_get(&self, key: &[u8]) -> Option<Option<Bytes>> {
         if let Some(private) = self.core.private_keys_for(key) {
             return private.get(key).ok();
         }
-        if self.from != ReadFrom::Leader {
+        if !matches!(self.from, ReadFrom::Leader | ReadFrom::Local) {
             return None;
         }
         let region = self.core.cluster.regions().cached(&txn_pd_key(key))?;
+        let mut context = Context { report_locks: self.reports_locks, ..region.context() };
+        if let Some((peer, index)) = self.read_indexes.as_ref().and_then(|indexes| indexes.applied(&region)) {
+            (context.peer, context.replica_read, context.read_index) = (Some(peer), true, Some(index));
+        }
+        let store = context.peer?.store_id().if_set()?;
         let request = GetRequest {
-            context: Some(Context { report_locks: self.reports_locks, ..region.context() }),
+            context: Some(context),
             key: Bytes::copy_from_slice(key),
             version: self.ts.0,
             ..Default::default()
         };
-        let response = self.core.cluster.transport().try_get(region.leader_store()?, &request)?;
+        let response = self.core.cluster.transport().try_get(store, &request)?;
         let served = response.region_error.is_none() && response.error.is_none();
         served.then(|| (!response.not_found).then_some(response.value))
     }
@@ -198,10 +224,9 @@ impl Snapshot {
             let request =
                 GetRequest { key: Bytes::copy_from_slice(key), version: self.ts.0, ..Default::default() };
             loop {
-                let cluster = &self.core.cluster;
-                let response = cluster
-                    .read_key(&pd_key, &request, self.from, |c| self.fill_context(c), &mut backoff)
-                    .await?;
+                let region = self.core.cluster.locate(&pd_key, &mut backoff).await?;
+                let sent = self.send_read(&region, request.clone(), &mut backoff).await?;
+                let SendOutcome::Response(response) = sent else { continue };
                 self.core.check_safe_point(self.ts).await?;
                 match response.error {
                     None => return Ok((!response.not_found).then_some(response.value)),
@@ -297,12 +322,10 @@ impl Snapshot {
             max_bytes: RESPONSE_BYTES_MAX,
             ..Default::default()
         };
-        let cluster = &self.core.cluster;
-        let response =
-            match cluster.read(region, request, self.from, |c| self.fill_context(c), backoff).await? {
-                SendOutcome::Response(reply) => reply,
-                SendOutcome::Relocate => return Ok(all_keys.to_vec()),
-            };
+        let response = match self.send_read(region, request, backoff).await? {
+            SendOutcome::Response(reply) => reply,
+            SendOutcome::Relocate => return Ok(all_keys.to_vec()),
+        };
         self.core.check_safe_point(self.ts).await?;
         if let Some(error) = response.error {
             self.on_locks(vec![extract_lock(error, self.ts)?], backoff).await?;
@@ -383,6 +406,60 @@ impl Snapshot {
         })
     }
 
+    /// Sends one read to a region, and handles errors as [`ClusterHandle::read`](crate::sender::ClusterHandle::read) does.
+    pub(crate) async fn send_read<R: StoreRpc>(
+        &self,
+        region: &Arc<Region>,
+        request: R,
+        backoff: &mut Backoff,
+    ) -> Result<SendOutcome<R::Response>> {
+        if let Some(indexes) = self.read_indexes_for(region) {
+            return self.send_with_read_index(indexes, region, request, backoff).await;
+        }
+        let from = if self.read_indexes.is_some() { ReadFrom::Leader } else { self.from };
+        self.core.cluster.read(region, request, from, |c| self.fill_context(c), backoff).await
+    }
+
+    /// Returns the read indexes, if a follower may serve the next read of `region` with one.
+    fn read_indexes_for(&self, region: &Region) -> Option<&ReadIndexes> {
+        let indexes = self.read_indexes.as_deref()?;
+        (indexes.has_follower(region) && !self.locks.lock().has_removed_locks).then_some(indexes)
+    }
+
+    fn send_with_read_index<'a, R: StoreRpc + 'a>(
+        &'a self,
+        indexes: &'a ReadIndexes,
+        region: &'a Arc<Region>,
+        request: R,
+        backoff: &'a mut Backoff,
+    ) -> BoxFuture<'a, Result<SendOutcome<R::Response>>> {
+        Box::pin(async move {
+            let cluster = &self.core.cluster;
+            indexes.on_read(region);
+            let index = if self.from == ReadFrom::Local {
+                // The read does not depend on the local replica: unless that is ready now, the leader is asked meanwhile.
+                let from_leader = async {
+                    cluster.send(region, request.clone(), |c| self.fill_context(c), &mut *backoff).await
+                };
+                tokio::select! {
+                    biased;
+                    Some(index) = indexes.catch_up(region) => Some(index),
+                    sent = from_leader => return sent,
+                }
+            } else {
+                indexes.get(region).await
+            };
+            let from = if index.is_some() { self.from } else { ReadFrom::Leader };
+            let adjust = |context: &mut Context| {
+                self.fill_context(context);
+                if context.replica_read {
+                    context.read_index = index;
+                }
+            };
+            cluster.read(region, request, from, adjust, backoff).await
+        })
+    }
+
     /// Resolves or waits for locks that block this snapshot.
     pub(crate) async fn on_locks(&self, locks: Vec<LockInfo>, backoff: &mut Backoff) -> Result<()> {
         let Some(first) = locks.first() else { return Ok(()) };
@@ -407,6 +484,7 @@ impl Snapshot {
         } else {
             let resolution = resolver.resolve(locks, self.ts, scope, backoff).await?;
             self.locks.lock().resolutions.record(&resolution);
+            self.locks.lock().has_removed_locks = true;
             resolution
         };
         self.locks.lock().ignored.extend(resolution.ignore);

@@ -22,6 +22,7 @@ use crate::txn::gate::CommitGate;
 use crate::txn::locking::{HeldLocks, LastRequest, LockOwner, LockWait};
 use crate::txn::membuffer::MemBuffer;
 use crate::txn::mutations::build_mutations;
+use crate::txn::read_indexes::ReadIndexes;
 use crate::txn::read_set::ReadValidator;
 use crate::txn::spilling::{SpillState, TxnPhase};
 use crate::txn::{KeyRange, ReadView, ScanOptions, Snapshot, TxnCore, TxnScanner};
@@ -102,6 +103,8 @@ struct Inner {
     start: OnceCell<(Timestamp, Instant)>,
     /// The timestamp of a pessimistic transaction's snapshot.
     read_ts: OnceCell<Timestamp>,
+    /// The read indexes of the snapshot, which its views share.
+    read_indexes: OnceLock<Option<Arc<ReadIndexes>>>,
     /// Whether the cluster had range locks when the transaction first needed to know.
     uses_range_locks: OnceLock<bool>,
     /// Whether [`TxnOptions::defers_write_locks`] still applies.
@@ -142,6 +145,7 @@ impl Transaction {
             options,
             start,
             read_ts: OnceCell::new(),
+            read_indexes: OnceLock::new(),
             uses_range_locks: OnceLock::new(),
             state: Mutex::new(state),
             gc_guard,
@@ -337,8 +341,13 @@ impl Transaction {
     /// pass a fresh timestamp; others pass [`Transaction::read_ts`].
     #[must_use]
     pub fn view(&self, ts: Timestamp) -> ReadView {
-        let snapshot = Snapshot::new(self.inner.core.clone(), ts);
-        ReadView::new(snapshot.read_from(self.inner.options.read_from), self.clone())
+        let (core, from) = (&self.inner.core, self.inner.options.read_from);
+        let create = || ReadIndexes::for_snapshot(core, ts, from);
+        let read_indexes = match self.try_read_ts() == Some(ts) {
+            true => self.inner.read_indexes.get_or_init(create).clone(),
+            false => create(),
+        };
+        ReadView::new(Snapshot::new(core.clone(), ts).with_read_indexes(from, read_indexes), self.clone())
     }
 
     /// Returns the value of `key` at the start timestamp, or its buffered write.

@@ -8,7 +8,9 @@ use rutile_proto::ids::Timestamp;
 use crate::error::Result;
 use crate::read_from::ReadFrom;
 use crate::txn::membuffer::MemBuffer;
-use crate::txn::{CoprRequest, CoprStream, KeyRange, ScanOptions, Snapshot, Transaction, TxnScanner};
+use crate::txn::{
+    CoprRequest, CoprStream, ExpectedReads, KeyRange, ScanOptions, Snapshot, Transaction, TxnScanner,
+};
 
 /// The read view of one statement, created from a [`Snapshot`] or by [`Transaction::view`]. Cheap to clone.
 #[derive(Clone)]
@@ -49,6 +51,12 @@ impl ReadView {
     #[must_use]
     pub fn read_from(self, from: ReadFrom) -> Self {
         ReadView { snapshot: self.snapshot.read_from(from), ..self }
+    }
+
+    /// Announces reads in `ranges`, so that the read indexes of their regions are requested now and in parallel. It does
+    /// not wait, and has no effect if only leaders serve the view.
+    pub fn expect_reads(&self, ranges: &[KeyRange], reads: ExpectedReads) {
+        self.snapshot.expect_reads(ranges, reads);
     }
 
     /// Like [`Snapshot::try_get`], but buffered writes take precedence.

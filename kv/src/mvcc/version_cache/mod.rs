@@ -13,7 +13,7 @@
 //!
 //! A read is served if the newest version is at or below its timestamp and the key is not locked. This is
 //! sufficient: any transaction that later commits below that timestamp already holds a lock, either here or
-//! among the in-flight writes, which the read checks first.
+//! among the in-flight writes, which the read checks first. For a follower, its read index has covered those.
 
 mod chunk;
 mod eviction;

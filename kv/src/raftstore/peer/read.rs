@@ -6,7 +6,7 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
-use raft::{RawNode, ReadState, Storage};
+use raft::{RawNode, ReadState, StateRole, Storage};
 
 use super::Peer;
 use crate::raftstore::context::StoreContext;
@@ -15,6 +15,8 @@ use crate::raftstore::region_error;
 
 /// Ticks after which unanswered read index requests get another round.
 const RETRY_TICKS: u32 = 4;
+/// Maximum number of replica reads that wait for a peer. Those that have given up stay until it has caught up.
+const WAITING_READS_MAX: usize = 256;
 
 struct ReadIndexRequest {
     id: u64,
@@ -126,6 +128,24 @@ impl Peer {
     pub(crate) fn await_applied(&mut self, index: u64, callback: ReadCallback) {
         self.reads.confirmed.push((index, callback));
         self.finish_reads();
+    }
+
+    /// Like `await_applied`, for an entry that the leader of its own `term` has committed. By the log matching property, a
+    /// log that has this entry is committed up to it, and every leader that this peer can still follow has it too.
+    pub(crate) fn await_committed(&mut self, index: u64, term: u64, callback: ReadCallback) {
+        if self.raft.raft.state == StateRole::Follower
+            && index <= self.raft.raft.raft_log.last_index()
+            && term != 0
+            && self.snapshot_in_progress().is_none()
+            && !self.is_fenced()
+        {
+            self.raft.raft.raft_log.maybe_commit(index, term);
+        }
+        if self.reads.confirmed.len() >= WAITING_READS_MAX {
+            callback(Err(region_error::server_is_busy("too many reads are waiting for this peer")));
+            return;
+        }
+        self.await_applied(index, callback);
     }
 
     /// Sends one read index request for all queued reads, once the leader has committed an entry in its term.

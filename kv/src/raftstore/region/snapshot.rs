@@ -132,9 +132,14 @@ impl RegionSnapshot {
     /// Returns the index of the last command included in this snapshot. The region's records are unchanged as
     /// long as this index is.
     pub fn applied_index(&self) -> Result<u64> {
+        Ok(self.applied_entry()?.0)
+    }
+
+    /// Returns the index and the term of the last entry included in this snapshot, or zeros if the region has been merged away.
+    pub fn applied_entry(&self) -> Result<(u64, u64)> {
         let stored = self.snapshot.get(Cf::Raft, &keys::apply_state(self.region.id()))?;
         let state = stored.and_then(|bytes| RaftApplyState::decode(bytes).ok());
-        Ok(state.map_or(0, |state| state.applied_index))
+        Ok(state.map_or((0, 0), |state| (state.applied_index, state.commit_term)))
     }
 
     /// Returns whether a key belongs to the region.

@@ -463,6 +463,24 @@ impl RaftStore {
         Ok((command::encode_write(version, data), handle, delegate.term))
     }
 
+    async fn until_applied(
+        &self,
+        region_id: RegionId,
+        index: u64,
+        committed_term: Option<u64>,
+    ) -> RegionResult<()> {
+        let not_found = || region_error::region_not_found(region_id);
+        let handle = self.ctx.registry.get(region_id).ok_or_else(not_found)?;
+        if handle.applied_index() >= index {
+            return Ok(());
+        }
+        let (tx, rx) = oneshot::channel();
+        let callback = Box::new(move |result| drop(tx.send(result)));
+        let message = StoreMsg::AwaitApplied { region_id, index, committed_term, callback };
+        let _ = self.ctx.store_sender(region_id).send(message);
+        rx.await.unwrap_or_else(|_| Err(not_found()))
+    }
+
     fn permits_for(&self, region_id: RegionId, size_bytes: usize) -> (&Arc<Semaphore>, u32) {
         let permits = 1 + size_bytes / BYTES_PER_PERMIT;
         let semaphore = &self.permits[(region_id.get() % self.permits.len() as u64) as usize];
@@ -685,15 +703,11 @@ impl RaftKv for RaftStore {
     }
 
     async fn await_applied(&self, region_id: RegionId, index: u64) -> RegionResult<()> {
-        let not_found = || region_error::region_not_found(region_id);
-        let handle = self.ctx.registry.get(region_id).ok_or_else(not_found)?;
-        if handle.applied_index() >= index {
-            return Ok(());
-        }
-        let (tx, rx) = oneshot::channel();
-        let callback = Box::new(move |result| drop(tx.send(result)));
-        let _ = self.ctx.store_sender(region_id).send(StoreMsg::AwaitApplied { region_id, index, callback });
-        rx.await.unwrap_or_else(|_| Err(not_found()))
+        self.until_applied(region_id, index, None).await
+    }
+
+    async fn catch_up(&self, region_id: RegionId, index: u64, term: u64) -> RegionResult<()> {
+        self.until_applied(region_id, index, Some(term)).await
     }
 
     fn local_snapshot(&self, ctx: &kvrpcpb::Context) -> RegionResult<RegionSnapshot> {
@@ -734,8 +748,11 @@ impl RaftKv for RaftStore {
             .read()
             .as_ref()
             .is_some_and(|registered| std::ptr::addr_eq(Arc::as_ptr(registered), observer));
-        (is_registered && self.ctx.registry.has_valid_lease(&handle, &delegate))
-            .then(|| Arc::clone(&handle.flow.read))
+        let is_recent = match &ctx.read_index {
+            Some(read_index) => handle.applied_index() >= read_index.index,
+            None => self.ctx.registry.has_valid_lease(&handle, &delegate),
+        };
+        (is_registered && is_recent).then(|| Arc::clone(&handle.flow.read))
     }
 
     fn region_by_key(&self, key: &[u8]) -> Option<Arc<metapb::Region>> {

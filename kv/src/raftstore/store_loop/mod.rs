@@ -313,13 +313,18 @@ impl StoreLoop {
                     None => callback(Err(region_error::region_not_found(region_id))),
                 }
             }
-            StoreMsg::AwaitApplied { region_id, index, callback } => match self.peers.get(region_id) {
-                Some(peer) => {
-                    peer.await_applied(index, callback);
-                    self.mark_pending(region_id);
+            StoreMsg::AwaitApplied { region_id, index, committed_term, callback } => {
+                match self.peers.get(region_id) {
+                    Some(peer) => {
+                        match committed_term {
+                            Some(term) => peer.await_committed(index, term, callback),
+                            None => peer.await_applied(index, callback),
+                        }
+                        self.mark_pending(region_id);
+                    }
+                    None => callback(Err(region_error::region_not_found(region_id))),
                 }
-                None => callback(Err(region_error::region_not_found(region_id))),
-            },
+            }
             StoreMsg::Applied { region_id, results } => self.on_applied(region_id, results),
             StoreMsg::Truncate { region_id, index } => self.truncate(region_id, index),
             StoreMsg::Raft(message, _queued) => {

@@ -10,7 +10,7 @@ use rand::rngs::StdRng;
 use rand::seq::{IndexedRandom, SliceRandom};
 use rand::{Rng, SeedableRng};
 use rutile_client::Client;
-use rutile_proto::ids::{LeaseId, Timestamp};
+use rutile_proto::ids::{LeaseId, StoreId, Timestamp};
 use rutile_proto::key::txn_pd_key;
 use rutile_proto::liveness::{LEASE_DURATION, RENEW_INTERVAL};
 use rutile_proto::metapb::PeerRole;
@@ -203,7 +203,10 @@ impl Cluster {
     ) -> ClientProcess {
         self.has_foreign_clients |= is_foreign;
         let release = if is_foreign { Release::FOREIGN } else { Release::current() };
-        let transport = SimTransport { network: Arc::clone(&self.network), release, bug: self.bug, gate };
+        // The clients of a path run beside the first store, and their rivals beside the others.
+        let local_store = Some(StoreId(1 + (id / 2 % STORES) as u64));
+        let transport =
+            SimTransport { network: Arc::clone(&self.network), release, bug: self.bug, gate, local_store };
         let client = Client::new(Arc::new(transport));
         let (network, workload) = (Arc::clone(&self.network), Arc::clone(&self.workload));
         let session = Session { id, client, network, workload, rng: StdRng::from_rng(&mut self.world.rng) };

@@ -154,8 +154,13 @@ impl Outcomes {
 
 /// Reads the write records of all keys that have been prewritten.
 pub(super) async fn read_records(network: &Arc<Network>) -> Result<Vec<Record>> {
-    let transport =
-        SimTransport { network: Arc::clone(network), release: Release::current(), bug: None, gate: None };
+    let transport = SimTransport {
+        network: Arc::clone(network),
+        release: Release::current(),
+        bug: None,
+        gate: None,
+        local_store: None,
+    };
     let cluster = ClusterHandle::new(Arc::new(transport));
     let keys = network.outcomes.lock().keys.clone();
     let reads = keys.into_iter().map(|key| read_key(&cluster, key));

@@ -7,9 +7,9 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use async_trait::async_trait;
 use bytes::Bytes;
-use rutile_client::{CommitGate, SpillConfig, Timestamp, TxnMode, TxnOptions};
+use rutile_client::{CommitGate, ReadFrom, SpillConfig, Timestamp, TxnMode, TxnOptions};
 
-use self::Action::{Insert, Lock, LockLongKey, LockRange, Probe, Release, Share, ShareRange, Write};
+use self::Action::{Insert, Lock, LockLongKey, LockRange, Probe, Read, Release, Share, ShareRange, Write};
 use super::table::{KeySpace, ROWS, Row};
 
 /// The rows that exist at first. They are also the rows at which a region may begin.
@@ -39,6 +39,8 @@ pub(super) enum Action {
 pub(super) enum Kind {
     Pessimistic,
     Optimistic,
+    /// A pessimistic transaction that reads from the local replica.
+    ReplicaReader,
     /// The remaining kinds are autocommit statements.
     Autocommit,
     OptimisticAutocommit,
@@ -82,7 +84,8 @@ impl Program {
         let is_optimistic = matches!(self.kind, Kind::Optimistic | Kind::OptimisticAutocommit);
         TxnOptions {
             mode: if is_optimistic { TxnMode::Optimistic } else { TxnMode::Pessimistic },
-            autocommit: !matches!(self.kind, Kind::Pessimistic | Kind::Optimistic),
+            autocommit: !matches!(self.kind, Kind::Pessimistic | Kind::Optimistic | Kind::ReplicaReader),
+            read_from: if self.kind == Kind::ReplicaReader { ReadFrom::Local } else { ReadFrom::Leader },
             pipelined: self.kind == Kind::Pipelined,
             defers_write_locks: self.kind == Kind::Deferred,
             spill: self.is_large.then(SpillConfig::tiny),
@@ -123,6 +126,8 @@ const ONE_REGION: Layout = &[(0, 0)];
 const TWO_REGIONS: Layout = &[(0, 0), (2, 1)];
 const TWO_REGIONS_ON_ONE_STORE: Layout = &[(0, 0), (2, 0)];
 const THREE_REGIONS: Layout = &[(0, 0), (2, 1), (3, 2)];
+/// The store beside the path's clients leads no region.
+const TWO_REMOTE_REGIONS: Layout = &[(0, 1), (2, 2)];
 
 pub(super) struct Path {
     pub(super) name: &'static str,
@@ -152,6 +157,9 @@ const fn pessimistic(actions: &'static [Action]) -> Program {
 }
 
 const PIPELINED: Program = Program::new(Kind::Pipelined, &[Write(1)]);
+/// Reads rows repeatedly, because the first reads of a region go to its leader.
+pub(super) const REPLICA_READER: Program =
+    Program::new(Kind::ReplicaReader, &[Read(1), Read(2), Read(3), Read(1), Read(2), Read(1), Read(3)]);
 
 pub(super) static PATHS: &[Path] = &[
     path("one-phase", ONE_REGION, &[pessimistic(&[Write(1), Write(2)])]),
@@ -194,6 +202,8 @@ pub(super) static PATHS: &[Path] = &[
         THREE_REGIONS,
         &[pessimistic(&[Share(3), ShareRange(1, 3)]), Program::new(Kind::Autocommit, &[Write(3)])],
     ),
+    path("replica-read", TWO_REMOTE_REGIONS, &[REPLICA_READER]),
+    path("async-replica-read", TWO_REMOTE_REGIONS, &[pessimistic(&[Write(1), Write(2)]), REPLICA_READER]),
     path("xa", TWO_REGIONS, &[pessimistic(&[Write(1), Share(2)]).ending(Ending::XaCommit)]),
     path("xa-range", TWO_REGIONS, &[pessimistic(&[LockRange(2, 4), Write(1)]).ending(Ending::XaCommit)]),
     path(

@@ -19,7 +19,7 @@ use super::cluster::{ClientOptions, Cluster, FaultMix, STORES};
 use super::history::Outcome;
 use super::network::Delivery;
 use super::paths::Action::{Read, Share, Write};
-use super::paths::{INITIAL_ROWS, Kind, PATHS, Path, Program};
+use super::paths::{INITIAL_ROWS, Kind, PATHS, Path, Program, REPLICA_READER};
 use super::session::Session;
 use super::table::{KeySpace, Row};
 use super::transport::{Gate, HeldRequest, changes_locks, deliver_copy};
@@ -37,10 +37,11 @@ const EVENT_STEPS_MAX: usize = 60;
 const RETRY_STEPS: usize = 25;
 
 const SETUP: Program = Program::new(Kind::Autocommit, &[Write(1), Write(2), Write(3)]);
-const READERS: [&[Program]; 3] = [
+const READERS: [&[Program]; 4] = [
     &[Program::new(Kind::Pessimistic, &[Read(1), Read(2), Read(3)])],
     &[Program::new(Kind::Pessimistic, &[Read(2), Read(3), Read(1)])],
     &[Program::new(Kind::Pessimistic, &[Read(5), Read(4), Read(3)])],
+    &[REPLICA_READER],
 ];
 const WRITERS: [&[Program]; 3] = [
     &[Program::new(Kind::Pessimistic, &[Share(1), Write(6)]), Program::new(Kind::Autocommit, &[Write(1)])],

@@ -12,8 +12,8 @@ use rand::seq::{IndexedRandom, IteratorRandom};
 use rand::{Rng, SeedableRng};
 use rutile_client::backoff::Backoff;
 use rutile_client::{
-    AbsentKey, Client, CommitGate, Error, LockOptions, LockScanOptions, LockWait, LockedPair, ReadFrom,
-    ReadView, Result, ScanOptions, SpillConfig, Timestamp, Transaction, TxnMode, TxnOptions,
+    AbsentKey, Client, CommitGate, Error, ExpectedReads, LockOptions, LockScanOptions, LockWait, LockedPair,
+    ReadFrom, ReadView, Result, ScanOptions, SpillConfig, Timestamp, Transaction, TxnMode, TxnOptions,
 };
 
 use super::checker::{Anomaly, AnomalyKind};
@@ -78,6 +78,7 @@ enum Isolation {
 #[derive(Clone, Copy)]
 enum Statement {
     Random { is_read_only: bool },
+    SnapshotRead,
     Upsert(Row),
 }
 
@@ -104,6 +105,10 @@ impl Session {
                 self.update_hot_row().await;
                 continue;
             }
+            if self.rng.random_bool(0.2) {
+                Box::pin(self.read_from_replicas()).await;
+                continue;
+            }
             let (mode, autocommit) = match self.rng.random_range(0..20) {
                 0..3 => (TxnMode::Optimistic, true),
                 3..4 => (TxnMode::Optimistic, false),
@@ -123,7 +128,30 @@ impl Session {
 
     /// Appends to the first row in an autocommit statement. All sessions do so at times, which forms pipelines.
     async fn update_hot_row(&mut self) {
-        self.begin(TxnMode::Pessimistic, true, Isolation::RepeatableRead).await.upsert(0).await;
+        let mut options = self.random_options(TxnMode::Pessimistic, true);
+        // A pipeline needs several small, pipelined transactions in a row.
+        if self.rng.random_bool(0.7) {
+            (options.pipelined, options.spill) = (true, None);
+        }
+        self.begin_with(options, Isolation::RepeatableRead).await.upsert(0).await;
+        sleep_ms(1).await;
+    }
+
+    /// Runs a transaction with only snapshot reads, of which followers serve many.
+    async fn read_from_replicas(&mut self) {
+        // A follower is most likely to lag behind a new snapshot. The local one serves only a snapshot's later reads.
+        let (read_from, isolation) = match self.rng.random_bool(0.5) {
+            true => (ReadFrom::Follower, Isolation::ReadCommitted),
+            false => (ReadFrom::Local, Isolation::RepeatableRead),
+        };
+        let options = TxnOptions { read_from, ..self.random_options(TxnMode::Pessimistic, false) };
+        let mut running = self.begin_with(options, isolation).await;
+        for _ in 0..3 {
+            if !running.run_statement(Statement::SnapshotRead).await {
+                break;
+            }
+        }
+        running.roll_back().await;
         sleep_ms(1).await;
     }
 
@@ -181,13 +209,19 @@ impl Session {
     }
 
     async fn begin(&mut self, mode: TxnMode, autocommit: bool, isolation: Isolation) -> RunningTxn<'_> {
+        let options = self.random_options(mode, autocommit);
+        self.begin_with(options, isolation).await
+    }
+
+    fn random_options(&mut self, mode: TxnMode, autocommit: bool) -> TxnOptions {
         let read_from = match self.rng.random_range(0..10) {
             0 => ReadFrom::Follower,
             1 => ReadFrom::Stale,
+            2..6 => ReadFrom::Local,
             _ => ReadFrom::Leader,
         };
         let pipelined = autocommit && mode == TxnMode::Pessimistic && self.rng.random_bool(0.7);
-        let options = TxnOptions {
+        TxnOptions {
             mode,
             autocommit,
             read_from,
@@ -197,8 +231,7 @@ impl Session {
             // One session of each client runs large transactions.
             spill: (self.id % 3 == 2).then(SpillConfig::tiny),
             ..TxnOptions::default()
-        };
-        self.begin_with(options, isolation).await
+        }
     }
 
     async fn begin_with(&mut self, options: TxnOptions, isolation: Isolation) -> RunningTxn<'_> {
@@ -517,6 +550,9 @@ impl RunningTxn<'_> {
     async fn execute(&mut self, statement: Statement) -> Result<()> {
         let is_read_only = match statement {
             Statement::Random { is_read_only } => is_read_only,
+            Statement::SnapshotRead => {
+                return if self.chance(0.4) { self.snapshot_scan().await } else { self.snapshot_get().await };
+            }
             Statement::Upsert(row) => {
                 let wait = LockWait::TimeoutMs(60);
                 self.insert(row, wait).await?;
@@ -665,7 +701,11 @@ impl RunningTxn<'_> {
         };
         let taken = *self.snapshot_taken.get_or_insert(Interval { start, end: self.session.tick() });
         self.log(&format!("snapshot at {ts}, taken in {taken:?}"));
-        Ok((self.txn.view(ts), ReadKind::Snapshot(taken)))
+        let view = self.txn.view(ts);
+        if self.session.id % 3 != 1 {
+            view.expect_reads(&[rutile_client::KeyRange::default()], ExpectedReads::Several);
+        }
+        Ok((view, ReadKind::Snapshot(taken)))
     }
 
     /// Returns the snapshot, sometimes much later. It then needs old versions, and followers can serve it as a stale

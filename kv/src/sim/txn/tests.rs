@@ -51,6 +51,9 @@ fn histories_have_no_anomalies() {
             "late copy",
             "large commit",
             "feed change",
+            "kv_get with a read index",
+            "kv_batch_get with a read index",
+            "kv_scan with a read index",
             RecoveryBranch::PendingVersionRead.name(),
             "request with a version cache",
         ];
@@ -77,7 +80,8 @@ fn assert_detected(bug: Bug, expected: &[AnomalyKind]) {
         let anomalies = run(seed, FaultMix::LeaderChanges, Some(bug)).anomalies;
         anomalies.into_iter().find(|anomaly| expected.contains(&anomaly.kind)).map(|anomaly| (seed, anomaly))
     };
-    let (seed, anomaly) = seeds("1-100").into_iter().find_map(detect).expect("the bug is detected");
+    // The rarest bug shows in about one of twenty seeds.
+    let (seed, anomaly) = seeds("1-400").into_iter().find_map(detect).expect("the bug is detected");
     println!("{bug:?} is detected with seed {seed}: {}", anomaly.message);
     assert_eq!(problems(&run(seed, FaultMix::LeaderChanges, None)), "");
 }
@@ -95,6 +99,11 @@ fn detects_commit_despite_lost_range_locks() {
 #[test]
 fn detects_snapshot_reads_that_ignore_locks() {
     assert_detected(Bug::ReadThroughLocks, &[AnomalyKind::Phantom, AnomalyKind::Cycle]);
+}
+
+#[test]
+fn detects_follower_reads_ahead_of_the_read_index() {
+    assert_detected(Bug::IgnoreReadIndex, &[AnomalyKind::Phantom, AnomalyKind::Cycle]);
 }
 
 #[test]

@@ -38,6 +38,8 @@ pub(super) enum Bug {
     RollBackCommitted,
     /// The client relies on pending versions without having them confirmed.
     TrustPendingVersions,
+    /// Followers serve reads without waiting for the read index.
+    IgnoreReadIndex,
 }
 
 impl Bug {
@@ -61,6 +63,9 @@ impl Bug {
         match (self, response) {
             (Bug::IgnoreFailedValidation, StoreResponse::UpdateLocks(response)) => response.error = None,
             (Bug::RollBackCommitted, StoreResponse::CheckTxnStatus(response)) => response.commit_version = 0,
+            (Bug::IgnoreReadIndex, StoreResponse::BatchReadIndex(response)) => {
+                response.indexes.iter_mut().for_each(|read_index| read_index.index = 0);
+            }
             (Bug::TrustPendingVersions, StoreResponse::LockRead(response)) => {
                 response.pending_versions.clear()
             }
@@ -75,6 +80,8 @@ pub(super) struct SimTransport {
     pub(super) release: Release,
     pub(super) bug: Option<Bug>,
     pub(super) gate: Option<Arc<Gate>>,
+    /// The store that the client takes for that of its own node. Requests to it can fail like any other.
+    pub(super) local_store: Option<StoreId>,
 }
 
 macro_rules! dispatch {
@@ -145,6 +152,19 @@ impl Transport for SimTransport {
         Ok(self.network.call_pd(|| self.handle_pd(&request)).await)
     }
 
+    fn local_store(&self) -> Option<StoreId> {
+        self.local_store
+    }
+
+    async fn catch_up(&self, read_index: kvrpcpb::RegionReadIndex) -> bool {
+        let Some(store) = self.local_store else { return false };
+        let (region_id, index, term) = (read_index.region_id(), read_index.index, read_index.term);
+        let call = self.network.call_store(store, move |service| {
+            Box::pin(async move { service.scheduler().catch_up(region_id, index, term).await.is_ok() })
+        });
+        call.await.unwrap_or(false)
+    }
+
     async fn store(&self, store: StoreId, request: StoreRequest) -> Result<StoreResponse, TransportError> {
         let (delivery, _in_flight) = match &self.gate {
             Some(gate) => gate.pass(store, &request).await,
@@ -203,6 +223,9 @@ async fn serve(
     network.trace(format_args!("store {store} receives {name} {id}: {request:?}"));
     let mut response = dispatch(&service, request.clone()).await;
     network.trace(format_args!("store {store} answers {name} {id}: {response:?}"));
+    if is_served_with_read_index(&request, &response) {
+        network.count(&format!("{name} with a read index"));
+    }
     let source = format!("{name} {id} at {}", network.elapsed_ms());
     network.outcomes.lock().observe(&request, &response, network.pd.safe_point(), &source);
     if let Some(branch) = RecoveryBranch::of(&request, &response) {
@@ -214,10 +237,26 @@ async fn serve(
     response
 }
 
+fn is_served_with_read_index(request: &StoreRequest, response: &StoreResponse) -> bool {
+    let (context, has_failed) = match (request, response) {
+        (StoreRequest::Get(read), StoreResponse::Get(result)) => {
+            (&read.context, result.region_error.is_some())
+        }
+        (StoreRequest::BatchGet(read), StoreResponse::BatchGet(result)) => {
+            (&read.context, result.region_error.is_some())
+        }
+        (StoreRequest::Scan(read), StoreResponse::Scan(result)) => {
+            (&read.context, result.region_error.is_some())
+        }
+        _ => return false,
+    };
+    !has_failed && context.as_ref().is_some_and(|context| context.read_index.is_some())
+}
+
 /// Returns whether a request may take, change or remove a lock, so that a late copy of it matters.
 pub(super) fn changes_locks(request: &StoreRequest) -> bool {
-    use StoreRequest::{BatchGet, Get, MvccGetByKey, Scan, ScanLock};
-    !matches!(request, Get(_) | BatchGet(_) | Scan(_) | ScanLock(_) | MvccGetByKey(_))
+    use StoreRequest::{BatchGet, BatchReadIndex, Get, MvccGetByKey, Scan, ScanLock};
+    !matches!(request, Get(_) | BatchGet(_) | BatchReadIndex(_) | Scan(_) | ScanLock(_) | MvccGetByKey(_))
 }
 
 /// Delivers a copy of an earlier request. The result has a strong reference until the store has answered.

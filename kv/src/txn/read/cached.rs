@@ -37,7 +37,7 @@ pub enum MissKind {
     Scan = 32,
 }
 
-/// A leader read that tries the version cache first.
+/// A read that tries the version cache first.
 pub struct CachedRead {
     /// The region's cache and read counter, if the cache may be used now.
     cache: Option<(Arc<VersionCache>, Arc<FlowCounter>)>,
@@ -171,7 +171,11 @@ impl FillQueue {
             caches.evict();
             for key in keys {
                 let Some(raft) = raft.upgrade().filter(|_| cache.has_capacity()) else { break };
-                if let Err(error) = cache.fill_around(&key, reads_ahead, || raft.try_snapshot(&ctx)?.ok()) {
+                let snapshot = || match ctx.read_index {
+                    Some(_) => raft.local_snapshot(&ctx).ok(),
+                    None => raft.try_snapshot(&ctx)?.ok(),
+                };
+                if let Err(error) = cache.fill_around(&key, reads_ahead, snapshot) {
                     // Each read near a gap ends here.
                     if !matches!(error, mvcc::Error::Engine(engine::Error::Lost { .. })) {
                         tracing::warn!(region_id = ctx.region_id, %error, "failed to fill the version cache");
@@ -188,7 +192,7 @@ impl Scheduler {
     ///
     /// # Errors
     ///
-    /// Fails if an in-flight lock blocks the read or the read timestamp is rejected.
+    /// Fails if an in-flight lock blocks the read, the read timestamp is rejected, or the read index is not applied.
     pub async fn begin_cached_read(
         &self,
         ctx: &Context,
@@ -196,7 +200,7 @@ impl Scheduler {
         scope: ReadScope<'_>,
     ) -> Result<Option<CachedRead>> {
         let is_cacheable = !ctx.stale_read
-            && !ctx.replica_read
+            && (!ctx.replica_read || ctx.read_index.is_some())
             && !options.skip_cache
             && options.isolation == IsolationLevel::Si;
         if !is_cacheable {
@@ -205,7 +209,10 @@ impl Scheduler {
         let Some(cache) = self.version_caches().get(ctx.region_id()) else {
             return Ok(Some(CachedRead { cache: None, missed: Vec::new() }));
         };
-        self.begin_scoped_read(options, scope).await?;
+        match &ctx.read_index {
+            Some(read_index) => self.begin_replica_read(ctx, read_index, options.ts).await?,
+            None => self.begin_scoped_read(options, scope).await?,
+        }
         let flow = self.raft().check_cached_read(ctx, &*cache).inspect(|_| cache.observe_epoch(ctx));
         Ok(Some(CachedRead { cache: flow.map(|flow| (cache, flow)), missed: Vec::new() }))
     }

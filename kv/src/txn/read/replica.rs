@@ -1,16 +1,23 @@
-//! Follower reads.
+//! Replica reads: consistent reads from a follower.
 //!
-//! The follower sends a `ReadIndex` request to its leader, which prepares as for a local read: it raises
-//! `max_ts` so that later commits are ordered after the read, waits for in-flight writes, and confirms its
-//! leadership. Everything that the read must see is then applied on the leader. The follower waits until it
-//! has applied the same index and reads its own data.
+//! The leader prepares as for a local read: it raises `max_ts` so that later commits are ordered after the read, waits
+//! for in-flight writes, and confirms its leadership. Everything that the read must see is then applied on the leader,
+//! as a version or as a lock. The follower waits until it has applied the same index, the *read index*, and reads its
+//! own data.
+//!
+//! Rutile's client obtains read indexes for whole regions (`BatchReadIndex`), and passes them with all reads of a
+//! snapshot. For a read without one, as from TiKV's clients, the follower asks its leader (`ReadIndex`).
 
 use std::time::Duration;
 
 use bytes::Bytes;
 use rutile_proto::errorpb;
 use rutile_proto::ids::{RegionId, Timestamp};
-use rutile_proto::kvrpcpb::{self, Context, KeyRange, ReadIndexRequest, ReadIndexResponse};
+use rutile_proto::kvrpcpb::{
+    self, BatchReadIndexRequest, BatchReadIndexResponse, Context, KeyRange, ReadIndexRequest,
+    ReadIndexResponse, RegionReadIndex,
+};
+use rutile_proto::liveness::STALL_SUSPECTED;
 
 use super::encoded_bound;
 use crate::mvcc::ReadOptions;
@@ -23,6 +30,8 @@ use crate::txn::scheduler::Scheduler;
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(1);
 /// Timeout of the request to the leader.
 const READ_INDEX_TIMEOUT: Duration = Duration::from_millis(1500);
+/// Maximum time for which one region may hold up the response to a `BatchReadIndex` request.
+const REGION_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The keys that a read accesses.
 pub enum ReadScope<'a> {
@@ -80,11 +89,15 @@ impl Scheduler {
         if ctx.stale_read {
             return self.stale_snapshot(ctx, options.ts);
         }
+        if let Some(read_index) = &ctx.read_index {
+            self.begin_replica_read(ctx, read_index, options.ts).await?;
+            return Ok(self.raft().local_snapshot(ctx)?);
+        }
         if ctx.replica_read
             && let Some(state) = self.raft().peer_status(ctx.region_id())
             && !state.is_leader
         {
-            return self.replica_snapshot(ctx, options, &scope, &state).await;
+            return Box::pin(self.replica_snapshot(ctx, options, &scope, &state)).await;
         }
         self.begin_scoped_read(options, scope).await?;
         self.snapshot(ctx).await
@@ -104,6 +117,43 @@ impl Scheduler {
         }
     }
 
+    /// Checks that a read index covers a read at `ts`, and waits until it is applied. The caller must validate the
+    /// request's epoch afterwards.
+    pub(in crate::txn) async fn begin_replica_read(
+        &self,
+        ctx: &Context,
+        read_index: &RegionReadIndex,
+        ts: Timestamp,
+    ) -> Result<()> {
+        let covers_read = read_index.region_id == ctx.region_id
+            && read_index.epoch_version == ctx.region_epoch.unwrap_or_default().version
+            && ts.0 <= read_index.ts;
+        if !covers_read {
+            return Err(not_ready(ctx.region_id(), "the read index does not cover the read"));
+        }
+        self.catch_up(read_index.region_id(), read_index.index, read_index.term).await
+    }
+
+    /// Waits until the local peer of a region has applied a read index, whose entry has `term`.
+    ///
+    /// # Errors
+    ///
+    /// Fails with a region error if there is no such peer, it lags behind, or the store's disk seems to hang.
+    pub async fn catch_up(&self, region_id: RegionId, index: u64, term: u64) -> Result<()> {
+        if self.raft().stalled_for() >= STALL_SUSPECTED {
+            return Err(region_error::server_is_busy("the store's disk does not respond").into());
+        }
+        if self.raft().peer_status(region_id).is_some_and(|state| state.applied_index >= index) {
+            return Ok(());
+        }
+        let caught_up = self.raft().catch_up(region_id, index, term);
+        match Box::pin(tokio::time::timeout(CATCH_UP_TIMEOUT, caught_up)).await {
+            Ok(result) => Ok(result?),
+            Err(_) => Err(not_ready(region_id, "this peer lags behind")),
+        }
+    }
+
+    /// Returns a follower's snapshot for a read that has no read index.
     async fn replica_snapshot(
         &self,
         ctx: &Context,
@@ -147,11 +197,7 @@ impl Scheduler {
         if let Some(lock) = response.locked {
             return Err(Error::locked(lock));
         }
-        let caught_up = self.raft().await_applied(region_id, response.read_index);
-        match tokio::time::timeout(CATCH_UP_TIMEOUT, caught_up).await {
-            Ok(result) => result?,
-            Err(_) => return Err(not_ready(region_id, "this peer lags behind")),
-        }
+        self.catch_up(region_id, response.read_index, response.term).await?;
         Ok(self.raft().local_snapshot(ctx)?)
     }
 
@@ -182,10 +228,43 @@ impl Scheduler {
                 }
             }
         }
-        let snapshot = self.snapshot(&ctx).await?;
-        let region_id = snapshot.region().id();
-        let state = self.raft().peer_status(region_id);
-        let state = state.ok_or_else(|| region_error::region_not_found(region_id))?;
-        Ok(ReadIndexResponse { read_index: state.applied_index, ..ReadIndexResponse::default() })
+        let (read_index, term) = self.last_applied_entry(&ctx).await?;
+        Ok(ReadIndexResponse { read_index, term, ..ReadIndexResponse::default() })
+    }
+
+    /// On the leader: returns read indexes for whole regions. It omits a region after any error.
+    pub async fn batch_read_index(&self, req: &BatchReadIndexRequest) -> BatchReadIndexResponse {
+        let mut calls = Vec::with_capacity(req.regions.len());
+        for ctx in &req.regions {
+            calls.push(tokio::time::timeout(REGION_TIMEOUT, self.region_read_index(ctx, Timestamp(req.ts))));
+        }
+        let results = futures::future::join_all(calls).await;
+        let indexes = results.into_iter().filter_map(|result| result.ok()?.ok()).collect();
+        BatchReadIndexResponse { indexes, ..BatchReadIndexResponse::default() }
+    }
+
+    async fn region_read_index(&self, ctx: &Context, ts: Timestamp) -> Result<RegionReadIndex> {
+        if ts == Timestamp::MAX {
+            return Err(Error::InvalidRequest("a read index needs a timestamp".to_owned()));
+        }
+        // Both this check and the snapshot require the request's epoch version, so they see the same range.
+        let (region, _) = self.raft().check(ctx)?;
+        let options = ReadOptions::for_ts(ts);
+        self.begin_range_read(&region.start_key, &region.end_key, &options).await?;
+        let (index, term) = self.last_applied_entry(ctx).await?;
+        self.check_safe_point(ts)?;
+        let epoch_version = region.region_epoch.unwrap_or_default().version;
+        Ok(RegionReadIndex { region_id: region.id, epoch_version, ts: ts.0, index, term })
+    }
+
+    /// Confirms the leadership, and returns the index and the term of the last applied entry.
+    async fn last_applied_entry(&self, ctx: &Context) -> Result<(u64, u64)> {
+        let snapshot = self.snapshot(ctx).await?;
+        let (index, term) = snapshot.applied_entry()?;
+        // A follower may commit the entry by itself only if it was committed in its own term.
+        if term != snapshot.term() {
+            return Err(region_error::stale_command().into());
+        }
+        Ok((index, term))
     }
 }

@@ -78,7 +78,8 @@ impl Scheduler {
         let status =
             self.raft().peer_status(region.id()).filter(|status| status.is_leader && status.has_lease)?;
         let (region_id, region_epoch) = (region.id, region.region_epoch);
-        Some(Context { region_id, region_epoch, peer: status.leader, term: 0, ..ctx.clone() })
+        let ctx = Context { replica_read: false, read_index: None, ..ctx.clone() };
+        Some(Context { region_id, region_epoch, peer: status.leader, term: 0, ..ctx })
     }
 }
 
