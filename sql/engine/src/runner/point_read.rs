@@ -28,7 +28,7 @@ pub fn try_read(
     txn: &TransactionState,
 ) -> Option<(Arc<CachedPlan>, Arc<PointRead>, Option<PointRow>)> {
     let (settings, instance) = (frame.settings(), frame.instance());
-    if settings.read_from != ReadFrom::Leader
+    if !matches!(settings.read_from, ReadFrom::Leader | ReadFrom::Local)
         || settings.read_staleness_s != 0
         || settings.max_execution_ms != 0
         || settings.traces_plans

@@ -455,7 +455,7 @@ pub const VARIABLES: &[Variable] = &[
     // disables stale reads.
     both("rutile_read_staleness", UInt(0, 86_400), "0"),
     // Replicas that SELECT reads from.
-    both("rutile_replica_read", Enum(&["leader", "follower", "leader-and-follower"]), "leader"),
+    both("rutile_replica_read", Enum(&["leader", "follower", "leader-and-follower", "local"]), "local"),
     // Enables the coprocessor cache. `rutile_scan_concurrency` is the number of regions that one scan reads
     // in parallel.
     both("rutile_result_cache", Bool, "ON"),

@@ -634,6 +634,7 @@ fn derive_settings(get: &dyn Fn(&'static str) -> VariableValue) -> SessionSettin
         memory_quota_bytes: number("rutile_mem_quota_query") as usize,
         recursion_depth_max: number("cte_max_recursion_depth"),
         read_from: match get("rutile_replica_read").as_str() {
+            "local" => ReadFrom::Local,
             "follower" => ReadFrom::Follower,
             "leader-and-follower" => ReadFrom::Any,
             _ => ReadFrom::Leader,

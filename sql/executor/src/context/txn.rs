@@ -1,11 +1,12 @@
 //! The transaction and read views of a statement.
 
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use parking_lot::Mutex;
 use rutile_base::MemoryBudget;
 use rutile_client::{
-    Client, KeyRange, ReadFrom, ReadView, SpillConfig, Timestamp, Transaction, TxnMode, TxnOptions,
+    Client, ExpectedReads, KeyRange, ReadFrom, ReadView, SpillConfig, Timestamp, Transaction, TxnMode,
+    TxnOptions,
 };
 use tokio::sync::OnceCell;
 
@@ -68,6 +69,8 @@ pub struct StatementTxn {
     /// Staleness allowed for an autocommit SELECT, in seconds.
     staleness_s: u64,
     view: OnceCell<ReadView>,
+    /// The reads to [announce](ReadView::expect_reads) when `view` is created.
+    expected_reads: OnceLock<(Vec<KeyRange>, ExpectedReads)>,
     /// Set if the statement runs stored functions or triggers, or belongs to one.
     shared: Option<Arc<SharedReads>>,
 }
@@ -96,6 +99,7 @@ impl StatementTxn {
             read_only,
             staleness_s: 0,
             view: OnceCell::new(),
+            expected_reads: OnceLock::new(),
             shared: None,
         }
     }
@@ -119,6 +123,7 @@ impl StatementTxn {
             read_only,
             staleness_s: 0,
             view: OnceCell::new(),
+            expected_reads: OnceLock::new(),
             shared: None,
         }
     }
@@ -160,6 +165,27 @@ impl StatementTxn {
         self.options.read_from = from;
         self.staleness_s = staleness_s;
         self
+    }
+
+    /// Returns whether followers may serve the statement's reads with a read index.
+    pub(crate) fn may_read_followers(&self) -> bool {
+        match self.options.read_from {
+            ReadFrom::Leader | ReadFrom::Stale => false,
+            ReadFrom::Local => self.client.has_local_store(),
+            ReadFrom::Follower | ReadFrom::Any => true,
+        }
+    }
+
+    /// Records the reads that will follow if the statement takes a snapshot.
+    pub(crate) fn expect_reads(&self, ranges: Vec<KeyRange>, reads: ExpectedReads) {
+        let _ = self.expected_reads.set((ranges, reads));
+    }
+
+    fn announce_reads(&self, view: ReadView) -> ReadView {
+        if let Some((ranges, reads)) = self.expected_reads.get() {
+            view.expect_reads(ranges, *reads);
+        }
+        view
     }
 
     fn view_at(&self, txn: &Transaction, ts: Timestamp) -> ReadView {
@@ -342,14 +368,15 @@ impl StatementTxn {
                     let past = self.client.snapshot(Timestamp::compose(past, 0));
                     return Ok(past.read_from(ReadFrom::Stale).into());
                 }
-                return Ok::<_, Error>(self.client.snapshot(now).read_from(self.options.read_from).into());
+                let snapshot = self.client.snapshot(now).read_from(self.options.read_from);
+                return Ok::<_, Error>(self.announce_reads(snapshot.into()));
             }
             let txn = self.get_or_begin().await?;
             let ts = match self.isolation {
                 IsolationLevel::RepeatableRead | IsolationLevel::Serializable => txn.read_ts().await?,
                 IsolationLevel::ReadCommitted => self.read_committed_ts(txn).await?,
             };
-            Ok(self.view_at(txn, ts))
+            Ok(self.announce_reads(self.view_at(txn, ts)))
         });
         Ok(view.await?.clone())
     }

@@ -286,6 +286,7 @@ fn outermost_table(plan: &PhysicalPlan) -> Option<TableId> {
 pub(crate) async fn prepare(plan: &Plan, mut ctx: ExecContext) -> Result<ExecContext> {
     ctx.properties = plan.properties;
     let txn = &ctx.statement.txn;
+    scan::expected_reads::record(plan, txn);
     ctx.semi_consistent = match &plan.body {
         PlanBody::Update(update)
             if txn.isolation() == IsolationLevel::ReadCommitted && txn.is_pessimistic() =>

@@ -109,7 +109,7 @@ async fn follower_reads_and_stale_reads() -> Result<()> {
     // Read through the other server, whose region cache has not seen the writes.
     let mut reader = rutile_tests::process::connect(cluster.sql[1].port, "d").await?;
     let select_all = "SELECT a.v, b.v FROM a JOIN b USING (id) ORDER BY id";
-    for kind in ["follower", "leader-and-follower", "leader"] {
+    for kind in ["local", "follower", "leader-and-follower", "leader"] {
         reader.query_drop(format!("SET rutile_replica_read = '{kind}'")).await?;
         for round in 0..10 {
             writer.query_drop(format!("UPDATE d.a SET v = {round} WHERE id <= 3")).await?;

@@ -1,0 +1,43 @@
+//! Predicts whether a query's snapshot will be read more than once. If so, the client asks the leaders of all its tables
+//! for read indexes at the start, and followers can serve the later reads. A single read is left to the leader.
+
+use rutile_catalog::model::TableKind;
+use rutile_catalog::table::row;
+use rutile_client::ExpectedReads;
+use rutile_planner::plan::physical::{PhysicalNode, PhysicalPlan};
+use rutile_planner::plan::{Plan, PlanBody};
+
+use crate::context::{IsolationLevel, StatementTxn};
+
+/// Maximum number of tables and partitions for which read indexes are requested in advance.
+const TABLES_MAX: usize = 16;
+
+/// Tells the statement's transaction which reads the plan will make.
+pub(crate) fn record(plan: &Plan, txn: &StatementTxn) {
+    let PlanBody::Query(query) = &plan.body else { return };
+    if plan.properties.locks_rows || !txn.may_read_followers() {
+        return;
+    }
+    let tables = plan.tables().filter(|table| table.kind == TableKind::Base && !table.id.is_temporary());
+    let keeps_snapshot = txn.is_explicit() && txn.isolation() == IsolationLevel::RepeatableRead;
+    let reads = match keeps_snapshot || tables.clone().count() > 1 {
+        true => Some(ExpectedReads::Several),
+        false => reads_of_one_table(query),
+    };
+    if let Some(reads) = reads {
+        let tables = tables.flat_map(|table| table.physical_tables()).take(TABLES_MAX);
+        txn.expect_reads(tables.map(|table| row::table_range(table.id)).collect(), reads);
+    }
+}
+
+/// Returns the reads of a plan that follows index entries to their rows.
+fn reads_of_one_table(plan: &PhysicalPlan) -> Option<ExpectedReads> {
+    match &plan.node {
+        PhysicalNode::PointGet(get) => get.key.index.is_some().then_some(ExpectedReads::Several),
+        PhysicalNode::BatchPointGet(get) => {
+            get.keys.iter().any(|key| key.index.is_some()).then_some(ExpectedReads::Several)
+        }
+        PhysicalNode::IndexLookup(_) => Some(ExpectedReads::IndexLookup),
+        _ => plan.inputs().into_iter().find_map(reads_of_one_table),
+    }
+}
