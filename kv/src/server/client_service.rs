@@ -177,6 +177,10 @@ impl ClientService<'_> {
         require!(check_no_read_index(req.context.as_ref()));
         require!(check_keys(&TXN_KEYS, &req.keys));
         require!(self.check_timestamps(&[req.version]).await);
+        if req.follows_entries {
+            let reason = "only nodes of the cluster may look up rows";
+            return BatchGetResponse::from_error(Error::InvalidRequest(reason.to_owned()));
+        }
         self.0.kv_batch_get(req).await
     }
 

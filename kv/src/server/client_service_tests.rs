@@ -97,6 +97,7 @@ async fn scans_that_could_reach_reserved_keys_indirectly_are_refused() {
     assert_refused! { client, "only nodes of the cluster":
         kv_scan(ScanRequest { more_ranges: vec![Default::default()] });
         kv_scan(ScanRequest { row_lookup: Some(Default::default()) });
+        kv_batch_get(BatchGetRequest { follows_entries: true });
     }
 }
 

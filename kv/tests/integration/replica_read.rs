@@ -10,7 +10,7 @@ use crate::support::nodes::{TestNodes, value};
 use async_trait::async_trait;
 use bytes::Bytes;
 use rutile_client::{
-    Client, ExpectedReads, PdRequest, PdResponse, ReadFrom, StoreRequest, StoreResponse, Transport,
+    Client, ExpectedReads, PdRequest, PdResponse, ReadFrom, ReadView, StoreRequest, StoreResponse, Transport,
     TransportError, TxnOptions,
 };
 use rutile_kv::config::{Config, ReadableDuration};
@@ -465,6 +465,51 @@ async fn snapshot_asks_each_leader_once_and_does_not_depend_on_the_local_replica
             assert_eq!(read.expect(text).unwrap(), Some(Bytes::from(text)));
         }
         assert_eq!(transport.read_index_requests.swap(0, Ordering::SeqCst), 1, "{text}");
+    }
+    for node in &nodes.nodes {
+        node.shutdown().await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn replica_reads_follow_unique_entries() {
+    let (entry, row) = ("t00000000_i00000000u", "t00000000_rh");
+    let nodes = Arc::new(TestNodes::start(3, disable_resolved_ts).await);
+    nodes.transfer_leader(entry, 0).await;
+    // The entry's value holds the handle `h`.
+    nodes.write(entry, "\x01\x00\x01h", nodes.timestamp().await).await;
+    nodes.write(row, "v", nodes.timestamp().await).await;
+    let client = Client::new(Arc::new(OnSecondNode {
+        inner: NodeTransport(Arc::clone(&nodes), Arc::default()),
+        read_index_requests: AtomicUsize::new(0),
+        reads_locally: AtomicBool::new(false),
+    }));
+    let view = ReadView::from(client.snapshot(nodes.timestamp().await).read_from(ReadFrom::Local));
+    let found = view.batch_get_with_rows(vec![Bytes::from(entry)]).await.unwrap();
+    assert_eq!(found.get(row.as_bytes()), Some(&Bytes::from("v")));
+
+    // A follower of the entry's region reads the row as the leader of another, for which it needs a lease.
+    nodes.split(row).await;
+    nodes.transfer_leader(entry, 0).await;
+    nodes.transfer_leader(row, 1).await;
+    let deadline = Instant::now() + Duration::from_secs(60);
+    loop {
+        nodes.write(row, "w", nodes.timestamp().await).await;
+        let ts = nodes.timestamp().await;
+        let read_index = Some(read_index(&nodes, entry, ts).await);
+        let request = BatchGetRequest {
+            context: Some(Context { replica_read: true, read_index, ..nodes.context(1, entry) }),
+            keys: vec![Bytes::from(entry)],
+            version: ts.0,
+            follows_entries: true,
+            ..Default::default()
+        };
+        let response = nodes.nodes[1].service().kv_batch_get(request).await;
+        if let Some(found) = response.rows.first() {
+            assert_eq!(found.value, "w");
+            break;
+        }
+        assert!(Instant::now() < deadline, "{response:?}");
     }
     for node in &nodes.nodes {
         node.shutdown().await;

@@ -33,7 +33,7 @@ const REQUEST_TIMEOUT: Duration = Duration::from_millis(1500);
 pub enum ExpectedReads {
     /// Several reads, one after the other.
     Several,
-    /// A scan of index entries, and a read of their rows. A store that leads all the regions serves both at once.
+    /// A read of index entries, and one of their rows. A store that leads all the regions serves both at once.
     IndexLookup,
 }
 

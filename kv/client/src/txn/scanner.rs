@@ -12,7 +12,6 @@ use rutile_proto::{codec, kvrpcpb};
 
 use crate::backoff::Backoff;
 use crate::error::Result;
-use crate::read_from::ReadFrom;
 use crate::region_cache::Region;
 use crate::sender::SendOutcome;
 use crate::spill::merge_pages;
@@ -144,8 +143,7 @@ impl TxnScanner {
     /// Asks the stores to send the rows of the scanned index entries along with them, or no longer to do so. See
     /// [`TxnScanner::take_rows`].
     pub fn set_row_lookup(&mut self, lookup: Option<RowLookup>) {
-        let is_supported = matches!(self.snapshot.replica_mode(), ReadFrom::Leader | ReadFrom::Local);
-        self.row_lookup = lookup.filter(|_| is_supported && !self.snapshot.core().is_on_tikv());
+        self.row_lookup = lookup.filter(|_| self.snapshot.may_look_up_rows());
     }
 
     /// Returns the row of each of the first entries in the last page, or `None` where the store did not send it.

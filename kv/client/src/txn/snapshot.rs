@@ -87,6 +87,8 @@ pub struct Snapshot {
     locks: Arc<Mutex<MetLocks>>,
     /// Whether point reads fail with `WriteConflict` if a locking read of the key would have to wait.
     reports_locks: bool,
+    /// Whether batch gets also return rows that their keys refer to.
+    follows_entries: bool,
     read_through: ReadThrough,
     /// Whether requests are sent at low priority.
     background: bool,
@@ -104,6 +106,7 @@ impl Snapshot {
             read_indexes: None,
             locks,
             reports_locks: false,
+            follows_entries: false,
             read_through: ReadThrough::Always,
             background: false,
             _gc_guard: None,
@@ -113,6 +116,17 @@ impl Snapshot {
     /// Returns a snapshot whose point reads fail with `WriteConflict` if another transaction has locked the key.
     pub(crate) fn reporting_locks(self) -> Self {
         Snapshot { reports_locks: true, ..self }
+    }
+
+    /// Returns a snapshot whose batch gets take their keys for entries of a unique index, and also return the rows that the
+    /// entries' stores have at hand.
+    pub(crate) fn following_entries(self) -> Self {
+        Snapshot { follows_entries: self.may_look_up_rows(), ..self }
+    }
+
+    /// Returns whether a store may be asked to send the rows of index entries along with them.
+    pub(crate) fn may_look_up_rows(&self) -> bool {
+        matches!(self.from, ReadFrom::Leader | ReadFrom::Local) && !self.core.is_on_tikv()
     }
 
     /// Returns a snapshot that reads through locks only as `read_through` allows.
@@ -320,6 +334,7 @@ impl Snapshot {
             keys: keys.to_vec(),
             version: self.ts.0,
             max_bytes: RESPONSE_BYTES_MAX,
+            follows_entries: self.follows_entries,
             ..Default::default()
         };
         let response = match self.send_read(region, request, backoff).await? {
@@ -347,6 +362,7 @@ impl Snapshot {
                 }
             }
         }
+        page.values.extend(response.rows.into_iter().map(|row| (row.key, row.value)));
         page.unread.extend_from_slice(&all_keys[read..]);
         if !locks.is_empty() {
             self.on_locks(locks, backoff).await?;

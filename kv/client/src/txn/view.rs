@@ -3,6 +3,7 @@
 use std::collections::{HashMap, VecDeque};
 
 use bytes::Bytes;
+use futures::future::BoxFuture;
 use rutile_proto::ids::Timestamp;
 
 use crate::error::Result;
@@ -88,6 +89,28 @@ impl ReadView {
         let (mut values, unread) = self.batch_get_page(keys).await?;
         values.extend(self.snapshot.batch_get(unread).await?);
         Ok(values)
+    }
+
+    /// Like [`ReadView::batch_get`], for entries of a unique index. The result also has those of their rows that the stores
+    /// could send along. The caller must read any other row.
+    ///
+    /// # Errors
+    ///
+    /// Fails as [`ReadView::batch_get`] does.
+    pub fn batch_get_with_rows(&self, entries: Vec<Bytes>) -> BoxFuture<'_, Result<HashMap<Bytes, Bytes>>> {
+        Box::pin(async move {
+            let following = ReadView { snapshot: self.snapshot.clone().following_entries(), ..self.clone() };
+            let (mut values, unread) = following.batch_get_page(entries).await?;
+            if let Some(txn) = &self.txn {
+                // The stores know nothing of the transaction's own rows.
+                values.retain(|key, value| {
+                    self.buffered_write(key).is_none_or(|own| own.as_ref() == Some(&*value))
+                });
+                txn.check_spill()?;
+            }
+            values.extend(self.snapshot.batch_get(unread).await?);
+            Ok(values)
+        })
     }
 
     /// Like [`Snapshot::batch_get_page`], but buffered writes take precedence.

@@ -32,7 +32,7 @@ pub enum FastPath {
     SmallInputs,
     /// A hash join looks up or filters its probe side by the keys of its build side.
     AdaptiveJoins,
-    /// The store that scans an index also returns the rows of its entries.
+    /// The store that reads an index also returns the rows of its entries.
     RowLookups,
     /// A reader skips the rows of an OFFSET without decoding them.
     OffsetSkipping,

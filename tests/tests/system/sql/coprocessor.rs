@@ -219,6 +219,35 @@ async fn store_follows_index_entries_to_rows_in_other_regions() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn store_follows_unique_entries_to_the_rows_of_the_snapshot() -> Result<()> {
+    let db = Playground::start()?;
+    let mut conn = db.connect("").await?;
+    conn.query_drop("CREATE DATABASE c").await?;
+    conn.query_drop("CREATE TABLE c.t (id BIGINT PRIMARY KEY, u BIGINT, v INT, UNIQUE KEY (u))").await?;
+    let rows: Vec<_> = (0..400).map(|id| format!("({id}, {id}, 0)")).collect();
+    conn.query_drop(format!("INSERT INTO c.t VALUES {}", rows.join(","))).await?;
+    let client = Client::connect(&[format!("127.0.0.1:{}", db.ports.pd)]).await?;
+    let prefix = row_key_prefix(&client, rows.len()).await?;
+    let snapshot = client.snapshot(client.timestamp().await?);
+    conn.query_drop("UPDATE c.t SET v = 1").await?;
+
+    let index = rutile_client::KeyRange::prefix(&[&prefix[..prefix.len() - 1], b"i"].concat());
+    let entry = snapshot.scan(index, Default::default()).collect().await?.swap_remove(7);
+    let view = rutile_client::ReadView::from(snapshot.clone());
+    let found = view.batch_get_with_rows(vec![entry.key.clone()]).await?;
+    let key = split_key(&prefix, 7);
+    ensure!(found.len() == 2 && found.get(&entry.key) == Some(&entry.value), "{found:?}");
+    ensure!(found.get(&key[..]).cloned() == snapshot.get(&key).await?, "the row has another version");
+
+    // The transaction's own row takes precedence over the one that the store sends.
+    conn.query_drop("BEGIN").await?;
+    conn.query_drop("UPDATE c.t SET v = 2 WHERE id = 7").await?;
+    let values: Vec<i64> = conn.query("SELECT v FROM c.t WHERE u IN (7, 8, 400) ORDER BY v").await?;
+    ensure!(values == [1, 2], "{values:?}");
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn kill_query_cancels_coprocessor_requests() -> Result<()> {
     let _permit = Permit::acquire(Weight::CpuHeavy);
     let db = Playground::start()?;

@@ -1,7 +1,7 @@
 //! The `KvBatchGet` command.
 
 use rutile_proto::ids::Timestamp;
-use rutile_proto::kvrpcpb::{BatchGetRequest, BatchGetResponse, Context, KvPair};
+use rutile_proto::kvrpcpb::{BatchGetRequest, BatchGetResponse, Context, KvPair, RowLookup};
 
 use super::bytes_max;
 use crate::mvcc::key::Key;
@@ -37,7 +37,16 @@ impl Scheduler {
         if !req.need_commit_ts {
             pairs.iter_mut().for_each(|pair| pair.commit_ts = 0);
         }
-        Ok(BatchGetResponse { pairs, left_off, ..BatchGetResponse::default() })
+        let mut rows = Vec::new();
+        if req.follows_entries {
+            // The entries of a unique index have the handle in their value.
+            let lookup = RowLookup::default();
+            let bytes: usize = pairs.iter().map(|pair| pair.key.len() + pair.value.len()).sum();
+            let bytes_left = bytes_max(req.max_bytes).saturating_sub(bytes);
+            rows = Box::pin(self.rows_of_entries(&ctx, &options, &lookup, &pairs, bytes_left)).await;
+            rows.retain(|row| !row.key.is_empty());
+        }
+        Ok(BatchGetResponse { pairs, left_off, rows, ..BatchGetResponse::default() })
     }
 
     /// Reads keys of one region, from the version cache where possible, until their size reaches `bytes_max`.

@@ -1,4 +1,4 @@
-//! Follows the index entries of a scan to their rows, which saves the client a request.
+//! Follows the index entries of a scan or a batch get to their rows, which saves the client a request.
 //!
 //! This is best effort. The client itself reads a row that is locked, lies in a region that another store leads,
 //! or does not fit in the response.
@@ -78,6 +78,7 @@ impl Scheduler {
         let status =
             self.raft().peer_status(region.id()).filter(|status| status.is_leader && status.has_lease)?;
         let (region_id, region_epoch) = (region.id, region.region_epoch);
+        // A read index covers only the entries' region.
         let ctx = Context { replica_read: false, read_index: None, ..ctx.clone() };
         Some(Context { region_id, region_epoch, peer: status.leader, term: 0, ..ctx })
     }

@@ -4,18 +4,18 @@ use std::collections::HashSet;
 use std::sync::Arc;
 
 use arrow::record_batch::RecordBatch;
-use bytes::Bytes;
 use futures::{StreamExt, TryStreamExt};
 use rutile_client::ReadView;
 
 use super::row_batch::BatchDecoder;
-use super::row_fetch::RowFetch;
+use super::row_fetch::{RowFetch, RowSlot};
 use super::{io_counts, partitions, point_get};
 use crate::operator::{ExecContext, RowStream, filter};
 use rutile_catalog::table::index::{handle_of_values, unique_key};
 use rutile_catalog::table::index_kind::handle_of_entry;
 use rutile_catalog::table::row::{row_key, table_of_key};
 use rutile_error::Result;
+use rutile_planner::context::FastPath;
 use rutile_planner::plan::SchemaRef;
 use rutile_planner::plan::physical::BatchPointGet;
 
@@ -38,7 +38,7 @@ impl BatchPointGetState {
         let decoder = BatchDecoder::for_rows(&get.access, schema.arrow(), &ctx.eval, get.keys.len())?
             .found_through(&get.access.table, get.keys.first().and_then(|key| key.index.as_deref()));
         io_counts::count_keys(&get.access.table, &get.keys, &ctx.eval);
-        let fetch = RowFetch::new(row_keys(&get, &view, &ctx).await?);
+        let fetch = RowFetch::from_slots(row_slots(&get, &view, &ctx).await?);
         let state = BatchPointGetState { get, view, decoder, fetch, ctx };
         Ok(futures::stream::try_unfold(state, |mut state| async move {
             Ok(state.next().await?.map(|batch| (batch, state)))
@@ -52,9 +52,10 @@ impl BatchPointGetState {
     }
 }
 
-/// Returns the distinct row keys, looking them up in the unique index if necessary.
-async fn row_keys(get: &BatchPointGet, view: &ReadView, ctx: &ExecContext) -> Result<Vec<Bytes>> {
-    let (mut keys, mut entries) = (Vec::with_capacity(get.keys.len()), Vec::new());
+/// Returns the distinct row keys, looking them up in the unique index if necessary, with the rows that came with
+/// their entries.
+async fn row_slots(get: &BatchPointGet, view: &ReadView, ctx: &ExecContext) -> Result<Vec<RowSlot>> {
+    let (mut slots, mut entries) = (Vec::with_capacity(get.keys.len()), Vec::new());
     let mut seen = HashSet::new();
     for key in &get.keys {
         let logical_table = &get.access.table;
@@ -66,17 +67,24 @@ async fn row_keys(get: &BatchPointGet, view: &ReadView, ctx: &ExecContext) -> Re
             Some(index) => unique_key(table, index, &values)?,
         };
         if let Some(found) = encoded.filter(|encoded| seen.insert(encoded.clone())) {
-            if key.index.is_none() { keys.push(found) } else { entries.push(found) }
+            if key.index.is_none() { slots.push((found, None)) } else { entries.push(found) }
         }
     }
     if let Some(index) = get.keys.first().and_then(|key| key.index.as_ref()) {
-        let mut values = view.batch_get(entries.clone()).await?;
+        let mut values = match ctx.statement.allows(FastPath::RowLookups) {
+            true => view.batch_get_with_rows(entries.clone()).await?,
+            false => view.batch_get(entries.clone()).await?,
+        };
         for entry in entries {
             if let Some(value) = values.remove(&entry) {
                 let handle = handle_of_entry(&get.access.table, index, &entry, &value)?;
-                keys.push(row_key(table_of_key(&entry), &handle));
+                let key = row_key(table_of_key(&entry), &handle);
+                if seen.insert(key.clone()) {
+                    let row = values.remove(&key);
+                    slots.push((key, row));
+                }
             }
         }
     }
-    Ok(keys)
+    Ok(slots)
 }

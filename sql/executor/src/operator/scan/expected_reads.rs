@@ -22,7 +22,7 @@ pub(crate) fn record(plan: &Plan, txn: &StatementTxn) {
     let keeps_snapshot = txn.is_explicit() && txn.isolation() == IsolationLevel::RepeatableRead;
     let reads = match keeps_snapshot || tables.clone().count() > 1 {
         true => Some(ExpectedReads::Several),
-        false => reads_of_one_table(query),
+        false => follows_entries(query).then_some(ExpectedReads::IndexLookup),
     };
     if let Some(reads) = reads {
         let tables = tables.flat_map(|table| table.physical_tables()).take(TABLES_MAX);
@@ -30,14 +30,12 @@ pub(crate) fn record(plan: &Plan, txn: &StatementTxn) {
     }
 }
 
-/// Returns the reads of a plan that follows index entries to their rows.
-fn reads_of_one_table(plan: &PhysicalPlan) -> Option<ExpectedReads> {
+/// Returns whether a plan follows index entries to their rows.
+fn follows_entries(plan: &PhysicalPlan) -> bool {
     match &plan.node {
-        PhysicalNode::PointGet(get) => get.key.index.is_some().then_some(ExpectedReads::Several),
-        PhysicalNode::BatchPointGet(get) => {
-            get.keys.iter().any(|key| key.index.is_some()).then_some(ExpectedReads::Several)
-        }
-        PhysicalNode::IndexLookup(_) => Some(ExpectedReads::IndexLookup),
-        _ => plan.inputs().into_iter().find_map(reads_of_one_table),
+        PhysicalNode::PointGet(get) => get.key.index.is_some(),
+        PhysicalNode::BatchPointGet(get) => get.keys.iter().any(|key| key.index.is_some()),
+        PhysicalNode::IndexLookup(_) => true,
+        _ => plan.inputs().into_iter().any(follows_entries),
     }
 }

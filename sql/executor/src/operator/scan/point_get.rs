@@ -2,6 +2,7 @@
 //!
 //! The row is decoded, filtered and projected as datums, which costs far less than arrays of one element.
 
+use std::collections::HashMap;
 use std::sync::Arc;
 
 use arrow::record_batch::RecordBatch;
@@ -21,6 +22,7 @@ use rutile_catalog::table::index::{handle_of_values, unique_key};
 use rutile_catalog::table::index_kind::handle_of_entry;
 use rutile_catalog::table::row::{Handle, Row, decode_column, row_key};
 use rutile_error::Result;
+use rutile_planner::context::FastPath;
 use rutile_planner::plan::SchemaRef;
 use rutile_planner::plan::logical::ROW_KEY_OFFSET;
 use rutile_planner::plan::physical::{PointGet, PointKey};
@@ -86,13 +88,13 @@ pub async fn read(get: &PointGet, ctx: &ExecContext, is_whole_statement: bool) -
             })
         }
     };
-    let handle = match &get.key.index {
-        None => handle_of_values(table, &values)?,
+    let found = match &get.key.index {
+        None => handle_of_values(table, &values)?.map(|handle| (handle, None)),
         Some(index) => Box::pin(find_handle(table, index, &values, &mode, ctx)).await?,
     };
-    let Some(handle) = handle else { return Ok(None) };
+    let Some((handle, value)) = found else { return Ok(None) };
     let key = row_key(table.id, &handle);
-    let value = mode.read(&key).await?;
+    let value = if value.is_some() { value } else { mode.read(&key).await? };
     let Some(value) = value else { return Ok(None) };
     ctx.eval.stage.add_fetched(io_counts::target(&get.access.table, get.key.index.as_deref()), 1);
     let (stored, mut row) = (RowView::new(&value)?, Vec::with_capacity(get.access.offsets.len()));
@@ -146,16 +148,26 @@ impl ReadMode<'_> {
     }
 }
 
-/// Looks up a row's handle in a unique index.
+/// Looks up a row's handle in a unique index. Also returns the stored row if that came with the entry.
 async fn find_handle(
     table: &TableInfo,
     index: &IndexInfo,
     values: &[Datum],
     mode: &ReadMode<'_>,
     ctx: &ExecContext,
-) -> Result<Option<Handle>> {
+) -> Result<Option<(Handle, Option<Bytes>)>> {
     let Some(key) = unique_key(table, index, values)? else { return Ok(None) };
-    let Some(value) = mode.read(&key).await? else { return Ok(None) };
+    let (value, mut rows) = match mode {
+        ReadMode::View(view) if ctx.statement.allows(FastPath::RowLookups) => match view.try_get(&key) {
+            Some(value) => (value, HashMap::new()),
+            None => {
+                let mut found = view.batch_get_with_rows(vec![key.clone()]).await?;
+                (found.remove(&key), found)
+            }
+        },
+        _ => (mode.read(&key).await?, HashMap::new()),
+    };
+    let Some(value) = value else { return Ok(None) };
     let handle = handle_of_entry(table, index, &key, &value)?;
     if let ReadMode::Locked(txn, _) = mode
         && ctx.statement.txn.is_first_attempt()
@@ -163,7 +175,8 @@ async fn find_handle(
         // The commit checks the row, which covers its entry.
         txn.unlock_keys(vec![key]).await?;
     }
-    Ok(Some(handle))
+    let row = if rows.is_empty() { None } else { rows.remove(&row_key(table.id, &handle)) };
+    Ok(Some((handle, row)))
 }
 
 /// Returns the offsets of a key's columns.
