@@ -9,8 +9,8 @@ use bytes::Bytes;
 use rutile::playground::Playground;
 use rutile_client::grpc::GrpcTransport;
 use rutile_client::{
-    AbsentKey, Client, Error, KeyRange, LockOptions, LockScanOptions, LockWait, PdRequest, PdResponse,
-    StoreRequest, StoreResponse, Timestamp, Transaction, Transport, TransportError, TxnOptions,
+    AbsentKey, Client, Error, KeyLock, KeyRange, LockOptions, LockScanOptions, LockWait, PdRequest,
+    PdResponse, StoreRequest, StoreResponse, Timestamp, Transaction, Transport, TransportError, TxnOptions,
 };
 use rutile_proto::ids::{ClusterId, StoreId};
 use rutile_proto::kvrpcpb::{LockInfo, LockReadRequest, lock_read_request};
@@ -40,6 +40,31 @@ impl Transport for AsTikv {
     }
 
     async fn store(&self, store: StoreId, request: StoreRequest) -> Result<StoreResponse, TransportError> {
+        self.0.store(store, request).await
+    }
+}
+
+/// A transport that delivers lock requests only in pairs.
+struct Paired(Arc<GrpcTransport>, tokio::sync::Barrier);
+
+#[async_trait]
+impl Transport for Paired {
+    fn cluster_id(&self) -> ClusterId {
+        self.0.cluster_id()
+    }
+
+    async fn tso(&self, count: u32) -> Result<Timestamp, TransportError> {
+        self.0.tso(count).await
+    }
+
+    async fn pd(&self, request: PdRequest) -> Result<PdResponse, TransportError> {
+        self.0.pd(request).await
+    }
+
+    async fn store(&self, store: StoreId, request: StoreRequest) -> Result<StoreResponse, TransportError> {
+        if matches!(request, StoreRequest::LockRead(_)) {
+            self.1.wait().await;
+        }
         self.0.store(store, request).await
     }
 }
@@ -149,6 +174,52 @@ async fn waiter_holds_the_earlier_keys_and_no_later_one() {
         // The secondary keys may not be committed yet, which NOWAIT must not notice.
         assert_eq!(locked_rows(&client, name).await, [0usize; 0], "{name}");
     }
+    playground.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn each_key_of_a_round_gets_its_own_lock() {
+    let playground = playground(|_| ()).await;
+    for (name, client) in protocols(&playground).await {
+        six_rows(&client, name).await;
+        let keys = [1, 2, 0, 21, 20, 40].map(|number| key(name, number));
+        let (insert, reference) = (KeyLock::Insert, KeyLock::Reference);
+        let locks = [insert, reference, reference, KeyLock::Blind, insert, KeyLock::Read { shared: false }];
+        let (holder, txn) = (begin(&client).await, begin(&client).await);
+        holder.lock_keys(vec![keys[0].clone()], no_wait()).await.unwrap();
+        assert!(txn.try_lock_each(&keys, &locks).await.unwrap().is_empty(), "{name}");
+        assert_eq!(locked(&client, name, [0, 2, 20, 21, 40]).await, [0usize; 0], "{name}");
+        holder.rollback().await.unwrap();
+
+        let results = txn.try_lock_each(&keys, &locks).await.unwrap();
+        let states: Vec<_> = results.iter().map(|result| (result.exists, result.value.is_some())).collect();
+        let (absent, found, read) = ((false, false), (true, false), (true, true));
+        assert_eq!(states, [absent, absent, found, absent, read, read], "{name}");
+        assert_eq!(locked(&client, name, [0, 1, 2, 20, 21, 40]).await, [0, 1, 20, 21, 40], "{name}");
+        let shared = keys.each_ref().map(|key| txn.holds_shared_lock(key));
+        let may_share = !client.is_on_tikv();
+        assert_eq!(shared, [false, false, may_share, false, may_share, false], "{name}");
+        txn.rollback().await.unwrap();
+    }
+    playground.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn first_locks_of_a_write_are_requested_together() {
+    let playground = playground(|_| ()).await;
+    let client = playground.client();
+    let rows = six_rows(&client, "paired").await;
+    let transport = GrpcTransport::connect(&[playground.addresses().pd.to_string()]).await.unwrap();
+    let paired = Client::new(Arc::new(Paired(transport, tokio::sync::Barrier::new(2))));
+    paired.refresh_release().await.unwrap();
+    // This fills the region cache, so that no lock request is repeated.
+    paired.snapshot(paired.timestamp().await.unwrap()).batch_get(rows.clone()).await.unwrap();
+    let (txn, keys) = (begin(&paired).await, [key("paired", 41), rows[0].clone()]);
+    let round = txn.try_lock_each(&keys, &[KeyLock::Insert, KeyLock::Overwrite]);
+    let results = tokio::time::timeout(Duration::from_secs(60), round).await.expect("both requests are sent");
+    assert_eq!(results.unwrap().len(), 2);
+    assert_eq!(lock_on(&playground, &client, &rows[0]).await.primary_lock, keys[0]);
+    txn.rollback().await.unwrap();
     playground.shutdown().await;
 }
 

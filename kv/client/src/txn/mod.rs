@@ -39,8 +39,8 @@ mod view;
 pub use self::copr::{CoprPage, CoprRequest, CoprStats, CoprStream};
 pub use gate::CommitGate;
 pub use locking::{
-    AbsentKey, LockOptions, LockScanOptions, LockScanner, LockWait, LockedPair, LockedRanges, LockedValue,
-    RangeSlot,
+    AbsentKey, KeyLock, LockOptions, LockScanOptions, LockScanner, LockWait, LockedPair, LockedRanges,
+    LockedValue, RangeSlot,
 };
 pub use locking::{GrantedLock, LockWaitStats};
 pub use prepared::{PreparedTransaction, PrivateWrites};

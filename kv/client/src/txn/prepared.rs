@@ -329,6 +329,7 @@ impl PreparedTransaction {
             shared: mutation.op() == Op::SharedLock,
             absent: AbsentKey::WriteIntent as i32,
             grant: held(&mutation.key).get(),
+            ..Default::default()
         };
         LockReadRequest {
             start_version: self.owner.start_ts.0,

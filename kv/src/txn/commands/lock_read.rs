@@ -152,7 +152,9 @@ impl<'a> LockRead<'a> {
                 locked.range_locks.push(self.range_lock(KeySpan::point(key.raw())));
             }
             let value = match put {
-                Some(put) if !req.key_only => reader.load_value(key, &put)?.unwrap_or_default(),
+                Some(put) if !(req.key_only || request.key_only) => {
+                    reader.load_value(key, &put)?.unwrap_or_default()
+                }
                 _ => Bytes::new(),
             };
             locked.pending_versions.extend(reader.pending_version(key).map(|record| PendingVersion {

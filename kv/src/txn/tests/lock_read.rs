@@ -26,7 +26,7 @@ fn request(start_ts: u64) -> LockReadRequest {
 }
 
 fn keys_with(start_ts: u64, keys: &[&str], shared: bool, absent: AbsentKey) -> LockReadRequest {
-    let key = |key: &&str| Key { key: b(key), shared, absent: absent as i32, grant: 0 };
+    let key = |key: &&str| Key { key: b(key), shared, absent: absent as i32, ..Default::default() };
     LockReadRequest { keys: keys.iter().map(key).collect(), ..request(start_ts) }
 }
 

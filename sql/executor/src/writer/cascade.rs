@@ -151,17 +151,32 @@ impl<'a> TableWriter<'a> {
     pub(crate) async fn prefetch_parents(&mut self, rows: Vec<(&[Datum], Option<&[Datum]>)>) -> Result<()> {
         let (mut keys, mut seen) = (Vec::new(), AHashSet::new());
         for (row, old) in rows {
-            for parent in &self.references.parents {
-                if !old.is_some_and(|old| parent.has_same_parent(old, row))
-                    && let Parent::Key(key) = parent.parent_of(self.eval, row)?
-                    && !self.references.has_found(&key)
-                    && seen.insert(key.clone())
-                {
-                    keys.push(key);
-                }
+            self.push_parents(row, old, &mut keys)?;
+        }
+        keys.retain(|key| seen.insert(key.clone()));
+        self.locks.prefetch(keys, KeyMode::Parent).await
+    }
+
+    /// Appends the keys of a row's parents, except those of `old`. Returns false if the check of the row needs more than
+    /// these, because it scans a range or fails.
+    pub(super) fn push_parents(
+        &self,
+        row: &[Datum],
+        old: Option<&[Datum]>,
+        keys: &mut Vec<Bytes>,
+    ) -> Result<bool> {
+        let mut is_complete = true;
+        for parent in &self.references.parents {
+            if old.is_some_and(|old| parent.has_same_parent(old, row)) {
+                continue;
+            }
+            match parent.parent_of(self.eval, row)? {
+                Parent::Key(key) if !self.references.has_found(&key) => keys.push(key),
+                Parent::Key(_) | Parent::None => {}
+                Parent::Missing | Parent::Range(_) => is_complete = false,
             }
         }
-        self.locks.prefetch(keys, KeyMode::Parent).await
+        Ok(is_complete)
     }
 
     /// Locks a row's parents and checks that they exist, skipping references that are unchanged from `old`. A new

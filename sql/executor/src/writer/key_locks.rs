@@ -12,7 +12,7 @@ use std::sync::Arc;
 use ahash::AHashMap;
 use bytes::Bytes;
 use rutile_base::{MemoryTracker, Reservation};
-use rutile_client::{AbsentKey, LockOptions, LockWait, LockedValue, Transaction, TxnMode};
+use rutile_client::{AbsentKey, KeyLock, LockOptions, LockWait, LockedValue, Transaction, TxnMode};
 
 use crate::context::StatementContext;
 use rutile_error::Result;
@@ -24,12 +24,26 @@ const ORDERING_REQUESTS_MAX: usize = 8;
 /// The purpose of a key lock. Each mode includes the ones before it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum KeyMode {
+    /// An entry of a non-unique index, whose value is never used. It is only locked in advance.
+    Blind,
     /// A foreign key's parent: a shared lock, which does not read the value.
     Parent,
     /// A key to insert: a write intent, or a shared lock on a duplicate.
     Insert,
     /// A key to write whether or not it exists.
     Overwrite,
+}
+
+impl KeyMode {
+    /// Returns the lock to take in advance. A missing parent gets its gap lock only when its row is written.
+    fn speculative_lock(self) -> KeyLock {
+        match self {
+            KeyMode::Blind => KeyLock::Blind,
+            KeyMode::Parent => KeyLock::Reference,
+            KeyMode::Insert => KeyLock::Insert,
+            KeyMode::Overwrite => KeyLock::Overwrite,
+        }
+    }
 }
 
 struct LockedKey {
@@ -122,42 +136,34 @@ impl<'a> KeyLocks<'a> {
     ///
     /// Fails if a lock request fails, or if the values exceed the memory quota.
     pub async fn prefetch(&mut self, keys: Vec<Bytes>, mode: KeyMode) -> Result<()> {
-        self.prefetch_new(keys, mode, |_| false).await
+        self.prefetch_each(keys.into_iter().map(|key| (key, mode)).collect()).await
     }
 
-    /// Like [`KeyLocks::prefetch`], but need not read the keys that pass `is_blind`, whose values are never used.
+    /// Like [`KeyLocks::prefetch`], with a mode for each key. No key may occur in two modes.
     ///
     /// # Errors
     ///
     /// Fails as [`KeyLocks::prefetch`] does.
-    pub async fn prefetch_new(
-        &mut self,
-        mut keys: Vec<Bytes>,
-        mode: KeyMode,
-        is_blind: impl Fn(&[u8]) -> bool,
-    ) -> Result<()> {
+    pub async fn prefetch_each(&mut self, mut keys: Vec<(Bytes, KeyMode)>) -> Result<()> {
         self.prefetched = true;
         if keys.len() > 1 {
-            keys.retain(|key| {
-                self.keys.get(key).is_none_or(|locked| locked.mode < mode)
+            keys.retain(|(key, mode)| {
+                self.keys.get(key).is_none_or(|locked| locked.mode < *mode)
                     && self.txn.buffered_write(key).is_none()
             });
         }
         if keys.len() < 2 || !self.may_prefetch {
             return Ok(());
         }
-        let blind: Vec<bool> = keys.iter().map(|key| is_blind(key)).collect();
-        // A missing parent gets its gap lock only when its row is written.
-        let mut options = self.options(mode);
-        let omits_gaps = options.absent == AbsentKey::Gap;
-        if omits_gaps {
-            options.absent = AbsentKey::Ignore;
-        }
-        let locked = self.txn.try_lock_new_keys(&keys, blind, options).await?;
+        let (keys, modes): (Vec<Bytes>, Vec<KeyMode>) = keys.into_iter().unzip();
+        let locks: Vec<KeyLock> = modes.iter().map(|mode| mode.speculative_lock()).collect();
+        let locked = self.txn.try_lock_each(&keys, &locks).await?;
         self.blocked |= locked.len() < keys.len();
         self.keys.reserve(locked.len());
-        for (key, locked) in keys.into_iter().zip(locked).filter(|(_, locked)| locked.exists || !omits_gaps) {
-            self.record(key, mode, locked, true)?;
+        for ((key, mode), locked) in keys.into_iter().zip(modes).zip(locked) {
+            if locked.exists || self.options(mode).absent != AbsentKey::Gap {
+                self.record(key, mode, locked, true)?;
+            }
         }
         Ok(())
     }

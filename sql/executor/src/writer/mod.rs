@@ -22,6 +22,7 @@ mod vector;
 
 use std::collections::BTreeMap;
 
+use ahash::AHashSet;
 use bytes::Bytes;
 use rutile_client::{Client, LockWait, Savepoint, Transaction, TxnMode};
 use rutile_expr::types::Datum;
@@ -231,34 +232,29 @@ impl<'a> TableWriter<'a> {
     ///
     /// Fails if a key cannot be encoded or a store is unavailable.
     pub(crate) async fn prefetch(&mut self, rows: &[(&Row, &Handle)], mode: KeyMode) -> Result<()> {
-        if self.references.has_parents() {
-            Box::pin(self.prefetch_parents(rows.iter().map(|(row, _)| (row.as_slice(), None)).collect()))
-                .await?;
-            // An upgrade to an exclusive lock cannot be undone, so first wait for the next row's parents. A
-            // missing parent is reported when its row is written.
-            if let Some((row, _)) = rows.first().filter(|_| mode == KeyMode::Overwrite)
-                && let Err(error) = Box::pin(self.check_parents(row, None)).await
-            {
+        let keys = self.keys_of_new_rows(rows, mode)?;
+        let first_row = rows.first().filter(|_| mode == KeyMode::Overwrite && self.references.has_parents());
+        if let Some(&(row, _)) = first_row {
+            // An upgrade to an exclusive lock cannot be undone, and a scan for a parent waits without releasing anything.
+            // Otherwise this is the only request.
+            let mut first = keys.clone();
+            let is_upgrade =
+                |(key, mode): &(Bytes, KeyMode)| *mode != KeyMode::Parent && self.txn.holds_shared_lock(key);
+            if first.iter().any(is_upgrade) || !self.push_parents(row, None, &mut Vec::new())? {
+                first.retain(|(_, mode)| *mode == KeyMode::Parent);
+            }
+            Box::pin(self.locks.prefetch_each(first)).await?;
+            // A missing parent is reported when its row is written.
+            if let Err(error) = Box::pin(self.check_parents(row, None)).await {
                 return if is_row_error(&error) { Ok(()) } else { Err(error) };
             }
         }
-        let mut keys = Vec::new();
-        if !self.is_checked_at_commit() {
-            let only_unique = self.txn.mode() == TxnMode::Optimistic || self.txn.defers_write_locks();
-            // A row without a partition fails when it is written.
-            for (row, handle) in rows.iter().filter(|(row, _)| self.physical(row).is_ok()) {
-                self.push_keys(row, handle, only_unique, &mut keys)?;
-            }
-        }
-        let entries: Vec<Bytes> = match mode {
-            KeyMode::Overwrite => keys.iter().filter(|key| is_index_key(key)).cloned().collect(),
-            _ => Vec::new(),
-        };
-        let table = self.table;
-        let is_non_unique_entry = move |key: &[u8]| {
-            decode_index_id(key).is_some_and(|id| table.indexes.iter().any(|i| i.id.0 == id && !i.unique))
-        };
-        self.locks.prefetch_new(keys, mode, is_non_unique_entry).await?;
+        let entries: Vec<Bytes> = keys
+            .iter()
+            .filter(|(key, mode)| *mode == KeyMode::Overwrite && is_index_key(key))
+            .map(|(key, _)| key.clone())
+            .collect();
+        self.locks.prefetch_each(keys).await?;
         let mut owners = Vec::new();
         for key in &entries {
             if let Some(value) = self.locks.value(key)
@@ -268,6 +264,34 @@ impl<'a> TableWriter<'a> {
             }
         }
         self.locks.prefetch(owners, mode).await
+    }
+
+    /// Returns the keys that inserting rows will lock, row by row. A row's own keys precede its parents, so that the
+    /// transaction's primary key is one that it writes.
+    fn keys_of_new_rows(&self, rows: &[(&Row, &Handle)], mode: KeyMode) -> Result<Vec<(Bytes, KeyMode)>> {
+        let locks_own_keys = !self.is_checked_at_commit();
+        let only_unique = self.txn.mode() == TxnMode::Optimistic || self.txn.defers_write_locks();
+        let with_mode = |key: Bytes| {
+            let is_non_unique_entry = decode_index_id(&key)
+                .is_some_and(|id| self.table.indexes.iter().any(|index| index.id.0 == id && !index.unique));
+            (key, if is_non_unique_entry { KeyMode::Blind } else { mode })
+        };
+        let (mut all, mut keys) = (Vec::<(Bytes, KeyMode)>::new(), Vec::new());
+        for (row, handle) in rows {
+            // A row without a partition fails when it is written.
+            if locks_own_keys && self.physical(row).is_ok() {
+                self.push_keys(row, handle, only_unique, &mut keys)?;
+                all.extend(keys.drain(..).map(with_mode));
+            }
+            self.push_parents(row, None, &mut keys)?;
+            all.extend(keys.drain(..).map(|key| (key, KeyMode::Parent)));
+        }
+        if self.references.has_parents() {
+            // One row may be the parent of another.
+            let mut seen = AHashSet::with_capacity(all.len());
+            all.retain(|(key, _)| seen.insert(key.clone()));
+        }
+        Ok(all)
     }
 
     /// Locks the new parents and new unique keys of rows that will be updated, like `prefetch`.

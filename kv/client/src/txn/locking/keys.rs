@@ -4,12 +4,18 @@
 //! are released and the conflicting key is awaited alone. The rest follows in rounds of growing size, so that
 //! few locks are taken in vain under contention. To other transactions, a waiter thus looks as if it had locked one key
 //! at a time, and two that lock in the same order cannot deadlock.
+//!
+//! Invariant: a key lock is recorded only once the primary that it refers to is. The first locks of a transaction may be
+//! requested together with an [expected primary](ExpectedPrimary), and are released unless that is granted.
 
 use std::borrow::Cow;
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 
 use bytes::Bytes;
+use futures::FutureExt;
+use futures::channel::oneshot;
+use futures::future::Shared;
 use rutile_proto::codec;
 use rutile_proto::ids::{GrantId, Timestamp};
 use rutile_proto::kvrpcpb::lock_read_request::{self, OnConflict};
@@ -20,7 +26,7 @@ use super::held::{HeldLock, LockPages, RangeSlot};
 use super::tentative::Tentative;
 use super::update::{LockOwner, LockSet, PARALLEL_REQUESTS};
 use super::waiter::{Obstacle, Waiter};
-use super::{AbsentKey, LockOptions, LockedValue, fallback};
+use super::{AbsentKey, KeyLock, LockOptions, LockedValue, fallback};
 use crate::backoff::Backoff;
 use crate::batch;
 use crate::error::{Error, Result};
@@ -59,6 +65,21 @@ struct BatchResult {
     skipped_locks: Vec<LockInfo>,
 }
 
+/// The first key of a round, to which the requests for other regions refer while the transaction has no primary.
+struct ExpectedPrimary {
+    key: Bytes,
+    /// Completes when the request for that key has ended, and its locks are recorded.
+    settled: Shared<oneshot::Receiver<()>>,
+}
+
+impl ExpectedPrimary {
+    /// Waits for the key's request, and returns whether the key has become the primary.
+    async fn is_granted(&self, txn: &Transaction) -> bool {
+        _ = self.settled.clone().await;
+        txn.with_state(|state| state.locks.primary() == Some(&self.key))
+    }
+}
+
 /// Locks one list of keys for a pessimistic transaction.
 pub(super) struct KeyLocker<'a> {
     txn: &'a Transaction,
@@ -66,8 +87,12 @@ pub(super) struct KeyLocker<'a> {
     options: LockOptions,
     /// Whether the locks only protect buffered writes.
     for_writes: bool,
-    /// For each key, whether its existence is irrelevant. Empty if that is needed for all.
-    blind: Vec<bool>,
+    /// The lock on each key. Empty if `options` applies to all.
+    locks: &'a [KeyLock],
+    /// Whether the keys with [`KeyLock::Blind`] are left unread.
+    allows_blind: bool,
+    /// Whether the next round may use an [`ExpectedPrimary`].
+    expects_primary: bool,
     results: Vec<LockedValue>,
     progress: Vec<Progress>,
     /// The position after the last key that a store has returned.
@@ -80,9 +105,11 @@ impl<'a> KeyLocker<'a> {
         KeyLocker {
             txn,
             keys,
-            options: LockOptions { shared: options.shared && txn.uses_range_locks(), ..options },
+            options,
             for_writes: false,
-            blind: Vec::new(),
+            locks: &[],
+            allows_blind: false,
+            expects_primary: false,
             results: vec![LockedValue::default(); keys.len()],
             progress: vec![Progress::Pending; keys.len()],
             horizon: 0,
@@ -95,17 +122,27 @@ impl<'a> KeyLocker<'a> {
         KeyLocker { for_writes: true, ..self }
     }
 
-    /// Locks the keys for which `blind` is set exclusively, without reading them. A store reads no other key that it
-    /// locks exclusively in the same request either, so the others must get shared locks or also be blind.
-    pub fn with_blind_keys(self, blind: Vec<bool>) -> Self {
-        let is_possible = self.txn.uses_range_locks()
-            && self.options.absent == AbsentKey::WriteIntent
-            && (self.options.shared || blind.iter().all(|blind| *blind));
-        if is_possible { KeyLocker { blind, ..self } } else { self }
+    /// Gives each key its own lock. Of the options, only the wait policy still applies.
+    pub fn with_locks(self, locks: &'a [KeyLock]) -> Self {
+        assert_eq!(locks.len(), self.keys.len(), "each key has one lock");
+        // A store cannot tell these two apart, and would read neither.
+        let allows_blind = self.txn.uses_range_locks() && !locks.contains(&KeyLock::Overwrite);
+        KeyLocker { locks, allows_blind, ..self }
+    }
+
+    /// Lets the first round reach all regions even without a primary. That pays off if the first key is likely to be
+    /// locked.
+    pub fn expecting_primary(self) -> Self {
+        KeyLocker { expects_primary: self.txn.uses_range_locks(), ..self }
+    }
+
+    fn options_at(&self, position: usize) -> LockOptions {
+        let options = self.locks.get(position).map_or(self.options, |lock| lock.options());
+        LockOptions { shared: options.shared && self.txn.uses_range_locks(), ..options }
     }
 
     fn is_blind(&self, position: usize) -> bool {
-        self.blind.get(position) == Some(&true)
+        self.allows_blind && self.locks[position] == KeyLock::Blind
     }
 
     /// Locks the keys. The first `required` follow the wait policy, and a conflict at a later one ends the result.
@@ -137,11 +174,13 @@ impl<'a> KeyLocker<'a> {
         self.txn.with_state(|state| {
             for (position, key) in self.keys[..self.results.len()].iter().enumerate() {
                 if let Progress::Repeats(first) = self.progress[position] {
+                    assert_eq!(self.locks.get(position), self.locks.get(first), "a key has two locks");
                     self.results[position] =
                         LockedValue { acquired: false, gap: None, ..self.results[first].clone() };
                 } else {
-                    let write = state.buffer.visible(key, self.options.before_statement);
-                    self.results[position].apply_write(write, self.options);
+                    let options = self.options_at(position);
+                    let write = state.buffer.visible(key, options.before_statement);
+                    self.results[position].apply_write(write, options);
                 }
             }
             state.check_spill()
@@ -151,7 +190,7 @@ impl<'a> KeyLocker<'a> {
 
     /// Fills in the results that need no request. Returns the positions of the shared locks to upgrade.
     fn use_held_locks(&mut self) -> Result<Vec<usize>> {
-        let (txn, keys, options) = (self.txn, self.keys, self.options);
+        let (txn, keys) = (self.txn, self.keys);
         if keys.len() <= FEW_KEYS_MAX {
             for position in 1..keys.len() {
                 if let Some(first) = keys[..position].iter().position(|key| *key == keys[position]) {
@@ -179,6 +218,7 @@ impl<'a> KeyLocker<'a> {
                     (value.is_some(), value)
                 } else {
                     let Some(lock) = state.locks.get(key).map(Cow::into_owned) else { continue };
+                    let options = self.options_at(position);
                     // A statement may have read a stored key under a range lock, and then locked it blindly.
                     let is_stored =
                         || lock.exists || (lock.blind && state.buffer.visible(key, true).is_none());
@@ -227,6 +267,7 @@ impl<'a> KeyLocker<'a> {
             };
             let may_wait = next < required && batches.len() == 1 && self.horizon <= next;
             let conflict = self.run_round(&owner, &batches, may_wait, &mut backoff).await?;
+            self.expects_primary = false;
             if self.progress[next] != Progress::Pending {
                 self.waiter.reset();
             }
@@ -292,7 +333,8 @@ impl<'a> KeyLocker<'a> {
         let pd_key = |position: &usize, out: &mut Vec<u8>| codec::encode_bytes(out, &keys[*position]);
         let mut groups = owner.core.cluster.group_by_region(positions, pd_key, backoff).await?;
         let primary_len = self.txn.with_state(|state| state.locks.primary().map(Bytes::len));
-        if primary_len.is_none() && groups.len() > 1 {
+        let is_parallel = primary_len.is_some() || self.expects_primary;
+        if !is_parallel && groups.len() > 1 {
             // The primary must be locked before other regions refer to it, and must precede their keys, so that it
             // is not released without them.
             let first_elsewhere = groups[1].1[0];
@@ -300,33 +342,31 @@ impl<'a> KeyLocker<'a> {
             groups[0].1.retain(|position| *position < first_elsewhere);
         }
         if !owner.uses_range_locks {
-            groups = self.split_by_lock_timestamp(groups);
+            groups = self.split_for_fallback(groups);
         }
         let entry_bytes = |position: &usize| {
             let key = &keys[*position];
-            batch::entry_bytes(key, primary_len.unwrap_or(key.len()))
+            batch::entry_bytes(key, primary_len.unwrap_or(key.len().max(keys[next].len())))
         };
         let mut batches = batch::split(groups, entry_bytes);
         batches.sort_by_key(|(_, positions)| positions[0]);
-        batches.truncate(if primary_len.is_some() { PARALLEL_REQUESTS } else { 1 });
+        batches.truncate(if is_parallel { PARALLEL_REQUESTS } else { 1 });
         Ok(batches)
     }
 
     /// Separates keys that are already locked, because `PessimisticLock` must request each at its original
-    /// timestamp.
-    fn split_by_lock_timestamp(
-        &self,
-        groups: Vec<(Arc<Region>, Vec<usize>)>,
-    ) -> Vec<(Arc<Region>, Vec<usize>)> {
+    /// timestamp. It also treats all absent keys of a request alike.
+    fn split_for_fallback(&self, groups: Vec<(Arc<Region>, Vec<usize>)>) -> Vec<(Arc<Region>, Vec<usize>)> {
         self.txn.with_state(|state| {
             let mut split = Vec::with_capacity(groups.len());
             for (region, positions) in groups {
-                let mut by_timestamp: BTreeMap<Option<Timestamp>, Vec<usize>> = BTreeMap::new();
+                let mut by_kind: BTreeMap<(Option<Timestamp>, bool), Vec<usize>> = BTreeMap::new();
                 for position in positions {
                     let locked_at = state.locks.get(&self.keys[position]).map(|lock| lock.locked_at);
-                    by_timestamp.entry(locked_at).or_default().push(position);
+                    let only_existing = self.options_at(position).absent == AbsentKey::Ignore;
+                    by_kind.entry((locked_at, only_existing)).or_default().push(position);
                 }
-                split.extend(by_timestamp.into_values().map(|positions| (Arc::clone(&region), positions)));
+                split.extend(by_kind.into_values().map(|positions| (Arc::clone(&region), positions)));
             }
             split
         })
@@ -342,7 +382,7 @@ impl<'a> KeyLocker<'a> {
     ) -> Result<Option<(usize, Box<Obstacle>)>> {
         let responses = match batches {
             [(region, positions)] => {
-                vec![self.lock_batch(owner, region, positions, may_wait, backoff).await?]
+                vec![self.lock_batch(owner, region, positions, None, may_wait, backoff).await?]
             }
             _ => Box::pin(self.lock_batches(owner, batches, backoff)).await?,
         };
@@ -377,9 +417,21 @@ impl<'a> KeyLocker<'a> {
         batches: &[(Arc<Region>, Vec<usize>)],
         backoff: &mut Backoff,
     ) -> Result<Vec<Option<BatchResult>>> {
+        let (settle, settled) = oneshot::channel::<()>();
+        let expected = self
+            .txn
+            .with_state(|state| state.locks.primary().is_none())
+            .then(|| ExpectedPrimary { key: self.keys[batches[0].1[0]].clone(), settled: settled.shared() });
+        let (expected, mut settle) = (expected.as_ref(), Some(settle));
         let calls = batches.iter().map(|(region, positions)| {
-            let mut backoff = backoff.clone();
-            async move { (self.lock_batch(owner, region, positions, false, &mut backoff).await, backoff) }
+            // Only the first request gets the sender. It lets its store choose the primary.
+            let (mut backoff, settle) = (backoff.clone(), settle.take());
+            let expected = if settle.is_some() { None } else { expected };
+            async move {
+                let result = self.lock_batch(owner, region, positions, expected, false, &mut backoff).await;
+                drop(settle);
+                (result, backoff)
+            }
         });
         let mut results = Vec::with_capacity(batches.len());
         for (result, batch_backoff) in futures::future::join_all(calls).await {
@@ -398,10 +450,14 @@ impl<'a> KeyLocker<'a> {
         owner: &LockOwner,
         region: &Arc<Region>,
         positions: &[usize],
+        expected: Option<&ExpectedPrimary>,
         may_wait: bool,
         backoff: &mut Backoff,
     ) -> Result<Option<BatchResult>> {
         let (mut request, locks) = self.request(owner, positions);
+        if let Some(expected) = expected {
+            request.primary_lock = expected.key.clone();
+        }
         self.waiter.configure(
             self.txn,
             &mut request,
@@ -436,6 +492,12 @@ impl<'a> KeyLocker<'a> {
         {
             return Err(Error::Protocol("wrong number of values for locked keys".to_owned()));
         }
+        if let Some(expected) = expected
+            && !expected.is_granted(self.txn).await
+        {
+            Box::pin(tentative.release()).await?;
+            return Ok(Some(BatchResult::default()));
+        }
         let (ticket, waited) = (response.wait_ticket, waits && response.entries.is_empty());
         let obstacle = response.blocked_by.take().map(|lock| Box::new(Obstacle { lock, ticket, waited }));
         let skipped_locks = std::mem::take(&mut response.skipped_locks);
@@ -453,31 +515,31 @@ impl<'a> KeyLocker<'a> {
     fn request(&self, owner: &LockOwner, positions: &[usize]) -> (LockReadRequest, LockSet) {
         let mut request = self.txn.lock_read_request(owner);
         let mut locks = LockSet::default();
-        request.key_only = !self.options.return_values;
+        request.key_only = !positions.iter().any(|position| self.options_at(*position).return_values);
         request.pipelined = self.txn.is_pipelined();
         request.blind = positions.iter().any(|position| self.is_blind(*position));
         self.txn.with_state(|state| {
             let key_request = |position: &usize| {
-                let key = &self.keys[*position];
+                let (key, options) = (&self.keys[*position], self.options_at(*position));
                 let held = state.locks.get(key);
                 let held = held.as_deref();
                 if held.is_none() {
                     locks.keys.push(key.clone());
                 }
-                let absent = match self.options.absent {
+                let absent = match options.absent {
                     AbsentKey::Ignore if held.is_none() => lock_read_request::AbsentKey::Ignore,
                     AbsentKey::Gap if held.is_none() && owner.uses_range_locks => {
                         lock_read_request::AbsentKey::Gap
                     }
                     _ => lock_read_request::AbsentKey::WriteIntent,
                 };
-                let shared =
-                    self.options.shared && !self.is_blind(*position) && held.is_none_or(|lock| lock.shared);
+                let shared = options.shared && held.is_none_or(|lock| lock.shared);
                 lock_read_request::Key {
                     key: key.clone(),
                     shared,
                     absent: absent.into(),
                     grant: held.map_or(0, |lock| lock.grant.get()),
+                    key_only: !options.return_values,
                 }
             };
             request.keys = positions.iter().map(key_request).collect();
@@ -502,12 +564,6 @@ impl<'a> KeyLocker<'a> {
         template: &HeldLock,
         requested_primary: &Bytes,
     ) -> Result<(Vec<LockedValue>, bool)> {
-        let options = self.options;
-        let locks_absent = match options.absent {
-            AbsentKey::WriteIntent => true,
-            AbsentKey::Gap => !owner.uses_range_locks,
-            AbsentKey::Ignore => false,
-        };
         self.txn.with_state(|state| {
             state.check_running()?;
             let (locks, savepoint) = (&mut state.locks, state.buffer.savepoint());
@@ -521,7 +577,12 @@ impl<'a> KeyLocker<'a> {
             let mut first_locked = None;
             let mut values = Vec::with_capacity(response.entries.len());
             for (position, entry) in positions.iter().zip(response.entries.drain(..)) {
-                let key = &self.keys[*position];
+                let (key, options) = (&self.keys[*position], self.options_at(*position));
+                let locks_absent = match options.absent {
+                    AbsentKey::WriteIntent => true,
+                    AbsentKey::Gap => !owner.uses_range_locks,
+                    AbsentKey::Ignore => false,
+                };
                 let blind = self.is_blind(*position);
                 let exists = entry.exists && !blind;
                 let value = (exists && options.return_values).then_some(entry.value);

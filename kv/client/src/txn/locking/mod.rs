@@ -92,6 +92,35 @@ pub struct LockOptions {
     pub before_statement: bool,
 }
 
+/// The lock on one of several keys that are requested together for different purposes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum KeyLock {
+    /// An exclusive lock on a key that will be written regardless of its state. The key may be locked without being
+    /// read, and its result then shows it as absent.
+    Blind,
+    /// A shared lock if the key exists, without its value.
+    Reference,
+    /// A lock if the key exists, with its value.
+    Read { shared: bool },
+    /// A write intent, or a shared lock and the value if the key exists.
+    Insert,
+    /// An exclusive lock whether or not the key exists, with its value.
+    Overwrite,
+}
+
+impl KeyLock {
+    fn options(self) -> LockOptions {
+        let (shared, absent, return_values) = match self {
+            KeyLock::Blind => (false, AbsentKey::WriteIntent, false),
+            KeyLock::Reference => (true, AbsentKey::Ignore, false),
+            KeyLock::Read { shared } => (shared, AbsentKey::Ignore, true),
+            KeyLock::Insert => (true, AbsentKey::WriteIntent, true),
+            KeyLock::Overwrite => (false, AbsentKey::WriteIntent, true),
+        };
+        LockOptions { shared, absent, return_values, ..LockOptions::default() }
+    }
+}
+
 /// State of a locked key. The transaction's buffered write takes precedence over the committed value.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct LockedValue {
@@ -130,25 +159,34 @@ impl Transaction {
         self.lock_in_order(&keys, options, 0).await
     }
 
-    /// Like [`Transaction::try_lock_keys`], for the keys of new rows. `is_blind` tells for each key whether it will be
-    /// overwritten regardless of its state. Such a key may be locked without being read, and its result then shows
-    /// it as absent.
+    /// Like [`Transaction::try_lock_keys`], with one of `locks` for each key. Without conflicts, it takes one round of
+    /// requests even if these are the transaction's first locks. On TiKV, the first lock takes a round of its own.
     ///
     /// # Errors
     ///
     /// Fails as [`Transaction::try_lock_keys`] does.
-    pub fn try_lock_new_keys<'a>(
+    ///
+    /// # Panics
+    ///
+    /// Panics if a key is repeated with another lock.
+    pub fn try_lock_each<'a>(
         &'a self,
         keys: &'a [Bytes],
-        is_blind: Vec<bool>,
-        options: LockOptions,
+        locks: &'a [KeyLock],
     ) -> BoxFuture<'a, Result<Vec<LockedValue>>> {
+        let options = LockOptions::default();
         match self.mode() {
             TxnMode::Pessimistic => {
-                Box::pin(KeyLocker::new(self, keys, options).with_blind_keys(is_blind).run(0))
+                Box::pin(KeyLocker::new(self, keys, options).with_locks(locks).expecting_primary().run(0))
             }
-            TxnMode::Optimistic => self.lock_in_order(keys, options, 0),
+            TxnMode::Optimistic => Box::pin(self.lock_optimistically(keys, locks, options)),
         }
+    }
+
+    /// Returns whether the transaction's lock on `key` is a shared one.
+    #[must_use]
+    pub fn holds_shared_lock(&self, key: &[u8]) -> bool {
+        self.with_state(|state| state.locks.get(key).is_some_and(|lock| lock.shared))
     }
 
     /// Locks `keys`, of which the first `required` follow the wait policy. A conflict at a later one ends the
@@ -161,11 +199,17 @@ impl Transaction {
     ) -> BoxFuture<'a, Result<Vec<LockedValue>>> {
         match self.mode() {
             TxnMode::Pessimistic => Box::pin(KeyLocker::new(self, keys, options).run(required)),
-            TxnMode::Optimistic => Box::pin(self.lock_optimistically(keys, options)),
+            TxnMode::Optimistic => Box::pin(self.lock_optimistically(keys, &[], options)),
         }
     }
 
-    async fn lock_optimistically(&self, keys: &[Bytes], options: LockOptions) -> Result<Vec<LockedValue>> {
+    /// Reads keys and adds them to the conflict check. `options` applies if `locks` is empty.
+    async fn lock_optimistically(
+        &self,
+        keys: &[Bytes],
+        locks: &[KeyLock],
+        options: LockOptions,
+    ) -> Result<Vec<LockedValue>> {
         self.spill_if_needed().await?;
         self.with_state(|state| state.check_running())?;
         let (core, start_ts) = (self.core(), self.lock_owner().await?.start_ts);
@@ -193,11 +237,12 @@ impl Transaction {
             Err(Error::WriteConflict { key, .. }) => return Err(self.require_pessimistic_retry(key)),
             read => read?,
         };
-        let shared = options.shared && self.uses_range_locks();
+        let may_share = self.uses_range_locks();
         self.with_state(|state| {
-            let result = |(key, value): (&Bytes, Option<Bytes>)| {
-                let exists = value.is_some();
-                let shared = shared && (exists || options.absent == AbsentKey::Gap);
+            let result = |(position, value): (usize, Option<Bytes>)| {
+                let (key, exists) = (&keys[position], value.is_some());
+                let options = locks.get(position).map_or(options, |lock| lock.options());
+                let shared = may_share && options.shared && (exists || options.absent == AbsentKey::Gap);
                 let acquired = is_stored(key)
                     && (exists || options.absent != AbsentKey::Ignore)
                     && state.locks.hold(key, HeldLock { exists, shared, ..HeldLock::default() });
@@ -205,7 +250,7 @@ impl Transaction {
                 locked.apply_write(state.buffer.visible(key, options.before_statement), options);
                 locked
             };
-            let results: Vec<LockedValue> = keys.iter().zip(values).map(result).collect();
+            let results: Vec<LockedValue> = values.into_iter().enumerate().map(result).collect();
             state.check_spill().map(|()| results)
         })
     }
@@ -323,7 +368,8 @@ impl Transaction {
             let options = LockOptions { wait, ..LockOptions::default() };
             let locker = KeyLocker::new(self, keys, options).for_writes();
             if !self.with_state(|state| keys.iter().any(|key| state.buffer.must_not_exist(key))) {
-                return locker.with_blind_keys(vec![true; keys.len()]).run(keys.len()).await.map(drop);
+                let locks = vec![KeyLock::Blind; keys.len()];
+                return locker.with_locks(&locks).run(keys.len()).await.map(drop);
             }
             locker.run(keys.len()).await?;
             self.with_state(|state| {
