@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
+use bytes::Bytes;
 use futures::{FutureExt, StreamExt};
 use rutile_client::{
     FeedResponses, PdRequest, PdResponse, StoreRequest, StoreResponse, Transport, TransportError,
@@ -133,6 +134,13 @@ impl Transport for LocalTransport {
     async fn catch_up(&self, read_index: kvrpcpb::RegionReadIndex) -> bool {
         let Some(service) = self.stores.values().next() else { return false };
         service.scheduler().catch_up(read_index.region_id(), read_index.index, read_index.term).await.is_ok()
+    }
+
+    fn peek(&self, leader: StoreId, key: &Bytes) -> Option<Bytes> {
+        if self.stores.contains_key(&leader) {
+            return None;
+        }
+        self.stores.values().find_map(|service| detect_plain(|| service.scheduler().peek(key)))
     }
 
     async fn store(&self, store: StoreId, request: StoreRequest) -> Result<StoreResponse, TransportError> {

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
+use bytes::Bytes;
 use futures::stream::BoxStream;
 use rutile_proto::ids::{ClusterId, StoreId, Timestamp};
 use rutile_proto::import_sstpb::{IngestResponse, MultiIngestRequest, SstMeta, WriteBatch, WriteResponse};
@@ -197,6 +198,12 @@ pub trait Transport: Send + Sync + 'static {
     /// it cannot do that soon. Cancel-safe.
     async fn catch_up(&self, _read_index: kvrpcpb::RegionReadIndex) -> bool {
         false
+    }
+
+    /// Returns the value that a replica in this process has for `key`, which may be stale, unless the store of its `leader`
+    /// runs in this process too.
+    fn peek(&self, _leader: StoreId, _key: &Bytes) -> Option<Bytes> {
+        None
     }
 
     /// Sends one request to a store.

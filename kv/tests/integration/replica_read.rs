@@ -69,6 +69,9 @@ async fn followers_see_every_acknowledged_write() {
         let batch = nodes.nodes[i].service().kv_batch_get(batch).await;
         assert_eq!(batch.pairs.len(), 1, "{batch:?}");
         assert_eq!(batch.pairs[0].value, text);
+        // Having served these reads, the follower has applied the commit.
+        let peek = |key: &'static str| nodes.nodes[i].service().scheduler().peek(&Bytes::from(key));
+        assert_eq!((peek("k"), peek("none")), (Some(Bytes::from(text)), None));
     }
     // Raw reads work on followers too.
     let (leader, ctx) = nodes.wait_leader("raw").await;

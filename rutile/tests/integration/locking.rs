@@ -224,6 +224,42 @@ async fn first_locks_of_a_write_are_requested_together() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn prediction_keeps_its_locks_up_to_the_first_surprise() {
+    let playground = playground(|_| ()).await;
+    let (name, client) = ("predicted", playground.client());
+    six_rows(&client, name).await;
+    let holder = begin(&client).await;
+    holder.lock_keys(vec![key(name, 30)], no_wait()).await.unwrap();
+    // The row and its guessed value, the parent, the new unique key, and the keys that end up locked.
+    let cases: [(usize, &str, usize, usize, Vec<usize>); 7] = [
+        (0, "old", 20, 41, vec![0, 20, 41, 50]),
+        (0, "stale", 20, 41, vec![0]),
+        (1, "old", 20, 41, vec![]),
+        (30, "old", 20, 41, vec![]),
+        (0, "old", 21, 41, vec![0]),
+        (0, "old", 30, 41, vec![0]),
+        (0, "old", 20, 40, vec![0, 20, 40]),
+    ];
+    for (row, guess, parent, unique, expected) in cases {
+        let txn = begin(&client).await;
+        let locks = vec![
+            (key(name, row), KeyLock::Read { shared: false }),
+            // A write of a key that was read does not end the round.
+            (key(name, row), KeyLock::Blind),
+            (key(name, parent), KeyLock::Reference),
+            (key(name, unique), KeyLock::Insert),
+            (key(name, 50), KeyLock::Blind),
+        ];
+        txn.lock_predicted(locks, &[Bytes::from(guess)]).await.unwrap();
+        let found = locked(&client, name, [0, 1, 20, 21, 40, 41, 50]).await;
+        assert_eq!(found, expected, "{row} {guess} {parent} {unique}");
+        txn.rollback().await.unwrap();
+    }
+    holder.rollback().await.unwrap();
+    playground.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn scan_merges_buffered_writes_and_locks_only_what_it_returned() {
     let playground = playground(|_| ()).await;
     let mut random = Random(1);

@@ -9,7 +9,9 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use rutile_client::{CommitGate, ReadFrom, SpillConfig, Timestamp, TxnMode, TxnOptions};
 
-use self::Action::{Insert, Lock, LockLongKey, LockRange, Probe, Read, Release, Share, ShareRange, Write};
+use self::Action::{
+    Insert, Lock, LockLongKey, LockRange, Mispredict, Predict, Probe, Read, Release, Share, ShareRange, Write,
+};
 use super::table::{KeySpace, ROWS, Row};
 
 /// The rows that exist at first. They are also the rows at which a region may begin.
@@ -29,6 +31,10 @@ pub(super) enum Action {
     /// Locks a row in order to release it, as READ COMMITTED does with a row that does not match.
     Probe(Row),
     Release(Row),
+    /// Locks two rows in one round, and keeps the second if the first exists.
+    Predict(Row, Row),
+    /// Like `Predict`, with a wrong guess of the first row.
+    Mispredict(Row, Row),
     /// Locks [`long_key`].
     LockLongKey,
     LockRange(Row, Row),
@@ -183,6 +189,10 @@ pub(super) static PATHS: &[Path] = &[
     path("async-deferred", TWO_REGIONS, &[Program::new(Kind::Deferred, &[Write(1), Insert(4)])]),
     path("async-mutex", TWO_REGIONS, &[pessimistic(&[Lock(2), Write(1)])]),
     path("async-new-primary", TWO_REGIONS, &[pessimistic(&[Probe(2), Write(1), Release(2), Write(2)])]),
+    path("async-predicted", TWO_REGIONS, &[pessimistic(&[Predict(2, 1), Write(2), Write(1)])]),
+    reversed("async-predicted-reversed", TWO_REGIONS, &[pessimistic(&[Predict(2, 1), Write(2), Write(1)])]),
+    path("async-predicted-absent", TWO_REGIONS, &[pessimistic(&[Predict(4, 1), Write(1), Write(2)])]),
+    path("async-mispredicted", TWO_REGIONS, &[pessimistic(&[Mispredict(2, 1), Write(2), Write(1)])]),
     path(
         "async-fallback",
         TWO_REGIONS,

@@ -12,8 +12,9 @@ use rand::seq::{IndexedRandom, IteratorRandom};
 use rand::{Rng, SeedableRng};
 use rutile_client::backoff::Backoff;
 use rutile_client::{
-    AbsentKey, Client, CommitGate, Error, ExpectedReads, LockOptions, LockScanOptions, LockWait, LockedPair,
-    ReadFrom, ReadView, Result, ScanOptions, SpillConfig, Timestamp, Transaction, TxnMode, TxnOptions,
+    AbsentKey, Client, CommitGate, Error, ExpectedReads, KeyLock, LockOptions, LockScanOptions, LockWait,
+    LockedPair, ReadFrom, ReadView, Result, ScanOptions, SpillConfig, Timestamp, Transaction, TxnMode,
+    TxnOptions,
 };
 
 use super::checker::{Anomaly, AnomalyKind};
@@ -494,6 +495,8 @@ impl RunningTxn<'_> {
             Action::Share(row) => drop(self.select_rows(&[row], true, wait).await?),
             Action::Probe(row) => drop(self.txn.lock_keys(vec![KeySpace::Rows.key(row)], options).await?),
             Action::Release(row) => self.txn.unlock_keys(vec![KeySpace::Rows.key(row)]).await?,
+            Action::Predict(first, second) => self.predict([first, second], &[]).await?,
+            Action::Mispredict(first, second) => self.predict([first, second], &[Bytes::new()]).await?,
             Action::LockLongKey => drop(self.txn.lock_keys(vec![long_key()], options).await?),
             Action::LockRange(start, end) => self.lock_range(start..end, false, wait).await?,
             Action::ShareRange(start, end) => self.lock_range(start..end, true, wait).await?,
@@ -504,6 +507,12 @@ impl RunningTxn<'_> {
             }
         }
         self.txn.lock_writes(wait).await
+    }
+
+    async fn predict(&mut self, rows: [Row; 2], guesses: &[Bytes]) -> Result<()> {
+        self.log(&format!("predict rows {rows:?}"));
+        let locks = rows.map(|row| (KeySpace::Rows.key(row), KeyLock::Read { shared: false }));
+        self.txn.lock_predicted(locks.into(), guesses).await
     }
 
     async fn lock_range(&mut self, rows: Range<Row>, shared: bool, wait: LockWait) -> Result<()> {

@@ -2,6 +2,7 @@
 //! or a follower.
 
 pub mod cached;
+mod peek;
 pub mod replica;
 
 use std::time::Duration;

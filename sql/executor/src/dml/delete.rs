@@ -7,11 +7,13 @@ use super::candidates::{Candidate, Candidates};
 use crate::dml;
 use crate::dml::triggers;
 use crate::operator::ExecContext;
+use crate::operator::scan::point_get::Guess;
 use crate::writer::TableWriter;
 use rutile_catalog::model::program::TriggerEvent;
 use rutile_catalog::table::constraint;
 use rutile_error::Result;
-use rutile_planner::plan::DeletePlan;
+use rutile_planner::plan::physical::PointGet;
+use rutile_planner::plan::{DeletePlan, DmlTarget, PhysicalNode};
 
 /// Runs a DELETE and records the affected rows in the statement's effects.
 ///
@@ -23,6 +25,13 @@ pub async fn execute(plan: &DeletePlan, ctx: &ExecContext) -> Result<()> {
         return Box::pin(dml::expire::delete(&plan.targets[0].table, rows, ctx)).await;
     }
     let eval = constraint::dml_context(&ctx.eval, plan.ignore);
+    if let (PhysicalNode::PointGet(get), [target]) = (&plan.reader.node, &plan.targets[..])
+        && ctx.statement.txn.is_explicit()
+        && ctx.statement.client.has_local_store()
+        && target.table.indexes.iter().any(|index| !target.table.is_clustered(index))
+    {
+        Box::pin(lock_predicted(target, get, ctx, &eval)).await?;
+    }
     let mut candidates = Candidates::open(&plan.reader, &plan.targets, false, ctx)?;
     while let Some(chunk) = candidates.next().await? {
         ctx.statement.spill_writes().await?;
@@ -30,6 +39,22 @@ pub async fn execute(plan: &DeletePlan, ctx: &ExecContext) -> Result<()> {
         candidates.source.finish_chunk(result).await?;
     }
     ctx.statement.take_postponed_locks().await
+}
+
+/// Locks a row that is addressed by key together with its index entries, if its value can be guessed.
+async fn lock_predicted(
+    target: &DmlTarget,
+    get: &PointGet,
+    ctx: &ExecContext,
+    eval: &EvalContext,
+) -> Result<()> {
+    let warning_count = eval.warnings.count();
+    let guess = Guess::new(get, ctx);
+    eval.warnings.truncate(warning_count);
+    let Some(guess) = guess else { return Ok(()) };
+    let writer = TableWriter::new(&ctx.statement, eval, &target.table).await?;
+    let entries = writer.locks_of_delete(dml::target_row(target, &guess.row), &guess.handle);
+    guess.lock_with(entries.unwrap_or_default()).await
 }
 
 /// Deletes the rows of a chunk from all targets.

@@ -1,6 +1,7 @@
 //! UPDATE of one or several tables.
 
-use rutile_client::LockWait;
+use bytes::Bytes;
+use rutile_client::{KeyLock, LockWait};
 use rutile_expr::EvalContext;
 use rutile_expr::operator::working_bytes;
 use rutile_expr::types::Datum;
@@ -11,6 +12,7 @@ use crate::context::StatementContext;
 use crate::dml;
 use crate::dml::triggers;
 use crate::operator::ExecContext;
+use crate::operator::scan::point_get::{self, Guess};
 use crate::writer::TableWriter;
 use crate::writer::cascade::RowChange;
 use rutile_catalog::model::program::TriggerEvent;
@@ -18,7 +20,8 @@ use rutile_catalog::model::{HandleKind, IndexInfo};
 use rutile_catalog::table::constraint::{ColumnSlot, RowContext};
 use rutile_catalog::table::{Handle, Row, constraint, index};
 use rutile_error::{Error, Result};
-use rutile_planner::plan::{InsertValue, PhysicalNode, PhysicalPlan, UpdatePlan};
+use rutile_planner::plan::physical::PointGet;
+use rutile_planner::plan::{Assignment, InsertValue, PhysicalNode, PhysicalPlan, UpdatePlan};
 
 /// New rows are charged to the memory quota in steps of at least this size.
 const CHARGE_BYTES_MIN: usize = 1 << 20;
@@ -30,6 +33,14 @@ const CHARGE_BYTES_MIN: usize = 1 << 20;
 /// Fails if reading or locking the rows fails, a value does not fit its column, or a constraint is violated.
 pub async fn execute(plan: &UpdatePlan, ctx: &ExecContext) -> Result<()> {
     let eval = constraint::dml_context(&ctx.eval, plan.ignore);
+    if let PhysicalNode::PointGet(get) = &plan.reader.node
+        && plan.targets.len() == 1
+        && ctx.statement.txn.is_explicit()
+        && ctx.statement.client.has_local_store()
+        && (get.key.index.is_some() || may_change_entries(plan))
+    {
+        Box::pin(lock_predicted(plan, get, ctx, &eval)).await?;
+    }
     let mut candidates =
         Candidates::open(&plan.reader, &plan.targets, reads_all_first(plan, &plan.reader), ctx)?;
     let mut counts = Counts::default();
@@ -59,6 +70,71 @@ pub async fn execute(plan: &UpdatePlan, ctx: &ExecContext) -> Result<()> {
         .effects
         .set_info(format!("Rows matched: {matched}  Changed: {changed_rows}  Warnings: {warnings}"));
     Ok(())
+}
+
+/// Returns whether an update of one table may change an index entry.
+fn may_change_entries(plan: &UpdatePlan) -> bool {
+    let table = &plan.targets[0].table;
+    let indexes = table.indexes.iter().filter(|index| !table.is_clustered(index));
+    indexes.flat_map(|index| &index.columns).any(|part| {
+        let column = &table.columns[part.offset];
+        column.on_update_now
+            || column.generated.is_some()
+            || plan.assignments.iter().any(|a| a.column == part.offset)
+    })
+}
+
+/// Locks a row that is addressed by key together with the keys that depend on it, if its value can be guessed.
+async fn lock_predicted(
+    plan: &UpdatePlan,
+    get: &PointGet,
+    ctx: &ExecContext,
+    eval: &EvalContext,
+) -> Result<()> {
+    let warning_count = eval.warnings.count();
+    let guess = Guess::new(get, ctx);
+    let following = match &guess {
+        // The guess may fail where the actual row does not.
+        Some(guess) => predict_locks(plan, guess, ctx, eval).await.unwrap_or_default(),
+        None => Vec::new(),
+    };
+    eval.warnings.truncate(warning_count);
+    let Some(guess) = guess else { return Ok(()) };
+    guess.lock_with(following).await
+}
+
+/// Returns the locks that updating a guessed row would take.
+async fn predict_locks(
+    plan: &UpdatePlan,
+    guess: &Guess<'_>,
+    ctx: &ExecContext,
+    eval: &EvalContext,
+) -> Result<Vec<(Bytes, KeyLock)>> {
+    let is_repeatable = |assignment: &Assignment| match &assignment.value {
+        InsertValue::Expr(expr) => point_get::is_repeatable(expr),
+        InsertValue::Default => true,
+    };
+    if !plan.checks.is_empty() || !plan.assignments.iter().all(is_repeatable) {
+        return Ok(Vec::new());
+    }
+    let (mut row, mut changed) = (guess.row.clone(), guess.row.clone());
+    assign(plan, ctx, eval, &mut changed, 1).await?;
+    let (handle, row_ctx) = (guess.handle.clone(), RowContext::for_update(1, plan.ignore));
+    let change = build_change(
+        plan,
+        &ctx.statement,
+        eval,
+        (0, &[][..]),
+        (&mut row[..], &mut changed[..]),
+        handle,
+        row_ctx,
+    )?;
+    let Some(RowChange { old, old_handle, new, new_handle }) = change else { return Ok(Vec::new()) };
+    let target = &plan.targets[0];
+    let writer = TableWriter::new(&ctx.statement, eval, &target.table).await?;
+    let writer = writer.with_partitions(target.partitions.as_deref());
+    writer.validate(&new)?;
+    writer.locks_of_update((&old[..], &old_handle), (&new[..], &new_handle))
 }
 
 /// The numbers of rows that an UPDATE has processed.

@@ -263,6 +263,11 @@ impl<'a> TableWriter<'a> {
         !self.references.children.is_empty()
     }
 
+    /// Returns whether an update changes a key that children may refer to.
+    pub(super) fn changes_referenced_key(&self, old: &[Datum], new: &[Datum]) -> bool {
+        self.references.children.iter().any(|child| !child.has_same_key(old, new))
+    }
+
     /// Deletes a single row and applies its referential actions, first if possible.
     ///
     /// # Errors
@@ -282,13 +287,10 @@ impl<'a> TableWriter<'a> {
     ///
     /// Fails if a lock is lost, the statement is cancelled, or a resource is unavailable.
     pub async fn try_update_parents(&mut self, changes: &[RowChange]) -> Result<bool> {
-        let has_actions = |change: &RowChange| {
-            self.references.children.iter().any(|child| !child.has_same_key(&change.old, &change.new))
-        };
         if changes.len() < BATCH_UPDATES_MIN
             || !self.ctx.allows(FastPath::BatchedCascades)
             || self.txn.mode() != TxnMode::Pessimistic
-            || !changes.iter().any(has_actions)
+            || !changes.iter().any(|change| self.changes_referenced_key(&change.old, &change.new))
             || !self.descendants_form_tree()
         {
             return Ok(false);

@@ -18,6 +18,7 @@
 
 pub(crate) mod cascade;
 mod key_locks;
+mod prediction;
 mod vector;
 
 use std::collections::BTreeMap;
@@ -41,6 +42,7 @@ use rutile_catalog::table::row::Row;
 use rutile_catalog::table::row::{Handle, INDEX_PREFIX_SEP, PREFIX_LEN, RECORD_PREFIX_SEP, TABLE_PREFIX};
 use rutile_catalog::table::{index, index_kind, row};
 use rutile_error::{Error, Result};
+use rutile_planner::context::FastPath;
 
 /// Writes to one table within one statement.
 pub struct TableWriter<'a> {
@@ -66,6 +68,8 @@ pub struct TableWriter<'a> {
     has_undone_rows: bool,
     /// Whether [`TableWriter::finish`] may leave index entries unlocked.
     postpones_entry_locks: bool,
+    /// Whether [`TableWriter::update`] predicts its locks, because its row is the only one of the chunk.
+    predicts_locks: bool,
     directories: vector::Directories,
 }
 
@@ -102,6 +106,7 @@ impl<'a> TableWriter<'a> {
             unique_mode: KeyMode::Insert,
             has_undone_rows: false,
             postpones_entry_locks: false,
+            predicts_locks: false,
             directories: Vec::new(),
             may_check_at_commit: true,
             updated_id_max: 0,
@@ -300,6 +305,10 @@ impl<'a> TableWriter<'a> {
     ///
     /// Fails if a key cannot be encoded or a store is unavailable.
     pub async fn prefetch_changes(&mut self, changes: &[RowChange]) -> Result<()> {
+        self.predicts_locks = changes.len() == 1
+            && self.unique_mode == KeyMode::Insert
+            && self.txn.predicts_locks()
+            && self.ctx.allows(FastPath::SpeculativeLocks);
         if changes.len() > 1 {
             let rows = changes.iter().map(|change| (change.new.as_slice(), Some(change.old.as_slice())));
             Box::pin(self.prefetch_parents(rows.collect())).await?;
@@ -586,6 +595,9 @@ impl<'a> TableWriter<'a> {
         new_handle: &Handle,
     ) -> Result<()> {
         self.validate(new)?;
+        if self.predicts_locks {
+            Box::pin(self.lock_for_update((old, old_handle), (new, new_handle))).await?;
+        }
         let changed_id = self.table.auto_column().filter(|(offset, _)| old[*offset] != new[*offset]);
         let new_id = changed_id.map(|(offset, column)| auto_id::to_counter(&new[offset], column));
         // Only a row that is stored may raise the counter.

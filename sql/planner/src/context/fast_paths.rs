@@ -18,7 +18,7 @@ pub enum FastPath {
     PipelinedCommits,
     /// A write locks and changes a page of scanned rows at once, and undoes it after an error.
     TentativeWrites,
-    /// A write locks the keys of its next rows with one request.
+    /// A statement locks the keys that it expects to need next in one round of requests.
     SpeculativeLocks,
     /// Referential actions are applied to the children of several rows together.
     BatchedCascades,

@@ -114,6 +114,45 @@ fn joining(node: &ServerProcess, list: &str) -> Vec<String> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn lagging_local_replica_changes_neither_reads_nor_locks() -> Result<()> {
+    let cluster = Cluster::of_nodes(3, "")?;
+    cluster.nodes.iter().try_for_each(ServerProcess::spawn)?;
+    wait_for_voters(&cluster, &[0, 1, 2])?;
+    let table =
+        "CREATE TABLE IF NOT EXISTS test.t (id INT PRIMARY KEY, u INT, k INT, UNIQUE KEY u (u), KEY k (k))";
+    query(&cluster, 0, table).await?;
+    wait_for_replicas(&cluster, &[0, 1, 2])?;
+    for index in 0..3_usize {
+        query(&cluster, index, "SELECT COUNT(*) FROM test.t").await?;
+        let port = cluster.sql_addresses()[index].port();
+        let (mut conn, mut other) = (connect(port, "test").await?, connect(port, "test").await?);
+        for id in index * 10..index * 10 + 10 {
+            // A follower learns of a commit with its leader's next message, so it guesses the old row.
+            let (old, new) = (id * 10, id * 10 + 5);
+            other.query_drop(format!("INSERT INTO t VALUES ({id}, {old}, {old})")).await?;
+            other.query_drop(format!("UPDATE t SET u = {new}, k = {new} WHERE id = {id}")).await?;
+            conn.query_drop("BEGIN").await?;
+            conn.query_drop(format!("UPDATE t SET u = u + 1, k = k + 1 WHERE id = {id}")).await?;
+            other.query_drop(format!("INSERT INTO t VALUES ({id} + 100, {old} + 1, {old} + 1)")).await?;
+            let probe = format!("SELECT id FROM t FORCE INDEX (k) WHERE k = {new} FOR SHARE NOWAIT");
+            let probed = other.query_drop(probe).await;
+            let is_locked = matches!(&probed, Err(mysql_async::Error::Server(error)) if error.code == 3572);
+            ensure!(is_locked, "row {id}: {probed:?}");
+            conn.query_drop("COMMIT").await?;
+
+            other.query_drop("BEGIN").await?;
+            for condition in [format!("id = {id}"), format!("u = {new} + 1"), format!("id = {id}")] {
+                let found: Option<usize> =
+                    other.query_first(format!("SELECT k FROM t WHERE {condition}")).await?;
+                ensure!(found == Some(new + 1), "{condition}: {found:?}");
+            }
+            other.query_drop("COMMIT").await?;
+        }
+    }
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn lost_and_removed_voters_are_replaced() -> Result<()> {
     let cluster = Cluster::of_nodes(4, "")?;
     cluster.nodes[..3].iter().try_for_each(ServerProcess::spawn)?;

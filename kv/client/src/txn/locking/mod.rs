@@ -17,6 +17,7 @@ mod fallback;
 mod held;
 mod keys;
 mod postponed;
+mod predicted;
 mod scanner;
 mod tentative;
 mod update;

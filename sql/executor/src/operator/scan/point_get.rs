@@ -8,12 +8,12 @@ use std::sync::Arc;
 use arrow::record_batch::RecordBatch;
 use bytes::Bytes;
 use futures::StreamExt;
-use rutile_client::{AbsentKey, LockOptions, ReadView, Transaction};
+use rutile_client::{AbsentKey, KeyLock, LockOptions, ReadView, Transaction};
 use rutile_expr::array::array_from_datums;
 use rutile_expr::convert::to_bool;
 use rutile_expr::row::RowView;
 use rutile_expr::types::Datum;
-use rutile_expr::{EvalContext, Expr};
+use rutile_expr::{EvalContext, Expr, Volatility};
 
 use super::{io_counts, key_ranges, locking, partitions};
 use crate::operator::{ExecContext, RowStream, filter};
@@ -97,18 +97,24 @@ pub async fn read(get: &PointGet, ctx: &ExecContext, is_whole_statement: bool) -
     let value = if value.is_some() { value } else { mode.read(&key).await? };
     let Some(value) = value else { return Ok(None) };
     ctx.eval.stage.add_fetched(io_counts::target(&get.access.table, get.key.index.as_deref()), 1);
-    let (stored, mut row) = (RowView::new(&value)?, Vec::with_capacity(get.access.offsets.len()));
+    output(get, &key, &handle, &value, &ctx.eval)
+}
+
+/// Returns the output for a stored row, if it passes the filter.
+fn output(
+    get: &PointGet,
+    key: &[u8],
+    handle: &Handle,
+    value: &[u8],
+    eval: &EvalContext,
+) -> Result<Option<Row>> {
+    let (stored, mut row) = (RowView::new(value)?, Vec::with_capacity(get.access.offsets.len()));
     for &offset in &get.access.offsets {
         row.push(match offset {
             ROW_KEY_OFFSET => Datum::Bytes(key.to_vec()),
-            _ => decode_column(&ctx.eval, &get.access.table, &handle, &stored, offset)?,
+            _ => decode_column(eval, &get.access.table, handle, &stored, offset)?,
         });
     }
-    filter_and_project(get, row, &ctx.eval)
-}
-
-/// Returns the output for a row of the stored columns, if it passes the filter.
-fn filter_and_project(get: &PointGet, row: Row, eval: &EvalContext) -> Result<Option<Row>> {
     for predicate in &get.filter {
         if to_bool(eval, &predicate.eval_row(eval, &row)?, predicate.field_type())? != Some(true) {
             return Ok(None);
@@ -124,6 +130,77 @@ fn filter_and_project(get: &PointGet, row: Row, eval: &EvalContext) -> Result<Op
         output.push(value);
     }
     Ok(Some(output))
+}
+
+/// What the point get of an UPDATE or DELETE will probably return. It serves only to predict the statement's locks.
+pub(crate) struct Guess<'c> {
+    txn: &'c Transaction,
+    /// The keys that the get locks, in order, and their values.
+    keys: Vec<Bytes>,
+    values: Vec<Bytes>,
+    pub handle: Handle,
+    pub row: Row,
+}
+
+impl<'c> Guess<'c> {
+    /// Returns `None` unless the row is [guessed](Transaction::guess) to exist and to pass the filter. It may raise
+    /// warnings, which the caller must remove.
+    pub(crate) fn new(get: &PointGet, ctx: &'c ExecContext) -> Option<Guess<'c>> {
+        let txn = ctx.statement.txn.active_transaction().filter(|txn| txn.predicts_locks())?;
+        let clause = ctx.statement.txn.effective_lock(get.access.lock)?;
+        let mut exprs = get.key.values.iter().chain(&get.filter).chain(get.project.iter().flatten());
+        if !clause.exclusive
+            || ctx.statement.txn.is_read_only()
+            || !ctx.statement.allows(FastPath::SpeculativeLocks)
+            || !is_direct(get, ctx)
+            // This includes triggers and stored functions.
+            || ctx.properties.assigns_variables
+            || ctx.properties.may_block
+            // The deferred warnings of a subquery are raised only once.
+            || ctx.eval.state.has_deferred()
+            || !exprs.all(is_repeatable)
+        {
+            return None;
+        }
+        let parts = key_values(&get.access.table, &get.key, ctx).ok()??;
+        let columns = key_columns(&get.access.table, &get.key);
+        let table = partitions::physical_table(&get.access, columns, &parts).ok()??;
+        let (mut keys, mut values) = (Vec::new(), Vec::new());
+        let handle = match &get.key.index {
+            None => handle_of_values(table, &parts).ok()??,
+            Some(index) => {
+                let key = unique_key(table, index, &parts).ok()??;
+                let value = txn.guess(&key)?;
+                let handle = handle_of_entry(table, index, &key, &value).ok()?;
+                keys.push(key);
+                values.push(value);
+                handle
+            }
+        };
+        let key = row_key(table.id, &handle);
+        let value = txn.guess(&key)?;
+        let row = output(get, &key, &handle, &value, &ctx.eval).ok()??;
+        keys.push(key);
+        values.push(value);
+        Some(Guess { txn, keys, values, handle, row })
+    }
+
+    /// Requests the locks of the get together with those that follow if the guess is right.
+    ///
+    /// # Errors
+    ///
+    /// Fails as [`Transaction::lock_predicted`] does.
+    pub(crate) async fn lock_with(self, following: Vec<(Bytes, KeyLock)>) -> Result<()> {
+        let mut locks: Vec<_> =
+            self.keys.into_iter().map(|key| (key, KeyLock::Read { shared: false })).collect();
+        locks.extend(following);
+        Ok(self.txn.lock_predicted(locks, &self.values).await?)
+    }
+}
+
+/// Returns whether an expression has the same value and no effect if it is evaluated once more.
+pub(crate) fn is_repeatable(expr: &Expr) -> bool {
+    !expr.is_row_wise() && expr.volatility() != Volatility::Volatile
 }
 
 /// The way a key is read.
@@ -157,6 +234,16 @@ async fn find_handle(
     ctx: &ExecContext,
 ) -> Result<Option<(Handle, Option<Bytes>)>> {
     let Some(key) = unique_key(table, index, values)? else { return Ok(None) };
+    // UPDATE and DELETE predict these locks together with those of their writes.
+    if let ReadMode::Locked(txn, options) = mode
+        && !ctx.properties.writes
+        && ctx.statement.allows(FastPath::SpeculativeLocks)
+        && let Some(guess) = txn.guess(&key)
+        && let Ok(handle) = handle_of_entry(table, index, &key, &guess)
+    {
+        let (lock, guesses) = (KeyLock::Read { shared: options.shared }, [guess]);
+        txn.lock_predicted(vec![(key.clone(), lock), (row_key(table.id, &handle), lock)], &guesses).await?;
+    }
     let (value, mut rows) = match mode {
         ReadMode::View(view) if ctx.statement.allows(FastPath::RowLookups) => match view.try_get(&key) {
             Some(value) => (value, HashMap::new()),

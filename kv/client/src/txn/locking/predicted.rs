@@ -1,0 +1,118 @@
+//! Predicted locks: one round of requests for locks that a statement would otherwise take one after the other, because
+//! each depends on what the previous ones have read. An index entry, for example, depends on its row.
+//!
+//! The caller [guesses](Transaction::guess) the values from the replica in its own process, like a reconnaissance query
+//! in Calvin (Thomson et al., SIGMOD 2012), and lists the locks that would follow. It then runs as it always does, and
+//! finds its locks held. A guess thus decides only which locks are requested early, and never what is read or written.
+//!
+//! Invariant: the locks that a prediction keeps are the first ones that the statement goes on to take.
+
+use bytes::Bytes;
+use futures::future::BoxFuture;
+use rutile_proto::key::txn_pd_key;
+
+use super::{KeyLock, LockedValue};
+use crate::error::Result;
+use crate::txn::{Transaction, TxnMode};
+
+impl Transaction {
+    /// Returns whether [`Transaction::lock_predicted`] has any effect. An autocommit statement has other ways to save
+    /// lock requests, and TiKV cannot give every lock back.
+    #[must_use]
+    pub fn predicts_locks(&self) -> bool {
+        self.mode() == TxnMode::Pessimistic && !self.options().autocommit && self.uses_range_locks()
+    }
+
+    /// Returns the value that a lock on `key` will probably find. It may be arbitrarily stale. Returns `None` unless the
+    /// lock needs a request to another process, and this one has a replica with the key.
+    #[must_use]
+    pub fn guess(&self, key: &Bytes) -> Option<Bytes> {
+        if !self.predicts_locks()
+            || self.core().private_keys_for(key).is_some()
+            || self.with_state(|state| state.locks.get(key).is_some() || state.buffer.get(key).is_some())
+        {
+            return None;
+        }
+        let cluster = &self.core().cluster;
+        let leader = cluster.regions().cached(&txn_pd_key(key))?.leader_store()?;
+        cluster.transport().peek(leader, key)
+    }
+
+    /// Takes the locks that the statement is about to take in this order, without waiting. It keeps those before the first
+    /// conflict, and up to and including the first key that is not as predicted:
+    ///
+    /// | Lock | Prediction |
+    /// |---|---|
+    /// | `Read` | The key exists, with its value in `guesses`, which are those of the leading keys |
+    /// | `Reference` | The key exists |
+    /// | `Insert` | The key is absent |
+    ///
+    /// Does nothing unless that can save a request.
+    ///
+    /// # Errors
+    ///
+    /// Fails as [`Transaction::try_lock_keys`] does.
+    pub fn lock_predicted<'a>(
+        &'a self,
+        predicted: Vec<(Bytes, KeyLock)>,
+        guesses: &'a [Bytes],
+    ) -> BoxFuture<'a, Result<()>> {
+        Box::pin(async move {
+            // The locks of earlier writes come first, and may have to wait.
+            if !self.predicts_locks() || self.has_unlocked_writes() {
+                return Ok(());
+            }
+            let Some((keys, locks)) = self.round_for(predicted) else { return Ok(()) };
+            let results = self.try_lock_each(&keys, &locks).await?;
+            let wrong = (0..results.len())
+                .find(|&index| !is_as_predicted(locks[index], guesses.get(index), &results[index]));
+            let Some(wrong) = wrong else { return Ok(()) };
+            let mut unneeded = Vec::new();
+            for (key, result) in keys.into_iter().zip(results).skip(wrong + 1) {
+                if result.acquired {
+                    unneeded.push(key);
+                }
+            }
+            self.unlock_keys(unneeded).await
+        })
+    }
+
+    /// Returns the keys and locks to request for a prediction, or `None` if the statement needs at most one round anyway.
+    fn round_for(&self, predicted: Vec<(Bytes, KeyLock)>) -> Option<(Vec<Bytes>, Vec<KeyLock>)> {
+        let (mut keys, mut locks) = (Vec::<Bytes>::new(), Vec::<KeyLock>::new());
+        let (mut new_locks, mut has_new_read) = (0_usize, false);
+        for (key, lock) in predicted {
+            let earlier = keys.iter().position(|other| *other == key).map(|index| locks[index]);
+            let (held, is_written) = self.with_state(|state| {
+                (state.locks.get(&key).map(|held| held.shared), state.buffer.get(&key).is_some())
+            });
+            // Whether the key's lock is shared, if it has one by now.
+            match held.or(earlier.map(|earlier| earlier.options().shared)) {
+                Some(false) if lock == KeyLock::Blind => continue,
+                // A round has one lock for each key.
+                _ if earlier.is_some() => break,
+                // An upgrade could not be undone.
+                Some(true) if !lock.options().shared => break,
+                Some(_) => {}
+                // A range lock covers the write, and the statement will not lock the key.
+                None if is_written => break,
+                None => {
+                    new_locks += 1;
+                    has_new_read |= lock != KeyLock::Blind;
+                }
+            }
+            keys.push(key);
+            locks.push(lock);
+        }
+        (new_locks > 1 && has_new_read).then_some((keys, locks))
+    }
+}
+
+fn is_as_predicted(lock: KeyLock, guess: Option<&Bytes>, result: &LockedValue) -> bool {
+    match lock {
+        KeyLock::Read { .. } => result.exists && (guess.is_none() || guess == result.value.as_ref()),
+        KeyLock::Reference => result.exists,
+        KeyLock::Insert => !result.exists,
+        KeyLock::Blind | KeyLock::Overwrite => true,
+    }
+}
