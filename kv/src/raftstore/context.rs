@@ -20,6 +20,7 @@ use super::apply::{ApplyMsg, Backlog};
 use super::clock::MonotonicClock;
 use super::disk_state::DiskState;
 use super::keys;
+use super::lease::StoreLeases;
 use super::messages::{PdEvent, RegionTask, StoreMsg};
 use super::pacer::Pacer;
 use super::registry::Registry;
@@ -120,6 +121,7 @@ pub(crate) struct StoreContext {
     pub(crate) engine: Engine,
     pub(crate) raft_log: RaftLog,
     pub(crate) registry: Arc<Registry>,
+    pub(crate) leases: StoreLeases,
     pub(crate) transport: Arc<dyn RaftTransport>,
     pub(crate) stores: Vec<Sender<StoreMsg>>,
     pub(crate) appliers: Vec<Sender<ApplyMsg>>,

@@ -1,7 +1,6 @@
 //! Messages exchanged between the threads of a store.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use raft::eraftpb::{ConfChangeType, ConfChangeV2, Message};
 use rutile_proto::ids::{PeerId, RegionId, StoreId};
@@ -58,7 +57,6 @@ pub(crate) enum StoreMsg {
     /// Confirm leadership for a read.
     ReadIndex {
         region_id: RegionId,
-        requested_at: Duration,
         callback: ReadCallback,
     },
     /// Invoke the callback when an index is applied.
@@ -194,7 +192,7 @@ pub(crate) enum StoreMsg {
     WakeUp {
         region_id: RegionId,
     },
-    /// Sync a small write, to find out whether the disk responds.
+    /// Sync a small write, to find out whether the disk responds. That also renews the leases.
     Probe,
     Stop,
 }

@@ -10,7 +10,7 @@
 //!    (`store_loop`).
 //! 3. An apply thread writes it to RocksDB and invokes the callback (`apply`).
 //!
-//! Lease reads use none of these threads (`registry`).
+//! Lease reads use none of these threads (`registry`, `lease`).
 
 /// Marks a point between two steps where a test may crash the store: both a failpoint and a crash point for
 /// the simulator.
@@ -44,6 +44,7 @@ pub(crate) mod command;
 pub(crate) mod context;
 mod disk_state;
 pub(crate) mod keys;
+mod lease;
 pub(crate) mod messages;
 pub(crate) mod pacer;
 mod peer;

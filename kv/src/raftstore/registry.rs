@@ -19,12 +19,10 @@ use rutile_proto::{errorpb, key, kvrpcpb, metapb};
 
 use super::api::{AppliedRegions, LockObserver, RecordObserver, RegionResult};
 use super::clock::MonotonicClock;
+use super::lease::LeaderLease;
 use super::region::dirty_keys::RegionChanges;
 use super::region::snapshot::FlowCounter;
 use super::region_error;
-
-/// Lease expiry of a sole voter, whose lease lasts as long as its leadership.
-const LEASE_UNBOUNDED: u64 = u64::MAX;
 
 /// The immutable peer state that readers need. Counterpart of TiKV's `ReadDelegate`.
 #[derive(Debug)]
@@ -50,8 +48,8 @@ pub(crate) struct RegionHandle {
     notify_index: AtomicU64,
     /// The list to which the region is added when it next applies entries.
     watcher: Mutex<Option<Arc<AppliedRegions>>>,
-    /// Lease expiry, in nanoseconds of the store's clock.
-    lease_until: AtomicU64,
+    /// Readers use [`Registry::has_valid_lease`].
+    pub(crate) lease: LeaderLease,
     /// The last term in which this peer gave up a write whose outcome was unknown.
     abandoned_term: AtomicU64,
     /// Bytes written since the last split check.
@@ -129,7 +127,7 @@ impl RegionHandle {
             replicated_index: AtomicU64::new(0),
             notify_index: AtomicU64::new(u64::MAX),
             watcher: Mutex::default(),
-            lease_until: AtomicU64::new(0),
+            lease: LeaderLease::default(),
             abandoned_term: AtomicU64::new(0),
             unchecked_bytes: AtomicU64::new(0),
             split_check_pending: AtomicBool::new(false),
@@ -463,39 +461,12 @@ impl Registry {
     }
 
     /// Returns whether the peer may serve reads under its leader lease.
-    pub(crate) fn has_valid_lease(&self, handle: &RegionHandle, delegate: &ReadDelegate) -> bool {
+    pub(crate) fn has_valid_lease(&self, handle: &RegionHandle, delegate: &Arc<ReadDelegate>) -> bool {
         if !delegate.is_leader || delegate.merging || handle.applied_term() != delegate.term {
             return false;
         }
-        let is_held = match handle.lease_until.load(Ordering::Acquire) {
-            LEASE_UNBOUNDED => true,
-            until => (self.clock.now().as_nanos() as u64) < until,
-        };
-        // The lease may belong to a later term, whose entries are not applied yet.
-        is_held && handle.delegate.read().term == delegate.term
-    }
-
-    /// Grants an unbounded lease to the sole voter of a region.
-    pub(crate) fn grant_unbounded_lease(&self, handle: &RegionHandle) {
-        handle.lease_until.store(LEASE_UNBOUNDED, Ordering::Release);
-    }
-
-    /// Revokes an unbounded lease because the region has gained other voters.
-    pub(crate) fn revoke_unbounded_lease(&self, handle: &RegionHandle) {
-        let _ = handle.lease_until.compare_exchange(LEASE_UNBOUNDED, 0, Ordering::AcqRel, Ordering::Acquire);
-    }
-
-    /// Extends the lease after a quorum confirmed leadership as of `at`.
-    pub(crate) fn extend_lease(&self, handle: &RegionHandle, confirmed_at: Duration, lease: Duration) {
-        let until = (confirmed_at + lease).as_nanos() as u64;
-        let _ = handle.lease_until.fetch_update(Ordering::AcqRel, Ordering::Acquire, |old| {
-            (old == LEASE_UNBOUNDED || old < until).then_some(until)
-        });
-    }
-
-    /// Expires the lease immediately.
-    pub(crate) fn expire_lease(&self, handle: &RegionHandle) {
-        handle.lease_until.store(0, Ordering::Release);
+        // The lease may belong to a later term, whose entries are not applied yet, or to a smaller range.
+        handle.lease.is_held(&self.clock) && handle.is_current(delegate)
     }
 }
 
@@ -507,6 +478,7 @@ pub(crate) fn data_range(region: &metapb::Region) -> (Bytes, Bytes) {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::raftstore::lease::{LEASE_MAX, StoreLeases};
 
     fn region(id: u64, start: &'static str, end: &'static str, version: u64) -> Arc<metapb::Region> {
         Arc::new(metapb::Region {
@@ -528,6 +500,12 @@ mod tests {
             ReadDelegate { region, term: 6, is_leader: true, merging: false, leader: Some(peer) },
         );
         handle
+    }
+
+    fn grant_lease(handle: &RegionHandle) {
+        let leases = StoreLeases::new(StoreId(1), LEASE_MAX, MonotonicClock::system(), 0);
+        handle.lease.set_voters(&leases, &handle.delegate().region);
+        handle.lease.set_enabled(true);
     }
 
     fn ctx(region: &metapb::Region) -> kvrpcpb::Context {
@@ -624,7 +602,7 @@ mod tests {
             &handle,
             ReadDelegate { region, term: 8, is_leader: true, merging: false, leader: None },
         );
-        registry.grant_unbounded_lease(&handle);
+        grant_lease(&handle);
         assert!(!registry.has_valid_lease(&handle, &earlier));
     }
 
@@ -633,14 +611,13 @@ mod tests {
         let registry = Registry::new(StoreId(1), MonotonicClock::system(), 0);
         let handle = insert_leader(&registry, region(1, "", "", 1));
         assert!(!registry.has_valid_lease(&handle, &handle.delegate()));
-        registry.grant_unbounded_lease(&handle);
+        grant_lease(&handle);
         assert!(registry.has_valid_lease(&handle, &handle.delegate()));
         handle.set_applied(9, 5);
         assert!(!registry.has_valid_lease(&handle, &handle.delegate()), "not applied in this term yet");
         handle.set_applied(9, 6);
-        registry.extend_lease(&handle, registry.clock.now(), Duration::from_secs(60));
         assert!(registry.has_valid_lease(&handle, &handle.delegate()));
-        registry.expire_lease(&handle);
+        handle.lease.set_enabled(false);
         assert!(!registry.has_valid_lease(&handle, &handle.delegate()));
     }
 }

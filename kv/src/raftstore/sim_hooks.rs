@@ -16,6 +16,8 @@ pub(crate) enum Bug {
     SkipEpochCheck,
     /// A merge starts although a source peer may lack an SST file.
     MergeUnapplied,
+    /// A follower that misses its leader votes without withdrawing its store's support.
+    VoteDespiteSupport,
 }
 
 /// The panic payload that unwinds a step when its store crashes.

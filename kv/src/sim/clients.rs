@@ -171,6 +171,16 @@ impl World {
         })
     }
 
+    /// Sends a read or a write to a node, and runs until no operation on the register is pending.
+    pub(super) fn run_operation(&mut self, node: usize, register: usize, write: Option<u64>) {
+        let task = self.task(node, register, write, false);
+        let (start, deadline) = (self.next_stamp(), self.now + OPERATION_TIMEOUT);
+        self.pending.push(PendingOp { register, write, node, start, deadline, task });
+        while self.pending.iter().any(|p| p.register == register) {
+            self.step();
+        }
+    }
+
     /// Performs the final read of a register.
     pub(super) fn final_read(&mut self, register: usize) {
         let deadline = self.now + 20_000 * MS;
@@ -180,20 +190,8 @@ impl World {
                 self.step();
                 continue;
             };
-            let task = self.task(node, register, None, false);
-            let start = self.next_stamp();
             let history = self.histories.get(&register).map_or(0, Vec::len);
-            self.pending.push(PendingOp {
-                register,
-                write: None,
-                node,
-                start,
-                deadline: self.now + OPERATION_TIMEOUT,
-                task,
-            });
-            while self.pending.iter().any(|p| p.register == register) {
-                self.step();
-            }
+            self.run_operation(node, register, None);
             if self.histories.get(&register).map_or(0, Vec::len) > history {
                 return;
             }

@@ -4,20 +4,55 @@ use std::sync::atomic::Ordering;
 
 use futures::FutureExt;
 use raft::eraftpb::{Message, MessageType};
+use rutile_proto::ids::StoreId;
 use rutile_proto::raft_serverpb::RaftMessage;
 
 use super::clients::register_key;
+use super::net::{Packet, endpoints};
 use super::tests::{replayable, seeds};
 use super::world::{MS, World};
-use crate::config::ReadableDuration;
 use crate::engine::Cf;
+use crate::raftstore::sim_hooks::Bug;
 use crate::raftstore::{Modify, RaftKv, WriteData};
 
 /// The node that leads the only region at the start of a scenario.
 const LEADER: usize = 0;
 const FOLLOWERS: [usize; 2] = [1, 2];
 
+fn decode(packet: &Packet) -> Message {
+    protobuf::Message::parse_from_bytes(&packet.message.message).unwrap_or_default()
+}
+
 impl World {
+    /// Creates a simulation with an election timeout of 1 s and leases of 400 ms, in which [`LEADER`] leads.
+    fn with_long_leases(seed: u64, bug: Option<Bug>) -> Self {
+        let mut world = World::new(seed, 4, bug);
+        world.run_until("the first region has a leader", |w| w.leader(b"").is_some());
+        world.run_for(60);
+        for i in 0..3 {
+            let config = &mut world.nodes[i].raft_config;
+            (config.election_ticks, config.hibernate_ticks) = (100, 8);
+            world.crash(i, MS);
+        }
+        world.elect_leader();
+        world
+    }
+
+    /// Stops the clients, and runs until the region hibernates. Its leader then never steps down by itself.
+    fn hibernate(&mut self) {
+        self.clients = 0;
+        self.run_until("no operation is pending", |w| !w.is_busy());
+        self.run_until("the region hibernates", |w| (0..3).all(|i| w.is_hibernating(i)));
+        self.run_for(500);
+        assert!(self.leader_holds_lease());
+    }
+
+    /// Cuts [`LEADER`] off, except for the lease renewals between it and `supporters`.
+    fn isolate_leader(&mut self, supporters: &[usize]) {
+        self.isolate(LEADER, true, true);
+        self.net.renewing_stores = supporters.iter().chain(&[LEADER]).map(|i| self.nodes[*i].id).collect();
+    }
+
     /// Makes [`LEADER`] the leader, and runs until the messages of that election have arrived.
     fn elect_leader(&mut self) {
         self.must_transfer_leader(&register_key(0), LEADER);
@@ -53,20 +88,20 @@ impl World {
         Some((i, handle.delegate().term))
     }
 
-    /// Returns whether a vote or pre-vote, or a request for one, is in flight. No message arrives in the step that
-    /// sends it, so a check after every step misses none.
+    /// Returns the senders of the votes and pre-votes, and of the requests for them, that are in flight. No message
+    /// arrives in the step that sends it, so a check after every step misses none.
+    fn electing_stores(&self) -> Vec<StoreId> {
+        let is_election = |message: Message| match message.get_msg_type() {
+            MessageType::MsgRequestPreVote | MessageType::MsgRequestVote => true,
+            MessageType::MsgRequestPreVoteResponse | MessageType::MsgRequestVoteResponse => !message.reject,
+            _ => false,
+        };
+        let packets = self.net.packets.iter().filter(|packet| is_election(decode(packet)));
+        packets.map(|packet| endpoints(&packet.message).0).collect()
+    }
+
     fn has_election_message(&self) -> bool {
-        self.net.packets.iter().any(|packet| {
-            let message: Message =
-                protobuf::Message::parse_from_bytes(&packet.message.message).unwrap_or_default();
-            match message.get_msg_type() {
-                MessageType::MsgRequestPreVote | MessageType::MsgRequestVote => true,
-                MessageType::MsgRequestPreVoteResponse | MessageType::MsgRequestVoteResponse => {
-                    !message.reject
-                }
-                _ => false,
-            }
-        })
+        !self.electing_stores().is_empty()
     }
 
     /// Asks `voter` for a pre-vote on behalf of `candidate`, which claims to have the longest log.
@@ -102,9 +137,8 @@ impl World {
     }
 }
 
-/// Isolates a leader whose lease of 400 ms is four times its followers' election timeout, and applies `disturb` to
-/// each follower. Checks that no follower votes or campaigns until the lease has expired, and that one is elected
-/// afterwards.
+/// Isolates a hibernating leader whose lease one follower's store keeps renewing, and applies `disturb` to each follower.
+/// Checks that this follower neither votes nor campaigns until the lease has expired, and that one is elected afterwards.
 fn check_lease_is_respected(disturb: fn(&mut World, usize)) {
     check_lease_is_respected_after(|_| (), disturb);
 }
@@ -113,23 +147,26 @@ fn check_lease_is_respected(disturb: fn(&mut World, usize)) {
 fn check_lease_is_respected_after(prepare: fn(&mut World), disturb: fn(&mut World, usize)) {
     for seed in seeds("1-2") {
         replayable(seed, || {
-            let mut world = World::with_leader(seed);
-            let config = &mut world.nodes[LEADER].raft_config;
-            config.tick = ReadableDuration::ms(20);
-            config.heartbeat_ticks = 1;
-            config.election_ticks = 42;
-            world.crash(LEADER, MS);
-            world.elect_leader();
+            let mut world = World::with_long_leases(seed, None);
             prepare(&mut world);
+            world.hibernate();
             let (_, term) = world.leadership().expect("there is a leader");
 
-            world.isolate(LEADER, true, true);
+            let [candidate, supporter] = FOLLOWERS;
+            world.isolate_leader(&[supporter]);
             for follower in FOLLOWERS {
+                // After a restart, the election timeout is a quarter of the lease.
+                world.nodes[follower].raft_config.election_ticks = 10;
                 disturb(&mut world, follower);
             }
+            let deadline = world.now + 60_000 * MS;
             while world.leader_holds_lease() {
-                assert!(!world.has_election_message(), "a follower votes or campaigns during the lease");
-                world.request_pre_vote(FOLLOWERS[0], FOLLOWERS[1], term);
+                assert!(world.now < deadline, "the follower does not withdraw its support");
+                assert!(
+                    !world.electing_stores().contains(&world.nodes[supporter].id),
+                    "a follower votes or campaigns during the lease"
+                );
+                world.request_pre_vote(candidate, supporter, term);
                 world.step();
             }
             world.run_until("a follower is elected", |w| w.leader(b"").is_some_and(|(i, _)| i != LEADER));
@@ -139,7 +176,7 @@ fn check_lease_is_respected_after(prepare: fn(&mut World), disturb: fn(&mut Worl
 }
 
 #[test]
-fn lease_is_respected_with_shorter_election_timeouts() {
+fn lease_is_respected_while_it_is_renewed() {
     check_lease_is_respected(|_, _| ());
 }
 
@@ -178,6 +215,77 @@ fn lease_is_respected_after_a_replayed_split() {
         world.elect_leader();
     };
     check_lease_is_respected_after(split, |world, follower| world.crash(follower, MS));
+}
+
+#[test]
+fn hibernating_leader_serves_reads_without_waking() {
+    let mut world = World::with_long_leases(1, None);
+    world.hibernate();
+    for _ in 0..10 {
+        world.run_for(130);
+        let store = world.store(LEADER).expect("the store is running");
+        let ctx = store.context_for(&store.region_by_key(b"").expect("the store has the region"));
+        assert!(matches!(store.try_snapshot(&ctx), Some(Ok(_))));
+        assert!((0..3).all(|i| world.is_hibernating(i)));
+    }
+    world.finish_and_check();
+}
+
+#[test]
+fn lease_resumes_after_a_failed_transfer_whose_request_arrives_late() {
+    let mut world = World::with_long_leases(1, None);
+    world.hibernate();
+    let (before, target) = (world.leadership(), FOLLOWERS[0]);
+    world.transfer_to(b"", target);
+    let position =
+        |w: &World| w.net.packets.iter().position(|p| decode(p).get_msg_type() == MessageType::MsgTimeoutNow);
+    world.run_until("the request is in flight", |w| position(w).is_some());
+    let held = position(&world).expect("the request is in flight");
+    let request = world.net.packets.remove(held).message;
+    assert!(!world.leader_holds_lease());
+    world.run_until("the lease resumes", World::leader_holds_lease);
+    world.run_for(50);
+
+    world.isolate_leader(&FOLLOWERS);
+    world.nodes[target].live.as_ref().expect("the store is running").router.step(request);
+    world.run_for(100);
+    assert_eq!(world.leadership(), before);
+    world.finish_and_check();
+}
+
+/// Lets the followers replace a hibernating leader whose store keeps asking for their support. Then writes through the
+/// new leader, and reads through the old one.
+fn read_from_replaced_leader(bug: Option<Bug>, checks_leases: bool) {
+    let mut world = World::with_long_leases(1, bug);
+    world.hibernate();
+    world.checks_leases = checks_leases;
+    world.isolate_leader(&FOLLOWERS);
+    for follower in FOLLOWERS {
+        world.send_write(follower);
+    }
+    world.run_until("a follower is elected", |w| w.leader(b"").is_some_and(|(i, _)| i != LEADER));
+    let (successor, _) = world.leadership().expect("there is a leader");
+    let register = world.unused_registers.pop().expect("an unused register");
+    world.run_operation(successor, register, Some(1));
+    world.run_operation(LEADER, register, None);
+    world.finish_and_check();
+}
+
+#[test]
+fn replaced_leader_serves_no_read() {
+    read_from_replaced_leader(None, true);
+}
+
+#[test]
+#[should_panic(expected = "is not linearizable")]
+fn detects_stale_read_after_a_vote_despite_support() {
+    read_from_replaced_leader(Some(Bug::VoteDespiteSupport), false);
+}
+
+#[test]
+#[should_panic(expected = "after it was replaced")]
+fn detects_lease_after_a_vote_despite_support() {
+    read_from_replaced_leader(Some(Bug::VoteDespiteSupport), true);
 }
 
 /// Checks that `disturb` changes neither the leader nor the term. The election timeout is 1 s, and a follower that

@@ -135,6 +135,7 @@ impl World {
                 }
             }
         }
+        self.net.renewing_stores.clear();
         self.net.fault_rates = FaultRates::default();
     }
 
@@ -154,6 +155,8 @@ impl World {
             1 => (true, false),
             _ => (false, true),
         };
+        self.net.renewing_stores =
+            self.nodes.iter().map(|node| node.id).filter(|_| self.rng.random_bool(0.7)).collect();
         self.isolate(victim, block_inbound, block_outbound);
     }
 

@@ -57,13 +57,19 @@ pub(super) struct SimNetwork {
     pub(super) packets: Vec<Packet>,
     /// Blocked links, as (source, destination) store IDs.
     pub(super) blocked_links: Vec<(StoreId, StoreId)>,
+    /// The stores between which lease renewals pass even on blocked links, as if only their regions' messages were lost.
+    pub(super) renewing_stores: Vec<StoreId>,
     pub(super) fault_rates: FaultRates,
     sent: u64,
 }
 
 impl SimNetwork {
-    pub(super) fn is_blocked(&self, from: StoreId, to: StoreId) -> bool {
-        self.blocked_links.contains(&(from, to))
+    pub(super) fn is_blocked(&self, message: &RaftMessage) -> bool {
+        let (from, to) = endpoints(message);
+        let passes = message.lease_renewal.is_some()
+            && self.renewing_stores.contains(&from)
+            && self.renewing_stores.contains(&to);
+        !passes && self.blocked_links.contains(&(from, to))
     }
 
     /// Accepts a message for delivery. Returns it if it is dropped immediately.
@@ -74,8 +80,7 @@ impl SimNetwork {
         message: RaftMessage,
         snapshot: Option<SnapshotSource>,
     ) -> Option<RaftMessage> {
-        let (from, to) = endpoints(&message);
-        if self.is_blocked(from, to) || rng.random_ratio(self.fault_rates.drop, 1000) {
+        if self.is_blocked(&message) || rng.random_ratio(self.fault_rates.drop, 1000) {
             return Some(message);
         }
         if rng.random_ratio(self.fault_rates.duplicate, 1000) {

@@ -103,6 +103,8 @@ pub(super) struct World {
     pub(super) pd: SimPd,
     config: Config,
     leaders: Leaders,
+    /// Whether each step checks that no replaced leader holds a lease, which clients would notice only by chance.
+    pub(super) checks_leases: bool,
     pub(super) pending: Vec<PendingOp>,
     pub(super) admin: Vec<(usize, String, SimFuture<()>)>,
     pub(super) histories: BTreeMap<usize, Vec<Op>>,
@@ -120,6 +122,9 @@ pub(super) struct World {
 
 /// Formats a message for the trace.
 fn describe(message: &rutile_proto::raft_serverpb::RaftMessage) -> String {
+    if let Some(renewal) = &message.lease_renewal {
+        return format!("{renewal:?} of stores {:?}", endpoints(message));
+    }
     let raft: raft::eraftpb::Message =
         protobuf::Message::parse_from_bytes(&message.message).unwrap_or_default();
     let entries: Vec<u64> = raft.entries.iter().map(|e| e.index).collect();
@@ -169,6 +174,7 @@ impl World {
             pd: SimPd::default(),
             config,
             leaders: Leaders::default(),
+            checks_leases: true,
             pending: Vec::new(),
             admin: Vec::new(),
             histories: BTreeMap::new(),
@@ -377,6 +383,24 @@ impl World {
         if let Some(violation) = self.leaders.0.lock().1.pop() {
             panic!("{violation}");
         }
+        if self.checks_leases {
+            self.check_leases();
+        }
+    }
+
+    fn check_leases(&self) {
+        let leaders = self.leaders.0.lock();
+        for live in self.nodes.iter().filter_map(|node| node.live.as_ref()) {
+            let (store_id, registry) = (live.store.ctx.store_id, &live.store.ctx.registry);
+            for handle in registry.all() {
+                let (region_id, delegate) = (handle.region_id, handle.delegate());
+                let mut successors = leaders.0.range((region_id, delegate.term + 1)..=(region_id, u64::MAX));
+                assert!(
+                    successors.next().is_none() || !registry.has_valid_lease(&handle, &delegate),
+                    "store {store_id} holds the lease of region {region_id} after it was replaced"
+                );
+            }
+        }
     }
 
     /// Steps a store's components in random order, each with a random number of messages.
@@ -458,7 +482,8 @@ impl World {
     fn deliver(&mut self) {
         for packet in self.net.due(self.now) {
             let (from, to) = endpoints(&packet.message);
-            if self.net.is_blocked(from, to) && packet.snapshot.is_none() {
+            let is_blocked = self.net.is_blocked(&packet.message);
+            if is_blocked && packet.snapshot.is_none() {
                 continue;
             }
             let region_id = packet.message.region_id();
@@ -471,7 +496,7 @@ impl World {
                 (Some(target), None) => target.router.step(packet.message),
                 (target, Some(source)) => {
                     let peer_id = packet.message.to_peer.map_or(PeerId::UNSET, |p| p.id());
-                    if let Some(target) = target.as_ref().filter(|_| !self.net.is_blocked(from, to)) {
+                    if let Some(target) = target.as_ref().filter(|_| !is_blocked) {
                         // Sometimes the connection breaks before the last chunk.
                         let chunks = source.chunks().map(|chunk| chunk.expect("the engine can be read"));
                         let chunks: Vec<Bytes> = chunks.collect();

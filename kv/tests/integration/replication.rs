@@ -149,7 +149,10 @@ async fn leader_survives_a_short_disk_stall() {
     // The transport runs on the store thread, so sleeping here stalls it like a slow disk. Followers would
     // start an election within half a second.
     cluster.net.filter("stall", move |m| {
-        if endpoints(m).0 == from && once.swap(false, std::sync::atomic::Ordering::SeqCst) {
+        if endpoints(m).0 == from
+            && m.lease_renewal.is_none()
+            && once.swap(false, std::sync::atomic::Ordering::SeqCst)
+        {
             std::thread::sleep(Duration::from_millis(700));
         }
         FilterAction::Pass
@@ -563,11 +566,11 @@ async fn idle_regions_hibernate_and_wake() {
     cluster.replicate(b"").await;
     let sent = std::sync::Arc::new(std::sync::atomic::AtomicU64::new(0));
     let counted = std::sync::Arc::clone(&sent);
-    cluster.net.filter("count", move |_| {
-        counted.fetch_add(1, std::sync::atomic::Ordering::SeqCst);
+    cluster.net.filter("count", move |message| {
+        counted.fetch_add(u64::from(message.lease_renewal.is_none()), std::sync::atomic::Ordering::SeqCst);
         FilterAction::Pass
     });
-    // Wait until no message is sent for many heartbeat intervals.
+    // Wait until the region sends no message for many heartbeat intervals.
     let (mut last, mut since) = (0, Instant::now());
     wait_until("the region hibernates", || {
         let now = sent.load(std::sync::atomic::Ordering::SeqCst);
@@ -707,6 +710,9 @@ async fn read_index_of_an_earlier_term_yields_no_snapshot() {
     let (leader, region) = cluster.wait_leader(b"").await;
     let store = &cluster.store(leader).store;
     let ctx = Context { term: 0, ..store.context_for(&region) };
+    cluster.net.filter("renewals", |m| {
+        if m.lease_renewal.is_some() { FilterAction::Drop } else { FilterAction::Pass }
+    });
     // Once the lease has expired, a read asks for an index. Its task then stalls for two elections.
     let stalled = loop {
         cluster.transfer_leader(b"", leader).await;

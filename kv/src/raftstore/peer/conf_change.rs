@@ -197,11 +197,8 @@ impl Peer {
         let Some(peer) = ctx.local_peer(&region).copied() else { return true };
         self.peer = peer;
         if self.is_leader {
-            if self.is_only_voter() {
-                ctx.registry.grant_unbounded_lease(&self.handle);
-            } else {
-                ctx.registry.revoke_unbounded_lease(&self.handle);
-            }
+            self.update_lease();
+            self.handle.lease.set_voters(&ctx.leases, &region);
             // Contact new members immediately.
             self.raft.ping();
         }

@@ -1,8 +1,9 @@
-//! The election timer, and its relation to the leader lease.
+//! The election timer, and its relation to the [leader lease](crate::raftstore::lease).
 //!
-//! A leader announces the duration of its lease in every message. A follower neither votes nor campaigns until that
-//! time has passed since the last one, whatever its own election timeout. It normally waits for that timeout too,
-//! because a silent leader may merely be busy. If the connection to the leader has failed, the lease alone counts.
+//! A follower pledges to its leader, and then neither votes nor campaigns. To end the pledge, it withdraws its store's
+//! support and waits until the last renewal has expired. It does so after an election timeout of silence, because a
+//! leader may merely be busy, or sooner if the connection has failed. A leader's store that has failed renews nothing, so
+//! the two waits overlap.
 
 use std::time::Duration;
 
@@ -13,44 +14,20 @@ use rutile_proto::metapb;
 use super::Peer;
 use crate::config::RaftConfig;
 use crate::raftstore::context::StoreContext;
+use crate::raftstore::lease::{LEASE_MAX, Pledge, lease_duration};
 use crate::raftstore::storage::peer_storage::INIT_LOG_TERM;
 
-/// Maximum duration of a lease. A follower forgets its promise when it restarts, and then assumes this one.
-const LEASE_MAX: Duration = Duration::from_millis(400);
 /// Number of early campaigns after the loss of a leader. Only pre-votes are repeated, which do not disrupt a leader.
 const EARLY_CAMPAIGNS_MAX: u8 = 5;
 
 /// A follower's state for detecting the loss of its leader.
+#[derive(Default)]
 pub(super) struct LeaderWatch {
-    /// Number of ticks after a message for which the leader may hold its lease.
-    pub(super) promised_ticks: usize,
-    /// Whether a leader's message has been acknowledged. The peers of a new region may vote at once.
-    has_promised: bool,
+    pub(super) pledge: Option<Pledge>,
     /// Number of ticks since the leader's last message.
     silent_ticks: usize,
     /// The term whose leader is unreachable, and the number of early campaigns that are left.
     lost: Option<(u64, u8)>,
-}
-
-impl LeaderWatch {
-    pub(super) fn new(config: &RaftConfig) -> Self {
-        LeaderWatch { has_promised: false, ..LeaderWatch::promising(config.election_ticks) }
-    }
-
-    /// Returns the state after a message whose sender may hold its lease for `promised_ticks`.
-    pub(super) fn promising(promised_ticks: usize) -> Self {
-        LeaderWatch { promised_ticks, has_promised: true, silent_ticks: 0, lost: None }
-    }
-}
-
-/// Returns the time for which a leader serves reads after a quorum has acknowledged it.
-pub(crate) fn lease_duration(config: &RaftConfig) -> Duration {
-    (config.tick.0 * (config.election_ticks as u32 - 2) / 2).min(LEASE_MAX)
-}
-
-/// Returns the value of `RaftMessage::lease_ms`.
-pub(crate) fn lease_ms(config: &RaftConfig) -> u32 {
-    lease_duration(config).as_micros().div_ceil(1000) as u32
 }
 
 /// Returns the number of ticks after which a lease that started earlier has certainly expired.
@@ -60,7 +37,7 @@ fn ticks_to_outlast(lease: Duration, config: &RaftConfig) -> usize {
 }
 
 impl Peer {
-    /// Suppresses voting after a restart, because the peer may have made lease promises that it no longer
+    /// Suppresses voting after a restart, because the peer may have made pledges that it no longer
     /// remembers.
     pub(crate) fn suppress_votes_after_restart(&mut self, ctx: &StoreContext) {
         // Counted in ticks, because a clock jump produces only one tick.
@@ -77,31 +54,25 @@ impl Peer {
         is_recreated
     }
 
-    /// Records an append or a heartbeat that Raft has just handled.
-    pub(crate) fn on_leader_message(
-        &mut self,
-        ctx: &StoreContext,
-        from: &metapb::Peer,
-        term: u64,
-        lease_ms: u32,
-    ) {
+    /// Records an append or a heartbeat that Raft has just handled, and pledges to its sender.
+    pub(crate) fn on_leader_message(&mut self, ctx: &StoreContext, from: &metapb::Peer, term: u64) {
         if self.raft.raft.leader_id != from.id || self.raft.raft.term != term {
             return;
         }
-        let promised_ticks = ticks_to_outlast(Duration::from_millis(lease_ms.into()), &ctx.config);
-        self.leader_watch = LeaderWatch::promising(promised_ticks);
+        // A split may replace an uninitialized peer, which would lose its pledge.
+        let may_pledge = self.is_initialized();
+        let watch = &mut self.leader_watch;
+        (watch.silent_ticks, watch.lost) = (0, None);
+        if may_pledge && watch.pledge.as_ref().is_none_or(|pledge| !pledge.supports(term)) {
+            watch.pledge = Some(ctx.leases.pledge(from.store_id(), term));
+        }
     }
 
-    /// Returns whether a request for a vote or pre-vote must be ignored, because a leader may hold a lease. Raft ensures
-    /// this only while it knows the leader, which it forgets on any response from a later term.
+    /// Returns whether a request for a vote or pre-vote must be ignored, because a leader may hold a lease.
     pub(super) fn withholds_vote(&self, request: &Message) -> bool {
-        let watch = &self.leader_watch;
-        let has_forgotten_leader = self.raft.raft.leader_id == raft::INVALID_ID
-            && watch.has_promised
-            && watch.silent_ticks < watch.promised_ticks;
+        let is_pledged = self.leader_watch.pledge.as_ref().is_some_and(|pledge| request.term > pledge.term);
         // A leader gives up its lease before it transfers the leadership.
-        self.vote_suppression_ticks > 0
-            || (has_forgotten_leader && request.context != raft::CAMPAIGN_TRANSFER)
+        self.vote_suppression_ticks > 0 || (is_pledged && request.context != raft::CAMPAIGN_TRANSFER)
     }
 
     /// Records that the connection to the leader has failed.
@@ -121,12 +92,23 @@ impl Peer {
         if raft.state == StateRole::Leader {
             return;
         }
-        if watch.silent_ticks < watch.promised_ticks || self.vote_suppression_ticks > 0 {
-            if raft.leader_id != raft::INVALID_ID || watch.has_promised || self.vote_suppression_ticks > 0 {
-                // Raft neither votes nor campaigns until its timer reaches the election timeout.
-                raft.election_elapsed = raft.election_elapsed.min(timeout - 2);
+        let lease_ticks = ticks_to_outlast(lease_duration(&ctx.config), &ctx.config);
+        let misses_leader = watch.silent_ticks >= if watch.lost.is_some() { lease_ticks } else { timeout };
+        if let Some(pledge) = &mut watch.pledge {
+            let is_skipped = injected_bug!(VoteDespiteSupport);
+            if misses_leader && !is_skipped {
+                pledge.withdraw();
             }
-        } else if let Some((_, campaigns @ 1..)) = &mut watch.lost
+            let has_expired = pledge.tick() >= lease_ticks;
+            if misses_leader && (has_expired || is_skipped) {
+                watch.pledge = None;
+            }
+        }
+        if watch.pledge.is_some() || self.vote_suppression_ticks > 0 {
+            // Raft does not campaign until its timer reaches the election timeout.
+            raft.election_elapsed = raft.election_elapsed.min(timeout - 2);
+        } else if misses_leader
+            && let Some((_, campaigns @ 1..)) = &mut watch.lost
             && raft.election_elapsed < timeout
         {
             *campaigns -= 1;

@@ -2,9 +2,9 @@
 //! regions.
 //!
 //! Once all followers have the whole log, the leader asks them to hibernate. Each follower that agrees stops
-//! ticking, and when all have agreed, so does the leader. Any message, proposal or read wakes a peer; a
-//! follower also wakes when its leader's store is unreachable. The lease expires during hibernation, and the
-//! first read renews it.
+//! ticking, and when all have agreed, so does the leader. Any message, proposal or read index wakes a peer; a
+//! follower also wakes when its leader's store is unreachable. The leader keeps its lease, so a read
+//! that uses the lease wakes nothing.
 //!
 //! Invariant: no follower stays awake beside a hibernating leader, because it would start an election, which loses the
 //! leader's in-memory locks. Activity therefore voids all agreements, and a peer that wakes notifies the other side at

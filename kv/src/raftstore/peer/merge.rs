@@ -124,14 +124,13 @@ impl Peer {
 
     /// Stops serving when a prepare is committed. Must be called before other peers learn of the commit,
     /// because another store may then merge the region and write to it.
-    pub(super) fn on_prepares_committed(&mut self, ctx: &StoreContext, entries: &[Entry]) {
+    pub(super) fn on_prepares_committed(&mut self, entries: &[Entry]) {
         let is_prepare = |e: &&Entry| e.data.first() == Some(&command::KIND_PREPARE_MERGE);
         let count = entries.iter().filter(is_prepare).count();
         if count == 0 {
             return;
         }
         self.pending_prepares += count;
-        ctx.registry.expire_lease(&self.handle);
         self.merge.get_or_insert(PendingMerge { state: None, ticks: 0, waiting_target: None });
         self.reads.fail_all(&region_error::merging(self.region.id()));
     }
@@ -204,10 +203,8 @@ impl Peer {
         }
         self.merge = None;
         ctx.registry.publish(&self.handle, self.read_delegate());
+        self.update_lease();
         if self.is_leader {
-            if self.is_only_voter() {
-                ctx.registry.grant_unbounded_lease(&self.handle);
-            }
             ctx.heartbeat(self.region.id());
         }
     }
@@ -321,7 +318,7 @@ impl Peer {
         }
         let merge = self.merge.get_or_insert(PendingMerge { state: None, ticks: 0, waiting_target: None });
         merge.waiting_target = Some(target_id);
-        ctx.registry.expire_lease(&self.handle);
+        self.update_lease();
         self.wake();
         if !self.append_merge_entries(commit) {
             let _ = ctx.store_sender(target_id).send(StoreMsg::NeedsSnapshot { region_id: target_id });

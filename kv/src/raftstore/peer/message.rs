@@ -67,7 +67,7 @@ impl Peer {
             self.wake();
             return;
         }
-        if self.ignores_while_merging(message.get_msg_type()) {
+        if self.ignores_while_merging(message.get_msg_type()) || self.is_void_transfer(&message) {
             return;
         }
         // Raft would look for entries that the snapshot covers. The leader transfer will be retried.
@@ -187,7 +187,9 @@ impl Peer {
         let mut out = wrap_message(&self.region, self.peer, to_peer, message)?;
         out.applied_index = self.handle.applied_index();
         out.replicated_index = self.handle.replicated_index();
-        out.lease_ms = self.lease_ms;
+        if let Some(pledge) = self.leader_watch.pledge.as_ref().filter(|pledge| pledge.term == message.term) {
+            out.support_epoch = pledge.epoch();
+        }
         if is_initial_message(message) {
             out.start_key = self.region.start_key.clone();
             out.end_key = self.region.end_key.clone();

@@ -2,7 +2,7 @@
 
 mod conf_change;
 mod consistency;
-pub(crate) mod election;
+mod election;
 mod hibernate;
 mod merge;
 mod message;
@@ -101,14 +101,13 @@ pub(crate) struct Peer {
     last_heard: Vec<(PeerId, Duration)>,
     /// The applied index that each member last reported.
     peer_applied_indexes: Vec<(PeerId, u64)>,
-    /// No lease is granted before this time, because a requested leader transfer may still take effect.
-    lease_blocked_until: Option<Duration>,
+    /// The lease is suspended until the entry at this index is committed: a split, a merge, or the first entry after a
+    /// requested leader transfer. It only grows within a term.
+    lease_barrier: u64,
     leaderless_since: Option<Duration>,
     /// Randomizes election timeouts.
     rng: SplitMix64,
     leader_watch: election::LeaderWatch,
-    /// The value of `RaftMessage::lease_ms`.
-    lease_ms: u32,
     hibernation: hibernate::HibernateState,
     checksums: consistency::Checksums,
     /// Set while the region is waiting to be merged into another.
@@ -209,10 +208,9 @@ impl Peer {
             rng: SplitMix64::new(ctx.seed ^ peer.id().get()),
             last_heard: Vec::new(),
             peer_applied_indexes: Vec::new(),
-            lease_blocked_until: None,
+            lease_barrier: 0,
             leaderless_since: None,
-            leader_watch: election::LeaderWatch::new(&ctx.config),
-            lease_ms: election::lease_ms(&ctx.config),
+            leader_watch: election::LeaderWatch::default(),
             hibernation: hibernate::HibernateState::default(),
             checksums: consistency::Checksums::default(),
             merge: None,
@@ -270,10 +268,11 @@ impl Peer {
         self.expire_orphaned_proposals(ctx);
         self.reads.retry(&mut self.raft);
         self.offer_merge(ctx);
-        self.maybe_request_snapshot(ctx);
+        self.maybe_request_snapshot();
         self.advance_removal(ctx);
         self.expire_transfer_probes();
         if self.is_leader {
+            self.void_failed_transfer();
             let committed = self.raft.raft.raft_log.committed;
             self.raft.mut_store().on_leader_tick(committed, self.region.peers.len());
             self.check_followers(ctx);
@@ -307,7 +306,7 @@ impl Peer {
 
     /// Shuts the peer down. Pending proposals fail with `outcome`, and pending reads with `region_not_found`.
     pub(crate) fn shut_down(mut self, ctx: &StoreContext, outcome: &errorpb::Error) {
-        ctx.registry.expire_lease(&self.handle);
+        self.handle.lease.clear();
         if self.is_leader {
             let (region, term) = (Arc::clone(&self.region), self.raft.raft.term);
             ctx.notify_then_publish(&RegionEvent::LostLeader { region, term }, || ());
@@ -370,18 +369,17 @@ impl Peer {
                 metrics::LEADER_ELECTIONS_WON.inc();
                 self.last_heard.clear();
                 *self.handle.followers.lock() = FollowerHealth::default();
-                self.lease_blocked_until = None;
-                ctx.registry.expire_lease(&self.handle);
-                if self.is_only_voter() && !self.is_merging() {
-                    ctx.registry.grant_unbounded_lease(&self.handle);
-                }
+                self.leader_watch.pledge = None;
+                self.lease_barrier = 0;
+                self.handle.lease.set_voters(&ctx.leases, &self.region);
+                self.update_lease();
                 ctx.notify_then_publish(&RegionEvent::BecameLeader { region, term }, publish);
                 ctx.heartbeat(self.region.id());
             }
             (true, false) => {
                 self.raft.skip_bcast_commit(true);
                 self.transfer_probes.clear();
-                ctx.registry.expire_lease(&self.handle);
+                self.handle.lease.clear();
                 publish();
                 ctx.notify_then_publish(&RegionEvent::LostLeader { region, term }, || ());
             }

@@ -38,6 +38,7 @@ impl Peer {
         let index = self.raft.raft.raft_log.last_index();
         if matches!(callback, Callback::Admin(_)) {
             self.last_admin_index = index;
+            self.lease_barrier = self.lease_barrier.max(index);
             // Broadcast the commit at once, so that followers need not wait for the next heartbeat.
             self.raft.skip_bcast_commit(false);
         }

@@ -1,12 +1,13 @@
-//! Read index: confirms leadership with a round of heartbeats, then waits until the read index is applied.
+//! Confirmation of reads: by the leader's [lease](crate::raftstore::lease), or else by a read index. That confirms
+//! leadership with a round of heartbeats, and then waits until the index is applied.
 //!
 //! Invariant: no two rounds share a context. Raft matches acknowledgements by context alone, and a round also confirms
 //! all earlier ones, so a late acknowledgement of a reused context would confirm reads that began after it was sent.
 
 use std::collections::VecDeque;
-use std::time::Duration;
 
 use raft::{RawNode, ReadState, StateRole, Storage};
+use rutile_proto::metapb;
 
 use super::Peer;
 use crate::raftstore::context::StoreContext;
@@ -20,7 +21,6 @@ const WAITING_READS_MAX: usize = 256;
 
 struct ReadIndexRequest {
     id: u64,
-    requested_at: Duration,
     callbacks: Vec<ReadCallback>,
 }
 
@@ -28,7 +28,7 @@ struct ReadIndexRequest {
 #[derive(Default)]
 pub(super) struct ReadIndexQueue {
     /// Reads not yet sent to Raft. They wait here while the leader has committed nothing in its term.
-    queued: Vec<(Duration, ReadCallback)>,
+    queued: Vec<ReadCallback>,
     /// Requests awaiting confirmation, in order.
     in_flight: VecDeque<ReadIndexRequest>,
     /// Confirmed reads, each waiting for its index to be applied.
@@ -76,7 +76,7 @@ impl ReadIndexQueue {
     pub(super) fn fail_all(&mut self, error: &rutile_proto::errorpb::Error) {
         let in_flight = self.in_flight.drain(..).flat_map(|r| r.callbacks);
         let confirmed = self.confirmed.drain(..).map(|(_, c)| c);
-        let callbacks = self.queued.drain(..).map(|(_, c)| c).chain(in_flight).chain(confirmed);
+        let callbacks = self.queued.drain(..).chain(in_flight).chain(confirmed);
         callbacks.for_each(|callback| callback(Err(error.clone())));
     }
 
@@ -111,7 +111,7 @@ impl ReadIndexQueue {
 impl Peer {
     /// Confirms leadership (a follower asks the leader to do so) and invokes the callback when the read may
     /// be served.
-    pub(crate) fn read_index(&mut self, requested_at: Duration, callback: ReadCallback) {
+    pub(crate) fn read_index(&mut self, callback: ReadCallback) {
         if self.is_merging() {
             callback(Err(region_error::merging(self.region.id())));
             return;
@@ -121,7 +121,7 @@ impl Peer {
             return;
         }
         self.wake();
-        self.reads.queued.push((requested_at, callback));
+        self.reads.queued.push(callback);
     }
 
     /// Invokes the callback once `index` is applied.
@@ -154,37 +154,33 @@ impl Peer {
             return;
         }
         let id = self.reads.start_round(&mut self.raft);
-        let queued = std::mem::take(&mut self.reads.queued);
-        let requested_at = queued.iter().map(|(at, _)| *at).min().unwrap_or_default();
-        self.reads.in_flight.push_back(ReadIndexRequest {
-            id,
-            requested_at,
-            callbacks: queued.into_iter().map(|(_, c)| c).collect(),
-        });
+        let callbacks = std::mem::take(&mut self.reads.queued);
+        self.reads.in_flight.push_back(ReadIndexRequest { id, callbacks });
     }
 
-    /// Extends the lease after a quorum acknowledged this leader at or after `confirmed_at`.
-    pub(super) fn extend_lease(&mut self, ctx: &StoreContext, confirmed_at: Duration) {
-        if !self.is_leader
-            || self.is_merging()
-            || self.pending_splits > 0
-            || self.is_only_voter()
-            || self.raft.raft.lead_transferee.is_some()
-        {
-            return;
-        }
-        if self.lease_blocked_until.is_some_and(|blocked_until| confirmed_at < blocked_until) {
-            return;
-        }
-        self.lease_blocked_until = None;
-        ctx.registry.extend_lease(&self.handle, confirmed_at, super::election::lease_duration(&ctx.config));
+    /// Suspends or resumes the lease. Must be called before the peer sends a message or passes an entry to the apply
+    /// thread, because either may let another leader take over keys of this region.
+    pub(super) fn update_lease(&self) {
+        let is_settled = self.last_applying_index >= self.lease_barrier && self.pending_splits == 0;
+        // A sole voter has no successor, and also leads the regions that it splits off.
+        let is_enabled = self.is_leader
+            && self.raft.raft.state == StateRole::Leader
+            && !self.is_merging()
+            && (is_settled || self.is_only_voter());
+        self.handle.lease.set_enabled(is_enabled);
     }
 
-    /// Handles read index requests confirmed by Raft, which also extend the lease.
-    pub(super) fn on_read_states(&mut self, ctx: &StoreContext, states: Vec<ReadState>) {
+    /// Records that a follower has pledged to the leader of `term`, under the support `epoch` of its store.
+    pub(crate) fn on_pledge(&self, ctx: &StoreContext, from: &metapb::Peer, term: u64, epoch: u64) {
+        if self.raft.raft.state == StateRole::Leader && self.raft.raft.term == term {
+            self.handle.lease.record_pledge(&ctx.leases, from, epoch);
+        }
+    }
+
+    /// Handles read index requests confirmed by Raft.
+    pub(super) fn on_read_states(&mut self, states: Vec<ReadState>) {
         for state in states {
             while let Some(request) = self.reads.pop_confirmed(&state.request_ctx) {
-                self.extend_lease(ctx, request.requested_at);
                 self.reads.confirmed.extend(request.callbacks.into_iter().map(|c| (state.index, c)));
             }
         }
@@ -211,7 +207,7 @@ impl Peer {
         let reads = std::mem::take(&mut self.reads);
         self.reads.last_id = reads.last_id;
         let in_flight = reads.in_flight.into_iter().flat_map(|r| r.callbacks);
-        let callbacks = reads.queued.into_iter().map(|(_, c)| c).chain(in_flight);
+        let callbacks = reads.queued.into_iter().chain(in_flight);
         for callback in callbacks {
             callback(Err(region_error::not_leader(self.region.id(), self.read_delegate().leader)));
         }
@@ -231,8 +227,7 @@ mod tests {
         let [lower, mut reads, higher] = [100, 200, 300].map(|seed| {
             let mut reads = ReadIndexQueue::new(seed);
             reads.last_id += 1;
-            let request =
-                ReadIndexRequest { id: reads.last_id, requested_at: Duration::ZERO, callbacks: Vec::new() };
+            let request = ReadIndexRequest { id: reads.last_id, callbacks: Vec::new() };
             reads.in_flight.push_back(request);
             reads
         });
@@ -252,11 +247,7 @@ mod tests {
         let mut reads = ReadIndexQueue::default();
         let [first, _second] = [(); 2].map(|()| {
             let id = reads.start_round(&mut node);
-            reads.in_flight.push_back(ReadIndexRequest {
-                id,
-                requested_at: Duration::ZERO,
-                callbacks: Vec::new(),
-            });
+            reads.in_flight.push_back(ReadIndexRequest { id, callbacks: Vec::new() });
             node.raft.msgs.last().unwrap().context.clone()
         });
         let acknowledge_first = |node: &mut RawNode<MemStorage>, from: u64| {

@@ -51,11 +51,13 @@ impl Peer {
         self.wake_others(ctx);
         self.send_queued_reads();
         if !self.raft.has_ready() {
+            self.update_lease();
             return Ok(None);
         }
         let mut ready = self.raft.ready();
-        self.on_prepares_committed(ctx, ready.committed_entries());
+        self.on_prepares_committed(ready.committed_entries());
         self.on_splits_committed(ready.committed_entries());
+        self.update_lease();
         // A leader replicates in parallel with its own write (raft thesis, 10.2.1).
         self.send(ctx, ready.take_messages());
         if ready.ss().is_some() || ready.hs().is_some_and(|hs| hs.term != self.handle.delegate().term) {
@@ -83,7 +85,7 @@ impl Peer {
     }
 
     /// Advances Raft while the round is written asynchronously.
-    pub(crate) fn advance_async(&mut self, ctx: &StoreContext, pending: PendingReady) -> UnpersistedReady {
+    pub(crate) fn advance_async(&mut self, pending: PendingReady) -> UnpersistedReady {
         assert!(
             pending.can_write_async(),
             "region {} received a snapshot during an asynchronous log write",
@@ -94,7 +96,7 @@ impl Peer {
             (ready.number(), ready.take_persisted_messages(), ready.take_read_states());
         self.raft.advance_append_async(ready);
         if !read_states.is_empty() {
-            self.on_read_states(ctx, read_states);
+            self.on_read_states(read_states);
         }
         UnpersistedReady { region_id: self.region.id(), number, messages }
     }
@@ -113,8 +115,9 @@ impl Peer {
         let read_states = ready.take_read_states();
         let mut committed = ready.take_committed_entries();
         let mut light = self.raft.advance_append(ready);
-        self.on_prepares_committed(ctx, light.committed_entries());
+        self.on_prepares_committed(light.committed_entries());
         self.on_splits_committed(light.committed_entries());
+        self.update_lease();
         self.send(ctx, light.take_messages());
         committed.extend(light.take_committed_entries());
         if let Some(task) = pending.snapshot {
@@ -123,7 +126,7 @@ impl Peer {
         }
         self.schedule_apply(ctx, committed);
         if !read_states.is_empty() {
-            self.on_read_states(ctx, read_states);
+            self.on_read_states(read_states);
         }
         self.send_queued_reads();
         self.raft.has_ready()
@@ -145,7 +148,6 @@ impl Peer {
         }
         if let Some(proposed_at) = newest {
             metrics::COMMIT_SECONDS.observe(ctx.clock.now().saturating_sub(proposed_at).as_secs_f64());
-            self.extend_lease(ctx, proposed_at);
         }
         let conf_changes = entries.iter().filter(|e| e.get_entry_type() != EntryType::EntryNormal);
         self.applying_conf_changes.extend(conf_changes.map(|e| e.index));
@@ -157,7 +159,7 @@ impl Peer {
     }
 
     fn send(&mut self, ctx: &StoreContext, messages: Vec<Message>) {
-        for message in join_appends(messages) {
+        for mut message in join_appends(messages) {
             crash_point!("raftstore::send::before");
             let (kind, to) = (message.get_msg_type(), message.to);
             // The leader resumes probing once a snapshot is delivered, and would answer a rejection with another one.
@@ -167,6 +169,10 @@ impl Peer {
                 && self.snapshot_in_progress().is_some()
             {
                 continue;
+            }
+            if kind == MessageType::MsgTimeoutNow {
+                // The target campaigns only while it lacks this entry.
+                message.index = self.lease_barrier;
             }
             let Some(mut message) = self.to_raft_message(&message) else { continue };
             let disk_level = match kind {

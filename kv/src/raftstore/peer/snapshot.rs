@@ -159,7 +159,7 @@ impl Peer {
 
     /// Called on every tick while the log cannot be applied. A follower requests a snapshot; a leader
     /// transfers its leadership.
-    pub(super) fn maybe_request_snapshot(&mut self, ctx: &StoreContext) {
+    pub(super) fn maybe_request_snapshot(&mut self) {
         if !self.needs_snapshot || self.is_applying_snapshot() {
             return;
         }
@@ -187,7 +187,7 @@ impl Peer {
         if !candidates.is_empty() && raft.lead_transferee.is_none() {
             // Choose at random, because the target may need a snapshot too.
             let to = candidates[self.rng.below(candidates.len() as u64) as usize];
-            self.transfer_leader(ctx, &to);
+            self.transfer_leader(&to);
         }
     }
 

@@ -1,17 +1,17 @@
 //! Leader transfers. A region accepts no writes during one, and Raft gives up only after an election timeout. The
 //! leader therefore first probes the target while it keeps serving. Counterpart of TiKV's `pre_transfer_leader`.
+//!
+//! The target's campaign overrides the followers' pledges, and the request for it may arrive at any time. The leader
+//! therefore suspends its lease until its next entry is committed, and the target campaigns only while it lacks that entry.
 
-use std::time::Duration;
-
+use raft::StateRole;
+use raft::eraftpb::{Message, MessageType};
 use rutile_proto::ids::PeerId;
 use rutile_proto::metapb;
 use tokio::sync::oneshot;
 
 use super::Peer;
 use crate::raftstore::context::StoreContext;
-
-/// Maximum time for which an unanswered leader transfer request may still be in flight.
-const TRANSFER_IN_FLIGHT_MAX: Duration = Duration::from_secs(30);
 
 /// A leader's wait for the target of a transfer to answer and catch up. Dropping it reports a failure.
 pub(super) struct TransferProbe {
@@ -63,15 +63,30 @@ impl Peer {
         });
     }
 
-    /// Asks a member to take over leadership. The request may arrive late, so no lease is granted until it
-    /// can no longer be in flight.
-    pub(crate) fn transfer_leader(&mut self, ctx: &StoreContext, to: &metapb::Peer) {
+    /// Asks a member to take over leadership.
+    pub(crate) fn transfer_leader(&mut self, to: &metapb::Peer) {
         if !self.can_transfer_to(to.id()) {
             return;
         }
         self.wake();
-        ctx.registry.expire_lease(&self.handle);
-        self.lease_blocked_until = Some(ctx.clock.now() + TRANSFER_IN_FLIGHT_MAX);
+        self.lease_barrier = self.raft.raft.raft_log.last_index() + 1;
         self.raft.transfer_leader(to.id);
+    }
+
+    /// Called on every tick of a leader. After a transfer has failed, appends the entry that restores the lease.
+    pub(super) fn void_failed_transfer(&mut self) {
+        let raft = &self.raft.raft;
+        let has_failed = raft.state == StateRole::Leader
+            && raft.lead_transferee.is_none()
+            && raft.raft_log.last_index() < self.lease_barrier;
+        if has_failed && let Err(error) = self.raft.propose(Vec::new(), Vec::new()) {
+            tracing::debug!(region_id = %self.region.id(), %error, "empty proposal dropped");
+        }
+    }
+
+    /// Returns whether a message asks this peer to take over, although its sender may hold a lease again.
+    pub(super) fn is_void_transfer(&self, message: &Message) -> bool {
+        message.get_msg_type() == MessageType::MsgTimeoutNow
+            && self.raft.raft.raft_log.last_index() >= message.index
     }
 }

@@ -15,6 +15,7 @@ use rutile_proto::raft_serverpb::RaftTruncatedState;
 use super::Peer;
 use crate::engine::{Error, Result};
 use crate::raftstore::context::StoreContext;
+use crate::raftstore::lease::Pledge;
 use crate::raftstore::registry::RegionHandle;
 use crate::raftstore::storage::peer_storage::{LogBounds, PeerStorage};
 
@@ -29,7 +30,7 @@ pub(crate) struct UnloadedPeer {
     truncated: RaftTruncatedState,
     /// ID of the last read index request. IDs are never reused, because old responses may still be in flight.
     last_read_id: u64,
-    promised_ticks: usize,
+    pledge: Option<Pledge>,
     hibernating: bool,
 }
 
@@ -61,7 +62,7 @@ impl Peer {
             && !self.raft.has_ready()
             && !raft.has_pending_conf()
             && self.applying_conf_changes.is_empty()
-            && self.lease_blocked_until.is_none()
+            && (!self.is_leader || self.last_applying_index >= self.lease_barrier)
             && self.vote_suppression_ticks == 0
             && self.snapshot_awaiting_flush.is_none()
             && self.checksums.is_empty()
@@ -77,7 +78,7 @@ impl Peer {
             last_term: raft.raft_log.last_term(),
             truncated: *self.raft.store().truncated(),
             last_read_id: self.reads.last_id(),
-            promised_ticks: self.leader_watch.promised_ticks,
+            pledge: self.leader_watch.pledge.clone(),
             hibernating: self.is_hibernating(),
         })
     }
@@ -111,7 +112,7 @@ impl Peer {
         let mut reloaded = Self::build(ctx, region, peer, storage, *last_index, Some(Arc::clone(handle)))?;
         reloaded.restore_role(unloaded);
         reloaded.reads.resume_at(unloaded.last_read_id);
-        reloaded.leader_watch = super::election::LeaderWatch::promising(unloaded.promised_ticks);
+        reloaded.leader_watch.pledge = unloaded.pledge.clone();
         reloaded.hibernation.resume(unloaded.hibernating);
         Ok(reloaded)
     }

@@ -72,7 +72,8 @@ pub(crate) fn load_region_states(engine: &Engine) -> Result<BTreeMap<RegionId, P
             let state =
                 RegionLocalState::decode(iter.value()).map_err(|_| corrupt(engine, id, "the state"))?;
             let kind = state.state();
-            let region = state.region.ok_or_else(|| corrupt(engine, id, "the (empty) state"))?;
+            let mut region = state.region.ok_or_else(|| corrupt(engine, id, "the (empty) state"))?;
+            region.peers.shrink_to_fit();
             let applied = match snapshot.get(Cf::Raft, &keys::apply_state(id))? {
                 Some(applied) => {
                     let applied = RaftApplyState::decode(applied);

@@ -36,6 +36,7 @@ use super::clock::MonotonicClock;
 use super::command::{GcProgress, GcProgressCommand};
 use super::context::{RaftRouter, RaftTransport, StoreContext};
 use super::disk_state::{DiskLevel, DiskState};
+use super::lease::{StoreLeases, lease_duration};
 use super::messages::{Callback, PdEvent, RegionTask, StoreMsg};
 use super::pacer::Pacer;
 use super::region::snapshot::FlowCounter;
@@ -141,6 +142,7 @@ impl RaftStore {
             disk: DiskState::new(worker::disk::reserve_bytes(&config, &engine, &raft_log)),
             peer_floor: raft_log.peer_floor()?,
             repair: RepairState::load(&engine),
+            leases: StoreLeases::new(store_id, lease_duration(&config), clock.clone(), seed),
             config,
             engine: engine.clone(),
             raft_log,
@@ -592,8 +594,7 @@ impl RaftKv for RaftStore {
         let term = self.check_request(ctx)?.1.term;
         let (tx, rx) = oneshot::channel();
         let callback = Box::new(move |result| drop(tx.send(result)));
-        let read =
-            StoreMsg::ReadIndex { region_id: ctx.region_id(), requested_at: self.ctx.clock.now(), callback };
+        let read = StoreMsg::ReadIndex { region_id: ctx.region_id(), callback };
         let _ = self.ctx.store_sender(ctx.region_id()).send(read);
         rx.await.unwrap_or_else(|_| Err(region_error::region_not_found(ctx.region_id())))?;
         let snapshot = self.local_snapshot(ctx)?;

@@ -94,8 +94,10 @@ impl StoreLoop {
             let term = raft.term;
             peer.step(&self.ctx, &from, raft, message.disk_level.into());
             if is_from_leader {
-                peer.on_leader_message(&self.ctx, &from, term, message.lease_ms);
+                peer.on_leader_message(&self.ctx, &from, term);
                 peer.handle.raise_replicated_index(message.replicated_index);
+            } else if message.support_epoch != 0 {
+                peer.on_pledge(&self.ctx, &from, term, message.support_epoch);
             }
         }
         self.mark_pending(message.region_id());

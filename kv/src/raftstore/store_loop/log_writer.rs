@@ -51,6 +51,10 @@ fn write(ctx: &StoreContext, batch: &mut RaftLogBatch, sync: bool) -> Result<()>
         ctx.disk.record_sync(elapsed);
     }
     crash_point!("raftstore::persist::after");
+    if sync {
+        // Nothing else renews the leases, so a store whose disk hangs loses them.
+        ctx.leases.on_synced().into_iter().for_each(|request| ctx.transport.send(request));
+    }
     Ok(())
 }
 

@@ -55,6 +55,8 @@ pub(crate) struct StoreLoop {
     only_replication: bool,
     /// Time of the next tick, by the store's clock.
     next_tick: Duration,
+    /// Time at which the thread next checks whether the leases need a synced write. Only the first thread does.
+    next_lease_check: Duration,
     /// Callbacks to run after the next round, when new peers have published their leadership.
     after_round: Vec<Box<dyn FnOnce() + Send>>,
     /// Regions whose data is being removed.
@@ -70,6 +72,7 @@ impl StoreLoop {
         Self {
             peers: Peers::new(Arc::clone(&ctx)),
             next_tick: ctx.clock.now(),
+            next_lease_check: if index == 0 { Duration::ZERO } else { Duration::MAX },
             ctx,
             index,
             rx,
@@ -120,7 +123,7 @@ impl StoreLoop {
     fn wait(&mut self) -> bool {
         let mut messages_max = MESSAGES_MAX;
         if self.pending.is_empty() {
-            let timeout = self.next_tick.saturating_sub(self.ctx.clock.now());
+            let timeout = self.next_timer().saturating_sub(self.ctx.clock.now());
             match self.rx.recv_timeout(timeout) {
                 Ok(msg) => {
                     if !self.handle(msg) {
@@ -153,13 +156,31 @@ impl StoreLoop {
             }
             self.tick();
         }
-        true
+        self.sync_for_leases()
+    }
+
+    fn next_timer(&self) -> Duration {
+        self.next_tick.min(self.next_lease_check)
+    }
+
+    /// Adds a synced write to the round if the leases are due for renewal, because no thread has synced one lately.
+    /// Returns false if the disk has failed.
+    fn sync_for_leases(&mut self) -> bool {
+        let now = self.ctx.clock.now();
+        if now < self.next_lease_check {
+            return true;
+        }
+        let due_at = self.ctx.leases.sync_due_at();
+        self.next_lease_check =
+            due_at.filter(|due_at| now < *due_at).unwrap_or(now + self.ctx.leases.renewal_interval());
+        let must_sync = due_at.is_some_and(|due_at| due_at <= now) && self.ctx.disk.has_space(true);
+        !must_sync || self.handle(StoreMsg::Probe)
     }
 
     /// Returns whether a round would have work to do.
     #[cfg(test)]
     pub(crate) fn has_work(&self) -> bool {
-        !self.pending.is_empty() || !self.rx.is_empty() || self.ctx.clock.now() >= self.next_tick
+        !self.pending.is_empty() || !self.rx.is_empty() || self.ctx.clock.now() >= self.next_timer()
     }
 
     fn tick(&mut self) {
@@ -182,6 +203,10 @@ impl StoreLoop {
             awake
         });
         idle.into_iter().for_each(|region_id| self.peers.try_unload(region_id));
+        if self.awake.is_empty() && self.batch.is_empty() {
+            // A batch keeps the capacity of its largest round, which may have had writes of all regions.
+            self.batch = self.ctx.raft_log.batch();
+        }
         touched.into_iter().for_each(|region_id| self.mark_pending(region_id));
         for region_id in self.waiting_targets.drain(..) {
             let _ = self.ctx.apply_sender(region_id).send(ApplyMsg::Resume { region_id });
@@ -256,7 +281,7 @@ impl StoreLoop {
     fn advance_async(&mut self, readies: Vec<PendingReady>) -> Result<()> {
         for ready in readies {
             if let Some(peer) = self.peers.get(ready.region_id) {
-                self.writer.next.push(peer.advance_async(&self.ctx, ready));
+                self.writer.next.push(peer.advance_async(ready));
             }
         }
         self.submit_write()
@@ -304,15 +329,13 @@ impl StoreLoop {
                 }
                 callback(Err(region_error::stale_command()));
             }
-            StoreMsg::ReadIndex { region_id, requested_at: at, callback } => {
-                match self.peers.get(region_id) {
-                    Some(peer) => {
-                        peer.read_index(at, callback);
-                        self.mark_pending(region_id);
-                    }
-                    None => callback(Err(region_error::region_not_found(region_id))),
+            StoreMsg::ReadIndex { region_id, callback } => match self.peers.get(region_id) {
+                Some(peer) => {
+                    peer.read_index(callback);
+                    self.mark_pending(region_id);
                 }
-            }
+                None => callback(Err(region_error::region_not_found(region_id))),
+            },
             StoreMsg::AwaitApplied { region_id, index, committed_term, callback } => {
                 match self.peers.get(region_id) {
                     Some(peer) => {
@@ -327,6 +350,11 @@ impl StoreLoop {
             }
             StoreMsg::Applied { region_id, results } => self.on_applied(region_id, results),
             StoreMsg::Truncate { region_id, index } => self.truncate(region_id, index),
+            StoreMsg::Raft(message, _) if message.lease_renewal.is_some() => {
+                if let Some(response) = self.ctx.leases.step(&message) {
+                    self.ctx.transport.send(response);
+                }
+            }
             StoreMsg::Raft(message, _queued) => {
                 let raft = incoming::decode(&message);
                 let peer = self.peers.get(message.region_id());
@@ -354,7 +382,7 @@ impl StoreLoop {
                 if let Some(peer) = self.peers.get(region_id)
                     && handover_since.is_none_or(|index| !peer.has_admin_proposal_after(index))
                 {
-                    peer.transfer_leader(&self.ctx, &to);
+                    peer.transfer_leader(&to);
                     self.mark_pending(region_id);
                 }
             }

@@ -19,7 +19,7 @@ use rutile_proto::raft_serverpb::{ExtraMessage, ExtraMessageType, RaftMessage};
 
 use crate::raftstore::context::StoreContext;
 use crate::raftstore::messages::StoreMsg;
-use crate::raftstore::peer::{election, wrap_message};
+use crate::raftstore::peer::wrap_message;
 use crate::raftstore::registry::RegionHandle;
 
 /// Maximum stall that is masked, in election timeouts.
@@ -89,7 +89,7 @@ fn send_heartbeats(ctx: &StoreContext, interval: Duration) {
     // Every log extends beyond index 1, whereas a commit index of 0 would create a peer.
     heartbeat.commit = 1;
     for message in to_followers(ctx, heartbeat, is_due) {
-        ctx.transport.send(RaftMessage { lease_ms: election::lease_ms(&ctx.config), ..message });
+        ctx.transport.send(message);
     }
     ctx.transport.flush();
 }

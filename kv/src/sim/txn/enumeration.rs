@@ -75,7 +75,7 @@ fn number(variable: &str) -> Option<u64> {
 
 /// Runs schedules on new stores, up to the first that fails. Returns their results, and the counted events.
 fn run_batch(schedules: &[Schedule]) -> (Vec<Trial>, BTreeMap<String, u64>) {
-    let (mut runner, mut trials) = (Runner::new(), Vec::new());
+    let (mut runner, mut trials) = (Runner::new(None), Vec::new());
     for schedule in schedules {
         let trial = catch_unwind(AssertUnwindSafe(|| runner.run(schedule))).unwrap_or_else(|panic| {
             let text =
@@ -247,7 +247,7 @@ fn all_schedules_have_no_anomalies() {
 /// Without faults, every transaction commits, and by the protocol that its path is named after.
 #[test]
 fn paths_take_their_protocols() {
-    let mut runner = Runner::new();
+    let mut runner = Runner::new(None);
     for path in PATHS {
         let Trial { steps, has_committed, .. } = runner.run(&Schedule { path, events: Vec::new() });
         let requests: Vec<&str> = steps.iter().filter_map(|step| step.request).collect();

@@ -22,7 +22,7 @@ use super::paths::Action::{Read, Share, Write};
 use super::paths::{INITIAL_ROWS, Kind, PATHS, Path, Program, REPLICA_READER};
 use super::session::Session;
 use super::table::{KeySpace, Row};
-use super::transport::{Gate, HeldRequest, changes_locks, deliver_copy};
+use super::transport::{Bug, Gate, HeldRequest, changes_locks, deliver_copy};
 use super::xa;
 use crate::sim::process::Process;
 use crate::sim::world::MS;
@@ -71,6 +71,8 @@ pub(super) enum EventKind {
     Restart,
     /// A region splits at a row.
     Split,
+    /// A split at a row enters the log just ahead of the request's write, which then fails. It is not enumerated.
+    RacingSplit,
     /// The region that begins at a row is merged into the previous one.
     MergeLeft,
     /// The region that ends before a row is merged into the next one.
@@ -83,7 +85,7 @@ pub(super) enum EventKind {
     Writers,
 }
 
-const EVENT_NAMES: [(EventKind, &str); 16] = [
+const EVENT_NAMES: [(EventKind, &str); 17] = [
     (EventKind::Kill, "kill"),
     (EventKind::Pause, "pause"),
     (EventKind::Stall, "stall"),
@@ -95,6 +97,7 @@ const EVENT_NAMES: [(EventKind, &str); 16] = [
     (EventKind::Transfer, "transfer"),
     (EventKind::Restart, "restart"),
     (EventKind::Split, "split"),
+    (EventKind::RacingSplit, "racing-split"),
     (EventKind::MergeLeft, "merge-left"),
     (EventKind::MergeRight, "merge-right"),
     (EventKind::Readers, "readers"),
@@ -132,12 +135,14 @@ pub(super) struct Schedule {
 impl Schedule {
     /// Returns whether the events may cost a transaction its locks, or leave some behind.
     fn may_lose_locks(&self) -> bool {
-        use EventKind::{MergeLeft, MergeRight, PdFailover, Split, Transfer};
+        use EventKind::{MergeLeft, MergeRight, PdFailover, RacingSplit, Split, Transfer};
         let kinds = self.events.iter().map(|event| event.kind);
         let faults: Vec<EventKind> = kinds.filter(|kind| !RIVALS.contains(kind)).collect();
         // After a PD failover, a second fault can hold up an async commit for so long that it counts as stalled.
         faults != [PdFailover]
-            && !faults.iter().all(|kind| matches!(kind, Transfer | Split | MergeLeft | MergeRight))
+            && !faults
+                .iter()
+                .all(|kind| matches!(kind, Transfer | Split | RacingSplit | MergeLeft | MergeRight))
     }
 }
 
@@ -255,8 +260,8 @@ async fn run_rivals(mut session: Session, sequences: Vec<&'static [Program]>) {
 }
 
 impl Runner {
-    pub(super) fn new() -> Self {
-        let cluster = Cluster::new(1, FaultMix::All, None);
+    pub(super) fn new(bug: Option<Bug>) -> Self {
+        let cluster = Cluster::new(1, FaultMix::All, bug);
         cluster.network.remove_latency();
         Runner { cluster, boundaries: Vec::new(), gates: Vec::new(), requests: Vec::new() }
     }
@@ -407,6 +412,7 @@ impl Runner {
                 }
             }
             (EventKind::Split, _) => self.split(argument),
+            (EventKind::RacingSplit, _) => self.cluster.world.split_at(&pd_key(argument)),
             (EventKind::MergeLeft, _) => self.merge(argument, argument, argument - 1),
             (EventKind::MergeRight, _) => self.merge(argument, argument - 1, argument),
             (EventKind::Readers, _) => {

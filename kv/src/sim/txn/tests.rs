@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::checker::AnomalyKind;
 use super::cluster::{FaultMix, Report, run};
 use super::recovery::RecoveryBranch;
+use super::schedule::{Runner, Schedule};
 use super::transport::Bug;
 use crate::sim::tests::{print_replay_command, replayable, seeds};
 
@@ -111,7 +112,28 @@ fn detects_rollback_of_committed_secondary_keys() {
     assert_detected(Bug::RollBackCommitted, &[AnomalyKind::LostUpdate]);
 }
 
+/// A new leader would not know the successor's lock, so only a split makes the first commit fail alone. The commit and
+/// the successor's read must come before the split suspends the lease, which random faults almost never achieve.
 #[test]
 fn detects_commit_on_top_of_a_failed_pipelined_commit() {
-    assert_detected(Bug::TrustPendingVersions, &[AnomalyKind::AbortedRead]);
+    // The order in which the processes run is still random, and lets most attempts hit that interval.
+    const ATTEMPTS: usize = 20;
+    let parse = |text: &str| text.parse::<Schedule>().unwrap();
+    let steps = Runner::new(None).run(&parse("pipelined:")).steps;
+    let commit = steps.iter().position(|step| step.request == Some("kv_prewrite")).unwrap();
+    let schedule = parse(&format!("pipelined:{commit}=racing-split2"));
+
+    let mut runner = Runner::new(Some(Bug::TrustPendingVersions));
+    let is_detected = (0..ATTEMPTS)
+        .flat_map(|_| runner.run(&schedule).anomalies)
+        .any(|anomaly| anomaly.kind == AnomalyKind::AbortedRead);
+    assert!(is_detected, "the bug is not detected");
+    drop(runner);
+
+    let mut runner = Runner::new(None);
+    for _ in 0..ATTEMPTS {
+        let anomalies = runner.run(&schedule).anomalies;
+        assert!(anomalies.is_empty(), "{anomalies:?}");
+    }
+    assert!(runner.cluster.network.counts().contains_key(RecoveryBranch::PendingVersionFailed.name()));
 }

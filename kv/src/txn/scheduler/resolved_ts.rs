@@ -15,7 +15,7 @@
 //! without a lease. That RPC bypasses Raft, so it does not wake hibernating regions.
 //!
 //! A round covers the active regions, but only a bounded number of hibernating ones, which take turns. A stale read
-//! that finds such a region behind goes to its leader, and thereby makes it active. While change feeds are subscribed,
+//! that finds such a region behind goes to its leader. While change feeds are subscribed,
 //! additional rounds cover their regions, hibernating or not, except that the quiet ones are covered as
 //! a whole.
 

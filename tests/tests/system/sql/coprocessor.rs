@@ -207,7 +207,7 @@ async fn store_follows_index_entries_to_rows_in_other_regions() -> Result<()> {
         if rows.len() == ids.len() {
             break rows;
         }
-        // A region that is new or hibernating may have no lease until it is read.
+        // A region that is new may have no lease yet.
         ensure!(Instant::now() < deadline, "only {} rows came with their entries", rows.len());
         snapshot.scan(rutile_client::KeyRange::prefix(&prefix), Default::default()).collect().await?;
     };
