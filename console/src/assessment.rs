@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use rutile_catalog::ClusterTask;
 use rutile_catalog::peers::Peers;
 use rutile_client::Client;
 use rutile_error::panic::catch_panic;
@@ -115,8 +116,8 @@ impl Console {
         Arc::new(Assessment::take(&self.instance.client, self.instance.catalog.peers(), depth).await)
     }
 
-    /// Assesses the cluster periodically, for the metrics. While the SQL servers have a leader, only that goes to full
-    /// depth. Runs until dropped.
+    /// Assesses the cluster periodically, for the metrics. While the registry can be read, only the server that is
+    /// assigned the monitoring goes to full depth. Runs until dropped.
     pub(crate) async fn run_assessments(&self) {
         loop {
             tokio::time::sleep(INTERVAL).await;
@@ -126,8 +127,8 @@ impl Console {
     }
 
     async fn refresh_assessment(&self) -> rutile_error::Result<()> {
-        let is_leader = with_timeout(self.instance.catalog.is_leader()).await;
-        let assessment = self.assess(if is_leader == Ok(false) { Depth::Light } else { Depth::Full }).await;
+        let is_assigned = with_timeout(self.instance.catalog.is_assigned(ClusterTask::Monitoring)).await;
+        let assessment = self.assess(if is_assigned == Ok(false) { Depth::Light } else { Depth::Full }).await;
         *self.assessment.lock() = Some(assessment);
         Ok(())
     }

@@ -1,12 +1,12 @@
-//! Periodically records this server's statement statistics in the history. The leader also records store
-//! metrics and key access samples.
+//! Periodically records this server's statement statistics in the history. The server that is assigned the
+//! monitoring also records store metrics and key access samples.
 
 use std::collections::{BTreeSet, HashMap};
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::sync::Arc;
 use std::time::Duration;
 
-use rutile_catalog::meta;
+use rutile_catalog::{ClusterTask, meta};
 use rutile_client::Client;
 use rutile_error::Result;
 use rutile_error::panic::catch_panic;
@@ -95,11 +95,11 @@ impl Recorder {
             ..HistorySample::default()
         };
         self.add_statements(&mut sample, instance.statements.list());
-        let mut is_leader = false;
+        let mut is_assigned = false;
         if !is_stopping {
             crate::login::secret(console).await?;
-            is_leader = instance.catalog.is_leader().await?;
-            if is_leader {
+            is_assigned = instance.catalog.is_assigned(ClusterTask::Monitoring).await?;
+            if is_assigned {
                 let assessment = console.recent_assessment(Depth::Light).await;
                 add_stores(&mut sample, &assessment.survey, client).await;
             }
@@ -115,7 +115,7 @@ impl Recorder {
                 snapshot.described_s = until_s;
             }
         }
-        if is_leader && until_s > self.swept_s + SWEEP_INTERVAL_S {
+        if is_assigned && until_s > self.swept_s + SWEEP_INTERVAL_S {
             self.swept_s = until_s;
             sweep(client).await?;
         }

@@ -1,10 +1,10 @@
-//! Continuous (log) backup. Every few seconds, the leader SQL server writes a segment with all new versions.
+//! Continuous (log) backup. Every few seconds, one SQL server writes a segment with all new versions.
 //! Tasks are stored as JSON under the key `mbackup` + location.
 //!
 //! The versions come from a change feed, which is dropped when a segment fails and reopened at the last one.
 //! Until a segment is written, the log is just the stores' MVCC versions, protected from GC by a service safe
 //! point. The backup storage, a store or a server may therefore be unavailable for hours. If two servers both
-//! act as leader, they write overlapping segments, which is harmless.
+//! do this, they write overlapping segments, which is harmless.
 //!
 //! A late commit or a recovery of the cluster stops a task until a BACKUP statement starts it again from a full backup.
 
@@ -25,7 +25,7 @@ use super::segment::Segment;
 use super::storage::BackupStorage;
 use super::{ServiceSafePoint, export};
 use rutile_catalog::change_cursor::ChangeCursor;
-use rutile_catalog::{Catalog, meta};
+use rutile_catalog::{Catalog, ClusterTask, meta};
 use rutile_error::panic::catch_panic;
 use rutile_error::{Error, Result};
 
@@ -298,7 +298,7 @@ async fn tick(
     let mut previous = std::mem::take(cursors);
     let logs = LogBackup::list(catalog.client()).await?;
     storages.retain(|url, storage| storage.is_ok() && logs.iter().any(|log| log.url == *url));
-    if logs.is_empty() || !catalog.is_leader().await? {
+    if logs.is_empty() || !catalog.is_assigned(ClusterTask::ContinuousBackup).await? {
         return Ok(());
     }
     for log in &logs {

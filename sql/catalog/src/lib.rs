@@ -24,3 +24,4 @@ pub use rutile_schema::{model, system_schema, table, types};
 
 pub use self::service::Catalog;
 pub use self::service::job_counters::JobTotals;
+pub use self::service::tasks::ClusterTask;

@@ -1,8 +1,8 @@
-//! The scheduler of row expiry (`TTL`), which runs on the leader SQL server.
+//! The scheduler of row expiry (`TTL`), which runs on one SQL server.
 //!
 //! A job is one pass over a table. It proceeds in steps, each of which scans a part of the table, deletes the expired
 //! rows in small transactions, and stores the job's record. Tables take turns after each step. Nothing here decides
-//! whether a row may be deleted: [`expire`] checks that under its lock, so leaders may overlap and steps may repeat.
+//! whether a row may be deleted: [`expire`] checks that under its lock, so servers may overlap and steps may repeat.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -10,6 +10,7 @@ use std::time::{Duration, Instant};
 
 use futures::future::BoxFuture;
 use rutile_base::{background, clock};
+use rutile_catalog::ClusterTask;
 use rutile_catalog::meta::ttl_jobs::{self, TtlJob};
 use rutile_catalog::model::{InfoSchema, TableId, TableInfo, TableKey, TtlInfo};
 use rutile_catalog::service::now_ms;
@@ -39,7 +40,7 @@ const AHEAD_MS_MAX: i64 = 60_000;
 /// The errors of a step that need no attention: a full server, lock conflicts, `read_only`, KILL and schema changes.
 const EXPECTED_ERRORS: [u16; 7] = [1040, 1205, 1213, 1290, 1317, 8027, 8028];
 
-/// Deletes expired rows whenever this server is the leader, until the task is aborted. A transaction counts among
+/// Deletes expired rows whenever that is assigned to this server, until the task is aborted. A transaction counts among
 /// `connections`, so that a shutdown waits for it.
 pub fn run(instance: Arc<Instance>, connections: TaskTracker) -> BoxFuture<'static, ()> {
     Box::pin(async move {
@@ -69,7 +70,7 @@ fn due_ms(job: &TtlJob) -> i64 {
     }
 }
 
-/// The leader's copy of the records, and the order in which the tables are due.
+/// The assigned server's copy of the records, and the order in which the tables are due.
 #[derive(Default)]
 struct Schedule {
     jobs: BTreeMap<TableId, TtlJob>,
@@ -116,20 +117,20 @@ impl Worker {
             || !instance.catalog.is_current()
     }
 
-    /// Does the next piece of work, and returns whether there was any. `leading` is `None` unless this server leads.
-    async fn tick(&self, leading: &mut Option<Schedule>) -> Result<bool> {
+    /// Does the next piece of work, and returns whether there was any. `assigned` is `None` on the other servers.
+    async fn tick(&self, assigned: &mut Option<Schedule>) -> Result<bool> {
         let (catalog, client) = (&self.instance.catalog, &self.instance.client);
         let has_tables = catalog.snapshot().tables_with(TableKey::Expiring).next().is_some();
-        let has_records = leading.as_ref().is_some_and(|schedule| !schedule.jobs.is_empty());
+        let has_records = assigned.as_ref().is_some_and(|schedule| !schedule.jobs.is_empty());
         if !(has_tables || has_records) || self.is_paused() {
             return Ok(false);
         }
-        if !catalog.is_leader().await? {
-            *leading = None;
+        if !catalog.is_assigned(ClusterTask::RowExpiry).await? {
+            *assigned = None;
             return Ok(false);
         }
-        let Some(schedule) = leading.as_mut() else {
-            *leading = Some(Schedule { jobs: ttl_jobs::load(client).await?, ..Schedule::default() });
+        let Some(schedule) = assigned.as_mut() else {
+            *assigned = Some(Schedule { jobs: ttl_jobs::load(client).await?, ..Schedule::default() });
             return Ok(true);
         };
         let (schema, start_ms) = (catalog.snapshot(), now_ms());

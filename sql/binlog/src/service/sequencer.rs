@@ -1,12 +1,12 @@
-//! The binary log's background tasks. The leader SQL server runs the sequencer, which turns the change feed into
+//! The binary log's background tasks. One SQL server runs the sequencer, which turns the change feed into
 //! transactions, and applies retention. Every server keeps its cached head current.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use futures::future::BoxFuture;
-use rutile_catalog::Catalog;
 use rutile_catalog::meta::binlog::{self as catalog_log, FollowedRecord, LoggedStatement};
+use rutile_catalog::{Catalog, ClusterTask};
 use rutile_client::{FeedEvent, FeedOptions, KeyChange, KeyRange, Timestamp, clock};
 use rutile_error::panic::catch_panic;
 use rutile_error::{Error, Result};
@@ -20,7 +20,7 @@ use super::storage::{self, Head};
 use super::tables::LoggedTables;
 use super::writer::LogWriter;
 
-/// Interval between reads of the head and between checks for leadership, while the log is on.
+/// Interval between reads of the head and between checks of the assignment, while the log is on.
 const TICK: Duration = Duration::from_millis(250);
 /// Interval between rounds of retention, and between reads of the head of a log that is off.
 const MAINTENANCE_INTERVAL: Duration = Duration::from_secs(2);
@@ -69,7 +69,7 @@ impl Binlog {
         }
     }
 
-    /// Runs the sequencer whenever the log is on and this server is the leader. A new leader deposes the old one.
+    /// Runs the sequencer whenever the log is on and assigned to this server. A new sequencer deposes the old one.
     async fn campaign(&self, server_version: &'static str) {
         let mut changes = self.head.subscribe();
         let mut pause = Duration::ZERO;
@@ -88,12 +88,12 @@ impl Binlog {
     }
 
     /// Returns whether this server should be the sequencer. A new sequencer starts a large transaction over, so one late
-    /// renewal of a busy leader must not be enough to depose it then.
+    /// renewal of a busy server must not be enough to depose its sequencer then.
     async fn may_lead(&self, checkpoint: Timestamp) -> Result<bool> {
         if clock::age_ms(checkpoint) < LONG_LAG_MS {
-            self.catalog.is_leader().await
+            self.catalog.is_assigned(ClusterTask::Binlog).await
         } else {
-            self.catalog.is_undisputed_leader().await
+            self.catalog.is_assigned_undisputed(ClusterTask::Binlog).await
         }
     }
 
@@ -170,10 +170,10 @@ impl Binlog {
         }
     }
 
-    /// On the leader, advances the GC safe point, applies retention and deletes purged records. Also completes
+    /// On the assigned server, advances the GC safe point, applies retention and deletes purged records. Also completes
     /// an interrupted statement that turned the log on or off.
     async fn maintain_once(&self, is_interrupted: bool) -> Result<()> {
-        if !self.catalog.is_leader().await? {
+        if !self.catalog.is_assigned(ClusterTask::Binlog).await? {
             return Ok(());
         }
         if is_interrupted {

@@ -14,6 +14,7 @@ pub mod liveness;
 mod load;
 pub mod release;
 pub(crate) mod servers;
+pub mod tasks;
 pub(crate) mod write;
 
 use std::collections::BTreeSet;
@@ -32,6 +33,7 @@ use tokio_util::sync::CancellationToken;
 use self::active_changes::{ActiveChanges, ChangeGuard};
 use self::job_counters::JobCounters;
 use self::servers::{LEASE_MS, Membership, RENEWAL_WAIT, SchemaLease};
+use self::tasks::{ClusterTask, TaskAssignment};
 use self::write::{stamp, write};
 use super::foreign_data;
 use super::meta::{self, Meta};
@@ -548,23 +550,32 @@ impl Catalog {
         self.membership.await_lease(ts, timeout).await
     }
 
-    /// Returns whether this server is the leader that runs cluster-wide background tasks.
+    /// Returns the current assignment of the cluster's background tasks to servers.
     ///
     /// # Errors
     ///
     /// Fails if the server registry cannot be read.
-    pub async fn is_leader(&self) -> Result<bool> {
-        self.membership.is_leader().await
+    pub async fn task_assignment(&self) -> Result<TaskAssignment> {
+        self.membership.assignment().await
     }
 
-    /// Like [`Catalog::is_leader`], for work that is expensive to take over: an unresponsive leader is replaced only when its
-    /// lease has expired.
+    /// Returns whether a task is assigned to this server. Two servers may both believe so while the registry changes.
     ///
     /// # Errors
     ///
     /// Fails if the server registry cannot be read.
-    pub async fn is_undisputed_leader(&self) -> Result<bool> {
-        self.membership.is_undisputed_leader().await
+    pub async fn is_assigned(&self, task: ClusterTask) -> Result<bool> {
+        Ok(self.membership.assignment().await?.is_local(task))
+    }
+
+    /// Like [`Catalog::is_assigned`], for work that is expensive to take over: an unresponsive server is replaced only when
+    /// its lease has expired.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the server registry cannot be read.
+    pub async fn is_assigned_undisputed(&self, task: ClusterTask) -> Result<bool> {
+        Ok(self.membership.undisputed_assignment().await?.is_local(task))
     }
 
     /// Returns this server's ID as used in catalog records.
@@ -613,7 +624,7 @@ impl Catalog {
         self.membership.next_generation(generation).await
     }
 
-    /// Returns the IDs of the servers that have renewed their lease recently, the leader first.
+    /// Returns the IDs of the servers that have renewed their lease recently.
     ///
     /// # Errors
     ///

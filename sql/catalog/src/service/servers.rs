@@ -16,8 +16,7 @@
 //! A server that has recently missed renewals is *unresponsive*: other servers take over its work, in
 //! particular its DDL jobs.
 //!
-//! The responsive server with the smallest ID is the leader and runs cluster-wide tasks
-//! (`Membership::is_leader`). Servers with a wrong system clock come last.
+//! The cluster's background [tasks](super::tasks) are divided among the responsive servers.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -30,6 +29,7 @@ use rutile_expr::{ExecutionStage, StageGuard};
 use rutile_proto::release::Release;
 use tokio::sync::watch;
 
+use super::tasks::{Candidate, TaskAssignment};
 use crate::meta;
 use crate::meta::{Meta, ServerEntry};
 use crate::metadata_lock::{Audience, RegisteredServer, ServerLocks};
@@ -48,7 +48,7 @@ pub(super) const RENEWAL_WAIT: Duration = Duration::from_secs(50);
 const RENEW_MS: u64 = 1_000;
 /// Age of an entry at which its server counts as unresponsive.
 const UNRESPONSIVE_MS: u64 = 2_000;
-/// Offset of the system clock from which a server leaves the leadership to others.
+/// Offset of the system clock from which a server leaves the cluster's tasks to others.
 const CLOCK_OFFSET_US_MAX: i64 = 60_000_000;
 /// Polling interval while a schema change waits for other servers.
 const WAIT_REMOTE_MS: u64 = 10;
@@ -377,41 +377,43 @@ impl Membership {
         }
     }
 
-    /// Returns the IDs of the responsive servers, the leader first. Those with a wrong clock come last.
+    /// Returns the IDs of the responsive servers.
     ///
     /// # Errors
     ///
     /// Fails if the registry cannot be read or updated.
     pub async fn responsive(&self) -> Result<Vec<u64>> {
-        self.renewed_within(UNRESPONSIVE_MS).await
+        Ok(self.renewed_within(UNRESPONSIVE_MS).await?.into_iter().map(|server| server.id).collect())
     }
 
-    /// Returns the IDs of the servers whose entries are at most `age_ms` old, in the order in which they lead.
-    async fn renewed_within(&self, age_ms: u64) -> Result<Vec<u64>> {
+    /// Returns the servers whose entries are at most `age_ms` old.
+    async fn renewed_within(&self, age_ms: u64) -> Result<Vec<Candidate>> {
         let live = self.live().await?;
-        Ok(succession(live, self.client.timestamp().await?.physical_ms(), age_ms))
+        Ok(candidates(&live, self.client.timestamp().await?.physical_ms(), age_ms))
     }
 
-    /// Returns whether this server is the leader. Two servers may briefly both believe so: a new one with a
-    /// smaller ID, and the previous leader.
+    /// Divides the cluster's tasks among the responsive servers.
     ///
     /// # Errors
     ///
     /// Fails if the registry cannot be read or updated.
-    pub async fn is_leader(&self) -> Result<bool> {
-        if !self.has_lease() {
-            return Ok(false);
-        }
-        Ok(self.responsive().await?.first() == Some(&self.id))
+    pub async fn assignment(&self) -> Result<TaskAssignment> {
+        self.assignment_within(UNRESPONSIVE_MS).await
     }
 
-    /// Returns whether this server is the leader even if all servers with a valid lease count as responsive.
+    /// Divides the cluster's tasks among all servers with a valid lease.
     ///
     /// # Errors
     ///
     /// Fails if the registry cannot be read or updated.
-    pub async fn is_undisputed_leader(&self) -> Result<bool> {
-        Ok(self.has_lease() && self.renewed_within(LEASE_MS).await?.first() == Some(&self.id))
+    pub async fn undisputed_assignment(&self) -> Result<TaskAssignment> {
+        self.assignment_within(LEASE_MS).await
+    }
+
+    /// A server without a lease assigns nothing.
+    async fn assignment_within(&self, age_ms: u64) -> Result<TaskAssignment> {
+        let servers = if self.has_lease() { self.renewed_within(age_ms).await? } else { Vec::new() };
+        Ok(TaskAssignment::new(self.id, servers))
     }
 
     /// Waits until no server has one of `users`. Reports the blocker in `stage`.
@@ -501,11 +503,10 @@ impl<'a> WaitReporter<'a> {
     }
 }
 
-/// Returns the IDs of the servers whose entries are at most `age_ms` old at `now_ms`, in the order in which they lead.
-fn succession(mut servers: Vec<(u64, ServerEntry)>, now_ms: u64, age_ms: u64) -> Vec<u64> {
-    servers.retain(|(_, entry)| entry.until_ms + age_ms >= now_ms + LEASE_MS);
-    servers.sort_unstable_by_key(|(id, entry)| (entry.has_wrong_clock, *id));
-    servers.into_iter().map(|(id, _)| id).collect()
+/// Returns the servers whose entries are at most `age_ms` old at `now_ms`.
+fn candidates(servers: &[(u64, ServerEntry)], now_ms: u64, age_ms: u64) -> Vec<Candidate> {
+    let recent = servers.iter().filter(|(_, entry)| entry.until_ms + age_ms >= now_ms + LEASE_MS);
+    recent.map(|(id, entry)| Candidate { id: *id, has_wrong_clock: entry.has_wrong_clock }).collect()
 }
 
 fn optimistic() -> TxnOptions {
@@ -517,7 +518,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn unresponsive_server_disputes_the_leadership_until_its_lease_ends() {
+    fn unresponsive_server_disputes_its_tasks_until_its_lease_ends() {
         let entry = |renewed_ms: u64, has_wrong_clock: bool| ServerEntry {
             until_ms: renewed_ms + LEASE_MS,
             in_use: VersionsInUse::default(),
@@ -528,9 +529,15 @@ mod tests {
             endpoint: None,
             has_wrong_clock,
         };
-        let servers = || vec![(1, entry(3000, true)), (2, entry(0, false)), (3, entry(3000, false))];
-        assert_eq!(succession(servers(), 3000, UNRESPONSIVE_MS), [3, 1]);
-        assert_eq!(succession(servers(), 3000, LEASE_MS), [2, 3, 1]);
-        assert_eq!(succession(servers(), LEASE_MS + 1, LEASE_MS), [3, 1]);
+        let servers = [(1, entry(3000, true)), (2, entry(0, false)), (3, entry(3000, false))];
+        let at = |now_ms: u64, age_ms: u64| -> Vec<(u64, bool)> {
+            candidates(&servers, now_ms, age_ms)
+                .iter()
+                .map(|server| (server.id, server.has_wrong_clock))
+                .collect()
+        };
+        assert_eq!(at(3000, UNRESPONSIVE_MS), [(1, true), (3, false)]);
+        assert_eq!(at(3000, LEASE_MS), [(1, true), (2, false), (3, false)]);
+        assert_eq!(at(LEASE_MS + 1, LEASE_MS), [(1, true), (3, false)]);
     }
 }

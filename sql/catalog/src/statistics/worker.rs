@@ -1,5 +1,5 @@
 //! ANALYZE TABLE, and the background task that keeps a server's statistics current: it flushes modification
-//! counts, loads other servers' results and runs auto-analyze.
+//! counts, loads other servers' results and runs auto-analyze for the tables that are assigned to this server.
 
 use std::collections::{BTreeSet, HashMap, VecDeque};
 use std::sync::Arc;
@@ -20,6 +20,7 @@ use crate::metadata_lock::LockKey;
 use crate::model::{ColumnId, TableAccess, TableEntry, TableId, TableInfo, TableKind};
 use crate::peers::PeerRequest;
 use crate::service::Catalog;
+use crate::service::tasks::{ClusterTask, TaskAssignment};
 use rutile_error::panic::catch_panic;
 use rutile_error::{Error, Result};
 
@@ -31,8 +32,8 @@ const FLUSH_TICKS: u32 = 5;
 const REMOVAL_TICKS_MIN: u32 = 10;
 /// Number of tables that add a tick to the interval of a search, so that its share of the CPU does not grow with them.
 const TABLES_PER_TICK: usize = 5000;
-/// Maximum number of tables below [`PSEUDO_ROWS_MIN`] rows that one search selects for auto-analyze. Their statistics
-/// matter least, and a database per customer has very many of them.
+/// Maximum number of tables below [`PSEUDO_ROWS_MIN`] rows that one search selects for auto-analyze, divided among
+/// the servers. Their statistics matter least, and a database per customer has very many of them.
 const SMALL_TABLES_MAX: usize = 8;
 /// Minimum interval between automatic analyses of a table that is still being written.
 const AUTO_ANALYZE_INTERVAL_MIN: Duration = Duration::from_secs(60);
@@ -235,8 +236,9 @@ impl StatsWorker {
                 for (outdated, limit) in
                     [(&candidates.large, usize::MAX), (&candidates.small, SMALL_TABLES_MAX)]
                 {
-                    if tick.is_multiple_of(search_ticks(outdated.len())) {
-                        candidates.due.extend(self.find_due(outdated, limit, settings));
+                    if !outdated.is_empty() && tick.is_multiple_of(search_ticks(outdated.len())) {
+                        let assignment = self.catalog.task_assignment().await?;
+                        candidates.due.extend(self.find_due(outdated, limit, &assignment, settings));
                     }
                 }
             }
@@ -290,17 +292,22 @@ impl StatsWorker {
         }
     }
 
-    /// Returns up to `limit` of the `outdated` tables that may be analyzed now.
+    /// Returns those of the `outdated` tables that this server may analyze now, up to its share of `limit`.
     fn find_due(
         &mut self,
         outdated: &BTreeSet<TableId>,
         limit: usize,
+        assignment: &TaskAssignment,
         settings: AutoAnalyze,
     ) -> Vec<TableId> {
         let (schema, mut due) = (self.catalog.snapshot(), Vec::new());
+        let limit = limit.div_ceil(assignment.servers().count().max(1));
         for &id in outdated {
             if due.len() == limit {
                 break;
+            }
+            if !assignment.is_local(ClusterTask::AutoAnalyze(id)) {
+                continue;
             }
             let Some(counts) = self.statistics.counts(id) else { continue };
             if self.analyzed.get_mut(&id).is_none_or(|last| last.allows_next(counts.modified))
@@ -316,7 +323,8 @@ impl StatsWorker {
     async fn analyze_due(&mut self, due: &mut VecDeque<TableId>, settings: AutoAnalyze) -> Result<()> {
         let deadline = Instant::now() + TICK;
         while let Some(id) = due.pop_front() {
-            if !self.catalog.is_leader().await? {
+            // The next search follows the new assignment.
+            if !self.catalog.is_assigned(ClusterTask::AutoAnalyze(id)).await? {
                 due.clear();
                 break;
             }

@@ -13,6 +13,7 @@ use super::progress::{ProgressTracker, StopReason};
 use super::run::Runner;
 use super::{queue, step};
 use crate::backfill::subtasks::SubtaskExecutor;
+use rutile_catalog::ClusterTask;
 use rutile_catalog::meta;
 use rutile_catalog::meta::Meta;
 use rutile_catalog::model::job::{ControlRequest, DdlJob, JobId, JobProgress, JobStage, JobState};
@@ -50,7 +51,9 @@ pub fn run(host: JobHost, stop: CancellationToken) -> BoxFuture<'static, ()> {
                     .into_iter()
                     .filter(|(_, change)| change.server != host.catalog.server_id());
                 executor.poll(jobs.map(|(_, change)| JobId(change.job as i64)).collect(), &host).await?;
-                if tick.is_multiple_of(PRUNE_TICKS) && host.catalog.is_leader().await? {
+                if tick.is_multiple_of(PRUNE_TICKS)
+                    && host.catalog.is_assigned(ClusterTask::JobFailover).await?
+                {
                     let first = if tick.is_multiple_of(FULL_PRUNE_TICKS) { JobId(0) } else { oldest_job };
                     oldest_job = prune_history(&host, first).await?;
                 }
@@ -84,12 +87,13 @@ async fn adopt_abandoned(host: &JobHost, idle: &mut HashMap<u64, Instant>) -> Re
     if candidates.is_empty() {
         return Ok(());
     }
-    let responding = host.catalog.responsive_servers().await?;
-    let is_leader = responding.first() == Some(&server_id);
+    let assignment = host.catalog.task_assignment().await?;
+    let is_assigned = assignment.is_local(ClusterTask::JobFailover);
+    let responding: Vec<u64> = assignment.servers().collect();
     for (table, change) in candidates {
         let is_stalled = idle.get(&change.job).is_some_and(|since| since.elapsed() > START_GRACE_PERIOD);
         // An owner that is merely slow finds out at its next step that it has lost the job.
-        if is_stalled || is_leader && !responding.contains(&change.server) {
+        if is_stalled || is_assigned && !responding.contains(&change.server) {
             adopt(table, change, host).await?;
         }
     }

@@ -2,7 +2,7 @@
 //!
 //! A job moves a table from one definition to another through a sequence of `stages`. Each `step` is one
 //! transaction that writes the table's next definition and the job record. The server that accepted the
-//! statement runs the job in its own task (`run`) while the client waits. If that server dies, the leader
+//! statement runs the job in its own task (`run`) while the client waits. If that server dies, another
 //! resumes the job from its record (`failover`).
 
 pub mod context;

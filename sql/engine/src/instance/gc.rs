@@ -2,14 +2,14 @@
 //! life time, and longer while a transaction or statement on any SQL server still reads them.
 //!
 //! Every server periodically reports its oldest read timestamp to PD as a service safe point. The service
-//! safe point has a TTL, so it expires if the server dies. One server is the leader (`Catalog::is_leader`).
-//! In each round it:
+//! safe point has a TTL, so it expires if the server dies. One server is assigned garbage collection
+//! (`Catalog::is_assigned`). In each round it:
 //!
 //! 1. Picks a safe point one life time in the past, lowered to the minimum service safe point.
 //! 2. Resolves the locks of transactions that started before it.
 //! 3. Advances the GC safe point.
 //!
-//! The stores then remove the versions that can no longer be read, and the leader deletes the data of tables
+//! The stores then remove the versions that can no longer be read, and that server deletes the data of tables
 //! dropped before the safe point, and the named locks of dead servers.
 //!
 //! There is one round per life time. While a store is full there is one per tick, which first releases the hold for the
@@ -25,13 +25,13 @@ use tokio_util::sync::CancellationToken;
 
 use super::Instance;
 use super::gc_holds::{self, GcRound};
-use rutile_catalog::{foreign_data, gc};
+use rutile_catalog::{ClusterTask, foreign_data, gc};
 use rutile_error::panic::catch_panic;
 use rutile_error::{Error, Result};
 
-/// Service id under which the leader registers its target, so that no service can register a safe point below
+/// Service id under which a round registers its target, so that no service can register a safe point below
 /// it.
-const LEADER_SERVICE: &str = "gc_worker";
+const ROUND_SERVICE: &str = "gc_worker";
 const TICK_MIN: Duration = Duration::from_millis(100);
 const TICK_MAX: Duration = Duration::from_secs(60);
 /// Number of ticks per GC life time. The tick is clamped to `TICK_MIN..=TICK_MAX`.
@@ -47,7 +47,7 @@ pub struct GcWorker {
     client: Client,
     life_time: Duration,
     tick: Duration,
-    /// Physical time of the target of the last GC round that this server led, in milliseconds.
+    /// Physical time of the target of the last GC round that this server ran, in milliseconds.
     last_target_ms: u64,
     /// The address up to which this server has freed the purged part of the binary log.
     binlog_freed: u64,
@@ -115,9 +115,9 @@ impl GcWorker {
         })
     }
 
-    /// Runs a round if this server is the leader.
+    /// Runs a round if garbage collection is assigned to this server.
     async fn run_round(&mut self, target: Timestamp, status: &GcStatus, round: &mut GcRound) -> Result<()> {
-        if !self.instance.catalog.is_leader().await? {
+        if !self.instance.catalog.is_assigned(ClusterTask::GarbageCollection).await? {
             return Ok(());
         }
         match foreign_data::check(&self.client).await {
@@ -181,7 +181,7 @@ impl GcWorker {
     /// of a live transaction have lowered it.
     async fn advance_safe_point(&self, target: Timestamp) -> Result<Option<Timestamp>> {
         let pd = self.client.pd();
-        let allowed = pd.update_service_safe_point(LEADER_SERVICE, i64::MAX, target).await?.min(target);
+        let allowed = pd.update_service_safe_point(ROUND_SERVICE, i64::MAX, target).await?.min(target);
         if allowed <= pd.gc_safe_point().await? {
             return Ok(None);
         }

@@ -126,7 +126,7 @@ impl GcHold {
     }
 }
 
-/// The outcome of a server's last GC round. Only the leader's rounds do anything.
+/// The outcome of a server's last GC round. Only the rounds of the assigned server do anything.
 #[derive(Clone, Default)]
 pub(super) struct GcRound {
     /// The timestamp to which the locks of a live transaction have lowered the safe point.

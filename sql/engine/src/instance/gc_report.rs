@@ -6,6 +6,7 @@ use std::time::Duration;
 use futures::future::BoxFuture;
 use parking_lot::Mutex;
 use rutile_backup::LastBackup;
+use rutile_catalog::ClusterTask;
 use rutile_catalog::meta::prepared;
 use rutile_catalog::peers::Peers;
 use rutile_client::{Client, Timestamp};
@@ -20,7 +21,7 @@ use super::gc_holds::{GcHold, HoldKind, ListGcHolds, ServerHolds, before, servic
 
 /// Time that the stores and the SQL servers have to answer.
 const TIMEOUT: Duration = Duration::from_secs(2);
-/// Interval at which the leader updates its findings.
+/// Interval at which the findings are updated.
 const FINDINGS_INTERVAL: Duration = Duration::from_secs(15);
 /// Time by which garbage collection may be late before that is a warning.
 const DELAY_S_MAX: u64 = 3600;
@@ -146,8 +147,8 @@ impl GcReport {
     }
 }
 
-/// Reports the state of garbage collection and the age of the last backup while this server is the leader, until the future
-/// is dropped.
+/// Reports the state of garbage collection and the age of the last backup while the former is assigned to this server,
+/// until the future is dropped.
 pub fn report_health(instance: Arc<Instance>) -> BoxFuture<'static, ()> {
     Box::pin(async move {
         let latest: Arc<Mutex<Vec<Finding>>> = Arc::default();
@@ -156,14 +157,15 @@ pub fn report_health(instance: Arc<Instance>) -> BoxFuture<'static, ()> {
         loop {
             tokio::time::sleep(FINDINGS_INTERVAL).await;
             // Other checks report an unavailable cluster.
-            let findings = catch_panic("the GC report", leader_findings(&instance)).await.unwrap_or_default();
+            let findings =
+                catch_panic("the GC report", assigned_findings(&instance)).await.unwrap_or_default();
             *latest.lock() = findings;
         }
     })
 }
 
-async fn leader_findings(instance: &Instance) -> Result<Vec<Finding>> {
-    if !instance.catalog.is_leader().await? {
+async fn assigned_findings(instance: &Instance) -> Result<Vec<Finding>> {
+    if !instance.catalog.is_assigned(ClusterTask::GarbageCollection).await? {
         return Ok(Vec::new());
     }
     let report = GcReport::read(&instance.client, instance.catalog.peers()).await?;

@@ -176,7 +176,7 @@ async fn parents_and_copies_do_not_expire() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn next_leader_finishes_the_job_on_tikv() -> Result<()> {
+async fn next_server_finishes_the_job_on_tikv() -> Result<()> {
     let tikv = TikvStandIn::start_without_sql(Options::default())?;
     let first = tikv.start_sql()?;
     let mut conn = connect(first.port, "test").await?;
