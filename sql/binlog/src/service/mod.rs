@@ -9,9 +9,11 @@
 //! | `sequencer` | election, the feed loop and retention |
 //! | `tables` | the table definitions at the sequencer's position |
 //! | `rows` | the order of the row changes within a transaction |
-//! | `writer` | events, files and fenced appends |
+//! | `writer` | GTIDs, positions, files and chunks |
+//! | `appender` | compression and fenced appends |
 //! | `reader` | reading from a position or a GTID set |
 
+mod appender;
 mod reader;
 mod rows;
 mod sequencer;

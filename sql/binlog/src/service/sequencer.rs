@@ -5,16 +5,18 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use futures::future::BoxFuture;
+use rutile_catalog::ClusterTask;
 use rutile_catalog::meta::binlog::{self as catalog_log, FollowedRecord, LoggedStatement};
-use rutile_catalog::{Catalog, ClusterTask};
 use rutile_client::{FeedEvent, FeedOptions, KeyChange, KeyRange, Timestamp, clock};
 use rutile_error::panic::catch_panic;
 use rutile_error::{Error, Result};
 use rutile_expr::EvalContext;
 use rutile_proto::reserved::TABLES;
+use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
 
 use super::Binlog;
+use super::appender::{self, APPENDS_MAX};
 use super::rows::TransactionRows;
 use super::storage::{self, Head};
 use super::tables::LoggedTables;
@@ -70,7 +72,7 @@ impl Binlog {
     }
 
     /// Runs the sequencer whenever the log is on and assigned to this server. A new sequencer deposes the old one.
-    async fn campaign(&self, server_version: &'static str) {
+    async fn campaign(self: &Arc<Self>, server_version: &'static str) {
         let mut changes = self.head.subscribe();
         let mut pause = Duration::ZERO;
         loop {
@@ -98,7 +100,7 @@ impl Binlog {
     }
 
     /// Starts a new epoch and runs the sequencer until the epoch ends.
-    async fn lead(&self, server_version: &'static str) -> Result<()> {
+    async fn lead(self: &Arc<Self>, server_version: &'static str) -> Result<()> {
         let take_over = |head: &mut Head| {
             head.epoch += 1;
             head.check_running()
@@ -121,18 +123,36 @@ impl Binlog {
         }
         let mut changes = self.head.subscribe();
         let deposed = async { changes.wait_for(|head| head.epoch > epoch).await.is_ok() };
-        let sequence =
-            async { Sequencer::run(&self.catalog, LogWriter::open(self, server_version, head).await?).await };
         let result = tokio::select! {
             biased;
             _ = deposed => Ok(()),
-            result = sequence => result,
+            result = self.sequence(server_version, &head) => result,
         };
         if let Err(error @ Error::LateCommit { .. }) = &result {
             self.stop_at_incident(since, error).await;
             return Ok(());
         }
         result
+    }
+
+    /// Runs the stages of the sequencer in the epoch of `head`, until one fails.
+    async fn sequence(self: &Arc<Self>, server_version: &'static str, head: &Head) -> Result<()> {
+        let epoch = head.epoch;
+        storage::delete(self.client(), storage::unpublished(head), |stored| stored.check_epoch(epoch))
+            .await?;
+        let (sender, queue) = mpsc::channel(APPENDS_MAX);
+        // The task is never aborted, because an interrupted commit would leave the head locked. It ends with the queue,
+        // or at the next epoch.
+        let appending = tokio::spawn(appender::run(Arc::clone(self), epoch, queue));
+        let encoding = async move {
+            let writer = LogWriter::open(&self.settings, self.uuid, server_version, head, sender).await?;
+            Sequencer::run(self, writer).await
+        };
+        tokio::select! {
+            biased;
+            ended = appending => ended.map_err(appender::task_error)?,
+            result = encoding => result,
+        }
     }
 
     /// Stops the log that began at `since` on all servers. Retries until that is stored, because the next sequencer
@@ -225,7 +245,7 @@ struct OpenTransaction {
 
 /// Groups the changes of the feed into transactions and appends them to the log.
 struct Sequencer<'a> {
-    catalog: &'a Catalog,
+    binlog: &'a Binlog,
     writer: LogWriter<'a>,
     tables: LoggedTables,
     eval: EvalContext,
@@ -234,9 +254,8 @@ struct Sequencer<'a> {
 
 impl<'a> Sequencer<'a> {
     /// Follows the feed from the checkpoint until an error occurs.
-    async fn run(catalog: &'a Catalog, writer: LogWriter<'a>) -> Result<()> {
-        let client = catalog.client();
-        let checkpoint = Timestamp(writer.head().checkpoint);
+    async fn run(binlog: &'a Binlog, writer: LogWriter<'a>) -> Result<()> {
+        let (client, checkpoint) = (binlog.client(), writer.checkpoint());
         let mut ranges = catalog_log::followed_ranges();
         ranges.push(KeyRange::prefix(TABLES));
         let options = FeedOptions {
@@ -246,8 +265,8 @@ impl<'a> Sequencer<'a> {
             ..FeedOptions::default()
         };
         let mut feed = client.change_feed(ranges, checkpoint, options);
-        let tables = LoggedTables::load(catalog, &client.snapshot(checkpoint)).await?;
-        let mut sequencer = Sequencer { catalog, writer, tables, eval: EvalContext::default(), open: None };
+        let tables = LoggedTables::load(&binlog.catalog, &client.snapshot(checkpoint)).await?;
+        let mut sequencer = Sequencer { binlog, writer, tables, eval: EvalContext::default(), open: None };
         loop {
             match feed.next().await? {
                 FeedEvent::Changes(changes) => {
@@ -286,7 +305,9 @@ impl<'a> Sequencer<'a> {
         // The catalog's keys sort before the rows, so they come first within a transaction.
         if !key.starts_with(TABLES) {
             match catalog_log::decode_record(&key, value.as_deref())? {
-                Some(FollowedRecord::Change(change)) => self.tables.apply(change, &self.catalog.snapshot()),
+                Some(FollowedRecord::Change(change)) => {
+                    self.tables.apply(change, &self.binlog.catalog.snapshot());
+                }
                 Some(FollowedRecord::Diff { diff, .. }) => open.statements.extend(diff.logged),
                 Some(FollowedRecord::Unlogged) => open.is_logged = false,
                 None => {}
@@ -302,14 +323,13 @@ impl<'a> Sequencer<'a> {
         if let Some(ended) = self.open.take() {
             self.append(ended).await?;
         }
-        if !self.writer.has_unpublished() {
-            self.writer.refresh().await?;
-        }
-        self.writer.rotate_if_due(resolved);
-        let head = self.writer.head();
-        let is_stale =
-            resolved.physical_ms() >= Timestamp(head.checkpoint).physical_ms() + IDLE_CHECKPOINT_MS;
-        if self.writer.has_unpublished() || head.wanted_ts > head.checkpoint || is_stale {
+        // The head holds the requests. While there are appends, they keep the cached one current.
+        let head =
+            if self.writer.has_unpublished() { self.binlog.cached() } else { self.binlog.poll().await? };
+        self.writer.rotate_if_due(resolved, head.rotate_before);
+        let checkpoint = self.writer.checkpoint();
+        let is_stale = resolved.physical_ms() >= checkpoint.physical_ms() + IDLE_CHECKPOINT_MS;
+        if self.writer.has_unpublished() || head.wanted_ts > checkpoint.0 || is_stale {
             self.writer.publish(resolved).await?;
         }
         Ok(())
@@ -326,7 +346,7 @@ impl<'a> Sequencer<'a> {
             }
             for id in statement.contents {
                 if let Some(table) = self.tables.describe(id) {
-                    let snapshot = self.catalog.client().snapshot(commit_ts);
+                    let snapshot = self.binlog.client().snapshot(commit_ts);
                     self.writer.table_contents(&snapshot, table, &self.eval).await?;
                 }
             }

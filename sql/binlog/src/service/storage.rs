@@ -207,6 +207,15 @@ impl Head {
         )))
     }
 
+    /// Checks that the sequencer of `epoch` may still write.
+    ///
+    /// # Errors
+    ///
+    /// Fails if a new epoch has begun.
+    pub fn check_epoch(&self, epoch: u64) -> Result<()> {
+        if self.epoch == epoch { Ok(()) } else { Err(Error::internal("the sequencer has been deposed")) }
+    }
+
     /// Skips the transactions up to `ts`, and deposes the sequencer.
     pub fn restart_at(&mut self, ts: Timestamp) {
         self.checkpoint = self.checkpoint.max(ts.0);
@@ -267,7 +276,8 @@ impl Chunk {
         Ok((key(CHUNK, self.end()), Some(value.into())))
     }
 
-    fn decode(pair: &KvPair) -> Option<Chunk> {
+    /// Returns `None` if the record is corrupt.
+    pub fn decode(pair: &KvPair) -> Option<Chunk> {
         let end = u64::from_be_bytes(*pair.key.last_chunk::<8>()?);
         let (mut header, rest) = pair.value.split_at_checked(8)?;
         let (length, count) = (header.get_u32(), header.get_u32());

@@ -1,33 +1,31 @@
-//! Appends transactions to the stored log: assigns GTIDs and positions, rotates files and cuts chunks.
+//! Turns transactions into the log's stream: assigns GTIDs and positions, rotates files and cuts chunks.
 //!
-//! Every storage transaction checks the epoch in the head, so a deposed sequencer cannot write. Readers see new
-//! chunks only when [`LogWriter::publish`] moves the end of the log and the checkpoint together.
-
-use std::sync::Arc;
-use std::time::Duration;
+//! The writer only queues the chunks for the `appender`, and waits while that queue is full. Readers see them once a later
+//! [`LogWriter::publish`] has been stored, which moves the end of the log and the checkpoint together.
 
 use crate::{EventWriter, Gtid, MAGIC, Query};
+use parking_lot::RwLock;
 use rutile_catalog::meta::binlog::LoggedStatement;
 use rutile_client::{Snapshot, Timestamp, clock};
 use rutile_error::{Error, Result};
 use rutile_expr::EvalContext;
 use rutile_expr::types::gtid::GtidSet;
+use tokio::sync::mpsc;
 
+use super::appender::{Append, Publication};
+use super::file_name;
 use super::rows::{TableContents, TransactionRows};
-use super::storage::{self, CHUNK_BYTES_MAX, Chunk, FileRecord, Head, Mark};
+use super::storage::{CHUNK_BYTES_MAX, Chunk, FileRecord, Head, Mark, Settings};
 use super::tables::LoggedTable;
-use super::{Binlog, file_name};
 
-/// Maximum number of chunks in one storage transaction.
-const APPEND_CHUNKS_MAX: usize = 4;
+/// Size of the tail from which it is queued in the middle of a transaction.
+const TAIL_BYTES: usize = 4 * CHUNK_BYTES_MAX;
 /// Size of the unpublished events from which the sequencer publishes them without waiting for a resolved timestamp.
 const PUBLISH_BYTES: u64 = 1 << 20;
 /// Increase of the file number at a recovery, so that no name of a lost file is used again.
 const TIMELINE_FILE_STEP: u32 = 100_000;
-/// Interval between the attempts to append on a full disk.
-const DISK_FULL_INTERVAL: Duration = Duration::from_secs(2);
 
-/// The end of the stream, which has not been stored yet.
+/// The end of the stream, which has not been queued yet.
 struct Tail {
     /// The address of `data`.
     start: u64,
@@ -65,12 +63,14 @@ impl Tail {
 
 /// The only writer of the log during one epoch. After an error it must be dropped.
 pub struct LogWriter<'a> {
-    binlog: &'a Binlog,
+    settings: &'a RwLock<Settings>,
+    uuid: [u8; 16],
     server_version: &'static str,
-    /// The head as last read or written, in this writer's epoch.
-    head: Arc<Head>,
+    queue: mpsc::Sender<Append>,
+    /// The last publication that has been queued, or at first the state of the head.
+    published: Publication,
     file: FileRecord,
-    /// The files that have been opened but not published.
+    /// The files that have been opened but not queued.
     new_files: Vec<FileRecord>,
     tail: Tail,
     /// The size of a transaction's BEGIN and XID events.
@@ -78,47 +78,49 @@ pub struct LogWriter<'a> {
 }
 
 impl<'a> LogWriter<'a> {
-    /// Continues the log in the epoch of `head`.
+    /// Continues the log at the end address of `head`.
     ///
     /// # Errors
     ///
-    /// Fails if a new epoch has begun, or if the log cannot be read or written.
+    /// Fails as [`LogWriter::publish`] does.
     pub async fn open(
-        binlog: &'a Binlog,
+        settings: &'a RwLock<Settings>,
+        uuid: [u8; 16],
         server_version: &'static str,
-        head: Arc<Head>,
+        head: &Head,
+        queue: mpsc::Sender<Append>,
     ) -> Result<LogWriter<'a>> {
-        storage::delete(binlog.client(), storage::unpublished(&head), |stored| fence(stored, head.epoch))
-            .await?;
         let checkpoint = Timestamp(head.checkpoint);
-        let first_file = FileRecord {
+        let file = head.current.unwrap_or(FileRecord {
             number: head.first_number.max(1),
             start: head.end,
             previous_gtid: 0,
             created_ms: checkpoint.physical_ms(),
-        };
+        });
         let mut framing = EventWriter::new(0, 0);
         framing.begin();
         framing.xid(0);
         let mut writer = LogWriter {
-            binlog,
+            settings,
+            uuid,
             server_version,
-            file: head.current.unwrap_or(first_file),
+            queue,
+            published: Publication { checkpoint, end: head.end, last: head.last, first: file, current: file },
+            file,
             new_files: Vec::new(),
             tail: Tail { start: head.end, data: Vec::new(), marks: vec![head.last] },
             framing_bytes: framing.position(),
-            head,
         };
-        if writer.head.is_restarting {
-            if writer.head.current.is_none() {
-                writer.start_file(first_file);
+        if head.is_restarting {
+            if head.current.is_none() {
+                writer.start_file(file);
             }
-            if writer.head.is_forked {
+            if head.is_forked {
                 // The file has no GTID of the new timeline before it.
                 writer.file.previous_gtid = 0;
                 writer.incident(checkpoint, "changes may be missing because the cluster was recovered");
                 writer.rotate(checkpoint, TIMELINE_FILE_STEP);
-            } else if writer.head.current.is_some() {
+            } else if head.current.is_some() {
                 writer.incident(checkpoint, "changes are missing because the binary log was off");
                 writer.rotate(checkpoint, 1);
             }
@@ -127,32 +129,21 @@ impl<'a> LogWriter<'a> {
         Ok(writer)
     }
 
-    pub fn head(&self) -> &Head {
-        &self.head
+    /// Returns the checkpoint that the head will have once the queue has been stored.
+    pub fn checkpoint(&self) -> Timestamp {
+        self.published.checkpoint
     }
 
     pub fn server_id(&self) -> u32 {
-        self.binlog.settings.read().server_id()
-    }
-
-    /// Reads the head for new requests.
-    ///
-    /// # Errors
-    ///
-    /// Fails if the head cannot be read, or if a new epoch has begun.
-    pub async fn refresh(&mut self) -> Result<()> {
-        let head = self.binlog.poll().await?;
-        fence(&head, self.head.epoch)?;
-        self.head = head;
-        Ok(())
+        self.settings.read().server_id()
     }
 
     pub fn has_unpublished(&self) -> bool {
-        self.tail.end() > self.head.end
+        self.tail.end() > self.published.end
     }
 
     pub fn is_full(&self) -> bool {
-        self.tail.end() - self.head.end >= PUBLISH_BYTES
+        self.tail.end() - self.published.end >= PUBLISH_BYTES
     }
 
     /// Appends a statement with a GTID of its own.
@@ -164,7 +155,7 @@ impl<'a> LogWriter<'a> {
         }
         events.query(&query(statement));
         self.tail.data.extend(events.take());
-        self.rotate_if_due(commit_ts);
+        self.rotate_if_full(commit_ts);
     }
 
     /// Appends an INCIDENT event, which stops the consumers that reach it.
@@ -231,12 +222,12 @@ impl<'a> LogWriter<'a> {
         }
     }
 
-    /// Appends row events, and stores the tail unpublished once it fills a storage transaction.
+    /// Appends row events, and queues the tail unpublished once it is large.
     async fn append_rows(&mut self, events: &mut EventWriter, encoded: &[u8]) -> Result<()> {
         events.append(encoded);
         self.tail.data.extend(events.take());
-        if self.tail.data.len() >= APPEND_CHUNKS_MAX * CHUNK_BYTES_MAX {
-            self.store(None).await?;
+        if self.tail.data.len() >= TAIL_BYTES {
+            self.queue_tail(None).await?;
         }
         Ok(())
     }
@@ -244,54 +235,54 @@ impl<'a> LogWriter<'a> {
     fn end_rows(&mut self, mut events: EventWriter, commit_ts: Timestamp) {
         events.xid(self.tail.last().gtid);
         self.tail.data.extend(events.take());
-        self.rotate_if_due(commit_ts);
+        self.rotate_if_full(commit_ts);
     }
 
-    /// Starts a new file if the current one is full or FLUSH BINARY LOGS has asked for it.
-    pub fn rotate_if_due(&mut self, now: Timestamp) {
-        let is_full = self.file.offset_of(self.tail.end()) >= self.binlog.settings.read().file_bytes_max();
-        if is_full || self.file.start < self.head.rotate_before {
+    fn rotate_if_full(&mut self, now: Timestamp) {
+        let is_full = self.file.offset_of(self.tail.end()) >= self.settings.read().file_bytes_max();
+        if is_full {
             self.rotate(now, 1);
         }
     }
 
-    /// Makes everything appended visible. It must be exactly the transactions up to `checkpoint`.
+    /// Starts a new file if the current one is full, or starts before the address that FLUSH BINARY LOGS has requested.
+    pub fn rotate_if_due(&mut self, now: Timestamp, rotate_before: u64) {
+        if self.file.start < rotate_before {
+            self.rotate(now, 1);
+        } else {
+            self.rotate_if_full(now);
+        }
+    }
+
+    /// Queues everything appended, to be made visible. It must be exactly the transactions up to `checkpoint`.
     ///
     /// # Errors
     ///
-    /// Fails if a new epoch has begun, or if the log cannot be written.
+    /// Fails if the appender has stopped.
     pub async fn publish(&mut self, checkpoint: Timestamp) -> Result<()> {
-        self.store(Some(checkpoint)).await
+        let publication = Publication {
+            checkpoint: checkpoint.max(self.published.checkpoint),
+            end: self.tail.end(),
+            last: self.tail.last(),
+            first: self.published.first,
+            current: self.file,
+        };
+        self.published = publication;
+        self.queue_tail(Some(publication)).await
     }
 
-    /// Stores the tail. With a checkpoint, the last storage transaction also publishes it.
-    async fn store(&mut self, checkpoint: Option<Timestamp>) -> Result<()> {
-        let epoch = self.head.epoch;
-        let mut writes = Vec::new();
-        for chunk in self.tail.cut(CHUNK_BYTES_MAX) {
-            if writes.len() == APPEND_CHUNKS_MAX {
-                update_when_space(self.binlog, &writes, |head| fence(head, epoch)).await?;
-                writes.clear();
-            }
-            writes.push(chunk.to_write()?);
+    /// Queues the tail. The new files and the publication go with its last chunk.
+    async fn queue_tail(&mut self, publication: Option<Publication>) -> Result<()> {
+        let mut chunks = self.tail.cut(CHUNK_BYTES_MAX);
+        let (last, files) = (chunks.pop(), std::mem::take(&mut self.new_files));
+        for chunk in chunks {
+            self.send(Append::new(Some(chunk), Vec::new(), None)).await?;
         }
-        let first_new_file = self.new_files.first().copied();
-        for file in self.new_files.drain(..) {
-            writes.push(file.to_write()?);
-        }
-        let (file, last, end) = (self.file, self.tail.last(), self.tail.end());
-        let append = |head: &mut Head| {
-            fence(head, epoch)?;
-            if let Some(checkpoint) = checkpoint {
-                (head.current, head.last, head.end) = (Some(file), last, end);
-                head.first = head.first.or(first_new_file);
-                head.checkpoint = head.checkpoint.max(checkpoint.0);
-                (head.is_restarting, head.is_forked) = (false, false);
-            }
-            Ok(())
-        };
-        self.head = update_when_space(self.binlog, &writes, append).await?;
-        Ok(())
+        self.send(Append::new(last, files, publication)).await
+    }
+
+    async fn send(&self, append: Append) -> Result<()> {
+        self.queue.send(append).await.map_err(|_| Error::internal("the binary log's appender has stopped"))
     }
 
     /// Returns an encoder at the end of the current file.
@@ -306,7 +297,7 @@ impl<'a> LogWriter<'a> {
         let sequence_number = number - self.file.previous_gtid;
         let mut events = self.events();
         events.gtid(&Gtid {
-            source: self.binlog.uuid,
+            source: self.uuid,
             number,
             commit_time_micros: clock::wall_ms(commit_ts) * 1000,
             sequence_number,
@@ -332,37 +323,11 @@ impl<'a> LogWriter<'a> {
     fn start_file(&mut self, file: FileRecord) {
         let mut events = EventWriter::new(self.server_id(), 0);
         events.set_time((clock::wall_ms(Timestamp::compose(file.created_ms, 0)) / 1000) as u32);
-        events
-            .file_header(self.server_version, &GtidSet::from_range(self.binlog.uuid, 1..=file.previous_gtid));
+        events.file_header(self.server_version, &GtidSet::from_range(self.uuid, 1..=file.previous_gtid));
         self.tail.data.extend_from_slice(&events.take()[MAGIC.len()..]);
         self.new_files.push(file);
         self.file = file;
     }
-}
-
-/// Repeats an update while a disk is full. A new epoch would delete and rewrite the stored part of a large transaction,
-/// and GC could not remove that garbage before the log has passed it.
-async fn update_when_space(
-    binlog: &Binlog,
-    writes: &[storage::Write],
-    change: impl Fn(&mut Head) -> Result<()>,
-) -> Result<Arc<Head>> {
-    let mut has_warned = false;
-    loop {
-        match binlog.update(writes, &change).await {
-            Err(error @ Error::DiskFull { .. }) => {
-                if !std::mem::replace(&mut has_warned, true) {
-                    tracing::warn!(%error, "the binary log waits for disk space");
-                }
-            }
-            result => return result,
-        }
-        tokio::time::sleep(DISK_FULL_INTERVAL).await;
-    }
-}
-
-fn fence(head: &Head, epoch: u64) -> Result<()> {
-    if head.epoch == epoch { Ok(()) } else { Err(Error::internal("the sequencer has been deposed")) }
 }
 
 fn query(statement: &LoggedStatement) -> Query<'_> {
@@ -386,7 +351,99 @@ fn query(statement: &LoggedStatement) -> Query<'_> {
 
 #[cfg(test)]
 mod tests {
+    use std::collections::BTreeMap;
+
+    use bytes::Bytes;
+    use rutile_client::KvPair;
+
+    use super::super::appender::{APPENDS_MAX, Batch};
+    use super::super::storage;
     use super::*;
+
+    /// The sizes of the statements, which commit at the timestamps from 1.
+    const STATEMENT_BYTES: [usize; 6] = [10, 2 * CHUNK_BYTES_MAX, 10, 5000, CHUNK_BYTES_MAX, 10];
+
+    /// The records of a log, in memory.
+    struct Stored {
+        head: Head,
+        records: BTreeMap<Bytes, Bytes>,
+    }
+
+    impl Stored {
+        fn new() -> Stored {
+            Stored {
+                head: Head { enabled: true, is_restarting: true, ..Head::default() },
+                records: BTreeMap::new(),
+            }
+        }
+
+        /// Runs a new sequencer, which fails after `batches_max` storage transactions of up to `appends_max` appends.
+        async fn run_epoch(&mut self, appends_max: usize, batches_max: usize) {
+            self.head.epoch += 1;
+            let head = self.head.clone();
+            for range in storage::unpublished(&head) {
+                self.records.retain(|key, _| !range.contains(key));
+            }
+            let settings = RwLock::new(Settings::new(|name| (name == "max_binlog_size").then_some(4096)));
+            let (sender, queue) = mpsc::channel(APPENDS_MAX);
+            let write = async {
+                let mut writer = LogWriter::open(&settings, [1; 16], "8.4.0", &head, sender).await?;
+                for (ts, bytes) in (1u64..).zip(STATEMENT_BYTES).skip(head.checkpoint as usize) {
+                    let statement =
+                        LoggedStatement { sql: ts.to_string().repeat(bytes), ..LoggedStatement::default() };
+                    writer.statement(Timestamp(ts), &statement);
+                    writer.publish(Timestamp(ts)).await?;
+                }
+                Ok::<(), Error>(())
+            };
+            let (_, ()) = tokio::join!(write, self.store(queue, appends_max, batches_max));
+        }
+
+        async fn store(&mut self, mut queue: mpsc::Receiver<Append>, appends_max: usize, batches_max: usize) {
+            let epoch = self.head.epoch;
+            for _ in 0..batches_max {
+                let Some(batch) = Batch::receive(&mut queue, appends_max).await.unwrap() else { break };
+                batch.apply(&mut self.head, epoch).unwrap();
+                self.records.extend(batch.writes.into_iter().map(|(key, value)| (key, value.unwrap())));
+                assert_eq!(self.head.last.gtid, self.head.checkpoint);
+                let Some(current) = self.head.current else { continue };
+                assert!(self.records.contains_key(&current.to_write().unwrap().0));
+                assert_eq!(self.published().len() as u64, self.head.end);
+            }
+        }
+
+        /// Returns the stream that readers see, and checks that it has no gap or overlap.
+        fn published(&self) -> Vec<u8> {
+            let pairs =
+                self.records.iter().map(|(key, value)| KvPair { key: key.clone(), value: value.clone() });
+            let chunks = pairs.filter_map(|pair| Chunk::decode(&pair));
+            let mut stream = Vec::new();
+            for chunk in chunks.filter(|chunk| chunk.end() <= self.head.end) {
+                assert_eq!(chunk.start, stream.len() as u64);
+                stream.extend(chunk.data);
+            }
+            stream
+        }
+    }
+
+    #[tokio::test]
+    async fn failover_after_any_storage_transaction_leaves_the_same_log() {
+        let mut expected = Stored::new();
+        expected.run_epoch(1, usize::MAX).await;
+        assert_eq!(expected.head.last.gtid, STATEMENT_BYTES.len() as u64);
+        assert_eq!(expected.head.first.map(|file| file.number), Some(1));
+        assert_eq!(expected.head.current.map(|file| file.number), Some(4));
+        // There are ten appends.
+        for appends_max in [1, 2, 3, APPENDS_MAX] {
+            for batches_max in 0..=10usize.div_ceil(appends_max) {
+                let mut stored = Stored::new();
+                stored.run_epoch(appends_max, batches_max).await;
+                stored.run_epoch(appends_max, usize::MAX).await;
+                assert_eq!(stored.head, Head { epoch: 2, ..expected.head.clone() });
+                assert!(stored.records == expected.records, "after {batches_max} batches of {appends_max}");
+            }
+        }
+    }
 
     #[test]
     fn each_chunk_lists_the_transactions_that_it_overlaps() {
