@@ -266,13 +266,18 @@ impl Default for RaftLogConfig {
     }
 }
 
+/// Returns the default numbers of store threads and of apply threads. A small machine gains more from large batches
+/// than from a second thread.
+fn raft_threads(cores: usize) -> (usize, usize) {
+    if cores <= 4 { (1, 1) } else { ((cores / 8).clamp(2, 8), (cores / 4).clamp(2, 16)) }
+}
+
 impl Default for RaftConfig {
     fn default() -> Self {
-        let cores = std::thread::available_parallelism().map_or(1, usize::from);
-        let threads = if cores <= 4 { 1 } else { 2 };
+        let (store_threads, apply_threads) = raft_threads(rutile_base::cpu::cores());
         RaftConfig {
-            store_threads: threads,
-            apply_threads: threads,
+            store_threads,
+            apply_threads,
             log_writer: true,
             tick: ReadableDuration::ms(100),
             heartbeat_ticks: 2,
@@ -367,6 +372,12 @@ mod tests {
     fn default_round_trips_through_toml() {
         let text = toml::to_string(&Config::default()).unwrap();
         assert_eq!(from_toml(&text).unwrap(), Config::default());
+    }
+
+    #[test]
+    fn raft_threads_grow_with_the_cores() {
+        let threads = [2, 4, 8, 32, 64, 256].map(raft_threads);
+        assert_eq!(threads, [(1, 1), (1, 1), (2, 2), (4, 8), (8, 16), (8, 16)]);
     }
 
     #[test]

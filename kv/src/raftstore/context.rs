@@ -27,6 +27,7 @@ use super::registry::Registry;
 use super::repair::RepairState;
 use super::storage::ingest::IngestedFiles;
 use super::storage::snapshot::{self, SnapshotSource};
+use super::threads;
 use super::write_throttle::WriteThrottle;
 use crate::config::RaftConfig;
 use crate::engine::{Cf, Engine, RaftLog, WeakEngine};
@@ -71,7 +72,7 @@ impl RaftRouter {
     }
 
     pub(crate) fn send(&self, region_id: RegionId, msg: StoreMsg) {
-        let _ = self.stores[(region_id.get() % self.stores.len() as u64) as usize].send(msg);
+        let _ = threads::of_region(&self.stores, region_id).send(msg);
     }
 
     /// Delivers a Raft message from another store.
@@ -173,7 +174,7 @@ impl StoreContext {
 
     /// Returns the index of the store thread that drives a region.
     pub(crate) fn thread_of(&self, region_id: RegionId) -> usize {
-        (region_id.get() % self.stores.len() as u64) as usize
+        threads::index_of(region_id, self.stores.len())
     }
 
     /// Notifies the observers, then publishes. An observer that registers concurrently sees either the event
@@ -191,7 +192,7 @@ impl StoreContext {
     }
 
     pub(crate) fn apply_sender(&self, region_id: RegionId) -> &Sender<ApplyMsg> {
-        &self.appliers[(region_id.get() % self.appliers.len() as u64) as usize]
+        threads::of_region(&self.appliers, region_id)
     }
 
     /// Returns the persisted state of a region, or `None` if there is none or the engine has failed.

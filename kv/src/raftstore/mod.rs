@@ -57,6 +57,7 @@ pub(crate) mod sim_hooks;
 pub(crate) mod storage;
 pub(crate) mod store;
 mod store_loop;
+mod threads;
 pub(crate) mod worker;
 mod write_throttle;
 

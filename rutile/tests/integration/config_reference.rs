@@ -59,7 +59,8 @@ fn fields<'a>(source: &'a str, struct_name: &str) -> Option<Vec<Field<'a>>> {
 fn depends_on_machine(source: &str, key: &str) -> bool {
     let field = format!("{}: ", key.replace('-', "_"));
     let mut values = source.lines().filter_map(|line| line.trim().strip_prefix(&field));
-    values.any(|value| value.contains("share_of_memory") || value == "threads,")
+    ["store-threads", "apply-threads"].contains(&key)
+        || values.any(|value| value.contains("share_of_memory") || value == "threads,")
 }
 
 /// Returns one table row per key of a struct and of the structs nested in it.

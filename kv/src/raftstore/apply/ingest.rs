@@ -11,6 +11,7 @@ use crate::metrics;
 use crate::raftstore::command::{self, RaftCommand};
 use crate::raftstore::messages::{Callback, StoreMsg};
 use crate::raftstore::storage::ingest::{self, IngestRecord};
+use crate::raftstore::threads;
 
 impl Applier {
     /// Returns whether this store has all the files of an entry, or `None` if the engine failed. Writes the
@@ -38,7 +39,7 @@ impl Applier {
             return None;
         }
         tracing::info!(%region_id, %error, "SST file is missing; requesting a snapshot");
-        let store = &self.stores[(region_id.get() % self.stores.len() as u64) as usize];
+        let store = threads::of_region(&self.stores, region_id);
         let _ = store.send(StoreMsg::NeedsSnapshot { region_id });
         Some((delegate, false))
     }

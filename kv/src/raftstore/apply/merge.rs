@@ -18,7 +18,7 @@ use crate::engine::{Cf, Error};
 use crate::metrics;
 use crate::raftstore::command::{self, CommitMergeCommand, PrepareMergeCommand, RaftCommand};
 use crate::raftstore::messages::{AdminCallback, Callback, ExecResult, StoreMsg};
-use crate::raftstore::{keys, region_error};
+use crate::raftstore::{keys, region_error, threads};
 
 fn into_admin(callback: Option<Callback>) -> Option<AdminCallback> {
     match callback {
@@ -126,12 +126,12 @@ impl Applier {
         match self.source_state(source_id) {
             Ok(MergeSourceState::Prepared(index)) if index == commit.commit => Some((delegate, true)),
             Ok(MergeSourceState::Destroyed) => {
-                let store = &self.stores[(target_id.get() % self.stores.len() as u64) as usize];
+                let store = threads::of_region(&self.stores, target_id);
                 let _ = store.send(StoreMsg::NeedsSnapshot { region_id: target_id });
                 Some((delegate, false))
             }
             Ok(_) => {
-                let store = &self.stores[(source_id.get() % self.stores.len() as u64) as usize];
+                let store = threads::of_region(&self.stores, source_id);
                 let _ = store.send(StoreMsg::CatchUp { region_id: source_id, target_id, commit });
                 Some((delegate, false))
             }

@@ -38,7 +38,7 @@ use super::context::{Observers, StoreContext};
 use super::messages::{Callback, ClearTask, ExecResult, HashTask, RegionTask, SnapshotTask, StoreMsg};
 use super::registry::RegionHandle;
 use super::storage::ingest::IngestedFiles;
-use super::{command, keys, region_error};
+use super::{command, keys, region_error, threads};
 use crate::engine::{Cf, Engine, GcRule, WriteBatch};
 use crate::metrics;
 
@@ -416,7 +416,7 @@ impl Applier {
         if results.is_empty() && !delegate.handle.take_apply_notification(delegate.applied_index) {
             return;
         }
-        let store = &self.stores[(region_id.get() % self.stores.len() as u64) as usize];
+        let store = threads::of_region(&self.stores, region_id);
         let _ = store.send(StoreMsg::Applied { region_id, results });
     }
 }

@@ -168,7 +168,7 @@ impl RaftStore {
         let new_loop = |(i, rx)| StoreLoop::new(Arc::clone(&ctx), i, rx);
         let mut loops: Vec<StoreLoop> = store_rxs.into_iter().enumerate().map(new_loop).collect();
         for peer in load_peers(&ctx)? {
-            let owner = (peer.region.id().get() % loops.len() as u64) as usize;
+            let owner = ctx.thread_of(peer.region.id());
             loops[owner].add(peer);
         }
         let components = StoreComponents {
@@ -485,7 +485,7 @@ impl RaftStore {
 
     fn permits_for(&self, region_id: RegionId, size_bytes: usize) -> (&Arc<Semaphore>, u32) {
         let permits = 1 + size_bytes / BYTES_PER_PERMIT;
-        let semaphore = &self.permits[(region_id.get() % self.permits.len() as u64) as usize];
+        let semaphore = &self.permits[self.ctx.thread_of(region_id)];
         (semaphore, permits.min(self.ctx.config.proposals_max) as u32)
     }
 }

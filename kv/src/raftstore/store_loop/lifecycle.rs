@@ -28,11 +28,8 @@ impl StoreLoop {
     ) {
         let campaign = self.peers.get(region_id).is_some_and(|p| p.is_leader());
         let (original, new_regions) = regions.split_last().expect("a split has at least the original region");
-        let threads = self.ctx.stores.len() as u64;
-        let (on_this_thread, on_other_threads): (Vec<_>, Vec<_>) = new_regions
-            .iter()
-            .cloned()
-            .partition(|region| (region.id().get() % threads) as usize == self.index);
+        let (on_this_thread, on_other_threads): (Vec<_>, Vec<_>) =
+            new_regions.iter().cloned().partition(|region| self.ctx.thread_of(region.id()) == self.index);
         for region in on_this_thread {
             self.create(region, campaign);
         }

@@ -14,7 +14,7 @@ use crate::engine::{Cf, DataGap, Engine, Error, GcFilter, IterOptions, Result};
 use crate::raftstore::messages::{ClearTask, HashTask, RegionTask, SnapshotTask, StoreMsg};
 use crate::raftstore::registry::data_range;
 use crate::raftstore::storage::snapshot::SnapshotFiles;
-use crate::raftstore::{keys, repair};
+use crate::raftstore::{keys, repair, threads};
 
 /// Maximum number of checksums that wait to be computed. Each pins an engine snapshot, so further ones are skipped.
 const QUEUED_CHECKSUMS_MAX: usize = 8;
@@ -95,7 +95,7 @@ impl RegionWorker {
             self.engine.fail(error);
             return false;
         }
-        let _ = self.stores[(region_id.get() % self.stores.len() as u64) as usize].send(reply);
+        let _ = threads::of_region(&self.stores, region_id).send(reply);
         true
     }
 }
