@@ -70,7 +70,7 @@ const DRAIN_TIMEOUT: Duration = Duration::from_secs(2);
 const PD_SYNC_TIMEOUT: Duration = Duration::from_millis(500);
 const LEADER_TRANSFER_TIMEOUT: Duration = Duration::from_secs(5);
 const LEADER_TRANSFER_POLL_INTERVAL: Duration = Duration::from_millis(50);
-/// Maximum number of leader transfers in progress. Each holds a range latch, which every command must check.
+/// Maximum number of leader transfers in progress. Each holds a range latch, which the commands on its tables must check.
 const CONCURRENT_TRANSFERS_MAX: usize = 1024;
 /// Delay before a snapshot is refused for lack of space, because its sender tries again at once.
 const SNAPSHOT_REFUSAL_DELAY: Duration = Duration::from_secs(2);

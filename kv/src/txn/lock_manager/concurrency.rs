@@ -5,25 +5,29 @@
 //! publishes its lock, then derives `min_commit_ts` from `max_ts`, and keeps the lock published until its
 //! write is applied. Either the reader sees the lock, or the writer sees the reader's timestamp.
 
-use std::collections::HashMap;
-use std::collections::hash_map::Entry;
+use std::collections::BTreeMap;
+use std::collections::btree_map::Entry;
+use std::ops::Bound;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 
 use bytes::Bytes;
-use parking_lot::{Mutex, RwLock};
+use parking_lot::{Mutex, MutexGuard, RwLock};
 use rutile_proto::ids::Timestamp;
 use rutile_proto::kvrpcpb::LockInfo;
 use smallvec::SmallVec;
 use tokio::sync::Notify;
 
 use super::in_flight_batch::InFlightBatch;
+use super::key_shards::KeyShards;
 use crate::mvcc::key::Key;
 use crate::mvcc::lock::Lock;
 
-const SHARD_COUNT: usize = 64;
-/// Capacity that an empty shard retains.
-const SHARD_IDLE_CAPACITY: usize = 14;
+/// A point read searches one stripe of its table, and a range read those that are not empty.
+const CORES_PER_STRIPE: usize = 2;
+const STRIPES_MAX: usize = 16;
+/// Number of queues among which the waiting readers are divided by key.
+const WAIT_QUEUE_COUNT: usize = 64;
 /// Number of locks that a request puts in the shards before it starts a batch, which every read has to search.
 const SHARDED_LOCKS_MAX: usize = 128;
 
@@ -42,18 +46,28 @@ impl InFlightEntry {
     }
 }
 
+/// In-flight locks by encoded key.
+type Locks = BTreeMap<Arc<[u8]>, InFlightEntry>;
+
 #[derive(Default)]
 struct Shard {
-    locks: Mutex<HashMap<Arc<[u8]>, InFlightEntry, ahash::RandomState>>,
-    released: Notify,
+    /// Number of locks. Incremented before a writer reads `max_ts`, and decremented after its lock is removed.
+    count: AtomicUsize,
+    locks: Mutex<Locks>,
+}
+
+impl Shard {
+    /// Returns the locks for a reader, which takes no mutex if there are none.
+    fn lock_unless_empty(&self) -> Option<MutexGuard<'_, Locks>> {
+        (self.count.load(Ordering::SeqCst) != 0).then(|| self.locks.lock())
+    }
 }
 
 struct Inner {
     max_ts: AtomicU64,
-    /// Number of locks in all shards. Incremented before a lock is inserted and decremented after it is
-    /// removed. It is not zero while a batch exists.
-    lock_count: AtomicUsize,
-    shards: Vec<Shard>,
+    shards: KeyShards<Shard>,
+    /// Notified when a lock is removed, by hash of its key.
+    released: Vec<Notify>,
     /// The length of `batches`, which lets readers skip its lock.
     batch_count: AtomicUsize,
     batches: RwLock<Vec<SharedBatch>>,
@@ -74,10 +88,11 @@ pub struct InFlightLocks {
 
 impl Default for ConcurrencyManager {
     fn default() -> Self {
+        let stripes = (rutile_base::cpu::cores() / CORES_PER_STRIPE).min(STRIPES_MAX);
         ConcurrencyManager(Arc::new(Inner {
             max_ts: AtomicU64::new(0),
-            lock_count: AtomicUsize::new(0),
-            shards: (0..SHARD_COUNT).map(|_| Shard::default()).collect(),
+            shards: KeyShards::for_encoded_keys(stripes),
+            released: (0..WAIT_QUEUE_COUNT).map(|_| Notify::new()).collect(),
             batch_count: AtomicUsize::new(0),
             batches: RwLock::default(),
             hasher: ahash::RandomState::new(),
@@ -105,8 +120,8 @@ impl ConcurrencyManager {
         lock.min_commit_ts = lock.min_commit_ts.max(lower_bound);
     }
 
-    fn shard(&self, encoded: &[u8]) -> &Shard {
-        &self.0.shards[self.0.hasher.hash_one(encoded) as usize % SHARD_COUNT]
+    fn released(&self, encoded: &[u8]) -> &Notify {
+        &self.0.released[self.0.hasher.hash_one(encoded) as usize % WAIT_QUEUE_COUNT]
     }
 
     /// Creates an empty set of in-flight locks.
@@ -131,16 +146,13 @@ impl ConcurrencyManager {
     /// Returns the in-flight lock that blocks a read of `key` at `read_ts`, if any.
     #[must_use]
     pub fn blocking_lock(&self, key: &Key, read_ts: Timestamp, bypass: &[u64]) -> Option<LockInfo> {
-        if self.0.lock_count.load(Ordering::SeqCst) == 0 {
-            return None;
-        }
         let is_read = |encoded: &[u8]| encoded == key.encoded();
         if let Some((_, info)) =
             self.search_batches(|batch| batch.blocking(key.encoded(), is_read, read_ts, bypass)).pop()
         {
             return Some(info);
         }
-        let locks = self.shard(key.encoded()).locks.lock();
+        let locks = self.0.shards.of_key(key.encoded()).lock_unless_empty()?;
         Some(locks.get(key.encoded())?.blocking(read_ts, bypass)?.to_info(key.raw().clone()))
     }
 
@@ -154,36 +166,26 @@ impl ConcurrencyManager {
         read_ts: Timestamp,
         bypass: &[u64],
     ) -> Option<(Key, LockInfo)> {
-        if self.0.lock_count.load(Ordering::SeqCst) == 0 {
-            return None;
-        }
-        let first_in = |shard: &Shard| {
-            let locks = shard.locks.lock();
-            let inside = locks.iter().filter(|(encoded, _)| rutile_proto::key::in_range(encoded, start, end));
-            let blocking =
-                inside.filter_map(|(_, entry)| Some((&entry.raw_key, entry.blocking(read_ts, bypass)?)));
-            let (raw_key, lock) = blocking.min_by_key(|(raw_key, _)| *raw_key)?;
+        let is_read = |encoded: &[u8]| end.is_empty() || encoded < end;
+        let first_in = |index: usize| {
+            let locks = self.0.shards.get(index).lock_unless_empty()?;
+            let (raw_key, lock) = locks
+                .range::<[u8], _>((Bound::Included(start), Bound::Unbounded))
+                .take_while(|(encoded, _)| is_read(&encoded[..]))
+                .find_map(|(_, entry)| Some((&entry.raw_key, entry.blocking(read_ts, bypass)?)))?;
             Some((Key::from_raw(raw_key), lock.to_info(raw_key.clone())))
         };
-        let is_read = |encoded: &[u8]| end.is_empty() || encoded < end;
         let batched = self.search_batches(|batch| batch.blocking(start, is_read, read_ts, bypass));
-        self.0
-            .shards
-            .iter()
-            .filter_map(first_in)
-            .chain(batched)
-            .min_by(|a, b| a.0.encoded().cmp(b.0.encoded()))
+        let sharded = self.0.shards.indexes_of_range(start, end).filter_map(first_in);
+        sharded.chain(batched).min_by(|a, b| a.0.encoded().cmp(b.0.encoded()))
     }
 
     /// Returns the minimum of `bound` over all in-flight locks. Locks added later derive their
     /// `min_commit_ts` from the current `max_ts` or a larger one.
     #[must_use]
     pub fn smallest_in_flight(&self, bound: impl Fn(&Lock) -> Timestamp) -> Option<Timestamp> {
-        if self.0.lock_count.load(Ordering::SeqCst) == 0 {
-            return None;
-        }
         let smallest = |shard: &Shard| {
-            shard.locks.lock().values().flat_map(|entry| &entry.locks).map(|lock| bound(lock)).min()
+            shard.lock_unless_empty()?.values().flat_map(|entry| &entry.locks).map(|lock| bound(lock)).min()
         };
         let batched = self.search_batches(|batch| batch.locks().iter().map(&bound).min());
         self.0.shards.iter().filter_map(smallest).chain(batched).min()
@@ -191,9 +193,9 @@ impl ConcurrencyManager {
 
     /// Waits until `key` has no in-flight lock that blocks a read at `read_ts`. Cancel-safe.
     pub async fn wait_released(&self, key: &Key, read_ts: Timestamp, bypass: &[u64]) {
-        let shard = self.shard(key.encoded());
+        let queue = self.released(key.encoded());
         loop {
-            let released = shard.released.notified();
+            let released = queue.notified();
             tokio::pin!(released);
             released.as_mut().enable();
             if self.blocking_lock(key, read_ts, bypass).is_none() {
@@ -232,8 +234,9 @@ impl InFlightLocks {
     }
 
     fn add_to_shard(&mut self, key: &Key, lock: &mut Lock) {
-        self.manager.0.lock_count.fetch_add(1, Ordering::SeqCst);
-        let mut locks = self.manager.shard(key.encoded()).locks.lock();
+        let shard = self.manager.0.shards.of_key(key.encoded());
+        shard.count.fetch_add(1, Ordering::SeqCst);
+        let mut locks = shard.locks.lock();
         self.manager.raise_min_commit_ts(lock);
         let same = self.locks.last().map(|(_, last)| last).filter(|last| ***last == *lock);
         let visible = same.map_or_else(|| Arc::new(lock.clone()), Arc::clone);
@@ -254,10 +257,10 @@ impl InFlightLocks {
     pub fn clear(&mut self) {
         if let Some(batch) = self.batch.take() {
             self.manager.change_batches(|batches| batches.retain(|other| !Arc::ptr_eq(other, &batch)));
-            self.manager.0.shards.iter().for_each(|shard| shard.released.notify_waiters());
+            self.manager.0.released.iter().for_each(Notify::notify_waiters);
         }
         for (key, lock) in self.locks.drain(..) {
-            let shard = self.manager.shard(&key);
+            let (shard, released) = (self.manager.0.shards.of_key(&key), self.manager.released(&key));
             let mut locks = shard.locks.lock();
             if let Entry::Occupied(mut entry) = locks.entry(key) {
                 entry.get_mut().locks.retain(|other| !Arc::ptr_eq(other, &lock));
@@ -265,13 +268,9 @@ impl InFlightLocks {
                     entry.remove();
                 }
             }
-            // Range reads iterate over the whole capacity, so release what a large transaction allocated.
-            if locks.is_empty() {
-                locks.shrink_to(SHARD_IDLE_CAPACITY);
-            }
             drop(locks);
-            self.manager.0.lock_count.fetch_sub(1, Ordering::SeqCst);
-            shard.released.notify_waiters();
+            shard.count.fetch_sub(1, Ordering::SeqCst);
+            released.notify_waiters();
         }
     }
 }
@@ -286,8 +285,11 @@ impl Drop for InFlightLocks {
 mod tests {
     use super::*;
     use crate::mvcc::lock::LockType;
+    use crate::txn::lock_manager::key_shards::tests::raw_key;
+    use crate::txn::lock_manager::span::KeySpan;
     use bytes::Bytes;
     use futures::FutureExt;
+    use proptest::prelude::*;
 
     fn lock(start_ts: u64) -> Lock {
         Lock {
@@ -360,5 +362,49 @@ mod tests {
         assert!((&mut waiting).now_or_never().is_none());
         in_flight.clear();
         waiting.now_or_never().unwrap();
+    }
+
+    /// Publishes the locks of requests, given by their keys, start timestamp and whether they stay in flight. Then reads
+    /// each range, and its first key, at a timestamp.
+    fn compare_with_a_list(requests: &[(Vec<Bytes>, u64, bool)], reads: &[(Bytes, Bytes, u64)]) {
+        let manager = ConcurrencyManager::default();
+        let (mut sets, mut list) = (Vec::new(), Vec::<(Bytes, u64)>::new());
+        for (keys, start_ts, stays) in requests {
+            let mut set = manager.in_flight();
+            for key in keys {
+                set.add(&Key::from_raw(key), &mut lock(*start_ts));
+                if *stays {
+                    list.push((key.clone(), *start_ts));
+                }
+            }
+            sets.push((set, *stays));
+        }
+        sets.retain(|(_, stays)| *stays);
+        let oldest = list.iter().map(|(_, start_ts)| Timestamp(*start_ts)).min();
+        assert_eq!(manager.smallest_in_flight(|lock| lock.start_ts), oldest);
+        for (start, end, read_ts) in reads {
+            let blocking: Vec<&Bytes> =
+                list.iter().filter(|(_, start_ts)| start_ts < read_ts).map(|(key, _)| key).collect();
+            let found = manager.blocking_lock(&Key::from_raw(start), Timestamp(*read_ts), &[]);
+            assert_eq!(found.is_some(), blocking.contains(&start));
+            let span = KeySpan { start: start.clone(), end: end.clone() };
+            let first = blocking.into_iter().filter(|key| span.contains(key)).min().cloned();
+            let encoded = span.encoded();
+            let found =
+                manager.blocking_lock_in_range(&encoded.start, &encoded.end, Timestamp(*read_ts), &[]);
+            assert_eq!(found.map(|(key, _)| key.raw().clone()), first);
+        }
+        drop(sets);
+        assert!(manager.0.shards.iter().all(|shard| shard.lock_unless_empty().is_none()));
+    }
+
+    proptest! {
+        #[test]
+        fn shards_behave_like_one_list(
+            requests in prop::collection::vec((prop::collection::vec(raw_key(), 1..4), 1..10u64, any::<bool>()), 0..20),
+            reads in prop::collection::vec((raw_key(), raw_key(), 1..12u64), 20),
+        ) {
+            compare_with_a_list(&requests, &reads);
+        }
     }
 }

@@ -1,5 +1,5 @@
 //! The in-flight locks of a large prewrite, as a sorted list. Appending to it is several times cheaper than inserting
-//! into the shared hash tables, and range reads can search it.
+//! into the shared maps.
 
 use std::ops::Range;
 

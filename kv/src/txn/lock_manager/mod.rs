@@ -4,6 +4,7 @@
 pub mod concurrency;
 pub mod deadlock;
 mod in_flight_batch;
+mod key_shards;
 pub mod latch;
 pub mod lock_wait;
 pub mod memory_locks;
