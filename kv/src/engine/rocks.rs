@@ -23,6 +23,7 @@ use super::gaps::{GapChange, Gaps};
 use super::key_timestamps::KeyTimestamps;
 use super::recent_versions::IngestedFiles;
 use super::reclaim::{DataRange, DeletedRanges};
+use super::snapshot::LatestSnapshot;
 use super::{Cf, DataGap, EngineSnapshot, Error, Result, blocking_reads, manifest};
 use crate::config::{ByteSize, EngineConfig};
 
@@ -74,6 +75,7 @@ pub(super) struct Inner {
     pub(super) compaction_space: CompactionSpace,
     pub(super) deleted: DeletedRanges,
     pub(super) gaps: Gaps,
+    pub(super) latest_snapshot: LatestSnapshot,
     _block_cache: Arc<BlockCache>,
     dir: PathBuf,
     /// Number of flushes started by [`Engine::flush_shared`], and the lock that serializes them.
@@ -165,6 +167,7 @@ impl Engine {
             compaction_space,
             deleted: DeletedRanges::default(),
             gaps: Gaps::default(),
+            latest_snapshot: LatestSnapshot::default(),
             _block_cache: BlockCache::register(&cache, config),
             dir: dir.to_owned(),
             flushes: (AtomicU64::new(0), Mutex::new(())),

@@ -1,16 +1,20 @@
 //! RocksDB snapshots and iterators that own their database handle, so that they can move between threads and
 //! tasks.
 //!
+//! RocksDB takes its database-wide mutex to create a snapshot and to release it. A snapshot is only a sequence number,
+//! so readers share one for as long as it is in use and nothing has been written since.
+//!
 //! Every read fails on corruption or an I/O error, which also marks the engine as failed. A read that touches a
 //! [gap](super::gaps) fails without that.
 #![allow(clippy::missing_errors_doc)]
 #![allow(unsafe_code)]
 
 use std::ffi::c_char;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 
 use bytes::Bytes;
 use librocksdb_sys as ffi;
+use parking_lot::RwLock;
 use rocksdb::{
     AsColumnFamilyRef, AsRawPtr, DB, DBRawIteratorWithThreadMode, ErrorKind, ReadOptions, ReadTier,
     SnapshotWithThreadMode,
@@ -21,6 +25,7 @@ use super::rocks::Inner;
 use super::{Cf, DataGap, Engine, Error, Result, blocking_reads};
 
 type RawIterator = DBRawIteratorWithThreadMode<'static, DB>;
+type RawSnapshot = SnapshotWithThreadMode<'static, DB>;
 
 /// Options of an iterator.
 #[derive(Clone, Debug, Default)]
@@ -47,10 +52,30 @@ pub enum FirstKey {
     Unknown,
 }
 
+/// The snapshot that was taken last. Only its readers keep it alive, so it preserves no old data by itself.
+#[derive(Default)]
+pub(super) struct LatestSnapshot(RwLock<Weak<RawSnapshot>>);
+
+impl LatestSnapshot {
+    /// Returns a snapshot with all writes that have completed. A thread that finds the lock busy does not wait for it.
+    fn share_or_take(&self, db: &'static DB) -> Arc<RawSnapshot> {
+        let latest = self.0.try_read().and_then(|latest| latest.upgrade());
+        if let Some(current) = latest.filter(|latest| latest.sequence_number() == db.latest_sequence_number())
+        {
+            return current;
+        }
+        let snapshot = Arc::new(db.snapshot());
+        if let Some(mut latest) = self.0.try_write() {
+            *latest = Arc::downgrade(&snapshot);
+        }
+        snapshot
+    }
+}
+
 /// A consistent view of all column families. Keys are data keys.
 pub struct EngineSnapshot {
     // Fields drop in order, so the snapshot is dropped before the database it borrows from.
-    snapshot: SnapshotWithThreadMode<'static, DB>,
+    snapshot: Arc<RawSnapshot>,
     pub(super) inner: Arc<Inner>,
     /// The gaps, if there are any.
     pub(super) gaps: Option<Arc<[DataGap]>>,
@@ -62,9 +87,10 @@ impl EngineSnapshot {
         // This comes first, because a gap ends only after its range has been deleted.
         let gaps = inner.gaps.current();
         // SAFETY: `inner` keeps the `DB` alive at a stable heap address for as long as this struct lives, the
-        // snapshot is dropped before `inner`, and the extended borrow never leaves this struct.
+        // snapshot is dropped before `inner`, and the extended borrow is used only through structs of this type.
         let db: &'static DB = unsafe { &*std::ptr::from_ref::<DB>(&inner.db) };
-        Self { snapshot: db.snapshot(), inner, gaps }
+        let snapshot = inner.latest_snapshot.share_or_take(db);
+        Self { snapshot, inner, gaps }
     }
 
     /// Returns a gap of a column family that overlaps `[start, end)`.
@@ -353,5 +379,51 @@ impl Inner {
         let error = Error::from(e);
         self.poison(&error);
         error
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::config::EngineConfig;
+
+    fn put(engine: &Engine, key: &[u8], value: &[u8]) {
+        let mut batch = engine.batch();
+        batch.put(Cf::Default, key, value);
+        engine.write(batch).unwrap();
+    }
+
+    #[test]
+    fn snapshots_are_shared_until_the_next_write() {
+        let dir = tempfile::tempdir().unwrap();
+        let engine = Engine::open(dir.path(), &EngineConfig::default()).unwrap();
+        let (first, second) = (engine.snapshot(), engine.snapshot());
+        assert!(Arc::ptr_eq(&first.snapshot, &second.snapshot));
+        drop(first);
+        put(&engine, b"k", b"v");
+        assert!(engine.snapshot().get(Cf::Default, b"k").unwrap().is_some());
+        assert!(second.get(Cf::Default, b"k").unwrap().is_none());
+        assert_eq!(engine.inner.latest_snapshot.0.read().strong_count(), 0, "an unused snapshot is released");
+    }
+
+    #[test]
+    fn concurrent_writers_read_their_own_writes() {
+        let dir = tempfile::tempdir().unwrap();
+        let engine = &Engine::open(dir.path(), &EngineConfig::default()).unwrap();
+        std::thread::scope(|scope| {
+            for key in 0..4u8 {
+                scope.spawn(move || {
+                    for value in 0..=u8::MAX {
+                        let before = engine.snapshot();
+                        put(engine, &[key], &[value]);
+                        let read = |snapshot: &EngineSnapshot| {
+                            snapshot.get(Cf::Default, &[key]).unwrap().map(|stored| stored[0])
+                        };
+                        assert_eq!(read(&engine.snapshot()), Some(value));
+                        assert_eq!(read(&before), value.checked_sub(1));
+                    }
+                });
+            }
+        });
     }
 }
