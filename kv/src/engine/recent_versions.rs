@@ -10,6 +10,7 @@
 
 use std::ffi::{CStr, c_char, c_void};
 use std::ptr;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use librocksdb_sys as ffi;
 use parking_lot::Mutex;
@@ -25,33 +26,45 @@ const BOUNDS_KEY: &[u8] = &[0x00, 0x03];
 const BOUNDS_MAX: usize = 256;
 /// The column family ID in a file that was written outside the engine.
 const EXTERNAL_FAMILY_ID: u64 = i32::MAX as u64;
+/// The bound on ingested versions while none is known.
+const NO_BOUND: u64 = u64::MAX;
 
 /// Bounds on the timestamps in ingested files.
-#[derive(Default)]
-pub(super) struct IngestedFiles(Mutex<IngestState>);
+pub(super) struct IngestedFiles {
+    state: Mutex<IngestState>,
+    /// No ingested file holds a later version, and none existed when the engine was opened. It changes only while
+    /// `state` is locked, but is read without that, for every key that is written.
+    bound: AtomicU64,
+}
+
+impl Default for IngestedFiles {
+    fn default() -> Self {
+        IngestedFiles { state: Mutex::default(), bound: AtomicU64::new(NO_BOUND) }
+    }
+}
 
 #[derive(Default)]
 struct IngestState {
     started: u64,
     finished: u64,
-    /// No ingested file holds a later version, and none existed when the engine was opened.
-    bound: Option<Timestamp>,
 }
 
 impl IngestedFiles {
     /// Returns a bound on the versions that were ingested or stored before the engine was opened, if one is known.
     pub(super) fn bound(&self) -> Option<Timestamp> {
-        self.0.lock().bound
+        let bound = self.bound.load(Ordering::SeqCst);
+        (bound != NO_BOUND).then_some(Timestamp(bound))
     }
 
     /// Runs an ingestion.
     pub(super) fn during<T>(&self, ingest: impl FnOnce() -> T) -> T {
         {
-            let mut state = self.0.lock();
-            (state.started, state.bound) = (state.started + 1, None);
+            let mut state = self.state.lock();
+            state.started += 1;
+            self.bound.store(NO_BOUND, Ordering::SeqCst);
         }
         let result = ingest();
-        self.0.lock().finished += 1;
+        self.state.lock().finished += 1;
         result
     }
 }
@@ -78,7 +91,7 @@ impl Engine {
     ///
     /// Fails if RocksDB cannot list its files.
     pub fn file_set(&self) -> Result<FileSet> {
-        let ingestions = self.inner.ingested.0.lock().finished;
+        let ingestions = self.inner.ingested.state.lock().finished;
         let files = self.inner.db.live_files()?;
         let number = |name: &str| name.trim_start_matches('/').strip_suffix(".sst")?.parse::<u64>().ok();
         let largest_number = files.iter().filter_map(|file| number(&file.name)).max().unwrap_or(0);
@@ -92,9 +105,10 @@ impl Engine {
     /// Fails if RocksDB cannot be read or written, which also marks the engine as failed.
     pub fn bound_files(&self, files: FileSet, ts: Timestamp) -> Result<()> {
         {
-            let mut ingested = self.inner.ingested.0.lock();
-            if ingested.started == files.ingestions {
-                ingested.bound.get_or_insert(ts);
+            let ingested = &self.inner.ingested;
+            let state = ingested.state.lock();
+            if state.started == files.ingestions && ingested.bound().is_none() {
+                ingested.bound.store(ts.0, Ordering::SeqCst);
             }
         }
         let mut bounds = load_bounds(&self.inner)?;
