@@ -5,7 +5,7 @@
 //! least as high. So updates may arrive repeatedly and in any order.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 use std::time::Duration;
 
 use dashmap::DashMap;
@@ -43,7 +43,7 @@ pub struct Statistics {
     /// Keep the statements that miss the same analysis from all loading it.
     load_locks: [tokio::sync::Mutex<()>; LOAD_LOCKS],
     /// Changes from this server's commits that have not been flushed to the cluster.
-    pending: Mutex<ahash::AHashMap<TableId, TableCounts>>,
+    pending: DashMap<TableId, PendingCounts, ahash::RandomState>,
     /// The tables whose counts or summaries may have changed since [`Statistics::take_changed`].
     changed: Mutex<ahash::AHashSet<TableId>>,
     /// Held during a flush, so that a second one returns only after all earlier changes are stored.
@@ -62,6 +62,28 @@ struct StatsEntry {
     /// The counts that planning uses with one version of the definition. They include the pending changes as of their
     /// first use, so that planning does not contend with commits.
     planned: Option<(i64, Option<TableCounts>)>,
+}
+
+/// The unflushed changes of one table. Commits add to them under the map's shared lock, and a flush removes them under
+/// its exclusive lock.
+#[derive(Debug, Default)]
+struct PendingCounts {
+    rows: AtomicI64,
+    modified: AtomicU64,
+}
+
+impl PendingCounts {
+    fn add(&self, change: &TableDelta) {
+        self.rows.fetch_add(change.rows, Ordering::Relaxed);
+        self.modified.fetch_add(change.modified, Ordering::Relaxed);
+    }
+
+    fn counts(&self) -> TableCounts {
+        TableCounts {
+            rows: self.rows.load(Ordering::Relaxed),
+            modified: self.modified.load(Ordering::Relaxed),
+        }
+    }
 }
 
 fn id_of(summary: &AnalysisSummary) -> AnalysisId {
@@ -291,7 +313,7 @@ impl Statistics {
     }
 
     fn pending_counts(&self, table: TableId) -> Option<TableCounts> {
-        self.pending.lock().get(&table).copied()
+        self.pending.get(&table).map(|pending| pending.counts())
     }
 
     /// Returns a table's row count and its modification count since the last analysis, if they are known.
@@ -328,14 +350,12 @@ impl Statistics {
 
     /// Records the changes of a committed transaction.
     pub fn record_changes(&self, changes: &[TableDelta]) {
-        if changes.is_empty() {
-            return;
-        }
-        let mut pending = self.pending.lock();
         for change in changes {
-            let counts = pending.entry(change.table).or_default();
-            counts.rows += change.rows;
-            counts.modified += change.modified;
+            if let Some(pending) = self.pending.get(&change.table) {
+                pending.add(change);
+                continue;
+            }
+            self.pending.entry(change.table).or_default().add(change);
         }
     }
 
@@ -435,7 +455,7 @@ impl Statistics {
     }
 
     fn pending_tables(&self) -> Vec<TableId> {
-        self.pending.lock().keys().copied().collect()
+        self.pending.iter().map(|entry| *entry.key()).collect()
     }
 
     /// Has planning use this server's pending changes, without flushing them.
@@ -447,8 +467,8 @@ impl Statistics {
     }
 
     fn take_pending(&self, tables: &[TableId]) -> Vec<(TableId, TableCounts)> {
-        let mut pending = self.pending.lock();
-        tables.iter().filter_map(|table| pending.remove_entry(table)).collect()
+        let removed = tables.iter().filter_map(|table| self.pending.remove(table));
+        removed.map(|(table, pending)| (table, pending.counts())).collect()
     }
 
     /// Writes this server's pending changes to the cluster.
@@ -540,6 +560,27 @@ mod tests {
         statistics.record_changes(&[TableDelta { table: TABLE, rows: 1, modified: 1 }]);
         statistics.rescale_changed();
         assert!(statistics.take_changed().contains(&TABLE));
+    }
+
+    #[test]
+    fn flushes_beside_commits_take_every_change_once() {
+        let statistics = Statistics::default();
+        let mut taken = Vec::new();
+        std::thread::scope(|scope| {
+            for _ in 0..4 {
+                scope.spawn(|| {
+                    for _ in 0..5000 {
+                        statistics.record_changes(&[TableDelta { table: TABLE, rows: 1, modified: 2 }]);
+                    }
+                });
+            }
+            for _ in 0..5000 {
+                taken.extend(statistics.take_pending(&[TABLE]));
+            }
+        });
+        taken.extend(statistics.take_pending(&[TABLE]));
+        let sum = taken.iter().fold(TableCounts::default(), |sum, (_, counts)| sum.plus(*counts));
+        assert_eq!(sum, TableCounts { rows: 20_000, modified: 40_000 });
     }
 
     #[test]
