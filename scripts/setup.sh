@@ -32,9 +32,8 @@ if ! command -v cargo >/dev/null; then
   exit 1
 fi
 
-if [ "${1:-}" = bench ] && [ ! -x "$(rustc --print target-libdir)/../bin/llvm-profdata" ]; then
-  rustup component add llvm-tools || echo "Without llvm-tools, there is no profile-guided build." >&2
-fi
+# Only the profile-guided build needs it, so the benchmarks can run if this fails.
+[ "${1:-}" != bench ] || "$(dirname "$0")/llvm-profdata.sh" >/dev/null || true
 
 "$(dirname "$0")/rocksdb.sh"
 [ "${1:-}" = run ] || "$(dirname "$0")/mysql.sh" install
