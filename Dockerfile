@@ -5,13 +5,13 @@
 # `playground --data-dir /var/lib/rutile/data --host 0.0.0.0` with --certs or --insecure.
 FROM rust:1.95-bookworm AS build
 RUN apt-get update \
- && apt-get install -y --no-install-recommends build-essential clang libclang-dev pkg-config \
+ && apt-get install -y --no-install-recommends build-essential clang libclang-dev pkg-config python3 \
  && rm -rf /var/lib/apt/lists/*
 WORKDIR /src
 COPY . .
-# Compile the bundled RocksDB, so that the executable is self-contained.
-ENV CARGO_TARGET_DIR=/target ROCKSDB_COMPILE=1
-RUN cargo build --profile dist --locked --workspace --bin rutile
+# The profile-guided build of `make dist`. Its training runs servers on the loopback interface.
+ENV CARGO_TARGET_DIR=/target
+RUN scripts/pgo-build.sh
 
 FROM debian:bookworm-slim
 # CA certificates for object storage, and curl for health checks.

@@ -9,7 +9,7 @@ RUN_ARGS ?=
 setup: ## Install the packages that building and testing need.
 	@scripts/setup.sh
 
-setup-bench: ## Also install the packages that the benchmarks need.
+setup-bench: ## Also install the packages that the benchmarks and the profile-guided build need.
 	@scripts/setup.sh bench
 
 rocksdb: ## Use a prebuilt RocksDB if one is available.
@@ -18,7 +18,7 @@ rocksdb: ## Use a prebuilt RocksDB if one is available.
 build: rocksdb ## Build release/rutile and the test tools in the target directory.
 	cargo build --release --locked --workspace --bins
 
-build-pgo: setup-bench ## Build the faster pgo/release/rutile with profile-guided optimization.
+build-pgo: ## Build the self-contained dist/rutile with profile-guided optimization.
 	scripts/pgo-build.sh
 
 run: ## Build and start a database, and print how to connect.
@@ -65,9 +65,9 @@ fuzz-plans: build ## Compare chosen plans with forced ones. Options: PLAN_ROWS, 
 fuzz-schedules: setup build ## Compare concurrent schedules on three nodes with MySQL. Options: SCHEDULES, SCHEDULE_MIX, FUZZ_SEED.
 	RUTILE_BIN=$(CARGO_TARGET_DIR)/release/rutile scripts/mysql.sh with $(CARGO_TARGET_DIR)/release/rutile-schedules fuzz
 
-# The benchmarks measure the executable of `make run`, or with PGO=1 that of build-pgo.
+# The benchmarks measure the executable of `make run`, or with PGO=1 that of `make dist`.
 bench: $(if $(PGO),build-pgo)
-bench: export RUTILE_BIN ?= $(CARGO_TARGET_DIR)/$(if $(PGO),pgo/)release/rutile
+bench: export RUTILE_BIN ?= $(CARGO_TARGET_DIR)/$(if $(PGO),dist,release)/rutile
 bench: setup-bench ## Run benchmarks beside MySQL and MariaDB, and print one table. Options: BENCH, their names; PGO=1.
 	cargo build --release --locked --workspace --bin rutile $(if $(filter raw,$(BENCH)),--example raw-load)
 	bench/run.sh $(BENCH)
@@ -110,6 +110,5 @@ soak: setup-bench build $(if $(RUTILE_OLD_BIN),,$(CARGO_TARGET_DIR)/previous/rut
 	LINEAR_SEEDS=$$(seq -s, 1 $${SEEDS:-100}) cargo test --release --locked --workspace --test integration -- linearizability:: --nocapture
 	RUTILE_BIN=$(CARGO_TARGET_DIR)/release/rutile bench/large.sh --full
 
-dist: ## Build a self-contained executable, dist/rutile, and an archive with a systemd unit and shell completions.
-	ROCKSDB_COMPILE=1 cargo build --profile dist --locked --workspace --bin rutile
+dist: build-pgo ## Build dist/rutile, and pack it with a systemd unit and shell completions.
 	scripts/package.sh $(CARGO_TARGET_DIR)/dist/rutile $(CARGO_TARGET_DIR)/dist

@@ -33,7 +33,7 @@ commit=$(git -C "$repository" rev-parse --short HEAD)
 git -C "$repository" diff --quiet HEAD -- ':!*.md' || commit+=" with uncommitted changes"
 case $bin in
   "$target/rutile") build="the ordinary build" ;;
-  */pgo/release/rutile) build="the profile-guided build" ;;
+  */dist/rutile) build="the profile-guided build of \`make dist\`" ;;
   *) build="the executable in \`RUTILE_BIN\`" ;;
 esac
 cpu=$(lscpu | sed -n 's/^Model name: *//p' | head -n 1)

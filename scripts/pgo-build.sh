@@ -1,25 +1,30 @@
 #!/usr/bin/env bash
-# Builds pgo/release/rutile in the target directory with profile-guided optimization (see "Profile-guided
-# Optimization" in the rustc book). It compiles an instrumented executable, runs pgo-train.sh on it, and compiles again
-# with the recorded execution counts. Needs `make setup-bench` and rustup's llvm-tools component.
+# Builds the executable that is distributed, dist/rutile in the target directory, with profile-guided optimization (see
+# "Profile-guided Optimization" in the rustc book). It compiles an instrumented executable, runs the workload in
+# pgo-train/ on it, and compiles again with the recorded execution counts.
 set -euo pipefail
 cd "$(dirname "$0")/.."
-profdata=$(rustc --print target-libdir)/../bin/llvm-profdata
-[ -x "$profdata" ] || { echo "llvm-profdata is missing: run 'rustup component add llvm-tools'" >&2; exit 1; }
+command -v python3 >/dev/null || { echo "the training workload needs python3" >&2; exit 1; }
+profdata=$(scripts/llvm-profdata.sh)
 
-export CARGO_TARGET_DIR=${CARGO_TARGET_DIR:-$HOME/.cache/rutile/target}/pgo
-export RUSTC_WORKSPACE_WRAPPER=$PWD/scripts/pgo-rustc.sh
-executable=$CARGO_TARGET_DIR/release/rutile counts=$CARGO_TARGET_DIR/counts
+CARGO_TARGET_DIR=$(realpath -m "${CARGO_TARGET_DIR:-$HOME/.cache/rutile/target}")
+export CARGO_TARGET_DIR RUSTC_WORKSPACE_WRAPPER=$PWD/scripts/pgo-rustc.sh
+# Compile the bundled RocksDB, so that the executable is self-contained.
+export ROCKSDB_COMPILE=1
+executable=$CARGO_TARGET_DIR/dist/rutile training=$CARGO_TARGET_DIR/dist/training
 
 # Cargo does not know that the wrapper's flags differ between the stages.
 build() {
-  cargo clean --quiet --release --workspace
-  cargo build --release --locked --workspace --bin rutile
+  cargo clean --quiet --profile dist --workspace
+  cargo build --profile dist --locked --workspace --bin rutile
 }
 
 PGO_PROFILE='' build
-rm -rf "$counts"
-RUTILE_BIN=$executable LLVM_PROFILE_FILE=$counts/%m.profraw scripts/pgo-train.sh
-"$profdata" merge --output "$counts/rutile.profdata" "$counts"/*.profraw
-PGO_PROFILE=$counts/rutile.profdata build
+rm -rf "$training"
+mkdir "$training"
+# If the training fails, the instrumented executable must not be mistaken for the result.
+mv "$executable" "$training/rutile"
+LLVM_PROFILE_FILE=$training/%m.profraw scripts/pgo-train/run.py "$training/rutile"
+"$profdata" merge --output "$training/rutile.profdata" "$training"/*.profraw
+PGO_PROFILE=$training/rutile.profdata build
 echo "$executable"

@@ -7,4 +7,4 @@ esac
 if [ -n "${PGO_PROFILE:-}" ]; then
   exec "$@" -C profile-use="$PGO_PROFILE"
 fi
-exec "$@" -C profile-generate -C debuginfo=0 --cfg instrumented
+exec "$@" -C profile-generate --cfg instrumented
