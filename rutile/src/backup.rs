@@ -1,17 +1,21 @@
-//! `rutile backup` and `rutile restore`: run the BACKUP and RESTORE statements and show their progress.
+//! `rutile backup`, `rutile restore` and `rutile export`: run the statement of the same name and show its progress.
 
 use std::io::IsTerminal;
 use std::time::Duration;
 
-use mysql_async::OptsBuilder;
 use mysql_async::prelude::Queryable;
+use mysql_async::{Conn, OptsBuilder};
+use tokio::signal::unix::{SignalKind, signal};
 
-use crate::cli::{BackupArgs, BackupCommand, RestoreArgs, TransferArgs};
+use crate::cli::{BackupArgs, BackupCommand, ExportArgs, ExportFormat, RestoreArgs, TransferArgs};
 use crate::config::PlaygroundConfig;
 use crate::error::{Error, Result};
 use crate::playground::Playground;
 use rutile_base::signals::StopSignals;
 use rutile_import::remote::{RemoteServer, literal, quoted, read_secret};
+
+/// Time limit for stopping the statement of an interrupted export.
+const KILL_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Runs `rutile backup`.
 ///
@@ -61,8 +65,7 @@ pub async fn back_up(args: &BackupArgs) -> Result<()> {
 pub async fn restore(args: &RestoreArgs) -> Result<()> {
     let renamed =
         args.renamed.as_ref().map(|name| format!("AS {}", quote_qualified(name))).unwrap_or_default();
-    let as_of =
-        args.as_of.as_ref().map(|time| format!("AS OF TIMESTAMP {}", literal(time))).unwrap_or_default();
+    let as_of = as_of_clause(args.as_of.as_deref());
     let statement = format!(
         "RESTORE {} {renamed} FROM {} {as_of} {}",
         scope(&args.transfer),
@@ -70,6 +73,58 @@ pub async fn restore(args: &RestoreArgs) -> Result<()> {
         options(&args.transfer)?
     );
     run(&RemoteServer::from_args(&args.server)?, &statement, "Restored").await.map(drop)
+}
+
+/// Runs `rutile export`.
+///
+/// # Errors
+///
+/// Fails if the server is unreachable or the statement fails, or on SIGINT or SIGTERM.
+pub async fn export(args: &ExportArgs) -> Result<()> {
+    let transfer = TransferArgs {
+        database: args.database.clone(),
+        table: args.table.clone(),
+        rate_limit: args.rate_limit,
+        jobs: args.jobs,
+        encryption_password_file: None,
+    };
+    let format = match args.format {
+        ExportFormat::Parquet => "PARQUET",
+    };
+    let dates = if args.dates_as_text { "DATES_AS_TEXT" } else { "" };
+    let statement = format!(
+        "EXPORT {} TO {} FORMAT = {format} {dates} {} {}",
+        scope(&transfer),
+        literal(&args.place),
+        options(&transfer)?,
+        as_of_clause(args.as_of.as_deref())
+    );
+    let server = RemoteServer::from_args(&args.server)?;
+    let conn = server.connect("").await?;
+    let id = conn.id();
+    // `StopSignals` would also handle SIGHUP, which `nohup` ignores.
+    let mut terminate = signal(SignalKind::terminate()).map_err(|error| Error::System(error.to_string()))?;
+    tokio::select! {
+        result = run_on(conn, &server, &statement, "Exported") => return result.map(drop),
+        Ok(()) = tokio::signal::ctrl_c() => {}
+        Some(()) = terminate.recv() => {}
+    }
+    // A statement goes on when its client disconnects.
+    let outcome = match tokio::time::timeout(KILL_TIMEOUT, kill_query(&server, id)).await {
+        Ok(Ok(())) => "delete the files of the incomplete export",
+        _ => "the export may still be running, see SHOW EXPORTS",
+    };
+    Err(Error::Ctl(format!("interrupted; {outcome}")))
+}
+
+async fn kill_query(server: &RemoteServer, id: u32) -> Result<()> {
+    let mut conn = server.connect("").await?;
+    conn.query_drop(format!("KILL QUERY {id}")).await?;
+    Ok(())
+}
+
+fn as_of_clause(time: Option<&str>) -> String {
+    time.map(|time| format!("AS OF TIMESTAMP {}", literal(time))).unwrap_or_default()
 }
 
 fn quote_qualified(name: &str) -> String {
@@ -100,7 +155,12 @@ fn options(args: &TransferArgs) -> Result<String> {
 /// Runs the statement, showing its progress, and prints a summary. Returns whether the result includes a
 /// checksum.
 async fn run(server: &RemoteServer, statement: &str, verb: &str) -> Result<bool> {
-    let (mut conn, mut watcher) = (server.connect("").await?, server.connect("").await?);
+    run_on(server.connect("").await?, server, statement, verb).await
+}
+
+/// Like [`run`], on an open connection to `server`.
+async fn run_on(mut conn: Conn, server: &RemoteServer, statement: &str, verb: &str) -> Result<bool> {
+    let mut watcher = server.connect("").await?;
     conn.query_drop("SET time_zone = '+00:00', sql_mode = ''").await?;
     let progress_query = format!("SELECT state FROM information_schema.processlist WHERE id = {}", conn.id());
     let (clear, end, interval_ms) =

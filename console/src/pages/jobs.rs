@@ -1,4 +1,4 @@
-//! Jobs page: schema changes, imports, backups and restores.
+//! Jobs page: schema changes, imports, exports, backups and restores.
 
 use maud::{Markup, html};
 use rutile_backup::log::LogBackup;
@@ -75,8 +75,8 @@ pub async fn page(request: &PageRequest) -> Result<Markup> {
     };
     let binlog = request.console.instance.binlog.state();
     Ok(html! {
-        h2 { "Imports, backups and restores" }
-        (table("Imports, backups and restores", &TITLES, &tasks, "None so far."))
+        h2 { "Imports, exports, backups and restores" }
+        (table("Imports, exports, backups and restores", &TITLES, &tasks, "None so far."))
         h2 { "Continuous backups" }
         (table("Continuous backups", &["Target", "Checkpoint (UTC)", "State"], &logs, "None. Start one with BACKUP DATABASE * TO '…' CONTINUOUS."))
         h2 { "Binary log" }

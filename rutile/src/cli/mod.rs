@@ -49,6 +49,8 @@ pub enum Command {
     Ctl(CtlArgs),
     /// Import dumps (mysqldump, mydumper) and CSV files, or migrate from a running MySQL server.
     Import(ImportArgs),
+    /// Write a consistent snapshot of tables as Parquet files, for DuckDB, Spark and similar systems.
+    Export(ExportArgs),
     /// Back up databases to a directory or bucket, or verify a backup.
     Backup(BackupArgs),
     /// Restore databases from a backup.

@@ -1,8 +1,8 @@
-//! Command-line arguments of the operator tools: backup, restore, cert and recover.
+//! Command-line arguments of the operator tools: backup, restore, export, cert and recover.
 
 use std::path::PathBuf;
 
-use clap::{Args, Subcommand};
+use clap::{Args, Subcommand, ValueEnum};
 use rutile_import::args::ServerArgs;
 use rutile_proto::ids::StoreId;
 
@@ -112,6 +112,44 @@ pub struct RestoreArgs {
     pub as_of: Option<String>,
     #[command(flatten)]
     pub transfer: TransferArgs,
+    #[command(flatten)]
+    pub server: ServerArgs,
+}
+
+/// File formats of an export.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
+pub enum ExportFormat {
+    /// Apache Parquet, compressed with Snappy
+    Parquet,
+}
+
+/// Options of an export.
+#[derive(Debug, Args)]
+pub struct ExportArgs {
+    /// Empty destination: `s3://bucket/dir`, `gs://…`, `az://…`, or `file:///dir` on the SQL server's machine.
+    #[arg(value_name = "URL")]
+    pub place: String,
+    /// Format of the files.
+    #[arg(long, value_enum, default_value_t = ExportFormat::Parquet)]
+    pub format: ExportFormat,
+    /// Only these databases. Without --database or --table, all tables are exported.
+    #[arg(long, value_name = "NAME,…", value_delimiter = ',')]
+    pub database: Vec<String>,
+    /// Only these tables.
+    #[arg(long, value_name = "DATABASE.TABLE,…", value_delimiter = ',', conflicts_with = "database")]
+    pub table: Vec<String>,
+    /// Point in time to export, in UTC, such as '2026-12-24 18:30:00' [default: the present].
+    #[arg(long, value_name = "TIME")]
+    pub as_of: Option<String>,
+    /// Write DATE, DATETIME and TIMESTAMP as text. Otherwise zero and invalid dates become NULL.
+    #[arg(long)]
+    pub dates_as_text: bool,
+    /// Maximum rate at which rows are read.
+    #[arg(long, value_name = "MB/S")]
+    pub rate_limit: Option<u64>,
+    /// Number of regions to export concurrently [default: 4].
+    #[arg(long, value_name = "N")]
+    pub jobs: Option<u64>,
     #[command(flatten)]
     pub server: ServerArgs,
 }

@@ -1,4 +1,4 @@
-//! BACKUP and RESTORE.
+//! BACKUP and RESTORE, and EXPORT, which shares their locations and progress reports.
 //!
 //! A backup location holds *segments*, each of which covers the changes between two timestamps. A full backup
 //! starts from nothing, an incremental backup has the latest version of each changed key, and a log segment
@@ -16,6 +16,7 @@ mod export;
 mod incident;
 mod last;
 pub mod log;
+mod parquet_export;
 mod progress;
 mod restore;
 mod segment;
@@ -27,13 +28,14 @@ use rutile_client::{Client, Timestamp};
 pub use self::clock::describe_unclear_time;
 pub use self::export::back_up;
 pub use self::last::LastBackup;
+pub use self::parquet_export::export_parquet;
 pub use self::restore::restore;
 use rutile_error::{Error, Result};
 
 /// Retention time of MVCC versions, so that an interrupted backup or restore can resume.
 const RESUME_TTL_S: u64 = 3600;
 
-/// The result of a backup or restore.
+/// The result of a backup, restore or export.
 pub struct BackupSummary {
     /// The backup location, without credentials.
     pub location: String,
@@ -48,7 +50,11 @@ pub struct BackupSummary {
 
 /// Returns a backup error with TiDB's error number, 8124.
 fn backup_error(reason: impl std::fmt::Display) -> Error {
-    Error::BackupFailed { reason: reason.to_string() }
+    Error::BackupFailed { operation: "Backup", reason: reason.to_string() }
+}
+
+fn collected_error(ts: Timestamp) -> Error {
+    backup_error(format!("the versions at {} have been garbage collected", format_utc(ts)))
 }
 
 /// Formats a timestamp of this cluster as UTC time for messages.
@@ -72,11 +78,13 @@ fn check_stores(client: &Client) -> Result<()> {
 struct ServiceSafePoint<'a> {
     client: &'a Client,
     name: String,
+    /// The TTL with which `hold_while` renews it.
+    ttl_s: u64,
 }
 
 impl<'a> ServiceSafePoint<'a> {
     fn new(client: &'a Client, purpose: &str, location: &str) -> ServiceSafePoint<'a> {
-        ServiceSafePoint { client, name: format!("rutile-{purpose}-{location}") }
+        ServiceSafePoint { client, name: format!("rutile-{purpose}-{location}"), ttl_s: RESUME_TTL_S }
     }
 
     /// Sets the safe point to `ts` with a TTL of `seconds`. Returns `false` if GC has already passed `ts`.
@@ -94,13 +102,13 @@ impl<'a> ServiceSafePoint<'a> {
     /// Runs `work` while periodically renewing the safe point.
     async fn hold_while<T>(&self, ts: Timestamp, work: impl Future<Output = Result<T>>) -> Result<T> {
         let renewing = async {
-            while self.hold(ts, RESUME_TTL_S).await.unwrap_or(true) {
+            while self.hold(ts, self.ttl_s).await.unwrap_or(true) {
                 tokio::time::sleep(std::time::Duration::from_secs(60)).await;
             }
         };
         tokio::select! {
             done = work => done,
-            () = renewing => Err(backup_error(format!("the versions at {} have been garbage collected", format_utc(ts)))),
+            () = renewing => Err(collected_error(ts)),
         }
     }
 }

@@ -1,5 +1,5 @@
-//! Backup storage: a local directory or an object store bucket. Every object except the metadata file is
-//! *sealed* with its name: encrypted, or at least checksummed.
+//! Backup storage: a local directory or an object store bucket. Every object of a backup except the
+//! metadata file is *sealed* with its name: encrypted, or at least checksummed.
 
 use std::num::NonZeroU32;
 use std::ops::Range;
@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use futures::TryStreamExt;
+use futures::{StreamExt, TryStreamExt};
 use object_store::local::LocalFileSystem;
 use object_store::path::Path;
 use object_store::{ObjectStore, ObjectStoreExt};
@@ -155,6 +155,33 @@ impl BackupStorage {
         self.put_metadata(&metadata).await?;
         self.retry_timeout = RETRY_TIMEOUT;
         Ok(metadata)
+    }
+
+    /// Claims an empty location by writing an object whose name is unique to the caller. Of several concurrent
+    /// callers, at most one succeeds, because each lists the location after its own write.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the location is not empty, or cannot be listed or written.
+    pub async fn claim(&mut self, marker: &str) -> Result<()> {
+        if self.count_first_objects().await? == 0 {
+            self.put(marker, Bytes::new()).await?;
+            if self.count_first_objects().await? == 1 {
+                self.retry_timeout = RETRY_TIMEOUT;
+                return Ok(());
+            }
+            self.discard(marker).await;
+        }
+        Err(self.error("is not empty: delete its contents or use another location"))
+    }
+
+    /// Counts the objects of the location. The result is exact if it is below 2.
+    async fn count_first_objects(&self) -> Result<usize> {
+        let root = self.path("").await?;
+        let objects: Vec<_> =
+            self.with_retries(|| self.store.list(Some(&root)).take(3).try_collect()).await?;
+        // A bucket may have a placeholder for the directory itself.
+        Ok(objects.iter().filter(|object| object.location != root).count())
     }
 
     /// Writes the metadata.

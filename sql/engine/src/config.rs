@@ -35,8 +35,8 @@ pub struct Config {
     /// Directory that LOAD DATA INFILE (without LOCAL) may read. If unset, no path is allowed; if empty, any
     /// path is.
     pub secure_file_priv: Option<String>,
-    /// Directory that the `file://` locations of BACKUP and RESTORE must be in. If unset, a playground allows
-    /// any path and a SQL server allows none.
+    /// Directory that the `file://` locations of BACKUP, RESTORE and EXPORT must be in. If unset, a playground
+    /// allows any path and a SQL server allows none.
     pub backup_dir: Option<PathBuf>,
     /// Whether the cluster's binary log is enabled at startup, like `SET GLOBAL rutile_binlog = ON`. If false, the
     /// log stays as it is.

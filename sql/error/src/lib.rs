@@ -567,7 +567,7 @@ errors! {
     ExplainsCachedPlan => 1105u16, "HY000", "This is the statement's cached plan, which was chosen for similar values";
     DroppedTableNotFound { table: String } => 1105u16, "HY000", "Can't find dropped/truncated table '{table}' in GC safe point";
     InvalidBindingDigest { digest: String } => 1105u16, "HY000", "'{digest}' is not a valid digest: see SHOW BINDINGS";
-    BackupFailed { reason: String } => 8124u16, "HY000", "Backup: {reason}";
+    BackupFailed { operation: &'static str, reason: String } => 8124u16, "HY000", "{operation}: {reason}";
     TtlColumnType { column: String } => 8148u16, "HY000", "Field '{column}' is of a not supported type for TTL config, expect DATETIME, DATE or TIMESTAMP";
     TtlColumnNeeded { column: String } => 8149u16, "HY000", "Cannot drop column '{column}': needed in TTL config";
     TtlOptionWithoutTtl { option: &'static str } => 8150u16, "HY000", "Cannot set {option} on a table without TTL config";

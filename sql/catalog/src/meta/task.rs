@@ -1,4 +1,4 @@
-//! Progress and history of backups, restores and imports, stored as JSON under the key `mtask` + ID.
+//! Progress and history of backups, restores, imports and exports, stored as JSON under the key `mtask` + ID.
 
 use futures::future::BoxFuture;
 use rutile_client::Client;

@@ -1,4 +1,4 @@
-//! ADMIN CANCEL, PAUSE, RESUME and ALTER DDL JOBS; ADMIN CHECK TABLE and INDEX; BACKUP and RESTORE; KILL.
+//! ADMIN CANCEL, PAUSE, RESUME and ALTER DDL JOBS; ADMIN CHECK TABLE and INDEX; BACKUP, RESTORE and EXPORT; KILL.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -61,7 +61,7 @@ pub(crate) async fn execute_admin(
     }
 }
 
-/// Runs BACKUP or RESTORE.
+/// Runs BACKUP, RESTORE or EXPORT.
 pub(crate) async fn backup(
     caller: &mut Caller<'_>,
     statement: &Backup,
@@ -88,6 +88,13 @@ pub(crate) async fn backup(
                 &caller.frame.instance().catalog,
             )
             .await?
+        }
+        BackupAction::Export { as_of } => {
+            let ts = match as_of {
+                Some(time) => Some(stale_read::stale_read_timestamp(caller, time, ctx).await?),
+                None => None,
+            };
+            rutile_backup::export_parquet(statement, ts, backup_dir, ctx, &instance.catalog).await?
         }
         BackupAction::Stop => {
             ctx.effects

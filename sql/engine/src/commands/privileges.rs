@@ -242,8 +242,8 @@ impl PrivilegeChecker<'_> {
             Statement::SplitTable(split) => self.table(P::ALTER, &split.scope.table),
             Statement::Admin(Admin::Check { tables, .. }) => self.tables(P::SELECT, tables),
             Statement::Admin(Admin::Import { .. }) => self.access.check_global(&[Global::PROCESS]),
-            // BACKUP and RESTORE read or create any table they name, and access the server's files and
-            // buckets.
+            // BACKUP, RESTORE and EXPORT read or create any table they name, and access the server's files
+            // and buckets.
             Statement::Backup(backup) => {
                 let (role, data): (&[Global], _) = match backup.action {
                     BackupAction::Restore { .. } => (&[Global::SUPER], Global::CREATE),

@@ -19,13 +19,14 @@ const AGE_MS_MIN: u64 = 1000;
 /// Prefix of a SQL server's service safe point. The server's ID follows in hexadecimal.
 const SQL_SERVER_PREFIX: &str = "rutile-sql-";
 /// The prefixes with which the holders name their service safe points.
-const SERVICE_PREFIXES: [(&str, HoldKind); 7] = [
+const SERVICE_PREFIXES: [(&str, HoldKind); 8] = [
     (SQL_SERVER_PREFIX, HoldKind::SqlServer),
     ("rutile-binlog", HoldKind::Binlog),
     ("rutile-log-", HoldKind::ContinuousBackup),
     ("rutile-pending-", HoldKind::Backup),
     ("rutile-backup-", HoldKind::NextIncrementalBackup),
     ("rutile-restore-", HoldKind::Restore),
+    ("rutile-export-", HoldKind::Export),
     ("rutile-job-", HoldKind::SchemaChange),
 ];
 
@@ -51,6 +52,7 @@ pub enum HoldKind {
     /// The changes since the last backup. This is the only hold that yields to a full disk.
     NextIncrementalBackup,
     Restore,
+    Export,
     SchemaChange,
     /// The service safe point of another program.
     Other,
@@ -58,7 +60,7 @@ pub enum HoldKind {
 
 impl HoldKind {
     /// Every kind.
-    pub const ALL: [HoldKind; 14] = [
+    pub const ALL: [HoldKind; 15] = [
         HoldKind::Transaction,
         HoldKind::IdleTransaction,
         HoldKind::Dump,
@@ -71,6 +73,7 @@ impl HoldKind {
         HoldKind::Backup,
         HoldKind::NextIncrementalBackup,
         HoldKind::Restore,
+        HoldKind::Export,
         HoldKind::SchemaChange,
         HoldKind::Other,
     ];
@@ -90,6 +93,7 @@ impl HoldKind {
             HoldKind::Backup => "backup",
             HoldKind::NextIncrementalBackup => "next_incremental_backup",
             HoldKind::Restore => "restore",
+            HoldKind::Export => "export",
             HoldKind::SchemaChange => "schema_change",
             HoldKind::Other => "other",
         }

@@ -1,4 +1,4 @@
-//! SHOW BACKUPS, RESTORES and IMPORTS, and the result sets of BACKUP and RESTORE.
+//! SHOW BACKUPS, RESTORES, IMPORTS and EXPORTS, and the result sets of BACKUP, RESTORE and EXPORT.
 
 use std::time::Duration;
 
@@ -44,7 +44,7 @@ pub(super) async fn tasks(kind: &str, ctx: &StatementContext) -> Result<ShowResu
         .with_rows(rows))
 }
 
-/// Builds the single-row result of a finished BACKUP or RESTORE.
+/// Builds the single-row result of a finished BACKUP, RESTORE or EXPORT.
 ///
 /// # Errors
 ///

@@ -211,7 +211,7 @@ pub enum ShowTarget {
     DdlJobs {
         limit: Option<u64>,
     },
-    /// `BACKUPS`, `RESTORES`, `IMPORTS`
+    /// `BACKUPS`, `RESTORES`, `IMPORTS`, `EXPORTS`
     Tasks {
         kind: &'static str,
     },

@@ -1,8 +1,8 @@
-//! BACKUP and RESTORE.
+//! BACKUP, RESTORE and EXPORT.
 
 use super::{Expr, Ident, ObjectName};
 
-/// `BACKUP … TO url …`, `RESTORE … FROM url …`
+/// `BACKUP … TO url …`, `RESTORE … FROM url …`, `EXPORT … TO url …`
 #[derive(Debug, Clone, PartialEq)]
 pub struct Backup {
     pub action: BackupAction,
@@ -11,7 +11,7 @@ pub struct Backup {
     pub options: BackupOptions,
 }
 
-/// The operation of a BACKUP or RESTORE statement.
+/// The operation of a BACKUP, RESTORE or EXPORT statement.
 #[derive(Debug, Clone, PartialEq)]
 pub enum BackupAction {
     Create(BackupKind),
@@ -20,6 +20,10 @@ pub enum BackupAction {
     /// `… [AS name] FROM url [AS OF TIMESTAMP time]`
     Restore {
         renamed: Option<ObjectName>,
+        as_of: Option<Box<Expr>>,
+    },
+    /// `… TO url [FORMAT = PARQUET] [AS OF TIMESTAMP time]`
+    Export {
         as_of: Option<Box<Expr>>,
     },
 }
@@ -34,7 +38,7 @@ pub enum BackupKind {
     Continuous,
 }
 
-/// The objects to back up or restore.
+/// The objects to back up, restore or export.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum BackupObjects {
     /// `DATABASE *`
@@ -43,7 +47,7 @@ pub enum BackupObjects {
     Tables(Vec<ObjectName>),
 }
 
-/// Options of BACKUP and RESTORE.
+/// Options of BACKUP, RESTORE and EXPORT.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct BackupOptions {
     /// `RATE_LIMIT = n MB/SECOND`
@@ -55,4 +59,6 @@ pub struct BackupOptions {
     pub keep_hours: Option<u64>,
     /// `WITHOUT LOG`: restore only up to the last full or incremental backup.
     pub without_log: bool,
+    /// `DATES_AS_TEXT`: export DATE, DATETIME and TIMESTAMP columns as text.
+    pub dates_as_text: bool,
 }

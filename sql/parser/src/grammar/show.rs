@@ -15,7 +15,7 @@ impl Parser<'_> {
     /// Returns a syntax error, or a not-supported error for forms such as SHOW RELAYLOG EVENTS.
     pub fn show(&mut self) -> Result<Statement> {
         self.expect_kw("SHOW")?;
-        let target = match self.eat_any(&["BACKUPS", "RESTORES", "IMPORTS"]) {
+        let target = match self.eat_any(&["BACKUPS", "RESTORES", "IMPORTS", "EXPORTS"]) {
             Some(kinds) => ShowTarget::Tasks { kind: kinds.trim_end_matches('S') },
             None => self.show_target()?,
         };

@@ -102,7 +102,7 @@ impl Parser<'_> {
             }
             "ADMIN" => self.admin(),
             "SPLIT" => self.split_table(),
-            "BACKUP" | "RESTORE" => self.backup(word == "RESTORE"),
+            "BACKUP" | "RESTORE" | "EXPORT" => self.backup(word),
             "RECOVER" | "FLASHBACK" => self.recover_table(word == "FLASHBACK"),
             "KILL" => {
                 self.bump();

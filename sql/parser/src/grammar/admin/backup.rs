@@ -1,4 +1,4 @@
-//! Parses BACKUP and RESTORE, following TiDB's syntax where the features overlap.
+//! Parses BACKUP, RESTORE and EXPORT, following TiDB's syntax where the features overlap.
 
 use crate::ast::{Backup, BackupAction, BackupKind, BackupObjects, BackupOptions, Statement};
 use crate::grammar::cursor::Parser;
@@ -6,11 +6,12 @@ use crate::lexer::Tok;
 use rutile_error::Result;
 
 impl Parser<'_> {
-    /// Parses a BACKUP or RESTORE statement, starting at its first keyword.
-    pub fn backup(&mut self, is_restore: bool) -> Result<Statement> {
+    /// Parses a BACKUP, RESTORE or EXPORT statement, starting at its first keyword, `verb`.
+    pub fn backup(&mut self, verb: &str) -> Result<Statement> {
         self.bump();
+        let is_restore = verb == "RESTORE";
         let mut options = BackupOptions::default();
-        if !is_restore && self.eat_kw("STOP") {
+        if verb == "BACKUP" && self.eat_kw("STOP") {
             return Ok(Statement::Backup(Box::new(Backup {
                 action: BackupAction::Stop,
                 objects: BackupObjects::AllDatabases,
@@ -27,11 +28,13 @@ impl Parser<'_> {
         let renamed = if is_restore && self.eat_kw("AS") { Some(self.object_name()?) } else { None };
         self.expect_kw(if is_restore { "FROM" } else { "TO" })?;
         let (url, mut kind, mut as_of) = (self.string()?, BackupKind::Full, None);
-        let action_options: &[_] =
-            if is_restore { &["AS", "WITHOUT"] } else { &["INCREMENTAL", "CONTINUOUS", "KEEP_VERSIONS"] };
-        while let Some(option) = self
-            .eat_any(action_options)
-            .or_else(|| self.eat_any(&["RATE_LIMIT", "CONCURRENCY", "ENCRYPTION_PASSWORD"]))
+        let action_options: &[_] = match verb {
+            "RESTORE" => &["AS", "WITHOUT", "ENCRYPTION_PASSWORD"],
+            "EXPORT" => &["AS", "FORMAT", "DATES_AS_TEXT"],
+            _ => &["INCREMENTAL", "CONTINUOUS", "KEEP_VERSIONS", "ENCRYPTION_PASSWORD"],
+        };
+        while let Some(option) =
+            self.eat_any(action_options).or_else(|| self.eat_any(&["RATE_LIMIT", "CONCURRENCY"]))
         {
             self.eat(Tok::Eq);
             match option {
@@ -39,6 +42,8 @@ impl Parser<'_> {
                 "CONTINUOUS" => kind = BackupKind::Continuous,
                 "CONCURRENCY" => options.concurrency = Some(self.unsigned()?),
                 "ENCRYPTION_PASSWORD" => options.password = Some(self.string()?),
+                "FORMAT" => self.expect_kw("PARQUET")?,
+                "DATES_AS_TEXT" => options.dates_as_text = true,
                 "KEEP_VERSIONS" => {
                     options.keep_hours = Some(self.unsigned()?);
                     self.expect_kw("HOUR")?;
@@ -59,8 +64,11 @@ impl Parser<'_> {
                 }
             }
         }
-        let action =
-            if is_restore { BackupAction::Restore { renamed, as_of } } else { BackupAction::Create(kind) };
+        let action = match verb {
+            "RESTORE" => BackupAction::Restore { renamed, as_of },
+            "EXPORT" => BackupAction::Export { as_of },
+            _ => BackupAction::Create(kind),
+        };
         Ok(Statement::Backup(Box::new(Backup { action, objects, url, options })))
     }
 }
