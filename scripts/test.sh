@@ -18,6 +18,7 @@ options=(--release --locked)
 
 # Tests that need one of these are reported as ignored; see tests/build.rs. `make setup` installs all other programs.
 lacks=()
+"${RUTILE_VENV:-$HOME/.cache/rutile/venv}/bin/python" -c 'import duckdb' 2>/dev/null || lacks+=(duckdb)
 command -v go >/dev/null || lacks+=(go)
 scripts/mysql.sh is-installed || lacks+=(mysql)
 unshare --net true 2>/dev/null || lacks+=(namespaces)

@@ -5,6 +5,7 @@ mod binlog;
 mod console;
 mod containers;
 mod deploy;
+mod export;
 mod import_follow;
 mod late_commit;
 mod machines;
