@@ -57,11 +57,12 @@ pub(super) fn apply(cmd: &mut Cmd, region: Option<&metapb::Region>) -> Result<Op
     };
     match cmd {
         Cmd::LockRead(_) | Cmd::UpdateLocks(_) => bail!("a range lock request"),
+        Cmd::BatchReadIndex(_) => bail!("a request for read indexes"),
         Cmd::Coprocessor(plan) => ensure!(plan.tp < 1000, "unsupported tp {}", plan.tp),
         Cmd::Get(get) => ignore_report_locks(&mut get.context),
         Cmd::BatchGet(get) => {
             ignore_report_locks(&mut get.context);
-            get.max_bytes = 0;
+            (get.max_bytes, get.follows_entries) = (0, false);
         }
         Cmd::Scan(scan) => {
             ensure!(scan.changed_since == 0, "a scan for changes");
