@@ -249,6 +249,10 @@ fn local_locations_are_confined_to_the_backup_directory() -> Result<()> {
         expect_failure(restore(path), "outside the SQL server's backup-dir").context(path)?;
         expect_failure(back_up(path), "outside the SQL server's backup-dir").context(path)?;
     }
+    for path in ["backups2", "backups/%2e%2e/outside/new", "backups/link/new", "backups/broken/new"] {
+        let exported = sql(port, &format!("EXPORT DATABASE shop TO 'file://{}'", shell.path(path)));
+        expect_failure(exported, "outside the SQL server's backup-dir").context(path)?;
+    }
     expect_failure(back_up("backups/..%2Foutside"), "8124")?;
     shell.run("diff -r outside untouched; test ! -e missing; test ! -e backups2")?;
     restore("backups/alias")?;
