@@ -93,16 +93,16 @@ pub struct ResolvedTsConfig {
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields, rename_all = "kebab-case")]
 pub struct LoadSplitConfig {
-    /// Rate of reads, in keys or ranges per second, above which a replicated region is split if it serves more than a
-    /// third of its store's reads. 0 disables this.
+    /// Load of a store's leaders, in reads per second, from which its regions may be split. A written key counts as
+    /// several reads. 0 disables splitting by load.
     pub keys_per_second: u64,
-    /// Time over which the rate is measured.
+    /// Time over which the load is measured. `0s` also disables balancing by load.
     pub window: ReadableDuration,
 }
 
 impl Default for LoadSplitConfig {
     fn default() -> Self {
-        LoadSplitConfig { keys_per_second: 5000, window: ReadableDuration::ms(10_000) }
+        LoadSplitConfig { keys_per_second: 5000, window: ReadableDuration::ms(5_000) }
     }
 }
 

@@ -37,6 +37,7 @@ pub mod export;
 pub mod ids;
 pub mod key;
 pub mod liveness;
+mod load;
 pub mod lock;
 pub mod release;
 pub mod reserved;

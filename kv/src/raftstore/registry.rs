@@ -107,6 +107,8 @@ pub(crate) struct FollowerHealth {
 pub(crate) struct PeerFlow {
     pub(crate) written: FlowCounter,
     pub(crate) read: Arc<FlowCounter>,
+    /// The load for the next heartbeat, and the epoch version at which it was measured. Boxed, because few regions have one.
+    pub(crate) unreported_load: Mutex<Option<(u64, Box<rutile_proto::pdpb::RegionLoad>)>>,
 }
 
 impl RegionHandle {

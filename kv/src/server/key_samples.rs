@@ -7,8 +7,10 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use rutile_proto::kvrpcpb::KeySample;
 
-const SAMPLES_MAX: usize = 2048;
-const KEY_BYTES_MAX: usize = 40;
+/// Maximum number of sampled keys.
+const SAMPLES_MAX: usize = 4096;
+/// Length to which the keys are truncated.
+pub const KEY_BYTES_MAX: usize = 40;
 /// Maximum number of keys sampled from one request.
 const KEYS_MAX: usize = 4;
 
@@ -19,12 +21,36 @@ pub enum KeyAccess {
     Write,
 }
 
+/// The sample of one request.
+pub struct SampledRequest {
+    pub access: KeyAccess,
+    /// Number of requests that it stands for.
+    pub weight: u64,
+    /// Some of its keys; at least one.
+    pub keys: Vec<Bytes>,
+    /// Number of its keys that each of those stands for.
+    pub keys_per_sample: u64,
+    /// The smallest and the largest of all keys of a write.
+    pub span: Option<(Bytes, Bytes)>,
+}
+
+#[derive(Default)]
+struct Sample {
+    /// In the order of their arrival.
+    requests: Vec<SampledRequest>,
+    key_count: usize,
+}
+
 /// The key sampler of a store.
 #[derive(Default)]
 pub struct KeySamples {
     /// Number of requests skipped per sampled request; one less than a power of two.
     skip_mask: AtomicU64,
-    samples: Mutex<Vec<KeySample>>,
+    sample: Mutex<Sample>,
+}
+
+fn truncated(key: &[u8]) -> Bytes {
+    Bytes::copy_from_slice(&key[..key.len().min(KEY_BYTES_MAX)])
 }
 
 impl KeySamples {
@@ -32,40 +58,48 @@ impl KeySamples {
     pub fn record<'a>(
         &self,
         access: KeyAccess,
-        keys: impl IntoIterator<Item = &'a Bytes, IntoIter: ExactSizeIterator>,
+        keys: impl IntoIterator<Item = &'a Bytes, IntoIter: ExactSizeIterator + Clone>,
     ) {
         if rand::random::<u64>() & self.skip_mask.load(Ordering::Relaxed) != 0 {
             return;
         }
-        let keys = keys.into_iter();
-        let step = keys.len().div_ceil(KEYS_MAX).max(1);
-        let (reads, writes) = if access == KeyAccess::Read { (step as u64, 0) } else { (0, step as u64) };
-        let mut samples = self.samples.lock();
-        for key in keys.skip(rand::random_range(0..step)).step_by(step) {
-            samples.push(KeySample {
-                key: Bytes::copy_from_slice(&key[..key.len().min(KEY_BYTES_MAX)]),
-                reads,
-                writes,
-            });
+        let all = keys.into_iter();
+        let step = all.len().div_ceil(KEYS_MAX).max(1);
+        let some = all.clone().skip(rand::random_range(0..step)).step_by(step);
+        let keys: Vec<Bytes> = some.map(|key| truncated(key)).collect();
+        if keys.is_empty() {
+            return;
         }
-        if samples.len() >= SAMPLES_MAX {
-            samples.retain(|_| rand::random());
+        let span = if access == KeyAccess::Write { all.clone().min().zip(all.max()) } else { None };
+        let span = span.map(|(first, last)| (truncated(first), truncated(last)));
+        let mut sample = self.sample.lock();
+        sample.key_count += keys.len();
+        sample.requests.push(SampledRequest { access, weight: 1, keys, keys_per_sample: step as u64, span });
+        if sample.key_count >= SAMPLES_MAX {
+            sample.requests.retain(|_| rand::random());
+            sample.key_count = sample.requests.iter().map(|request| request.keys.len()).sum();
             self.skip_mask.store(self.skip_mask.load(Ordering::Relaxed) * 2 + 1, Ordering::Relaxed);
         }
     }
 
-    /// Returns the weighted samples and resets the sampler.
-    pub fn take(&self) -> Vec<KeySample> {
-        let mut samples = self.samples.lock();
+    /// Returns the weighted requests in the order of their arrival, and resets the sampler.
+    pub fn take_requests(&self) -> Vec<SampledRequest> {
+        let mut sample = self.sample.lock();
         let weight = self.skip_mask.swap(0, Ordering::Relaxed) + 1;
+        let requests = std::mem::take(&mut *sample).requests;
+        drop(sample);
+        requests.into_iter().map(|request| SampledRequest { weight, ..request }).collect()
+    }
+
+    /// Returns the weighted keys, and resets the sampler.
+    pub fn take(&self) -> Vec<KeySample> {
+        let mut samples = Vec::new();
+        for request in self.take_requests() {
+            let count = request.weight * request.keys_per_sample;
+            let (reads, writes) = if request.access == KeyAccess::Read { (count, 0) } else { (0, count) };
+            samples.extend(request.keys.into_iter().map(|key| KeySample { key, reads, writes }));
+        }
         samples
-            .drain(..)
-            .map(|KeySample { key, reads, writes }| KeySample {
-                key,
-                reads: reads * weight,
-                writes: writes * weight,
-            })
-            .collect()
     }
 }
 

@@ -7,7 +7,7 @@ pub mod grpc;
 pub mod health;
 pub mod import;
 mod key_samples;
-mod load_split;
+mod load;
 pub mod node;
 pub mod raft_client;
 pub mod recover;

@@ -50,7 +50,7 @@ use super::raft_client::RaftClient;
 use super::service::Service;
 use super::store_client::StoreClient;
 use super::verify::Verifier;
-use super::{load_split, salvage, status};
+use super::{load, salvage, status};
 use crate::config::{Config, ConfigError};
 use crate::copr;
 use crate::copr::cache::ColumnCache;
@@ -281,11 +281,11 @@ impl StoreNode {
                 "log-generation",
                 salvage::raise_generations(Arc::clone(&raft), Arc::clone(&pd), meta, stop.subscribe()),
             ));
-            if config.load_split.keys_per_second != 0 && !config.load_split.window.0.is_zero() {
+            if !config.load_split.window.0.is_zero() {
                 let (service, config) = (service.clone(), config.load_split.clone());
                 tasks.push(supervisor::spawn(
-                    "load-split",
-                    load_split::run(service, Arc::clone(&raft), config, stop.subscribe()),
+                    "store-load",
+                    load::run(service, Arc::clone(&raft), config, stop.subscribe()),
                 ));
             }
             let gc_worker = GcWorker::new(scheduler, Arc::clone(&raft), pd, config.gc.poll_interval.0)

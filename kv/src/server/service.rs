@@ -15,7 +15,7 @@ use rutile_proto::kvrpcpb::*;
 use rutile_proto::{coprocessor, errorpb, key};
 
 use super::import::error_response;
-use super::key_samples::{KeyAccess, KeySamples};
+use super::key_samples::{KeyAccess, KeySamples, SampledRequest};
 use crate::copr::Endpoint;
 use crate::import::Importer;
 use crate::pd_client::PdClient;
@@ -137,8 +137,8 @@ impl Service {
     }
 
     /// Returns the weighted samples of the transactional requests since the previous call.
-    pub(super) fn take_load_samples(&self) -> Vec<KeySample> {
-        self.0.load_samples.take()
+    pub(super) fn take_load_samples(&self) -> Vec<SampledRequest> {
+        self.0.load_samples.take_requests()
     }
 
     /// Adds a coprocessor; call before the service is cloned.

@@ -4,6 +4,7 @@
 //! Store changes are persisted before they are acknowledged. Regions are reported again by every heartbeat,
 //! so a background task persists their changes lazily, in batches.
 
+pub mod heat;
 pub mod region_tree;
 pub mod stores;
 
@@ -11,13 +12,15 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
+use bytes::Bytes;
 use parking_lot::{Mutex, RwLock, RwLockReadGuard};
 use prost::Message as _;
 use rutile_proto::ids::{PeerId, RegionId, StoreId};
 use rutile_proto::metapb::{self, NodeState, Peer, Region, Store, StoreState};
-use rutile_proto::pdpb::{self, RegionHeartbeatRequest, StoreStats};
+use rutile_proto::pdpb::{self, RegionHeartbeatRequest, RegionLoad, StoreStats};
 use tokio::sync::Notify;
 
+use self::heat::RegionHeat;
 use self::region_tree::{RegionInfo, RegionTree, RegionUpdate};
 use self::stores::{PutStoreError, Stores};
 use crate::error::{Error, Result};
@@ -233,7 +236,6 @@ impl RaftCluster {
         &self,
         heartbeat: &RegionHeartbeatRequest,
         now_ms: u64,
-        hot_bytes_per_s: u64,
     ) -> std::result::Result<RegionUpdate, String> {
         let Some(meta) = heartbeat.region.clone() else { return Err("invalid request, no region".into()) };
         if meta.id() == RegionId::UNSET || meta.region_epoch.is_none() || meta.peers.is_empty() {
@@ -254,11 +256,11 @@ impl RaftCluster {
                 heartbeat.bytes_written,
                 heartbeat.bytes_read,
                 now_ms.saturating_sub(last_heartbeat_ms),
-                hot_bytes_per_s,
             ),
         };
         let info = RegionInfo {
             flow,
+            heat: self.updated_heat(&meta, heartbeat.load.as_ref(), now_ms),
             last_heartbeat_ms: now_ms,
             split_ms: now_ms,
             meta,
@@ -282,14 +284,31 @@ impl RaftCluster {
             let view = self.view();
             regions.iter().find_map(|r| view.regions.by_id(r.id())?.leader.map(|leader| leader.store_id()))
         };
-        for meta in regions {
+        // Adding another piece may remove the parent, and its load with it.
+        let heats: Vec<RegionHeat> =
+            regions.iter().map(|meta| self.updated_heat(meta, None, now_ms)).collect();
+        for (meta, heat) in regions.into_iter().zip(heats) {
             if meta.id() == RegionId::UNSET || meta.region_epoch.is_none() {
                 continue;
             }
             let on_store = |peer: &&Peer| Some(peer.store_id()) == leader_store;
             let leader = meta.peers.iter().find(on_store).copied();
-            self.update_region(RegionInfo { meta, leader, split_ms: now_ms, ..Default::default() });
+            self.update_region(RegionInfo { meta, leader, heat, split_ms: now_ms, ..Default::default() });
         }
+    }
+
+    /// Records that a region is being split at `keys` because of its load. The next PD leader does not know that.
+    pub fn add_load_bounds(&self, keys: &[Bytes]) {
+        self.view.write().regions.add_load_bounds(keys);
+    }
+
+    fn updated_heat(&self, meta: &Region, report: Option<&RegionLoad>, now_ms: u64) -> RegionHeat {
+        let view = self.view();
+        let Some(known) = view.regions.by_id(meta.id()) else {
+            return RegionHeat::default().updated(report, false, now_ms);
+        };
+        let is_same_range = known.meta.start_key == meta.start_key && known.meta.end_key == meta.end_key;
+        known.heat.updated(report, is_same_range, now_ms)
     }
 
     fn update_region(&self, info: RegionInfo) -> RegionUpdate {

@@ -9,7 +9,9 @@ use std::sync::Arc;
 use bytes::Bytes;
 use rutile_proto::ids::{PeerId, RegionId, StoreId};
 use rutile_proto::metapb::{Peer, PeerRole, Region, RegionEpoch};
-use rutile_proto::pdpb::PeerStats;
+use rutile_proto::pdpb::{PeerStats, RegionLoad};
+
+use super::heat::RegionHeat;
 
 /// The least weight of a region in bytes. It stands for the cost of a Raft group, however little data it has.
 pub const WEIGHT_BYTES_MIN: u64 = 8 << 20;
@@ -43,6 +45,8 @@ pub struct RegionInfo {
     pub split_ms: u64,
     /// Average read and write rates.
     pub flow: RegionFlow,
+    /// The load by which the region is scheduled.
+    pub heat: RegionHeat,
 }
 
 /// Moving averages of a region's read and write rates over recent heartbeats.
@@ -52,35 +56,20 @@ pub struct RegionFlow {
     pub written_bytes_per_s: u64,
     /// Read rate in bytes per second.
     pub read_bytes_per_s: u64,
-    /// Number of consecutive heartbeats with a write rate at or above the hot-region threshold.
-    pub hot_write_heartbeats: u32,
-    /// Number of consecutive heartbeats with a read rate at or above the hot-region threshold.
-    pub hot_read_heartbeats: u32,
 }
 
 impl RegionFlow {
     /// Returns the averages updated with one more heartbeat.
     #[must_use]
-    pub fn updated(
-        self,
-        written_bytes: u64,
-        read_bytes: u64,
-        interval_ms: u64,
-        hot_bytes_per_s: u64,
-    ) -> Self {
+    pub fn updated(self, written_bytes: u64, read_bytes: u64, interval_ms: u64) -> Self {
         let interval_ms = interval_ms.max(1);
         let average = |old: u64, bytes: u64| {
             let new = bytes.saturating_mul(1000) / interval_ms;
             if old == 0 { new } else { (old + new) / 2 }
         };
-        let written_bytes_per_s = average(self.written_bytes_per_s, written_bytes);
-        let read_bytes_per_s = average(self.read_bytes_per_s, read_bytes);
-        let count = |old: u32, rate: u64| if rate >= hot_bytes_per_s { old.saturating_add(1) } else { 0 };
         RegionFlow {
-            written_bytes_per_s,
-            read_bytes_per_s,
-            hot_write_heartbeats: count(self.hot_write_heartbeats, written_bytes_per_s),
-            hot_read_heartbeats: count(self.hot_read_heartbeats, read_bytes_per_s),
+            written_bytes_per_s: average(self.written_bytes_per_s, written_bytes),
+            read_bytes_per_s: average(self.read_bytes_per_s, read_bytes),
         }
     }
 }
@@ -161,8 +150,10 @@ pub struct RegionTree {
     slots: Vec<Arc<RegionInfo>>,
     slot_by_id: HashMap<RegionId, usize>,
     totals: HashMap<StoreId, StoreTotals>,
-    /// The regions whose last heartbeat had a rate above the hot-region threshold.
+    /// The regions that have a report of their load, which may have expired.
     hot: BTreeSet<RegionId>,
+    /// The keys at which regions were split because of their load.
+    load_bounds: BTreeSet<Bytes>,
 }
 
 impl RegionTree {
@@ -190,9 +181,21 @@ impl RegionTree {
         self.totals.get(&store).copied().unwrap_or_default()
     }
 
-    /// Iterates over the regions whose last heartbeat had a rate above the hot-region threshold.
-    pub fn hot(&self) -> impl Iterator<Item = &Arc<RegionInfo>> {
-        self.hot.iter().filter_map(|id| self.by_id(*id))
+    /// Iterates over the hot regions and their loads.
+    pub fn hot(&self, now_ms: u64) -> impl Iterator<Item = (&Arc<RegionInfo>, &RegionLoad)> {
+        let regions = self.hot.iter().filter_map(|id| self.by_id(*id));
+        regions.filter_map(move |region| Some((region, region.heat.current(now_ms)?)))
+    }
+
+    /// Records that a region is being split at `keys` because of its load.
+    pub fn add_load_bounds(&mut self, keys: &[Bytes]) {
+        self.load_bounds.extend(keys.iter().cloned());
+    }
+
+    /// Returns whether a region boundary exists only because of load.
+    #[must_use]
+    pub fn is_load_bound(&self, key: &[u8]) -> bool {
+        self.load_bounds.contains(key)
     }
 
     /// Iterates over all regions, starting at the `offset`th of an order that changes only when regions are removed.
@@ -272,6 +275,9 @@ impl RegionTree {
         }
         let removed: Vec<RegionId> = overlapping.iter().map(|other| other.meta.id()).collect();
         for other in overlapping {
+            if region.covers(&other) {
+                self.forget_load_bounds_within(&region.meta, &other.meta);
+            }
             self.unlink(&other);
             self.free_slot(other.meta.id());
         }
@@ -279,11 +285,20 @@ impl RegionTree {
         if is_unchanged { RegionUpdate::Statistics } else { RegionUpdate::Changed { removed } }
     }
 
+    /// Forgets the bounds of `source` that its merge into `merged` has removed.
+    fn forget_load_bounds_within(&mut self, merged: &Region, source: &Region) {
+        for bound in [&source.start_key, &source.end_key] {
+            if *bound != merged.start_key && *bound != merged.end_key {
+                self.load_bounds.remove(bound);
+            }
+        }
+    }
+
     /// Adds a region, in the slot of its previous version if there is one.
     fn link(&mut self, region: Arc<RegionInfo>) {
         let id = region.meta.id();
         self.add_to_totals(&region, 1);
-        if region.flow.hot_read_heartbeats > 0 || region.flow.hot_write_heartbeats > 0 {
+        if region.heat.load.is_some() {
             self.hot.insert(id);
         }
         self.by_start.insert(region.meta.start_key.clone(), Arc::clone(&region));
@@ -395,6 +410,19 @@ mod tests {
             assert_eq!(tree.update(region(1, "", "", 1)), RegionUpdate::Stale);
             assert_eq!(tree.len(), 2);
         }
+    }
+
+    #[test]
+    fn load_bound_lasts_until_its_merge() {
+        let mut tree = RegionTree::default();
+        tree.update(region(1, "", "", 1));
+        tree.add_load_bounds(&["d".into(), "m".into()]);
+        for piece in [region(2, "", "d", 3), region(3, "d", "m", 3), region(1, "m", "", 3)] {
+            tree.update(piece);
+        }
+        assert!(tree.is_load_bound(b"d") && tree.is_load_bound(b"m"));
+        tree.update(region(1, "d", "", 4));
+        assert!(tree.is_load_bound(b"d") && !tree.is_load_bound(b"m"));
     }
 
     #[test]

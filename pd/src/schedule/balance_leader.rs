@@ -25,7 +25,8 @@ pub fn schedule(view: &ClusterView<'_>, seed: u64, count: usize) -> Vec<Proposal
         };
         let (leaders, is_busy) = (stores[source].leaders, stores[source].is_busy);
         let has_most = || stores.iter().all(|store| store.leaders <= leaders);
-        if !is_busy && (view.leader_preferences.is_pinned(region) || !has_most()) {
+        let must_stay = view.leader_preferences.is_pinned(region) || view.is_placed_by_load(region);
+        if !is_busy && (must_stay || !has_most()) {
             continue;
         }
         let Some(target) = best_follower(&stores, region, source) else { continue };

@@ -64,6 +64,9 @@ fn best_move(
     total: i64,
     include_leaders: bool,
 ) -> Option<(usize, usize)> {
+    if view.is_placed_by_load(region) && !view.stores_of(region).any(|store| store.is_nearly_full) {
+        return None;
+    }
     let labels = &view.location_labels;
     let has_peer = |id: StoreId| region.meta.peers.iter().any(|peer| peer.store_id() == id);
     let is_leader = |id: StoreId| region.leader.is_some_and(|leader| leader.store_id() == id);

@@ -37,6 +37,7 @@ pub fn build(
             build_placement(region, voters, *leader, |store| can_lead(cluster, region, store), new_ids)
         }
         Goal::Rebuild { store } => rebuild(cluster, region, *store, new_ids),
+        Goal::Split { keys } => Ok(vec![OperatorStep::Split(keys.clone())]),
         Goal::MergeInto { .. } => Err("a merge requires two regions".into()),
     }
 }

@@ -13,7 +13,7 @@ pub const SCHEDULERS: [&str; 6] =
 pub const BALANCE_LEADER: &str = "balance-leader";
 /// Balances the size of the stores' data.
 pub const BALANCE_REGION: &str = "balance-region";
-/// Spreads hot regions.
+/// Splits and spreads hot regions.
 pub const HOT_REGION: &str = "balance-hot-region";
 /// Gathers the leaders on the preferred node.
 pub const LEADER_AFFINITY: &str = "leader-affinity";
@@ -23,13 +23,14 @@ pub const MERGE: &str = "merge-checker";
 pub const REPLICA: &str = "replica-checker";
 
 /// The old name, the new name and the unit of each setting that was a plain number up to release 0.4.
-const RENAMED: [(&str, &str, &str); 5] = [
+const RENAMED: [(&str, &str, &str); 4] = [
     ("max-merge-region-size-bytes", "max-merge-region-size", "B"),
     ("split-merge-interval-s", "split-merge-interval", "s"),
     ("store-disconnected-s", "store-disconnected", "s"),
     ("max-store-down-time-s", "max-store-down-time", "s"),
-    ("hot-region-bytes-per-s", "hot-region-rate", "B"),
 ];
+/// The settings that a stored configuration may still have, and that no longer have an effect.
+const REMOVED: [&str; 2] = ["hot-region-bytes-per-s", "hot-region-rate"];
 
 /// Scheduling limits and thresholds.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -61,7 +62,7 @@ pub struct ScheduleConfig {
     pub max_merge_region_size: ByteSize,
     /// Regions with more keys are not merged.
     pub max_merge_region_keys: u64,
-    /// Minimum time between a region's split and its merge.
+    /// Minimum time between a region's split and its merge. After a split by load, it is at most two minutes.
     pub split_merge_interval: ReadableDuration,
     /// Time without a heartbeat after which a store gets no new peers or leaders.
     pub store_disconnected: ReadableDuration,
@@ -72,9 +73,10 @@ pub struct ScheduleConfig {
     pub low_space_percent: u32,
     /// Stores are considered balanced if they differ by less than this percentage of the average.
     pub tolerance_percent: u32,
-    /// Read or write rate, in bytes per second, at which a region is considered hot.
-    pub hot_region_rate: ByteSize,
-    /// Number of consecutive heartbeats for which a region must stay at that rate to be considered hot.
+    /// Load of all hot regions together, in reads per second, from which they are balanced by load. A written key
+    /// counts as several reads.
+    pub hot_load_min: u64,
+    /// Number of consecutive reports of its load after which a hot region may be moved or split.
     pub hot_region_heartbeats: u32,
     /// Names of the paused schedulers.
     pub paused_schedulers: BTreeSet<String>,
@@ -89,7 +91,7 @@ impl Default for ScheduleConfig {
             leader_schedule_limit: 16,
             region_schedule_limit: 64,
             replica_schedule_limit: 64,
-            hot_region_schedule_limit: 4,
+            hot_region_schedule_limit: 8,
             merge_schedule_limit: 8,
             store_limit: 8,
             max_snapshot_count: 64,
@@ -100,8 +102,8 @@ impl Default for ScheduleConfig {
             max_store_down_time: ReadableDuration::ms(1_800_000),
             low_space_percent: 10,
             tolerance_percent: 4,
-            hot_region_rate: ByteSize(256 << 10),
-            hot_region_heartbeats: 3,
+            hot_load_min: 5000,
+            hot_region_heartbeats: 2,
             paused_schedulers: BTreeSet::new(),
         }
     }
@@ -114,6 +116,7 @@ impl ScheduleConfig {
     ///
     /// Fails if a setting is unknown or has a value of the wrong type.
     pub fn from_json(mut fields: Map<String, Value>) -> serde_json::Result<Self> {
+        fields.retain(|name, _| !REMOVED.contains(&name.as_str()));
         for (old, new, unit) in RENAMED {
             if let Some(number) = fields.get(old).and_then(Value::as_u64) {
                 fields.remove(old);
@@ -233,7 +236,6 @@ mod tests {
             store_disconnected: ReadableDuration::ms(3000),
             split_merge_interval: ReadableDuration::ms(u64::MAX / 1000 * 1000),
             max_store_down_time: ReadableDuration::ms(60_000),
-            hot_region_rate: ByteSize(7),
             ..ScheduleConfig::default()
         };
         assert_eq!(config, expected);

@@ -9,7 +9,7 @@ use rutile_proto::pdpb::RegionHeartbeatResponse;
 use super::config::ScheduleConfig;
 use super::operator::{Operator, OperatorStatus, OperatorStep};
 use super::proposal::OperatorKind;
-use super::view::Influence;
+use super::view::{Influence, Placement};
 use crate::cluster::region_tree::{RegionInfo, RegionTree};
 
 /// Interval after which a step is resent if no heartbeat has arrived.
@@ -207,6 +207,13 @@ impl OperatorController {
                 store.removing += 1;
                 store.peers -= 1;
                 store.weight -= weight;
+            }
+            if let Some(region) = region {
+                let mut placement = Placement::of(region);
+                placement.stores.extend(operator.added_stores());
+                placement.stores.retain(|store| operator.removed_stores().all(|removed| removed != *store));
+                placement.leader = operator.leader_target().unwrap_or(placement.leader);
+                influence.placements.insert(operator.region_id, placement);
             }
             let leader_store = region.and_then(|region| region.leader).map(|leader| leader.store_id());
             if let (Some(from), Some(to)) = (leader_store, operator.leader_target())

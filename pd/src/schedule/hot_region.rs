@@ -1,106 +1,232 @@
-//! The hot-region scheduler: moves the leader of a hot region off the most loaded store, or moves a peer if
-//! no leader transfer helps.
+//! The hot-region scheduler: evens out the measured load of the stores, by moving leaders and peers, and by splitting
+//! regions that are too hot to be moved as a whole.
+//!
+//! A store has two loads: that of its leaders, and that of applying the writes of all its peers. Every move lowers the sum
+//! of their squares over all stores by more than the noise of the measurement, so a steady load comes to rest.
+//!
+//! Nothing is moved or split while the leaders are gathered on the preferred node, because they would stay on one store.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use rutile_proto::ids::StoreId;
+use rutile_proto::pdpb::RegionLoad;
 
+use super::load_split;
 use super::placement::isolation;
 use super::proposal::{Goal, OperatorKind, Proposal};
-use super::view::{ClusterView, StoreView};
+use super::view::{ClusterView, Placement, StoreView};
 use crate::cluster::region_tree::RegionInfo;
 
-/// The kind of load to balance.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum LoadKind {
-    /// Bytes read, which are served by leaders.
-    Read,
-    /// Bytes written, for which leaders do most of the work.
-    Write,
-}
+/// Maximum number of regions examined per round.
+const REGIONS_MAX: usize = 256;
+/// Multiple of the average leader load above which a store is overloaded, and a region would overload any store.
+const OVERLOAD_FACTOR: f64 = 1.33;
+/// A move must leave its target below its source's earlier load, by these shares of that and of the average leader load.
+const SOURCE_MARGIN: f64 = 0.1;
+const AVERAGE_MARGIN: f64 = 0.02;
+/// Bytes that may be copied for each report, so that a short burst moves no large region.
+const MOVED_BYTES_PER_REPORT: u64 = 32 << 20;
 
-impl LoadKind {
-    fn bytes_per_s(self, region: &RegionInfo) -> u64 {
-        match self {
-            LoadKind::Read => region.flow.read_bytes_per_s,
-            LoadKind::Write => region.flow.written_bytes_per_s,
-        }
-    }
-
-    fn hot_heartbeats(self, region: &RegionInfo) -> u32 {
-        match self {
-            LoadKind::Read => region.flow.hot_read_heartbeats,
-            LoadKind::Write => region.flow.hot_write_heartbeats,
-        }
-    }
-}
-
-/// Returns the regions that are hot for this kind of load, hottest first.
+/// Returns the hot regions with their loads, hottest first.
 #[must_use]
-pub fn hot_regions<'a>(view: &ClusterView<'a>, kind: LoadKind) -> Vec<&'a Arc<RegionInfo>> {
-    let mut hot: Vec<&Arc<RegionInfo>> = view
-        .regions
-        .hot()
-        .filter(|region| kind.hot_heartbeats(region) >= view.config.hot_region_heartbeats)
-        .collect();
-    hot.sort_by_key(|region| (std::cmp::Reverse(kind.bytes_per_s(region)), region.meta.id()));
+pub fn hot_regions<'a>(view: &ClusterView<'a>) -> Vec<(&'a Arc<RegionInfo>, &'a RegionLoad)> {
+    let mut hot: Vec<_> = view.regions.hot(view.now_ms).collect();
+    hot.sort_by_key(|(region, load)| (Reverse(load.leader_load()), region.meta.id()));
     hot
 }
 
-/// Proposes one move that reduces the maximum store load, if there is one.
+/// Proposes splits, and at most `count` moves.
 #[must_use]
-pub fn schedule(view: &ClusterView<'_>, kind: LoadKind) -> Option<Proposal> {
-    let hot = hot_regions(view, kind);
-    let mut load: BTreeMap<StoreId, u64> =
-        view.stores.values().filter(|store| store.can_take_leader()).map(|store| (store.id, 0)).collect();
-    for region in &hot {
-        if let Some(sum) = region.leader.and_then(|leader| load.get_mut(&leader.store_id())) {
-            *sum += kind.bytes_per_s(region);
+pub fn schedule(view: &ClusterView<'_>, count: usize) -> Vec<Proposal> {
+    let mut proposals = Vec::new();
+    let leading_stores = view.stores.values().filter(|store| store.can_take_leader()).count();
+    if leading_stores < 2 || view.hot_load == 0 || view.leader_preferences.store.is_some() {
+        return proposals;
+    }
+    let hot = hot_regions(view);
+    let average = view.hot_load as f64 / leading_stores as f64;
+    let mut plan = Plan { stores: view.stores.clone(), loads: BTreeMap::new(), average };
+    for (region, load) in &hot {
+        let pending = view.pending_placements.get(&region.meta.id()).cloned();
+        plan.add(&pending.unwrap_or_else(|| Placement::of(region)), load, 1.0);
+    }
+    let is_ready = |region: &RegionInfo| {
+        region.heat.reports >= view.config.hot_region_heartbeats.max(1)
+            && region.heat.is_fresh(view.now_ms)
+            && view.is_healthy(region)
+    };
+    let ready: Vec<_> =
+        hot.iter().copied().filter(|(region, _)| is_ready(region)).take(REGIONS_MAX).collect();
+    let moves_regions = view.hot_load >= view.config.hot_load_min;
+    for (region, load) in &ready {
+        let shares = load.leader_load() as f64 / average;
+        if shares > OVERLOAD_FACTOR
+            && is_overload(&hot, leading_stores, |other| other.meta.id == region.meta.id)
+            && let Some(proposal) = split(view, region, load, (shares.round() as u64).max(2))
+        {
+            proposals.push(proposal);
+        } else if moves_regions
+            && proposals.len() < count
+            && let Some(target) = plan.best_move(view, region, load)
+        {
+            proposals.push(plan.apply(region, load, target));
         }
     }
-    let (source, heaviest) =
-        load.iter().max_by_key(|(id, sum)| (**sum, **id)).map(|(id, sum)| (*id, *sum))?;
-    let candidates = hot
-        .iter()
-        .filter(|region| region.leader.is_some_and(|leader| leader.store_id() == source))
-        .filter(|region| view.is_healthy(region) && !view.leader_preferences.is_pinned(region));
-    // A move helps only if the target's new load is more than 10% below the source's current load.
-    let helps = |region: &RegionInfo, target: StoreId| {
-        let after = load.get(&target).copied().unwrap_or(u64::MAX).saturating_add(kind.bytes_per_s(region));
-        after < heaviest
-            && (heaviest - after) * 10 > heaviest
-            && view.stores.get(&target).is_some_and(StoreView::is_good_leader_target)
-    };
-    for region in candidates {
-        let peer_stores: BTreeSet<StoreId> = region.meta.peers.iter().map(|peer| peer.store_id()).collect();
-        let best = |stores: &mut dyn Iterator<Item = StoreId>| {
-            stores.filter(|id| helps(region, *id)).min_by_key(|id| (load.get(id).copied(), *id))
-        };
-        let (voters, leader) = if let Some(target) = best(&mut peer_stores.iter().copied()) {
-            (peer_stores, target)
-        } else {
-            let labels = &view.location_labels;
-            let from = view.stores.get(&source)?;
-            let current_isolation = isolation(labels, from, view.stores_of(region));
-            let mut other_stores = view
-                .stores
-                .values()
-                .filter(|store| store.can_take_peer(region, view.config) && !peer_stores.contains(&store.id))
-                .filter(|store| {
-                    let remaining = view.stores_of(region).filter(|other| other.id != source);
-                    isolation(labels, store, remaining) >= current_isolation
-                })
-                .map(|store| store.id);
-            let Some(target) = best(&mut other_stores) else { continue };
-            let mut voters = peer_stores.clone();
-            voters.remove(&source);
-            voters.insert(target);
-            (voters, target)
-        };
-        let reason = if kind == LoadKind::Read { "move-hot-read-region" } else { "move-hot-write-region" };
-        let goal = Goal::Place { voters, leader: Some(leader) };
-        return Some(Proposal { region_id: region.meta.id(), reason, kind: OperatorKind::Hot, goal });
+    // If a store is still overloaded when no move is left, its regions are too coarse.
+    let is_settled = |region: &RegionInfo| view.is_idle(region) && !view.is_newly_split(region);
+    if moves_regions && proposals.is_empty() && hot.iter().all(|(region, _)| is_settled(region)) {
+        proposals.extend(ready.iter().find_map(|(region, load)| {
+            let store = region.leader?.store_id();
+            let is_on_store = |other: &RegionInfo| other.leader.is_some_and(|peer| peer.store_id() == store);
+            let is_coarse = load.leader_load() as f64 > average / 2.0;
+            if is_coarse && is_overload(&hot, leading_stores, is_on_store) {
+                split(view, region, load, 2)
+            } else {
+                None
+            }
+        }));
     }
-    None
+    proposals
+}
+
+/// Returns whether the selected regions together overload a store. The stores report at different times, so a change of
+/// the whole load looks uneven at first. The selected regions therefore count with the lower of their last two reports, and
+/// the others with the higher.
+fn is_overload(
+    hot: &[(&Arc<RegionInfo>, &RegionLoad)],
+    leading_stores: usize,
+    is_selected: impl Fn(&RegionInfo) -> bool,
+) -> bool {
+    let (mut selected, mut others) = (0.0_f64, 0.0_f64);
+    for &(region, _) in hot {
+        let [earlier, later] = region.heat.last_loads;
+        if is_selected(region) {
+            selected += earlier.min(later) as f64;
+        } else {
+            others += earlier.max(later) as f64;
+        }
+    }
+    selected > (selected + others) / leading_stores as f64 * OVERLOAD_FACTOR
+}
+
+fn split(view: &ClusterView<'_>, region: &RegionInfo, load: &RegionLoad, pieces: u64) -> Option<Proposal> {
+    // Until the other pieces have reported, the average is too low.
+    if view.is_newly_split(region) {
+        return None;
+    }
+    let goal = Goal::Split { keys: load_split::split_keys(load, pieces)? };
+    Some(Proposal {
+        region_id: region.meta.id(),
+        reason: "split-hot-region",
+        kind: OperatorKind::Split,
+        goal,
+    })
+}
+
+/// The load of the hot regions on one store.
+#[derive(Clone, Copy, Default)]
+struct StoreLoad {
+    leading: f64,
+    applying: f64,
+}
+
+/// The stores as they will be after the running operators and the proposals so far.
+struct Plan {
+    stores: BTreeMap<StoreId, StoreView>,
+    loads: BTreeMap<StoreId, StoreLoad>,
+    /// The leader load of each store if it were even.
+    average: f64,
+}
+
+impl Plan {
+    fn load(&self, store: StoreId) -> StoreLoad {
+        self.loads.get(&store).copied().unwrap_or_default()
+    }
+
+    /// Adds a region's load to its stores, or subtracts it if `sign` is -1.
+    fn add(&mut self, placement: &Placement, load: &RegionLoad, sign: f64) {
+        self.loads.entry(placement.leader).or_default().leading += sign * load.leader_load() as f64;
+        for store in &placement.stores {
+            self.loads.entry(*store).or_default().applying += sign * load.writes as f64;
+        }
+    }
+
+    /// Returns half of the amount by which moving `load` lowers the sum of the squares of two loads, less the margins.
+    fn gain(&self, load: u64, source: f64, target: f64) -> f64 {
+        let margin = source * SOURCE_MARGIN + self.average * AVERAGE_MARGIN;
+        load as f64 * (source - target - load as f64 - margin)
+    }
+
+    /// Returns the best placement that differs from the region's in its leader, in one peer, or in both.
+    fn best_move(&self, view: &ClusterView<'_>, region: &RegionInfo, load: &RegionLoad) -> Option<Placement> {
+        let current = Placement::of(region);
+        let leader_gain = |leader: StoreId| {
+            if leader == current.leader {
+                return Some(0.0);
+            }
+            let (source, target) = (self.load(current.leader).leading, self.load(leader).leading);
+            let can_lead = self.stores.get(&leader)?.is_good_leader_target();
+            can_lead.then(|| self.gain(load.leader_load(), source, target))
+        };
+        let (mut best, mut best_gain) = (None, 0.0_f64);
+        for leader in current.stores.iter().copied() {
+            // A transfer counts double, because it copies no data.
+            let gain = 2.0 * leader_gain(leader).unwrap_or(0.0);
+            if gain > best_gain {
+                best_gain = gain;
+                best = Some(Placement { stores: current.stores.clone(), leader });
+            }
+        }
+        if region.approximate_size_bytes > u64::from(region.heat.reports) * MOVED_BYTES_PER_REPORT {
+            return best;
+        }
+        let labels = &view.location_labels;
+        for source in current.stores.iter().filter_map(|id| self.stores.get(id)) {
+            if source.removing >= view.config.store_limit {
+                continue;
+            }
+            let remaining = || view.stores_of(region).filter(|store| store.id != source.id);
+            let current_isolation = isolation(labels, source, remaining());
+            for target in self.stores.values() {
+                if current.stores.contains(&target.id) || !target.can_take_peer(region, view.config) {
+                    continue;
+                }
+                let peer_gain =
+                    self.gain(load.writes, self.load(source.id).applying, self.load(target.id).applying);
+                let stores = || remaining().map(|store| store.id).chain([target.id]);
+                for leader in stores() {
+                    let Some(gain) = leader_gain(leader).map(|gain| gain + peer_gain) else { continue };
+                    // If the leader only moves to a follower, the new peer must help by itself.
+                    let is_needed = peer_gain > 0.0 || leader == target.id;
+                    if gain > best_gain
+                        && is_needed
+                        && isolation(labels, target, remaining()) >= current_isolation
+                    {
+                        best_gain = gain;
+                        best = Some(Placement { stores: stores().collect(), leader });
+                    }
+                }
+            }
+        }
+        best
+    }
+
+    /// Counts a move, and returns its proposal.
+    fn apply(&mut self, region: &RegionInfo, load: &RegionLoad, target: Placement) -> Proposal {
+        let current = Placement::of(region);
+        self.add(&current, load, -1.0);
+        self.add(&target, load, 1.0);
+        for store in self.stores.values_mut() {
+            match (current.stores.contains(&store.id), target.stores.contains(&store.id)) {
+                (false, true) => store.add_peer(region),
+                (true, false) => store.remove_peer(region),
+                _ => {}
+            }
+        }
+        let reason = if target.stores == current.stores { "move-hot-leader" } else { "move-hot-peer" };
+        let goal = Goal::Place { voters: target.stores, leader: Some(target.leader) };
+        Proposal { region_id: region.meta.id(), reason, kind: OperatorKind::Hot, goal }
+    }
 }

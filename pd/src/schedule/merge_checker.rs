@@ -1,5 +1,5 @@
-//! The merge checker: merges a small region into a small neighbor, after moving its replicas to the
-//! neighbor's stores.
+//! The merge checker: merges a small region into a small neighbor, and the pieces of a split by load once the load has
+//! gone. It first moves the replicas to the neighbor's stores.
 
 use std::collections::BTreeSet;
 
@@ -10,10 +10,18 @@ use super::proposal::{Goal, OperatorKind, Proposal};
 use super::view::ClusterView;
 use crate::cluster::region_tree::RegionInfo;
 
+/// Time without load after which a region may be merged, unless `split-merge-interval` is shorter.
+const COLD_MS: u64 = 120_000;
+/// Size up to which the pieces of a split by load are merged. It is the default maximum size of a region, because
+/// the reported size of a much written region is far above its real one.
+const REJOINED_BYTES_MAX: u64 = 256 << 20;
+
 /// Proposes the next step toward merging a region, if it is eligible.
 #[must_use]
 pub fn check(view: &ClusterView<'_>, region: &RegionInfo, keyspace_ids: &[u32]) -> Option<Proposal> {
-    if !is_small(view, region) {
+    let is_piece = view.regions.is_load_bound(&region.meta.start_key)
+        || view.regions.is_load_bound(&region.meta.end_key);
+    if !is_piece && !is_small(view, region) {
         return None;
     }
     let after = (!region.meta.end_key.is_empty())
@@ -23,18 +31,17 @@ pub fn check(view: &ClusterView<'_>, region: &RegionInfo, keyspace_ids: &[u32]) 
     let before = view.regions.before_key(&region.meta.start_key);
     let allowed =
         |bound: &[u8]| !keyspace_ids.iter().any(|id| keyspace_bounds(*id).iter().any(|b| b == bound));
-    let next = after.filter(|next| is_small(view, next) && allowed(&next.meta.start_key));
-    let previous = before.filter(|previous| is_small(view, previous) && allowed(&region.meta.start_key));
+    let next = after.filter(|next| may_merge(view, region, next) && allowed(&next.meta.start_key));
+    let previous =
+        before.filter(|previous| may_merge(view, previous, region) && allowed(&region.meta.start_key));
     let target = match (previous, next) {
         (Some(a), Some(b)) if b.approximate_size_bytes < a.approximate_size_bytes => b,
         (Some(neighbor), _) | (None, Some(neighbor)) => neighbor,
         (None, None) => return None,
     };
-    let fits = region.approximate_size_bytes + target.approximate_size_bytes
-        <= view.config.max_merge_region_size.bytes() * 2;
     // Of two neighbors that could merge into each other, the one with the larger id is the source.
     let is_source = region.meta.id() > target.meta.id();
-    if !fits || !is_source {
+    if !is_source {
         return None;
     }
     let stores = |region: &RegionInfo| -> BTreeSet<StoreId> {
@@ -54,10 +61,30 @@ pub fn check(view: &ClusterView<'_>, region: &RegionInfo, keyspace_ids: &[u32]) 
     })
 }
 
+/// Returns whether the boundary between two adjacent regions is no longer needed.
+fn may_merge(view: &ClusterView<'_>, left: &RegionInfo, right: &RegionInfo) -> bool {
+    let (now_ms, cold_ms) = (view.now_ms, view.config.split_merge_interval.as_ms().min(COLD_MS));
+    let has_passed = |since_ms: u64, duration_ms: u64| now_ms.saturating_sub(since_ms) >= duration_ms;
+    let is_cold = |region: &RegionInfo| {
+        let may_be_hot = view.hot_load > 0 && view.is_newly_split(region);
+        !may_be_hot && region.heat.current(now_ms).is_none() && has_passed(region.heat.reported_ms, cold_ms)
+    };
+    // Pieces whose leaders are pinned spread no load.
+    let is_needless = |region: &RegionInfo| {
+        let is_gathered = view.leader_preferences.is_pinned(region) && !view.is_newly_split(region);
+        (is_cold(region) || is_gathered) && has_passed(region.split_ms, cold_ms)
+    };
+    let both = [left, right];
+    let are_small = both.into_iter().all(|region| is_small(view, region) && is_cold(region));
+    let are_pieces = view.regions.is_load_bound(&right.meta.start_key)
+        && left.approximate_size_bytes.saturating_add(right.approximate_size_bytes) <= REJOINED_BYTES_MAX
+        && both.into_iter().all(is_needless);
+    (are_small || are_pieces) && both.into_iter().all(|region| view.is_healthy(region))
+}
+
 fn is_small(view: &ClusterView<'_>, region: &RegionInfo) -> bool {
     let config = view.config;
-    view.is_healthy(region)
-        && region.approximate_size_bytes <= config.max_merge_region_size.bytes()
+    region.approximate_size_bytes <= config.max_merge_region_size.bytes()
         && region.approximate_keys <= config.max_merge_region_keys
         && view.now_ms.saturating_sub(region.split_ms) >= config.split_merge_interval.as_ms()
 }

@@ -12,6 +12,7 @@ pub mod config;
 pub mod controller;
 pub mod hot_region;
 pub mod keyspace_split;
+mod load_split;
 pub mod merge_checker;
 pub mod operator;
 pub mod patrol;

@@ -4,10 +4,9 @@ use std::collections::BTreeSet;
 
 use super::config::{self, ScheduleConfig};
 use super::controller::OperatorController;
-use super::hot_region::{self, LoadKind};
 use super::proposal::{Goal, OperatorKind, Proposal};
 use super::view::ClusterView;
-use super::{affinity, balance_leader, balance_region, merge_checker, replica_checker};
+use super::{affinity, balance_leader, balance_region, hot_region, merge_checker, replica_checker};
 
 /// Maximum number of balance-region proposals per round.
 const BALANCE_MAX: usize = 32;
@@ -42,8 +41,8 @@ pub fn propose(
         proposals.extend(balance_leader::schedule(cluster, seed, config.leader_schedule_limit));
     }
     if can_schedule(OperatorKind::Hot, config::HOT_REGION) {
-        proposals.extend(hot_region::schedule(cluster, LoadKind::Write));
-        proposals.extend(hot_region::schedule(cluster, LoadKind::Read));
+        let count = config.hot_region_schedule_limit - controller.count(OperatorKind::Hot);
+        proposals.extend(hot_region::schedule(cluster, count));
     }
     proposals.retain(|proposal| !makes_broken_peer_lead(cluster, proposal));
     let mut regions = BTreeSet::new();

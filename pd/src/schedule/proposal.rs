@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::fmt;
 
+use bytes::Bytes;
 use rutile_proto::ids::{RegionId, StoreId};
 use rutile_proto::metapb::PeerRole;
 
@@ -71,6 +72,11 @@ pub enum Goal {
     },
     /// Leave an unfinished joint consensus state.
     LeaveJoint,
+    /// Split because of the load.
+    Split {
+        /// The start keys of the pieces after the first, in PD's encoded form.
+        keys: Vec<Bytes>,
+    },
     /// Merge into a neighbor whose peers are on the same stores.
     MergeInto {
         /// Id of the target region.
@@ -111,6 +117,7 @@ impl fmt::Display for Proposal {
             }
             Goal::Rebuild { store } => write!(f, "a new peer on {store}"),
             Goal::LeaveJoint => write!(f, "leave the joint state"),
+            Goal::Split { keys } => write!(f, "split at {keys:?}"),
             Goal::MergeInto { target } => write!(f, "merge into {target}"),
         }
     }

@@ -8,7 +8,7 @@ use rutile_proto::ids::{PeerId, RegionId, StoreId};
 use rutile_proto::metapb::{Peer, PeerRole, StoreState};
 use rutile_proto::pdpb::BrokenPeer;
 
-use super::config::ScheduleConfig;
+use super::config::{HOT_REGION, ScheduleConfig};
 use super::proposal::{Goal, Proposal};
 use crate::cluster::region_tree::{RegionInfo, RegionTree, StoreTotals};
 use crate::cluster::stores::{StoreInfo, Stores};
@@ -17,6 +17,8 @@ use crate::cluster::stores::{StoreInfo, Stores};
 const LOW_SPACE_BYTES_MAX: u64 = 8 << 30;
 /// Maximum number of regions that a checker or balancer examines per round.
 pub const REGIONS_PER_ROUND: usize = 4096;
+/// Time within which the pieces of a split report their load.
+const FIRST_REPORT_MS_MAX: u64 = 15_000;
 
 /// Scheduling state of a store.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -141,11 +143,33 @@ impl StoreView {
     }
 }
 
+/// The stores of a region.
+#[derive(Clone, Debug)]
+pub struct Placement {
+    /// The stores that have a peer.
+    pub stores: BTreeSet<StoreId>,
+    /// The store of the leader, or `StoreId::UNSET` if it is unknown.
+    pub leader: StoreId,
+}
+
+impl Placement {
+    /// Returns the current placement of a region.
+    #[must_use]
+    pub fn of(region: &RegionInfo) -> Placement {
+        Placement {
+            stores: region.meta.peers.iter().map(|peer| peer.store_id()).collect(),
+            leader: region.leader.map_or(StoreId::UNSET, |leader| leader.store_id()),
+        }
+    }
+}
+
 /// Pending effect of the running operators.
 #[derive(Clone, Debug, Default)]
 pub struct Influence {
     /// Regions with an operator.
     pub busy: HashSet<RegionId>,
+    /// Where those regions will be.
+    pub placements: HashMap<RegionId, Placement>,
     /// Pending effect on each store, by store id.
     pub stores: HashMap<StoreId, StoreInfluence>,
 }
@@ -203,6 +227,10 @@ pub struct ClusterView<'a> {
     pub config: &'a ScheduleConfig,
     /// The labels that describe the topology, widest first.
     pub location_labels: Vec<String>,
+    /// Sum of the leader loads of the hot regions.
+    pub hot_load: u64,
+    /// Where the regions with a running operator will be.
+    pub pending_placements: &'a HashMap<RegionId, Placement>,
     /// Current time, in Unix milliseconds.
     pub now_ms: u64,
     /// Regions with a running operator, which schedulers skip.
@@ -235,6 +263,8 @@ impl<'a> ClusterView<'a> {
             stores: views,
             config,
             location_labels: location_labels(config, stores),
+            hot_load: regions.hot(now_ms).map(|(_, load)| load.leader_load()).fold(0, u64::saturating_add),
+            pending_placements: &influence.placements,
             now_ms,
             busy: &influence.busy,
             leader_preferences: LeaderPreferences::default(),
@@ -289,6 +319,22 @@ impl<'a> ClusterView<'a> {
                     && self.broken(peer).is_none()
                     && self.stores.get(&peer.store_id()).is_some_and(|store| store.health == StoreHealth::Up)
             })
+    }
+
+    /// Returns whether a region is left to the hot-region scheduler. That holds from half the load at which it starts to
+    /// move regions, so that the other balancers do not undo its work when the load varies.
+    #[must_use]
+    pub fn is_placed_by_load(&self, region: &RegionInfo) -> bool {
+        region.heat.current(self.now_ms).is_some()
+            && self.hot_load >= self.config.hot_load_min / 2
+            && self.config.is_enabled(HOT_REGION)
+            && self.leader_preferences.store.is_none()
+    }
+
+    /// Returns whether a region was split so recently that its load, or that of the other pieces, may be unknown.
+    #[must_use]
+    pub fn is_newly_split(&self, region: &RegionInfo) -> bool {
+        self.now_ms.saturating_sub(region.split_ms) < FIRST_REPORT_MS_MAX
     }
 
     /// Returns what its store reports about a peer that has lost state.

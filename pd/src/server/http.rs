@@ -11,7 +11,7 @@ use axum::{Json, Router};
 use rutile_net::progress::PdProgress;
 use rutile_proto::ids::{RegionId, StoreId};
 use rutile_proto::metapb::{Peer, PeerRole};
-use rutile_proto::pdpb::Member;
+use rutile_proto::pdpb::{Member, RegionLoad};
 use serde_json::{Value, json};
 
 use super::{PdService, http_admin, http_nodes, progress};
@@ -19,7 +19,7 @@ use crate::cluster::ClusterState;
 use crate::cluster::region_tree::RegionInfo;
 use crate::cluster::stores::StoreInfo;
 use crate::schedule::config::ScheduleConfig;
-use crate::schedule::hot_region::{self, LoadKind};
+use crate::schedule::hot_region;
 use crate::schedule::view::StoreHealth;
 
 type Service = State<Arc<PdService>>;
@@ -34,6 +34,7 @@ pub fn router(service: Arc<PdService>) -> Router {
         .route("/pd/api/v1/store/{id}", get(store).delete(http_admin::decommission))
         .route("/pd/api/v1/hotspot/regions/write", get(hot_write))
         .route("/pd/api/v1/hotspot/regions/read", get(hot_read))
+        .route("/pd/api/v1/hotspot/tables", get(hot_tables))
         .route("/pd/api/v1/members", get(members))
         .route("/pd/api/v1/leader", get(leader))
         .route("/pd/api/v1/health", get(health))
@@ -178,20 +179,41 @@ fn under_replicated_count(view: &ClusterState, config: &ScheduleConfig, now_ms: 
 }
 
 async fn hot_write(State(service): Service) -> Result<Json<Value>, NotLeader> {
-    hot_regions_json(&service, LoadKind::Write)
+    hot_regions_json(&service, |load| load.writes)
 }
 
 async fn hot_read(State(service): Service) -> Result<Json<Value>, NotLeader> {
-    hot_regions_json(&service, LoadKind::Read)
+    hot_regions_json(&service, |load| load.reads)
 }
 
-/// Lists the hot regions, hottest first.
-fn hot_regions_json(service: &PdService, kind: LoadKind) -> Result<Json<Value>, NotLeader> {
+/// Lists the hot regions that have one kind of load, hottest first.
+fn hot_regions_json(service: &PdService, rate: fn(&RegionLoad) -> u64) -> Result<Json<Value>, NotLeader> {
     let leader_state = service.leader_state()?;
     let regions: Vec<Value> = leader_state.with_view(service.clock.now_ms(), |cluster, _| {
-        hot_region::hot_regions(cluster, kind).into_iter().map(|info| region_json(info)).collect()
+        let mut hot = hot_region::hot_regions(cluster);
+        hot.retain(|(_, load)| rate(load) > 0);
+        hot.sort_by_key(|(_, load)| std::cmp::Reverse(rate(load)));
+        hot.into_iter().map(|(info, _)| region_json(info)).collect()
     });
     Ok(Json(json!({ "count": regions.len(), "regions": regions })))
+}
+
+/// Lists the tables' rows and indexes that have much load, once for each region in which they do.
+async fn hot_tables(State(service): Service) -> Result<Json<Value>, NotLeader> {
+    let (leader_state, now_ms) = (service.leader_state()?, service.clock.now_ms());
+    let view = leader_state.cluster.view();
+    let mut spots = Vec::new();
+    for (info, load) in view.regions.hot(now_ms).filter(|(info, _)| info.heat.reports > 0) {
+        for spot in &load.hot_spots {
+            spots.push(json!({
+                "region_id": info.meta.id(),
+                "prefix": to_hex(&spot.prefix),
+                "pattern": spot.pattern().as_str_name(),
+                "load": spot.load,
+            }));
+        }
+    }
+    Ok(Json(Value::Array(spots)))
 }
 
 async fn metrics(State(service): Service) -> String {

@@ -154,8 +154,7 @@ impl PdService {
             }));
         }
         let now_ms = self.clock.now_ms();
-        let hot_bytes_per_s = leader_state.scheduling.config().hot_region_rate.bytes();
-        match leader_state.cluster.region_heartbeat(request, now_ms, hot_bytes_per_s) {
+        match leader_state.cluster.region_heartbeat(request, now_ms) {
             Err(text) => {
                 let header = self.error_header(ErrorType::Unknown, text);
                 Ok(Some(RegionHeartbeatResponse { header, ..Default::default() }))

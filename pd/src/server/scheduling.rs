@@ -162,6 +162,9 @@ impl LeaderState {
             builder::build(cluster, &region, &proposal.goal, ids.map(PeerId))
         });
         let steps = steps.map_err(Error::Invalid)?;
+        if let Goal::Split { keys } = &proposal.goal {
+            self.cluster.add_load_bounds(keys);
+        }
         let operator = Operator::new(&region, reason, proposal.kind, steps, now_ms);
         self.add_operator(operator)
     }

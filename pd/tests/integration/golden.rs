@@ -7,29 +7,37 @@
 //! set max-replicas 5
 //! store 1 zone=a host=h1 [silent 40] [offline] [full] [free 500] [busy] [adding 8]
 //! store 2 [damaged 1] [fenced 2] [blocked 3]
+//! region 2 m.. 1L 2 3 [candidates p:25 s:50] [by-load] [split 200] [cooled 130] [earlier 1000]
 //! region 1 a..m 1L 2 3l 4^ 5v [down 3] [pending 2] [size 64] [written 1000] [read 1000] [young]
 //! preferred 1 [requested] [unready]
 //! ```
 //!
+//! `candidates` are split keys, each with the percentage of the load before it. `by-load` marks a region's start as made by
+//! a split by load. `split` and `cooled` are the times since its split and since the last report of its load. `earlier` is
+//! the load in the report before that, if it differed.
+//!
 //! A peer is written as its store id. `L` marks the leader, `l` a learner, and `^` and `v` incoming and
-//! demoting voters in a joint state. Sizes are in MiB, rates in KiB per second and times in seconds. A disk has
+//! demoting voters in a joint state. Sizes are in MiB, rates in tens per second and times in seconds. A disk has
 //! 10 GiB, and a `full` one is just below the low-space threshold. `preferred` names the store on which the leaders
 //! are gathered. `damaged`, `fenced` and `blocked` name a region whose peer the store reports as
 //! broken; a `blocked` one is fenced and must wait.
 
 use std::path::Path;
+use std::sync::Arc;
 
+use rutile_pd::cluster::heat::RegionHeat;
 use rutile_pd::cluster::region_tree::{RegionInfo, RegionTree};
 use rutile_pd::cluster::stores::Stores;
 use rutile_pd::schedule::config::ScheduleConfig;
-use rutile_pd::schedule::hot_region::{self, LoadKind};
 use rutile_pd::schedule::proposal::Proposal;
 use rutile_pd::schedule::scatter::{self, ScatterGroup};
 use rutile_pd::schedule::view::{ClusterView, Influence, LeaderPreferences};
-use rutile_pd::schedule::{affinity, balance_leader, balance_region, merge_checker, replica_checker};
+use rutile_pd::schedule::{
+    affinity, balance_leader, balance_region, hot_region, merge_checker, replica_checker,
+};
 use rutile_proto::ids::StoreId;
 use rutile_proto::metapb::{Peer, PeerRole, Region, RegionEpoch, Store, StoreLabel, StoreState};
-use rutile_proto::pdpb::{BrokenPeer, PeerStats, StoreStats};
+use rutile_proto::pdpb::{BrokenPeer, PeerStats, RegionLoad, SplitCandidate, StoreStats};
 
 const NOW_MS: u64 = 100_000_000;
 
@@ -46,6 +54,12 @@ struct Case {
 fn options(line: &str) -> Vec<(&str, &str)> {
     let parts = line.split('[').skip(1).filter_map(|part| part.split(']').next());
     parts.map(|part| part.split_once(' ').unwrap_or((part, ""))).collect()
+}
+
+fn split_candidate(word: &str) -> SplitCandidate {
+    let (key, percent) = word.split_once(':').unwrap();
+    let position = percent.parse::<f64>().unwrap() / 100.0;
+    SplitCandidate { key: key.to_owned().into(), position, ..Default::default() }
 }
 
 impl Case {
@@ -132,20 +146,31 @@ impl Case {
         };
         let down_seconds = self.config.max_store_down_time.0.as_secs();
         let (mut down, mut pending) = (Vec::new(), Vec::new());
+        let mut load = RegionLoad { window_ms: 5000, ..Default::default() };
+        let (mut earlier, mut reported_ms) = (None, None);
         for (name, value) in options {
             match *name {
                 "down" => down.push(PeerStats { peer: Some(peer_on(value)), down_seconds }),
                 "pending" => pending.push(peer_on(value)),
                 "size" => region.approximate_size_bytes = value.parse::<u64>().unwrap() << 20,
-                "written" => region.flow.written_bytes_per_s = value.parse::<u64>().unwrap() << 10,
-                "read" => region.flow.read_bytes_per_s = value.parse::<u64>().unwrap() << 10,
+                "written" => load.writes = value.parse::<u64>().unwrap() * 10,
+                "read" => load.reads = value.parse::<u64>().unwrap() * 10,
+                "candidates" => load.split_candidates = value.split(' ').map(split_candidate).collect(),
+                "by-load" => self.regions.add_load_bounds(std::slice::from_ref(&region.meta.start_key)),
+                "split" => region.split_ms = NOW_MS - value.parse::<u64>().unwrap() * 1000,
+                "cooled" => reported_ms = Some(NOW_MS - value.parse::<u64>().unwrap() * 1000),
+                "earlier" => earlier = Some(value.parse::<u64>().unwrap() * 10),
                 "young" => region.split_ms = NOW_MS,
                 other => panic!("region [{other}]"),
             }
         }
-        let hot = self.config.hot_region_rate.bytes();
-        region.flow.hot_write_heartbeats = if region.flow.written_bytes_per_s >= hot { 9 } else { 0 };
-        region.flow.hot_read_heartbeats = if region.flow.read_bytes_per_s >= hot { 9 } else { 0 };
+        (region.flow.read_bytes_per_s, region.flow.written_bytes_per_s) = (load.reads, load.writes);
+        region.heat.reported_ms = reported_ms.unwrap_or(0);
+        if load.leader_load() > 0 {
+            let last_loads = [earlier.unwrap_or(load.leader_load()), load.leader_load()];
+            let reported_ms = reported_ms.unwrap_or(NOW_MS);
+            region.heat = RegionHeat { load: Some(Arc::new(load)), last_loads, reports: 2, reported_ms };
+        }
         region.down_peers = down;
         region.pending_peers = pending;
         self.regions.update(region);
@@ -168,15 +193,12 @@ impl Case {
             "merge_checker" => regions().filter_map(|r| merge_checker::check(&view, r, &[0])).collect(),
             "balance_region" => balance_region::schedule(&view, 0, 8),
             "balance_leader" => balance_leader::schedule(&view, 0, 8),
-            "hot_region" => [LoadKind::Write, LoadKind::Read]
-                .into_iter()
-                .filter_map(|f| hot_region::schedule(&view, f))
-                .collect(),
+            "hot_region" => hot_region::schedule(&view, 8),
             "affinity" => {
                 let mut proposals = affinity::gather_leaders(&view, 0, 8);
                 proposals.extend(affinity::gather_replicas(&view, 0));
                 proposals.extend(balance_leader::schedule(&view, 0, 8));
-                proposals.extend(hot_region::schedule(&view, LoadKind::Read));
+                proposals.extend(hot_region::schedule(&view, 8));
                 proposals
             }
             "scatter" => {

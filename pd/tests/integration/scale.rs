@@ -92,7 +92,7 @@ async fn timestamps_flow_while_many_regions_change() {
                 StoreStats { store_id: number % STORES + 1, ..StoreStats::default() },
                 now_ms,
             );
-            cluster.region_heartbeat(&heartbeat(number, count, round), now_ms, u64::MAX).unwrap();
+            cluster.region_heartbeat(&heartbeat(number, count, round), now_ms).unwrap();
         }
         cluster.flush().await.unwrap();
     }

@@ -2,7 +2,9 @@
 //! crash. Time is simulated, and a seed determines every choice.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
+use rutile_pd::cluster::heat::RegionHeat;
 use rutile_pd::cluster::region_tree::{RegionInfo, RegionTree};
 use rutile_pd::cluster::stores::Stores;
 use rutile_pd::schedule::config::ScheduleConfig;
@@ -13,7 +15,7 @@ use rutile_pd::schedule::view::{ClusterView, LeaderPreferences};
 use rutile_pd::schedule::{builder, patrol};
 use rutile_proto::ids::{PeerId, StoreId};
 use rutile_proto::metapb::{Peer, PeerRole, Region, RegionEpoch, Store, StoreLabel, StoreState};
-use rutile_proto::pdpb::{BrokenPeer, PeerStats, RegionHeartbeatResponse, StoreStats};
+use rutile_proto::pdpb::{BrokenPeer, PeerStats, RegionHeartbeatResponse, RegionLoad, StoreStats};
 
 const TICK_MS: u64 = 1_000;
 /// Ticks until a new peer has caught up.
@@ -429,6 +431,32 @@ fn abandoned_joint_state_is_completed() {
     assert_eq!(region.meta.peers.len(), 3);
 }
 
+/// Returns the heat of a region that is written for ever.
+fn steady_writes() -> RegionHeat {
+    let load = RegionLoad { writes: 1000, window_ms: u64::MAX, ..Default::default() };
+    RegionHeat {
+        last_loads: [load.leader_load(); 2],
+        load: Some(Arc::new(load)),
+        reports: 10,
+        reported_ms: 0,
+    }
+}
+
+#[test]
+fn write_load_spreads_over_leaders_and_followers_and_comes_to_rest() {
+    let mut cluster = SimCluster::new(3, 6, ScheduleConfig::default());
+    for id in 4..=6 {
+        cluster.add_store(id, &[]);
+    }
+    for region in cluster.regions.values_mut() {
+        region.heat = steady_writes();
+    }
+    cluster.run_until_idle();
+    for store in 1..=6 {
+        assert_eq!((cluster.leaders_on(store), cluster.peers_on(store)), (1, 3), "store {store}");
+    }
+}
+
 #[test]
 fn hot_regions_move_off_the_hottest_store() {
     let mut cluster = SimCluster::new(3, 30, ScheduleConfig::default());
@@ -440,9 +468,7 @@ fn hot_regions_move_off_the_hottest_store() {
         .map(|r| r.meta.id)
         .collect();
     for id in &led_by_1 {
-        let flow = &mut cluster.regions.get_mut(id).unwrap().flow;
-        flow.written_bytes_per_s = 10 << 20;
-        flow.hot_write_heartbeats = 10;
+        cluster.regions.get_mut(id).unwrap().heat = steady_writes();
     }
     // Leader counts are balanced, so only the write load can cause a move.
     for seed in 0..200 {

@@ -74,7 +74,6 @@ impl Applier {
         for meta in &ingest.files {
             files.push(ingest::sst_location(&self.engine, meta).ok_or_else(|| malformed(meta))?);
             delegate.bytes += meta.total_bytes;
-            delegate.keys += meta.total_kvs;
         }
         // Ingest values before the write records that reference them.
         files.sort_by_key(|(cf, _)| *cf);

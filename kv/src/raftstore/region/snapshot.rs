@@ -23,13 +23,15 @@ use crate::raftstore::keys;
 pub struct FlowCounter {
     bytes: AtomicU64,
     keys: AtomicU64,
+    operations: AtomicU64,
     reported_bytes: AtomicU64,
     reported_keys: AtomicU64,
 }
 
 impl FlowCounter {
-    /// Adds to the counters.
+    /// Counts one operation.
     pub fn add(&self, keys: u64, bytes: u64) {
+        self.operations.fetch_add(1, Ordering::Relaxed);
         self.keys.fetch_add(keys, Ordering::Relaxed);
         self.bytes.fetch_add(bytes, Ordering::Relaxed);
     }
@@ -39,6 +41,11 @@ impl FlowCounter {
         let (bytes, keys) = self.total();
         let since = |reported: &AtomicU64, now: u64| now - reported.swap(now, Ordering::Relaxed).min(now);
         (since(&self.reported_bytes, bytes), since(&self.reported_keys, keys))
+    }
+
+    /// Returns the total number of operations.
+    pub fn operations(&self) -> u64 {
+        self.operations.load(Ordering::Relaxed)
     }
 
     /// Returns the total bytes and keys.

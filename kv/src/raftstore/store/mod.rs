@@ -5,6 +5,7 @@ mod health;
 pub(crate) mod load;
 mod progress;
 mod proposed_write;
+pub(crate) mod traffic;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};

@@ -218,10 +218,11 @@ fn size_bytes(ctx: &StoreContext, handle: &RegionHandle, region: &metapb::Region
 
 /// Builds the heartbeat of a region, if this store leads it.
 fn heartbeat(ctx: &StoreContext, handle: &RegionHandle) -> Option<pdpb::RegionHeartbeatRequest> {
-    let delegate = handle.delegate();
+    let (delegate, load) = (handle.delegate(), handle.flow.unreported_load.lock().take());
     if !delegate.is_leader {
         return None;
     }
+    let version = delegate.region.region_epoch.unwrap_or_default().version;
     let followers = handle.followers.lock().clone();
     let (bytes_written, keys_written) = handle.flow.written.take();
     let (bytes_read, keys_read) = handle.flow.read.take();
@@ -239,6 +240,7 @@ fn heartbeat(ctx: &StoreContext, handle: &RegionHandle) -> Option<pdpb::RegionHe
         keys_read,
         approximate_size: size_bytes(ctx, handle, &delegate.region),
         term: delegate.term,
+        load: load.filter(|(measured_at, _)| *measured_at == version).map(|(_, load)| *load),
         pending_peers: followers.pending,
         down_peers: followers.down.into_iter().map(down).collect(),
         ..Default::default()

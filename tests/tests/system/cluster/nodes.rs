@@ -402,8 +402,8 @@ async fn survivors_are_compared_before_they_are_recovered() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn leaders_follow_the_load_and_read_hot_regions_split() -> Result<()> {
-    let cluster = Cluster::of_nodes(3, "[load-split]\nkeys-per-second = 100\nwindow = '2s'\n")?;
+async fn leaders_follow_the_load_of_one_node() -> Result<()> {
+    let cluster = Cluster::of_nodes(3, "")?;
     cluster.nodes.iter().try_for_each(ServerProcess::spawn)?;
     wait_for_voters(&cluster, &[0, 1, 2])?;
     create_table(&cluster, 0).await?;
@@ -421,11 +421,11 @@ async fn leaders_follow_the_load_and_read_hot_regions_split() -> Result<()> {
         }
         anyhow::Ok(())
     });
-    wait_until("the table is split, and the node leads its regions and PD", || {
+    wait_until("the node leads the table and PD", || {
         let regions = cluster.ctl(&["region", "table", "test.t"])?;
         let leaders: Vec<&str> = regions.lines().skip(1).filter_map(|line| line.split('\t').nth(4)).collect();
         let leads_regions =
-            leaders.len() > 1 && leaders.iter().all(|leader| leader.ends_with(&format!("@{store}")));
+            !leaders.is_empty() && leaders.iter().all(|leader| leader.ends_with(&format!("@{store}")));
         Ok(leads_regions && node_line(&cluster, user)?.role == "leader")
     })?;
     ensure!(!reads.is_finished(), "a read failed: {:?}", reads.await);
