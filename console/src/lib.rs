@@ -4,6 +4,7 @@
 //! - [`survey`] collects the status of all processes, and [`findings`] derives problems and advice from it.
 //! - [`progress`] observes the voters, and [`redundancy`] decides from that which processes can be stopped.
 //! - [`assessment`] combines these for the console, the metrics and `rutile doctor`.
+//! - [`hot_spots`] names the tables and indexes whose load stays on one store.
 //! - `login` authenticates accounts.
 //! - `pages` renders the results.
 
@@ -13,6 +14,7 @@ mod damage;
 pub mod findings;
 mod heat;
 mod history;
+pub mod hot_spots;
 mod key_samples;
 mod keys;
 mod login;

@@ -26,6 +26,7 @@ pub const ALL: &[Check] = &[
     GC_HELD,
     GC_STALLED,
     XA_PREPARED,
+    HOT_SPOT,
     OPEN_FILES,
     MIXED_VERSIONS,
     UNAUTHENTICATED,
@@ -44,6 +45,7 @@ pub const TOPICS: &[&str] = &[
     "clocks",
     "disks",
     "gc",
+    "load",
     "limits",
     "versions",
     "certificates",
@@ -178,6 +180,10 @@ pub const XA_PREPARED: Check = Check::new(
     "Run XA RECOVER, and let its transaction manager commit it or roll it back.",
 )
 .cluster_wide();
+
+/// The load of a table or index stays on one store.
+pub const HOT_SPOT: Check =
+    Check::new("hot-spot", "load", "Spread its keys if that store is the limit.").cluster_wide();
 
 /// A process may open too few files.
 pub const OPEN_FILES: Check =

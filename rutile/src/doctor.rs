@@ -3,6 +3,7 @@
 use rutile_catalog::peers::Peers;
 use rutile_client::Client;
 use rutile_console::assessment::Assessment;
+use rutile_console::hot_spots;
 use rutile_net::checks::{self, TOPICS};
 use rutile_net::health::{Finding, Severity};
 
@@ -32,7 +33,9 @@ pub async fn run(options: &DoctorArgs) -> Result<()> {
     // This process only makes calls, so it needs no address.
     let peers = Peers::new(client.clone(), String::new());
     let assessment = Assessment::settled(&client, &peers).await;
-    let (survey, all_findings) = (&assessment.survey, &assessment.findings);
+    let survey = &assessment.survey;
+    let mut all_findings = assessment.findings.clone();
+    all_findings.extend(hot_spots::findings(&client, survey).await);
     say!(
         "cluster {}, release {}, {} processes checked",
         client.cluster_id(),
@@ -52,8 +55,8 @@ pub async fn run(options: &DoctorArgs) -> Result<()> {
                     say!("-        backups: no continuous backup is running")
                 }
                 "replicas" if assessment.is_on_tikv() => say!("-        replicas: not checked on TiKV"),
-                // Most clusters have no binary log.
-                "binlog" => {}
+                // Most clusters have no binary log, and hot spots are only shown.
+                "binlog" | "load" => {}
                 _ => say!("ok       {topic}"),
             }
         }

@@ -34,8 +34,8 @@ const DRIFT_MAX: f64 = 0.15;
 const PARTS: f64 = 64.0;
 /// Distance up to which row ids may come from the ranges that several SQL servers have reserved at the same time.
 const RESERVED_IDS_SPAN_MAX: u64 = 1 << 20;
-/// Load from which a table's rows or an index are reported.
-const HOT_SPOT_LOAD_MIN: f64 = 1000.0;
+/// Load from which a table's rows or an index are reported. It is low, so that the reports also show a load that is spread.
+const HOT_SPOT_LOAD_MIN: f64 = 200.0;
 
 /// One sampled key.
 struct Access<'a> {
