@@ -1,4 +1,6 @@
-//! TSO request batching: requests that arrive while one RPC is in flight share the next one.
+//! TSO request batching: concurrent callers share RPCs, several of which may be in flight.
+//!
+//! A caller never joins an RPC that was sent before it asked, so its timestamp exceeds all that were issued by then.
 
 use std::sync::Arc;
 
@@ -13,13 +15,42 @@ use crate::transport::Transport;
 
 /// Maximum number of timestamps per RPC.
 const BATCH_MAX: usize = 10_000;
+/// A batch is sent once the callers in flight are at most this many times its size. Under steady load, that spreads
+/// about as many RPCs evenly over a round trip.
+const BATCHES_PER_ROUND_TRIP: usize = 4;
 
 type Waiter = oneshot::Sender<Result<Timestamp>>;
 
 #[derive(Default)]
 struct BatchState {
     waiting: Vec<Waiter>,
-    running: bool,
+    /// Number of callers whose RPCs have been sent and not answered.
+    in_flight: usize,
+    /// Whether a task is about to take the waiting callers.
+    is_claimed: bool,
+}
+
+impl BatchState {
+    /// Returns whether the caller must send the next batch now.
+    fn claim_batch(&mut self) -> bool {
+        let is_due = !self.is_claimed
+            && !self.waiting.is_empty()
+            && self.waiting.len() * BATCHES_PER_ROUND_TRIP >= self.in_flight;
+        self.is_claimed |= is_due;
+        is_due
+    }
+
+    fn take_batch(&mut self) -> Vec<Waiter> {
+        let count = self.waiting.len().min(BATCH_MAX);
+        (self.in_flight, self.is_claimed) = (self.in_flight + count, false);
+        self.waiting.drain(..count).collect()
+    }
+
+    /// Notes that `count` callers have been answered, and then acts like [`BatchState::claim_batch`].
+    fn finish_batch(&mut self, count: usize) -> bool {
+        self.in_flight -= count;
+        self.claim_batch()
+    }
 }
 
 /// Allocates timestamps in batches. Cheap to clone.
@@ -49,7 +80,7 @@ impl TsoBatcher {
         let start = {
             let mut state = self.state.lock();
             state.waiting.push(waiter);
-            !std::mem::replace(&mut state.running, true)
+            state.claim_batch()
         };
         if start {
             supervisor::spawn("tso-batcher", self.clone().run());
@@ -57,19 +88,13 @@ impl TsoBatcher {
         receiver.await.unwrap_or_else(|_| Err(Error::Pd("the client is shutting down".to_owned())))
     }
 
-    /// Serves batches until no request is waiting.
+    /// Serves a claimed batch, and further ones for as long as one is due when a response arrives.
     async fn run(self) {
         loop {
-            let batch = {
-                let mut state = self.state.lock();
-                if state.waiting.is_empty() {
-                    state.running = false;
-                    return;
-                }
-                let count = state.waiting.len().min(BATCH_MAX);
-                state.waiting.drain(..count).collect::<Vec<_>>()
-            };
-            match self.call(batch.len() as u32).await {
+            let batch = self.state.lock().take_batch();
+            let result = self.call(batch.len() as u32).await;
+            let has_next = self.state.lock().finish_batch(batch.len());
+            match result {
                 Ok(largest) => {
                     let first = largest.0 - (batch.len() as u64 - 1);
                     for (ts, waiter) in (first..).zip(batch) {
@@ -81,6 +106,9 @@ impl TsoBatcher {
                         let _ = waiter.send(Err(Error::Pd(error.message.clone())));
                     }
                 }
+            }
+            if !has_next {
+                return;
             }
         }
     }
@@ -106,6 +134,8 @@ mod tests {
         calls: AtomicU64,
         last: AtomicU64,
         failures_left: AtomicU64,
+        /// RPCs wait while this is locked for writing.
+        network: tokio::sync::RwLock<()>,
     }
 
     #[async_trait]
@@ -117,6 +147,7 @@ mod tests {
         async fn tso(&self, count: u32) -> Result<Timestamp, TransportError> {
             self.calls.fetch_add(1, Ordering::SeqCst);
             tokio::task::yield_now().await;
+            drop(self.network.read().await);
             let failing = |left: u64| left.checked_sub(1);
             if self.failures_left.fetch_update(Ordering::SeqCst, Ordering::SeqCst, failing).is_ok() {
                 return Err(TransportError::not_sent("not leader"));
@@ -143,6 +174,27 @@ mod tests {
         assert!(transport.calls.load(Ordering::SeqCst) < 10);
         let next = tso.get().await.unwrap();
         assert!(distinct.iter().all(|ts| *ts < next));
+    }
+
+    #[tokio::test]
+    async fn later_callers_do_not_wait_for_the_rpc_in_flight() {
+        let transport = Arc::new(CountingTransport::default());
+        let (tso, network) = (TsoBatcher::new(transport.clone()), transport.network.write().await);
+        let mut callers = Vec::new();
+        for count in 1..=200 {
+            let tso = tso.clone();
+            callers.push(tokio::spawn(async move { tso.get().await.unwrap() }));
+            for _ in 0..4 {
+                tokio::task::yield_now().await;
+            }
+            if count <= BATCHES_PER_ROUND_TRIP as u64 {
+                assert_eq!(transport.calls.load(Ordering::SeqCst), count);
+            }
+        }
+        assert!(transport.calls.load(Ordering::SeqCst) < 25, "batches grow with the load");
+        drop(network);
+        let all = futures::future::try_join_all(callers).await.unwrap();
+        assert_eq!(all.into_iter().collect::<HashSet<Timestamp>>().len(), 200);
     }
 
     #[tokio::test]
