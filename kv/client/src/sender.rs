@@ -224,6 +224,12 @@ impl ClusterHandle {
         self.tso.get().await
     }
 
+    /// Returns a new timestamp that exceeds those of all earlier commits. One that a store has derived may equal the
+    /// next timestamp of PD, so that one is skipped.
+    pub(crate) async fn commit_timestamp(&self) -> Result<Timestamp> {
+        self.tso.get_largest(2).await
+    }
+
     /// Returns the region that contains `pd_key`, retrying while PD knows none.
     ///
     /// # Errors

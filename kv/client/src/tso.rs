@@ -13,13 +13,14 @@ use crate::backoff::retry_pd;
 use crate::error::{Error, Result, TransportError};
 use crate::transport::Transport;
 
-/// Maximum number of timestamps per RPC.
+/// Maximum number of callers per RPC.
 const BATCH_MAX: usize = 10_000;
 /// A batch is sent once the callers in flight are at most this many times its size. Under steady load, that spreads
 /// about as many RPCs evenly over a round trip.
 const BATCHES_PER_ROUND_TRIP: usize = 4;
 
-type Waiter = oneshot::Sender<Result<Timestamp>>;
+/// The number of timestamps that a caller asks for, and the channel for the largest.
+type Waiter = (u32, oneshot::Sender<Result<Timestamp>>);
 
 #[derive(Default)]
 struct BatchState {
@@ -73,13 +74,18 @@ impl TsoBatcher {
     ///
     /// Returns `Error::Pd` if all retries fail or the runtime is shutting down.
     pub async fn get(&self) -> Result<Timestamp> {
-        if let Some(ts) = self.transport.try_tso(1) {
+        self.get_largest(1).await
+    }
+
+    /// Like [`TsoBatcher::get`], but allocates `count` timestamps and returns the largest.
+    pub(crate) async fn get_largest(&self, count: u32) -> Result<Timestamp> {
+        if let Some(ts) = self.transport.try_tso(count) {
             return Ok(ts);
         }
         let (waiter, receiver) = oneshot::channel();
         let start = {
             let mut state = self.state.lock();
-            state.waiting.push(waiter);
+            state.waiting.push((count, waiter));
             state.claim_batch()
         };
         if start {
@@ -92,17 +98,19 @@ impl TsoBatcher {
     async fn run(self) {
         loop {
             let batch = self.state.lock().take_batch();
-            let result = self.call(batch.len() as u32).await;
+            let total: u32 = batch.iter().map(|(count, _)| count).sum();
+            let result = self.call(total).await;
             let has_next = self.state.lock().finish_batch(batch.len());
             match result {
                 Ok(largest) => {
-                    let first = largest.0 - (batch.len() as u64 - 1);
-                    for (ts, waiter) in (first..).zip(batch) {
+                    let mut ts = largest.0 - u64::from(total);
+                    for (count, waiter) in batch {
+                        ts += u64::from(count);
                         let _ = waiter.send(Ok(Timestamp(ts)));
                     }
                 }
                 Err(error) => {
-                    for waiter in batch {
+                    for (_, waiter) in batch {
                         let _ = waiter.send(Err(Error::Pd(error.message.clone())));
                     }
                 }
@@ -174,6 +182,8 @@ mod tests {
         assert!(transport.calls.load(Ordering::SeqCst) < 10);
         let next = tso.get().await.unwrap();
         assert!(distinct.iter().all(|ts| *ts < next));
+        let pair = futures::future::try_join(tso.get_largest(2), tso.get()).await.unwrap();
+        assert_eq!(pair, (Timestamp(next.0 + 2), Timestamp(next.0 + 3)));
     }
 
     #[tokio::test]

@@ -42,6 +42,7 @@ struct HoldingTransport {
     blocked_scans: Mutex<Vec<Bytes>>,
     /// The number of `CheckTxnStatus` requests that a store has executed.
     status_checks: AtomicUsize,
+    timestamp_requests: AtomicUsize,
 }
 
 impl HoldingTransport {
@@ -52,6 +53,7 @@ impl HoldingTransport {
             trap: Mutex::default(),
             blocked_scans: Mutex::default(),
             status_checks: AtomicUsize::new(0),
+            timestamp_requests: AtomicUsize::new(0),
         });
         let client = Client::new(transport.clone());
         (transport, client)
@@ -71,6 +73,7 @@ impl Transport for HoldingTransport {
     }
 
     async fn tso(&self, count: u32) -> Result<Timestamp, TransportError> {
+        self.timestamp_requests.fetch_add(1, Ordering::Relaxed);
         self.inner.tso(count).await
     }
 
@@ -384,5 +387,24 @@ async fn commit_outruns_its_readers() {
     let gate = ReadingGate { client: client.clone(), key: key.clone(), attempts: AtomicUsize::new(0) };
     txn.commit_with_gate(Some(Arc::new(gate))).await.unwrap();
     assert_eq!(read(&client, &key).await.as_deref(), Some("new"));
+    playground.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn every_protocol_takes_one_timestamp_to_commit() {
+    let playground = playground(|_| ()).await;
+    playground.client().split_region(b"b").await.unwrap();
+    let (transport, client) = HoldingTransport::connect(&playground).await;
+    for (protocol, names, count) in
+        [("one-phase", ["a1", "a2"], 1), ("async", ["a3", "b3"], 1), ("two-phase", ["a4", "b4"], 200)]
+    {
+        let txn = client.begin(optimistic()).await.unwrap();
+        for name in names {
+            (0..count).for_each(|i| txn.put(key(name, i), "new").unwrap());
+        }
+        transport.timestamp_requests.store(0, Ordering::Relaxed);
+        txn.commit().await.unwrap();
+        assert_eq!(transport.timestamp_requests.load(Ordering::Relaxed), 1, "{protocol}");
+    }
     playground.shutdown().await;
 }

@@ -122,7 +122,7 @@ impl Committer {
                 committer.for_update_ts = committer.for_update_ts.max(state.locks.newest_commit_ts);
             }
             (committer.spans, committer.multi_batch) = (Some(Arc::default()), AtomicBool::new(true));
-            (committer.async_commit, committer.skips_commit_ts_floor) = (false, false);
+            committer.async_commit = false;
             committer.base_ttl_ms = TTL_MS_MAX;
             committer.chunks = Some(Arc::new(Chunks {
                 writes,
@@ -135,7 +135,9 @@ impl Committer {
     }
 
     /// Prewrites the primary key, and then the chunks.
-    pub(super) async fn prewrite_chunks(&self, chunks: &Chunks, floor: u64) -> Result<PrewriteResult> {
+    pub(super) async fn prewrite_chunks(&self, chunks: &Chunks) -> Result<PrewriteResult> {
+        // It lets the readers with earlier snapshots pass the locks without a push.
+        let floor = self.min_commit_ts_floor().await?;
         self.prewrite(vec![0], false, floor, &mut Backoff::new(Backoff::WRITE_MS)).await?;
         self.for_each_chunk(chunks, Step::Prewrite(floor), None).await?;
         chunks.progress.enter(TxnPhase::Committing);

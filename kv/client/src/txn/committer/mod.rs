@@ -233,10 +233,9 @@ impl Committer {
     async fn execute(self, held_ranges: &mut Vec<RangeLock>) -> Result<Timestamp> {
         let mut backoff = Backoff::new(Backoff::WRITE_MS);
         let all_items: Vec<usize> = (0..self.items.len()).collect();
-        let prewritten = match (self.min_commit_ts_floor().await, &self.chunks) {
-            (Ok(floor), None) => self.prewrite(all_items, self.reads.is_none(), floor, &mut backoff).await,
-            (Ok(floor), Some(chunks)) => Box::pin(self.prewrite_chunks(chunks, floor)).await,
-            (Err(error), _) => Err(error),
+        let prewritten = match &self.chunks {
+            None => self.prewrite(all_items, self.reads.is_none(), 0, &mut backoff).await,
+            Some(chunks) => Box::pin(self.prewrite_chunks(chunks)).await,
         };
         let prewritten = match prewritten {
             Ok(prewritten) => prewritten,
@@ -261,21 +260,21 @@ impl Committer {
         Box::pin(self.commit_in_two_phases(is_in_doubt)).await
     }
 
-    /// Returns the lower bound on the commit timestamp that orders this commit after all commits that
-    /// finished before it began.
+    /// Returns the lower bound on the commit timestamp that orders this commit after all commits that have finished.
     async fn min_commit_ts_floor(&self) -> Result<u64> {
-        if self.skips_commit_ts_floor { Ok(0) } else { Ok(self.core.cluster.timestamp().await?.0 + 1) }
+        Ok(self.core.cluster.timestamp().await?.0 + 1)
     }
 
     /// Prewrites the mutations with the given indexes. `try_one_pc` means that they are the entire
-    /// transaction, so 1PC may be used.
+    /// transaction, so 1PC may be used. `floor` is zero if no lower bound has been taken yet. Two-phase commit needs
+    /// none, because it takes its timestamp afterwards.
     ///
     /// It loops instead of recursing, because an unavailable store may be retried hundreds of times.
     async fn prewrite(
         &self,
         items: Vec<usize>,
         mut try_one_pc: bool,
-        floor: u64,
+        mut floor: u64,
         backoff: &mut Backoff,
     ) -> Result<PrewriteResult> {
         let mut total = PrewriteResult::default();
@@ -287,9 +286,12 @@ impl Committer {
             } else {
                 self.split(groups, |item| self.prewrite_entry_bytes(item))
             };
-            try_one_pc &= batches.len() == 1;
+            try_one_pc =
+                try_one_pc && batches.len() == 1 && self.has_all_range_locks_at_leader_of(&batches[0].0);
+            if floor == 0 && (try_one_pc || self.async_commit) && !self.skips_commit_ts_floor {
+                floor = self.min_commit_ts_floor().await?;
+            }
             if let [(region, items)] = &batches[..] {
-                try_one_pc = try_one_pc && self.has_all_range_locks_at_leader_of(region);
                 total.one_pc_region = try_one_pc.then(|| Arc::clone(region));
                 match self.prewrite_batch(region, items, try_one_pc, floor, backoff).await? {
                     Some(part) => total.merge(&part),
@@ -446,8 +448,10 @@ impl Committer {
             self.has_met_lock.store(true, Ordering::Relaxed);
             lock_backoff.set_deadline(deadline);
             Box::pin(self.on_prewrite_errors(response.errors, start, backoff, &mut lock_backoff)).await?;
-            // The commit must follow the wait.
-            floor = floor.max(self.core.cluster.timestamp().await?.0 + 1);
+            if one_pc || self.async_commit {
+                // The commit must follow the wait.
+                floor = floor.max(self.min_commit_ts_floor().await?);
+            }
             is_retry = true;
         }
     }
@@ -746,7 +750,7 @@ impl Committer {
 
     /// Allocates a commit timestamp, and checks that the transaction may commit at it.
     async fn validated_commit_ts(&self) -> Result<Timestamp> {
-        let commit_ts = self.core.cluster.timestamp().await?;
+        let commit_ts = self.core.cluster.commit_timestamp().await?;
         self.owner.validate(self.range_locks.clone(), commit_ts).await?;
         self.core.check_safe_point(self.start_ts).await?;
         if let Some(reads) = &self.reads {
