@@ -136,6 +136,8 @@ async fn late_lock_request_does_not_roll_back_a_secondary_key() {
     let (locked, late) = tokio::join!(locking, async { held.await.map(|held| (held.store, held.request)) });
     locked.unwrap();
     txn.lock_keys(vec![keys[2].clone()], shared()).await.unwrap();
+    // A range lock makes this a two-phase commit.
+    assert!(txn.try_lock_ranges(vec![KeyRange::prefix(b"range")], true).await.unwrap());
     txn.put(keys[0].clone(), "70").unwrap();
     txn.put(keys[1].clone(), "130").unwrap();
     let secondary = transport.hold_next(|request| matches!(request, StoreRequest::ResolveLock(_)));

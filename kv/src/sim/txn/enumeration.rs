@@ -269,9 +269,9 @@ fn paths_take_their_protocols() {
 fn known_schedules_have_no_anomalies() {
     let known = [
         // A late request locks the primary key again after its commit.
-        "two-phase-shared-primary:6=late0,6=readers",
-        "two-phase-shared-primary:1=stall,7=late0,7=twin",
-        "two-phase-shared:9=kill,10=late0",
+        "two-phase-shared-primary:7=late0,7=readers",
+        "two-phase-shared-primary:1=stall,8=late0,8=twin",
+        "two-phase-shared:10=kill,11=late0",
         // The retry of a one-phase commit cannot recognize its own record of a shared lock.
         "one-phase-shared:3=lose-response,4=writers,5=split2",
         // Two transactions hold the same lock, because the first has lost it.
@@ -283,7 +283,7 @@ fn known_schedules_have_no_anomalies() {
         // A late request takes a lost lock again, on newer data.
         "one-phase-shared:1=stall,1=twin,1=late0",
         // A late prewrite locks a key again after its commit.
-        "two-phase-shared-primary:7=late3,7=readers",
+        "two-phase-shared-primary:8=late4,8=readers",
         // A late request releases a lock of a prepared transaction.
         "xa-new-primary:7=late1,7=writers",
         // Late requests leave a range lock with an endless TTL.

@@ -12,7 +12,7 @@ use rutile_client::{CommitGate, ReadFrom, SpillConfig, Timestamp, TxnMode, TxnOp
 use self::Action::{
     Insert, Lock, LockLongKey, LockRange, Mispredict, Predict, Probe, Read, Release, Share, ShareRange, Write,
 };
-use super::table::{KeySpace, ROWS, Row};
+use super::table::{KeySpace, Row};
 
 /// The rows that exist at first. They are also the rows at which a region may begin.
 pub(super) const INITIAL_ROWS: [Row; 3] = [1, 2, 3];
@@ -100,9 +100,9 @@ impl Program {
     }
 }
 
-/// Returns a key at the end of the table that is too long for async commit. It is never written.
+/// Returns a key in the first region that is too long for async commit. It is never written.
 pub(super) fn long_key() -> Bytes {
-    [&KeySpace::Rows.key(ROWS - 1)[..], &[b'.'; 4 << 10]].concat().into()
+    [&KeySpace::Rows.key(0)[..], &[b'.'; 4 << 10]].concat().into()
 }
 
 /// A deadline that passes after the first prewrite request but can be extended, so that the other requests fall back
@@ -204,8 +204,8 @@ pub(super) static PATHS: &[Path] = &[
         TWO_REGIONS,
         &[Program::new(Kind::Optimistic, &[Write(1), Write(2), LockLongKey])],
     ),
-    path("two-phase-shared", THREE_REGIONS, &[pessimistic(&[Write(1), Write(2), Share(3)])]),
-    path("two-phase-shared-primary", TWO_REGIONS, &[pessimistic(&[Share(2), Write(1)])]),
+    path("two-phase-shared", THREE_REGIONS, &[pessimistic(&[Write(1), Write(2), Share(3), LockLongKey])]),
+    path("two-phase-shared-primary", TWO_REGIONS, &[pessimistic(&[Share(2), Write(1), LockLongKey])]),
     path("two-phase-range", TWO_REGIONS, &[pessimistic(&[LockRange(2, 4), Write(1)])]),
     path(
         "read-only",
