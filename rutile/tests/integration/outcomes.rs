@@ -410,3 +410,71 @@ async fn every_protocol_takes_one_timestamp_to_commit() {
     }
     playground.shutdown().await;
 }
+
+/// Writes the parent `keys[2]` in a region of its own, and begins a transaction that shares it and writes the other keys.
+async fn insert_children(client: &Client, options: TxnOptions, keys: &[Bytes; 3]) -> Transaction {
+    client.split_region(&keys[2]).await.unwrap();
+    write(client, optimistic(), &keys[2..], "parent").await.unwrap();
+    let txn = lock(client, options, &keys[2], shared()).await;
+    keys[..2].iter().for_each(|key| txn.put(key.clone(), "child").unwrap());
+    txn.lock_writes(LockWait::default()).await.unwrap();
+    txn
+}
+
+/// Commits another shared lock on `parent`, which replaces the markers of earlier holders.
+async fn replace_marker(client: &Client, parent: &Bytes) {
+    let txn = lock(client, optimistic(), parent, shared()).await;
+    txn.put([&parent[..], b"-sibling"].concat(), "child").unwrap();
+    txn.commit().await.unwrap();
+}
+
+fn prewrites_shared_lock(request: &StoreRequest) -> bool {
+    matches!(request, StoreRequest::Prewrite(request) if request.commits_shared_locks_last)
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn late_recovery_does_not_roll_back_an_async_commit_with_a_shared_lock() {
+    let playground = playground(|_| ()).await;
+    let (direct, (transport, client)) = (playground.client(), HoldingTransport::connect(&playground).await);
+    let (reader_transport, reader) = HoldingTransport::connect(&playground).await;
+    let keys = [1, 2, 3].map(|i| key("row", i));
+    let txn = insert_children(&client, pessimistic(), &keys).await;
+    let background = transport.hold_next(|request| matches!(request, StoreRequest::Commit(_)));
+    txn.commit().await.unwrap();
+    let _never_delivered = background.await.unwrap();
+
+    // The reader has seen the primary lock, and is about to check the shared one.
+    let check = reader_transport.hold_next(|request| match request {
+        StoreRequest::CheckSecondaryLocks(request) => request.keys.contains(&key("row", 3)),
+        _ => false,
+    });
+    let second = keys[1].clone();
+    let reading = tokio::spawn(async move { read(&reader, &second).await });
+    let check = check.await.unwrap();
+    // The owner's client knows the outcome, and commits the shared lock for a writer.
+    let exclusive = LockOptions { wait: LockWait::NoWait, ..LockOptions::default() };
+    lock(&client, pessimistic(), &keys[2], exclusive).await.rollback().await.unwrap();
+    replace_marker(&direct, &keys[2]).await;
+    drop(check);
+    assert_eq!(reading.await.unwrap().as_deref(), Some("child"));
+    assert_eq!(read(&direct, &keys[0]).await.as_deref(), Some("child"));
+    playground.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn repeated_prewrite_of_a_shared_lock_does_not_change_the_commit_timestamp() {
+    let playground = playground(|_| ()).await;
+    let (direct, (transport, client)) = (playground.client(), HoldingTransport::connect(&playground).await);
+    let keys = [1, 2, 3].map(|i| key("row", i));
+    let txn = insert_children(&client, optimistic(), &keys).await;
+    let held = transport.hold_next(prewrites_shared_lock);
+    let (commit, held) = (spawn_commit(txn), held.await.unwrap());
+    held.deliver().await;
+    let is_recovered = async || read(&direct, &keys[0]).await.is_some();
+    until("a reader has committed the transaction", &is_recovered).await;
+    let committed_by = direct.timestamp().await.unwrap();
+    replace_marker(&direct, &keys[2]).await;
+    drop(held);
+    assert!(commit.await.unwrap().unwrap().unwrap() <= committed_by);
+    playground.shutdown().await;
+}

@@ -36,6 +36,10 @@ impl TxnMutation {
         self.op != Op::CheckNotExists
     }
 
+    pub fn is_shared(&self) -> bool {
+        self.op == Op::SharedLock
+    }
+
     pub fn size_bytes(&self) -> usize {
         self.key.len() + self.value.len()
     }

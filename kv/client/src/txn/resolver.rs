@@ -4,6 +4,9 @@
 //! The record of the primary key decides the status. A transaction is left alone until its lock TTL has
 //! elapsed, measured in TSO time from its start timestamp, or its owner's liveness lease has ended. An async commit,
 //! which blocks readers, is also recovered when it stalls.
+//!
+//! A shared lock is committed only after the primary key, because it leaves no lasting record. A recovery that comes too
+//! late may therefore write a rollback record on its key, which says nothing about the transaction.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -16,8 +19,9 @@ use rutile_proto::ids::Timestamp;
 use rutile_proto::key::txn_pd_key;
 use rutile_proto::kvrpcpb::update_locks_request;
 use rutile_proto::kvrpcpb::{
-    Action, CheckSecondaryLocksRequest, CheckTxnStatusRequest, CheckTxnStatusResponse, LockInfo, Op,
-    PessimisticRollbackRequest, RangeLock, ResolveLockRequest, ScanLockRequest, UpdateLocksRequest,
+    Action, CheckSecondaryLocksRequest, CheckTxnStatusRequest, CheckTxnStatusResponse, CommitRequest,
+    LockInfo, Op, PessimisticRollbackRequest, RangeLock, ResolveLockRequest, ScanLockRequest,
+    UpdateLocksRequest,
 };
 use rutile_proto::lock::is_of_large_txn;
 
@@ -102,8 +106,8 @@ impl TxnStatus {
     }
 }
 
-/// The status and the locks of finished transactions, by start timestamp.
-type FinishedTxns = BTreeMap<u64, (TxnStatus, Vec<LockInfo>)>;
+/// The status and the locks of finished transactions, by start timestamp and primary key.
+type FinishedTxns = BTreeMap<(u64, Bytes), (TxnStatus, Vec<LockInfo>)>;
 
 /// Result of resolving a set of locks.
 #[derive(Debug, Default)]
@@ -216,7 +220,7 @@ impl LockResolver {
         Box::pin(async move {
             let (mut resolution, finished) =
                 self.check(locks, reader_ts, ResolveScope::Keys, backoff).await?;
-            for (lock_ts, (status, locks)) in finished {
+            for ((lock_ts, _), (status, locks)) in finished {
                 match status {
                     TxnStatus::Committed(commit_ts) if commit_ts <= reader_ts => {
                         resolution.committed.push(lock_ts)
@@ -288,7 +292,7 @@ impl LockResolver {
         let mut alive: BTreeSet<(u64, Bytes)> = BTreeSet::new();
         for lock in flatten_shared_locks(locks) {
             let owner = (lock.lock_version, lock.primary_lock.clone());
-            let txn_status = match finished.get(&lock.lock_version) {
+            let txn_status = match finished.get(&owner) {
                 _ if lock.unresolvable && self.is_orphaned(&lock) => {
                     self.evict_range_locks(&lock, backoff).await?;
                     continue;
@@ -315,7 +319,7 @@ impl LockResolver {
                 }
                 TxnStatus::StaleLock => stale.entry(owner).or_default().push(lock),
                 TxnStatus::Committed(_) | TxnStatus::RolledBack => {
-                    let entry = finished.entry(lock.lock_version).or_insert((txn_status, Vec::new()));
+                    let entry = finished.entry(owner).or_insert((txn_status, Vec::new()));
                     entry.1.push(lock);
                 }
             }
@@ -354,8 +358,17 @@ impl LockResolver {
             let pd_key = txn_pd_key(&request.primary_key);
             let response = self.cluster.call(&pd_key, &request, |_| (), backoff).await?;
             if let Some(error) = &response.error {
-                if error.primary_mismatch.is_some() && request.resolving_pessimistic_lock {
-                    return Ok(TxnStatus::StaleLock);
+                if let Some(mismatch) = &error.primary_mismatch
+                    && request.resolving_pessimistic_lock
+                {
+                    // A commit in progress may have chosen another primary key.
+                    return Ok(match &mismatch.lock_info {
+                        Some(found) if !is_pessimistic(found) && !self.has_expired(found, now) => {
+                            let ttl_ms_left = ttl_ms_left(found.lock_version, found.lock_ttl, now);
+                            TxnStatus::Alive { pushed: false, ttl_ms_left }
+                        }
+                        _ => TxnStatus::StaleLock,
+                    });
                 }
                 if error.txn_not_found.is_none() {
                     return Err(Error::Protocol(format!("transaction status: {error:?}")));
@@ -373,7 +386,10 @@ impl LockResolver {
             }
             match self.interpret(&response, &request, now, backoff).await? {
                 Some(status) => {
-                    self.cache_status(lock.lock_version, status);
+                    // A pessimistic lock may refer to a former primary key, which the commit held as a shared lock.
+                    if !(request.resolving_pessimistic_lock && status == TxnStatus::RolledBack) {
+                        self.cache_status(lock.lock_version, status);
+                    }
                     return Ok(status);
                 }
                 None => request.force_sync_commit = true,
@@ -443,12 +459,11 @@ impl LockResolver {
                     return Err(Error::Protocol(format!("secondary locks: {error:?}")));
                 }
                 if response.commit_ts > 0 {
-                    let status = TxnStatus::Committed(Timestamp(response.commit_ts));
-                    return self.finish_async_commit(primary, status, backoff).await;
+                    return self.finish_async_commit(primary, Some(response.commit_ts), backoff).await;
                 }
                 if response.locks.len() < keys.len() {
                     // The check wrote a rollback record for the missing lock, so it can never be prewritten.
-                    return self.finish_async_commit(primary, TxnStatus::RolledBack, backoff).await;
+                    return self.finish_async_commit(primary, None, backoff).await;
                 }
                 if response.locks.iter().any(|l| !l.use_async_commit) {
                     return Ok(None);
@@ -456,19 +471,69 @@ impl LockResolver {
                 commit_ts = response.locks.iter().map(|l| l.min_commit_ts).fold(commit_ts, u64::max);
             }
         }
-        self.finish_async_commit(primary, TxnStatus::Committed(Timestamp(commit_ts)), backoff).await
+        self.finish_async_commit(primary, Some(commit_ts), backoff).await
     }
 
+    /// Commits an async commit at `commit_ts`, or rolls it back, as its secondary keys suggest. They are right only if the
+    /// primary key is still locked, so the outcome is the one that it records.
     async fn finish_async_commit(
         &self,
         primary: &LockInfo,
-        status: TxnStatus,
+        commit_ts: Option<u64>,
         backoff: &mut Backoff,
     ) -> Result<Option<TxnStatus>> {
-        // Resolve the primary first, so that its record holds the status from now on.
-        self.resolve_keys(primary.lock_version, status, vec![primary.primary_lock.clone()], backoff).await?;
+        let committed = match commit_ts {
+            Some(commit_ts) => self.commit_primary(primary, commit_ts, backoff).await?,
+            None => None,
+        };
+        let status = match committed {
+            Some(commit_ts) => TxnStatus::Committed(commit_ts),
+            None => self.roll_back_primary(primary, backoff).await?,
+        };
         self.resolve_keys(primary.lock_version, status, primary.secondaries.clone(), backoff).await?;
         Ok(Some(status))
+    }
+
+    /// Commits the primary key of `lock`, and returns its actual commit timestamp, or `None` if it was rolled back.
+    async fn commit_primary(
+        &self,
+        lock: &LockInfo,
+        commit_ts: u64,
+        backoff: &mut Backoff,
+    ) -> Result<Option<Timestamp>> {
+        let request = CommitRequest {
+            start_version: lock.lock_version,
+            keys: vec![lock.primary_lock.clone()],
+            commit_version: commit_ts,
+            ..Default::default()
+        };
+        let response = self.cluster.call(&txn_pd_key(&lock.primary_lock), &request, |_| (), backoff).await?;
+        match response.error {
+            None => Ok(Some(Timestamp(response.commit_version))),
+            Some(error) if error.txn_lock_not_found.is_some() => Ok(None),
+            Some(error) => Err(Error::Protocol(format!("committing a primary key: {error:?}"))),
+        }
+    }
+
+    /// Rolls back the primary key of `lock` unless it is committed, and returns its status.
+    async fn roll_back_primary(&self, lock: &LockInfo, backoff: &mut Backoff) -> Result<TxnStatus> {
+        let request = CheckTxnStatusRequest {
+            primary_key: lock.primary_lock.clone(),
+            lock_ts: lock.lock_version,
+            current_ts: Timestamp::MAX.0,
+            rollback_if_not_exist: true,
+            force_sync_commit: true,
+            verify_is_primary: true,
+            ..Default::default()
+        };
+        let response = self.cluster.call(&txn_pd_key(&lock.primary_lock), &request, |_| (), backoff).await?;
+        match response.commit_version {
+            _ if response.error.is_some() || response.lock_ttl > 0 => {
+                Err(Error::Protocol(format!("rolling back a primary key: {response:?}")))
+            }
+            0 => Ok(TxnStatus::RolledBack),
+            commit_ts => Ok(TxnStatus::Committed(Timestamp(commit_ts))),
+        }
     }
 
     /// Commits or rolls back the given locks of one transaction.
@@ -482,6 +547,15 @@ impl LockResolver {
         let lock_ts = locks[0].lock_version;
         let (pessimistic, prewritten): (Vec<_>, Vec<_>) = locks.into_iter().partition(is_pessimistic);
         self.release_pessimistic(status, pessimistic, scope, backoff).await?;
+        // The client of an async commit knows the outcome before the primary key records it.
+        let may_cover_shared_lock = |lock: &&LockInfo| {
+            lock.use_async_commit && (lock.lock_type() == Op::Lock || is_of_large_txn(lock))
+        };
+        if status != TxnStatus::RolledBack
+            && let Some(lock) = prewritten.iter().find(may_cover_shared_lock)
+        {
+            self.resolve_keys(lock_ts, status, vec![lock.primary_lock.clone()], backoff).await?;
+        }
         let mut keys = match (scope, prewritten.iter().find(|lock| is_of_large_txn(lock))) {
             (ResolveScope::Regions, Some(_)) => {
                 return self.resolve_regions(lock_ts, status, prewritten, backoff).await;

@@ -48,6 +48,8 @@ pub(super) struct Outcomes {
     verdicts: BTreeMap<Timestamp, BTreeMap<Verdict, String>>,
     /// The keys of all prewrite requests.
     keys: BTreeSet<Bytes>,
+    /// The shared locks of async commits, by start timestamp and key. A rollback of such a key only stops its prewrite.
+    shared: BTreeSet<(u64, Bytes)>,
 }
 
 /// Returns the start timestamp of a transaction, and what a request and its response say about it.
@@ -107,9 +109,24 @@ impl Outcomes {
     ) {
         if let StoreRequest::Prewrite(request) = request {
             self.keys.extend(request.mutations.iter().map(|mutation| mutation.key.clone()));
+            let shared =
+                request.mutations.iter().filter(|m| request.use_async_commit && m.op() == Op::SharedLock);
+            self.shared.extend(shared.map(|mutation| (request.start_version, mutation.key.clone())));
         }
-        if let Some((start_ts, verdict)) = verdict(request, response).filter(|(ts, _)| *ts > safe_point.0) {
+        if let Some((start_ts, verdict)) = verdict(request, response).filter(|(ts, _)| *ts > safe_point.0)
+            && !(verdict == Verdict::RolledBack && self.asks_shared_key(start_ts, request))
+        {
             self.add(Timestamp(start_ts), verdict, source);
+        }
+    }
+
+    /// Returns whether a request asks a key with the shared lock of an async commit for the transaction's status.
+    fn asks_shared_key(&self, start_ts: u64, request: &StoreRequest) -> bool {
+        let is_shared = |key: &Bytes| self.shared.contains(&(start_ts, key.clone()));
+        match request {
+            StoreRequest::CheckSecondaryLocks(request) => request.keys.iter().any(is_shared),
+            StoreRequest::CheckTxnStatus(request) => is_shared(&request.primary_key),
+            _ => false,
         }
     }
 
@@ -123,7 +140,8 @@ impl Outcomes {
         for Record { key, op, start_ts, commit_ts, .. } in records {
             let source = format!("the record of {}", String::from_utf8_lossy(&key[..key.len().min(4)]));
             match op {
-                Op::Rollback if *start_ts <= safe_point => {}
+                Op::Rollback
+                    if *start_ts <= safe_point || self.shared.contains(&(start_ts.0, key.clone())) => {}
                 Op::Rollback => self.add(*start_ts, Verdict::RolledBack, &source),
                 _ => self.add(*start_ts, Verdict::Committed(*commit_ts), &source),
             }

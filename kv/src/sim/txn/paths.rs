@@ -193,6 +193,19 @@ pub(super) static PATHS: &[Path] = &[
     reversed("async-predicted-reversed", TWO_REGIONS, &[pessimistic(&[Predict(2, 1), Write(2), Write(1)])]),
     path("async-predicted-absent", TWO_REGIONS, &[pessimistic(&[Predict(4, 1), Write(1), Write(2)])]),
     path("async-mispredicted", TWO_REGIONS, &[pessimistic(&[Mispredict(2, 1), Write(2), Write(1)])]),
+    path("async-shared", THREE_REGIONS, &[pessimistic(&[Write(1), Write(2), Share(3)])]),
+    path("async-shared-first", TWO_REGIONS, &[pessimistic(&[Share(2), Write(1)])]),
+    reversed("async-shared-reversed", THREE_REGIONS, &[pessimistic(&[Share(3), Write(1), Write(2)])]),
+    path(
+        "async-shared-optimistic",
+        TWO_REGIONS,
+        &[Program::new(Kind::OptimisticAutocommit, &[Share(2), Insert(0)])],
+    ),
+    path(
+        "async-shared-fallback",
+        TWO_REGIONS,
+        &[pessimistic(&[Share(2), Write(1)]).ending(Ending::CommitPastDeadline)],
+    ),
     path(
         "async-fallback",
         TWO_REGIONS,

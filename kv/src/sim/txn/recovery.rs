@@ -34,7 +34,7 @@ recovery_branches! {
     StatusNotFound: "status: primary not locked yet",
     StatusPushed: "status: min_commit_ts pushed",
     StatusPrimaryMismatch: "status: primary has changed",
-    StatusForcedSync: "status: async commit has fallen back",
+    StatusForcedSync: "status: async commit ended at its primary key",
     StatusForcedCommitted: "status: a forced check finds a commit",
     RangeEvicted: "lease: range lock evicted",
     SecondariesLocked: "async recovery: all keys locked",

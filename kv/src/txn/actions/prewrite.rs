@@ -295,6 +295,10 @@ fn check_newer_version(
             return Err(conflict(props, key, commit_ts, write.start_ts, Reason::SelfRolledBack));
         }
         if mutation.is_shared() && !write.is_data() {
+            if may_precede_holder(props, commit_ts, &write) {
+                // Two-phase commit takes a fresh timestamp.
+                return Err(Error::CommitTsTooLarge { min_commit_ts: commit_ts.next() });
+            }
             record = reader.next_write(key)?;
             continue;
         }
@@ -323,6 +327,14 @@ fn check_newer_version(
         return Ok(Some((commit_ts, write)));
     }
     Ok(None)
+}
+
+/// Returns whether a derived commit timestamp could precede that of an exclusive lock which has left `write`. That is no
+/// write conflict for a shared lock, and an optimistic transaction has taken no lock that would order it afterwards.
+fn may_precede_holder(props: &PrewriteProps, commit_ts: Timestamp, write: &Write) -> bool {
+    let is_exclusive = write.write_type == WriteType::Lock && !write.is_shared_lock_record();
+    let is_recent = commit_ts > props.start_ts.max(props.min_commit_ts);
+    is_exclusive && is_recent && !props.is_pessimistic() && props.kind != CommitKind::TwoPhase
 }
 
 fn conflict(

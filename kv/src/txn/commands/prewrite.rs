@@ -275,9 +275,11 @@ fn parse_request(ctx: &Context, mut req: PrewriteRequest) -> Result<(PrewritePro
             .ok_or_else(|| Error::InvalidRequest("for_update_ts_constraints index out of range".into()))?;
         mutation.expected_for_update_ts = Some(Timestamp(constraint.expected_for_update_ts));
     }
-    // Async commit needs a write record on every key, which shared locks do not retain.
+    // A committed shared lock may leave no record of its own, so the primary key must have one by then.
+    let needs_two_phases =
+        |m: &Mutation| m.is_shared() && (!req.commits_shared_locks_last || req.primary_lock == m.key.raw());
     let kind = match kind {
-        CommitKind::Async if mutations.iter().any(Mutation::is_shared) => CommitKind::TwoPhase,
+        CommitKind::Async if mutations.iter().any(needs_two_phases) => CommitKind::TwoPhase,
         kind => kind,
     };
     let props = PrewriteProps {

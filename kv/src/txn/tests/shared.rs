@@ -229,3 +229,47 @@ async fn one_phase_commit_with_shared_locks_is_idempotent() {
         "a retry returns the same timestamp"
     );
 }
+
+#[tokio::test]
+async fn async_commit_has_shared_locks_only_on_secondary_keys() {
+    let s = TxnHarness::new();
+    s.write(5, 6, vec![put("p", "1")]).await;
+    let request = |start_ts, primary: &str, commits_shared_locks_last| PrewriteRequest {
+        use_async_commit: true,
+        commits_shared_locks_last,
+        primary_lock: b(primary),
+        ..prewrite_request(start_ts, vec![mutation(Op::SharedLock, "p", "")])
+    };
+    assert_eq!(s.prewrite(request(10, "row", false)).await.unwrap().min_commit_ts, 0);
+    assert_eq!(s.prewrite(request(11, "p", true)).await.unwrap().min_commit_ts, 0);
+    let commit_ts = s.prewrite(request(12, "row", true)).await.unwrap().min_commit_ts;
+    assert!(commit_ts > 12);
+    s.commit(12, commit_ts, &["p"]).await.unwrap();
+
+    // Once another holder has replaced the marker, a late copy takes the lock again. It can still be resolved.
+    s.commit(10, commit_ts + 1, &["p"]).await.unwrap();
+    s.expect("p", commit_ts + 10, Some("1")).await;
+    assert!(s.prewrite(request(12, "row", true)).await.unwrap().min_commit_ts > commit_ts);
+    s.commit(12, commit_ts, &["p"]).await.unwrap();
+
+    // So can a copy that has fallen back to two-phase commit.
+    let late = PrewriteRequest { min_commit_ts: commit_ts + 5, max_commit_ts: 1, ..request(9, "row", true) };
+    assert_eq!(s.prewrite(late).await.unwrap().min_commit_ts, 0);
+    s.commit(9, commit_ts + 2, &["p"]).await.unwrap();
+}
+
+#[tokio::test]
+async fn optimistic_shared_lock_commits_after_an_earlier_exclusive_holder() {
+    let s = TxnHarness::new();
+    s.write(5, 6, vec![put("p", "1")]).await;
+    s.write(20, 30, vec![mutation(Op::Lock, "p", "")]).await;
+    let request = |start_ts, min_commit_ts| PrewriteRequest {
+        use_async_commit: true,
+        commits_shared_locks_last: true,
+        primary_lock: b("row"),
+        min_commit_ts,
+        ..prewrite_request(start_ts, vec![mutation(Op::SharedLock, "p", "")])
+    };
+    assert_eq!(s.prewrite(request(10, 11)).await.unwrap().min_commit_ts, 0, "it needs a fresh timestamp");
+    assert!(s.prewrite(request(11, 31)).await.unwrap().min_commit_ts > 30);
+}

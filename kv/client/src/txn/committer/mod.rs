@@ -4,7 +4,7 @@
 //! | protocol | committed when | background work |
 //! |---|---|---|
 //! | 1PC | the only prewrite returns a commit timestamp | none |
-//! | async commit | all prewrites succeed; commit_ts is the largest min_commit_ts | commit all keys |
+//! | async commit | all prewrites succeed; commit_ts is the largest min_commit_ts | commit all keys, shared locks last |
 //! | 2PC | the primary key is committed | commit the secondary keys |
 //!
 //! Range locks are validated by 1PC if its store leads all of their regions. Otherwise they rule out both 1PC and
@@ -25,8 +25,8 @@ use rutile_proto::codec;
 use rutile_proto::ids::{GrantId, Timestamp};
 use rutile_proto::kvrpcpb::prewrite_request::{ForUpdateTsConstraint, PessimisticAction};
 use rutile_proto::kvrpcpb::{
-    BatchRollbackRequest, CommitRequest, Context, DiskFullOpt, KeyError, LockInfo, Mutation, Op,
-    PendingVersion, PrewriteRequest, PrewriteResponse, RangeLock, TxnHeartBeatRequest,
+    BatchRollbackRequest, CommitRequest, Context, DiskFullOpt, KeyError, LockInfo, Mutation, PendingVersion,
+    PrewriteRequest, PrewriteResponse, RangeLock, TxnHeartBeatRequest,
 };
 use rutile_proto::lock::LARGE_TXN_SIZE_MIN;
 
@@ -154,15 +154,24 @@ impl Committer {
         let is_pessimistic = txn.mode() == TxnMode::Pessimistic;
         let (start_ts, range_locks) = (owner.start_ts, state.locks.range_locks());
         let has_deferred_locks = txn.defers_write_locks();
-        let is_primary = |i: &&TxnMutation| i.is_locked() && state.locks.primary() == Some(&i.key);
+        let key_bytes: usize = items.iter().map(|i| i.key.len()).sum();
+        // Async commit is ruled out by existence checks, which recovery cannot verify, and by the validation of ranges,
+        // which must run after the commit timestamp is known but before the outcome is decided.
+        let async_commit = reads.is_none()
+            && range_locks.is_empty()
+            && items.len() <= ASYNC_COMMIT_KEYS_MAX
+            && key_bytes <= ASYNC_COMMIT_KEY_BYTES_MAX
+            && items.iter().all(TxnMutation::is_locked);
+        // A shared primary cannot record an async commit if another holder has the same commit timestamp.
+        let may_be_primary = |i: &TxnMutation| i.is_locked() && !(async_commit && i.is_shared());
+        let is_primary = |i: &&TxnMutation| may_be_primary(i) && state.locks.primary() == Some(&i.key);
         // The store looks up the primary key's records, which it need not do for a dependent key.
         let primary = items.iter().find(is_primary);
         let primary = primary.or_else(|| {
-            items.iter().filter(|i| i.is_locked()).min_by_key(|i| (i.op == Op::SharedLock, i.is_dependent))
+            items.iter().filter(|i| i.is_locked()).min_by_key(|i| (i.is_shared(), i.is_dependent))
         });
         let primary = primary.or(items.first()).map(|i| i.key.clone()).unwrap_or_default();
         let size: usize = items.iter().map(TxnMutation::size_bytes).sum();
-        let key_bytes: usize = items.iter().map(|i| i.key.len()).sum();
         let for_update_ts = if is_pessimistic { state.for_update_ts.max(start_ts) } else { Timestamp::ZERO };
         Committer {
             core: txn.core().clone(),
@@ -170,14 +179,7 @@ impl Committer {
             for_update_ts,
             primary,
             base_ttl_ms: base_ttl_ms(size),
-            // Async commit is ruled out by shared locks and existence checks, which recovery cannot verify,
-            // and by the validation of ranges, which must run after the commit timestamp is known but before the
-            // outcome is decided.
-            async_commit: reads.is_none()
-                && range_locks.is_empty()
-                && items.len() <= ASYNC_COMMIT_KEYS_MAX
-                && key_bytes <= ASYNC_COMMIT_KEY_BYTES_MAX
-                && items.iter().all(|i| i.op != Op::SharedLock && i.is_locked()),
+            async_commit,
             skips_commit_ts_floor: txn.sufficient_commit_bound(state).is_some(),
             fails_on_locks: txn.fails_on_locks() || has_deferred_locks,
             has_deferred_locks,
@@ -252,6 +254,13 @@ impl Committer {
             return Ok(self.start_ts);
         }
         if self.async_commit && !prewritten.fell_back && prewritten.min_commit_ts > 0 {
+            // Others may have committed the transaction after an earlier copy of a request. Only a grant would have kept
+            // the later copy from taking a shared lock again, with a `min_commit_ts` that counts no more.
+            let is_repeated = backoff.maybe_executed() || self.has_met_lock.load(Ordering::Relaxed);
+            if is_repeated && self.items.iter().any(|i| i.is_shared() && i.grant == GrantId::UNSET) {
+                let error = Error::LockLost { key: self.primary.clone() };
+                return Box::pin(self.decide(error, true)).await;
+            }
             let commit_ts = Timestamp(prewritten.min_commit_ts);
             self.commit_in_background(commit_ts, None);
             return Ok(commit_ts);
@@ -525,6 +534,7 @@ impl Committer {
                 false => Vec::new(),
             },
             pending_versions: self.pending_versions.iter().filter(is_in_batch).cloned().collect(),
+            commits_shared_locks_last: batch().any(TxnMutation::is_shared),
             ..Default::default()
         }
     }
@@ -802,8 +812,14 @@ impl Committer {
             return;
         }
         self.core.resolver.on_committed(self.start_ts, commit_ts);
+        let follows_primary = |i: &usize| committed_key.is_none() && self.items[*i].is_shared();
+        let (last, first): (Vec<usize>, Vec<usize>) = pending.into_iter().partition(follows_primary);
         tokio::spawn(async move {
-            if let Err(error) = self.commit_keys(pending, commit_ts).await {
+            let commits = async {
+                self.commit_keys(first, commit_ts).await?;
+                self.commit_keys(last, commit_ts).await
+            };
+            if let Err(error) = commits.await {
                 tracing::warn!(%error, start_ts = %self.start_ts, "locks of a committed transaction are left to readers");
             }
         });
@@ -846,7 +862,7 @@ impl Committer {
         backoff: &mut Backoff,
     ) -> Result<SendOutcome<Option<KeyError>>> {
         let (cluster, keys) = (&self.core.cluster, self.keys(items));
-        if items.iter().any(|i| self.items[*i].op == Op::SharedLock) {
+        if items.iter().any(|i| self.items[*i].is_shared()) {
             // A commit request requires commit records where the locks are gone. Shared locks may not leave any.
             let request = resolve_request(self.start_ts.0, commit_ts.0, keys);
             Ok(cluster.send(region, request, |_| (), backoff).await?.map(|response| response.error))

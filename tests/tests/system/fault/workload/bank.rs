@@ -155,10 +155,14 @@ async fn transfer(client: &mut WorkloadClient, id: i64) -> Result<(), StatementF
     }
     session.change("UPDATE accounts SET balance = balance + ? WHERE id = ?", (amount, target)).await?;
     session.change("INSERT INTO ledger VALUES (?, ?, ?, ?)", (id, source, target, amount)).await?;
-    // A shared lock makes the transaction use two-phase commit.
+    // A shared lock on a key is committed last. One on a range makes a transaction across stores use two-phase commit.
     if rng.random_bool(0.3) {
         let third = rng.random_range(0..ACCOUNTS);
-        session.change("SELECT balance FROM accounts WHERE id = ? FOR SHARE", (third,)).await?;
+        let query = match rng.random_bool(0.5) {
+            true => "SELECT balance FROM accounts WHERE id = ? FOR SHARE",
+            false => "SELECT balance FROM accounts WHERE id >= ? ORDER BY id LIMIT 1 FOR SHARE",
+        };
+        session.change(query, (third,)).await?;
     }
     Ok(())
 }
