@@ -224,6 +224,11 @@ impl ClusterHandle {
         self.tso.get().await
     }
 
+    /// Returns a unique and recent timestamp without waiting, and the time of its request. It may precede earlier commits.
+    pub(crate) fn try_recent_timestamp(&self) -> Option<(Timestamp, std::time::Instant)> {
+        self.tso.try_get_recent()
+    }
+
     /// Returns a new timestamp that exceeds those of all earlier commits. One that a store has derived may equal the
     /// next timestamp of PD, so that one is skipped.
     pub(crate) async fn commit_timestamp(&self) -> Result<Timestamp> {

@@ -1,8 +1,13 @@
 //! TSO request batching: concurrent callers share RPCs, several of which may be in flight.
 //!
 //! A caller never joins an RPC that was sent before it asked, so its timestamp exceeds all that were issued by then.
+//!
+//! Once someone has asked for a *pooled* timestamp, each RPC also refills the pool. Those are unique and recent, but
+//! not ordered after anything.
 
+use std::ops::Range;
 use std::sync::Arc;
+use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 use rutile_base::supervisor;
@@ -18,12 +23,24 @@ const BATCH_MAX: usize = 10_000;
 /// A batch is sent once the callers in flight are at most this many times its size. Under steady load, that spreads
 /// about as many RPCs evenly over a round trip.
 const BATCHES_PER_ROUND_TRIP: usize = 4;
+/// Number of timestamps with which an RPC refills the pool.
+const POOL_LEN: u32 = 32;
+/// Age from which a pooled timestamp is not used. It is the shortest GC life time.
+const POOLED_AGE_MAX: Duration = Duration::from_secs(1);
 
 /// The number of timestamps that a caller asks for, and the channel for the largest.
 type Waiter = (u32, oneshot::Sender<Result<Timestamp>>);
 
+/// Unused timestamps, and the time at which they were requested.
+struct Pool {
+    timestamps: Range<u64>,
+    requested: Instant,
+}
+
 #[derive(Default)]
 struct BatchState {
+    /// `None` until a pooled timestamp is first asked for.
+    pool: Option<Pool>,
     waiting: Vec<Waiter>,
     /// Number of callers whose RPCs have been sent and not answered.
     in_flight: usize,
@@ -39,6 +56,13 @@ impl BatchState {
             && self.waiting.len() * BATCHES_PER_ROUND_TRIP >= self.in_flight;
         self.is_claimed |= is_due;
         is_due
+    }
+
+    /// Replaces the pool, if there is one, with newer timestamps.
+    fn refill(&mut self, new: Pool) {
+        if self.pool.as_ref().is_some_and(|old| old.timestamps.end < new.timestamps.end) {
+            self.pool = Some(new);
+        }
     }
 
     fn take_batch(&mut self) -> Vec<Waiter> {
@@ -94,16 +118,33 @@ impl TsoBatcher {
         receiver.await.unwrap_or_else(|_| Err(Error::Pd("the client is shutting down".to_owned())))
     }
 
+    /// Returns a new timestamp if that needs no waiting, or else a pooled one, with the time of its request.
+    pub(crate) fn try_get_recent(&self) -> Option<(Timestamp, Instant)> {
+        if let Some(ts) = self.transport.try_tso(1) {
+            return Some((ts, Instant::now()));
+        }
+        let mut state = self.state.lock();
+        let pool = state.pool.get_or_insert_with(|| Pool { timestamps: 0..0, requested: Instant::now() });
+        let ts = pool.timestamps.next().filter(|_| pool.requested.elapsed() < POOLED_AGE_MAX)?;
+        Some((Timestamp(ts), pool.requested))
+    }
+
     /// Serves a claimed batch, and further ones for as long as one is due when a response arrives.
     async fn run(self) {
         loop {
-            let batch = self.state.lock().take_batch();
+            let (batch, pool_len) = {
+                let mut state = self.state.lock();
+                (state.take_batch(), if state.pool.is_some() { POOL_LEN } else { 0 })
+            };
             let total: u32 = batch.iter().map(|(count, _)| count).sum();
-            let result = self.call(total).await;
+            let requested = Instant::now();
+            let result = self.call(pool_len + total).await;
             let has_next = self.state.lock().finish_batch(batch.len());
             match result {
                 Ok(largest) => {
                     let mut ts = largest.0 - u64::from(total);
+                    let timestamps = ts + 1 - u64::from(pool_len)..ts + 1;
+                    self.state.lock().refill(Pool { timestamps, requested });
                     for (count, waiter) in batch {
                         ts += u64::from(count);
                         let _ = waiter.send(Ok(Timestamp(ts)));
@@ -205,6 +246,25 @@ mod tests {
         drop(network);
         let all = futures::future::try_join_all(callers).await.unwrap();
         assert_eq!(all.into_iter().collect::<HashSet<Timestamp>>().len(), 200);
+    }
+
+    #[tokio::test]
+    async fn pooled_timestamps_are_unique_and_expire() {
+        let transport = Arc::new(CountingTransport::default());
+        let tso = TsoBatcher::new(transport.clone());
+        assert!(tso.try_get_recent().is_none());
+        let mut all = HashSet::new();
+        for _ in 0..2 {
+            all.insert(tso.get().await.unwrap());
+            // The test itself may be slow.
+            tso.state.lock().pool.as_mut().unwrap().requested += Duration::from_secs(3600);
+            all.extend(std::iter::from_fn(|| tso.try_get_recent()).map(|(ts, _)| ts));
+        }
+        assert_eq!(all, (1..=2 * (u64::from(POOL_LEN) + 1)).map(Timestamp).collect::<HashSet<_>>());
+        assert_eq!(transport.calls.load(Ordering::SeqCst), 2);
+        tso.get().await.unwrap();
+        tso.state.lock().pool.as_mut().unwrap().requested -= POOLED_AGE_MAX;
+        assert!(tso.try_get_recent().is_none());
     }
 
     #[tokio::test]

@@ -478,3 +478,25 @@ async fn repeated_prewrite_of_a_shared_lock_does_not_change_the_commit_timestamp
     assert!(commit.await.unwrap().unwrap().unwrap() <= committed_by);
     playground.shutdown().await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn pooled_start_timestamp_is_neither_a_snapshot_nor_a_commit_bound() {
+    let playground = playground(|_| ()).await;
+    let (direct, (transport, client)) = (playground.client(), HoldingTransport::connect(&playground).await);
+    let (row, other) = (key("row", 1), key("row", 2));
+    let is_pooled = async || {
+        client.timestamp().await.unwrap();
+        let earlier = direct.timestamp().await.unwrap();
+        write(&direct, optimistic(), std::slice::from_ref(&other), &earlier.to_string()).await.unwrap();
+        transport.timestamp_requests.store(0, Ordering::Relaxed);
+        let options = TxnOptions { lazy: true, pooled_start: true, ..pessimistic() };
+        let txn = lock(&client, options, &row, LockOptions::default()).await;
+        let requests = transport.timestamp_requests.load(Ordering::Relaxed);
+        assert_eq!(txn.get(&other).await.unwrap().unwrap(), earlier.to_string());
+        txn.put(row.clone(), "new").unwrap();
+        assert!(txn.commit().await.unwrap().unwrap() > earlier);
+        requests == 0 && txn.try_start_ts().unwrap() < earlier
+    };
+    until("a transaction starts without a request", &is_pooled).await;
+    playground.shutdown().await;
+}

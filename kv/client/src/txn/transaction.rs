@@ -46,6 +46,10 @@ pub struct TxnOptions {
     pub start_ts: Option<Timestamp>,
     /// Whether to allocate the start timestamp only when it is first needed.
     pub lazy: bool,
+    /// Whether the start timestamp may come from a pool, which saves a request. It can then precede commits that
+    /// finished before the transaction began, so it only identifies the transaction. This has no effect on TiKV, or in an
+    /// optimistic or autocommit transaction, whose start timestamp is also its snapshot or the bound of its commit.
+    pub pooled_start: bool,
     /// Whether the transaction is an autocommit statement. Unless it has waited for a lock, its commit need not be
     /// ordered after commits that finished while it ran, which saves a TSO request.
     ///
@@ -291,12 +295,39 @@ impl Transaction {
     }
 
     async fn start(&self) -> Result<(Timestamp, Instant)> {
+        let cluster = &self.inner.core.cluster;
         let allocate = || async {
-            let ts = self.inner.core.cluster.timestamp().await?;
-            *self.inner.gc_guard.lock() = self.inner.core.active_ts.register(ts);
-            Ok((ts, Instant::now()))
+            let recent = if self.has_pooled_start() { cluster.try_recent_timestamp() } else { None };
+            Ok(self.protect_start(match recent {
+                Some(start) => start,
+                None => (cluster.timestamp().await?, Instant::now()),
+            }))
         };
         self.inner.start.get_or_try_init(allocate).await.copied()
+    }
+
+    /// Keeps GC from passing a new start timestamp, and returns it.
+    fn protect_start(&self, start: (Timestamp, Instant)) -> (Timestamp, Instant) {
+        *self.inner.gc_guard.lock() = self.inner.core.active_ts.register(start.0);
+        start
+    }
+
+    /// Returns whether [`TxnOptions::pooled_start`] applies.
+    fn has_pooled_start(&self) -> bool {
+        let TxnOptions { pooled_start, mode, autocommit, .. } = *self.options();
+        pooled_start && mode == TxnMode::Pessimistic && !autocommit && self.uses_range_locks()
+    }
+
+    /// Returns a new timestamp, which also becomes the start timestamp if there is none yet.
+    ///
+    /// # Errors
+    ///
+    /// Returns `Error::Pd` if the timestamp cannot be allocated.
+    pub async fn timestamp(&self) -> Result<Timestamp> {
+        let ts = self.inner.core.cluster.timestamp().await?;
+        let adopt = || async { self.protect_start((ts, Instant::now())) };
+        // A concurrent call may have started the transaction at a later one.
+        Ok(ts.max(self.inner.start.get_or_init(adopt).await.0))
     }
 
     /// Returns the start timestamp if it has been allocated.
@@ -319,13 +350,7 @@ impl Transaction {
             return self.start_ts().await;
         }
         // GC keeps the versions at the start timestamp and all later ones.
-        let allocate = || async {
-            match self.try_start_ts() {
-                Some(_) => self.inner.core.cluster.timestamp().await,
-                None => self.start_ts().await,
-            }
-        };
-        self.inner.read_ts.get_or_try_init(allocate).await.copied()
+        self.inner.read_ts.get_or_try_init(|| self.timestamp()).await.copied()
     }
 
     /// Returns the timestamp of the snapshot if it has been taken.
@@ -350,13 +375,19 @@ impl Transaction {
         ReadView::new(Snapshot::new(core.clone(), ts).with_read_indexes(from, read_indexes), self.clone())
     }
 
+    /// Returns the view at the start timestamp. A pooled one is never read at, so the snapshot takes its place.
+    async fn start_view(&self) -> Result<ReadView> {
+        let ts = if self.has_pooled_start() { self.read_ts().await? } else { self.start_ts().await? };
+        Ok(self.view(ts))
+    }
+
     /// Returns the value of `key` at the start timestamp, or its buffered write.
     ///
     /// # Errors
     ///
     /// Fails if the start timestamp cannot be allocated or the snapshot read fails.
     pub async fn get(&self, key: &[u8]) -> Result<Option<Bytes>> {
-        self.view(self.start_ts().await?).get(key).await
+        self.start_view().await?.get(key).await
     }
 
     /// Returns the values of those `keys` that exist at the start timestamp, merged with the buffered writes.
@@ -365,7 +396,7 @@ impl Transaction {
     ///
     /// Fails if the start timestamp cannot be allocated or the snapshot read fails.
     pub async fn batch_get(&self, keys: Vec<Bytes>) -> Result<HashMap<Bytes, Bytes>> {
-        self.view(self.start_ts().await?).batch_get(keys).await
+        self.start_view().await?.batch_get(keys).await
     }
 
     /// Returns a scanner over a range at the start timestamp, merged with the buffered writes.
@@ -374,7 +405,7 @@ impl Transaction {
     ///
     /// Returns `Error::Pd` if the start timestamp cannot be allocated.
     pub async fn scan(&self, range: KeyRange, options: ScanOptions) -> Result<TxnScanner> {
-        Ok(self.view(self.start_ts().await?).scan(range, options))
+        Ok(self.start_view().await?.scan(range, options))
     }
 
     /// Returns the buffered write of `key`: `Some(None)` for a delete, and `None` if it was not written. See

@@ -44,6 +44,8 @@ pub(super) enum Action {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Kind {
     Pessimistic,
+    /// A pessimistic transaction whose start timestamp comes from the pool.
+    Pooled,
     Optimistic,
     /// A pessimistic transaction that reads from the local replica.
     ReplicaReader,
@@ -90,7 +92,11 @@ impl Program {
         let is_optimistic = matches!(self.kind, Kind::Optimistic | Kind::OptimisticAutocommit);
         TxnOptions {
             mode: if is_optimistic { TxnMode::Optimistic } else { TxnMode::Pessimistic },
-            autocommit: !matches!(self.kind, Kind::Pessimistic | Kind::Optimistic | Kind::ReplicaReader),
+            autocommit: !matches!(
+                self.kind,
+                Kind::Pessimistic | Kind::Pooled | Kind::Optimistic | Kind::ReplicaReader
+            ),
+            pooled_start: self.kind == Kind::Pooled,
             read_from: if self.kind == Kind::ReplicaReader { ReadFrom::Local } else { ReadFrom::Leader },
             pipelined: self.kind == Kind::Pipelined,
             defers_write_locks: self.kind == Kind::Deferred,
@@ -187,6 +193,7 @@ pub(super) static PATHS: &[Path] = &[
     ),
     reversed("async-reversed", TWO_REGIONS, &[pessimistic(&[Write(1), Write(2)])]),
     path("async-deferred", TWO_REGIONS, &[Program::new(Kind::Deferred, &[Write(1), Insert(4)])]),
+    path("async-pooled", TWO_REGIONS, &[Program::new(Kind::Pooled, &[Write(1), Read(3), Write(2)])]),
     path("async-mutex", TWO_REGIONS, &[pessimistic(&[Lock(2), Write(1)])]),
     path("async-new-primary", TWO_REGIONS, &[pessimistic(&[Probe(2), Write(1), Release(2), Write(2)])]),
     path("async-predicted", TWO_REGIONS, &[pessimistic(&[Predict(2, 1), Write(2), Write(1)])]),

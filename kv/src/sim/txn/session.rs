@@ -228,6 +228,7 @@ impl Session {
             read_from,
             pipelined,
             defers_write_locks: autocommit && self.rng.random_bool(0.4),
+            pooled_start: mode == TxnMode::Pessimistic && !autocommit && self.id % 3 == 1,
             lock_wait_ms: Some(1_000),
             // One session of each client runs large transactions.
             spill: (self.id % 3 == 2).then(SpillConfig::tiny),
@@ -237,6 +238,11 @@ impl Session {
 
     async fn begin_with(&mut self, options: TxnOptions, isolation: Isolation) -> RunningTxn<'_> {
         let TxnOptions { mode, autocommit, read_from, pipelined, .. } = options;
+        if options.pooled_start {
+            // This creates the pool, and fills it with timestamps that the session protects from GC.
+            drop(self.client.begin(options.clone()).await);
+            self.client.timestamp().await.expect("the simulated PD is always available");
+        }
         let start = self.tick();
         let txn = self.client.begin(options).await.expect("the simulated PD is always available");
         let began = Interval { start, end: self.tick() };

@@ -274,7 +274,7 @@ impl Counters {
 
     /// Applies an operation to a counter, and returns the result of [`Demand::apply`]. It is cancel-safe.
     ///
-    /// This needs a new timestamp. If `txn` has not started yet, its start timestamp serves, which saves a request.
+    /// This needs a new timestamp. If `txn` has not started yet, that also starts it, which saves a request.
     ///
     /// # Errors
     ///
@@ -286,8 +286,8 @@ impl Counters {
         txn: Option<&Transaction>,
     ) -> Result<Range<u64>> {
         let now = async {
-            Ok::<_, Error>(match txn.filter(|txn| txn.try_start_ts().is_none()) {
-                Some(txn) => txn.start_ts().await?,
+            Ok::<_, Error>(match txn {
+                Some(txn) => txn.timestamp().await?,
                 None => self.client.timestamp().await?,
             })
         };

@@ -240,6 +240,7 @@ impl OpenTransaction {
             options: TxnOptions {
                 mode,
                 lazy: true,
+                pooled_start: true,
                 spill: Some(SpillConfig::default()),
                 ..TxnOptions::default()
             },
