@@ -43,6 +43,10 @@ struct HoldingTransport {
     /// The number of `CheckTxnStatus` requests that a store has executed.
     status_checks: AtomicUsize,
     timestamp_requests: AtomicUsize,
+    /// The number of `Get` requests that a store has executed.
+    gets: AtomicUsize,
+    /// Timestamp requests wait while this is locked.
+    pd_link: tokio::sync::Mutex<()>,
 }
 
 impl HoldingTransport {
@@ -54,6 +58,8 @@ impl HoldingTransport {
             blocked_scans: Mutex::default(),
             status_checks: AtomicUsize::new(0),
             timestamp_requests: AtomicUsize::new(0),
+            gets: AtomicUsize::new(0),
+            pd_link: tokio::sync::Mutex::default(),
         });
         let client = Client::new(transport.clone());
         (transport, client)
@@ -74,6 +80,7 @@ impl Transport for HoldingTransport {
 
     async fn tso(&self, count: u32) -> Result<Timestamp, TransportError> {
         self.timestamp_requests.fetch_add(1, Ordering::Relaxed);
+        drop(self.pd_link.lock().await);
         self.inner.tso(count).await
     }
 
@@ -94,6 +101,9 @@ impl Transport for HoldingTransport {
             }
             if matches!(&response, StoreResponse::CheckTxnStatus(status) if status.region_error.is_none()) {
                 self.status_checks.fetch_add(1, Ordering::Relaxed);
+            }
+            if matches!(&response, StoreResponse::Get(get) if get.region_error.is_none()) {
+                self.gets.fetch_add(1, Ordering::Relaxed);
             }
             return Ok(response);
         };
@@ -498,5 +508,42 @@ async fn pooled_start_timestamp_is_neither_a_snapshot_nor_a_commit_bound() {
         requests == 0 && txn.try_start_ts().unwrap() < earlier
     };
     until("a transaction starts without a request", &is_pooled).await;
+    playground.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn early_read_conflicts_with_a_commit_before_the_start_timestamp() {
+    let playground = playground(|_| ()).await;
+    let (direct, (transport, client)) = (playground.client(), HoldingTransport::connect(&playground).await);
+    let mut number = 0;
+    for next_step in ["write it", "write another", "read another", "nothing"] {
+        for (exists, changes) in [(true, true), (false, true), (true, false), (false, false)] {
+            number += 1;
+            let (row, other) = ([key("row", number)], key("other", number));
+            if exists {
+                write(&direct, optimistic(), &row, "old").await.unwrap();
+            }
+            let txn = client.begin(TxnOptions { lazy: true, ..autocommit(optimistic()) }).await.unwrap();
+            let (link, gets) = (transport.pd_link.lock().await, transport.gets.load(Ordering::Relaxed));
+            let (locked, ()) = tokio::join!(txn.lock_keys(row.to_vec(), LockOptions::default()), async {
+                until("the key is read", async || transport.gets.load(Ordering::Relaxed) > gets).await;
+                if changes {
+                    write(&direct, optimistic(), &row, "new").await.unwrap();
+                }
+                drop(link);
+            });
+            assert_eq!(locked.unwrap()[0].exists, exists);
+            let result = match next_step {
+                "write it" => txn.put(row[0].clone(), "mine"),
+                "write another" => txn.put(other, "mine"),
+                "read another" => txn.lock_keys(vec![other], LockOptions::default()).await.map(drop),
+                _ => Ok(()),
+            };
+            let result = if result.is_ok() { txn.commit().await.map(drop) } else { result };
+            let case = format!("{next_step}, exists: {exists}, changes: {changes}, {result:?}");
+            assert_eq!(matches!(result, Err(Error::WriteConflict { .. })), changes, "{case}");
+            assert_eq!(result.is_ok(), !changes, "{case}");
+        }
+    }
     playground.shutdown().await;
 }

@@ -125,6 +125,7 @@ pub(super) fn apply_to_http_response(value: &mut Value) {
 fn apply_to_prewrite(prewrite: &PrewriteRequest) -> Result<Option<Reply>> {
     ensure!(prewrite.range_locks.is_empty(), "a prewrite with range locks");
     ensure!(prewrite.grants.is_empty(), "a prewrite with grants");
+    ensure!(prewrite.read_versions.is_empty(), "a prewrite with read versions");
     check_no_lease(prewrite.context.as_ref())?;
     ensure!(prewrite.mutations.iter().all(|key| key.op() != Op::SharedLock), "a shared lock");
     let refuse = |response| Ok(Some(Reply::Prewrite(Box::new(response))));

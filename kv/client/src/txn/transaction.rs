@@ -44,7 +44,8 @@ pub struct TxnOptions {
     pub mode: TxnMode,
     /// Start timestamp to use instead of allocating one.
     pub start_ts: Option<Timestamp>,
-    /// Whether to allocate the start timestamp only when it is first needed.
+    /// Whether to allocate the start timestamp only when it is first needed. An optimistic autocommit transaction then
+    /// reads its first locked key meanwhile, and fails with `WriteConflict` later if that has changed in between.
     pub lazy: bool,
     /// Whether the start timestamp may come from a pool, which saves a request. It can then precede commits that
     /// finished before the transaction began, so it only identifies the transaction. This has no effect on TiKV, or in an
@@ -647,6 +648,15 @@ impl Transaction {
         let is_pessimistic = self.mode() == TxnMode::Pessimistic;
         let holds_locks = is_pessimistic && !(state.locks.is_empty() && state.locks.uncertain.is_empty());
         let has_writes = !state.buffer.is_empty();
+        // Only the prewrite of a small transaction checks an early read.
+        let unchecked = state.locks.early_read.clone().filter(|read| {
+            let has_mutation = state.buffer.get(&read.key).is_some() || state.locks.get(&read.key).is_some();
+            !(has_writes && has_mutation) || state.is_large()
+        });
+        if let Some(read) = unchecked {
+            Box::pin(self.check_early_read(&read)).await?;
+            state.locks.early_read = None;
+        }
         if !has_writes && !holds_locks {
             return Ok(None);
         }

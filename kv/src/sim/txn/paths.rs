@@ -96,6 +96,7 @@ impl Program {
                 self.kind,
                 Kind::Pessimistic | Kind::Pooled | Kind::Optimistic | Kind::ReplicaReader
             ),
+            lazy: self.kind == Kind::OptimisticAutocommit,
             pooled_start: self.kind == Kind::Pooled,
             read_from: if self.kind == Kind::ReplicaReader { ReadFrom::Local } else { ReadFrom::Leader },
             pipelined: self.kind == Kind::Pipelined,
@@ -180,6 +181,11 @@ pub(super) static PATHS: &[Path] = &[
         ONE_REGION,
         &[Program::new(Kind::OptimisticAutocommit, &[Write(1), Insert(4)])],
     ),
+    path(
+        "one-phase-two-reads",
+        ONE_REGION,
+        &[Program::new(Kind::OptimisticAutocommit, &[Lock(2), Write(1)])],
+    ),
     path("one-phase-shared", ONE_REGION, &[Program::new(Kind::Autocommit, &[Write(1), Share(2)])]),
     path("one-phase-range", ONE_REGION, &[pessimistic(&[LockRange(2, 4), Write(1)])]),
     path("one-phase-remote-range", TWO_REGIONS_ON_ONE_STORE, &[pessimistic(&[LockRange(2, 4), Write(1)])]),
@@ -234,6 +240,7 @@ pub(super) static PATHS: &[Path] = &[
     ),
     path("replica-read", TWO_REMOTE_REGIONS, &[REPLICA_READER]),
     path("async-replica-read", TWO_REMOTE_REGIONS, &[pessimistic(&[Write(1), Write(2)]), REPLICA_READER]),
+    path("read-only-early", ONE_REGION, &[Program::new(Kind::OptimisticAutocommit, &[Lock(1)])]),
     path("xa", TWO_REGIONS, &[pessimistic(&[Write(1), Share(2)]).ending(Ending::XaCommit)]),
     path("xa-range", TWO_REGIONS, &[pessimistic(&[LockRange(2, 4), Write(1)]).ending(Ending::XaCommit)]),
     path(

@@ -228,6 +228,7 @@ impl Session {
             read_from,
             pipelined,
             defers_write_locks: autocommit && self.rng.random_bool(0.4),
+            lazy: mode == TxnMode::Optimistic && autocommit,
             pooled_start: mode == TxnMode::Pessimistic && !autocommit && self.id % 3 == 1,
             lock_wait_ms: Some(1_000),
             // One session of each client runs large transactions.
@@ -237,7 +238,7 @@ impl Session {
     }
 
     async fn begin_with(&mut self, options: TxnOptions, isolation: Isolation) -> RunningTxn<'_> {
-        let TxnOptions { mode, autocommit, read_from, pipelined, .. } = options;
+        let TxnOptions { mode, autocommit, read_from, pipelined, lazy, .. } = options;
         if options.pooled_start {
             // This creates the pool, and fills it with timestamps that the session protects from GC.
             drop(self.client.begin(options.clone()).await);
@@ -246,7 +247,7 @@ impl Session {
         let start = self.tick();
         let txn = self.client.begin(options).await.expect("the simulated PD is always available");
         let began = Interval { start, end: self.tick() };
-        let start_ts = txn.try_start_ts().expect("the transaction is not lazy");
+        let start_ts = txn.try_start_ts().unwrap_or_default();
         let (deferred, range_locks) = (txn.defers_write_locks(), !self.client.is_on_tikv());
         let index = {
             let mut workload = self.workload.lock();
@@ -260,8 +261,9 @@ impl Session {
             isolation,
             autocommit,
             pipelined,
+            lazy,
             began,
-            snapshot_taken: (mode == TxnMode::Optimistic).then_some(began),
+            snapshot_taken: (mode == TxnMode::Optimistic && !lazy).then_some(began),
             known: BTreeMap::new(),
             record: Txn { start_ts, ..Txn::default() },
         };
@@ -281,7 +283,8 @@ struct RunningTxn<'a> {
     isolation: Isolation,
     autocommit: bool,
     pipelined: bool,
-    /// The interval in which the start timestamp was allocated.
+    lazy: bool,
+    /// The interval in which the start timestamp was allocated, unless the transaction is lazy.
     began: Interval,
     snapshot_taken: Option<Interval>,
     /// The lists that the transaction has read under locks or written. Appends build on these rather than on a
@@ -293,11 +296,15 @@ struct RunningTxn<'a> {
 impl Drop for RunningTxn<'_> {
     fn drop(&mut self) {
         let mut record = std::mem::take(&mut self.record);
-        if self.is_optimistic() && !record.is_writer() {
+        record.start_ts = self.txn.try_start_ts().unwrap_or_default();
+        // An early read is known to match the start timestamp only after the commit.
+        if self.is_optimistic() && !record.is_writer() && (!self.lazy || record.outcome == Outcome::Committed)
+        {
+            let end = if self.lazy { record.commit.end } else { self.began.end };
             // There is nothing to check at commit, so the locking reads are only reads at the start timestamp.
             for op in &mut record.ops {
                 if let Op::Read(_, _, kind @ ReadKind::Locked) = op {
-                    *kind = ReadKind::Snapshot(self.began);
+                    *kind = ReadKind::Snapshot(Interval { end, ..self.began });
                 }
             }
         }

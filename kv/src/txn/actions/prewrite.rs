@@ -73,6 +73,8 @@ pub struct Mutation {
     pub grant: GrantId,
     /// Whether another mutation of the request detects this one's write conflicts.
     pub is_dependent: bool,
+    /// The commit timestamp that the key's value must have, or zero if it must have no value.
+    pub read_version: Option<Timestamp>,
 }
 
 impl Mutation {
@@ -159,6 +161,7 @@ pub fn prewrite(
     if may_miss_own_record(props, mutation, newest.is_some()) {
         check_no_own_record(reader, props, &mutation.key)?;
     }
+    check_read_version(reader, props, mutation)?;
     check_assertion(reader, props, mutation, newest)?;
     if mutation.op == Op::CheckNotExists {
         return Ok(Timestamp::ZERO);
@@ -194,6 +197,20 @@ fn check_no_own_record(reader: &mut CommandReader, props: &PrewriteProps, key: &
         None => return Ok(()),
     };
     Err(conflict(props, key, commit_ts, props.start_ts, reason))
+}
+
+/// Fails with `WriteConflict` if the key has changed since an early read, even if that was before the start timestamp.
+fn check_read_version(reader: &mut CommandReader, props: &PrewriteProps, mutation: &Mutation) -> Result<()> {
+    let Some(expected) = mutation.read_version else { return Ok(()) };
+    let (commit_ts, writer, exists) = match reader.visible_write(&mutation.key, Timestamp::MAX)? {
+        Some((commit_ts, write)) => (commit_ts, write.start_ts, write.write_type == WriteType::Put),
+        None => (Timestamp::ZERO, Timestamp::ZERO, false),
+    };
+    let actual = if exists { commit_ts } else { Timestamp::ZERO };
+    if actual != expected {
+        return Err(conflict(props, &mutation.key, commit_ts, writer, Reason::Optimistic));
+    }
+    Ok(())
 }
 
 /// Builds the error for a blocked key on which the transaction has no lock. A prewrite never waits.

@@ -258,6 +258,7 @@ fn parse_request(ctx: &Context, mut req: PrewriteRequest) -> Result<(PrewritePro
     };
     let mut mutations = Vec::with_capacity(req.mutations.len());
     for (i, m) in std::mem::take(&mut req.mutations).into_iter().enumerate() {
+        let read = req.read_versions.iter().find(|read| read.key == m.key);
         mutations.push(Mutation {
             key: Key::from_raw(&m.key),
             op: m.op(),
@@ -267,6 +268,7 @@ fn parse_request(ctx: &Context, mut req: PrewriteRequest) -> Result<(PrewritePro
             expected_for_update_ts: None,
             grant: GrantId(req.grants.get(i).copied().unwrap_or_default()),
             is_dependent: req.dependent.get(i) == Some(&true),
+            read_version: read.map(|read| Timestamp(read.commit_version)),
         });
     }
     for constraint in &req.for_update_ts_constraints {

@@ -475,6 +475,7 @@ impl Runner<'_> {
         let schema_age_s = self.frame.instance().catalog.unchanged_for().as_secs();
         let allows_stale_read = !locks && schema_age_s > settings.read_staleness_s;
         StatementTxn::autocommit(client.clone(), txn_mode, read_only)
+            .starting_lazily(mode == Mode::Optimistic)
             .deferring_write_locks(mode == Mode::Deferred)
             .pipelined(mode == Mode::Pipelined)
             .with_isolation(isolation)

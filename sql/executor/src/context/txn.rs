@@ -229,6 +229,13 @@ impl StatementTxn {
         self
     }
 
+    /// Sets whether an autocommit statement takes its start timestamp [lazily](TxnOptions::lazy).
+    #[must_use]
+    pub fn starting_lazily(mut self, is_lazy: bool) -> StatementTxn {
+        self.options.lazy = is_lazy;
+        self
+    }
+
     /// Sets whether an autocommit statement is [pipelined](TxnOptions::pipelined).
     #[must_use]
     pub fn pipelined(mut self, is_pipelined: bool) -> StatementTxn {

@@ -245,6 +245,7 @@ impl Committer {
             range_locks: Vec::new(),
             uncertain_locks: LockSet::default(),
             pending_versions: Vec::new(),
+            early_read: None,
             reads: None,
             gate: self.gate.clone(),
             multi_batch: AtomicBool::new(self.multi_batch.load(Ordering::Relaxed)),

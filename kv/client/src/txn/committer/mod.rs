@@ -26,7 +26,7 @@ use rutile_proto::ids::{GrantId, Timestamp};
 use rutile_proto::kvrpcpb::prewrite_request::{ForUpdateTsConstraint, PessimisticAction};
 use rutile_proto::kvrpcpb::{
     BatchRollbackRequest, CommitRequest, Context, DiskFullOpt, KeyError, LockInfo, Mutation, PendingVersion,
-    PrewriteRequest, PrewriteResponse, RangeLock, TxnHeartBeatRequest,
+    PrewriteRequest, PrewriteResponse, RangeLock, ReadVersion, TxnHeartBeatRequest,
 };
 use rutile_proto::lock::LARGE_TXN_SIZE_MIN;
 
@@ -110,6 +110,8 @@ pub(crate) struct Committer {
     is_pipelined: bool,
     /// Versions of written keys that were read before they were durable.
     pending_versions: Vec<PendingVersion>,
+    /// The version that was read before there was a start timestamp, which the prewrite must check.
+    early_read: Option<ReadVersion>,
     /// Validation of the ranges that were scanned without range locks.
     reads: Option<ReadValidator>,
     gate: Option<Arc<dyn CommitGate>>,
@@ -195,6 +197,7 @@ impl Committer {
             },
             is_pipelined: txn.is_pipelined(),
             pending_versions: state.locks.pending_versions.clone(),
+            early_read: state.locks.early_read.clone(),
             reads,
             gate,
             multi_batch: AtomicBool::new(false),
@@ -501,7 +504,7 @@ impl Committer {
             (expected_for_update_ts != 0)
                 .then_some(ForUpdateTsConstraint { index: index as u32, expected_for_update_ts })
         };
-        let is_in_batch = |version: &&PendingVersion| batch().any(|i| i.key == version.key);
+        let is_in_batch = |key: &Bytes| batch().any(|i| i.key == *key);
         PrewriteRequest {
             mutations: batch().map(mutation).collect(),
             primary_lock: self.primary.clone(),
@@ -533,7 +536,8 @@ impl Committer {
                 true => batch().map(|i| i.grant.get()).collect(),
                 false => Vec::new(),
             },
-            pending_versions: self.pending_versions.iter().filter(is_in_batch).cloned().collect(),
+            pending_versions: self.pending_versions.iter().filter(|v| is_in_batch(&v.key)).cloned().collect(),
+            read_versions: self.early_read.iter().filter(|v| is_in_batch(&v.key)).cloned().collect(),
             commits_shared_locks_last: batch().any(TxnMutation::is_shared),
             ..Default::default()
         }

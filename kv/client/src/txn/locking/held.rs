@@ -12,7 +12,7 @@ use bytes::{Buf, BufMut, Bytes};
 use futures::future::{BoxFuture, Shared};
 use parking_lot::Mutex;
 use rutile_proto::ids::{GrantId, Timestamp};
-use rutile_proto::kvrpcpb::{PendingVersion, RangeLock};
+use rutile_proto::kvrpcpb::{PendingVersion, RangeLock, ReadVersion};
 use tokio::task::AbortHandle;
 
 use super::escalation::Escalations;
@@ -212,6 +212,8 @@ pub(crate) struct HeldLocks {
     pub has_waited: bool,
     /// The versions that were read before they were durable, and have not been confirmed since.
     pub pending_versions: Vec<PendingVersion>,
+    /// The version that was read before there was a start timestamp, unless it has been checked since.
+    pub early_read: Option<ReadVersion>,
     cached_value_bytes: usize,
 }
 

@@ -12,6 +12,7 @@
 //! guard, so all methods are cancel-safe in the sense that they leak no lock.
 
 mod diagnostics;
+mod early_read;
 mod escalation;
 mod fallback;
 mod held;
@@ -204,6 +205,30 @@ impl Transaction {
         }
     }
 
+    /// Reads keys from the snapshot of an optimistic transaction, with `WriteConflict` for a lock that it must not pass.
+    async fn read_at_start(&self, keys: &[Bytes]) -> Result<Vec<Option<Bytes>>> {
+        let (core, start_ts) = (self.core(), self.lock_owner().await?.start_ts);
+        let mut snapshot = Snapshot::new(Arc::clone(core), start_ts);
+        if self.fails_on_locks() {
+            // Without range locks, reads cannot report locks.
+            if !self.uses_range_locks()
+                && let Some(key) = keys.iter().find(|key| core.private_keys_for(key).is_none())
+            {
+                return Err(Error::would_wait(key.clone(), start_ts, Timestamp::ZERO));
+            }
+            snapshot = snapshot.reporting_locks();
+        }
+        match keys {
+            [key] => match snapshot.try_get(key) {
+                Some(value) => Ok(vec![value]),
+                None => Box::pin(snapshot.get(key)).await.map(|value| vec![value]),
+            },
+            _ => Box::pin(snapshot.batch_get(keys.to_vec()))
+                .await
+                .map(|values| keys.iter().map(|key| values.get(key).cloned()).collect()),
+        }
+    }
+
     /// Reads keys and adds them to the conflict check. `options` applies if `locks` is empty.
     async fn lock_optimistically(
         &self,
@@ -213,28 +238,8 @@ impl Transaction {
     ) -> Result<Vec<LockedValue>> {
         self.spill_if_needed().await?;
         self.with_state(|state| state.check_running())?;
-        let (core, start_ts) = (self.core(), self.lock_owner().await?.start_ts);
-        let is_stored = |key: &Bytes| core.private_keys_for(key).is_none();
-        let mut snapshot = Snapshot::new(Arc::clone(core), start_ts);
-        if self.fails_on_locks() {
-            // Without range locks, reads cannot report locks.
-            if !self.uses_range_locks()
-                && let Some(key) = keys.iter().find(|key| is_stored(key))
-            {
-                return Err(self.require_pessimistic_retry(key.clone()));
-            }
-            snapshot = snapshot.reporting_locks();
-        }
-        let read = match keys {
-            [key] => match snapshot.try_get(key) {
-                Some(value) => Ok(vec![value]),
-                None => Box::pin(snapshot.get(key)).await.map(|value| vec![value]),
-            },
-            _ => Box::pin(snapshot.batch_get(keys.to_vec()))
-                .await
-                .map(|values| keys.iter().map(|key| values.get(key).cloned()).collect()),
-        };
-        let values = match read {
+        let is_stored = |key: &Bytes| self.core().private_keys_for(key).is_none();
+        let values = match self.read_optimistically(keys).await {
             Err(Error::WriteConflict { key, .. }) => return Err(self.require_pessimistic_retry(key)),
             read => read?,
         };

@@ -1,0 +1,101 @@
+//! Early reads: an optimistic autocommit statement reads its first key while it waits for its start timestamp.
+//!
+//! The read returns the newest version, but another may be committed afterwards and still below the start timestamp,
+//! where no check for write conflicts would find it. So the exact version is checked before anything depends on it:
+//!
+//! | Next step of the transaction | Check |
+//! |---|---|
+//! | A prewrite that includes the key | By the store |
+//! | Another locking read | A read at the start timestamp, at the same time |
+//! | Any other commit | A read at the start timestamp, beforehand |
+
+use bytes::Bytes;
+use futures::FutureExt;
+use futures::future::{BoxFuture, try_join};
+use rutile_proto::ids::Timestamp;
+use rutile_proto::key::txn_pd_key;
+use rutile_proto::kvrpcpb::{Context, GetRequest, ReadVersion};
+
+use crate::backoff::Backoff;
+use crate::error::{Error, Result};
+use crate::txn::snapshot::extract_lock;
+use crate::txn::{Transaction, TxnCore};
+
+impl Transaction {
+    /// Returns the values that the keys have at the start timestamp, for a locking read of an optimistic transaction.
+    pub(super) async fn read_optimistically(&self, keys: &[Bytes]) -> Result<Vec<Option<Bytes>>> {
+        if let [key] = keys
+            && self.may_read_early(key)
+        {
+            let mut start: BoxFuture<'_, Result<Timestamp>> = Box::pin(self.start_ts());
+            // If PD's leader is in this process, there is no wait to overlap.
+            match start.as_mut().now_or_never() {
+                Some(started) => started.map(drop)?,
+                None => return Box::pin(self.read_early(key, start)).await.map(|value| vec![value]),
+            }
+        }
+        let Some(early) = self.with_state(|state| state.locks.early_read.clone()) else {
+            return self.read_at_start(keys).await;
+        };
+        let ((), values) =
+            Box::pin(try_join(self.check_early_read(&early), self.read_at_start(keys))).await?;
+        // A concurrent early read may have replaced it, and is still unchecked.
+        self.with_state(|state| state.locks.early_read.take_if(|read| *read == early));
+        Ok(values)
+    }
+
+    fn may_read_early(&self, key: &[u8]) -> bool {
+        self.try_start_ts().is_none()
+            && self.fails_on_locks()
+            && self.uses_range_locks()
+            && self.core().private_keys_for(key).is_none()
+    }
+
+    async fn read_early(
+        &self,
+        key: &Bytes,
+        start: BoxFuture<'_, Result<Timestamp>>,
+    ) -> Result<Option<Bytes>> {
+        let (start_ts, (value, commit_version)) =
+            try_join(start, read_newest(self.core(), key, Timestamp::MAX)).await?;
+        if commit_version > start_ts.0 {
+            return Err(Error::would_wait(key.clone(), start_ts, Timestamp::ZERO));
+        }
+        let read = ReadVersion { key: key.clone(), commit_version };
+        let other = self.with_state(|state| state.locks.early_read.replace(read));
+        // Only one version is remembered, so a concurrent early read is checked now.
+        if let Some(other) = other {
+            self.check_early_read(&other).await?;
+        }
+        Ok(value)
+    }
+
+    /// Checks that an early read has returned the version at the start timestamp.
+    ///
+    /// # Errors
+    ///
+    /// Fails with `WriteConflict` if the key has changed or is locked, or if its region stays unavailable.
+    pub(crate) async fn check_early_read(&self, read: &ReadVersion) -> Result<()> {
+        let start_ts = self.start_ts().await?;
+        let (_, commit_version) = read_newest(self.core(), &read.key, start_ts).await?;
+        match commit_version == read.commit_version {
+            true => Ok(()),
+            false => Err(Error::would_wait(read.key.clone(), start_ts, Timestamp::ZERO)),
+        }
+    }
+}
+
+/// Returns the newest value of a key and its commit timestamp, which is zero without a value. Fails with `WriteConflict`
+/// if the key is locked or has changed since `ts`.
+async fn read_newest(core: &TxnCore, key: &Bytes, ts: Timestamp) -> Result<(Option<Bytes>, u64)> {
+    let request = GetRequest { key: key.clone(), version: ts.0, need_commit_ts: true, ..Default::default() };
+    let report_locks = |context: &mut Context| context.report_locks = true;
+    let (pd_key, mut backoff) = (txn_pd_key(key), Backoff::new(Backoff::READ_MS));
+    let response = core.cluster.call(&pd_key, &request, report_locks, &mut backoff).await?;
+    match response.error {
+        None => Ok(((!response.not_found).then_some(response.value), response.commit_ts)),
+        Some(error) => {
+            Err(Error::would_wait(key.clone(), ts, Timestamp(extract_lock(*error, ts)?.lock_version)))
+        }
+    }
+}
