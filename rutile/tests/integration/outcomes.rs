@@ -45,6 +45,8 @@ struct HoldingTransport {
     timestamp_requests: AtomicUsize,
     /// The number of `Get` requests that a store has executed.
     gets: AtomicUsize,
+    /// The number of `Prewrite` requests that a store has executed.
+    prewrites: AtomicUsize,
     /// Timestamp requests wait while this is locked.
     pd_link: tokio::sync::Mutex<()>,
 }
@@ -59,6 +61,7 @@ impl HoldingTransport {
             status_checks: AtomicUsize::new(0),
             timestamp_requests: AtomicUsize::new(0),
             gets: AtomicUsize::new(0),
+            prewrites: AtomicUsize::new(0),
             pd_link: tokio::sync::Mutex::default(),
         });
         let client = Client::new(transport.clone());
@@ -104,6 +107,9 @@ impl Transport for HoldingTransport {
             }
             if matches!(&response, StoreResponse::Get(get) if get.region_error.is_none()) {
                 self.gets.fetch_add(1, Ordering::Relaxed);
+            }
+            if matches!(&response, StoreResponse::Prewrite(prewrite) if prewrite.region_error.is_none()) {
+                self.prewrites.fetch_add(1, Ordering::Relaxed);
             }
             return Ok(response);
         };
@@ -545,5 +551,26 @@ async fn early_read_conflicts_with_a_commit_before_the_start_timestamp() {
             assert_eq!(result.is_ok(), !changes, "{case}");
         }
     }
+    playground.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn async_commit_prewrites_all_regions_at_once() {
+    let playground = playground(|_| ()).await;
+    let (direct, (transport, client)) = (playground.client(), HoldingTransport::connect(&playground).await);
+    let keys: Vec<Bytes> = (0..12).map(|i| key("row", i)).collect();
+    for key in &keys[1..] {
+        direct.split_region(key).await.unwrap();
+    }
+    // This finds the leaders, so that no prewrite has to be sent again.
+    client.snapshot(client.timestamp().await.unwrap()).batch_get(keys.clone()).await.unwrap();
+    let txn = client.begin(optimistic()).await.unwrap();
+    keys.iter().for_each(|key| txn.put(key.clone(), "new").unwrap());
+    let held = transport.hold_next(|request| matches!(request, StoreRequest::Prewrite(_)));
+    let (commit, held) = (spawn_commit(txn), held.await.unwrap());
+    let prewrites = || transport.prewrites.load(Ordering::Relaxed);
+    until("the other regions are prewritten", async || prewrites() == keys.len() - 1).await;
+    drop(held);
+    commit.await.unwrap().unwrap();
     playground.shutdown().await;
 }

@@ -52,7 +52,7 @@ const ASYNC_COMMIT_KEY_BYTES_MAX: usize = 4 << 10;
 const ONE_PHASE_BYTES_MAX: usize = 2 << 20;
 /// Maximum estimated size of the Raft entry of such a request. Rutile's stores accept 128 MiB by default.
 const ONE_PHASE_ENTRY_BYTES_MAX: usize = 32 << 20;
-/// Maximum number of concurrent prewrite requests. Stores hold each request in memory until it is written.
+/// Maximum number of concurrent prewrite requests of a two-phase commit. Stores hold each request in memory until it is written.
 const PARALLEL_BATCHES: usize = 8;
 /// Maximum number of concurrent requests that commit secondary keys, for which other transactions may be queued.
 const PARALLEL_COMMITS: usize = 32;
@@ -340,7 +340,9 @@ impl Committer {
         let mut to_retry = Vec::new();
         let mut failure: Option<Error> = None;
         let mut maybe_executed = backoff.maybe_executed();
-        for batches in batches.chunks(PARALLEL_BATCHES) {
+        for batches in
+            batches.chunks(if self.async_commit { ASYNC_COMMIT_KEYS_MAX } else { PARALLEL_BATCHES })
+        {
             let calls = batches.iter().map(|(region, items)| {
                 let mut backoff = backoff.clone();
                 async move {
