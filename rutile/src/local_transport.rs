@@ -105,6 +105,10 @@ impl Transport for LocalTransport {
         self.pd.try_timestamps(count)
     }
 
+    fn is_pd_local(&self) -> bool {
+        self.remote_pd().is_none()
+    }
+
     async fn tso(&self, count: u32) -> Result<Timestamp, TransportError> {
         match self.remote_pd() {
             Some(remote) => remote.tso(count).await,

@@ -111,6 +111,28 @@ pub fn with_current(action: impl FnOnce(&Task)) {
     });
 }
 
+/// A request to another process. It counts for a statement that both begins and ends it, so one that is abandoned or left
+/// to a background task does not.
+#[derive(Clone, Copy)]
+#[must_use]
+pub struct RoundTrip {
+    sent: u64,
+}
+
+impl RoundTrip {
+    /// Notes that a request is sent.
+    pub fn begin() -> RoundTrip {
+        let mut sent = 0;
+        with_current(|task| sent = task.round_trip_clock.now());
+        RoundTrip { sent }
+    }
+
+    /// Notes that the current task has the response. Repeating this changes nothing.
+    pub fn end(self) {
+        with_current(|task| task.round_trip_clock.receive(self.sent));
+    }
+}
+
 /// Returns the time since the current task last yielded, if the calling thread is polling one on the runtime.
 #[must_use]
 pub fn poll_time() -> Option<Duration> {

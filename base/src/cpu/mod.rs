@@ -18,6 +18,7 @@ mod current;
 mod fair_queue;
 mod group;
 mod policy;
+mod round_trip;
 mod task;
 mod time;
 
@@ -34,7 +35,7 @@ use parking_lot::Mutex;
 
 pub(crate) use self::current::at_checkpoint;
 pub use self::current::{
-    current, inherit, pace, paced, poll_time, poll_turn, scheduled, with_current, yield_turn,
+    RoundTrip, current, inherit, pace, paced, poll_time, poll_turn, scheduled, with_current, yield_turn,
 };
 pub use self::fair_queue::FairQueue;
 pub use self::group::{DEFAULT_WEIGHT, Group, background_group, default_group, group};

@@ -10,6 +10,7 @@ use futures::channel::oneshot;
 use parking_lot::Mutex;
 
 use super::group::{Group, background_group, default_group};
+use super::round_trip::RoundTripClock;
 use super::{Turn, charge, enqueue, record_short, record_short_statement};
 
 /// CPU time from which a statement is long.
@@ -20,6 +21,7 @@ pub struct Task {
     /// Whether the statement has used `LONG_CPU`, or has been demoted.
     is_demoted: AtomicBool,
     is_urgent: AtomicBool,
+    pub(super) round_trip_clock: RoundTripClock,
     state: Mutex<State>,
     parked: Arc<Parked>,
 }
@@ -67,6 +69,7 @@ impl Task {
         Arc::new(Task {
             is_demoted: AtomicBool::new(false),
             is_urgent: AtomicBool::new(false),
+            round_trip_clock: RoundTripClock::default(),
             state: Mutex::new(State {
                 group: default_group(),
                 is_running: false,
@@ -101,7 +104,14 @@ impl Task {
 
     /// Starts a statement, which is neither long nor urgent.
     pub fn begin_statement(&self) {
+        self.round_trip_clock.begin_statement();
         self.reset(&mut self.state.lock(), true);
+    }
+
+    /// Returns the number of sequential [round trips](super::RoundTrip) of the latest statement.
+    #[must_use]
+    pub fn round_trips(&self) -> u64 {
+        self.round_trip_clock.count()
     }
 
     /// Ends a statement. One that is too short to be worth a [`Task::begin_statement`] counts too.

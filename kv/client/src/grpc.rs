@@ -11,6 +11,7 @@ use dashmap::DashMap;
 use futures::stream::{BoxStream, FuturesUnordered};
 use futures::{StreamExt, TryFutureExt, TryStreamExt};
 use parking_lot::Mutex;
+use rutile_base::cpu::RoundTrip;
 use rutile_net::{Dial, root_cause, strip_scheme};
 use rutile_proto::ids::{ClusterId, StoreId, Timestamp};
 use rutile_proto::import_sstpb::import_sst_client::ImportSstClient;
@@ -426,7 +427,10 @@ impl Transport for GrpcTransport {
 
     async fn pd(&self, request: PdRequest) -> Result<PdResponse, TransportError> {
         let client = self.leader().await?;
-        match dispatch_pd(client, request).await {
+        let trip = RoundTrip::begin();
+        let result = dispatch_pd(client, request).await;
+        trip.end();
+        match result {
             Ok(response) => Ok(response),
             Err(status) => {
                 self.invalidate_leader().await;
@@ -437,14 +441,17 @@ impl Transport for GrpcTransport {
 
     async fn store(&self, store: StoreId, request: StoreRequest) -> Result<StoreResponse, TransportError> {
         let connection = self.connection(store).await?;
+        let trip = RoundTrip::begin();
         match to_batched(request) {
             Ok(cmd) => {
-                let response = connection.stream.call(cmd, STORE_TIMEOUT).await?;
-                from_batched(response).ok_or_else(|| TransportError::unknown("response of an unknown kind"))
+                let response = connection.stream.call(cmd, STORE_TIMEOUT).await;
+                trip.end();
+                from_batched(response?).ok_or_else(|| TransportError::unknown("response of an unknown kind"))
             }
             Err(request) => {
-                let call = dispatch_store(connection.client.clone(), request);
-                call.await.map_err(|status| to_transport_error(&status))
+                let response = dispatch_store(connection.client.clone(), request).await;
+                trip.end();
+                response.map_err(|status| to_transport_error(&status))
             }
         }
     }
@@ -462,7 +469,9 @@ impl Transport for GrpcTransport {
         let head = WriteRequest { chunk: Some(Chunk::Meta(meta)), context: Some(context) };
         let batch = |batch| WriteRequest { chunk: Some(Chunk::Batch(batch)), context: None };
         let requests = std::iter::once(head).chain(batches.into_iter().map(batch));
+        let trip = RoundTrip::begin();
         let response = client.write(futures::stream::iter(requests)).await;
+        trip.end();
         response.map(tonic::Response::into_inner).map_err(|status| to_transport_error(&status))
     }
 
@@ -472,7 +481,9 @@ impl Transport for GrpcTransport {
         request: MultiIngestRequest,
     ) -> Result<IngestResponse, TransportError> {
         let mut client = self.connection(store).await?.imports.clone();
+        let trip = RoundTrip::begin();
         let response = client.multi_ingest(request).await;
+        trip.end();
         response.map(tonic::Response::into_inner).map_err(|status| to_transport_error(&status))
     }
 

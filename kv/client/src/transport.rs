@@ -170,6 +170,11 @@ pub trait Transport: Send + Sync + 'static {
         None
     }
 
+    /// Returns whether PD's leader is in this process.
+    fn is_pd_local(&self) -> bool {
+        false
+    }
+
     /// Allocates `count` consecutive timestamps within one millisecond and returns the largest.
     ///
     /// # Errors

@@ -10,6 +10,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
+use rutile_base::cpu::RoundTrip;
 use rutile_base::supervisor;
 use rutile_proto::ids::Timestamp;
 use tokio::sync::oneshot;
@@ -106,6 +107,7 @@ impl TsoBatcher {
         if let Some(ts) = self.transport.try_tso(count) {
             return Ok(ts);
         }
+        let trip = RoundTrip::begin();
         let (waiter, receiver) = oneshot::channel();
         let start = {
             let mut state = self.state.lock();
@@ -115,7 +117,11 @@ impl TsoBatcher {
         if start {
             supervisor::spawn("tso-batcher", self.clone().run());
         }
-        receiver.await.unwrap_or_else(|_| Err(Error::Pd("the client is shutting down".to_owned())))
+        let response = receiver.await;
+        if !self.transport.is_pd_local() {
+            trip.end();
+        }
+        response.unwrap_or_else(|_| Err(Error::Pd("the client is shutting down".to_owned())))
     }
 
     /// Returns a new timestamp if that needs no waiting, or else a pooled one, with the time of its request.

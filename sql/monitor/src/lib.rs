@@ -20,6 +20,8 @@ pub struct Execution {
     pub rows_affected: u64,
     /// Rows and index entries examined, on this server or in the stores.
     pub rows_examined: u64,
+    /// Sequential waits for other processes.
+    pub round_trips: u64,
     pub warnings: u64,
     /// The error number, or 0 on success.
     pub error: u16,

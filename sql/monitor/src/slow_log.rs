@@ -340,7 +340,7 @@ impl SlowLogWriter {
 
     fn format_entry(&mut self, entry: &SlowLogEntry, settings: &SlowLogSettings) -> String {
         let mut text = String::with_capacity(256 + entry.text.len());
-        let Execution { rows_sent, rows_examined, error, .. } = entry.execution;
+        let Execution { rows_sent, rows_examined, round_trips, error, .. } = entry.execution;
         let seconds = entry.execution.elapsed.as_secs_f64();
         let _ = write!(
             text,
@@ -358,6 +358,9 @@ impl SlowLogWriter {
                 format_time(entry.started, settings),
                 format_time(entry.ended, settings),
             );
+        }
+        if round_trips > 0 || settings.extra {
+            let _ = write!(text, " Round_trips: {round_trips}");
         }
         text.push('\n');
         if let Some(database) = entry.database.as_ref().filter(|_| entry.database != self.database) {

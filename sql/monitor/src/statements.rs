@@ -78,6 +78,7 @@ pub struct Totals {
     pub rows_affected: u64,
     pub rows_sent: u64,
     pub rows_examined: u64,
+    pub round_trips: u64,
     /// Number of executions with a full table scan.
     pub scans: u64,
     #[serde(with = "age")]
@@ -141,6 +142,7 @@ impl Default for Totals {
             rows_affected: 0,
             rows_sent: 0,
             rows_examined: 0,
+            round_trips: 0,
             scans: 0,
             first_seen: now,
             last_seen: now,
@@ -180,6 +182,7 @@ impl Totals {
         self.rows_affected += other.rows_affected;
         self.rows_sent += other.rows_sent;
         self.rows_examined += other.rows_examined;
+        self.round_trips += other.round_trips;
         self.scans += other.scans;
         self.first_seen = self.first_seen.min(other.first_seen);
         self.last_seen = self.last_seen.max(other.last_seen);
@@ -229,6 +232,7 @@ impl Summary {
         totals.rows_affected += execution.rows_affected;
         totals.rows_sent += execution.rows_sent;
         totals.rows_examined += execution.rows_examined;
+        totals.round_trips += execution.round_trips;
         totals.scans += u64::from(execution.has_full_scan);
         totals.last_seen = now;
         totals.buckets[bucket] = totals.buckets[bucket].saturating_add(1);

@@ -12,6 +12,7 @@ use std::time::Duration;
 use futures::FutureExt;
 use futures::future::{BoxFuture, Shared};
 use parking_lot::Mutex;
+use rutile_base::cpu::RoundTrip;
 use rutile_proto::ids::{RegionId, StoreId, Timestamp};
 use rutile_proto::key::txn_pd_key;
 use rutile_proto::kvrpcpb::{BatchReadIndexRequest, RegionReadIndex};
@@ -44,7 +45,8 @@ type Response = Shared<BoxFuture<'static, Arc<[RegionReadIndex]>>>;
 enum State {
     /// The leader has served one read, which may remain the only one.
     ReadOnce,
-    Requested(Response),
+    /// The round trip counts once a read uses the response. A request to this process has none.
+    Requested(Response, Option<RoundTrip>),
     /// The local replica has applied the read index.
     Applied(RegionReadIndex),
 }
@@ -135,9 +137,10 @@ impl ReadIndexes {
         for (store, regions) in by_store {
             let contexts = regions.iter().map(|region| region.context()).collect();
             let request = BatchReadIndexRequest { ts: self.ts.0, regions: contexts, ..Default::default() };
+            let trip = (self.cluster.transport().local_store() != Some(store)).then(RoundTrip::begin);
             let response = send(Arc::clone(&self.cluster), store, request).boxed().shared();
             for region in &regions {
-                states.insert(key_of(region), State::Requested(response.clone()));
+                states.insert(key_of(region), State::Requested(response.clone(), trip));
             }
             responses.push(response);
         }
@@ -158,8 +161,11 @@ impl ReadIndexes {
     pub async fn get(&self, region: &Region) -> Option<RegionReadIndex> {
         match self.state(region)? {
             State::ReadOnce => None,
-            State::Requested(response) => {
+            State::Requested(response, trip) => {
                 let indexes = response.await;
+                if let Some(trip) = trip {
+                    trip.end();
+                }
                 indexes.iter().find(|index| index.region_id() == region.id()).copied()
             }
             State::Applied(index) => Some(index),

@@ -28,6 +28,7 @@ use std::time::{Duration, Instant};
 
 use dashmap::DashMap;
 use futures::future::BoxFuture;
+use rutile_base::cpu::RoundTrip;
 use rutile_base::supervisor;
 use rutile_client::{Client, Timestamp, Transaction};
 use rutile_error::{Error, Result};
@@ -320,6 +321,7 @@ impl Counters {
     }
 
     async fn enqueue(self: &Arc<Self>, id: CounterId, demand: Demand) -> Result<Answer> {
+        let trip = RoundTrip::begin();
         let (sender, receiver) = oneshot::channel();
         let was_sending = {
             let mut queue = self.queues.entry(id).or_default();
@@ -329,7 +331,12 @@ impl Counters {
         if !was_sending {
             supervisor::spawn("auto-increment-batches", Arc::clone(self).send_batches(id));
         }
-        receiver.await.unwrap_or(Err(Error::AutoIncrementFailed))
+        let answer = receiver.await;
+        let is_leader = self.election.with_term(|_| Some(())).is_some();
+        if !is_leader {
+            trip.end();
+        }
+        answer.unwrap_or(Err(Error::AutoIncrementFailed))
     }
 
     /// Sends a counter's requests until none is waiting.

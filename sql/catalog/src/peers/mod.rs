@@ -23,6 +23,7 @@ use std::time::{Duration, Instant};
 
 use futures::future::{BoxFuture, join_all};
 use parking_lot::RwLock;
+use rutile_base::cpu::RoundTrip;
 use rutile_client::Client;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -201,7 +202,9 @@ impl Peers {
                 return self.call_directly(request).await;
             }
             let request = serde_json::to_vec(&request).map_err(PeerError::failed)?;
+            let trip = RoundTrip::begin();
             let response = self.call_encoded(server, R::METHOD, request).await?;
+            trip.end();
             serde_json::from_slice(&response).map_err(PeerError::failed)
         };
         tokio::time::timeout(timeout, call).await.unwrap_or(Err(PeerError::Timeout))

@@ -65,6 +65,7 @@ impl Session {
             let execution = Execution {
                 elapsed,
                 rows_examined: self.connection.stage.take_examined(),
+                round_trips: self.connection.cpu.round_trips(),
                 warnings: self.frame.warnings.count(),
                 has_full_scan: plan.as_ref().is_some_and(|plan| plan.has_full_scan()),
                 ..execution

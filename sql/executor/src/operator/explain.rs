@@ -11,6 +11,7 @@ use super::scan::partitions;
 use super::{ExecContext, RowStream, filter, prepare};
 use crate::context::{Output, ResultRows};
 use crate::operator;
+use rutile_base::cpu;
 use rutile_error::Result;
 use rutile_expr::EvalContext;
 use rutile_expr::types::Datum;
@@ -38,6 +39,8 @@ pub struct NodeStats {
     pub time: Duration,
     /// Number of parts of the node's work that ran as parallel jobs.
     pub jobs: usize,
+    /// The round trips of the whole statement, if this is the root node.
+    pub round_trips: Option<u64>,
     /// Coprocessor statistics, if the node's input ran in the stores.
     pub stores: Option<CoprocessorStats>,
 }
@@ -121,7 +124,8 @@ impl Profile {
 impl NodeStats {
     fn text(&self) -> String {
         let jobs = if self.jobs == 0 { String::new() } else { format!(", parallel jobs:{}", self.jobs) };
-        let summary = format!("time:{:?}, loops:{}{jobs}", self.time, self.batches);
+        let trips = self.round_trips.map(|count| format!(", round trips:{count}")).unwrap_or_default();
+        let summary = format!("time:{:?}, loops:{}{jobs}{trips}", self.time, self.batches);
         let Some(copr) = self.stores else { return summary };
         format!(
             "{summary}, regions:{}, requests:{}, retries:{}, cache hits:{}, scanned keys:{}, cached keys:{}, from files:{}, skipped:{}, returned rows:{}, bytes:{}, store time:{:?}",
@@ -225,5 +229,7 @@ async fn analyze(plan: &Plan, ctx: ExecContext) -> Result<Arc<Profile>> {
     while let Some(batch) = rows.next().await {
         batch?;
     }
+    let root = profile.key(query);
+    profile.nodes.lock().entry(root).or_default().round_trips = cpu::current().map(|task| task.round_trips());
     Ok(profile)
 }

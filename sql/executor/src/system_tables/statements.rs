@@ -53,6 +53,7 @@ pub async fn by_digest(ctx: &StatementContext) -> Vec<Row> {
         row.push(opt_string(sample.map(|sample| String::from_utf8_lossy(&sample.text).into_owned())));
         row.push(sample.map_or(Datum::Null, |sample| timestamp_from_micros(unix_micros(sample.seen))));
         row.push(uint(sample.map_or(0, |sample| sample.time)));
+        row.push(uint(totals.round_trips));
         row
     };
     summaries(ctx).await.into_iter().map(row).collect()
@@ -93,6 +94,7 @@ pub async fn slow_log(ctx: &StatementContext) -> Vec<Row> {
             uint(1),
             Datum::Bytes(entry.text.into_bytes()),
             uint(entry.connection),
+            uint(entry.execution.round_trips),
         ]
     };
     let mut entries = cluster::list_all(ListSlowQueries, ctx).await;

@@ -7,6 +7,7 @@ mod pd_group;
 mod reads;
 mod region_merge;
 mod rejoin;
+mod round_trips;
 mod split_table;
 mod startup;
 mod store_identity;
