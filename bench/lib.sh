@@ -175,3 +175,10 @@ compare_transactions() {
     done
   done
 }
+
+# run_on_clusters NAME: runs cluster/NAME.py, which starts its nodes with large/harness.py, and reports its figures.
+run_on_clusters() {
+  local python=${RUTILE_VENV:-$HOME/.cache/rutile/venv}/bin/python fields
+  PYTHONPATH=$repository/bench/large "$python" -B "$repository/bench/cluster/$1.py" "$bin" "$work" |
+    while IFS=$'\t' read -ra fields; do report "${fields[@]}"; done
+}

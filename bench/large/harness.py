@@ -1,4 +1,4 @@
-"""Settings, checks, servers and SQL helpers that the workloads of large.sh share."""
+"""Settings, checks, servers and SQL helpers that the workloads of large.sh and those in ../cluster share."""
 
 import contextlib
 import json
@@ -221,10 +221,11 @@ class Server:
 
 
 def is_replicated(nodes):
-    """Returns whether every region has a replica on each node, and none of them lags."""
+    """Returns whether every region has three replicas, or one on each node, and none of them lags."""
     with urllib.request.urlopen(f"http://127.0.0.1:{nodes[0].pd_port}/pd/api/v1/regions", timeout=10) as response:
         regions = json.load(response)["regions"]
-    return regions and all(len(region["peers"]) == len(nodes) and not region["pending_peers"] for region in regions)
+    replicas = min(len(nodes), 3)
+    return regions and all(len(region["peers"]) == replicas and not region["pending_peers"] for region in regions)
 
 
 def show_status(nodes):
@@ -247,7 +248,7 @@ def cluster(run, count, directory=None):
     if not saved_ports.exists():
         saved_ports.write_text(json.dumps(free_ports(4 * count)))
     ports = json.loads(saved_ports.read_text())
-    members = [f"127.0.0.1:{port}" for port in ports[::4]]
+    members = [f"127.0.0.1:{port}" for port in ports[::4][:3]]
     nodes = []
     for n in range(count):
         pd, sql, kv, status = ports[4 * n : 4 * n + 4]
