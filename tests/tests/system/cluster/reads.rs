@@ -155,6 +155,13 @@ async fn follower_reads_and_stale_reads() -> Result<()> {
     }
     // With a staleness of one second, a statement sees data that is about one second old.
     reader.query_drop("SET rutile_read_staleness = 1").await?;
+    until_async("the schema is old enough for stale reads", async || {
+        writer.query_drop("UPDATE d.b SET v = v + 1 WHERE id = 1").await?;
+        let select = "SELECT v FROM d.b WHERE id = 1";
+        let (stale, fresh): (Vec<i64>, Vec<i64>) = (reader.query(select).await?, writer.query(select).await?);
+        Ok(stale != fresh)
+    })
+    .await?;
     let start = Instant::now();
     writer.query_drop("UPDATE d.a SET v = 78").await?;
     let mut waited = Duration::ZERO;
