@@ -22,7 +22,7 @@ const LOAD_MIN: u64 = 1000;
 /// Load from which a table or index is named although nothing prevents its split.
 const SPREAD_LOAD_MIN: u64 = 5000;
 
-/// How the accesses are distributed over the keys.
+/// The distribution of the accesses over the keys.
 #[derive(Clone, Copy, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "SCREAMING_SNAKE_CASE")]
 enum Pattern {

@@ -19,7 +19,7 @@ const SPLIT_KEYS_MAX: usize = 128;
 /// Number of regions that are scattered at a time. PD leaves a peer where it is if the better stores are at their
 /// `store-limit`.
 const SCATTER_REGIONS_MAX: usize = 4;
-/// How long to wait for those regions.
+/// Maximum time to wait for one group of regions to be scattered.
 const SCATTER_TIMEOUT: Duration = Duration::from_secs(5);
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 

@@ -11,7 +11,7 @@ const REPORT_TTL_WINDOWS: u64 = 4;
 /// other, and the last ones would appear to be all of it.
 const REPORT_FRESH_WINDOWS: u64 = 2;
 
-/// What PD knows about the load of a region.
+/// The load of a region, as known to PD.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct RegionHeat {
     /// The last report, with moving averages as its rates. It is dropped some time after it has expired.

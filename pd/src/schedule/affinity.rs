@@ -76,13 +76,13 @@ pub struct Preference {
     pub followed_at_ms: Option<u64>,
 }
 
-/// What a node reports about its SQL server, once a second.
+/// The report on its SQL server that a node sends once a second.
 #[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct NodeReport {
-    /// Whether its `/ready` succeeds.
+    /// The node's `/ready` check succeeds.
     pub is_ready: bool,
-    /// Whether it has begun to shut down.
+    /// The node has begun to shut down.
     pub is_stopping: bool,
     /// Whether a load balancer checks its `/preferred`.
     pub is_watched: bool,
@@ -162,7 +162,7 @@ impl History {
     }
 }
 
-/// What one PD leader has observed of the nodes. It counts everything from the start of its term.
+/// One PD leader's observations of the nodes. It counts everything from the start of its term.
 #[derive(Debug)]
 pub struct Affinity {
     nodes: BTreeMap<StoreId, History>,

@@ -168,7 +168,7 @@ impl Placement {
 pub struct Influence {
     /// Regions with an operator.
     pub busy: HashSet<RegionId>,
-    /// Where those regions will be.
+    /// The placements of the busy regions once their operators finish.
     pub placements: HashMap<RegionId, Placement>,
     /// Pending effect on each store, by store id.
     pub stores: HashMap<StoreId, StoreInfluence>,
@@ -189,12 +189,12 @@ pub struct StoreInfluence {
     pub removing: usize,
 }
 
-/// What the [preferred node](super::affinity) asks of the schedulers.
+/// The requests of the [preferred node](super::affinity) to the schedulers.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct LeaderPreferences {
     /// The store on which the leaders are gathered, if they are.
     pub store: Option<StoreId>,
-    /// Whether its node is ready to receive them.
+    /// The preferred node is ready to receive leaders.
     pub is_ready: bool,
     /// Whether the regions that have no replica on it should get one.
     pub moves_replicas: bool,
@@ -229,7 +229,7 @@ pub struct ClusterView<'a> {
     pub location_labels: Vec<String>,
     /// Sum of the leader loads of the hot regions.
     pub hot_load: u64,
-    /// Where the regions with a running operator will be.
+    /// The placements of regions once their running operators finish.
     pub pending_placements: &'a HashMap<RegionId, Placement>,
     /// Current time, in Unix milliseconds.
     pub now_ms: u64,

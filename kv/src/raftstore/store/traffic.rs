@@ -10,7 +10,7 @@ use crate::raftstore::registry::RegionHandle;
 /// Number of keys of a scan that cost as much as one read of a single key.
 const SCANNED_KEYS_PER_READ: u64 = 32;
 
-/// What a peer has counted since it was created.
+/// The traffic that a peer has counted since it was created.
 pub(crate) struct Traffic {
     pub(crate) region: Arc<metapb::Region>,
     pub(crate) term: u64,

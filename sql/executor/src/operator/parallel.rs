@@ -305,7 +305,7 @@ struct Job {
 struct Progress {
     output: Vec<RecordBatch>,
     output_bytes: usize,
-    /// What follows `output`: further rows, an error or nothing.
+    /// The rest of the stream after `output`: further rows, an error or nothing.
     remaining: RowStream,
     warnings: Arc<Warnings>,
     /// The charge for the morsel and for `output`.

@@ -132,7 +132,7 @@ fn output(
     Ok(Some(output))
 }
 
-/// What the point get of an UPDATE or DELETE will probably return. It serves only to predict the statement's locks.
+/// The probable result of the point get of an UPDATE or DELETE. It serves only to predict the statement's locks.
 pub(crate) struct Guess<'c> {
     txn: &'c Transaction,
     /// The keys that the get locks, in order, and their values.
