@@ -80,6 +80,8 @@ pub struct UniqueConflict<'a> {
     pub index: &'a IndexInfo,
     /// Handle of the existing row.
     pub handle: Handle,
+    /// Key of the locked index entry, unless the conflict is on the row key.
+    entry_key: Option<Bytes>,
 }
 
 impl<'a> TableWriter<'a> {
@@ -409,7 +411,11 @@ impl<'a> TableWriter<'a> {
         let table = self.physical(row)?;
         if self.has_clustered_key() && self.locks.lock(&row::row_key(table.id, handle), mode).await?.is_some()
         {
-            return Ok(self.table.primary().map(|index| UniqueConflict { index, handle: handle.clone() }));
+            return Ok(self.table.primary().map(|index| UniqueConflict {
+                index,
+                handle: handle.clone(),
+                entry_key: None,
+            }));
         }
         for index in &self.table.indexes {
             if table.is_clustered(index) || !index.unique || !index.state.is_writable() {
@@ -424,12 +430,39 @@ impl<'a> TableWriter<'a> {
                         let mut keys = Vec::new();
                         self.push_keys(row, handle, true, &mut keys)?;
                         keys.iter().for_each(|key| self.locks.abandon(key));
-                        return Ok(Some(UniqueConflict { index, handle: owner }));
+                        return Ok(Some(UniqueConflict { index, handle: owner, entry_key: Some(entry.key) }));
                     }
                 }
             }
         }
         Ok(None)
+    }
+
+    /// Locks and returns the existing row with which `row` conflicts.
+    ///
+    /// # Errors
+    ///
+    /// Returns `LockLost` if the row has lost its index entry because the lock on that entry was lost. Also fails if
+    /// the row is missing for another reason, or as [`TableWriter::get_row`] does.
+    pub(crate) async fn conflicting_row(
+        &mut self,
+        conflict: &UniqueConflict<'_>,
+        row: &[Datum],
+    ) -> Result<Row> {
+        let old = self.get_row(&conflict.handle, row).await?;
+        if let Some(key) = &conflict.entry_key {
+            let mut has_entry = false;
+            if let Some(old) = &old {
+                for entry in index_kind::entries(self.physical(row)?, conflict.index, old, &conflict.handle)?
+                {
+                    has_entry |= entry.key == *key;
+                }
+            }
+            if !has_entry {
+                Box::pin(self.txn.validate_lock(key.clone())).await?;
+            }
+        }
+        old.ok_or_else(|| Error::internal("an index entry has no row"))
     }
 
     /// Locks and returns the current row with this handle in the same partition as `sibling`.

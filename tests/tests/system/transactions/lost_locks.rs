@@ -124,6 +124,73 @@ async fn transaction_fails_if_its_locks_are_lost() -> Result<()> {
     Ok(())
 }
 
+/// Each statement locks a unique index entry and waits for its row. The lock on the entry is lost, and the holder of
+/// the row removes the entry.
+#[tokio::test(flavor = "multi_thread")]
+async fn statement_fails_if_its_lock_on_an_index_entry_is_lost() -> Result<()> {
+    const DELETE: &str = "DELETE FROM t WHERE id = {2}";
+    const CHANGE_KEY: &str = "UPDATE t SET u = {3} WHERE id = {2}";
+    const REPLACE: &str = "REPLACE INTO t VALUES ({5}, {2}, 0)";
+    const UPSERT: &str = "INSERT INTO t VALUES ({5}, {2}, 0) ON DUPLICATE KEY UPDATE v = 1";
+    const SELECT: &str = "SELECT * FROM t WHERE u = {2} FOR UPDATE";
+    let cases = [(REPLACE, DELETE), (UPSERT, DELETE), (UPSERT, CHANGE_KEY), (SELECT, CHANGE_KEY)];
+
+    let mut cluster = Cluster::with_stores(3)?;
+    cluster.add_sql()?;
+    for name in cluster.ctl(&["scheduler", "list"])?.lines() {
+        cluster.ctl(&["scheduler", "off", name])?;
+    }
+    let mut other = cluster.connect("").await?;
+    other.query_drop("CREATE DATABASE d").await?;
+    other.query_drop("USE d").await?;
+    other.query_drop("CREATE TABLE t (id INT PRIMARY KEY, u INT UNIQUE, v INT)").await?;
+    other.query_drop("SPLIT TABLE t BY (0)").await?;
+    // The index entries are in the table's first region, and the rows in its last.
+    let mut rows = 0_u64;
+    wait_until("the rows are in a region of their own", || {
+        let regions = cluster.ctl(&["region", "table", "d.t"])?;
+        rows =
+            regions.lines().last().and_then(|line| line.split('\t').next()).context("no region")?.parse()?;
+        Ok(rows != cluster.region_of_table("d.t")?.id)
+    })?;
+    until_async("all regions are replicated", async || Ok(cluster.is_healthy(3).await)).await?;
+    let entries = cluster.region_of_table("d.t")?;
+    cluster.transfer_leader(entries.id, entries.stores[0])?;
+    cluster.transfer_leader(rows, entries.stores[1])?;
+    for number in 0..cases.len() {
+        other.query_drop(with_ids("INSERT INTO t VALUES ({2}, {2}, 0)", number)).await?;
+    }
+
+    let mut sessions = Vec::new();
+    for (number, (statement, change)) in cases.into_iter().enumerate() {
+        let mut holder = cluster.connect("d").await?;
+        holder.query_drop("BEGIN").await?;
+        holder.query_drop(with_ids("SELECT * FROM t WHERE id = {2} FOR UPDATE", number)).await?;
+        let mut waiter = cluster.connect("d").await?;
+        waiter.query_drop("BEGIN").await?;
+        let statement = with_ids(statement, number);
+        let waiter = tokio::spawn(async move { waiter.query::<mysql_async::Row, _>(statement).await });
+        sessions.push((holder, with_ids(change, number), waiter));
+    }
+    let waiting = "SELECT COUNT(*) FROM performance_schema.data_lock_waits";
+    until_async("all statements wait for their rows", async || {
+        Ok(other.query_first::<usize, _>(waiting).await? == Some(cases.len()))
+    })
+    .await?;
+    let leader = cluster.store_process(entries.stores[0]).await.context("the leader's store is unknown")?;
+    cluster[leader].kill();
+
+    for (mut holder, change, waiter) in sessions {
+        holder.query_drop(change.as_str()).await?;
+        holder.query_drop("COMMIT").await?;
+        let result = waiter.await?;
+        let is_lost =
+            matches!(&result, Err(mysql_async::Error::Server(error)) if error.message.contains("was lost"));
+        ensure!(is_lost, "after {change}: {result:?}");
+    }
+    Ok(())
+}
+
 /// A bulk load publishes its rows without a commit, but must not do so if their source has changed.
 #[tokio::test(flavor = "multi_thread")]
 async fn bulk_load_validates_the_locks_on_its_source() -> Result<()> {

@@ -185,6 +185,21 @@ impl Transaction {
         }
     }
 
+    /// Checks that the store still has the transaction's key lock on `key`. It does nothing if the transaction has no
+    /// such lock, is optimistic, or runs on TiKV.
+    ///
+    /// # Errors
+    ///
+    /// Fails with `LockLost`, or if a region stays unavailable.
+    pub async fn validate_lock(&self, key: Bytes) -> Result<()> {
+        if self.mode() == TxnMode::Optimistic || !self.uses_range_locks() {
+            return Ok(());
+        }
+        let grant = self.with_state(|state| state.locks.get(&key).map(|lock| lock.grant));
+        let Some(grant) = grant else { return Ok(()) };
+        self.lock_owner().await?.validate_key(key, grant).await
+    }
+
     /// Returns whether the transaction's lock on `key` is a shared one.
     #[must_use]
     pub fn holds_shared_lock(&self, key: &[u8]) -> bool {

@@ -142,6 +142,17 @@ impl LockOwner {
         self.apply(Update::new(Action::Validate, commit_ts), LockSet { keys: Vec::new(), ranges }).await
     }
 
+    /// Checks that a key lock is still held under `grant`.
+    ///
+    /// # Errors
+    ///
+    /// Fails with `LockLost`, or if a region stays unavailable.
+    pub async fn validate_key(&self, key: Bytes, grant: GrantId) -> Result<()> {
+        let grant = move |_: &[u8]| grant;
+        let update = Update { grant: Some(&grant), ..Update::new(Action::Validate, Timestamp::ZERO) };
+        self.apply(update, LockSet { keys: vec![key], ranges: Vec::new() }).await
+    }
+
     /// Checks that range locks are still held, and releases them in any case.
     ///
     /// # Errors

@@ -665,8 +665,7 @@ impl<'a> Inserter<'a> {
     /// otherwise 0 (1 with `CLIENT_FOUND_ROWS`).
     async fn update_existing(&mut self, new: &NewRow, conflict: UniqueConflict<'a>) -> Result<()> {
         let table = self.table();
-        let old = self.writer.get_row(&conflict.handle, &new.row).await?;
-        let old = old.ok_or_else(|| Error::internal("an index entry has no row"))?;
+        let old = self.writer.conflicting_row(&conflict, &new.row).await?;
         let columns = table.columns.len();
         let mut input: Row = old.iter().chain(&new.row).chain(&new.source).cloned().collect();
         for assignment in &self.plan.on_duplicate {
@@ -755,8 +754,7 @@ pub(crate) async fn replace_row(inserter: &mut Inserter<'_>, new: &NewRow) -> Re
                 &new.row,
             ));
         }
-        let old = inserter.writer.get_row(&conflict.handle, &new.row).await?;
-        let old = old.ok_or_else(|| Error::internal("an index entry has no row"))?;
+        let old = inserter.writer.conflicting_row(&conflict, &new.row).await?;
         let (ctx, table) = (inserter.ctx, inserter.table());
         let last_unique = inserter.table().indexes.iter().rfind(|index| index.unique);
         let is_in_place = last_unique.is_some_and(|index| index.id == conflict.index.id)

@@ -96,8 +96,37 @@ pub async fn read(get: &PointGet, ctx: &ExecContext, is_whole_statement: bool) -
     let key = row_key(table.id, &handle);
     let value = if value.is_some() { value } else { mode.read(&key).await? };
     let Some(value) = value else { return Ok(None) };
+    if let (ReadMode::Locked(txn, _), Some(index)) = (&mode, &get.key.index)
+        && let Some(entry_key) = stale_entry(table, index, &values, &handle, &value, &ctx.eval)?
+    {
+        Box::pin(txn.validate_lock(entry_key)).await?;
+    }
     ctx.eval.stage.add_fetched(io_counts::target(&get.access.table, get.key.index.as_deref()), 1);
     output(get, &key, &handle, &value, &ctx.eval)
+}
+
+/// Returns the key of the unique index entry for `values` if the stored row has other values, as it may after the
+/// lock on that entry was lost. Generated columns are not compared, because evaluating them may raise warnings.
+fn stale_entry(
+    table: &TableInfo,
+    index: &IndexInfo,
+    values: &[Datum],
+    handle: &Handle,
+    value: &[u8],
+    eval: &EvalContext,
+) -> Result<Option<Bytes>> {
+    let (stored, mut current) = (RowView::new(value)?, Vec::with_capacity(values.len()));
+    for (part, expected) in index.columns.iter().zip(values) {
+        current.push(match table.columns[part.offset].generated {
+            Some(_) => expected.clone(),
+            None => decode_column(eval, table, handle, &stored, part.offset)?,
+        });
+    }
+    if current == values {
+        return Ok(None);
+    }
+    let current_key = unique_key(table, index, &current)?;
+    Ok(unique_key(table, index, values)?.filter(|key| Some(key) != current_key.as_ref()))
 }
 
 /// Returns the output for a stored row, if it passes the filter.
