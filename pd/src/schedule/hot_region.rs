@@ -116,7 +116,8 @@ fn split(view: &ClusterView<'_>, region: &RegionInfo, load: &RegionLoad, pieces:
     if view.is_newly_split(region) {
         return None;
     }
-    let goal = Goal::Split { keys: load_split::split_keys(load, pieces)? };
+    let is_on_all_stores = view.stores_of(region).count() >= view.stores.len();
+    let goal = Goal::Split { keys: load_split::split_keys(load, pieces, is_on_all_stores)? };
     Some(Proposal {
         region_id: region.meta.id(),
         reason: "split-hot-region",

@@ -9,14 +9,22 @@ const PIECES_MAX: u64 = 16;
 const PIECE_LOAD_MIN: u64 = 400;
 /// Largest share of the region's load that one piece may be expected to have.
 const PIECE_SHARE_MAX: f64 = 0.75;
+/// Largest share of the writes that may cross a key, if every store has a replica of the region.
+const CROSSING_WRITES_MAX: f64 = 0.2;
+/// Share of the whole load below which crossing writes are ignored.
+const CROSSING_LOAD_MIN: f64 = 0.01;
 
 /// Returns the keys that split a region into up to `pieces` of similar load, or `None` if no split is worth its cost.
-pub(super) fn split_keys(load: &RegionLoad, pieces: u64) -> Option<Vec<Bytes>> {
+///
+/// If the region `is_on_all_stores`, each of them already applies all its writes and serves reads. A split then spreads
+/// only the leader's own work, which is less than what crossing writes add on every replica.
+pub(super) fn split_keys(load: &RegionLoad, pieces: u64, is_on_all_stores: bool) -> Option<Vec<Bytes>> {
+    let write_share = 1.0 - load.reads as f64 / load.leader_load().max(1) as f64;
+    let crossing_max = CROSSING_LOAD_MIN.max(write_share * CROSSING_WRITES_MAX);
+    let is_allowed = |candidate: &&SplitCandidate| !is_on_all_stores || candidate.crossing <= crossing_max;
+    let candidates: Vec<SplitCandidate> = load.split_candidates.iter().filter(is_allowed).cloned().collect();
     let pieces = pieces.min(PIECES_MAX).min(load.leader_load() / PIECE_LOAD_MIN);
-    let chosen = (2..=pieces)
-        .rev()
-        .map(|pieces| choose(&load.split_candidates, pieces))
-        .find(|chosen| helps(chosen))?;
+    let chosen = (2..=pieces).rev().map(|pieces| choose(&candidates, pieces)).find(|chosen| helps(chosen))?;
     Some(chosen.into_iter().map(|candidate| candidate.key.clone()).collect())
 }
 
@@ -68,7 +76,7 @@ mod tests {
         };
         let split_candidates = positions.map(candidate).collect();
         let load = RegionLoad { reads: 10_000, split_candidates, ..RegionLoad::default() };
-        split_keys(&load, pieces).unwrap_or_default().iter().map(|key| key[0]).collect()
+        split_keys(&load, pieces, false).unwrap_or_default().iter().map(|key| key[0]).collect()
     }
 
     #[test]
@@ -84,6 +92,19 @@ mod tests {
         let crossing = |percent: u8| 3.0 * f64::from(percent) * f64::from(100 - percent) / 10_000.0;
         assert_eq!(split(1..100, &tables, crossing, 3), [33, 67]);
         assert_eq!(split(1..100, &tables, crossing, 6), tables);
+    }
+
+    #[test]
+    fn region_on_all_stores_is_split_only_where_few_writes_cross() {
+        let splits = |reads: u64, crossing: f64, is_on_all_stores: bool| {
+            let candidate = SplitCandidate { position: 0.5, crossing, ..SplitCandidate::default() };
+            let split_candidates = vec![candidate];
+            let load = RegionLoad { reads, writes: 1_000, split_candidates, ..RegionLoad::default() };
+            split_keys(&load, 2, is_on_all_stores).is_some()
+        };
+        assert!(splits(0, 0.4, false) && !splits(0, 0.4, true));
+        assert!(splits(0, 0.1, true) && !splits(20_000, 0.1, true));
+        assert!(splits(1_000_000, 0.003, true));
     }
 
     #[test]
