@@ -145,13 +145,14 @@ async fn statement_fails_if_its_lock_on_an_index_entry_is_lost() -> Result<()> {
     other.query_drop("USE d").await?;
     other.query_drop("CREATE TABLE t (id INT PRIMARY KEY, u INT UNIQUE, v INT)").await?;
     other.query_drop("SPLIT TABLE t BY (0)").await?;
-    // The index entries are in the table's first region, and the rows in its last.
+    // The table's regions hold the index entries, the negative ids, the other ids, and the keys after the rows.
     let mut rows = 0_u64;
     wait_until("the rows are in a region of their own", || {
         let regions = cluster.ctl(&["region", "table", "d.t"])?;
-        rows =
-            regions.lines().last().and_then(|line| line.split('\t').next()).context("no region")?.parse()?;
-        Ok(rows != cluster.region_of_table("d.t")?.id)
+        let ids: Vec<&str> = regions.lines().skip(1).filter_map(|line| line.split('\t').next()).collect();
+        let [_, _, id, _] = ids[..] else { return Ok(false) };
+        rows = id.parse()?;
+        Ok(true)
     })?;
     until_async("all regions are replicated", async || Ok(cluster.is_healthy(3).await)).await?;
     let entries = cluster.region_of_table("d.t")?;
@@ -177,12 +178,13 @@ async fn statement_fails_if_its_lock_on_an_index_entry_is_lost() -> Result<()> {
         Ok(other.query_first::<usize, _>(waiting).await? == Some(cases.len()))
     })
     .await?;
+    ensure!(cluster.region(rows)?.leader == Some(entries.stores[1]), "the leader of the rows has moved");
     let leader = cluster.store_process(entries.stores[0]).await.context("the leader's store is unknown")?;
     cluster[leader].kill();
 
     for (mut holder, change, waiter) in sessions {
-        holder.query_drop(change.as_str()).await?;
-        holder.query_drop("COMMIT").await?;
+        holder.query_drop(change.as_str()).await.with_context(|| change.clone())?;
+        holder.query_drop("COMMIT").await.with_context(|| format!("commit of {change}"))?;
         let result = waiter.await?;
         let is_lost =
             matches!(&result, Err(mysql_async::Error::Server(error)) if error.message.contains("was lost"));
