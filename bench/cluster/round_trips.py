@@ -6,10 +6,12 @@ import random
 import signal
 import subprocess
 import sys
+import time
 from pathlib import Path
 
 from harness import BATCH_ROWS, Run, cluster, create_sequence, query, wait_until
 
+GATHER_SECONDS = 30
 REPEATS = int(os.environ.get("BENCH_REPEATS", 50))
 TABLES = {
     "member": "id INT PRIMARY KEY, card INT UNIQUE, branch INT, fees INT, KEY (branch)",
@@ -85,9 +87,7 @@ def measure(run, nodes):
         ctl("operators", "add", "transfer-leader", region(table)[0], store)
         return region(table)[4].endswith(f"@{store}")
 
-    def report(placement, stores, clients):
-        for table, store in zip(TABLES, itertools.cycle(stores)):
-            wait_until(f"the leader of {table}", lambda: lead(table, store), 60)
+    def report(placement, clients):
         for name, statements in WORK.items():
             total = sum(mean_round_trips(node, statements) for node in clients)
             run.report(f"{placement}, {name}", "round trips", total / len(clients))
@@ -104,9 +104,17 @@ def measure(run, nodes):
             query(connection, f"INSERT INTO {table} SELECT {values} FROM seq")
             query(connection, f"ANALYZE TABLE {table}")
 
-    report("leaders spread", [store[0] for store in ctl("stores", check=True)], nodes)
-    leader = next(member for member in ctl("nodes", check=True) if member[4] == "leader")
-    report("on the leading node", [leader[3]], [node for node in nodes if f"127.0.0.1:{node.pd_port}" in leader])
+    for table, store in zip(TABLES, itertools.cycle(ctl("stores", check=True))):
+        wait_until(f"the leader of {table}", lambda: lead(table, store[0]), 60)
+    report("leaders spread", nodes)
+
+    # A node becomes the preferred one by running most statements.
+    ctl("scheduler", "on", "leader-affinity", check=True)
+    deadline = time.monotonic() + GATHER_SECONDS
+    while time.monotonic() < deadline:
+        for statements in WORK.values():
+            mean_round_trips(nodes[0], statements)
+    report("on the preferred node", nodes[:1])
 
 
 def main():
