@@ -35,7 +35,7 @@ pub(crate) enum KeyMode {
 }
 
 impl KeyMode {
-    /// Returns the lock to take in advance. A missing parent gets its gap lock only when its row is written.
+    /// Returns the predicted lock. The gap of a missing parent is locked only when the row is written.
     fn speculative_lock(self) -> KeyLock {
         match self {
             KeyMode::Blind => KeyLock::Blind,

@@ -38,7 +38,7 @@ impl Transaction {
         cluster.transport().peek(leader, key)
     }
 
-    /// Takes the locks that the statement is about to take in this order, without waiting. It keeps those before the first
+    /// Acquires the predicted locks of a statement in the given order, without waiting. It keeps those before the first
     /// conflict, and up to and including the first key that is not as predicted:
     ///
     /// | Lock | Prediction |
