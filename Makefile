@@ -65,9 +65,9 @@ fuzz-plans: build ## Compare chosen plans with forced ones. Options: PLAN_ROWS, 
 fuzz-schedules: setup build ## Compare concurrent schedules on three nodes with MySQL. Options: SCHEDULES, SCHEDULE_MIX, FUZZ_SEED.
 	RUTILE_BIN=$(CARGO_TARGET_DIR)/release/rutile scripts/mysql.sh with $(CARGO_TARGET_DIR)/release/rutile-schedules fuzz
 
-# The benchmarks measure the executable of `make run`, or with PGO=1 that of `make dist`.
+# The benchmarks measure the executable of `make run`, and with PGO=1 also that of `make dist`.
 bench: $(if $(PGO),build-pgo)
-bench: export RUTILE_BIN ?= $(CARGO_TARGET_DIR)/$(if $(PGO),dist,release)/rutile
+bench: export RUTILE_PGO_BIN ?= $(if $(PGO),$(CARGO_TARGET_DIR)/dist/rutile)
 bench: setup-bench ## Run benchmarks beside MySQL and MariaDB, and print one table. Options: BENCH, their names; PGO=1.
 	cargo build --release --locked --workspace --bin rutile $(if $(filter raw,$(BENCH)),--example raw-load)
 	bench/run.sh $(BENCH)

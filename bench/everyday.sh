@@ -9,12 +9,12 @@ venv=${RUTILE_VENV:-$HOME/.cache/rutile/venv}
 scale=${BENCH_SCALE:-1}
 seconds=${BENCH_SECONDS:-0.5}
 
-start_rutile
+start_builds start_rutile
 start_mariadb
 start_mysql
 servers=()
 for n in "${!names[@]}"; do servers+=("${names[n]}=${ports[n]}"); done
 
 note "Everyday statements: scale $scale, one connection, the median time of about $seconds s of executions"
-"$venv/bin/python" -B "$(dirname "$0")/everyday/run.py" "${servers[@]}" --scale "$scale" --seconds "$seconds" \
+"$venv/bin/python" -B "$(dirname "$0")/everyday/run.py" "${servers[@]}" --builds "${#rutile_ports[@]}" --scale "$scale" --seconds "$seconds" \
   --shapes "${BENCH_SHAPES:-}" | while IFS=$'\t' read -ra fields; do report "${fields[@]}"; done

@@ -9,7 +9,7 @@ source "$here/lib.sh"
 seconds=${BENCH_SECONDS:-4}
 threads=${BENCH_THREADS:-64}
 
-start_rutile
+start_builds start_rutile
 start_mariadb
 start_mysql
 

@@ -1,10 +1,13 @@
 # Helpers sourced by the benchmark scripts: a work directory, servers that stop on exit, free ports, and reporting.
 #   RUTILE_BIN=… overrides the binary; the default is the latest release build.
+#   RUTILE_PGO_BIN=… names the executable of `make dist`, which the default benchmarks then measure as a second server.
 #   MYSQL_PEER=127.0.0.1:port names a disposable MySQL server (root, no password) to use instead of starting one.
 #   BENCH_MYSQL=0 skips MySQL, and BENCH_MARIADB=0 skips MariaDB and Galera.
 repository=$(realpath "$(dirname "${BASH_SOURCE[0]}")/..")
 target=${CARGO_TARGET_DIR:-$HOME/.cache/rutile/target}/release
 bin=${RUTILE_BIN:-$target/rutile}
+# The name of the Rutile server in the table, and the prefix of its files. `start_builds` changes them.
+rutile_name=Rutile rutile_prefix=""
 work=$(mktemp -d)
 pids=()
 
@@ -84,12 +87,12 @@ start_rutile_nodes() {
   for n in 1 2 3; do pd_ports[n]=$(free_port); sql_ports[n]=$(free_port); done
   pd_addresses=127.0.0.1:${pd_ports[1]},127.0.0.1:${pd_ports[2]},127.0.0.1:${pd_ports[3]}
   for n in 1 2 3; do
-    run_in_background "node$n" "$bin" start --data-dir "$work/node$n" --join "$pd_addresses" --pd-port "${pd_ports[n]}" \
-      --sql-port "${sql_ports[n]}" --kv-port "$(free_port)" --status-port "$(free_port)"
+    run_in_background "${rutile_prefix}node$n" "$bin" start --data-dir "$work/${rutile_prefix}node$n" --join "$pd_addresses" \
+      --pd-port "${pd_ports[n]}" --sql-port "${sql_ports[n]}" --kv-port "$(free_port)" --status-port "$(free_port)"
   done
   wait_ready "${sql_ports[1]}"
   wait_until "three replicas of every region" three_replicas
-  names+=(Rutile); ports+=("${sql_ports[1]}")
+  names+=("$rutile_name"); ports+=("${sql_ports[1]}")
 }
 
 three_replicas() {
@@ -129,10 +132,17 @@ start_mysql() {
 
 start_rutile() {
   local port; port=$(free_port)
-  run_in_background rutile "$bin" playground --data-dir "$work/rutile" --sql-port "$port" --pd-port "$(free_port)" \
-    --kv-port "$(free_port)" --status-port "$(free_port)"
+  run_in_background "${rutile_prefix}rutile" "$bin" playground --data-dir "$work/${rutile_prefix}rutile" --sql-port "$port" \
+    --pd-port "$(free_port)" --kv-port "$(free_port)" --status-port "$(free_port)"
   wait_ready "$port"
-  names+=(Rutile); ports+=("$port")
+  names+=("$rutile_name"); ports+=("$port")
+}
+
+# start_builds START: calls start_rutile or start_rutile_nodes for each build, and sets rutile_ports. Start the peers afterwards.
+start_builds() {
+  "$1"
+  [ -z "${RUTILE_PGO_BIN:-}" ] || bin=$RUTILE_PGO_BIN rutile_name="Rutile (dist)" rutile_prefix=dist- "$1"
+  rutile_ports=("${ports[@]}")
 }
 
 # Galera's state snapshot transfer fails when run as root.

@@ -39,6 +39,10 @@ esac
 cpu=$(lscpu | sed -n 's/^Model name: *//p' | head -n 1)
 memory=$(awk '/^MemTotal/ { printf "%.0f", $2 / 1048576 }' /proc/meminfo)
 note "Rutile $version, commit $commit, $build, default settings, on $(date -u +%F)"
+if [ -n "${RUTILE_PGO_BIN:-}" ]; then
+  pgo_version=$("$RUTILE_PGO_BIN" --version | cut -d' ' -f2)
+  note "Rutile (dist) $pgo_version: the profile-guided build of \`make dist\`, default settings"
+fi
 note "Machine: $(nproc) cores of $cpu, $memory GiB of memory, $(df --output=fstype "$work" | tail -n 1), $(uname -sr)"
 
 status=0

@@ -53,10 +53,17 @@ prepare() { # port
   sb "$1" read_write 4 prepare >/dev/null
 }
 
-if [ "$nodes" = 1 ]; then start_rutile; start_mariadb; start_mysql; else start_rutile_nodes; start_galera; fi
+if [ "$nodes" = 1 ]; then
+  start_builds start_rutile; start_mariadb; start_mysql
+else
+  start_builds start_rutile_nodes; start_galera
+fi
 for port in "${ports[@]}"; do prepare "$port"; done
-# Gives Rutile's leaders time to move to the node that is used.
-if [ "$nodes" = 3 ]; then seconds=30 measure "${ports[0]}" read_write 4 >/dev/null; fi
+# Gives Rutile's leaders time to move to the node that is used. They spread again after an idle minute, so the turns of
+# the other servers together must be shorter than that.
+if [ "$nodes" = 3 ]; then
+  for port in "${rutile_ports[@]}"; do seconds=30 measure "$port" read_write 4 >/dev/null; done
+fi
 
 note "$title: $tables tables of $rows rows, $seconds s per figure"
 compare_transactions "$title" "${BENCH_CASES:-$cases}" "${BENCH_THREADS:-1 16}"

@@ -2,14 +2,17 @@
 
 import sys
 
+# The builds of Rutile, with the titles of their ratios. All other servers are peers.
+BUILDS = {"Rutile": "Ratio", "Rutile (dist)": "Ratio (dist)"}
 
-def ratio(unit, figures):
-    """Returns Rutile's speed divided by that of the fastest peer, in bold if Rutile is slower."""
+
+def ratio(build, unit, figures):
+    """Returns a build's speed divided by that of the fastest peer, in bold if the build is slower."""
     numbers = {server: float(figure) for server, figure in figures.items() if figure != "failed"}
-    own = numbers.pop("Rutile", None)
-    if own is None or not numbers:
+    own, peers = numbers.get(build), [number for server, number in numbers.items() if server not in BUILDS]
+    if own is None or not peers:
         return ""
-    above, below = (own, max(numbers.values())) if unit.endswith("/s") else (min(numbers.values()), own)
+    above, below = (own, max(peers)) if unit.endswith("/s") else (min(peers), own)
     if below == 0:
         return ""
     text = f"{above / below:.2f}"
@@ -34,10 +37,13 @@ def main():
     for note in notes:
         print(f"- {note}")
     print()
-    print_row("Workload", *servers, "Unit", "Ratio")
-    print("|---|" + "--:|" * len(servers) + "---|--:|")
+    builds = [build for build in BUILDS if build in servers]
+    servers = builds + [server for server in servers if server not in BUILDS]
+    print_row("Workload", *servers, "Unit", *(BUILDS[build] for build in builds))
+    print("|---|" + "--:|" * len(servers) + "---|" + "--:|" * len(builds))
     for (workload, unit), figures in rows.items():
-        print_row(workload, *(figures.get(server, "") for server in servers), unit, ratio(unit, figures))
+        ratios = [ratio(build, unit, figures) for build in builds]
+        print_row(workload, *(figures.get(server, "") for server in servers), unit, *ratios)
 
 
 if __name__ == "__main__":

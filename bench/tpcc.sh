@@ -16,7 +16,7 @@ measure() { # port case threads
     --procedures="$([ "$2" = procedures ] && echo on || echo off)" --threads="$3" --time="$seconds" run
 }
 
-start_rutile
+start_builds start_rutile
 start_mariadb --local-infile=1
 start_mysql
 tpcc prepare >/dev/null
@@ -33,7 +33,8 @@ sync
 
 note "TPC-C: $warehouses warehouses, $seconds s per figure"
 compare_transactions TPC-C "${BENCH_CASES:-statements procedures}" "${BENCH_THREADS:-16}"
-broken=$(query "${ports[0]}" "USE tpcc; $(cat "$here/consistency.sql")")
+broken=""
+for port in "${rutile_ports[@]}"; do broken+=$(query "$port" "USE tpcc; $(cat "$here/consistency.sql")"); done
 for port in "${ports[@]}"; do query "$port" 'DROP DATABASE tpcc'; done
 [ -z "$broken" ] || { echo "consistency conditions do not hold:" >&2; head <<<"$broken" >&2; exit 1; }
 echo "The consistency conditions hold."

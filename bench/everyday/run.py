@@ -67,8 +67,8 @@ def execute(connection, script):
     return time.perf_counter() - start, results
 
 
-def measure(connections, shape, values, seconds):
-    """Returns each server's median seconds for a shape, and whether the first server agreed with the last."""
+def measure(connections, builds, shape, values, seconds):
+    """Returns each server's median seconds for a shape, and whether the first `builds` servers agreed with the last."""
     times = [[] for _ in connections]
     agrees, deadline = True, time.monotonic() + seconds * len(connections)
     while len(times[0]) < EXECUTIONS_MIN or (len(times[0]) < EXECUTIONS_MAX and time.monotonic() < deadline):
@@ -77,13 +77,14 @@ def measure(connections, shape, values, seconds):
             spent, results = execute(connection, script)
             elapsed.append(spent)
             answers.append([sorted(map(repr, rows)) for rows in results])
-        agrees &= answers[0] == answers[-1]
+        agrees &= all(answer == answers[-1] for answer in answers[:builds])
     return [statistics.median(elapsed) for elapsed in times], agrees
 
 
 def main():
     parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("servers", nargs="+", help="NAME=PORT on 127.0.0.1; the first is compared with the others")
+    parser.add_argument("servers", nargs="+", help="NAME=PORT on 127.0.0.1")
+    parser.add_argument("--builds", type=int, default=1, help="how many of the first servers are checked against the last")
     parser.add_argument("--scale", type=float, default=1, help="multiplies the table sizes, up to 2.5")
     parser.add_argument("--seconds", type=float, default=1, help="time for each shape and server")
     parser.add_argument("--shapes", default="", help="a regular expression that selects shapes by name")
@@ -104,7 +105,7 @@ def main():
     rows, wrong, values = [], [], Values(sizes)
     for name, shape in read_shapes(here / "shapes.sql").items():
         if re.search(args.shapes, name):
-            medians, agrees = measure(connections, shape, values, args.seconds)
+            medians, agrees = measure(connections, args.builds, shape, values, args.seconds)
             rows.append([median * 1e6 for median in medians])
             report(name, "µs", rows[-1])
             if not agrees:
