@@ -1,5 +1,5 @@
 //! Resource control for all servers and tools: memory quotas, spill files, cancellation, CPU scheduling,
-//! supervision and process exit, the units in which limits are configured, and the time.
+//! supervision and process exit, the units in which limits are configured, the time, and a stable hash.
 
 pub mod background;
 pub mod checkpoint;
@@ -7,6 +7,7 @@ pub mod clock;
 pub mod cpu;
 pub mod exit;
 pub mod faults;
+pub mod hash;
 pub mod memory;
 pub mod signals;
 pub mod spill;
@@ -16,6 +17,11 @@ pub mod system_memory;
 pub mod units;
 
 pub use self::memory::{MemoryBudget, MemoryTracker, Reservation};
+
+/// Keeps a value off the cache lines of its neighbors.
+#[derive(Debug, Default)]
+#[repr(align(128))]
+pub struct CachePadded<T>(pub T);
 
 /// The result of work that is subject to limits.
 pub type Result<T> = std::result::Result<T, Error>;

@@ -87,8 +87,7 @@ fn key(number: u64) -> Vec<u8> {
 /// A cheap generator of key numbers (splitmix64), one per client.
 fn next(state: &mut u64) -> u64 {
     *state = state.wrapping_add(0x9E37_79B9_7F4A_7C15);
-    let z = (*state ^ (*state >> 30)).wrapping_mul(0xBF58_476D_1CE4_E5B9);
-    (z ^ (z >> 27)).wrapping_mul(0x94D0_49BB_1331_11EB)
+    rutile_base::hash::mix(*state)
 }
 
 async fn client(

@@ -4,15 +4,14 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
+use rutile_base::CachePadded;
 use rutile_proto::ids::Timestamp;
 
 /// Number of shards. It is prime, so that both the physical and the logical part of a timestamp select one.
 const SHARD_COUNT: usize = 31;
 
 /// Reference counts of timestamps, on cache lines of their own.
-#[derive(Debug, Default)]
-#[repr(align(128))]
-struct Shard(Mutex<BTreeMap<Timestamp, usize>>);
+type Shard = CachePadded<Mutex<BTreeMap<Timestamp, usize>>>;
 
 /// The timestamps in use by one client.
 #[derive(Debug, Default)]

@@ -7,15 +7,12 @@
 //! Invariant: the shards of a range include every shard of each key in it, because the number from which a key's
 //! group is derived never decreases in key order. Regions play no part, so splits and merges move nothing.
 
+use rutile_base::CachePadded;
+
 /// Number of groups. It is prime, so that tables spread evenly whatever the distance between their ids.
 const GROUPS: usize = 61;
 /// Number of stripes in unit tests and simulations, whose schedules must not depend on the machine.
 const TEST_STRIPES: usize = 2;
-
-/// Keeps a value off the cache lines of its neighbors.
-#[derive(Default)]
-#[repr(align(128))]
-struct Padded<T>(T);
 
 /// The shards of one structure. Keys and bounds are all raw or all encoded.
 pub(super) struct KeyShards<T> {
@@ -24,7 +21,7 @@ pub(super) struct KeyShards<T> {
     stripes: usize,
     /// Not seeded at random, so that a simulation can be replayed.
     hasher: ahash::RandomState,
-    shards: Box<[Padded<T>]>,
+    shards: Box<[CachePadded<T>]>,
 }
 
 impl<T: Default> KeyShards<T> {
@@ -41,7 +38,7 @@ impl<T: Default> KeyShards<T> {
 
     fn new(table_prefix: &'static [u8], stripes: usize) -> Self {
         let stripes = if cfg!(test) { TEST_STRIPES } else { stripes.max(1) };
-        let shards = std::iter::repeat_with(Padded::default).take(GROUPS * stripes).collect();
+        let shards = std::iter::repeat_with(CachePadded::default).take(GROUPS * stripes).collect();
         KeyShards { table_prefix, stripes, hasher: ahash::RandomState::with_seeds(1, 2, 3, 4), shards }
     }
 }

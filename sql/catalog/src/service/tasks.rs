@@ -7,6 +7,8 @@
 //! An assignment is not a lock. Two servers can both run a task, so each task is fenced or safe to repeat.
 //! The weights must not change between releases, or a task could have no server during a rolling upgrade.
 
+use rutile_base::hash::mix;
+
 use crate::model::TableId;
 
 /// Background work that one SQL server does for the cluster.
@@ -37,15 +39,9 @@ impl ClusterTask {
             ClusterTask::Monitoring => (6, 0),
             ClusterTask::AutoAnalyze(table) => (7, table.0 as u64),
         };
+        // `mix` is a bijection, so two servers never have the same weight for a task.
         mix(mix(mix(kind) ^ subject) ^ server)
     }
-}
-
-/// The finalizer of SplitMix64. It is a bijection, so two servers never have the same weight for a task.
-fn mix(mut value: u64) -> u64 {
-    value = (value ^ (value >> 30)).wrapping_mul(0xBF58_476D_1CE4_E5B9);
-    value = (value ^ (value >> 27)).wrapping_mul(0x94D0_49BB_1331_11EB);
-    value ^ (value >> 31)
 }
 
 /// A server that can run tasks.

@@ -43,10 +43,9 @@ impl AutoRandom {
         if (value >> self.counter_bits) < self.shards() { value & self.counter_max() } else { 0 }
     }
 
-    /// Hashes a number to a shard. The hash is SplitMix64's, which also spreads numbers with a regular distance.
+    /// Hashes a number to a shard. Numbers with a regular distance are spread too.
     pub fn shard_for(self, seed: u64) -> u64 {
-        let mixed = (seed ^ (seed >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-        (mixed ^ (mixed >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb) >> (64 - self.shard_bits)
+        rutile_base::hash::mix(seed) >> (64 - self.shard_bits)
     }
 
     /// Returns the column attribute in SQL.

@@ -11,6 +11,7 @@ use std::sync::Arc;
 
 use arrow::array::{Array, ArrayRef, AsArray, Int64Array};
 use arrow::datatypes::{DataType, Decimal128Type, Int64Type, UInt64Type};
+use rutile_base::hash::mix;
 
 use super::ByteArrayView;
 use crate::array::repeat;
@@ -100,13 +101,6 @@ fn block_index(hash: u64, blocks: usize) -> usize {
 /// Selects four bits using the low end of the hash; the high end selects the block.
 fn block_mask(hash: u64) -> u64 {
     1 << (hash & 63) | 1 << (hash >> 6 & 63) | 1 << (hash >> 12 & 63) | 1 << (hash >> 18 & 63)
-}
-
-/// Mixes the bits of `value` with the SplitMix64 finalizer.
-fn mix(mut value: u64) -> u64 {
-    value = (value ^ (value >> 30)).wrapping_mul(0xBF58_476D_1CE4_E5B9);
-    value = (value ^ (value >> 27)).wrapping_mul(0x94D0_49BB_1331_11EB);
-    value ^ (value >> 31)
 }
 
 fn hash_bytes(bytes: &[u8]) -> u64 {
