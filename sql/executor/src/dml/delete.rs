@@ -13,7 +13,7 @@ use rutile_catalog::model::program::TriggerEvent;
 use rutile_catalog::table::constraint;
 use rutile_error::Result;
 use rutile_planner::plan::physical::PointGet;
-use rutile_planner::plan::{DeletePlan, DmlTarget, PhysicalNode};
+use rutile_planner::plan::{DeletePlan, DmlTarget};
 
 /// Runs a DELETE and records the affected rows in the statement's effects.
 ///
@@ -25,9 +25,7 @@ pub async fn execute(plan: &DeletePlan, ctx: &ExecContext) -> Result<()> {
         return Box::pin(dml::expire::delete(&plan.targets[0].table, rows, ctx)).await;
     }
     let eval = constraint::dml_context(&ctx.eval, plan.ignore);
-    if let (PhysicalNode::PointGet(get), [target]) = (&plan.reader.node, &plan.targets[..])
-        && ctx.statement.txn.is_explicit()
-        && ctx.statement.client.has_local_store()
+    if let Some((get, target)) = Guess::applies_to(&plan.reader, &plan.targets, ctx)
         && target.table.indexes.iter().any(|index| !target.table.is_clustered(index))
     {
         Box::pin(lock_predicted(target, get, ctx, &eval)).await?;
@@ -48,10 +46,7 @@ async fn lock_predicted(
     ctx: &ExecContext,
     eval: &EvalContext,
 ) -> Result<()> {
-    let warning_count = eval.warnings.count();
-    let guess = Guess::new(get, ctx);
-    eval.warnings.truncate(warning_count);
-    let Some(guess) = guess else { return Ok(()) };
+    let Some(guess) = Guess::new(get, ctx) else { return Ok(()) };
     let writer = TableWriter::new(&ctx.statement, eval, &target.table).await?;
     let entries = writer.locks_of_delete(dml::target_row(target, &guess.row), &guess.handle);
     guess.lock_with(entries.unwrap_or_default()).await

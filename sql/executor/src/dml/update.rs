@@ -33,10 +33,7 @@ const CHARGE_BYTES_MIN: usize = 1 << 20;
 /// Fails if reading or locking the rows fails, a value does not fit its column, or a constraint is violated.
 pub async fn execute(plan: &UpdatePlan, ctx: &ExecContext) -> Result<()> {
     let eval = constraint::dml_context(&ctx.eval, plan.ignore);
-    if let PhysicalNode::PointGet(get) = &plan.reader.node
-        && plan.targets.len() == 1
-        && ctx.statement.txn.is_explicit()
-        && ctx.statement.client.has_local_store()
+    if let Some((get, _)) = Guess::applies_to(&plan.reader, &plan.targets, ctx)
         && (get.key.index.is_some() || may_change_entries(plan))
     {
         Box::pin(lock_predicted(plan, get, ctx, &eval)).await?;
@@ -91,15 +88,11 @@ async fn lock_predicted(
     ctx: &ExecContext,
     eval: &EvalContext,
 ) -> Result<()> {
+    let Some(guess) = Guess::new(get, ctx) else { return Ok(()) };
     let warning_count = eval.warnings.count();
-    let guess = Guess::new(get, ctx);
-    let following = match &guess {
-        // The guess may fail where the actual row does not.
-        Some(guess) => predict_locks(plan, guess, ctx, eval).await.unwrap_or_default(),
-        None => Vec::new(),
-    };
+    // The guess may fail where the actual row does not.
+    let following = predict_locks(plan, &guess, ctx, eval).await.unwrap_or_default();
     eval.warnings.truncate(warning_count);
-    let Some(guess) = guess else { return Ok(()) };
     guess.lock_with(following).await
 }
 

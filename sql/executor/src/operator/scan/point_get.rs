@@ -23,9 +23,9 @@ use rutile_catalog::table::index_kind::handle_of_entry;
 use rutile_catalog::table::row::{Handle, Row, decode_column, row_key};
 use rutile_error::Result;
 use rutile_planner::context::FastPath;
-use rutile_planner::plan::SchemaRef;
 use rutile_planner::plan::logical::ROW_KEY_OFFSET;
 use rutile_planner::plan::physical::{PointGet, PointKey};
+use rutile_planner::plan::{DmlTarget, PhysicalNode, PhysicalPlan, SchemaRef};
 
 /// Returns whether [`read`] can execute a point get. It keeps every lock that it takes, so a row that must be
 /// released if it fails the filter needs the locking reader.
@@ -172,9 +172,29 @@ pub(crate) struct Guess<'c> {
 }
 
 impl<'c> Guess<'c> {
-    /// Returns `None` unless the row is [guessed](Transaction::guess) to exist and to pass the filter. It may raise
-    /// warnings, which the caller must remove.
+    /// Returns the point get and the only target of an UPDATE or DELETE that may predict its locks.
+    pub(crate) fn applies_to<'p>(
+        reader: &'p PhysicalPlan,
+        targets: &'p [DmlTarget],
+        ctx: &ExecContext,
+    ) -> Option<(&'p PointGet, &'p DmlTarget)> {
+        let (PhysicalNode::PointGet(get), [target]) = (&reader.node, targets) else { return None };
+        if !ctx.statement.txn.is_explicit() || !ctx.statement.client.has_local_store() {
+            return None;
+        }
+        Some((get, target))
+    }
+
+    /// Returns `None` unless the row is [guessed](Transaction::guess) to exist and to pass the filter. It leaves no
+    /// warnings.
     pub(crate) fn new(get: &PointGet, ctx: &'c ExecContext) -> Option<Guess<'c>> {
+        let warning_count = ctx.eval.warnings.count();
+        let guess = Guess::evaluate(get, ctx);
+        ctx.eval.warnings.truncate(warning_count);
+        guess
+    }
+
+    fn evaluate(get: &PointGet, ctx: &'c ExecContext) -> Option<Guess<'c>> {
         let txn = ctx.statement.txn.active_transaction().filter(|txn| txn.predicts_locks())?;
         let clause = ctx.statement.txn.effective_lock(get.access.lock)?;
         let mut exprs = get.key.values.iter().chain(&get.filter).chain(get.project.iter().flatten());
