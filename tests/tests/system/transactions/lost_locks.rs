@@ -133,7 +133,9 @@ async fn statement_fails_if_its_lock_on_an_index_entry_is_lost() -> Result<()> {
     const REPLACE: &str = "REPLACE INTO t VALUES ({5}, {2}, 0)";
     const UPSERT: &str = "INSERT INTO t VALUES ({5}, {2}, 0) ON DUPLICATE KEY UPDATE v = 1";
     const SELECT: &str = "SELECT * FROM t WHERE u = {2} FOR UPDATE";
-    let cases = [(REPLACE, DELETE), (UPSERT, DELETE), (UPSERT, CHANGE_KEY), (SELECT, CHANGE_KEY)];
+    const SCAN: &str = "SELECT * FROM t FORCE INDEX (u) WHERE u BETWEEN {1} AND {2} FOR UPDATE";
+    let cases =
+        [(REPLACE, DELETE), (UPSERT, DELETE), (UPSERT, CHANGE_KEY), (SELECT, CHANGE_KEY), (SCAN, CHANGE_KEY)];
 
     let mut cluster = Cluster::with_stores(3)?;
     cluster.add_sql()?;

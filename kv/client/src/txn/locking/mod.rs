@@ -185,8 +185,8 @@ impl Transaction {
         }
     }
 
-    /// Checks that the store still has the transaction's key lock on `key`. It does nothing if the transaction has no
-    /// such lock, is optimistic, or runs on TiKV.
+    /// Checks that the store still has the transaction's key lock and range locks on `key`. It does nothing if the
+    /// transaction has no such lock, is optimistic, or runs on TiKV.
     ///
     /// # Errors
     ///
@@ -196,8 +196,15 @@ impl Transaction {
             return Ok(());
         }
         let grant = self.with_state(|state| state.locks.get(&key).map(|lock| lock.grant));
-        let Some(grant) = grant else { return Ok(()) };
-        self.lock_owner().await?.validate_key(key, grant).await
+        let mut ranges = self.with_state(|state| state.locks.range_locks());
+        ranges.retain(|range| range.start_key <= key && (range.end_key.is_empty() || key < range.end_key));
+        if let Some(grant) = grant {
+            self.lock_owner().await?.validate_key(key, grant).await?;
+        }
+        if !ranges.is_empty() {
+            self.lock_owner().await?.validate(ranges, Timestamp::ZERO).await?;
+        }
+        Ok(())
     }
 
     /// Returns whether the transaction's lock on `key` is a shared one.

@@ -106,7 +106,7 @@ pub async fn read(get: &PointGet, ctx: &ExecContext, is_whole_statement: bool) -
 }
 
 /// Returns the key of the unique index entry for `values` if the stored row has other values, as it may after the
-/// lock on that entry was lost. Generated columns are not compared, because evaluating them may raise warnings.
+/// lock on that entry was lost.
 fn stale_entry(
     table: &TableInfo,
     index: &IndexInfo,
@@ -116,11 +116,8 @@ fn stale_entry(
     eval: &EvalContext,
 ) -> Result<Option<Bytes>> {
     let (stored, mut current) = (RowView::new(value)?, Vec::with_capacity(values.len()));
-    for (part, expected) in index.columns.iter().zip(values) {
-        current.push(match table.columns[part.offset].generated {
-            Some(_) => expected.clone(),
-            None => decode_column(eval, table, handle, &stored, part.offset)?,
-        });
+    for part in &index.columns {
+        current.push(decode_column(eval, table, handle, &stored, part.offset)?);
     }
     if current == values {
         return Ok(None);

@@ -12,8 +12,10 @@ use rutile_client::{
     AbsentKey, KeyRange, KvPair, LockOptions, LockScanOptions, LockScanner, LockWait, LockedValue, RangeSlot,
     Transaction,
 };
-use rutile_expr::Expr;
+use rutile_expr::row::RowView;
 use rutile_expr::store_plan::{StorePlan, StoreStep, can_push_down};
+use rutile_expr::types::Datum;
+use rutile_expr::{EvalContext, Expr};
 
 use super::entry_filter::{EntryFilter, filter_with_indexes};
 use super::search::{self, Search, Target};
@@ -23,9 +25,9 @@ use crate::operator::scan::key_ranges::SpatialSearch;
 use crate::operator::scan::row_batch::{BatchDecoder, entries_spec, rows_spec};
 use crate::operator::scan::{gather, point_get};
 use crate::operator::{ExecContext, RowStream, filter, limit};
-use rutile_catalog::model::IndexInfo;
-use rutile_catalog::table::index_kind::handle_of_entry;
-use rutile_catalog::table::row::{row_key, table_of_key};
+use rutile_catalog::model::{IndexInfo, TableInfo};
+use rutile_catalog::table::index_kind::{entry_keys, handle_of_entry};
+use rutile_catalog::table::row::{PREFIX_LEN, decode_column, row_key, table_of_key};
 use rutile_error::{Error, Result};
 use rutile_planner::plan::logical::{LimitClause, LockClause};
 use rutile_planner::plan::physical::{PhysicalNode, PhysicalPlan, TableAccess};
@@ -533,7 +535,10 @@ impl LockingReader {
         if locked.is_empty() {
             locked = wait_for(txn, &keys[0], options).await?;
         }
-        let mut entry_locks = Vec::new();
+        // A statement that writes returns no rows, and its commit validates the locks.
+        let checked_index =
+            self.page.index.clone().filter(|index| index.kind.is_btree() && !self.ctx.properties.writes);
+        let (mut entry_locks, mut stale_entries) = (Vec::new(), Vec::new());
         for ((position, key), locked) in positions.into_iter().zip(keys).zip(locked) {
             let entry = &mut self.page.entries[position];
             entry.row = Some((key.clone(), locked.acquired));
@@ -541,11 +546,19 @@ impl LockingReader {
             if locked.skipped || !locked.exists {
                 entry.pair = None;
             } else if self.covering.is_none() {
+                if let (Some(index), Some(pair), Some(value)) = (&checked_index, &entry.pair, &locked.value)
+                    && is_stale(&self.access.table, index, pair, value, &self.ctx.eval)?
+                {
+                    stale_entries.push(pair.key.clone());
+                }
                 entry.pair = locked.value.map(|value| KvPair { key, value });
             }
             if self.ctx.statement.txn.is_first_attempt() && std::mem::take(&mut entry.acquired) {
                 entry_locks.push(entry.key.clone());
             }
+        }
+        for key in stale_entries {
+            Box::pin(txn.validate_lock(key)).await?;
         }
         if !entry_locks.is_empty() {
             // The commit checks the rows, which covers their entries.
@@ -706,6 +719,24 @@ impl LockingReader {
         request.use_cache &= !ctx.properties.writes;
         Ok(Some(gather::send_request(&view, ranges, request, self.decoder.schema(), self.node, &ctx)))
     }
+}
+
+/// Returns whether the stored row `value` does not have the index entry that led to it, as may happen after the lock on
+/// that entry was lost.
+fn is_stale(
+    table: &TableInfo,
+    index: &IndexInfo,
+    entry: &KvPair,
+    value: &[u8],
+    eval: &EvalContext,
+) -> Result<bool> {
+    let handle = handle_of_entry(table, index, &entry.key, &entry.value)?;
+    let (stored, mut row) = (RowView::new(value)?, vec![Datum::Null; table.columns.len()]);
+    for part in &index.columns {
+        row[part.offset] = decode_column(eval, table, &handle, &stored, part.offset)?;
+    }
+    // The prefix has the id of the partition, if there is one.
+    Ok(entry_keys(table, index, &row, &handle)?.all(|(key, _)| key[PREFIX_LEN..] != entry.key[PREFIX_LEN..]))
 }
 
 /// Locks the only key of a page. As in InnoDB, a lock that was waited for is not released before the transaction
