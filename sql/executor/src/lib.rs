@@ -57,28 +57,24 @@ pub fn execute<'a>(plan: &'a Plan, statement: &'a Arc<StatementContext>) -> BoxF
         match &plan.body {
             PlanBody::Query(query) => {
                 let schema = Arc::clone(&query.schema);
-                if let Some(clause) = &plan.found_rows_limit {
-                    let bounds = limit::bounds(clause, &ctx.eval)?;
-                    let rows = limit::limit_with_found_rows(
-                        operator::open(query, &ctx)?,
-                        bounds,
-                        Arc::clone(statement),
-                    );
-                    let rows = if plan.properties.locks_rows {
-                        cooperative::until_cancelled(rows, &ctx)
-                    } else {
-                        rows
-                    };
-                    return Ok(Output::Rows { schema, rows: ResultRows::Stream(rows) });
-                }
-                if let PhysicalNode::PointGet(get) = &query.node {
+                if let (PhysicalNode::PointGet(get), None) = (&query.node, &plan.found_rows_limit) {
                     let rows = point_get::run(get, &query.schema, &ctx, true).await?;
                     return Ok(Output::Rows {
                         schema,
                         rows: ResultRows::Batches(rows.into_iter().collect()),
                     });
                 }
-                let rows = operator::open(query, &ctx)?;
+                let rows = match &plan.found_rows_limit {
+                    Some(clause) => {
+                        let bounds = limit::bounds(clause, &ctx.eval)?;
+                        limit::limit_with_found_rows(
+                            operator::open(query, &ctx)?,
+                            bounds,
+                            Arc::clone(statement),
+                        )
+                    }
+                    None => operator::open(query, &ctx)?,
+                };
                 if plan.properties.locks_rows {
                     // As in MySQL, a failed lock request is reported instead of a small result, not after its
                     // first rows.

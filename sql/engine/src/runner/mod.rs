@@ -484,7 +484,8 @@ impl Runner<'_> {
             .read_from(settings.read_from, if allows_stale_read { settings.read_staleness_s } else { 0 })
     }
 
-    /// Authorizes and executes a plan once. A statement without a result set is also finished.
+    /// Authorizes and executes a plan once. A statement without a result set is also finished, and so is an autocommit
+    /// locking read whose rows are all known.
     async fn attempt(
         &mut self,
         source: Source<'_>,
@@ -557,6 +558,12 @@ impl Runner<'_> {
                 _ => None,
             };
             let Some(into) = into else {
+                let is_locking_read = plan.properties.locks_rows && !plan.properties.writes;
+                if is_locking_read && self.txn.open.is_none() && matches!(rows, ResultRows::Batches(_)) {
+                    // The commit validates the locks, and the statement can run again as long as no row was sent.
+                    // The caller's `finish` or `abort` finds the transaction ended.
+                    Box::pin(self.finish(ctx)).await?;
+                }
                 return Ok(Outcome::Rows(ResultSet { schema, rows, context: Arc::clone(ctx) }));
             };
             Box::pin(select_into::store(into, &schema, rows, ctx, self.frame)).await?;

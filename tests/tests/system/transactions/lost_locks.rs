@@ -125,7 +125,7 @@ async fn transaction_fails_if_its_locks_are_lost() -> Result<()> {
 }
 
 /// Each statement locks a unique index entry and waits for its row. The lock on the entry is lost, and the holder of
-/// the row removes the entry.
+/// the row removes the entry. A statement in a transaction fails, and an autocommit one runs again.
 #[tokio::test(flavor = "multi_thread")]
 async fn statement_fails_if_its_lock_on_an_index_entry_is_lost() -> Result<()> {
     const DELETE: &str = "DELETE FROM t WHERE id = {2}";
@@ -134,8 +134,11 @@ async fn statement_fails_if_its_lock_on_an_index_entry_is_lost() -> Result<()> {
     const UPSERT: &str = "INSERT INTO t VALUES ({5}, {2}, 0) ON DUPLICATE KEY UPDATE v = 1";
     const SELECT: &str = "SELECT * FROM t WHERE u = {2} FOR UPDATE";
     const SCAN: &str = "SELECT * FROM t FORCE INDEX (u) WHERE u BETWEEN {1} AND {2} FOR UPDATE";
-    let cases =
+    let in_transactions =
         [(REPLACE, DELETE), (UPSERT, DELETE), (UPSERT, CHANGE_KEY), (SELECT, CHANGE_KEY), (SCAN, CHANGE_KEY)];
+    // After a DELETE, only the commit notices the loss.
+    let with_autocommit = [(SELECT, DELETE), (SCAN, DELETE), (SCAN, CHANGE_KEY)];
+    let cases: Vec<_> = in_transactions.into_iter().chain(with_autocommit).collect();
 
     let mut cluster = Cluster::with_stores(3)?;
     cluster.add_sql()?;
@@ -165,15 +168,18 @@ async fn statement_fails_if_its_lock_on_an_index_entry_is_lost() -> Result<()> {
     }
 
     let mut sessions = Vec::new();
-    for (number, (statement, change)) in cases.into_iter().enumerate() {
+    for (number, &(statement, change)) in cases.iter().enumerate() {
         let mut holder = cluster.connect("d").await?;
         holder.query_drop("BEGIN").await?;
         holder.query_drop(with_ids("SELECT * FROM t WHERE id = {2} FOR UPDATE", number)).await?;
         let mut waiter = cluster.connect("d").await?;
-        waiter.query_drop("BEGIN").await?;
+        let is_autocommit = number >= in_transactions.len();
+        if !is_autocommit {
+            waiter.query_drop("BEGIN").await?;
+        }
         let statement = with_ids(statement, number);
         let waiter = tokio::spawn(async move { waiter.query::<mysql_async::Row, _>(statement).await });
-        sessions.push((holder, with_ids(change, number), waiter));
+        sessions.push((holder, with_ids(change, number), waiter, is_autocommit));
     }
     let waiting = "SELECT COUNT(*) FROM performance_schema.data_lock_waits";
     until_async("all statements wait for their rows", async || {
@@ -184,13 +190,14 @@ async fn statement_fails_if_its_lock_on_an_index_entry_is_lost() -> Result<()> {
     let leader = cluster.store_process(entries.stores[0]).await.context("the leader's store is unknown")?;
     cluster[leader].kill();
 
-    for (mut holder, change, waiter) in sessions {
+    for (mut holder, change, waiter, is_autocommit) in sessions {
         holder.query_drop(change.as_str()).await.with_context(|| change.clone())?;
         holder.query_drop("COMMIT").await.with_context(|| format!("commit of {change}"))?;
         let result = waiter.await?;
         let is_lost =
             matches!(&result, Err(mysql_async::Error::Server(error)) if error.message.contains("was lost"));
-        ensure!(is_lost, "after {change}: {result:?}");
+        let is_empty = result.as_ref().is_ok_and(Vec::is_empty);
+        ensure!(if is_autocommit { is_empty } else { is_lost }, "after {change}: {result:?}");
     }
     Ok(())
 }
