@@ -12,7 +12,8 @@ use rutile_proto::raft_serverpb::IngestCommand;
 use super::api::{Modify, WriteData};
 use crate::engine::Cf;
 
-const KIND_WRITE: u8 = 1;
+/// First byte of a write whose effect does not depend on the engine's contents.
+pub(crate) const KIND_WRITE: u8 = 1;
 /// First byte of a [`SplitCommand`].
 pub(crate) const KIND_SPLIT: u8 = 2;
 /// First byte of a [`PrepareMergeCommand`].

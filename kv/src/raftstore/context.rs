@@ -32,6 +32,9 @@ use super::write_throttle::WriteThrottle;
 use crate::config::RaftConfig;
 use crate::engine::{Cf, Engine, RaftLog, WeakEngine};
 
+/// The longest time for which a follower delays committed entries, unless its ticks are short.
+const APPLY_DELAY_MAX: Duration = Duration::from_millis(25);
+
 /// The observers of region events, shared by the store and apply threads.
 pub(crate) type Observers = Arc<RwLock<Vec<Arc<dyn RegionObserver>>>>;
 
@@ -170,6 +173,11 @@ impl StoreContext {
     /// Returns whether the store has waited for its disk for so long that others take over its work.
     pub(crate) fn is_stalled(&self) -> bool {
         self.stalled_for() >= STALL
+    }
+
+    /// Returns the longest time for which a follower delays committed entries.
+    pub(crate) fn apply_delay_max(&self) -> Duration {
+        APPLY_DELAY_MAX.min(self.config.tick.0 / 4)
     }
 
     /// Returns the index of the store thread that drives a region.

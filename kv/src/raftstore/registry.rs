@@ -52,6 +52,8 @@ pub(crate) struct RegionHandle {
     pub(crate) lease: LeaderLease,
     /// The last term in which this peer gave up a write whose outcome was unknown.
     abandoned_term: AtomicU64,
+    /// A replica read or a stale read has arrived since the store thread last looked.
+    has_replica_read: AtomicBool,
     /// Bytes written since the last split check.
     pub(crate) unchecked_bytes: AtomicU64,
     /// A split check is pending.
@@ -131,6 +133,7 @@ impl RegionHandle {
             watcher: Mutex::default(),
             lease: LeaderLease::default(),
             abandoned_term: AtomicU64::new(0),
+            has_replica_read: AtomicBool::new(false),
             unchecked_bytes: AtomicU64::new(0),
             split_check_pending: AtomicBool::new(false),
             approximate_size: AtomicU64::new(0),
@@ -166,6 +169,11 @@ impl RegionHandle {
     pub(crate) fn has_abandoned(&self, delegate: &ReadDelegate) -> bool {
         let abandoned = self.abandoned_term.load(Ordering::SeqCst);
         delegate.is_leader && abandoned != 0 && delegate.term <= abandoned
+    }
+
+    /// Returns whether a replica read or a stale read has arrived since the last call.
+    pub(crate) fn take_replica_read(&self) -> bool {
+        self.has_replica_read.swap(false, Ordering::Relaxed)
     }
 
     pub(crate) fn applied_index(&self) -> u64 {
@@ -423,6 +431,9 @@ impl Registry {
             self.get(ctx.region_id()).ok_or_else(|| region_error::region_not_found(ctx.region_id()))?;
         let delegate = handle.delegate();
         self.check_request(ctx, &handle, &delegate)?;
+        if (ctx.replica_read || ctx.stale_read) && !handle.has_replica_read.load(Ordering::Relaxed) {
+            handle.has_replica_read.store(true, Ordering::Relaxed);
+        }
         Ok((handle, delegate))
     }
 

@@ -8,6 +8,7 @@ use raft::eraftpb::ConfChangeType::{AddLearnerNode, AddNode, RemoveNode};
 use raft::eraftpb::{Message, MessageType};
 use rand::Rng;
 use rutile_proto::ids::RegionId;
+use rutile_proto::kvrpcpb::Context;
 use rutile_proto::metapb::{self, PeerRole};
 use rutile_proto::raft_serverpb::RaftMessage;
 
@@ -127,6 +128,38 @@ fn follower_with_full_apply_backlog_drops_appends() {
     assert!(applied(&world, slow) <= before + 2, "{} after {before}", applied(&world, slow));
     drop(queued);
     world.run_until("it catches up", |w| applied(w, slow) > before + 20);
+    world.finish_and_check();
+}
+
+#[test]
+fn follower_delays_entries_unless_it_is_read() {
+    let mut world = World::with_leader(7);
+    world.clients = 0;
+    world.run_until("no operation is pending", |w| !w.is_busy());
+    let (leader, region) = world.leader(b"").unwrap();
+    let follower = (leader + 1) % 3;
+    // Writes in every step, and returns whether the follower held entries back after any.
+    let delays = |world: &mut World, steps: usize, is_read: bool| {
+        let mut has_delayed = false;
+        for _ in 0..steps {
+            let store = world.store(leader).unwrap();
+            let data = WriteData::new(vec![Modify::Delete(Cf::Default, "unused".into())]);
+            store.write(&store.context_for(&region), data).now_or_never();
+            if is_read {
+                let store = world.store(follower).unwrap();
+                let ctx = Context { replica_read: true, ..store.context_for(&region) };
+                assert!(store.local_snapshot(&ctx).is_ok());
+            }
+            world.step();
+            let loops = &world.nodes[follower].live.as_ref().unwrap().components.loops;
+            has_delayed |= loops.iter().any(|store_loop| store_loop.has_delayed_entries());
+        }
+        has_delayed
+    };
+    assert!(delays(&mut world, 150, false));
+    delays(&mut world, 20, true);
+    assert!(!delays(&mut world, 50, true));
+    assert!(delays(&mut world, 150, false));
     world.finish_and_check();
 }
 

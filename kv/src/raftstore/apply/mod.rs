@@ -65,7 +65,8 @@ pub(crate) enum ApplyMsg {
         /// The region is waiting to be merged into another.
         merging: bool,
     },
-    Apply(ApplyTask),
+    /// Applies entries of any of the thread's regions, in order.
+    Apply(Vec<ApplyTask>),
     /// Unregisters the peer and replaces its data with a snapshot.
     Snapshot(SnapshotTask),
     /// Unregisters the peer and deletes its data.
@@ -178,10 +179,14 @@ impl Applier {
                 return false;
             }
             handled += 1;
-            let more = handled < messages_max && self.batch.size_bytes() < BATCH_SIZE_BYTES_MAX;
+            let more = handled < messages_max && !self.is_batch_full();
             next = if more { self.rx.try_recv().ok() } else { None };
         }
         self.flush()
+    }
+
+    fn is_batch_full(&self) -> bool {
+        self.batch.size_bytes() >= BATCH_SIZE_BYTES_MAX
     }
 
     /// Returns whether any message is queued.
@@ -199,7 +204,14 @@ impl Applier {
         match msg {
             ApplyMsg::Register { region, handle, merging } => self.register(region, handle, merging),
             ApplyMsg::Resume { region_id } => self.resume(region_id),
-            ApplyMsg::Apply(task) => self.apply(task),
+            ApplyMsg::Apply(tasks) => {
+                for task in tasks {
+                    if self.is_batch_full() && !self.flush() {
+                        return false;
+                    }
+                    self.apply(task);
+                }
+            }
             ApplyMsg::Snapshot(mut task) => {
                 let Some(old) = unregister(self, task.region_id) else { return false };
                 task.old_region = old;

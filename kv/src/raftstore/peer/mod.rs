@@ -1,5 +1,6 @@
 //! A peer: one replica of a region, driven by its store thread.
 
+mod committed;
 mod conf_change;
 mod consistency;
 mod election;
@@ -78,8 +79,9 @@ pub(crate) struct Peer {
     is_leader: bool,
     /// The peer is in the store loop's list of peers to poll.
     pub(crate) is_pending: bool,
-    /// Last index sent to the apply thread.
+    /// Last index that is in `committed` or was sent to the apply thread.
     last_applying_index: u64,
+    committed: committed::CommittedEntries,
     /// Indexes of configuration changes that are still being applied. Raft's applied index must not pass them
     /// until it is given their results.
     applying_conf_changes: VecDeque<u64>,
@@ -195,6 +197,7 @@ impl Peer {
             is_leader: false,
             is_pending: false,
             last_applying_index,
+            committed: committed::CommittedEntries::default(),
             applying_conf_changes: VecDeque::new(),
             pending_removal: None,
             transfer_probes: Vec::new(),
@@ -304,6 +307,7 @@ impl Peer {
     /// Shuts the peer down. Pending proposals fail with `outcome`, and pending reads with `region_not_found`.
     pub(crate) fn shut_down(mut self, ctx: &StoreContext, outcome: &errorpb::Error) {
         self.handle.lease.clear();
+        self.send_committed(ctx);
         if self.is_leader {
             let (region, term) = (Arc::clone(&self.region), self.raft.raft.term);
             ctx.notify_then_publish(&RegionEvent::LostLeader { region, term }, || ());

@@ -8,7 +8,7 @@ use rutile_proto::ids::{PeerId, RegionId};
 use super::{APPEND_SIZE_BYTES_MAX, Peer};
 use crate::engine::{RaftLogBatch, Result};
 use crate::metrics;
-use crate::raftstore::apply::{ApplyMsg, ApplyTask};
+use crate::raftstore::apply::ApplyTask;
 use crate::raftstore::context::StoreContext;
 use crate::raftstore::messages::{Callback, SnapshotTask};
 
@@ -107,8 +107,8 @@ impl Peer {
         self.send(ctx, written.messages);
     }
 
-    /// Completes a `Ready` after the round's write: sends the messages that waited for it and passes
-    /// committed entries to the apply thread. Returns whether Raft has more work.
+    /// Completes a `Ready` after the round's write: sends the messages that waited for it and schedules
+    /// the committed entries. Returns whether Raft has more work.
     pub(crate) fn finish_ready(&mut self, ctx: &StoreContext, pending: PendingReady) -> bool {
         let mut ready = pending.ready;
         self.send(ctx, ready.take_persisted_messages());
@@ -132,6 +132,7 @@ impl Peer {
         self.raft.has_ready()
     }
 
+    /// Queues committed entries, which the store thread collects in its round.
     pub(super) fn schedule_apply(&mut self, ctx: &StoreContext, entries: Vec<Entry>) {
         let (Some(first), Some(last)) = (entries.first(), entries.last()) else { return };
         assert!(
@@ -155,7 +156,7 @@ impl Peer {
         let backlog_guard = Some(ctx.backlog.add(&entries));
         let queued_at = std::time::Instant::now();
         let task = ApplyTask { region_id: self.region.id(), entries, callbacks, queued_at, backlog_guard };
-        let _ = ctx.apply_sender(self.region.id()).send(ApplyMsg::Apply(task));
+        self.committed.push(task);
     }
 
     fn send(&mut self, ctx: &StoreContext, messages: Vec<Message>) {

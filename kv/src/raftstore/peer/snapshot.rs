@@ -231,6 +231,7 @@ impl Peer {
         self.applying_conf_changes.clear();
         self.reset_merge(ctx);
         self.fail_proposals_before(task.index, task.term);
+        self.send_committed(ctx);
         let _ = ctx.apply_sender(self.region.id()).send(ApplyMsg::Snapshot(task));
     }
 

@@ -5,6 +5,7 @@
 //! many clients share one sync (group commit). When followers can respond in the meantime, the `log_writer`
 //! thread performs the write instead.
 
+mod apply_batches;
 mod incoming;
 mod lifecycle;
 mod log_writer;
@@ -22,6 +23,7 @@ use crossbeam_channel::{Receiver, RecvTimeoutError};
 use rutile_base::faults;
 use rutile_proto::ids::RegionId;
 
+use self::apply_batches::ApplyBatches;
 use self::incoming::PendingVotes;
 use self::log_writer::LogWriter;
 use self::peers::Peers;
@@ -51,6 +53,7 @@ pub(crate) struct StoreLoop {
     batch: RaftLogBatch,
     sync: bool,
     writer: LogWriter,
+    applies: ApplyBatches,
     /// Only ordinary replication has happened since the last round.
     only_replication: bool,
     /// Time of the next tick, by the store's clock.
@@ -71,6 +74,7 @@ impl StoreLoop {
         let batch = ctx.raft_log.batch();
         Self {
             peers: Peers::new(Arc::clone(&ctx)),
+            applies: ApplyBatches::new(&ctx),
             next_tick: ctx.clock.now(),
             next_lease_check: if index == 0 { Duration::ZERO } else { Duration::MAX },
             ctx,
@@ -160,7 +164,7 @@ impl StoreLoop {
     }
 
     fn next_timer(&self) -> Duration {
-        self.next_tick.min(self.next_lease_check)
+        self.next_tick.min(self.next_lease_check).min(self.applies.due_at().unwrap_or(Duration::MAX))
     }
 
     /// Adds a synced write to the round if the leases are due for renewal, because no thread has synced one lately.
@@ -181,6 +185,12 @@ impl StoreLoop {
     #[cfg(test)]
     pub(crate) fn has_work(&self) -> bool {
         !self.pending.is_empty() || !self.rx.is_empty() || self.ctx.clock.now() >= self.next_timer()
+    }
+
+    /// Returns whether any peer holds committed entries back.
+    #[cfg(test)]
+    pub(crate) fn has_delayed_entries(&self) -> bool {
+        self.applies.due_at().is_some()
     }
 
     fn tick(&mut self) {
@@ -255,8 +265,13 @@ impl StoreLoop {
                 self.sync |= sync;
                 readies.push(ready);
             }
+            self.applies.collect(&self.ctx, peer);
         }
         self.ctx.transport.flush();
+        if self.applies.due_at().is_some_and(|due_at| due_at <= self.ctx.clock.now()) {
+            self.applies.release(&self.ctx, &mut self.peers);
+        }
+        self.applies.send(&self.ctx);
         // The log writer combines the rounds that arrive during a write.
         let benefits_from_async = self.ctx.config.log_writer && readies.iter().any(|ready| ready.replicates);
         if self.writer.is_busy()
@@ -268,10 +283,13 @@ impl StoreLoop {
         for ready in readies {
             let region_id = ready.region_id;
             let Some(peer) = self.peers.get(region_id) else { continue };
-            if peer.finish_ready(&self.ctx, ready) {
+            let has_ready = peer.finish_ready(&self.ctx, ready);
+            self.applies.collect(&self.ctx, peer);
+            if has_ready {
                 self.mark_pending(region_id);
             }
         }
+        self.applies.send(&self.ctx);
         self.ctx.transport.flush();
         self.after_round.drain(..).for_each(|callback| callback());
         Ok(())
@@ -457,7 +475,11 @@ impl StoreLoop {
                 }
                 self.sync = true;
             }
-            StoreMsg::Stop => return false,
+            StoreMsg::Stop => {
+                self.applies.release(&self.ctx, &mut self.peers);
+                self.applies.send(&self.ctx);
+                return false;
+            }
         }
         self.next_tick = self.next_tick.min(self.ctx.clock.now() + self.ctx.config.tick.0);
         true
