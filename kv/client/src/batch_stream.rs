@@ -220,3 +220,23 @@ batched! {
     Get, BatchGet, Scan, Prewrite, Commit, BatchRollback, PessimisticLock, PessimisticRollback, TxnHeartBeat,
     CheckTxnStatus, CheckSecondaryLocks, ResolveLock, ScanLock, Coprocessor, RawGet, RawPut, LockRead, UpdateLocks,
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn concurrent_calls_of_a_task_share_one_message() {
+        let (queue, requests) = mpsc::channel(QUEUE_MAX);
+        let (messages, mut outgoing) = mpsc::channel(MESSAGES_MAX);
+        let state = Arc::new(Mutex::new(StreamState::default()));
+        tokio::spawn(write_messages(requests, messages, Arc::clone(&state)));
+        let stream = BatchStream { queue, state, next_id: AtomicU64::new(1) };
+        let calls = (0..3).map(|_| stream.call(RequestCmd::Commit(Box::default()), Duration::from_secs(60)));
+        let message = tokio::select! {
+            _ = futures::future::join_all(calls) => panic!("no store responds"),
+            message = outgoing.recv() => message.unwrap(),
+        };
+        assert_eq!(message.request_ids, [1, 2, 3]);
+    }
+}

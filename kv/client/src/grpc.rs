@@ -80,7 +80,7 @@ pub struct GrpcTransport {
     cluster_id: ClusterId,
     endpoints: Mutex<Vec<String>>,
     leader: tokio::sync::Mutex<Option<PdClient<Channel>>>,
-    /// Up to `pool_size` connections per store, used round-robin.
+    /// Up to `pool_size` connections per store.
     stores: DashMap<(StoreId, usize), Arc<StoreConnection>>,
     pool_size: usize,
     next_slot: AtomicUsize,
@@ -203,9 +203,18 @@ impl GrpcTransport {
         *self.leader.lock().await = None;
     }
 
-    /// Returns a connection to a store, reconnecting if there is none or its stream is broken.
+    /// Returns one of the connections to a store, in turn.
     async fn connection(&self, store: StoreId) -> Result<Arc<StoreConnection>, TransportError> {
-        let slot = (store, self.next_slot.fetch_add(1, Ordering::Relaxed) % self.pool_size);
+        self.connection_at(store, self.next_slot.fetch_add(1, Ordering::Relaxed)).await
+    }
+
+    /// Returns the connection to a store that `number` selects, reconnecting if there is none or its stream is broken.
+    async fn connection_at(
+        &self,
+        store: StoreId,
+        number: usize,
+    ) -> Result<Arc<StoreConnection>, TransportError> {
+        let slot = (store, number % self.pool_size);
         let cached = self.stores.get(&slot).map(|connection| Arc::clone(&connection));
         if let Some(connection) = cached.filter(|connection| !connection.stream.is_broken()) {
             if !connection.stream.is_retired() {
@@ -258,6 +267,15 @@ impl GrpcTransport {
         *self.tso.lock() = Some(queue.clone());
         Ok(queue)
     }
+}
+
+/// Returns a number that is constant for this thread. Threads are numbered consecutively.
+fn thread_number() -> usize {
+    static NEXT: AtomicUsize = AtomicUsize::new(0);
+    thread_local! {
+        static NUMBER: usize = NEXT.fetch_add(1, Ordering::Relaxed);
+    }
+    NUMBER.with(|number| *number)
 }
 
 /// Opens a channel to `address` with the given request timeout.
@@ -440,7 +458,15 @@ impl Transport for GrpcTransport {
     }
 
     async fn store(&self, store: StoreId, request: StoreRequest) -> Result<StoreResponse, TransportError> {
-        let connection = self.connection(store).await?;
+        // A step of a transaction sends its requests for all regions from one thread. On one stream, they share a message.
+        let number = match &request {
+            StoreRequest::LockRead(_)
+            | StoreRequest::UpdateLocks(_)
+            | StoreRequest::Prewrite(_)
+            | StoreRequest::Commit(_) => thread_number(),
+            _ => self.next_slot.fetch_add(1, Ordering::Relaxed),
+        };
+        let connection = self.connection_at(store, number).await?;
         let trip = RoundTrip::begin();
         match to_batched(request) {
             Ok(cmd) => {
