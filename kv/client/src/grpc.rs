@@ -1,5 +1,7 @@
 //! The gRPC transport. It discovers the PD leader and maintains one TSO stream and a small pool of
 //! connections per store, each with a BatchCommands stream.
+//!
+//! Each call allocates and moves a future as large as its largest branch, so connecting and unary calls are boxed.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -144,7 +146,7 @@ impl GrpcTransport {
         if let Some(client) = leader.as_ref() {
             return Ok(client.clone());
         }
-        let client = self.find_leader().await?;
+        let client = Box::pin(self.find_leader()).await?;
         *leader = Some(client.clone());
         Ok(client)
     }
@@ -227,6 +229,12 @@ impl GrpcTransport {
             self.stores.insert(slot, Arc::clone(&fresh));
             return Ok(fresh);
         }
+        let connection = Arc::new(Box::pin(self.open_connection(store)).await?);
+        self.stores.insert(slot, Arc::clone(&connection));
+        Ok(connection)
+    }
+
+    async fn open_connection(&self, store: StoreId) -> Result<StoreConnection, TransportError> {
         let header = Some(pdpb::RequestHeader { cluster_id: self.cluster_id.get(), ..Default::default() });
         let request = pdpb::GetStoreRequest { header, store_id: store.get() };
         let PdResponse::GetStore(response) = self.pd(PdRequest::GetStore(request)).await? else {
@@ -245,10 +253,7 @@ impl GrpcTransport {
         let client = TikvClient::new(channel)
             .max_decoding_message_size(MESSAGE_SIZE_BYTES_MAX)
             .max_encoding_message_size(MESSAGE_SIZE_BYTES_MAX);
-        let connection =
-            Arc::new(StoreConnection { stream: BatchStream::open(client.clone()), client, imports });
-        self.stores.insert(slot, Arc::clone(&connection));
-        Ok(connection)
+        Ok(StoreConnection { stream: BatchStream::open(client.clone()), client, imports })
     }
 
     /// Returns the request queue of the TSO stream, reopening the stream if it broke.
@@ -475,7 +480,7 @@ impl Transport for GrpcTransport {
                 from_batched(response?).ok_or_else(|| TransportError::unknown("response of an unknown kind"))
             }
             Err(request) => {
-                let response = dispatch_store(connection.client.clone(), request).await;
+                let response = Box::pin(dispatch_store(connection.client.clone(), request)).await;
                 trip.end();
                 response.map_err(|status| to_transport_error(&status))
             }
@@ -544,5 +549,19 @@ impl Transport for GrpcTransport {
     fn is_waiting_for_disks(&self) -> bool {
         self.stalls.is_enabled.load(Ordering::Relaxed)
             && self.stalls.last.lock().is_some_and(|at| at.elapsed() < STALL_REPORT_AGE_MAX)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn futures_of_frequent_calls_are_small() {
+        let transport = GrpcTransport::unconnected(ClusterId::new(1).unwrap(), Vec::new());
+        let store = transport.store(StoreId(1), StoreRequest::Get(kvrpcpb::GetRequest::default()));
+        for size in [size_of_val(&*store), size_of_val(&*transport.tso(1))] {
+            assert!(size <= 8 * size_of::<StoreRequest>(), "{size} bytes");
+        }
     }
 }
