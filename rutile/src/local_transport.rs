@@ -2,11 +2,13 @@
 //! serialization or a thread switch. In a node, it reaches the rest of the cluster over gRPC.
 
 use std::collections::HashMap;
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
 use bytes::Bytes;
+use futures::future::BoxFuture;
 use futures::{FutureExt, StreamExt};
 use rutile_client::{
     FeedResponses, PdRequest, PdResponse, StoreRequest, StoreResponse, Transport, TransportError,
@@ -19,6 +21,8 @@ use rutile_proto::import_sstpb::{IngestResponse, MultiIngestRequest, SstMeta, Wr
 use rutile_proto::kvrpcpb::{CommandPri, GetRequest, GetResponse};
 use rutile_proto::liveness::STALL_SUSPECTED;
 use rutile_proto::{coprocessor, kvrpcpb, pdpb};
+
+type StoreCall<'a> = BoxFuture<'a, Result<StoreResponse, TransportError>>;
 
 /// A transport that calls a placement driver and stores in the same process.
 #[derive(Clone)]
@@ -78,15 +82,15 @@ macro_rules! dispatch_pd {
 
 macro_rules! dispatch_store {
     ($(($variant:ident, $request:ty, $response:ty, $method:ident),)*) => {
-        async fn dispatch_store(service: &Service, request: StoreRequest) -> StoreResponse {
+        /// Boxes each call separately. Otherwise every request would build and move a future as large as the largest.
+        fn dispatch_store(service: &Service, request: StoreRequest) -> StoreCall<'_> {
             match request {
-                $(StoreRequest::$variant(request) => {
+                $(StoreRequest::$variant(request) => Box::pin(async move {
                     let request: $request = request;
-                    // Box each call separately. Otherwise every request would build and move a future as
-                    // large as the largest one.
-                    let response: $response = detect_polls(Box::pin(service.$method(request))).await;
-                    StoreResponse::$variant(response)
-                })*
+                    let call = pin!(service.$method(request));
+                    let response: $response = detect_polls(call).await;
+                    Ok::<_, TransportError>(StoreResponse::$variant(response))
+                }),)*
             }
         }
     };
@@ -147,10 +151,22 @@ impl Transport for LocalTransport {
         self.stores.values().find_map(|service| detect_plain(|| service.scheduler().peek(key)))
     }
 
-    async fn store(&self, store: StoreId, request: StoreRequest) -> Result<StoreResponse, TransportError> {
-        match self.stores.get(&store) {
-            Some(service) => Ok(dispatch_store(service, request).await),
-            None => self.remote_store(store)?.store(store, request).await,
+    // Not `async`, which would wrap the boxed call in a second box.
+    fn store<'life0, 'async_trait>(
+        &'life0 self,
+        store: StoreId,
+        request: StoreRequest,
+    ) -> StoreCall<'async_trait>
+    where
+        'life0: 'async_trait,
+        Self: 'async_trait,
+    {
+        if let Some(service) = self.stores.get(&store) {
+            return dispatch_store(service, request);
+        }
+        match self.remote_store(store) {
+            Ok(remote) => remote.store(store, request),
+            Err(error) => Box::pin(std::future::ready(Err(error))),
         }
     }
 
