@@ -9,10 +9,13 @@
 //! last response.
 
 use std::collections::HashMap;
+use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
+use futures::Stream;
 use parking_lot::Mutex;
 use prost::Message as _;
 use rutile_base::supervisor;
@@ -22,7 +25,6 @@ use rutile_proto::tikvpb::batch_commands_response::response::Cmd as ResponseCmd;
 use rutile_proto::tikvpb::tikv_client::TikvClient;
 use rutile_proto::tikvpb::{BatchCommandsRequest, BatchCommandsResponse};
 use tokio::sync::{mpsc, oneshot};
-use tokio_stream::wrappers::ReceiverStream;
 use tonic::transport::Channel;
 
 use crate::error::TransportError;
@@ -36,8 +38,6 @@ const MESSAGE_SIZE_BYTES_MAX: usize = 4 << 20;
 const RETAINED_BUFFER_BYTES_MAX: usize = 16 << 20;
 /// Capacity of the request queue. Callers wait when it is full.
 const QUEUE_MAX: usize = 1024;
-/// Maximum number of messages queued on the connection but not yet written.
-const MESSAGES_MAX: usize = 4;
 
 type Waiter = oneshot::Sender<Result<ResponseCmd, TransportError>>;
 
@@ -74,9 +74,8 @@ impl BatchStream {
     /// Opens a stream on a connection. A failure is reported by the first call.
     pub fn open(client: TikvClient<Channel>) -> Self {
         let (queue, requests) = mpsc::channel(QUEUE_MAX);
-        let (messages, outgoing) = mpsc::channel(MESSAGES_MAX);
         let state = Arc::new(Mutex::new(StreamState::default()));
-        supervisor::spawn("batch-writer", write_messages(requests, messages, Arc::clone(&state)));
+        let outgoing = Outgoing { requests, state: Arc::clone(&state) };
         supervisor::spawn("batch-reader", read_responses(client, outgoing, Arc::clone(&state)));
         BatchStream { queue, state, next_id: AtomicU64::new(1) }
     }
@@ -119,13 +118,15 @@ impl BatchStream {
     }
 }
 
-/// Packs queued requests into batch messages.
-async fn write_messages(
-    mut requests: mpsc::Receiver<(u64, RequestCmd)>,
-    messages: mpsc::Sender<BatchCommandsRequest>,
+/// The messages to the store. Each is packed from the queued requests when the connection asks for it.
+struct Outgoing {
+    requests: mpsc::Receiver<(u64, RequestCmd)>,
     state: Arc<Mutex<StreamState>>,
-) {
-    while let Some(first) = requests.recv().await {
+}
+
+impl Outgoing {
+    /// Packs `first` and the requests that are queued behind it.
+    fn pack(&mut self, first: (u64, RequestCmd)) -> BatchCommandsRequest {
         let mut message = BatchCommandsRequest::default();
         let mut size_bytes = 0;
         let mut next = Some(first);
@@ -136,32 +137,41 @@ async fn write_messages(
             message.requests.push(request);
             let full =
                 message.requests.len() >= REQUESTS_PER_MESSAGE_MAX || size_bytes >= MESSAGE_SIZE_BYTES_MAX;
-            next = if full { None } else { requests.try_recv().ok() };
+            next = if full { None } else { self.requests.try_recv().ok() };
         }
         if size_bytes > RETAINED_BUFFER_BYTES_MAX {
-            state.lock().retired = true;
+            self.state.lock().retired = true;
         }
-        if let Err(unsent) = messages.send(message).await {
-            // These requests never reached the connection.
-            let mut state = state.lock();
-            let reason =
-                state.broken.clone().unwrap_or_else(|| "the stream to the store is closed".to_owned());
-            for id in unsent.0.request_ids {
-                if let Some(waiter) = state.by_id.remove(&id) {
-                    let _ = waiter.send(Err(TransportError::not_sent(reason.clone())));
-                }
+        message
+    }
+}
+
+impl Stream for Outgoing {
+    type Item = BatchCommandsRequest;
+
+    fn poll_next(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<BatchCommandsRequest>> {
+        let this = self.get_mut();
+        let first = ready!(this.requests.poll_recv(cx));
+        Poll::Ready(first.map(|first| this.pack(first)))
+    }
+}
+
+impl Drop for Outgoing {
+    /// Fails the requests that never reached the connection.
+    fn drop(&mut self) {
+        self.requests.close();
+        while let Ok((id, _)) = self.requests.try_recv() {
+            let waiter = self.state.lock().by_id.remove(&id);
+            if let Some(waiter) = waiter {
+                let _ = waiter.send(Err(TransportError::not_sent("the stream to the store is closed")));
             }
         }
     }
 }
 
 /// Delivers responses to their waiters until the stream ends, then fails all remaining waiters.
-async fn read_responses(
-    mut client: TikvClient<Channel>,
-    outgoing: mpsc::Receiver<BatchCommandsRequest>,
-    state: Arc<Mutex<StreamState>>,
-) {
-    let reason = match client.batch_commands(ReceiverStream::new(outgoing)).await {
+async fn read_responses(mut client: TikvClient<Channel>, outgoing: Outgoing, state: Arc<Mutex<StreamState>>) {
+    let reason = match client.batch_commands(outgoing).await {
         Err(status) => format!("{:?}: {}", status.code(), status.message()),
         Ok(responses) => {
             let mut responses = responses.into_inner();
@@ -223,20 +233,47 @@ batched! {
 
 #[cfg(test)]
 mod tests {
+    use futures::future::BoxFuture;
+    use futures::{FutureExt, StreamExt};
+
     use super::*;
 
-    #[tokio::test]
-    async fn concurrent_calls_of_a_task_share_one_message() {
+    fn unconnected() -> (BatchStream, Outgoing) {
         let (queue, requests) = mpsc::channel(QUEUE_MAX);
-        let (messages, mut outgoing) = mpsc::channel(MESSAGES_MAX);
         let state = Arc::new(Mutex::new(StreamState::default()));
-        tokio::spawn(write_messages(requests, messages, Arc::clone(&state)));
-        let stream = BatchStream { queue, state, next_id: AtomicU64::new(1) };
-        let calls = (0..3).map(|_| stream.call(RequestCmd::Commit(Box::default()), Duration::from_secs(60)));
-        let message = tokio::select! {
-            _ = futures::future::join_all(calls) => panic!("no store responds"),
-            message = outgoing.recv() => message.unwrap(),
-        };
-        assert_eq!(message.request_ids, [1, 2, 3]);
+        let outgoing = Outgoing { requests, state: Arc::clone(&state) };
+        (BatchStream { queue, state, next_id: AtomicU64::new(1) }, outgoing)
+    }
+
+    /// Queues a request and returns its call.
+    fn start(stream: &BatchStream) -> BoxFuture<'_, Result<ResponseCmd, TransportError>> {
+        let mut call = stream.call(RequestCmd::Commit(Box::default()), Duration::from_secs(60)).boxed();
+        assert!((&mut call).now_or_never().is_none());
+        call
+    }
+
+    #[tokio::test]
+    async fn queued_requests_share_a_message() {
+        let (stream, mut outgoing) = unconnected();
+        let mut next_ids = || outgoing.next().now_or_never().map(|message| message.unwrap().request_ids);
+        let mut calls = vec![start(&stream), start(&stream)];
+        assert_eq!(next_ids(), Some(vec![1, 2]));
+        assert_eq!(next_ids(), None);
+        calls.extend([start(&stream), start(&stream)]);
+        assert_eq!(next_ids(), Some(vec![3, 4]));
+        drop(calls);
+    }
+
+    #[tokio::test]
+    async fn only_requests_outside_a_message_fail_as_not_sent() {
+        let (stream, mut outgoing) = unconnected();
+        let sent = start(&stream);
+        outgoing.next().await.unwrap();
+        let unsent = [start(&stream), start(&stream)];
+        drop(outgoing);
+        for call in unsent {
+            assert!(!call.await.unwrap_err().maybe_executed);
+        }
+        assert!(sent.now_or_never().is_none());
     }
 }
