@@ -1,14 +1,17 @@
 //! gRPC transport for Raft messages and snapshots.
 //!
-//! One task per destination store resolves its address, keeps one stream open and sends queued messages in
-//! batches. Messages are dropped when the queue is full, by count or by size, or the stream breaks; Raft is then notified that the
+//! One task per destination store resolves its address and keeps one stream open, which takes the queued messages
+//! in batches. Messages are dropped when the queue is full, by count or by size, or the stream breaks; Raft is then notified that the
 //! peer is unreachable and resends what it needs.
 
+use std::pin::Pin;
 use std::sync::Arc;
+use std::task::{Context, Poll, ready};
 use std::time::{Duration, Instant};
 
 use ahash::AHashMap;
 use bytes::Bytes;
+use futures::Stream;
 use parking_lot::Mutex;
 use rutile_base::supervisor;
 use rutile_net::Dial;
@@ -35,8 +38,6 @@ const QUEUE_MAX: usize = 8192;
 /// Maximum number of messages in one batch.
 const BATCH_MAX: usize = 256;
 const BATCH_SIZE_BYTES: usize = 4 << 20;
-/// Maximum number of batches buffered in one stream.
-const BATCHES_IN_FLIGHT_MAX: usize = 16;
 /// Maximum number of snapshots sent concurrently.
 const SNAPSHOTS_MAX: usize = 8;
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
@@ -116,10 +117,10 @@ impl RaftClient {
         let mut stores = self.inner.stores.lock();
         let connection = stores.entry(store_id).or_insert_with(|| {
             let (queue, messages) = mpsc::channel(QUEUE_MAX);
-            let sender = StoreSender { store_id, pd: Arc::clone(&self.inner.pd), router, messages };
+            let sender = StoreSender { store_id, pd: Arc::clone(&self.inner.pd), router };
             Connection {
                 queue: Queue { messages: queue, backlog: Backlog::default() },
-                task: self.inner.runtime.spawn(supervisor::task("raft-sender", sender.run())),
+                task: self.inner.runtime.spawn(supervisor::task("raft-sender", sender.run(messages))),
             }
         });
         Some(connection.queue.clone())
@@ -191,88 +192,99 @@ async fn dial(pd: &dyn PdClient, store_id: StoreId) -> Result<TikvClient<Channel
     Ok(TikvClient::new(endpoint.dial_lazy()))
 }
 
-/// The task that sends messages to one store.
+/// The batches of one stream. Each is taken from the store's queue when the connection asks for it.
+struct Batches {
+    /// The message for which the stream was opened.
+    first: Option<RaftMessage>,
+    /// `None` once the queue has been taken back for the next stream.
+    queue: Arc<Mutex<Option<mpsc::Receiver<RaftMessage>>>>,
+}
+
+impl Stream for Batches {
+    type Item = BatchRaftMessage;
+
+    fn poll_next(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<BatchRaftMessage>> {
+        let this = self.get_mut();
+        let mut queue = this.queue.lock();
+        let Some(messages) = queue.as_mut() else { return Poll::Ready(None) };
+        if this.first.is_none() {
+            this.first = ready!(messages.poll_recv(cx));
+        }
+        let Some(first) = this.first.take() else { return Poll::Ready(None) };
+        let mut size = first.message.len();
+        let mut msgs = vec![first];
+        while msgs.len() < BATCH_MAX && size < BATCH_SIZE_BYTES {
+            let Ok(message) = messages.try_recv() else { break };
+            size += message.message.len();
+            msgs.push(message);
+        }
+        Poll::Ready(Some(BatchRaftMessage { msgs, ..Default::default() }))
+    }
+}
+
+/// Sends over one stream until it ends. Returns the queue, and the reason for the end.
+async fn send_batches(
+    mut client: TikvClient<Channel>,
+    first: RaftMessage,
+    messages: mpsc::Receiver<RaftMessage>,
+) -> (mpsc::Receiver<RaftMessage>, String) {
+    let queue = Arc::new(Mutex::new(Some(messages)));
+    let (batches, abort) =
+        futures::stream::abortable(Batches { first: Some(first), queue: Arc::clone(&queue) });
+    // In a task of its own, the call still sends the last messages after the transport has stopped.
+    let ended = tokio::spawn(async move { client.batch_raft(batches).await }).await;
+    // The connection may still be waiting for a batch.
+    abort.abort();
+    let messages = queue.lock().take().expect("only this function takes the queue");
+    (messages, describe_stream_end(ended))
+}
+
+/// The task that keeps a stream to one store open.
 struct StoreSender {
     store_id: StoreId,
     pd: Arc<dyn PdClient>,
     router: RaftRouter,
-    messages: mpsc::Receiver<RaftMessage>,
 }
 
 impl StoreSender {
     /// Runs until the transport is dropped.
-    async fn run(mut self) {
+    async fn run(self, mut messages: mpsc::Receiver<RaftMessage>) {
         let mut failed_at: Option<Instant> = None;
         loop {
             // Connect only when there is a message to send.
-            let Some(first) = self.messages.recv().await else { return };
-            let ended = match dial(&*self.pd, self.store_id).await {
-                Ok(client) => self.stream(client, first).await,
+            let Some(first) = messages.recv().await else { return };
+            let error = match dial(&*self.pd, self.store_id).await {
+                Ok(client) => {
+                    let (returned, error) = send_batches(client, first, messages).await;
+                    messages = returned;
+                    error
+                }
                 Err(error) => {
-                    self.report_dropped([first]);
-                    Err(error)
+                    self.report_dropped(&first);
+                    error
                 }
             };
-            let Err(error) = ended else { return };
+            if messages.is_closed() {
+                return;
+            }
             if failed_at.replace(Instant::now()).is_none_or(|last| last.elapsed() >= OUTAGE_GAP) {
                 tracing::info!(store_id = %self.store_id, %error, "raft stream to a store failed");
             }
             self.router.store_unreachable(self.store_id);
-            self.drop_for(RECONNECT_BACKOFF).await;
+            self.drop_for(&mut messages, RECONNECT_BACKOFF).await;
         }
     }
 
-    /// Sends over one stream until it breaks. Returns `Ok` when the transport is dropped.
-    async fn stream(&mut self, mut client: TikvClient<Channel>, first: RaftMessage) -> Result<(), String> {
-        let (batches, rx) = mpsc::channel::<BatchRaftMessage>(BATCHES_IN_FLIGHT_MAX);
-        let mut call = tokio::spawn(async move { client.batch_raft(ReceiverStream::new(rx)).await });
-        let mut next = Some(first);
-        loop {
-            let first = match next.take() {
-                Some(first) => first,
-                None => tokio::select! {
-                    message = self.messages.recv() => match message {
-                        Some(message) => message,
-                        None => return Ok(()),
-                    },
-                    ended = &mut call => return Err(describe_stream_end(ended)),
-                },
-            };
-            let batch = self.batch(first);
-            tokio::select! {
-                sent = batches.send(batch) => if let Err(unsent) = sent {
-                    self.report_dropped(unsent.0.msgs);
-                    return Err(describe_stream_end(call.await));
-                },
-                ended = &mut call => return Err(describe_stream_end(ended)),
-            }
-        }
-    }
-
-    /// Builds a batch from `first` and the queued messages.
-    fn batch(&mut self, first: RaftMessage) -> BatchRaftMessage {
-        let mut size = first.message.len();
-        let mut msgs = vec![first];
-        while msgs.len() < BATCH_MAX && size < BATCH_SIZE_BYTES {
-            let Ok(message) = self.messages.try_recv() else { break };
-            size += message.message.len();
-            msgs.push(message);
-        }
-        BatchRaftMessage { msgs, ..Default::default() }
-    }
-
-    fn report_dropped(&self, messages: impl IntoIterator<Item = RaftMessage>) {
-        for message in messages {
-            metrics::RAFT_MESSAGES_DROPPED.inc();
-            self.router.unreachable(message.region_id(), to_peer(&message).1);
-        }
+    fn report_dropped(&self, message: &RaftMessage) {
+        metrics::RAFT_MESSAGES_DROPPED.inc();
+        self.router.unreachable(message.region_id(), to_peer(message).1);
     }
 
     /// Drops messages for `duration`, because they would be stale by the time the store is back.
-    async fn drop_for(&mut self, duration: Duration) {
+    async fn drop_for(&self, messages: &mut mpsc::Receiver<RaftMessage>, duration: Duration) {
         let until = tokio::time::Instant::now() + duration;
-        while let Ok(Some(message)) = tokio::time::timeout_at(until, self.messages.recv()).await {
-            self.report_dropped([message]);
+        while let Ok(Some(message)) = tokio::time::timeout_at(until, messages.recv()).await {
+            self.report_dropped(&message);
         }
     }
 }
@@ -320,7 +332,26 @@ async fn send_snapshot(
 
 #[cfg(test)]
 mod tests {
+    use futures::StreamExt;
+
     use super::*;
+
+    #[tokio::test]
+    async fn stream_takes_batches_until_its_queue_is_taken_back() {
+        let (sender, messages) = mpsc::channel(QUEUE_MAX);
+        let queue = Arc::new(Mutex::new(Some(messages)));
+        let mut batches = Batches { first: Some(RaftMessage::default()), queue: Arc::clone(&queue) };
+        for _ in 0..BATCH_MAX + 2 {
+            sender.try_send(RaftMessage::default()).unwrap();
+        }
+        for len in [BATCH_MAX, 3] {
+            assert_eq!(batches.next().await.unwrap().msgs.len(), len);
+        }
+        sender.try_send(RaftMessage::default()).unwrap();
+        let messages = queue.lock().take().unwrap();
+        assert!(batches.next().await.is_none());
+        assert_eq!(messages.len(), 1);
+    }
 
     #[test]
     fn queue_to_a_slow_store_is_bounded_in_bytes() {
