@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use rutile_proto::ids::Timestamp;
-use rutile_proto::kvrpcpb::Context;
+use rutile_proto::kvrpcpb::{Context, RegionReadIndex};
 use rutile_proto::liveness::STALL_SUSPECTED;
 
 use crate::mvcc::ReadOptions;
@@ -21,7 +21,17 @@ impl Scheduler {
         let key = Key::from_raw(raw);
         let region = self.raft().region_by_key(key.encoded())?;
         let (region_id, region_epoch) = (region.id, region.region_epoch);
-        let ctx = Context { region_id, region_epoch, replica_read: true, ..Context::default() };
+        // Every replica has applied the read index zero.
+        let read_index = Some(RegionReadIndex::default());
+        let ctx = Context { region_id, region_epoch, replica_read: true, read_index, ..Context::default() };
+        if let Some(cache) = self.version_caches().get(ctx.region_id())
+            && self.raft().check_cached_read(&ctx, &*cache).is_some()
+        {
+            cache.observe_epoch(&ctx);
+            if let Ok(version) = cache.get(key.encoded(), Timestamp::MAX) {
+                return version.map(|version| version.value);
+            }
+        }
         let snapshot =
             self.raft().local_snapshot(&ctx).ok().filter(|snapshot| snapshot.contains(key.encoded()))?;
         let options = ReadOptions { report_locks: true, ..ReadOptions::for_ts(Timestamp::MAX) };
