@@ -14,7 +14,7 @@ use rutile_proto::ids::Timestamp;
 use rutile_proto::import_sstpb::{Pair, Range, SstMeta, WriteBatch};
 use rutile_proto::{codec, key, kvrpcpb};
 
-use crate::engine::{Cf, Engine, SstOptions, SstWriter};
+use crate::engine::{Cf, Engine, SstOptions, SstWriter, prefetch_file};
 use crate::mvcc::inline_value;
 use crate::mvcc::write::encode_put;
 use crate::raftstore::storage::ingest;
@@ -200,6 +200,10 @@ impl SstFileSet<'_> {
         for PendingSst { writer, temporary, mut meta } in self.open.iter_mut().filter_map(Option::take) {
             let text = |e: std::io::Error| e.to_string();
             writer.finish().map_err(|e| e.to_string())?;
+            // Loaded rows are soon read by queries or by a compaction. A larger store would evict them before that.
+            if self.engine.used_size_bytes() <= rutile_base::memory::limit_bytes() as u64 / 4 {
+                prefetch_file(&temporary);
+            }
             meta.length = std::fs::metadata(&temporary).map_err(text)?.len();
             let (_, path) = ingest::sst_location(self.engine, &meta).ok_or("SST file has an invalid id")?;
             std::fs::rename(&temporary, path).map_err(text)?;

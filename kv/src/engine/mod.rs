@@ -34,7 +34,7 @@ pub use reclaim::DataRange;
 pub use rocks::{Engine, WeakEngine, WriteBatch};
 pub use salvage::{Salvaged, salvage};
 pub use snapshot::{EngineIterator, EngineSnapshot, FirstKey, IterOptions};
-pub use sst::{SstOptions, SstWriter};
+pub use sst::{SstOptions, SstWriter, prefetch_file};
 pub use verify::Pace;
 
 /// A column family.

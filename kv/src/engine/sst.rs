@@ -106,6 +106,30 @@ impl Engine {
     }
 }
 
+/// Has the operating system read a file into its page cache, without waiting for that. Failures are ignored.
+///
+/// RocksDB drops the pages of an [`SstWriter`]'s file, and its C interface has no option to keep them.
+#[cfg(target_os = "linux")]
+#[allow(unsafe_code)]
+pub fn prefetch_file(path: &Path) {
+    use std::os::fd::AsRawFd;
+
+    /// Linux reads at most the device's read-ahead window for one call. This is the default window.
+    const STEP_BYTES: usize = 128 << 10;
+
+    let Ok(file) = std::fs::File::open(path) else { return };
+    let len = file.metadata().map_or(0, |metadata| metadata.len());
+    for offset in (0..len).step_by(STEP_BYTES) {
+        let (offset, step) = (offset as libc::off_t, STEP_BYTES as libc::off_t);
+        // SAFETY: the call takes no pointers, and the file is open.
+        let _ = unsafe { libc::posix_fadvise(file.as_raw_fd(), offset, step, libc::POSIX_FADV_WILLNEED) };
+    }
+}
+
+/// Does nothing, because RocksDB drops the pages of a written file only on Linux.
+#[cfg(not(target_os = "linux"))]
+pub fn prefetch_file(_path: &Path) {}
+
 /// Writes one SST file. Keys must be added in ascending order.
 pub struct SstWriter<'a> {
     writer: SstFileWriter<'a>,
