@@ -42,6 +42,7 @@ pub use self::group::{DEFAULT_WEIGHT, Group, background_group, default_group, gr
 use self::policy::{Mode, Policy, ShortWork};
 pub use self::task::Task;
 pub use self::time::measure;
+pub(crate) use self::time::process_time;
 use crate::{faults, supervisor};
 
 const THREAD_NAME: &str = "cpu-scheduler";

@@ -37,11 +37,11 @@ impl VersionCache {
         self.fill_credit.fetch_add(cost, Ordering::Relaxed) % fill_cost + cost >= fill_cost
     }
 
-    /// Returns whether at most half of the quota is used.
+    /// Returns whether at most three quarters of the quota is used.
     #[must_use]
     pub fn has_spare_memory(&self) -> bool {
         let SharedQuota { bytes, bytes_max } = &*self.quota;
-        bytes.load(Ordering::Relaxed) <= bytes_max.load(Ordering::Relaxed) / 2
+        bytes.load(Ordering::Relaxed) <= bytes_max.load(Ordering::Relaxed) / 4 * 3
     }
 
     /// Loads an encoded key and its neighbors on both sides, unless they are cached, and further chunks if it `reads_ahead`. `snapshot` takes a new

@@ -24,6 +24,9 @@ use crate::{engine, metrics, mvcc};
 const FILL_KEYS_MAX: usize = 256;
 /// Maximum number of reads whose fills are waiting. The misses of further reads are ignored.
 const QUEUED_FILLS_MAX: usize = 16;
+/// The same while memory and CPU time are plentiful. The queue then holds the misses of a burst of reads, and the pause
+/// that follows is used to load their keys.
+const QUEUED_READ_AHEADS_MAX: usize = 1024;
 
 /// Maximum number of keys that one request adds to the cache itself.
 const LOADED_ROWS_MAX: usize = 64;
@@ -136,7 +139,42 @@ struct FillRequest {
     ctx: Context,
     cache: Arc<VersionCache>,
     keys: Vec<Vec<u8>>,
+    /// The misses have not paid for the fills, which therefore run only while memory and CPU time are plentiful.
     reads_ahead: bool,
+}
+
+impl FillRequest {
+    /// Fills the cache around the keys. The reference is weak so that this does not keep a stopped store open.
+    fn run(&self, raft: &Weak<dyn RaftKv>) {
+        let FillRequest { ctx, cache, keys, reads_ahead } = self;
+        let snapshot = || {
+            let raft = raft.upgrade()?;
+            match ctx.read_index {
+                Some(_) => raft.local_snapshot(ctx).ok(),
+                None => raft.try_snapshot(ctx)?.ok(),
+            }
+        };
+        for key in keys {
+            let fill = || cache.fill_around(key, *reads_ahead, snapshot);
+            let filled = match *reads_ahead {
+                true if may_read_ahead(cache) => background::use_idle_cpu(fill),
+                false if cache.has_capacity() => fill(),
+                _ => break,
+            };
+            if let Err(error) = filled {
+                // Each read near a gap ends here.
+                if !matches!(error, mvcc::Error::Engine(engine::Error::Lost { .. })) {
+                    tracing::warn!(region_id = ctx.region_id, %error, "failed to fill the version cache");
+                }
+                break;
+            }
+        }
+    }
+}
+
+/// Returns whether memory and CPU time are plentiful.
+fn may_read_ahead(cache: &VersionCache) -> bool {
+    cache.has_spare_memory() && cache.has_capacity() && (cfg!(test) || background::has_idle_cpu())
 }
 
 /// The fills that a store has yet to run, one at a time.
@@ -152,8 +190,9 @@ struct FillQueueState {
 impl FillQueue {
     /// Adds a request if there is room. Returns whether the caller must start draining the queue.
     fn push(&self, request: FillRequest) -> bool {
+        let len_max = if request.reads_ahead { QUEUED_READ_AHEADS_MAX } else { QUEUED_FILLS_MAX };
         let mut state = self.0.lock();
-        if state.requests.len() < QUEUED_FILLS_MAX {
+        if state.requests.len() < len_max {
             state.requests.push_back(request);
         }
         !std::mem::replace(&mut state.is_draining, true)
@@ -165,24 +204,11 @@ impl FillQueue {
         state.requests.pop_front()
     }
 
-    /// Runs fills until the queue is empty. The reference is weak so that they do not keep a stopped store open.
+    /// Runs fills until the queue is empty.
     fn drain(&self, raft: &Weak<dyn RaftKv>, caches: &VersionCaches) {
-        while let Some(FillRequest { ctx, cache, keys, reads_ahead }) = self.pop() {
+        while let Some(request) = self.pop() {
             caches.evict();
-            for key in keys {
-                let Some(raft) = raft.upgrade().filter(|_| cache.has_capacity()) else { break };
-                let snapshot = || match ctx.read_index {
-                    Some(_) => raft.local_snapshot(&ctx).ok(),
-                    None => raft.try_snapshot(&ctx)?.ok(),
-                };
-                if let Err(error) = cache.fill_around(&key, reads_ahead, snapshot) {
-                    // Each read near a gap ends here.
-                    if !matches!(error, mvcc::Error::Engine(engine::Error::Lost { .. })) {
-                        tracing::warn!(region_id = ctx.region_id, %error, "failed to fill the version cache");
-                    }
-                    break;
-                }
-            }
+            request.run(raft);
         }
     }
 }
@@ -236,7 +262,7 @@ impl Scheduler {
         self.on_misses(ctx, keys, MissKind::Write);
     }
 
-    fn on_misses(&self, ctx: &Context, mut keys: Vec<Vec<u8>>, kind: MissKind) {
+    fn on_misses(&self, ctx: &Context, keys: Vec<Vec<u8>>, kind: MissKind) {
         if keys.is_empty() || ctx.priority() == CommandPri::Low {
             return;
         }
@@ -248,13 +274,11 @@ impl Scheduler {
         {
             return;
         }
-        let reads_ahead =
-            kind != MissKind::Write && cache.has_spare_memory() && (cfg!(test) || background::has_idle_cpu());
-        keys.retain(|_| reads_ahead || cache.earns_fill(kind as u32));
+        let reads_ahead = kind != MissKind::Write && may_read_ahead(&cache);
+        let mut request = FillRequest { ctx: ctx.clone(), cache, keys, reads_ahead };
+        request.keys.retain(|_| reads_ahead || request.cache.earns_fill(kind as u32));
         // A request without keys only makes room.
-        if (keys.is_empty() && cache.has_capacity())
-            || !self.fill_queue().push(FillRequest { ctx: ctx.clone(), cache, keys, reads_ahead })
-        {
+        if (request.keys.is_empty() && request.cache.has_capacity()) || !self.fill_queue().push(request) {
             return;
         }
         let (queue, raft, caches) =
