@@ -232,6 +232,32 @@ async fn cached_region_end_is_discarded_after_merge() {
 }
 
 #[tokio::test]
+async fn short_range_in_a_large_page_is_cached() {
+    let harness = TxnHarness::new();
+    harness.write(10, 11, ["a", "m", "x"].map(|key| mutation(Op::Put, key, "v")).into()).await;
+    if let Some(cache) = harness.scheduler.version_caches().get(RegionId::UNSET) {
+        cache.on_changes_missed();
+    }
+    let cached_before = harness.kv.cache_flow.total().1;
+    let request = ScanRequest {
+        start_key: b("a"),
+        end_key: b("n"),
+        limit: 2048,
+        version: 20,
+        ..ScanRequest::default()
+    };
+    for _ in 0..10 {
+        let request = ScanRequest { max_bytes: 1, ..request.clone() };
+        assert!(harness.scheduler.scan(&request).await.unwrap().cut_short);
+    }
+    assert_eq!(harness.kv.cache_flow.total().1, cached_before, "a full page may be part of a long scan");
+    for _ in 0..10 {
+        assert_eq!(harness.scheduler.scan(&request).await.unwrap().pairs.len(), 2);
+    }
+    assert!(harness.kv.cache_flow.total().1 > cached_before);
+}
+
+#[tokio::test]
 async fn eviction_keeps_the_keys_that_are_read() {
     // The hand passes many keys in one step.
     const KEYS: usize = 1000;

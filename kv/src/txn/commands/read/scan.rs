@@ -96,8 +96,11 @@ impl Scheduler {
             };
             scan = run_for(ctx, work).await??;
         }
-        // Long scans of whole rows would crowd out the keys that are read often.
-        let may_fill = is_short || req.key_only || req.row_lookup.is_some();
+        // Long scans of whole rows would crowd out the keys that are read often. Many short ranges are no long scan.
+        let started_ranges = 1 + req.more_ranges.len() - scan.ranges.len();
+        let complete_ranges = started_ranges.saturating_sub(usize::from(!scan.has_room()));
+        let has_short_ranges = scan.pairs.len() <= INLINE_SCAN_LIMIT as usize * complete_ranges;
+        let may_fill = is_short || has_short_ranges || req.key_only || req.row_lookup.is_some();
         if let Some(mut cached) = cached.filter(|cached| may_fill && cached.has_missed()) {
             for pair in scan.pairs.iter().step_by(PAIRS_PER_FILL).skip(1).filter(|pair| pair.error.is_none())
             {
