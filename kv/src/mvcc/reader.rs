@@ -2,6 +2,7 @@
 //! Counterpart of TiKV's `MvccReader`.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 
 use bytes::Bytes;
 use parking_lot::Mutex;
@@ -10,7 +11,8 @@ use rutile_proto::ids::Timestamp;
 use super::absent_range::AbsentRange;
 use super::key::{Key, split_ts};
 use super::lock::{KeyLocks, Lock, parse_locks};
-use super::version_cache::VersionCache;
+use super::newest_scanner::Newest;
+use super::version_cache::{CacheMiss, VersionCache};
 use super::write::{Write, WriteRef, WriteType};
 use super::{Error, Result};
 use crate::engine::{Cf, IterOptions};
@@ -48,7 +50,7 @@ enum Position {
 }
 
 /// Maximum number of cache misses that a reader reports.
-const MISSES_MAX: usize = 4;
+const MISSES_MAX: usize = 128;
 
 /// Reads locks and write records from one snapshot, reusing its cursor.
 pub struct MvccReader {
@@ -56,6 +58,8 @@ pub struct MvccReader {
     write_cursor: Option<RegionIterator>,
     /// Cache of the newest records of some keys.
     cache: Option<Arc<VersionCache>>,
+    /// The cache's leaf with the last key. A large command reads its keys in order.
+    last_leaf: AtomicUsize,
     /// The first encoded keys that the cache could not serve.
     misses: Vec<Vec<u8>>,
     pending: Vec<PendingRecord>,
@@ -72,6 +76,7 @@ impl MvccReader {
             snapshot,
             write_cursor: None,
             cache: None,
+            last_leaf: AtomicUsize::new(0),
             misses: Vec::new(),
             pending: Vec::new(),
             position: Position::Cursor,
@@ -124,7 +129,10 @@ impl MvccReader {
     ///
     /// Fails if storage cannot be read or the lock record is corrupt.
     pub fn load_locks(&self, key: &Key) -> Result<KeyLocks> {
-        if let Some(locks) = self.cache.as_ref().and_then(|cache| cache.locks(key.encoded())) {
+        let mut last_leaf = self.last_leaf.load(Ordering::Relaxed);
+        if let Some(locks) = self.cache.as_ref().and_then(|cache| cache.locks(key.encoded(), &mut last_leaf))
+        {
+            self.last_leaf.store(last_leaf, Ordering::Relaxed);
             return Ok(locks);
         }
         let mut absent = self.absent_locks.lock();
@@ -136,6 +144,46 @@ impl MvccReader {
             absent.record_miss(&self.snapshot, key.encoded())?;
         }
         Ok(stored.map(|bytes| parse_locks(&bytes)).transpose()?.unwrap_or_default())
+    }
+
+    /// Returns the newest version of `key` for a locking read of transaction `start_ts`. If the timestamp precedes
+    /// `start_ts`, it may be only an upper bound of those of the key's records.
+    ///
+    /// # Errors
+    ///
+    /// Fails if storage cannot be read or a record is corrupt.
+    pub fn newest(&mut self, key: &Key, start_ts: Timestamp) -> Result<Newest> {
+        if let Some(cache) = &self.cache
+            && !self.pending.iter().any(|record| record.key == key.encoded())
+            && let Some(newest) = cache.newest(key.encoded(), start_ts, self.last_leaf.get_mut())
+        {
+            return Ok(newest);
+        }
+        let mut record = self.seek_write(key, Timestamp::MAX)?;
+        let newest_ts = record.as_ref().map_or(Timestamp::ZERO, |(commit_ts, _)| *commit_ts);
+        while record.as_ref().is_some_and(|(_, write)| !write.is_data()) {
+            record = self.next_write(key)?;
+        }
+        Ok((newest_ts, record.map(|(_, write)| write).filter(|write| write.write_type == WriteType::Put)))
+    }
+
+    /// Calls [`VersionCache::scan_newest`]. Returns `None` on a miss, in which case the visited pairs must be discarded.
+    pub fn scan_cached(
+        &mut self,
+        bounds: (&[u8], &[u8]),
+        start_ts: Timestamp,
+        visitor: &mut dyn FnMut(&Bytes, &Bytes) -> bool,
+    ) -> Option<Timestamp> {
+        let result = match &self.cache {
+            Some(cache) => cache.scan_newest(bounds, start_ts, visitor),
+            None => Err(CacheMiss::Unknown(bounds.0.to_vec())),
+        };
+        match result {
+            Ok(newest_ts) => return Some(newest_ts),
+            Err(CacheMiss::Unknown(key)) => self.misses.push(key),
+            Err(CacheMiss::Other) => {}
+        }
+        None
     }
 
     /// Returns the newest write record of `key` with `commit_ts <= ts`.
@@ -166,11 +214,11 @@ impl MvccReader {
             self.position = Position::Cache;
             return Ok(record);
         }
-        if ts == Timestamp::MAX && self.misses.len() < MISSES_MAX {
-            self.misses.push(key.encoded().to_vec());
-        }
         if self.absent_writes.contains(key.encoded()) {
             return Ok(None);
+        }
+        if ts == Timestamp::MAX && self.misses.len() < MISSES_MAX {
+            self.misses.push(key.encoded().to_vec());
         }
         let record = self.seek_stored(key, ts)?;
         if record.is_none() {

@@ -19,6 +19,7 @@ mod chunk;
 mod eviction;
 mod fill_position;
 mod key_map;
+mod newest;
 mod row_loader;
 
 use std::sync::Arc;
@@ -454,9 +455,10 @@ impl VersionCache {
     }
 
     /// Returns the persisted locks of an encoded key, or `None` on a cache miss. The caller must hold the key's latch.
+    /// See [`VersionCache::newest`] for `last_leaf`.
     #[must_use]
-    pub fn locks(&self, key: &[u8]) -> Option<KeyLocks> {
-        match self.state.read().find(key) {
+    pub fn locks(&self, key: &[u8], last_leaf: &mut usize) -> Option<KeyLocks> {
+        match self.state.read().find_near(key, last_leaf) {
             Ok(entry) if entry.pending_changes > 0 || matches!(entry.cached, CachedValue::Unknown) => None,
             // The engine read that follows a miss reports a corrupt record.
             Ok(Entry { lock: Some(record), .. }) => parse_locks(record).ok(),

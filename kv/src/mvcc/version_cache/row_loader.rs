@@ -67,6 +67,13 @@ impl RowLoader {
         Some(RowLoader { cache, generation, created_at })
     }
 
+    /// Returns the encoded form of those of `keys` that are not cached.
+    #[must_use]
+    pub fn uncached(&self, keys: &[Key]) -> Vec<Vec<u8>> {
+        let state = self.cache.state.read();
+        keys.iter().map(Key::encoded).filter(|key| state.is_unknown(key)).map(<[u8]>::to_vec).collect()
+    }
+
     /// Loads those of `keys` that are in the snapshot's region and not cached.
     ///
     /// # Errors

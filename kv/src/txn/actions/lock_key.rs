@@ -12,7 +12,7 @@ use super::validate_locks::is_granted;
 use crate::mvcc::key::Key;
 use crate::mvcc::lock::{Lock, LockType};
 use crate::mvcc::txn::MvccTxn;
-use crate::mvcc::write::{Write, WriteType};
+use crate::mvcc::write::Write;
 use crate::txn::error::{Error, Result};
 use crate::txn::lock_manager::lock_wait::WaitHandle;
 use crate::txn::lock_manager::mode::{Access, LockMode};
@@ -40,7 +40,7 @@ pub struct KeyLockProps {
 pub struct KeyRead {
     /// The newest version, if the key exists.
     pub put: Option<Write>,
-    /// Timestamp of the key's newest record of any type.
+    /// Timestamp of the key's newest record of any type, or an upper bound that precedes the start timestamp.
     pub newest_ts: Timestamp,
     /// The obstacle, if the key could not be locked.
     pub conflict: Option<LockInfo>,
@@ -77,11 +77,7 @@ pub fn lock_key(
     // The primary key is always read, because it may record that the transaction was rolled back.
     let is_primary = props.primary.is_empty() || props.primary == key.raw();
     let is_blind = props.blind && !relock && !is_primary && mode == LockMode::key(false);
-    let mut record = if is_blind { None } else { reader.seek_write(key, Timestamp::MAX)? };
-    let newest_ts = record.as_ref().map_or(Timestamp::ZERO, |(commit_ts, _)| *commit_ts);
-    while record.as_ref().is_some_and(|(_, write)| !write.is_data()) {
-        record = reader.next_write(key)?;
-    }
+    let (newest_ts, put) = if is_blind { (Timestamp::ZERO, None) } else { reader.newest(key, start_ts)? };
     let locks = reader.locks(key)?;
     let own_lock = locks.iter().find(|found| found.lock.start_ts == start_ts);
     if own_lock.is_some_and(|found| !found.lock.is_pessimistic()) {
@@ -90,7 +86,6 @@ pub fn lock_key(
     if relock && !own_lock.is_some_and(|found| is_granted(&found.lock, GrantId(request.grant))) {
         return Err(Error::LockLost { start_ts, key: key.raw().clone() });
     }
-    let put = record.map(|(_, write)| write).filter(|write| write.write_type == WriteType::Put);
     let exists = put.is_some();
     let conflict =
         find_conflict(reader, key, &locks, (!is_blind).then_some(exists), Claim { start_ts, mode, place })?;

@@ -132,6 +132,30 @@ pub fn read_page(reader: &CommandReader, props: &ScanProps, range: &KeySpan) -> 
     Ok(page)
 }
 
+/// Like [`read_page`], but tries the version cache first. The caller must hold a range latch on `range`.
+fn read_latched_page(reader: &mut CommandReader, props: &ScanProps, range: &KeySpan) -> Result<Page> {
+    if props.reverse {
+        return read_page(reader, props, range);
+    }
+    let KeySpan { start, end } = range.encoded();
+    let (mut rows, mut last, mut bytes) = (Vec::new(), None, 0);
+    let mut add_row = |raw: &Bytes, value: &Bytes| {
+        let value = if props.key_only { Bytes::new() } else { value.clone() };
+        bytes += raw.len() + value.len();
+        rows.push((Key::from_raw(raw), value));
+        let is_full = rows.len() == props.limit || rows.len() == KEYS_MAX || bytes >= props.bytes_max;
+        if is_full {
+            last = Some(raw.clone());
+        }
+        !is_full
+    };
+    let cached = reader.scan_cached((&start[..], &end[..]), props.start_ts, &mut add_row);
+    match cached {
+        Some(newest_ts) => Ok(Page { rows, last, newest_ts }),
+        None => read_page(reader, props, range),
+    }
+}
+
 /// Processes the start of the raw `range`, at most up to `latched_last`. The caller must hold a range latch
 /// on that part, and take the returned locks before releasing it.
 ///
@@ -148,14 +172,18 @@ pub fn lock_scan(
     let latched = props.through(range, latched_last.as_ref());
     let meets_ranges = reader.memory().ranges_may_block(props.start_ts, &latched.encoded(), props.shared);
     // A scan that returns nothing needs the rows only to tell whether range locks overlap on one.
-    let page =
-        if props.limit > 0 || meets_ranges { read_page(reader, props, &latched)? } else { Page::default() };
+    let page = if props.limit > 0 || meets_ranges {
+        read_latched_page(reader, props, &latched)?
+    } else {
+        Page::default()
+    };
     let mut last = page.last.or(latched_last);
     let contended = contended_keys(reader, props, range, &mut last)?;
     let extent = props.through(range, last.as_ref());
 
     let mut outcome =
         ScanOutcome { rest: Some(range.clone()), newest_ts: page.newest_ts, ..ScanOutcome::default() };
+    outcome.entries.reserve_exact(page.rows.len().min(props.limit));
     let claim = Claim { start_ts: props.start_ts, mode: LockMode::read(props.shared), place };
     let mut rows = page.rows.into_iter().take_while(|(key, _)| extent.contains(key.raw())).peekable();
     let mut contended = contended.into_iter().peekable();

@@ -23,6 +23,7 @@ use crate::txn::error::{Error, Result};
 use crate::txn::lock_manager::lock_wait::{WaitHandle, WaitRequest};
 use crate::txn::lock_manager::mode::{Holder, LockMode};
 use crate::txn::lock_manager::span::KeySpan;
+use crate::txn::read::cached::MissKind;
 use crate::txn::scheduler::Scheduler;
 use crate::txn::scheduler::locking::RangeLocks;
 
@@ -30,6 +31,8 @@ use crate::txn::scheduler::locking::RangeLocks;
 const WAIT_MS_MAX: u64 = 500;
 /// Time for which a waiter keeps its place between two requests.
 const PARK_DURATION: Duration = Duration::from_millis(300);
+/// Number of keys above which a request is part of a bulk write, whose keys are unlikely to be locked again soon.
+const SMALL_REQUEST_KEYS_MAX: usize = 256;
 
 /// The context of a request that has none.
 static NO_CONTEXT: LazyLock<Context> = LazyLock::new(Context::default);
@@ -290,6 +293,8 @@ impl Scheduler {
         // A key that gets a write intent is usually new, so a fill of its gap helps more than its own entry.
         let is_read = req.keys.iter().any(|key| key.absent() != AbsentKey::WriteIntent);
         let loader = if is_read { self.row_loader(read.ctx, read.keys.len()) } else { None };
+        let mut missed = loader.as_ref().map(|loader| loader.uncached(&read.keys)).unwrap_or_default();
+        let loader = loader.filter(|_| !missed.is_empty());
         let mut latched = self.start_pipelined(read.ctx, read.keys.iter(), req.pipelined).await?;
         if let Some(loader) = loader {
             loader.load(latched.reader.snapshot(), &read.keys)?;
@@ -298,7 +303,9 @@ impl Scheduler {
         let reply = read.lock_keys(&mut txn, &mut latched.reader);
         latched.reader.memory().check_current()?;
         let reply = reply?;
-        self.on_write_misses(read.ctx, latched.reader.take_cache_misses());
+        missed.append(&mut latched.reader.take_cache_misses());
+        let is_bulk = req.large || read.keys.len() > SMALL_REQUEST_KEYS_MAX;
+        self.on_misses(read.ctx, missed, if is_bulk { MissKind::Write } else { MissKind::Lock });
         if reply.blocked_by.is_some() && reply.entries.is_empty() && req.on_conflict() == OnConflict::Wait {
             read.reply = reply;
             let request = read.wait_request(requested_mode(&req.keys[0]));
@@ -345,6 +352,9 @@ impl Scheduler {
         latched.check_range(&range)?;
         let outcome = lock_scan(&mut latched.reader, &props, &range, last, read.place.as_ref())?;
         latched.reader.memory().check_current()?;
+        let is_bulk = req.large || outcome.entries.len() > SMALL_REQUEST_KEYS_MAX;
+        let kind = if is_bulk { MissKind::Write } else { MissKind::Scan };
+        self.on_misses(read.ctx, latched.reader.take_cache_misses(), kind);
         let waits = outcome.entries.is_empty() && props.on_conflict == OnConflict::Wait;
         if let Some(gap) = outcome.locked.last().filter(|_| waits && outcome.blocked.is_some()) {
             self.lock_wait().on_scan_waiting(read.start_ts, &gap.encoded());

@@ -36,6 +36,8 @@ const LOADED_ROWS_MAX: usize = 64;
 pub enum MissKind {
     /// A write gains less than a read, because the apply thread then has to maintain its entry.
     Write = 1,
+    /// A key of a lock request. Like a write, but it leads to fills at once while memory and CPU time are plentiful.
+    Lock = 2,
     PointRead = 4,
     Scan = 32,
 }
@@ -262,7 +264,8 @@ impl Scheduler {
         self.on_misses(ctx, keys, MissKind::Write);
     }
 
-    fn on_misses(&self, ctx: &Context, keys: Vec<Vec<u8>>, kind: MissKind) {
+    /// Has the cache filled around the encoded keys that a request has missed, if that is worth its cost.
+    pub fn on_misses(&self, ctx: &Context, keys: Vec<Vec<u8>>, kind: MissKind) {
         if keys.is_empty() || ctx.priority() == CommandPri::Low {
             return;
         }

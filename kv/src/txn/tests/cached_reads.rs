@@ -5,11 +5,13 @@ use std::sync::atomic::Ordering;
 
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
-use rutile_proto::ids::RegionId;
+use rutile_proto::ids::{RegionId, Timestamp};
 use rutile_proto::kvrpcpb::*;
 
+use super::lock_read::{exclusive, scan};
 use super::{TxnHarness, b, mutation, prewrite_request};
 use crate::mvcc::key::Key;
+use crate::mvcc::reader::MvccReader;
 use crate::mvcc::version_cache::RowLoader;
 use crate::raftstore::RecordObserver;
 
@@ -141,7 +143,37 @@ impl History {
                 }
             };
         }
-        from_cache == from_engine
+        from_cache == from_engine && self.locking_reads_agree(from, to)
+    }
+
+    /// Returns whether the cache gives locking reads of some keys the engine's values, and covers its timestamps.
+    fn locking_reads_agree(&self, from: usize, to: usize) -> bool {
+        let (scheduler, start_ts) = (&self.harness.scheduler, Timestamp(self.ts + 1));
+        let cache = scheduler.version_caches().get(RegionId::UNSET);
+        let cache =
+            cache.filter(|cache| scheduler.raft().check_cached_read(&Context::default(), &**cache).is_some());
+        let mut engine = MvccReader::new(self.harness.kv.snapshot_now());
+        let mut cached = MvccReader::new(self.harness.kv.snapshot_now()).with_cache(cache);
+        let key_at = |index: usize| Key::from_raw(&b(&key(index)));
+        let (mut pairs, mut newest_ts) = (Vec::new(), Timestamp::ZERO);
+        for key in (from..to).map(key_at) {
+            let [(ts, value), (cached_ts, cached_value)] = [&mut engine, &mut cached].map(|reader| {
+                let (ts, put) = reader.newest(&key, start_ts).unwrap();
+                (ts, put.and_then(|put| reader.load_value(&key, &put).unwrap()))
+            });
+            if cached_ts < ts || cached_value != value {
+                return false;
+            }
+            newest_ts = newest_ts.max(ts);
+            pairs.extend(value.map(|value| (key.raw().clone(), value)));
+        }
+        let (lower, upper, mut scanned) = (key_at(from), key_at(to), Vec::new());
+        let scanned_ts =
+            cached.scan_cached((lower.encoded(), upper.encoded()), start_ts, &mut |raw, value| {
+                scanned.push((raw.clone(), value.clone()));
+                true
+            });
+        scanned_ts.is_none_or(|ts| ts >= newest_ts && scanned == pairs)
     }
 
     /// Returns the number of mismatches and the number of keys read from the cache.
@@ -268,8 +300,7 @@ async fn eviction_keeps_the_keys_that_are_read() {
         harness.expect(&key(index), 20, Some("v")).await;
     }
     let cache = caches.get(RegionId::UNSET).expect("the region has a cache");
-    let is_cached =
-        |index| cache.get(Key::from_raw(&b(&key(index))).encoded(), rutile_proto::ids::Timestamp(20)).is_ok();
+    let is_cached = |index| cache.get(Key::from_raw(&b(&key(index))).encoded(), Timestamp(20)).is_ok();
     let target = caches.used_bytes() / 5;
     while caches.used_bytes() > target {
         caches.shrink_to(caches.used_bytes() - 1);
@@ -292,6 +323,44 @@ async fn rollback_at_an_old_version_does_not_restore_a_deleted_key() {
     let request = CleanupRequest { key: b("k"), start_version: 11, ..CleanupRequest::default() };
     harness.scheduler.cleanup(&request).await.unwrap();
     harness.expect("k", 30, None).await;
+}
+
+#[tokio::test]
+async fn locking_scans_fill_the_cache() {
+    let harness = TxnHarness::with_rows(&["b", "c", "d", "e"]).await;
+    for _ in 0..5 {
+        assert_eq!(harness.grant(scan(20, "a", "z")).await.entries.len(), 4);
+    }
+    let cache = harness.scheduler.version_caches().get(RegionId::UNSET).expect("the region has a cache");
+    let (lower, upper) = (Key::from_raw(&b("a")), Key::from_raw(&b("z")));
+    let scanned = cache.scan_newest((lower.encoded(), upper.encoded()), Timestamp(20), &mut |_, _| true);
+    assert_eq!(scanned, Ok(Timestamp(6)));
+}
+
+#[tokio::test]
+async fn locking_scan_misses_at_the_end_of_a_region_that_has_split() {
+    let harness = TxnHarness::with_rows(&["b", "x"]).await;
+    harness.kv.set_end(b"m");
+    let cache = harness.scheduler.version_caches().create(RegionId::UNSET).unwrap();
+    cache.fill(Vec::new()).unwrap().load(&harness.kv.snapshot_now()).unwrap();
+    let scan_to = |end: &str| {
+        let (lower, upper) = (Key::from_raw(&b("a")), Key::from_raw(&b(end)));
+        cache.scan_newest((lower.encoded(), upper.encoded()), Timestamp(20), &mut |_, _| true)
+    };
+    assert_eq!(scan_to("m"), Ok(Timestamp(6)));
+    assert!(scan_to("z").is_err());
+}
+
+#[tokio::test]
+async fn cached_gap_does_not_hide_a_rollback_from_a_late_lock_request() {
+    let harness = TxnHarness::with_rows(&["a"]).await;
+    harness.rollback(20, &["k"]).await.unwrap();
+    let cache = harness.scheduler.version_caches().create(RegionId::UNSET).unwrap();
+    assert!(harness.scheduler.raft().set_record_observer(RegionId::UNSET, Arc::clone(&cache) as _));
+    cache.fill(Vec::new()).unwrap().load(&harness.kv.snapshot_now()).unwrap();
+    let newest = cache.newest(Key::from_raw(&b("k")).encoded(), Timestamp(30), &mut 0);
+    assert_eq!(newest, Some((Timestamp(20), None)));
+    assert!(harness.scheduler.lock_read(&exclusive(20, &["k"])).await.is_err());
 }
 
 #[tokio::test]

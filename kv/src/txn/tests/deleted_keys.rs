@@ -19,6 +19,13 @@ fn key(index: usize) -> String {
 }
 
 impl TxnHarness {
+    /// Creates a harness whose locking scans always read the engine.
+    fn without_cache() -> Self {
+        let s = TxnHarness::new();
+        s.scheduler.version_caches().set_bytes_max(0);
+        s
+    }
+
     /// Scans all keys from the engine.
     async fn scan_engine(&self, version: u64, reverse: bool) -> Vec<String> {
         let context = Some(Context { not_fill_cache: true, ..Context::default() });
@@ -52,7 +59,7 @@ impl TxnHarness {
 
 #[tokio::test]
 async fn deleted_head_is_skipped_until_it_is_written() {
-    let s = TxnHarness::new();
+    let s = TxnHarness::without_cache();
     s.write(5, 6, (0..8).map(|index| put(&key(index), "1")).collect()).await;
     s.write(10, 11, (0..7).map(|index| mutation(Op::Del, &key(index), "")).collect()).await;
     assert_eq!(s.unskipped_records(), 15);
@@ -132,7 +139,7 @@ async fn one_scan_learns_a_run_of_any_length() {
 
 #[tokio::test]
 async fn work_of_a_queue_does_not_grow_with_its_past_jobs() {
-    let s = TxnHarness::new();
+    let s = TxnHarness::without_cache();
     for round in 0..24_usize {
         let (jobs, ts) = (4 * round..4 * round + 4, 10 * (round as u64 + 1));
         s.write(ts, ts + 1, jobs.clone().map(|index| put(&key(index), "1")).collect()).await;
