@@ -17,11 +17,13 @@ const RETAINED_LEAVES_MAX: usize = 4;
 pub(super) struct KeyMap<V> {
     #[expect(clippy::vec_box, reason = "inserting a leaf moves the later ones")]
     leaves: Vec<Box<Leaf<V>>>,
+    /// The leaf that [`KeyMap::seek_mut`] tries first. Any value is correct.
+    last_leaf: usize,
 }
 
 impl<V> Default for KeyMap<V> {
     fn default() -> Self {
-        KeyMap { leaves: Vec::new() }
+        KeyMap { leaves: Vec::new(), last_leaf: 0 }
     }
 }
 
@@ -168,21 +170,27 @@ impl<V> KeyMap<V> {
         }
     }
 
+    /// Returns the position of the first entry at or after `key`, trying `likely_leaf` first.
+    fn position(&self, key: &[u8], likely_leaf: usize) -> (usize, usize) {
+        let holds_key = |leaf: &Leaf<V>| leaf.first[..] <= *key && key <= leaf.key(leaf.len() - 1);
+        match self.leaves.get(likely_leaf) {
+            Some(leaf) if holds_key(leaf) => (likely_leaf, leaf.rank(key)),
+            _ => self.normalized(self.locate(key)),
+        }
+    }
+
     /// Returns the first entry at or after `key`. `last_leaf` is tried first and then updated, which makes a series
     /// of nearby keys cheap; any value is correct.
     pub(super) fn seek(&self, key: &[u8], last_leaf: &mut usize) -> Option<(&[u8], &V)> {
-        let holds_key = |leaf: &Leaf<V>| leaf.first[..] <= *key && key <= leaf.key(leaf.len() - 1);
-        let (leaf, index) = match self.leaves.get(*last_leaf) {
-            Some(leaf) if holds_key(leaf) => (*last_leaf, leaf.rank(key)),
-            _ => self.normalized(self.locate(key)),
-        };
+        let (leaf, index) = self.position(key, *last_leaf);
         *last_leaf = leaf;
         Some(self.leaves.get(leaf)?.entry(index))
     }
 
     /// Returns the value of the first entry at or after `key`, and whether that entry has this key.
     pub(super) fn seek_mut(&mut self, key: &[u8]) -> Option<(&mut V, bool)> {
-        let (leaf, index) = self.normalized(self.locate(key));
+        let (leaf, index) = self.position(key, self.last_leaf);
+        self.last_leaf = leaf;
         let leaf = self.leaves.get_mut(leaf)?;
         let is_equal = leaf.key(index) == key;
         Some((&mut leaf.values[index], is_equal))
@@ -251,7 +259,7 @@ impl<V> KeyMap<V> {
                 self.leaves[next - 1].append(&mut merged);
             }
         }
-        KeyMap { leaves: replaced }
+        KeyMap { leaves: replaced, last_leaf: 0 }
     }
 
     /// Removes the entries that `keep` rejects from a few leaves, starting with that of `from`. Returns the first key
