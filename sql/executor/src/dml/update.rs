@@ -113,15 +113,8 @@ async fn predict_locks(
     let (mut row, mut changed) = (guess.row.clone(), guess.row.clone());
     assign(plan, ctx, eval, &mut changed, 1).await?;
     let (handle, row_ctx) = (guess.handle.clone(), RowContext::for_update(1, plan.ignore));
-    let change = build_change(
-        plan,
-        &ctx.statement,
-        eval,
-        (0, &[][..]),
-        (&mut row[..], &mut changed[..]),
-        handle,
-        row_ctx,
-    )?;
+    let change =
+        build_change(plan, &ctx.statement, eval, (0, &[][..]), (&mut row, &mut changed), handle, row_ctx)?;
     let Some(RowChange { old, old_handle, new, new_handle }) = change else { return Ok(Vec::new()) };
     let target = &plan.targets[0];
     let writer = TableWriter::new(&ctx.statement, eval, &target.table).await?;
@@ -332,7 +325,7 @@ fn build_change(
     ctx: &StatementContext,
     eval: &EvalContext,
     (target_index, set_by_triggers): (usize, &[usize]),
-    (row, changed): (&mut [Datum], &mut [Datum]),
+    (row, changed): (&mut Row, &mut Row),
     old_handle: Handle,
     row_ctx: RowContext,
 ) -> Result<Option<RowChange>> {
@@ -340,7 +333,12 @@ fn build_change(
     if dml::target_row(target, row) == dml::target_row(target, changed) {
         return Ok(None);
     }
-    let take = |row: &mut [Datum]| -> Row {
+    let is_only_use = plan.checks.is_empty() && plan.targets.len() == 1 && target.first_column == 0;
+    let take = |row: &mut Row| -> Row {
+        if is_only_use {
+            row.truncate(target.table.columns.len());
+            return std::mem::take(row);
+        }
         let values = &mut row[target.first_column..][..target.table.columns.len()];
         if plan.checks.is_empty() { values.iter_mut().map(std::mem::take).collect() } else { values.to_vec() }
     };
