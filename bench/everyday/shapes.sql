@@ -114,6 +114,27 @@ BEGIN;
 DELETE FROM hosts WHERE id = {host};
 ROLLBACK;
 
+-- shape: Zabbix: mark a thousand items
+UPDATE items SET error = 'Unreachable {serial}' WHERE id BETWEEN {item} AND {item} + 999;
+
+-- shape: Zabbix: toggle the items of a host
+UPDATE items SET status = 1 - status WHERE host = {host};
+
+-- shape: Zabbix: correct values
+INSERT INTO history (item, clock, ns, value) VALUES [50: ({item}, 1600, 0, {digit})]
+ON DUPLICATE KEY UPDATE value = value + 1;
+
+-- shape: Zabbix: clear history, undone
+BEGIN;
+DELETE FROM history WHERE item BETWEEN {item} AND {item} + 49;
+ROLLBACK;
+
+-- shape: Zabbix: add and delete a host
+INSERT INTO hosts (id, name, status) VALUES (1000000 + {serial}, 'discovered-{serial}', 0);
+INSERT INTO items (id, host, name, status)
+SELECT 1000000000 + 100 * {serial} + n, 1000000 + {serial}, CONCAT('metric.', n), 0 FROM hundred WHERE n < 20;
+DELETE FROM hosts WHERE id = 1000000 + {serial};
+
 -- shape: Airflow: tasks of a run
 SELECT tasks.name, tasks.state, tasks.config, runs_1.id, runs_1.state FROM tasks
 INNER JOIN runs AS runs_1 ON runs_1.flow = tasks.flow AND runs_1.name = tasks.run
