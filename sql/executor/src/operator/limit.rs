@@ -53,8 +53,9 @@ fn rows(value: &Datum) -> Result<usize> {
     Ok(usize::try_from(number).unwrap_or(usize::MAX))
 }
 
-/// The rows of an OFFSET that remain to be skipped. A reader may skip some before it returns its first batch,
-/// without decoding them or looking them up. The LIMIT operator discards the rest.
+/// The rows of an OFFSET that remain to be skipped. A reader may skip some without decoding them or looking them up, and
+/// an index join without joining them. Each does so only before it returns its first batch. The LIMIT operator discards
+/// the rest.
 #[derive(Clone)]
 pub(crate) struct Offset(Arc<AtomicUsize>);
 
@@ -66,44 +67,62 @@ impl Offset {
     pub(crate) fn record_skipped(&self, rows: usize) {
         self.0.fetch_sub(rows, Ordering::Relaxed);
     }
+
+    /// Discards those first rows of a stream that remain to be skipped when they arrive.
+    pub(crate) fn discard_from(self, rows: RowStream) -> RowStream {
+        let rest = move |batch: RecordBatch| {
+            let skipped = self.rows_left().min(batch.num_rows());
+            self.record_skipped(skipped);
+            let len = batch.num_rows() - skipped;
+            std::future::ready(Ok::<_, Error>((len > 0).then(|| batch.slice(skipped, len))))
+        };
+        rows.try_filter_map(rest).boxed()
+    }
 }
 
 pub(crate) fn open(input: &PhysicalPlan, clause: &LimitClause, ctx: &ExecContext) -> Result<RowStream> {
     let bounds = bounds(clause, &ctx.eval)?;
-    if bounds.skip == 0
-        || bounds.count == 0
-        || !returns_every_key(input)
-        || !ctx.statement.allows(FastPath::OffsetSkipping)
-    {
+    if bounds.skip == 0 && ctx.offset.is_none() {
         return Ok(apply(demand::open(input, bounds.fetch(), ctx)?, clause, bounds, ctx));
     }
-    let offset = Offset(Arc::new(AtomicUsize::new(bounds.skip)));
-    let skipping = ExecContext { offset: Some(offset.clone()), ..ctx.clone() };
-    let mut input = demand::open(input, bounds.fetch(), &skipping)?.fuse();
+    let can_skip = bounds.count > 0 && takes_offset(input) && ctx.statement.allows(FastPath::OffsetSkipping);
+    let offset = match bounds.skip {
+        _ if !can_skip => None,
+        // The offset of a LIMIT above is passed on if it ends within the rows of this one.
+        0 => ctx.offset.clone().filter(|offset| offset.rows_left() < bounds.count),
+        rows => Some(Offset(Arc::new(AtomicUsize::new(rows)))),
+    };
+    let input = demand::open(input, bounds.fetch(), &ExecContext { offset: offset.clone(), ..ctx.clone() })?;
+    let Some(offset) = offset else { return Ok(apply(input, clause, bounds, ctx)) };
+    let (mut input, rows_to_skip) = (input.fuse(), offset.rows_left());
     let statement = clause.counts_skipped.then(|| Arc::clone(&ctx.statement));
     let rows = async move {
         let first = input.try_next().await?;
         let rows = futures::stream::iter(first.map(Ok)).chain(input);
-        let left = Bounds { skip: offset.rows_left(), ..bounds };
-        Ok::<_, Error>(limited_after(rows.boxed(), left, bounds.skip - left.skip, statement))
+        let skipped = rows_to_skip - offset.rows_left();
+        let left = match bounds.skip {
+            0 => Bounds { skip: 0, count: bounds.count - skipped },
+            skip => Bounds { skip: skip - skipped, count: bounds.count },
+        };
+        Ok::<_, Error>(limited_after(rows.boxed(), left, skipped, statement))
     };
     Ok(futures::stream::once(rows).try_flatten().boxed())
 }
 
-/// Returns whether a plan has exactly one row for each key that its reader scans, in the same order.
-fn returns_every_key(plan: &PhysicalPlan) -> bool {
+/// Returns whether a plan may be opened with an [`Offset`]: it leads to a reader or a join that can skip rows, through
+/// operators that neither filter nor reorder them.
+pub(crate) fn takes_offset(plan: &PhysicalPlan) -> bool {
     if plan.access().is_some_and(|access| access.lock.is_some()) {
         return false;
     }
     match &plan.node {
-        PhysicalNode::Project { input, exprs } => {
-            !exprs.iter().any(Expr::is_row_wise) && returns_every_key(input)
+        PhysicalNode::Project { input, exprs } => !exprs.iter().any(Expr::is_row_wise) && takes_offset(input),
+        PhysicalNode::Gather(gather) => takes_offset(&gather.input),
+        PhysicalNode::Limit { input, .. } => takes_offset(input),
+        PhysicalNode::IndexJoin(join) => {
+            let mut conditions = join.on.iter().flat_map(|(outer, inner)| [outer, inner]).chain(&join.filter);
+            join.is_one_to_one && !conditions.any(Expr::is_row_wise) && !plan.locks_rows()
         }
-        PhysicalNode::Gather(gather) => match &gather.input.node {
-            // The limit for each region is a copy of the one above, and includes the offset.
-            PhysicalNode::Limit { input, .. } => returns_every_key(input),
-            _ => returns_every_key(&gather.input),
-        },
         PhysicalNode::TableReader(reader) => reader.filter.is_empty(),
         PhysicalNode::IndexReader(reader) => reader.filter.is_empty(),
         PhysicalNode::IndexLookup(reader) => {

@@ -195,7 +195,7 @@ pub struct ExecContext {
     demand: Option<demand::Demand>,
     /// The number of rows after which a LIMIT or subquery above will probably stop reading.
     rows_wanted: Option<usize>,
-    /// The rows of an OFFSET above that the reader below may skip.
+    /// The rows of an OFFSET above that a reader or an index join below may skip.
     offset: Option<limit::Offset>,
 }
 

@@ -34,7 +34,7 @@ pub enum FastPath {
     AdaptiveJoins,
     /// The store that reads an index also returns the rows of its entries.
     RowLookups,
-    /// A reader skips the rows of an OFFSET without decoding them.
+    /// A reader skips the rows of an OFFSET without decoding them, and an index join without looking them up.
     OffsetSkipping,
 }
 

@@ -277,7 +277,7 @@ pub struct LoopJoin {
 pub const INDEX_JOIN_OUTER_ROWS_MAX: usize = 4096;
 
 /// An index nested loop join, which looks up the outer rows' keys in batches. The output is as for
-/// [`HashJoin`], with the outer side on the left. Except in a left join, it has the order of the outer rows.
+/// [`HashJoin`], with the outer side on the left. It has the order of the outer rows.
 #[derive(Debug, Clone)]
 pub struct IndexJoin {
     /// Inner, left, semi or anti.
@@ -291,6 +291,8 @@ pub struct IndexJoin {
     pub on: Vec<(Expr, Expr)>,
     /// Remaining conditions, over the concatenated columns of both inputs.
     pub filter: Vec<Expr>,
+    /// Whether each outer row becomes exactly one output row.
+    pub is_one_to_one: bool,
 }
 
 /// An aggregation. Outputs the group columns followed by the calls.

@@ -14,7 +14,7 @@ use super::matcher::{JoinSpec, Matcher};
 use crate::operator;
 use crate::operator::demand::{self, Demand};
 use crate::operator::explain::OriginalNodes;
-use crate::operator::{ExecContext, RowStream, parallel};
+use crate::operator::{ExecContext, RowStream, limit, parallel};
 use rutile_catalog::model::{HandleKind, IndexInfo};
 use rutile_error::{Error, Result};
 use rutile_planner::plan::logical::{JoinKind, LockWaitPolicy};
@@ -37,8 +37,14 @@ pub(crate) fn open(node: &IndexJoin, plan: &PhysicalPlan, ctx: &ExecContext) -> 
     if !reads_ahead && node.inner.locks_rows() && (ctx.properties.writes || !skips_locked_rows(&node.inner)) {
         outer_ctx = outer_ctx.paced();
     }
+    outer_ctx.offset = outer_ctx.offset.take().filter(|_| limit::takes_offset(&node.outer));
     let filtered = if reads_ahead { None } else { without_null_keys(node, ctx)? };
-    let outer = operator::open(filtered.as_ref().unwrap_or(&*node.outer), &outer_ctx)?;
+    let mut outer = operator::open(filtered.as_ref().unwrap_or(&*node.outer), &outer_ctx)?;
+    // The rows of an OFFSET are not looked up, and the offset does not apply to the inner side.
+    let mut ctx = ExecContext { rows_wanted: ctx.first_batch_rows(), ..ctx.clone() };
+    if let Some(offset) = ctx.offset.take() {
+        outer = offset.discard_from(outer);
+    }
     let first_rows = match ctx.rows_wanted {
         _ if ctx.may_lock() => FIRST_LOCKING_OUTER_ROWS,
         Some(rows) if may_fan_out => (rows as f64 / node.inner.rows.max(1.0)).ceil() as usize,
@@ -61,12 +67,12 @@ pub(crate) fn open(node: &IndexJoin, plan: &PhysicalPlan, ctx: &ExecContext) -> 
         is_partitioned: has_partitions(&node.inner),
         first_row_decides: tests_existence && joins_every_inner_row(node),
         originals: ctx.profile.as_ref().map(|_| OriginalNodes::from_plan(&node.inner)),
-        matcher: Matcher::new(&spec, plan.schema.arrow(), ctx),
+        matcher: Matcher::new(&spec, plan.schema.arrow(), &ctx),
         ctx: ctx.clone(),
     });
-    if suits_parallel_jobs(node, ctx) {
+    if suits_parallel_jobs(node, &ctx) {
         let schema = node.outer.schema.arrow();
-        return Ok(parallel::flat_map(outer, INDEX_JOIN_OUTER_ROWS_MAX, ctx, move |rows, ctx| {
+        return Ok(parallel::flat_map(outer, INDEX_JOIN_OUTER_ROWS_MAX, &ctx, move |rows, ctx| {
             let mut lookups = lookups.clone();
             lookups.ctx = ctx.clone();
             let chunks = chunks(rows, Arc::clone(&schema), INDEX_JOIN_OUTER_ROWS_MAX, true, None);

@@ -75,9 +75,22 @@ fn pick_join<'p>(
     if let Some(choice) = best.filter(|choice| has_hash_key && (choice.hinted || choice.saved > 0.0)) {
         let inner = plan_lookup_side(inner, choice.lookup.path, estimates)?;
         let (outer, ordered) = plan_outer(outer, required, rows, estimates)?;
-        return Ok((index_join(*kind, outer, inner, &choice.lookup.keys, filter)?, ordered));
+        let is_one_to_one = is_one_to_one(join, estimates);
+        return Ok((index_join(*kind, outer, inner, &choice.lookup.keys, filter, is_one_to_one)?, ordered));
     }
     Ok((hash_or_loop(join, estimates)?, false))
+}
+
+/// Returns whether each left row of a join becomes exactly one output row.
+fn is_one_to_one<'p>(join: &'p LogicalJoin, estimates: &Estimates<'p>) -> bool {
+    // After a conversion, several values of a unique key can equal one value.
+    let converts = |condition: &Expr| match (condition.function_name(), condition.args()) {
+        (Some("="), [a, b]) => a.field_type().family() != b.field_type().family(),
+        _ => false,
+    };
+    matches!(join.kind, JoinKind::Left | JoinKind::Mark)
+        && !estimates.may_duplicate_left(join)
+        && !join.filter.iter().any(converts)
 }
 
 /// Plans the inner side of a join for lookups through `path`.
@@ -96,6 +109,7 @@ pub(super) fn index_join(
     inner: PhysicalPlan,
     keys: &[Expr],
     conditions: &[Expr],
+    is_one_to_one: bool,
 ) -> Result<PhysicalPlan> {
     let (mut on, mut rest) = (Vec::new(), Vec::new());
     for condition in conditions {
@@ -112,7 +126,7 @@ pub(super) fn index_join(
     // A placeholder; `join_node` sets the real estimate.
     let rows = outer.rows;
     let (outer, inner) = (Box::new(outer), Box::new(inner));
-    let node = PhysicalNode::IndexJoin(IndexJoin { kind, outer, inner, keys, on, filter });
+    let node = PhysicalNode::IndexJoin(IndexJoin { kind, outer, inner, keys, on, filter, is_one_to_one });
     Ok(PhysicalPlan { node, schema, rows })
 }
 
