@@ -25,6 +25,10 @@ use rutile_planner::plan::range::RangeExpr;
 const FIRST_OUTER_ROWS: usize = 1024;
 /// Number of outer rows in the first lookup batch of a statement that may lock rows.
 const FIRST_LOCKING_OUTER_ROWS: usize = 64;
+/// Factor by which a join that discards rows reads more outer rows at first than it is estimated to need.
+const OUTER_ROWS_MARGIN: f64 = 1.25;
+/// Maximum number of outer rows that such a join reads at first for each row that is wanted from it.
+const OUTER_ROWS_PER_WANTED_MAX: f64 = 4.0;
 
 pub(crate) fn open(node: &IndexJoin, plan: &PhysicalPlan, ctx: &ExecContext) -> Result<RowStream> {
     if matches!(node.kind, JoinKind::Right | JoinKind::NullAwareAnti) {
@@ -37,6 +41,9 @@ pub(crate) fn open(node: &IndexJoin, plan: &PhysicalPlan, ctx: &ExecContext) -> 
     if !reads_ahead && node.inner.locks_rows() && (ctx.properties.writes || !skips_locked_rows(&node.inner)) {
         outer_ctx = outer_ctx.paced();
     }
+    if !may_fan_out && !node.is_one_to_one && !ctx.may_lock() {
+        outer_ctx.rows_wanted = ctx.rows_wanted.map(|rows| outer_rows_for(rows, node.outer.rows / plan.rows));
+    }
     outer_ctx.offset = outer_ctx.offset.take().filter(|_| limit::takes_offset(&node.outer));
     let filtered = if reads_ahead { None } else { without_null_keys(node, ctx)? };
     let mut outer = operator::open(filtered.as_ref().unwrap_or(&*node.outer), &outer_ctx)?;
@@ -48,7 +55,8 @@ pub(crate) fn open(node: &IndexJoin, plan: &PhysicalPlan, ctx: &ExecContext) -> 
     let first_rows = match ctx.rows_wanted {
         _ if ctx.may_lock() => FIRST_LOCKING_OUTER_ROWS,
         Some(rows) if may_fan_out => (rows as f64 / node.inner.rows.max(1.0)).ceil() as usize,
-        Some(rows) => rows,
+        Some(rows) if node.is_one_to_one => rows,
+        Some(rows) => outer_ctx.rows_wanted.unwrap_or(rows),
         None => FIRST_OUTER_ROWS,
     };
     let spec = JoinSpec {
@@ -82,6 +90,15 @@ pub(crate) fn open(node: &IndexJoin, plan: &PhysicalPlan, ctx: &ExecContext) -> 
     let first_rows = first_rows.clamp(1, FIRST_OUTER_ROWS);
     let chunks = chunks(outer, node.outer.schema.arrow(), first_rows, reads_ahead, outer_ctx.demand);
     Ok(chunks.map(move |chunk| lookups.join(chunk?)).try_flatten().boxed())
+}
+
+/// Returns the number of outer rows that will probably yield `wanted` rows, if one in `ratio` is estimated to. A batch
+/// that falls short is followed by one of four times its size. A single row is always tried alone.
+fn outer_rows_for(wanted: usize, ratio: f64) -> usize {
+    match wanted > 1 && ratio > 1.01 {
+        true => (wanted as f64 * (ratio * OUTER_ROWS_MARGIN).min(OUTER_ROWS_PER_WANTED_MAX)).ceil() as usize,
+        false => wanted,
+    }
 }
 
 /// Returns whether several batches of outer rows should be looked up at once.
@@ -361,4 +378,17 @@ pub(crate) fn set_keys(chain: &mut PhysicalPlan, keys: Vec<Vec<Datum>>) -> Resul
     }
     conditions.keys = Some(keys);
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn first_batch_allows_for_discarded_rows() {
+        assert_eq!(outer_rows_for(20, 1.0), 20);
+        assert_eq!(outer_rows_for(20, 2.0), 50);
+        assert_eq!(outer_rows_for(20, f64::INFINITY), 80);
+        assert_eq!(outer_rows_for(1, 2.0), 1);
+    }
 }
