@@ -44,6 +44,17 @@ ORDER BY p.date DESC LIMIT 1;
 SELECT comments.id FROM comments JOIN posts ON posts.id = comments.post
 WHERE (approved = '1') AND posts.status IN ('publish') ORDER BY comments.date DESC LIMIT 0, 5;
 
+-- shape: WordPress: a page of comments
+SELECT c.id, c.email, p.title FROM comments c LEFT JOIN posts p ON p.id = c.post ORDER BY c.id DESC LIMIT {digit}00, 20;
+
+-- shape: WordPress: terms in use
+SELECT t.id, EXISTS (SELECT 1 FROM post_terms pt WHERE pt.term = t.id) FROM terms t WHERE t.id IN ([10: {term}]);
+
+-- shape: WordPress: posts with two attributes
+SELECT p.id, m1.value, m2.value FROM posts p
+LEFT JOIN post_meta m1 ON m1.post = p.id AND m1.name = 'views'
+LEFT JOIN post_meta m2 ON m2.post = p.id AND m2.name = 'color' WHERE p.id IN ([20: {post}]);
+
 -- shape: WordPress: posts by status
 SELECT status, COUNT(*) AS num_posts FROM posts WHERE type = 'post' GROUP BY status;
 
