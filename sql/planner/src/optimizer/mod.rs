@@ -19,8 +19,9 @@
 //! 14. `join_order`: reorder the other joins by cost, using the estimates of `cardinality` and `demand`.
 //! 15. `rules::prune_columns` and `rules::push_topn` again, and `rules::push_limit`: push limits down.
 //!
-//! Then `physical` chooses operators and `access_path` chooses how each table is read. Finally `coprocessor`
-//! pushes operators down to the stores, and `runtime_filters` adds join filters to their scans.
+//! Then `physical` chooses operators and `access_path` chooses how each table is read. Finally `join_columns`
+//! narrows the inputs of large joins, `coprocessor` pushes operators down to the stores, and `runtime_filters` adds join
+//! filters to their scans.
 
 pub mod access_path;
 pub mod cardinality;
@@ -28,6 +29,7 @@ mod coprocessor;
 mod demand;
 mod index_join;
 mod index_kind;
+mod join_columns;
 mod join_graph;
 mod join_key;
 mod join_order;
@@ -173,7 +175,9 @@ impl Optimizer<'_> {
     fn query(&mut self, plan: LogicalPlan) -> Result<PhysicalPlan> {
         let plan = self.rewrite(plan)?;
         ScanEstimate::collect(&plan, &mut self.estimates);
-        let mut plan = coprocessor::push(physical::plan(&plan)?);
+        let mut plan = physical::plan(&plan)?;
+        join_columns::prune(&mut plan);
+        let mut plan = coprocessor::push(plan);
         runtime_filters::add(&mut plan, &mut self.next_slot);
         Ok(plan)
     }

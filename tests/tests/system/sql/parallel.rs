@@ -123,6 +123,27 @@ async fn parallel_jobs_change_no_result() -> Result<()> {
     for (kind, query) in HASH_JOINS {
         compare(&mut conn, query, "HashJoin", kind).await?;
     }
+    // No row is filtered out, but the columns of the filter are dropped before the join.
+    let pairs = "SELECT COUNT(*), SUM(t.d + u.d) FROM t JOIN u ON t.k = u.k AND t.g < u.g";
+    let filtered = format!("{pairs} WHERE t.id > -1 AND t.f >= 0 AND u.f >= 0");
+    ensure!(outcome(&mut conn, pairs, 4).await? == outcome(&mut conn, &filtered, 4).await?);
+    let plan: Vec<Row> = conn.query(format!("EXPLAIN FORMAT=ROW {filtered}")).await?;
+    let is_projection = |row: &Row| row.get::<String, _>(0).is_some_and(|id| id.contains("Projection"));
+    ensure!(plan.iter().filter(|row| is_projection(row)).count() >= 2, "{plan:?}");
+    // The joins that output only one side, and perhaps a mark. `$` is a condition on `t` that all rows satisfy.
+    for template in [
+        "SELECT s, EXISTS (SELECT 1 FROM u WHERE u.k = t.k AND t.g < u.g) FROM t WHERE $",
+        "SELECT s FROM t WHERE $ AND NOT EXISTS (SELECT 1 FROM u WHERE u.k = t.k AND t.g < u.g)",
+        "SELECT s FROM u WHERE EXISTS (SELECT 1 FROM t WHERE $ AND u.k = t.k AND t.g < u.g)",
+        "SELECT s FROM u WHERE k NOT IN (SELECT g FROM t WHERE $)",
+    ] {
+        let mut plain = outcome(&mut conn, &template.replace('$', "TRUE"), 4).await?;
+        let mut pruned =
+            outcome(&mut conn, &template.replace('$', "t.id >= 0 AND t.d >= 0 AND t.f >= 0"), 4).await?;
+        plain.sort();
+        pruned.sort();
+        ensure!(plain == pruned, "{template}");
+    }
     for query in INDEX_JOINS {
         compare(&mut conn, query, "IndexJoin", "").await?;
     }
