@@ -66,13 +66,24 @@ fn push_filter(plan: &mut PhysicalPlan, key: Expr, slot: usize) -> bool {
         PhysicalNode::HashJoin(join) => {
             let split = join.left.schema.len();
             let columns = key.columns();
-            if join.kind != JoinKind::Right && columns.iter().all(|column| *column < split) {
-                return push_filter(&mut join.left, key, slot);
+            let is_left = join.kind != JoinKind::Right && columns.iter().all(|column| *column < split);
+            let is_right = matches!(join.kind, JoinKind::Inner | JoinKind::Right)
+                && columns.iter().all(|column| *column >= split);
+            let (side, key) = match (is_left, is_right) {
+                (true, _) => (&mut join.left, key),
+                (false, true) => (&mut join.right, key.map_columns(&|column| column - split)),
+                (false, false) => return false,
+            };
+            let is_pushed = push_filter(side, key.clone(), slot);
+            // The probe side may be read by lookups instead.
+            if is_pushed
+                && is_left == join.build_right
+                && let Some(lookup) = &mut join.lookup
+                && !lookup.plan.locks_rows()
+            {
+                push_filter(&mut lookup.plan, key, slot);
             }
-            let is_right = columns.iter().all(|column| *column >= split);
-            is_right
-                && matches!(join.kind, JoinKind::Inner | JoinKind::Right)
-                && push_filter(&mut join.right, key.map_columns(&|column| column - split), slot)
+            is_pushed
         }
         PhysicalNode::IndexJoin(join) => {
             let split = join.outer.schema.len();
