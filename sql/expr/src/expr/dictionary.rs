@@ -13,7 +13,7 @@ use arrow::array::{
     Array, ArrayRef, AsArray, BooleanArray, BooleanBufferBuilder, DictionaryArray, NullArray, RecordBatch,
     UInt32Array,
 };
-use arrow::buffer::BooleanBuffer;
+use arrow::buffer::{BooleanBuffer, Buffer, NullBuffer};
 use arrow::compute::{FilterBuilder, take};
 use arrow::datatypes::{
     DataType, Decimal128Type, Field, Int64Type, Schema, SchemaRef, UInt8Type, UInt64Type,
@@ -21,7 +21,7 @@ use arrow::datatypes::{
 
 use crate::context::EvalContext;
 use crate::error::Result;
-use crate::expr::{Expr, is_infallible};
+use crate::expr::{CallContext, Expr, is_infallible};
 
 /// Minimum average number of rows per distinct value for a column to be encoded.
 const ROWS_PER_VALUE_MIN: usize = 4;
@@ -139,6 +139,13 @@ pub fn filter_mask(rows: &RecordBatch, predicates: &[&Expr], ctx: &EvalContext) 
         if selected == 0 {
             break;
         }
+        if let Expr::Call(call) = predicate
+            && let Some(select_rows) = call.func.select
+            && let Some(passing) = select_rows(&CallContext { ctx, call }, rows, &mask)
+        {
+            mask = passing;
+            continue;
+        }
         let used_columns = predicate.columns();
         let is_text =
             |index: &usize| matches!(rows.column(*index).data_type(), DataType::Utf8 | DataType::Binary);
@@ -158,6 +165,36 @@ pub fn filter_mask(rows: &RecordBatch, predicates: &[&Expr], ctx: &EvalContext) 
         mask = narrowed.finish();
     }
     Ok(mask)
+}
+
+/// Returns the selected rows that are not NULL and pass a test. No other row is tested.
+pub(crate) fn retain(
+    selection: &BooleanBuffer,
+    nulls: Option<&NullBuffer>,
+    passes: impl Fn(usize) -> bool,
+) -> BooleanBuffer {
+    let candidates = nulls.map_or_else(|| selection.clone(), |nulls| selection & nulls.inner());
+    let mut words: Vec<u64> = candidates.bit_chunks().iter_padded().collect();
+    for (start, word) in (0_usize..).step_by(64).zip(&mut words) {
+        let (mut rest, mut passing) = (*word, 0u64);
+        if rest == u64::MAX {
+            // The inner loop is unrolled, and then shifts by constants.
+            for byte in 0..8_usize {
+                let first = start + byte * 8;
+                let bits =
+                    (0..8_usize).fold(0u64, |bits, bit| bits | (u64::from(passes(first + bit)) << bit));
+                passing |= bits << (byte * 8);
+            }
+        } else {
+            while rest != 0 {
+                let bit = rest.trailing_zeros() as usize;
+                passing |= u64::from(passes(start + bit)) << bit;
+                rest &= rest - 1;
+            }
+        }
+        *word = passing.to_le();
+    }
+    BooleanBuffer::new(Buffer::from_vec(words), 0, selection.len())
 }
 
 fn true_mask(truths: &BooleanArray) -> BooleanBuffer {

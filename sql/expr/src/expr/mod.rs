@@ -9,6 +9,9 @@ pub mod resumable;
 use std::hash::{Hash, Hasher};
 use std::sync::Arc;
 
+use arrow::buffer::BooleanBuffer;
+use arrow::record_batch::RecordBatch;
+
 use self::eval::{EvalInput, EvalValue};
 use crate::context::EvalContext;
 use crate::error::{Error, Result};
@@ -135,6 +138,9 @@ pub type ScalarFn = fn(&CallContext<'_>, &[Datum]) -> Result<Datum>;
 pub type VectorFn = fn(&CallContext<'_>, &[EvalValue], usize) -> Option<Result<EvalValue>>;
 /// Evaluates a short-circuiting function, which decides which arguments to evaluate for which rows.
 pub type LazyFn = fn(&CallContext<'_>, &EvalInput<'_>) -> Result<EvalValue>;
+/// Narrows a selection of rows to those for which a predicate is true, reading its columns in place. Returns `None` to
+/// fall back to evaluation.
+pub type SelectFn = fn(&CallContext<'_>, &RecordBatch, &BooleanBuffer) -> Option<BooleanBuffer>;
 
 /// A built-in scalar function.
 pub struct ScalarFunction {
@@ -147,6 +153,7 @@ pub struct ScalarFunction {
     pub scalar: ScalarFn,
     pub vector: Option<VectorFn>,
     pub lazy: Option<LazyFn>,
+    pub select: Option<SelectFn>,
 }
 
 impl ScalarFunction {
@@ -161,6 +168,7 @@ impl ScalarFunction {
             scalar,
             vector: None,
             lazy: None,
+            select: None,
         }
     }
 
@@ -180,6 +188,12 @@ impl ScalarFunction {
     #[must_use]
     pub const fn lazily(self, lazy: LazyFn) -> ScalarFunction {
         ScalarFunction { lazy: Some(lazy), ..self }
+    }
+
+    /// Adds an implementation for filters.
+    #[must_use]
+    pub const fn selecting(self, select: SelectFn) -> ScalarFunction {
+        ScalarFunction { select: Some(select), ..self }
     }
 
     /// Sets the function's volatility.

@@ -33,4 +33,26 @@ proptest! {
         let actual = decode_batch(&select(&encoded, &passing, &[0, 1]).unwrap(), &unencoded.schema()).unwrap();
         prop_assert_eq!(actual, batch::filter(unencoded, &predicates, &ctx).unwrap());
     }
+
+    #[test]
+    fn comparisons_in_place_match_plain_filter(
+        rows in prop::collection::vec((-4..5i64, prop::option::of(-4..5i64)), 1..300),
+        names in prop::array::uniform3(prop::sample::select(vec!["=", "<>", "<", "<=", ">", ">="])),
+        bound in -4..5i64,
+    ) {
+        let (dense, nullable): (Vec<i64>, Vec<Option<i64>>) = rows.iter().copied().unzip();
+        let columns: Vec<ArrayRef> = vec![Arc::new(Int64Array::from(dense)), Arc::new(Int64Array::from(nullable))];
+        let plain = batch_from_columns(columns, rows.len()).unwrap().slice(1, rows.len() - 1);
+        let ctx = EvalContext::default();
+        let call = |name, args| registry::resolve(&ctx, name, args).unwrap();
+        let [a, b] = [0, 1].map(|index| Expr::column(index, "n", FieldType::bigint()));
+        let predicates = [
+            call(names[0], vec![a.clone(), Expr::int(bound)]),
+            call(names[1], vec![a, b.clone()]),
+            call(names[2], vec![b, Expr::int(-bound)]),
+        ];
+        let passing = filter_mask(&plain, &predicates.each_ref(), &ctx).unwrap();
+        let actual = select(&plain, &passing, &[0, 1]).unwrap();
+        prop_assert_eq!(actual, batch::filter(plain, &predicates, &ctx).unwrap());
+    }
 }

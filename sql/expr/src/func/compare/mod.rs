@@ -7,33 +7,38 @@ use std::cmp::Ordering;
 use std::sync::Arc;
 
 use arrow::array::{
-    Array, ArrayRef, ArrowPrimitiveType, BinaryArray, BinaryBuilder, Decimal128Array, Float64Array,
-    Int64Array, PrimitiveArray, StringArray, UInt64Array,
+    Array, ArrayRef, ArrowPrimitiveType, AsArray, BinaryArray, BinaryBuilder, Decimal128Array, Float64Array,
+    Int64Array, PrimitiveArray, RecordBatch, StringArray, UInt64Array,
 };
-use arrow::buffer::NullBuffer;
+use arrow::buffer::{BooleanBuffer, NullBuffer};
 use arrow::datatypes::{Decimal128Type, Float64Type, Int64Type, UInt64Type};
 
 use self::types::{resolve_between, resolve_comparison, resolve_greatest_least, resolve_in};
 use super::arith::as_f64;
 use super::registry::{Arg, FunctionEntry, VARIADIC, ret};
 use crate::error::{Error, Result};
+use crate::expr::dictionary::retain;
 use crate::expr::eval::EvalValue;
-use crate::expr::{CallContext, ScalarFunction};
+use crate::expr::{CallContext, Expr, ScalarFn, ScalarFunction};
 use crate::types::{Collation, Datum};
 
 /// Computes the collation sort key of a string.
 pub static SORT_KEY: ScalarFunction =
     ScalarFunction::strict("sort_key", sort_key).vectorized(sort_key_vector);
 
+const fn comparison(name: &'static str, scalar: ScalarFn) -> ScalarFunction {
+    ScalarFunction::strict(name, scalar).vectorized(vector).selecting(select)
+}
+
 /// Registry entries for the comparison functions.
 pub static ENTRIES: &[FunctionEntry] = &[
-    FunctionEntry::custom(ScalarFunction::strict("=", eq).vectorized(vector), 2, 2, resolve_comparison),
+    FunctionEntry::custom(comparison("=", eq), 2, 2, resolve_comparison),
     FunctionEntry::custom(ScalarFunction::with_nulls("<=>", null_safe_eq), 2, 2, resolve_comparison),
-    FunctionEntry::custom(ScalarFunction::strict("<>", ne).vectorized(vector), 2, 2, resolve_comparison),
-    FunctionEntry::custom(ScalarFunction::strict("<", lt).vectorized(vector), 2, 2, resolve_comparison),
-    FunctionEntry::custom(ScalarFunction::strict("<=", le).vectorized(vector), 2, 2, resolve_comparison),
-    FunctionEntry::custom(ScalarFunction::strict(">", gt).vectorized(vector), 2, 2, resolve_comparison),
-    FunctionEntry::custom(ScalarFunction::strict(">=", ge).vectorized(vector), 2, 2, resolve_comparison),
+    FunctionEntry::custom(comparison("<>", ne), 2, 2, resolve_comparison),
+    FunctionEntry::custom(comparison("<", lt), 2, 2, resolve_comparison),
+    FunctionEntry::custom(comparison("<=", le), 2, 2, resolve_comparison),
+    FunctionEntry::custom(comparison(">", gt), 2, 2, resolve_comparison),
+    FunctionEntry::custom(comparison(">=", ge), 2, 2, resolve_comparison),
     FunctionEntry::custom(ScalarFunction::with_nulls("between", between), 3, 3, resolve_between),
     FunctionEntry::custom(
         ScalarFunction::with_nulls("in", is_in).vectorized(in_vector),
@@ -288,19 +293,9 @@ fn compare_array(
     let any = a.as_any();
     let result =
         if let Some(x) = any.downcast_ref::<Int64Array>() {
-            compare_primitives::<Int64Type>(name, x, b, |v| match v {
-                Datum::Int(v) => Some(*v),
-                Datum::UInt(v) => i64::try_from(*v).ok(),
-                Datum::Duration(v) => Some(v.0),
-                _ => None,
-            })
+            compare_primitives::<Int64Type>(name, x, b, signed_operand)
         } else if let Some(x) = any.downcast_ref::<UInt64Array>() {
-            compare_primitives::<UInt64Type>(name, x, b, |v| match v {
-                Datum::UInt(v) => Some(*v),
-                Datum::Int(v) => u64::try_from(*v).ok(),
-                Datum::Time(v) => Some(v.0),
-                _ => None,
-            })
+            compare_primitives::<UInt64Type>(name, x, b, unsigned_operand)
         } else if let Some(x) = any.downcast_ref::<Float64Array>() {
             compare_primitives::<Float64Type>(name, x, b, |v| {
                 if let Datum::Double(v) = v { Some(*v) } else { None }
@@ -318,6 +313,73 @@ fn compare_array(
             return compare_strings(scope, name, a, b, rows);
         };
     result.map(Ok)
+}
+
+/// Converts a constant to compare it with the values of an `Int64` array.
+fn signed_operand(value: &Datum) -> Option<i64> {
+    match value {
+        Datum::Int(v) => Some(*v),
+        Datum::UInt(v) => i64::try_from(*v).ok(),
+        Datum::Duration(v) => Some(v.0),
+        _ => None,
+    }
+}
+
+/// Converts a constant to compare it with the values of a `UInt64` array.
+fn unsigned_operand(value: &Datum) -> Option<u64> {
+    match value {
+        Datum::UInt(v) => Some(*v),
+        Datum::Int(v) => u64::try_from(*v).ok(),
+        Datum::Time(v) => Some(v.0),
+        _ => None,
+    }
+}
+
+/// Selects rows by comparing an integer or temporal column with a constant or another column.
+fn select(scope: &CallContext<'_>, rows: &RecordBatch, selection: &BooleanBuffer) -> Option<BooleanBuffer> {
+    select_as::<Int64Type>(scope, rows, selection, signed_operand)
+        .or_else(|| select_as::<UInt64Type>(scope, rows, selection, unsigned_operand))
+}
+
+fn select_as<T: ArrowPrimitiveType>(
+    scope: &CallContext<'_>,
+    rows: &RecordBatch,
+    selection: &BooleanBuffer,
+    operand: fn(&Datum) -> Option<T::Native>,
+) -> Option<BooleanBuffer> {
+    let [Expr::Column { index, .. }, other] = &scope.call.args[..] else { return None };
+    let left = rows.columns().get(*index)?.as_primitive_opt::<T>()?;
+    let name = scope.call.func.name;
+    let values: &[T::Native] = left.values();
+    match other {
+        Expr::Column { index, .. } => {
+            let right = rows.columns().get(*index)?.as_primitive_opt::<T>()?;
+            let others: &[T::Native] = right.values();
+            let nulls = NullBuffer::union(left.nulls(), right.nulls());
+            Some(select_pairs(name, selection, nulls.as_ref(), |row| (values[row], others[row])))
+        }
+        Expr::Literal { .. } | Expr::Param { .. } => {
+            let constant = operand(&other.eval_scalar(scope.ctx).ok()?)?;
+            Some(select_pairs(name, selection, left.nulls(), |row| (values[row], constant)))
+        }
+        Expr::Call(_) => None,
+    }
+}
+
+fn select_pairs<V: PartialOrd>(
+    name: &str,
+    selection: &BooleanBuffer,
+    nulls: Option<&NullBuffer>,
+    pair: impl Fn(usize) -> (V, V),
+) -> BooleanBuffer {
+    match name {
+        "=" => retain(selection, nulls, |row| matches!(pair(row), (x, y) if x == y)),
+        "<>" => retain(selection, nulls, |row| matches!(pair(row), (x, y) if x != y)),
+        "<" => retain(selection, nulls, |row| matches!(pair(row), (x, y) if x < y)),
+        "<=" => retain(selection, nulls, |row| matches!(pair(row), (x, y) if x <= y)),
+        ">" => retain(selection, nulls, |row| matches!(pair(row), (x, y) if x > y)),
+        _ => retain(selection, nulls, |row| matches!(pair(row), (x, y) if x >= y)),
+    }
 }
 
 fn compare_strings(

@@ -1,32 +1,47 @@
-//! Runtime filter: a Bloom filter over the join keys of the build side, pushed down to the scan of the probe
-//! side.
+//! Runtime filter: a set of the join keys of the build side, pushed down to the scan of the probe side.
 //!
-//! This is a blocked Bloom filter with 64-bit blocks. Each key sets four bits in one block, and there are 16
-//! bits per key, which gives a false positive rate of about 1%. Other processes probe the filter, so the hash
-//! must be identical on every machine.
+//! A key is represented by a 64-bit *code*: an integer by its value, and any other key by a hash. Other processes probe
+//! the filter, so the hashes must be identical on every machine.
+//!
+//! | Codes | Filter | Serialized form |
+//! |---|---|---|
+//! | Close together | An exact bitmap | `BITMAP_TAG`, the lowest code, one bit per code from there |
+//! | Otherwise | A blocked Bloom filter | `BLOOM_TAG`, 64-bit blocks |
+//!
+//! In the Bloom filter, each key sets four bits in one block, and there are 16 bits per key, which gives a false positive
+//! rate of about 1%.
 //!
 //! Source: Putze, Sanders, Singler, "Cache-, Hash- and Space-Efficient Bloom Filters" (WEA '07) §3.
 
 use std::sync::Arc;
 
-use arrow::array::{Array, ArrayRef, AsArray, Int64Array};
+use arrow::array::{Array, ArrayRef, AsArray, Int64Array, RecordBatch};
+use arrow::buffer::BooleanBuffer;
 use arrow::datatypes::{DataType, Decimal128Type, Int64Type, UInt64Type};
 use rutile_base::hash::mix;
 
 use super::ByteArrayView;
 use crate::array::repeat;
 use crate::error::Result;
+use crate::expr::dictionary::retain;
 use crate::expr::eval::{EvalInput, EvalValue};
 use crate::expr::{CallContext, Expr, ScalarFunction};
 use crate::types::{Collation, Datum, FieldType};
 
 const KEYS_PER_BLOCK: usize = 4;
 const BLOCK_BYTES: usize = size_of::<u64>();
+/// Limits on the size of a bitmap, which is sent with every request.
+const BITMAP_BITS_PER_KEY_MAX: usize = 256;
+const BITMAP_BITS_MAX: usize = 1 << 23;
+const BLOOM_TAG: u8 = 0;
+const BITMAP_TAG: u8 = 1;
 
 /// Internal function `in_key_set(key, filter)`: tests whether the filter may contain the key. A NULL filter
 /// matches all keys.
-pub static IN_RUNTIME_FILTER: ScalarFunction =
-    ScalarFunction::with_nulls("in_key_set", scalar).vectorized(vector).lazily(eval_in_place);
+pub static IN_RUNTIME_FILTER: ScalarFunction = ScalarFunction::with_nulls("in_key_set", scalar)
+    .vectorized(vector)
+    .lazily(eval_in_place)
+    .selecting(select);
 
 /// Builds an expression that tests `key` against the filter that `filter` evaluates to.
 #[must_use]
@@ -41,10 +56,10 @@ pub fn filter_type() -> FieldType {
     FieldType::varchar(u32::MAX, Collation::Binary)
 }
 
-/// Collects key hashes and builds a runtime filter from them.
+/// Collects the codes of keys and builds a runtime filter from them.
 #[derive(Debug, Default)]
 pub struct RuntimeFilterBuilder {
-    hashes: Vec<u64>,
+    codes: Vec<u64>,
 }
 
 impl RuntimeFilterBuilder {
@@ -59,38 +74,89 @@ impl RuntimeFilterBuilder {
 
     /// Adds all non-NULL keys.
     pub fn add(&mut self, keys: &ArrayRef) {
-        let hashes = &mut self.hashes;
-        hashes.reserve(keys.len());
-        for_each_hash(keys, |_, hash| hashes.push(hash));
+        let codes = &mut self.codes;
+        codes.reserve(keys.len());
+        for_each_code(keys, |_, code| codes.push(code));
     }
 
     /// Returns the number of keys added.
     #[must_use]
     pub fn len(&self) -> usize {
-        self.hashes.len()
+        self.codes.len()
     }
 
     /// Returns true if no keys have been added.
     #[must_use]
     pub fn is_empty(&self) -> bool {
-        self.hashes.is_empty()
+        self.codes.is_empty()
     }
 
-    /// Returns the memory used by the collected hashes.
+    /// Returns the memory used by the collected codes.
     #[must_use]
     pub fn bytes(&self) -> usize {
-        self.hashes.capacity() * size_of::<u64>()
+        self.codes.capacity() * size_of::<u64>()
     }
 
     /// Builds the serialized filter.
     #[must_use]
     pub fn finish(self) -> Datum {
-        let mut blocks = vec![0u64; self.hashes.len().div_ceil(KEYS_PER_BLOCK).max(1)];
+        let codes = self.codes;
+        let signed = codes.iter().map(|code| *code as i64);
+        let bits_max = (codes.len() * BITMAP_BITS_PER_KEY_MAX).min(BITMAP_BITS_MAX);
+        if let (Some(min), Some(max)) = (signed.clone().min(), signed.max())
+            && max.abs_diff(min) < bits_max as u64
+        {
+            let mut bytes = vec![BITMAP_TAG];
+            bytes.extend_from_slice(&min.to_le_bytes());
+            let start = bytes.len();
+            bytes.resize(start + max.abs_diff(min) as usize / 8 + 1, 0);
+            for code in &codes {
+                let offset = code.wrapping_sub(min as u64) as usize;
+                bytes[start + offset / 8] |= 1 << (offset % 8);
+            }
+            return Datum::Bytes(bytes);
+        }
+        let mut blocks = vec![0u64; codes.len().div_ceil(KEYS_PER_BLOCK).max(1)];
         let count = blocks.len();
-        for hash in self.hashes {
+        for hash in codes.into_iter().map(mix) {
             blocks[block_index(hash, count)] |= block_mask(hash);
         }
-        Datum::Bytes(blocks.iter().flat_map(|block| block.to_le_bytes()).collect())
+        let bytes = blocks.iter().flat_map(|block| block.to_le_bytes());
+        Datum::Bytes(std::iter::once(BLOOM_TAG).chain(bytes).collect())
+    }
+}
+
+/// A serialized filter, read in place.
+#[derive(Clone, Copy)]
+enum KeyFilter<'a> {
+    Bitmap { min: u64, bits: &'a [u8] },
+    Bloom(&'a [[u8; BLOCK_BYTES]]),
+}
+
+impl<'a> KeyFilter<'a> {
+    fn parse(filter: &'a Datum) -> Option<KeyFilter<'a>> {
+        let (tag, rest) = filter.as_bytes()?.split_first()?;
+        if *tag == BLOOM_TAG {
+            return Some(KeyFilter::Bloom(rest.as_chunks::<BLOCK_BYTES>().0));
+        }
+        let (min, bits) = rest.split_first_chunk::<8>()?;
+        Some(KeyFilter::Bitmap { min: u64::from_le_bytes(*min), bits })
+    }
+
+    #[inline]
+    fn may_contain(self, code: u64) -> bool {
+        match self {
+            KeyFilter::Bitmap { min, bits } => {
+                let offset = code.wrapping_sub(min);
+                bits.get((offset / 8) as usize).is_some_and(|byte| (*byte >> (offset % 8)) & 1 == 1)
+            }
+            KeyFilter::Bloom(blocks) => {
+                let hash = mix(code);
+                let block =
+                    blocks.get(block_index(hash, blocks.len())).map_or(0, |block| u64::from_le_bytes(*block));
+                block & block_mask(hash) == block_mask(hash)
+            }
+        }
     }
 }
 
@@ -110,21 +176,21 @@ fn hash_bytes(bytes: &[u8]) -> u64 {
         word[..chunk.len()].copy_from_slice(chunk);
         hash = mix(hash.rotate_left(5) ^ u64::from_le_bytes(word)).wrapping_add(0x9E37_79B9_7F4A_7C15);
     }
-    mix(hash)
+    hash
 }
 
-/// Calls `visit` with the row and hash of each non-NULL key. Returns `None` for an unsupported type.
-fn for_each_hash(keys: &ArrayRef, mut visit: impl FnMut(usize, u64)) -> Option<()> {
+/// Calls `visit` with the row and code of each non-NULL key. Returns `None` for an unsupported type.
+fn for_each_code(keys: &ArrayRef, mut visit: impl FnMut(usize, u64)) -> Option<()> {
     let nulls = keys.nulls();
     let rows = (0..keys.len()).filter(|row| nulls.is_none_or(|nulls| nulls.is_valid(*row)));
     match keys.data_type() {
         DataType::Int64 => {
             let values = keys.as_primitive::<Int64Type>().values();
-            rows.for_each(|row| visit(row, mix(values[row] as u64)));
+            rows.for_each(|row| visit(row, values[row] as u64));
         }
         DataType::UInt64 => {
             let values = keys.as_primitive::<UInt64Type>().values();
-            rows.for_each(|row| visit(row, mix(values[row])));
+            rows.for_each(|row| visit(row, values[row]));
         }
         DataType::Decimal128(..) => {
             let values = keys.as_primitive::<Decimal128Type>().values();
@@ -150,6 +216,20 @@ fn eval_in_place(scope: &CallContext<'_>, input: &EvalInput<'_>) -> Result<EvalV
     call.apply(ctx, &[key, call.args[1].eval_value(ctx, input)?], input.rows())
 }
 
+/// Selects rows by an integer column.
+fn select(scope: &CallContext<'_>, rows: &RecordBatch, selection: &BooleanBuffer) -> Option<BooleanBuffer> {
+    let [Expr::Column { index, .. }, Expr::Param { index: slot, .. }] = &scope.call.args[..] else {
+        return None;
+    };
+    let (keys, filter) = (rows.columns().get(*index)?, KeyFilter::parse(scope.ctx.params.get(*slot)?)?);
+    let codes: &[u64] = match keys.data_type() {
+        DataType::Int64 => keys.as_primitive::<Int64Type>().values().inner().typed_data(),
+        DataType::UInt64 => keys.as_primitive::<UInt64Type>().values().inner().typed_data(),
+        _ => return None,
+    };
+    Some(retain(selection, keys.nulls(), |row| filter.may_contain(codes[row])))
+}
+
 fn vector(_: &CallContext<'_>, args: &[EvalValue], rows: usize) -> Option<Result<EvalValue>> {
     let (EvalValue::Array(keys), EvalValue::Scalar(set)) = (&args[0], &args[1]) else { return None };
     probe(keys, set, rows)
@@ -159,12 +239,9 @@ fn probe(keys: &ArrayRef, filter: &Datum, rows: usize) -> Option<Result<EvalValu
     if filter.is_null() {
         return Some(Ok(EvalValue::Scalar(Datum::bool(true))));
     }
-    let (blocks, _) = filter.as_bytes()?.as_chunks::<BLOCK_BYTES>();
+    let filter = KeyFilter::parse(filter)?;
     let mut matches = vec![0i64; rows];
-    for_each_hash(keys, |row, hash| {
-        let block = blocks.get(block_index(hash, blocks.len())).map_or(0, |block| u64::from_le_bytes(*block));
-        matches[row] = i64::from(block & block_mask(hash) == block_mask(hash));
-    })?;
+    for_each_code(keys, |row, code| matches[row] = i64::from(filter.may_contain(code)))?;
     Some(Ok(EvalValue::Array(Arc::new(Int64Array::from(matches)))))
 }
 
@@ -180,27 +257,40 @@ fn scalar(scope: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {
 
 #[cfg(test)]
 mod tests {
-    use arrow::array::{BinaryArray, RecordBatch, UInt64Array};
+    use arrow::array::{BinaryArray, UInt64Array};
     use arrow::datatypes::{Field, Schema};
 
     use super::*;
     use crate::EvalContext;
+    use crate::expr::dictionary::filter_mask;
 
     /// Returns how many of `keys` pass a filter built from `set`.
     fn count_matches(set: ArrayRef, keys: ArrayRef, ty: FieldType) -> usize {
         let mut builder = RuntimeFilterBuilder::default();
         builder.add(&set);
-        let predicate = may_contain(Expr::column(0, "k", ty), Expr::literal(builder.finish(), filter_type()));
+        let mut ctx = EvalContext::default();
+        ctx.params.push(builder.finish());
+        let predicate = may_contain(Expr::column(0, "k", ty), Expr::param(0, filter_type()));
         let schema = Schema::new(vec![Field::new("k", keys.data_type().clone(), true)]);
         let batch = RecordBatch::try_new(Arc::new(schema), vec![keys]).expect("batch is valid");
-        let results = predicate.eval_predicate(&EvalContext::default(), &batch).expect("predicate evaluates");
-        results.iter().filter(|result| *result == Some(true)).count()
+        let results = predicate.eval_predicate(&ctx, &batch).expect("predicate evaluates");
+        let selected = filter_mask(&batch, &[&predicate], &ctx).expect("predicate evaluates");
+        assert_eq!(&selected, results.values());
+        selected.count_set_bits()
+    }
+
+    #[test]
+    fn close_integers_have_no_false_positives() {
+        let set: ArrayRef = Arc::new(Int64Array::from_iter_values((-1000..1000).map(|n| n * 7)));
+        let keys = Int64Array::from_iter_values((-50_000..50_000).chain([i64::MIN, i64::MAX]));
+        assert_eq!(count_matches(set, Arc::new(keys.slice(3, 99_999)), FieldType::bigint()), 2000);
     }
 
     #[test]
     fn no_false_negatives_and_few_false_positives() {
-        let ints =
-            |range: std::ops::Range<i64>| -> ArrayRef { Arc::new(Int64Array::from_iter_values(range)) };
+        let ints = |range: std::ops::Range<i64>| -> ArrayRef {
+            Arc::new(Int64Array::from_iter_values(range.map(|n| n * 1000)))
+        };
         assert_eq!(count_matches(ints(0..5000), ints(0..5000), FieldType::bigint()), 5000);
         let false_positives = count_matches(ints(0..5000), ints(5000..105_000), FieldType::bigint());
         assert!(false_positives < 3000, "{false_positives} of 100000");
