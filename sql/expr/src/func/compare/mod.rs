@@ -426,6 +426,14 @@ impl<'a> ByteArrayView<'a> {
         string.or_else(|| any.downcast_ref::<BinaryArray>().map(ByteArrayView::Binary))
     }
 
+    /// Returns the offsets of the rows, and the bytes that they refer to.
+    pub(super) fn offsets_and_bytes(&self) -> (&'a [i32], &'a [u8]) {
+        match *self {
+            ByteArrayView::String(a) => (a.value_offsets(), a.value_data()),
+            ByteArrayView::Binary(a) => (a.value_offsets(), a.value_data()),
+        }
+    }
+
     pub(super) fn get(&self, row: usize) -> &'a [u8] {
         match self {
             ByteArrayView::String(a) => a.value(row).as_bytes(),

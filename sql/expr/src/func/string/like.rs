@@ -1,8 +1,10 @@
 //! LIKE: `%`, `_` and an escape character, compared character by character in the collation.
 
+use std::cmp::Reverse;
 use std::sync::Arc;
 
 use arrow::array::{Array, Int64Array};
+use memchr::memmem::Finder;
 
 use crate::error::{Error, Result};
 use crate::expr::eval::EvalValue;
@@ -21,10 +23,12 @@ pub static ENTRIES: &[FunctionEntry] = &[FunctionEntry::fixed(
     ret::boolean,
 )];
 
-/// Minimum batch size for which prefiltering by a required substring pays off.
+/// Minimum batch size for which prefiltering by required words pays off.
 const PREFILTER_ROWS_MIN: usize = 256;
-/// Number of leading pattern tokens searched for the required substring.
+/// Number of leading pattern tokens searched for the required words.
 const PREFILTER_TOKENS_MAX: usize = 32;
+/// Number of rows whose bytes are searched at once.
+const SEARCH_ROWS: usize = 64;
 /// Number of characters that `%` skips between checkpoints.
 const SCAN_STEP_CHARS: usize = 4096;
 
@@ -126,9 +130,9 @@ impl Pattern {
         self.run(chars.len(), |at| chars[at])
     }
 
-    /// Returns the longest alphanumeric run of the pattern, in lower case. An ASCII string that does not
-    /// contain it cannot match.
-    fn required_substring(&self) -> Vec<u8> {
+    /// Returns the alphanumeric runs of the pattern, in lower case and the longest first. An ASCII string that does not
+    /// contain them all cannot match.
+    fn required_words(&self) -> Vec<Vec<u8>> {
         if self.literal.is_some() || self.tokens.first() != Some(&Token::AnySequence) {
             return Vec::new();
         }
@@ -141,7 +145,43 @@ impl Pattern {
             _ => 0,
         };
         let letters: Vec<u8> = self.tokens.iter().take(PREFILTER_TOKENS_MAX).map(letter).collect();
-        letters.split(|letter| *letter == 0).max_by_key(|word| word.len()).unwrap_or_default().to_vec()
+        let words = letters.split(|letter| *letter == 0).filter(|word| !word.is_empty());
+        let mut words: Vec<Vec<u8>> = words.map(<[u8]>::to_vec).collect();
+        words.sort_by_key(|word| Reverse(word.len()));
+        words
+    }
+
+    /// Returns 1 for each row that matches, and 0 for the others. The longest required word is searched in the bytes of
+    /// many rows at once, because a search of a short string is dominated by its start.
+    fn match_rows(&self, texts: &ByteArrayView<'_>, rows: usize) -> Vec<i64> {
+        let words = if rows >= PREFILTER_ROWS_MIN { self.required_words() } else { Vec::new() };
+        let finders: Vec<Finder<'_>> = words.iter().map(Finder::new).collect();
+        let Some((longest, others)) = finders.split_first() else {
+            return (0..rows).map(|row| i64::from(self.matches(texts.get(row)))).collect();
+        };
+        let (offsets, bytes) = texts.offsets_and_bytes();
+        let (mut results, mut lower) = (Vec::with_capacity(rows), Vec::<u8>::new());
+        for first in (0..rows).step_by(SEARCH_ROWS) {
+            let end = rows.min(first + SEARCH_ROWS);
+            let position = |row: usize| (offsets[row] - offsets[first]) as usize;
+            lower.clear();
+            lower.extend(
+                bytes[offsets[first] as usize..offsets[end] as usize].iter().map(u8::to_ascii_lowercase),
+            );
+            let (is_ascii, mut found) = (lower.is_ascii(), longest.find(&lower));
+            for row in first..end {
+                let (from, to) = (position(row), position(row + 1));
+                if found.is_some_and(|at| at < from) {
+                    found = longest.find(&lower[from..]).map(|at| from + at);
+                }
+                let text = &lower[from..to];
+                let has_words =
+                    found.is_some_and(|at| at < to) && others.iter().all(|word| word.find(text).is_some());
+                let may_match = has_words || !(is_ascii || text.is_ascii());
+                results.push(i64::from(may_match && self.matches(texts.get(row))));
+            }
+        }
+        results
     }
 
     /// Matches the pattern. Backtracking to the most recent `%` is sufficient.
@@ -227,18 +267,27 @@ fn vector(scope: &CallContext<'_>, args: &[EvalValue], rows: usize) -> Option<Re
         Ok(pattern) => pattern,
         Err(e) => return Some(Err(e)),
     };
-    let word = if rows >= PREFILTER_ROWS_MIN { pattern.required_substring() } else { Vec::new() };
-    let (finder, mut lower) = (memchr::memmem::Finder::new(&word), Vec::new());
-    let mut matches = |text: &[u8]| {
-        if !word.is_empty() && text.is_ascii() {
-            lower.clear();
-            lower.extend(text.iter().map(u8::to_ascii_lowercase));
-            if finder.find(&lower).is_none() {
-                return false;
-            }
-        }
-        pattern.matches(text)
-    };
-    let values: Vec<i64> = (0..rows).map(|row| i64::from(matches(texts.get(row)))).collect();
+    let values = pattern.match_rows(&texts, rows);
     Some(Ok(EvalValue::Array(Arc::new(Int64Array::new(values.into(), array.nulls().cloned())))))
+}
+
+#[cfg(test)]
+mod tests {
+    use arrow::array::{ArrayRef, StringArray};
+
+    use super::*;
+
+    #[test]
+    fn prefilter_keeps_every_match() {
+        let parts = ["", "ab", "C", "abc ", "DE", "\u{e1}bc", "d", "e"];
+        let texts = (0..4096_usize).map(|n| [n, n / 8, n / 64, n / 512].map(|n| parts[n % 8]).concat());
+        let array: ArrayRef = Arc::new(StringArray::from_iter_values(texts).slice(5, 4000));
+        let view = ByteArrayView::new(&array).unwrap();
+        for pattern in ["%abc%de%", "%abc", "%c_d%"] {
+            let pattern = Pattern::new(pattern.as_bytes(), None, Collation::DEFAULT);
+            let expected: Vec<i64> = (0..4000).map(|row| i64::from(pattern.matches(view.get(row)))).collect();
+            assert!(expected.contains(&0) && expected.contains(&1));
+            assert_eq!(pattern.match_rows(&view, 4000), expected);
+        }
+    }
 }

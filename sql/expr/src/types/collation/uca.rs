@@ -559,6 +559,10 @@ impl Iterator for WeightIter<'_> {
 /// Returns true if two characters have the same weights at every level.
 #[must_use]
 pub fn char_weights_equal(table: WeightTable, a: char, b: char) -> bool {
+    let common_weight = |c: char| table.common()?.get(c as usize).copied().filter(|weight| *weight != 0);
+    if let (Some(a), Some(b)) = (common_weight(a), common_weight(b)) {
+        return a == b;
+    }
     (0..table.levels()).all(|level| {
         let weights = |c: char| {
             let mut collected = smallvec::SmallVec::<[u16; 8]>::new();
