@@ -187,13 +187,16 @@ fn sort_key_vector(scope: &CallContext<'_>, args: &[EvalValue], rows: usize) -> 
         return Some(Err(error.into()));
     }
     let mut builder = BinaryBuilder::with_capacity(rows, bytes);
-    let mut key = Vec::new();
+    let (mut key, mut previous) = (Vec::new(), None::<&str>);
     for text in strings {
         match text {
             None => builder.append_null(),
             Some(text) => {
-                key.clear();
-                scope.collation().sort_key_into(text.as_bytes(), &mut key);
+                // A join repeats a row for each of its matches.
+                if previous.replace(text) != Some(text) {
+                    key.clear();
+                    scope.collation().sort_key_into(text.as_bytes(), &mut key);
+                }
                 builder.append_value(&key);
             }
         }
