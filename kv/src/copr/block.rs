@@ -17,6 +17,9 @@ use crate::mvcc::pair::PairKey;
 use crate::mvcc::scanner::MvccScanner;
 use crate::raftstore::RegionSnapshot;
 
+/// Number of rows after a known position that are searched first.
+const NEAR_ROWS: usize = 3;
+
 /// A range of row positions in a block.
 pub type RowRange = std::ops::Range<usize>;
 
@@ -43,9 +46,13 @@ pub struct PatchedBlock {
     pub cacheable: bool,
 }
 
-/// Binary-searches sorted keys. `Err` holds the insertion position.
-fn search_keys(keys: &BinaryArray, key: &[u8]) -> Result<usize, usize> {
-    let (mut low, mut high) = (0, keys.len());
+/// Binary-searches the sorted keys from position `low` on. `Err` holds the insertion position.
+fn search_keys(keys: &BinaryArray, mut low: usize, key: &[u8]) -> Result<usize, usize> {
+    let mut high = keys.len();
+    // The end of a short range is close to its start.
+    if low > 0 && low + NEAR_ROWS < high && keys.value(low + NEAR_ROWS) > key {
+        high = low + NEAR_ROWS;
+    }
     while low < high {
         let middle = low.midpoint(high);
         match keys.value(middle).cmp(key) {
@@ -90,17 +97,17 @@ impl ColumnBlock {
     /// Fails if the spilled key column cannot be read.
     pub fn rows_in<'r>(&self, ranges: impl Iterator<Item = &'r Range>) -> Result<Vec<RowRange>, Error> {
         let (common, mut keys) = (common_len(&self.range), None);
-        let mut position = |key: &Bytes| -> Result<usize, Error> {
+        let mut position = |key: &Bytes, low: usize| -> Result<usize, Error> {
             let keys: &ArrayRef = match &keys {
                 Some(keys) => keys,
                 None => keys.insert(self.keys.read()?),
             };
-            let (Ok(position) | Err(position)) = search_keys(keys.as_binary(), &key[common..]);
+            let (Ok(position) | Err(position)) = search_keys(keys.as_binary(), low, &key[common..]);
             Ok(position)
         };
         let rows = |range: &Range| {
-            let start = if range.start <= self.range.start { 0 } else { position(&range.start)? };
-            Ok(start..if range.end >= self.range.end { self.rows } else { position(&range.end)? })
+            let start = if range.start <= self.range.start { 0 } else { position(&range.start, 0)? };
+            Ok(start..if range.end >= self.range.end { self.rows } else { position(&range.end, start)? })
         };
         ranges.map(rows).collect()
     }
@@ -175,7 +182,7 @@ impl ColumnBlock {
         for key in changed {
             let key = codec::decode_bytes_exact(key).map_err(crate::mvcc::Error::from)?;
             let key = &key[common..];
-            let position = search_keys(keys.as_binary(), key);
+            let position = search_keys(keys.as_binary(), 0, key);
             let (Ok(to) | Err(to)) = position;
             splice.push(0, old_row, to);
             old_row = to + usize::from(position.is_ok());

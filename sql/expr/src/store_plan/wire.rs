@@ -243,7 +243,9 @@ pub fn encode_batches(schema: &SchemaRef, batches: &[RecordBatch]) -> Result<Byt
         return Ok(Bytes::new());
     }
     let size: usize = batches.iter().map(RecordBatch::get_array_memory_size).sum();
-    let mut writer = StreamWriter::try_new(Vec::with_capacity(size + 1024), schema)?;
+    // Each batch also has a header, and each of its columns a validity bitmap and padding.
+    let capacity = size + size / 32 + (batches.len() + 1) * (schema.fields().len() + 1) * 256;
+    let mut writer = StreamWriter::try_new(Vec::with_capacity(capacity), schema)?;
     for batch in batches {
         writer.write(batch)?;
     }
