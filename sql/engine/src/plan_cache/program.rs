@@ -41,6 +41,7 @@ impl FragmentPlans {
         let implicit_lock_max = ctx.txn.implicit_lock_max();
         let applies = |entry: &&Entry| {
             entry.implicit_lock_max == implicit_lock_max
+                && entry.plan.accepts_limits(&ctx.eval.params)
                 && entry.dependencies.hold(&entry.plan, &Conditions::new(settings, ctx))
                 && estimates_hold(&entry.plan, ctx)
         };

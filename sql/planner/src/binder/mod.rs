@@ -25,6 +25,7 @@ mod uses;
 mod view;
 
 use std::collections::{HashMap, HashSet};
+use std::ops::RangeInclusive;
 use std::rc::Rc;
 
 use rutile_expr::Expr;
@@ -124,6 +125,7 @@ fn plan_statement(
         params,
         derived_params: Vec::new(),
         estimates: Vec::new(),
+        limit_variables: Vec::new(),
         from_binding: false,
         uses,
         routines,
@@ -163,6 +165,7 @@ pub fn explain_format(explain: &ast::Explain, ctx: BindContext<'_>) -> Result<Fo
 /// Fails if a name cannot be resolved, a privilege is missing, or the statement is semantically invalid.
 pub fn bind(statement: &ast::Statement, params: usize, ctx: BindContext<'_>) -> Result<BoundStatement> {
     let mut binder = Binder::new(ctx, params);
+    binder.limit_variables = ctx.variable_types.is_some().then(Vec::new);
     let (body, found_rows_limit) = binder.bind_statement(statement)?;
     Ok(binder.finish(body, found_rows_limit))
 }
@@ -316,6 +319,8 @@ pub(crate) struct Binder<'a> {
     routines: Vec<crate::plan::RoutineUse>,
     /// The values that the parameters stand for, in an expression of a stored program that has no plan.
     variable_operands: Option<Vec<Expr>>,
+    /// See `Plan::limit_variables`. `None` unless a whole statement of a stored program is bound.
+    limit_variables: Option<Vec<(usize, RangeInclusive<u64>)>>,
     properties: PlanProperties,
 }
 
@@ -378,6 +383,7 @@ impl<'a> Binder<'a> {
             uses: uses::UseRecorder::default(),
             routines: Vec::new(),
             variable_operands: None,
+            limit_variables: None,
             properties: PlanProperties::default(),
         }
     }
@@ -450,6 +456,7 @@ impl<'a> Binder<'a> {
             next_slot: self.next_slot,
             params: self.ctx.param_types.to_vec(),
             derived_params: self.param_deriver.finish(),
+            limit_variables: self.limit_variables.unwrap_or_default(),
             uses,
             routines: self.routines,
             properties,

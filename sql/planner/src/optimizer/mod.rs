@@ -114,8 +114,16 @@ pub fn optimize(mut bound: BoundStatement, eval: &EvalContext, cancel: &Cancella
         }
     };
     rules::full_text::lock_searches(&mut subqueries, &optimizer.locks);
-    let BoundStatement { found_rows_limit, params, derived_params, uses, routines, mut properties, .. } =
-        bound;
+    let BoundStatement {
+        found_rows_limit,
+        params,
+        derived_params,
+        limit_variables,
+        uses,
+        routines,
+        mut properties,
+        ..
+    } = bound;
     // The statement's own table is the only one that it uses, apart from the views above it.
     let uses_one_table = uses.iter().filter(|used| used.table.view.is_none()).count() == 1;
     properties.addressed_by_key = uses_one_table
@@ -143,6 +151,7 @@ pub fn optimize(mut bound: BoundStatement, eval: &EvalContext, cancel: &Cancella
         params,
         derived_params,
         estimates: if has_no_choice { Vec::new() } else { optimizer.estimates },
+        limit_variables,
         from_binding: false,
         uses,
         routines,

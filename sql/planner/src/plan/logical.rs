@@ -1,5 +1,6 @@
 //! Logical plans, the binder's output: relational algebra over column ids (see `ColumnId`).
 
+use std::ops::RangeInclusive;
 use std::sync::Arc;
 
 use rutile_expr::types::{Collation, FieldType};
@@ -555,6 +556,8 @@ pub struct BoundStatement {
     pub params: Vec<FieldType>,
     /// See `Plan::derived_params`.
     pub derived_params: Vec<Option<super::DerivedParam>>,
+    /// See `Plan::limit_variables`.
+    pub limit_variables: Vec<(usize, RangeInclusive<u64>)>,
     pub uses: Vec<super::TableUse>,
     pub routines: Vec<super::RoutineUse>,
     pub properties: super::PlanProperties,

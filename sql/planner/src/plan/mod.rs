@@ -22,6 +22,7 @@ pub use logical::LogicalPlan;
 pub use physical::{PhysicalNode, PhysicalPlan};
 pub use schema::{ColumnId, OutputColumn, Schema, SchemaRef};
 
+use std::ops::RangeInclusive;
 use std::sync::Arc;
 
 use rutile_expr::SideEffect;
@@ -50,6 +51,9 @@ pub struct Plan {
     pub derived_params: Vec<Option<DerivedParam>>,
     /// The row estimates that the plan was chosen for. Empty if it reads one table by key.
     pub estimates: Vec<estimate::ScanEstimate>,
+    /// The parameters in LIMIT clauses that are variables of a stored program, each with the values for which the plan
+    /// is valid.
+    pub limit_variables: Vec<(usize, RangeInclusive<u64>)>,
     /// Whether the plan was built with the hints of a plan binding.
     pub from_binding: bool,
     /// The tables and views of the statement as written, including those that the optimizer eliminated.
@@ -269,6 +273,13 @@ pub enum ApplyKind {
 }
 
 impl Plan {
+    /// Returns whether the plan is valid for the values that the variables in its LIMIT clauses have in `params`.
+    pub fn accepts_limits(&self, params: &[Datum]) -> bool {
+        self.limit_variables.iter().all(|(index, range)| {
+            params.get(*index).and_then(Datum::as_u64).is_some_and(|value| range.contains(&value))
+        })
+    }
+
     /// Returns whether these parameter values match the types that the plan was built for.
     pub fn accepts(&self, values: &[Datum]) -> bool {
         let matches_type = |(ty, value): (&FieldType, &Datum)| match value {

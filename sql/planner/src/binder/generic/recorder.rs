@@ -1,6 +1,7 @@
 //! Finds the sites, the pinned literals and the tables of a statement while it is bound.
 
 use std::cell::RefCell;
+use std::ops::RangeInclusive;
 use std::rc::Rc;
 
 use rutile_error::Result;
@@ -26,6 +27,15 @@ use crate::plan::exprs::same_expr;
 const LIMIT_FACTOR_MAX: u64 = 4;
 /// Numbers in a LIMIT clause up to this one count as equal.
 const LIMIT_SMALL_MAX: u64 = 10;
+
+/// Returns the numbers in a LIMIT clause that can share a slot with `value`, unless it must be a literal.
+fn limit_slot_range(value: u64, is_offset: bool) -> Option<RangeInclusive<u64>> {
+    // The optimizer has rules for OFFSET 0, LIMIT 0 and LIMIT 1.
+    let smallest = if is_offset { 1 } else { 2 };
+    let low = if value > LIMIT_SMALL_MAX * LIMIT_FACTOR_MAX { value / LIMIT_FACTOR_MAX } else { smallest };
+    let fits_slot = (smallest..=u64::from(u32::MAX)).contains(&value);
+    fits_slot.then(|| low..=value.max(LIMIT_SMALL_MAX) * LIMIT_FACTOR_MAX)
+}
 
 /// The binder's state while it builds a generic plan.
 pub(in crate::binder) struct Recorder<'a> {
@@ -312,6 +322,14 @@ impl Binder<'_> {
             return self.bind_expr(number, &mut ExprScope::new(&chain, Clause::Values));
         };
         let literal = self.bind_literal(&ast::Literal::Int(value))?;
+        if let (Some(variables), ast::Expr::Param(index)) = (&mut self.limit_variables, number) {
+            // A count stays a literal, because this plan is not compared with one that knows it.
+            let may_be_slot = is_offset && matches!(eval.params.get(*index), Some(Datum::Int(_)));
+            let range = limit_slot_range(value, is_offset).filter(|_| may_be_slot);
+            let slot = range.is_some().then(|| Expr::param(*index, FieldType::bigint().with_not_null(true)));
+            variables.push((*index, range.unwrap_or(value..=value)));
+            return Ok(slot.unwrap_or(literal));
+        }
         let Some(recorder) = self.recorder.as_mut().filter(|_| has_input(number)) else {
             if matches!(number, ast::Expr::Param(_)) {
                 eval.state.mark_execution_dependent();
@@ -320,17 +338,12 @@ impl Binder<'_> {
         };
         let is_parameter = matches!(number, ast::Expr::Param(_));
         let varies = (is_parameter && recorder.varying.is_some()) || recorder.is_varying_constant(number);
-        // The optimizer has rules for OFFSET 0, LIMIT 0 and LIMIT 1.
-        let smallest = if is_offset { 1 } else { 2 };
-        if !varies || !(smallest..=u64::from(u32::MAX)).contains(&value) {
+        let Some(range) = limit_slot_range(value, is_offset).filter(|_| varies) else {
             if is_parameter {
                 recorder.add(Step::Limit(LimitNumber { template: number.clone(), range: value..=value }));
             }
             return Ok(literal);
-        }
-        let low =
-            if value > LIMIT_SMALL_MAX * LIMIT_FACTOR_MAX { value / LIMIT_FACTOR_MAX } else { smallest };
-        let range = low..=value.max(LIMIT_SMALL_MAX) * LIMIT_FACTOR_MAX;
+        };
         recorder.add(Step::Limit(LimitNumber { template: number.clone(), range }));
         recorder.is_generalized = true;
         let index = self.ctx.param_types.len() + recorder.values.len();
