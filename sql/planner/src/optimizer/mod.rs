@@ -134,8 +134,7 @@ pub fn optimize(mut bound: BoundStatement, eval: &EvalContext, cancel: &Cancella
             }
             PlanBody::Query(_) | PlanBody::Explain(_) => false,
         };
-    let has_no_choice = uses_one_table
-        && subqueries.is_empty()
+    let has_no_choice = subqueries.is_empty()
         && ctes.is_empty()
         && match &body {
             PlanBody::Query(reader)

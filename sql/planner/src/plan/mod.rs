@@ -49,7 +49,7 @@ pub struct Plan {
     /// The type of each parameter, if its context determines one. Empty unless the plan was built without
     /// parameter values, to prepare the statement.
     pub derived_params: Vec<Option<DerivedParam>>,
-    /// The row estimates that the plan was chosen for. Empty if it reads one table by key.
+    /// The row estimates that the plan was chosen for. Empty if it reads all of its tables by key.
     pub estimates: Vec<estimate::ScanEstimate>,
     /// The parameters in LIMIT clauses that are variables of a stored program, each with the values for which the plan
     /// is valid.
