@@ -431,7 +431,12 @@ impl Registry {
             self.get(ctx.region_id()).ok_or_else(|| region_error::region_not_found(ctx.region_id()))?;
         let delegate = handle.delegate();
         self.check_request(ctx, &handle, &delegate)?;
-        if (ctx.replica_read || ctx.stale_read) && !handle.has_replica_read.load(Ordering::Relaxed) {
+        // A read with the read index zero accepts any state, so it gives a follower no reason to apply sooner.
+        let needs_recent = ctx.read_index.as_ref().is_none_or(|read_index| read_index.index > 0);
+        if (ctx.replica_read || ctx.stale_read)
+            && needs_recent
+            && !handle.has_replica_read.load(Ordering::Relaxed)
+        {
             handle.has_replica_read.store(true, Ordering::Relaxed);
         }
         Ok((handle, delegate))
@@ -527,6 +532,18 @@ mod tests {
             region_epoch: region.region_epoch,
             peer: Some(region.peers[0]),
             ..Default::default()
+        }
+    }
+
+    #[test]
+    fn read_that_accepts_any_state_is_not_noted() {
+        let registry = Registry::new(StoreId(1), MonotonicClock::system(), 0);
+        let r = region(1, "", "", 3);
+        let handle = insert_leader(&registry, Arc::clone(&r));
+        for (index, is_noted) in [(None, true), (Some(0), false), (Some(5), true)] {
+            let read_index = index.map(|index| kvrpcpb::RegionReadIndex { index, ..Default::default() });
+            assert!(registry.check(&kvrpcpb::Context { replica_read: true, read_index, ..ctx(&r) }).is_ok());
+            assert_eq!(handle.take_replica_read(), is_noted, "{index:?}");
         }
     }
 
