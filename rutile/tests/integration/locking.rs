@@ -382,6 +382,30 @@ async fn commit_in_one_region_releases_the_ranges_in_others() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn rewound_ranges_keep_only_their_start() {
+    let playground = playground(|_| ()).await;
+    for (name, client) in protocols(&playground).await {
+        let keys = six_rows(&client, name).await;
+        let txn = begin(&client).await;
+        let ranges =
+            [(0, 15), (20, 35), (40, 55)].map(|(start, end)| KeyRange::new(key(name, start), key(name, end)));
+        let Some(mut scans) = txn.try_lock_scans(&ranges, LockScanOptions::default(), 2).await.unwrap()
+        else {
+            assert!(client.is_on_tikv());
+            continue;
+        };
+        let rest = |row: usize, end| KeyRange::new(KeyRange::point(&keys[row]).end, key(name, end));
+        assert_eq!(scans.rewind_to(&keys[2]).await.unwrap(), [rest(2, 35), ranges[2].clone()], "{name}");
+        assert_eq!(locked(&client, name, (0..=60).step_by(5)).await, [0, 5, 10, 20], "{name}");
+        let released = scans.rewind_to(&keys[0]).await.unwrap();
+        assert_eq!(released, [rest(0, 15), KeyRange::point(&keys[2])], "{name}");
+        assert_eq!(locked(&client, name, (0..=60).step_by(5)).await, [0], "{name}");
+        txn.commit().await.unwrap();
+    }
+    playground.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn released_page_keeps_only_the_chosen_keys() {
     let playground = playground(|_| ()).await;
     for (name, client) in protocols(&playground).await {

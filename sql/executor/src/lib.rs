@@ -73,6 +73,9 @@ pub fn execute<'a>(plan: &'a Plan, statement: &'a Arc<StatementContext>) -> BoxF
                             Arc::clone(statement),
                         )
                     }
+                    None if plan.properties.locks_rows => {
+                        operator::open(query, &ctx.combining_ranges(query))?
+                    }
                     None => operator::open(query, &ctx)?,
                 };
                 if plan.properties.locks_rows {

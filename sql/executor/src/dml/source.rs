@@ -223,7 +223,7 @@ impl TentativePages {
         {
             return Ok(None);
         }
-        let mut readers = LockingReader::for_plan(scan, ctx)?.unwrap_or_default();
+        let mut readers = LockingReader::for_plan(scan, &ctx.combining_ranges(plan))?.unwrap_or_default();
         let Some(mut reader) = readers.pop().filter(|_| readers.is_empty()) else { return Ok(None) };
         reader.limit_to(rows);
         Ok(Some(TentativePages {

@@ -11,6 +11,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use futures::{StreamExt, TryStreamExt};
+use rutile_expr::Expr;
 
 use super::limit::Offset;
 use super::{ExecContext, RowStream};
@@ -72,6 +73,12 @@ impl ExecContext {
         ExecContext { demand: Some(self.demand.clone().unwrap_or_else(unlimited)), ..self.clone() }
     }
 
+    /// Returns the context for an input whose consumer does not wait for a lock or fail at a row between two batches,
+    /// unless it first releases the batch. Such an input may lock several ranges at once if it is a plain scan.
+    pub(crate) fn combining_ranges(&self, input: &PhysicalPlan) -> ExecContext {
+        ExecContext { combines_ranges: self.may_lock() && is_plain_scan(input), ..self.clone() }
+    }
+
     /// Returns whether a LIMIT above may stop reading early.
     pub(crate) fn is_limited(&self) -> bool {
         self.demand.as_ref().is_some_and(|demand| demand.total != usize::MAX)
@@ -81,6 +88,20 @@ impl ExecContext {
     pub(crate) fn with_fan_out(&self) -> ExecContext {
         let demand = self.demand.clone().map(|demand| Demand { fan_out: FAN_OUT_MAX, ..demand });
         ExecContext { demand, ..self.clone() }
+    }
+}
+
+/// Returns whether a plan is one scan with expressions that can neither fail nor wait.
+fn is_plain_scan(plan: &PhysicalPlan) -> bool {
+    let are_total = |exprs: &[Expr]| !exprs.iter().any(Expr::may_raise);
+    match &plan.node {
+        PhysicalNode::Gather(gather) => is_plain_scan(&gather.input),
+        PhysicalNode::Limit { input, .. } => is_plain_scan(input),
+        PhysicalNode::Project { input, exprs } => are_total(exprs) && is_plain_scan(input),
+        PhysicalNode::TableReader(scan) => are_total(&scan.filter),
+        PhysicalNode::IndexReader(scan) => are_total(&scan.filter),
+        PhysicalNode::IndexLookup(scan) => are_total(&scan.filter),
+        _ => false,
     }
 }
 

@@ -197,6 +197,8 @@ pub struct ExecContext {
     rows_wanted: Option<usize>,
     /// The rows of an OFFSET above that a reader or an index join below may skip.
     offset: Option<limit::Offset>,
+    /// Whether the locking scan below may lock several ranges as one page.
+    combines_ranges: bool,
 }
 
 impl ExecContext {
@@ -222,6 +224,7 @@ impl ExecContext {
             demand: None,
             rows_wanted: None,
             offset: None,
+            combines_ranges: false,
         }
     }
 

@@ -583,8 +583,8 @@ impl Transaction {
     }
 
     /// Locks and reads several short ranges at once and without waiting, either all of them or none. Returns `None`
-    /// after a conflict, if a range has more than `pairs_max` pairs, and always if the transaction is optimistic or
-    /// the cluster has no range locks. The caller must then scan the ranges one by one.
+    /// after a conflict, if a range has more than `pairs_max` pairs or large values, and always if the transaction is
+    /// optimistic or the cluster has no range locks. The caller must then scan the ranges one by one.
     ///
     /// # Errors
     ///

@@ -26,6 +26,8 @@ use crate::txn::{KeyRange, KvPair, ScanFilter, ScanOptions, Snapshot, Transactio
 const REQUEST_KEYS_MAX: usize = 4096;
 /// Factor by which a request grows if the transaction's own writes hid everything that the last one returned.
 const REQUEST_GROWTH: usize = 4;
+/// Maximum size of the values in each of several ranges that are read at once.
+const SHORT_RANGE_BYTES_MAX: usize = 256 << 10;
 
 /// Options of a locking scan.
 #[derive(Clone, Copy, Debug, Default)]
@@ -121,6 +123,8 @@ pub struct LockScanner {
     /// The part of `range` that has not been read.
     rest: Option<KeyRange>,
     keeps_gaps: bool,
+    /// The size after which a store ends a response, if it is smaller than usual.
+    bytes_max: Option<u64>,
     filter: Option<ScanFilter>,
     /// The timestamp of the first snapshot, without range locks. The scan waits for no insert of a later transaction,
     /// or it might never catch up with them.
@@ -141,6 +145,7 @@ impl LockScanner {
             rest: Some(range.clone()).filter(|range| !range.is_empty()),
             range,
             keeps_gaps: true,
+            bytes_max: None,
             filter: None,
             first_read_at: None,
             page_ranges: Vec::new(),
@@ -181,16 +186,23 @@ impl LockScanner {
         self.waiter.key().is_some_and(|awaited| awaited == key)
     }
 
-    /// Reads the rest of the range as one page. Returns `None` at a conflict or after more than `pairs_max` pairs.
+    /// Reads the rest of the range as one page. Returns `None` at a conflict, after more than `pairs_max` pairs, or if
+    /// the values are large.
     async fn read_all(&mut self, pairs_max: usize) -> Result<Option<Vec<LockedPair>>> {
-        let mut pairs = Vec::new();
-        while self.rest.is_some() && pairs.len() <= pairs_max {
+        // Many such scans run at once.
+        self.bytes_max = Some(SHORT_RANGE_BYTES_MAX as u64);
+        let mut pairs: Vec<LockedPair> = Vec::new();
+        while self.rest.is_some() {
             match self.read_page((pairs_max + 1).min(REQUEST_KEYS_MAX)).await {
                 Err(Error::LockNoWait { .. }) => return Ok(None),
                 page => pairs.extend(page?.into_iter().flatten()),
             }
+            let bytes: usize = pairs.iter().map(|pair| pair.value.len()).sum();
+            if pairs.len() > pairs_max || bytes > SHORT_RANGE_BYTES_MAX {
+                return Ok(None);
+            }
         }
-        Ok(Some(pairs).filter(|pairs| pairs.len() <= pairs_max))
+        Ok(Some(pairs))
     }
 
     fn read_page(&mut self, limit: usize) -> BoxFuture<'_, Result<Option<Vec<LockedPair>>>> {
@@ -312,8 +324,12 @@ impl LockScanner {
             limit: size as u32,
             ..Scan::default()
         };
-        let request =
-            RangeRequest { scan, key_only: self.options.key_only, may_wait: may_wait && self.keeps_gaps };
+        let request = RangeRequest {
+            scan,
+            key_only: self.options.key_only,
+            may_wait: may_wait && self.keeps_gaps,
+            bytes_max: self.bytes_max,
+        };
         loop {
             let (mut fetched, slots, skipped_locks) =
                 request.send(&self.txn, owner, &target, &self.waiter).await?;
@@ -482,6 +498,7 @@ struct RangeRequest {
     scan: Scan,
     key_only: bool,
     may_wait: bool,
+    bytes_max: Option<u64>,
 }
 
 impl RangeRequest {
@@ -512,6 +529,7 @@ impl RangeRequest {
             };
             (request.scan, request.key_only) =
                 (Some(Scan { start_key, end_key, ..self.scan.clone() }), self.key_only);
+            request.max_bytes = self.bytes_max.unwrap_or(request.max_bytes);
             waiter.configure(txn, &mut request, self.may_wait);
             let waits = request.on_conflict() == OnConflict::Wait;
             let recorder = RequestRecorder::new(txn, &request);
@@ -560,10 +578,26 @@ pub struct LockedRanges {
     /// The pairs of each range.
     pub pairs: Vec<Vec<LockedPair>>,
     txn: Transaction,
+    /// The parts of the ranges that are still locked.
+    ranges: Vec<KeyRange>,
     slots: Vec<RangeSlot>,
 }
 
 impl LockedRanges {
+    /// Releases the locks on everything above `key`, and returns those parts of the ranges, in their order.
+    ///
+    /// # Errors
+    ///
+    /// Fails if a region stays unavailable.
+    pub async fn rewind_to(&mut self, key: &[u8]) -> Result<Vec<KeyRange>> {
+        let cut = |range: &KeyRange| Direction { reverse: false }.cut_after(range, key);
+        let released: Vec<KeyRange> = self.ranges.iter().filter_map(|range| cut(range).1).collect();
+        self.ranges = self.ranges.iter().filter_map(|range| cut(range).0).collect();
+        let ranges = self.txn.with_state(|state| state.locks.shrink_ranges(&self.slots, cut));
+        self.txn.give_back(LockSet { keys: Vec::new(), ranges }).await?;
+        Ok(released)
+    }
+
     /// Releases the locks on the ranges.
     ///
     /// # Errors
@@ -585,8 +619,12 @@ pub(super) async fn try_lock_scans(
         return Ok(None);
     }
     let options = LockScanOptions { wait: LockWait::NoWait, ..options };
-    let mut locked =
-        LockedRanges { pairs: Vec::with_capacity(ranges.len()), txn: txn.clone(), slots: Vec::new() };
+    let mut locked = LockedRanges {
+        pairs: Vec::with_capacity(ranges.len()),
+        txn: txn.clone(),
+        ranges: ranges.to_vec(),
+        slots: Vec::new(),
+    };
     for ranges in ranges.chunks(PARALLEL_REQUESTS) {
         let mut scanners: Vec<LockScanner> =
             ranges.iter().map(|range| txn.lock_scan(range.clone(), options)).collect();
@@ -636,7 +674,12 @@ pub(super) async fn try_lock_range(
     range: KeyRange,
     shared: bool,
 ) -> Result<(Vec<RangeSlot>, bool)> {
-    let request = RangeRequest { scan: Scan { shared, ..Scan::default() }, key_only: true, may_wait: false };
+    let request = RangeRequest {
+        scan: Scan { shared, ..Scan::default() },
+        key_only: true,
+        may_wait: false,
+        bytes_max: None,
+    };
     let (forward, mut waiter) = (Direction { reverse: false }, Waiter::new(LockWait::NoWait));
     // The parts that are not locked yet, in descending order.
     let (mut parts, mut slots) = (vec![range], Vec::new());

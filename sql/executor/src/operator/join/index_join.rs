@@ -292,7 +292,7 @@ impl Lookups {
                 Ok(joined.try_flatten().boxed())
             }
             _ => {
-                let rows = operator::open(inner, &ctx.without_demand())?;
+                let rows = operator::open(inner, &ctx.without_demand().combining_ranges(inner))?;
                 let joined = async move {
                     let table = matcher.read_table(rows).await?;
                     matcher.probe(&table, chunk).map(futures::stream::iter)

@@ -9,8 +9,8 @@ use bytes::Bytes;
 use futures::TryStreamExt;
 use parking_lot::Mutex;
 use rutile_client::{
-    AbsentKey, KeyRange, KvPair, LockOptions, LockScanOptions, LockScanner, LockWait, LockedValue, RangeSlot,
-    Transaction,
+    AbsentKey, KeyRange, KvPair, LockOptions, LockScanOptions, LockScanner, LockWait, LockedPair,
+    LockedRanges, LockedValue, RangeSlot, Transaction,
 };
 use rutile_expr::row::RowView;
 use rutile_expr::store_plan::{StorePlan, StoreStep, can_push_down};
@@ -29,11 +29,14 @@ use rutile_catalog::model::{IndexInfo, TableInfo};
 use rutile_catalog::table::index_kind::{entry_keys, handle_of_entry};
 use rutile_catalog::table::row::{PREFIX_LEN, decode_column, row_key, table_of_key};
 use rutile_error::{Error, Result};
-use rutile_planner::plan::logical::{LimitClause, LockClause};
+use rutile_planner::context::FastPath;
+use rutile_planner::plan::logical::{LimitClause, LockClause, LockWaitPolicy};
 use rutile_planner::plan::physical::{PhysicalNode, PhysicalPlan, TableAccess};
 
 /// Maximum number of keys in a page.
 const PAGE_ROWS_MAX: usize = 1024;
+/// Maximum number of ranges in a page.
+const PAGE_RANGES_MAX: usize = 32;
 /// A page grows by one key for this many that SKIP LOCKED has skipped. It grows slowly, because other
 /// transactions skip the surplus keys until their locks are released.
 const SKIPPED_ROWS_PER_READ_AHEAD: usize = 8;
@@ -54,6 +57,8 @@ pub(crate) struct LockingReader {
     desc: bool,
     retention: Retention,
     searches: VecDeque<Search>,
+    /// Whether a page may consist of several ranges. It is cleared once such a page has had to release anything.
+    combines_ranges: bool,
     /// The number of rows that may still be returned, or `usize::MAX`.
     remaining: usize,
     /// The keys of the rows examined so far, if a row can be found more than once.
@@ -92,8 +97,10 @@ struct Counts {
 #[derive(Default)]
 struct Page {
     index: Option<Arc<IndexInfo>>,
-    /// Whether the keys come from the scanner of the first search, rather than from searches for single keys.
+    /// Whether the keys come from the scanner of the first search, rather than from searches that it has removed.
     is_scanned: bool,
+    /// The locks of a page that consists of several whole ranges.
+    ranges: Option<Box<LockedRanges>>,
     entries: Vec<Entry>,
     /// Positions of the entries whose rows are returned.
     matches: Vec<usize>,
@@ -125,6 +132,12 @@ struct Entry {
 }
 
 impl Entry {
+    /// Returns the entry of a pair in a locked range.
+    fn scanned(pair: LockedPair, has_row: bool) -> Entry {
+        let row = has_row.then(|| KvPair { key: pair.key.clone(), value: pair.value });
+        Entry { key: pair.key, pair: row, skipped: pair.skipped, acquired: false, gap: None, row: None }
+    }
+
     /// Returns the key locks that the page took for this entry.
     fn new_locks(&self) -> impl Iterator<Item = Bytes> + use<> {
         let row = self.row.as_ref().filter(|(_, acquired)| *acquired).map(|(key, _)| key.clone());
@@ -180,6 +193,8 @@ impl LockingReader {
             if is_merged {
                 // The merge needs the keys, which the coprocessor does not return.
                 reader.push_down_at = usize::MAX;
+                // Another partition may have to wait.
+                reader.combines_ranges = false;
             }
             Ok(reader)
         };
@@ -232,6 +247,11 @@ impl LockingReader {
                 .found_through(&access.table, searches.front().and_then(|search| search.index.as_deref())),
         };
         let bounds = limit.map(|clause| limit::bounds(clause, &ctx.eval)).transpose()?;
+        let combines_ranges = ctx.combines_ranges
+            && retention == Retention::RecordsAndGaps
+            && !desc
+            && clause.wait == LockWaitPolicy::Default
+            && ctx.statement.allows(FastPath::SpeculativeLocks);
         Ok(LockingReader {
             ctx: ctx.clone(),
             access: access.clone(),
@@ -244,6 +264,7 @@ impl LockingReader {
             desc,
             retention,
             searches,
+            combines_ranges,
             remaining: bounds.map_or(usize::MAX, limit::Bounds::fetch),
             seen: repeats_rows.then(KeySet::default),
             counts: Counts::default(),
@@ -277,7 +298,7 @@ impl LockingReader {
 
     /// Returns whether the last page may hold locks beyond its first row that can be released.
     pub(crate) fn is_ahead(&self) -> bool {
-        self.page.is_scanned || self.page.entries.len() > 1
+        self.page.is_scanned || self.page.ranges.is_some() || self.page.entries.len() > 1
     }
 
     /// Locks and returns the next rows that pass the filter: at least one and at most `rows_max`. Returns `None`
@@ -395,6 +416,15 @@ impl LockingReader {
     async fn lock_entries(&mut self, txn: &Transaction, needed: usize) -> Result<()> {
         let Some(first) = self.searches.front() else { return Ok(()) };
         let (index, is_scanned) = (first.index.clone(), matches!(first.target, Target::Range(..)));
+        if is_scanned
+            && self.combines_ranges
+            && needed >= PAGE_ROWS_MAX
+            && self.searches.len() > 1
+            && let Some(page) = Box::pin(self.try_lock_ranges(txn, index.as_ref())).await?
+        {
+            self.page = page;
+            return Ok(());
+        }
         let read_ahead = self.counts.rejected + self.counts.skipped / SKIPPED_ROWS_PER_READ_AHEAD;
         let entries = match is_scanned {
             true => {
@@ -405,6 +435,30 @@ impl LockingReader {
         };
         self.page = Page { index, is_scanned, entries, ..Page::default() };
         Ok(())
+    }
+
+    /// Locks and reads the ranges of the next searches at once, if there are several, they are short, and none has to
+    /// wait. Otherwise it leaves nothing locked.
+    async fn try_lock_ranges(
+        &mut self,
+        txn: &Transaction,
+        index: Option<&Arc<IndexInfo>>,
+    ) -> Result<Option<Page>> {
+        let ranges = search::leading_ranges(&self.searches, PAGE_RANGES_MAX);
+        if ranges.len() < 2 {
+            return Ok(None);
+        }
+        self.ctx.statement.txn.check_may_lock_ranges()?;
+        let options = self.scan_options(index.map(Arc::as_ref));
+        let Some(mut locked) = txn.try_lock_scans(&ranges, options, PAGE_ROWS_MAX / ranges.len()).await?
+        else {
+            self.combines_ranges = false;
+            return Ok(None);
+        };
+        self.searches.drain(..ranges.len());
+        let pairs = std::mem::take(&mut locked.pairs).into_iter().flatten();
+        let entries = pairs.map(|pair| Entry::scanned(pair, true)).collect();
+        Ok(Some(Page { index: index.cloned(), ranges: Some(Box::new(locked)), entries, ..Page::default() }))
     }
 
     /// Locks the leading keys that are available at once. Returns nothing if the caller should wait for the first,
@@ -458,6 +512,17 @@ impl LockingReader {
         Ok(keys.into_iter().zip(locked).map(entry).collect())
     }
 
+    fn scan_options(&self, index: Option<&IndexInfo>) -> LockScanOptions {
+        let semi_consistent = self.is_semi_consistent(index);
+        LockScanOptions {
+            wait: if semi_consistent { LockWait::SkipLocked } else { lock_wait(self.clause, &self.ctx) },
+            shared: !self.clause.exclusive,
+            reverse: self.desc,
+            key_only: index.is_none() && !semi_consistent && self.decoder.keys_only(),
+            before_statement: true,
+        }
+    }
+
     async fn scan_page(
         &mut self,
         txn: &Transaction,
@@ -465,14 +530,7 @@ impl LockingReader {
         rows: usize,
     ) -> Result<Vec<Entry>> {
         self.ctx.statement.txn.check_may_lock_ranges()?;
-        let semi_consistent = self.is_semi_consistent(index);
-        let options = LockScanOptions {
-            wait: if semi_consistent { LockWait::SkipLocked } else { lock_wait(self.clause, &self.ctx) },
-            shared: !self.clause.exclusive,
-            reverse: self.desc,
-            key_only: index.is_none() && !semi_consistent && self.decoder.keys_only(),
-            before_statement: true,
-        };
+        let (semi_consistent, options) = (self.is_semi_consistent(index), self.scan_options(index));
         let locks_gaps = self.retention == Retention::RecordsAndGaps;
         let Some(Search { target: Target::Range(range, scanner), .. }) = self.searches.front_mut() else {
             return Ok(Vec::new());
@@ -496,15 +554,7 @@ impl LockingReader {
         for pair in pairs {
             // A skipped row without a value has not been committed yet.
             let has_row = !pair.skipped || (semi_consistent && !pair.value.is_empty());
-            let row = has_row.then(|| KvPair { key: pair.key.clone(), value: pair.value });
-            entries.push(Entry {
-                key: pair.key,
-                pair: row,
-                skipped: pair.skipped,
-                acquired: false,
-                gap: None,
-                row: None,
-            });
+            entries.push(Entry::scanned(pair, has_row));
         }
         Ok(entries)
     }
@@ -641,6 +691,17 @@ impl LockingReader {
         if self.page.is_scanned {
             let last = self.page.entries[len - 1].key.clone();
             return Ok(Box::pin(self.scanner()?.rewind_to(&last)).await?);
+        }
+        if let Some(ranges) = &mut self.page.ranges {
+            self.combines_ranges = false;
+            let released = Box::pin(ranges.rewind_to(&self.page.entries[len - 1].key)).await?;
+            for range in released.into_iter().rev() {
+                self.searches.push_front(Search {
+                    index: self.page.index.clone(),
+                    target: Target::Range(range, None),
+                });
+            }
+            return Ok(());
         }
         let gaps: Vec<RangeSlot> = excess.iter().filter_map(|entry| entry.gap).collect();
         if !gaps.is_empty() {

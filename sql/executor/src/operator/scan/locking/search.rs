@@ -53,6 +53,21 @@ impl Search {
     }
 }
 
+/// Returns up to `count` ranges of the first searches, as long as they ascend in one index and have not been started.
+pub(super) fn leading_ranges(searches: &VecDeque<Search>, count: usize) -> Vec<KeyRange> {
+    let index_id = |search: &Search| search.index.as_ref().map(|index| index.id);
+    let mut ranges: Vec<KeyRange> = Vec::new();
+    for search in searches.iter().take(count) {
+        let Target::Range(range, None) = &search.target else { break };
+        let ascends = ranges.last().is_none_or(|last| !last.end.is_empty() && last.end <= range.start);
+        if !ascends || index_id(search) != index_id(&searches[0]) {
+            break;
+        }
+        ranges.push(range.clone());
+    }
+    ranges
+}
+
 /// Returns the searches for point gets, in key order as in MySQL.
 pub(super) fn for_keys(
     access: &TableAccess,
