@@ -1,7 +1,6 @@
 //! MVCC reader for write commands: loads locks and write records for conflict checks and transaction status.
 //! Counterpart of TiKV's `MvccReader`.
 
-use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use bytes::Bytes;
@@ -12,7 +11,7 @@ use super::absent_range::AbsentRange;
 use super::key::{Key, split_ts};
 use super::lock::{KeyLocks, Lock, parse_locks};
 use super::newest_scanner::Newest;
-use super::version_cache::{CacheMiss, VersionCache};
+use super::version_cache::{CacheMiss, CacheView};
 use super::write::{Write, WriteRef, WriteType};
 use super::{Error, Result};
 use crate::engine::{Cf, IterOptions};
@@ -57,7 +56,7 @@ pub struct MvccReader {
     snapshot: RegionSnapshot,
     write_cursor: Option<RegionIterator>,
     /// Cache of the newest records of some keys.
-    cache: Option<Arc<VersionCache>>,
+    cache: Option<CacheView>,
     /// The cache's leaf with the last key. A large command reads its keys in order.
     last_leaf: AtomicUsize,
     /// The first encoded keys that the cache could not serve.
@@ -88,7 +87,7 @@ impl MvccReader {
     /// Makes the reader consult the version cache. The caller must prevent concurrent changes to the keys
     /// that it reads.
     #[must_use]
-    pub fn with_cache(self, cache: Option<Arc<VersionCache>>) -> Self {
+    pub fn with_cache(self, cache: Option<CacheView>) -> Self {
         MvccReader { cache, ..self }
     }
 
@@ -167,7 +166,7 @@ impl MvccReader {
         Ok((newest_ts, record.map(|(_, write)| write).filter(|write| write.write_type == WriteType::Put)))
     }
 
-    /// Calls [`VersionCache::scan_newest`]. Returns `None` on a miss, in which case the visited pairs must be discarded.
+    /// Calls [`CacheView::scan_newest`]. Returns `None` on a miss, in which case the visited pairs must be discarded.
     pub fn scan_cached(
         &mut self,
         bounds: (&[u8], &[u8]),

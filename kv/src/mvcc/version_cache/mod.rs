@@ -22,12 +22,13 @@ mod key_map;
 mod newest;
 mod row_loader;
 
+use std::ops::Deref;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, AtomicUsize, Ordering};
 
 use bytes::Bytes;
 use dashmap::DashMap;
-use parking_lot::{Mutex, RwLock};
+use parking_lot::{Mutex, RwLock, RwLockReadGuard};
 use rutile_proto::ids::{RegionId, Timestamp};
 use rutile_proto::kvrpcpb::Context;
 use smallvec::SmallVec;
@@ -141,15 +142,15 @@ struct CacheState {
 pub enum CacheMiss {
     /// This key, or the gap next to it in the direction of the scan, is not cached.
     Unknown(Vec<u8>),
-    /// The read needs an older version, the key is locked or has a pending change, the value is too long, or
-    /// a scan meets too many deleted keys.
+    /// The read needs an older version, the key is locked or has a pending change, the value is too long, a scan
+    /// meets too many deleted keys, or the region has split or merged since the request was validated.
     Other,
 }
 
 /// The version cache of one region.
 pub struct VersionCache {
     state: RwLock<CacheState>,
-    /// Region epoch version. Nothing in the cache was read under an earlier one.
+    /// Region epoch version. Everything in the cache was read under it. It changes only while `state` is locked.
     epoch_version: AtomicU64,
     /// The cache may have entries, or a fill is in progress.
     is_active: AtomicBool,
@@ -159,6 +160,24 @@ pub struct VersionCache {
     /// The cost of the misses that no fill has been charged to; see [`VersionCache::earns_fill`].
     fill_credit: AtomicU32,
     quota: Arc<SharedQuota>,
+}
+
+/// A cache as seen by a request with a certain region epoch. All lookups go through a view, and so must all loads.
+///
+/// The keys outside a region look absent in its cache. A request may stall after its validation, so its lookups miss
+/// once the cache belongs to a later epoch.
+#[derive(Clone)]
+pub struct CacheView {
+    cache: Arc<VersionCache>,
+    epoch_version: u64,
+}
+
+impl Deref for CacheView {
+    type Target = VersionCache;
+
+    fn deref(&self) -> &VersionCache {
+        &self.cache
+    }
 }
 
 #[derive(Default)]
@@ -375,16 +394,18 @@ impl VersionCache {
         }
     }
 
-    /// Clears the cache if the request has a newer region epoch. Must be called before serving a request
-    /// whose epoch was validated. A merge is applied before the larger range is published, so a fill in
-    /// between records a region end that is no longer correct.
-    pub fn observe_epoch(&self, ctx: &Context) {
-        let version = ctx.region_epoch.unwrap_or_default().version;
-        if self.epoch_version.load(Ordering::Acquire) < version {
+    /// Returns the view of a request whose region epoch was validated, and clears the cache if that epoch is newer. A
+    /// merge is applied before the larger range is published, so a fill in between records a region end that is no
+    /// longer correct.
+    #[must_use]
+    pub fn view(self: Arc<Self>, ctx: &Context) -> CacheView {
+        let epoch_version = ctx.region_epoch.unwrap_or_default().version;
+        if self.epoch_version.load(Ordering::Acquire) < epoch_version {
             let mut state = self.state.write();
             self.quota.resize(state.clear().1, 0);
-            self.epoch_version.fetch_max(version, Ordering::Release);
+            self.epoch_version.fetch_max(epoch_version, Ordering::Release);
         }
+        CacheView { cache: self, epoch_version }
     }
 
     /// Counts a miss and returns whether the region has missed often enough to fill the cache.
@@ -405,6 +426,15 @@ impl VersionCache {
             state.generation += 1;
         }
     }
+}
+
+impl CacheView {
+    /// Locks the entries for a lookup, unless they belong to a later epoch.
+    fn current_state(&self) -> std::result::Result<RwLockReadGuard<'_, CacheState>, CacheMiss> {
+        let state = self.cache.state.read();
+        let is_current = self.cache.epoch_version.load(Ordering::Acquire) == self.epoch_version;
+        if is_current { Ok(state) } else { Err(CacheMiss::Other) }
+    }
 
     /// Returns the version of an encoded key at `ts`.
     ///
@@ -412,17 +442,20 @@ impl VersionCache {
     ///
     /// Returns a `CacheMiss` if the read must go to the engine.
     pub fn get(&self, key: &[u8], ts: Timestamp) -> std::result::Result<Option<VersionedValue>, CacheMiss> {
-        self.state.read().get(key, ts, &mut 0)
+        self.current_state()?.get(key, ts, &mut 0)
     }
 
-    /// Like [`VersionCache::get`], for each of several keys.
+    /// Like [`CacheView::get`], for each of several keys.
     #[must_use]
     pub fn get_all(
         &self,
         keys: &[Key],
         ts: Timestamp,
     ) -> Vec<std::result::Result<Option<VersionedValue>, CacheMiss>> {
-        let (state, mut last_leaf) = (self.state.read(), 0);
+        let Ok(state) = self.current_state() else {
+            return keys.iter().map(|_| Err(CacheMiss::Other)).collect();
+        };
+        let mut last_leaf = 0;
         keys.iter().map(|key| state.get(key.encoded(), ts, &mut last_leaf)).collect()
     }
 
@@ -430,7 +463,7 @@ impl VersionCache {
     /// cache miss. The caller must hold the key's latch.
     #[must_use]
     pub fn newest_record(&self, key: &[u8], ts: Timestamp) -> Option<Option<(Timestamp, Write)>> {
-        let state = self.state.read();
+        let state = self.current_state().ok()?;
         let gaps_have_no_records = state.read_ts_min.is_zero();
         let entry = match state.find(key) {
             Ok(entry) => entry,
@@ -455,10 +488,10 @@ impl VersionCache {
     }
 
     /// Returns the persisted locks of an encoded key, or `None` on a cache miss. The caller must hold the key's latch.
-    /// See [`VersionCache::newest`] for `last_leaf`.
+    /// See [`CacheView::newest`] for `last_leaf`.
     #[must_use]
     pub fn locks(&self, key: &[u8], last_leaf: &mut usize) -> Option<KeyLocks> {
-        match self.state.read().find_near(key, last_leaf) {
+        match self.current_state().ok()?.find_near(key, last_leaf) {
             Ok(entry) if entry.pending_changes > 0 || matches!(entry.cached, CachedValue::Unknown) => None,
             // The engine read that follows a miss reports a corrupt record.
             Ok(Entry { lock: Some(record), .. }) => parse_locks(record).ok(),
@@ -480,7 +513,7 @@ impl VersionCache {
         ts: Timestamp,
         visitor: &mut dyn FnMut(&Bytes, &Bytes) -> bool,
     ) -> std::result::Result<(), CacheMiss> {
-        let state = self.state.read();
+        let state = self.current_state()?;
         if ts < state.read_ts_min {
             return Err(CacheMiss::Other);
         }
@@ -505,7 +538,7 @@ impl VersionCache {
         Err(CacheMiss::Unknown(last.map_or_else(|| lower.to_vec(), successor)))
     }
 
-    /// Like [`VersionCache::scan`], in descending order.
+    /// Like [`CacheView::scan`], in descending order.
     ///
     /// # Errors
     ///
@@ -517,7 +550,7 @@ impl VersionCache {
         ts: Timestamp,
         visitor: &mut dyn FnMut(&Bytes, &Bytes) -> bool,
     ) -> std::result::Result<(), CacheMiss> {
-        let state = self.state.read();
+        let state = self.current_state()?;
         if ts < state.read_ts_min {
             return Err(CacheMiss::Other);
         }
@@ -543,7 +576,9 @@ impl VersionCache {
         }
         Err(CacheMiss::Unknown(last.to_vec()))
     }
+}
 
+impl VersionCache {
     /// Starts a fill at `from`, unless one is already in progress. The snapshot must be taken after this
     /// call.
     #[must_use]

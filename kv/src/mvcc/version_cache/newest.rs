@@ -8,7 +8,7 @@
 use bytes::Bytes;
 use rutile_proto::ids::Timestamp;
 
-use super::{CacheMiss, CachedValue, Entry, KEY_SPACE_END, VersionCache, successor};
+use super::{CacheMiss, CacheView, CachedValue, Entry, KEY_SPACE_END, successor};
 use crate::mvcc::deleted_keys::DeletedRun;
 use crate::mvcc::newest_scanner::Newest;
 use crate::mvcc::write::{Write, WriteType};
@@ -33,12 +33,12 @@ impl Entry {
     }
 }
 
-impl VersionCache {
+impl CacheView {
     /// Returns the newest version of an encoded key for transaction `start_ts`, or `None` on a miss. `last_leaf` speeds
     /// up a series of nearby keys, and may have any value.
     #[must_use]
     pub fn newest(&self, key: &[u8], start_ts: Timestamp, last_leaf: &mut usize) -> Option<Newest> {
-        let state = self.state.read();
+        let state = self.current_state().ok()?;
         let bound = Some(state.read_ts_min).filter(|ts| *ts < start_ts);
         let entry = match state.find_near(key, last_leaf) {
             Ok(entry) => entry,
@@ -51,8 +51,7 @@ impl VersionCache {
     }
 
     /// Passes the newest pairs in `[lower, upper)` (encoded keys) to `visitor` until it returns false. Returns a
-    /// timestamp that no record up to there exceeds. The range must lie within the region, so a region end inside it
-    /// stems from a later split, and is a miss.
+    /// timestamp that no record up to there exceeds. The range must lie within the region.
     ///
     /// # Errors
     ///
@@ -63,7 +62,7 @@ impl VersionCache {
         start_ts: Timestamp,
         visitor: &mut dyn FnMut(&Bytes, &Bytes) -> bool,
     ) -> Result<Timestamp, CacheMiss> {
-        let state = self.state.read();
+        let state = self.current_state()?;
         if state.read_ts_min >= start_ts {
             return Err(CacheMiss::Other);
         }

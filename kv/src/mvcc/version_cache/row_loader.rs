@@ -3,11 +3,10 @@
 //! Many loads run at once, so unlike a fill they do not collect the keys that change meanwhile. Each instead checks
 //! a table with the time of the last change for each hash value, and discards its entry if it may be outdated.
 
-use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use super::chunk::{is_on_key, newest_entry};
-use super::{CachedValue, Entry, VersionCache};
+use super::{CacheView, CachedValue, Entry};
 use crate::engine::{Cf, IterOptions};
 use crate::mvcc::Result;
 use crate::mvcc::key::Key;
@@ -46,7 +45,7 @@ impl RecentChanges {
 
 /// Loads keys from a snapshot that is taken after the loader was created.
 pub struct RowLoader {
-    cache: Arc<VersionCache>,
+    cache: CacheView,
     generation: u64,
     created_at: u64,
 }
@@ -54,7 +53,7 @@ pub struct RowLoader {
 impl RowLoader {
     /// Creates a loader, unless the cache is full.
     #[must_use]
-    pub fn new(cache: Arc<VersionCache>) -> Option<Self> {
+    pub fn new(cache: CacheView) -> Option<Self> {
         let state = cache.state.read();
         if !cache.has_capacity() {
             return None;

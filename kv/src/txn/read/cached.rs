@@ -14,7 +14,7 @@ use super::replica::ReadScope;
 use crate::mvcc::ReadOptions;
 use crate::mvcc::key::Key;
 use crate::mvcc::point_getter::VersionedValue;
-use crate::mvcc::version_cache::{CacheMiss, RowLoader, VersionCache, VersionCaches};
+use crate::mvcc::version_cache::{CacheMiss, CacheView, RowLoader, VersionCache, VersionCaches};
 use crate::raftstore::{FlowCounter, RaftKv, RegionSnapshot};
 use crate::txn::error::Result;
 use crate::txn::scheduler::Scheduler;
@@ -45,7 +45,7 @@ pub enum MissKind {
 /// A read that tries the version cache first.
 pub struct CachedRead {
     /// The region's cache and read counter, if the cache may be used now.
-    cache: Option<(Arc<VersionCache>, Arc<FlowCounter>)>,
+    cache: Option<(CacheView, Arc<FlowCounter>)>,
     /// The encoded keys around which to fill the cache.
     missed: Vec<Vec<u8>>,
 }
@@ -55,7 +55,7 @@ impl CachedRead {
     pub fn try_read<T>(
         &mut self,
         from: &[u8],
-        read: impl FnOnce(&VersionCache, &FlowCounter) -> std::result::Result<T, CacheMiss>,
+        read: impl FnOnce(&CacheView, &FlowCounter) -> std::result::Result<T, CacheMiss>,
     ) -> Option<T> {
         let result = match &self.cache {
             Some((cache, flow)) => read(cache, flow).inspect(|_| count(true)).inspect_err(|_| count(false)),
@@ -88,7 +88,7 @@ impl CachedRead {
     pub fn row_loader(&self) -> Option<RowLoader> {
         let (cache, _) =
             self.cache.as_ref().filter(|_| (1..=LOADED_ROWS_MAX).contains(&self.missed.len()))?;
-        RowLoader::new(Arc::clone(cache))
+        RowLoader::new(cache.clone())
     }
 
     /// Loads the missed `keys`. Returns the version of each, or `None` for a key that must still be read from the engine.
@@ -139,7 +139,7 @@ fn count(is_hit: bool) {
 /// The misses of one read.
 struct FillRequest {
     ctx: Context,
-    cache: Arc<VersionCache>,
+    cache: CacheView,
     keys: Vec<Vec<u8>>,
     /// The misses have not paid for the fills, which therefore run only while memory and CPU time are plentiful.
     reads_ahead: bool,
@@ -241,8 +241,8 @@ impl Scheduler {
             Some(read_index) => self.begin_replica_read(ctx, read_index, options.ts).await?,
             None => self.begin_scoped_read(options, scope).await?,
         }
-        let flow = self.raft().check_cached_read(ctx, &*cache).inspect(|_| cache.observe_epoch(ctx));
-        Ok(Some(CachedRead { cache: flow.map(|flow| (cache, flow)), missed: Vec::new() }))
+        let flow = self.raft().check_cached_read(ctx, &*cache);
+        Ok(Some(CachedRead { cache: flow.map(|flow| (cache.view(ctx), flow)), missed: Vec::new() }))
     }
 
     /// Returns a loader for the keys of a lock request. The snapshot must be taken afterwards.
@@ -250,7 +250,7 @@ impl Scheduler {
     pub fn row_loader(&self, ctx: &Context, key_count: usize) -> Option<RowLoader> {
         let cache = self.version_caches().get(ctx.region_id()).filter(|_| key_count <= LOADED_ROWS_MAX)?;
         self.raft().check_cached_read(ctx, &*cache)?;
-        RowLoader::new(cache)
+        RowLoader::new(cache.view(ctx))
     }
 
     /// Has the cache filled after a read that missed, so that nearby reads can hit.
@@ -277,6 +277,7 @@ impl Scheduler {
         {
             return;
         }
+        let cache = cache.view(ctx);
         let reads_ahead = kind != MissKind::Write && may_read_ahead(&cache);
         let mut request = FillRequest { ctx: ctx.clone(), cache, keys, reads_ahead };
         request.keys.retain(|_| reads_ahead || request.cache.earns_fill(kind as u32));

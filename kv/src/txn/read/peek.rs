@@ -26,11 +26,9 @@ impl Scheduler {
         let ctx = Context { region_id, region_epoch, replica_read: true, read_index, ..Context::default() };
         if let Some(cache) = self.version_caches().get(ctx.region_id())
             && self.raft().check_cached_read(&ctx, &*cache).is_some()
+            && let Ok(version) = cache.view(&ctx).get(key.encoded(), Timestamp::MAX)
         {
-            cache.observe_epoch(&ctx);
-            if let Ok(version) = cache.get(key.encoded(), Timestamp::MAX) {
-                return version.map(|version| version.value);
-            }
+            return version.map(|version| version.value);
         }
         let snapshot =
             self.raft().local_snapshot(&ctx).ok().filter(|snapshot| snapshot.contains(key.encoded()))?;

@@ -436,7 +436,7 @@ impl Scheduler {
         self.expire_ranges(&view);
         let cache = self.0.version_caches.get(ctx.region_id());
         let cache = cache.filter(|known| self.0.raft.check_cached_read(ctx, &**known).is_some());
-        let cache = cache.inspect(|known| known.observe_epoch(ctx));
+        let cache = cache.map(|known| known.view(ctx));
         let mvcc = MvccReader::new(snapshot.clone()).with_cache(cache).with_pending(predecessors.records());
         let reader = CommandReader::new(mvcc, view.clone(), self.0.lock_wait.clone());
         Ok(LatchedCommand {

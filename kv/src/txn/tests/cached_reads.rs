@@ -12,13 +12,24 @@ use super::lock_read::{exclusive, scan};
 use super::{TxnHarness, b, mutation, prewrite_request};
 use crate::mvcc::key::Key;
 use crate::mvcc::reader::MvccReader;
-use crate::mvcc::version_cache::RowLoader;
+use crate::mvcc::version_cache::{CacheView, RowLoader};
 use crate::raftstore::RecordObserver;
+use crate::txn::read::cached::MissKind;
 
 const KEYS: usize = 40;
 
 fn key(index: usize) -> String {
     format!("key {index:03}")
+}
+
+fn at_epoch(version: u64) -> Context {
+    let region_epoch = Some(rutile_proto::metapb::RegionEpoch { conf_ver: 1, version });
+    Context { region_epoch, ..Context::default() }
+}
+
+/// Returns the cache as requests without a context see it.
+fn view(harness: &TxnHarness) -> Option<CacheView> {
+    harness.scheduler.version_caches().get(RegionId::UNSET).map(|cache| cache.view(&Context::default()))
 }
 
 /// A prewritten transaction.
@@ -149,7 +160,7 @@ impl History {
     /// Returns whether the cache gives locking reads of some keys the engine's values, and covers its timestamps.
     fn locking_reads_agree(&self, from: usize, to: usize) -> bool {
         let (scheduler, start_ts) = (&self.harness.scheduler, Timestamp(self.ts + 1));
-        let cache = scheduler.version_caches().get(RegionId::UNSET);
+        let cache = view(&self.harness);
         let cache =
             cache.filter(|cache| scheduler.raft().check_cached_read(&Context::default(), &**cache).is_some());
         let mut engine = MvccReader::new(self.harness.kv.snapshot_now());
@@ -205,7 +216,7 @@ impl History {
                 5 if step % 10 == 0 => {
                     // Write between the snapshot and the end of a slow load of single rows.
                     let caches = Arc::clone(self.harness.scheduler.version_caches());
-                    if let Some(loader) = caches.get(RegionId::UNSET).and_then(RowLoader::new) {
+                    if let Some(loader) = view(&self.harness).and_then(RowLoader::new) {
                         let snapshot = self.harness.kv.snapshot_now();
                         self.prewrite().await;
                         self.finish_one().await;
@@ -248,8 +259,7 @@ async fn cached_region_end_is_discarded_after_merge() {
     let harness = TxnHarness::new();
     harness.write(10, 11, ["a", "m", "x"].map(|key| mutation(Op::Put, key, "v")).into()).await;
     let count_pairs = async |version, keys: &[&str]| {
-        let region_epoch = Some(rutile_proto::metapb::RegionEpoch { conf_ver: 1, version });
-        let context = Some(Context { region_epoch, ..Context::default() });
+        let context = Some(at_epoch(version));
         let keys = keys.iter().map(|key| b(key)).collect();
         let request = BatchGetRequest { context, keys, version: 20, ..BatchGetRequest::default() };
         harness.scheduler.batch_get(&request).await.unwrap().pairs.len()
@@ -299,7 +309,7 @@ async fn eviction_keeps_the_keys_that_are_read() {
     for index in 0..KEYS {
         harness.expect(&key(index), 20, Some("v")).await;
     }
-    let cache = caches.get(RegionId::UNSET).expect("the region has a cache");
+    let cache = view(&harness).expect("the region has a cache");
     let is_cached = |index| cache.get(Key::from_raw(&b(&key(index))).encoded(), Timestamp(20)).is_ok();
     let target = caches.used_bytes() / 5;
     while caches.used_bytes() > target {
@@ -331,24 +341,37 @@ async fn locking_scans_fill_the_cache() {
     for _ in 0..5 {
         assert_eq!(harness.grant(scan(20, "a", "z")).await.entries.len(), 4);
     }
-    let cache = harness.scheduler.version_caches().get(RegionId::UNSET).expect("the region has a cache");
+    let cache = view(&harness).expect("the region has a cache");
     let (lower, upper) = (Key::from_raw(&b("a")), Key::from_raw(&b("z")));
     let scanned = cache.scan_newest((lower.encoded(), upper.encoded()), Timestamp(20), &mut |_, _| true);
     assert_eq!(scanned, Ok(Timestamp(6)));
 }
 
 #[tokio::test]
-async fn locking_scan_misses_at_the_end_of_a_region_that_has_split() {
-    let harness = TxnHarness::with_rows(&["b", "x"]).await;
-    harness.kv.set_end(b"m");
+async fn stalled_request_misses_after_a_split_and_a_fill() {
+    let harness = TxnHarness::with_rows(&["b", "m", "x"]).await;
     let cache = harness.scheduler.version_caches().create(RegionId::UNSET).unwrap();
-    cache.fill(Vec::new()).unwrap().load(&harness.kv.snapshot_now()).unwrap();
-    let scan_to = |end: &str| {
-        let (lower, upper) = (Key::from_raw(&b("a")), Key::from_raw(&b(end)));
-        cache.scan_newest((lower.encoded(), upper.encoded()), Timestamp(20), &mut |_, _| true)
+    let stalled = Arc::clone(&cache).view(&at_epoch(1));
+    harness.kv.set_end(b"m");
+    let keys = ["a", "m", "z"].map(|key| Key::from_raw(&b(key)));
+    let (lower, split, upper, ts) = (keys[0].encoded(), keys[1].encoded(), keys[2].encoded(), Timestamp(20));
+    for _ in 0..5 {
+        harness.scheduler.on_misses(&at_epoch(2), vec![lower.to_vec()], MissKind::Scan);
+    }
+    let hits = |view: &CacheView| {
+        [
+            view.scan(lower, upper, ts, &mut |_, _| true).is_ok(),
+            view.scan_reverse(lower, split, ts, &mut |_, _| true).is_ok(),
+            view.scan_newest((lower, split), ts, &mut |_, _| true).is_ok(),
+            view.get(split, ts).is_ok(),
+            view.get_all(&keys, ts)[1].is_ok(),
+            view.locks(split, &mut 0).is_some(),
+            view.newest(lower, ts, &mut 0).is_some(),
+            view.newest_record(lower, ts).is_some(),
+        ]
     };
-    assert_eq!(scan_to("m"), Ok(Timestamp(6)));
-    assert!(scan_to("z").is_err());
+    assert_eq!(hits(&stalled), [false; 8]);
+    assert_eq!(hits(&cache.view(&at_epoch(2))), [true; 8]);
 }
 
 #[tokio::test]
@@ -358,7 +381,7 @@ async fn cached_gap_does_not_hide_a_rollback_from_a_late_lock_request() {
     let cache = harness.scheduler.version_caches().create(RegionId::UNSET).unwrap();
     assert!(harness.scheduler.raft().set_record_observer(RegionId::UNSET, Arc::clone(&cache) as _));
     cache.fill(Vec::new()).unwrap().load(&harness.kv.snapshot_now()).unwrap();
-    let newest = cache.newest(Key::from_raw(&b("k")).encoded(), Timestamp(30), &mut 0);
+    let newest = view(&harness).unwrap().newest(Key::from_raw(&b("k")).encoded(), Timestamp(30), &mut 0);
     assert_eq!(newest, Some((Timestamp(20), None)));
     assert!(harness.scheduler.lock_read(&exclusive(20, &["k"])).await.is_err());
 }

@@ -11,7 +11,7 @@ use super::{INLINE_SCAN_LIMIT, bytes_max};
 use crate::mvcc::changes::changed_since;
 use crate::mvcc::pair::{Arena, PairKey};
 use crate::mvcc::scanner::MvccScanner;
-use crate::mvcc::version_cache::{CacheMiss, VersionCache};
+use crate::mvcc::version_cache::{CacheMiss, CacheView};
 use crate::mvcc::{self, ReadOptions};
 use crate::raftstore::{FlowCounter, RegionSnapshot};
 use crate::txn::error::{Error, Result};
@@ -226,7 +226,7 @@ impl PageScan {
         {
             let before = (self.pairs.len(), self.bytes);
             let (ts, key_only, reverse) = (self.options.ts, self.options.key_only, self.reverse);
-            let read = |cache: &VersionCache, flow: &FlowCounter| {
+            let read = |cache: &CacheView, flow: &FlowCounter| {
                 let mut push = |key: &Bytes, value: &Bytes| {
                     self.push(key.clone(), if key_only { Bytes::new() } else { value.clone() })
                 };
