@@ -152,10 +152,7 @@ impl MvccReader {
     ///
     /// Fails if storage cannot be read or a record is corrupt.
     pub fn newest(&mut self, key: &Key, start_ts: Timestamp) -> Result<Newest> {
-        if let Some(cache) = &self.cache
-            && !self.pending.iter().any(|record| record.key == key.encoded())
-            && let Some(newest) = cache.newest(key.encoded(), start_ts, self.last_leaf.get_mut())
-        {
+        if let Some(newest) = self.cached_newest(key, start_ts) {
             return Ok(newest);
         }
         let mut record = self.seek_write(key, Timestamp::MAX)?;
@@ -164,6 +161,20 @@ impl MvccReader {
             record = self.next_write(key)?;
         }
         Ok((newest_ts, record.map(|(_, write)| write).filter(|write| write.write_type == WriteType::Put)))
+    }
+
+    /// Returns whether the cache shows that `key` has no value, and no record at or after `start_ts`. Unlike
+    /// [`MvccReader::seek_write`], this needs no storage for a key that may have been deleted.
+    pub fn is_known_absent(&mut self, key: &Key, start_ts: Timestamp) -> bool {
+        self.cached_newest(key, start_ts)
+            .is_some_and(|(newest_ts, put)| put.is_none() && newest_ts < start_ts)
+    }
+
+    fn cached_newest(&mut self, key: &Key, start_ts: Timestamp) -> Option<Newest> {
+        if self.pending.iter().any(|record| record.key == key.encoded()) {
+            return None;
+        }
+        self.cache.as_ref()?.newest(key.encoded(), start_ts, self.last_leaf.get_mut())
     }
 
     /// Calls [`CacheView::scan_newest`]. Returns `None` on a miss, in which case the visited pairs must be discarded.

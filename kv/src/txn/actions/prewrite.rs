@@ -306,6 +306,11 @@ fn check_newer_version(
     mutation: &Mutation,
 ) -> Result<NewestWrite> {
     let key = &mutation.key;
+    let checks_from_start =
+        !props.is_pessimistic() || mutation.action == PessimisticAction::DoConstraintCheck;
+    if checks_from_start && mutation.checks_absence() && reader.is_known_absent(key, props.start_ts) {
+        return Ok(None);
+    }
     let mut record = reader.seek_write(key, Timestamp::MAX)?;
     while let Some((commit_ts, write)) = record {
         if is_rollback_of(props.start_ts, commit_ts, &write) {

@@ -387,6 +387,30 @@ async fn cached_gap_does_not_hide_a_rollback_from_a_late_lock_request() {
 }
 
 #[tokio::test]
+async fn cache_serves_only_inserts_that_start_after_all_records_of_their_key() {
+    let harness = TxnHarness::with_rows(&["a", "k"]).await;
+    harness.write(20, 25, vec![mutation(Op::Del, "k", "")]).await;
+    harness.rollback(27, &["m"]).await.unwrap();
+    let cache = harness.scheduler.version_caches().create(RegionId::UNSET).unwrap();
+    assert!(harness.scheduler.raft().set_record_observer(RegionId::UNSET, Arc::clone(&cache) as _));
+    cache.on_changes_missed();
+    let mut from = Some(Vec::new());
+    while let Some(key) = from {
+        from = cache.fill(key).unwrap().load(&harness.kv.snapshot_now()).unwrap();
+    }
+    // Unlike the records above, this one gets an entry.
+    harness.rollback(40, &["n"]).await.unwrap();
+    let insert = |start_ts, key| prewrite_request(start_ts, vec![mutation(Op::Insert, key, "new")]);
+    for (start_ts, key) in [(23, "k"), (27, "m"), (40, "n")] {
+        assert!(harness.prewrite(insert(start_ts, key)).await.unwrap_err().conflict.is_some(), "{key}");
+    }
+    assert!(harness.prewrite(insert(41, "a")).await.unwrap_err().already_exist.is_some());
+    let mut reader = MvccReader::new(harness.kv.snapshot_now()).with_cache(view(&harness));
+    assert!(reader.is_known_absent(&Key::from_raw(&b("k")), Timestamp(28)));
+    harness.prewrite(insert(28, "k")).await.unwrap();
+}
+
+#[tokio::test]
 async fn racing_misses_create_one_cache() {
     let harness = TxnHarness::new();
     let create = || harness.scheduler.version_caches().create(RegionId::UNSET).unwrap();
