@@ -18,7 +18,7 @@ const LAYERS: &[(&str, &str)] = &[
     ("sql/parser", "base error expr"),
     ("sql/auth", "base error parser"),
     ("sql/monitor", "expr net parser"),
-    ("sql/schema", "auth error expr parser proto spatial"),
+    ("sql/schema", "auth base error expr parser proto spatial"),
     ("sql/catalog", "auth base client error expr net parser proto schema"),
     ("sql/binlog", "base catalog client error expr parser proto"),
     ("sql/planner", "auth base error expr parser schema"),
