@@ -89,7 +89,7 @@ pub fn throttle() {
 }
 
 /// Returns whether the CPUs have recently been idle for part of the time. Threads of
-/// [lower priority](lower_priority) count as idle, because they give way.
+/// [lower priority](lower_priority) count as idle, because others preempt them.
 #[must_use]
 pub fn has_idle_cpu() -> bool {
     static CORES: LazyLock<usize> = LazyLock::new(cpu::cores);

@@ -11,7 +11,7 @@
 //! is visible in the engine (the key has a pending change, so reads go to the engine), and after it is
 //! visible (the entry is updated). Keys that change during a fill are recorded and marked unknown afterwards.
 //!
-//! A read is served if the newest version is at or below its timestamp and the key is not locked. This is
+//! A snapshot read is served if the newest version is at or below its timestamp and the key is not locked. This is
 //! sufficient: any transaction that later commits below that timestamp already holds a lock, either here or
 //! among the in-flight writes, which the read checks first. For a follower, its read index has covered those.
 

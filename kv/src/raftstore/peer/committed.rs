@@ -45,7 +45,7 @@ impl Peer {
         !self.committed.tasks.is_empty()
     }
 
-    /// Returns whether nobody waits for the committed entries, or is likely to.
+    /// Returns whether the committed entries may be delayed: no request needs them, or is likely to.
     pub(crate) fn may_delay_apply(&mut self, ctx: &StoreContext) -> bool {
         let raft = &self.raft.raft;
         if raft.state != StateRole::Follower || raft.leader_id == raft::INVALID_ID {

@@ -1,6 +1,6 @@
 //! Passes committed entries to the apply threads, in one message per thread.
 //!
-//! The entries that nobody waits for are delayed, and released for all regions together, at most once in
+//! Entries that no request needs are delayed, and released for all regions together, at most once in
 //! [`StoreContext::apply_delay_max`]. The first entries after a pause are therefore not delayed.
 //!
 //! Invariant: between rounds, a peer that has committed entries is either pending or listed as delayed.

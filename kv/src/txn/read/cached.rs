@@ -24,7 +24,7 @@ use crate::{engine, metrics, mvcc};
 const FILL_KEYS_MAX: usize = 256;
 /// Maximum number of reads whose fills are waiting. The misses of further reads are ignored.
 const QUEUED_FILLS_MAX: usize = 16;
-/// The same while memory and CPU time are plentiful. The queue then holds the misses of a burst of reads, and the pause
+/// Maximum number of queued read-aheads. The queue holds the misses of a burst of reads, and the pause
 /// that follows is used to load their keys.
 const QUEUED_READ_AHEADS_MAX: usize = 1024;
 

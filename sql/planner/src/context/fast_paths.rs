@@ -18,7 +18,7 @@ pub enum FastPath {
     PipelinedCommits,
     /// A write locks and changes a page of scanned rows at once, and undoes it after an error.
     TentativeWrites,
-    /// A statement locks the keys that it expects to need next in one round of requests.
+    /// A statement locks the keys or short ranges that it expects to need next in one round of requests.
     SpeculativeLocks,
     /// Referential actions are applied to the children of several rows together.
     BatchedCascades,
