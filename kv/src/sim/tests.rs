@@ -82,7 +82,7 @@ pub(super) fn seeds(default: &str) -> Vec<u64> {
 #[test]
 fn seeds_satisfy_all_invariants() {
     // The seeds after the first ten are regression cases.
-    let seeds = seeds("1-10,20,78,118,188,243,811,1439,1556,1810,2528,2594");
+    let seeds = seeds("1-10,20,78,118,188,243,290,811,1439,1556,1810,2528,2594");
     let mut total = 0;
     for seed in seeds.iter().copied() {
         let Report { crash_points, ops, crashes, snapshots, .. } = replayable(seed, || run(seed, None));

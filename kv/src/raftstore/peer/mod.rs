@@ -336,7 +336,9 @@ impl Peer {
         if self.applying_snapshot.is_some() || !self.is_initialized() {
             return None;
         }
-        let index = index.min(self.handle.applied_index()).min(self.merge_truncation_limit());
+        // Before a campaign, Raft reads the entries after its own applied index, which may lag behind the apply thread's.
+        self.on_applied();
+        let index = index.min(self.raft.raft.raft_log.applied).min(self.merge_truncation_limit());
         if index <= self.raft.store().truncated().index {
             return None;
         }
