@@ -66,8 +66,9 @@ pub async fn restore(args: &RestoreArgs) -> Result<()> {
     let renamed =
         args.renamed.as_ref().map(|name| format!("AS {}", quote_qualified(name))).unwrap_or_default();
     let as_of = as_of_clause(args.as_of.as_deref());
+    let ignore = if args.ignore_lower_case_table_names { "IGNORE_LOWER_CASE_TABLE_NAMES" } else { "" };
     let statement = format!(
-        "RESTORE {} {renamed} FROM {} {as_of} {}",
+        "RESTORE {} {renamed} FROM {} {as_of} {ignore} {}",
         scope(&args.transfer),
         literal(&args.place),
         options(&args.transfer)?
@@ -201,12 +202,15 @@ async fn run_on(mut conn: Conn, server: &RemoteServer, statement: &str, verb: &s
 /// Verifies a backup by restoring its latest point into a temporary playground. If that point comes from the
 /// log and has no checksum, also restores the last snapshot that has one. RESTORE compares the checksums.
 async fn verify(url: &str, args: &TransferArgs) -> Result<()> {
+    let name_case = rutile_backup::name_case_of(url, Some(std::path::Path::new("/"))).await;
+    let name_case = name_case.map_err(|error| Error::Ctl(error.to_string()))?;
     let mut signals = StopSignals::install()?;
     for until in ["", "WITHOUT LOG"] {
         let statement = format!("RESTORE {} FROM {} {until} {}", scope(args), literal(url), options(args)?);
         let mut config = PlaygroundConfig::disposable();
         // The backup brings its own accounts.
         config.sql.skip_grant_tables = true;
+        config.sql.lower_case_table_names = name_case;
         let playground = Playground::start(config).await?;
         let server = RemoteServer(
             OptsBuilder::default()

@@ -54,6 +54,18 @@ async fn cases_against_one_store() -> Result<()> {
     dbs.iter_mut().try_for_each(Playground::stop)
 }
 
+/// All other cases run with the default of `lower_case_table_names`.
+#[tokio::test]
+async fn names_follow_lower_case_table_names() -> Result<()> {
+    for value in ["1", "2"] {
+        let mut db = Playground::start_with(&["--lower-case-table-names", value])?;
+        let file = cases_dir().with_file_name("name_case").join(format!("lower_case_{value}.slt"));
+        run_file("127.0.0.1", db.ports.sql, &file, Mode::Check).await?;
+        db.stop()?;
+    }
+    Ok(())
+}
+
 /// Runs a share of the cases through a load balancer, with every table and index split. `SLT_CLUSTER_FILTER` selects
 /// the files whose path contains it instead.
 #[tokio::test]

@@ -6,6 +6,7 @@ use std::path::PathBuf;
 
 use clap::{Args, CommandFactory, Parser, Subcommand};
 use rutile_base::units::ByteSize;
+use rutile_catalog::model::NameCase;
 use rutile_import::args::ImportArgs;
 use rutile_proto::ids::{RegionId, StoreId};
 
@@ -141,6 +142,9 @@ pub struct PlaygroundArgs {
     /// Log in every client on the loopback interface as root, and refuse all others. For resetting a lost root password.
     #[arg(long)]
     pub skip_grant_tables: bool,
+    /// Letter case of database and table names in a new cluster, as in MySQL: 0, 1 or 2 [default: 0].
+    #[arg(long, value_name = "N")]
+    pub lower_case_table_names: Option<NameCase>,
 }
 
 /// Options of a node.
@@ -186,6 +190,9 @@ pub struct StartArgs {
     /// Log in every client on the loopback interface as root, and refuse all others. For resetting a lost root password.
     #[arg(long)]
     pub skip_grant_tables: bool,
+    /// Letter case of database and table names in a new cluster, as in MySQL: 0, 1 or 2 [default: 0].
+    #[arg(long, value_name = "N")]
+    pub lower_case_table_names: Option<NameCase>,
 }
 
 /// Options of a placement driver.
@@ -270,6 +277,9 @@ pub struct SqlArgs {
     /// Log in every client on the loopback interface as root, and refuse all others. For resetting a lost root password.
     #[arg(long)]
     pub skip_grant_tables: bool,
+    /// Letter case of database and table names in a new cluster, as in MySQL: 0, 1 or 2 [default: 0].
+    #[arg(long, value_name = "N")]
+    pub lower_case_table_names: Option<NameCase>,
 }
 
 /// Options of `rutile ctl`.

@@ -110,6 +110,9 @@ pub struct RestoreArgs {
     /// Point in time to restore, in UTC, such as '2026-12-24 18:30:00' [default: latest].
     #[arg(long, value_name = "TIME")]
     pub as_of: Option<String>,
+    /// Restore although the backup was taken with another value of --lower-case-table-names.
+    #[arg(long)]
+    pub ignore_lower_case_table_names: bool,
     #[command(flatten)]
     pub transfer: TransferArgs,
     #[command(flatten)]

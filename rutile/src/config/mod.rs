@@ -95,6 +95,7 @@ impl PlaygroundConfig {
         set_option(&mut config.sql.root_password_file, &args.root_password_file);
         config.sql.ignore_stored_variables |= args.ignore_stored_variables;
         config.sql.skip_grant_tables |= args.skip_grant_tables;
+        set_option(&mut config.sql.lower_case_table_names, &args.lower_case_table_names);
         config.validate()?;
         Ok(config)
     }
@@ -201,6 +202,7 @@ impl NodeConfig {
         set_option(&mut config.sql.root_password_file, &args.root_password_file);
         config.sql.ignore_stored_variables |= args.ignore_stored_variables;
         config.sql.skip_grant_tables |= args.skip_grant_tables;
+        set_option(&mut config.sql.lower_case_table_names, &args.lower_case_table_names);
         set_labels(&mut config.kv, &args.labels)?;
         let ports = [config.sql_port, config.status_port, config.pd_port, config.kv_port];
         if ports.contains(&0) {
@@ -282,6 +284,7 @@ pub fn load_sql(args: &SqlArgs) -> Result<rutile_engine::config::Config> {
     set_option(&mut config.root_password_file, &args.root_password_file);
     config.ignore_stored_variables |= args.ignore_stored_variables;
     config.skip_grant_tables |= args.skip_grant_tables;
+    set_option(&mut config.lower_case_table_names, &args.lower_case_table_names);
     config.validate().map_err(Error::Config)?;
     Ok(config)
 }

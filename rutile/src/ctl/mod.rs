@@ -115,7 +115,7 @@ async fn table_id(endpoints: &[String], table: &str) -> Result<i64> {
     let client = rutile_client::Client::connect(endpoints).await.map_err(|e| catalog_error(e.to_string()))?;
     let catalog = rutile_catalog::meta::load(&client.snapshot(Timestamp::MAX)).await;
     let catalog = catalog.map_err(|e| catalog_error(e.to_string()))?;
-    let same = |a: &str, b: &str| a.eq_ignore_ascii_case(b);
+    let same = |a: &str, b: &str| catalog.name_case.equal(a, b);
     let tables = catalog.databases.iter().filter(|(info, _)| same(&info.name, database));
     let matching = tables.flat_map(|(_, tables)| tables).find(|table| same(&table.name, name));
     matching.map(|table| table.id.0).ok_or_else(|| Error::Ctl(format!("there is no table {database}.{name}")))

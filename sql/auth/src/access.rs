@@ -8,6 +8,7 @@ use super::account_set::AccountSet;
 use super::pattern;
 use super::privileges::Privileges;
 use rutile_error::{Error, Result};
+use rutile_parser::NameCase;
 
 /// The effective privileges of an account with its active roles.
 #[derive(Debug, Clone)]
@@ -24,16 +25,13 @@ pub struct SecurityContext {
     pub grants: Grants,
     /// Database patterns, most specific first.
     databases: Vec<(String, Privileges)>,
+    /// The rules for the names of databases and tables.
+    pub(super) name_case: NameCase,
 }
 
 /// The tables of `performance_schema` that every account may read.
 const PUBLIC_PERFORMANCE_TABLES: [&str; 5] =
     ["global_status", "global_variables", "processlist", "session_status", "session_variables"];
-
-/// Returns whether every account may read the database. Its rows are still filtered by privileges.
-fn is_public_database(database: &str) -> bool {
-    database.eq_ignore_ascii_case("information_schema") || database.eq_ignore_ascii_case("performance_schema")
-}
 
 impl SecurityContext {
     /// Computes the privileges of an account with the given roles. A dropped account or role contributes
@@ -44,8 +42,9 @@ impl SecurityContext {
         roles: &BTreeSet<AccountName>,
         client: &str,
     ) -> SecurityContext {
+        let name_case = accounts.name_case();
         let mut grants = accounts.get(account).map_or_else(Grants::default, |account| account.grants.clone());
-        accounts.with_roles(roles).iter().for_each(|role| grants.add(&role.grants));
+        accounts.with_roles(roles).iter().for_each(|role| grants.add(name_case, &role.grants));
         let mut databases: Vec<_> = grants.databases.clone().into_iter().collect();
         databases.sort_by_key(|(pattern, _)| std::cmp::Reverse(pattern::specificity(pattern)));
         SecurityContext {
@@ -55,6 +54,7 @@ impl SecurityContext {
             version: accounts.version(),
             grants,
             databases,
+            name_case,
         }
     }
 
@@ -74,12 +74,12 @@ impl SecurityContext {
 
     /// Returns the privileges that apply to a whole database.
     pub fn on_database(&self, database: &str) -> Privileges {
-        self.on_databases(|granted| pattern::matches(granted, database))
+        self.on_databases(|granted| pattern::matches_name(self.name_case.within(database), granted, database))
     }
 
     /// Returns the privileges that apply to every database that a pattern matches.
     pub fn on_database_pattern(&self, databases: &str) -> Privileges {
-        self.on_databases(|granted| pattern::covers(granted, databases))
+        self.on_databases(|granted| pattern::covers(self.name_case, granted, databases))
     }
 
     /// Returns the global privileges, and those of the database patterns that `applies` accepts.
@@ -97,8 +97,15 @@ impl SecurityContext {
         granted.or(self.grants.global)
     }
 
+    /// Returns whether every account may read the database. Its rows are still filtered by privileges.
+    fn is_public_database(&self, database: &str) -> bool {
+        ["information_schema", "performance_schema"]
+            .iter()
+            .any(|public| self.name_case.same_database(database, public))
+    }
+
     fn table(&self, database: &str, table: &str) -> Option<&TableGrant> {
-        self.grants.tables.iter().find(|grant| grant.is_on(database, table))
+        self.grants.tables.iter().find(|grant| grant.is_on(self.name_case, database, table))
     }
 
     /// Returns the privileges that apply to a whole table.
@@ -106,10 +113,10 @@ impl SecurityContext {
         let granted = self.table(database, table).map_or(Privileges::NONE, |grant| grant.privileges);
         // Most of `performance_schema` exposes other users' statements and transactions.
         let is_private = || {
-            database.eq_ignore_ascii_case("performance_schema")
-                && !PUBLIC_PERFORMANCE_TABLES.iter().any(|public| public.eq_ignore_ascii_case(table))
+            self.name_case.same_database(database, "performance_schema")
+                && !PUBLIC_PERFORMANCE_TABLES.iter().any(|public| self.name_case.equal(public, table))
         };
-        let is_public = is_public_database(database) && !is_private();
+        let is_public = self.is_public_database(database) && !is_private();
         let public = if is_public { Privileges::SELECT } else { Privileges::NONE };
         granted.or(public).or(self.on_database(database))
     }
@@ -245,15 +252,21 @@ impl SecurityContext {
 
     /// Returns whether the database is visible to this account.
     pub fn can_see_database(&self, database: &str) -> bool {
-        let tables = || self.grants.tables.iter().any(|grant| names_equal(&grant.database, database));
-        let routines = || self.grants.routines.iter().any(|grant| names_equal(&grant.database, database));
+        let tables =
+            || self.grants.tables.iter().any(|grant| self.name_case.same_database(&grant.database, database));
+        let routines = || {
+            self.grants.routines.iter().any(|grant| self.name_case.same_database(&grant.database, database))
+        };
         let relevant = Privileges::DATABASE_LEVEL.or(Privileges::SHOW_DATABASES).or(Privileges::GRANT);
-        self.on_database(database).has_any(relevant) || is_public_database(database) || tables() || routines()
+        self.on_database(database).has_any(relevant)
+            || self.is_public_database(database)
+            || tables()
+            || routines()
     }
 
     /// Returns whether the account may select the database with USE.
     pub fn can_use_database(&self, database: &str) -> bool {
-        let is_performance_schema = database.eq_ignore_ascii_case("performance_schema");
+        let is_performance_schema = self.name_case.same_database(database, "performance_schema");
         self.can_see_database(database) && !(is_performance_schema && self.on_database(database).is_none())
     }
 
@@ -298,20 +311,26 @@ impl SecurityContext {
 mod tests {
     use super::*;
 
-    fn access(change: impl FnOnce(&mut Grants)) -> SecurityContext {
+    fn access(case: NameCase, change: impl FnOnce(&mut Grants)) -> SecurityContext {
         let mut account = Account::new(AccountName::new("app", "%"));
         change(&mut account.grants);
         let name = account.name.clone();
-        SecurityContext::new(&AccountSet::new(1, vec![account]), &name, &BTreeSet::new(), "localhost")
+        SecurityContext::new(
+            &AccountSet::new(1, vec![account]).with_name_case(case),
+            &name,
+            &BTreeSet::new(),
+            "localhost",
+        )
     }
 
     #[test]
     fn most_specific_database_pattern_wins() {
-        let access = access(|grants| {
-            *grants.database_mut("shop%") = Privileges::SELECT.or(Privileges::INSERT);
-            *grants.database_mut("shop\\_1%") = Privileges::SELECT;
-            *grants.database_mut("shop_12") = Privileges::DELETE;
-            *grants.database_mut("SHOP") = Privileges::UPDATE;
+        let case = NameCase::Insensitive;
+        let access = access(case, |grants| {
+            *grants.database_mut(case, "shop%") = Privileges::SELECT.or(Privileges::INSERT);
+            *grants.database_mut(case, "shop\\_1%") = Privileges::SELECT;
+            *grants.database_mut(case, "shop_12") = Privileges::DELETE;
+            *grants.database_mut(case, "SHOP") = Privileges::UPDATE;
         });
         assert_eq!(access.on_database("shop2"), Privileges::SELECT.or(Privileges::INSERT));
         assert_eq!(access.on_database("shop_13"), Privileges::SELECT);
@@ -320,8 +339,24 @@ mod tests {
     }
 
     #[test]
+    fn grants_extend_to_other_letter_cases_only_if_names_ignore_case() {
+        for case in [NameCase::Sensitive, NameCase::Lowercase, NameCase::Insensitive] {
+            let access = access(case, |grants| {
+                *grants.database_mut(case, "Shop%") = Privileges::SELECT;
+                grants.table_mut(case, "Hr", "Users").privileges = Privileges::SELECT;
+            });
+            let reads = |database, table| access.check_table(Privileges::SELECT, database, table).is_ok();
+            assert!(reads("Shop1", "t") && reads("Hr", "Users") && reads("INFORMATION_SCHEMA", "tables"));
+            for (database, table) in [("shop1", "t"), ("Hr", "users"), ("hr", "Users")] {
+                assert_eq!(reads(database, table), case != NameCase::Sensitive, "{case} {database}.{table}");
+            }
+            assert_eq!(access.on_database_pattern("shop1%").is_none(), case == NameCase::Sensitive);
+        }
+    }
+
+    #[test]
     fn column_grants_apply_without_table_grant() {
-        let access = access(|grants| {
+        let access = access(NameCase::default(), |grants| {
             grants.tables.push(TableGrant {
                 database: "shop".to_owned(),
                 table: "item".to_owned(),

@@ -10,6 +10,7 @@ use super::options::AccountOptions;
 use super::privileges::Privileges;
 use super::routine::RoutineGrant;
 use rutile_error::{Error, Result};
+use rutile_parser::NameCase;
 use rutile_parser::ast::quote_name;
 
 /// The `'user'@'host'` name of an account or role. Names sort as in `mysql.user`.
@@ -167,8 +168,8 @@ impl TableGrant {
     }
 
     /// Returns whether the grant applies to this table.
-    pub fn is_on(&self, database: &str, table: &str) -> bool {
-        names_equal(&self.table, table) && names_equal(&self.database, database)
+    pub fn is_on(&self, case: NameCase, database: &str, table: &str) -> bool {
+        case.same_table((&self.database, &self.table), (database, table))
     }
 
     /// Returns the union of all column-level privileges.
@@ -177,9 +178,9 @@ impl TableGrant {
     }
 }
 
-/// Compares database, table or column names case-insensitively.
+/// Compares column or routine names, which always ignore case.
 pub(super) fn names_equal(a: &str, b: &str) -> bool {
-    a.eq_ignore_ascii_case(b) || ((!a.is_ascii() || !b.is_ascii()) && a.to_lowercase() == b.to_lowercase())
+    NameCase::Insensitive.equal(a, b)
 }
 
 /// Serializes a map keyed by account names as a list, because JSON keys must be strings.
@@ -248,27 +249,27 @@ impl Grants {
 
     /// Returns the privileges of exactly this database pattern for modification, adding an entry if
     /// necessary.
-    pub fn database_mut(&mut self, pattern: &str) -> &mut Privileges {
-        let existing = self.databases.keys().find(|name| names_equal(name, pattern)).cloned();
-        self.databases.entry(existing.unwrap_or_else(|| pattern.to_owned())).or_default()
+    pub fn database_mut(&mut self, case: NameCase, pattern: &str) -> &mut Privileges {
+        let existing = self.databases.keys().find(|name| case.same_database(name, pattern)).cloned();
+        self.databases.entry(existing.unwrap_or_else(|| case.stored(pattern))).or_default()
     }
 
     /// Merges `other` into these grants.
-    pub fn add(&mut self, other: &Grants) {
+    pub fn add(&mut self, case: NameCase, other: &Grants) {
         self.global = self.global.or(other.global);
         for (name, option) in &other.dynamic {
             *self.dynamic.entry(name.clone()).or_default() |= option;
         }
         for (pattern, privileges) in &other.databases {
-            let existing = self.database_mut(pattern);
+            let existing = self.database_mut(case, pattern);
             *existing = existing.or(*privileges);
         }
         for grant in &other.routines {
-            let existing = self.routine_mut(grant.kind, &grant.database, &grant.name);
+            let existing = self.routine_mut(case, grant.kind, &grant.database, &grant.name);
             existing.privileges = existing.privileges.or(grant.privileges);
         }
         for grant in &other.tables {
-            let existing = self.table_mut(&grant.database, &grant.table);
+            let existing = self.table_mut(case, &grant.database, &grant.table);
             existing.privileges = existing.privileges.or(grant.privileges);
             for (column, privileges) in &grant.columns {
                 let existing = existing.column_mut(column);
@@ -278,10 +279,10 @@ impl Grants {
     }
 
     /// Returns the grant of a table for modification, adding an entry if necessary.
-    pub fn table_mut(&mut self, database: &str, table: &str) -> &mut TableGrant {
-        let position = self.tables.iter().position(|grant| grant.is_on(database, table));
+    pub fn table_mut(&mut self, case: NameCase, database: &str, table: &str) -> &mut TableGrant {
+        let position = self.tables.iter().position(|grant| grant.is_on(case, database, table));
         let position = position.unwrap_or_else(|| {
-            self.tables.push(TableGrant::new(database, table));
+            self.tables.push(TableGrant::new(&case.stored(database), &case.stored(table)));
             self.tables.len() - 1
         });
         &mut self.tables[position]

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use rpds::RedBlackTreeMapSync;
+use rutile_parser::NameCase;
 
 use super::access::SecurityContext;
 use super::account::{Account, AccountName};
@@ -20,6 +21,7 @@ pub struct AccountSet {
     accounts: RedBlackTreeMapSync<AccountName, Arc<Account>>,
     /// The accounts that may differ from those of `version`.
     modified: BTreeSet<AccountName>,
+    name_case: NameCase,
 }
 
 impl Default for AccountSet {
@@ -34,7 +36,24 @@ impl AccountSet {
         let stored = !accounts.is_empty();
         let accounts = if stored { accounts } else { vec![Account::root()] };
         let accounts = accounts.into_iter().map(|account| (account.name.clone(), Arc::new(account)));
-        AccountSet { version, stored, accounts: accounts.collect(), modified: BTreeSet::new() }
+        AccountSet {
+            version,
+            stored,
+            accounts: accounts.collect(),
+            modified: BTreeSet::new(),
+            name_case: NameCase::default(),
+        }
+    }
+
+    /// Returns this set for a cluster with this `lower_case_table_names`.
+    #[must_use]
+    pub fn with_name_case(self, name_case: NameCase) -> AccountSet {
+        AccountSet { name_case, ..self }
+    }
+
+    /// Returns the rules for the names of databases and tables in grants.
+    pub fn name_case(&self) -> NameCase {
+        self.name_case
     }
 
     /// Returns the last schema version that changed the accounts.

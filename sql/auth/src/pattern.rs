@@ -1,12 +1,16 @@
 //! Host and database patterns. `%` matches any number of characters, `_` matches one, and `\` escapes the
 //! next.
 
+use rutile_parser::NameCase;
+
 /// Returns whether the text matches the pattern, ignoring case.
 pub fn matches(pattern: &str, text: &str) -> bool {
-    match pattern.is_ascii() && text.is_ascii() {
-        true => like(pattern.as_bytes(), text.as_bytes()),
-        false => like(pattern.to_lowercase().as_bytes(), text.to_lowercase().as_bytes()),
-    }
+    matches_name(NameCase::Insensitive, pattern, text)
+}
+
+/// Returns whether a name matches the pattern.
+pub fn matches_name(case: NameCase, pattern: &str, name: &str) -> bool {
+    like(case.key(pattern).as_bytes(), case.key(name).as_bytes())
 }
 
 /// Matches without exponential backtracking: only the last `%` is retried.
@@ -48,12 +52,12 @@ fn like(pattern: &[u8], text: &[u8]) -> bool {
 }
 
 fn matches_literal(byte: u8, text: &[u8], offset: usize) -> bool {
-    text.get(offset).is_some_and(|other| other.eq_ignore_ascii_case(&byte))
+    text.get(offset) == Some(&byte)
 }
 
-/// Returns whether `pattern` matches every text that the pattern `other` matches, ignoring case.
-pub fn covers(pattern: &str, other: &str) -> bool {
-    let (pattern, other) = (tokens(pattern), tokens(other));
+/// Returns whether `pattern` matches every name that the pattern `other` matches.
+pub fn covers(case: NameCase, pattern: &str, other: &str) -> bool {
+    let (pattern, other) = (tokens(&case.key(pattern)), tokens(&case.key(other)));
     // For each length, whether the tokens of `pattern` so far cover that prefix of `other`.
     let mut covered = vec![false; other.len() + 1];
     covered[0] = true;
@@ -79,7 +83,6 @@ enum Token {
 }
 
 fn tokens(pattern: &str) -> Vec<Token> {
-    let pattern = pattern.to_lowercase();
     let mut chars = pattern.chars();
     let next = || {
         Some(match chars.next()? {

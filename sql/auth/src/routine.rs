@@ -7,6 +7,7 @@ use super::account::{AccountName, Grants, names_equal};
 use super::account_set::AccountSet;
 use super::privileges::Privileges;
 use rutile_error::{Error, Result};
+use rutile_parser::NameCase;
 use rutile_parser::ast::ProgramKind;
 
 /// The privileges granted on one procedure or function.
@@ -23,8 +24,8 @@ pub struct RoutineGrant {
 }
 
 impl RoutineGrant {
-    fn is_on(&self, kind: ProgramKind, database: &str, name: &str) -> bool {
-        self.kind == kind && names_equal(&self.name, name) && names_equal(&self.database, database)
+    fn is_on(&self, case: NameCase, kind: ProgramKind, database: &str, name: &str) -> bool {
+        self.kind == kind && names_equal(&self.name, name) && case.same_database(&self.database, database)
     }
 
     /// Adds privileges, and records who granted them and when.
@@ -37,12 +38,18 @@ impl RoutineGrant {
 
 impl Grants {
     /// Returns the grant of a routine for modification, adding an entry if necessary.
-    pub fn routine_mut(&mut self, kind: ProgramKind, database: &str, name: &str) -> &mut RoutineGrant {
-        let position = self.routines.iter().position(|grant| grant.is_on(kind, database, name));
+    pub fn routine_mut(
+        &mut self,
+        case: NameCase,
+        kind: ProgramKind,
+        database: &str,
+        name: &str,
+    ) -> &mut RoutineGrant {
+        let position = self.routines.iter().position(|grant| grant.is_on(case, kind, database, name));
         let position = position.unwrap_or_else(|| {
             self.routines.push(RoutineGrant {
                 kind,
-                database: database.to_owned(),
+                database: case.stored(database),
                 name: name.to_owned(),
                 privileges: Privileges::NONE,
                 grantor: String::new(),
@@ -57,7 +64,8 @@ impl Grants {
 impl SecurityContext {
     /// Returns the privileges that apply to a procedure or function.
     pub fn on_routine(&self, kind: ProgramKind, database: &str, name: &str) -> Privileges {
-        let grant = self.grants.routines.iter().find(|grant| grant.is_on(kind, database, name));
+        let grant =
+            self.grants.routines.iter().find(|grant| grant.is_on(self.name_case, kind, database, name));
         grant.map_or(Privileges::NONE, |grant| grant.privileges).or(self.on_database(database))
     }
 
@@ -95,19 +103,21 @@ impl AccountSet {
     /// Grants EXECUTE and ALTER ROUTINE on a new routine to the account that created it, unless the
     /// account already has them.
     pub fn grant_to_creator(&mut self, account: &AccountName, kind: ProgramKind, database: &str, name: &str) {
-        let held = self.security_context(account).on_routine(kind, database, name);
+        let (held, case) =
+            (self.security_context(account).on_routine(kind, database, name), self.name_case());
         if !held.has(Privileges::ROUTINE_LEVEL)
             && let Some(creator) = self.get_mut(account)
         {
-            creator.grants.routine_mut(kind, database, name).add(Privileges::ROUTINE_LEVEL, account);
+            creator.grants.routine_mut(case, kind, database, name).add(Privileges::ROUTINE_LEVEL, account);
         }
     }
 
     /// Revokes the privileges on a dropped routine from all accounts.
     pub fn revoke_on_routine(&mut self, kind: ProgramKind, database: &str, name: &str) {
+        let case = self.name_case();
         self.update(
-            |account| account.grants.routines.iter().any(|grant| grant.is_on(kind, database, name)),
-            |account| account.grants.routines.retain(|grant| !grant.is_on(kind, database, name)),
+            |account| account.grants.routines.iter().any(|grant| grant.is_on(case, kind, database, name)),
+            |account| account.grants.routines.retain(|grant| !grant.is_on(case, kind, database, name)),
         );
     }
 }

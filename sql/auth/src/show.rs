@@ -113,7 +113,7 @@ impl Account {
         mandatory: &[AccountName],
     ) -> Vec<String> {
         let mut grants = self.grants.clone();
-        accounts.with_roles(using).iter().for_each(|role| grants.add(&role.grants));
+        accounts.with_roles(using).iter().for_each(|role| grants.add(accounts.name_case(), &role.grants));
         let mut lines = grants.lines(&self.name);
         let mut roles = self.roles.clone();
         for role in mandatory {

@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 
 use super::segment::{Manifest, Segment, SpanBackup, SpanId};
 use rutile_catalog::meta;
-use rutile_catalog::model::{CatalogChange, DatabaseId, InfoSchema, TableId, TableInfo, TableKind};
+use rutile_catalog::model::{CatalogChange, DatabaseId, InfoSchema, NameCase, TableId, TableInfo, TableKind};
 use rutile_catalog::table::{index, row};
 use rutile_error::Result;
 use rutile_executor::context::StatementContext;
@@ -22,7 +22,7 @@ use rutile_parser::ast::BackupObjects;
 /// The span ID of the catalog.
 pub const CATALOG: &str = "6d";
 
-/// The databases or tables of a backup, in lowercase. An empty scope means everything, including accounts and
+/// The databases or tables of a backup, by the [keys](NameCase::key) of their names under the rules of the backup. An empty scope means everything, including accounts and
 /// plan bindings.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct BackupScope(BTreeSet<(String, Option<String>)>);
@@ -33,17 +33,22 @@ impl BackupScope {
     /// # Errors
     ///
     /// Returns `NoDatabase` if a table name is unqualified and no database is selected.
-    pub fn from_objects(objects: &BackupObjects, ctx: &StatementContext) -> Result<BackupScope> {
+    pub fn from_objects(
+        case: NameCase,
+        objects: &BackupObjects,
+        ctx: &StatementContext,
+    ) -> Result<BackupScope> {
         let mut names = BTreeSet::new();
         match objects {
             BackupObjects::AllDatabases => {}
             BackupObjects::Databases(databases) => {
-                names.extend(databases.iter().map(|name| (name.to_lowercase(), None)))
+                names.extend(databases.iter().map(|name| (case.database_key(name).into_owned(), None)))
             }
             BackupObjects::Tables(tables) => {
                 for table in tables {
                     let database = ctx.database_of(table)?;
-                    names.insert((database.to_lowercase(), Some(table.name.to_lowercase())));
+                    let name = case.table_key(database, &table.name).into_owned();
+                    names.insert((case.database_key(database).into_owned(), Some(name)));
                 }
             }
         }
@@ -55,19 +60,22 @@ impl BackupScope {
     }
 
     /// Returns whether the scope includes the database or any of its tables.
-    pub fn has_database(&self, name: &str) -> bool {
-        self.is_everything() || self.0.iter().any(|(database, _)| *database == name.to_lowercase())
+    pub fn has_database(&self, case: NameCase, name: &str) -> bool {
+        self.is_everything() || self.0.iter().any(|(database, _)| case.same_database(database, name))
     }
 
     /// Returns whether the scope includes the whole database, and thus its routines and events.
-    pub fn has_programs(&self, database: &str) -> bool {
-        self.is_everything() || self.0.contains(&(database.to_lowercase(), None))
+    pub fn has_programs(&self, case: NameCase, database: &str) -> bool {
+        self.is_everything() || self.0.contains(&(case.database_key(database).into_owned(), None))
     }
 
-    pub fn has_table(&self, database: &str, table: &TableInfo) -> bool {
-        let is_named = |table| self.0.contains(&(database.to_lowercase(), table));
+    pub fn has_table(&self, case: NameCase, database: &str, table: &TableInfo) -> bool {
+        let is_named = |table| self.0.contains(&(case.database_key(database).into_owned(), table));
         let exists = table.kind != TableKind::System && !table.change.is_some_and(|change| change.creates);
-        exists && (self.is_everything() || is_named(None) || is_named(Some(table.name.to_lowercase())))
+        exists
+            && (self.is_everything()
+                || is_named(None)
+                || is_named(Some(case.table_key(database, &table.name).into_owned())))
     }
 
     /// Returns key ranges that cover the scope's tables in `schema`, in order.
@@ -177,7 +185,8 @@ impl<'a> SegmentPlan<'a> {
     /// have their data up to then.
     pub fn continued_spans(&self, physical: TableId) -> Vec<SpanId> {
         let owner = self.before.owner_of(physical);
-        let owner = owner.filter(|(database, table)| self.scope.has_table(&database.name, table));
+        let owner = owner
+            .filter(|(database, table)| self.scope.has_table(self.before.name_case(), &database.name, table));
         owner.and_then(|(_, table)| table.physical_by_id(physical)).map(table_spans).unwrap_or_default()
     }
 
@@ -194,17 +203,18 @@ impl<'a> SegmentPlan<'a> {
     ///
     /// Fails if a record cannot be decoded.
     pub fn add(&mut self, versions: Vec<ExportedVersion>, manifest: &mut Manifest) -> Result<Bytes> {
+        let case = self.before.name_case();
         let (scope, mut file, mut last_key) = (self.scope, Writer::default(), Bytes::new());
         for ExportedVersion { key, commit_ts, value } in versions {
             let is_newest = std::mem::replace(&mut last_key, key.clone()) != key;
             let record = value.as_ref().map(|value| meta::change_from_record(&key, value)).transpose()?;
             let belongs = match record.flatten() {
                 Some(CatalogChange::PutDatabase(info)) => {
-                    scope.has_database(self.databases.entry(info.id).or_insert(info.name))
+                    scope.has_database(case, self.databases.entry(info.id).or_insert(info.name))
                 }
                 Some(CatalogChange::PutTable(database, table)) => {
                     let belongs =
-                        self.database_name(database).is_some_and(|name| scope.has_table(name, &table));
+                        self.database_name(database).is_some_and(|name| scope.has_table(case, name, &table));
                     for id in table_spans(&table).into_iter().filter(|_| belongs) {
                         let is_full =
                             !self.continued_spans(row::table_of_key(&span_range(&id).start)).contains(&id);
@@ -221,7 +231,7 @@ impl<'a> SegmentPlan<'a> {
             // out of the scope is recorded as dropped.
             let is_included = scope.is_everything()
                 || match meta::database_of_program(&key) {
-                    Some(id) => self.database_name(id).is_some_and(|name| scope.has_programs(name)),
+                    Some(id) => self.database_name(id).is_some_and(|name| scope.has_programs(case, name)),
                     None => !key.starts_with(meta::ACCOUNT_PREFIX),
                 };
             if is_included && commit_ts.0 > self.segment.from {

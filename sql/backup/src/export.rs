@@ -34,6 +34,7 @@ use rutile_catalog::table::row;
 use rutile_error::{Error, Result};
 use rutile_executor::bulk::Priority;
 use rutile_executor::context::StatementContext;
+use rutile_parser::NameCase;
 use rutile_parser::ast::{Backup, BackupKind};
 
 const PENDING: &str = "pending";
@@ -64,18 +65,24 @@ pub fn back_up<'a>(
     catalog: &'a Catalog,
 ) -> BoxFuture<'a, Result<BackupSummary>> {
     Box::pin(async move {
-        let (client, options, scope) =
-            (&ctx.client, &backup.options, BackupScope::from_objects(&backup.objects, ctx)?);
+        let (client, options, scope) = (
+            &ctx.client,
+            &backup.options,
+            BackupScope::from_objects(catalog.name_case(), &backup.objects, ctx)?,
+        );
         scope.check(&ctx.schema)?;
         check_stores(client)?;
-        let (storage, mut metadata) = open_location(backup, backup_dir, &scope, client).await?;
+        let (storage, mut metadata) =
+            open_location(backup, backup_dir, &scope, catalog.name_case(), client).await?;
         let is_forked = metadata.cluster_id != client.cluster_id().get();
         metadata.cluster_id = client.cluster_id().get();
         let progress = BackupProgress::new(options, ctx.memory.quota_bytes());
         let tables: Vec<_> = ctx
             .schema
             .all_tables()
-            .filter(|(database, table)| table.id.0 > 0 && scope.has_table(&database.name, table))
+            .filter(|(database, table)| {
+                table.id.0 > 0 && scope.has_table(catalog.name_case(), &database.name, table)
+            })
             .collect();
         for (_, table) in &tables {
             let rows = ctx.statistics.counts(table.id).map_or(0, |counts| counts.rows.max(0) as u64);
@@ -135,6 +142,7 @@ async fn open_location(
     backup: &Backup,
     backup_dir: Option<&Path>,
     scope: &BackupScope,
+    name_case: NameCase,
     client: &Client,
 ) -> Result<(BackupStorage, BackupMetadata)> {
     let (mut storage, password, cluster_id) = (
@@ -144,7 +152,7 @@ async fn open_location(
     );
     let metadata = match storage.unlock(password).await? {
         Some(manifest) => manifest,
-        None => storage.create(cluster_id, scope.clone(), password).await?,
+        None => storage.create(cluster_id, scope.clone(), name_case, password).await?,
     };
     let is_own = metadata.cluster_id == cluster_id
         || client.pd().former_cluster_ids().await?.contains(&metadata.cluster_id);
@@ -279,7 +287,7 @@ pub async fn write(
             previous.manifest(storage).await?;
             catalog.schema_at(&client.snapshot(Timestamp(previous.to))).await?
         }
-        None => InfoSchema::default(),
+        None => InfoSchema::empty(catalog.name_case()),
     };
     let mut plan = SegmentPlan::new(scope, segment, before);
     let catalog_span = SpanBackup { is_full: segment.from == 0, ..SpanBackup::default() };

@@ -29,7 +29,7 @@ pub use self::clock::describe_unclear_time;
 pub use self::export::back_up;
 pub use self::last::LastBackup;
 pub use self::parquet_export::export_parquet;
-pub use self::restore::restore;
+pub use self::restore::{name_case_of, restore};
 use rutile_error::{Error, Result};
 
 /// Retention time of MVCC versions, so that an interrupted backup or restore can resume.

@@ -27,7 +27,7 @@ use super::storage::BackupStorage;
 use super::target::{Renaming, RestoreTarget};
 use super::{BackupSummary, RESUME_TTL_S, ServiceSafePoint, backup_error, check_stores, format_utc_ms};
 use rutile_catalog::meta::sequence::{self, Sequence};
-use rutile_catalog::model::{CatalogChange, TableId};
+use rutile_catalog::model::{CatalogChange, NameCase, TableId};
 use rutile_catalog::table::row;
 use rutile_catalog::{Catalog, meta, statistics};
 use rutile_ddl::definition::create_table::check_table_name;
@@ -65,11 +65,21 @@ struct Restorer<'a> {
     key: Vec<u8>,
 }
 
+/// Returns the `lower_case_table_names` of a backup, or `None` if the location has no backup.
+///
+/// # Errors
+///
+/// Fails if the location is invalid or cannot be read.
+pub async fn name_case_of(url: &str, backup_dir: Option<&Path>) -> Result<Option<NameCase>> {
+    let storage = BackupStorage::open(url, backup_dir)?;
+    Ok(storage.metadata().await?.map(|metadata| metadata.name_case))
+}
+
 /// Restores the backup as of the Unix time `as_of_ms`, or its latest state.
 ///
 /// # Errors
 ///
-/// Fails if the backup is missing, corrupt or has a different password, a target table exists, or the
+/// Fails if the backup is missing, corrupt or has a different password or `lower_case_table_names`, a target table exists, or the
 /// statement is cancelled.
 pub fn restore<'a>(
     backup: &'a Backup,
@@ -80,14 +90,21 @@ pub fn restore<'a>(
     catalog: &'a Catalog,
 ) -> BoxFuture<'a, Result<BackupSummary>> {
     Box::pin(async move {
-        let (client, scope) = (&ctx.client, BackupScope::from_objects(&backup.objects, ctx)?);
+        let client = &ctx.client;
         let renaming = renamed.map(|name| renaming(&backup.objects, name, ctx)).transpose()?;
         check_stores(client)?;
         let mut storage = BackupStorage::open(&backup.url, backup_dir)?;
-        storage
-            .unlock(backup.options.password.as_deref())
-            .await?
-            .ok_or_else(|| storage.error("has no backup"))?;
+        let metadata = storage.unlock(backup.options.password.as_deref()).await?;
+        let backup_case = metadata.ok_or_else(|| storage.error("has no backup"))?.name_case;
+        let case = catalog.name_case();
+        if backup_case != case && !backup.options.ignores_name_case {
+            return Err(storage.error(format!(
+                "has lower_case_table_names = {backup_case}, but this cluster has {case}: restore it into a cluster \
+                 created with --lower-case-table-names {backup_case}, or override this with IGNORE_LOWER_CASE_TABLE_NAMES \
+                 (--ignore-lower-case-table-names)"
+            )));
+        }
+        let scope = BackupScope::from_objects(backup_case, &backup.objects, ctx)?;
         let mut segments = Segment::list(&storage).await?;
         let last_snapshot = segments.iter().find(|segment| !segment.is_log).map(|segment| segment.to);
         segments.retain(|segment| !backup.options.without_log || Some(segment.to) <= last_snapshot);
@@ -115,7 +132,7 @@ pub fn restore<'a>(
         let safe_point = ServiceSafePoint::new(client, "restore", &subject);
         let prepare = async {
             let (records, bounds) = restorer.catalog(&segments).await?;
-            let mut target = RestoreTarget::new(records, &scope, renaming.as_ref())?;
+            let mut target = RestoreTarget::new(records, backup_case, &scope, renaming.as_ref(), case)?;
             target.check_names_available(&catalog.snapshot())?;
             let blocks = restorer.blocks(&segments, &target).await?;
             let bytes = blocks.iter().map(|(block, _)| block.len).sum();

@@ -22,6 +22,7 @@ use super::definitions::BackupScope;
 use super::{backup_error, bucket};
 use rutile_error::Result;
 use rutile_executor::bulk::Priority;
+use rutile_parser::NameCase;
 
 const METADATA_FILE: &str = "rutile-backup.json";
 const INVALID_LOCATION: &str =
@@ -41,6 +42,9 @@ pub struct BackupMetadata {
     format: u32,
     pub cluster_id: u64,
     pub scope: BackupScope,
+    /// The cluster's `lower_case_table_names`.
+    #[serde(rename = "lower_case_table_names", default = "NameCase::unrecorded")]
+    pub name_case: NameCase,
     /// The key derivation salt, if the backup is encrypted.
     salt: Option<[u8; 16]>,
     /// A sealed empty message, which distinguishes a wrong password from corruption.
@@ -105,6 +109,16 @@ impl BackupStorage {
         })
     }
 
+    /// Reads the metadata, if there is any.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the metadata is unreadable or corrupt.
+    pub async fn metadata(&self) -> Result<Option<BackupMetadata>> {
+        let Some(text) = self.get(METADATA_FILE).await? else { return Ok(None) };
+        serde_json::from_slice(&text).map(Some).map_err(|_| self.corrupt(METADATA_FILE))
+    }
+
     /// Reads the metadata, if there is any, and verifies the password.
     ///
     /// # Errors
@@ -112,9 +126,7 @@ impl BackupStorage {
     /// Fails if the metadata is unreadable, corrupt or from a newer release, or the password is wrong,
     /// missing or unexpected.
     pub async fn unlock(&mut self, password: Option<&str>) -> Result<Option<BackupMetadata>> {
-        let Some(text) = self.get(METADATA_FILE).await? else { return Ok(None) };
-        let metadata: BackupMetadata =
-            serde_json::from_slice(&text).map_err(|_| self.corrupt(METADATA_FILE))?;
+        let Some(metadata) = self.metadata().await? else { return Ok(None) };
         self.key = match (metadata.salt, password) {
             _ if metadata.format > FORMAT => return Err(self.error("was written by a newer release")),
             (Some(salt), Some(password)) => Some(derive_key(password, salt).await?),
@@ -139,6 +151,7 @@ impl BackupStorage {
         &mut self,
         cluster_id: u64,
         scope: BackupScope,
+        name_case: NameCase,
         password: Option<&str>,
     ) -> Result<BackupMetadata> {
         let salt = rand::random();
@@ -149,6 +162,7 @@ impl BackupStorage {
             format: FORMAT,
             cluster_id,
             scope,
+            name_case,
             salt: password.map(|_| salt),
             password_check: self.seal(METADATA_FILE, &[]),
         };

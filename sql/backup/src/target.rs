@@ -7,7 +7,9 @@ use super::definitions::BackupScope;
 use rutile_auth::AccountSet;
 use rutile_catalog::model::event::EventStatus;
 use rutile_catalog::model::program::{ProgramDetail, StoredProgram};
-use rutile_catalog::model::{CatalogChange, DatabaseId, DatabaseInfo, InfoSchema, TableId, TableInfo};
+use rutile_catalog::model::{
+    CatalogChange, DatabaseId, DatabaseInfo, InfoSchema, NameCase, TableId, TableInfo,
+};
 use rutile_catalog::service::IdAllocator;
 use rutile_ddl::{public_definition, trigger};
 use rutile_error::{Error, Result};
@@ -30,6 +32,8 @@ pub struct RestoredTable {
 #[derive(Default)]
 pub struct RestoreTarget {
     databases: Vec<DatabaseInfo>,
+    /// The names in the backup of the databases that are not renamed.
+    original_names: Vec<String>,
     pub tables: Vec<RestoredTable>,
     /// Procedures, functions and events, with the new names of their databases.
     programs: Vec<(String, Arc<StoredProgram>)>,
@@ -40,46 +44,64 @@ pub struct RestoreTarget {
 }
 
 impl RestoreTarget {
-    /// Selects and renames the objects in `scope`. `records` is the catalog of the backup.
+    /// Selects and renames the objects in `scope`. `records` is the catalog of the backup, whose names follow
+    /// `backup_case`. Those of the cluster follow `case`.
     ///
     /// # Errors
     ///
-    /// Fails if the backup does not contain everything in the scope.
+    /// Fails if the backup does not contain everything in the scope, or if two of its names are the same in the cluster.
     pub fn new(
         records: Vec<CatalogChange>,
+        backup_case: NameCase,
         scope: &BackupScope,
         renaming: Option<&Renaming>,
+        case: NameCase,
     ) -> Result<RestoreTarget> {
-        let backup_schema = InfoSchema::default().with_changes(0, &records);
+        let backup_schema = InfoSchema::empty(backup_case).with_changes(0, &records);
         scope.check(&backup_schema).map_err(|error| {
             super::backup_error(format!(
                 "the backup does not contain the requested objects at that time ({error})"
             ))
         })?;
         let is_restored = |database: &str, table: &str| {
-            backup_schema.permanent(database, table).is_some_and(|table| scope.has_table(database, table))
+            backup_schema
+                .permanent(database, table)
+                .is_some_and(|table| scope.has_table(backup_case, database, table))
         };
-        let renamed = |database: &str, table: &str| match renaming.filter(|_| is_restored(database, table)) {
-            Some(to) => (to.database.clone(), to.table.clone().unwrap_or_else(|| table.to_owned())),
-            None => (database.to_owned(), table.to_owned()),
+        let renamed = |database: &str, table: &str| {
+            // A reference may differ in case from the definition.
+            let name = backup_schema.permanent(database, table).map_or(table, |info| info.name.as_str());
+            match renaming.filter(|_| is_restored(database, table)) {
+                Some(to) => (to.database.clone(), to.table.clone().unwrap_or_else(|| case.stored(name))),
+                None => {
+                    let entry = backup_schema.database(database);
+                    (case.stored(entry.map_or(database, |entry| entry.info.name.as_str())), case.stored(name))
+                }
+            }
         };
         let mut target = RestoreTarget::default();
-        for entry in backup_schema.databases().filter(|entry| scope.has_database(&entry.info.name)) {
-            let name = renaming.map_or(&entry.info.name, |to| &to.database).clone();
-            for program in
-                backup_schema.programs(entry.info.id).filter(|_| scope.has_programs(&entry.info.name))
+        for entry in
+            backup_schema.databases().filter(|entry| scope.has_database(backup_case, &entry.info.name))
+        {
+            let name = case.stored(renaming.map_or(&entry.info.name, |to| &to.database));
+            target.original_names.extend(renaming.is_none().then(|| entry.info.name.clone()));
+            for program in backup_schema
+                .programs(entry.info.id)
+                .filter(|_| scope.has_programs(backup_case, &entry.info.name))
             {
                 let mut program = StoredProgram::clone(program);
                 // The events of a copy must not run beside those of the original.
                 if let ProgramDetail::Event(event) = &mut program.detail
-                    && name.to_lowercase() != entry.info.name.to_lowercase()
+                    && !case.same_database(&name, &entry.info.name)
                 {
                     event.status = EventStatus::Disabled;
                 }
                 target.programs.push((name.clone(), Arc::new(program)));
             }
             target.databases.push(DatabaseInfo { name, ..DatabaseInfo::clone(&entry.info) });
-            for old in entry.tables.values().filter(|table| scope.has_table(&entry.info.name, table)) {
+            for old in
+                entry.tables.values().filter(|table| scope.has_table(backup_case, &entry.info.name, table))
+            {
                 let (database, name) = renamed(&entry.info.name, &old.name);
                 let mut new = TableInfo { name, ..public_definition(old) };
                 let dropped =
@@ -89,7 +111,7 @@ impl RestoreTarget {
                     .extend(dropped.map(|key| format!("'{}' of table '{}'", key.name, old.name)));
                 apply_renaming(&mut new, renamed);
                 if let Some(view) = new.view.as_mut().map(Arc::make_mut)
-                    && scope.has_programs(&entry.info.name)
+                    && scope.has_programs(backup_case, &entry.info.name)
                 {
                     for function in backup_schema.programs(entry.info.id) {
                         let call = |database: &str| format!("{}(", quoted(database, &function.name));
@@ -99,6 +121,7 @@ impl RestoreTarget {
                 target.tables.push(RestoredTable { database, old: Arc::clone(old), new });
             }
         }
+        target.check_names_distinct(case)?;
         let is_global_object = |record: &CatalogChange| {
             matches!(
                 record,
@@ -116,6 +139,21 @@ impl RestoreTarget {
         Ok(target)
     }
 
+    /// Checks that the cluster tells apart the databases and tables of the backup.
+    fn check_names_distinct(&self, case: NameCase) -> Result<()> {
+        let databases = self.original_names.iter().map(|name| (name, None));
+        let tables = self.tables.iter().map(|table| (&table.database, Some(&table.old.name)));
+        let mut seen = HashMap::new();
+        for (database, table) in databases.chain(tables) {
+            let key = (case.database_key(database), table.map(|table| case.table_key(database, table)));
+            let name = table.map_or_else(|| database.clone(), |table| format!("{database}.{table}"));
+            if let Some(earlier) = seen.insert(key, name.clone()) {
+                return Err(Error::NamesDifferInCase { name, earlier });
+            }
+        }
+        Ok(())
+    }
+
     /// Assigns consecutive IDs, starting at `first`, to the tables. Returns the next free ID.
     pub fn renumber(&mut self, first: i64) -> i64 {
         self.tables.iter_mut().fold(first, |next, table| {
@@ -129,12 +167,21 @@ impl RestoreTarget {
         self.tables.iter().flat_map(|table| table.new.physical_ids())
     }
 
-    /// Checks that no restored table exists already. A restore never replaces a table.
+    /// Checks that no restored table exists already. A restore never replaces a table, and adds to a database of
+    /// another letter case only if the statement names it.
     ///
     /// # Errors
     ///
-    /// Returns error 1050 if a table exists.
+    /// Returns error 1050 if a table or such a database exists.
     pub fn check_names_available(&self, schema: &InfoSchema) -> Result<()> {
+        for name in &self.original_names {
+            if let Some(existing) = schema.database(name).filter(|entry| entry.info.name != *name) {
+                return Err(Error::NamesDifferInCase {
+                    name: name.clone(),
+                    earlier: existing.info.name.clone(),
+                });
+            }
+        }
         if let Some(existing) =
             self.tables.iter().find(|table| schema.permanent(&table.database, &table.new.name).is_some())
         {

@@ -10,7 +10,7 @@ use rutile_expr::types::Collation;
 use rutile_parser::ast::{AlterDatabase, CreateDatabase, DatabaseOptions, DropDatabase};
 
 use super::definition::foreign_key;
-use super::{job, program, types, writable_database};
+use super::{access_denied, job, program, types, writable_database};
 
 fn reject_unsupported(options: &DatabaseOptions) -> Result<()> {
     if options.encryption.as_deref().is_some_and(|value| !value.eq_ignore_ascii_case("n")) {
@@ -26,11 +26,15 @@ fn reject_unsupported(options: &DatabaseOptions) -> Result<()> {
 ///
 /// # Errors
 ///
-/// Returns `DbCreateExists` or `WrongDbName`, or fails if an option is invalid.
+/// Returns `DbCreateExists`, `DbAccessDenied` or `WrongDbName`, or fails if an option is invalid.
 pub async fn create(create: &CreateDatabase, ctx: &StatementContext, catalog: &Catalog) -> Result<()> {
     let name = &create.name;
     if name.is_empty() || name.ends_with(' ') {
         return Err(Error::WrongDbName { db: name.clone() });
+    }
+    // MySQL reserves this name in every letter case.
+    if name.eq_ignore_ascii_case("performance_schema") && ctx.schema.database(name).is_none() {
+        return Err(access_denied(name, ctx));
     }
     reject_unsupported(&create.options)?;
     let options = &create.options;
@@ -102,7 +106,7 @@ pub async fn alter(alter: &AlterDatabase, ctx: &StatementContext, catalog: &Cata
 ///
 /// Fails if the database is missing, is a system database, or has tables referenced from outside.
 pub async fn drop(drop: &DropDatabase, ctx: &StatementContext, catalog: &Catalog) -> Result<()> {
-    if drop.name.eq_ignore_ascii_case("mysql") {
+    if ctx.schema.name_case().same_database(&drop.name, "mysql") {
         return Err(Error::NoSystemSchemaAccess);
     }
     let mut tables = None;

@@ -20,9 +20,10 @@ use super::{ResolvedTable, access_denied, database_name, find_table, job, mysql_
 pub async fn drop_tables(drop: &DropTable, ctx: &StatementContext, catalog: &Catalog) -> Result<()> {
     let mut names = Vec::with_capacity(drop.names.len());
     let mut seen = std::collections::HashSet::new();
+    let case = ctx.schema.name_case();
     for name in &drop.names {
         let database = database_name(name, ctx)?;
-        if !seen.insert((database.to_ascii_lowercase(), name.name.to_ascii_lowercase())) {
+        if !seen.insert((case.database_key(&database).into_owned(), case.table_key(&database, &name.name))) {
             return Err(Error::NonUniqTable { table: name.name.clone() });
         }
         names.push((database, name.name.clone()));

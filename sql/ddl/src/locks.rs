@@ -5,7 +5,7 @@
 use std::collections::{BTreeMap, HashSet};
 
 use rutile_catalog::metadata_lock::{LockKey, LockMode, LockRequest, LockSet, LockWait};
-use rutile_catalog::model::{ColumnInfo, InfoSchema, ProgramKind, TableInfo, TableKind};
+use rutile_catalog::model::{ColumnInfo, InfoSchema, NameCase, ProgramKind, TableInfo, TableKind};
 use rutile_catalog::service::Catalog;
 use rutile_error::{Error, Result};
 use rutile_executor::context::StatementContext;
@@ -104,7 +104,8 @@ pub fn new_set(ctx: &StatementContext) -> Result<LockSet> {
 
 /// Returns the locks under which a schema job replaces the definition `old` with `new`. Each comes with its database.
 pub fn for_switch(old: (&str, &TableInfo), new: (&str, &TableInfo), schema: &InfoSchema) -> Vec<LockRequest> {
-    let mut locks = Locks::default();
+    let case = schema.name_case();
+    let mut locks = Locks { case, ..Locks::default() };
     let changes_parents =
         (old.0, &old.1.name) != (new.0, &new.1.name) || old.1.foreign_keys != new.1.foreign_keys;
     for (database, table) in [old, new] {
@@ -121,7 +122,7 @@ pub fn for_switch(old: (&str, &TableInfo), new: (&str, &TableInfo), schema: &Inf
         new.1.columns.iter().any(|changed| changed.id == column.id && changed.ty != column.ty)
     };
     if old.1.columns.iter().any(has_other_type) {
-        requests.insert(0, LockRequest::table(old.0, &old.1.name, LockMode::SharedNoWrite));
+        requests.insert(0, LockRequest::table(case, old.0, &old.1.name, LockMode::SharedNoWrite));
     }
     requests
 }
@@ -139,7 +140,8 @@ pub fn for_statement(statement: &Statement, schema: &InfoSchema, ctx: &Statement
                 && schema.permanent(database, table).is_none_or(|table| table.kind != TableKind::System)
         })
     };
-    let mut locks = Locks::default();
+    let case = schema.name_case();
+    let mut locks = Locks { case, ..Locks::default() };
     match statement {
         S::CreateTable(create) if create.temporary || mysql_tables::is_mysql_table(&create.name, ctx) => {}
         S::DropTable(drop) if drop.temporary => {}
@@ -149,7 +151,7 @@ pub fn for_statement(statement: &Statement, schema: &InfoSchema, ctx: &Statement
             let access = ctx.environment.security_context();
             for (database, table) in create.sources().iter().filter_map(shared) {
                 if access.can_see_table(&database, &table) {
-                    locks.read.push(LockRequest::table(&database, &table, SharedRead));
+                    locks.read.push(LockRequest::table(case, &database, &table, SharedRead));
                 }
             }
             if schema.permanent(&database, &table).is_some() {
@@ -159,7 +161,7 @@ pub fn for_statement(statement: &Statement, schema: &InfoSchema, ctx: &Statement
                 locks.redefine(&database, &table, schema);
                 for parent in parents(create) {
                     let database = parent.schema.as_ref().unwrap_or(&database);
-                    locks.related.push(LockRequest::table(database, &parent.name, Exclusive));
+                    locks.related.push(LockRequest::table(case, database, &parent.name, Exclusive));
                 }
             }
         }
@@ -173,7 +175,7 @@ pub fn for_statement(statement: &Statement, schema: &InfoSchema, ctx: &Statement
             // Whether the names that earlier pairs have used have a table by now.
             let (mut taken, mut has_failed) = (BTreeMap::<LockKey, bool>::new(), false);
             for (from, to) in pairs.iter().filter_map(|(from, to)| qualify(from).zip(qualify(to))) {
-                let key = |(database, table): &(String, String)| LockKey::table(database, table);
+                let key = |(database, table): &(String, String)| LockKey::table(case, database, table);
                 let exists = |name: &(String, String)| {
                     taken
                         .get(&key(name))
@@ -238,9 +240,9 @@ pub fn for_statement(statement: &Statement, schema: &InfoSchema, ctx: &Statement
                 _ => (&[][..], None),
             };
             let tables = tables.iter().filter_map(shared);
-            locks
-                .read
-                .extend(tables.map(|(database, table)| LockRequest::table(&database, &table, SharedRead)));
+            locks.read.extend(
+                tables.map(|(database, table)| LockRequest::table(case, &database, &table, SharedRead)),
+            );
             if verb == Some(MaintenanceOp::Optimize) && !locks.read.is_empty() {
                 locks.define();
             }
@@ -287,6 +289,7 @@ fn parents(create: &CreateTable) -> impl Iterator<Item = &ObjectName> {
 
 #[derive(Default)]
 struct Locks {
+    case: NameCase,
     named: Vec<LockRequest>,
     read: Vec<LockRequest>,
     related: Vec<LockRequest>,
@@ -299,7 +302,7 @@ impl Locks {
 
     fn database(&mut self, database: &str, mode: LockMode) {
         self.define();
-        self.named.push(LockRequest { key: LockKey::schema(database), mode });
+        self.named.push(LockRequest { key: LockKey::schema(self.case, database), mode });
     }
 
     fn alter(&mut self, table: Option<(String, String)>) {
@@ -308,19 +311,24 @@ impl Locks {
 
     fn change(&mut self, database: &str, table: &str, mode: LockMode) {
         self.database(database, LockMode::IntentionExclusive);
-        self.named.push(LockRequest::table(database, table, mode));
+        self.named.push(LockRequest::table(self.case, database, table, mode));
     }
 
     fn change_triggers(&mut self, database: &str, table: &str) {
         self.change(database, table, LockMode::SharedNoWrite);
-        self.related.push(LockRequest::table(database, table, LockMode::Exclusive));
+        self.related.push(LockRequest::table(self.case, database, table, LockMode::Exclusive));
     }
 
     /// Adds a name that gains or loses its table.
     fn redefine(&mut self, database: &str, name: &str, schema: &InfoSchema) {
         self.change_with_children(database, name, schema);
         for key in schema.permanent(database, name).iter().flat_map(|table| &table.foreign_keys) {
-            self.related.push(LockRequest::table(&key.parent_database, &key.parent, LockMode::Exclusive));
+            self.related.push(LockRequest::table(
+                self.case,
+                &key.parent_database,
+                &key.parent,
+                LockMode::Exclusive,
+            ));
         }
     }
 
@@ -332,6 +340,7 @@ impl Locks {
         };
         for child in children {
             self.related.push(LockRequest::table(
+                self.case,
                 &child.database.name,
                 &child.table.name,
                 LockMode::Exclusive,

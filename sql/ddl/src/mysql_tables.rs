@@ -5,25 +5,25 @@
 
 use std::sync::Arc;
 
-use rutile_catalog::model::{TableInfo, TableKind};
+use rutile_catalog::model::{NameCase, TableInfo, TableKind};
 use rutile_executor::context::StatementContext;
 use rutile_parser::ast::{CreateTable, ObjectName, Statement, TableLockType, TableOption};
 
 pub const DATABASE: &str = "mysql";
 
-fn is_in_mysql_database(name: &ObjectName, current: Option<&str>) -> bool {
-    name.schema.as_deref().or(current).is_some_and(|database| database.eq_ignore_ascii_case(DATABASE))
+fn is_in_mysql_database(case: NameCase, name: &ObjectName, current: Option<&str>) -> bool {
+    name.schema.as_deref().or(current).is_some_and(|database| case.same_database(database, DATABASE))
 }
 
 /// Returns whether a name refers to a table in the `mysql` database.
 pub fn is_mysql_table(name: &ObjectName, ctx: &StatementContext) -> bool {
-    is_in_mysql_database(name, ctx.database.as_deref())
+    is_in_mysql_database(ctx.schema.name_case(), name, ctx.database.as_deref())
 }
 
 /// Returns whether a statement writes to `mysql` tables, other than by creating them. `current` is the
 /// current database.
-pub fn writes_mysql_tables(statement: &Statement, current: Option<&str>) -> bool {
-    written_tables(statement).into_iter().any(|name| is_in_mysql_database(name, current))
+pub fn writes_mysql_tables(case: NameCase, statement: &Statement, current: Option<&str>) -> bool {
+    written_tables(statement).into_iter().any(|name| is_in_mysql_database(case, name, current))
 }
 
 /// Returns the statement without its TABLESPACE option.

@@ -23,8 +23,9 @@ pub async fn recover(recover: &RecoverTable, ctx: &StatementContext, catalog: &C
     let name = recover.to.as_ref().unwrap_or(&recover.table.name);
     create_table::check_table_name(name)?;
     let is_match = |definition: &DroppedDefinition| {
-        definition.database.eq_ignore_ascii_case(&database)
-            && definition.table.name.eq_ignore_ascii_case(&recover.table.name)
+        ctx.schema
+            .name_case()
+            .same_table((&definition.database, &definition.table.name), (&database, &recover.table.name))
     };
     let (keys, mut warnings) = gc::update_dropped_tables(catalog, |dropped| {
         let schema = catalog.snapshot();

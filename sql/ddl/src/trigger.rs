@@ -46,8 +46,10 @@ pub(super) async fn create(create: &CreateTrigger, ctx: &StatementContext, catal
         return Err(Error::TriggerOnViewOrTemporaryTable { table: create.table.name.clone() });
     }
     base_table(&ctx.schema, table_database, &create.table.name)?;
-    let entry =
-        ctx.schema.database(&database).filter(|_| database.to_lowercase() == table_database.to_lowercase());
+    let entry = ctx
+        .schema
+        .database(&database)
+        .filter(|_| ctx.schema.name_case().same_database(&database, table_database));
     let info = &entry.ok_or(Error::TriggerInWrongSchema)?.info;
     program::check_variable_types(&create.body.program, info, ctx)?;
     let detail = ProgramDetail::Trigger(TriggerInfo { timing: create.timing, event: create.event });

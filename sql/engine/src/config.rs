@@ -5,6 +5,7 @@ use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
 
 use rutile_base::units::{ByteSize, ReadableDuration};
+use rutile_catalog::model::NameCase;
 use serde::{Deserialize, Serialize};
 
 /// Settings of a SQL server.
@@ -38,6 +39,9 @@ pub struct Config {
     /// Directory that the `file://` locations of BACKUP, RESTORE and EXPORT must be in. If unset, a playground
     /// allows any path and a SQL server allows none.
     pub backup_dir: Option<PathBuf>,
+    /// Letter case of database and table names in a new cluster: 0 (the default) distinguishes it, 1 stores names in lower
+    /// case, 2 keeps but ignores it. An existing cluster keeps its value, and a server with another one refuses to start.
+    pub lower_case_table_names: Option<NameCase>,
     /// Whether the cluster's binary log is enabled at startup, like `SET GLOBAL rutile_binlog = ON`. If false, the
     /// log stays as it is.
     pub binlog: bool,
@@ -148,6 +152,7 @@ impl Default for Config {
             gc_life_time: ReadableDuration::ms(600_000),
             secure_file_priv: None,
             backup_dir: None,
+            lower_case_table_names: None,
             binlog: false,
             slow_query_log: false,
             slow_query_log_file: None,

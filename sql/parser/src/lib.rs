@@ -10,6 +10,7 @@ pub mod keywords;
 pub mod lexer;
 
 pub mod grammar;
+mod name_case;
 pub mod options;
 #[cfg(test)]
 mod tests;
@@ -18,5 +19,6 @@ pub mod text;
 pub use grammar::cursor::IDENT_LENGTH_MAX;
 pub use grammar::program::parse_program;
 pub use grammar::{Parsed, parse_accounts, parse_expr, parse_first, parse_one};
+pub use name_case::NameCase;
 pub use options::ParseOptions;
 pub use text::digest::{Digest, digest};

@@ -1,8 +1,10 @@
-//! The parts of `sql_mode` that change how SQL text is parsed.
+//! The settings that change how SQL text is parsed.
 
 use rutile_expr::SqlMode;
 
-/// The `sql_mode` flags that affect parsing.
+use crate::name_case::NameCase;
+
+/// The `sql_mode` flags and other settings that affect parsing.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Hash)]
 pub struct ParseOptions {
     /// `"x"` is an identifier.
@@ -15,6 +17,8 @@ pub struct ParseOptions {
     pub high_not_precedence: bool,
     /// Spaces are allowed between a built-in function's name and its parenthesis.
     pub ignore_space: bool,
+    /// Determines whether the names of databases and tables are converted to lower case.
+    pub name_case: NameCase,
 }
 
 impl ParseOptions {
@@ -26,6 +30,13 @@ impl ParseOptions {
             no_backslash_escapes: mode.contains(SqlMode::NO_BACKSLASH_ESCAPES),
             high_not_precedence: mode.contains(SqlMode::HIGH_NOT_PRECEDENCE),
             ignore_space: mode.contains(SqlMode::IGNORE_SPACE),
+            name_case: NameCase::default(),
         }
+    }
+
+    /// Returns these options for a cluster with this `lower_case_table_names`.
+    #[must_use]
+    pub fn with_name_case(self, name_case: NameCase) -> ParseOptions {
+        ParseOptions { name_case, ..self }
     }
 }

@@ -14,13 +14,14 @@ use super::model::ColumnId;
 use super::model::ColumnInfo;
 use super::model::DatabaseId;
 use super::model::DatabaseInfo;
+use super::model::NameCase;
 use super::model::TableId;
 use super::model::TableInfo;
 use super::model::TableKind;
 use super::model::ViewAlgorithm;
 use super::model::ViewInfo;
 
-/// The collation of all text columns in system tables.
+/// The collation of the text columns in system tables, except for those of [`name_collation`].
 pub const COLLATION: Collation = Collation::Utf8mb3GeneralCi;
 
 static DATABASES: LazyLock<Vec<(DatabaseInfo, Vec<Arc<TableInfo>>)>> = LazyLock::new(|| {
@@ -30,6 +31,49 @@ static DATABASES: LazyLock<Vec<(DatabaseInfo, Vec<Arc<TableInfo>>)>> = LazyLock:
 /// Returns the system databases and their tables, which have negative IDs.
 pub fn databases() -> impl Iterator<Item = (DatabaseInfo, Vec<Arc<TableInfo>>)> {
     DATABASES.iter().cloned()
+}
+
+/// Like [`databases`], where the columns that hold the names of databases and tables have their [`name_collation`].
+pub fn databases_with(case: NameCase) -> impl Iterator<Item = (DatabaseInfo, Vec<Arc<TableInfo>>)> {
+    databases().map(move |(info, mut tables)| {
+        for table in &mut tables {
+            for offset in 0..table.columns.len() {
+                if holds_names(&info.name, &table.name, &table.columns[offset].name) {
+                    Arc::make_mut(table).columns[offset].ty.collation = name_collation(case);
+                }
+            }
+        }
+        (info, tables)
+    })
+}
+
+/// Returns the collation of the names of databases and tables, in system tables and in the results of SHOW.
+pub fn name_collation(case: NameCase) -> Collation {
+    if case == NameCase::Sensitive { Collation::Utf8mb3Bin } else { COLLATION }
+}
+
+/// Returns whether MySQL compares the values of a column as names of databases or tables. Other columns with such names,
+/// such as those of `performance_schema`, always ignore case.
+fn holds_names(database: &str, table: &str, column: &str) -> bool {
+    match (database, table) {
+        ("information_schema", "INNODB_FOREIGN" | "INNODB_FOREIGN_COLS") => {
+            matches!(column, "ID" | "FOR_NAME" | "REF_NAME")
+        }
+        ("information_schema", "FILES") => false,
+        ("information_schema", _) if table.starts_with("INNODB_") || table.ends_with("_PRIVILEGES") => false,
+        ("information_schema", _) => {
+            column.ends_with("_SCHEMA")
+                || column.ends_with("TABLE_NAME")
+                || matches!(column, "SCHEMA_NAME" | "VIEW_NAME" | "EVENT_OBJECT_TABLE")
+        }
+        ("mysql", "db" | "tables_priv" | "columns_priv" | "procs_priv") => {
+            matches!(column, "Db" | "Table_name")
+        }
+        ("mysql", "innodb_table_stats" | "innodb_index_stats") => {
+            matches!(column, "database_name" | "table_name")
+        }
+        _ => false,
+    }
 }
 
 fn parse(text: &str) -> Vec<(DatabaseInfo, Vec<Arc<TableInfo>>)> {

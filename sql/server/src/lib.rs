@@ -44,6 +44,7 @@ use auth::AuthState;
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use rutile_catalog::Catalog;
+use rutile_catalog::model::NameCase;
 use rutile_catalog::peers::Peers;
 use rutile_catalog::statistics::worker::StatsWorker;
 use rutile_ddl::job::context::JobHost;
@@ -64,6 +65,19 @@ const EXCESS_SOCKETS_MAX: usize = 16;
 #[derive(Debug, thiserror::Error)]
 #[error("{0}")]
 pub struct StartError(pub String);
+
+/// Returns the cluster's `lower_case_table_names`. A new cluster gets the `configured` value, and any other must have it.
+async fn name_case(client: &Client, configured: Option<NameCase>) -> Result<NameCase, StartError> {
+    let stored = rutile_catalog::meta::name_case::initialize(client, configured.unwrap_or_default()).await;
+    let stored = stored.map_err(|e| StartError(format!("cannot read the catalog: {e}")))?;
+    match configured.filter(|configured| *configured != stored) {
+        Some(configured) => Err(StartError(format!(
+            "lower-case-table-names is {configured}, but the cluster was created with {stored}, which cannot be changed: \
+             remove the setting, or set it to {stored}"
+        ))),
+        None => Ok(stored),
+    }
+}
 
 /// State shared by all connections of a server.
 pub(crate) struct Shared {
@@ -122,10 +136,12 @@ impl Server {
             rutile_catalog::foreign_data::check(&client).await.map_err(|e| StartError(e.to_string()))?;
             let refused = |e: rutile_error::Error| StartError(e.to_string());
             rutile_catalog::service::release::check_servers_stopped(&client).await.map_err(refused)?;
+            let name_case = name_case(&client, config.lower_case_table_names).await?;
             let entered = timeline::enter(&client).await;
             entered.map_err(|e| StartError(format!("cannot start the recovered cluster's timeline: {e}")))?;
             peers.claim_number().await.map_err(|e| StartError(format!("cannot read the catalog: {e}")))?;
-            let catalog = Catalog::start(client.clone(), config.lease_file.as_deref(), peers).await;
+            let catalog =
+                Catalog::start(client.clone(), config.lease_file.as_deref(), peers, name_case).await;
             let catalog = catalog.map_err(|e| StartError(format!("cannot read the catalog: {e}")))?;
             rutile_catalog::service::release::exclude_servers(&client).await.map_err(refused)?;
             let instance = Instance::new(config, client, catalog);

@@ -80,8 +80,8 @@ INSERT INTO scratch VALUES (1);
 CREATE TABLE dropped (id INT);
 DROP TABLE scratch, dropped;
 
--- Names in another case, a change that MySQL cannot make online, and a generated invisible primary key.
-ALTER TABLE LOGGED.Changed MODIFY a BIGINT, ALGORITHM = INPLACE, LOCK = NONE;
+-- A change that MySQL cannot make online, and a generated invisible primary key.
+ALTER TABLE logged.changed MODIFY a BIGINT, ALGORITHM = INPLACE, LOCK = NONE;
 SET sql_generate_invisible_primary_key = ON;
 CREATE TABLE generated_key (a INT);
 SET sql_generate_invisible_primary_key = OFF;

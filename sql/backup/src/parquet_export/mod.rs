@@ -60,7 +60,7 @@ pub fn export_parquet<'a>(
     catalog: &'a Catalog,
 ) -> BoxFuture<'a, Result<BackupSummary>> {
     Box::pin(async move {
-        let scope = BackupScope::from_objects(&statement.objects, ctx)?;
+        let scope = BackupScope::from_objects(ctx.schema.name_case(), &statement.objects, ctx)?;
         let storage = BackupStorage::open(&statement.url, backup_dir).map_err(as_export_error)?;
         let progress = BackupProgress::new(&statement.options, ctx.memory.quota_bytes());
         let subject = format!("{scope} to {}", storage.location);
@@ -221,14 +221,16 @@ impl Export<'_> {
                         let name = format!("{db}.{}", table.name);
                         return Err(Error::WrongObject { name, expected: "BASE TABLE" });
                     }
-                    Some(table) if self.scope.has_table(db, table) => {}
+                    Some(table) if self.scope.has_table(schema.name_case(), db, table) => {}
                     _ => return Err(Error::NoSuchTable { db: db.to_owned(), table: name.name.clone() }),
                 }
             }
         }
         let mut tables = Vec::new();
         for (database, table) in schema.all_tables() {
-            if table.kind == TableKind::Base && table.id.0 > 0 && self.scope.has_table(&database.name, table)
+            if table.kind == TableKind::Base
+                && table.id.0 > 0
+                && self.scope.has_table(schema.name_case(), &database.name, table)
             {
                 let directory =
                     [directory_name(&database.name, database.id.0), directory_name(&table.name, table.id.0)];

@@ -79,7 +79,7 @@ pub fn view(
     current: Option<&str>,
     is_ansi: bool,
 ) -> Result<String> {
-    let is_current = current.is_some_and(|current| current.eq_ignore_ascii_case(database));
+    let is_current = current == Some(database);
     let query = match &view.parse()? {
         Statement::Query(query) => query.text_relative_to(is_current.then_some(database)),
         _ => None,

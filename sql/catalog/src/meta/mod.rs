@@ -5,6 +5,7 @@
 //! ```text
 //! m/v                       schema version, decimal, in a JSON string; every change writes it, which serializes them
 //! m/n                       last allocated database or table ID, decimal
+//! m/L                       `lower_case_table_names`, decimal; see `name_case`
 //! m/d database_id           DatabaseInfo as JSON
 //! m/t database_id table_id  TableInfo as JSON
 //! m/r database_id kind name  StoredProgram as JSON: a procedure, function or event
@@ -43,6 +44,7 @@
 pub mod binlog;
 pub mod endpoint;
 pub mod event_runs;
+pub mod name_case;
 pub mod prepared;
 pub(crate) mod schema_diff;
 pub mod sequence;
@@ -64,7 +66,9 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use self::schema_diff::{SchemaDiff, VERSIONS_MAX};
-use super::model::{CatalogChange, DatabaseId, DatabaseInfo, ProgramKey, StoredProgram, TableId, TableInfo};
+use super::model::{
+    CatalogChange, DatabaseId, DatabaseInfo, NameCase, ProgramKey, StoredProgram, TableId, TableInfo,
+};
 use crate::model::binding::Bindings;
 use crate::model::job::{ControlRequest, DdlJob, JobId, JobProgress, Subtasks};
 use crate::model::resource_group::ResourceGroups;
@@ -207,6 +211,7 @@ impl DroppedTable {
 /// A fully loaded schema version.
 pub struct LoadedSchema {
     pub version: i64,
+    pub name_case: NameCase,
     pub databases: Vec<(DatabaseInfo, Vec<TableInfo>)>,
 }
 
@@ -367,7 +372,8 @@ pub fn load(snapshot: &Snapshot) -> BoxFuture<'_, Result<LoadedSchema>> {
                 }
             }
         }
-        Ok(LoadedSchema { version, databases: loaded })
+        let name_case = name_case::read(snapshot).await?.unwrap_or_default();
+        Ok(LoadedSchema { version, name_case, databases: loaded })
     })
 }
 
@@ -483,7 +489,7 @@ pub fn accounts<'a>(
         }
         let pairs = snapshot.scan(KeyRange::prefix(ACCOUNT_PREFIX), ScanOptions::default()).collect().await?;
         let accounts = pairs.iter().map(|pair| Account::decode(&pair.value)).collect::<Result<Vec<_>>>()?;
-        Ok(Arc::new(AccountSet::new(version, accounts)))
+        Ok(Arc::new(AccountSet::new(version, accounts).with_name_case(cached.name_case())))
     })
 }
 

@@ -381,7 +381,7 @@ impl Queue {
             {
                 let (party, mode) = (Party::PreparedTransaction, LockMode::SharedWrite);
                 let entry = Entry { party, serial: 0, mode, state: TicketState::Granted };
-                table.add(&LockKey::table(&database.name, &prepared.name), entry);
+                table.add(&LockKey::table(self.schema.name_case(), &database.name, &prepared.name), entry);
             }
         }
         self.table = table;

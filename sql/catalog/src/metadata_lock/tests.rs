@@ -32,7 +32,7 @@ struct Session {
 }
 
 fn lock(table: &str, mode: LockMode) -> LockRequest {
-    LockRequest::table("db", table, mode)
+    LockRequest::table(crate::model::NameCase::default(), "db", table, mode)
 }
 
 impl Cluster {

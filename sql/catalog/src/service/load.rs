@@ -175,7 +175,8 @@ async fn load_objects(snapshot: &Snapshot) -> Result<InfoSchema> {
         let freeze =
             |tables: Vec<TableInfo>| -> Vec<Arc<TableInfo>> { tables.into_iter().map(Arc::new).collect() };
         let stored = loaded.databases.into_iter().map(|(info, tables)| (info, freeze(tables)));
-        Ok(InfoSchema::new(loaded.version, system_schema::databases().chain(stored)).with_programs(programs))
+        let databases = system_schema::databases_with(loaded.name_case).chain(stored);
+        Ok(InfoSchema::with_name_case(loaded.name_case, loaded.version, databases).with_programs(programs))
     };
     compute(build).await
 }

@@ -37,7 +37,9 @@ use self::tasks::{ClusterTask, TaskAssignment};
 use self::write::{stamp, write};
 use super::foreign_data;
 use super::meta::{self, Meta};
-use super::model::{CatalogChange, InfoSchema, TableAccess, TableChange, TableId, TableInfo, TableKey};
+use super::model::{
+    CatalogChange, InfoSchema, NameCase, TableAccess, TableChange, TableId, TableInfo, TableKey,
+};
 use crate::auto_increment::Counters;
 use crate::meta::schema_diff::SchemaDiff;
 use crate::metadata_lock::LockManager;
@@ -103,6 +105,7 @@ type Decide<'a> =
 /// One SQL server's view of the catalog.
 pub struct Catalog {
     client: Client,
+    name_case: NameCase,
     current: RwLock<SchemaPin>,
     schema_users: Arc<SchemaUsers>,
     metadata_locks: Arc<LockManager>,
@@ -134,7 +137,7 @@ pub struct Catalog {
 impl Catalog {
     /// Loads the catalog, bootstrapping it in a new cluster, and refreshes it until [`Catalog::stop`]. Until then
     /// it also keeps the client's liveness lease, whose id it saves in `lease_file` for the next process. That file must
-    /// be in a directory that this process has locked.
+    /// be in a directory that this process has locked. `name_case` is the result of [`meta::name_case::initialize`].
     ///
     /// # Errors
     ///
@@ -143,6 +146,7 @@ impl Catalog {
         client: Client,
         lease_file: Option<&Path>,
         peers: Arc<Peers>,
+        name_case: NameCase,
     ) -> BoxFuture<'_, Result<Arc<Catalog>>> {
         Box::pin(async move {
             let stop = CancellationToken::new();
@@ -153,7 +157,8 @@ impl Catalog {
                 metadata_locks: LockManager::new(client.clone(), peers.id(), may_be_alone),
                 membership: Membership::new(client.clone(), peers, predecessor),
                 client,
-                current: RwLock::new(SchemaPin::new(Arc::new(InfoSchema::default()))),
+                name_case,
+                current: RwLock::new(SchemaPin::new(Arc::new(InfoSchema::empty(name_case)))),
                 installed_at: Mutex::new(Instant::now()),
                 views_checked: AtomicI64::new(0),
                 version: AtomicI64::new(0),
@@ -209,6 +214,11 @@ impl Catalog {
     /// Returns the RPC service between SQL servers.
     pub fn peers(&self) -> &Peers {
         &self.membership.peers
+    }
+
+    /// Returns the cluster's `lower_case_table_names`.
+    pub fn name_case(&self) -> NameCase {
+        self.name_case
     }
 
     /// Returns the latest cached snapshot. Holding it does not block schema changes.

@@ -360,7 +360,11 @@ impl StatsWorker {
     fn is_due(&self, (database, table): &TableEntry, counts: TableCounts, settings: AutoAnalyze) -> bool {
         // A dump is loaded under LOCK TABLES … WRITE, and statistics of a part of it would soon be outdated.
         self.is_outdated(table, counts, settings)
-            && !self.catalog.metadata_locks().is_write_locked(&LockKey::table(&database.name, &table.name))
+            && !self.catalog.metadata_locks().is_write_locked(&LockKey::table(
+                self.catalog.name_case(),
+                &database.name,
+                &table.name,
+            ))
     }
 
     fn is_outdated(&self, table: &TableInfo, counts: TableCounts, settings: AutoAnalyze) -> bool {

@@ -79,7 +79,8 @@ pub async fn lower(
         return Ok(());
     }
     let lock = locks::new_set(ctx)?;
-    lock.acquire(&[LockRequest::table(database, &table.name, LockMode::Exclusive)], ctx.lock_wait()).await?;
+    let request = LockRequest::table(ctx.schema.name_case(), database, &table.name, LockMode::Exclusive);
+    lock.acquire(&[request], ctx.lock_wait()).await?;
     let (_, current) = lookup_table(&catalog.snapshot(), database, &table.name, ctx)?;
     let largest = largest_value(&current, ctx).await?;
     let change = catalog.change(|schema, _| {

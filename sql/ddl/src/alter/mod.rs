@@ -159,7 +159,7 @@ async fn run(
     let database = database_name(name, ctx)?;
     if catalog.snapshot().table(&database, &name.name).is_none() {
         // The table may be about to appear.
-        let request = LockRequest::table(&database, &name.name, LockMode::Shared);
+        let request = LockRequest::table(ctx.schema.name_case(), &database, &name.name, LockMode::Shared);
         locks::new_set(ctx)?.acquire(&[request], ctx.lock_wait()).await?;
     }
     let table = base_table(&catalog.snapshot(), &database, &name.name, ctx)?;
@@ -252,17 +252,20 @@ async fn start_job(
     catalog: &Catalog,
 ) -> Result<(DdlJob, Conditions)> {
     let (lock, new_name) = (locks::new_set(ctx)?, planned.renamed.as_ref());
-    let mut initial = vec![LockRequest::table(database, name, LockMode::SharedUpgradable)];
-    initial.extend(new_name.map(|(database, name)| LockRequest::table(database, name, LockMode::Exclusive)));
+    let case = ctx.schema.name_case();
+    let mut initial = vec![LockRequest::table(case, database, name, LockMode::SharedUpgradable)];
+    initial.extend(
+        new_name.map(|(database, name)| LockRequest::table(case, database, name, LockMode::Exclusive)),
+    );
     let added_keys = || planned.table.foreign_keys.iter().filter(|key| !key.state.is_public());
     // A new key must not overtake a statement that waits to truncate, rename or drop its parent.
     let parents = added_keys()
-        .map(|key| LockRequest::table(&key.parent_database, &key.parent, LockMode::SharedUpgradable));
+        .map(|key| LockRequest::table(case, &key.parent_database, &key.parent, LockMode::SharedUpgradable));
     initial.extend(parents.collect::<BTreeSet<_>>());
     // MySQL waits for read locks before a change in place, but only after a copy. It copies to check a new foreign key.
     let copies = planned.algorithm == DdlAlgorithm::Copy
         || ctx.settings.foreign_key_checks && added_keys().next().is_some();
-    let online = (!copies).then(|| LockRequest::table(database, name, LockMode::OnlineChange));
+    let online = (!copies).then(|| LockRequest::table(case, database, name, LockMode::OnlineChange));
     // This saves most statements a second round. One that renames the table usually goes on to an exclusive lock.
     initial.extend(online.clone().filter(|_| new_name.is_none()));
     let mut requests = Vec::new();
@@ -371,7 +374,7 @@ pub fn alter_table(
     }
     if let Some((database, _)) = &altered.renamed
         && !table.triggers.is_empty()
-        && database.to_lowercase() != fk_context.database.to_lowercase()
+        && !ctx.schema.name_case().same_database(database, fk_context.database)
     {
         return Err(Error::TriggerInWrongSchema);
     }

@@ -232,7 +232,8 @@ pub async fn execute(
     // Validate the statement before blocking other sessions.
     edit(&lookup_table(&catalog.snapshot(), &database, &name.name, ctx)?.1, action, None, ctx)?;
     let lock = locks::new_set(ctx)?;
-    lock.acquire(&[LockRequest::table(&database, &name.name, LockMode::Exclusive)], ctx.lock_wait()).await?;
+    let request = LockRequest::table(ctx.schema.name_case(), &database, &name.name, LockMode::Exclusive);
+    lock.acquire(&[request], ctx.lock_wait()).await?;
     let names = (database.clone(), name.name.as_str());
     let restarts_counter = matches!(action, PartitionAction::Truncate(PartitionNames::All));
     let change = catalog.change(|schema, ids| {
@@ -351,8 +352,10 @@ async fn exchange(
     };
     let client = catalog.client();
     let mut ids = (TableId(0), TableId(0));
-    let mut requests = [(database, name), (other_database.as_str(), other.name.as_str())]
-        .map(|(database, table)| LockRequest::table(database, table, LockMode::Exclusive));
+    let mut requests =
+        [(database, name), (other_database.as_str(), other.name.as_str())].map(|(database, table)| {
+            LockRequest::table(ctx.schema.name_case(), database, table, LockMode::Exclusive)
+        });
     requests.sort();
     let lock = locks::new_set(ctx)?;
     lock.acquire(&requests, ctx.lock_wait()).await?;

@@ -109,7 +109,12 @@ impl<'a> ForeignKeyContext<'a> {
     }
 
     fn names_table(&self, table: &TableInfo, database: &str, name: &str) -> bool {
-        self.database.eq_ignore_ascii_case(database) && table.name.eq_ignore_ascii_case(name)
+        self.schema.name_case().same_table((self.database, &table.name), (database, name))
+    }
+
+    /// Returns the name of a database as it is spelled in its definition, if it exists.
+    fn database_name(&self, name: &str) -> String {
+        self.schema.database(name).map_or(name, |entry| entry.info.name.as_str()).to_owned()
     }
 }
 
@@ -140,7 +145,8 @@ pub fn build(
         return Ok(None);
     }
     let reference = &def.reference;
-    let parent_database = reference.table.schema.clone().unwrap_or_else(|| context.database.to_owned());
+    let parent_database =
+        context.database_name(reference.table.schema.as_deref().unwrap_or(context.database));
     let parent_name = reference.table.name.clone();
     let parent = match context.names_table(table, &parent_database, &parent_name) {
         true => Some(table),
@@ -186,7 +192,7 @@ pub fn build(
         if !has_unique_key(&key, parent) {
             warn_non_standard(&key, context);
         }
-        normalize_parent_names(&mut key, parent, context);
+        normalize_parent_names(&mut key, parent);
     }
     Ok(Some(key))
 }
@@ -210,10 +216,7 @@ fn warn_non_standard(key: &ForeignKeyInfo, context: ForeignKeyContext<'_>) {
 }
 
 /// Normalizes the key's parent names to the spelling in the parent's definition.
-fn normalize_parent_names(key: &mut ForeignKeyInfo, parent: &TableInfo, context: ForeignKeyContext<'_>) {
-    if let Some(database) = context.schema.database(&key.parent_database) {
-        key.parent_database.clone_from(&database.info.name);
-    }
+fn normalize_parent_names(key: &mut ForeignKeyInfo, parent: &TableInfo) {
     key.parent.clone_from(&parent.name);
     for name in &mut key.parent_columns {
         if let Some(offset) = parent.column_offset(name) {
@@ -463,7 +466,7 @@ pub fn propagate(
         if let Some(old) = old {
             rename_columns(&mut key, old, new, &child.name)?;
         }
-        key.parent_database = to.to_owned();
+        key.parent_database = context.database_name(to);
         key.parent = new.name.clone();
         // Without checks, related tables can be converted to another character set one at a time.
         let needs_same_collation = context.checks || old.is_none();
@@ -520,7 +523,7 @@ fn rename_constraints(old: &TableInfo, new: &mut TableInfo, to: &str, context: F
             key.name = format!("{name}_ibfk_{number}");
         }
         if context.names_table(old, &key.parent_database, &key.parent) {
-            key.parent_database = to.to_owned();
+            key.parent_database = context.database_name(to);
             key.parent.clone_from(&name);
             for column in &mut key.parent_columns {
                 let id = old.column_offset(column).map(|offset| old.columns[offset].id);

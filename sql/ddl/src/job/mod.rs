@@ -153,7 +153,12 @@ pub fn locks_for_next_step(job: &DdlJob, schema: &InfoSchema) -> Vec<LockRequest
         return Vec::new();
     }
     if !is_renamed && stages::definitions_coexist(work) {
-        return vec![LockRequest::table(&job.database, &work.old.name, LockMode::OnlineChange)];
+        return vec![LockRequest::table(
+            schema.name_case(),
+            &job.database,
+            &work.old.name,
+            LockMode::OnlineChange,
+        )];
     }
     locks::for_switch((&job.database, &work.old), (&work.database, &work.target), schema)
 }

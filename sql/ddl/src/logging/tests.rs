@@ -27,7 +27,8 @@ fn table() -> Arc<TableInfo> {
 
 fn schema(tables: Vec<Arc<TableInfo>>) -> InfoSchema {
     let database = DatabaseInfo { id: DatabaseId(1), name: "d".to_owned(), collation: Collation::DEFAULT };
-    InfoSchema::new(1, [(database, tables)]).with_binlog(true)
+    InfoSchema::with_name_case(rutile_parser::NameCase::Insensitive, 1, [(database, tables)])
+        .with_binlog(true)
 }
 
 #[test]

@@ -32,11 +32,11 @@ pub(crate) async fn bind(caller: &mut Caller<'_>, bind: &BindingStatement) -> Re
     };
     let change = |bindings: &mut Bindings| {
         if let Some(binding) = &created {
-            bindings.put(binding.clone());
+            bindings.put(options.name_case, binding.clone());
         }
         if let Some((digest, database)) = &target {
             let enabled = if let BindingAction::Enable(enabled) = bind.action { Some(enabled) } else { None };
-            bindings.change(*database, digest, enabled);
+            bindings.change(options.name_case, *database, digest, enabled);
         }
         Ok(())
     };

@@ -1,11 +1,12 @@
 //! Refuses scripts that define two objects whose names differ only in letter case.
 //!
-//! Such names denote one object here, and two on a case-sensitive MySQL server. The `DROP TABLE IF EXISTS users` of its dump
-//! would silently remove the table `Users` that the dump has just loaded, and `CREATE … IF NOT EXISTS` would merge the two.
+//! With `lower_case_table_names = 2` such names denote one object, and two on a case-sensitive MySQL server. The
+//! `DROP TABLE IF EXISTS users` of its dump would silently remove the table `Users` that the dump has just loaded, and
+//! `CREATE … IF NOT EXISTS` would merge the two.
 
 use std::collections::HashSet;
 
-use rutile_catalog::model::InfoSchema;
+use rutile_catalog::model::{InfoSchema, NameCase};
 use rutile_error::{Error, Result};
 use rutile_parser::ast::{ObjectName, Statement, ViewAction};
 
@@ -28,6 +29,9 @@ impl CreatedNames {
         current: Option<&str>,
         schema: &InfoSchema,
     ) -> Result<()> {
+        if schema.name_case() != NameCase::Insensitive {
+            return Ok(());
+        }
         let table = |name: &ObjectName| {
             Some((Some(name.schema.as_deref().or(current)?.to_lowercase()), name.name.clone()))
         };

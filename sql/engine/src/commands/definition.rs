@@ -58,7 +58,11 @@ pub(super) async fn execute_ddl(
     // The statement has taken effect, even if it has lost its locks since.
     liveness::unfenced(refresh_views(caller, statement)).await?;
     if let Statement::DropDatabase(drop) = statement
-        && caller.frame.database.as_ref().is_some_and(|current| current.eq_ignore_ascii_case(&drop.name))
+        && caller
+            .frame
+            .database
+            .as_ref()
+            .is_some_and(|current| ctx.schema.name_case().same_database(current, &drop.name))
     {
         caller.frame.set_database(None);
         caller.frame.state.changes.lock().database = Some(String::new());

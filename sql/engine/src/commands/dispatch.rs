@@ -159,14 +159,22 @@ async fn authorize_and_run(
             _ => {}
         }
     }
-    if mysql_tables::writes_mysql_tables(statement, caller.frame.database.as_deref()) {
+    if mysql_tables::writes_mysql_tables(
+        caller.frame.name_case(),
+        statement,
+        caller.frame.database.as_deref(),
+    ) {
         caller.frame.identity.check_writable()?;
         mysql_tables::shadow(statement, &caller.statement_context(&request, false));
     }
     if class != Class::Plan {
         privileges::check(caller.frame, statement)?;
         if let Some(objects) = &mut caller.objects {
-            objects.handlers.release_for(statement, caller.frame.database.as_deref());
+            objects.handlers.release_for(
+                caller.frame.name_case(),
+                statement,
+                caller.frame.database.as_deref(),
+            );
         }
     }
     match statement {
@@ -186,7 +194,7 @@ async fn authorize_and_run(
         _ => {
             let (ctx, _fence) = Box::pin(table_locks::lock_for(caller, statement, &request)).await?;
             if let Some(objects) = &mut caller.objects {
-                objects.handlers.flush_exclusively_locked(&caller.frame.locks);
+                objects.handlers.flush_exclusively_locked(caller.frame.name_case(), &caller.frame.locks);
             }
             Box::pin(run_command(caller, statement, class, &ctx)).await
         }

@@ -458,7 +458,7 @@ pub(crate) fn use_database(frame: &mut Frame, name: &str) -> Result<()> {
         return Err(access.denied_database(name));
     }
     let schema = frame.instance().catalog.snapshot();
-    let entry = schema.database(name).ok_or_else(|| Error::BadDb { db: name.to_owned() })?;
+    let entry = schema.database(name).ok_or_else(|| Error::BadDb { db: schema.name_case().stored(name) })?;
     let collation = entry.info.collation;
     frame.set_database(Some(entry.info.name.clone()));
     frame.state.variables.write().set([

@@ -11,7 +11,7 @@ use crate::transaction::OpenTransaction;
 use crate::transaction::explicit_locks::{ExplicitLocks, check_locked};
 use rutile_auth::Privileges;
 use rutile_catalog::metadata_lock::{LockKey, LockMode, LockOwner, LockRequest, LockWait, RowChanges};
-use rutile_catalog::model::{InfoSchema, TableInfo, TableKind};
+use rutile_catalog::model::{InfoSchema, NameCase, TableInfo, TableKind};
 use rutile_catalog::service::liveness::StatementFence;
 use rutile_ddl::locks::{self, Batch, OnDeadlock};
 use rutile_error::{Error, Result};
@@ -103,7 +103,7 @@ pub(crate) async fn lock_tables(
     ctx: &Arc<StatementContext>,
 ) -> Result<()> {
     unlock_named_tables(caller).await;
-    let mut named = Vec::with_capacity(tables.len());
+    let (mut named, case) = (Vec::with_capacity(tables.len()), ctx.schema.name_case());
     for (name, _, lock) in tables {
         let database = ctx.database_of(name)?;
         let is_write = *lock == TableLockType::Write;
@@ -119,7 +119,7 @@ pub(crate) async fn lock_tables(
         named.push((database, name.name.as_str(), *lock));
     }
     let requests = |schema: &InfoSchema| match is_flush {
-        true => flush_locks(&named),
+        true => flush_locks(case, &named),
         false => table_locks(&named, schema, ctx.settings.foreign_key_checks),
     };
     check_no_global_read_lock(caller, &requests(&ctx.schema))?;
@@ -129,12 +129,12 @@ pub(crate) async fn lock_tables(
     }
     let schema = caller.frame.instance().catalog.snapshot();
     for (database, table, _) in &named {
-        schema.database(database).ok_or_else(|| Error::BadDb { db: database.to_lowercase() })?;
-        let missing = || Error::NoSuchTable { db: database.to_lowercase(), table: table.to_lowercase() };
+        schema.database(database).ok_or_else(|| Error::BadDb { db: (*database).to_owned() })?;
+        let missing = || Error::NoSuchTable { db: (*database).to_owned(), table: (*table).to_owned() };
         schema.permanent(database, table).ok_or_else(missing)?;
     }
     let explicit: HashSet<_> =
-        named.iter().map(|(database, table, _)| LockKey::table(database, table)).collect();
+        named.iter().map(|(database, table, _)| LockKey::table(case, database, table)).collect();
     let keys = requests(&schema).into_iter().flat_map(|batch| batch.requests).map(|request| request.key);
     let unnamed = keys.filter(|key| key.table_name().is_some() && !explicit.contains(key)).collect();
     caller.txn.locked_tables = Some(ExplicitLocks { unnamed, ..locked });
@@ -248,11 +248,11 @@ pub(crate) async fn lock_new_names(
         }
         _ => return Ok(()),
     };
-    let mut requests = Vec::new();
+    let (mut requests, case) = (Vec::new(), ctx.schema.name_case());
     for name in names {
         let database = ctx.database_of(name)?;
         if ctx.schema.permanent(database, &name.name).is_none() {
-            requests.push(LockRequest::table(database, &name.name, LockMode::SharedNoReadWrite));
+            requests.push(LockRequest::table(case, database, &name.name, LockMode::SharedNoReadWrite));
         }
     }
     locked.set.acquire(&requests, ctx.lock_wait()).await
@@ -273,6 +273,7 @@ pub(crate) fn unlock_unused_names(caller: &mut Caller<'_>) {
 
 /// Checks that a session in LOCK TABLES mode may run a statement that has no plan.
 fn check_ddl(locks: &LockOwner, statement: &Statement, ctx: &StatementContext) -> Result<()> {
+    let case = ctx.schema.name_case();
     let names: Vec<&ObjectName> = match statement {
         Statement::CreateTable(create) if create.temporary => return Ok(()),
         Statement::DropTable(drop) if drop.temporary => return Ok(()),
@@ -282,7 +283,7 @@ fn check_ddl(locks: &LockOwner, statement: &Statement, ctx: &StatementContext) -
                 let is_own =
                     |table: &Arc<TableInfo>| table.id.is_temporary() || table.kind == TableKind::System;
                 if position == 0 || !ctx.schema.table(database, &name.name).is_some_and(is_own) {
-                    check_locked(locks, database, &name.name, false)?;
+                    check_locked(locks, case, database, &name.name, false)?;
                 }
             }
             return Ok(());
@@ -308,6 +309,7 @@ fn check_ddl(locks: &LockOwner, statement: &Statement, ctx: &StatementContext) -
             let database = create.table.schema.as_deref().or(create.name.schema.as_deref());
             check_locked(
                 locks,
+                case,
                 database.map_or_else(|| ctx.current_database(), Ok)?,
                 &create.table.name,
                 true,
@@ -317,7 +319,7 @@ fn check_ddl(locks: &LockOwner, statement: &Statement, ctx: &StatementContext) -
         Statement::DropProgram { kind: rutile_catalog::model::ProgramKind::Trigger, name, .. } => {
             let database = ctx.database_of(name)?;
             if let Some(table) = rutile_ddl::trigger::table_of(&ctx.schema, database, &name.name) {
-                check_locked(locks, database, &table.name, true)?;
+                check_locked(locks, case, database, &table.name, true)?;
             }
             return Ok(());
         }
@@ -338,7 +340,7 @@ fn check_ddl(locks: &LockOwner, statement: &Statement, ctx: &StatementContext) -
     for name in names {
         let database = ctx.database_of(name)?;
         if ctx.schema.temporary(database, &name.name).is_none() {
-            check_locked(locks, database, &name.name, true)?;
+            check_locked(locks, case, database, &name.name, true)?;
         }
     }
     // Writes to the table will read its new parents.
@@ -347,7 +349,7 @@ fn check_ddl(locks: &LockOwner, statement: &Statement, ctx: &StatementContext) -
             if let AlterAction::AddConstraint(TableConstraint::ForeignKey { reference, .. }) = action {
                 let database = reference.table.schema.as_deref().or(alter.table.schema.as_deref());
                 let database = database.map_or_else(|| ctx.current_database(), Ok)?;
-                check_locked(locks, database, &reference.table.name, false)?;
+                check_locked(locks, case, database, &reference.table.name, false)?;
             }
         }
     }
@@ -355,9 +357,10 @@ fn check_ddl(locks: &LockOwner, statement: &Statement, ctx: &StatementContext) -
 }
 
 /// Returns the locks of `FLUSH TABLES … WITH READ LOCK`, which also excludes the backup lock and a second such statement.
-fn flush_locks(named: &[(&str, &str, TableLockType)]) -> Vec<Batch> {
-    let tables =
-        named.iter().map(|(database, name, _)| LockRequest::table(database, name, LockMode::SharedNoWrite));
+fn flush_locks(case: NameCase, named: &[(&str, &str, TableLockType)]) -> Vec<Batch> {
+    let tables = named
+        .iter()
+        .map(|(database, name, _)| LockRequest::table(case, database, name, LockMode::SharedNoWrite));
     let mut requests: Vec<LockRequest> = tables.chain([LockRequest::DEFINE]).collect();
     requests.sort_unstable();
     vec![Batch::new(requests)]
@@ -373,17 +376,20 @@ fn table_locks(
 ) -> Vec<Batch> {
     let mode = |is_write| if is_write { LockMode::SharedNoReadWrite } else { LockMode::SharedReadOnly };
     let (mut sorted, mut opened, mut implied, mut local) = (Vec::new(), Vec::new(), Vec::new(), Vec::new());
-    let mut has_failed = false;
+    let (mut has_failed, case) = (false, schema.name_case());
     for &(database, name, lock) in named {
         let is_write = lock == TableLockType::Write;
         if lock == TableLockType::ReadLocal {
-            opened.extend((!has_failed).then(|| LockRequest::table(database, name, LockMode::SharedRead)));
-            local.push(LockRequest::table(database, name, LockMode::SharedReadOnly));
+            opened.extend(
+                (!has_failed).then(|| LockRequest::table(case, database, name, LockMode::SharedRead)),
+            );
+            local.push(LockRequest::table(case, database, name, LockMode::SharedReadOnly));
         } else {
-            sorted.push(LockRequest::table(database, name, mode(is_write)));
+            sorted.push(LockRequest::table(case, database, name, mode(is_write)));
         }
         if is_write {
-            let database = LockRequest { key: LockKey::schema(database), mode: LockMode::IntentionExclusive };
+            let database =
+                LockRequest { key: LockKey::schema(case, database), mode: LockMode::IntentionExclusive };
             sorted.extend([LockRequest::WRITE, database]);
         }
         let changes = if is_write { RowChanges::ALL } else { RowChanges::NONE };

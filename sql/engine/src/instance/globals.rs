@@ -53,7 +53,8 @@ impl Globals {
     pub(super) fn new(config: &Config, catalog: &Catalog) -> Globals {
         let stored = Arc::clone(catalog.snapshot().variables());
         let ignored_revision = if config.ignore_stored_variables { stored.revision } else { 0 };
-        let layers = Layers { configured: configured(config), stored, ignored_revision, ..Layers::default() };
+        let layers =
+            Layers { configured: configured(config, catalog), stored, ignored_revision, ..Layers::default() };
         Globals {
             values: RwLock::new(Arc::new(layers.resolve())),
             layers: Mutex::new(layers),
@@ -159,13 +160,14 @@ impl Instance {
     }
 }
 
-/// Returns the values that the configuration determines.
-fn configured(config: &Config) -> VariableValues {
+/// Returns the values that the configuration and the creation of the cluster determine.
+fn configured(config: &Config, catalog: &Catalog) -> VariableValues {
     let mut values = VariableValues::default();
     values.insert("version", VariableValue::text(VERSION));
     values.insert("version_comment", VariableValue::text(VERSION_COMMENT));
     values.insert("port", VariableValue::UInt(u64::from(config.addr.port())));
     values.insert("bind_address", VariableValue::text(config.addr.ip().to_string()));
+    values.insert("lower_case_table_names", VariableValue::UInt(u64::from(catalog.name_case())));
     values.insert("max_connections", VariableValue::UInt(u64::from(config.max_connections)));
     values.insert("require_secure_transport", VariableValue::Bool(config.tls.require));
     values.insert("rutile_mem_quota_query", VariableValue::UInt(config.query_quota_bytes() as u64));

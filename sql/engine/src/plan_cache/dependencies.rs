@@ -57,9 +57,10 @@ impl BindingDependency {
 
     fn with_current<T>(&self, now: &Conditions<'_>, read: impl FnOnce(Option<&str>) -> T) -> T {
         let (session, database) = (now.environment.bindings(), now.database.unwrap_or_default());
+        let case = now.schema.name_case();
         let found = session
-            .find(database, &self.digest)
-            .or_else(|| now.schema.bindings().find(database, &self.digest));
+            .find(case, database, &self.digest)
+            .or_else(|| now.schema.bindings().find(case, database, &self.digest));
         read(found.map(|binding| binding.hinted.as_str()))
     }
 }

@@ -59,7 +59,7 @@ fn check_table_locks(plan: &Plan, frame: &Frame, txn: &TransactionState) -> Resu
     let checked = shared().try_for_each(|used| {
         // LOCK TABLES takes a read lock on the tables that a trigger only queries, also with FOR UPDATE.
         let is_write = used.writes || used.locks_exclusively && !txn.inherits_table_locks;
-        check_locked(&frame.locks, &used.db, &used.table.name, is_write)
+        check_locked(&frame.locks, frame.name_case(), &used.db, &used.table.name, is_write)
     });
     // MySQL first reports the tables that the statement needs and that are not locked at all.
     let lacks_write_lock = matches!(checked, Err(Error::TableNotLockedForWrite { .. }));
@@ -71,11 +71,13 @@ fn check_table_locks(plan: &Plan, frame: &Frame, txn: &TransactionState) -> Resu
     let (requests, named) = super::locks::requests(plan, &schema, frame.settings().foreign_key_checks);
     if lacks_write_lock {
         let mut tables = requests.iter().filter_map(|request| request.key.table_name());
-        tables.try_for_each(|(database, table)| check_locked(&frame.locks, database, table, false))?;
+        tables.try_for_each(|(database, table)| {
+            check_locked(&frame.locks, frame.name_case(), database, table, false)
+        })?;
     }
     // A table that the statement both names and reaches must have been locked in both ways.
     for used in shared().filter(|used| !used.writes && used.view.is_none()) {
-        let key = LockKey::table(&used.db, &used.table.name);
+        let key = LockKey::table(frame.name_case(), &used.db, &used.table.name);
         if requests[named..].iter().any(|request| request.key == key)
             && (lacks_write_lock || unnamed.contains(&key))
         {

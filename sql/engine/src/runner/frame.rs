@@ -25,6 +25,7 @@ use rutile_catalog::temporary::TemporaryTables;
 use rutile_executor::context::{Effects, ExecutionSettings, Programs, StatementContext, StatementTxn};
 use rutile_expr::types::{Datum, FieldType};
 use rutile_monitor::statements::Summary;
+use rutile_parser::NameCase;
 use rutile_parser::ast::{AssignmentTarget, BodyKind};
 use rutile_planner::plan::Plan;
 
@@ -192,6 +193,11 @@ impl Frame {
         }
         self.identity = identity;
         self.refresh_info();
+    }
+
+    /// Returns the cluster's `lower_case_table_names`.
+    pub fn name_case(&self) -> NameCase {
+        self.instance().catalog.name_case()
     }
 
     /// Replaces the default database, also in the process list.

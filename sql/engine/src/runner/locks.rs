@@ -88,13 +88,14 @@ impl StatementLocks<'_> {
             Source::Statement(statement) => (statement.references(), false),
             Source::Filter { .. } => (Vec::new(), false),
         };
+        let case = ctx.schema.name_case();
         let (mut missing, mut requests) =
-            (LockRequest::table(db, table, mode(source.is_write())), Vec::new());
+            (LockRequest::table(case, db, table, mode(source.is_write())), Vec::new());
         let access = ctx.environment.security_context();
         for reference in references {
             let ObjectReference::Table { name, may_write } = reference else { continue };
             let Some(database) = name.schema.as_ref().or(ctx.database.as_ref()) else { continue };
-            let request = LockRequest::table(database, &name.name, mode(may_write || is_for_update));
+            let request = LockRequest::table(case, database, &name.name, mode(may_write || is_for_update));
             if request.key == missing.key {
                 missing = request;
                 break;
@@ -151,7 +152,7 @@ pub(super) fn requests(
     for used in shared() {
         let writes = used.writes && plan.properties.writes || used.locks_exclusively;
         let mode = if writes { LockMode::SharedWrite } else { LockMode::SharedRead };
-        requests.push(LockRequest::table(&used.db, &used.table.name, mode));
+        requests.push(LockRequest::table(schema.name_case(), &used.db, &used.table.name, mode));
     }
     let mut named = requests.len();
     // The plan names the tables of its views itself.

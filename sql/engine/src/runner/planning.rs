@@ -236,7 +236,8 @@ fn apply_binding(statement: &Statement, ctx: &StatementContext) -> Option<Statem
         }
         _ => return None,
     };
-    let options = ParseOptions::from_sql_mode(ctx.settings.plan.sql_mode);
+    let options =
+        ParseOptions::from_sql_mode(ctx.settings.plan.sql_mode).with_name_case(ctx.schema.name_case());
     let database = ctx.database.as_deref().unwrap_or_default();
     let text = scopes.iter().find_map(|bindings| bindings.apply(text, database, options))?;
     let parsed = parse_one(&text, options).ok()?.statement;

@@ -7,11 +7,21 @@ use rutile_expr::types::{Datum, FieldType};
 use super::result::ShowResult;
 use rutile_catalog::model::{TableInfo, TableKind};
 use rutile_catalog::statistics::TableStats;
+use rutile_catalog::system_schema::name_collation;
 use rutile_error::Result;
 use rutile_executor::context::StatementContext;
 use rutile_executor::system_tables::{datetime_from_ms, select_tables, string, uint};
 use rutile_parser::ast::Statement;
 use rutile_planner::binder;
+
+/// Creates a result whose first two columns are the names of a database and a table.
+fn empty_result(titles: &str, ctx: &StatementContext) -> ShowResult {
+    let mut result = ShowResult::empty(titles);
+    for (_, ty) in &mut result.columns[..2] {
+        ty.collation = name_collation(ctx.schema.name_case());
+    }
+    result
+}
 
 /// Returns the visible base tables whose rows in `result` may pass the statement's filter, with the summaries of their
 /// statistics.
@@ -54,7 +64,7 @@ fn analyze_time(stats: &TableStats, ctx: &StatementContext) -> Datum {
 /// Fails if the tables cannot be selected.
 pub fn meta(statement: &Statement, ctx: &StatementContext) -> Result<ShowResult> {
     let titles = "Db_name Table_name Partition_name Update_time Modify_count:n Row_count:n Last_analyze_time";
-    let (result, mut rows) = (ShowResult::empty(titles), Vec::new());
+    let (result, mut rows) = (empty_result(titles, ctx), Vec::new());
     for (db, table, stats) in tables(&result, statement, ctx)? {
         let Some(counts) = ctx.statistics.counts(table.id) else { continue };
         let time = analyze_time(&stats, ctx);
@@ -78,7 +88,7 @@ pub fn meta(statement: &Statement, ctx: &StatementContext) -> Result<ShowResult>
 pub async fn histograms(statement: &Statement, ctx: &StatementContext) -> Result<ShowResult> {
     let titles = "Db_name Table_name Partition_name Column_name Is_index:n Update_time Distinct_count:n Null_count:n \
                   Avg_col_size Correlation Buckets:n Top_values:n";
-    let (result, mut rows) = (ShowResult::empty(titles), Vec::new());
+    let (result, mut rows) = (empty_result(titles, ctx), Vec::new());
     let selected = tables(&result, statement, ctx)?;
     for (db, table, summary) in selected {
         if summary.is_pseudo() {
@@ -131,7 +141,7 @@ pub async fn histograms(statement: &Statement, ctx: &StatementContext) -> Result
 ///
 /// Fails if the tables cannot be selected.
 pub fn healthy(statement: &Statement, ctx: &StatementContext) -> Result<ShowResult> {
-    let result = ShowResult::empty("Db_name Table_name Partition_name Healthy:n");
+    let result = empty_result("Db_name Table_name Partition_name Healthy:n", ctx);
     let analyzed = tables(&result, statement, ctx)?.into_iter().filter(|(_, _, stats)| !stats.is_pseudo());
     let rows = analyzed
         .map(|(db, table, stats)| {

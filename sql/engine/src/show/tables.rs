@@ -10,8 +10,8 @@ use super::result::ShowResult;
 use rutile_auth::pattern;
 use rutile_catalog::display::{describe, show_create};
 use rutile_catalog::estimate::Detail;
-use rutile_catalog::model::{TableInfo, TableKind, is_plain_name};
-use rutile_catalog::system_schema::text;
+use rutile_catalog::model::{NameCase, TableInfo, TableKind, is_plain_name};
+use rutile_catalog::system_schema::{name_collation, text};
 use rutile_error::{Error, Result};
 use rutile_executor::context::StatementContext;
 use rutile_executor::system_tables;
@@ -28,9 +28,14 @@ fn title(base: String, pattern: Option<String>) -> String {
     }
 }
 
+/// Returns the type of a column that lists databases or tables.
+fn name_type(case: NameCase) -> FieldType {
+    FieldType::varchar(64, name_collation(case))
+}
+
 /// Lists the databases that are visible to the account.
 pub fn databases(pattern: Option<String>, ctx: &StatementContext) -> ShowResult {
-    let columns = vec![(title("Database".into(), pattern), text(64))];
+    let columns = vec![(title("Database".into(), pattern), name_type(ctx.schema.name_case()))];
     let access = ctx.environment.security_context();
     let visible = ctx.schema.databases().filter(|entry| access.can_see_database(&entry.info.name));
     ShowResult { columns, rows: visible.map(|entry| vec![string(&entry.info.name)]).collect() }
@@ -48,7 +53,8 @@ pub fn tables(
     ctx: &StatementContext,
 ) -> Result<ShowResult> {
     let entry = ctx.schema.database(database).ok_or_else(|| Error::BadDb { db: database.into() })?;
-    let mut columns = vec![(title(format!("Tables_in_{database}"), pattern), text(64))];
+    let case = ctx.schema.name_case().within(database);
+    let mut columns = vec![(title(format!("Tables_in_{database}"), pattern), name_type(case))];
     if full {
         columns.push(("Table_type".into(), text(11)));
     }
@@ -124,6 +130,7 @@ pub async fn table_status(
     let titles = "Name:64 Engine:64 Version:int Row_format:10 Rows:n Avg_row_length:n Data_length:n Max_data_length:n Index_length:n Data_free:n \
                   Auto_increment:n Create_time Update_time Check_time Collation:64 Checksum:n Create_options:256 Comment:text";
     let mut result = ShowResult::empty(titles).with_rows(rows);
+    result.columns[0].1.collation = name_collation(ctx.schema.name_case().within(database));
     for (_, ty) in &mut result.columns[11..14] {
         *ty = FieldType::datetime(0);
     }

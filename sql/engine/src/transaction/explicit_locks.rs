@@ -4,6 +4,7 @@
 use rutile_catalog::metadata_lock::{LockKey, LockMode, LockOwner, LockRequest, LockSet};
 use rutile_catalog::service::liveness::LeasedLock;
 use rutile_error::{Error, Result};
+use rutile_parser::NameCase;
 
 /// The locks of one such statement. A session that loses them is disconnected.
 pub struct ExplicitLocks {
@@ -14,11 +15,17 @@ pub struct ExplicitLocks {
 }
 
 /// Checks that the locks of a session in LOCK TABLES mode allow reading the table, or writing it if `is_write` is set.
-pub(crate) fn check_locked(locks: &LockOwner, database: &str, table: &str, is_write: bool) -> Result<()> {
-    if !locks.holds(&LockRequest::table(database, table, LockMode::SharedReadOnly)) {
+pub(crate) fn check_locked(
+    locks: &LockOwner,
+    case: NameCase,
+    database: &str,
+    table: &str,
+    is_write: bool,
+) -> Result<()> {
+    if !locks.holds(&LockRequest::table(case, database, table, LockMode::SharedReadOnly)) {
         return Err(Error::TableNotLocked { table: table.to_string() });
     }
-    if is_write && !locks.holds(&LockRequest::table(database, table, LockMode::SharedNoReadWrite)) {
+    if is_write && !locks.holds(&LockRequest::table(case, database, table, LockMode::SharedNoReadWrite)) {
         return Err(Error::TableNotLockedForWrite { table: table.to_string() });
     }
     Ok(())

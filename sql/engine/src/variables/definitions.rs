@@ -344,8 +344,7 @@ pub const VARIABLES: &[Variable] = &[
     both("long_query_time", Double(0.0, 31_536_000.0), "10.000000"),
     both("low_priority_updates", Bool, "OFF"),
     fixed("lower_case_file_system", Bool, "OFF"),
-    // Names are compared case-insensitively and stored as given.
-    fixed("lower_case_table_names", ANY, "2"),
+    fixed("lower_case_table_names", ANY, "0"),
     global("mandatory_roles", Text, ""),
     both("max_allowed_packet", UInt(1024, 1 << 30), "67108864"),
     global("max_binlog_size", UInt(4096, 1 << 30), "1073741824"),

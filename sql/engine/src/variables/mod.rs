@@ -18,7 +18,7 @@ use self::definitions::{Scopes, VARIABLES, Variable, VariableKind, find};
 use rutile_catalog::model::engine;
 use rutile_error::{Error, Result};
 use rutile_executor::context::IsolationLevel;
-use rutile_parser::ParseOptions;
+use rutile_parser::{NameCase, ParseOptions};
 use rutile_planner::context::{FastPaths, PlanSettings, VariableScope};
 
 /// A variable's value.
@@ -594,6 +594,7 @@ fn derive_settings(get: &dyn Fn(&'static str) -> VariableValue) -> SessionSettin
         _ => None,
     };
     let number = |name| get(name).as_u64();
+    let name_case = NameCase::try_from(number("lower_case_table_names")).unwrap_or_default();
     let completion = get("completion_type");
     let connection_collation =
         Collation::from_name(get("collation_connection").as_str()).unwrap_or(Collation::DEFAULT);
@@ -615,7 +616,7 @@ fn derive_settings(get: &dyn Fn(&'static str) -> VariableValue) -> SessionSettin
     SessionSettings {
         plan: Arc::new(plan),
         sql_mode,
-        parse: ParseOptions::from_sql_mode(sql_mode),
+        parse: ParseOptions::from_sql_mode(sql_mode).with_name_case(name_case),
         time_zone,
         timestamp_micros: timestamp,
         autocommit: get("autocommit").is_on(),

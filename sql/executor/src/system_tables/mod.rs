@@ -165,7 +165,8 @@ fn timestamp_from_micros(micros: i64) -> Datum {
 
 /// Truncates a system table that accumulates rows, on all servers. Returns `false` for any other table.
 pub async fn truncate(database: &str, table: &str, ctx: &StatementContext) -> bool {
-    let request = match (database.to_lowercase().as_str(), table.to_lowercase().as_str()) {
+    let case = ctx.schema.name_case();
+    let request = match (&*case.key(database), &*case.key(table)) {
         (
             "performance_schema",
             "events_statements_summary_by_digest" | "events_statements_histogram_by_digest",

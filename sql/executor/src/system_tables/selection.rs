@@ -3,14 +3,15 @@
 //! Conditions that fix a name become lookups in the schema, so their cost does not depend on the number of tables.
 //! Invariant: the selection includes every object whose rows satisfy the conditions. It may include others, because
 //! the conditions are evaluated again on the rows. The collations ignore accents, which lookups do not, so objects with
-//! names that are not [plain](is_plain_name) are always included.
+//! names that are not [plain](is_plain_name) are always included. Where names are case-sensitive, only a comparison in a
+//! binary collation becomes a lookup by name.
 
 use std::sync::Arc;
 
 use rutile_auth::SecurityContext;
 use rutile_catalog::model::{
-    ColumnInfo, DatabaseEntry, DatabaseInfo, InfoSchema, NameHash, TableEntry, TableId, TableInfo, TableKey,
-    is_plain_name,
+    ColumnInfo, DatabaseEntry, DatabaseInfo, InfoSchema, NameCase, NameHash, TableEntry, TableId, TableInfo,
+    TableKey, is_plain_name,
 };
 use rutile_catalog::system_schema;
 use rutile_error::Result;
@@ -130,17 +131,18 @@ impl NameFilter<'_> {
         name_kind(self.system, &self.system.columns[self.offsets[position]])
     }
 
-    /// Returns the databases that may have rows, in the order of their lowercase names.
+    /// Returns the databases that may have rows, in the order of the schema.
     pub(super) fn databases(&self, schema: &InfoSchema) -> Result<Vec<Arc<DatabaseInfo>>> {
         Ok(self.database_entries(schema)?.into_iter().map(|entry| Arc::clone(&entry.info)).collect())
     }
 
     fn database_entries<'s>(&self, schema: &'s InfoSchema) -> Result<Vec<&'s DatabaseEntry>> {
         let mut entries: Vec<&DatabaseEntry> = Vec::new();
-        if let Some(names) = self.fixed_names(NameKind::Database) {
+        if let Some(names) = self.lookup_names(NameKind::Database, schema) {
             entries.extend(names.iter().filter_map(|name| schema.database(name)));
             entries.extend(schema.unusual_databases());
-            entries.sort_by_cached_key(|entry| entry.info.name.to_lowercase());
+            entries
+                .sort_by_cached_key(|entry| schema.name_case().database_key(&entry.info.name).into_owned());
             entries.dedup_by_key(|entry| entry.info.id);
         } else {
             entries.extend(schema.databases());
@@ -149,7 +151,7 @@ impl NameFilter<'_> {
         Ok(entries)
     }
 
-    /// Returns the tables that may have rows, in the order of their lowercase names. They need not be visible, but those
+    /// Returns the tables that may have rows, in the order of the schema. They need not be visible, but those
     /// of a database that `access` hides may be omitted.
     pub(super) fn tables(
         &self,
@@ -160,11 +162,11 @@ impl NameFilter<'_> {
         if let Some(mut tables) =
             self.tables_by_id(schema).or_else(|| self.tables_by_path(schema)).or_else(by_keys)
         {
-            sort(&mut tables);
+            sort(&mut tables, schema.name_case());
             return Ok(tables);
         }
         let mut tables: Vec<TableEntry> = Vec::new();
-        let names = self.fixed_names(NameKind::Table);
+        let names = self.lookup_names(NameKind::Table, schema);
         for DatabaseEntry { info, tables: all } in self.database_entries(schema)? {
             if access.is_some_and(|access| !access.can_see_database(&info.name)) {
                 continue;
@@ -177,7 +179,7 @@ impl NameFilter<'_> {
                     let named = names.iter().filter_map(|name| schema.permanent(&info.name, name));
                     let mut found: Vec<TableEntry> = named.map(entry).collect();
                     found.extend(unusual().filter(|(database, _)| database.id == info.id).cloned());
-                    sort(&mut found);
+                    sort(&mut found, schema.name_case());
                     tables.append(&mut found);
                 }
                 _ => tables.extend(all.values().map(entry)),
@@ -207,7 +209,7 @@ impl NameFilter<'_> {
     fn tables_by_id(&self, schema: &InfoSchema) -> Option<Vec<TableEntry>> {
         let kinds = [(NameKind::TableId, 0), (NameKind::IndexId, INDEX_ID_BITS)];
         let (values, shift) =
-            kinds.into_iter().find_map(|(kind, shift)| Some((self.fixed_values(kind)?, shift)))?;
+            kinds.into_iter().find_map(|(kind, shift)| Some((self.fixed_values(kind, false)?, shift)))?;
         let mut tables = Vec::new();
         for value in values {
             let id = match value {
@@ -245,12 +247,12 @@ impl NameFilter<'_> {
                     NameKind::ParentPath => {
                         tables.extend(schema.tables_with(TableKey::Parent(hash)).cloned())
                     }
-                    _ => tables.extend(
-                        schema
-                            .permanent(database, name)
-                            .and_then(|table| schema.table_by_id(table.id))
-                            .cloned(),
-                    ),
+                    _ => {
+                        let namesakes = schema.tables_with(TableKey::Name(NameHash::of(&[name])));
+                        tables.extend(
+                            namesakes.filter(|(info, _)| info.name.eq_ignore_ascii_case(database)).cloned(),
+                        )
+                    }
                 }
             }
         }
@@ -259,29 +261,33 @@ impl NameFilter<'_> {
 
     /// Returns the plain names of which a condition requires one, ignoring case.
     fn fixed_names(&self, kind: NameKind) -> Option<Vec<String>> {
-        let plain_name = |value: &Datum| {
-            let name = value.as_str()?.trim_end_matches(' ');
-            is_plain_name(name).then(|| name.to_owned())
-        };
-        self.fixed_values(kind)?.iter().map(plain_name).collect()
+        plain_names(&self.fixed_values(kind, false)?)
     }
 
-    /// Returns the values of which a condition requires one.
-    fn fixed_values(&self, kind: NameKind) -> Option<Vec<Datum>> {
-        self.conditions.iter().filter_map(|condition| self.values_in(condition, kind)).min_by_key(Vec::len)
+    /// Like [`NameFilter::fixed_names`], if lookups in `schema` find all that the condition accepts.
+    fn lookup_names(&self, kind: NameKind, schema: &InfoSchema) -> Option<Vec<String>> {
+        plain_names(&self.fixed_values(kind, schema.name_case() == NameCase::Sensitive)?)
     }
 
-    fn values_in(&self, condition: &Expr, kind: NameKind) -> Option<Vec<Datum>> {
+    /// Returns the values of which a condition requires one. With `is_exact`, it must also require their letter case.
+    fn fixed_values(&self, kind: NameKind, is_exact: bool) -> Option<Vec<Datum>> {
+        self.conditions
+            .iter()
+            .filter_map(|condition| self.values_in(condition, kind, is_exact))
+            .min_by_key(Vec::len)
+    }
+
+    fn values_in(&self, condition: &Expr, kind: NameKind, is_exact: bool) -> Option<Vec<Datum>> {
         let Expr::Call(call) = condition else { return None };
         let is_name =
             |expr: &Expr| matches!(expr, Expr::Column { index, .. } if self.kind_at(*index) == Some(kind));
         let operands = match (call.func.name, call.args.as_slice()) {
             ("or", parts) => {
                 let values: Option<Vec<Vec<Datum>>> =
-                    parts.iter().map(|part| self.values_in(part, kind)).collect();
+                    parts.iter().map(|part| self.values_in(part, kind, is_exact)).collect();
                 return values.map(|values| values.concat());
             }
-            ("and", parts) => return parts.iter().find_map(|part| self.values_in(part, kind)),
+            ("and", parts) => return parts.iter().find_map(|part| self.values_in(part, kind, is_exact)),
             ("=" | "in", [column, operands @ ..]) if is_name(column) => operands,
             ("=", [operand, column]) if is_name(column) => std::slice::from_ref(operand),
             _ => return None,
@@ -289,7 +295,7 @@ impl NameFilter<'_> {
         // Other collations may consider different ASCII strings equal.
         let known = [system_schema::COLLATION, Collation::Utf8mb4GeneralCi, Collation::DEFAULT];
         let is_id = matches!(kind, NameKind::TableId | NameKind::IndexId);
-        if !is_id && !known.contains(&call.collation) && !call.collation.is_bin() {
+        if !is_id && (is_exact || !known.contains(&call.collation)) && !call.collation.is_bin() {
             return None;
         }
         let mut values = Vec::new();
@@ -358,13 +364,27 @@ impl NameFilter<'_> {
     }
 }
 
+/// Returns the values as names, if all are plain.
+fn plain_names(values: &[Datum]) -> Option<Vec<String>> {
+    let plain_name = |value: &Datum| {
+        let name = value.as_str()?.trim_end_matches(' ');
+        is_plain_name(name).then(|| name.to_owned())
+    };
+    values.iter().map(plain_name).collect()
+}
+
 fn tables_with(schema: &InfoSchema, keys: Vec<TableKey>) -> Vec<TableEntry> {
     keys.into_iter().flat_map(|key| schema.tables_with(key)).cloned().collect()
 }
 
-/// Sorts tables by their lowercase names, and removes duplicates.
-fn sort(tables: &mut Vec<TableEntry>) {
-    tables.sort_by_cached_key(|(database, table)| (database.name.to_lowercase(), table.name.to_lowercase()));
+/// Sorts tables in the order of the schema, and removes duplicates.
+fn sort(tables: &mut Vec<TableEntry>, case: NameCase) {
+    tables.sort_by_cached_key(|(database, table)| {
+        (
+            case.database_key(&database.name).into_owned(),
+            case.table_key(&database.name, &table.name).into_owned(),
+        )
+    });
     tables.dedup_by_key(|(_, table)| table.id);
 }
 
@@ -380,6 +400,10 @@ mod tests {
 
     /// Returns a schema in which each of `databases` has all of `tables`.
     fn schema(databases: &[String], tables: &[&str]) -> InfoSchema {
+        schema_with(NameCase::Insensitive, databases, tables)
+    }
+
+    fn schema_with(case: NameCase, databases: &[String], tables: &[&str]) -> InfoSchema {
         let (mut entries, mut id) = (Vec::new(), 0);
         for database in databases {
             let mut infos = Vec::new();
@@ -393,7 +417,7 @@ mod tests {
                 DatabaseInfo { id: DatabaseId(id), name: database.clone(), collation: Collation::DEFAULT };
             entries.push((info, infos));
         }
-        InfoSchema::new(1, entries)
+        InfoSchema::with_name_case(case, 1, entries)
     }
 
     fn call(function: &str, args: Vec<Expr>) -> Expr {
@@ -434,6 +458,19 @@ mod tests {
         assert_eq!(check(&schema, &[compare("<", 0, &["tenant1"])]), 3);
         let either = call("or", vec![compare("=", 1, &["a"]), compare("=", 1, &["c"])]);
         assert_eq!(check(&schema, &[compare("=", 0, &["tenant7"]), either]), 2);
+    }
+
+    #[test]
+    fn case_sensitive_names_are_looked_up_only_for_binary_comparisons() {
+        let databases = ["Shop", "other", "shop"].map(str::to_owned);
+        let schema = schema_with(NameCase::Sensitive, &databases, &["Users", "t", "users"]);
+        let exactly = |position: usize, value: &str| {
+            let ty = rutile_expr::FieldType::varchar(64, system_schema::name_collation(NameCase::Sensitive));
+            call("=", vec![Expr::column(position, "name", ty), Expr::string(value, Collation::DEFAULT)])
+        };
+        assert_eq!(check(&schema, &[exactly(0, "Shop"), exactly(1, "users")]), 1);
+        assert_eq!(check(&schema, &[compare("=", 0, &["SHOP"]), compare("=", 1, &["USERS"])]), 6);
+        assert_eq!(check(&schema, &[compare("=", 1, &["USERS"])]), 6);
     }
 
     #[test]

@@ -59,6 +59,8 @@ pub struct BackupOptions {
     pub keep_hours: Option<u64>,
     /// `WITHOUT LOG`: restore only up to the last full or incremental backup.
     pub without_log: bool,
+    /// `IGNORE_LOWER_CASE_TABLE_NAMES`: restore although the backup's setting differs from the cluster's.
+    pub ignores_name_case: bool,
     /// `DATES_AS_TEXT`: export DATE, DATETIME and TIMESTAMP columns as text.
     pub dates_as_text: bool,
 }

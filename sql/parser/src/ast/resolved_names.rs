@@ -7,6 +7,7 @@ use std::collections::{BTreeSet, HashMap};
 use std::rc::Rc;
 
 use super::{ColumnName, Function, Ident, Join, ObjectName, Query, SelectItem, TableFactor};
+use crate::name_case::NameCase;
 
 /// The target of a column reference.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -21,6 +22,7 @@ pub enum ResolvedColumn {
 /// The resolved names of one query, keyed by AST node address.
 #[derive(Debug, Default)]
 pub struct ResolvedNames {
+    name_case: NameCase,
     columns: HashMap<usize, ResolvedColumn>,
     tables: HashMap<usize, ObjectName>,
     /// The columns of each `*`.
@@ -38,6 +40,16 @@ fn node_address<T>(node: &T) -> usize {
 }
 
 impl ResolvedNames {
+    /// Creates an empty set of results, for names that are resolved under these rules.
+    pub fn new(name_case: NameCase) -> ResolvedNames {
+        ResolvedNames { name_case, ..ResolvedNames::default() }
+    }
+
+    /// Returns the rules under which the names were resolved.
+    pub fn name_case(&self) -> NameCase {
+        self.name_case
+    }
+
     /// Records the target of a column reference.
     pub fn record_column(&mut self, name: &ColumnName, resolved: ResolvedColumn) {
         self.columns.insert(node_address(name), resolved);

@@ -419,8 +419,26 @@ impl<'a> Parser<'a> {
         })
     }
 
-    /// `[schema.]name`
+    /// Parses the name of a database, or of a table without its database, as it is stored.
+    pub fn stored_name(&mut self) -> Result<String> {
+        let name = self.ident()?;
+        Ok(self.options.name_case.stored(name))
+    }
+
+    /// `[schema.]name` of a table or view, as it is stored.
     pub fn object_name(&mut self) -> Result<ObjectName> {
+        let ObjectName { schema, name } = self.program_name()?;
+        Ok(ObjectName { schema, name: self.options.name_case.stored(name) })
+    }
+
+    /// `[schema.]name` of a routine, trigger or event, as it is stored.
+    pub fn program_name(&mut self) -> Result<ObjectName> {
+        let (ObjectName { schema, name }, case) = (self.written_name()?, self.options.name_case);
+        Ok(ObjectName { schema: schema.map(|schema| case.stored(schema)), name })
+    }
+
+    /// `[schema.]name` as written.
+    pub fn written_name(&mut self) -> Result<ObjectName> {
         if self.is(Tok::Dot) {
             self.bump();
             return Ok(ObjectName { schema: None, name: self.ident_any()? });

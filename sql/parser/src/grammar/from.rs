@@ -133,7 +133,8 @@ impl Parser<'_> {
             self.expect(Tok::RBrace)?;
             return Ok(table);
         }
-        let name = self.object_name()?;
+        // The name is also the default alias, which keeps its case.
+        let name = self.written_name()?;
         let partitions = self.partition_names()?;
         let alias = self.table_alias()?;
         let index_hints = self.index_hints()?;

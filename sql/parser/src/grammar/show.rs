@@ -199,7 +199,7 @@ impl Parser<'_> {
             "VIEW" => ShowTarget::CreateView(self.object_name()?),
             "DATABASE" | "SCHEMA" => {
                 let if_not_exists = self.eat_if_not_exists()?;
-                ShowTarget::CreateDatabase { if_not_exists, name: self.ident()? }
+                ShowTarget::CreateDatabase { if_not_exists, name: self.stored_name()? }
             }
             "USER" => ShowTarget::CreateUser(Some(self.account()?)),
             "RESOURCE" => {
@@ -207,13 +207,13 @@ impl Parser<'_> {
                 ShowTarget::CreateResourceGroup(self.resource_group_name()?)
             }
             "PROCEDURE" => {
-                ShowTarget::CreateRoutine { kind: ProgramKind::Procedure, name: self.object_name()? }
+                ShowTarget::CreateRoutine { kind: ProgramKind::Procedure, name: self.program_name()? }
             }
             "FUNCTION" => {
-                ShowTarget::CreateRoutine { kind: ProgramKind::Function, name: self.object_name()? }
+                ShowTarget::CreateRoutine { kind: ProgramKind::Function, name: self.program_name()? }
             }
-            "TRIGGER" => ShowTarget::CreateRoutine { kind: ProgramKind::Trigger, name: self.object_name()? },
-            "EVENT" => ShowTarget::CreateRoutine { kind: ProgramKind::Event, name: self.object_name()? },
+            "TRIGGER" => ShowTarget::CreateRoutine { kind: ProgramKind::Trigger, name: self.program_name()? },
+            "EVENT" => ShowTarget::CreateRoutine { kind: ProgramKind::Event, name: self.program_name()? },
             _ => return Err(self.error_at(offset)),
         })
     }
@@ -242,7 +242,7 @@ impl Parser<'_> {
 
     /// `[FROM | IN schema]`
     fn from_schema(&mut self) -> Result<Option<Ident>> {
-        if self.eat_any(&["FROM", "IN"]).is_some() { Ok(Some(self.ident()?)) } else { Ok(None) }
+        if self.eat_any(&["FROM", "IN"]).is_some() { Ok(Some(self.stored_name()?)) } else { Ok(None) }
     }
 
     /// `FROM table [FROM schema]`

@@ -50,7 +50,7 @@ impl Parser<'_> {
             b"EXPLAIN" | b"DESCRIBE" | b"DESC" => self.explain(),
             b"USE" => {
                 self.bump();
-                Ok(Statement::Use(self.ident()?))
+                Ok(Statement::Use(self.stored_name()?))
             }
             b"CREATE" => self.create(),
             b"ALTER" => self.alter(),

@@ -12,6 +12,7 @@ use super::{BindContext, Binder, ExprScope};
 use crate::context::{RowRules, TableRules};
 use crate::plan::schema::OutputColumn;
 use rutile_error::{Error, Result};
+use rutile_parser::NameCase;
 use rutile_parser::ast;
 use rutile_schema::model::{ColumnDefault, ColumnInfo, TableInfo};
 
@@ -87,7 +88,7 @@ fn written_columns(table_columns: &[ColumnInfo]) -> Vec<OutputColumn> {
 
 /// Builds the name scope for an expression over `columns`.
 fn row_scope(columns: impl IntoIterator<Item = OutputColumn>) -> Result<Rc<ScopeChain>> {
-    let mut scope = Scope::default();
+    let mut scope = Scope::new(NameCase::Insensitive);
     scope.add_table("", "", columns.into_iter().map(|column| (column, true)))?;
     Ok(Rc::new(ScopeChain::new(scope, None)))
 }

@@ -14,8 +14,8 @@ use crate::plan::exprs::with_filter;
 use crate::plan::logical::{IndexHint, JoinKind, JoinMethod, LogicalJoin, LogicalPlan};
 use crate::plan::schema::Schema;
 use rutile_error::Error;
-use rutile_parser::ast;
 use rutile_parser::ast::{Hint, IndexHintKind};
+use rutile_parser::{NameCase, ast};
 
 /// Returns the `MAX_EXECUTION_TIME(n)` hint of the top-level SELECT, in milliseconds.
 pub fn execution_time_ms(query: &ast::Query) -> Option<u64> {
@@ -38,16 +38,21 @@ pub(super) fn apply(
     if straight_join {
         fix_join_order(&mut plan);
     }
+    let case = scope.name_case;
     for hint in hints {
         let tables = resolve_hint_tables(&plan, hint, scope, warnings);
         match hint.name.as_str() {
             "JOIN_FIXED_ORDER" | "STRAIGHT_JOIN" => fix_join_order(&mut plan),
-            "JOIN_ORDER" | "JOIN_PREFIX" | "LEADING" => plan = apply_leading(plan, &tables),
-            "HASH_JOIN" | "BNL" => set_method(&mut plan, &tables, JoinMethod::Hash),
-            "MERGE_JOIN" => set_method(&mut plan, &tables, JoinMethod::Merge),
-            "INL_JOIN" | "TIDB_INLJ" | "INL_HASH_JOIN" => set_method(&mut plan, &tables, JoinMethod::Index),
-            "INDEX" | "JOIN_INDEX" => choose_indexes(&mut plan, hint, IndexHintKind::Force, warnings),
-            "NO_INDEX" | "NO_JOIN_INDEX" => choose_indexes(&mut plan, hint, IndexHintKind::Ignore, warnings),
+            "JOIN_ORDER" | "JOIN_PREFIX" | "LEADING" => plan = apply_leading(case, plan, &tables),
+            "HASH_JOIN" | "BNL" => set_method(case, &mut plan, &tables, JoinMethod::Hash),
+            "MERGE_JOIN" => set_method(case, &mut plan, &tables, JoinMethod::Merge),
+            "INL_JOIN" | "TIDB_INLJ" | "INL_HASH_JOIN" => {
+                set_method(case, &mut plan, &tables, JoinMethod::Index)
+            }
+            "INDEX" | "JOIN_INDEX" => choose_indexes(case, &mut plan, hint, IndexHintKind::Force, warnings),
+            "NO_INDEX" | "NO_JOIN_INDEX" => {
+                choose_indexes(case, &mut plan, hint, IndexHintKind::Ignore, warnings)
+            }
             _ => {}
         }
     }
@@ -61,7 +66,7 @@ fn resolve_hint_tables(plan: &LogicalPlan, hint: &Hint, scope: &Scope, warnings:
     for table in hint.tables.iter().filter(|_| takes_tables) {
         if let Some(block) = table.block.as_ref().or(hint.block.as_ref()) {
             warnings.warn(&Error::UnknownQbName { block: block.to_string(), hint: hint.name.to_string() });
-        } else if has_table(plan, &table.name) {
+        } else if has_table(scope.name_case, plan, &table.name) {
             resolved.push(table.name.clone());
         } else if !scope.has_table(None, &table.name) {
             let block_suffix = match hint.name.as_str() {
@@ -83,19 +88,23 @@ fn resolve_hint_tables(plan: &LogicalPlan, hint: &Hint, scope: &Scope, warnings:
     resolved
 }
 
-fn has_table(plan: &LogicalPlan, name: &str) -> bool {
+fn has_table(case: NameCase, plan: &LogicalPlan, name: &str) -> bool {
     match plan {
-        LogicalPlan::Join(join) => has_table(&join.left, name) || has_table(&join.right, name),
-        other => is_named(other, name),
+        LogicalPlan::Join(join) => has_table(case, &join.left, name) || has_table(case, &join.right, name),
+        other => is_named(case, other, name),
     }
 }
 
 /// Adds an index hint to the matching scans. A hint without index names applies to all indexes.
-fn choose_indexes(plan: &mut LogicalPlan, hint: &Hint, kind: IndexHintKind, warnings: &Warnings) {
+fn choose_indexes(
+    case: NameCase,
+    plan: &mut LogicalPlan,
+    hint: &Hint,
+    kind: IndexHintKind,
+    warnings: &Warnings,
+) {
     match plan {
-        LogicalPlan::Scan(scan)
-            if hint.tables.iter().any(|table| table.name.eq_ignore_ascii_case(&scan.alias)) =>
-        {
+        LogicalPlan::Scan(scan) if hint.tables.iter().any(|table| case.equal(&table.name, &scan.alias)) => {
             let indexes = || scan.table.indexes.iter().map(|index| index.name.clone());
             let exists = |name: &String| indexes().any(|existing| existing.eq_ignore_ascii_case(name));
             let (resolved, unresolved): (Vec<_>, Vec<_>) = hint.indexes.iter().cloned().partition(exists);
@@ -110,8 +119,8 @@ fn choose_indexes(plan: &mut LogicalPlan, hint: &Hint, kind: IndexHintKind, warn
             }
         }
         LogicalPlan::Join(join) => {
-            choose_indexes(&mut join.left, hint, kind, warnings);
-            choose_indexes(&mut join.right, hint, kind, warnings);
+            choose_indexes(case, &mut join.left, hint, kind, warnings);
+            choose_indexes(case, &mut join.right, hint, kind, warnings);
         }
         _ => {}
     }
@@ -125,14 +134,14 @@ fn fix_join_order(plan: &mut LogicalPlan) {
     }
 }
 
-fn set_method(plan: &mut LogicalPlan, tables: &[String], method: JoinMethod) {
+fn set_method(case: NameCase, plan: &mut LogicalPlan, tables: &[String], method: JoinMethod) {
     match plan {
-        LogicalPlan::Scan(scan) if tables.iter().any(|name| name.eq_ignore_ascii_case(&scan.alias)) => {
+        LogicalPlan::Scan(scan) if tables.iter().any(|name| case.equal(name, &scan.alias)) => {
             scan.join_method = Some(method);
         }
         LogicalPlan::Join(join) => {
-            set_method(&mut join.left, tables, method);
-            set_method(&mut join.right, tables, method);
+            set_method(case, &mut join.left, tables, method);
+            set_method(case, &mut join.right, tables, method);
         }
         _ => {}
     }
@@ -140,8 +149,8 @@ fn set_method(plan: &mut LogicalPlan, tables: &[String], method: JoinMethod) {
 
 /// Reorders a join so that the named tables come first, in the given order, followed by the others as
 /// written. Outer joins are not reordered.
-fn apply_leading(plan: LogicalPlan, tables: &[String]) -> LogicalPlan {
-    let hint_position = |plan: &LogicalPlan| tables.iter().position(|name| is_named(plan, name));
+fn apply_leading(case: NameCase, plan: LogicalPlan, tables: &[String]) -> LogicalPlan {
+    let hint_position = |plan: &LogicalPlan| tables.iter().position(|name| is_named(case, plan, name));
     let (mut nodes, mut conditions) = (Vec::new(), Vec::new());
     flatten(plan, &mut nodes, &mut conditions);
     nodes.sort_by_key(|node| hint_position(node).unwrap_or(usize::MAX));
@@ -161,11 +170,11 @@ fn apply_leading(plan: LogicalPlan, tables: &[String]) -> LogicalPlan {
     with_filter(joined, conditions)
 }
 
-fn is_named(plan: &LogicalPlan, name: &str) -> bool {
+fn is_named(case: NameCase, plan: &LogicalPlan, name: &str) -> bool {
     let columns = &plan.schema().columns;
     match plan {
-        LogicalPlan::Scan(scan) => scan.alias.eq_ignore_ascii_case(name),
-        _ => columns.iter().any(|column| column.table.eq_ignore_ascii_case(name)),
+        LogicalPlan::Scan(scan) => case.equal(&scan.alias, name),
+        _ => columns.iter().any(|column| case.equal(&column.table, name)),
     }
 }
 

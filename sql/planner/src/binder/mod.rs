@@ -184,7 +184,7 @@ pub fn plan_filter(
 ) -> Result<Plan> {
     let mut binder = Binder::new(ctx, ctx.param_types.len());
     let mut outputs: Vec<_> = columns.iter().map(|(name, ty)| binder.output(name, ty.clone())).collect();
-    let mut scope = scope::Scope::default();
+    let mut scope = scope::Scope::new(ctx.schema.name_case());
     scope.add_table("", "", outputs.iter().map(|column| (column.clone(), true)))?;
     let index = binder.output("", FieldType::bigint());
     outputs.push(index.clone());
@@ -212,7 +212,7 @@ pub fn bind_filter(
 ) -> Option<Vec<Expr>> {
     let mut binder = Binder::new(ctx, ctx.param_types.len());
     let outputs: Vec<_> = columns.iter().map(|(name, ty)| binder.output(name, ty.clone())).collect();
-    let mut scope = scope::Scope::default();
+    let mut scope = scope::Scope::new(ctx.schema.name_case());
     scope.add_table("", "", outputs.iter().map(|column| (column.clone(), true))).ok()?;
     let chain = Rc::new(ScopeChain::new(scope, None));
     let (mut names, mut conjuncts) = (ExprScope::new(&chain, Clause::Where), Vec::new());

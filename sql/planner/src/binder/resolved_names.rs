@@ -4,15 +4,17 @@ use super::query::select::BoundItem;
 use super::scope::{Clause, names_equal};
 use super::{Binder, ExprScope};
 use crate::plan::schema::OutputColumn;
-use rutile_parser::ast;
 use rutile_parser::ast::{ColumnName, ResolvedColumn};
+use rutile_parser::{NameCase, ast};
 
 /// Returns a column's canonical name, which includes the database unless the table has an alias.
-pub(super) fn qualified_name(column: &OutputColumn) -> ColumnName {
-    let is_unaliased = !column.db.is_empty() && column.table == column.org_table;
+pub(super) fn qualified_name(case: NameCase, column: &OutputColumn) -> ColumnName {
+    let is_unaliased =
+        !column.db.is_empty() && case.within(&column.db).equal(&column.table, &column.org_table);
+    let table = if is_unaliased && case != NameCase::Sensitive { &column.org_table } else { &column.table };
     ColumnName {
         schema: is_unaliased.then(|| column.db.clone()),
-        table: (!column.table.is_empty()).then(|| column.table.clone()),
+        table: (!table.is_empty()).then(|| table.clone()),
         name: column.name.clone(),
     }
 }
@@ -21,7 +23,7 @@ impl Binder<'_> {
     /// Records the resolution of a column name in an expression.
     pub(super) fn record_column(&mut self, name: &ColumnName, names: &ExprScope<'_>) {
         if let Some(resolved) = &mut self.resolved_names
-            && let Some(target) = resolve_column(name, names)
+            && let Some(target) = resolve_column(resolved.name_case(), name, names)
         {
             resolved.record_column(name, target);
         }
@@ -48,7 +50,9 @@ impl Binder<'_> {
                 ResolvedColumn::Item(position)
             }
             _ => match &item.column {
-                Some(column) if !item.aliased => ResolvedColumn::Column(qualified_name(column)),
+                Some(column) if !item.aliased => {
+                    ResolvedColumn::Column(qualified_name(resolved.name_case(), column))
+                }
                 _ => ResolvedColumn::Title(item.title.clone()),
             },
         };
@@ -62,12 +66,13 @@ impl Binder<'_> {
         columns: impl Iterator<Item = &'c OutputColumn>,
     ) {
         if let Some(resolved) = &mut self.resolved_names {
-            resolved.record_wildcard(item, columns.map(qualified_name).collect());
+            let case = resolved.name_case();
+            resolved.record_wildcard(item, columns.map(|column| qualified_name(case, column)).collect());
         }
     }
 }
 
-fn resolve_column(name: &ColumnName, names: &ExprScope<'_>) -> Option<ResolvedColumn> {
+fn resolve_column(case: NameCase, name: &ColumnName, names: &ExprScope<'_>) -> Option<ResolvedColumn> {
     let item = || names.items.iter().find(|item| names_equal(&item.title, &name.name));
     let item = if name.table.is_none() && !names.in_aggregate { item() } else { None };
     let title = |item: &BoundItem| ResolvedColumn::Title(item.title.clone());
@@ -84,7 +89,7 @@ fn resolve_column(name: &ColumnName, names: &ExprScope<'_>) -> Option<ResolvedCo
         return Some(ResolvedColumn::Title(column.name.clone()));
     }
     match names.chain.resolve(name, names.clause) {
-        Ok(column) => Some(ResolvedColumn::Column(qualified_name(column))),
+        Ok(column) => Some(ResolvedColumn::Column(qualified_name(case, column))),
         Err(_) => Some(item.map_or_else(|| ResolvedColumn::Title(name.name.clone()), title)),
     }
 }

@@ -11,6 +11,7 @@ use crate::plan::OutputColumn;
 use crate::plan::logical::BoundAggregateCall;
 use crate::plan::schema::ColumnId;
 use rutile_error::{Error, Result};
+use rutile_parser::NameCase;
 use rutile_parser::ast::ColumnName;
 
 /// The clause in which a name occurs, as reported in MySQL's error messages.
@@ -67,6 +68,8 @@ pub struct Scope {
     pub columns: Vec<ScopeColumn>,
     /// Database (empty for derived tables) and alias of each table.
     pub tables: Vec<(String, String)>,
+    /// The rules for the names in `tables`.
+    pub name_case: NameCase,
 }
 
 /// Scopes from the innermost query outwards.
@@ -82,6 +85,11 @@ pub struct ScopeChain {
 }
 
 impl Scope {
+    /// Creates a scope to which tables will be added.
+    pub fn new(name_case: NameCase) -> Scope {
+        Scope { name_case, ..Scope::default() }
+    }
+
     /// Adds a table's columns.
     ///
     /// # Errors
@@ -107,6 +115,9 @@ impl Scope {
     ///
     /// Fails with `NonUniqTable` if both sides have the same alias.
     pub fn concat(mut self, right: Scope) -> Result<Scope> {
+        if self.tables.is_empty() {
+            self.name_case = right.name_case;
+        }
         for (db, alias) in &right.tables {
             self.check_unique(db, alias)?;
         }
@@ -116,7 +127,7 @@ impl Scope {
     }
 
     fn check_unique(&self, db: &str, alias: &str) -> Result<()> {
-        let is_duplicate = self.tables.iter().any(|(d, a)| names_equal(a, alias) && names_equal(d, db));
+        let is_duplicate = self.has_table(Some(db), alias);
         if is_duplicate { Err(Error::NonUniqTable { table: alias.to_owned() }) } else { Ok(()) }
     }
 
@@ -141,7 +152,7 @@ impl Scope {
         is_eligible: impl Fn(ColumnId) -> bool,
     ) -> Result<Option<&OutputColumn>> {
         let mut found = self.columns.iter().filter(|candidate| {
-            matches(candidate, name)
+            is_named(self.name_case, &candidate.column, name)
                 && !(name.table.is_none() && candidate.coalesced)
                 && is_eligible(candidate.column.id)
         });
@@ -160,9 +171,7 @@ impl Scope {
 
     /// Returns whether a table with this name, `t` or `db.t`, is in scope.
     pub fn has_table(&self, schema: Option<&str>, table: &str) -> bool {
-        self.tables.iter().any(|(db, alias)| {
-            names_equal(alias, table) && schema.is_none_or(|schema| names_equal(db, schema))
-        })
+        self.tables.iter().any(|(db, alias)| names_table(self.name_case, (schema, table), (db, alias)))
     }
 }
 
@@ -247,17 +256,23 @@ impl ScopeChain {
     }
 }
 
-fn matches(candidate: &ScopeColumn, name: &ColumnName) -> bool {
-    let column = &candidate.column;
-    names_equal(&column.name, &name.name)
-        && name.table.as_ref().is_none_or(|table| names_equal(&column.table, table))
-        && name.schema.as_ref().is_none_or(|schema| names_equal(&column.db, schema))
+/// Returns whether `name`, with its qualifiers, refers to the column.
+pub fn is_named(case: NameCase, column: &OutputColumn, name: &ColumnName) -> bool {
+    let is_qualifier =
+        |table: &str| names_table(case, (name.schema.as_deref(), table), (&column.db, &column.table));
+    names_equal(&column.name, &name.name) && name.table.as_deref().is_none_or(is_qualifier)
 }
 
-/// Compares two names case-insensitively.
+/// Returns whether `[schema.]table` refers to the table of `db` that has this alias.
+pub fn names_table(case: NameCase, (schema, table): (Option<&str>, &str), (db, alias): (&str, &str)) -> bool {
+    checkpoint(1);
+    case.equal(alias, table) && schema.is_none_or(|schema| case.same_database(db, schema))
+}
+
+/// Compares the names of two columns or windows, which always ignore case.
 pub fn names_equal(a: &str, b: &str) -> bool {
     checkpoint(1);
-    a.eq_ignore_ascii_case(b) || ((!a.is_ascii() || !b.is_ascii()) && a.to_lowercase() == b.to_lowercase())
+    NameCase::Insensitive.equal(a, b)
 }
 
 #[cfg(test)]
@@ -267,7 +282,7 @@ mod tests {
     use super::*;
 
     fn scope(db: &str, alias: &str, names: &[&str], first_id: usize) -> Scope {
-        let mut scope = Scope::default();
+        let mut scope = Scope::new(NameCase::Insensitive);
         let columns = names.iter().enumerate().map(|(i, name)| {
             let mut column = OutputColumn::computed(first_id + i, *name, FieldType::bigint());
             column.table = alias.to_owned();

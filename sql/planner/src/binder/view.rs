@@ -14,7 +14,7 @@ use super::dml::update::{DmlSource, find_source_column};
 use super::dml::view_check::ViewCondition;
 use super::query::from::BoundFrom;
 use super::query::locking::{LockableTable, for_each_scan};
-use super::scope::{Clause, Scope, ScopeChain, ScopeColumn, names_equal};
+use super::scope::{Clause, Scope, ScopeChain, ScopeColumn, names_equal, names_table};
 use super::{BindContext, Binder, ExprScope, ScanPurpose};
 use crate::plan::RoutineUse;
 use crate::plan::dml::{InsertTarget, InsertView, RowCheck, TargetColumn};
@@ -46,7 +46,7 @@ pub fn resolve_view(
     ctx: BindContext<'_>,
 ) -> Result<ViewQuery> {
     let mut binder = Binder::new(ctx, 0);
-    binder.resolved_names = Some(ast::ResolvedNames::default());
+    binder.resolved_names = Some(ast::ResolvedNames::new(ctx.schema.name_case()));
     binder.redefined_view = replaced;
     let plan = binder.bind_query(query, None)?;
     Ok(ViewQuery {
@@ -225,7 +225,7 @@ impl Binder<'_> {
             },
             ..column
         });
-        let mut scope = Scope::default();
+        let mut scope = Scope::new(self.ctx.schema.name_case());
         scope.add_table(db, alias, view_columns.map(|column| (column, true)))?;
         self.uses.track(&mut scope, reference, 0..);
         Ok(BoundFrom { plan, scope })
@@ -368,14 +368,12 @@ impl Binder<'_> {
         scans: &[LogicalScan],
         name: &ast::ObjectName,
     ) -> Result<Option<usize>> {
-        let is_db = |db: &str| name.schema.as_ref().is_none_or(|schema| names_equal(schema, db));
+        let target = (name.schema.as_deref(), name.name.as_str());
+        let is_named = |db: &str, alias: &str| names_table(self.ctx.schema.name_case(), target, (db, alias));
         let views = &self.view_targets.views;
-        let Some(view) = views.iter().find(|view| names_equal(&view.alias, &name.name) && is_db(&view.db))
-        else {
+        let Some(view) = views.iter().find(|view| is_named(&view.db, &view.alias)) else {
             let is_target = |scan: &LogicalScan| {
-                names_equal(&scan.alias, &name.name)
-                    && is_db(&scan.db)
-                    && !views.iter().any(|view| view.has_base_scan(scan))
+                is_named(&scan.db, &scan.alias) && !views.iter().any(|view| view.has_base_scan(scan))
             };
             return Ok(scans.iter().position(is_target));
         };

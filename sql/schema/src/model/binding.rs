@@ -4,7 +4,7 @@ use serde::{Deserialize, Serialize};
 
 use rutile_error::{Error, Result};
 use rutile_parser::text::hint_transfer::{with_hints_of, without_hints};
-use rutile_parser::{Digest, ParseOptions, digest};
+use rutile_parser::{Digest, NameCase, ParseOptions, digest};
 
 /// A binding of hints to one statement digest in one database.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -57,8 +57,8 @@ impl Binding {
         })
     }
 
-    fn is_for(&self, database: &str, digest: &[u8; 32]) -> bool {
-        self.digest == *digest && self.database.eq_ignore_ascii_case(database)
+    fn is_for(&self, case: NameCase, database: &str, digest: &[u8; 32]) -> bool {
+        self.digest == *digest && case.same_database(&self.database, database)
     }
 }
 
@@ -69,8 +69,12 @@ pub fn plain_digest(sql: impl AsRef<[u8]>, options: ParseOptions) -> [u8; 32] {
 
 impl Bindings {
     /// Adds a binding, replacing any existing binding for the same statement.
-    pub fn put(&mut self, mut binding: Binding) {
-        match self.entries.iter_mut().find(|existing| existing.is_for(&binding.database, &binding.digest)) {
+    pub fn put(&mut self, case: NameCase, mut binding: Binding) {
+        match self
+            .entries
+            .iter_mut()
+            .find(|existing| existing.is_for(case, &binding.database, &binding.digest))
+        {
             Some(existing) => {
                 binding.created_ms = existing.created_ms;
                 *existing = binding;
@@ -81,9 +85,15 @@ impl Bindings {
 
     /// Enables, disables or (with `None`) removes the bindings of a digest in `database`, or in all databases
     /// if it is `None`. Returns the number of matching bindings.
-    pub fn change(&mut self, database: Option<&str>, digest: &[u8; 32], enabled: Option<bool>) -> usize {
+    pub fn change(
+        &mut self,
+        case: NameCase,
+        database: Option<&str>,
+        digest: &[u8; 32],
+        enabled: Option<bool>,
+    ) -> usize {
         let matches = |binding: &Binding| match database {
-            Some(database) => binding.is_for(database, digest),
+            Some(database) => binding.is_for(case, database, digest),
             None => binding.digest == *digest,
         };
         let count = self.entries.iter().filter(|binding| matches(binding)).count();
@@ -104,12 +114,12 @@ impl Bindings {
         if self.entries.is_empty() {
             return None;
         }
-        let binding = self.find(database, &plain_digest(sql, options))?;
+        let binding = self.find(options.name_case, database, &plain_digest(sql, options))?;
         Some(with_hints_of(binding.hinted.as_bytes(), sql, options))
     }
 
     /// Returns the enabled binding of a [`plain_digest`].
-    pub fn find(&self, database: &str, digest: &[u8; 32]) -> Option<&Binding> {
-        self.entries.iter().find(|stored| stored.enabled && stored.is_for(database, digest))
+    pub fn find(&self, case: NameCase, database: &str, digest: &[u8; 32]) -> Option<&Binding> {
+        self.entries.iter().find(|stored| stored.enabled && stored.is_for(case, database, digest))
     }
 }

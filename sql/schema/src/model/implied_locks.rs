@@ -127,7 +127,7 @@ impl Search<'_> {
             } else if let Some(&(database, table, changes)) = self.tables.get(locks.len()) {
                 let mode =
                     if changes == RowChanges::NONE { LockMode::SharedRead } else { LockMode::SharedWrite };
-                locks.push(LockRequest::table(database, &table.name, mode));
+                locks.push(LockRequest::table(self.schema.name_case(), database, &table.name, mode));
                 self.expand(database, table, changes);
             } else {
                 return locks;

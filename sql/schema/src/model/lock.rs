@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use rutile_parser::NameCase;
 use serde::{Deserialize, Serialize};
 
 /// The object of a lock. Statements that take several strong locks do so in the order of this type.
@@ -11,7 +12,7 @@ pub enum LockKey {
     Global,
     /// All changes to definitions and accounts.
     Backup,
-    /// The definitions in a database, by lowercase name.
+    /// The definitions in a database, by the [key](NameCase::database_key) of its name.
     Schema(Arc<str>),
     /// The name of a table or view, which need not exist. See [`LockKey::table`].
     Table(Arc<str>),
@@ -21,17 +22,13 @@ pub enum LockKey {
 
 impl LockKey {
     /// Returns the key of a database.
-    pub fn schema(database: &str) -> LockKey {
-        LockKey::Schema(database.to_lowercase().into())
+    pub fn schema(case: NameCase, database: &str) -> LockKey {
+        LockKey::Schema(Arc::from(&*case.database_key(database)))
     }
 
-    /// Returns the key of a table: both names in lowercase, separated by NUL.
-    pub fn table(database: &str, table: &str) -> LockKey {
-        let mut name = [database, "\0", table].concat();
-        match name.is_ascii() {
-            true => name.make_ascii_lowercase(),
-            false => name = name.to_lowercase(),
-        }
+    /// Returns the key of a table: the keys of both names, separated by NUL.
+    pub fn table(case: NameCase, database: &str, table: &str) -> LockKey {
+        let name = [&*case.database_key(database), "\0", &*case.table_key(database, table)].concat();
         LockKey::Table(name.into())
     }
 
@@ -214,8 +211,8 @@ impl LockRequest {
     ];
 
     /// Returns a request for the name of a table.
-    pub fn table(database: &str, table: &str, mode: LockMode) -> LockRequest {
-        LockRequest { key: LockKey::table(database, table), mode }
+    pub fn table(case: NameCase, database: &str, table: &str, mode: LockMode) -> LockRequest {
+        LockRequest { key: LockKey::table(case, database, table), mode }
     }
 
     /// Returns whether a session that waits for this lock is spared in a deadlock, as long as there is a session that

@@ -1,7 +1,7 @@
 //! The catalog model: metadata of databases, tables, columns and indexes.
 //!
 //! A statement resolves all names in one immutable [`InfoSchema`] snapshot, so it never sees a partial schema
-//! change. Names preserve the case they were created with and are looked up case-insensitively.
+//! change. Its [`NameCase`] determines how the names of databases and tables are compared.
 
 mod auto_random;
 pub mod binding;
@@ -46,6 +46,7 @@ pub use self::shared::Columns;
 pub use self::table_index::{NameHash, TableKey, is_plain_name};
 pub use self::ttl::TtlInfo;
 pub use self::view::{CheckOption, ViewAlgorithm, ViewInfo};
+pub use rutile_parser::NameCase;
 
 macro_rules! ids {
     ($($(#[$doc:meta])* $name:ident),* $(,)?) => {$(

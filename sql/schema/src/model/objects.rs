@@ -8,7 +8,9 @@ use std::sync::{Arc, OnceLock};
 use rpds::{HashTrieMapSync, RedBlackTreeMapSync, RedBlackTreeSetSync};
 
 use super::table_index::{NameHash, TableKey, is_plain_name, keys_of};
-use super::{DatabaseId, DatabaseInfo, ProgramKey, ProgramKind, Referrer, StoredProgram, TableId, TableInfo};
+use super::{
+    DatabaseId, DatabaseInfo, NameCase, ProgramKey, ProgramKind, Referrer, StoredProgram, TableId, TableInfo,
+};
 
 type IdMap<K, V> = HashTrieMapSync<K, V, ahash::RandomState>;
 
@@ -19,17 +21,18 @@ pub type TableEntry = (Arc<DatabaseInfo>, Arc<TableInfo>);
 #[derive(Debug, Clone)]
 pub struct DatabaseEntry {
     pub info: Arc<DatabaseInfo>,
-    /// Tables by lowercase name, which is the order of SHOW TABLES.
+    /// Tables by the [key](NameCase::table_key) of their name, which is the order of SHOW TABLES.
     pub tables: RedBlackTreeMapSync<String, Arc<TableInfo>>,
 }
 
 /// The objects and their indexes. Only the methods below modify them.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Objects {
-    /// Databases by lowercase name.
+    pub name_case: NameCase,
+    /// Databases by the [key](NameCase::database_key) of their name.
     pub databases: RedBlackTreeMapSync<String, DatabaseEntry>,
     database_names: IdMap<DatabaseId, String>,
-    /// The lowercase names of the databases whose names are not plain.
+    /// The keys of the databases whose names are not plain.
     pub unusual_databases: RedBlackTreeSetSync<String>,
     pub by_id: IdMap<TableId, TableEntry>,
     index: RedBlackTreeSetSync<(TableKey, TableId)>,
@@ -48,8 +51,12 @@ fn first_program_key(database: DatabaseId) -> ProgramKey {
 }
 
 impl Objects {
+    pub fn new(name_case: NameCase) -> Objects {
+        Objects { name_case, ..Objects::default() }
+    }
+
     pub fn database(&self, name: &str) -> Option<&DatabaseEntry> {
-        self.databases.get(name).or_else(|| self.databases.get(&name.to_lowercase()))
+        self.databases.get(&*self.name_case.database_key(name))
     }
 
     pub fn database_by_id(&self, id: DatabaseId) -> Option<&DatabaseEntry> {
@@ -57,8 +64,7 @@ impl Objects {
     }
 
     pub fn table(&self, database: &str, table: &str) -> Option<&Arc<TableInfo>> {
-        let tables = &self.database(database)?.tables;
-        tables.get(table).or_else(|| tables.get(&table.to_lowercase()))
+        self.database(database)?.tables.get(&*self.name_case.table_key(database, table))
     }
 
     /// Returns the tables with a key from `first` to `last`, ordered by key and ID.
@@ -80,7 +86,7 @@ impl Objects {
     /// Adds a database. It takes over the tables of the one with the same ID, or else with the same name: `mysql`
     /// has both system tables and stored tables.
     pub fn put_database(&mut self, info: DatabaseInfo) {
-        let (id, name) = (info.id, info.name.to_lowercase());
+        let (id, name) = (info.id, self.name_case.database_key(&info.name).into_owned());
         let old = self.database_by_id(id).or_else(|| self.databases.get(&name)).map(|old| old.info.id);
         let tables = old.map_or_else(Vec::new, |old| self.take_database(old));
         if !is_plain_name(&info.name) {
@@ -107,7 +113,7 @@ impl Objects {
     /// Removes a database with its tables, and returns those.
     fn take_database(&mut self, id: DatabaseId) -> Vec<Arc<TableInfo>> {
         let Some(entry) = self.database_by_id(id) else { return Vec::new() };
-        let name = entry.info.name.to_lowercase();
+        let name = self.name_case.database_key(&entry.info.name).into_owned();
         let tables: Vec<Arc<TableInfo>> = entry.tables.values().cloned().collect();
         for table in &tables {
             self.remove_table(table.id);
@@ -125,8 +131,9 @@ impl Objects {
             return;
         };
         self.remove_table(table.id);
-        if let Some(entry) = self.databases.get_mut(&database.name.to_lowercase()) {
-            let name = table.name.to_lowercase();
+        let case = self.name_case;
+        if let Some(entry) = self.databases.get_mut(&*case.database_key(&database.name)) {
+            let name = case.table_key(&database.name, &table.name).into_owned();
             if let Some(displaced) = entry.tables.get(&name) {
                 self.referrers.remove_mut(&displaced.id);
             }
@@ -153,8 +160,9 @@ impl Objects {
     fn remove_table(&mut self, id: TableId) {
         let Some((database, table)) = self.by_id.get(&id).cloned() else { return };
         self.by_id.remove_mut(&id);
-        let name = table.name.to_lowercase();
-        if let Some(entry) = self.databases.get_mut(&database.name.to_lowercase())
+        let case = self.name_case;
+        let name = case.table_key(&database.name, &table.name).into_owned();
+        if let Some(entry) = self.databases.get_mut(&*case.database_key(&database.name))
             && entry.tables.get(&name).is_some_and(|named| named.id == id)
         {
             entry.tables.remove_mut(&name);
@@ -322,7 +330,7 @@ mod tests {
     fn indexes_agree_with_a_model_in_current_and_earlier_versions() {
         let (mut rng, mut model, mut earlier) = (StdRng::seed_from_u64(1), Model::new(), VecDeque::new());
         let databases: Vec<_> = (0..DATABASES).map(put_database).collect();
-        let mut schema = InfoSchema::default().with_changes(0, &databases);
+        let mut schema = InfoSchema::empty(NameCase::Insensitive).with_changes(0, &databases);
         for version in 1..=2000 {
             schema = schema.with_changes(version, &random_changes(&mut model, version, &mut rng));
             // Cells must be right whichever version fills them.

@@ -4,6 +4,7 @@
 
 use rutile_expr::SqlMode;
 use rutile_expr::types::{Collation, FieldType};
+use rutile_parser::NameCase;
 use rutile_parser::ParseOptions;
 use rutile_parser::ast::{BodyKind, Program};
 use serde::{Deserialize, Serialize};
@@ -125,14 +126,23 @@ impl StoredProgram {
         }
     }
 
-    /// Parses the body.
+    /// Parses the body, with all names as written.
     ///
     /// # Errors
     ///
     /// Fails only if this release no longer accepts the body, or it is nested too deeply.
     pub fn parse(&self) -> Result<Program> {
+        self.parse_with(NameCase::default())
+    }
+
+    /// Parses the body for execution in a cluster with this `lower_case_table_names`.
+    ///
+    /// # Errors
+    ///
+    /// Fails as [`StoredProgram::parse`] does.
+    pub fn parse_with(&self, name_case: NameCase) -> Result<Program> {
         let names: Vec<&str> = self.parameters().iter().map(|parameter| parameter.name.as_str()).collect();
-        let options = ParseOptions::from_sql_mode(SqlMode(self.sql_mode));
+        let options = ParseOptions::from_sql_mode(SqlMode(self.sql_mode)).with_name_case(name_case);
         rutile_parser::parse_program(&self.body, self.body_kind(), &names, options)
     }
 }

@@ -59,13 +59,11 @@ impl InfoSchema {
     /// Returns the foreign keys that reference a table by name, for a table that need not exist.
     pub fn referrers_by_name(&self, database: &str, table: &str) -> Vec<Referrer> {
         let candidates = self.tables_with(TableKey::Parent(NameHash::of(&[database, table])));
-        let (parent_database, parent) = (database.to_lowercase(), table.to_lowercase());
+        let (case, parent) = (self.name_case(), (database, table));
         let mut referrers = Vec::new();
         for (database, table) in candidates {
             for (key, info) in table.foreign_keys.iter().enumerate() {
-                if info.parent_database.to_lowercase() == parent_database
-                    && info.parent.to_lowercase() == parent
-                {
+                if case.same_table((&info.parent_database, &info.parent), parent) {
                     referrers.push(Referrer {
                         database: Arc::clone(database),
                         table: Arc::clone(table),
@@ -75,7 +73,7 @@ impl InfoSchema {
             }
         }
         referrers.sort_by_cached_key(|child| {
-            (child.database.name.to_lowercase(), child.table.name.to_lowercase())
+            (case.key(&child.database.name).into_owned(), case.key(&child.table.name).into_owned())
         });
         referrers
     }

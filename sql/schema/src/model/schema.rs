@@ -6,8 +6,8 @@ use rutile_expr::types::geometry::SpatialSystems;
 
 use super::objects::Objects;
 use super::{
-    DatabaseEntry, DatabaseId, DatabaseInfo, IndexId, LoggedStatement, NameHash, ProgramKey, ProgramKind,
-    SchemaState, StoredProgram, TableEntry, TableId, TableInfo, TableKey, lower_eq,
+    DatabaseEntry, DatabaseId, DatabaseInfo, IndexId, LoggedStatement, NameCase, NameHash, ProgramKey,
+    ProgramKind, SchemaState, StoredProgram, TableEntry, TableId, TableInfo, TableKey,
 };
 use crate::model::binding::Bindings;
 use crate::model::implied_locks::ImpliedLocks;
@@ -86,9 +86,23 @@ pub struct InfoSchema {
 }
 
 impl InfoSchema {
-    /// A snapshot of these databases.
+    /// A snapshot of these databases, with the default rules for names.
     pub fn new(version: i64, entries: impl IntoIterator<Item = (DatabaseInfo, Vec<Arc<TableInfo>>)>) -> Self {
-        let mut objects = Objects::default();
+        Self::with_name_case(NameCase::default(), version, entries)
+    }
+
+    /// A snapshot of version 0, without databases.
+    pub fn empty(name_case: NameCase) -> Self {
+        Self::with_name_case(name_case, 0, [])
+    }
+
+    /// A snapshot of these databases, in a cluster with this `lower_case_table_names`.
+    pub fn with_name_case(
+        name_case: NameCase,
+        version: i64,
+        entries: impl IntoIterator<Item = (DatabaseInfo, Vec<Arc<TableInfo>>)>,
+    ) -> Self {
+        let mut objects = Objects::new(name_case);
         for (info, tables) in entries {
             let database = info.id;
             objects.put_database(info);
@@ -96,7 +110,13 @@ impl InfoSchema {
                 objects.put_table(database, table);
             }
         }
-        Self { version, objects: Arc::new(objects), ..Self::default() }
+        let accounts = Arc::new(AccountSet::default().with_name_case(name_case));
+        Self { version, objects: Arc::new(objects), accounts, ..Self::default() }
+    }
+
+    /// Returns the rules for the names of databases, tables and aliases.
+    pub fn name_case(&self) -> NameCase {
+        self.objects.name_case
     }
 
     /// Returns this snapshot overlaid with a session's temporary tables.
@@ -286,10 +306,10 @@ impl InfoSchema {
 
     /// Returns the session's temporary table with this name.
     pub fn temporary(&self, database: &str, table: &str) -> Option<&(Arc<DatabaseInfo>, Arc<TableInfo>)> {
-        let same = |a: &str, b: &str| a.eq_ignore_ascii_case(b) || lower_eq(a, b);
+        let case = self.name_case();
         self.temporary
             .iter()
-            .find(|(info, candidate)| same(&candidate.name, table) && same(&info.name, database))
+            .find(|(info, candidate)| case.same_table((&info.name, &candidate.name), (database, table)))
     }
 
     /// Returns the permanent table with this name, ignoring temporary tables.
@@ -324,7 +344,7 @@ impl InfoSchema {
         self.objects.by_id.values().map(|(database, table)| (database, table))
     }
 
-    /// All databases in the order of their lower-case names.
+    /// All databases in the order of the [keys](NameCase::database_key) of their names.
     pub fn databases(&self) -> impl Iterator<Item = &DatabaseEntry> {
         self.objects.databases.values()
     }

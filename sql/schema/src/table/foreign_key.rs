@@ -314,7 +314,7 @@ pub fn definition(
         column_offsets(child, &key.columns).into_iter().map(|offset| quoted(&child.columns[offset].name));
     let child_columns = child_columns.collect::<Vec<_>>().join(", ");
     let parent_columns = key.parent_columns.iter().map(|name| quoted(name)).collect::<Vec<_>>().join(", ");
-    let is_cross_database = !key.parent_database.eq_ignore_ascii_case(database);
+    let is_cross_database = key.parent_database != database;
     let parent_database =
         if is_cross_database { format!("{}.", quoted(&key.parent_database)) } else { String::new() };
     let parent = quoted(&key.parent);

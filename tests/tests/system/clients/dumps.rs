@@ -137,7 +137,7 @@ fn import_resumes_from_checkpoint() -> Result<()> {
 /// A dump from a case-sensitive server must not replace one table with another, with any client or on a second attempt.
 #[test]
 fn refuses_names_that_differ_in_case() -> Result<()> {
-    let mut db = Deployment::start()?;
+    let mut db = Deployment::start_configured("[sql]\nlower-case-table-names = 2\n")?;
     let dir = tempfile::tempdir()?;
     let table = |name: &str, id: u32| {
         format!(

@@ -140,6 +140,7 @@ fn data_and_backups_of_past_releases_open() -> Result<()> {
             "mysql --no-defaults -h127.0.0.1 -P{port} -uclerk -pclerk shop -Ne '{rows}' | sha256sum | cmp - rows.sha256"
         );
         shell.run(&compare)?;
+        ensure!(sql(port, "SELECT @@lower_case_table_names FROM SHOP.Item LIMIT 1")? == "2");
         sql(port, "USE shop; INSERT INTO item (name) VALUES ('new'); ADMIN CHECK TABLE item, note, sale")?;
         if shell.dir().join("backup").exists() {
             sql(

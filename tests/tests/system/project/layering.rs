@@ -35,7 +35,7 @@ const LAYERS: &[(&str, &str)] = &[
     ),
     ("console", "auth backup base binlog catalog client engine error monitor net proto server"),
     ("tools/import", "base expr monitor net parser"),
-    ("rutile", "base catalog client console engine import kv net pd proto server"),
+    ("rutile", "backup base catalog client console engine import kv net pd proto server"),
 ];
 
 /// The crates whose modules are parts of one component, and may refer to each other.

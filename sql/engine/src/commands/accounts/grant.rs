@@ -7,7 +7,7 @@ use crate::instance::now_micros;
 use rutile_auth::{
     AccountName, AccountSet, DYNAMIC, GlobalPrivilege as Global, Grants, Privileges, SecurityContext, dynamic,
 };
-use rutile_catalog::model::{InfoSchema, ProgramKind};
+use rutile_catalog::model::{InfoSchema, NameCase, ProgramKind};
 use rutile_error::{Error, Result};
 use rutile_parser::ast;
 use rutile_parser::ast::{Grant, GrantLevel, Revoke, SetRole};
@@ -119,7 +119,14 @@ impl PrivilegeList {
     }
 
     /// Adds the privileges to `grants`.
-    fn grant_to(&self, grants: &mut Grants, scope: &GrantScope, option: bool, grantor: &SecurityContext) {
+    fn grant_to(
+        &self,
+        case: NameCase,
+        grants: &mut Grants,
+        scope: &GrantScope,
+        option: bool,
+        grantor: &SecurityContext,
+    ) {
         let privileges = if option { self.privileges.or(Privileges::GRANT) } else { self.privileges };
         match scope {
             GrantScope::Server => {
@@ -135,11 +142,11 @@ impl PrivilegeList {
                 }
             }
             GrantScope::Database(pattern) => {
-                let current = grants.database_mut(pattern);
+                let current = grants.database_mut(case, pattern);
                 *current = current.or(privileges);
             }
             GrantScope::Table { database, table } => {
-                let grant = grants.table_mut(database, table);
+                let grant = grants.table_mut(case, database, table);
                 grant.privileges = grant.privileges.or(privileges);
                 for (column, privileges) in &self.columns {
                     let current = grant.column_mut(column);
@@ -149,14 +156,14 @@ impl PrivilegeList {
                 grant.at_ms = now_micros() / 1000;
             }
             GrantScope::Routine { kind, database, name } => {
-                grants.routine_mut(*kind, database, name).add(privileges, &grantor.account);
+                grants.routine_mut(case, *kind, database, name).add(privileges, &grantor.account);
             }
         }
         grants.remove_empty();
     }
 
     /// Removes the privileges from `grants`. Returns `None` if they were not granted.
-    fn revoke_from(&self, grants: &mut Grants, scope: &GrantScope) -> Option<()> {
+    fn revoke_from(&self, case: NameCase, grants: &mut Grants, scope: &GrantScope) -> Option<()> {
         let revoke = |current: &mut Privileges| {
             let is_granted = !current.is_none() && (self.all || current.has(self.privileges));
             *current = current.without(self.privileges);
@@ -167,12 +174,12 @@ impl PrivilegeList {
                 grants.global = grants.global.without(self.privileges);
                 grants.dynamic.retain(|name, _| !self.all && !self.dynamic.contains(&name.as_str()));
             }
-            GrantScope::Database(pattern) => revoke(grants.database_mut(pattern))?,
+            GrantScope::Database(pattern) => revoke(grants.database_mut(case, pattern))?,
             GrantScope::Routine { kind, database, name } => {
-                revoke(&mut grants.routine_mut(*kind, database, name).privileges)?
+                revoke(&mut grants.routine_mut(case, *kind, database, name).privileges)?
             }
             GrantScope::Table { database, table } => {
-                let grant = grants.tables.iter_mut().find(|grant| grant.is_on(database, table))?;
+                let grant = grants.tables.iter_mut().find(|grant| grant.is_on(case, database, table))?;
                 if !self.all && !grant.privileges.or(grant.on_columns()).has(self.privileges) {
                     return None;
                 }
@@ -268,12 +275,13 @@ impl AccountCommand<'_> {
         let scope = resolve_object(scope, &privileges, &self.frame.instance().catalog.snapshot())?;
         let (to, grantor) = (self.resolve_accounts(&grant.to), self.frame.identity.security_context());
         self.frame.identity.check_system_users(&to)?;
+        let case = self.frame.name_case();
         let change = |accounts: &mut AccountSet| {
             for name in &to {
                 self.check_killed()?;
                 let unknown = || Error::CantCreateUserWithGrant;
                 let account = accounts.get_mut(name).ok_or_else(unknown)?;
-                privileges.grant_to(&mut account.grants, &scope, grant.with_grant_option, &grantor);
+                privileges.grant_to(case, &mut account.grants, &scope, grant.with_grant_option, &grantor);
             }
             Ok(())
         };
@@ -329,6 +337,7 @@ impl AccountCommand<'_> {
         };
         let from = self.resolve_accounts(&revoke.from);
         self.frame.identity.check_system_users(&from)?;
+        let case = self.frame.name_case();
         let change = |accounts: &mut AccountSet| {
             warnings.clear();
             for name in &from {
@@ -345,7 +354,7 @@ impl AccountCommand<'_> {
                     continue;
                 };
                 let mut grants = account.grants.clone();
-                if privileges.revoke_from(&mut grants, scope).is_some() {
+                if privileges.revoke_from(case, &mut grants, scope).is_some() {
                     account.grants = grants;
                 } else {
                     let error = no_such_grant(name, scope);

@@ -94,21 +94,22 @@ pub(crate) async fn import_accounts(caller: &mut Caller<'_>) -> Result<()> {
 
 /// Adds the grants and roles from the grant tables other than `user`.
 async fn add_grants(caller: &mut Caller<'_>, imported: &mut BTreeMap<AccountName, Account>) -> Result<()> {
+    let case = caller.frame.name_case();
     for row in shadow_rows(caller, "db").await? {
         if let Some(account) = imported.get_mut(&row.account()) {
-            *account.grants.database_mut(row.text("db")) = row.privileges();
+            *account.grants.database_mut(case, row.text("db")) = row.privileges();
         }
     }
     for row in shadow_rows(caller, "tables_priv").await? {
         if let Some(account) = imported.get_mut(&row.account()) {
-            let grant = account.grants.table_mut(row.text("db"), row.text("table_name"));
+            let grant = account.grants.table_mut(case, row.text("db"), row.text("table_name"));
             grant.privileges = row.privilege_list("table_priv");
             grant.grantor = row.text("grantor").to_owned();
         }
     }
     for row in shadow_rows(caller, "columns_priv").await? {
         if let Some(account) = imported.get_mut(&row.account()) {
-            let grant = account.grants.table_mut(row.text("db"), row.text("table_name"));
+            let grant = account.grants.table_mut(case, row.text("db"), row.text("table_name"));
             *grant.column_mut(row.text("column_name")) = row.privilege_list("column_priv");
         }
     }
@@ -116,7 +117,7 @@ async fn add_grants(caller: &mut Caller<'_>, imported: &mut BTreeMap<AccountName
         let kinds = [ProgramKind::Function, ProgramKind::Procedure];
         let kind = kinds.into_iter().find(|kind| kind.name() == row.text("routine_type"));
         if let (Some(account), Some(kind)) = (imported.get_mut(&row.account()), kind) {
-            let grant = account.grants.routine_mut(kind, row.text("db"), row.text("routine_name"));
+            let grant = account.grants.routine_mut(case, kind, row.text("db"), row.text("routine_name"));
             grant.privileges = row.privilege_list("proc_priv");
             grant.grantor = row.text("grantor").to_owned();
         }

@@ -21,6 +21,7 @@ use rutile_catalog::model::{IndexInfo, TableInfo, TableKind};
 use rutile_catalog::table::constraint::{self, ColumnSlot};
 use rutile_error::{Error, Result};
 use rutile_executor::context::{Output, ResultRows, StatementContext};
+use rutile_parser::NameCase;
 use rutile_parser::ast::{
     Expr, FlushTarget, HandlerRead, HandlerStart, IndexHint, IndexHintKind, IndexHintScope, Limit, Literal,
     MaintenanceOp, ObjectName, Query, Select, SelectItem, SetExpr, Statement, TableFactor, TableHandler,
@@ -31,7 +32,7 @@ use rutile_planner::plan::schema::Schema;
 /// Memory charged for a handler besides its name, mostly for the key in its cursor.
 const HANDLER_BYTES: usize = 4 << 10;
 
-/// The open handlers of a session, by lower-case name.
+/// The open handlers of a session, by lower-case name. As in MySQL, `lower_case_table_names` does not apply to it.
 #[derive(Default)]
 pub struct OpenHandlers(HashMap<String, OpenHandler>);
 
@@ -86,14 +87,13 @@ impl OpenHandlers {
 
     /// Closes the handlers of the tables that a schema change of the session names, and rewinds those
     /// that it flushes.
-    pub fn release_for(&mut self, statement: &Statement, current_database: Option<&str>) {
+    pub fn release_for(&mut self, case: NameCase, statement: &Statement, current_database: Option<&str>) {
         if self.0.is_empty() {
             return;
         }
         let is_on = |handler: &OpenHandler, name: &ObjectName| {
             let database = name.schema.as_deref().or(current_database).unwrap_or_default();
-            handler.database == database.to_lowercase()
-                && handler.table.to_lowercase() == name.name.to_lowercase()
+            case.same_table((&handler.database, &handler.table), (database, &name.name))
         };
         let sources;
         let redefined: Vec<&ObjectName> = match statement {
@@ -113,7 +113,7 @@ impl OpenHandlers {
                 tables.iter().collect()
             }
             Statement::DropDatabase(drop) => {
-                self.0.retain(|_, handler| handler.database != drop.name.to_lowercase());
+                self.0.retain(|_, handler| !case.same_database(&handler.database, &drop.name));
                 return;
             }
             Statement::Flush { targets, .. } => {
@@ -134,9 +134,10 @@ impl OpenHandlers {
 
     /// Rewinds the handlers of the tables that the session has locked exclusively, such as the parents of a table that it
     /// renames, and releases their own locks.
-    pub fn flush_exclusively_locked(&mut self, locks: &LockOwner) {
+    pub fn flush_exclusively_locked(&mut self, case: NameCase, locks: &LockOwner) {
         for handler in self.0.values_mut() {
-            if locks.holds(&LockRequest::table(&handler.database, &handler.table, LockMode::Exclusive)) {
+            if locks.holds(&LockRequest::table(case, &handler.database, &handler.table, LockMode::Exclusive))
+            {
                 (handler.lock, handler.cursor) = (None, None);
             }
         }
@@ -191,7 +192,7 @@ pub(crate) async fn table_handler(
             let mut reservation = caller.frame.state.memory.reserve();
             reservation.grow(HANDLER_BYTES + name.len())?;
             let handler = OpenHandler {
-                database: database.to_lowercase(),
+                database: database.to_owned(),
                 table: table.name.clone(),
                 cursor: None,
                 lock,
@@ -216,7 +217,13 @@ async fn lock_handler(
 ) -> Result<LockSet> {
     let lock = caller.frame.locks.new_set();
     if ctx.schema.temporary(database, table).is_none() {
-        caller.runner().acquire(&lock, vec![LockRequest::table(database, table, LockMode::Shared)]).await?;
+        caller
+            .runner()
+            .acquire(
+                &lock,
+                vec![LockRequest::table(ctx.schema.name_case(), database, table, LockMode::Shared)],
+            )
+            .await?;
     }
     match caller.frame.schema(caller.txn).table(database, table) {
         Some(_) => Ok(lock),

@@ -10,6 +10,7 @@ use rutile_catalog::types::variable_type;
 use rutile_error::{Error, Result};
 use rutile_expr::Expr;
 use rutile_expr::types::FieldType;
+use rutile_parser::NameCase;
 use rutile_parser::ast::{Program, VariableKind};
 
 use super::environment::EnvironmentCache;
@@ -64,8 +65,13 @@ pub(super) struct BoundScalar {
 }
 
 impl Compiled {
-    fn new(database: &str, definition: &Arc<StoredProgram>, table: Option<&TableInfo>) -> Result<Compiled> {
-        let program = definition.parse()?;
+    fn new(
+        case: NameCase,
+        database: &str,
+        definition: &Arc<StoredProgram>,
+        table: Option<&TableInfo>,
+    ) -> Result<Compiled> {
+        let program = definition.parse_with(case)?;
         let (mut types, mut columns) = (Vec::with_capacity(program.variables.len()), Vec::new());
         for (slot, variable) in program.variables.iter().enumerate() {
             let ty = match &variable.kind {
@@ -118,6 +124,7 @@ impl ProgramCache {
     /// Returns the compiled form of a program. `table` is that of a trigger.
     pub(super) fn get(
         &self,
+        case: NameCase,
         database: &str,
         definition: &Arc<StoredProgram>,
         table: Option<&TableInfo>,
@@ -131,7 +138,7 @@ impl ProgramCache {
         if let Some(compiled) = programs.get(&key).filter(is_current) {
             return Ok(Arc::clone(compiled));
         }
-        let compiled = Arc::new(Compiled::new(database, definition, table)?);
+        let compiled = Arc::new(Compiled::new(case, database, definition, table)?);
         let bytes: usize = programs.values().map(|cached| cached.definition.body.len()).sum();
         if programs.len() >= PROGRAMS_MAX || bytes >= BODIES_BYTES_MAX {
             programs.clear();

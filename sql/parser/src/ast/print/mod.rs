@@ -346,8 +346,17 @@ impl Printer<'_> {
 
     fn qualified(&self, name: &ColumnName) -> String {
         let schema = name.schema.as_deref().filter(|schema| !self.is_default_database(schema));
-        let parts = [schema, name.table.as_deref(), Some(name.name.as_str())];
-        parts.into_iter().flatten().map(quote_name).collect::<Vec<_>>().join(".")
+        let table = name.table.as_deref().map(|table| self.table_alias(table));
+        let parts = [schema.map(quote_name), table, Some(quote_name(&name.name))];
+        parts.into_iter().flatten().collect::<Vec<_>>().join(".")
+    }
+
+    /// Quotes the name by which a query refers to a table.
+    fn table_alias(&self, alias: &str) -> String {
+        match self.names {
+            NameStyle::Resolved(resolved) => quote_name(&resolved.name_case().stored(alias)),
+            _ => quote_name(alias),
+        }
     }
 
     /// Returns whether the qualifier `schema` is omitted from the output.

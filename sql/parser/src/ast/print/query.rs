@@ -258,7 +258,7 @@ impl Printer<'_> {
             TableRef::Derived { query, alias, columns, lateral } => {
                 let lateral = if *lateral { "lateral " } else { "" };
                 let inner = self.query(query, ListStyle::Titled(None))?;
-                format!("{lateral}({inner}) {}{}", quote_name(alias), names_in_parens(columns))
+                format!("{lateral}({inner}) {}{}", self.table_alias(alias), names_in_parens(columns))
             }
             TableRef::JsonTable(table) => self.json_table(table)?,
             TableRef::Join(join) => self.join(join)?,
@@ -283,8 +283,11 @@ impl Printer<'_> {
         if !factor.partitions.is_empty() {
             let _ = write!(text, " PARTITION {}", names_in_parens(&factor.partitions).trim_start());
         }
-        if let Some(alias) = &factor.alias {
-            let _ = write!(text, " {}", quote_name(alias));
+        // A table of `information_schema` is found in any case, but its columns refer to the name as written.
+        let is_respelled = matches!(self.names, NameStyle::Resolved(resolved)
+            if !resolved.name_case().equal(&name.name, &factor.name.name));
+        if let Some(alias) = factor.alias.as_ref().or(is_respelled.then_some(&factor.name.name)) {
+            let _ = write!(text, " {}", self.table_alias(alias));
         }
         for hint in &factor.index_hints {
             let kind = match hint.kind {

@@ -20,7 +20,8 @@ impl Parser<'_> {
             })));
         }
         let objects = match self.eat_any(&["DATABASE", "SCHEMA", "TABLE"]) {
-            Some("TABLE") => BackupObjects::Tables(self.object_names()?),
+            // A backup may tell apart names that this cluster does not.
+            Some("TABLE") => BackupObjects::Tables(self.comma_list(Self::written_name)?),
             Some(_) if self.eat(Tok::Star) => BackupObjects::AllDatabases,
             Some(_) => BackupObjects::Databases(self.comma_list(Self::ident)?),
             None => return Err(self.error()),
@@ -29,7 +30,7 @@ impl Parser<'_> {
         self.expect_kw(if is_restore { "FROM" } else { "TO" })?;
         let (url, mut kind, mut as_of) = (self.string()?, BackupKind::Full, None);
         let action_options: &[_] = match verb {
-            "RESTORE" => &["AS", "WITHOUT", "ENCRYPTION_PASSWORD"],
+            "RESTORE" => &["AS", "WITHOUT", "ENCRYPTION_PASSWORD", "IGNORE_LOWER_CASE_TABLE_NAMES"],
             "EXPORT" => &["AS", "FORMAT", "DATES_AS_TEXT"],
             _ => &["INCREMENTAL", "CONTINUOUS", "KEEP_VERSIONS", "ENCRYPTION_PASSWORD"],
         };
@@ -44,6 +45,7 @@ impl Parser<'_> {
                 "ENCRYPTION_PASSWORD" => options.password = Some(self.string()?),
                 "FORMAT" => self.expect_kw("PARQUET")?,
                 "DATES_AS_TEXT" => options.dates_as_text = true,
+                "IGNORE_LOWER_CASE_TABLE_NAMES" => options.ignores_name_case = true,
                 "KEEP_VERSIONS" => {
                     options.keep_hours = Some(self.unsigned()?);
                     self.expect_kw("HOUR")?;

@@ -16,7 +16,7 @@ impl Parser<'_> {
         self.bump();
         self.expect_kw("TABLE")?;
         let table = self.object_name()?;
-        let to = if allows_rename && self.eat_kw("TO") { Some(self.ident()?) } else { None };
+        let to = if allows_rename && self.eat_kw("TO") { Some(self.stored_name()?) } else { None };
         Ok(Statement::RecoverTable(RecoverTable { table, to }))
     }
 

@@ -312,7 +312,7 @@ impl Parser<'_> {
         }
         if self.eat_kw("DATABASE") || self.eat_kw("SCHEMA") {
             let if_exists = self.eat_if_exists()?;
-            return Ok(Statement::DropDatabase(DropDatabase { if_exists, name: self.ident()? }));
+            return Ok(Statement::DropDatabase(DropDatabase { if_exists, name: self.stored_name()? }));
         }
         if self.is_any(&["TABLE", "TABLES", "TEMPORARY", "VIEW"]) {
             let temporary = self.eat_kw("TEMPORARY");

@@ -65,7 +65,7 @@ impl Parser<'_> {
     /// Parses the rest of CREATE DATABASE.
     fn create_database(&mut self) -> Result<Statement> {
         let if_not_exists = self.eat_if_not_exists()?;
-        let name = self.ident()?;
+        let name = self.stored_name()?;
         let options = self.database_options()?;
         Ok(Statement::CreateDatabase(CreateDatabase { if_not_exists, name, options }))
     }
@@ -75,7 +75,7 @@ impl Parser<'_> {
         let options_next =
             self.is_kw("DEFAULT") || self.is_kw("CHARACTER") || self.is_kw("COLLATE") || self.is_kw("READ");
         let name = if self.is_ident() && !(self.is_any(&["CHARSET", "ENCRYPTION"]) || options_next) {
-            Some(self.ident()?)
+            Some(self.stored_name()?)
         } else {
             None
         };

@@ -320,7 +320,7 @@ impl Parser<'_> {
         let Expr::Function(mut call) = Function::call(name, Vec::new()) else {
             unreachable!("Function::call returns Expr::Function")
         };
-        call.schema = schema;
+        call.schema = schema.map(|schema| self.options.name_case.stored(schema));
         self.warn_deprecated_function(&call.name);
         if WINDOW_FUNCTIONS.iter().any(|name| call.name.eq_ignore_ascii_case(name)) {
             self.window_function(&mut call)?;

@@ -567,7 +567,7 @@ impl Parser<'_> {
         }
         let name = parts.pop().unwrap_or_default();
         let table = parts.pop();
-        let schema = parts.pop();
+        let schema = parts.pop().map(|schema| self.options.name_case.stored(schema));
         Ok(Expr::Column(ColumnName { schema, table, name }))
     }
 

@@ -11,7 +11,7 @@ impl Parser<'_> {
     /// Parses the rest of `CREATE EVENT`, after the keyword.
     pub(crate) fn create_event(&mut self, definer: Option<AccountRef>) -> Result<Statement> {
         let if_not_exists = self.eat_if_not_exists()?;
-        let name = self.object_name()?;
+        let name = self.program_name()?;
         self.expect_kws(&["ON", "SCHEDULE"])?;
         Ok(Statement::CreateEvent(Box::new(CreateEvent {
             definer,
@@ -27,14 +27,14 @@ impl Parser<'_> {
 
     /// Parses the rest of `ALTER EVENT`, after the keyword.
     pub(crate) fn alter_event(&mut self, definer: Option<AccountRef>) -> Result<Statement> {
-        let name = self.object_name()?;
+        let name = self.program_name()?;
         let name_end = self.prev_end;
         let alter = AlterEvent {
             definer,
             name,
             schedule: self.eat_kws(&["ON", "SCHEDULE"]).then(|| self.event_schedule()).transpose()?,
             preserve: self.event_preserve()?,
-            rename: self.eat_kws(&["RENAME", "TO"]).then(|| self.object_name()).transpose()?,
+            rename: self.eat_kws(&["RENAME", "TO"]).then(|| self.program_name()).transpose()?,
             status: self.event_status()?,
             comment: self.event_comment()?,
             body: self.event_body()?,

@@ -65,7 +65,7 @@ impl Parser<'_> {
             return Err(Error::CreateInsideProgram { kind: kind.name() });
         }
         let if_not_exists = self.eat_if_not_exists()?;
-        let name = self.object_name()?;
+        let name = self.program_name()?;
         if kind == ProgramKind::Function && self.is_kw("RETURNS") {
             return self.unsupported("loadable functions");
         }
@@ -160,7 +160,7 @@ impl Parser<'_> {
         self.check_outside_program(kind)?;
         Ok(Statement::AlterRoutine {
             kind,
-            name: self.object_name()?,
+            name: self.program_name()?,
             characteristics: self.characteristics(false)?,
         })
     }
@@ -170,7 +170,7 @@ impl Parser<'_> {
         if matches!(kind, ProgramKind::Procedure | ProgramKind::Function) {
             self.check_outside_program(kind)?;
         }
-        Ok(Statement::DropProgram { kind, if_exists: self.eat_if_exists()?, name: self.object_name()? })
+        Ok(Statement::DropProgram { kind, if_exists: self.eat_if_exists()?, name: self.program_name()? })
     }
 
     fn check_outside_program(&self, kind: ProgramKind) -> Result<()> {
@@ -186,7 +186,7 @@ impl Parser<'_> {
     /// Parses the rest of `CREATE TRIGGER`, after the keyword.
     pub(crate) fn create_trigger(&mut self, definer: Option<AccountRef>) -> Result<Statement> {
         let if_not_exists = self.eat_if_not_exists()?;
-        let name = self.object_name()?;
+        let name = self.program_name()?;
         let timing = match self.eat_any(&["BEFORE", "AFTER"]).ok_or_else(|| self.error())? {
             "BEFORE" => TriggerTiming::Before,
             _ => TriggerTiming::After,
@@ -216,7 +216,7 @@ impl Parser<'_> {
     /// `CALL name [([args])]`
     pub(crate) fn call_statement(&mut self) -> Result<Statement> {
         self.bump();
-        let name = self.object_name()?;
+        let name = self.program_name()?;
         let mut args = Vec::new();
         if self.eat(Tok::LParen) && !self.eat(Tok::RParen) {
             args = self.expr_list()?;

@@ -11,7 +11,7 @@ use crate::plan::logical::LogicalPlan;
 use crate::plan::schema::OutputColumn;
 use rutile_auth::Privileges;
 use rutile_error::{Error, Result};
-use rutile_parser::ast;
+use rutile_parser::{NameCase, ast};
 use rutile_schema::model::{ColumnDefault, TableInfo, TableKind};
 
 /// Upper bound on the column ids of two rows (the existing row and the new row).
@@ -35,7 +35,8 @@ impl Binder<'_> {
                 InsertSource::Values(self.bind_values_rows(rows, insert, &columns, &target)?)
             }
             ast::InsertSource::Query(query) => {
-                let extra_columns = on_duplicate_source_columns(insert, query, &target);
+                let extra_columns =
+                    on_duplicate_source_columns(self.ctx.schema.name_case(), insert, query, &target);
                 let plan = match extra_columns.is_empty() {
                     true => self.bind_query(query, None)?,
                     false => self.bind_query(&with_extra_columns(query, &extra_columns), None)?,
@@ -122,7 +123,7 @@ impl Binder<'_> {
 
     /// Returns a scope with the target's columns, whose ids are their offsets in the base table.
     pub(super) fn target_scope(&self, target: &InsertTarget<LogicalPlan>) -> Result<Scope> {
-        let mut scope = Scope::default();
+        let mut scope = Scope::new(self.ctx.schema.name_case());
         scope.add_table(&target.db, &target.name, named_columns(target, &target.name, 0))?;
         let offsets = target.columns.iter().map(|column| self.named_offset(target, column));
         self.uses.track(&mut scope, target.reference, offsets);
@@ -258,7 +259,10 @@ impl Binder<'_> {
         let mut assignments = Vec::with_capacity(insert.on_duplicate.len());
         for assignment in &insert.on_duplicate {
             let name = &assignment.column;
-            let is_target_column = name.table.as_ref().is_none_or(|alias| names_equal(alias, &target.name));
+            let is_target_column = name
+                .table
+                .as_ref()
+                .is_none_or(|alias| self.ctx.schema.name_case().equal(alias, &target.name));
             let column = target
                 .offset(&name.name)
                 .filter(|_| is_target_column)
@@ -325,6 +329,7 @@ pub(crate) fn reject_generated_value(table: &TableInfo, offset: usize) -> Result
 /// Returns the columns of the source query's tables that ON DUPLICATE KEY UPDATE references. There are none
 /// if the query uses GROUP BY, DISTINCT or a set operation.
 fn on_duplicate_source_columns(
+    case: NameCase,
     insert: &ast::Insert,
     query: &ast::Query,
     target: &InsertTarget<LogicalPlan>,
@@ -340,7 +345,7 @@ fn on_duplicate_source_columns(
             .any(|item| matches!(item, ast::SelectItem::Expr { title, .. } if names_equal(title, name)))
     };
     let is_source_column = |name: &&ast::ColumnName| match &name.table {
-        Some(alias) => !names_equal(alias, &target.name),
+        Some(alias) => !case.equal(alias, &target.name),
         None => target.offset(&name.name).is_none() && !is_title(&name.name),
     };
     let mut columns: Vec<ast::ColumnName> = Vec::new();

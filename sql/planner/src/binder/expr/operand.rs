@@ -13,7 +13,7 @@ use crate::context::VariableScope;
 use crate::plan::exprs::column_expr;
 use crate::plan::schema::ColumnId;
 use rutile_error::{Error, Result};
-use rutile_parser::ast;
+use rutile_parser::{NameCase, ast};
 
 impl Binder<'_> {
     pub(in crate::binder) fn bind_literal(&self, literal: &ast::Literal) -> Result<Expr> {
@@ -149,7 +149,7 @@ impl Binder<'_> {
                 // HAVING may aggregate a select list item that is computed from the grouping columns.
                 let may_be_item = !names.in_aggregate || names.clause == Clause::Having;
                 let alias = match name.table.is_none() && may_be_item {
-                    true => find_item_by_title(names.items, name, names.clause)?,
+                    true => find_item_by_title(self.ctx.schema.name_case(), names.items, name, names.clause)?,
                     false => None,
                 };
                 let is_call = |id: &usize| {
@@ -176,7 +176,8 @@ fn bind_having_column(name: &ast::ColumnName, names: &mut ExprScope<'_>) -> Resu
         return Ok(column_expr(column));
     }
     if name.table.is_none()
-        && let Some(item) = find_item_by_title(names.items, name, Clause::Having)?
+        && let Some(item) =
+            find_item_by_title(names.chain.scope.name_case, names.items, name, Clause::Having)?
     {
         let is_window_result =
             |id: &ColumnId| names.aggregates.as_ref().is_some_and(|a| a.windows.computes(*id));
@@ -197,10 +198,11 @@ fn bind_having_column(name: &ast::ColumnName, names: &mut ExprScope<'_>) -> Resu
 
 /// Finds a select list item by alias or title. The title may be the text of an expression.
 fn find_item_by_title<'i>(
+    case: NameCase,
     items: &'i [BoundItem],
     name: &ast::ColumnName,
     clause: Clause,
 ) -> Result<Option<&'i BoundItem>> {
-    let by_alias = crate::binder::query::select::find_item(items, name, clause)?;
+    let by_alias = crate::binder::query::select::find_item(case, items, name, clause)?;
     Ok(by_alias.or_else(|| items.iter().find(|item| names_equal(&item.title, &name.name))))
 }

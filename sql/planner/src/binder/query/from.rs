@@ -24,7 +24,7 @@ use crate::plan::schema::{KeyFlags, OutputColumn, Schema};
 use crate::plan::{ApplyKind, SubqueryKind, SubqueryTiming, needs_privileges};
 use rutile_auth::Privileges;
 use rutile_error::{Error, Result};
-use rutile_parser::ast;
+use rutile_parser::{NameCase, ast};
 use rutile_schema::model::{ColumnDefault, TableInfo, TableKind};
 
 /// Maximum number of tables in one FROM clause.
@@ -84,12 +84,17 @@ impl Binder<'_> {
                 let plan = self.bind_query(query, chain.as_ref())?;
                 self.describe_derived(&plan, query);
                 self.pin_titles();
-                derived(self.materialize_if_volatile(plan, alias, outer.is_some()), alias, columns)
+                derived(
+                    self.ctx.schema.name_case(),
+                    self.materialize_if_volatile(plan, alias, outer.is_some()),
+                    alias,
+                    columns,
+                )
             }
             ast::TableRef::JsonTable(table) => {
                 let lateral_scope = Rc::new(ScopeChain::new(left_scope.clone(), outer.cloned()));
                 let plan = self.bind_json_table(table, &lateral_scope)?;
-                derived(plan, &table.alias, &[])
+                derived(self.ctx.schema.name_case(), plan, &table.alias, &[])
             }
             ast::TableRef::Join(join) => self.bind_join(join, outer, left_scope),
             ast::TableRef::List(refs) => self.bind_list(refs, outer, left_scope),
@@ -140,7 +145,7 @@ impl Binder<'_> {
             && let Some(cte) = self.find_cte(&factor.name.name)
         {
             let plan = LogicalPlan::CteRead(self.read_cte(&cte)?);
-            return derived(plan, alias, &cte.columns);
+            return derived(self.ctx.schema.name_case(), plan, alias, &cte.columns);
         }
         let one_of = match self.purpose {
             ScanPurpose::Modify => self.target_privileges,
@@ -173,7 +178,7 @@ impl Binder<'_> {
         self.record_unique_keys(&scan);
         self.record_searchable_columns(&scan);
         scan.hints = index_hints(factor, &table)?;
-        let mut scope = Scope::default();
+        let mut scope = Scope::new(self.ctx.schema.name_case());
         let scope_columns = scan.schema.columns.iter().zip(&scan.offsets).filter_map(|(column, offset)| {
             let info = table.columns.get(*offset).filter(|info| info.state.is_public())?;
             (factor.exposes_keys || !info.hidden)
@@ -203,25 +208,26 @@ impl Binder<'_> {
             None => self.ctx.current_database()?,
         };
         let infoschema = self.ctx.schema;
+        let stored = |name: &str| infoschema.name_case().stored(name);
         let in_view = !self.views.is_empty();
         let table =
             if in_view { infoschema.permanent(db, &name.name) } else { infoschema.table(db, &name.name) };
         let is_checked = !in_view && table.is_none_or(|table| needs_privileges(db, table));
         let one_of = if is_checked { one_of } else { &[] };
         if let Some(first) = one_of.first() {
-            let access = self.ctx.environment.security_context();
-            let check = |required: &Privileges| access.check_table(*required, db, &name.name);
+            let (access, table_name) = (self.ctx.environment.security_context(), stored(&name.name));
+            let check = |required: &Privileges| access.check_table(*required, db, &table_name);
             if !one_of.iter().any(|required| check(required).is_ok()) {
                 check(first)?;
             }
         }
         let entry = infoschema.database(db).ok_or_else(|| match name.schema {
-            Some(_) => Error::BadDb { db: db.to_owned() },
-            None => Error::NoSuchTable { db: db.to_owned(), table: name.name.clone() },
+            Some(_) => Error::BadDb { db: stored(db) },
+            None => Error::NoSuchTable { db: stored(db), table: stored(&name.name) },
         })?;
         let table = table
             .filter(|table| self.redefined_view != Some(table.id))
-            .ok_or_else(|| Error::NoSuchTable { db: db.to_owned(), table: name.name.clone() })?;
+            .ok_or_else(|| Error::NoSuchTable { db: stored(db), table: stored(&name.name) })?;
         self.record_lookup(|| TableLookup {
             db: db.to_owned(),
             name: name.name.clone(),
@@ -538,7 +544,8 @@ impl Binder<'_> {
             let (l, r) = (find(&left.scope)?, find(&right.scope)?);
             filter.push(self.call("=", vec![column_expr(&l), column_expr(&r)])?);
             merged.push((l.id, r.id));
-            pairs.push((qualified_name(&l), qualified_name(&r)));
+            let case = self.ctx.schema.name_case();
+            pairs.push((qualified_name(case, &l), qualified_name(case, &r)));
         }
         if let Some(resolved) = &mut self.resolved_names {
             resolved.record_join_columns(node, pairs);
@@ -591,7 +598,7 @@ fn has_no_table(plan: &LogicalPlan) -> bool {
 }
 
 /// Wraps a query as a derived table, giving its columns new names.
-fn derived(plan: LogicalPlan, alias: &str, names: &[String]) -> Result<BoundFrom> {
+fn derived(case: NameCase, plan: LogicalPlan, alias: &str, names: &[String]) -> Result<BoundFrom> {
     let schema = plan.schema();
     if !names.is_empty() && names.len() != schema.len() {
         return Err(Error::DifferentColumnCounts);
@@ -605,7 +612,7 @@ fn derived(plan: LogicalPlan, alias: &str, names: &[String]) -> Result<BoundFrom
         }
         columns.push(OutputColumn { name, table: alias.to_owned(), db: String::new(), ..column.clone() });
     }
-    let mut scope = Scope::default();
+    let mut scope = Scope::new(case);
     scope.add_table("", alias, columns.into_iter().map(|column| (column, true)))?;
     Ok(BoundFrom { plan, scope })
 }

@@ -13,7 +13,6 @@
 //! statement. A function that a query calls therefore reads from the query's snapshot.
 
 use crate::binder::Binder;
-use crate::binder::scope::names_equal;
 use crate::context::BindContext;
 use crate::plan::exprs::children_mut;
 use crate::plan::logical::{LockClause, LockWaitPolicy, LogicalPlan, LogicalScan};
@@ -60,13 +59,14 @@ impl Binder<'_> {
         tables: &[LockableTable],
     ) -> Result<()> {
         let mut locks: Vec<Option<LockClause>> = vec![None; tables.len()];
+        let case = self.ctx.schema.name_case();
         for clause in clauses {
-            let exists = |name: &str| tables.iter().any(|table| names_equal(name, &table.alias));
+            let exists = |name: &str| tables.iter().any(|table| case.equal(name, &table.alias));
             if let Some(missing) = clause.of.iter().find(|name| !exists(&name.name)) {
                 return Err(Error::UnresolvedTableLock { table: missing.name.clone() });
             }
             for (table, lock) in tables.iter().zip(&mut locks) {
-                let is_named = clause.of.iter().any(|name| names_equal(&name.name, &table.alias));
+                let is_named = clause.of.iter().any(|name| case.equal(&name.name, &table.alias));
                 if (is_named || clause.of.is_empty()) && lock.replace(explicit_lock(clause)).is_some() {
                     return Err(Error::DuplicateTableLock { table: table.alias.clone() });
                 }

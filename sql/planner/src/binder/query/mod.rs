@@ -21,7 +21,7 @@ use rutile_expr::types::FieldType;
 
 use self::aggregate::TableKeys;
 use self::recursion::RecursionState;
-use super::scope::{Clause, Scope, ScopeChain, names_equal};
+use super::scope::{Clause, Scope, ScopeChain};
 use super::{Binder, ExprScope, PLAN_HEIGHT_MAX, QUERY_DEPTH_MAX, ScanPurpose};
 use crate::plan::exprs::{column_expr, free_columns, height};
 use crate::plan::logical::{
@@ -86,7 +86,10 @@ impl Binder<'_> {
     pub(super) fn add_ctes(&mut self, with: &ast::With, outer: Option<&Rc<ScopeChain>>) -> Result<()> {
         let first = self.ctes.len();
         for cte in &with.ctes {
-            if self.ctes[first..].iter().any(|other| names_equal(&other.name, &cte.name)) {
+            if self.ctes[first..]
+                .iter()
+                .any(|other| self.ctx.schema.name_case().equal(&other.name, &cte.name))
+            {
                 return Err(Error::NonUniqTable { table: cte.name.clone() });
             }
             let visible = self.ctes.len();
@@ -108,7 +111,7 @@ impl Binder<'_> {
     }
 
     pub(super) fn find_cte(&self, name: &str) -> Option<Rc<CteScope>> {
-        self.ctes.iter().rev().find(|cte| names_equal(&cte.name, name)).cloned()
+        self.ctes.iter().rev().find(|cte| self.ctx.schema.name_case().equal(&cte.name, name)).cloned()
     }
 
     /// Binds a reference to a common table expression. The first reference also binds the CTE's query.
@@ -395,7 +398,7 @@ impl Binder<'_> {
     ) -> Result<LogicalPlan> {
         if !order_by.is_empty() {
             let schema = plan.schema().clone();
-            let mut scope = Scope::default();
+            let mut scope = Scope::new(self.ctx.schema.name_case());
             scope.add_table("", "", schema.columns.iter().cloned().map(|column| (column, true)))?;
             let chain = Rc::new(ScopeChain::new(scope, outer.cloned()));
             let mut names = ExprScope::new(&chain, Clause::OrderBy);

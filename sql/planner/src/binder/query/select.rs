@@ -7,13 +7,13 @@ use rutile_expr::{Expr, SqlMode};
 use super::aggregate::Aggregates;
 use super::window::Windows;
 use super::{at_ordinal, ordinal, with_limit};
-use crate::binder::scope::{Clause, ScopeChain, names_equal};
+use crate::binder::scope::{Clause, ScopeChain, is_named, names_equal, names_table};
 use crate::binder::{Binder, ExprScope, ScanPurpose};
 use crate::plan::exprs::{column_expr, same_expr, with_filter};
 use crate::plan::logical::{BoundAggregateCall, LimitClause, LogicalPlan, SortKey};
 use crate::plan::schema::{OutputColumn, Schema};
 use rutile_error::{Error, Result};
-use rutile_parser::ast;
+use rutile_parser::{NameCase, ast};
 
 /// One bound item of a select list.
 #[derive(Debug, Clone)]
@@ -228,9 +228,8 @@ impl Binder<'_> {
                     return Err(Error::BadTable { table: table.to_string() });
                 }
                 let table_columns = scope.columns.iter().filter(|c| {
-                    c.visible
-                        && names_equal(&c.column.table, &table.name)
-                        && table.schema.as_ref().is_none_or(|db| names_equal(&c.column.db, db))
+                    let name = (table.schema.as_deref(), table.name.as_str());
+                    c.visible && names_table(scope.name_case, name, (&c.column.db, &c.column.table))
                 });
                 let mut table_columns: Vec<_> = table_columns.collect();
                 table_columns.sort_by_key(|c| c.position);
@@ -284,9 +283,11 @@ impl Binder<'_> {
                 (_, Some(number)) => Some(at_ordinal(items, number, Clause::GroupBy)?),
                 (ast::Expr::Column(name), None) => match chain.scope.find(name, Clause::GroupBy) {
                     Ok(Some(_)) => None,
-                    Ok(None) => find_item(items, name, Clause::GroupBy)?,
+                    Ok(None) => find_item(self.ctx.schema.name_case(), items, name, Clause::GroupBy)?,
                     // The select list may disambiguate the column.
-                    Err(error) => Some(find_item(items, name, Clause::GroupBy)?.ok_or(error)?),
+                    Err(error) => Some(
+                        find_item(self.ctx.schema.name_case(), items, name, Clause::GroupBy)?.ok_or(error)?,
+                    ),
                 },
                 _ => None,
             };
@@ -332,7 +333,7 @@ impl Binder<'_> {
             return Ok(at_ordinal(items, number, Clause::OrderBy)?.expr.clone());
         }
         if let ast::Expr::Column(name) = key
-            && let Some(item) = find_item(items, name, Clause::OrderBy)?
+            && let Some(item) = find_item(self.ctx.schema.name_case(), items, name, Clause::OrderBy)?
         {
             self.record_item(name, item, items, names);
             return Ok(item.expr.clone());
@@ -616,6 +617,7 @@ impl Binder<'_> {
 /// Finds the select list item that a name in GROUP BY, HAVING or ORDER BY refers to, by title or by column.
 /// An expression's alias takes precedence over columns.
 pub(crate) fn find_item<'i>(
+    case: NameCase,
     items: &'i [BoundItem],
     name: &ast::ColumnName,
     clause: Clause,
@@ -627,11 +629,7 @@ pub(crate) fn find_item<'i>(
             && (item.aliased || item.column.is_some());
         let by_column = !by_title
             && !item.aliased
-            && item.column.as_ref().is_some_and(|column| {
-                names_equal(&column.name, &name.name)
-                    && name.table.as_ref().is_none_or(|table| names_equal(table, &column.table))
-                    && name.schema.as_ref().is_none_or(|schema| names_equal(schema, &column.db))
-            });
+            && item.column.as_ref().is_some_and(|column| is_named(case, column, name));
         if !by_title && !by_column {
             continue;
         }

@@ -1,0 +1,35 @@
+//! The cluster's `lower_case_table_names`.
+//!
+//! The first SQL server of a new cluster writes the record before the first schema version, and it never changes. A
+//! catalog that has a version but no record was therefore created by a release up to 0.4.
+
+use rutile_client::{Client, Snapshot};
+use rutile_error::Result;
+
+use super::{decode, latest_version, update};
+use crate::model::NameCase;
+
+const KEY: &[u8] = b"m/L";
+
+/// Reads the cluster's value. Returns `None` if the cluster is new and has none yet.
+pub async fn read(snapshot: &Snapshot) -> Result<Option<NameCase>> {
+    match snapshot.get(KEY).await? {
+        Some(record) => decode(KEY, &record).map(Some),
+        None => Ok((latest_version(snapshot).await? > 0).then(NameCase::unrecorded)),
+    }
+}
+
+/// Returns the cluster's value, which becomes `initial` if the cluster is new. Concurrent callers get the same one.
+pub async fn initialize(client: &Client, initial: NameCase) -> Result<NameCase> {
+    let snapshot = client.snapshot(client.timestamp().await?);
+    if let Some(case) = read(&snapshot).await? {
+        return Ok(case);
+    }
+    let mut case = initial;
+    update(client, KEY, |stored: Option<NameCase>| {
+        case = stored.unwrap_or(initial);
+        Some(case)
+    })
+    .await?;
+    Ok(case)
+}
