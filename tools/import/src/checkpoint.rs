@@ -7,13 +7,16 @@ use std::io::Write;
 use std::path::{Path, PathBuf};
 
 use parking_lot::Mutex;
+use rutile_parser::NameCase;
 
 use crate::error::{Error, Result};
 
 /// The set of completed tables, backed by a file.
 pub struct Checkpoint {
     path: PathBuf,
+    /// The keys of the names under `case`, the `lower_case_table_names` of the target.
     done: Mutex<HashSet<String>>,
+    case: NameCase,
 }
 
 impl Checkpoint {
@@ -22,7 +25,7 @@ impl Checkpoint {
     /// # Errors
     ///
     /// Fails if the file is unusable or belongs to an import of other sources.
-    pub fn open(path: PathBuf, sources: &[PathBuf]) -> Result<Checkpoint> {
+    pub fn open(path: PathBuf, sources: &[PathBuf], case: NameCase) -> Result<Checkpoint> {
         let title = title(sources)?;
         let text = match std::fs::read_to_string(&path) {
             Ok(text) => text,
@@ -39,11 +42,15 @@ impl Checkpoint {
         if text.is_empty() {
             std::fs::write(&path, format!("{title}\n")).map_err(|error| checkpoint_error(&path, &error))?;
         }
-        Ok(Checkpoint { path, done: Mutex::new(lines.map(str::to_owned).collect()) })
+        Ok(Checkpoint {
+            path,
+            done: Mutex::new(lines.map(|line| case.key(line).into_owned()).collect()),
+            case,
+        })
     }
 
     pub fn contains(&self, table: &str) -> bool {
-        self.done.lock().contains(table)
+        self.done.lock().contains(&*self.case.key(table))
     }
 
     pub fn count(&self) -> usize {
@@ -63,7 +70,7 @@ impl Checkpoint {
             file.sync_data()
         };
         write().map_err(|error| checkpoint_error(&self.path, &error))?;
-        done.insert(table.to_owned());
+        done.insert(self.case.key(table).into_owned());
         Ok(())
     }
 

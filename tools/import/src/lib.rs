@@ -45,8 +45,10 @@ pub struct Import {
     jobs: usize,
     progress: ImportProgress,
     checkpoint: Checkpoint,
-    /// The databases, tables and views that the dumps have defined so far.
+    /// The databases, tables and views that exist or that the dumps have defined so far.
     names: SourceNames,
+    /// The databases that the dumps have selected so far, and the tables into which they have inserted.
+    used_names: SourceNames,
     /// An earlier run has imported some of the tables.
     is_resumed: bool,
 }
@@ -64,6 +66,10 @@ impl Import {
     }
 
     async fn run(self: &Arc<Self>, sources: Sources) -> Result<()> {
+        let file_names = SourceNames::new(self.names.case);
+        for name in sources.inserts.keys().chain(sources.csv.keys()).chain(sources.parquet.keys()) {
+            file_names.add_table(name)?;
+        }
         let database = self.args.database.clone().unwrap_or_default();
         for (database, path) in &sources.schemas {
             self.run_file(database, std::slice::from_ref(path)).await?;
@@ -120,7 +126,8 @@ pub async fn run(args: &ImportArgs) -> Result<()> {
     for file in sources.files() {
         progress.expect_bytes(file.metadata().map_or(0, |metadata| metadata.len()));
     }
-    let checkpoint = Checkpoint::open(args.checkpoint.clone(), &args.sources)?;
+    let names = SourceNames::of_target(&server).await?;
+    let checkpoint = Checkpoint::open(args.checkpoint.clone(), &args.sources, names.case)?;
     let is_resumed = checkpoint.count() > 0;
     if is_resumed {
         progress.print_line(&format!(
@@ -130,9 +137,17 @@ pub async fn run(args: &ImportArgs) -> Result<()> {
         ));
     }
     let jobs = args.jobs.max(1);
-    let names = SourceNames::default();
-    let import =
-        Arc::new(Import { args: args.clone(), server, jobs, progress, checkpoint, names, is_resumed });
+    let used_names = SourceNames::new(names.case);
+    let import = Arc::new(Import {
+        args: args.clone(),
+        server,
+        jobs,
+        progress,
+        checkpoint,
+        names,
+        used_names,
+        is_resumed,
+    });
     let start = Instant::now();
     import.progress.show();
     let subject: Vec<_> = args.sources.iter().map(|path| path.display().to_string()).collect();

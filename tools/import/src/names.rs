@@ -1,27 +1,69 @@
-//! Refuses sources with two names that differ only in letter case. The server takes them for one object, so the second
-//! would replace the first, or add its rows to it.
+//! Refuses sources with two names that differ only in letter case, unless the server tells them apart. The second would
+//! replace the first, or add its rows to it.
 
 use std::collections::HashMap;
 
+use mysql_async::prelude::Queryable;
 use parking_lot::Mutex;
+use rutile_parser::NameCase;
 
 use crate::error::{Error, Result};
+use crate::load::TableName;
+use crate::remote::RemoteServer;
 
-/// The qualified names that a source defines, by their lower-case form.
-#[derive(Default)]
-pub struct SourceNames(Mutex<HashMap<String, String>>);
+/// The qualified names that a source uses.
+pub struct SourceNames {
+    /// The `lower_case_table_names` of the target.
+    pub case: NameCase,
+    by_key: Mutex<HashMap<String, String>>,
+}
+
+impl Default for SourceNames {
+    /// Creates a set that is safe for any target.
+    fn default() -> SourceNames {
+        SourceNames::new(NameCase::Insensitive)
+    }
+}
 
 impl SourceNames {
+    pub fn new(case: NameCase) -> SourceNames {
+        SourceNames { case, by_key: Mutex::default() }
+    }
+
+    /// Creates a set for this target. If it ignores letter case but keeps it, the set starts with its databases and tables.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the server cannot be queried.
+    pub async fn of_target(server: &RemoteServer) -> Result<SourceNames> {
+        const EXISTING: &str = "SELECT schema_name FROM information_schema.schemata UNION ALL \
+                                SELECT CONCAT(table_schema, '.', table_name) FROM information_schema.tables";
+        let mut conn = server.connect("").await?;
+        let value: Option<u64> = conn.query_first("SELECT @@lower_case_table_names").await?;
+        let case =
+            NameCase::try_from(value.unwrap_or_default()).map_err(|error| Error::Import(error.to_owned()))?;
+        let names = SourceNames::new(case);
+        if case == NameCase::Insensitive {
+            let existing: Vec<String> = conn.query(EXISTING).await?;
+            names
+                .by_key
+                .lock()
+                .extend(existing.iter().map(|name| (case.key(name).into_owned(), name.clone())));
+        }
+        let _ = conn.disconnect().await;
+        Ok(names)
+    }
+
     /// Checks a name against those that have been added.
     ///
     /// # Errors
     ///
-    /// Fails if one of them differs from it only in letter case.
+    /// Fails if one of them is the same on the target, but differs from it in letter case.
     pub fn check(&self, name: &str) -> Result<()> {
-        match self.0.lock().get(&name.to_lowercase()).filter(|earlier| *earlier != name) {
+        match self.by_key.lock().get(&*self.case.key(name)).filter(|earlier| *earlier != name) {
             Some(earlier) => Err(Error::Import(format!(
                 "{name} and {earlier} differ only in letter case, so they would be the same object here: rename one of \
-                 them in the source"
+                 them, or import into a cluster created with --lower-case-table-names 0"
             ))),
             None => Ok(()),
         }
@@ -35,7 +77,18 @@ impl SourceNames {
     pub fn add(&self, name: impl std::fmt::Display) -> Result<()> {
         let name = name.to_string();
         self.check(&name)?;
-        self.0.lock().insert(name.to_lowercase(), name);
+        let key = self.case.key(&name).into_owned();
+        self.by_key.lock().insert(key, name);
         Ok(())
+    }
+
+    /// Adds the name of a table and that of its database.
+    ///
+    /// # Errors
+    ///
+    /// Fails as [`SourceNames::check`] does.
+    pub fn add_table(&self, name: &TableName) -> Result<()> {
+        self.add(&name.database)?;
+        self.add(name)
     }
 }

@@ -5,7 +5,9 @@ use std::sync::Arc;
 
 use mysql_async::Conn;
 use mysql_async::prelude::Queryable;
+use rutile_parser::ast::Statement;
 use rutile_parser::lexer::{Lexer, Tok};
+use rutile_parser::{ParseOptions, Parsed, parse_one};
 
 use super::Import;
 use super::load::{
@@ -118,6 +120,11 @@ impl DumpRunner {
                 }
             }
             StatementKind::Setting => {
+                if let Ok(Parsed { statement: Statement::Use(name), .. }) =
+                    parse_one(statement, ParseOptions::default())
+                {
+                    self.import.used_names.add(name)?;
+                }
                 // MariaDB and MySQL 5.7 dump stored programs with this mode, which no longer exists.
                 if let Ok(text) = std::str::from_utf8(statement) {
                     let text = text.replace("NO_AUTO_CREATE_USER,", "").replace("NO_AUTO_CREATE_USER", "");
@@ -160,6 +167,7 @@ impl DumpRunner {
         replaces: bool,
     ) -> Result<()> {
         let name = self.name(table).await?;
+        self.import.used_names.add(&name)?;
         if self.import.checkpoint.contains(&name.to_string()) {
             return text.take_statement().map(drop);
         }

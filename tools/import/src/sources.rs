@@ -5,7 +5,6 @@ use std::path::{Path, PathBuf};
 
 use super::file::{strip_compression_suffix, unreadable};
 use super::load::TableName;
-use super::names::SourceNames;
 use crate::args::ImportArgs;
 use crate::error::{Error, Result};
 
@@ -47,9 +46,6 @@ impl Sources {
                 sources.add(file, args, true)?;
             }
         }
-        let names = SourceNames::default();
-        let mut tables = sources.inserts.keys().chain(sources.csv.keys()).chain(sources.parquet.keys());
-        tables.try_for_each(|name| names.add(name))?;
         // Databases come before tables.
         sources.schemas.sort_by_key(|(_, path)| !path.to_string_lossy().contains("-schema-create."));
         // Functions come before the views that call them.

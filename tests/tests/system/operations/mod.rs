@@ -10,6 +10,7 @@ mod import_follow;
 mod late_commit;
 mod machines;
 mod maintenance;
+mod name_case;
 mod port_fuzz;
 mod preferred_node;
 mod readiness;

@@ -45,7 +45,7 @@ pub async fn load(import: &Arc<Import>, path: &Path, dialect: Dialect) -> Result
             schema.add_statement(&text).map_err(|error| reader.error(error))?;
         }
     }
-    schema.tables.keys().try_for_each(|name| import.names.add(name))?;
+    schema.tables.keys().try_for_each(|name| import.names.add_table(name))?;
     let mut conn = import.server.connect("").await?;
     for (name, table) in &schema.tables {
         let make_database = format!("CREATE DATABASE IF NOT EXISTS {}", quoted(&name.database));
