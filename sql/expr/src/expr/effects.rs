@@ -19,10 +19,17 @@ impl Expr {
         self.any_call(&|call| call.subquery_slot().is_some())
     }
 
-    /// Returns whether the expression may assign a user variable, itself or in a volatile subquery.
+    /// Returns whether the expression must be evaluated for its effects: it may assign a user variable, itself or in a
+    /// volatile subquery or a stored function.
     #[must_use]
     pub fn may_assign(&self) -> bool {
-        self.any_call(&|call| matches!(call.func.name, "setvar" | "volatile_subquery" | "stored_function"))
+        self.any_call(&may_assign)
+    }
+
+    /// Like [`Expr::may_assign`], but disregards the stored functions that the expression calls.
+    #[must_use]
+    pub fn may_assign_directly(&self) -> bool {
+        self.any_call(&|call| may_assign(call) && !call.is_stored_function())
     }
 
     /// Returns whether the value for one row can depend on what was evaluated for earlier rows, or can affect
@@ -49,6 +56,10 @@ impl Expr {
     pub fn may_raise(&self) -> bool {
         self.any_call(&|call| !is_total(call))
     }
+}
+
+fn may_assign(call: &Call) -> bool {
+    matches!(call.func.name, "setvar" | "volatile_subquery" | "stored_function") && !call.is_merged
 }
 
 /// Returns whether a function is known to be defined for all values of its argument types.

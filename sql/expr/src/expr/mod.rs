@@ -46,6 +46,9 @@ pub struct Call {
     pub collation: Collation,
     /// For a call of a subquery or of a saved operand, the coercibility of the expression that it stands for.
     pub(crate) selected: Coercibility,
+    /// For a call of a subquery or stored function, whether it belongs to a view or derived table that MySQL merges
+    /// into its parent. Such a call is made only where its value is needed, whatever its effects.
+    pub is_merged: bool,
     footprint: Footprint,
 }
 
@@ -272,6 +275,7 @@ impl Expr {
             field_type,
             collation,
             selected: Coercibility::Implicit,
+            is_merged: false,
             footprint,
         }))
     }

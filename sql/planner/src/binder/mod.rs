@@ -45,6 +45,7 @@ use rutile_parser::ast;
 use rutile_schema::model::{ColumnInfo, TableId};
 use scope::{Clause, ScopeChain};
 
+use self::expr::search_key::SearchRole;
 use self::query::{aggregate, select, subquery};
 pub use crate::context::BindContext;
 pub use default::{bind_all_rules, bind_defaults, bind_over_columns, bind_rules};
@@ -317,6 +318,8 @@ pub(crate) struct Binder<'a> {
     uses: uses::UseRecorder,
     /// The calls of stored functions so far.
     routines: Vec<crate::plan::RoutineUse>,
+    /// The slots of the index keys that stored functions compute before the statement.
+    key_slots: Vec<usize>,
     /// The values that the parameters stand for, in an expression of a stored program that has no plan.
     variable_operands: Option<Vec<Expr>>,
     /// See `Plan::limit_variables`. `None` unless a whole statement of a stored program is bound.
@@ -382,6 +385,7 @@ impl<'a> Binder<'a> {
             allows_missing_definer: false,
             uses: uses::UseRecorder::default(),
             routines: Vec::new(),
+            key_slots: Vec::new(),
             variable_operands: None,
             limit_variables: None,
             properties: PlanProperties::default(),
@@ -511,8 +515,12 @@ pub(crate) struct ExprScope<'s> {
     has_input: bool,
     /// Whether the expression being bound is evaluated only under a condition.
     in_branch: bool,
+    /// Whether that condition is one of CASE or a similar function, rather than an operand of AND or OR.
+    in_case: bool,
     /// Whether the expression being bound is part of an assigned value.
     in_assignment: bool,
+    /// The place of the expression being bound in a comparison with an indexed column.
+    search_role: SearchRole,
     /// Whether this is the select list or ORDER BY of a query block without GROUP BY and DISTINCT.
     is_ungrouped: bool,
     /// In UPDATE: the columns that earlier assignments have changed, so that the plan's values are outdated.
@@ -533,7 +541,9 @@ impl<'s> ExprScope<'s> {
             applies: Vec::new(),
             has_input: true,
             in_branch: false,
+            in_case: false,
             in_assignment: false,
+            search_role: SearchRole::None,
             is_ungrouped: false,
             assigned_columns: Vec::new(),
             values_row: None,

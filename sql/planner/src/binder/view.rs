@@ -203,7 +203,10 @@ impl Binder<'_> {
         (self.literal_collation, self.resolved_names) = (saved.literal_collation, saved.resolved_names);
         self.uses.leave_view();
         self.views.pop();
-        let BoundView { plan, columns, .. } = bound.map_err(|error| self.view_error(error, db, table))?;
+        let BoundView { mut plan, columns, .. } = bound.map_err(|error| self.view_error(error, db, table))?;
+        if is_merged && self.purpose == ScanPurpose::Read {
+            self.mark_merged_query(&mut plan);
+        }
         match view.algorithm {
             ViewAlgorithm::TempTable => self.describe_materialized(&plan),
             ViewAlgorithm::Undefined | ViewAlgorithm::Merge => self.describe_derived(&plan, &query),
@@ -309,7 +312,8 @@ impl Binder<'_> {
                 return Err(Error::internal("stored view definition contains an unexpanded *"));
             };
             let position = self.uses.position();
-            let bound = self.bind_expr(expr, &mut names)?;
+            let mut bound = self.bind_expr(expr, &mut names)?;
+            self.mark_merged(&mut bound);
             columns.push(match (&bound, expr) {
                 (Expr::Column { .. }, ast::Expr::Column(name)) => chain.resolve(name, names.clause)?.clone(),
                 _ => {

@@ -261,10 +261,37 @@ pub fn locks_rows(plan: &LogicalPlan) -> bool {
 /// Returns whether an expression's value may differ between evaluations for the same row. `LAST_INSERT_ID()`
 /// does not count, because the rows that a statement inserts do not affect it.
 pub fn varies(expr: &Expr) -> bool {
-    expr.any_call(&|call: &Call| {
-        call.func.volatility == Volatility::Volatile
-            && !(call.func.name == "last_insert_id" && call.args.is_empty())
+    expr.any_call(&call_varies)
+}
+
+fn call_varies(call: &Call) -> bool {
+    call.func.volatility == Volatility::Volatile
+        && !(call.func.name == "last_insert_id" && call.args.is_empty())
+}
+
+/// Like [`varies`], but disregards the calls of stored functions that satisfy `is_exempt`.
+pub fn varies_except(expr: &Expr, is_exempt: &dyn Fn(&Call) -> bool) -> bool {
+    expr.any_call(&|call: &Call| match call.func.name {
+        "stored_function" => !is_exempt(call),
+        // These are as volatile as the operand that they save.
+        "sequence" | "save_operand" | "saved_operand" => false,
+        _ => call_varies(call),
     })
+}
+
+/// Returns whether an expression varies for another reason than its calls of stored functions.
+pub fn varies_by_itself(expr: &Expr) -> bool {
+    varies_except(expr, &|_| true)
+}
+
+/// Returns whether a plan is volatile for another reason than its calls of stored functions.
+pub fn is_volatile_by_itself(plan: &LogicalPlan) -> bool {
+    any_expr(plan, &varies_by_itself)
+}
+
+/// Returns whether a derived table or CTE is volatile, apart from the stored functions that MySQL merges into its parent.
+pub fn is_volatile_when_merged(plan: &LogicalPlan) -> bool {
+    any_expr(plan, &|expr| varies_except(expr, &|call| call.is_merged))
 }
 
 /// Returns whether a plan has a volatile expression, so that its result may differ between runs.

@@ -25,10 +25,10 @@ pub use schema::{ColumnId, OutputColumn, Schema, SchemaRef};
 use std::ops::RangeInclusive;
 use std::sync::Arc;
 
-use rutile_expr::SideEffect;
 use rutile_expr::fulltext::SearchMode;
 use rutile_expr::types::field_type::Family;
 use rutile_expr::types::{Collation, Datum, FieldType};
+use rutile_expr::{Expr, SideEffect};
 
 use rutile_auth::Privileges;
 use rutile_schema::model::{IndexInfo, StoredProgram, TableInfo};
@@ -150,17 +150,24 @@ pub struct TableUse {
     pub wildcard_privileges: Privileges,
 }
 
-/// One call of a stored function.
+/// The calls of a stored function from the statement or from one of its views.
 #[derive(Debug, Clone)]
 pub struct RoutineUse {
     pub db: String,
     pub routine: Arc<StoredProgram>,
-    /// The slot by which the call refers to the function, or `None` if it is inlined.
+    /// The slot by which the calls refer to the function, or `None` for an inlined call.
     pub slot: Option<usize>,
     /// The view definer who calls the function, or `None` for the session's account.
     pub definer: Option<Definer>,
     /// For a call inside a view: the index in `Plan::uses` of the view that the statement names.
     pub view: Option<usize>,
+}
+
+impl RoutineUse {
+    /// Returns whether the function is declared DETERMINISTIC.
+    pub fn is_deterministic(&self) -> bool {
+        self.routine.routine().is_some_and(|info| info.deterministic)
+    }
 }
 
 /// User and host of a view's definer, with whose privileges the view runs.
@@ -309,9 +316,14 @@ impl Plan {
         }
     }
 
-    /// Returns the subqueries that the statement has in its text, without the strings of full-text searches.
+    /// Returns the subqueries that the statement has in its text, without the strings of full-text searches and the
+    /// constants that stored functions compute.
     pub fn written_subqueries(&self) -> impl Iterator<Item = &SubqueryPlan> {
-        self.subqueries.iter().filter(|subquery| !matches!(subquery.timing, SubqueryTiming::Search(_)))
+        self.subqueries.iter().filter(|subquery| match (&subquery.timing, &subquery.plan.node) {
+            (SubqueryTiming::Search(_), _) => false,
+            (_, PhysicalNode::Values { rows }) => !rows.iter().flatten().any(Expr::runs_subquery),
+            _ => true,
+        })
     }
 
     /// Returns the tables that the statement references, possibly with duplicates.

@@ -2,6 +2,7 @@
 
 pub(super) mod full_text;
 mod operand;
+pub(super) mod search_key;
 pub(super) mod stored_function;
 mod vector;
 
@@ -12,6 +13,7 @@ use rutile_expr::types::field_type::Family;
 use rutile_expr::types::{Collation, Datum, FieldType, MysqlType, Time, geometry};
 use rutile_expr::{Call, Expr, SqlMode, Volatility, registry};
 
+use self::search_key::SearchRole;
 use super::{Binder, ExprScope, params};
 use rutile_error::{Error, Result};
 use rutile_parser::ast;
@@ -23,7 +25,16 @@ const ROW_CHAIN_MAX: usize = 16;
 impl Binder<'_> {
     /// Binds a scalar expression.
     pub(super) fn bind_expr(&mut self, expr: &ast::Expr, names: &mut ExprScope<'_>) -> Result<Expr> {
-        self.nested(|binder| binder.bind_node(expr, names))
+        let (role, parent_role) = (self.search_role(expr, names), names.search_role);
+        names.search_role = role;
+        let mut bound = self.nested(|binder| binder.bind_node(expr, names));
+        names.search_role = parent_role;
+        if role == SearchRole::Operand
+            && let Ok(value) = &mut bound
+        {
+            self.compute_ahead(value, names.in_branch);
+        }
+        bound
     }
 
     fn bind_node(&mut self, expr: &ast::Expr, names: &mut ExprScope<'_>) -> Result<Expr> {
@@ -303,7 +314,7 @@ impl Binder<'_> {
         let mut args = match params::is_arithmetic(op) {
             true => self.bind_operands(&[left, right], None, names)?,
             false if matches!(op, BinaryOp::And | BinaryOp::Or) => {
-                vec![self.bind_expr(left, names)?, self.bind_branch(right, names)?]
+                vec![self.bind_expr(left, names)?, self.bind_logical_branch(right, names)?]
             }
             false => vec![self.bind_expr(left, names)?, self.bind_expr(right, names)?],
         };

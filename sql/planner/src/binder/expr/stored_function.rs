@@ -6,17 +6,23 @@ use std::sync::Arc;
 use rutile_auth::Privileges;
 use rutile_error::{Error, Result};
 use rutile_expr::convert::assignment::{AssignTarget, assign};
+use rutile_expr::func::coercion::derivation;
 use rutile_expr::func::{inlined, subquery};
 use rutile_expr::types::field_type::Family;
 use rutile_expr::types::{FieldType, MysqlType};
-use rutile_expr::{Expr, Volatility, registry};
+use rutile_expr::{Call, Expr, Volatility, registry};
 use rutile_parser::ast;
+use rutile_schema::model::lock::LockMode;
 use rutile_schema::model::{ProgramKind, StoredProgram};
 
+use super::search_key::SearchRole;
 use crate::binder::scope::{Clause, ScopeChain};
 use crate::binder::{BindContext, Binder, ExprScope, is_aggregate};
 use crate::context::FastPath;
-use crate::plan::RoutineUse;
+use crate::plan::exprs::{varies, varies_except};
+use crate::plan::logical::{LogicalPlan, LogicalSubquery};
+use crate::plan::schema::Schema;
+use crate::plan::{RoutineUse, SubqueryKind, SubqueryTiming};
 
 /// Maximum length of a body that is parsed to find out whether it can be inlined.
 const INLINED_BODY_BYTES_MAX: usize = 4096;
@@ -69,26 +75,106 @@ impl Binder<'_> {
         }
         let info = routine.routine().ok_or_else(|| Error::internal("a function has no signature"))?;
         let result = info.returns.clone().unwrap_or_else(FieldType::null);
-        if info.deterministic
-            && matches!(names.clause, Clause::Where | Clause::On)
-            && call.args.iter().all(is_constant)
-        {
-            // A subquery is evaluated once, so its value can bound an index range.
-            return self.bind_scalar_subquery(&select(ast::Expr::Function(Box::new(call.clone()))), names);
-        }
         let args: Vec<Expr> =
             call.args.iter().map(|arg| self.bind_expr(arg, names)).collect::<Result<_>>()?;
-        let inlined =
-            self.inline(routine, &args).map(|body| inlined::call(body, &routine.name, result.clone()));
-        let slot = inlined.is_none().then(|| self.new_slot());
-        self.routines.push(RoutineUse {
-            db: database.name.clone(),
-            routine: Arc::clone(routine),
-            slot,
-            definer,
-            view,
-        });
-        Ok(inlined.unwrap_or_else(|| subquery::stored_function_call(slot.unwrap_or_default(), args, result)))
+        let used =
+            RoutineUse { db: database.name.clone(), routine: Arc::clone(routine), slot: None, definer, view };
+        if let Some(body) = self.inline(routine, &args) {
+            self.routines.push(used);
+            return Ok(inlined::call(body, &routine.name, result));
+        }
+        // MySQL keeps the constants of a condition, except that UPDATE and DELETE evaluate theirs for each row.
+        let is_kept = matches!(names.clause, Clause::Where | Clause::On | Clause::Having)
+            && (!self.is_dml || self.depth > 0 || names.search_role != SearchRole::None);
+        let is_constant =
+            info.deterministic && args.iter().all(|arg| arg.columns().is_empty() && !varies(arg));
+        let value = subquery::stored_function_call(self.shared_slot(used), args, result);
+        Ok(match is_kept && is_constant {
+            true => self.computed_once(value, SubqueryTiming::OnDemand { bindings: Vec::new() }),
+            false => value,
+        })
+    }
+
+    /// Returns the slot for a call. Calls of one function share it, so that an item of the select list equals the same
+    /// expression in GROUP BY or ORDER BY.
+    fn shared_slot(&mut self, used: RoutineUse) -> usize {
+        let is_same = |other: &&RoutineUse| {
+            Arc::ptr_eq(&other.routine, &used.routine)
+                && other.db == used.db
+                && other.definer == used.definer
+                && other.view == used.view
+        };
+        let shared = self.routines.iter().filter(is_same).find_map(|other| other.slot);
+        shared.unwrap_or_else(|| self.add_routine(used))
+    }
+
+    fn add_routine(&mut self, used: RoutineUse) -> usize {
+        let slot = self.new_slot();
+        self.routines.push(RoutineUse { slot: Some(slot), ..used });
+        slot
+    }
+
+    fn routine_of(&self, call: &Call) -> Option<&RoutineUse> {
+        let slot = call.subquery_slot()?;
+        self.routines.iter().find(|used| used.slot == Some(slot))
+    }
+
+    /// Gives the calls of functions that are not deterministic slots of their own, so that `expr` equals no other.
+    pub(in crate::binder) fn with_separate_calls(&mut self, expr: Expr) -> Expr {
+        expr.transform(&mut |mut part| {
+            if let Expr::Call(call) = &mut part
+                && let Some(used) = self.routine_of(call).filter(|used| !used.is_deterministic()).cloned()
+            {
+                call.args[0] = Expr::int(self.add_routine(used) as i64);
+            }
+            part
+        })
+    }
+
+    /// Returns an expression for the value of a constant, which is evaluated at most once in each execution.
+    pub(super) fn computed_once(&mut self, value: Expr, timing: SubqueryTiming) -> Expr {
+        let (field_type, coercibility) = (value.field_type().clone(), derivation(&value).coercibility);
+        let schema = Schema::new(vec![self.output("", field_type.clone())]);
+        let (plan, slot) = (LogicalPlan::Values { rows: vec![vec![value]], schema }, self.new_slot());
+        let is_lazy = matches!(timing, SubqueryTiming::OnDemand { .. });
+        self.subqueries.push(LogicalSubquery { kind: SubqueryKind::Scalar, plan, slot, timing });
+        match is_lazy {
+            true => subquery::call(slot, Vec::new(), field_type, coercibility, false),
+            false => Expr::Param { index: slot, field_type, coercibility },
+        }
+    }
+
+    /// Returns whether an expression has one value for each row, provided that functions are what they are declared to be.
+    pub(in crate::binder) fn is_deterministic(&self, expr: &Expr) -> bool {
+        !varies_except(expr, &|call| self.routine_of(call).is_some_and(RoutineUse::is_deterministic))
+    }
+
+    /// Returns whether any function that has been bound so far may change a table.
+    pub(in crate::binder) fn functions_may_write(&self) -> bool {
+        self.routines.iter().filter(|used| used.slot.is_some()).any(|used| {
+            let locks = self.ctx.schema.locks_implied_by_function(&used.db, &used.routine.name, false);
+            locks.iter().any(|lock| lock.mode == LockMode::SharedWrite)
+        })
+    }
+
+    /// Marks the calls in the select list and WHERE clause of a query that MySQL merges into its parent.
+    pub(in crate::binder) fn mark_merged_query(&self, plan: &mut LogicalPlan) {
+        let LogicalPlan::Project { input, exprs, .. } = plan else { return };
+        exprs.iter_mut().for_each(|expr| self.mark_merged(expr));
+        if let LogicalPlan::Filter { predicates, .. } = &mut **input {
+            predicates.iter_mut().for_each(|predicate| self.mark_merged(predicate));
+        }
+    }
+
+    /// Sets [`Call::is_merged`] throughout an expression. MySQL merges no query that assigns user variables.
+    pub(in crate::binder) fn mark_merged(&self, expr: &mut Expr) {
+        if self.routines.is_empty() || !self.assigned_variables.is_empty() {
+            return;
+        }
+        if let Expr::Call(call) = expr {
+            call.is_merged = call.subquery_slot().is_some();
+            call.args.iter_mut().for_each(|arg| self.mark_merged(arg));
+        }
     }
 
     /// Returns the value of a function that consists of `RETURN expr`, if evaluating that in place is equivalent.
@@ -177,16 +263,4 @@ fn is_pure(expr: &ast::Expr) -> bool {
         | E::Values(_) => false,
         expr => !expr.is_subquery(),
     }
-}
-
-/// Returns whether an argument has the same value for all rows.
-fn is_constant(expr: &ast::Expr) -> bool {
-    !expr.any(&mut |part| !is_pure(part))
-}
-
-/// `SELECT expr`
-fn select(expr: ast::Expr) -> ast::Query {
-    let items = vec![ast::SelectItem::Expr { expr, alias: None, title: String::new() }];
-    let body = ast::SetExpr::Select(Box::new(ast::Select { items, ..ast::Select::default() }));
-    ast::Query { with: None, body, order_by: Vec::new(), limit: None, locking: Vec::new(), into: None }
 }

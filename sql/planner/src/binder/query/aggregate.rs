@@ -10,7 +10,7 @@ use super::rollup::GroupingCall;
 use super::window::Windows;
 use crate::binder::scope::Scope;
 use crate::binder::{Binder, ExprScope};
-use crate::plan::exprs::{column_expr, same_expr};
+use crate::plan::exprs::{column_expr, same_expr, varies_by_itself};
 use crate::plan::logical::{BoundAggregateCall, CteRows, JoinKind, LogicalPlan, SortKey};
 use crate::plan::schema::ColumnId;
 use rutile_error::{Error, Result};
@@ -143,7 +143,7 @@ impl Binder<'_> {
             }
             LogicalPlan::Project { input, exprs, schema } => {
                 for (expr, column) in exprs.iter().zip(&schema.columns) {
-                    if expr.volatility() < rutile_expr::Volatility::Volatile {
+                    if !varies_by_itself(expr) {
                         dependencies.push((column.id, expr.columns()));
                     }
                 }

@@ -11,13 +11,13 @@ use super::locking::LockableTable;
 use crate::binder::generic::TableLookup;
 use crate::binder::resolved_names::qualified_name;
 use crate::binder::scope::{Clause, Scope, ScopeChain, names_equal};
-use crate::binder::{Binder, ExprScope, ScanPurpose};
+use crate::binder::{Binder, ExprScope, ScanPurpose, is_mergeable};
 use crate::plan::exprs::{
-    any_expr, append_columns, column_expr, free_columns, is_volatile, varies, with_filter,
+    any_expr, append_columns, column_expr, free_columns, is_volatile_when_merged, varies, with_filter,
 };
 use crate::plan::logical::{
-    CteRows, IndexHint, JoinKind, LogicalApply, LogicalCteRead, LogicalJoin, LogicalPlan, LogicalScan,
-    LogicalSubquery, ROW_KEY_OFFSET, ZonedColumn, row_key_type,
+    IndexHint, JoinKind, LogicalApply, LogicalJoin, LogicalPlan, LogicalScan, LogicalSubquery,
+    ROW_KEY_OFFSET, ZonedColumn, row_key_type,
 };
 use crate::plan::physical::PartitionPruning;
 use crate::plan::schema::{KeyFlags, OutputColumn, Schema};
@@ -81,7 +81,10 @@ impl Binder<'_> {
                 // Without LATERAL, a derived table sees the enclosing queries but not the tables in the same
                 // FROM clause.
                 let chain = if *lateral { Some(lateral_scope()) } else { outer.cloned() };
-                let plan = self.bind_query(query, chain.as_ref())?;
+                let mut plan = self.bind_query(query, chain.as_ref())?;
+                if is_mergeable(query) {
+                    self.mark_merged_query(&mut plan);
+                }
                 self.describe_derived(&plan, query);
                 self.pin_titles();
                 derived(
@@ -105,23 +108,16 @@ impl Binder<'_> {
     /// if it assigns user variables, or if it is volatile and part of a subquery.
     fn materialize_if_volatile(&mut self, plan: LogicalPlan, alias: &str, in_subquery: bool) -> LogicalPlan {
         let assigns = !self.assigned_variables.is_empty() && any_expr(&plan, &Expr::may_assign);
-        if !(assigns || (in_subquery && is_volatile(&plan))) || !free_columns(&plan).is_empty() {
+        if !(assigns || (in_subquery && is_volatile_when_merged(&plan))) || !free_columns(&plan).is_empty() {
             return plan;
         }
-        let read = LogicalPlan::CteRead(LogicalCteRead {
-            source: CteRows::All(self.bound_ctes.len()),
-            name: alias.to_owned(),
-            positions: (0..plan.schema().len()).collect(),
-            schema: plan.schema().clone(),
-            outer_columns: Vec::new(),
-            rows: 1.0,
-        });
         // MySQL computes a table of one row before all others, which `(SELECT @n := 0) init` relies on.
-        if assigns && (super::subquery::is_single_row(&plan) || has_no_table(&plan)) {
+        let is_first = assigns && (super::subquery::is_single_row(&plan) || has_no_table(&plan));
+        let read = self.read_as_cte(alias, plan);
+        if is_first {
             let (kind, slot, timing) = (SubqueryKind::Exists, self.new_slot(), SubqueryTiming::Eager);
             self.subqueries.push(LogicalSubquery { kind, plan: read.clone(), slot, timing });
         }
-        self.add_bound_cte(alias, plan);
         read
     }
 
@@ -402,6 +398,7 @@ impl Binder<'_> {
                     names.in_branch = kind != JoinKind::Inner;
                 }
                 let applies = std::mem::take(&mut names.applies);
+                self.guard_keys(&filter)?;
                 self.record_view_conditions(&filter, &applies);
                 self.join_with_subqueries(left, right, kind, filter, straight, applies)
             }
@@ -588,9 +585,9 @@ fn has_lateral(table_ref: &ast::TableRef) -> bool {
 }
 
 /// Returns whether a plan is a SELECT without FROM.
-fn has_no_table(plan: &LogicalPlan) -> bool {
+pub(super) fn has_no_table(plan: &LogicalPlan) -> bool {
     match plan {
-        LogicalPlan::Project { input, .. } => has_no_table(input),
+        LogicalPlan::Project { input, .. } | LogicalPlan::Filter { input, .. } => has_no_table(input),
         LogicalPlan::Apply(apply) => has_no_table(&apply.outer),
         LogicalPlan::Values { rows, .. } => rows.len() == 1,
         _ => false,

@@ -22,7 +22,7 @@ use rutile_expr::types::FieldType;
 use self::aggregate::TableKeys;
 use self::recursion::RecursionState;
 use super::scope::{Clause, Scope, ScopeChain};
-use super::{Binder, ExprScope, PLAN_HEIGHT_MAX, QUERY_DEPTH_MAX, ScanPurpose};
+use super::{Binder, ExprScope, PLAN_HEIGHT_MAX, QUERY_DEPTH_MAX, ScanPurpose, is_mergeable};
 use crate::plan::exprs::{column_expr, free_columns, height};
 use crate::plan::logical::{
     CteRows, JoinKind, LimitClause, LogicalCte, LogicalCteRead, LogicalJoin, LogicalPlan, SortKey,
@@ -130,7 +130,10 @@ impl Binder<'_> {
                 self.purpose = purpose;
                 self.ctes.truncate(visible);
                 self.ctes.extend(hidden);
-                let plan = plan?;
+                let mut plan = plan?;
+                if is_mergeable(&cte.query) {
+                    self.mark_merged_query(&mut plan);
+                }
                 self.describe_derived(&plan, &cte.query);
                 self.pin_titles();
                 let schema = plan.schema().clone();
@@ -149,6 +152,20 @@ impl Binder<'_> {
     fn add_bound_cte(&mut self, name: &str, plan: LogicalPlan) {
         self.cte_heights.push(height(&plan, &self.cte_heights));
         self.bound_ctes.push(LogicalCte { name: name.to_owned(), plan, is_speculative: false });
+    }
+
+    /// Turns an uncorrelated plan into a common table expression, and returns a read of it with the same columns.
+    fn read_as_cte(&mut self, name: &str, plan: LogicalPlan) -> LogicalPlan {
+        let read = LogicalPlan::CteRead(LogicalCteRead {
+            source: CteRows::All(self.bound_ctes.len()),
+            name: name.to_owned(),
+            positions: (0..plan.schema().len()).collect(),
+            schema: plan.schema().clone(),
+            outer_columns: Vec::new(),
+            rows: 1.0,
+        });
+        self.add_bound_cte(name, plan);
+        read
     }
 
     /// Returns the columns of a CTE under new ids, for a further reference, and records its keys under those

@@ -77,7 +77,7 @@ impl Binder<'_> {
     pub(crate) fn grouping_value(&self, call: &GroupingCall, group: &[Expr], flags: &[Expr]) -> Result<Expr> {
         let mut bits = Expr::int(0);
         for (i, arg) in call.args.iter().enumerate() {
-            let position = group.iter().position(|key| same_expr(key, arg));
+            let position = group.iter().position(|key| same_expr(key, arg) || key == arg);
             let position = position.ok_or(Error::NotGroupingColumn { number: i + 1 })?;
             let Some(flag) = flags.get(position) else { continue };
             let bit = Expr::int(1 << (call.args.len() - 1 - i));

@@ -98,7 +98,9 @@ impl Binder<'_> {
             predicates.push(self.apply_auto_is_null(part, predicate, chain)?);
         }
         let applies = std::mem::take(&mut names.applies);
+        self.guard_keys(&predicates)?;
         self.record_view_conditions(&predicates, &applies);
+        let plan = self.compute_join_keys(plan, &mut predicates, &applies);
         let (mut plain, mut on_applies) = (Vec::new(), Vec::new());
         for predicate in predicates {
             let reads_apply = predicate.columns().iter().any(|id| applies.iter().any(|a| a.output.id == *id));
@@ -242,7 +244,10 @@ impl Binder<'_> {
             }
             ast::SelectItem::Expr { expr, alias, title } => {
                 let site = if may_be_site { self.bind_item_site(expr) } else { None };
-                let bound = site.map_or_else(|| self.bind_expr(expr, names), Ok)?;
+                let mut bound = site.map_or_else(|| self.bind_expr(expr, names), Ok)?;
+                if bound.runs_subquery() && items.iter().any(|item| item.expr == bound) {
+                    bound = self.with_separate_calls(bound);
+                }
                 let column = match (&bound, expr) {
                     (Expr::Column { .. }, ast::Expr::Column(name)) => {
                         names.chain.resolve(name, names.clause).ok().cloned()
@@ -465,6 +470,10 @@ impl Binder<'_> {
             // A constant key does not affect the order.
             if key.expr.is_constant() {
                 continue;
+            }
+            // A key that calls a stored function matches only an identical item.
+            if key.expr.runs_subquery() && !input_schema.is_empty() {
+                clear_boolean(&mut key.expr);
             }
             let position = match exprs.iter().position(|expr| same_expr(expr, &key.expr) || *expr == key.expr)
             {

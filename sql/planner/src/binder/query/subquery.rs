@@ -8,9 +8,11 @@
 
 use rutile_expr::Expr;
 
+use super::from::has_no_table;
 use crate::binder::{Binder, ExprScope, ScanPurpose};
 use crate::plan::exprs::{
-    column_expr, count_nodes, free_columns, is_volatile, locks_rows, varies, with_filter,
+    column_expr, count_nodes, free_columns, is_volatile, is_volatile_by_itself, locks_rows, varies,
+    with_filter,
 };
 use crate::plan::logical::{LogicalAggregate, LogicalApply, LogicalPlan};
 use crate::plan::schema::{OutputColumn, Schema};
@@ -114,7 +116,15 @@ impl Binder<'_> {
         let left = self.bind_compared_row(left, names)?;
         let plan = self.bind_unordered(query, names)?;
         let right: Vec<Expr> = plan.schema().columns.iter().map(column_expr).collect();
-        let volatile = is_volatile(&plan) || self.has_volatile_alias(&left);
+        let may_join = || {
+            let is_copied = negated && left.len() > 1;
+            !(names.in_branch
+                || is_copied
+                || has_no_table(&plan)
+                || is_volatile_by_itself(&plan)
+                || self.functions_may_write())
+        };
+        let volatile = (is_volatile(&plan) && !may_join()) || self.has_volatile_alias(&left);
         if left.len() != right.len() || volatile || is_single_row(&plan) {
             return self.quantified(left, if negated { "<>" } else { "=" }, negated, plan, names);
         }
@@ -231,7 +241,14 @@ impl Binder<'_> {
             let value = self.subquery_value(plan, SubqueryKind::Scalar, names);
             return self.call(op, vec![self.resolve_alias(left.clone()), value]);
         }
-        let volatile = is_volatile(&plan) || self.has_volatile_alias(&left);
+        // The stored functions of an uncorrelated subquery are called once for each of its rows, when it is first read.
+        let is_stored = is_volatile(&plan)
+            && !is_volatile_by_itself(&plan)
+            && !has_no_table(&plan)
+            && free_columns(&plan).is_empty();
+        let plan = if is_stored { self.read_as_cte("<subquery>", plan) } else { plan };
+        // A join would read it even if its branch is not taken.
+        let volatile = is_volatile(&plan) || self.has_volatile_alias(&left) || (is_stored && names.in_branch);
         let can_duplicate = !volatile && count_nodes(&plan) <= COPIED_NODES_MAX;
         match (left.as_slice(), right.as_slice()) {
             ([left], [right]) if can_duplicate && by_equality => self.in_value(left, right, plan, all, names),

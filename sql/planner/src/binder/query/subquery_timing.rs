@@ -8,19 +8,23 @@
 //! | Parameter | Uncorrelated subqueries | Before the statement; its error is raised when the value is read |
 //! | Apply | Correlated subqueries | For every input row, usually as a join |
 //! | Call | Volatile subqueries, and those in a branch that may not be taken | When evaluation reaches the call |
+//!
+//! As in MySQL, stored functions do not make an uncorrelated subquery volatile. It is a call whose result is kept.
 
 use rutile_expr::func::coercion::derivation;
 use rutile_expr::func::subquery;
 use rutile_expr::types::FieldType;
 use rutile_expr::{Coercibility, Expr};
 
+use super::from::has_no_table;
 use super::subquery::PendingApply;
+use crate::binder::expr::search_key::SearchRole;
 use crate::binder::scope::Clause;
 use crate::binder::{Binder, ExprScope};
 use crate::optimizer::rules::decorrelate::can_become_join;
 use crate::plan::exprs::{
-    any_expr, children, column_expr, for_all_exprs_mut, for_each_expr, free_columns, is_volatile, locks_rows,
-    varies,
+    any_expr, children, column_expr, for_all_exprs_mut, for_each_expr, free_columns, is_volatile,
+    is_volatile_by_itself, locks_rows, varies,
 };
 use crate::plan::logical::{CteRows, LogicalCteRead, LogicalPlan, LogicalSubquery};
 use crate::plan::{ApplyKind, SubqueryKind, SubqueryTiming};
@@ -34,6 +38,18 @@ const RESCANNED_ROWS_MAX: f64 = 5_000.0;
 impl Binder<'_> {
     /// Binds an operand that is evaluated only if the preceding operands do not decide the result.
     pub(crate) fn bind_branch(&mut self, expr: &ast::Expr, names: &mut ExprScope<'_>) -> Result<Expr> {
+        let in_case = std::mem::replace(&mut names.in_case, true);
+        let bound = self.bind_logical_branch(expr, names);
+        names.in_case = in_case;
+        bound
+    }
+
+    /// Like [`Binder::bind_branch`], for the right operand of AND or OR.
+    pub(crate) fn bind_logical_branch(
+        &mut self,
+        expr: &ast::Expr,
+        names: &mut ExprScope<'_>,
+    ) -> Result<Expr> {
         let in_branch = std::mem::replace(&mut names.in_branch, true);
         let bound = self.bind_expr(expr, names);
         names.in_branch = in_branch;
@@ -56,9 +72,11 @@ impl Binder<'_> {
         };
         let outer_columns = free_columns(&plan);
         let outer_ids: Vec<_> = outer_columns.iter().flat_map(Expr::columns).collect();
-        let volatile = is_volatile(&plan) || self.has_volatile_alias(&outer_columns);
+        let volatile = self.has_volatile_alias(&outer_columns)
+            || (is_volatile(&plan) && self.runs_each_time(&plan, kind, !outer_ids.is_empty(), names));
         let on_demand = match () {
             () if volatile => true,
+            () if outer_ids.is_empty() && !self.routines.is_empty() && self.may_call_functions(&plan) => true,
             // Other clauses see many more rows than the result has, and gain from pushdown and index ranges.
             () if outer_ids.is_empty() => {
                 names.in_branch && names.clause == Clause::FieldList && !names.in_aggregate && self.depth <= 1
@@ -98,6 +116,37 @@ impl Binder<'_> {
         subquery::call(slot, outer_values, ty, coercibility, volatile)
     }
 
+    /// Returns whether a subquery with volatile expressions must run whenever evaluation reaches it.
+    fn runs_each_time(
+        &self,
+        plan: &LogicalPlan,
+        kind: SubqueryKind,
+        is_correlated: bool,
+        names: &ExprScope<'_>,
+    ) -> bool {
+        if is_volatile_by_itself(plan) {
+            return true;
+        }
+        if is_correlated {
+            let may_join = kind == SubqueryKind::Exists && names.has_input && !names.in_branch;
+            return !may_join || self.functions_may_write() || !can_become_join(plan, kind);
+        }
+        // MySQL replaces a subquery without tables by its expression.
+        has_no_table(plan)
+            && (names.search_role == SearchRole::None || any_expr(plan, &|expr| !self.is_deterministic(expr)))
+    }
+
+    /// Returns whether a plan may call stored functions: itself, in a subquery or in a common table expression.
+    fn may_call_functions(&self, plan: &LogicalPlan) -> bool {
+        let mut calls = matches!(
+            plan,
+            LogicalPlan::CteRead(LogicalCteRead { source: CteRows::All(cte), .. })
+                if any_expr(&self.bound_ctes[*cte].plan, &Expr::runs_subquery)
+        );
+        for_each_expr(plan, &mut |expr| calls |= expr.runs_subquery());
+        calls || children(plan).into_iter().any(|child| self.may_call_functions(child))
+    }
+
     /// Keeps an uncorrelated subquery that is joined in a branch from raising errors and warnings until the
     /// branch is taken. Its rows are computed before the statement, and `plan` becomes a read of them. Returns a
     /// parameter that is true if there are rows, and whose evaluation raises the diagnostics.
@@ -105,16 +154,9 @@ impl Binder<'_> {
         if !(values_may_raise(plan) || self.reads_subquery(plan)) || reads_large_table(plan) {
             return None;
         }
-        let (number, name, schema) = (self.bound_ctes.len(), "<subquery>", plan.schema().clone());
-        let read = LogicalPlan::CteRead(LogicalCteRead {
-            source: CteRows::All(number),
-            name: name.into(),
-            positions: (0..schema.len()).collect(),
-            schema,
-            outer_columns: Vec::new(),
-            rows: 1.0,
-        });
-        self.add_bound_cte(name, std::mem::replace(plan, read.clone()));
+        let number = self.bound_ctes.len();
+        let read = self.read_as_cte("<subquery>", std::mem::replace(plan, LogicalPlan::dual()));
+        *plan = read.clone();
         self.bound_ctes[number].is_speculative = true;
         let (kind, slot, timing) = (SubqueryKind::Exists, self.new_slot(), SubqueryTiming::Speculative);
         self.subqueries.push(LogicalSubquery { kind, plan: read, slot, timing });
@@ -173,7 +215,7 @@ impl Binder<'_> {
         left: &ast::Expr,
         names: &mut ExprScope<'_>,
     ) -> Result<Vec<Expr>> {
-        let mut values = self.bind_row(left, names)?;
+        let mut values = self.bind_searched_row(left, names)?;
         for value in values.iter_mut().filter(|value| varies(value)) {
             let column = self.output("", value.field_type().clone()).derived_from([&*value]);
             let computed = std::mem::replace(value, column_expr(&column));

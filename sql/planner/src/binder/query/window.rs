@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use rutile_expr::types::Datum;
 use rutile_expr::window::{Frame, WindowBound, WindowCall as FunctionCall};
-use rutile_expr::{Expr, Volatility, window};
+use rutile_expr::{Expr, window};
 
 use super::ordinal;
 use crate::binder::scope::{Clause, ScopeChain, names_equal};
@@ -290,7 +290,7 @@ impl Binder<'_> {
         let window = || name.to_owned();
         let by_peers = frame.is_none_or(|frame| frame.unit == FrameUnit::Range);
         // A volatile key would give a row different peers on each evaluation.
-        if by_peers && order_by.first().is_some_and(|key| key.expr.volatility() == Volatility::Volatile) {
+        if by_peers && order_by.first().is_some_and(|key| !self.is_deterministic(&key.expr)) {
             return Err(Error::RangeFrameOrder { window: window() });
         }
         let Some(ast::Frame { unit, start, end }) = frame else {

@@ -38,7 +38,7 @@ fn plan_projections(
         references += usize::from(matches!(part, Expr::Column { .. }));
         true
     });
-    if references != 1 || exprs.iter().any(Expr::may_assign) {
+    if references != 1 || exprs.iter().any(Expr::depends_on_row_order) {
         return Ok(None);
     }
     let expr = key.expr.transform(&mut |part| match &part {

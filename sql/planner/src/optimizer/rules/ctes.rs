@@ -2,15 +2,19 @@
 //!
 //! A CTE is inlined if it is referenced once, or if it is little more than tables and conditions, so that
 //! each reference can use its own filters and indexes. The others are materialized once, on first read. This
-//! keeps the plan size of nested CTEs linear in the size of the query. A volatile CTE is always
-//! materialized, so that it is computed completely and only once.
+//! keeps the plan size of nested CTEs linear in the size of the query. A volatile CTE is
+//! materialized, so that it is computed completely and only once, unless MySQL would merge its calls of stored functions
+//! into its only reference.
 
 use std::collections::HashMap;
 
 use rutile_expr::Expr;
 
 use crate::plan::dml::{InsertSource, RowCheck};
-use crate::plan::exprs::{children, children_mut, count_nodes, for_each_expr_mut, free_columns, is_volatile};
+use crate::plan::exprs::{
+    children, children_mut, count_nodes, for_each_expr_mut, free_columns, is_volatile,
+    is_volatile_when_merged,
+};
 use crate::plan::logical::{
     BoundStatement, CteRows, LogicalCte, LogicalCteRead, LogicalPlan, LogicalStatement,
 };
@@ -55,8 +59,11 @@ pub fn inline_ctes(bound: &mut BoundStatement) -> Result<()> {
                 "a common table expression of this size that depends on an outer row",
             ));
         }
-        let may_inline =
-            (reference_count == 1 || is_cheap_to_inline(&plan)) && !is_volatile(&plan) && !is_speculative;
+        let may_inline = match reference_count {
+            _ if is_speculative => false,
+            1 => !is_volatile_when_merged(&plan),
+            _ => is_cheap_to_inline(&plan) && !is_volatile(&plan),
+        };
         inliner.strategies.push(if is_correlated || may_inline {
             CteStrategy::Inline(plan)
         } else {

@@ -28,7 +28,7 @@ use crate::optimizer::locking;
 use crate::optimizer::nested_loop::project;
 use crate::plan::exprs::{
     bind_outer, children, children_mut, column_expr, first_row, for_each_expr, free_columns, is_volatile,
-    locks_rows, replace,
+    is_volatile_by_itself, locks_rows, replace,
 };
 use crate::plan::logical::{
     JoinKind, LogicalAggregate, LogicalApply, LogicalJoin, LogicalJsonTable, LogicalPlan,
@@ -129,7 +129,11 @@ impl Decorrelate<'_> {
                 return joined.unwrap_or_else(|| self.keep_apply(apply, None));
             }
         };
-        if is_volatile(&apply.inner) {
+        let runs_for_each_row = match kind {
+            SubqueryKind::Exists => is_volatile_by_itself(&apply.inner),
+            SubqueryKind::Scalar => is_volatile(&apply.inner),
+        };
+        if runs_for_each_row {
             return self.keep_apply(apply, Some(output));
         }
         if let (SubqueryKind::Exists, Some(negated)) = (kind, self.filter_columns.get(&output.id))

@@ -97,7 +97,7 @@ fn push_filter(input: LogicalPlan, own: Vec<Expr>, mut outer: Vec<Expr>, eval: &
     if always_false {
         return empty_plan(input.schema());
     }
-    if row_wise.iter().any(Expr::may_assign) {
+    if row_wise.iter().any(Expr::may_assign_directly) {
         row_wise.append(&mut outer);
     }
     // As in MySQL, the outer predicates come first, except that they do not overtake simple comparisons.
@@ -164,7 +164,11 @@ fn push_project(
     eval: &EvalContext,
 ) -> LogicalPlan {
     let (mut below, mut above) = (Vec::new(), Vec::new());
-    let assigns = exprs.iter().any(Expr::may_assign);
+    // Stored functions are not called for rows that a predicate rejects, unless it could get no further anyway.
+    let assigns = match input {
+        LogicalPlan::Limit { .. } | LogicalPlan::Window(_) => exprs.iter().any(Expr::may_assign),
+        _ => exprs.iter().any(Expr::may_assign_directly),
+    };
     for predicate in predicates {
         if assigns || !is_cheap_to_substitute(&predicate, &schema, &exprs) {
             above.push(predicate);

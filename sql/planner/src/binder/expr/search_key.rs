@@ -1,0 +1,310 @@
+//! Index keys that stored functions compute.
+//!
+//! A call of a stored function is evaluated row by row, above the scans and joins. A deterministic value that is compared
+//! with a column is computed earlier, so that it can be looked up:
+//!
+//! | The value depends on | It is computed |
+//! |---|---|
+//! | No column | Before the statement, if the column is indexed and no constant decides the condition |
+//! | Other tables of a join | In a projection above those tables |
+//! | Only enclosing queries | In a table of one row, which is joined to the FROM clause |
+
+use std::collections::BTreeSet;
+
+use rutile_error::Result;
+use rutile_expr::func::control::guarded;
+use rutile_expr::{Expr, registry};
+use rutile_parser::ast;
+use rutile_schema::model::TableKind;
+
+use crate::binder::query::subquery::PendingApply;
+use crate::binder::scope::Clause;
+use crate::binder::{Binder, ExprScope, ScanPurpose};
+use crate::optimizer::rules::push_down::join_schema;
+use crate::plan::exprs::{append_columns, column_expr, varies};
+use crate::plan::logical::{JoinKind, LogicalJoin, LogicalPlan};
+use crate::plan::schema::{ColumnId, OutputColumn, Schema};
+use crate::plan::{SubqueryKind, SubqueryTiming};
+
+/// Maximum number of operands of a comparison whose keys are computed below a join. Each may add a projection.
+const JOIN_OPERANDS_MAX: usize = 3;
+/// Maximum number of constant conditions that guard a key.
+const GUARDS_MAX: usize = 32;
+
+/// The place of an expression in a comparison of an indexed column with something that may call stored functions.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(in crate::binder) enum SearchRole {
+    None,
+    Comparison,
+    Operand,
+    PartOfOperand,
+}
+
+impl Binder<'_> {
+    /// Returns the role of `expr`, whose parent has the role in `names`.
+    pub(super) fn search_role(&self, expr: &ast::Expr, names: &ExprScope<'_>) -> SearchRole {
+        match names.search_role {
+            SearchRole::None if self.is_search(expr, names) => SearchRole::Comparison,
+            SearchRole::None => SearchRole::None,
+            SearchRole::Comparison => SearchRole::Operand,
+            SearchRole::Operand | SearchRole::PartOfOperand => SearchRole::PartOfOperand,
+        }
+    }
+
+    fn is_search(&self, expr: &ast::Expr, names: &ExprScope<'_>) -> bool {
+        use ast::Expr as E;
+        let is_comparison = match expr {
+            E::Binary { op, .. } => op.is_comparison(),
+            _ => matches!(expr, E::Between { .. } | E::InList { .. } | E::Like { .. }),
+        };
+        is_comparison
+            && !names.in_case
+            && matches!(names.clause, Clause::Where | Clause::On)
+            && expr.any(&mut |part| match part {
+                E::Function(call) => call.stored_name().is_some(),
+                _ => part.is_subquery(),
+            })
+            && expr.children().into_iter().any(|operand| self.may_be_indexed(operand, names))
+    }
+
+    /// Returns whether an operand is a column, or a row with one, that is not known to lack an index.
+    fn may_be_indexed(&self, operand: &ast::Expr, names: &ExprScope<'_>) -> bool {
+        let name = match operand {
+            ast::Expr::Row(parts) => return parts.iter().any(|part| self.may_be_indexed(part, names)),
+            ast::Expr::Column(name) => name,
+            _ => return false,
+        };
+        let Ok(Some(column)) = names.chain.scope.find(name, names.clause) else { return false };
+        let table = self.ctx.schema.table(&column.db, &column.org_table);
+        let Some(table) = table.filter(|table| table.kind == TableKind::Base && table.partitioning.is_none())
+        else {
+            return true;
+        };
+        table.column(&column.org_name).is_none_or(|(offset, _)| {
+            table.indexes.iter().any(|index| index.columns.iter().any(|part| part.offset == offset))
+        })
+    }
+
+    /// Replaces a constant that calls stored functions by a parameter. Calls in its own branches remain lazy.
+    pub(super) fn compute_ahead(&mut self, value: &mut Expr, in_branch: bool) {
+        if value.runs_subquery() && value.columns().is_empty() && !varies(value) {
+            let timing = if in_branch { SubqueryTiming::Speculative } else { SubqueryTiming::Eager };
+            *value = self.computed_once(std::mem::replace(value, Expr::null()), timing);
+            self.key_slots.extend(self.subqueries.last().map(|subquery| subquery.slot));
+        }
+    }
+
+    /// Keeps the functions in the conjuncts of WHERE or ON from being called ahead if a constant makes their value
+    /// irrelevant, as in `? IS NULL OR id = f(?)`. They may fail for just those arguments.
+    pub(in crate::binder) fn guard_keys(&mut self, predicates: &[Expr]) -> Result<()> {
+        if self.key_slots.is_empty() {
+            return Ok(());
+        }
+        let mut keys = Vec::new();
+        self.find_guards("and", predicates, &[], &mut keys)?;
+        for subquery in &mut self.subqueries {
+            // A comparison of rows can repeat a value under different guards.
+            let mut uses = keys.iter().filter(|(slot, _)| *slot == subquery.slot);
+            if let (Some((_, guards)), None) = (uses.next(), uses.next())
+                && let LogicalPlan::Values { rows, .. } = &mut subquery.plan
+                && !rows[0][0].field_type().not_null
+            {
+                let value = std::mem::replace(&mut rows[0][0], Expr::null());
+                rows[0][0] = guards.iter().rev().fold(value, |value, guard| guarded(guard.clone(), value));
+            }
+        }
+        Ok(())
+    }
+
+    /// Adds the key slots in the operands of AND or OR to `keys`, each with the constants that are true if it matters.
+    fn find_guards(
+        &self,
+        operator: &str,
+        operands: &[Expr],
+        outer_guards: &[Expr],
+        keys: &mut Vec<(usize, Vec<Expr>)>,
+    ) -> Result<()> {
+        let (mut guards, mut others) = (outer_guards.to_vec(), Vec::new());
+        let mut pending: Vec<&Expr> = operands.iter().rev().collect();
+        while let Some(operand) = pending.pop() {
+            if operand.function_name() == Some(operator) {
+                pending.extend(operand.args().iter().rev());
+                continue;
+            }
+            let slots = parameter_slots(operand);
+            if !operand.is_constant() || self.subqueries.iter().any(|subquery| slots.contains(&subquery.slot))
+            {
+                others.push((operand, slots));
+            } else if guards.len() < GUARDS_MAX {
+                let holds = registry::resolve(self.ctx.eval, "is_true", vec![operand.clone()])?;
+                guards.push(if operator == "and" {
+                    holds
+                } else {
+                    registry::resolve(self.ctx.eval, "not", vec![holds])?
+                });
+            }
+        }
+        for (operand, mut slots) in others {
+            slots.retain(|slot| self.key_slots.contains(slot));
+            match operand.function_name() {
+                Some(inner @ ("and" | "or")) if !slots.is_empty() => {
+                    self.find_guards(inner, operand.args(), &guards, keys)?
+                }
+                _ => keys.extend(slots.into_iter().map(|slot| (slot, guards.clone()))),
+            }
+        }
+        Ok(())
+    }
+
+    /// Binds the left operand of IN, ANY or ALL. Where a condition always needs them, the values of deterministic
+    /// functions are computed before the subquery, which can then be joined or searched by them.
+    pub(in crate::binder) fn bind_searched_row(
+        &mut self,
+        row: &ast::Expr,
+        names: &mut ExprScope<'_>,
+    ) -> Result<Vec<Expr>> {
+        // The condition of a modified view is also a check of single rows, whose subqueries cannot depend on each other.
+        if names.clause != Clause::Where
+            || names.in_branch
+            || names.search_role != SearchRole::None
+            || self.purpose == ScanPurpose::Modify
+        {
+            return self.bind_row(row, names);
+        }
+        names.search_role = SearchRole::Comparison;
+        let values = self.bind_row(row, names);
+        names.search_role = SearchRole::None;
+        let mut values = values?;
+        for value in &mut values {
+            if self.is_computed_key(value) {
+                let inner = self.output("", value.field_type().clone());
+                let output = self.output("", value.field_type().clone()).derived_from([&*value]);
+                let computed = std::mem::replace(value, column_expr(&output));
+                let plan = append_columns(LogicalPlan::dual(), vec![(computed, inner)]);
+                names.applies.push(PendingApply { plan, kind: SubqueryKind::Scalar, output });
+            }
+        }
+        Ok(values)
+    }
+
+    /// Returns whether a value that stored functions compute from columns may be computed ahead of its comparison.
+    fn is_computed_key(&self, value: &Expr) -> bool {
+        !self.routines.is_empty()
+            && value.runs_subquery()
+            && !value.columns().is_empty()
+            && self.is_deterministic(value)
+            && !self.functions_may_write()
+    }
+
+    /// Moves the keys that stored functions compute out of the `predicates` of WHERE, into the plan of its FROM clause.
+    pub(in crate::binder) fn compute_join_keys(
+        &mut self,
+        mut plan: LogicalPlan,
+        predicates: &mut [Expr],
+        applies: &[PendingApply],
+    ) -> LogicalPlan {
+        if self.routines.is_empty() {
+            return plan;
+        }
+        let mut outer_keys = Vec::new();
+        // A predicate that is not pushed down may guard the calls in those that follow it.
+        for predicate in predicates {
+            if predicate.columns().iter().any(|id| applies.iter().any(|apply| apply.output.id == *id)) {
+                break;
+            }
+            self.compute_operands(predicate, &mut plan, &mut outer_keys);
+            if predicate.is_row_wise() {
+                break;
+            }
+        }
+        if outer_keys.is_empty() {
+            return plan;
+        }
+        let mut join = LogicalJoin {
+            kind: JoinKind::Inner,
+            left: Box::new(append_columns(LogicalPlan::dual(), outer_keys)),
+            right: Box::new(plan),
+            filter: Vec::new(),
+            schema: Schema::empty(),
+            straight: false,
+        };
+        join.schema = join_schema(&join);
+        LogicalPlan::Join(join)
+    }
+
+    /// Replaces the computed keys of a comparison by columns of `plan`, or of `outer_keys` if they read none of it.
+    fn compute_operands(
+        &mut self,
+        predicate: &mut Expr,
+        plan: &mut LogicalPlan,
+        outer_keys: &mut Vec<(Expr, OutputColumn)>,
+    ) {
+        let Expr::Call(call) = predicate else { return };
+        if !matches!(call.func.name, "=" | "<=>" | "<" | "<=" | ">" | ">=" | "between" | "in")
+            || !(2..=JOIN_OPERANDS_MAX).contains(&call.args.len())
+        {
+            return;
+        }
+        for position in 0..call.args.len() {
+            let sources = columns_in(&call.args[position], plan);
+            let searched = columns_in(&call.args[usize::from(position == 0)], plan);
+            if searched.is_empty() || !self.is_computed_key(&call.args[position]) {
+                continue;
+            }
+            let value = call.args[position].clone();
+            let column = self.output("", value.field_type().clone().with_not_null(false));
+            let (reference, key) = (column_expr(&column), (value, column));
+            if sources.is_empty() {
+                outer_keys.push(key);
+            } else if !append_to_side(plan, key, &sources, &searched) {
+                continue;
+            }
+            call.args[position] = reference;
+        }
+    }
+}
+
+/// Returns the parameters that an expression reads.
+fn parameter_slots(expr: &Expr) -> BTreeSet<usize> {
+    let mut slots = BTreeSet::new();
+    expr.visit(&mut |part| {
+        if let Expr::Param { index, .. } = part {
+            slots.insert(*index);
+        }
+        true
+    });
+    slots
+}
+
+/// Returns the columns of `plan` that an expression reads.
+fn columns_in(expr: &Expr, plan: &LogicalPlan) -> Vec<ColumnId> {
+    expr.columns().into_iter().filter(|id| plan.schema().contains(*id)).collect()
+}
+
+/// Computes `key` above the smallest part of a join that has its `sources` and is not padded with NULLs. Returns false,
+/// and does nothing, if that part also has one of the `searched` columns.
+fn append_to_side(
+    plan: &mut LogicalPlan,
+    key: (Expr, OutputColumn),
+    sources: &[ColumnId],
+    searched: &[ColumnId],
+) -> bool {
+    if let LogicalPlan::Join(join) = plan {
+        let has_sources = |side: &LogicalPlan| sources.iter().all(|id| side.schema().contains(*id));
+        let side = match join.kind {
+            JoinKind::Inner | JoinKind::Left if has_sources(&join.left) => Some(&mut *join.left),
+            JoinKind::Inner | JoinKind::Right if has_sources(&join.right) => Some(&mut *join.right),
+            _ => None,
+        };
+        if let Some(side) = side {
+            let is_appended = append_to_side(side, key, sources, searched);
+            join.schema = join_schema(join);
+            return is_appended;
+        }
+    }
+    if searched.iter().any(|id| plan.schema().contains(*id)) {
+        return false;
+    }
+    *plan = append_columns(std::mem::replace(plan, LogicalPlan::dual()), vec![key]);
+    true
+}
