@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use super::accounts::import;
 use super::{Caller, privileges};
-use crate::runner::{StatementRequest, authorize, planning};
+use crate::runner::{StatementRequest, authorize};
 use crate::transaction::OpenTransaction;
 use crate::transaction::explicit_locks::{ExplicitLocks, check_locked};
 use rutile_auth::Privileges;
@@ -17,8 +17,9 @@ use rutile_ddl::locks::{self, Batch, OnDeadlock};
 use rutile_error::{Error, Result};
 use rutile_executor::context::StatementContext;
 use rutile_parser::ast::{
-    AlterAction, FlushTarget, Ident, ObjectName, Query, SetExpr, Statement, TableConstraint, TableLockType,
+    AlterAction, FlushTarget, Ident, ObjectName, Statement, TableConstraint, TableLockType,
 };
+use rutile_planner::binder;
 
 /// Takes the metadata locks of a statement that has no plan. Returns its context, which holds them and has the schema
 /// from after the wait, and the fence that keeps the statement from changing the catalog once they are lost.
@@ -144,10 +145,7 @@ pub(crate) async fn lock_tables(
 /// Locking a view locks its tables, so the account that the view runs as needs SELECT and LOCK TABLES on
 /// them.
 fn check_view_lock(caller: &Caller<'_>, view: &ObjectName, ctx: &StatementContext) -> Result<()> {
-    let body = SetExpr::Table(view.clone());
-    let query =
-        Query { with: None, body, order_by: Vec::new(), limit: None, locking: Vec::new(), into: None };
-    let mut plan = planning::plan(&Statement::Query(Box::new(query)), 0, ctx)?;
+    let mut plan = binder::plan_locked_view(view, ctx.bind_context(&[]))?;
     for used in plan.uses.iter_mut().filter(|used| used.view.is_some() && used.table.id.0 > 0) {
         used.privileges = used.privileges.or(Privileges::LOCK_TABLES);
     }

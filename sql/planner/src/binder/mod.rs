@@ -28,9 +28,9 @@ use std::collections::{HashMap, HashSet};
 use std::ops::RangeInclusive;
 use std::rc::Rc;
 
-use rutile_expr::Expr;
 use rutile_expr::result_metadata::MetadataScope;
 use rutile_expr::types::{Collation, Datum, FieldType};
+use rutile_expr::{Expr, SqlMode};
 
 use crate::optimizer;
 use crate::plan::exprs::column_expr;
@@ -169,6 +169,23 @@ pub fn bind(statement: &ast::Statement, params: usize, ctx: BindContext<'_>) -> 
     binder.limit_variables = ctx.variable_types.is_some().then(Vec::new);
     let (body, found_rows_limit) = binder.bind_statement(statement)?;
     Ok(binder.finish(body, found_rows_limit))
+}
+
+/// Plans a query of a view for LOCK TABLES, which needs only the tables and routines that it uses.
+///
+/// # Errors
+///
+/// Fails if the view's query no longer binds.
+pub fn plan_locked_view(view: &ast::ObjectName, ctx: BindContext<'_>) -> Result<Plan> {
+    let body = ast::SetExpr::Table(view.clone());
+    let query =
+        ast::Query { with: None, body, order_by: Vec::new(), limit: None, locking: Vec::new(), into: None };
+    ctx.eval.interruptible(|| {
+        let mut binder = Binder::new(ctx, 0);
+        binder.checks_grouping = false;
+        let body = LogicalStatement::Query(binder.bind_query(&query, None)?);
+        optimizer::optimize(binder.finish(body, None), ctx.eval, ctx.cancel)
+    })
 }
 
 /// Plans a filter over constant rows, for the WHERE clause of SHOW. The plan returns the index of each row
@@ -314,6 +331,8 @@ pub(crate) struct Binder<'a> {
     view_targets: view::ViewTargets,
     /// Accepts views whose definer does not exist; set when the result is for internal use.
     allows_missing_definer: bool,
+    /// Whether ONLY_FULL_GROUP_BY applies. It does when a view is used, but not when it is defined, described or locked.
+    checks_grouping: bool,
     /// The tables referenced so far, with the privileges needed on them.
     uses: uses::UseRecorder,
     /// The calls of stored functions so far.
@@ -383,6 +402,7 @@ impl<'a> Binder<'a> {
             resolved_names: None,
             view_targets: view::ViewTargets::default(),
             allows_missing_definer: false,
+            checks_grouping: ctx.eval.sql_mode.contains(SqlMode::ONLY_FULL_GROUP_BY),
             uses: uses::UseRecorder::default(),
             routines: Vec::new(),
             key_slots: Vec::new(),

@@ -48,6 +48,7 @@ pub fn resolve_view(
     let mut binder = Binder::new(ctx, 0);
     binder.resolved_names = Some(ast::ResolvedNames::new(ctx.schema.name_case()));
     binder.redefined_view = replaced;
+    binder.checks_grouping = false;
     let plan = binder.bind_query(query, None)?;
     Ok(ViewQuery {
         columns: plan.schema().columns.clone(),
@@ -65,6 +66,7 @@ pub fn view_columns(db: &str, table: &Arc<TableInfo>, ctx: BindContext<'_>) -> R
     let Some(view) = &table.view else { return Ok(Vec::new()) };
     let mut binder = Binder::new(ctx, 0);
     binder.allows_missing_definer = true;
+    binder.checks_grouping = false;
     let from = binder.bind_view(db, table, view, &table.name)?;
     Ok(from.plan.schema().columns.clone())
 }

@@ -1,6 +1,6 @@
 //! SELECT DISTINCT with ORDER BY keys that are not in the select list.
 
-use rutile_expr::{Expr, SqlMode};
+use rutile_expr::Expr;
 
 use crate::binder::Binder;
 use crate::plan::ApplyKind;
@@ -20,9 +20,8 @@ impl Binder<'_> {
         exprs: &[Expr],
         outputs: &[OutputColumn],
     ) -> Result<bool> {
-        let strict = self.ctx.eval.sql_mode.contains(SqlMode::ONLY_FULL_GROUP_BY);
         let is_exempt = |id: &usize| self.any_value_columns.contains(id) || !plan.schema().contains(*id);
-        let strict = strict && !key.expr.columns().iter().all(is_exempt);
+        let strict = self.checks_grouping && !key.expr.columns().iter().all(is_exempt);
         if strict && references_aggregate(&key.expr, plan) {
             return Err(Error::DistinctOrderByAggregate { number });
         }

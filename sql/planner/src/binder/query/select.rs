@@ -2,7 +2,7 @@
 
 use std::rc::Rc;
 
-use rutile_expr::{Expr, SqlMode};
+use rutile_expr::Expr;
 
 use super::aggregate::Aggregates;
 use super::window::Windows;
@@ -558,8 +558,7 @@ impl Binder<'_> {
             crate::plan::exprs::for_all_exprs_mut(&mut apply.plan, &mut |expr| replace(expr));
         }
 
-        let strict = self.ctx.eval.sql_mode.contains(SqlMode::ONLY_FULL_GROUP_BY);
-        let determined = strict.then(|| self.determined_columns(&plan, &group));
+        let determined = self.checks_grouping.then(|| self.determined_columns(&plan, &group));
         let input = plan.schema().clone();
         let mut calls = aggregates.calls;
         let mut add_first_row_calls = |expr: &Expr, number: usize, list: &str| -> Result<()> {
