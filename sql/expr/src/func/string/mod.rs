@@ -9,6 +9,7 @@ use super::registry::{Arg, FunctionEntry, VARIADIC, ret};
 use crate::context::EvalContext;
 use crate::error::{Error, Result};
 use crate::expr::{CallContext, Expr, ScalarFunction};
+use crate::types::collation::LetterCase;
 use crate::types::{Collation, Datum, FieldType};
 use rutile_base::checkpoint::checkpoint;
 
@@ -244,45 +245,19 @@ fn char_length(_: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {
     Ok(Datum::Int(char_count(&args[0]) as i64))
 }
 
-/// Number of bytes whose case is changed between checkpoints.
-const CASE_STEP_BYTES: usize = 4096;
-
-/// Maps case one character at a time. As in MySQL, a character with a multi-character mapping such as 'ß' is
-/// unchanged.
-fn change_case(value: &Datum, change: fn(char) -> Option<char>, change_ascii: fn(&mut str)) -> Datum {
+fn change_case(scope: &CallContext<'_>, value: &Datum, case: LetterCase) -> Datum {
     match value {
-        Datum::String(s) => {
-            let mut changed = String::with_capacity(s.len());
-            let mut rest = s.as_str();
-            while !rest.is_empty() {
-                let (part, tail) = rest.split_at(rest.floor_char_boundary(CASE_STEP_BYTES));
-                checkpoint(part.len());
-                if part.is_ascii() {
-                    let start = changed.len();
-                    changed.push_str(part);
-                    change_ascii(&mut changed[start..]);
-                } else {
-                    changed.extend(part.chars().map(|c| change(c).unwrap_or(c)));
-                }
-                rest = tail;
-            }
-            Datum::String(changed)
-        }
+        Datum::String(text) => Datum::String(scope.return_type().collation.change_case(text, case)),
         other => other.clone(),
     }
 }
 
-fn single_char<I: Iterator<Item = char>>(mut chars: I) -> Option<char> {
-    let first = chars.next();
-    if chars.next().is_none() { first } else { None }
+fn upper(scope: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {
+    Ok(change_case(scope, &args[0], LetterCase::Upper))
 }
 
-fn upper(_: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {
-    Ok(change_case(&args[0], |c| single_char(c.to_uppercase()), str::make_ascii_uppercase))
-}
-
-fn lower(_: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {
-    Ok(change_case(&args[0], |c| single_char(c.to_lowercase()), str::make_ascii_lowercase))
+fn lower(scope: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {
+    Ok(change_case(scope, &args[0], LetterCase::Lower))
 }
 
 fn left(scope: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {

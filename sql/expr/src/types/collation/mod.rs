@@ -4,6 +4,7 @@
 //! `sort_key(b)`.
 
 pub(crate) mod contextual_weights;
+mod letter_case;
 pub(crate) mod list;
 pub(crate) mod tailoring;
 pub mod uca;
@@ -13,6 +14,7 @@ use std::cmp::Ordering;
 
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
+pub use self::letter_case::LetterCase;
 pub use self::list::Collation;
 use self::list::{Algorithm, CollationInfo, INFO, Pad};
 pub use super::charset::Charset;
