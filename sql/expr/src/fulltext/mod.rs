@@ -14,7 +14,7 @@ mod tests;
 mod word_chars;
 
 pub use analyzer::{Analyzer, DEFAULT_STOPWORDS, FullTextOptions, FullTextParser, Stopwords};
-pub use query::SearchMode;
+pub use query::{SearchMode, SearchSyntax};
 pub use search::{Posting, Postings, Search, Term};
 
 use crate::types::Datum;

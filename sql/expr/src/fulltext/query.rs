@@ -5,8 +5,8 @@
 //! operand  = { "*" } word [ "*" ]  |  '"' text '"' [ "@" number ]  |  "(" query ")"
 //! ```
 //!
-//! In natural language mode, only quotes and a separate `*` are special. An ngram index has a more lenient syntax
-//! without errors, in which each word is a phrase of its n-grams.
+//! In natural language mode, only quotes and a separate `*` are special. MyISAM tables and ngram indexes have a more
+//! lenient syntax without errors. With an ngram index, each word is a phrase of its n-grams.
 //!
 //! The result lists the clauses in the order in which InnoDB applies them, because the outcome depends on it.
 
@@ -26,6 +26,13 @@ pub enum SearchMode {
     NaturalLanguage,
     Boolean,
     QueryExpansion,
+}
+
+/// The storage engine whose syntax a search string has.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum SearchSyntax {
+    InnoDb,
+    MyIsam,
 }
 
 /// The effect of a clause on the set of documents that the preceding clauses have found.
@@ -103,19 +110,20 @@ impl<'q> Clauses<'q> {
 pub(super) fn parse<'q>(
     text: &'q str,
     mode: SearchMode,
+    syntax: SearchSyntax,
     analyzer: Analyzer<'_>,
 ) -> Result<Vec<(Operator, Operand<'q>)>> {
     let is_boolean = mode == SearchMode::Boolean;
     match analyzer.options.parser {
-        FullTextParser::BuiltIn => {
+        FullTextParser::BuiltIn if syntax == SearchSyntax::InnoDb => {
             let lexemes = Lexer { rest: text, is_boolean }.peekable();
             Ok(Parser { lexemes, analyzer }.clauses(0)?.unwrap_or_default())
         }
-        FullTextParser::Ngram if is_boolean => {
-            let mut parser = NgramParser { rest: text, follows_space: true, analyzer };
+        _ if is_boolean => {
+            let mut parser = LenientParser { rest: text, follows_space: true, analyzer };
             Ok(parser.clauses(0)?.unwrap_or_default())
         }
-        FullTextParser::Ngram => {
+        _ => {
             let mut clauses = Vec::new();
             analyzer.for_each_token(text, |token| {
                 clauses.push((Operator::Optional, Operand::Word { token, is_prefix: false }));
@@ -273,8 +281,8 @@ fn unexpected(lexeme: Option<Lexeme<'_>>, expected: Option<&str>) -> Error {
     Error::FullTextSyntax { detail }
 }
 
-/// The parser of boolean queries for an ngram index.
-struct NgramParser<'q, 'a> {
+/// The parser of boolean queries for a MyISAM table or an ngram index.
+struct LenientParser<'q, 'a> {
     rest: &'q str,
     /// Whether the last character, apart from operators and parentheses, was a space. Only then is an operator
     /// recognized.
@@ -282,11 +290,12 @@ struct NgramParser<'q, 'a> {
     analyzer: Analyzer<'a>,
 }
 
-impl<'q> NgramParser<'q, '_> {
+impl<'q> LenientParser<'q, '_> {
     /// Parses the clauses of the query, or those of a group and its closing parenthesis. Returns `None` if the
-    /// parentheses are unbalanced, in which case the query finds nothing.
+    /// parentheses are unbalanced, in which case a query of an ngram index finds nothing.
     fn clauses(&mut self, depth: usize) -> Result<Option<Vec<(Operator, Operand<'q>)>>> {
         check_depth(depth)?;
+        let is_ngram = matches!(self.analyzer.options.parser, FullTextParser::Ngram);
         let mut clauses = Clauses::default();
         while !self.rest.is_empty() {
             checkpoint(1);
@@ -295,6 +304,9 @@ impl<'q> NgramParser<'q, '_> {
                 let Some(group) = self.clauses(depth + 1)? else { return Ok(None) };
                 Operand::Group(group)
             } else if self.eat(')') {
+                if depth == 0 && !is_ngram {
+                    continue;
+                }
                 return Ok((depth > 0).then(|| clauses.finish()));
             } else if self.eat('"') {
                 let (text, rest) = self.rest.split_once('"').unwrap_or((self.rest, ""));
@@ -305,14 +317,19 @@ impl<'q> NgramParser<'q, '_> {
                 let end = self.rest.find(|c| !is_word_char(c)).unwrap_or(self.rest.len());
                 let (token, rest) = self.rest.split_at(end);
                 (self.rest, self.follows_space) = (rest, false);
-                match self.eat('*') && self.is_short(token) {
-                    true => Operand::Word { token, is_prefix: true },
-                    false => self.phrase(token),
+                let is_prefix = self.eat('*');
+                if is_ngram && !(is_prefix && self.is_short(token)) {
+                    self.phrase(token)
+                } else if is_prefix || self.analyzer.is_indexed(token) {
+                    Operand::Word { token, is_prefix }
+                } else {
+                    // MyISAM ignores a stopword or a short word, even if it is required.
+                    continue;
                 }
             };
             clauses.push(operator, operand);
         }
-        Ok((depth == 0).then(|| clauses.finish()))
+        Ok((depth == 0 || !is_ngram).then(|| clauses.finish()))
     }
 
     /// Skips to the next operand, and returns the operator that the characters before it amount to.

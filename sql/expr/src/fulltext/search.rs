@@ -23,7 +23,7 @@ use std::collections::BTreeMap;
 use ahash::AHashMap;
 
 use super::analyzer::{Analyzer, FullTextOptions};
-use super::query::{self, Operand, Operator, SearchMode};
+use super::query::{self, Operand, Operator, SearchMode, SearchSyntax};
 use crate::error::{Error, Result};
 use crate::types::Collation;
 use rutile_base::checkpoint::checkpoint;
@@ -228,6 +228,7 @@ impl Search {
     pub fn new(
         text: &str,
         mode: SearchMode,
+        syntax: SearchSyntax,
         options: &FullTextOptions,
         collation: Collation,
     ) -> Result<Search> {
@@ -244,7 +245,7 @@ impl Search {
             is_expanded: false,
         };
         let analyzer = Analyzer::new(options, collation);
-        search.clauses = search.resolve(query::parse(text, mode, analyzer)?, analyzer)?;
+        search.clauses = search.resolve(query::parse(text, mode, syntax, analyzer)?, analyzer)?;
         Ok(search)
     }
 

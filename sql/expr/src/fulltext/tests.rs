@@ -47,7 +47,7 @@ fn search(
         }
         postings
     };
-    let mut search = Search::new(text, mode, &options, Collation::DEFAULT)?;
+    let mut search = Search::new(text, mode, SearchSyntax::InnoDb, &options, Collation::DEFAULT)?;
     let mut postings = Postings::default();
     postings.extend(read(&search, 0));
     for document in search.phrase_candidates(&postings) {

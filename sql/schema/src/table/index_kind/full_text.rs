@@ -7,7 +7,7 @@
 use std::sync::Arc;
 
 use rutile_error::Result;
-use rutile_expr::fulltext::{Analyzer, FullTextOptions, Term};
+use rutile_expr::fulltext::{Analyzer, FullTextOptions, SearchSyntax, Term};
 use rutile_expr::index_key::{self, FLAG_VALUE};
 use rutile_expr::store_plan::scan::ScanIndexPart;
 use rutile_expr::types::{Collation, Datum, FieldType};
@@ -35,6 +35,11 @@ pub fn find_index<'t>(table: &'t TableInfo, offsets: &[usize]) -> Option<&'t Arc
 /// Returns whether the engine that a table declares allows a boolean search without an index.
 pub fn searches_without_index(table: &TableInfo) -> bool {
     table.engine() == "MyISAM"
+}
+
+/// Returns the syntax of search strings in the engine that a table declares.
+pub fn search_syntax(table: &TableInfo) -> SearchSyntax {
+    if table.engine() == "MyISAM" { SearchSyntax::MyIsam } else { SearchSyntax::InnoDb }
 }
 
 pub(super) fn entries(options: &FullTextOptions, row: &[Datum], sink: &mut EntrySink<'_>) -> Result<()> {

@@ -22,7 +22,7 @@ use crate::operator::scan::row_batch::{BatchDecoder, FEW_ROWS, rows_spec};
 use crate::operator::scan::row_fetch::RowFetch;
 use crate::operator::{ExecContext, filter};
 use rutile_catalog::model::{HandleKind, IndexInfo, IndexKind, TableInfo};
-use rutile_catalog::table::index_kind::full_text::{scan_parts, term_range};
+use rutile_catalog::table::index_kind::full_text::{scan_parts, search_syntax, term_range};
 use rutile_catalog::table::row::{Handle, PREFIX_LEN, handle_of_row_key, row_key, row_range};
 use rutile_error::{Error, Result};
 use rutile_planner::plan::FullTextSearch;
@@ -107,7 +107,9 @@ async fn search(plan: &Arc<FullTextSearch>, text: String, ctx: &ExecContext) -> 
         Some(IndexKind::FullText(options)) => options,
         _ => &default_options,
     };
-    let mut search = ctx.eval.interruptible(|| Search::new(&text, plan.mode, options, plan.collation))?;
+    let syntax = search_syntax(&plan.table);
+    let mut search =
+        ctx.eval.interruptible(|| Search::new(&text, plan.mode, syntax, options, plan.collation))?;
     let rows = match &plan.index {
         Some(index) => {
             // A locking read must find the newest rows, not those of the transaction's snapshot.
