@@ -99,20 +99,24 @@ impl Outcomes {
         self.verdicts.entry(start_ts).or_default().entry(verdict).or_insert_with(|| source.to_owned());
     }
 
-    /// Records a store's response. The status of a transaction up to `safe_point` may have been collected as garbage.
-    pub(super) fn observe(
-        &mut self,
-        request: &StoreRequest,
-        response: &StoreResponse,
-        safe_point: Timestamp,
-        source: &str,
-    ) {
+    /// Records a request before it runs, because it can take effect although its store crashes without a response.
+    pub(super) fn observe_request(&mut self, request: &StoreRequest) {
         if let StoreRequest::Prewrite(request) = request {
             self.keys.extend(request.mutations.iter().map(|mutation| mutation.key.clone()));
             let shared =
                 request.mutations.iter().filter(|m| request.use_async_commit && m.op() == Op::SharedLock);
             self.shared.extend(shared.map(|mutation| (request.start_version, mutation.key.clone())));
         }
+    }
+
+    /// Records a store's response. The status of a transaction up to `safe_point` may have been collected as garbage.
+    pub(super) fn observe_response(
+        &mut self,
+        request: &StoreRequest,
+        response: &StoreResponse,
+        safe_point: Timestamp,
+        source: &str,
+    ) {
         if let Some((start_ts, verdict)) = verdict(request, response).filter(|(ts, _)| *ts > safe_point.0)
             && !(verdict == Verdict::RolledBack && self.asks_shared_key(start_ts, request))
         {

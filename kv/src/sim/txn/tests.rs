@@ -1,13 +1,23 @@
 //! Seeded runs of the transaction simulation, and tests that it detects planted bugs.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use rutile_client::LockWait;
+use rutile_proto::key::{data_key, txn_pd_key};
 
 use super::checker::AnomalyKind;
-use super::cluster::{FaultMix, Report, run};
+use super::cluster::{ClientOptions, Cluster, FaultMix, Report, STORES, run};
+use super::outcomes::read_records;
+use super::paths::Action::Insert;
+use super::paths::{Kind, Program};
 use super::recovery::RecoveryBranch;
 use super::schedule::{Runner, Schedule};
+use super::table::{KeySpace, Row};
 use super::transport::Bug;
+use crate::engine::{Cf, IterOptions};
 use crate::sim::tests::{print_replay_command, replayable, seeds};
+use crate::sim::world::MS;
 
 fn fault_mix(seed: u64) -> FaultMix {
     match seed % 4 {
@@ -73,6 +83,42 @@ fn same_seed_gives_same_history() {
         }
         assert_eq!((first.counts, first.trace), (second.counts, second.trace), "seed {seed}");
     }
+}
+
+/// Runs until a store has a write record of a row. The raftstores run ahead of the processes, so the request that has
+/// written the record is still unanswered.
+fn run_until_stored(cluster: &mut Cluster, row: Row) {
+    let key = data_key(&txn_pd_key(&KeySpace::Rows.key(row)));
+    cluster.run_until("the row is stored", |cluster| {
+        cluster.world.run_for(100);
+        cluster.world.nodes.iter().filter_map(|node| node.live.as_ref()).any(|live| {
+            let mut iter = Arc::new(live.engine.snapshot()).iter(Cf::Write, IterOptions::default());
+            iter.seek(&key).unwrap() && iter.key().starts_with(&key)
+        })
+    });
+}
+
+#[test]
+fn records_include_a_commit_that_no_store_has_answered() {
+    let mut cluster = Cluster::new(1, FaultMix::All, None);
+    cluster.network.remove_latency();
+    let client = cluster.spawn(ClientOptions::default(), |mut session| async move {
+        session.run_program(Program::new(Kind::OptimisticAutocommit, &[Insert(0)]), LockWait::NoWait).await;
+        session.run_program(Program::new(Kind::OptimisticAutocommit, &[Insert(3)]), LockWait::NoWait).await;
+    });
+    cluster.clients.push(client);
+    // The first commit finds the leader, so that the second needs no retry.
+    run_until_stored(&mut cluster, 0);
+    let prewrites = cluster.network.counts()["kv_prewrite"];
+    run_until_stored(&mut cluster, 3);
+    assert_eq!(cluster.network.counts()["kv_prewrite"], prewrites + 1);
+
+    cluster.clients.clear();
+    (0..STORES).for_each(|store| cluster.world.crash(store, 20 * MS));
+    cluster.run_until("the region has a leader", |cluster| cluster.world.leader(b"").is_some());
+    let records = cluster.with_session(|session| async move { read_records(&session.network).await });
+    let keys: Vec<_> = records.unwrap().into_iter().map(|record| record.key).collect();
+    assert_eq!(keys, [KeySpace::Rows.key(0), KeySpace::Rows.key(3)]);
 }
 
 /// Asserts that some seed finds one of the `expected` anomalies with the bug, and nothing without it.

@@ -221,13 +221,14 @@ async fn serve(
     let name = request.name();
     let id = network.count(name);
     network.trace(format_args!("store {store} receives {name} {id}: {request:?}"));
+    network.outcomes.lock().observe_request(&request);
     let mut response = dispatch(&service, request.clone()).await;
     network.trace(format_args!("store {store} answers {name} {id}: {response:?}"));
     if is_served_with_read_index(&request, &response) {
         network.count(&format!("{name} with a read index"));
     }
     let source = format!("{name} {id} at {}", network.elapsed_ms());
-    network.outcomes.lock().observe(&request, &response, network.pd.safe_point(), &source);
+    network.outcomes.lock().observe_response(&request, &response, network.pd.safe_point(), &source);
     if let Some(branch) = RecoveryBranch::of(&request, &response) {
         branch.count(&network);
     }
