@@ -1,7 +1,8 @@
 //! Console authentication. MySQL accounts with the PROCESS privilege may log in.
 //!
 //! A session is a signed cookie that is valid on every server of the cluster. It ends when it expires, the
-//! password changes or the user logs out. The account is rechecked on every request.
+//! password changes or the user logs out. The account, and the client certificate that it requires, are rechecked on
+//! every request.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -10,10 +11,11 @@ use std::time::Duration;
 
 use axum::http::{HeaderMap, header};
 use ring::hmac;
-use rutile_auth::{Account, AuthPlugin, GlobalPrivilege as Global, SecurityContext, Tls, password};
+use rutile_auth::{Account, AuthPlugin, GlobalPrivilege as Global, SecurityContext, password};
 use rutile_catalog::meta;
 use rutile_error::{Error, Result};
 use rutile_monitor::audit::Event;
+use rutile_net::client_certificate::TlsSession;
 use rutile_net::{RemoteAddr, now_ms, tls};
 use tokio::sync::Semaphore;
 
@@ -85,23 +87,33 @@ fn signed_payload(claim: &str, account: &Account) -> Vec<u8> {
     [claim.as_bytes(), account.name.host.as_bytes(), &account.auth].join(&0)
 }
 
-/// Returns the account and its privileges if it is currently allowed to log in from `host`.
-fn find_login_account(console: &Console, user: &str, host: &str) -> Option<(Arc<Account>, SecurityContext)> {
+/// Returns the account and its privileges if it is currently allowed to log in from `host` over this connection.
+fn find_login_account(
+    console: &Console,
+    user: &str,
+    host: &str,
+    tls_session: Option<&TlsSession>,
+) -> Option<(Arc<Account>, SecurityContext)> {
     let (schema, globals) = (console.instance.catalog.snapshot(), console.instance.globals());
     let account = schema.accounts().find(user, host)?;
-    let requires_tls = account.options.tls == Tls::Ssl
-        || globals.get("require_secure_transport").is_some_and(|value| value.is_on());
+    let requires_tls = globals.get("require_secure_transport").is_some_and(|value| value.is_on());
     let lifetime_days = globals.get("default_password_lifetime").map_or(0, |days| days.as_u64());
     let access = schema.accounts().security_context(&account.name);
     let is_denied = account.locked
         || console.instance.modes().offline && !access.is_connection_admin()
-        || requires_tls && !tls::is_enabled()
+        || requires_tls && tls_session.is_none()
+        || console.instance.check_tls(account, tls_session).is_err()
         || account.options.is_expired(lifetime_days, now_ms() as i64);
     (!is_denied && schema.accounts().allows_login_from(account, host)).then(|| (Arc::clone(account), access))
 }
 
 /// Authenticates a request by its session cookie.
-pub async fn authenticate(console: &Console, caller: RemoteAddr, headers: &HeaderMap) -> Option<ConsoleUser> {
+pub async fn authenticate(
+    console: &Console,
+    caller: RemoteAddr,
+    tls_session: Option<&TlsSession>,
+    headers: &HeaderMap,
+) -> Option<ConsoleUser> {
     let name = cookie_name(console);
     let session = headers
         .get_all(header::COOKIE)
@@ -112,7 +124,7 @@ pub async fn authenticate(console: &Console, caller: RemoteAddr, headers: &Heade
     let (claim, signature) = session.rsplit_once('.')?;
     let [user, until_s, id] = claim.split('.').collect::<Vec<_>>()[..] else { return None };
     let (user, host) = (String::from_utf8(hex::decode(user).ok()?).ok()?, client_host(caller));
-    let (account, access) = find_login_account(console, &user, &host)?;
+    let (account, access) = find_login_account(console, &user, &host, tls_session)?;
     hmac::verify(
         secret(console).await.ok()?,
         &signed_payload(claim, &account),
@@ -163,6 +175,7 @@ pub async fn log_out(console: &Console, user: &ConsoleUser) -> Result<()> {
 pub async fn log_in(
     console: &Console,
     caller: RemoteAddr,
+    tls_session: Option<&TlsSession>,
     site: &str,
     user: &str,
     input_password: String,
@@ -177,8 +190,8 @@ pub async fn log_in(
         // Guard against DNS rebinding: an empty password is accepted only if the server was addressed by IP
         // or as localhost.
         let is_direct = site == "localhost" || site.trim_matches(['[', ']']).parse::<IpAddr>().is_ok();
-        let login_account =
-            find_login_account(console, user, &host).filter(|_| is_direct || !input_password.is_empty());
+        let login_account = find_login_account(console, user, &host, tls_session)
+            .filter(|_| is_direct || !input_password.is_empty());
         let is_verified =
             verify_password(login_account.as_ref().map(|(account, _)| Arc::clone(account)), input_password)
                 .await;

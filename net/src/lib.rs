@@ -6,6 +6,7 @@
 
 mod channel;
 pub mod checks;
+pub mod client_certificate;
 pub mod damage;
 pub mod descriptors;
 mod dial;

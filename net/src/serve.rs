@@ -28,6 +28,7 @@ use tokio_rustls::TlsAcceptor;
 use tonic::Status;
 use tower::ServiceExt;
 
+use crate::client_certificate::TlsSession;
 use crate::dial::Stream;
 use crate::tls::{self, CertRole, ClientAuth};
 use crate::{descriptors, release};
@@ -58,7 +59,7 @@ pub struct AccessPolicy {
 impl AccessPolicy {
     /// Policy for endpoints that are public or do their own authentication.
     pub const OPEN: AccessPolicy =
-        AccessPolicy { client_auth: ClientAuth::Disabled, required_role: |_| CertRole::Anonymous };
+        AccessPolicy { client_auth: ClientAuth::Deferred, required_role: |_| CertRole::Anonymous };
 }
 
 /// Request extension that holds the client's address.
@@ -118,7 +119,7 @@ impl Drop for Admission {
 
 /// Serves until `stop` completes. Dropping the future closes all connections immediately.
 /// `on_connection_count` is called with the number of open connections. Each request carries the caller's
-/// [`RemoteAddr`] and [`CertRole`] as extensions.
+/// [`RemoteAddr`] and [`CertRole`] as extensions, and with [`ClientAuth::Deferred`] an `Option<Arc<TlsSession>>`.
 pub async fn serve(
     listener: TcpListener,
     router: Router,
@@ -165,11 +166,11 @@ pub async fn serve(
 async fn handshake(
     mut stream: TcpStream,
     client_auth: ClientAuth,
-) -> std::io::Result<(Box<dyn Stream>, CertRole)> {
+) -> std::io::Result<(Box<dyn Stream>, CertRole, Option<Arc<TlsSession>>)> {
     stream.set_nodelay(true)?;
     let mut first = [0];
     stream.peek(&mut first).await?;
-    let Some(identity) = tls::identity() else { return Ok((Box::new(stream), CertRole::Node)) };
+    let Some(identity) = tls::identity() else { return Ok((Box::new(stream), CertRole::Node, None)) };
     if first != [TLS_HANDSHAKE_BYTE] {
         // Read the request first; unread data would reset the connection before the response arrives.
         stream.read_buf(&mut Vec::with_capacity(8192)).await?;
@@ -178,13 +179,18 @@ async fn handshake(
     }
     let stream =
         TlsAcceptor::from(identity.http_servers[client_auth as usize].clone()).accept(stream).await?;
+    if client_auth == ClientAuth::Deferred {
+        // The certificate has not been verified.
+        let session = TlsSession::of(stream.get_ref().1).map(Arc::new);
+        return Ok((Box::new(stream), CertRole::Anonymous, session));
+    }
     let role = stream
         .get_ref()
         .1
         .peer_certificates()
         .and_then(<[_]>::first)
         .map_or(CertRole::Anonymous, CertRole::from_certificate);
-    Ok((Box::new(stream), role))
+    Ok((Box::new(stream), role, None))
 }
 
 fn serve_connection(
@@ -196,18 +202,22 @@ fn serve_connection(
     mut stopped: watch::Receiver<()>,
 ) -> BoxFuture<'static, ()> {
     Box::pin(async move {
-        let (stream, role) = match timeout(HANDSHAKE_TIMEOUT, handshake(stream, policy.client_auth)).await {
-            Ok(Ok(admitted)) => admitted,
-            Ok(Err(error)) => return tracing::debug!(%from, %error, "connection rejected"),
-            Err(_) => return,
-        };
+        let (stream, role, session) =
+            match timeout(HANDSHAKE_TIMEOUT, handshake(stream, policy.client_auth)).await {
+                Ok(Ok(admitted)) => admitted,
+                Ok(Err(error)) => return tracing::debug!(%from, %error, "connection rejected"),
+                Err(_) => return,
+            };
         let (is_for_browsers, first_request) =
-            (policy.client_auth == ClientAuth::Disabled, std::sync::Once::new());
+            (policy.client_auth == ClientAuth::Deferred, std::sync::Once::new());
         let service = service_fn(move |mut request: Request<Incoming>| {
             first_request.call_once(|| admission.promote(role > CertRole::Anonymous && !is_for_browsers));
             let (router, required) = (router.clone(), (policy.required_role)(request.uri().path()));
             request.extensions_mut().insert(RemoteAddr(from));
             request.extensions_mut().insert(role);
+            if is_for_browsers {
+                request.extensions_mut().insert(session.clone());
+            }
             async move {
                 if role < required {
                     Ok(denied_response(&request, role, required))

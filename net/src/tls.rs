@@ -20,6 +20,8 @@ use x509_cert::Certificate;
 use x509_cert::der::Decode;
 use x509_cert::der::oid::db::rfc4519::ORGANIZATIONAL_UNIT_NAME;
 
+use crate::client_certificate::{CertificateNames, TlsSession, deferred_verifier};
+
 /// File with the trusted CA certificates.
 pub const AUTHORITY_FILE: &str = "ca.crt";
 /// File with this process's certificate chain.
@@ -83,8 +85,9 @@ pub enum ClientAuth {
     Required,
     /// A certificate is optional, because some paths are public.
     Optional,
-    /// No certificate is requested, because browsers would prompt their users for one.
-    Disabled,
+    /// A certificate is optional and gives no role. A login may [verify](verify_client) it. Only certificates of the
+    /// cluster's CAs are requested, so that browsers prompt only the users who have one.
+    Deferred,
 }
 
 /// A loaded set of certificate, key and trusted CAs.
@@ -93,12 +96,13 @@ pub struct Identity {
     pub role: CertRole,
     /// Expiry of the certificate, or of the last CA if that is earlier, in Unix seconds.
     pub expires_s: u64,
-    /// Server configuration for non-HTTP protocols. It requests no client certificate.
+    /// Server configuration for non-HTTP protocols. It leaves client certificates to [`verify_client`].
     pub server: Arc<ServerConfig>,
     /// HTTP server configurations, indexed by [`ClientAuth`].
     pub(crate) http_servers: [Arc<ServerConfig>; 3],
     pub(crate) client: Arc<ClientConfig>,
     certificate: CertificateDer<'static>,
+    authorities: Vec<CertificateDer<'static>>,
 }
 
 struct CertDir {
@@ -159,7 +163,7 @@ impl Identity {
             PrivateKeyDer::from_pem_slice(key).map_err(|_| format!("{KEY_FILE} holds no key in PEM form"))?;
         let trusted_until_s = authorities.iter().map(expires_s).max().unwrap_or(0);
         let mut roots = RootCertStore::empty();
-        authorities.into_iter().try_for_each(|authority| roots.add(authority))?;
+        authorities.iter().try_for_each(|authority| roots.add(authority.clone()))?;
         let (roots, provider) = (Arc::new(roots), Arc::new(ring::default_provider()));
 
         let verifier = || WebPkiClientVerifier::builder_with_provider(roots.clone(), provider.clone());
@@ -190,11 +194,12 @@ impl Identity {
             role: CertRole::from_certificate(&chain[0]),
             expires_s: expires_s(&chain[0]).min(trusted_until_s),
             certificate: chain[0].clone(),
-            server: server(WebPkiClientVerifier::no_client_auth(), &[])?,
+            authorities,
+            server: server(deferred_verifier(Vec::new()), &[])?,
             http_servers: [
                 http_server(required)?,
                 http_server(verifier().allow_unauthenticated().build()?)?,
-                http_server(WebPkiClientVerifier::no_client_auth())?,
+                http_server(deferred_verifier(roots.subjects()))?,
             ],
             client: Arc::new(client),
         })
@@ -247,4 +252,30 @@ pub fn identity() -> Option<Arc<Identity>> {
         cert_dir.files = files;
     }
     Some(Arc::clone(&cert_dir.identity))
+}
+
+/// Reads a file of CA certificates in PEM form.
+///
+/// # Errors
+///
+/// Returns a message that names the file if it is unreadable or has no certificate.
+pub fn read_authorities(path: &Path) -> Result<Vec<CertificateDer<'static>>, String> {
+    let name = path.display().to_string();
+    certificates(&name, &std::fs::read(path).map_err(|error| format!("cannot read {name}: {error}"))?)
+}
+
+/// Verifies a client's certificate with the CAs that are now in `authority_file`, or else with those of the cluster.
+///
+/// # Errors
+///
+/// Returns the reason if the client has no certificate that is valid and trusted.
+pub fn verify_client(
+    session: &TlsSession,
+    authority_file: Option<&Path>,
+) -> Result<CertificateNames, String> {
+    let authorities = match authority_file {
+        Some(path) => read_authorities(path)?,
+        None => identity().ok_or("no CA is trusted: set tls.ca, or pass --certs")?.authorities.clone(),
+    };
+    session.verify(&authorities, now()).map_err(|error| error.to_string())
 }

@@ -22,6 +22,7 @@ use axum::{Extension, Form, Router};
 use maud::{DOCTYPE, Markup, html};
 use rutile_error::Result;
 use rutile_net::RemoteAddr;
+use rutile_net::client_certificate::TlsSession;
 use serde::Deserialize;
 
 use crate::Console;
@@ -126,7 +127,8 @@ impl FromRequestParts<Arc<Console>> for PageRequest {
 
     async fn from_request_parts(parts: &mut Parts, console: &Arc<Console>) -> Result<PageRequest, Redirect> {
         let caller = parts.extensions.get().copied().ok_or_else(|| Redirect::to("/login"))?;
-        let user = login::authenticate(console, caller, &parts.headers)
+        let tls_session = parts.extensions.get::<Option<Arc<TlsSession>>>().cloned().flatten();
+        let user = login::authenticate(console, caller, tls_session.as_deref(), &parts.headers)
             .await
             .ok_or_else(|| Redirect::to("/login"))?;
         let query = Query::try_from_uri(&parts.uri).unwrap_or_default().0;
@@ -264,6 +266,7 @@ struct Credentials {
 async fn log_in(
     State(console): State<Arc<Console>>,
     Extension(caller): Extension<RemoteAddr>,
+    Extension(tls_session): Extension<Option<Arc<TlsSession>>>,
     uri: Uri,
     headers: HeaderMap,
     Form(credentials): Form<Credentials>,
@@ -272,6 +275,7 @@ async fn log_in(
     match login::log_in(
         &console,
         caller,
+        tls_session.as_deref(),
         site.as_ref().map_or("", Authority::host),
         &credentials.user,
         credentials.password,

@@ -4,13 +4,48 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value, json};
 
 /// The TLS requirement of an account.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Tls {
     /// `REQUIRE NONE`.
     #[default]
     None,
     /// `REQUIRE SSL`.
     Ssl,
+    /// `REQUIRE X509`: any client certificate of a trusted CA.
+    X509,
+    /// `REQUIRE CIPHER`, `ISSUER` or `SUBJECT`. Each implies `X509`, as in MySQL.
+    Specified { cipher: Option<String>, issuer: Option<String>, subject: Option<String> },
+}
+
+impl Tls {
+    /// Returns the columns `ssl_type`, `ssl_cipher`, `x509_issuer` and `x509_subject` of `mysql.user`.
+    pub fn columns(&self) -> [&str; 4] {
+        match self {
+            Tls::None => [""; 4],
+            Tls::Ssl => ["ANY", "", "", ""],
+            Tls::X509 => ["X509", "", "", ""],
+            Tls::Specified { cipher, issuer, subject } => {
+                let [cipher, issuer, subject] =
+                    [cipher, issuer, subject].map(|text| text.as_deref().unwrap_or(""));
+                ["SPECIFIED", cipher, issuer, subject]
+            }
+        }
+    }
+
+    /// The inverse of [`Tls::columns`]. Returns `None` for an unknown `ssl_type`.
+    pub fn from_columns([kind, cipher, issuer, subject]: [&str; 4]) -> Option<Tls> {
+        let given = |text: &str| (!text.is_empty()).then(|| text.to_owned());
+        Some(match kind {
+            "" => Tls::None,
+            "ANY" => Tls::Ssl,
+            "X509" => Tls::X509,
+            "SPECIFIED" => match [cipher, issuer, subject].map(given) {
+                [None, None, None] => Tls::X509,
+                [cipher, issuer, subject] => Tls::Specified { cipher, issuer, subject },
+            },
+            _ => return None,
+        })
+    }
 }
 
 /// An entry of an account's password history.

@@ -20,6 +20,12 @@ fn format_privileges(privileges: Privileges, all: Privileges) -> String {
     }
 }
 
+/// Formats a string literal.
+fn quote(text: &str) -> String {
+    let escaped = text.replace('\\', "\\\\").replace('\'', "\\'").replace('\n', "\\n").replace('\r', "\\r");
+    format!("'{escaped}'")
+}
+
 fn grant_option_clause(grantable: bool) -> &'static str {
     if grantable { " WITH GRANT OPTION" } else { "" }
 }
@@ -132,17 +138,7 @@ impl Account {
         } else if !self.auth.is_empty() && as_hex {
             text.push_str(&format!(" AS 0x{}", hex::encode_upper(&self.auth)));
         } else if !self.auth.is_empty() {
-            text.push_str(" AS '");
-            for c in String::from_utf8_lossy(&self.auth).chars() {
-                match c {
-                    '\'' => text.push_str("\\'"),
-                    '\\' => text.push_str("\\\\"),
-                    '\n' => text.push_str("\\n"),
-                    '\r' => text.push_str("\\r"),
-                    other => text.push(other),
-                }
-            }
-            text.push('\'');
+            text.push_str(&format!(" AS {}", quote(&String::from_utf8_lossy(&self.auth))));
         }
         let defaults: Vec<String> = self.default_roles.iter().map(AccountName::quoted).collect();
         if !defaults.is_empty() {
@@ -160,7 +156,19 @@ impl AccountOptions {
             None => "DEFAULT".to_owned(),
             Some(value) => format!("{value}{unit}"),
         };
-        text.push_str(if self.tls == Tls::Ssl { " REQUIRE SSL" } else { " REQUIRE NONE" });
+        text.push_str(" REQUIRE");
+        match &self.tls {
+            Tls::None => text.push_str(" NONE"),
+            Tls::Ssl => text.push_str(" SSL"),
+            Tls::X509 => text.push_str(" X509"),
+            Tls::Specified { cipher, issuer, subject } => {
+                for (keyword, value) in [("SUBJECT", subject), ("ISSUER", issuer), ("CIPHER", cipher)] {
+                    if let Some(value) = value {
+                        text.push_str(&format!(" {keyword} {}", quote(value)));
+                    }
+                }
+            }
+        }
         let limits = [
             ("MAX_QUERIES_PER_HOUR", self.queries_per_hour),
             ("MAX_UPDATES_PER_HOUR", self.updates_per_hour),

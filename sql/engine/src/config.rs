@@ -87,13 +87,16 @@ pub struct TlsConfig {
     pub cert: Option<PathBuf>,
     /// Private key in PEM form.
     pub key: Option<PathBuf>,
+    /// CA certificates in PEM format that verify the clients of accounts with `REQUIRE X509`, `SUBJECT`, `ISSUER` or
+    /// `CIPHER`. Defaults to the cluster's CA.
+    pub ca: Option<PathBuf>,
     /// Rejects unencrypted connections.
     pub require: bool,
 }
 
 impl Default for TlsConfig {
     fn default() -> Self {
-        TlsConfig { enabled: true, cert: None, key: None, require: false }
+        TlsConfig { enabled: true, cert: None, key: None, ca: None, require: false }
     }
 }
 

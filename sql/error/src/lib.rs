@@ -59,6 +59,7 @@ errors! {
     TooManyUserConnections { user: String } => 1203u16, "42000", "User {user} already has more than 'max_user_connections' active connections";
     TooBigSelect => 1104u16, "42000", "The SELECT would examine more than MAX_JOIN_SIZE rows; check your WHERE and use SET SQL_BIG_SELECTS=1 or SET MAX_JOIN_SIZE=# if the SELECT is okay";
     PasswordTooLong { bytes_max: usize } => 1819u16, "HY000", "Your password does not satisfy the current policy requirements: it is longer than {bytes_max} bytes";
+    OptionUsedTwice { option: &'static str } => 1225u16, "HY000", "Option '{option}' used twice in statement";
     UserLimitReached { user: String, resource: String, max: u64 } => 1226u16, "42000", "User '{user}' has exceeded the '{resource}' resource (current value: {max})";
     RevokeGrants => 1269u16, "HY000", "Can't revoke all privileges for one or more of the requested users";
     CantCreateUserWithGrant => 1410u16, "42000", "You are not allowed to create a user with GRANT";

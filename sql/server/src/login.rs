@@ -19,7 +19,7 @@ use super::packet::PacketIo;
 use super::response::write_error;
 use super::{Shared, proxy_protocol};
 use rutile_auth::password::verify;
-use rutile_auth::{Account, AccountName, AuthPlugin, Tls};
+use rutile_auth::{Account, AccountName, AuthPlugin};
 use rutile_engine::instance::account_usage::ConnectionGuard;
 use rutile_engine::instance::connection::ConnectionHandle;
 use rutile_engine::instance::logins::source_of;
@@ -161,7 +161,7 @@ fn logged_in(
         client_found_rows: capabilities.contains(CapabilityFlags::CLIENT_FOUND_ROWS),
         deprecate_eof: capabilities.contains(CapabilityFlags::CLIENT_DEPRECATE_EOF),
         interactive: capabilities.contains(CapabilityFlags::CLIENT_INTERACTIVE),
-        tls: io.tls_details(),
+        tls: io.tls_session().map(|session| (session.version, session.cipher)),
     };
     LoggedIn {
         capabilities,
@@ -268,7 +268,7 @@ async fn challenge(
     if account.auth.is_empty() && is_known_plugin && nonce.is_some() {
         shared.instance.failed_logins.record(&account.name, host, empty).await?;
         return match empty {
-            true => admit(shared, &account, response, host, io.is_tls()),
+            true => admit(shared, &account, response, host, io),
             false => Err(access_denied(&response.auth).into()),
         };
     }
@@ -286,7 +286,7 @@ async fn challenge(
     if !verified {
         return Err(access_denied(&auth_data).into());
     }
-    admit(shared, account, response, host, io.is_tls())
+    admit(shared, account, response, host, io)
 }
 
 /// An authenticated account.
@@ -304,13 +304,14 @@ fn admit(
     account: &Account,
     response: &HandshakeResponse,
     host: &str,
-    is_tls: bool,
+    io: &PacketIo,
 ) -> Result<Authenticated, ExchangeError> {
     if account.locked {
         let user = &response.user;
         return Err(Error::AccountHasBeenLocked { user: user.clone(), host: host.to_owned() }.into());
     }
-    if account.options.tls == Tls::Ssl && !is_tls {
+    if let Err(reason) = shared.instance.check_tls(account, io.tls_session().as_ref()) {
+        tracing::warn!(user = response.user, host, reason, "login rejected by the account's REQUIRE clause");
         let using_password = if account.auth.is_empty() { "NO" } else { "YES" };
         let (user, host) = (response.user.clone(), host.to_owned());
         return Err(Error::AccessDenied { user, host, using_password }.into());

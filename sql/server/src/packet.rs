@@ -13,6 +13,7 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use bytes::{Buf, Bytes, BytesMut};
+use rutile_net::client_certificate::TlsSession;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio_rustls::TlsAcceptor;
@@ -502,16 +503,10 @@ impl PacketIo {
         matches!(self.stream, Stream::Tls(_))
     }
 
-    /// The TLS version and cipher in use, as `SHOW STATUS LIKE 'Ssl_%'` names them.
-    pub fn tls_details(&self) -> Option<(String, String)> {
+    /// The outcome of the TLS handshake, if the stream is encrypted.
+    pub fn tls_session(&self) -> Option<TlsSession> {
         let Stream::Tls(stream) = &self.stream else { return None };
-        let connection = stream.get_ref().1;
-        let version = match connection.protocol_version()?.as_str()? {
-            "TLSv1_3" => "TLSv1.3",
-            _ => "TLSv1.2",
-        };
-        let cipher = format!("{:?}", connection.negotiated_cipher_suite()?.suite());
-        Some((version.to_owned(), cipher.replace("TLS13_", "TLS_")))
+        TlsSession::of(stream.get_ref().1)
     }
 
     /// Completes when the client closes the connection or the stream fails. Cancel-safe.

@@ -8,16 +8,18 @@ use std::sync::Arc;
 use tokio_rustls::TlsAcceptor;
 use tokio_rustls::rustls::pki_types::pem::PemObject;
 use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer, PrivatePkcs8KeyDer};
+use tokio_rustls::rustls::server::WebPkiClientVerifier;
 use tokio_rustls::rustls::{ServerConfig, crypto::ring};
 
 use rutile_engine::config::TlsConfig;
+use rutile_net::client_certificate::deferred_verifier;
 
 /// Builds the TLS acceptor. Returns `None` if TLS is disabled.
 ///
 /// # Errors
 ///
 /// Returns a one-line message for the operator if only one of the certificate and key is configured, or if
-/// either is unreadable or invalid.
+/// either or the CA file is unreadable or invalid.
 pub fn acceptor(config: &TlsConfig) -> Result<Option<TlsAcceptor>, String> {
     if !config.enabled {
         return Ok(None);
@@ -27,9 +29,16 @@ pub fn acceptor(config: &TlsConfig) -> Result<Option<TlsAcceptor>, String> {
         (None, None) => self_signed()?,
         _ => return Err("tls: cert and key must be set together".to_owned()),
     };
+    if let Some(path) = &config.ca {
+        rutile_net::tls::read_authorities(path).map_err(|reason| format!("tls: {reason}"))?;
+    }
+    let verifier = match config.ca.is_some() || rutile_net::tls::is_enabled() {
+        true => deferred_verifier(Vec::new()),
+        false => WebPkiClientVerifier::no_client_auth(),
+    };
     let server = ServerConfig::builder_with_provider(Arc::new(ring::default_provider()))
         .with_safe_default_protocol_versions()
-        .and_then(|builder| builder.with_no_client_auth().with_single_cert(chain, key))
+        .and_then(|builder| builder.with_client_cert_verifier(verifier).with_single_cert(chain, key))
         .map_err(|e| format!("tls: {e}"))?;
     Ok(Some(TlsAcceptor::from(Arc::new(server))))
 }

@@ -22,6 +22,7 @@ pub mod resource_groups;
 pub mod routing;
 pub mod rsa_key;
 mod status;
+mod tls;
 
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock, Weak};

@@ -145,7 +145,9 @@ impl Session {
         let Some(cached) = &self.exemption.unconfirmed else { return Ok(()) };
         let schema = self.instance.catalog.snapshot();
         let is_valid = |account: &Arc<Account>| {
-            !account.locked && account.password_hashes().eq(cached.password_hashes())
+            !account.locked
+                && account.options.tls == cached.options.tls
+                && account.password_hashes().eq(cached.password_hashes())
         };
         if !schema.accounts().get(&cached.name).is_some_and(is_valid) {
             self.frame.state.is_released.store(true, Ordering::Relaxed);

@@ -6,7 +6,7 @@ use rutile_expr::types::Datum;
 
 use super::{CATALOG, Row, datetime_from_ms, opt_string, opt_uint, string, uint, yes_no};
 use crate::context::StatementContext;
-use rutile_auth::{Account, AccountName, Grants, PastPassword, Privileges, RoutineGrant, TableGrant, Tls};
+use rutile_auth::{Account, AccountName, Grants, PastPassword, Privileges, RoutineGrant, TableGrant};
 
 fn y_n(yes: bool) -> Datum {
     string(if yes { "Y" } else { "N" })
@@ -43,8 +43,7 @@ fn user(account: &Account, ctx: &StatementContext) -> Row {
     let mut row = vec![string(&name.host), string(&name.user)];
     let columns = Privileges::columns().filter(|(privilege, _)| !roles.has(*privilege));
     row.extend(columns.map(|(privilege, _)| y_n(global.has(privilege))));
-    row.push(string(if options.tls == Tls::Ssl { "ANY" } else { "" }));
-    row.extend([string(""), string(""), string("")]);
+    row.extend(options.tls.columns().map(string));
     row.extend([uint(options.queries_per_hour), uint(options.updates_per_hour)]);
     row.extend([uint(options.connections_per_hour), uint(options.connections_max)]);
     row.push(string(account.plugin.name()));

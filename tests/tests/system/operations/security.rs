@@ -4,10 +4,10 @@ use anyhow::{Result, ensure};
 use rutile_tests::devices::{self, Devices};
 use rutile_tests::limiter::{Permit, Weight};
 use rutile_tests::ports;
-use rutile_tests::process::{Ports, ServerProcess, localhost, words};
+use rutile_tests::process::{Playground, Ports, ServerProcess, localhost, words};
 use rutile_tests::wait::wait_until;
 
-use super::machines::{Shell, TlsCluster, expect_contains, expect_failure, sql};
+use super::machines::{Shell, TlsCluster, expect_contains, expect_failure, source, sql};
 
 /// Returns the headers and body of a response. `cert_dir` is the client certificate's directory, or empty for
 /// none.
@@ -157,6 +157,79 @@ fn invalid_certificates_are_rejected_and_renewed_ones_reloaded() -> Result<()> {
     shell.run(&by_name)?;
     shell.run(&format!("mysql --no-defaults -h localhost --protocol tcp -P {} -u root --ssl-ca authority/ca.crt --ssl-verify-server-cert -e 'DO 1'", cluster.sql[0].port))?;
     expect_failure(cluster.admin("doctor"), "or its CA expires in")
+}
+
+/// Checks which of `users` a client with this certificate can log in as, and change to.
+fn expect_admitted(shell: &Shell, port: u16, cert_dir: &str, users: &str, expected: &str) -> Result<()> {
+    let script = source("tests/clients/python/certificate_logins.py");
+    let admitted = shell.run(&format!("python '{}' {port} '{cert_dir}' {users}", script.display()))?;
+    ensure!(admitted == format!("{expected} {expected}"), "with '{cert_dir}': {admitted}");
+    Ok(())
+}
+
+#[test]
+fn accounts_trust_the_configured_authority() -> Result<()> {
+    let shell = Shell::new()?;
+    // Without extensions, OpenSSL before 3.2 issues a certificate of version 1.
+    shell.run(
+        "rutile cert ca; rutile cert ca other; rutile cert client foreign --ca other; mkdir app
+         openssl req -newkey rsa:2048 -nodes -keyout app/tls.key -subj /O=Shop/CN=app -out app.csr
+         openssl x509 -req -in app.csr -CA authority/ca.crt -CAkey authority/ca.key -set_serial 1 -out app/tls.crt",
+    )?;
+    let db = Playground::start_configured(&format!("[sql.tls]\nca = '{}'", shell.path("authority/ca.crt")))?;
+    sql(db.ports.sql, "CREATE USER x REQUIRE X509; CREATE USER s REQUIRE SUBJECT '/O=Shop/CN=app'")?;
+    expect_admitted(&shell, db.ports.sql, "app", "x s", "['x', 's']")?;
+    expect_admitted(&shell, db.ports.sql, "foreign", "x s", "[]")?;
+    shell.run("cp other/ca.crt authority/")?;
+    expect_admitted(&shell, db.ports.sql, "app", "x s", "[]")?;
+    expect_admitted(&shell, db.ports.sql, "foreign", "x s", "['x']")
+}
+
+#[test]
+fn accounts_require_client_certificates() -> Result<()> {
+    let cluster = TlsCluster::start(1)?;
+    let (shell, port, [_, _, console]) = (&cluster.shell, cluster.sql[0].port, cluster.other_ports[0]);
+    // `foreign/client` has the subject of `client`.
+    shell.run("rutile cert ca other; rutile cert client foreign/client --ca other")?;
+    let issuer = shell.run("openssl x509 -in client/tls.crt -noout -issuer -nameopt compat")?;
+    let issuer = issuer.trim_start_matches("issuer=").trim();
+    sql(
+        port,
+        &format!(
+            "CREATE USER x REQUIRE X509; CREATE USER i REQUIRE ISSUER '/CN=other';
+             CREATE USER s REQUIRE SUBJECT '/CN=client/OU=rutile client' AND ISSUER '{issuer}';
+             CREATE USER c REQUIRE CIPHER 'ECDHE-ECDSA-AES128-GCM-SHA256'; GRANT PROCESS ON *.* TO s"
+        ),
+    )?;
+    for (cert_dir, users) in
+        [("", "[]"), ("foreign/client", "[]"), ("admin", "['x']"), ("client", "['x', 's']")]
+    {
+        expect_admitted(shell, port, cert_dir, "x s i c", users)?;
+    }
+    let with_cipher = |cipher: &str| {
+        shell.run(&format!(
+            "mysql --no-defaults -h127.0.0.1 -P{port} -uc --tls-version=TLSv1.2 --ssl-cipher={cipher} \
+             --ssl-cert=client/tls.crt --ssl-key=client/tls.key -e 'DO 1'"
+        ))
+    };
+    with_cipher("ECDHE-ECDSA-AES128-GCM-SHA256")?;
+    expect_failure(with_cipher("ECDHE-ECDSA-AES256-GCM-SHA384"), "1045")?;
+
+    // The cookie of a login with the certificate is of no use without it.
+    let request = |cert_dir: &str, options: &str, path: &str| {
+        shell.run(&format!(
+            "curl -sS -m 20 -o /dev/null -w '%{{http_code}}' --cacert authority/ca.crt --cert {cert_dir}/tls.crt \
+             --key {cert_dir}/tls.key {options} https://127.0.0.1:{console}{path}"
+        ))
+    };
+    for (cert_dir, statuses) in
+        [("client", ["303", "200"]), ("admin", ["401", "303"]), ("foreign/client", ["401", "303"])]
+    {
+        let login = request(cert_dir, "-b cookies -c cookies -d 'user=s&password='", "/login")?;
+        let page = request(cert_dir, "-b cookies", "/cluster")?;
+        ensure!([login.as_str(), page.as_str()] == statuses, "{cert_dir}: {login}, {page}");
+    }
+    Ok(())
 }
 
 #[test]

@@ -187,12 +187,10 @@ fn account_from_row(row: &GrantTableRow) -> Result<Account, Option<String>> {
     account.auth = row.text("authentication_string").as_bytes().to_vec();
     account.locked = row.is_yes("account_locked");
     account.grants.global = row.privileges();
+    let tls_columns =
+        ["ssl_type", "ssl_cipher", "x509_issuer", "x509_subject"].map(|column| row.text(column));
     account.options = AccountOptions {
-        tls: match row.text("ssl_type") {
-            "" => Tls::None,
-            "ANY" => Tls::Ssl,
-            _ => return Err(Some("it requires a client certificate".to_owned())),
-        },
+        tls: Tls::from_columns(tls_columns).ok_or_else(|| Some("its ssl_type is unknown".to_owned()))?,
         queries_per_hour: row.number("max_questions").unwrap_or(0),
         updates_per_hour: row.number("max_updates").unwrap_or(0),
         connections_per_hour: row.number("max_connections").unwrap_or(0),

@@ -428,14 +428,28 @@ fn set_auth(account: &mut Account, auth: Vec<u8>, policy: PasswordPolicy) {
     });
 }
 
+/// Converts a REQUIRE clause.
+fn tls_requirement(requirements: &[TlsRequirement]) -> Result<Tls> {
+    let (mut cipher, mut issuer, mut subject) = (None, None, None);
+    for requirement in requirements {
+        let (option, slot, text) = match requirement {
+            TlsRequirement::Ssl => return Ok(Tls::Ssl),
+            TlsRequirement::X509 => return Ok(Tls::X509),
+            TlsRequirement::Cipher(text) => ("CIPHER", &mut cipher, text),
+            TlsRequirement::Issuer(text) => ("ISSUER", &mut issuer, text),
+            TlsRequirement::Subject(text) => ("SUBJECT", &mut subject, text),
+        };
+        if Option::replace(slot, text.clone()).is_some() {
+            return Err(Error::OptionUsedTwice { option });
+        }
+    }
+    Ok(if requirements.is_empty() { Tls::None } else { Tls::Specified { cipher, issuer, subject } })
+}
+
 /// Applies the statement's account options to `options`.
 fn apply_account_options(mut options: AccountOptions, statement: &CreateUser) -> Result<AccountOptions> {
     if let Some(requirements) = &statement.require {
-        options.tls = match requirements.as_slice() {
-            [] => Tls::None,
-            [TlsRequirement::Ssl] => Tls::Ssl,
-            _ => return Err(Error::not_supported("REQUIRE of a client's certificate or of a cipher")),
-        };
+        options.tls = tls_requirement(requirements)?;
     }
     for (limit, value) in &statement.limits {
         match limit {
