@@ -19,7 +19,7 @@ pub struct SecurityContext {
     pub client: String,
     /// The active roles.
     pub roles: BTreeSet<AccountName>,
-    /// The accounts version that this was built from.
+    /// The [`AccountSet::privileges_version`] that this was built from.
     pub version: i64,
     /// The combined grants of the account and its roles.
     pub grants: Grants,
@@ -27,6 +27,10 @@ pub struct SecurityContext {
     databases: Vec<(String, Privileges)>,
     /// The rules for the names of databases and tables.
     pub(super) name_case: NameCase,
+    /// The global privileges that are not restricted on any database.
+    everywhere: Privileges,
+    /// Whether `partial_revokes` is on, so that database grants have no wildcards.
+    partial_revokes: bool,
 }
 
 /// The tables of `performance_schema` that every account may read.
@@ -51,7 +55,9 @@ impl SecurityContext {
             account: account.clone(),
             client: client.to_owned(),
             roles: roles.clone(),
-            version: accounts.version(),
+            version: accounts.privileges_version(),
+            everywhere: grants.global.without(grants.restrictions.total()),
+            partial_revokes: accounts.partial_revokes(),
             grants,
             databases,
             name_case,
@@ -67,23 +73,35 @@ impl SecurityContext {
         }
     }
 
-    /// Returns whether the privileges are granted globally, in which case no other check is needed.
+    /// Returns whether the privileges are granted globally and not restricted on any database, in which case no other
+    /// check is needed.
     pub fn has_global(&self, required: Privileges) -> bool {
-        self.grants.global.has(required)
+        self.everywhere.has(required)
+    }
+
+    /// Returns the global privileges that are not restricted on a database.
+    pub fn global_on(&self, database: &str) -> Privileges {
+        self.grants.global.without(self.grants.restrictions.on(self.name_case, database))
     }
 
     /// Returns the privileges that apply to a whole database.
     pub fn on_database(&self, database: &str) -> Privileges {
-        self.on_databases(|granted| pattern::matches_name(self.name_case.within(database), granted, database))
+        self.on_databases(database, |granted| {
+            pattern::matches_name(self.name_case.within(database), granted, database)
+        })
     }
 
     /// Returns the privileges that apply to every database that a pattern matches.
     pub fn on_database_pattern(&self, databases: &str) -> Privileges {
-        self.on_databases(|granted| pattern::covers(self.name_case, granted, databases))
+        self.on_databases(databases, |granted| pattern::covers(self.name_case, granted, databases))
     }
 
-    /// Returns the global privileges, and those of the database patterns that `applies` accepts.
-    fn on_databases(&self, applies: impl Fn(&str) -> bool) -> Privileges {
+    /// Returns the global privileges, and those of the database patterns that `applies` accepts. With
+    /// `partial_revokes` there are no patterns, and only `name` counts.
+    fn on_databases(&self, name: &str, applies: impl Fn(&str) -> bool) -> Privileges {
+        if self.partial_revokes {
+            return self.grants.on_database_name(self.name_case, name).or(self.global_on(name));
+        }
         let mut granted = Privileges::NONE;
         for (database_pattern, privileges) in &self.databases {
             if applies(database_pattern) {
@@ -94,7 +112,7 @@ impl SecurityContext {
                 }
             }
         }
-        granted.or(self.grants.global)
+        granted.or(self.global_on(name))
     }
 
     /// Returns whether every account may read the database. Its rows are still filtered by privileges.
@@ -250,24 +268,30 @@ impl SecurityContext {
         }
     }
 
-    /// Returns whether the database is visible to this account.
-    pub fn can_see_database(&self, database: &str) -> bool {
+    /// Returns whether the account has a privilege on the database or on something in it.
+    pub fn can_access_database(&self, database: &str) -> bool {
         let tables =
             || self.grants.tables.iter().any(|grant| self.name_case.same_database(&grant.database, database));
         let routines = || {
             self.grants.routines.iter().any(|grant| self.name_case.same_database(&grant.database, database))
         };
-        let relevant = Privileges::DATABASE_LEVEL.or(Privileges::SHOW_DATABASES).or(Privileges::GRANT);
-        self.on_database(database).has_any(relevant)
+        self.on_database(database).has_any(Privileges::DATABASE_LEVEL)
             || self.is_public_database(database)
             || tables()
             || routines()
     }
 
+    /// Returns whether the database is listed for this account. GRANT OPTION counts only if it is not the global one.
+    pub fn can_see_database(&self, database: &str) -> bool {
+        self.has_global(Privileges::SHOW_DATABASES)
+            || self.can_access_database(database)
+            || self.on_database(database).without(self.grants.global).has(Privileges::GRANT)
+    }
+
     /// Returns whether the account may select the database with USE.
     pub fn can_use_database(&self, database: &str) -> bool {
         let is_performance_schema = self.name_case.same_database(database, "performance_schema");
-        self.can_see_database(database) && !(is_performance_schema && self.on_database(database).is_none())
+        self.can_access_database(database) && !(is_performance_schema && self.on_database(database).is_none())
     }
 
     /// Returns whether the account may see a table's columns and indexes. This needs SELECT or any grant on
@@ -278,8 +302,8 @@ impl SecurityContext {
 
     /// Returns whether the table is visible to this account.
     pub fn can_see_table(&self, database: &str, table: &str) -> bool {
-        let relevant = Privileges::TABLE_LEVEL.or(Privileges::GRANT);
-        self.on_table(database, table).has_any(relevant) || self.table(database, table).is_some()
+        self.on_table(database, table).has_any(Privileges::TABLE_LEVEL)
+            || self.table(database, table).is_some()
     }
 
     /// Error 1142.

@@ -8,6 +8,7 @@ use serde::{Deserialize, Serialize};
 use super::dynamic::DYNAMIC;
 use super::options::AccountOptions;
 use super::privileges::Privileges;
+use super::restrictions::Restrictions;
 use super::routine::RoutineGrant;
 use rutile_error::{Error, Result};
 use rutile_parser::NameCase;
@@ -121,13 +122,16 @@ pub struct Grants {
     /// Dynamic privileges, each with its GRANT OPTION.
     pub dynamic: BTreeMap<String, bool>,
     /// Database privileges by pattern. `%` matches any number of characters, `_` matches one, and `\` escapes
-    /// the next.
+    /// the next. With `partial_revokes`, they are plain names.
     pub databases: BTreeMap<String, Privileges>,
     /// Table and column privileges.
     pub tables: Vec<TableGrant>,
     /// Privileges on procedures and functions.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub routines: Vec<RoutineGrant>,
+    /// Partial revokes of the global privileges.
+    #[serde(skip_serializing_if = "Restrictions::is_empty")]
+    pub restrictions: Restrictions,
 }
 
 /// The privileges granted on one table.
@@ -256,14 +260,13 @@ impl Grants {
 
     /// Merges `other` into these grants.
     pub fn add(&mut self, case: NameCase, other: &Grants) {
-        self.global = self.global.or(other.global);
         for (name, option) in &other.dynamic {
             *self.dynamic.entry(name.clone()).or_default() |= option;
         }
         for (pattern, privileges) in &other.databases {
-            let existing = self.database_mut(case, pattern);
-            *existing = existing.or(*privileges);
+            self.grant_on_database(case, pattern, *privileges);
         }
+        self.grant_global(case, other.global, &other.restrictions);
         for grant in &other.routines {
             let existing = self.routine_mut(case, grant.kind, &grant.database, &grant.name);
             existing.privileges = existing.privileges.or(grant.privileges);

@@ -22,6 +22,8 @@ pub struct AccountSet {
     /// The accounts that may differ from those of `version`.
     modified: BTreeSet<AccountName>,
     name_case: NameCase,
+    /// A copy of the variable `partial_revokes`, on which the meaning of database grants depends.
+    partial_revokes: bool,
 }
 
 impl Default for AccountSet {
@@ -42,6 +44,7 @@ impl AccountSet {
             accounts: accounts.collect(),
             modified: BTreeSet::new(),
             name_case: NameCase::default(),
+            partial_revokes: false,
         }
     }
 
@@ -59,6 +62,28 @@ impl AccountSet {
     /// Returns the last schema version that changed the accounts.
     pub fn version(&self) -> i64 {
         self.version
+    }
+
+    /// Returns a number that differs between two sets of a cluster if their privileges may differ.
+    pub fn privileges_version(&self) -> i64 {
+        (self.version << 1) | i64::from(self.partial_revokes)
+    }
+
+    /// Returns whether `partial_revokes` is on.
+    pub fn partial_revokes(&self) -> bool {
+        self.partial_revokes
+    }
+
+    /// Sets the copy of `partial_revokes`. The set stays shared if that does not change it.
+    pub fn set_partial_revokes(set: &mut Arc<AccountSet>, is_on: bool) {
+        if set.partial_revokes != is_on {
+            Arc::make_mut(set).partial_revokes = is_on;
+        }
+    }
+
+    /// Returns whether any account has a partial revoke.
+    pub fn has_restrictions(&self) -> bool {
+        self.iter().any(|account| !account.grants.restrictions.is_empty())
     }
 
     /// Returns whether no account has ever been changed.

@@ -13,6 +13,7 @@ mod options;
 pub mod password;
 pub mod pattern;
 mod privileges;
+mod restrictions;
 mod routine;
 mod show;
 
@@ -22,4 +23,5 @@ pub use account::{Account, AccountName, AuthPlugin, Grants, TableGrant};
 pub use account_set::{AccountSet, host_matches};
 pub use dynamic::{DYNAMIC, dynamic};
 pub use privileges::{GlobalPrivilege, Privileges};
+pub use restrictions::Restrictions;
 pub use routine::RoutineGrant;

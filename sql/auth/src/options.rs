@@ -3,6 +3,8 @@
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value, json};
 
+use super::restrictions::Restrictions;
+
 /// The TLS requirement of an account.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Tls {
@@ -129,8 +131,11 @@ impl AccountOptions {
     }
 
     /// `mysql.user.User_attributes`
-    pub fn user_attributes(&self, old_auth: &[u8]) -> Option<String> {
+    pub fn user_attributes(&self, old_auth: &[u8], restrictions: &Restrictions) -> Option<String> {
         let mut attributes = Map::new();
+        if !restrictions.is_empty() {
+            attributes.insert("Restrictions".to_owned(), restrictions.to_json());
+        }
         if !old_auth.is_empty() {
             attributes.insert("additional_password".to_owned(), String::from_utf8_lossy(old_auth).into());
         }

@@ -58,6 +58,11 @@ impl Grants {
             let option = grant_option_clause(privileges.has(Privileges::GRANT));
             lines.push(format!("GRANT {granted} ON {}.* TO {to}{option}", quote_name(database)));
         }
+        for (database, withheld) in self.restrictions.iter() {
+            let names = withheld.names().map(|name| if name == "GRANT" { "GRANT OPTION" } else { name });
+            let names = names.collect::<Vec<_>>().join(", ");
+            lines.push(format!("REVOKE {names} ON {}.* FROM {to}", quote_name(database)));
+        }
         let name =
             |grant: &TableGrant| format!("{}.{}", quote_name(&grant.database), quote_name(&grant.table));
         let tables: BTreeMap<String, &TableGrant> =

@@ -39,6 +39,8 @@ pub struct RestoreTarget {
     programs: Vec<(String, Arc<StoredProgram>)>,
     /// Accounts and plan bindings.
     global_objects: Vec<CatalogChange>,
+    /// Whether accounts are restored, and were backed up with `partial_revokes` on.
+    partial_revokes: bool,
     /// Foreign keys that are dropped because their parents are not restored and may have lost rows since.
     pub dropped_foreign_keys: Vec<String>,
 }
@@ -135,7 +137,18 @@ impl RestoreTarget {
             matches!(record, CatalogChange::PutSpatialSystems(_))
                 || (scope.is_everything() && is_global_object(record))
         };
+        target.partial_revokes = scope.is_everything()
+            && (backup_schema.variables().partial_revokes() || backup_schema.accounts().has_restrictions());
         target.global_objects.extend(records.into_iter().filter(is_restored));
+        // A partial revoke that differs in case from its database would lapse in a case-sensitive cluster.
+        for object in &mut target.global_objects {
+            if let CatalogChange::PutAccount(account) = object {
+                let restrictions = &mut Arc::make_mut(account).grants.restrictions;
+                *restrictions = restrictions.renamed(case, |name| {
+                    backup_schema.database(name).map_or(name, |entry| entry.info.name.as_str()).to_owned()
+                });
+            }
+        }
         Ok(target)
     }
 
@@ -269,6 +282,11 @@ impl RestoreTarget {
         }
         if schema.accounts().differs_from(&accounts) {
             changes.extend(schema.accounts().changes(&accounts).0.into_iter().map(CatalogChange::PutAccount));
+            // Otherwise the names in their database grants would become patterns.
+            if let Some(change) = schema.enabling_partial_revokes().filter(|_| self.partial_revokes) {
+                changes.push(change);
+                warnings.push(Error::PartialRevokesEnabled);
+            }
         }
         Ok(changes)
     }

@@ -79,6 +79,8 @@ errors! {
     UnsupportedUseOfGrantAs => 3835u16, "HY000", "GRANT ... AS is currently supported only for global privileges.";
     UnknownAuthIdOrAccessDeniedForGrantAs => 3836u16, "HY000", "Either some of the authorization IDs in the AS clause are invalid or the current user lacks privileges to execute the statement.";
     SecondPasswordCannotBeEmpty { user: String } => 3878u16, "HY000", "Empty password can not be retained as second password for user {user}.";
+    RestrictedOnDatabase { account: String, db: String } => 3879u16, "HY000", "Access denied for AuthId {account} to database '{db}'.";
+    PartialRevokesExist => 3896u16, "HY000", "At least one partial revoke exists on a database. The system variable '@@partial_revokes' must be set to ON.";
     IncorrectCurrentPassword => 3891u16, "HY000", "Incorrect current password. Specify the correct password which has to be replaced.";
     MissingCurrentPassword => 3892u16, "HY000", "Current password needs to be specified in the REPLACE clause in order to change it.";
     CurrentPasswordNotRequired => 3893u16, "HY000", "Do not specify the current password while changing it for other users.";
@@ -590,6 +592,7 @@ errors! {
     // Conditions reported only as warnings or notes.
     OptimizerHintSyntax { near: String, line: usize } => 1064u16, "42000", "Optimizer hint syntax error near '{near}' at line {line}";
     AccountSkipped { account: String, reason: String } => 1105u16, "HY000", "Account {account} was skipped: {reason}";
+    PartialRevokesEnabled => 1105u16, "HY000", "partial_revokes was turned on, because the new accounts depend on it; '%' and '_' in database grants are no longer wildcards";
     EarlierBackupRestored { time: String } => 1105u16, "HY000", "No log backup covers the requested time; restoring the backup taken at {time}";
     ProgramNotRestored { kind: &'static str, name: String } => 1105u16, "HY000", "{kind} {name} is not restored because the name is in use";
     ForeignKeyNotRestored { key: String } => 1105u16, "HY000", "Foreign key {key} is not restored because its parent table is not restored";

@@ -110,10 +110,11 @@ const ACCOUNTS_VERSION_KEY: &[u8] = b"m/a";
 pub const ACCOUNT_PREFIX: &[u8] = rutile_proto::reserved::ACCOUNTS;
 
 /// Key prefixes of the records included in a backup. Databases come before programs and tables.
-pub const BACKUP_PREFIXES: [&[u8]; 7] = [
+pub const BACKUP_PREFIXES: [&[u8]; 8] = [
     RESOURCE_GROUPS_KEY,
     BINDINGS_KEY,
     DATABASE_PREFIX,
+    VARIABLES_KEY,
     SPATIAL_SYSTEMS_KEY,
     PROGRAM_PREFIX,
     TABLE_PREFIX,
@@ -136,6 +137,7 @@ pub fn change_from_record(key: &[u8], value: &[u8]) -> Result<Option<CatalogChan
         }
         None if key == BINDINGS_KEY => CatalogChange::PutBindings(decode(key, value)?),
         None if key == RESOURCE_GROUPS_KEY => CatalogChange::PutResourceGroups(decode(key, value)?),
+        None if key == VARIABLES_KEY => CatalogChange::PutVariables(decode(key, value)?),
         None if key == SPATIAL_SYSTEMS_KEY => CatalogChange::PutSpatialSystems(decode(key, value)?),
         None => return Ok(None),
     }))

@@ -107,6 +107,7 @@ impl Catalog {
             }
         }
         let schema = schema.with_changes(private_version(), &changes);
+        let schema = schema.with_variables(Arc::clone(current.variables()));
         Ok(Arc::new(schema.with_accounts(Arc::clone(current.accounts()))))
     }
 

@@ -256,13 +256,16 @@ impl Catalog {
         Ok(())
     }
 
-    /// Returns the accounts as of `ts`.
+    /// Returns the accounts as of `ts`, with the current value of `partial_revokes`.
     ///
     /// # Errors
     ///
     /// Fails if the catalog cannot be read at `ts` or decoded.
     pub async fn accounts_at(&self, ts: Timestamp) -> Result<Arc<AccountSet>> {
-        meta::accounts(&self.client.snapshot(ts), self.snapshot().accounts(), BTreeSet::new()).await
+        let (snapshot, current) = (self.client.snapshot(ts), Arc::clone(self.snapshot().accounts()));
+        let mut accounts = meta::accounts(&snapshot, &current, BTreeSet::new()).await?;
+        AccountSet::set_partial_revokes(&mut accounts, current.partial_revokes());
+        Ok(accounts)
     }
 
     /// Returns the time since this server installed the current schema version.
@@ -285,7 +288,7 @@ impl Catalog {
             observer(schema.variables());
         }
         self.version.store(schema.version(), Ordering::Relaxed);
-        self.accounts_version.store(schema.accounts().version(), Ordering::Relaxed);
+        self.accounts_version.store(schema.accounts().privileges_version(), Ordering::Relaxed);
         let old = std::mem::replace(&mut *current, SchemaPin::new(Arc::new(schema)));
         self.schema_users.retire(&old);
         self.metadata_locks.set_schema(Arc::clone(&current.schema));
@@ -333,7 +336,8 @@ impl Catalog {
     ///
     /// # Errors
     ///
-    /// Returns the error of `change`, or fails if the catalog change cannot be committed.
+    /// Returns the error of `change`, or `PartialRevokesExist` if it turns off `partial_revokes` while there are any, or fails
+    /// if the catalog change cannot be committed.
     pub async fn change_variables(
         &self,
         mut change: impl FnMut(&mut StoredVariables) -> Result<()> + Send,
@@ -342,12 +346,16 @@ impl Catalog {
             let mut variables = StoredVariables::clone(schema.variables());
             variables.revision += 1;
             change(&mut variables)?;
+            let turns_off = schema.variables().partial_revokes() && !variables.partial_revokes();
+            if turns_off && schema.accounts().has_restrictions() {
+                return Err(Error::PartialRevokesExist);
+            }
             Ok(vec![CatalogChange::PutVariables(Arc::new(variables))])
         })
         .await
     }
 
-    /// Returns the latest accounts version. Privileges computed from an older version must be recomputed.
+    /// Returns the latest [`AccountSet::privileges_version`]. Privileges computed from another one must be recomputed.
     pub fn accounts_version(&self) -> i64 {
         self.accounts_version.load(Ordering::Relaxed)
     }

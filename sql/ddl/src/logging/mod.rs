@@ -8,7 +8,7 @@
 //! | CREATE TABLE … SELECT or LIKE, RECOVER TABLE, RESTORE | the generated `definitions`, and the rows |
 //! | DROP TABLE | the list of the permanent tables that were dropped |
 //! | a view or stored program | its `text` with an explicit definer |
-//! | an account statement | its `text` with password hashes instead of passwords |
+//! | an account statement | its `text` with password hashes instead of passwords, and with `AS` for a restricted grantor |
 //! | any other | its `text`, without conditions on columns and indexes |
 //!
 //! Clauses that MySQL cannot parse are put into extension comments. Without those, MySQL gets a valid statement, and
@@ -123,7 +123,10 @@ pub fn with_account_statement(
     }
     let changed = schema.with_changes(schema.version(), &changes);
     let text = statement_text(schema, ctx);
-    let sql = text.without_passwords(changed.accounts(), &ctx.environment.security_context().account)?;
+    let access = ctx.environment.security_context();
+    let clause = text.grantor_clause(&access)?;
+    let mut sql = text.without_passwords(changed.accounts(), &access.account)?;
+    sql.push_str(&clause);
     Ok(append(changes, vec![in_session(sql, schema, ctx)]))
 }
 

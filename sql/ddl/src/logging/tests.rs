@@ -6,7 +6,7 @@ use rutile_auth::{Account, AccountName, AccountSet, AuthPlugin};
 use rutile_catalog::model::{CatalogChange, DatabaseId, DatabaseInfo, InfoSchema, TableId, TableInfo};
 use rutile_expr::types::Collation;
 use rutile_parser::ast::Statement;
-use rutile_parser::{ParseOptions, parse_one};
+use rutile_parser::{NameCase, ParseOptions, parse_one};
 
 use super::text::StatementText;
 use super::{with_server_definitions, with_statement};
@@ -27,8 +27,7 @@ fn table() -> Arc<TableInfo> {
 
 fn schema(tables: Vec<Arc<TableInfo>>) -> InfoSchema {
     let database = DatabaseInfo { id: DatabaseId(1), name: "d".to_owned(), collation: Collation::DEFAULT };
-    InfoSchema::with_name_case(rutile_parser::NameCase::Insensitive, 1, [(database, tables)])
-        .with_binlog(true)
+    InfoSchema::with_name_case(NameCase::Insensitive, 1, [(database, tables)]).with_binlog(true)
 }
 
 #[test]
@@ -225,6 +224,20 @@ fn passwords_are_replaced_by_hashes() {
         let expected = expected.replace("{}", "IDENTIFIED WITH 'mysql_native_password' AS '*1'");
         assert_eq!(text(sql.as_bytes()).without_passwords(&accounts, &name).expect(sql), expected);
     }
+}
+
+#[test]
+fn global_grant_names_a_restricted_grantor() {
+    let mut root = Account::root();
+    let clause = |grantor: &Account, sql: &str| {
+        let access = AccountSet::new(1, vec![grantor.clone()]).security_context(&grantor.name);
+        text(sql.as_bytes()).grantor_clause(&access).unwrap()
+    };
+    assert_eq!(clause(&root, "GRANT SELECT ON *.* TO u"), "");
+    root.grants.revoke_partially(NameCase::default(), "d", rutile_auth::Privileges::SELECT, false).unwrap();
+    assert_eq!(clause(&root, "GRANT SELECT ON *.* TO u"), " AS `root`@`%` WITH ROLE NONE");
+    assert_eq!(clause(&root, "GRANT SELECT ON *.* TO u AS v"), "");
+    assert_eq!(clause(&root, "GRANT SELECT ON e.* TO u"), "");
 }
 
 #[test]

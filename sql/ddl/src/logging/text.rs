@@ -3,11 +3,11 @@
 use std::borrow::Cow;
 use std::ops::Range;
 
-use rutile_auth::{AccountName, AccountSet, AuthPlugin};
+use rutile_auth::{AccountName, AccountSet, AuthPlugin, SecurityContext};
 use rutile_catalog::display::describe::quote;
 use rutile_catalog::model::InfoSchema;
 use rutile_error::{Error, Result};
-use rutile_parser::ast::{AccountRef, AuthOption, Statement, quote_name};
+use rutile_parser::ast::{AccountRef, AuthOption, Grant, GrantLevel, Statement, quote_name};
 use rutile_parser::extension::Extension;
 use rutile_parser::lexer::{Lexer, Tok, Token, unescape, without_version_markers};
 use rutile_parser::{ParseOptions, keywords, parse_one};
@@ -471,6 +471,25 @@ impl StatementText {
         self.resolve_current_user(0..self.tokens.len(), current);
         self.hide_resource_group();
         Ok(self.finish())
+    }
+
+    /// Returns the clause that makes a global GRANT pass on the partial revokes of its grantor on a replica, or else an empty
+    /// string.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the text is not a valid statement.
+    pub fn grantor_clause(&self, grantor: &SecurityContext) -> Result<String> {
+        if grantor.grants.restrictions.is_empty() {
+            return Ok(String::new());
+        }
+        let statement = parse_one(&self.sql, self.options)?.statement;
+        if !matches!(statement, Statement::Grant(Grant { level: GrantLevel::Global, as_user: None, .. })) {
+            return Ok(String::new());
+        }
+        let roles: Vec<String> = grantor.roles.iter().map(AccountName::quoted).collect();
+        let roles = if roles.is_empty() { "NONE".to_owned() } else { roles.join(",") };
+        Ok(format!(" AS {} WITH ROLE {roles}", grantor.account.quoted()))
     }
 
     /// Puts the clause `RESOURCE GROUP name` of an account into an extension comment.

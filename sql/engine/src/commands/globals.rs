@@ -2,6 +2,7 @@
 
 use rutile_auth::GlobalPrivilege as Global;
 use rutile_catalog::metadata_lock::LockRequest;
+use rutile_catalog::model::variables::PARTIAL_REVOKES;
 use rutile_error::{Error, Result};
 use rutile_executor::context::StatementContext;
 use rutile_expr::types::Datum;
@@ -94,9 +95,13 @@ pub(super) async fn set_globals(
     };
     let stops_writes = turns_on("read_only", before.read_only, after.read_only)
         || turns_on("super_read_only", before.super_read_only, after.super_read_only);
+    let instance = caller.frame.instance();
     let store = || {
-        caller.frame.instance().catalog.change_variables(|stored| {
+        instance.catalog.change_variables(|stored| {
             assignments.iter().for_each(|assignment| assignment.store(stored));
+            if instance.lacks_partial_revokes(stored) {
+                stored.enable_partial_revokes();
+            }
             Ok(())
         })
     };
@@ -141,7 +146,10 @@ pub(crate) async fn reset_persist(
     };
     let schema = caller.frame.instance().catalog.snapshot();
     let stored = schema.variables().persisted().filter(|stored| is_named(&stored.name));
-    let variables = stored.filter_map(|stored| find(&stored.name));
+    // Partial revokes must not keep all the other variables from being reset.
+    let is_kept =
+        |stored: &str| name.is_none() && stored == PARTIAL_REVOKES && schema.accounts().has_restrictions();
+    let variables = stored.filter(|stored| !is_kept(&stored.name)).filter_map(|stored| find(&stored.name));
     let assignments: Vec<_> =
         variables.map(|variable| Assignment { variable, value: None, is_deferred: false }).collect();
     if let Some(name) = name.filter(|_| assignments.is_empty()) {

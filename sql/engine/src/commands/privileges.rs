@@ -5,9 +5,9 @@ use rutile_auth::{AccountName, GlobalPrivilege as Global, Privileges, SecurityCo
 use rutile_catalog::model::InfoSchema;
 use rutile_error::{Error, Result};
 use rutile_parser::ast::{
-    Admin, AlterAction, AlterTable, BackupAction, BinlogStatement, ColumnDef, ColumnOption, CreateTable,
-    FlushTarget, MaintenanceOp, ObjectName, PartitionAction, ProgramKind, Reference, ShowTarget, Statement,
-    TableConstraint, TableLockType, ViewAction,
+    Admin, AlterAction, AlterTable, Backup, BackupAction, BackupObjects, BinlogStatement, ColumnDef,
+    ColumnOption, CreateTable, FlushTarget, MaintenanceOp, ObjectName, PartitionAction, ProgramKind,
+    Reference, ShowTarget, Statement, TableConstraint, TableLockType, ViewAction,
 };
 use rutile_planner::plan::needs_privileges;
 
@@ -242,17 +242,7 @@ impl PrivilegeChecker<'_> {
             Statement::SplitTable(split) => self.table(P::ALTER, &split.scope.table),
             Statement::Admin(Admin::Check { tables, .. }) => self.tables(P::SELECT, tables),
             Statement::Admin(Admin::Import { .. }) => self.access.check_global(&[Global::PROCESS]),
-            // BACKUP, RESTORE and EXPORT read or create any table they name, and access the server's files
-            // and buckets.
-            Statement::Backup(backup) => {
-                let (role, data): (&[Global], _) = match backup.action {
-                    BackupAction::Restore { .. } => (&[Global::SUPER], Global::CREATE),
-                    _ => (&[Global::SUPER, Global::BACKUP_ADMIN], Global::SELECT),
-                };
-                [role, &[data], &[Global::FILE]]
-                    .into_iter()
-                    .try_for_each(|one_of| self.access.check_global(one_of))
-            }
+            Statement::Backup(backup) => self.backup(backup),
             Statement::Admin(Admin::Jobs { .. }) => self.access.check_global(&[Global::SUPER]),
             Statement::Binlog(binlog) => self.access.check_global(match **binlog {
                 BinlogStatement::Reset { .. } => &[Global::RELOAD],
@@ -326,6 +316,46 @@ impl PrivilegeChecker<'_> {
             | Statement::LockInstance { lock: false }
             | Statement::Deallocate { .. }
             | Statement::Bind(_) => Ok(()),
+        }
+    }
+
+    /// BACKUP, RESTORE and EXPORT read or create any table they name, and access the server's files and buckets. They need a
+    /// global privilege that is not restricted on the databases which they read or write.
+    fn backup(&self, backup: &Backup) -> Result<()> {
+        let (role, data, renamed): (&[Global], _, _) = match &backup.action {
+            BackupAction::Restore { renamed, .. } => (&[Global::SUPER], Privileges::CREATE, renamed.as_ref()),
+            _ => (&[Global::SUPER, Global::BACKUP_ADMIN], Privileges::SELECT, None),
+        };
+        self.access.check_global(role)?;
+        if !self.access.grants.global.has(data) {
+            return Err(Error::SpecificAccessDenied { privilege: data.to_string() });
+        }
+        self.access.check_global(&[Global::FILE])?;
+        // A restore writes rows, and under another name it reveals them.
+        let used = if data == Privileges::SELECT {
+            data
+        } else {
+            data.or(Privileges::INSERT).or(Privileges::SELECT)
+        };
+        let (restrictions, case) = (&self.access.grants.restrictions, self.schema.name_case());
+        if !restrictions.total().has_any(used) {
+            return Ok(());
+        }
+        let mut databases: Vec<&str> = match &backup.objects {
+            BackupObjects::AllDatabases => restrictions.iter().map(|(name, _)| name).collect(),
+            BackupObjects::Databases(names) => names.iter().map(String::as_str).collect(),
+            BackupObjects::Tables(names) => {
+                names.iter().map(|name| self.database_of(name)).collect::<Result<_>>()?
+            }
+        };
+        // A table without a new database stays in its own.
+        databases.extend(renamed.and_then(|name| match backup.objects {
+            BackupObjects::Tables(_) => name.schema.as_deref(),
+            _ => Some(name.name.as_str()),
+        }));
+        match databases.into_iter().find(|database| restrictions.on(case, database).has_any(used)) {
+            Some(database) => Err(self.access.denied_database(database)),
+            None => Ok(()),
         }
     }
 
@@ -415,7 +445,7 @@ impl PrivilegeChecker<'_> {
 
     fn check_show_database(&self, name: Option<&String>) -> Result<()> {
         let name = name.map(String::as_str).or(self.database).ok_or(Error::NoDatabase)?;
-        match self.schema.database(name).is_none() || self.access.can_see_database(name) {
+        match self.schema.database(name).is_none() || self.access.can_access_database(name) {
             true => Ok(()),
             false => Err(self.access.denied_database(name)),
         }
@@ -462,7 +492,7 @@ impl PrivilegeChecker<'_> {
             | ShowTarget::TableStatus { schema }
             | ShowTarget::Triggers { schema } => self.check_show_database(schema.as_ref()),
             ShowTarget::Events { schema } => self.database(Privileges::EVENT, schema.as_deref()),
-            ShowTarget::CreateDatabase { name, .. } => match self.access.can_see_database(name) {
+            ShowTarget::CreateDatabase { name, .. } => match self.access.can_access_database(name) {
                 true => Ok(()),
                 false => Err(Error::DbAccessDenied {
                     user: self.access.account.user.clone(),

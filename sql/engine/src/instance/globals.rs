@@ -9,6 +9,7 @@ use std::sync::Arc;
 use futures::future::BoxFuture;
 use parking_lot::{Mutex, RwLock};
 use rutile_catalog::Catalog;
+use rutile_catalog::model::variables::{PARTIAL_REVOKES, StoredVariables};
 use rutile_error::Result;
 use rutile_monitor::slow_log::SlowLogSettings;
 
@@ -88,7 +89,7 @@ impl Instance {
     }
 
     /// Makes the changes to the stored variables that await the start of a server: the values of SET PERSIST_ONLY,
-    /// and the settings that release 0.4 stored with the binary log.
+    /// a configured `partial_revokes`, and the settings that release 0.4 stored with the binary log.
     ///
     /// # Errors
     ///
@@ -101,7 +102,7 @@ impl Instance {
                 _ => binlog::Settings::default(),
             };
             let activates = !self.config.ignore_stored_variables && !stored.pending.is_empty();
-            if !activates && legacy == binlog::Settings::default() {
+            if !activates && !self.lacks_partial_revokes(&stored) && legacy == binlog::Settings::default() {
                 return Ok(());
             }
             let changed = self.catalog.change_variables(|stored| {
@@ -111,12 +112,25 @@ impl Instance {
                     }
                 }
                 if activates {
+                    if self.catalog.snapshot().accounts().has_restrictions() {
+                        stored.pending.retain(|pending| pending.name != PARTIAL_REVOKES);
+                    }
                     activate_pending(stored);
+                }
+                if self.lacks_partial_revokes(stored) {
+                    stored.enable_partial_revokes();
                 }
                 Ok(())
             });
             changed.await
         })
+    }
+
+    /// Returns whether the configuration turns on `partial_revokes` and no value is stored. It must then be stored, because
+    /// all servers have to agree on it.
+    pub(crate) fn lacks_partial_revokes(&self, stored: &StoredVariables) -> bool {
+        stored.active.iter().all(|active| active.name != PARTIAL_REVOKES)
+            && self.globals.layers.lock().configured.get(PARTIAL_REVOKES).is_some_and(VariableValue::is_on)
     }
 
     /// Returns the global variables that would result from `assignments`.

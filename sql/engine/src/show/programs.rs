@@ -116,8 +116,8 @@ fn create_routine(
         .filter(|(database, routine)| programs::can_see_routine(&access, &database.name, routine))
         .ok_or_else(|| Error::DoesNotExist { kind: kind.name(), name: name.into() })?;
     // A routine is quoted for its own `sql_mode`; a trigger or an event for that of the session.
-    let text =
-        programs::can_read_routine(&access, routine).then(|| create(routine, "", SqlMode(routine.sql_mode)));
+    let text = programs::can_read_routine(&access, database, routine)
+        .then(|| create(routine, "", SqlMode(routine.sql_mode)));
     let title = if kind == ProgramKind::Function { "Function" } else { "Procedure" };
     Ok(definition(routine, &format!("{title}:64 sql_mode Create~{title}"), None, text))
 }

@@ -390,7 +390,7 @@ pub const VARIABLES: &[Variable] = &[
     session("original_commit_timestamp", UInt(0, 36_028_797_018_963_968), "36028797018963968"),
     session("original_server_version", UInt(0, 999_999), "999999"),
     both("parser_max_mem_size", UInt(10_000_000, u64::MAX), "18446744073709551615"),
-    global("partial_revokes", FixedBool, "OFF"),
+    global("partial_revokes", Bool, "OFF"),
     global("password_history", UInt(0, 4_294_967_295), "0"),
     global("password_require_current", Bool, "OFF"),
     global("password_reuse_interval", UInt(0, 4_294_967_295), "0"),

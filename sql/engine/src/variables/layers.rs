@@ -8,7 +8,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use rutile_catalog::model::variables::StoredVariables;
+use rutile_catalog::model::variables::{PARTIAL_REVOKES, StoredVariables};
 use rutile_error::{Error, Result};
 use rutile_expr::types::Datum;
 
@@ -42,6 +42,8 @@ impl Layers {
             }
         }
         values.extend(self.local.clone());
+        values.remove(PARTIAL_REVOKES);
+        values.extend(self.stored.partial_revokes().then_some((PARTIAL_REVOKES, VariableValue::Bool(true))));
         if value_by_name(&values, "super_read_only").is_on() {
             values.insert("read_only", VariableValue::Bool(true));
         }

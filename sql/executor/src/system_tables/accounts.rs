@@ -55,7 +55,7 @@ fn user(account: &Account, ctx: &StatementContext) -> Row {
     row.extend([y_n(global.has(Privileges::CREATE_ROLE)), y_n(global.has(Privileges::DROP_ROLE))]);
     row.extend([opt_uint(options.history), opt_uint(options.reuse_days)]);
     row.push(options.require_current.map_or(Datum::Null, y_n));
-    row.push(opt_string(options.user_attributes(&account.old_auth)));
+    row.push(opt_string(options.user_attributes(&account.old_auth, &account.grants.restrictions)));
     row
 }
 

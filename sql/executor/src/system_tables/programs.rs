@@ -18,17 +18,19 @@ use rutile_catalog::model::{DatabaseInfo, ProgramKey, StoredProgram, TableInfo};
 use rutile_error::Result;
 
 /// Returns whether an account may read the body of a routine.
-pub fn can_read_routine(access: &SecurityContext, routine: &StoredProgram) -> bool {
+pub fn can_read_routine(access: &SecurityContext, database: &str, routine: &StoredProgram) -> bool {
     let (user, host) = &routine.definer;
     let is_definer = access.account.user == *user && access.account.host.eq_ignore_ascii_case(host);
-    is_definer || access.has_any_global(&[Global::SELECT, Global::SHOW_ROUTINE])
+    is_definer
+        || access.global_on(database).has(Privileges::SELECT)
+        || access.has_any_global(&[Global::SHOW_ROUTINE])
 }
 
 /// Returns whether a routine is visible to an account.
 pub fn can_see_routine(access: &SecurityContext, database: &str, routine: &StoredProgram) -> bool {
     let one_of = Privileges::EXECUTE.or(Privileges::ALTER_ROUTINE).or(Privileges::CREATE_ROUTINE);
     let granted = access.on_database(database).or(access.on_routine(routine.kind(), database, &routine.name));
-    granted.has_any(one_of) || can_read_routine(access, routine)
+    granted.has_any(one_of) || can_read_routine(access, database, routine)
 }
 
 /// Returns the `sql_mode` of a program.
@@ -96,7 +98,7 @@ pub fn routines(databases: &[Arc<DatabaseInfo>], ctx: &StatementContext) -> Vec<
         }
         row.extend([
             string("SQL"),
-            opt_string(can_read_routine(&access, program).then_some(&program.body)),
+            opt_string(can_read_routine(&access, database, program).then_some(&program.body)),
             Datum::Null,
             string("SQL"),
             string("SQL"),

@@ -171,7 +171,8 @@ impl InfoSchema {
 
     /// Returns this snapshot with its accounts replaced.
     #[must_use]
-    pub fn with_accounts(self, accounts: Arc<AccountSet>) -> Self {
+    pub fn with_accounts(self, mut accounts: Arc<AccountSet>) -> Self {
+        AccountSet::set_partial_revokes(&mut accounts, self.variables.partial_revokes());
         Self { accounts, ..self }
     }
 
@@ -210,8 +211,24 @@ impl InfoSchema {
 
     /// Returns this snapshot with its stored variables replaced.
     #[must_use]
-    pub fn with_variables(self, variables: Arc<StoredVariables>) -> Self {
-        Self { variables, ..self }
+    pub fn with_variables(mut self, variables: Arc<StoredVariables>) -> Self {
+        self.set_variables(variables);
+        self
+    }
+
+    fn set_variables(&mut self, variables: Arc<StoredVariables>) {
+        AccountSet::set_partial_revokes(&mut self.accounts, variables.partial_revokes());
+        self.variables = variables;
+    }
+
+    /// Returns the change that turns on `partial_revokes`, unless it is on.
+    pub fn enabling_partial_revokes(&self) -> Option<CatalogChange> {
+        (!self.variables.partial_revokes()).then(|| {
+            let mut variables = StoredVariables::clone(&self.variables);
+            variables.revision += 1;
+            variables.enable_partial_revokes();
+            CatalogChange::PutVariables(Arc::new(variables))
+        })
     }
 
     /// Returns the stored values of global variables.
@@ -269,7 +286,7 @@ impl InfoSchema {
             CatalogChange::PutBindings(bindings) => self.bindings = Arc::clone(bindings),
             CatalogChange::PutResourceGroups(groups) => self.resource_groups = Arc::clone(groups),
             CatalogChange::PutSpatialSystems(systems) => self.spatial_systems = systems.clone(),
-            CatalogChange::PutVariables(variables) => self.variables = Arc::clone(variables),
+            CatalogChange::PutVariables(variables) => self.set_variables(Arc::clone(variables)),
             CatalogChange::SetBinlog(enabled) => self.binlog_enabled = *enabled,
             CatalogChange::DropIndexData(..)
             | CatalogChange::DropData(_)

@@ -2,6 +2,10 @@
 
 use serde::{Deserialize, Serialize};
 
+/// The variable that the catalog itself interprets, because it is part of the meaning of the accounts. Only its stored value
+/// counts, and that is on while any account has a partial revoke.
+pub const PARTIAL_REVOKES: &str = "partial_revokes";
+
 /// The value that SET has stored for one variable.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StoredVariable {
@@ -40,6 +44,18 @@ impl StoredVariables {
     pub fn remove(&mut self, name: &str) {
         self.active.retain(|stored| stored.name != name);
         self.pending.retain(|stored| stored.name != name);
+    }
+
+    /// Returns whether `partial_revokes` is on.
+    pub fn partial_revokes(&self) -> bool {
+        self.active
+            .iter()
+            .any(|stored| stored.name == PARTIAL_REVOKES && stored.value.as_deref() == Some("ON"))
+    }
+
+    /// Turns on `partial_revokes`.
+    pub fn enable_partial_revokes(&mut self) {
+        self.set(PARTIAL_REVOKES, Some("ON".to_owned()));
     }
 
     /// Returns the values that hold after the next start of a server.

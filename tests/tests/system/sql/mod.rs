@@ -13,6 +13,7 @@ mod hostile_clients;
 mod limits;
 mod monitoring;
 mod parallel;
+mod partial_revokes;
 mod pipeline;
 mod plan_cache;
 mod privileges;

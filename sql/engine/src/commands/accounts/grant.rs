@@ -1,11 +1,12 @@
 //! GRANT and REVOKE of privileges.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use super::AccountCommand;
 use crate::instance::now_micros;
 use rutile_auth::{
-    AccountName, AccountSet, DYNAMIC, GlobalPrivilege as Global, Grants, Privileges, SecurityContext, dynamic,
+    AccountName, AccountSet, DYNAMIC, GlobalPrivilege as Global, Grants, Privileges, Restrictions,
+    SecurityContext, dynamic,
 };
 use rutile_catalog::model::{InfoSchema, NameCase, ProgramKind};
 use rutile_error::{Error, Result};
@@ -118,7 +119,12 @@ impl PrivilegeList {
         self.columns.values().fold(self.privileges, |union, column| union.or(*column))
     }
 
-    /// Adds the privileges to `grants`.
+    /// Returns the static privileges, with GRANT OPTION if `option` is set.
+    fn with_option(&self, option: bool) -> Privileges {
+        if option { self.privileges.or(Privileges::GRANT) } else { self.privileges }
+    }
+
+    /// Adds the privileges to `grants`. Global ones pass on `restrictions`.
     fn grant_to(
         &self,
         case: NameCase,
@@ -126,12 +132,13 @@ impl PrivilegeList {
         scope: &GrantScope,
         option: bool,
         grantor: &SecurityContext,
+        restrictions: &Restrictions,
     ) {
-        let privileges = if option { self.privileges.or(Privileges::GRANT) } else { self.privileges };
+        let privileges = self.with_option(option);
         match scope {
             GrantScope::Server => {
                 if !self.only_dynamic {
-                    grants.global = grants.global.or(privileges);
+                    grants.grant_global(case, privileges, restrictions);
                 }
                 // GRANT ALL includes only the dynamic privileges that the grantor may grant.
                 let grantable = DYNAMIC
@@ -141,10 +148,7 @@ impl PrivilegeList {
                     *grants.dynamic.entry((*name).to_owned()).or_default() |= option;
                 }
             }
-            GrantScope::Database(pattern) => {
-                let current = grants.database_mut(case, pattern);
-                *current = current.or(privileges);
-            }
+            GrantScope::Database(pattern) => grants.grant_on_database(case, pattern, privileges),
             GrantScope::Table { database, table } => {
                 let grant = grants.table_mut(case, database, table);
                 grant.privileges = grant.privileges.or(privileges);
@@ -163,7 +167,13 @@ impl PrivilegeList {
     }
 
     /// Removes the privileges from `grants`. Returns `None` if they were not granted.
-    fn revoke_from(&self, case: NameCase, grants: &mut Grants, scope: &GrantScope) -> Option<()> {
+    fn revoke_from(
+        &self,
+        case: NameCase,
+        grants: &mut Grants,
+        scope: &GrantScope,
+        partial_revokes: bool,
+    ) -> Option<()> {
         let revoke = |current: &mut Privileges| {
             let is_granted = !current.is_none() && (self.all || current.has(self.privileges));
             *current = current.without(self.privileges);
@@ -171,8 +181,11 @@ impl PrivilegeList {
         };
         match scope {
             GrantScope::Server => {
-                grants.global = grants.global.without(self.privileges);
+                grants.revoke_global(self.privileges);
                 grants.dynamic.retain(|name, _| !self.all && !self.dynamic.contains(&name.as_str()));
+            }
+            GrantScope::Database(name) if partial_revokes => {
+                grants.revoke_partially(case, name, self.privileges, self.all)?
             }
             GrantScope::Database(pattern) => revoke(grants.database_mut(case, pattern))?,
             GrantScope::Routine { kind, database, name } => {
@@ -226,8 +239,12 @@ impl AccountCommand<'_> {
     }
 
     /// Checks that the current account holds the privileges and GRANT OPTION.
-    fn check_grantor(&self, privileges: &PrivilegeList, scope: &GrantScope) -> Result<()> {
-        let access = self.frame.identity.security_context();
+    fn check_grantor(
+        &self,
+        access: &SecurityContext,
+        privileges: &PrivilegeList,
+        scope: &GrantScope,
+    ) -> Result<()> {
         let required = privileges.total().or(Privileges::GRANT);
         match scope {
             GrantScope::Server => {
@@ -235,7 +252,7 @@ impl AccountCommand<'_> {
                 if !privileges.dynamic.iter().all(can_grant) {
                     return Err(Error::SpecificAccessDenied { privilege: "GRANT OPTION".to_owned() });
                 }
-                match privileges.only_dynamic || access.has_global(required) {
+                match privileges.only_dynamic || access.grants.global.has(required) {
                     true => Ok(()),
                     false => Err(self.frame.identity.access_denied_error()),
                 }
@@ -268,20 +285,39 @@ impl AccountCommand<'_> {
         if !privileges.unknown.is_empty() {
             return Err(Error::Syntax);
         }
-        self.check_grantor(&privileges, &scope)?;
-        if let Some((user, roles)) = &grant.as_user {
-            self.check_grant_as(user, roles.as_ref(), &scope)?;
+        let (grantor, case) = (self.frame.identity.security_context(), self.frame.name_case());
+        self.check_grantor(&grantor, &privileges, &scope)?;
+        let restrictions = match &grant.as_user {
+            Some((user, roles)) => self.restrictions_as(user, roles.as_ref(), &scope)?,
+            None => grantor.grants.restrictions.clone(),
+        };
+        if !grantor.grants.restrictions.are_kept_by(
+            case,
+            &restrictions,
+            privileges.with_option(grant.with_grant_option),
+        ) {
+            return Err(Error::UnknownAuthIdOrAccessDeniedForGrantAs);
         }
         let scope = resolve_object(scope, &privileges, &self.frame.instance().catalog.snapshot())?;
-        let (to, grantor) = (self.resolve_accounts(&grant.to), self.frame.identity.security_context());
+        let to = self.resolve_accounts(&grant.to);
         self.frame.identity.check_system_users(&to)?;
-        let case = self.frame.name_case();
         let change = |accounts: &mut AccountSet| {
+            // The variable may have been turned off since the restrictions were read.
+            if !restrictions.is_empty() && !accounts.partial_revokes() {
+                return Err(Error::PartialRevokesExist);
+            }
             for name in &to {
                 self.check_killed()?;
                 let unknown = || Error::CantCreateUserWithGrant;
                 let account = accounts.get_mut(name).ok_or_else(unknown)?;
-                privileges.grant_to(case, &mut account.grants, &scope, grant.with_grant_option, &grantor);
+                privileges.grant_to(
+                    case,
+                    &mut account.grants,
+                    &scope,
+                    grant.with_grant_option,
+                    &grantor,
+                    &restrictions,
+                );
             }
             Ok(())
         };
@@ -290,35 +326,36 @@ impl AccountCommand<'_> {
         Ok(())
     }
 
-    /// Validates `AS user WITH ROLE …`. The clause only matters with partial revokes, which are not
-    /// supported, so it has no effect, as in MySQL without `partial_revokes`.
-    fn check_grant_as(
+    /// Returns the restrictions of the account and roles in `AS user WITH ROLE …`, which replace those of the grantor.
+    fn restrictions_as(
         &self,
         user: &ast::AccountRef,
         roles: Option<&SetRole>,
         scope: &GrantScope,
-    ) -> Result<()> {
+    ) -> Result<Restrictions> {
         if !matches!(scope, GrantScope::Server) {
             return Err(Error::UnsupportedUseOfGrantAs);
         }
-        let snapshot = self.frame.instance().catalog.snapshot();
-        let account = snapshot.accounts().get(&self.resolve_account(user));
-        let named = match roles {
-            Some(SetRole::Roles(roles) | SetRole::AllExcept(roles)) => self.resolve_accounts(roles),
-            _ => Vec::new(),
+        let (snapshot, name) = (self.frame.instance().catalog.snapshot(), self.resolve_account(user));
+        let account = snapshot.accounts().get(&name).ok_or(Error::UnknownAuthIdOrAccessDeniedForGrantAs)?;
+        let select = |roles: &SetRole| {
+            let selected = self.select_roles(roles, &name, Some(account), account.default_roles.clone());
+            selected.map_err(|_| Error::UnknownAuthIdOrAccessDeniedForGrantAs)
         };
-        match account.is_some_and(|account| named.iter().all(|role| account.roles.contains_key(role))) {
-            true => Ok(()),
-            false => Err(Error::UnknownAuthIdOrAccessDeniedForGrantAs),
+        if let Some(SetRole::AllExcept(excepted)) = roles {
+            select(&SetRole::Roles(excepted.clone()))?;
         }
+        let roles = roles.map_or(Ok(BTreeSet::new()), select)?;
+        Ok(SecurityContext::new(snapshot.accounts(), &name, &roles, &name.host).grants.restrictions)
     }
 
     /// `REVOKE privileges ON level FROM users`, `REVOKE ALL, GRANT OPTION FROM users`
     pub(super) async fn revoke(&self, revoke: &Revoke) -> Result<()> {
-        let mut warnings = Vec::new();
+        let (mut warnings, access) = (Vec::new(), self.frame.identity.security_context());
         let target = match &revoke.level {
             None => {
-                self.frame.identity.security_context().check_global(&[Global::CREATE_USER])?;
+                access.check_global(&[Global::CREATE_USER])?;
+                check_unrestricted(&access, Privileges::GLOBAL_LEVEL.or(Privileges::GRANT))?;
                 None
             }
             Some(level) => {
@@ -331,7 +368,10 @@ impl AccountCommand<'_> {
                         false => return Err(error),
                     }
                 }
-                self.check_grantor(&privileges, &scope)?;
+                if matches!(scope, GrantScope::Server) {
+                    check_unrestricted(&access, privileges.privileges)?;
+                }
+                self.check_grantor(&access, &privileges, &scope)?;
                 Some((privileges, scope))
             }
         };
@@ -340,6 +380,14 @@ impl AccountCommand<'_> {
         let case = self.frame.name_case();
         let change = |accounts: &mut AccountSet| {
             warnings.clear();
+            let partial_revokes = accounts.partial_revokes();
+            // Every account may read it, so a restriction would have no effect.
+            if let Some((_, GrantScope::Database(name))) = &target
+                && partial_revokes
+                && name.eq_ignore_ascii_case("information_schema")
+            {
+                return Err(access.denied_database(name));
+            }
             for name in &from {
                 self.check_killed()?;
                 let Some(account) = accounts.get_mut(name) else {
@@ -354,7 +402,7 @@ impl AccountCommand<'_> {
                     continue;
                 };
                 let mut grants = account.grants.clone();
-                if privileges.revoke_from(case, &mut grants, scope).is_some() {
+                if privileges.revoke_from(case, &mut grants, scope, partial_revokes).is_some() {
                     account.grants = grants;
                 } else {
                     let error = no_such_grant(name, scope);
@@ -370,6 +418,16 @@ impl AccountCommand<'_> {
         self.warn_super_deprecated(&revoke.privileges);
         warnings.iter().for_each(|warning| self.frame.warnings.warn(warning));
         Ok(())
+    }
+}
+
+/// Checks that an account is not restricted in these privileges on any database. Revoking them globally requires that.
+pub(super) fn check_unrestricted(access: &SecurityContext, privileges: Privileges) -> Result<()> {
+    match access.grants.restrictions.iter().find(|(_, withheld)| withheld.has_any(privileges)) {
+        Some((db, _)) => {
+            Err(Error::RestrictedOnDatabase { account: access.account.quoted(), db: db.to_owned() })
+        }
+        None => Ok(()),
     }
 }
 

@@ -11,13 +11,15 @@ use rutile_expr::array::datum_at;
 use rutile_expr::types::format;
 use serde_json::{Map, Value};
 
+use super::grant::check_unrestricted;
 use crate::commands::{Caller, QueryResult};
 use crate::instance::now_micros;
 use crate::runner::StatementRequest;
 use rutile_auth::{
-    Account, AccountName, AccountOptions, AccountSet, AuthPlugin, GlobalPrivilege as Global, Privileges, Tls,
+    Account, AccountName, AccountOptions, AccountSet, AuthPlugin, GlobalPrivilege as Global, Privileges,
+    Restrictions, Tls,
 };
-use rutile_catalog::model::ProgramKind;
+use rutile_catalog::model::{NameCase, ProgramKind};
 use rutile_catalog::service::account_changes;
 use rutile_ddl::logging;
 use rutile_error::{Error, Result};
@@ -65,9 +67,11 @@ pub(crate) async fn import_accounts(caller: &mut Caller<'_>) -> Result<()> {
     let access = caller.frame.identity.security_context();
     access.check_global(&[Global::SUPER])?;
     access.check_global(&[Global::CREATE_USER])?;
+    // The rows could lift the account's own restrictions.
+    check_unrestricted(&access, Privileges::GLOBAL_LEVEL.or(Privileges::GRANT))?;
     let mut imported: BTreeMap<AccountName, Account> = BTreeMap::new();
     for row in shadow_rows(caller, "user").await? {
-        match account_from_row(&row) {
+        match account_from_row(caller.frame.name_case(), &row) {
             Ok(account) => {
                 imported.insert(account.name.clone(), account);
             }
@@ -85,11 +89,21 @@ pub(crate) async fn import_accounts(caller: &mut Caller<'_>) -> Result<()> {
         Ok(())
     };
     let ctx = caller.statement_context(&Default::default(), false);
+    let has_restrictions = imported.values().any(|account| !account.grants.restrictions.is_empty());
+    let mut enables_partial_revokes = false;
     let committed = caller.frame.instance().catalog.change_and_sync(|schema| {
         caller.frame.identity.check_writable()?;
-        Ok(logging::with_definitions(account_changes(schema, change)?, schema, &ctx))
+        let mut changes = account_changes(schema, change)?;
+        let enabling = schema.enabling_partial_revokes().filter(|_| has_restrictions);
+        enables_partial_revokes = enabling.is_some();
+        changes.extend(enabling);
+        Ok(logging::with_definitions(changes, schema, &ctx))
     });
-    committed.await
+    committed.await?;
+    if enables_partial_revokes {
+        caller.frame.warnings.warn(&Error::PartialRevokesEnabled);
+    }
+    Ok(())
 }
 
 /// Adds the grants and roles from the grant tables other than `user`.
@@ -174,7 +188,7 @@ async fn shadow_rows(caller: &mut Caller<'_>, table: &str) -> Result<Vec<GrantTa
 
 /// Converts a row of `mysql.user` to an account. The error is the reason for skipping it, or `None` for
 /// MySQL's built-in accounts, which are skipped silently.
-fn account_from_row(row: &GrantTableRow) -> Result<Account, Option<String>> {
+fn account_from_row(case: NameCase, row: &GrantTableRow) -> Result<Account, Option<String>> {
     let name = row.account();
     if name.user.starts_with("mysql.") {
         return Err(None);
@@ -203,10 +217,14 @@ fn account_from_row(row: &GrantTableRow) -> Result<Account, Option<String>> {
         require_current: row.0.get("password_require_current").map(|value| value == "Y"),
         ..AccountOptions::default()
     };
-    let attributes: Map<String, Value> =
-        serde_json::from_str(row.text("user_attributes")).unwrap_or_default();
-    if attributes.contains_key("Restrictions") {
-        return Err(Some("it has partial revokes".to_owned()));
+    // Ignoring attributes that cannot be read could drop partial revokes.
+    let attributes: Map<String, Value> = match row.text("user_attributes") {
+        "" => Map::new(),
+        text => serde_json::from_str(text).map_err(|_| Some("its attributes are malformed".to_owned()))?,
+    };
+    if let Some(restrictions) = attributes.get("Restrictions") {
+        account.grants.restrictions = Restrictions::from_json(case, restrictions, account.grants.global)
+            .ok_or_else(|| Some("its partial revokes are malformed".to_owned()))?;
     }
     if let Some(old) = attributes.get("additional_password").and_then(Value::as_str) {
         account.old_auth = old.as_bytes().to_vec();

@@ -169,7 +169,7 @@ impl AccountCommand<'_> {
     }
 
     /// Returns the roles that `set` selects from those granted to an account.
-    fn select_roles(
+    pub(super) fn select_roles(
         &self,
         set: &SetRole,
         name: &AccountName,

@@ -106,7 +106,11 @@ impl ProgramFrame {
         let (mut frame, settings) = (caller.child(), caller.settings());
         frame.call_stack.push(Arc::clone(&compiled.definition));
         frame.hides_statements |= settings.traces_plans
-            && !can_read_routine(&caller.identity.security_context(), &compiled.definition);
+            && !can_read_routine(
+                &caller.identity.security_context(),
+                &compiled.database,
+                &compiled.definition,
+            );
         if has_own_identity || has_own_database {
             frame.identity = identity.unwrap_or(frame.identity);
             frame.set_database(Some(compiled.database.clone()));
