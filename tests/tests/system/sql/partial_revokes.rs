@@ -101,3 +101,14 @@ async fn dumped_accounts_keep_partial_revokes_and_tls_requirements() -> Result<(
     ensure!(created.as_ref().is_some_and(|text| text.contains(" REQUIRE SUBJECT '/CN=app' ")), "{created:?}");
     Ok(())
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn revoke_all_needs_an_unrestricted_grant_option() -> Result<()> {
+    let db = Playground::start()?;
+    let script = "
+        root: SET GLOBAL partial_revokes = ON; CREATE USER adm, u; GRANT SELECT ON a.* TO u
+        root: GRANT ALL ON *.* TO adm WITH GRANT OPTION; REVOKE GRANT OPTION ON a.* FROM adm
+        adm: REVOKE ALL ON *.* FROM u
+        ! 3879";
+    run_script([db.ports.sql; 2], script).await
+}

@@ -180,9 +180,11 @@ impl PrivilegeList {
             is_granted.then_some(())
         };
         match scope {
+            // As in MySQL, this is the same as REVOKE ALL, GRANT OPTION.
+            GrantScope::Server if self.all => *grants = Grants::default(),
             GrantScope::Server => {
                 grants.revoke_global(self.privileges);
-                grants.dynamic.retain(|name, _| !self.all && !self.dynamic.contains(&name.as_str()));
+                grants.dynamic.retain(|name, _| !self.dynamic.contains(&name.as_str()));
             }
             GrantScope::Database(name) if partial_revokes => {
                 grants.revoke_partially(case, name, self.privileges, self.all)?
@@ -369,7 +371,7 @@ impl AccountCommand<'_> {
                     }
                 }
                 if matches!(scope, GrantScope::Server) {
-                    check_unrestricted(&access, privileges.privileges)?;
+                    check_unrestricted(&access, privileges.with_option(privileges.all))?;
                 }
                 self.check_grantor(&access, &privileges, &scope)?;
                 Some((privileges, scope))
