@@ -34,8 +34,16 @@ pub struct SecurityContext {
 }
 
 /// The tables of `performance_schema` that every account may read.
-const PUBLIC_PERFORMANCE_TABLES: [&str; 5] =
-    ["global_status", "global_variables", "processlist", "session_status", "session_variables"];
+const PUBLIC_PERFORMANCE_TABLES: [&str; 8] = [
+    "global_status",
+    "global_variables",
+    "persisted_variables",
+    "processlist",
+    "session_account_connect_attrs",
+    "session_status",
+    "session_variables",
+    "variables_info",
+];
 
 impl SecurityContext {
     /// Computes the privileges of an account with the given roles. A dropped account or role contributes

@@ -1,9 +1,11 @@
-//! Statement monitoring: status counters, summaries by digest, the slow query log and the audit log.
+//! Statement monitoring: status counters, recent events, summaries, the slow query log and the audit log.
 //!
 //! The session reports an [`Execution`] at the end of each statement. The results are exposed through tables
 //! in `performance_schema` and `mysql`.
 
+pub mod activity;
 pub mod audit;
+pub mod events;
 pub mod secrets;
 pub mod slow_log;
 pub mod statements;
@@ -20,6 +22,9 @@ pub struct Execution {
     pub rows_affected: u64,
     /// Rows and index entries examined, on this server or in the stores.
     pub rows_examined: u64,
+    pub rows_sorted: u64,
+    /// The increase of `Created_tmp_tables`.
+    pub tmp_tables: u64,
     /// Sequential waits for other processes.
     pub round_trips: u64,
     pub warnings: u64,

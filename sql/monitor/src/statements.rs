@@ -15,8 +15,10 @@ use serde::{Deserialize, Serialize};
 use super::{Execution, secrets};
 use rutile_parser::{Digest, ParseOptions};
 
-/// Maximum number of summaries. Each takes about 4 KiB.
+/// Maximum number of summaries.
 const SUMMARIES_MAX: usize = 3000;
+/// Approximate size of a summary.
+pub const SUMMARY_BYTES: usize = 4 << 10;
 /// Maximum length of a sample statement text.
 const SAMPLE_BYTES_MAX: usize = 1024;
 /// A sample older than this is replaced by the next execution, regardless of its latency.
@@ -78,6 +80,8 @@ pub struct Totals {
     pub rows_affected: u64,
     pub rows_sent: u64,
     pub rows_examined: u64,
+    pub rows_sorted: u64,
+    pub tmp_tables: u64,
     pub round_trips: u64,
     /// Number of executions with a full table scan.
     pub scans: u64,
@@ -142,6 +146,8 @@ impl Default for Totals {
             rows_affected: 0,
             rows_sent: 0,
             rows_examined: 0,
+            rows_sorted: 0,
+            tmp_tables: 0,
             round_trips: 0,
             scans: 0,
             first_seen: now,
@@ -182,6 +188,8 @@ impl Totals {
         self.rows_affected += other.rows_affected;
         self.rows_sent += other.rows_sent;
         self.rows_examined += other.rows_examined;
+        self.rows_sorted += other.rows_sorted;
+        self.tmp_tables += other.tmp_tables;
         self.round_trips += other.round_trips;
         self.scans += other.scans;
         self.first_seen = self.first_seen.min(other.first_seen);
@@ -232,6 +240,8 @@ impl Summary {
         totals.rows_affected += execution.rows_affected;
         totals.rows_sent += execution.rows_sent;
         totals.rows_examined += execution.rows_examined;
+        totals.rows_sorted += execution.rows_sorted;
+        totals.tmp_tables += execution.tmp_tables;
         totals.round_trips += execution.round_trips;
         totals.scans += u64::from(execution.has_full_scan);
         totals.last_seen = now;
@@ -294,6 +304,11 @@ impl StatementSummaries {
         let summaries = self.by_digest.iter().map(|entry| Arc::clone(&entry));
         let summaries: Vec<_> = summaries.chain([Arc::clone(&self.overflow)]).collect();
         summaries.into_iter().filter_map(|summary| summary.totals().map(|totals| (summary, totals))).collect()
+    }
+
+    /// Returns the number of digests.
+    pub fn count(&self) -> usize {
+        self.by_digest.len()
     }
 
     /// Returns copies of all summaries that have at least one execution.

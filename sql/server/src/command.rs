@@ -99,7 +99,7 @@ impl Conn {
     /// Adds a finished command and its traffic to the session's status counters.
     pub(super) fn count_command(&mut self, command: Option<u8>) {
         let (received, sent) = self.io.take_traffic();
-        let mut counters = self.session.connection().status.lock();
+        let counters = &mut self.session.connection().status.lock().counters;
         counters[Counter::BytesReceived] += received;
         counters[Counter::BytesSent] += sent;
         let counter = match command {
@@ -396,7 +396,9 @@ impl Conn {
     /// Handles COM_CHANGE_USER. The old session ends whether or not the new login succeeds.
     async fn change_user(&mut self, body: &Bytes) -> CommandResult {
         let changed = match HandshakeResponse::decode_change_user(body, self.capabilities) {
-            Ok(response) => change_user(&self.shared, &mut self.io, response, &self.host).await,
+            Ok(response) => {
+                change_user(&self.shared, &mut self.io, self.session.connection(), response, &self.host).await
+            }
             Err(error) => Err(error.into()),
         };
         let result = match changed {

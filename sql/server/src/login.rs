@@ -120,6 +120,7 @@ async fn log_in_untimed(
     let compression = Algorithm::negotiate(algorithms, response.capabilities, response.zstd_level)?;
     let exemption = Exemption::of_login(&shared.instance.catalog, &response.user, host).await?;
     let authenticated = authenticate(shared, io, &response, host, Some(nonce)).await?;
+    connection.set_attributes(&response.attributes);
     Ok(LoggedIn { compression, exemption, ..logged_in(io, response, authenticated, capabilities, host) })
 }
 
@@ -181,12 +182,14 @@ fn logged_in(
 pub async fn change_user(
     shared: &Shared,
     io: &mut PacketIo,
+    connection: &ConnectionHandle,
     response: HandshakeResponse,
     host: &str,
 ) -> Result<LoggedIn, ExchangeError> {
     let capabilities = response.capabilities;
     let exemption = Exemption::of_login(&shared.instance.catalog, &response.user, host).await?;
     let authenticated = authenticate(shared, io, &response, host, None).await?;
+    connection.set_attributes(&response.attributes);
     Ok(LoggedIn { exemption, ..logged_in(io, response, authenticated, capabilities, host) })
 }
 

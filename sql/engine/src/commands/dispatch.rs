@@ -130,7 +130,7 @@ async fn authorize_and_run(
     {
         return Err(Error::MustChangePassword);
     }
-    caller.frame.state.connection.status.lock().count_command(command_counter(statement));
+    caller.frame.state.connection.status.lock().counters.count_command(command_counter(statement));
     if let Some(objects) = &mut caller.objects {
         objects.handlers.yield_locks(statement);
     }

@@ -40,6 +40,7 @@ use self::handler::OpenHandlers;
 use self::outcome::{OkInfo, QueryResult};
 use self::prepared::PreparedStatements;
 use self::program::ProgramState;
+use crate::instance::connection::ConnectionHandle;
 use crate::runner::{Frame, Outcome, ResultSet, Runner, StatementRequest};
 use crate::transaction::TransactionState;
 
@@ -53,11 +54,20 @@ pub(crate) struct Caller<'a> {
 }
 
 /// The named objects that a session's commands have created.
-#[derive(Default)]
 pub(crate) struct SessionObjects {
     pub prepared: PreparedStatements,
     pub handlers: OpenHandlers,
     created_names: CreatedNames,
+}
+
+impl SessionObjects {
+    pub(crate) fn new(connection: &ConnectionHandle) -> SessionObjects {
+        SessionObjects {
+            prepared: PreparedStatements::new(connection),
+            handlers: OpenHandlers::default(),
+            created_names: CreatedNames::default(),
+        }
+    }
 }
 
 impl Caller<'_> {

@@ -5,6 +5,7 @@ use std::sync::atomic::Ordering;
 
 use ahash::AHashMap;
 use bytes::Bytes;
+use parking_lot::Mutex;
 use rutile_base::checkpoint::interruptible;
 use rutile_base::{MemoryTracker, Reservation};
 use rutile_client::TxnMode;
@@ -13,10 +14,12 @@ use rutile_expr::context::Warning;
 use super::program::call;
 use super::{Caller, QueryResult, dispatch, privileges};
 use crate::instance::Instance;
+use crate::instance::connection::ConnectionHandle;
 use crate::plan_cache::{self, CachedStatement};
 use crate::runner::{Frame, StatementRequest, authorize, planning};
 use rutile_error::{Error, Result};
 use rutile_executor::context::{StatementContext, StatementTxn};
+use rutile_monitor::events::{PreparedUse, SessionStatus};
 use rutile_monitor::statements::Summary;
 use rutile_parser::ast::{PrepareSource, SetVar, Statement};
 use rutile_parser::text::shape::Shape;
@@ -54,7 +57,6 @@ impl Prepared {
 }
 
 /// The prepared statements of a session.
-#[derive(Default)]
 pub struct PreparedStatements {
     by_id: AHashMap<u32, Prepared>,
     /// Ids of the statements created by PREPARE, by lowercase name.
@@ -62,12 +64,26 @@ pub struct PreparedStatements {
     last_id: u32,
     /// The statements that EXECUTE is running, outermost first.
     executing: Vec<u32>,
+    /// Lists the statements for other connections.
+    status: Arc<Mutex<SessionStatus>>,
 }
 
 impl PreparedStatements {
+    pub(super) fn new(connection: &ConnectionHandle) -> PreparedStatements {
+        PreparedStatements {
+            by_id: AHashMap::new(),
+            by_name: Default::default(),
+            last_id: 0,
+            executing: Vec::new(),
+            status: Arc::clone(&connection.status),
+        }
+    }
+
     /// Stores a statement and returns its new id.
     pub fn add(&mut self, prepared: Prepared) -> u32 {
         self.last_id = self.last_id.wrapping_add(1).max(1);
+        let listed = PreparedUse::new(self.last_id, &prepared.text);
+        self.status.lock().prepared.insert(self.last_id, listed);
         self.by_id.insert(self.last_id, prepared);
         self.last_id
     }
@@ -93,6 +109,7 @@ impl PreparedStatements {
 
     /// Removes a statement. Returns whether it existed.
     pub fn remove(&mut self, id: u32) -> bool {
+        self.status.lock().prepared.remove(&id);
         self.by_id.remove(&id).is_some()
     }
 
@@ -100,6 +117,7 @@ impl PreparedStatements {
     pub fn add_named(&mut self, name: &str, prepared: Prepared) -> bool {
         let replaced = self.remove_named(name).is_ok();
         let id = self.add(prepared);
+        self.status.lock().prepared.entry(id).and_modify(|listed| listed.name = Some(name.to_owned()));
         self.by_name.insert(name.to_lowercase(), id);
         replaced
     }
@@ -122,7 +140,7 @@ impl PreparedStatements {
     pub fn remove_named(&mut self, name: &str) -> Result<()> {
         let id = self.by_name.remove(&name.to_lowercase());
         let id = id.ok_or_else(|| unknown_statement_error(name.to_owned(), "DEALLOCATE PREPARE"))?;
-        self.by_id.remove(&id);
+        self.remove(id);
         Ok(())
     }
 
@@ -139,6 +157,7 @@ impl PreparedStatements {
     /// Removes all statements and returns how many there were.
     pub fn clear(&mut self) -> usize {
         self.by_name.clear();
+        self.status.lock().prepared.clear();
         let count = self.by_id.len();
         self.by_id = AHashMap::new();
         count

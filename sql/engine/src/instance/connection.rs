@@ -25,8 +25,8 @@ use rutile_catalog::metadata_lock::LockOwner;
 use rutile_catalog::service::liveness::LeasedLocks;
 use rutile_executor::context::{ProcessInfo, RowLockInfo, TransactionInfo};
 use rutile_executor::context::{SessionInfo, StatementContext, StatementTxn, TransactionProperties};
+use rutile_monitor::events::SessionStatus;
 use rutile_monitor::secrets;
-use rutile_monitor::status::StatusCounters;
 use rutile_parser::ast::RunawayAction;
 use rutile_planner::plan::Plan;
 
@@ -38,6 +38,16 @@ const LOCKS_MAX: usize = 10_000;
 const INFO_BYTES_MAX: usize = 1 << 20;
 /// Number of changed rows from which the process list shows a statement's progress.
 const PROGRESS_ROWS_MIN: u64 = 10_000;
+
+/// The state of a session that other connections can read.
+pub(crate) trait InspectedSession: Send + Sync {
+    /// Returns the names and values of the variables that have a session scope.
+    fn session_variables(&self) -> Vec<(String, String)>;
+    /// Returns the TLS version and cipher.
+    fn tls(&self) -> Option<(String, String)>;
+    /// Returns the memory that the session holds between statements.
+    fn memory_bytes(&self) -> usize;
+}
 
 /// A connection's entry in the registry, through which other sessions inspect or kill it.
 pub struct ConnectionHandle {
@@ -55,8 +65,8 @@ pub struct ConnectionHandle {
     pub stage: Arc<ExecutionStage>,
     /// The scheduling state of the running statement. One that is stopped becomes urgent, so that it ends at once.
     pub cpu: Arc<cpu::Task>,
-    /// The session's status counters. Other connections lock them only to read them.
-    pub status: Mutex<StatusCounters>,
+    /// The session's status counters and events. Other connections lock them only to read them.
+    pub status: Arc<Mutex<SessionStatus>>,
     /// Name and level of the protocol compression algorithm, if the connection uses one.
     pub compression: OnceLock<(&'static str, u8)>,
     /// The session had the SYSTEM_USER privilege at login or at its last SET ROLE. Only accounts that have it too
@@ -104,6 +114,9 @@ pub(crate) struct ConnectionActivity {
     pub(crate) properties: TransactionProperties,
     pub(crate) user_vars: Weak<UserVars>,
     pub(crate) metadata_locks: Weak<LockOwner>,
+    pub(crate) session: Option<Weak<dyn InspectedSession>>,
+    /// The connection attributes that the client has sent.
+    pub(super) attributes: Vec<(String, String)>,
 }
 
 impl ConnectionActivity {

@@ -8,11 +8,13 @@ use std::sync::Arc;
 use rutile_catalog::peers::PeerRequest;
 use rutile_executor::context::SessionInfo;
 use rutile_executor::system_tables::cluster::{
-    IoCount, LastDeadlock, ListMetadataLocks, ListProcesses, ListSessions, ListSlowQueries, ListStatements,
-    ListTableIo, ListUsers, Truncate,
+    CountInstruments, IoCount, LastDeadlock, ListActivity, ListMetadataLocks, ListPrepared, ListProcesses,
+    ListSessionVariables, ListSessions, ListSlowQueries, ListStatementEvents, ListStatements, ListTableIo,
+    ListThreads, ListTransactionEvents, Truncate,
 };
 
 use super::Instance;
+use super::connection::ConnectionHandle;
 use super::gc_holds::ListGcHolds;
 use super::kill::KillRequest;
 use super::replicas::{EndDumps, ListReplicas};
@@ -28,7 +30,21 @@ impl Instance {
         self.handle(|instance, request: ListSessions| instance.sessions(&request));
         self.handle(|instance, ListMetadataLocks| instance.catalog.metadata_locks().list());
         self.handle(|instance, LastDeadlock| instance.last_deadlock.lock().clone());
-        self.handle(|instance, ListUsers| instance.user_totals());
+        self.handle(|instance, ListThreads| {
+            instance.connection_list().iter().map(|connection| connection.thread()).collect()
+        });
+        self.handle(|instance, ListActivity { by_thread }| instance.activity(by_thread));
+        self.handle(|instance, ListStatementEvents { history }| {
+            instance.by_connection(|connection| connection.statement_events(history))
+        });
+        self.handle(|instance, ListTransactionEvents { history }| {
+            instance.by_connection(|connection| connection.transaction_events(history))
+        });
+        self.handle(|instance, ListPrepared| instance.by_connection(ConnectionHandle::prepared_statements));
+        self.handle(|instance, ListSessionVariables| {
+            instance.by_connection(ConnectionHandle::session_variables)
+        });
+        self.handle(|instance, CountInstruments| (instance.connection_count(), instance.statements.count()));
         self.handle(|instance, ListTableIo| {
             instance.table_io().into_iter().map(|(target, io)| IoCount { target, io }).collect()
         });
@@ -49,8 +65,20 @@ impl Instance {
         self.catalog.peers().handle(move |request: R| std::future::ready(answer(&instance, request)));
     }
 
+    fn connection_list(&self) -> Vec<Arc<ConnectionHandle>> {
+        self.connections.iter().map(|entry| Arc::clone(&entry)).collect()
+    }
+
+    /// Returns the items of all connections, each with the id of its connection.
+    fn by_connection<T>(&self, items: impl Fn(&ConnectionHandle) -> Vec<T>) -> Vec<(u64, T)> {
+        let mut all = Vec::new();
+        for connection in self.connection_list() {
+            all.extend(items(&connection).into_iter().map(|item| (connection.id, item)));
+        }
+        all
+    }
+
     fn sessions(&self, request: &ListSessions) -> Vec<SessionInfo> {
-        let connections: Vec<_> = self.connections.iter().map(|entry| Arc::clone(&entry)).collect();
-        connections.iter().filter_map(|connection| connection.session(request)).collect()
+        self.connection_list().iter().filter_map(|connection| connection.session(request)).collect()
     }
 }

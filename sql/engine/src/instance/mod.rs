@@ -12,6 +12,7 @@ pub mod gc_holds;
 pub mod gc_report;
 mod globals;
 mod handlers;
+mod inspection;
 pub mod kill;
 mod lock_holders;
 pub mod logins;
@@ -61,6 +62,7 @@ use rutile_error::{Error, Result};
 use rutile_executor::context::{MemoryQueue, ProcessInfo};
 use rutile_executor::system_tables::cluster::DeadlockReport;
 use rutile_monitor::audit::AuditLog;
+use rutile_monitor::events::SessionStatus;
 use rutile_monitor::slow_log::SlowLog;
 use rutile_monitor::statements::StatementSummaries;
 use rutile_planner::plan::Plan;
@@ -296,6 +298,8 @@ impl Instance {
             properties: Default::default(),
             user_vars: Weak::new(),
             metadata_locks: Weak::new(),
+            session: None,
+            attributes: Vec::new(),
             plan: None,
             memory: Vec::new(),
             is_out_of_memory: false,
@@ -311,7 +315,7 @@ impl Instance {
             killed: Arc::new(AtomicBool::new(false)),
             stage: Arc::default(),
             cpu: cpu::current().unwrap_or_else(cpu::Task::new),
-            status: Mutex::default(),
+            status: Arc::new(Mutex::new(SessionStatus::new(self.started))),
             compression: OnceLock::new(),
             is_system_session: AtomicBool::new(false),
             is_admin_session: AtomicBool::new(false),

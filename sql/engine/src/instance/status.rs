@@ -6,19 +6,22 @@ use std::time::Instant;
 
 use rutile_catalog::model::TableId;
 use rutile_expr::IoTarget;
-use rutile_monitor::status::{Counter, StatusCounters, TableIoCounts, UserTotals};
+use rutile_monitor::activity::{Activity, Actor};
+use rutile_monitor::status::{Counter, StatusCounters, TableIoCounts};
 
 use super::Instance;
 use super::connection::ConnectionHandle;
 
 /// Minimum growth in the number of table I/O entries before those of dropped tables are removed.
 const PRUNE_ENTRIES_MIN: usize = 1024;
+/// Maximum number of pairs of user and host whose past sessions are summed separately. The others share one sum.
+const ACCOUNTS_MAX: usize = 4096;
 
 /// The counters that sessions have handed over, because they ended or ran FLUSH STATUS.
 #[derive(Default)]
 pub(super) struct RetiredStatus {
     counters: StatusCounters,
-    users: BTreeMap<String, UserTotals>,
+    accounts: BTreeMap<Actor, Activity>,
     /// Number of table I/O entries after those of dropped tables were last removed.
     pruned_entries: usize,
     flushed: Option<Instant>,
@@ -27,16 +30,25 @@ pub(super) struct RetiredStatus {
 impl RetiredStatus {
     /// Takes over the counters of a connection, which start again from zero.
     fn absorb(&mut self, connection: &ConnectionHandle, has_ended: bool) {
-        let mut counters = std::mem::take(&mut *connection.status.lock());
+        let mut counters = std::mem::take(&mut connection.status.lock().counters);
         counters.collect(&connection.stage);
         self.counters.add_counters(&counters);
         add_io(&mut self.counters.table_io, &counters.table_io);
-        if let Some((user, host)) = connection.account() {
-            let totals = self.users.entry(user).or_default();
-            totals.add(host, &counters);
-            totals.ended_connections += u64::from(has_ended);
+        let Some(account) = account_of(connection) else { return };
+        let has_room = self.accounts.len() < ACCOUNTS_MAX || self.accounts.contains_key(&account);
+        let totals = self.accounts.entry(if has_room { account } else { Actor::default() }).or_default();
+        totals.add_status(&counters);
+        if has_ended {
+            totals.ended_connections += 1;
+            totals.events.merge(&connection.status.lock().events.totals());
         }
     }
+}
+
+/// Returns the user and host of a connection, once its client has logged in.
+fn account_of(connection: &ConnectionHandle) -> Option<Actor> {
+    let (user, host) = connection.account()?;
+    Some(Actor { thread: None, user: Some(user), host: Some(host.to_owned()) })
 }
 
 fn add_io(totals: &mut TableIoCounts, counts: &TableIoCounts) {
@@ -77,7 +89,9 @@ impl Instance {
     pub fn status_counters(&self) -> StatusCounters {
         let (retired, mut totals) = (self.retired.lock(), StatusCounters::default());
         totals.add_counters(&retired.counters);
-        self.connections.iter().for_each(|connection| totals.add_counters(&connection.status.lock()));
+        self.connections
+            .iter()
+            .for_each(|connection| totals.add_counters(&connection.status.lock().counters));
         totals
     }
 
@@ -85,7 +99,7 @@ impl Instance {
     pub fn statement_counts(&self) -> (u64, HashMap<u64, u64>) {
         let (retired, mut counts) = (self.retired.lock(), HashMap::<u64, u64>::new());
         for connection in &self.connections {
-            counts.insert(*connection.key(), connection.status.lock()[Counter::Questions]);
+            counts.insert(*connection.key(), connection.status.lock().counters[Counter::Questions]);
         }
         (retired.counters[Counter::Questions] + counts.values().sum::<u64>(), counts)
     }
@@ -96,21 +110,20 @@ impl Instance {
         let mut totals = retired.counters.table_io.clone();
         self.connections
             .iter()
-            .for_each(|connection| add_io(&mut totals, &connection.status.lock().table_io));
+            .for_each(|connection| add_io(&mut totals, &connection.status.lock().counters.table_io));
         totals
     }
 
-    /// Returns the activity of each user name, ordered by name.
-    pub fn user_totals(&self) -> Vec<(String, UserTotals)> {
+    /// Returns the activity of each session, or that of each account including its past sessions.
+    pub(super) fn activity(&self, by_thread: bool) -> Vec<(Actor, Activity)> {
         let retired = self.retired.lock();
-        let mut users = retired.users.clone();
+        let mut totals = if by_thread { BTreeMap::new() } else { retired.accounts.clone() };
         for connection in &self.connections {
-            let Some((user, host)) = connection.account() else { continue };
-            let totals = users.entry(user).or_default();
-            totals.add(host, &connection.status.lock());
-            totals.current_connections += 1;
+            let Some(account) = account_of(&connection) else { continue };
+            let actor = Actor { thread: by_thread.then_some(connection.id), ..account };
+            connection.add_to(totals.entry(actor).or_default());
         }
-        users.into_iter().collect()
+        totals.into_iter().collect()
     }
 
     /// Returns the global status variables that count the work of sessions and their lock waits.

@@ -182,7 +182,7 @@ impl Environment for Identity {
         status.push(("Ssl_cipher".to_owned(), cipher));
         status.push(("Ssl_version".to_owned(), version));
         if !matches!(scope, VariableScope::Global) {
-            let mut counters = self.session.connection.status.lock();
+            let counters = &mut self.session.connection.status.lock().counters;
             counters.collect(&self.session.connection.stage);
             let own = counters.list().filter(|(name, _)| !matches!(*name, "Queries" | "Innodb_rows_read"));
             status.extend(own.map(|(name, value)| (name.to_owned(), value.to_string())));

@@ -542,7 +542,7 @@ impl Runner<'_> {
         }
         self.frame.state.plan_from_binding.store(plan.from_binding, Ordering::Relaxed);
         self.frame.state.connection.set_plan(Arc::clone(&plan), ctx);
-        plan_counters::count(&plan, &mut self.frame.state.connection.status.lock());
+        plan_counters::count(&plan, &mut self.frame.state.connection.status.lock().counters);
         let output = match plan.properties.may_block {
             true => Box::pin(execute_on_thread(Arc::clone(&plan), Arc::clone(ctx))).await?,
             false => tokio::select! {
@@ -619,6 +619,9 @@ impl Runner<'_> {
     pub async fn commit_open(&mut self) -> Result<()> {
         let is_session_transaction = self.txn.scope() == Some(TransactionScope::Session);
         let Some(open) = self.txn.open.take() else { return Ok(()) };
+        if open.is_visible() {
+            self.txn.outcome = Some(false);
+        }
         let instance = self.frame.instance();
         let gate =
             open.gate(&instance.catalog, &self.frame.state.connection.leased_locks, Some(&self.frame.cancel));
@@ -651,6 +654,9 @@ impl Runner<'_> {
         match open.commit(gate).await {
             Ok(()) => {
                 instance.statistics.record_changes(open.changes());
+                if open.is_visible() {
+                    self.txn.outcome = Some(true);
+                }
                 Ok(())
             }
             // The transaction stalled until its locks expired and others rolled them back.

@@ -13,9 +13,9 @@ use rutile_expr::context::{Warning, WarningLevel};
 use rutile_planner::context::VariableScope;
 
 use super::binlog::{GTID_EXECUTED, GtidExecuted, binlog_variable};
-use crate::instance::connection::ConnectionHandle;
+use crate::instance::connection::{ConnectionHandle, InspectedSession};
 use crate::instance::{Instance, now_micros};
-use crate::variables::definitions::{Scopes, Variable};
+use crate::variables::definitions::{Scopes, VARIABLES, Variable};
 use crate::variables::{SessionVariables, VariableValue, lookup, value_in};
 
 /// State that all frames of a session share.
@@ -63,6 +63,21 @@ pub struct SessionState {
     pub dropped_warnings: AtomicU64,
     /// The changes that have yet to be reported to the client.
     pub changes: Mutex<SessionChanges>,
+}
+
+impl InspectedSession for SessionState {
+    fn session_variables(&self) -> Vec<(String, String)> {
+        let variables = VARIABLES.iter().filter(|variable| variable.scopes != Scopes::Global);
+        variables.map(|variable| (variable.name.to_owned(), self.session_value(variable).show())).collect()
+    }
+
+    fn tls(&self) -> Option<(String, String)> {
+        self.tls.clone()
+    }
+
+    fn memory_bytes(&self) -> usize {
+        self.memory.used_bytes()
+    }
 }
 
 /// Changes to a session, for session state tracking.

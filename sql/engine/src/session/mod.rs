@@ -46,7 +46,7 @@ use crate::commands::tracking::SessionTracker;
 use crate::commands::{Caller, SessionObjects, admin, dispatch, is_diagnostic, privileges, set, table_locks};
 use crate::instance::account_usage::ConnectionGuard;
 use crate::instance::admission_queue::Permit;
-use crate::instance::connection::ConnectionHandle;
+use crate::instance::connection::{ConnectionHandle, InspectedSession};
 use crate::instance::{Counters, Instance};
 use crate::runner::state::SessionState;
 use crate::runner::{Frame, Identity, StatementState};
@@ -167,13 +167,16 @@ impl Session {
         frame.set_identity(identity);
         connection.activity.lock().user_vars = Arc::downgrade(&frame.user_vars);
         connection.activity.lock().metadata_locks = Arc::downgrade(&frame.locks);
+        let objects = SessionObjects::new(&connection);
+        let inspected = Arc::clone(&frame.state) as Arc<dyn InspectedSession>;
+        connection.activity.lock().session = Some(Arc::downgrade(&inspected));
         Session {
             instance,
             connection,
             frame,
             txn: TransactionState::default(),
             programs: ProgramState::new(programs),
-            objects: SessionObjects::default(),
+            objects,
             named_locks,
             connection_guard: login.connection_guard,
             exemption: outage::Exemption::default(),
@@ -293,6 +296,7 @@ impl Session {
         if let Err(error) = self.txn.rollback().await {
             tracing::debug!(connection, %error, "rollback of an idle transaction failed");
         }
+        self.record_rollback();
         self.release_permit();
         Error::IdleTransaction { seconds }
     }
@@ -343,7 +347,7 @@ impl Session {
             let command = if request.prepared.is_some() { "Execute" } else { "Query" };
             self.frame.cancel = self.connection.begin(command, Some(request.text.clone()));
             self.begin_record(&statement, &request);
-            self.connection.status.lock()[Counter::Questions] += 1;
+            self.connection.status.lock().counters[Counter::Questions] += 1;
             self.frame.state.begin_statement();
             let diagnostic = is_diagnostic(&statement);
             if diagnostic {
@@ -442,8 +446,8 @@ impl Session {
 
     /// Records the failure of a statement that could not be parsed.
     pub fn record_parse_error(&mut self, error: &Error) {
-        self.connection.status.lock()[Counter::Questions] += 1;
-        self.connection.status.lock().count_command(None);
+        self.connection.status.lock().counters[Counter::Questions] += 1;
+        self.connection.status.lock().counters.count_command(None);
         self.clear_warnings();
         self.frame.row_count = -1;
         self.fail(error);
@@ -536,6 +540,7 @@ impl Session {
             self.txn.xa = None;
             self.permit = None;
             self.txn.rollback().await?;
+            self.record_rollback();
             table_locks::unlock_tables(&mut self.caller()).await;
             table_locks::unlock_instance(&mut self.caller()).await;
             self.frame.temporary.clear();
@@ -585,6 +590,7 @@ impl Session {
         if let Err(error) = self.txn.rollback().await {
             tracing::debug!(connection = self.connection.id, %error, "rollback on disconnect failed");
         }
+        self.record_rollback();
         (self.txn, self.objects.handlers) = Default::default();
         self.frame.temporary.clear();
         self.named_locks.reset().await;

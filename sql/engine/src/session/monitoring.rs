@@ -1,4 +1,4 @@
-//! Records finished statements in the status counters, the statement summary and the slow-query log.
+//! Records finished statements in the status counters, the session's events, the statement summary and the slow-query log.
 
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -8,6 +8,10 @@ use std::time::Instant;
 use super::{Session, StatementRequest};
 use crate::instance::now_micros;
 use crate::runner::StatementState;
+use crate::variables::SessionSettings;
+use rutile_monitor::events::{Characteristics, SessionStatus};
+use rutile_monitor::statements::Summary;
+use rutile_monitor::status::{Counter, command_counter};
 use rutile_monitor::{Execution, secrets, slow_log};
 use rutile_parser::ast::Statement;
 use rutile_planner::plan::Plan;
@@ -17,6 +21,22 @@ use rutile_planner::plan::explain::describe;
 pub(super) struct RunningStatement {
     /// True for the administrative statements that `log_slow_admin_statements` covers.
     is_admin: bool,
+    command: Option<Counter>,
+    /// The id of the prepared statement that is executed.
+    prepared: Option<u32>,
+}
+
+/// A statement that has finished, as the session's events describe it.
+pub(super) struct FinishedStatement<'a> {
+    pub command: Option<Counter>,
+    /// The id of the prepared statement that was executed.
+    pub prepared: Option<u32>,
+    pub text: &'a [u8],
+    pub summary: Arc<Summary>,
+    /// Whether it has used a table other than a system table, which takes a transaction.
+    pub uses_storage: bool,
+    /// Whether the transaction that it has ended, if any, has committed.
+    pub outcome: Option<bool>,
 }
 
 impl Session {
@@ -39,20 +59,11 @@ impl Session {
                 | Statement::DropIndex(_)
         );
         self.frame.statement = StatementState::new(request.text.clone(), summary);
-        self.running = Some(RunningStatement { is_admin });
-    }
-
-    /// Adds a finished statement to the status counters, and publishes what the session still holds.
-    fn count_execution(&self, execution: &Execution, plan: Option<&Plan>) {
-        let mut counters = self.connection.status.lock();
-        counters.count_execution(execution, plan.is_some_and(|plan| !plan.uses.is_empty()));
-        counters.collect(&self.connection.stage);
-        drop(counters);
-        if self.txn.open.is_some() {
-            let changes = self.txn.open.iter().flat_map(|open| open.changes());
-            let mut activity = self.connection.activity.lock();
-            activity.properties.rows_modified = changes.map(|change| change.modified).sum();
-        }
+        let prepared = match statement {
+            Statement::Execute { name, .. } => self.objects.prepared.id_of(name, "EXECUTE").ok(),
+            _ => request.prepared,
+        };
+        self.running = Some(RunningStatement { is_admin, command: command_counter(statement), prepared });
     }
 
     /// Ends the statement and records it. `execution` holds the values known only from its result.
@@ -61,8 +72,11 @@ impl Session {
         let mut statement = std::mem::take(&mut self.frame.statement);
         let now = Instant::now();
         let (elapsed, plan) = self.connection.end(now);
+        if execution.error != 0 {
+            self.connection.status.lock().events.add_error(execution.error);
+        }
         if let Some(running) = self.running.take() {
-            let execution = Execution {
+            let mut execution = Execution {
                 elapsed,
                 rows_examined: self.connection.stage.take_examined(),
                 round_trips: self.connection.cpu.round_trips(),
@@ -70,8 +84,7 @@ impl Session {
                 has_full_scan: plan.as_ref().is_some_and(|plan| plan.has_full_scan()),
                 ..execution
             };
-            self.count_execution(&execution, plan.as_deref());
-            self.record(&statement, running, plan.as_deref(), &execution, now);
+            self.record(&mut statement, running, plan.as_deref(), &mut execution, now);
             if let Some(verification) = statement.verification.take() {
                 self.caller().runner().spawn_plan_verification(verification, &execution);
             }
@@ -79,26 +92,99 @@ impl Session {
         statement.restore_variables(&self.frame.state);
     }
 
-    /// Adds the statement to its summary, and writes it to the slow-query log where applicable.
+    /// Adds the statement to the session's status and its summary, and writes it to the slow-query log where applicable.
     fn record(
-        &self,
-        statement: &StatementState,
+        &mut self,
+        statement: &mut StatementState,
         running: RunningStatement,
         plan: Option<&Plan>,
-        execution: &Execution,
+        execution: &mut Execution,
         now: Instant,
     ) {
-        let summary = statement.summary.clone().unwrap_or_else(|| self.frame.summary(&statement.text));
+        let summary = statement.summary.take().unwrap_or_else(|| self.frame.summary(&statement.text));
+        let finished = FinishedStatement {
+            command: running.command,
+            prepared: running.prepared,
+            text: &statement.text,
+            summary: Arc::clone(&summary),
+            uses_storage: plan.is_some_and(|plan| plan.uses.iter().any(|used| used.table.id.0 >= 0)),
+            outcome: self.txn.outcome.take(),
+        };
+        let settings = self.settings();
+        let mut status = self.connection.status.lock();
+        status.counters.count_execution(execution, plan.is_some_and(|plan| !plan.uses.is_empty()));
+        status.counters.collect(&self.connection.stage);
+        status.counters.attribute_work(execution);
+        self.record_events(&mut status, &settings, finished, execution, now);
+        drop(status);
+        if self.txn.open.is_some() {
+            let changes = self.txn.open.iter().flat_map(|open| open.changes());
+            let mut activity = self.connection.activity.lock();
+            activity.properties.rows_modified = changes.map(|change| change.modified).sum();
+        }
         if summary.add(execution, now, &statement.text)
             && let Some(plan) = plan
         {
             summary.add_plan(plan_outline(plan), execution.elapsed);
         }
-        self.log_if_slow(execution, &statement.text, running.is_admin);
+        self.log_if_slow(&settings, execution, &statement.text, running.is_admin);
     }
 
-    pub(super) fn log_if_slow(&self, execution: &Execution, text: &[u8], is_admin: bool) {
-        let (log, settings) = (&self.instance.slow_log, self.settings());
+    /// Adds a statement that ended at `now` to the session's events, with the transactions that it has ended and begun.
+    pub(super) fn record_events(
+        &self,
+        status: &mut SessionStatus,
+        settings: &SessionSettings,
+        statement: FinishedStatement<'_>,
+        execution: &Execution,
+        now: Instant,
+    ) {
+        if let Some(prepared) = statement.prepared.and_then(|id| status.prepared.get_mut(&id)) {
+            prepared.totals.add(execution);
+        }
+        let (events, outcome) = (&mut status.events, statement.outcome);
+        let open = self.txn.open.as_ref().filter(|open| open.is_visible());
+        let start = now.checked_sub(execution.elapsed).unwrap_or(now);
+        events.add_statement(statement.command, start, execution, statement.text, statement.summary);
+        if !events.is_in_transaction() && (outcome.is_some() || (open.is_none() && statement.uses_storage)) {
+            // The statement has both begun and ended a transaction.
+            let characteristics = Characteristics {
+                isolation: settings.isolation.name().into(),
+                is_read_only: settings.read_only,
+                is_autocommit: outcome.is_none(),
+            };
+            events.begin_transaction(start, characteristics);
+            events.end_transaction(now, outcome.unwrap_or(execution.error == 0));
+        } else if let Some(is_committed) = outcome {
+            events.end_transaction(now, is_committed);
+        }
+        match open {
+            Some(open) if !events.is_in_transaction() => {
+                let (isolation, is_read_only) = (open.isolation().name().into(), open.is_read_only());
+                events.begin_transaction(
+                    start,
+                    Characteristics { isolation, is_read_only, is_autocommit: false },
+                );
+            }
+            Some(_) => {}
+            None => events.detach_transaction(),
+        }
+    }
+
+    /// Records a rollback that no statement has caused.
+    pub(super) fn record_rollback(&mut self) {
+        self.txn.outcome = None;
+        self.connection.status.lock().events.end_transaction(Instant::now(), false);
+    }
+
+    pub(super) fn log_if_slow(
+        &self,
+        settings: &SessionSettings,
+        execution: &Execution,
+        text: &[u8],
+        is_admin: bool,
+    ) {
+        let log = &self.instance.slow_log;
         let slow = execution.elapsed.as_micros() as u64 > settings.long_query_micros;
         let scans = execution.has_full_scan && log.logs_scans();
         if !(slow || scans) || is_admin && !log.logs_admin_statements() {

@@ -10,6 +10,7 @@ use rutile_expr::{IoTarget, TableIo};
 use rutile_monitor::Execution;
 use rutile_monitor::status::Counter;
 
+use super::monitoring::FinishedStatement;
 use super::{OkInfo, Session};
 use crate::plan_cache::CachedStatement;
 use crate::runner::point_read;
@@ -56,14 +57,19 @@ impl Session {
         let elapsed = now.saturating_duration_since(start);
         let execution = Execution { elapsed, rows_sent: rows, rows_examined: rows, ..Execution::default() };
         summary.add(&execution, now, text);
-        let mut counters = self.connection.status.lock();
+        let (settings, outcome) = (self.settings(), self.txn.outcome.take());
+        self.log_if_slow(&settings, &execution, text, false);
+        let mut status = self.connection.status.lock();
+        let counters = &mut status.counters;
         counters[Counter::Questions] += 1;
         counters.count_command(Some(Counter::ComSelect));
         counters.count_execution(&execution, true);
         let io = TableIo { searches: 1, fetches: rows, ..TableIo::default() };
         counters.count_io(IoTarget { table: read.table().0, index: None }, io);
-        drop(counters);
-        self.log_if_slow(&execution, text, false);
+        let command = Some(Counter::ComSelect);
+        let finished = FinishedStatement { command, prepared, text, summary, uses_storage: true, outcome };
+        self.record_events(&mut status, &settings, finished, &execution, now);
+        drop(status);
 
         self.clear_warnings();
         self.frame.state.begin_statement();

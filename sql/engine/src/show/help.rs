@@ -1,51 +1,24 @@
 //! HELP: the server-side help that the `mysql` client shows.
 //!
-//! The texts are in `help.txt`. A line `[Category]` starts a category. A topic is a line `NAME: syntax`, followed by
-//! indented lines that describe it. See "HELP Statement" in the MySQL manual for the three forms of the result.
+//! See "HELP Statement" in the MySQL manual for the three forms of the result.
 
 use rutile_expr::func::string::like::Pattern;
 use rutile_expr::types::Collation;
 
 use super::result::ShowResult;
+use rutile_executor::system_tables::help::{CONTENTS, Topic, categories, topics};
 use rutile_executor::system_tables::string;
-
-/// The category that contains all other categories.
-const CONTENTS: &str = "Contents";
-
-struct Topic {
-    category: &'static str,
-    name: &'static str,
-    description: String,
-}
-
-fn topics() -> Vec<Topic> {
-    let (mut topics, mut category) = (Vec::<Topic>::new(), CONTENTS);
-    for line in include_str!("help.txt").lines() {
-        if let Some(name) = line.strip_prefix('[') {
-            category = name.trim_end_matches(']');
-        } else if let (Some(text), Some(topic)) = (line.strip_prefix("  "), topics.last_mut()) {
-            topic.description.extend([text, "\n"]);
-        } else if let Some((name, syntax)) = line.split_once(": ") {
-            topics.push(Topic { category, name, description: format!("Syntax:\n{syntax}\n\n") });
-        }
-    }
-    topics.sort_by_key(|topic| topic.name);
-    topics
-}
 
 /// Returns the help for a LIKE pattern: the text of a single topic, the items of a single category, or a list of the
 /// topics and categories that match.
 pub fn help(search: &str) -> ShowResult {
     let (pattern, topics) = (Pattern::new(search.as_bytes(), Some('\\'), Collation::DEFAULT), topics());
     let matches = |name: &str| pattern.matches(name.as_bytes());
-    let mut categories: Vec<&str> = topics.iter().map(|topic| topic.category).collect();
-    categories.sort_unstable();
-    categories.dedup();
+    let categories = categories(&topics);
 
     let mut found: Vec<&Topic> = topics.iter().filter(|topic| matches(topic.name)).collect();
     if found.is_empty() {
-        // The words of a topic's name are its keywords.
-        found = topics.iter().filter(|topic| topic.name.split(' ').any(matches)).collect();
+        found = topics.iter().filter(|topic| topic.keywords().any(matches)).collect();
     }
     let found_categories: Vec<&str> =
         categories.iter().copied().chain([CONTENTS]).filter(|name| matches(name)).collect();

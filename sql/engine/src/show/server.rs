@@ -6,10 +6,11 @@ use rutile_expr::types::{Datum, FieldType};
 use super::result::ShowResult;
 use rutile_auth::{AccountName, Privileges, SecurityContext};
 use rutile_base::units::{ByteSize, ReadableDuration};
+use rutile_catalog::model::engine::canonical_name;
 use rutile_catalog::system_schema::text;
 use rutile_error::{Error, Result};
 use rutile_executor::context::StatementContext;
-use rutile_executor::system_tables::{cluster, opt_string, server, string, uint};
+use rutile_executor::system_tables::{self, cluster, opt_string, server, string, uint};
 use rutile_parser::ast::{AccountRef, RunawayAction, ShowTarget, quote_name};
 
 /// Maximum statement length in SHOW PROCESSLIST without FULL, in characters.
@@ -162,23 +163,29 @@ fn resolve_account(user: Option<&AccountRef>, access: &SecurityContext) -> Accou
     }
 }
 
-/// `SHOW ENGINE name STATUS`
+/// `SHOW ENGINE {name | ALL} {STATUS | MUTEX | LOGS}`. Only the status of InnoDB and of the Performance Schema has rows.
 ///
 /// # Errors
 ///
-/// Fails with `UnknownStorageEngine` for any engine other than InnoDB.
+/// Fails with `UnknownStorageEngine` for an engine that MySQL does not have.
 pub async fn engine(name: &str, option: &str, ctx: &StatementContext) -> Result<ShowResult> {
-    if !name.eq_ignore_ascii_case("innodb") {
-        return Err(Error::UnknownStorageEngine { engine: name.into() });
-    }
-    let rows = match option {
-        "STATUS" => vec![vec![
-            string("InnoDB"),
-            string(""),
-            string(rutile_executor::system_tables::engine_status(ctx).await),
-        ]],
-        _ => Vec::new(),
+    let (is_innodb, is_performance_schema) = match name.to_ascii_uppercase().as_str() {
+        "ALL" => (true, true),
+        "INNODB" | "INNOBASE" => (true, false),
+        "PERFORMANCE_SCHEMA" => (false, true),
+        _ if canonical_name(name).is_some() => (false, false),
+        _ => return Err(Error::UnknownStorageEngine { engine: name.into() }),
     };
+    let mut rows = Vec::new();
+    if is_innodb && option == "STATUS" {
+        let status = system_tables::engine_status(ctx).await;
+        rows.push(vec![string("InnoDB"), string(""), string(status)]);
+    }
+    if is_performance_schema && option == "STATUS" {
+        for (name, value) in system_tables::performance_schema_status(ctx).await {
+            rows.push(vec![string("performance_schema"), string(name), string(value.to_string())]);
+        }
+    }
     Ok(ShowResult::empty("Type:10 Name:512 Status").with_rows(rows))
 }
 

@@ -51,6 +51,8 @@ pub struct TransactionState {
     /// The result of a commit is unknown. The connection must be closed, so that the client does not assume a
     /// rollback.
     pub is_undetermined: bool,
+    /// Whether the last transaction that the client could see has committed, until monitoring takes the value.
+    pub outcome: Option<bool>,
 }
 
 impl TransactionState {
@@ -144,6 +146,9 @@ impl TransactionState {
     pub async fn rollback(&mut self) -> Result<()> {
         if let (Some(branch), Some(_)) = (&mut self.xa, &self.open) {
             branch.state = XaState::RollbackOnly;
+        }
+        if self.is_in_transaction() {
+            self.outcome = Some(false);
         }
         match self.open.take() {
             Some(open) => open.rollback().await,

@@ -33,7 +33,7 @@ pub use self::memory_queue::MemoryQueue;
 pub(crate) use self::memory_queue::MemorySlot;
 pub use self::programs::Programs;
 pub use self::row_buffer::{BufferedBatches, RowBuffer, RowCursor};
-pub use self::sessions::{RowLockInfo, SessionInfo, TransactionInfo, TransactionProperties};
+pub use self::sessions::{RowLockInfo, SessionInfo, ThreadInfo, TransactionInfo, TransactionProperties};
 pub use self::txn::{IsolationLevel, SharedReads, StatementTxn};
 use rutile_catalog::Catalog;
 use rutile_catalog::metadata_lock::{LockSet, LockWait};

@@ -17,6 +17,20 @@ pub struct SessionInfo {
     pub user_variables: Vec<(String, Option<Vec<u8>>)>,
 }
 
+/// A connection and what its client has told about itself.
+#[derive(Serialize, Deserialize)]
+pub struct ThreadInfo {
+    /// The connection's row in the process list.
+    pub process: ProcessInfo,
+    /// The connection attributes, in the order in which the client has sent them.
+    pub attributes: Vec<(String, String)>,
+    /// The TLS version and cipher.
+    pub tls: Option<(String, String)>,
+    /// The memory that the session and its running statement hold.
+    pub memory_bytes: u64,
+    pub resource_group: Option<String>,
+}
+
 /// The state of a transaction in the key-value client.
 #[derive(Serialize, Deserialize)]
 pub struct TransactionInfo {

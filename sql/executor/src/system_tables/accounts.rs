@@ -4,12 +4,17 @@ use std::sync::Arc;
 
 use rutile_expr::types::Datum;
 
-use super::{CATALOG, Row, datetime_from_ms, opt_string, opt_uint, string, uint, yes_no};
+use super::{CATALOG, Row, opt_string, opt_uint, string, timestamp_from_micros, uint, yes_no};
 use crate::context::StatementContext;
 use rutile_auth::{Account, AccountName, Grants, PastPassword, Privileges, RoutineGrant, TableGrant};
 
 fn y_n(yes: bool) -> Datum {
     string(if yes { "Y" } else { "N" })
+}
+
+/// Converts Unix milliseconds to a TIMESTAMP without a fraction.
+fn timestamp(ms: i64) -> Datum {
+    timestamp_from_micros(ms / 1000 * 1_000_000)
 }
 
 /// Returns the accounts visible to the session: all of them with SELECT on `mysql`, otherwise only its own.
@@ -23,13 +28,13 @@ fn visible_accounts(ctx: &StatementContext) -> impl Iterator<Item = &Arc<Account
 pub fn mysql(table: &str, ctx: &StatementContext) -> Vec<Row> {
     let accounts = || ctx.schema.accounts().iter();
     match table {
-        "user" => accounts().map(|account| user(account, ctx)).collect(),
+        "user" => accounts().map(|account| user(account)).collect(),
         "db" => accounts().flat_map(|account| databases(account)).collect(),
-        "tables_priv" => accounts().flat_map(|account| tables(account, ctx)).collect(),
-        "columns_priv" => accounts().flat_map(|account| columns(account, ctx)).collect(),
-        "procs_priv" => accounts().flat_map(|account| routines(account, ctx)).collect(),
+        "tables_priv" => accounts().flat_map(|account| tables(account)).collect(),
+        "columns_priv" => accounts().flat_map(|account| columns(account)).collect(),
+        "procs_priv" => accounts().flat_map(|account| routines(account)).collect(),
         "global_grants" => accounts().flat_map(|account| dynamic(account)).collect(),
-        "password_history" => accounts().flat_map(|account| password_history(account, ctx)).collect(),
+        "password_history" => accounts().flat_map(|account| password_history(account)).collect(),
         "role_edges" => accounts().flat_map(|account| role_edges(account)).collect(),
         "default_roles" => accounts().flat_map(|account| default_roles(account)).collect(),
         _ => Vec::new(),
@@ -37,7 +42,7 @@ pub fn mysql(table: &str, ctx: &StatementContext) -> Vec<Row> {
 }
 
 /// Returns an account's row of `mysql.user`.
-fn user(account: &Account, ctx: &StatementContext) -> Row {
+fn user(account: &Account) -> Row {
     let (name, options, global) = (&account.name, &account.options, account.grants.global);
     let roles = Privileges::CREATE_ROLE.or(Privileges::DROP_ROLE);
     let mut row = vec![string(&name.host), string(&name.user)];
@@ -49,7 +54,7 @@ fn user(account: &Account, ctx: &StatementContext) -> Row {
     row.push(string(account.plugin.name()));
     row.push(string(String::from_utf8_lossy(&account.auth)));
     row.push(y_n(options.expired));
-    row.push(if options.changed_ms > 0 { datetime_from_ms(options.changed_ms, ctx) } else { Datum::Null });
+    row.push(if options.changed_ms > 0 { timestamp(options.changed_ms) } else { Datum::Null });
     row.push(opt_uint(options.lifetime_days));
     row.push(y_n(account.locked));
     row.extend([y_n(global.has(Privileges::CREATE_ROLE)), y_n(global.has(Privileges::DROP_ROLE))]);
@@ -94,7 +99,7 @@ fn privilege_set(privileges: Privileges) -> Datum {
 }
 
 /// Returns an account's rows of `mysql.tables_priv`.
-fn tables(account: &Account, ctx: &StatementContext) -> Vec<Row> {
+fn tables(account: &Account) -> Vec<Row> {
     let name = &account.name;
     let row = |grant: &TableGrant| {
         vec![
@@ -103,7 +108,7 @@ fn tables(account: &Account, ctx: &StatementContext) -> Vec<Row> {
             string(&name.user),
             string(&grant.table),
             string(&grant.grantor),
-            datetime_from_ms(grant.at_ms, ctx),
+            timestamp(grant.at_ms),
             privilege_set(grant.privileges),
             privilege_set(grant.on_columns()),
         ]
@@ -112,13 +117,13 @@ fn tables(account: &Account, ctx: &StatementContext) -> Vec<Row> {
 }
 
 /// Returns an account's rows of `mysql.columns_priv`.
-fn columns(account: &Account, ctx: &StatementContext) -> Vec<Row> {
+fn columns(account: &Account) -> Vec<Row> {
     let name = &account.name;
     let mut rows = Vec::new();
     for grant in &account.grants.tables {
         for (column, privileges) in &grant.columns {
             let (database, table) = (string(&grant.database), string(&grant.table));
-            let granted_at = datetime_from_ms(grant.at_ms, ctx);
+            let granted_at = timestamp(grant.at_ms);
             rows.push(vec![
                 string(&name.host),
                 database,
@@ -145,7 +150,7 @@ fn routine_privilege_set(grant: &RoutineGrant) -> Datum {
 }
 
 /// Returns an account's rows of `mysql.procs_priv`.
-fn routines(account: &Account, ctx: &StatementContext) -> Vec<Row> {
+fn routines(account: &Account) -> Vec<Row> {
     let row = |grant: &RoutineGrant| {
         vec![
             string(&account.name.host),
@@ -155,7 +160,7 @@ fn routines(account: &Account, ctx: &StatementContext) -> Vec<Row> {
             string(grant.kind.name()),
             string(&grant.grantor),
             routine_privilege_set(grant),
-            datetime_from_ms(grant.at_ms, ctx),
+            timestamp(grant.at_ms),
         ]
     };
     account.grants.routines.iter().map(row).collect()
@@ -173,11 +178,11 @@ fn dynamic(account: &Account) -> Vec<Row> {
 }
 
 /// Returns an account's rows of `mysql.password_history`.
-fn password_history(account: &Account, ctx: &StatementContext) -> Vec<Row> {
+fn password_history(account: &Account) -> Vec<Row> {
     let name = &account.name;
     let row = |past: &PastPassword| {
         let hash = string(String::from_utf8_lossy(&past.auth));
-        vec![string(&name.host), string(&name.user), datetime_from_ms(past.at_ms, ctx), hash]
+        vec![string(&name.host), string(&name.user), timestamp_from_micros(past.at_ms * 1000), hash]
     };
     account.options.past.iter().map(row).collect()
 }

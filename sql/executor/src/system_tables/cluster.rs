@@ -6,7 +6,7 @@
 
 use std::time::Duration;
 
-use crate::context::{ProcessInfo, SessionInfo, StatementContext};
+use crate::context::{ProcessInfo, SessionInfo, StatementContext, ThreadInfo};
 use futures::future::join_all;
 use rutile_auth::Privileges;
 use rutile_catalog::Catalog;
@@ -14,9 +14,10 @@ use rutile_catalog::metadata_lock::ListedLock;
 use rutile_catalog::peers::{PeerError, PeerRequest};
 use rutile_error::Error;
 use rutile_expr::{IoTarget, TableIo};
+use rutile_monitor::activity::{Activity, Actor};
+use rutile_monitor::events::{PreparedUse, StatementEvent, TransactionEvent};
 use rutile_monitor::slow_log::SlowLogEntry;
 use rutile_monitor::statements::SummaryReport;
-use rutile_monitor::status::UserTotals;
 use serde::{Deserialize, Serialize};
 
 /// Time for which a statement waits for the other servers.
@@ -74,13 +75,74 @@ impl PeerRequest for LastDeadlock {
     type Response = Option<DeadlockReport>;
 }
 
-/// Lists the activity of each user name.
+/// Lists the connections with their attributes.
 #[derive(Clone, Serialize, Deserialize)]
-pub struct ListUsers;
+pub struct ListThreads;
 
-impl PeerRequest for ListUsers {
-    const METHOD: &'static str = "list_users";
-    type Response = Vec<(String, UserTotals)>;
+impl PeerRequest for ListThreads {
+    const METHOD: &'static str = "list_threads";
+    type Response = Vec<ThreadInfo>;
+}
+
+/// Lists the activity of each session, or that of each account including its past sessions.
+#[derive(Clone, Serialize, Deserialize)]
+pub struct ListActivity {
+    pub by_thread: bool,
+}
+
+impl PeerRequest for ListActivity {
+    const METHOD: &'static str = "list_activity";
+    type Response = Vec<(Actor, Activity)>;
+}
+
+/// Lists the current statement of each connection, or its last finished ones.
+#[derive(Clone, Serialize, Deserialize)]
+pub struct ListStatementEvents {
+    pub history: bool,
+}
+
+impl PeerRequest for ListStatementEvents {
+    const METHOD: &'static str = "list_statement_events";
+    type Response = Vec<(u64, StatementEvent)>;
+}
+
+/// Lists the current transaction of each connection, or its last finished ones.
+#[derive(Clone, Serialize, Deserialize)]
+pub struct ListTransactionEvents {
+    pub history: bool,
+}
+
+impl PeerRequest for ListTransactionEvents {
+    const METHOD: &'static str = "list_transaction_events";
+    /// The connection, the start timestamp of an active transaction that has one, and the event.
+    type Response = Vec<(u64, (Option<u64>, TransactionEvent))>;
+}
+
+/// Lists the prepared statements of each connection.
+#[derive(Clone, Serialize, Deserialize)]
+pub struct ListPrepared;
+
+impl PeerRequest for ListPrepared {
+    const METHOD: &'static str = "list_prepared";
+    type Response = Vec<(u64, PreparedUse)>;
+}
+
+/// Lists the names and values of the session variables of each connection.
+#[derive(Clone, Serialize, Deserialize)]
+pub struct ListSessionVariables;
+
+impl PeerRequest for ListSessionVariables {
+    const METHOD: &'static str = "list_session_variables";
+    type Response = Vec<(u64, (String, String))>;
+}
+
+/// Asks for the numbers of connections and of statement summaries.
+#[derive(Clone, Serialize, Deserialize)]
+pub struct CountInstruments;
+
+impl PeerRequest for CountInstruments {
+    const METHOD: &'static str = "count_instruments";
+    type Response = (usize, usize);
 }
 
 /// Lists the operation counts of the tables and indexes that the server has used.

@@ -1,5 +1,4 @@
-//! In-memory system tables, computed on read: `information_schema` and the parts of `performance_schema` and
-//! `mysql` that clients use.
+//! In-memory system tables, computed on read: `information_schema`, `performance_schema` and `mysql`.
 //!
 //! [`rutile_catalog::system_schema`] defines their columns. Tables without an implementation here are empty, because
 //! Rutile has no such objects.
@@ -7,6 +6,7 @@
 mod accounts;
 pub mod cluster;
 mod databases;
+pub mod help;
 mod monitoring;
 mod partitions;
 mod processes;
@@ -21,7 +21,7 @@ mod tables;
 mod ttl;
 mod views;
 
-pub use monitoring::{deadlock_report, engine_status};
+pub use monitoring::{deadlock_report, engine_status, performance_schema_status};
 pub use request::{SystemScan, select_tables};
 pub use tables::{next_auto_id, sizes};
 
@@ -30,7 +30,7 @@ use std::sync::Arc;
 use arrow::record_batch::{RecordBatch, RecordBatchOptions};
 use futures::future::BoxFuture;
 use rutile_expr::array::array_from_datums;
-use rutile_expr::types::{Datum, FieldType};
+use rutile_expr::types::{Datum, FieldType, MysqlType, json};
 
 use self::request::TableRequest;
 use crate::context::StatementContext;
@@ -83,9 +83,15 @@ fn rows<'a>(database: &'a str, request: &'a TableRequest<'a>) -> BoxFuture<'a, R
             "KEYWORDS" => server::keywords(),
             "time_zone" => server::time_zones(),
             "time_zone_name" => server::time_zone_names(),
+            "help_category" => help::category_rows(),
+            "help_topic" => help::topic_rows(),
+            "help_keyword" => help::keyword_rows(),
+            "help_relation" => help::relation_rows(),
+            "innodb_table_stats" | "innodb_index_stats" => monitoring::rows(request).await?,
             "PROCESSLIST" => processes::process_list(ctx).await,
             "events_statements_summary_by_digest" => statements::by_digest(ctx).await,
             "events_statements_histogram_by_digest" => statements::histograms(ctx).await,
+            "events_statements_histogram_global" => statements::global_histogram(ctx).await,
             "slow_log" => statements::slow_log(ctx).await,
             "OPTIMIZER_TRACE" => processes::optimizer_trace(ctx),
             "USER_PRIVILEGES" => accounts::user_privileges(ctx),
@@ -107,6 +113,27 @@ fn rows<'a>(database: &'a str, request: &'a TableRequest<'a>) -> BoxFuture<'a, R
             _ => monitoring::rows(request).await?,
         })
     })
+}
+
+/// Converts the strings in the ENUM, SET and JSON columns of a table's rows to values of those types.
+fn encode_texts(table: &TableInfo, rows: &mut [Row]) {
+    for (offset, column) in table.columns.iter().enumerate() {
+        let members = column.ty.elems.as_deref().unwrap_or_default();
+        let position = |name: &str| members.iter().position(|member| member.eq_ignore_ascii_case(name));
+        for row in rows.iter_mut() {
+            row[offset] = match (column.ty.tp, &row[offset]) {
+                (MysqlType::Enum, Datum::String(name)) => uint(position(name).map_or(0, |at| at as u64 + 1)),
+                (MysqlType::Set, Datum::String(names)) => {
+                    uint(names.split(',').filter_map(position).map(|at| 1u64 << at).sum())
+                }
+                (MysqlType::Json, Datum::String(text)) => {
+                    json::parse(text).map_or(Datum::Null, |document| Datum::Bytes(document.to_bytes()))
+                }
+                (MysqlType::Enum | MysqlType::Set | MysqlType::Json, _) => continue,
+                _ => break,
+            };
+        }
+    }
 }
 
 /// Converts rows to a record batch.

@@ -71,7 +71,8 @@ impl SystemScan {
         let start = self.position;
         self.position = self.tables.len().min(start + CHUNK_TABLES);
         let request = self.request(&self.tables[start..self.position])?;
-        let rows = super::rows(&self.node.access.db, &request).await?;
+        let mut rows = super::rows(&self.node.access.db, &request).await?;
+        super::encode_texts(request.system, &mut rows);
         let types: Vec<(&str, &FieldType)> =
             request.system.columns.iter().map(|column| (column.name.as_str(), &column.ty)).collect();
         super::batch(&types, &rows)

@@ -29,7 +29,7 @@ pub(super) enum Scope {
     Databases,
     /// The tables that are visible to the account.
     VisibleTables,
-    /// All tables. The system table requires a global privilege.
+    /// All tables. The system table requires a global privilege, or one on `mysql`.
     AllTables,
 }
 
@@ -53,6 +53,7 @@ impl Scope {
             | "COLUMNS_EXTENSIONS"
             | "TABLE_CONSTRAINTS_EXTENSIONS"
             | "ST_GEOMETRY_COLUMNS"
+            | "objects_summary_global_by_type"
             | "table_io_waits_summary_by_table"
             | "table_io_waits_summary_by_index_usage" => Scope::VisibleTables,
             "INNODB_TABLES"
@@ -60,7 +61,10 @@ impl Scope {
             | "INNODB_COLUMNS"
             | "INNODB_FIELDS"
             | "INNODB_FOREIGN"
-            | "INNODB_FOREIGN_COLS" => Scope::AllTables,
+            | "INNODB_FOREIGN_COLS"
+            | "INNODB_TABLESTATS"
+            | "innodb_table_stats"
+            | "innodb_index_stats" => Scope::AllTables,
             _ => Scope::Other,
         }
     }
@@ -86,7 +90,11 @@ enum NameKind {
 
 fn name_kind(system: &TableInfo, column: &ColumnInfo) -> Option<NameKind> {
     match (system.name.as_str(), column.name.as_str()) {
-        ("INNODB_TABLES", "NAME") | ("INNODB_FOREIGN", "FOR_NAME") => Some(NameKind::TablePath),
+        ("innodb_table_stats" | "innodb_index_stats", "database_name") => Some(NameKind::Database),
+        ("innodb_table_stats" | "innodb_index_stats", "table_name") => Some(NameKind::Table),
+        ("INNODB_TABLES" | "INNODB_TABLESTATS", "NAME") | ("INNODB_FOREIGN", "FOR_NAME") => {
+            Some(NameKind::TablePath)
+        }
         ("INNODB_FOREIGN", "REF_NAME") => Some(NameKind::ParentPath),
         ("INNODB_FOREIGN" | "INNODB_FOREIGN_COLS", "ID") => Some(NameKind::ForeignKeyPath),
         ("INNODB_TABLES" | "INNODB_COLUMNS" | "INNODB_INDEXES", "TABLE_ID") => Some(NameKind::TableId),

@@ -6,7 +6,7 @@ use super::cluster::{self, ListSlowQueries, ListStatements};
 use super::{Row, opt_string, string, timestamp_from_micros, uint};
 use crate::context::StatementContext;
 use rutile_monitor::slow_log::SlowLogEntry;
-use rutile_monitor::statements::{BUCKET_ENDS, SummaryReport, unix_micros};
+use rutile_monitor::statements::{BUCKET_ENDS, BUCKETS, SummaryReport, unix_micros};
 
 async fn summaries(ctx: &StatementContext) -> Vec<SummaryReport> {
     SummaryReport::merge(cluster::list_all(ListStatements, ctx).await)
@@ -23,7 +23,6 @@ pub async fn by_digest(ctx: &StatementContext) -> Vec<Row> {
         let totals = &summary.totals;
         let mut row = Row::from(names(&summary));
         row.push(opt_string(summary.digest.as_ref().map(|(_, text)| text.as_str())));
-        let zero = uint(0);
         let sums = [
             totals.count,
             totals.time,
@@ -38,13 +37,12 @@ pub async fn by_digest(ctx: &StatementContext) -> Vec<Row> {
             totals.rows_examined,
         ];
         row.extend(sums.map(uint));
-        // Temporary table, full join and range counters do not apply to Rutile.
-        row.extend(std::iter::repeat_n(zero.clone(), 6));
-        row.push(uint(totals.scans));
-        row.extend(std::iter::repeat_n(zero.clone(), 4));
-        row.push(uint(totals.scans));
+        // Joins, ranges, spills and the kinds of sorts are not counted.
+        let work =
+            [0, totals.tmp_tables, 0, 0, 0, 0, totals.scans, 0, 0, totals.rows_sorted, 0, totals.scans];
+        row.extend(work.map(uint));
         // CPU time, memory and secondary engine counters.
-        row.extend(std::iter::repeat_n(zero, 5));
+        row.extend(std::iter::repeat_n(uint(0), 5));
         row.extend(
             [totals.first_seen, totals.last_seen].map(|seen| timestamp_from_micros(unix_micros(seen))),
         );
@@ -59,22 +57,39 @@ pub async fn by_digest(ctx: &StatementContext) -> Vec<Row> {
     summaries(ctx).await.into_iter().map(row).collect()
 }
 
+/// Returns a row for each bucket of a latency histogram. Each starts with `names`.
+fn histogram(names: &[Datum], counts: &[u64]) -> Vec<Row> {
+    let total = counts.iter().sum::<u64>().max(1);
+    let (mut rows, mut low, mut cumulative) = (Vec::new(), 0, 0);
+    for (number, (count, end)) in counts.iter().zip(BUCKET_ENDS.iter()).enumerate() {
+        cumulative += *count;
+        let mut row = names.to_vec();
+        row.extend([number as u64, low, *end, *count, cumulative].map(uint));
+        row.push(Datum::Double(cumulative as f64 / total as f64));
+        rows.push(row);
+        low = *end;
+    }
+    rows
+}
+
 /// Returns the rows of `events_statements_histogram_by_digest`.
 pub async fn histograms(ctx: &StatementContext) -> Vec<Row> {
     let mut rows = Vec::new();
     for summary in summaries(ctx).await {
-        let totals = &summary.totals;
-        let (mut low, mut cumulative) = (0, 0);
-        for (number, (count, end)) in totals.buckets().zip(BUCKET_ENDS.iter()).enumerate() {
-            cumulative += count;
-            let mut row = Row::from(names(&summary));
-            row.extend([number as u64, low, *end, count, cumulative].map(uint));
-            row.push(Datum::Double(cumulative as f64 / totals.count as f64));
-            rows.push(row);
-            low = *end;
-        }
+        let counts: Vec<u64> = summary.totals.buckets().collect();
+        rows.extend(histogram(&names(&summary), &counts));
     }
     rows
+}
+
+/// Returns the rows of `events_statements_histogram_global`.
+pub async fn global_histogram(ctx: &StatementContext) -> Vec<Row> {
+    let summaries = summaries(ctx).await;
+    let mut counts = [0u64; BUCKETS];
+    for summary in summaries {
+        counts.iter_mut().zip(summary.totals.buckets()).for_each(|(total, count)| *total += count);
+    }
+    histogram(&[], &counts)
 }
 
 /// Returns the rows of `mysql.slow_log`.

@@ -5,10 +5,8 @@
 
 mod commands;
 
-use std::collections::BTreeSet;
 use std::ops::{Index, IndexMut};
 use std::sync::LazyLock;
-use std::time::Duration;
 
 use ahash::AHashMap;
 use rutile_expr::{ExecutionStage, IoTarget, TableIo};
@@ -69,6 +67,11 @@ static NAMES: LazyLock<Vec<String>> = LazyLock::new(|| {
     VARIANTS.iter().map(name).collect()
 });
 
+/// Returns the kind of statement that a `Com_*` counter counts, such as `create_table`.
+pub fn statement_kind(command: Option<Counter>) -> &'static str {
+    command.map_or("other", |command| NAMES[command as usize].trim_start_matches("Com_"))
+}
+
 /// Returns the names of MySQL's status variables for things that Rutile does not have. Their value is always 0.
 pub fn not_applicable() -> impl Iterator<Item = &'static str> {
     include_str!("not_applicable.txt").split_ascii_whitespace()
@@ -81,15 +84,15 @@ pub type TableIoCounts = AHashMap<IoTarget, TableIo>;
 #[derive(Debug, Clone)]
 pub struct StatusCounters {
     values: [u64; VARIANTS.len()],
-    /// Total execution time of the statements.
-    pub statement_time: Duration,
+    /// `Sort_rows` and `Created_tmp_tables` at the end of the last statement.
+    attributed: (u64, u64),
     pub table_io: TableIoCounts,
 }
 
 impl Default for StatusCounters {
     fn default() -> StatusCounters {
         let values = [0; VARIANTS.len()];
-        StatusCounters { values, statement_time: Duration::ZERO, table_io: TableIoCounts::default() }
+        StatusCounters { values, attributed: (0, 0), table_io: TableIoCounts::default() }
     }
 }
 
@@ -116,7 +119,6 @@ impl StatusCounters {
     /// Adds the counters of `other`, except for its table I/O.
     pub fn add_counters(&mut self, other: &StatusCounters) {
         self.values.iter_mut().zip(&other.values).for_each(|(total, value)| *total += value);
-        self.statement_time += other.statement_time;
     }
 
     /// Counts a statement that starts, whether a client or a stored program runs it.
@@ -136,7 +138,6 @@ impl StatusCounters {
 
     /// Counts a client's statement that has ended.
     pub fn count_execution(&mut self, execution: &Execution, uses_tables: bool) {
-        self.statement_time += execution.elapsed;
         let outcome = if execution.error == 0 { Counter::HandlerCommit } else { Counter::HandlerRollback };
         self[outcome] += u64::from(uses_tables);
         match execution.error {
@@ -163,44 +164,17 @@ impl StatusCounters {
         *self.table_io.entry(target).or_default() += io;
     }
 
+    /// Records in `execution` the sorted rows and temporary tables that were counted since the last call.
+    pub fn attribute_work(&mut self, execution: &mut Execution) {
+        let counted = (self[Counter::SortRows], self[Counter::CreatedTmpTables]);
+        let (rows_sorted, tmp_tables) = std::mem::replace(&mut self.attributed, counted);
+        (execution.rows_sorted, execution.tmp_tables) = (counted.0 - rows_sorted, counted.1 - tmp_tables);
+    }
+
     /// Takes over the work that the operators have counted in `stage`.
     pub fn collect(&mut self, stage: &ExecutionStage) {
         self[Counter::SortRows] += stage.take_sorted();
         stage.drain_io(|target, io| self.count_io(target, io));
-    }
-}
-
-/// The activity of all sessions of one user name.
-#[derive(Debug, Clone, Default, serde::Serialize, serde::Deserialize)]
-pub struct UserTotals {
-    pub statements: u64,
-    pub statement_time: Duration,
-    pub table_scans: u64,
-    pub current_connections: u64,
-    pub ended_connections: u64,
-    /// The hosts from which the user has connected.
-    pub hosts: BTreeSet<String>,
-}
-
-impl UserTotals {
-    /// Adds the user's activity on another server.
-    pub fn merge(&mut self, other: UserTotals) {
-        self.statements += other.statements;
-        self.statement_time += other.statement_time;
-        self.table_scans += other.table_scans;
-        self.current_connections += other.current_connections;
-        self.ended_connections += other.ended_connections;
-        self.hosts.extend(other.hosts);
-    }
-
-    /// Adds the counters of a session from `host`.
-    pub fn add(&mut self, host: &str, counters: &StatusCounters) {
-        self.statements += counters[Counter::Questions];
-        self.statement_time += counters.statement_time;
-        self.table_scans += counters[Counter::SelectScan];
-        if !self.hosts.contains(host) {
-            self.hosts.insert(host.to_owned());
-        }
     }
 }
 

@@ -172,7 +172,7 @@ pub enum ShowTarget {
         full: bool,
     },
     Engines,
-    /// `SHOW ENGINE name STATUS | MUTEX | LOGS`
+    /// `SHOW ENGINE {name | ALL} {STATUS | MUTEX | LOGS}`
     Engine {
         name: Ident,
         option: String,

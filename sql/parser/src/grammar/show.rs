@@ -128,8 +128,9 @@ impl Parser<'_> {
                 ShowTarget::Engines
             }
             "ENGINE" => {
-                let name = self.ident_or_string()?;
-                ShowTarget::Engine { name, option: self.upper_word()? }
+                let name = if self.eat_kw("ALL") { "ALL".to_owned() } else { self.ident_or_string()? };
+                let option = self.eat_any(&["STATUS", "MUTEX", "LOGS"]).ok_or_else(|| self.error())?;
+                ShowTarget::Engine { name, option: option.to_owned() }
             }
             "CHARSET" => ShowTarget::CharacterSet,
             "CHARACTER" | "CHAR" => {

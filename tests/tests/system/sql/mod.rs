@@ -23,6 +23,7 @@ mod rows_examined;
 mod servers;
 mod sessions;
 mod statistics;
+mod system_tables;
 mod timestamps;
 mod ttl;
 mod vector_index;

@@ -1,5 +1,7 @@
 //! Sessions on several SQL servers: connection ids, KILL and the monitoring tables.
 
+use std::process::{Command, Stdio};
+
 use anyhow::{Context, Result, ensure};
 use mysql_async::prelude::{FromRow, Queryable};
 use mysql_async::{BinlogStreamRequest, Conn, Opts, OptsBuilder};
@@ -13,6 +15,7 @@ use super::sessions::{error_code, wait_for_state};
 const NO_SUCH_THREAD: u16 = 1094;
 const KILL_DENIED: u16 = 1095;
 const UNREACHABLE: u16 = 1105;
+const TABLE_ACCESS_DENIED: u16 = 1142;
 
 async fn one<T: FromRow + Send + 'static>(conn: &mut Conn, query: &str) -> Result<T> {
     conn.query_first(query).await?.with_context(|| format!("no row: {query}"))
@@ -37,6 +40,7 @@ async fn sessions_of_all_servers_are_visible_on_each() -> Result<()> {
     kill_checks_privileges(&mut admin, db.ports.sql, second.port).await?;
     lock_waits_name_both_sessions(&mut admin, db.ports.sql, second.port).await?;
     summaries_are_summed(&mut admin, second.port).await?;
+    attributes_and_events_are_listed(&mut admin, db.ports.sql, second.port).await?;
     replica_has_one_dump(&mut admin, db.ports.sql, second.port).await?;
 
     let mut remote = connect(second.port, "").await?;
@@ -118,6 +122,36 @@ async fn summaries_are_summed(admin: &mut Conn, second: u16) -> Result<()> {
     ensure!(remote.query::<u8, _>(count).await? == [1]);
     admin.query_drop("TRUNCATE performance_schema.events_statements_summary_by_digest").await?;
     ensure!(remote.query::<u8, _>(count).await?.is_empty());
+    Ok(())
+}
+
+async fn attributes_and_events_are_listed(admin: &mut Conn, first: u16, second: u16) -> Result<()> {
+    admin.query_drop("CREATE USER named").await?;
+    // Unlike the driver, the command-line client sends attributes. It stays connected until its input ends.
+    let port = format!("-P{second}");
+    let arguments = ["--no-defaults", "-h127.0.0.1", port.as_str(), "-unamed"];
+    let mut client = Command::new("mysql").args(arguments).stdin(Stdio::piped()).spawn()?;
+    let named = "SELECT COUNT(*) FROM sys.session WHERE user LIKE 'named@%' AND program_name IS NOT NULL";
+    until_async("the attributes are listed", async || Ok(one::<u8>(admin, named).await? == 1)).await?;
+    let own = "SELECT COUNT(*) FROM performance_schema.session_account_connect_attrs WHERE attr_name = 'program_name'";
+    for (user, expected) in [("named", 1), ("other", 0)] {
+        let mut conn = connect_as(user, first).await?;
+        ensure!(one::<u8>(&mut conn, own).await? == expected, "{user}");
+        let denied = error_code(&mut conn, "SELECT * FROM performance_schema.session_connect_attrs").await?;
+        ensure!(denied == TABLE_ACCESS_DENIED);
+    }
+    drop(client.stdin.take());
+    client.wait()?;
+    let total = "SELECT total_connections FROM performance_schema.accounts WHERE user = 'named'";
+    ensure!(one::<u8>(admin, total).await? == 2);
+
+    let mut remote = connect(second, "test").await?;
+    for statement in ["BEGIN", "DELETE FROM t", "ROLLBACK"] {
+        remote.query_drop(statement).await?;
+    }
+    let last = format!("SELECT last_statement, trx_state FROM sys.session WHERE conn_id = {}", remote.id());
+    let (statement, state): (String, String) = one(admin, &last).await?;
+    ensure!(statement == "ROLLBACK" && state == "ROLLED BACK", "{statement} {state}");
     Ok(())
 }
 

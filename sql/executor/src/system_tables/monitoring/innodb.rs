@@ -1,17 +1,23 @@
-//! The `INNODB_*` tables that describe tables, columns, indexes and foreign keys, and `INNODB_METRICS`.
+//! The `INNODB_*` tables that describe tables, columns, indexes and foreign keys, their statistics, and `INNODB_METRICS`.
 
-use rutile_catalog::model::{ForeignKeyInfo, IndexInfo, IndexKind, ReferentialAction, TableInfo, TableKind};
+use rutile_catalog::estimate::Detail;
+use rutile_catalog::model::{
+    DatabaseInfo, ForeignKeyInfo, IndexInfo, IndexKind, ReferentialAction, TableInfo, TableKind,
+};
+use rutile_error::Result;
 use rutile_expr::types::field_type::Family;
 use rutile_expr::types::{Datum, FieldType, MysqlType};
 
 use super::NamedRow;
 use crate::context::StatementContext;
 use crate::system_tables::request::TableRequest;
-use crate::system_tables::{string, uint};
+use crate::system_tables::{next_auto_id, sizes, string, timestamp_from_micros, uint};
 use rutile_planner::context::VariableScope;
 
 /// InnoDB counts the columns `DB_ROW_ID`, `DB_TRX_ID` and `DB_ROLL_PTR` in `N_COLS`.
 const HIDDEN_COLUMNS: usize = 3;
+/// The unit in which InnoDB's statistics give sizes.
+const PAGE_BYTES: u64 = 16 << 10;
 /// Number of low bits of an `INDEX_ID` that identify the index within its table.
 pub const INDEX_ID_BITS: u32 = 20;
 
@@ -171,6 +177,96 @@ pub fn indexes(request: &TableRequest<'_>) -> Vec<NamedRow> {
                 ("TYPE", Datum::Int(flags)),
                 ("N_FIELDS", Datum::Int(index.columns.len() as i64)),
             ]);
+        }
+    }
+    rows
+}
+
+/// Returns the base tables, each with its estimated number of rows and, if the query reads one of `size_columns`, of pages
+/// of rows and of index entries.
+async fn sized_tables<'a>(
+    request: &TableRequest<'a>,
+    size_columns: [&str; 2],
+) -> Result<Vec<(&'a DatabaseInfo, &'a TableInfo, [Datum; 3])>> {
+    let reads_sizes = request.reads(size_columns[0]) || request.reads(size_columns[1]);
+    let detail = if reads_sizes { Detail::IndexBytes } else { Detail::Rows };
+    let tables: Vec<&TableInfo> = request.tables().map(|(_, table)| table).collect();
+    let estimates = sizes(&tables, detail, request.ctx).await?;
+    let pages = |bytes: Datum| uint(bytes.as_u64().unwrap_or(0).div_ceil(PAGE_BYTES));
+    let mut sized = Vec::new();
+    for ((database, table), [rows, _, data_bytes, index_bytes]) in request.tables().zip(estimates) {
+        if table.kind == TableKind::Base {
+            sized.push((database, table, [rows, pages(data_bytes), pages(index_bytes)]));
+        }
+    }
+    Ok(sized)
+}
+
+/// Returns the rows of `INNODB_TABLESTATS`.
+///
+/// # Errors
+///
+/// Fails if a table cannot be sampled or its AUTO_INCREMENT value cannot be read.
+pub async fn table_status(request: &TableRequest<'_>) -> Result<Vec<NamedRow>> {
+    let tables = sized_tables(request, ["CLUST_INDEX_SIZE", "OTHER_INDEX_SIZE"]).await?;
+    let mut rows = Vec::new();
+    for (database, table, [count, data_pages, index_pages]) in tables {
+        let needs_auto_id = table.auto_column().is_some() && request.reads("AUTOINC");
+        let auto_id = if needs_auto_id { next_auto_id(table, request.ctx).await?.max(1) } else { 0 };
+        rows.push(vec![
+            ("TABLE_ID", uint(table.id.0 as u64)),
+            ("NAME", string(format!("{}/{}", database.name, table.name))),
+            ("STATS_INITIALIZED", string("Initialized")),
+            ("NUM_ROWS", count),
+            ("CLUST_INDEX_SIZE", data_pages),
+            ("OTHER_INDEX_SIZE", index_pages),
+            ("AUTOINC", uint(auto_id)),
+        ]);
+    }
+    Ok(rows)
+}
+
+/// Returns the columns that `mysql.innodb_table_stats` and `mysql.innodb_index_stats` share.
+fn statistics_row(database: &DatabaseInfo, table: &TableInfo, ctx: &StatementContext) -> NamedRow {
+    vec![
+        ("database_name", string(&database.name)),
+        ("table_name", string(&table.name)),
+        ("last_update", timestamp_from_micros(ctx.eval.now_micros / 1_000_000 * 1_000_000)),
+    ]
+}
+
+/// Returns the rows of `mysql.innodb_table_stats`.
+///
+/// # Errors
+///
+/// Fails if a table cannot be sampled.
+pub async fn table_statistics(request: &TableRequest<'_>) -> Result<Vec<NamedRow>> {
+    let tables = sized_tables(request, ["clustered_index_size", "sum_of_other_index_sizes"]).await?;
+    let rows = tables.into_iter().map(|(database, table, values)| {
+        let mut row = statistics_row(database, table, request.ctx);
+        row.extend(["n_rows", "clustered_index_size", "sum_of_other_index_sizes"].into_iter().zip(values));
+        row
+    });
+    Ok(rows.collect())
+}
+
+/// Returns the rows of `mysql.innodb_index_stats`: the number of distinct values of each prefix of an index.
+pub fn index_statistics(request: &TableRequest<'_>) -> Vec<NamedRow> {
+    let (ctx, mut rows) = (request.ctx, Vec::new());
+    for (database, table) in request.tables() {
+        for index in table.indexes.iter().filter(|index| index.state.is_public()) {
+            let mut prefix: Vec<&str> = Vec::new();
+            for (position, part) in index.columns.iter().enumerate() {
+                prefix.push(&table.columns[part.offset].name);
+                let mut row = statistics_row(database, table, ctx);
+                row.extend([
+                    ("index_name", string(&index.name)),
+                    ("stat_name", string(format!("n_diff_pfx{:02}", position + 1))),
+                    ("stat_value", uint(ctx.statistics.cardinality(table, index, position))),
+                    ("stat_description", string(prefix.join(","))),
+                ]);
+                rows.push(row);
+            }
         }
     }
     rows

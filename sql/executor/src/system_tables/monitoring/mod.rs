@@ -5,9 +5,12 @@
 //! NULL, or 0 or empty if they cannot be NULL.
 
 mod engine_status;
+mod events;
 mod innodb;
 mod locks;
 mod sessions;
+mod setup;
+mod summaries;
 mod table_io;
 
 use rutile_auth::GlobalPrivilege as Global;
@@ -16,6 +19,7 @@ use rutile_expr::types::Datum;
 
 pub use self::engine_status::{deadlock_report, engine_status};
 pub(super) use self::innodb::INDEX_ID_BITS;
+pub use self::setup::performance_schema_status;
 pub use self::table_io::IoCounts;
 use super::request::TableRequest;
 use super::{Row, string, uint};
@@ -26,18 +30,24 @@ use rutile_error::Result;
 /// The values of some columns of a row, by column name.
 type NamedRow = Vec<(&'static str, Datum)>;
 
-const PICOS_PER_MS: u64 = 1_000_000_000;
+/// The name of the thread instrument of all connections.
+const THREAD_INSTRUMENT: &str = "thread/sql/one_connection";
+/// The name of the memory instrument of sessions and their statements.
+const MEMORY_INSTRUMENT: &str = "memory/sql/session";
 
 /// Returns the rows of a monitoring table. A table for something that Rutile does not have is empty.
 ///
 /// # Errors
 ///
-/// Fails if the table needs the PROCESS privilege and the account lacks it, or if PD is unreachable.
+/// Fails if the table needs a global privilege that the account lacks, or if the cluster is unreachable.
 pub async fn rows(request: &TableRequest<'_>) -> Result<Vec<Row>> {
     let (table, ctx) = (request.system, request.ctx);
     let describes_innodb = table.name.starts_with("INNODB_") && table.name != "INNODB_FT_DEFAULT_STOPWORD";
     if describes_innodb || table.name == "rutile_lock_waits" {
         ctx.environment.security_context().check_global(&[Global::PROCESS])?;
+    }
+    if table.name == "log_status" {
+        ctx.environment.security_context().check_global(&[Global::BACKUP_ADMIN])?;
     }
     let rows = match table.name.as_str() {
         "INNODB_TRX" => locks::Snapshot::of_transactions(ctx).await?.transactions(),
@@ -52,19 +62,34 @@ pub async fn rows(request: &TableRequest<'_>) -> Result<Vec<Row>> {
         "INNODB_FOREIGN" => innodb::foreign_keys(request),
         "INNODB_FOREIGN_COLS" => innodb::foreign_key_columns(request),
         "INNODB_FT_DEFAULT_STOPWORD" => DEFAULT_STOPWORDS.map(|word| vec![("value", string(word))]).into(),
+        "INNODB_TABLESTATS" => innodb::table_status(request).await?,
+        "innodb_table_stats" => innodb::table_statistics(request).await?,
+        "innodb_index_stats" => innodb::index_statistics(request),
         "INNODB_METRICS" => innodb::metrics(ctx),
         "threads" => sessions::threads(ctx).await,
         "processlist" => sessions::process_list(ctx).await,
-        "events_statements_current" => sessions::statements(ctx).await,
-        "events_transactions_current" => sessions::transactions(ctx).await,
+        "session_connect_attrs" => sessions::attributes(false, ctx).await,
+        "session_account_connect_attrs" => sessions::attributes(true, ctx).await,
+        "socket_instances" => sessions::sockets(ctx).await,
         "user_variables_by_thread" => sessions::user_variables(ctx).await,
-        "users" => sessions::users(ctx).await,
-        "rutile_user_summary" => sessions::user_summary(ctx).await?,
-        "setup_instruments" => sessions::instruments(),
-        "setup_consumers" => sessions::consumers(),
+        "variables_by_thread" => sessions::variables(ctx).await,
+        "events_statements_current" => events::statements(false, ctx).await,
+        "events_statements_history" => events::statements(true, ctx).await,
+        "events_transactions_current" => events::transactions(false, ctx).await,
+        "events_transactions_history" => events::transactions(true, ctx).await,
+        "prepared_statements_instances" => events::prepared_statements(ctx).await,
+        "setup_actors" => setup::actors(),
+        "setup_consumers" => setup::consumers(),
+        "setup_instruments" => setup::instruments(),
+        "setup_objects" => setup::objects(),
+        "setup_threads" => setup::threads(),
+        "performance_timers" => setup::timers(),
+        "tls_channel_status" => setup::tls_channels(ctx),
+        "variables_info" => setup::variable_sources(ctx),
         "table_io_waits_summary_by_table" => table_io::by_table(request).await,
         "table_io_waits_summary_by_index_usage" => table_io::by_index(request).await,
-        _ => Vec::new(),
+        "objects_summary_global_by_type" => table_io::by_object(request).await,
+        name => summaries::rows(name, ctx).await,
     };
     Ok(rows.into_iter().map(|row| complete(table, row)).collect())
 }

@@ -70,6 +70,15 @@ pub async fn by_table(request: &TableRequest<'_>) -> Vec<NamedRow> {
     rows.collect()
 }
 
+/// Returns the rows of `objects_summary_global_by_type`.
+pub async fn by_object(request: &TableRequest<'_>) -> Vec<NamedRow> {
+    let mut rows = by_table(request).await;
+    for row in &mut rows {
+        row.retain(|(column, _)| column.starts_with("OBJECT_") || *column == "COUNT_STAR");
+    }
+    rows
+}
+
 /// Returns the rows of `table_io_waits_summary_by_index_usage`. As in MySQL, inserts belong to no index. The other
 /// operations on rows belong to the clustered index, if there is one.
 pub async fn by_index(request: &TableRequest<'_>) -> Vec<NamedRow> {
