@@ -12,6 +12,7 @@ mod file;
 mod follow;
 mod foreign;
 mod load;
+pub mod mariadb;
 mod names;
 mod parquet;
 mod progress;
