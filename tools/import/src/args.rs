@@ -24,12 +24,21 @@ pub struct ServerArgs {
 /// Supported dump formats.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub enum Dialect {
-    /// mysqldump, mydumper
+    /// mysqldump, mariadb-dump, mydumper
     Mysql,
+    /// As mysql, for a dump of MariaDB that is not recognized as one
+    Mariadb,
     /// pg_dump, as plain text
     Postgres,
     /// .dump of sqlite3
     Sqlite,
+}
+
+impl Dialect {
+    /// Returns whether the dumps are MySQL's or MariaDB's.
+    pub fn is_mysql_family(self) -> bool {
+        matches!(self, Dialect::Mysql | Dialect::Mariadb)
+    }
 }
 
 /// Options of `rutile import`.

@@ -1,8 +1,9 @@
 //! `rutile import`: loads dumps and data files into a server over the MySQL protocol.
 //!
-//! DDL statements run unchanged. Rows, whether from INSERT statements or from data files, become one LOAD
-//! DATA LOCAL statement per table, which the server runs as a bulk load if the table is empty. Several tables
-//! are imported concurrently. Each is imported atomically and then recorded in the checkpoint.
+//! MySQL's DDL statements run unchanged, and [MariaDB's](mariadb) are translated. Rows, whether from INSERT
+//! statements or from data files, become one LOAD DATA LOCAL statement per table, which the server runs as a bulk
+//! load if the table is empty. Several tables are imported concurrently. Each is imported atomically and then
+//! recorded in the checkpoint.
 
 pub mod args;
 mod checkpoint;
@@ -31,11 +32,12 @@ use futures::{StreamExt, TryStreamExt, stream};
 
 use self::checkpoint::Checkpoint;
 use self::load::TableLoad;
+use self::mariadb::dump::DumpPlan;
 use self::names::SourceNames;
 use self::progress::ImportProgress;
 use self::script::DumpRunner;
 use self::sources::Sources;
-use crate::args::{Dialect, ImportArgs};
+use crate::args::ImportArgs;
 use crate::error::Result;
 use crate::remote::RemoteServer;
 
@@ -46,6 +48,7 @@ pub struct Import {
     jobs: usize,
     progress: ImportProgress,
     checkpoint: Checkpoint,
+    plan: DumpPlan,
     /// The databases, tables and views that exist or that the dumps have defined so far.
     names: SourceNames,
     /// The databases that the dumps have selected so far, and the tables into which they have inserted.
@@ -76,7 +79,7 @@ impl Import {
             self.run_file(database, std::slice::from_ref(path)).await?;
         }
         for path in &sources.dumps {
-            if self.args.dialect != Dialect::Mysql {
+            if !self.args.dialect.is_mysql_family() {
                 Box::pin(foreign::load(self, path, self.args.dialect)).await?;
                 continue;
             }
@@ -100,7 +103,7 @@ impl Import {
     async fn run_file(self: &Arc<Self>, database: &str, files: &[PathBuf]) -> Result<()> {
         let mut script = DumpRunner::new(self, database).await?;
         for path in files {
-            script.run(path).await?;
+            script.run(path, database).await?;
         }
         script.finish().await
     }
@@ -127,6 +130,7 @@ pub async fn run(args: &ImportArgs) -> Result<()> {
     for file in sources.files() {
         progress.expect_bytes(file.metadata().map_or(0, |metadata| metadata.len()));
     }
+    let plan = DumpPlan::check(&sources, args, &progress)?;
     let names = SourceNames::of_target(&server).await?;
     let checkpoint = Checkpoint::open(args.checkpoint.clone(), &args.sources, names.case)?;
     let is_resumed = checkpoint.count() > 0;
@@ -145,6 +149,7 @@ pub async fn run(args: &ImportArgs) -> Result<()> {
         jobs,
         progress,
         checkpoint,
+        plan,
         names,
         used_names,
         is_resumed,

@@ -14,12 +14,15 @@ use super::load::{
     CHUNK_BYTES, PendingLoads, TRIGGERS_OFF, TableLoad, TableName, column_encodings, connect_like,
     disable_triggers, statement,
 };
+use super::mariadb::SESSION_SETUP;
+use super::mariadb::dump::DumpTranslator;
 use super::sql_reader::{DumpItem, SqlReader};
 use super::values::{ParsedRow, row};
 use crate::error::{Error, Result};
 use crate::remote::client_error;
 
 const ER_TRG_ALREADY_EXISTS: u16 = 1359;
+const ER_CANNOT_USER: u16 = 1396;
 
 /// Runs a dump on one control connection.
 pub struct DumpRunner {
@@ -62,20 +65,32 @@ impl DumpRunner {
         let mut control = import.server.connect(database).await?;
         // This needs a privilege, whose absence matters only when a table with triggers is loaded.
         let _ = control.query_drop(TRIGGERS_OFF).await;
+        if import.plan.needs_setup {
+            control.query_drop(SESSION_SETUP).await?;
+        }
         Ok(DumpRunner { import: Arc::clone(import), control, load: None, pending: PendingLoads::default() })
     }
 
-    /// Runs a file.
+    /// Runs a file whose default database is `database`.
     ///
     /// # Errors
     ///
     /// Fails if the file cannot be read or parsed, or a statement fails.
-    pub async fn run(&mut self, path: &Path) -> Result<()> {
+    pub async fn run(&mut self, path: &Path, database: &str) -> Result<()> {
         let mut text = SqlReader::open(path, &self.import.progress)?;
+        let mut translator = self.import.plan.translator(path, database, &mut text)?;
         loop {
             let result = match text.next()? {
                 DumpItem::End => return Ok(()),
-                DumpItem::Statement(statement) => self.execute(&statement).await,
+                DumpItem::Statement(statement) => match &mut translator {
+                    Some(translator) => self.execute_translated(&statement, translator, &mut text).await,
+                    None => self.execute(&statement).await,
+                },
+                DumpItem::Rows { table, .. }
+                    if translator.as_ref().is_some_and(|it| it.skips_rows(&table)) =>
+                {
+                    text.skip_rows()
+                }
                 DumpItem::Rows { table, columns, replaces } => {
                     self.rows(&mut text, table, columns, replaces).await
                 }
@@ -98,6 +113,20 @@ impl DumpRunner {
     async fn finish_loads(&mut self) -> Result<()> {
         self.end_load().await?;
         self.pending.wait_until(0).await
+    }
+
+    async fn execute_translated(
+        &mut self,
+        statement: &[u8],
+        translator: &mut DumpTranslator,
+        text: &mut SqlReader,
+    ) -> Result<()> {
+        let translation =
+            translator.translate(statement, text).map_err(|error| Error::Import(error.to_string()))?;
+        for statement in &translation.statements {
+            self.execute(statement).await?;
+        }
+        Ok(())
     }
 
     async fn execute(&mut self, statement: &[u8]) -> Result<()> {
@@ -134,9 +163,9 @@ impl DumpRunner {
             StatementKind::Other => self.finish_loads().await?,
         }
         match self.control.query_drop(statement).await {
-            // A table that an earlier run imported has kept its triggers.
+            // The triggers of the tables that an earlier run imported still exist, and so do the accounts.
             Err(mysql_async::Error::Server(error))
-                if error.code == ER_TRG_ALREADY_EXISTS && self.import.is_resumed =>
+                if matches!(error.code, ER_TRG_ALREADY_EXISTS | ER_CANNOT_USER) && self.import.is_resumed =>
             {
                 Ok(())
             }
@@ -276,7 +305,8 @@ fn classify(statement: &[u8]) -> StatementKind {
     match (words.first().map(String::as_str), object) {
         (Some("lock" | "unlock"), _) => StatementKind::Ignored,
         (Some("alter"), _) if has("keys") && (has("disable") || has("enable")) => StatementKind::Ignored,
-        (Some("set" | "use"), _) => StatementKind::Setting,
+        // MariaDB 11 writes COMMIT after each table. The loads commit on their own connections.
+        (Some("set" | "use" | "commit"), _) => StatementKind::Setting,
         (verb, Some(object)) if !name.is_empty() => {
             StatementKind::Definition { object, name, creates: verb == Some("create") }
         }

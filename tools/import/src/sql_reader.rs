@@ -40,6 +40,8 @@ pub struct SqlReader {
     eof: bool,
     /// Statement delimiter, which the client command DELIMITER changes.
     delimiter: Vec<u8>,
+    /// Whether a backslash escapes a quote in the statements that follow, which depends on their `sql_mode`.
+    pub backslash_escapes: bool,
 }
 
 /// The next item in a SQL file.
@@ -68,7 +70,17 @@ impl SqlReader {
         let has_programs = name.contains("-schema-post.") || name.contains("-schema-triggers.");
         let delimiter = if has_programs { b";\n".to_vec() } else { b";".to_vec() };
         let (path, buffer) = (path.to_owned(), Vec::new());
-        Ok(SqlReader { path, file, buffer, offset: 0, line: 1, statement_line: 1, eof: false, delimiter })
+        Ok(SqlReader {
+            path,
+            file,
+            buffer,
+            offset: 0,
+            line: 1,
+            statement_line: 1,
+            eof: false,
+            delimiter,
+            backslash_escapes: true,
+        })
     }
 
     /// Returns the location at which the last statement started.
@@ -175,6 +187,25 @@ impl SqlReader {
         Ok(statement)
     }
 
+    /// Consumes the rest of an INSERT statement, without holding it in memory.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the file cannot be read.
+    pub fn skip_rows(&mut self) -> Result<()> {
+        loop {
+            let (mut tokens, mut consumed, mut is_done) = (self.tokens(0), 0, false);
+            while !is_done && let Some((token, end)) = tokens.next_complete() {
+                (consumed, is_done) = (end, token.kind == Tok::Semicolon || end == self.rest().len());
+            }
+            self.advance(consumed);
+            if is_done {
+                return Ok(());
+            }
+            self.fill()?;
+        }
+    }
+
     fn skip_blanks(&mut self) -> Result<()> {
         loop {
             let blank = self.rest().iter().take_while(|byte| byte.is_ascii_whitespace()).count();
@@ -211,7 +242,8 @@ impl SqlReader {
 
     /// Returns the offsets at which the statement ends and the next one starts.
     fn end_of_statement(&self) -> Option<(usize, usize)> {
-        let mut tokens = self.tokens(0);
+        let lexer = Lexer::new(self.rest(), false, self.backslash_escapes);
+        let mut tokens = Tokens { lexer, text: self.rest(), eof: self.eof };
         loop {
             let (token, _) = tokens.next_complete()?;
             // A delimiter such as `$$` can be part of a word, as in `END$$`.

@@ -7,6 +7,7 @@ mod containers;
 mod deploy;
 mod export;
 mod import_follow;
+mod import_mariadb;
 mod late_commit;
 mod machines;
 mod maintenance;

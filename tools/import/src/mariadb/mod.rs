@@ -11,6 +11,7 @@ mod accounts;
 mod alter;
 mod collations;
 mod columns;
+pub(crate) mod dump;
 mod expressions;
 mod head;
 mod keys;
