@@ -196,11 +196,14 @@ fn prefix_length(column: &ColumnInfo, length: Option<u64>) -> Result<Option<u32>
             Ok(None)
         };
     };
-    if !ty.is_string() {
-        return Err(Error::WrongSubKey);
-    }
     if length == 0 {
         return Err(Error::KeyPartZero { column: column.name.clone() });
+    }
+    if let Some(bytes) = ty.storage_bytes() {
+        // The prefix must be the whole value. For an ENUM or SET, it counts characters.
+        let char_bytes = if ty.has_charset() { ty.collation.charset().char_bytes_max() } else { 1 };
+        let is_whole = length.saturating_mul(u64::from(char_bytes)) == u64::from(bytes);
+        return if is_whole { Ok(None) } else { Err(Error::WrongSubKey) };
     }
     if ty.is_blob() {
         return match u32::try_from(length) {

@@ -457,6 +457,32 @@ impl FieldType {
         self.display_length().saturating_mul(char_bytes)
     }
 
+    /// Returns the size of a value in MySQL's rows and keys, or `None` for strings and JSON. See "Data Type Storage
+    /// Requirements" in the MySQL manual.
+    #[must_use]
+    pub fn storage_bytes(&self) -> Option<u32> {
+        use MysqlType as T;
+        let decimal_bytes = |digits: u32| digits / 9 * 4 + (digits % 9).div_ceil(2);
+        let decimals = u32::from(self.decimals);
+        let members = self.elems.as_ref().map_or(0, |members| members.len() as u32);
+        Some(match self.tp {
+            T::Tiny | T::Year => 1,
+            T::Short => 2,
+            T::Int24 | T::Date => 3,
+            T::Long | T::Float => 4,
+            T::LongLong | T::Double => 8,
+            T::Decimal => decimal_bytes(self.flen.saturating_sub(decimals)) + decimal_bytes(decimals),
+            T::Bit => self.flen.div_ceil(8),
+            T::Time => 3 + decimals.div_ceil(2),
+            T::Timestamp => 4 + decimals.div_ceil(2),
+            T::DateTime => 5 + decimals.div_ceil(2),
+            T::Enum => 1 + u32::from(members > 255),
+            T::Set if members > 32 => 8,
+            T::Set => members.div_ceil(8),
+            _ => return None,
+        })
+    }
+
     fn enum_display_length(&self) -> u32 {
         let elems = self.elems.as_deref().unwrap_or_default();
         let lengths = elems.iter().map(|e| e.chars().count() as u32);

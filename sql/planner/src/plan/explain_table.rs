@@ -623,32 +623,16 @@ fn part_bytes(table: &TableInfo, part: &IndexColumnInfo) -> u32 {
     value_bytes(column.key_type(), part.prefix) + u32::from(!column.ty.not_null)
 }
 
-/// Returns the size of a value in MySQL's key format. See "Data Type Storage Requirements" in the MySQL manual.
+/// Returns the size of a value in MySQL's key format.
 fn value_bytes(ty: &FieldType, prefix: Option<u32>) -> u32 {
-    use MysqlType as T;
-    let decimal_bytes = |digits: u32| digits / 9 * 4 + (digits % 9).div_ceil(2);
-    let decimals = u32::from(ty.decimals);
-    let members = ty.elems.as_ref().map_or(0, |members| members.len() as u32);
-    match ty.tp {
+    match ty.storage_bytes() {
+        Some(bytes) => bytes,
         // A bounding rectangle and its length.
-        T::Geometry => 34,
-        T::Tiny | T::Year => 1,
-        T::Short => 2,
-        T::Int24 | T::Date => 3,
-        T::Long | T::Float => 4,
-        T::LongLong | T::Double => 8,
-        T::Decimal => decimal_bytes(ty.flen.saturating_sub(decimals)) + decimal_bytes(decimals),
-        T::Bit => ty.flen.div_ceil(8),
-        T::Time => 3 + decimals.div_ceil(2),
-        T::Timestamp => 4 + decimals.div_ceil(2),
-        T::DateTime => 5 + decimals.div_ceil(2),
-        T::Enum => 1 + u32::from(members > 255),
-        T::Set if members > 32 => 8,
-        T::Set => members.div_ceil(8),
+        None if ty.is_geometry() => 34,
         // A value of variable length has a two-byte length prefix. No key is longer than 65,535 characters.
-        _ => {
+        None => {
             let chars = prefix.unwrap_or(ty.flen).min(u32::from(u16::MAX));
-            chars * ty.collation.charset().char_bytes_max() + if ty.tp == T::Char { 0 } else { 2 }
+            chars * ty.collation.charset().char_bytes_max() + if ty.tp == MysqlType::Char { 0 } else { 2 }
         }
     }
 }
