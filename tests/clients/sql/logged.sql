@@ -88,6 +88,12 @@ SET sql_generate_invisible_primary_key = OFF;
 INSERT INTO generated_key VALUES (1), (2);
 UPDATE generated_key SET a = a + 1;
 
+-- Settings that change a definition. The replica must have them too.
+SET explicit_defaults_for_timestamp = OFF;
+CREATE TABLE implicit_times (id INT PRIMARY KEY, changed TIMESTAMP);
+INSERT INTO implicit_times VALUES (1, NULL);
+SET explicit_defaults_for_timestamp = ON;
+
 -- Geometry columns, with a SPATIAL index.
 CREATE TABLE shapes (id INT PRIMARY KEY, p POINT NOT NULL SRID 4326, g GEOMETRY, c GEOMCOLLECTION, SPATIAL KEY (p));
 INSERT INTO shapes VALUES (1, ST_GeomFromText('POINT(0 0)', 4326), LineString(Point(0, 0), Point(2, 2)), GeomCollection()),

@@ -21,6 +21,7 @@ use crate::definition::column;
 use crate::definition::column::BuiltColumn;
 use crate::definition::create_table::COLUMNS_MAX;
 use crate::definition::foreign_key::ForeignKeyDef;
+use crate::definition::timestamp::{self, Origin};
 
 /// Applies a column action to the target definition.
 ///
@@ -151,12 +152,8 @@ fn add(
             ColumnDefault::Null
         }
         ColumnDefault::None => ColumnDefault::implicit(&info.ty),
-        ColumnDefault::CurrentTimestamp => {
-            let now = rutile_catalog::table::constraint::now(&ctx.eval, &info.ty)?;
-            let (constant, instant) = info.constant_default(now, &ctx.eval.time_zone);
-            info.utc_origin_default = instant;
-            constant
-        }
+        // `add_timestamp_defaults` replaces this.
+        ColumnDefault::CurrentTimestamp => ColumnDefault::Null,
         ColumnDefault::Expr(_) => {
             computed = Some(DdlAlgorithm::Copy);
             ColumnDefault::Null
@@ -174,6 +171,48 @@ fn add(
         altered.require_rebuild(DdlAlgorithm::Copy);
     }
     key_attributes(altered, &built)
+}
+
+/// Gives TIMESTAMP columns their implicit defaults, which depend on the final order of the columns. Existing rows get the
+/// statement's time in each added column whose default is `CURRENT_TIMESTAMP`.
+///
+/// # Errors
+///
+/// Fails as [`timestamp::add_defaults`] does.
+pub fn add_timestamp_defaults(
+    altered: &mut AlteredTable,
+    actions: &[AlterAction],
+    ctx: &StatementContext,
+) -> Result<()> {
+    use AlterAction as A;
+    // MySQL does not read the definition for these actions.
+    if actions
+        .iter()
+        .all(|action| matches!(action, A::RenameTable(_) | A::Keys { .. } | A::Algorithm(_) | A::Lock(_)))
+    {
+        return Ok(());
+    }
+    let origin = |info: &ColumnInfo| {
+        let declares = |action: &AlterAction| match action {
+            A::AddColumn { column, .. } | A::ModifyColumn { column, .. } | A::ChangeColumn { column, .. } => {
+                column.name == info.name
+            }
+            _ => false,
+        };
+        if actions.iter().any(declares) { Origin::Declared } else { Origin::Kept }
+    };
+    let first_added = altered.old.next_column_id;
+    edit_columns(&mut altered.table, |columns| {
+        timestamp::add_defaults(columns, origin, &ctx.eval)?;
+        for column in columns {
+            if column.id.0 >= first_added.0 && column.default == ColumnDefault::CurrentTimestamp {
+                let now = constraint::now(&ctx.eval, &column.ty)?;
+                (column.origin_default, column.utc_origin_default) =
+                    column.constant_default(now, &ctx.eval.time_zone);
+            }
+        }
+        Ok(())
+    })
 }
 
 /// Returns the definition that new statements see, without the objects that a running change is adding or

@@ -45,7 +45,8 @@ pub fn build(def: &ColumnDef, id: ColumnId, table: Collation, ctx: &EvalContext)
         ColumnOption::Collate(name) => Some(name.as_str()),
         _ => None,
     });
-    let ty = column_type(def, collate, table, ctx)?;
+    let mut ty = column_type(def, collate, table, ctx)?;
+    ty.not_null |= ty.is_timestamp() && !ctx.explicit_defaults_for_timestamp;
     let mut column = BuiltColumn {
         info: ColumnInfo {
             auto_increment: def.ty.name == TypeName::Serial,

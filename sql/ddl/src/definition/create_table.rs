@@ -16,6 +16,7 @@ use rutile_parser::ast::{
 
 use super::column::{self, BuiltColumn};
 use super::foreign_key::{self, ForeignKeyContext, ForeignKeyDef};
+use super::timestamp::{self, Origin};
 use super::{
     auto_random, check, comment, generated_key, index, index_kind, key_expr, partition, table_options, ttl,
 };
@@ -88,6 +89,11 @@ pub fn build_with(
     make_primary_not_null(&mut columns, &defs)?;
     let mut next_column_id = ColumnId(columns.len() as i64 + 1);
     let mut columns: Vec<_> = columns.into_iter().map(|column| column.info).collect();
+    let origin = |column: &ColumnInfo| match create.columns.iter().any(|def| def.name == column.name) {
+        true => Origin::Declared,
+        false => Origin::Selected,
+    };
+    timestamp::add_defaults(&mut columns, origin, &ctx.eval)?;
     if columns.iter().all(|column| column.invisible) {
         return Err(Error::TableMustHaveVisibleColumn);
     }

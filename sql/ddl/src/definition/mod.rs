@@ -15,4 +15,5 @@ pub(crate) mod index_kind;
 pub(crate) mod key_expr;
 pub(crate) mod partition;
 pub(crate) mod table_options;
+pub(crate) mod timestamp;
 pub(crate) mod ttl;

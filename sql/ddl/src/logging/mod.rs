@@ -205,7 +205,7 @@ fn in_session(sql: String, schema: &InfoSchema, ctx: &StatementContext) -> Logge
         invoker: Some((account.user, account.host)),
         connection_id: ctx.connection_id as u32,
         foreign_key_checks: ctx.settings.foreign_key_checks,
-        explicit_defaults_for_timestamp: generated_key::is_on(ctx, "explicit_defaults_for_timestamp"),
+        explicit_defaults_for_timestamp: ctx.eval.explicit_defaults_for_timestamp,
         contents: Vec::new(),
     }
 }

@@ -305,6 +305,7 @@ impl Frame {
             max_allowed_packet: settings.max_allowed_packet,
             default_week_format: settings.default_week_format,
             time_names: settings.plan.time_names,
+            explicit_defaults_for_timestamp: settings.explicit_defaults_for_timestamp,
             cipher_mode: settings.cipher_mode,
             spatial_systems: schema.spatial_systems().clone(),
             killed: Arc::clone(&self.state.connection.killed),

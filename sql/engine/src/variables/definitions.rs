@@ -221,7 +221,7 @@ pub const VARIABLES: &[Variable] = &[
     ),
     // Matches the advertised MySQL version, as tools expect.
     both("explain_json_format_version", UInt(1, 2), "1"),
-    both("explicit_defaults_for_timestamp", FixedBool, "ON"),
+    both("explicit_defaults_for_timestamp", Bool, "ON"),
     session("external_user", Text, ""),
     global("flush", Bool, "OFF"),
     global("flush_time", UInt(0, YEAR_SECONDS), "0"),

@@ -441,6 +441,8 @@ pub struct SessionSettings {
     pub div_precision_increment: u8,
     /// `default_week_format`
     pub default_week_format: u8,
+    /// `explicit_defaults_for_timestamp`
+    pub explicit_defaults_for_timestamp: bool,
     /// `block_encryption_mode`
     pub cipher_mode: CipherMode,
     /// `max_error_count`
@@ -660,6 +662,7 @@ fn derive_settings(get: &dyn Fn(&'static str) -> VariableValue) -> SessionSettin
         unique_checks: get("unique_checks").is_on(),
         log_bin: get("sql_log_bin").is_on(),
         fires_triggers: get("rutile_triggers").is_on(),
+        explicit_defaults_for_timestamp: get("explicit_defaults_for_timestamp").is_on(),
         cipher_mode: CipherMode::parse(get("block_encryption_mode").as_str()).unwrap_or_default(),
         non_prepared_plan_cache: get("rutile_text_plan_cache").is_on(),
         wait_timeout_s: number("wait_timeout"),

@@ -108,6 +108,9 @@ fn convert_updated(
     ignore: bool,
 ) -> Result<Datum> {
     match value {
+        Datum::Null if constraint::null_means_now(eval, slot.column) => {
+            constraint::now(eval, &slot.column.ty)
+        }
         Datum::Null if triggers::exist_before(table, TriggerEvent::Update) => Ok(value),
         value => convert_assigned(eval, value, from, slot, ignore),
     }

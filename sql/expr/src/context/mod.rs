@@ -363,6 +363,8 @@ pub struct EvalContext {
     pub default_week_format: u8,
     /// `lc_time_names`: names of days and months.
     pub time_names: &'static Locale,
+    /// If false, TIMESTAMP columns are NOT NULL by default, and assigning NULL to such a column stores the current time.
+    pub explicit_defaults_for_timestamp: bool,
     /// `block_encryption_mode`
     pub cipher_mode: CipherMode,
     /// The spatial reference systems of the statement's schema version. A store has only the predefined ones.
@@ -405,6 +407,7 @@ impl Default for EvalContext {
             max_points_in_geometry: 65_536,
             default_week_format: 0,
             time_names: Locale::english(),
+            explicit_defaults_for_timestamp: true,
             cipher_mode: CipherMode::default(),
             spatial_systems: SpatialSystems::default(),
             killed: Arc::default(),
@@ -519,6 +522,7 @@ impl EvalContext {
             max_points_in_geometry: self.max_points_in_geometry,
             default_week_format: self.default_week_format,
             time_names: self.time_names,
+            explicit_defaults_for_timestamp: self.explicit_defaults_for_timestamp,
             cipher_mode: self.cipher_mode,
             spatial_systems: self.spatial_systems.clone(),
             killed: self.killed.clone(),

@@ -75,7 +75,16 @@ fn is_exact(value: &Datum, from: &FieldType, to: &FieldType) -> bool {
     }
 }
 
-/// Enforces NOT NULL. In non-strict mode NULL is replaced by the type's implicit default with a warning,
+/// Returns whether assigning NULL to the column stores the current time, as it does for a `TIMESTAMP NOT NULL` without
+/// `explicit_defaults_for_timestamp`.
+pub fn null_means_now(eval: &EvalContext, column: &ColumnInfo) -> bool {
+    !eval.explicit_defaults_for_timestamp
+        && column.ty.is_timestamp()
+        && column.ty.not_null
+        && column.generated.is_none()
+}
+
+/// Enforces NOT NULL, unless [`null_means_now`]. In non-strict mode NULL is replaced by the type's implicit default with a warning,
 /// except in a single-row INSERT (`single_row`) without IGNORE.
 ///
 /// # Errors
@@ -91,6 +100,9 @@ pub fn check_null(
 ) -> Result<Datum> {
     if !value.is_null() || !slot.column.ty.not_null {
         return Ok(value);
+    }
+    if null_means_now(eval, slot.column) {
+        return now(eval, &slot.column.ty);
     }
     if slot.column.ty.is_geometry() {
         return Err(Error::BadNullNotIgnored { column: slot.column.name.clone() });

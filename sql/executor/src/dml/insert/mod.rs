@@ -311,6 +311,7 @@ impl<'a> Inserter<'a> {
         single: bool,
     ) -> Result<Datum> {
         if value.is_null()
+            && !constraint::null_means_now(self.eval, slot.column)
             && (slot.column.auto_increment || triggers::exist_before(self.table(), TriggerEvent::Insert))
         {
             return Ok(Datum::Null);
