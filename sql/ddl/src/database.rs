@@ -40,7 +40,9 @@ pub async fn create(create: &CreateDatabase, ctx: &StatementContext, catalog: &C
     let options = &create.options;
     let (server, _) = ctx.environment.variable(None, "collation_server")?;
     let server = Collation::from_name(server.as_str().unwrap_or_default())?;
-    let collation = types::resolve_collation(options.charset.as_deref(), options.collate.as_deref(), server)?;
+    let defaults = types::DefaultCollations::new(server, &ctx.eval);
+    let collation =
+        types::resolve_collation(options.charset.as_deref(), options.collate.as_deref(), defaults)?;
     let mut existed = false;
     catalog
         .change(|schema, ids| {
@@ -83,7 +85,7 @@ pub async fn alter(alter: &AlterDatabase, ctx: &StatementContext, catalog: &Cata
             info.collation = types::resolve_collation(
                 options.charset.as_deref(),
                 options.collate.as_deref(),
-                info.collation,
+                types::DefaultCollations::new(info.collation, &ctx.eval),
             )?;
             let changes = vec![CatalogChange::PutDatabase(info)];
             Ok(job::with_history(

@@ -43,6 +43,7 @@ pub(super) fn new_program(
         client_charset: view::client_charset(ctx)?,
         connection_collation: ctx.eval.connection_collation,
         database_collation: database.collation,
+        utf8mb4_collation: ctx.eval.utf8mb4_collation,
         created_ms: now,
         altered_ms: now,
         detail,
@@ -118,8 +119,9 @@ pub(super) fn check_variable_types(
             return Err(error);
         }
     }
+    let defaults = types::DefaultCollations::new(database.collation, &ctx.eval);
     body.variables.iter().try_for_each(|variable| match &variable.kind {
-        VariableKind::Local(ty) => types::variable_type(ty, database.collation).map(|_| ()),
+        VariableKind::Local(ty) => types::variable_type(ty, defaults).map(|_| ()),
         _ => Ok(()),
     })
 }
@@ -162,7 +164,8 @@ pub(super) async fn create(create: &CreateRoutine, ctx: &StatementContext, catal
 
 fn build(create: &CreateRoutine, database: &DatabaseInfo, ctx: &StatementContext) -> Result<StoredProgram> {
     let (name, body) = (&create.name.name, &create.body.program);
-    let field_type = |ty: &DataType| types::variable_type(ty, database.collation);
+    let defaults = types::DefaultCollations::new(database.collation, &ctx.eval);
+    let field_type = |ty: &DataType| types::variable_type(ty, defaults);
     let parameter = |parameter: &Parameter| {
         field_type(&parameter.ty).map(|ty| ParameterInfo {
             name: parameter.name.clone(),

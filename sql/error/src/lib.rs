@@ -610,6 +610,7 @@ errors! {
     DeprecatedMaxLengthForSortData => 1287u16, "HY000", "'@@max_length_for_sort_data' is deprecated and will be removed in a future release.";
     DeprecatedSqlCalcFoundRows => 1287u16, "HY000", "SQL_CALC_FOUND_ROWS is deprecated and will be removed in a future release. Consider using two separate queries instead.";
     DeprecatedUtf8Alias => 3719u16, "HY000", "'utf8' is currently an alias for the character set UTF8MB3, but will be an alias for UTF8MB4 in a future release. Please consider using UTF8MB4 in order to be unambiguous.";
+    InvalidDefaultUtf8mb4Collation { collation: String } => 3721u16, "HY000", "Invalid default collation {collation}: utf8mb4_0900_ai_ci or utf8mb4_general_ci expected";
     DeprecatedNational => 3720u16, "HY000", "NATIONAL/NCHAR/NVARCHAR implies the character set UTF8MB3, which will be replaced by UTF8MB4 in a future release. Please consider using CHAR(x) CHARACTER SET UTF8MB4 in order to be unambiguous.";
     DeprecatedZerofill => 1681u16, "HY000", "The ZEROFILL attribute is deprecated and will be removed in a future release. Use the LPAD function to zero-pad numbers, or store the formatted numbers in a CHAR column.";
     DeprecatedDisplayWidth => 1681u16, "HY000", "Integer display width is deprecated and will be removed in a future release.";

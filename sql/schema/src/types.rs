@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use rutile_expr::EvalContext;
 use rutile_expr::types::field_type::{
     DECIMAL_PRECISION_MAX, DECIMAL_SCALE_MAX, LENGTH_UNSPECIFIED, VECTOR_DIMENSIONS_DEFAULT,
     VECTOR_DIMENSIONS_MAX,
@@ -20,6 +21,22 @@ const FRACTION_DIGITS_MAX: u64 = 6;
 const FLOAT_BITS_MAX: u64 = 24;
 const DOUBLE_BITS_MAX: u64 = 53;
 
+/// The collations that apply to a definition without a COLLATE clause.
+#[derive(Debug, Clone, Copy)]
+pub struct DefaultCollations {
+    /// That of the enclosing table, database or server, for a definition without a character set.
+    pub inherited: Collation,
+    /// `default_collation_for_utf8mb4`, for a definition that names that character set.
+    pub utf8mb4: Collation,
+}
+
+impl DefaultCollations {
+    /// Returns the defaults for a definition in the statement that `eval` belongs to.
+    pub fn new(inherited: Collation, eval: &EvalContext) -> DefaultCollations {
+        DefaultCollations { inherited, utf8mb4: eval.utf8mb4_collation }
+    }
+}
+
 /// Resolves optional CHARACTER SET and COLLATE clauses to a collation.
 ///
 /// # Errors
@@ -29,11 +46,11 @@ const DOUBLE_BITS_MAX: u64 = 53;
 pub fn resolve_collation(
     charset: Option<&str>,
     collate: Option<&str>,
-    default: Collation,
+    defaults: DefaultCollations,
 ) -> Result<Collation> {
     let charset = match charset {
         None => None,
-        Some("default") => Some(default.charset()),
+        Some("default") => Some(defaults.inherited.charset()),
         Some(name) => Some(Charset::from_name(name)?),
     };
     let collation = match collate {
@@ -41,8 +58,8 @@ pub fn resolve_collation(
         Some(name) => Some(Collation::from_name(name)?),
     };
     match (charset, collation) {
-        (None, None) => Ok(default),
-        (Some(charset), None) => Ok(charset.default_collation()),
+        (None, None) => Ok(defaults.inherited),
+        (Some(charset), None) => Ok(charset.default_collation_with(defaults.utf8mb4)),
         (None, Some(collation)) => Ok(collation),
         (Some(charset), Some(collation)) if collation.charset() == charset => Ok(collation),
         (Some(charset), Some(collation)) => Err(Error::CollationCharsetMismatch {
@@ -58,23 +75,27 @@ pub fn resolve_collation(
 /// # Errors
 ///
 /// Fails if the type is invalid or unsupported.
-pub fn variable_type(ty: &DataType, database: Collation) -> Result<FieldType> {
-    let converted = match (field_type("", ty, None, database), &ty.name) {
+pub fn variable_type(ty: &DataType, defaults: DefaultCollations) -> Result<FieldType> {
+    let converted = match (field_type("", ty, None, defaults), &ty.name) {
         (Err(Error::TooBigFieldLength { .. }), TypeName::VarChar) => {
-            field_type("", &DataType { name: TypeName::Text, ..ty.clone() }, None, database)
+            field_type("", &DataType { name: TypeName::Text, ..ty.clone() }, None, defaults)
         }
         (converted, _) => converted,
     };
     Ok(converted?.with_not_null(false))
 }
 
-/// Resolves a column's declared type. `collate` is a COLLATE clause among the column attributes, and `table`
-/// is the table's collation.
+/// Resolves a column's declared type. `collate` is a COLLATE clause among the column attributes.
 ///
 /// # Errors
 ///
 /// Fails if the type is unsupported, or its length, precision, scale, members or collation are invalid.
-pub fn field_type(column: &str, ty: &DataType, collate: Option<&str>, table: Collation) -> Result<FieldType> {
+pub fn field_type(
+    column: &str,
+    ty: &DataType,
+    collate: Option<&str>,
+    defaults: DefaultCollations,
+) -> Result<FieldType> {
     use TypeName as T;
     let mut ft = match ty.name {
         T::TinyInt | T::Bool => integer(column, ty, MysqlType::Tiny, if ty.unsigned { 3 } else { 4 })?,
@@ -108,11 +129,11 @@ pub fn field_type(column: &str, ty: &DataType, collate: Option<&str>, table: Col
         | T::TinyBlob
         | T::Blob
         | T::MediumBlob
-        | T::LongBlob => string(column, ty, collate, table)?,
-        T::Enum | T::Set => enum_or_set(column, ty, collate, table)?,
+        | T::LongBlob => string(column, ty, collate, defaults)?,
+        T::Enum | T::Set => enum_or_set(column, ty, collate, defaults)?,
         T::Vector => vector(column, ty.length)?,
         T::Geometry(subtype) => {
-            resolve_collation(Some("binary"), collate, table)?;
+            resolve_collation(Some("binary"), collate, defaults)?;
             FieldType::geometry(subtype)
         }
         T::Signed | T::Unsigned => return Err(Error::internal("SIGNED is not a column type")),
@@ -227,17 +248,22 @@ fn temporal(column: &str, ty: &DataType, tp: MysqlType, width: u32) -> Result<Fi
 }
 
 /// Resolves the collation of a character column.
-fn column_collation(ty: &DataType, collate: Option<&str>, table: Collation) -> Result<Collation> {
+fn column_collation(ty: &DataType, collate: Option<&str>, defaults: DefaultCollations) -> Result<Collation> {
     let collate = collate.or(ty.collate.as_deref());
-    let collation = resolve_collation(ty.charset.as_deref(), collate, table)?;
+    let collation = resolve_collation(ty.charset.as_deref(), collate, defaults)?;
     Ok(if ty.binary && collate.is_none() { collation.charset().bin_collation() } else { collation })
 }
 
-fn string(column: &str, ty: &DataType, collate: Option<&str>, table: Collation) -> Result<FieldType> {
+fn string(
+    column: &str,
+    ty: &DataType,
+    collate: Option<&str>,
+    defaults: DefaultCollations,
+) -> Result<FieldType> {
     use TypeName as T;
     let collation = match ty.name {
         T::Binary | T::VarBinary | T::TinyBlob | T::Blob | T::MediumBlob | T::LongBlob => Collation::Binary,
-        _ => column_collation(ty, collate, table)?,
+        _ => column_collation(ty, collate, defaults)?,
     };
     let char_bytes = u64::from(collation.charset().char_bytes_max());
     let too_long = |max| Error::TooBigFieldLength { column: column.into(), max };
@@ -287,8 +313,13 @@ fn blob_for(bytes: u64) -> Option<(MysqlType, u32)> {
 }
 
 /// Resolves an ENUM or SET type.
-fn enum_or_set(column: &str, ty: &DataType, collate: Option<&str>, table: Collation) -> Result<FieldType> {
-    let collation = column_collation(ty, collate, table)?;
+fn enum_or_set(
+    column: &str,
+    ty: &DataType,
+    collate: Option<&str>,
+    defaults: DefaultCollations,
+) -> Result<FieldType> {
+    let collation = column_collation(ty, collate, defaults)?;
     let (tp, name) = match ty.name {
         TypeName::Enum => (MysqlType::Enum, "ENUM"),
         _ => (MysqlType::Set, "SET"),

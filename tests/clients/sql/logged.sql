@@ -92,7 +92,9 @@ UPDATE generated_key SET a = a + 1;
 SET explicit_defaults_for_timestamp = OFF;
 CREATE TABLE implicit_times (id INT PRIMARY KEY, changed TIMESTAMP);
 INSERT INTO implicit_times VALUES (1, NULL);
-SET explicit_defaults_for_timestamp = ON;
+SET explicit_defaults_for_timestamp = ON, default_collation_for_utf8mb4 = utf8mb4_general_ci;
+CREATE TABLE implicit_collation (name VARCHAR(5) PRIMARY KEY) CHARSET utf8mb4;
+SET default_collation_for_utf8mb4 = DEFAULT;
 
 -- Geometry columns, with a SPATIAL index.
 CREATE TABLE shapes (id INT PRIMARY KEY, p POINT NOT NULL SRID 4326, g GEOMETRY, c GEOMCOLLECTION, SPATIAL KEY (p));

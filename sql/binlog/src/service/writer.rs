@@ -340,6 +340,10 @@ fn query(statement: &LoggedStatement) -> Query<'_> {
         client_collation: or_default(statement.character_set_client),
         connection_collation: or_default(statement.collation_connection),
         server_collation: or_default(statement.collation_server),
+        default_collation_for_utf8mb4: match statement.default_collation_for_utf8mb4 {
+            0 => defaults.default_collation_for_utf8mb4,
+            collation => collation,
+        },
         time_zone: Some(statement.time_zone.as_str()).filter(|zone| !zone.is_empty()),
         microseconds: Some((statement.time_us % 1_000_000) as u32),
         invoker: statement.invoker.as_ref().map(|(user, host)| (user.as_str(), host.as_str())),

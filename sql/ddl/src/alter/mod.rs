@@ -24,6 +24,7 @@ use rutile_catalog::model::{
 use rutile_catalog::service::Catalog;
 use rutile_error::{Error, Result};
 use rutile_executor::context::StatementContext;
+use rutile_expr::types::Collation;
 use rutile_parser::ast::{
     AlterAction, AlterTable, ColumnPosition, CreateIndex, DropIndex, IndexDef, KeyKind, ObjectName,
     TableConstraint, TableOption,
@@ -364,6 +365,9 @@ pub fn alter_table(
         positions: Vec::new(),
         conditions: Conditions::default(),
     };
+    // The table's new default applies to the columns that the statement defines, wherever the option is.
+    let collation = requested_collation(table, actions, ctx)?;
+    altered.table.collation = collation.unwrap_or(table.collation);
     for (at, action) in actions.iter().enumerate() {
         if matches!(actions[..at].last(), Some(AlterAction::Condition))
             && !conditions::evaluate(&mut altered, action)
@@ -372,6 +376,8 @@ pub fn alter_table(
         }
         apply(&mut altered, action, ctx)?;
     }
+    // The option also overrides CONVERT TO.
+    altered.table.collation = collation.unwrap_or(altered.table.collation);
     if let Some((database, _)) = &altered.renamed
         && !table.triggers.is_empty()
         && !ctx.schema.name_case().same_database(database, fk_context.database)
@@ -523,7 +529,7 @@ fn apply(altered: &mut AlteredTable, action: &AlterAction, ctx: &StatementContex
             altered.renamed = Some((database, to.name.clone()));
             Ok(())
         }
-        A::ConvertCharset { charset, collate } => convert(altered, charset, collate.as_deref()),
+        A::ConvertCharset { charset, collate } => convert(altered, charset, collate.as_deref(), ctx),
         A::Option(option) => set_option(altered, option),
         A::Partition(action) => partitions::apply(altered, action, ctx),
         // These actions only choose how the change is done, or request the existing behavior.
@@ -533,25 +539,44 @@ fn apply(altered: &mut AlteredTable, action: &AlterAction, ctx: &StatementContex
     }
 }
 
+/// Returns the table's collation according to the CHARACTER SET and COLLATE options, if there are any.
+fn requested_collation(
+    table: &TableInfo,
+    actions: &[AlterAction],
+    ctx: &StatementContext,
+) -> Result<Option<Collation>> {
+    let (mut charset, mut collate) = (None, None);
+    for option in options_of(actions) {
+        match option {
+            TableOption::Charset(name) => charset = Some(name.as_str()),
+            TableOption::Collate(name) => collate = Some(name.as_str()),
+            _ => {}
+        }
+    }
+    let defaults = types::DefaultCollations::new(table.collation, &ctx.eval);
+    charset.or(collate).map(|_| types::resolve_collation(charset, collate, defaults)).transpose()
+}
+
 fn set_option(altered: &mut AlteredTable, option: &TableOption) -> Result<()> {
     let options = table_options::read(std::slice::from_ref(option), &altered.table.name)?;
     let table = &mut altered.table;
     if let Some(comment) = &options.comment {
         table.comment.clone_from(comment);
     }
-    if options.charset.is_some() || options.collate.is_some() {
-        let (charset, collate) = (options.charset.as_deref(), options.collate.as_deref());
-        // Existing columns keep their collation. The new default applies only to columns added later.
-        table.collation = types::resolve_collation(charset, collate, table.collation)?;
-    }
     options.merge_into(&mut table.options);
     Ok(())
 }
 
-fn convert(altered: &mut AlteredTable, charset: &str, collate: Option<&str>) -> Result<()> {
+fn convert(
+    altered: &mut AlteredTable,
+    charset: &str,
+    collate: Option<&str>,
+    ctx: &StatementContext,
+) -> Result<()> {
     let table = &mut altered.table;
     let mut converted = false;
-    let collation = types::resolve_collation(Some(charset), collate, table.collation)?;
+    let defaults = types::DefaultCollations::new(table.collation, &ctx.eval);
+    let collation = types::resolve_collation(Some(charset), collate, defaults)?;
     table.collation = collation;
     for column in &mut table.columns {
         if column.ty.has_charset() && !column.ty.is_binary_string() && column.ty.collation != collation {

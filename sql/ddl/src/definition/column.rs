@@ -11,7 +11,7 @@ use rutile_parser::ast::{ColumnDef, ColumnOption, DataType, Expr, Function, Lite
 
 use super::expression::{self, ExprOwner};
 use super::{auto_random, generated};
-use crate::types;
+use crate::types::{self, DefaultCollations};
 
 /// A column built from its definition, with the key attributes that become table indexes.
 pub struct BuiltColumn {
@@ -93,12 +93,13 @@ fn column_type(
     };
     let may_grow =
         matches!(def.ty.name, TypeName::VarChar | TypeName::VarBinary) && !ctx.sql_mode.is_strict();
-    match types::field_type(&def.name, &def.ty, collate, table) {
+    let defaults = DefaultCollations::new(table, ctx);
+    match types::field_type(&def.name, &def.ty, collate, defaults) {
         Err(Error::TooBigFieldLength { .. }) if may_grow => {
             let note =
                 Error::AutoConvert { column: def.name.clone(), from: from.to_string(), to: to.to_string() };
             ctx.note(&note);
-            types::field_type(&def.name, &DataType { name, ..def.ty.clone() }, collate, table)
+            types::field_type(&def.name, &DataType { name, ..def.ty.clone() }, collate, defaults)
         }
         result => result,
     }

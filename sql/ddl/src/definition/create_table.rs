@@ -20,7 +20,7 @@ use super::timestamp::{self, Origin};
 use super::{
     auto_random, check, comment, generated_key, index, index_kind, key_expr, partition, table_options, ttl,
 };
-use crate::types;
+use crate::types::{self, DefaultCollations};
 
 pub(crate) const COLUMNS_MAX: usize = 1017;
 const ROW_BYTES_MAX: usize = 65_535;
@@ -51,8 +51,9 @@ pub fn build_with(
     let mut option_list = vec![table_options::default_engine(create.temporary, ctx)?];
     option_list.extend_from_slice(&create.options);
     let options = table_options::read(&option_list, &create.name.name)?;
+    let defaults = DefaultCollations::new(database, &ctx.eval);
     let collation =
-        types::resolve_collation(options.charset.as_deref(), options.collate.as_deref(), database)?;
+        types::resolve_collation(options.charset.as_deref(), options.collate.as_deref(), defaults)?;
     if create.columns.len().max(selected.len()) > COLUMNS_MAX {
         return Err(Error::TooManyFields);
     }

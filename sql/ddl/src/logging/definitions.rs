@@ -91,6 +91,7 @@ fn create_program(database: &str, program: &StoredProgram, table: &str) -> Logge
         generated(Some(database), programs::create(program, table, SqlMode(program.sql_mode)));
     statement.sql_mode = program.sql_mode;
     statement.collation_connection = program.connection_collation.id();
+    statement.default_collation_for_utf8mb4 = program.utf8mb4_collation.id();
     if let ProgramDetail::Event(event) = &program.detail {
         statement.time_zone.clone_from(&event.time_zone);
     }

@@ -200,6 +200,7 @@ fn in_session(sql: String, schema: &InfoSchema, ctx: &StatementContext) -> Logge
         character_set_client: client_collation(ctx.eval.connection_collation),
         collation_connection: ctx.eval.connection_collation.id(),
         collation_server: server.unwrap_or(Collation::DEFAULT).id(),
+        default_collation_for_utf8mb4: ctx.eval.utf8mb4_collation.id(),
         time_zone: ctx.eval.time_zone.name().to_owned(),
         time_us: ctx.eval.now_micros,
         invoker: Some((account.user, account.host)),

@@ -84,7 +84,9 @@ pub(crate) async fn set(
                 check_stopword_table(name, value.as_ref(), ctx)?;
                 system_change(caller, *scope, name, value)?
             }
-            SetItem::Names { charset, collate } => names_change(charset.as_deref(), collate.as_deref())?,
+            SetItem::Names { charset, collate } => {
+                names_change(charset.as_deref(), collate.as_deref(), ctx.eval.utf8mb4_collation)?
+            }
             SetItem::CharacterSet(charset) => character_set_change(caller, charset.as_deref())?,
         });
     }
@@ -318,10 +320,10 @@ fn simple_literal(literal: &Literal, collation: Collation) -> Option<(Datum, Fie
     }
 }
 
-fn names_change(charset: Option<&str>, collate: Option<&str>) -> Result<VariableChange> {
+fn names_change(charset: Option<&str>, collate: Option<&str>, utf8mb4: Collation) -> Result<VariableChange> {
     let charset = charset.map_or(Ok(Charset::Utf8mb4), Charset::from_name)?;
     let collation = match collate {
-        None => charset.default_collation(),
+        None => charset.default_collation_with(utf8mb4),
         Some(name) => {
             let collation = Collation::from_name(name)?;
             if collation.charset() != charset {

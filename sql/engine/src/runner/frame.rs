@@ -294,6 +294,7 @@ impl Frame {
             user_vars: Arc::clone(&self.user_vars),
             connection: Arc::clone(&self.info),
             connection_collation: settings.connection_collation,
+            utf8mb4_collation: settings.utf8mb4_collation,
             client_charset: settings.client_charset,
             last_insert_id: Arc::clone(&self.state.last_insert_id),
             last_insert_id_assigned: Arc::default(),

@@ -106,7 +106,9 @@ async fn rows(
         W::ProcessList { full } => Ok(server::process_list(*full, ctx).await),
         W::Grants { user, using } => server::grants(user.as_ref(), using, ctx),
         W::Engine { name, option } => server::engine(name, option, ctx).await,
-        W::CharacterSet | W::Collation | W::Engines | W::Plugins | W::Privileges => Ok(server::list(target)),
+        W::CharacterSet | W::Collation | W::Engines | W::Plugins | W::Privileges => {
+            Ok(server::list(target, ctx))
+        }
         W::Tasks { kind } => tasks::tasks(kind, ctx).await,
         W::DdlJobs { limit } => jobs::jobs(*limit, ctx).await,
         W::StatsMeta => statistics::meta(statement, ctx),

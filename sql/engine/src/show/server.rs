@@ -191,16 +191,16 @@ pub async fn engine(name: &str, option: &str, ctx: &StatementContext) -> Result<
 
 /// Lists the supported character sets, collations, engines, plugins or privileges. Some reuse the
 /// `information_schema` rows with the columns reordered.
-pub fn list(target: &ShowTarget) -> ShowResult {
+pub fn list(target: &ShowTarget, ctx: &StatementContext) -> ShowResult {
     match target {
         ShowTarget::CharacterSet => {
-            let rows = sorted_by_name(server::character_sets());
+            let rows = sorted_by_name(server::character_sets(ctx.eval.utf8mb4_collation));
             let rows = rows.into_iter().map(|row| project(&row, &[0, 2, 1, 3])).collect();
             ShowResult::empty("Charset:64 Description:2048 Default~collation:64 Maxlen:int").with_rows(rows)
         }
         ShowTarget::Collation => {
             ShowResult::empty("Collation:64 Charset:64 Id:n Default:3 Compiled:3 Sortlen:int Pad_attribute:9")
-                .with_rows(sorted_by_name(server::collations()))
+                .with_rows(sorted_by_name(server::collations(ctx.eval.utf8mb4_collation)))
         }
         ShowTarget::Engines => {
             ShowResult::empty("Engine:64 Support:8 Comment:80 Transactions:3 XA:3 Savepoints:3")

@@ -218,7 +218,17 @@ pub fn coerce(
         },
         VariableKind::Collation => match datum {
             Datum::Null => Err(wrong_value()),
-            _ => as_collation(datum).map(|collation| VariableValue::text(collation.name())),
+            _ => {
+                let collation = as_collation(datum)?;
+                if variable.name == "default_collation_for_utf8mb4"
+                    && ![Collation::DEFAULT, Collation::Utf8mb4GeneralCi].contains(&collation)
+                {
+                    return Err(Error::InvalidDefaultUtf8mb4Collation {
+                        collation: collation.name().to_owned(),
+                    });
+                }
+                Ok(VariableValue::text(collation.name()))
+            }
         },
         VariableKind::Engine => match datum {
             Datum::String(name) => match engine::canonical_name(name) {
@@ -427,6 +437,8 @@ pub struct SessionSettings {
     pub client_charset: Charset,
     /// `collation_connection`
     pub connection_collation: Collation,
+    /// `default_collation_for_utf8mb4`
+    pub utf8mb4_collation: Collation,
     /// `character_set_results` and the collation id for column definitions. `None` disables conversion.
     pub results: Option<(Charset, u16)>,
     /// `max_execution_time`; 0 means no limit.
@@ -645,6 +657,8 @@ fn derive_settings(get: &dyn Fn(&'static str) -> VariableValue) -> SessionSettin
         read_staleness_s: number("rutile_read_staleness"),
         client_charset: charset("character_set_client"),
         connection_collation,
+        utf8mb4_collation: Collation::from_name(get("default_collation_for_utf8mb4").as_str())
+            .unwrap_or(Collation::DEFAULT),
         results: results.map(|charset| (charset, charset.default_collation().id())),
         max_execution_ms: number("max_execution_time"),
         max_allowed_packet: number("max_allowed_packet"),

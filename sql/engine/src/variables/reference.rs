@@ -73,7 +73,7 @@ const WITHOUT_EFFECT: &[(&str, &str)] = &[
     ),
     (
         "Rutile behaves as with the default value",
-        "character_set_filesystem default_collation_for_utf8mb4 external_user innodb_table_locks \
+        "character_set_filesystem external_user innodb_table_locks \
          lc_messages old_alter_table proxy_user show_create_table_verbosity \
          show_gipk_in_create_table_and_information_schema show_old_temporals sql_warnings \
          terminology_use_previous",

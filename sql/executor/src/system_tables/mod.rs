@@ -51,8 +51,8 @@ fn rows<'a>(database: &'a str, request: &'a TableRequest<'a>) -> BoxFuture<'a, R
         let (ctx, info) = (request.ctx, request.system);
         Ok(match info.name.as_str() {
             "SCHEMATA" => databases::schemata(request),
-            "CHARACTER_SETS" => server::character_sets(),
-            "COLLATIONS" => server::collations(),
+            "CHARACTER_SETS" => server::character_sets(rutile_expr::Collation::DEFAULT),
+            "COLLATIONS" => server::collations(rutile_expr::Collation::DEFAULT),
             "COLLATION_CHARACTER_SET_APPLICABILITY" => server::collation_applicability(),
             "ENGINES" => server::engines(),
             "PLUGINS" => server::plugins(),

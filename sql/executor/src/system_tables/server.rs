@@ -19,11 +19,12 @@ fn all_collations() -> Vec<Collation> {
     collations
 }
 
-pub fn character_sets() -> Vec<Row> {
+/// `utf8mb4` is the collation to show as the default of that character set.
+pub fn character_sets(utf8mb4: Collation) -> Vec<Row> {
     let row = |charset: Charset| {
         vec![
             string(charset.name()),
-            string(charset.default_collation().name()),
+            string(charset.default_collation_with(utf8mb4).name()),
             string(charset.description()),
             uint(u64::from(charset.char_bytes_max())),
         ]
@@ -31,13 +32,15 @@ pub fn character_sets() -> Vec<Row> {
     charsets().into_iter().map(row).collect()
 }
 
-pub fn collations() -> Vec<Row> {
+/// `utf8mb4` is the collation to show as the default of that character set.
+pub fn collations(utf8mb4: Collation) -> Vec<Row> {
     let row = |collation: Collation| {
+        let is_default = collation == collation.charset().default_collation_with(utf8mb4);
         vec![
             string(collation.name()),
             string(collation.charset().name()),
             uint(u64::from(collation.id())),
-            string(if collation.is_default() { "Yes" } else { "" }),
+            string(if is_default { "Yes" } else { "" }),
             string("Yes"),
             uint(u64::from(collation.sort_length())),
             string(if collation.pads_space() { "PAD SPACE" } else { "NO PAD" }),

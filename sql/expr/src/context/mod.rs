@@ -346,6 +346,8 @@ pub struct EvalContext {
     pub user_vars: Arc<UserVars>,
     pub connection: Arc<ConnectionInfo>,
     pub connection_collation: Collation,
+    /// `default_collation_for_utf8mb4`
+    pub utf8mb4_collation: Collation,
     /// `character_set_client`: the character set of the statement text.
     pub client_charset: Charset,
     /// LAST_INSERT_ID() as set by the previous statement. LAST_INSERT_ID(expr) updates it.
@@ -396,6 +398,7 @@ impl Default for EvalContext {
             user_vars: Arc::default(),
             connection: Arc::default(),
             connection_collation: Collation::DEFAULT,
+            utf8mb4_collation: Collation::DEFAULT,
             client_charset: Charset::Utf8mb4,
             last_insert_id: Arc::default(),
             last_insert_id_assigned: Arc::default(),
@@ -511,6 +514,7 @@ impl EvalContext {
             user_vars: self.user_vars.clone(),
             connection: self.connection.clone(),
             connection_collation: self.connection_collation,
+            utf8mb4_collation: self.utf8mb4_collation,
             client_charset: self.client_charset,
             last_insert_id: self.last_insert_id.clone(),
             last_insert_id_assigned: self.last_insert_id_assigned.clone(),

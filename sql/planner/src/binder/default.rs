@@ -4,7 +4,7 @@ use std::collections::HashSet;
 use std::rc::Rc;
 use std::sync::Arc;
 
-use rutile_expr::types::{FieldType, MysqlType};
+use rutile_expr::types::{Collation, FieldType, MysqlType};
 use rutile_expr::{Expr, registry};
 
 use super::scope::{Clause, Scope, ScopeChain};
@@ -117,6 +117,14 @@ impl Binder<'_> {
     }
 
     fn bind_text(&mut self, text: &str, row: &Rc<ScopeChain>) -> Result<Expr> {
+        // The stored text introduces each literal with its character set, and must mean the same in all sessions.
+        let outer = std::mem::replace(&mut self.utf8mb4_collation, Collation::DEFAULT);
+        let bound = self.bind_stored_expr(text, row);
+        self.utf8mb4_collation = outer;
+        bound
+    }
+
+    fn bind_stored_expr(&mut self, text: &str, row: &Rc<ScopeChain>) -> Result<Expr> {
         let mut names = ExprScope::new(row, Clause::FieldList);
         match rutile_parser::parse_expr(text)? {
             // The array's elements are converted when the row is written.

@@ -97,7 +97,9 @@ impl Binder<'_> {
     }
 
     fn json_type(&self, name: &str, ty: &ast::DataType) -> Result<FieldType> {
-        types::field_type(name, ty, ty.collate.as_deref(), Collation::DEFAULT)
+        let defaults =
+            types::DefaultCollations { inherited: Collation::DEFAULT, utf8mb4: self.utf8mb4_collation };
+        types::field_type(name, ty, ty.collate.as_deref(), defaults)
     }
 
     /// Binds an `ON EMPTY` or `ON ERROR` clause. A DEFAULT string is parsed as a JSON document.

@@ -325,6 +325,8 @@ pub(crate) struct Binder<'a> {
     redefined_view: Option<TableId>,
     /// The collation of literals in a view's query.
     literal_collation: Option<Collation>,
+    /// `default_collation_for_utf8mb4`, except in the expressions of a table definition.
+    utf8mb4_collation: Collation,
     /// Records name resolution results, if the caller requested them.
     resolved_names: Option<ast::ResolvedNames>,
     /// State for modifying rows through views.
@@ -399,6 +401,7 @@ impl<'a> Binder<'a> {
             views: Vec::new(),
             redefined_view: None,
             literal_collation: None,
+            utf8mb4_collation: ctx.eval.utf8mb4_collation,
             resolved_names: None,
             view_targets: view::ViewTargets::default(),
             allows_missing_definer: false,

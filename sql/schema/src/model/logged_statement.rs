@@ -21,6 +21,8 @@ pub struct LoggedStatement {
     pub collation_connection: u16,
     /// The collation ID of `collation_server`.
     pub collation_server: u16,
+    /// The collation ID of `default_collation_for_utf8mb4`, or 0 for its default.
+    pub default_collation_for_utf8mb4: u16,
     /// The value of `time_zone`.
     pub time_zone: String,
     /// The start of the statement in microseconds since the Unix epoch.

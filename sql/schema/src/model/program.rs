@@ -46,11 +46,18 @@ pub struct StoredProgram {
     pub connection_collation: Collation,
     /// The database's collation at creation, which is the default for the body's variables.
     pub database_collation: Collation,
+    /// `default_collation_for_utf8mb4` of the creating session, which applies to the body's variables.
+    #[serde(default = "default_utf8mb4_collation")]
+    pub utf8mb4_collation: Collation,
     /// Milliseconds since the Unix epoch.
     pub created_ms: i64,
     /// Milliseconds since the Unix epoch.
     pub altered_ms: i64,
     pub detail: ProgramDetail,
+}
+
+fn default_utf8mb4_collation() -> Collation {
+    Collation::DEFAULT
 }
 
 /// The part of a program's definition that depends on its kind.

@@ -358,6 +358,8 @@ fn mysql_replica_applies_everything() -> Result<()> {
         "SHOW TABLES FROM logged",
         "SHOW GRANTS FOR logged_user",
         "SELECT logged.twice(2)",
+        "SELECT column_name, is_nullable, collation_name FROM information_schema.columns
+           WHERE table_schema = 'logged' AND table_name LIKE 'implicit%' ORDER BY 1",
         "SELECT COUNT(*), SUM(id * v) FROM loaded.t",
         "SELECT COUNT(*), SUM(id * v) FROM restored.t",
     ];

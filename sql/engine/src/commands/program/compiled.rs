@@ -6,7 +6,7 @@ use ahash::AHashMap;
 use bytes::Bytes;
 use parking_lot::Mutex;
 use rutile_catalog::model::{StoredProgram, TableId, TableInfo};
-use rutile_catalog::types::variable_type;
+use rutile_catalog::types::{DefaultCollations, variable_type};
 use rutile_error::{Error, Result};
 use rutile_expr::Expr;
 use rutile_expr::types::FieldType;
@@ -72,11 +72,15 @@ impl Compiled {
         table: Option<&TableInfo>,
     ) -> Result<Compiled> {
         let program = definition.parse_with(case)?;
+        let defaults = DefaultCollations {
+            inherited: definition.database_collation,
+            utf8mb4: definition.utf8mb4_collation,
+        };
         let (mut types, mut columns) = (Vec::with_capacity(program.variables.len()), Vec::new());
         for (slot, variable) in program.variables.iter().enumerate() {
             let ty = match &variable.kind {
                 VariableKind::Parameter => definition.parameters()[slot].ty.clone(),
-                VariableKind::Local(ty) => variable_type(ty, definition.database_collation)?,
+                VariableKind::Local(ty) => variable_type(ty, defaults)?,
                 kind @ (VariableKind::OldColumn | VariableKind::NewColumn { .. }) => {
                     let is_new = *kind != VariableKind::OldColumn;
                     let found = table.and_then(|table| table.column(&variable.name));

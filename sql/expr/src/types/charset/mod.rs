@@ -117,6 +117,12 @@ impl Charset {
         self.info().default_collation
     }
 
+    /// Returns the default collation where `default_collation_for_utf8mb4` applies and has the value `utf8mb4`.
+    #[must_use]
+    pub fn default_collation_with(self, utf8mb4: Collation) -> Collation {
+        if self == Charset::Utf8mb4 { utf8mb4 } else { self.default_collation() }
+    }
+
     /// Returns the `_bin` collation.
     #[must_use]
     pub fn bin_collation(self) -> Collation {

@@ -81,7 +81,7 @@ impl Binder<'_> {
     /// Binds `_charset'…'`, interpreting the bytes as text in that character set.
     fn bind_introduced_string(&self, value: &[u8], charset: &str) -> Result<Expr> {
         let charset = rutile_expr::types::Charset::from_name(charset)?;
-        let collation = charset.default_collation();
+        let collation = charset.default_collation_with(self.utf8mb4_collation);
         if collation == Collation::Binary {
             return Ok(Expr::binary(value.to_vec()));
         }
