@@ -12,7 +12,8 @@ use rutile_catalog::table::constraint::{self, ColumnSlot};
 use rutile_error::{Error, Result};
 use rutile_executor::context::StatementContext;
 use rutile_parser::ast::{
-    AlterAction, ColumnDef, ColumnPosition, IndexColumn, IndexDef, IndexKeyPart, IndexOptions, KeyKind,
+    AlterAction, ColumnDef, ColumnOption, ColumnPosition, IndexColumn, IndexDef, IndexKeyPart, IndexOptions,
+    KeyKind,
 };
 
 use super::AlteredTable;
@@ -165,12 +166,16 @@ fn add(
         altered.require_rebuild(algorithm);
     }
     altered.key_definitions.extend(ForeignKeyDef::from_column_def(def));
-    let checks = altered.table.checks.len();
-    crate::definition::check::add_column_checks(&mut altered.table, def, &ctx.eval)?;
-    if altered.table.checks.len() > checks {
+    add_checks(altered, def, ctx)?;
+    key_attributes(altered, &built)
+}
+
+/// Adds the CHECK constraints of a column definition. Existing rows must satisfy those that are enforced.
+fn add_checks(altered: &mut AlteredTable, def: &ColumnDef, ctx: &StatementContext) -> Result<()> {
+    if def.options.iter().any(|option| matches!(option, ColumnOption::Check { enforced: true, .. })) {
         altered.require_rebuild(DdlAlgorithm::Copy);
     }
-    key_attributes(altered, &built)
+    crate::definition::check::add_column_checks(&mut altered.table, def, &ctx.eval)
 }
 
 /// Gives TIMESTAMP columns their implicit defaults, which depend on the final order of the columns. Existing rows get the
@@ -304,37 +309,27 @@ fn drop(altered: &mut AlteredTable, name: &str) -> Result<()> {
     let table = &mut altered.table;
     crate::definition::check::drop_with_column(table, name)?;
     let id = table.columns[offset].id;
-    let mut algorithm = None;
+    let mut changes_keys = false;
     let mut retained = Vec::with_capacity(table.indexes.len());
-    for index in std::mem::take(&mut table.indexes) {
-        if !index.columns.iter().any(|part| part.column == id) {
+    for mut index in std::mem::take(&mut table.indexes) {
+        if index.columns.iter().any(|part| part.column == id) {
+            changes_keys |= index.primary || index.columns.len() > 1;
+            Arc::make_mut(&mut index).columns.retain(|part| part.column != id);
+        }
+        if !index.columns.is_empty() {
             retained.push(index);
-        } else if index.primary {
-            algorithm = Some(DdlAlgorithm::Copy);
-            let mut rest = (*index).clone();
-            rest.columns.retain(|part| part.column != id);
-            if !rest.columns.is_empty() {
-                retained.push(Arc::new(rest));
-            }
-        } else {
-            if index.columns.len() > 1 {
-                algorithm = algorithm.max(Some(DdlAlgorithm::Inplace));
-                let mut rest = (*index).clone();
-                rest.columns.retain(|part| part.column != id);
-                retained.push(Arc::new(rest));
-            }
         }
     }
     table.indexes = retained;
     let handle = handle_column(table).filter(|handle| *handle != id);
     table.columns.remove(offset);
     update_offsets(table, handle);
-    if algorithm.is_some() || altered.needs_rebuild {
+    if changes_keys || altered.needs_rebuild {
         let primary = table.primary().cloned();
         table.handle = crate::definition::index::handle_kind(primary.as_deref(), &table.columns);
     }
-    if let Some(required_algorithm) = algorithm {
-        altered.require_rebuild(required_algorithm);
+    if changes_keys {
+        altered.require_rebuild(DdlAlgorithm::Inplace);
     }
     Ok(())
 }
@@ -406,8 +401,9 @@ fn change(
         DataEffect::Unchanged => {}
         DataEffect::NotNullAdded => altered.require_rebuild(DdlAlgorithm::Inplace),
         DataEffect::Recomputed => altered.require_rebuild(DdlAlgorithm::Copy),
-        DataEffect::Converted => altered.require_copy(super::TYPE_CHANGE_REASON),
+        DataEffect::Converted => altered.require_conversion(before.id),
     }
+    add_checks(altered, def, ctx)?;
     key_attributes(altered, &built)
 }
 
@@ -430,11 +426,13 @@ impl DataEffect {
         let gains_counter = new.auto_increment && !old.auto_increment;
         let is_compatible = !gains_counter && keeps_stored_form(old, new, indexed);
         Ok(match (&old.generated, &new.generated) {
-            (Some(before), Some(after)) if is_compatible && before == after => DataEffect::Unchanged,
-            (Some(_), Some(_)) => DataEffect::Recomputed,
-            (None, None) if is_compatible && new.ty.not_null && !old.ty.not_null => DataEffect::NotNullAdded,
-            (None, None) if is_compatible => DataEffect::Unchanged,
-            _ => DataEffect::Converted,
+            // The case of a column name does not change the expression, but that of a literal may.
+            (Some(before), Some(after)) if !before.expr.eq_ignore_ascii_case(&after.expr) => {
+                DataEffect::Recomputed
+            }
+            (before, after) if !is_compatible || before != after => DataEffect::Converted,
+            _ if new.ty.not_null && !old.ty.not_null => DataEffect::NotNullAdded,
+            _ => DataEffect::Unchanged,
         })
     }
 }

@@ -47,9 +47,6 @@ use super::{
     access_denied, database_name, find_table, job, locks, logging, temporary, types, writable_database,
 };
 
-/// MySQL's reason for requiring ALGORITHM=COPY for a type change.
-pub const TYPE_CHANGE_REASON: &str = "Cannot change column type INPLACE";
-
 /// The result of applying ALTER TABLE actions to a table definition.
 pub struct AlteredTable {
     /// The target definition. New foreign keys are write-only; everything else is public.
@@ -72,6 +69,8 @@ pub struct AlteredTable {
     pub claimed_columns: Vec<ColumnId>,
     /// Columns that the statement redefines.
     pub redefined_columns: Vec<ColumnId>,
+    /// Columns whose values are converted, and whose effect on `algorithm` is not determined yet.
+    pub converted_columns: Vec<ColumnId>,
     /// Pending FIRST and AFTER clauses.
     pub positions: Vec<(ColumnId, ColumnPosition)>,
     pub conditions: Conditions,
@@ -88,6 +87,12 @@ impl AlteredTable {
     pub fn require_copy(&mut self, reason: &'static str) {
         self.require_rebuild(DdlAlgorithm::Copy);
         self.copy_reason = Some(reason);
+    }
+
+    /// Marks the table for a rebuild that converts the values of a column.
+    pub fn require_conversion(&mut self, column: ColumnId) {
+        self.needs_rebuild = true;
+        self.converted_columns.push(column);
     }
 
     /// Returns whether any index is added.
@@ -362,6 +367,7 @@ pub fn alter_table(
         renamed: None,
         claimed_columns: Vec::new(),
         redefined_columns: Vec::new(),
+        converted_columns: Vec::new(),
         positions: Vec::new(),
         conditions: Conditions::default(),
     };
@@ -431,6 +437,7 @@ pub fn alter_table(
     auto_random::check(&altered.table, Some(table), options_of(actions))?;
     create_table::check_table(&altered.table)?;
     partition::check_altered(table, &mut altered, actions, ctx)?;
+    algorithm::classify_conversions(&mut altered);
     Ok(altered)
 }
 
@@ -450,9 +457,7 @@ fn add_key_exprs(altered: &mut AlteredTable, ctx: &StatementContext) -> Result<(
     altered.added_indexes = added;
     if next_id != altered.table.next_column_id {
         altered.table.next_column_id = next_id;
-        // As in MySQL, only the first hidden columns can be added in place.
-        let had_hidden = altered.old.columns.iter().any(|column| column.hidden);
-        altered.require_rebuild(if had_hidden { DdlAlgorithm::Copy } else { DdlAlgorithm::Inplace });
+        altered.require_rebuild(DdlAlgorithm::Inplace);
     }
     Ok(())
 }
@@ -574,18 +579,16 @@ fn convert(
     ctx: &StatementContext,
 ) -> Result<()> {
     let table = &mut altered.table;
-    let mut converted = false;
+    let mut converted = Vec::new();
     let defaults = types::DefaultCollations::new(table.collation, &ctx.eval);
     let collation = types::resolve_collation(Some(charset), collate, defaults)?;
     table.collation = collation;
     for column in &mut table.columns {
         if column.ty.has_charset() && !column.ty.is_binary_string() && column.ty.collation != collation {
             column.ty = types::widen_for_collation(&column.ty, collation);
-            converted = true;
+            converted.push(column.id);
         }
     }
-    if converted {
-        altered.require_copy(TYPE_CHANGE_REASON);
-    }
+    converted.into_iter().for_each(|column| altered.require_conversion(column));
     Ok(())
 }

@@ -482,9 +482,18 @@ pub fn check_altered(
         return Err(no_foreign_keys());
     }
     check(new, ctx)?;
-    if kept.is_some() && input_columns(old, bind_ctx)? != input_columns(new, bind_ctx)? {
+    if kept.is_none() {
+        return Ok(());
+    }
+    let (before, after) = (input_columns(old, bind_ctx)?, input_columns(new, bind_ctx)?);
+    if before == after {
+        return Ok(());
+    }
+    let collation = |(id, ty): (&ColumnId, &FieldType)| (*id, ty.collation);
+    if !before.iter().map(collation).eq(after.iter().map(collation)) {
         altered.require_rebuild(DdlAlgorithm::Copy);
     }
+    after.into_keys().for_each(|column| altered.require_conversion(column));
     Ok(())
 }
 

@@ -12,6 +12,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use rutile_client::{KeyRange, KvPair, ScanOptions, Snapshot, Transaction, TxnOptions};
 use rutile_expr::convert::assignment;
+use rutile_expr::types::field_type::Family;
 use rutile_expr::types::{Collation, Datum, FieldType, MysqlType, format};
 use rutile_expr::{EvalContext, EvalInput, Expr, OnBadValue, SqlMode, Volatility, convert};
 
@@ -104,6 +105,8 @@ impl UnvalidatedColumns {
 pub struct Copier {
     pub old: Arc<TableInfo>,
     pub new: Arc<TableInfo>,
+    /// The algorithm that MySQL would use.
+    algorithm: DdlAlgorithm,
     /// Default expressions of the added columns, evaluated per row.
     defaults: Vec<(usize, Expr)>,
     rules: Arc<RowRules>,
@@ -138,6 +141,7 @@ impl Copier {
         Ok(Copier {
             old: Arc::clone(old),
             new: Arc::clone(new),
+            algorithm,
             defaults,
             rules: Arc::new(bind_rules(new, bind_ctx)?),
             unvalidated: UnvalidatedColumns::new(new, algorithm, &eval),
@@ -313,6 +317,11 @@ impl Copier {
                 true => Ok(assignment::implicit_default(&column.ty)),
                 false => Ok(value),
             };
+        }
+        // MySQL neither rounds nor checks the values that it leaves in place.
+        if self.algorithm < DdlAlgorithm::Copy && matches!(column.ty.family(), Family::Double | Family::Enum)
+        {
+            return Ok(value);
         }
         // The implicit default of a VECTOR is empty, which an assignment would reject.
         if [old, column].iter().all(|c| c.ty.tp == MysqlType::Vector) && value.as_bytes() == Some(&[]) {
