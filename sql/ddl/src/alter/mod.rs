@@ -374,14 +374,22 @@ pub fn alter_table(
     // The table's new default applies to the columns that the statement defines, wherever the option is.
     let collation = requested_collation(table, actions, ctx)?;
     altered.table.collation = collation.unwrap_or(table.collation);
+    let mut checks = Vec::new();
     for (at, action) in actions.iter().enumerate() {
         if matches!(actions[..at].last(), Some(AlterAction::Condition))
             && !conditions::evaluate(&mut altered, action)
         {
             continue;
         }
-        apply(&mut altered, action, ctx)?;
+        match action {
+            AlterAction::AddConstraint(TableConstraint::Check { .. }) | AlterAction::AlterCheck { .. } => {
+                checks.push(action)
+            }
+            _ => apply(&mut altered, action, ctx)?,
+        }
     }
+    // A new CHECK refers to the columns after the statement.
+    checks.into_iter().try_for_each(|action| apply(&mut altered, action, ctx))?;
     // The option also overrides CONVERT TO.
     altered.table.collation = collation.unwrap_or(altered.table.collation);
     if let Some((database, _)) = &altered.renamed

@@ -210,7 +210,13 @@ fn function(
         }
     };
     let function = PartitionFunctionInfo { method: declared.method, by };
-    match partition_key(table, &function, ctx.bind_context(&[]))? {
+    check_function(table, &function, ctx)?;
+    Ok(function)
+}
+
+/// Checks that a partitioning function is allowed for the types of its columns.
+fn check_function(table: &TableInfo, function: &PartitionFunctionInfo, ctx: &StatementContext) -> Result<()> {
+    match partition_key(table, function, ctx.bind_context(&[]))? {
         PartitionKey::Expr(expr) => check_expr(table, &expr)?,
         PartitionKey::Columns(columns) => {
             let is_range_or_list = matches!(function.method, PartitionMethod::Range | PartitionMethod::List);
@@ -219,7 +225,7 @@ fn function(
             }
         }
     }
-    Ok(function)
+    Ok(())
 }
 
 fn not_allowed_function() -> Error {
@@ -482,12 +488,13 @@ pub fn check_altered(
         return Err(no_foreign_keys());
     }
     check(new, ctx)?;
-    if kept.is_none() {
-        return Ok(());
-    }
+    let Some(partitioning) = kept else { return Ok(()) };
     let (before, after) = (input_columns(old, bind_ctx)?, input_columns(new, bind_ctx)?);
     if before == after {
         return Ok(());
+    }
+    for function in std::iter::once(&partitioning.function).chain(&partitioning.sub) {
+        check_function(new, function, ctx)?;
     }
     let collation = |(id, ty): (&ColumnId, &FieldType)| (*id, ty.collation);
     if !before.iter().map(collation).eq(after.iter().map(collation)) {

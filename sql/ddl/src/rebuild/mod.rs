@@ -310,10 +310,15 @@ impl Copier {
 
     fn value(&self, value: Datum, old: &ColumnInfo, column: &ColumnInfo) -> Result<Datum> {
         if value.is_null() {
+            let is_strict = self.eval.sql_mode.is_strict();
             return match column.ty.not_null && !column.auto_increment {
-                true if self.eval.sql_mode.is_strict() || column.ty.is_geometry() => {
-                    Err(Error::InvalidUseOfNull)
+                // MySQL's copy does this regardless of `explicit_defaults_for_timestamp`. It always copies without strict mode.
+                true if column.ty.is_timestamp() && (self.algorithm == DdlAlgorithm::Copy || !is_strict) => {
+                    constraint::now(&self.eval, &column.ty)
                 }
+                true if is_strict || column.ty.is_geometry() => Err(Error::InvalidUseOfNull),
+                // The error value, not the first member.
+                true if column.ty.tp == MysqlType::Enum => Ok(Datum::UInt(0)),
                 true => Ok(assignment::implicit_default(&column.ty)),
                 false => Ok(value),
             };
@@ -327,11 +332,15 @@ impl Copier {
         if [old, column].iter().all(|c| c.ty.tp == MysqlType::Vector) && value.as_bytes() == Some(&[]) {
             return Ok(value);
         }
-        // Unlike an assignment, ALTER TABLE reads a string as a number for BIT, and keeps the display format of
-        // a number that becomes a string.
-        let (value, from) = if old.ty.is_string() && column.ty.tp == MysqlType::Bit {
+        // Unlike an assignment, ALTER TABLE reads a string as a number for BIT, and a date as a number for YEAR. A number is
+        // read as its displayed text for the types that are written as strings.
+        let is_from_text =
+            matches!(column.ty.family(), Family::String | Family::Enum | Family::Time | Family::Json);
+        let (value, from) = if old.ty.is_string() && column.ty.tp == MysqlType::Bit
+            || old.ty.is_temporal_with_date() && column.ty.tp == MysqlType::Year
+        {
             (Datum::Int(convert::to_i64(&self.eval, &value, &old.ty)?), Cow::Owned(FieldType::bigint()))
-        } else if old.ty.is_numeric() && old.ty.tp != MysqlType::Bit && column.ty.is_string() {
+        } else if old.ty.is_numeric() && old.ty.tp != MysqlType::Bit && is_from_text {
             let text_type = format::text_type(&old.ty, Collation::DEFAULT);
             (Datum::String(format::to_text(&value, &old.ty)), Cow::Owned(text_type))
         } else {

@@ -501,7 +501,7 @@ impl ColumnInfo {
 /// The default value of a column.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ColumnDefault {
-    /// No default: an error in strict mode, otherwise the type's implicit default. A nullable column reaches
+    /// No default: an error in strict mode, otherwise NULL or the type's implicit default. A nullable column reaches
     /// this state only through DROP DEFAULT.
     None,
     Null,

@@ -164,19 +164,17 @@ fn stored_value_context(eval: &EvalContext) -> EvalContext {
     }
 }
 
-/// Handles a column without a default: error 1364 in strict mode, otherwise a warning and the type's implicit
-/// default.
+/// Handles a column without a default: error 1364 in strict mode, otherwise a warning and NULL or, if the column is
+/// NOT NULL, the type's implicit default. An ENUM has neither the error nor the warning.
 fn missing_default(eval: &EvalContext, column: &ColumnInfo) -> Result<Datum> {
-    if column.ty.tp == MysqlType::Enum {
-        // The first member serves as the default of a NOT NULL ENUM.
-        return Ok(assignment::implicit_default(&column.ty));
+    if column.ty.tp != MysqlType::Enum {
+        let error = Error::NoDefaultForField { column: column.name.clone() };
+        if eval.on_bad_value == OnBadValue::Fail || column.ty.is_geometry() {
+            return Err(error);
+        }
+        eval.warn(&error);
     }
-    let error = Error::NoDefaultForField { column: column.name.clone() };
-    if eval.on_bad_value == OnBadValue::Fail || column.ty.is_geometry() {
-        return Err(error);
-    }
-    eval.warn(&error);
-    Ok(assignment::implicit_default(&column.ty))
+    Ok(if column.ty.not_null { assignment::implicit_default(&column.ty) } else { Datum::Null })
 }
 
 /// Converts a constant default from its catalog representation to the column's type.
