@@ -96,6 +96,7 @@ soak: setup-bench build $(if $(RUTILE_OLD_BIN),,$(CARGO_TARGET_DIR)/previous/rut
 	FAULTS=$${ROUNDS:-200} FAULT_SECONDS=$${FAULT_SECONDS:-3600} KILLS=10 SCALE_OUT_REGIONS=150 PAUSE_SECONDS_MAX=10 STALL_SECONDS=70 \
 		cargo test --release --locked --workspace --test system -- fault:: --include-ignored --nocapture --test-threads 1
 	SCHEMA_SOAK_SECONDS=$${SCHEMA_SOAK_SECONDS:-3600} cargo test --release --locked --workspace --test system -- schema::soak:: --nocapture --test-threads 1
+	SCHEMA_CHANGE_SEEDS=1-$${SCHEMA_SEQUENCES:-2000} cargo test --release --locked --workspace --test system -- schema::random_changes::
 	PORT_FUZZ_SECONDS=$${PORT_FUZZ_SECONDS:-3600} cargo test --release --locked --workspace --test system -- operations::port_fuzz:: --nocapture
 	cargo test --release --locked --workspace --test system -- operations::stop_all_upgrade:: --include-ignored
 	cargo test --release --locked --workspace --test system -- operations::rolling_upgrade:: $${RUTILE_PREVIOUS_BIN:+--ignored}

@@ -9,7 +9,7 @@ mod export;
 mod import_follow;
 mod import_mariadb;
 mod late_commit;
-mod machines;
+pub(crate) mod machines;
 mod maintenance;
 mod name_case;
 mod port_fuzz;

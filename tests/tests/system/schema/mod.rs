@@ -3,6 +3,7 @@
 mod backfill;
 mod changed_keys;
 mod jobs;
+mod random_changes;
 mod soak;
 mod spatial_index;
 mod unique;
