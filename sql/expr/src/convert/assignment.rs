@@ -438,8 +438,11 @@ fn assign_time(
         }
         return Ok(Datum::Time(time.to_date()));
     }
-    if !to.is_timestamp() || time.is_zero_date() {
+    if !to.is_timestamp() || time == Time::ZERO {
         return Ok(Datum::Time(time));
+    }
+    if time.is_zero_date() {
+        return reject(target.out_of_range());
     }
     let zone = &lenient_ctx.time_zone;
     let utc = zone.local_to_utc(time);
