@@ -333,7 +333,7 @@ errors! {
     DependentByCheckConstraint { name: String, column: String } => 3959u16, "HY000", "Check constraint '{name}' uses column '{column}', hence column cannot be dropped or renamed.";
 
     // Partitioning.
-    PartitionWrongNoSubpart => 1064u16, "HY000", "Wrong number of subpartitions defined, mismatch with previous setting";
+    PartitionWrongNoSubpart => 1485u16, "HY000", "Wrong number of subpartitions defined, mismatch with previous setting";
     ListPartitionRequiresValues => 1479u16, "HY000", "Syntax error: LIST PARTITIONING requires definition of VALUES IN for each partition";
     RangePartitionRequiresValues => 1479u16, "HY000", "Syntax error: RANGE PARTITIONING requires definition of VALUES LESS THAN for each partition";
     PartitionWrongValues { method: String, values: String } => 1480u16, "HY000", "Only {method} PARTITIONING can use VALUES {values} in partition definition";
@@ -357,6 +357,7 @@ errors! {
     ReorgHashOnlyOnSameNo => 1510u16, "HY000", "REORGANIZE PARTITION can only be used to reorganize partitions not to change their numbers";
     ReorgNoParam => 1511u16, "HY000", "REORGANIZE PARTITION without parameters can only be used on auto-partitioned tables using HASH PARTITIONs";
     OnlyOnRangeListPartition => 1512u16, "HY000", "DROP PARTITION can only be used on RANGE/LIST partitions";
+    AddPartitionSubpart => 1513u16, "HY000", "Trying to Add partition(s) with wrong number of subpartitions";
     AddPartitionNoNewPartition => 1514u16, "HY000", "At least one partition must be added";
     CoalescePartitionNoPartition => 1515u16, "HY000", "At least one partition must be coalesced";
     ReorgPartitionNotExist => 1516u16, "HY000", "More partitions to reorganize than there are partitions";
@@ -368,18 +369,23 @@ errors! {
     PartitionFunctionIsNotAllowed => 1564u16, "HY000", "This partition function is not allowed";
     NullInValuesLessThan => 1566u16, "HY000", "Not allowed to use NULL value in VALUES LESS THAN";
     WrongPartitionName => 1567u16, "HY000", "Incorrect partition name";
+    PartitionMerge => 1572u16, "HY000", "Engine cannot be used in partitioned tables";
+    DirectoryIgnored { option: String } => 1618u16, "HY000", "<{option}> option ignored";
     SameNamePartitionField { column: String } => 1652u16, "HY000", "Duplicate partition field name '{column}'";
     PartitionColumnList => 1653u16, "HY000", "Inconsistency in usage of column lists for partitioning";
     WrongTypeColumnValue => 1654u16, "HY000", "Partition column values of incorrect type";
     TooManyPartitionFuncFields => 1655u16, "HY000", "Too many fields in 'list of partition fields'";
     FieldTypeNotAllowedAsPartitionField { column: String } => 1659u16, "HY000", "Field '{column}' is of a not allowed type for this type of partitioning";
     ValuesIsNotIntType { partition: String } => 1697u16, "HY000", "VALUES value for partition '{partition}' must have type INT";
+    PartitionExchangeView => 1177u16, "42000", "Can't open table";
+    PartitionExchangeDifferentOption { option: &'static str } => 1731u16, "HY000", "Non matching attribute '{option}' between partition and table";
     PartitionExchangePartTable { table: String } => 1732u16, "HY000", "Table to exchange with partition is partitioned: '{table}'";
     PartitionExchangeTempTable { table: String } => 1733u16, "HY000", "Table to exchange with partition is temporary: '{table}'";
     PartitionInsteadOfSubpartition => 1734u16, "HY000", "Subpartitioned table, use subpartition instead of partition";
     TablesDifferentMetadata => 1736u16, "HY000", "Tables have different definitions";
     RowDoesNotMatchPartition => 1737u16, "HY000", "Found a row that does not match the partition";
     PartitionExchangeForeignKey { table: String } => 1740u16, "HY000", "Table to exchange with partition has foreign key references: '{table}'";
+    TooLongPartitionComment { partition: String, max: usize } => 1793u16, "HY000", "Comment for table partition '{partition}' is too long (max = {max})";
     DependentByPartitionFunc { column: String } => 3855u16, "HY000", "Column '{column}' has a partitioning function dependency and cannot be dropped or renamed.";
 
     // Parsing and binding.

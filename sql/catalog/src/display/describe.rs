@@ -250,10 +250,12 @@ pub fn create_options(table: &TableInfo) -> String {
 /// `ROW_FORMAT` of information_schema.TABLES.
 pub fn row_format(table: &TableInfo) -> String {
     let option = |option_name: &str| table.options.iter().find(|(name, _)| name == option_name);
-    match (option("ROW_FORMAT"), option("KEY_BLOCK_SIZE")) {
-        (Some((_, format)), _) => format[..1].to_owned() + &format[1..].to_lowercase(),
-        (None, Some(_)) => "Compressed".to_owned(),
-        (None, None) => "Dynamic".to_owned(),
+    match (option("ROW_FORMAT"), option("KEY_BLOCK_SIZE"), option(crate::model::engine::DEFAULT_ROW_FORMAT)) {
+        (Some((_, format)), _, _) | (None, None, Some((_, format))) => {
+            format[..1].to_owned() + &format[1..].to_lowercase()
+        }
+        (None, Some(_), _) => "Compressed".to_owned(),
+        (None, None, None) => "Dynamic".to_owned(),
     }
 }
 

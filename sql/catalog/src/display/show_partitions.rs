@@ -48,10 +48,11 @@ pub fn clause(table: &TableInfo) -> String {
         let definition = |info: &PartitionInfo| {
             let mut sql = format!("PARTITION {}{}", name(&info.name), values(&info.values, by_columns));
             if !with_subs {
-                return sql + &options(info, table);
+                return sql + &options(info, None, table);
             }
-            let sub =
-                |sub: &PartitionInfo| format!("SUBPARTITION {}{}", name(&sub.name), options(sub, table));
+            let sub = |sub: &PartitionInfo| {
+                format!("SUBPARTITION {}{}", name(&sub.name), options(sub, Some(info), table))
+            };
             let subs: Vec<String> = info.subpartitions.iter().map(sub).collect();
             let _ = write!(sql, "\n ({})", subs.join(",\n  "));
             sql
@@ -139,13 +140,14 @@ fn list(values: &[PartitionValue]) -> String {
     values.iter().map(value).collect::<Vec<_>>().join(",")
 }
 
-fn options(info: &PartitionInfo, table: &TableInfo) -> String {
+/// Formats the options of a partition. A subpartition inherits those of its `parent`.
+fn options(info: &PartitionInfo, parent: Option<&PartitionInfo>, table: &TableInfo) -> String {
     let mut sql = String::new();
     for option in OPTIONS {
-        if let Some((_, value)) = info.options.iter().find(|(name, _)| name == option) {
+        if let Some(value) = info.option(option).or_else(|| parent?.option(option)) {
             let value = match option {
                 "TABLESPACE" => quote_name(value),
-                "NODEGROUP" | "MAX_ROWS" | "MIN_ROWS" => value.clone(),
+                "NODEGROUP" | "MAX_ROWS" | "MIN_ROWS" => value.to_owned(),
                 _ => quote(value),
             };
             let _ = write!(sql, " {option} = {value}");

@@ -7,22 +7,25 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use rutile_client::{Client, ScanOptions, TxnMode, TxnOptions};
+use rutile_expr::OnBadValue;
 use rutile_expr::row::{Cell, RowView};
 
 use rutile_catalog::auto_id;
+use rutile_catalog::display::describe;
 use rutile_catalog::meta::binlog::mark_unlogged;
 use rutile_catalog::metadata_lock::{LockMode, LockRequest};
+use rutile_catalog::model::partition::router::{encode_all, value_context};
 use rutile_catalog::model::partition::{
     PartitionDeclaration, PartitionInfo, PartitionMethod, PartitionValues, Partitioning,
 };
-use rutile_catalog::model::{CatalogChange, ColumnInfo, InfoSchema, TableId, TableInfo};
+use rutile_catalog::model::{CatalogChange, ColumnInfo, InfoSchema, TableId, TableInfo, TableKind};
 use rutile_catalog::service::{Catalog, IdAllocator};
 use rutile_catalog::table::index::restored_parts;
 use rutile_catalog::table::row;
 use rutile_error::{Error, Result};
 use rutile_executor::context::StatementContext;
 use rutile_parser::ast::{ObjectName, PartitionAction, PartitionDef, PartitionNames};
-use rutile_planner::binder::bind_router;
+use rutile_planner::binder::{bind_router, partition_key};
 
 use super::algorithm::DdlAlgorithm;
 use super::{AlteredTable, auto_increment, base_table};
@@ -88,10 +91,7 @@ pub fn apply(altered: &mut AlteredTable, action: &PartitionAction, ctx: &Stateme
                 partitioning.declaration = PartitionDeclaration::Count;
             }
         }
-        A::Add(defs) => {
-            partitioning.partitions.extend(build_partitions(&altered.table, &partitioning, defs, ctx)?);
-            partitioning.declaration = PartitionDeclaration::Explicit;
-        }
+        A::Add(defs) => add(&altered.table, &mut partitioning, defs, ctx)?,
         A::Coalesce(_) if is_range_or_list(&partitioning) => {
             return Err(Error::CoalesceOnlyOnHashPartition);
         }
@@ -125,23 +125,44 @@ pub fn apply(altered: &mut AlteredTable, action: &PartitionAction, ctx: &Stateme
     Ok(())
 }
 
-/// Builds new partitions with the same number of subpartitions as the existing ones.
+/// Builds new partitions, and marks them as declared by name. Fails with `mismatch` unless they have the same number of
+/// subpartitions as the existing ones.
 fn build_partitions(
     table: &TableInfo,
-    partitioning: &Partitioning,
+    partitioning: &mut Partitioning,
     defs: &[PartitionDef],
+    mismatch: Error,
     ctx: &StatementContext,
 ) -> Result<Vec<PartitionInfo>> {
+    partition::check_tablespaces(defs, ctx)?;
     let mut partitions =
         defs.iter().map(|def| partition::build_partition(table, def, ctx)).collect::<Result<Vec<_>>>()?;
-    if partitioning.sub.is_some() {
-        let subpartition_count = partitioning.subpartition_count();
-        partition::name_subpartitions(&mut partitions, subpartition_count);
-        if partitions.iter().any(|info| info.subpartitions.len() != subpartition_count) {
-            return Err(Error::PartitionWrongNoSubpart);
-        }
+    partitioning.declaration = PartitionDeclaration::Explicit;
+    let names_subpartitions = defs.iter().any(|def| !def.subpartitions.is_empty());
+    if partitioning.sub.is_none() {
+        return if names_subpartitions { Err(mismatch) } else { Ok(partitions) };
+    }
+    let subpartition_count = partitioning.subpartition_count();
+    partition::name_subpartitions(&mut partitions, subpartition_count);
+    if partitions.iter().any(|info| info.subpartitions.len() != subpartition_count) {
+        return Err(mismatch);
+    }
+    if names_subpartitions {
+        partitioning.sub_declaration = PartitionDeclaration::Explicit;
     }
     Ok(partitions)
+}
+
+/// Implements ADD PARTITION with definitions.
+fn add(
+    table: &TableInfo,
+    partitioning: &mut Partitioning,
+    defs: &[PartitionDef],
+    ctx: &StatementContext,
+) -> Result<()> {
+    let new = build_partitions(table, partitioning, defs, Error::AddPartitionSubpart, ctx)?;
+    partitioning.partitions.extend(new);
+    Ok(())
 }
 
 /// Implements REORGANIZE PARTITION: replaces adjacent partitions with others that cover the same values.
@@ -179,16 +200,22 @@ fn reorganize(
     if is_range && last - first + 1 != positions.len() {
         return Err(Error::ConsecutiveReorgPartitions);
     }
-    let new = build_partitions(table, partitioning, defs, ctx)?;
-    let (old_end, new_end) = (&partitioning.partitions[last].values, new.last().map(|info| &info.values));
-    if is_range && last + 1 < partitioning.partitions.len() && new_end != Some(old_end) {
-        return Err(Error::ReorgOutsideRange);
-    }
+    let new = build_partitions(table, partitioning, defs, Error::PartitionWrongNoSubpart, ctx)?;
+    let ends = (partitioning.partitions[last].values.clone(), new.last().map(|info| info.values.clone()));
+    let may_extend = last + 1 == partitioning.partitions.len();
     for position in positions.into_iter().rev() {
         partitioning.partitions.remove(position);
     }
     partitioning.partitions.splice(first..first, new);
-    partitioning.declaration = PartitionDeclaration::Explicit;
+    let types = partition_key(table, &partitioning.function, ctx.bind_context(&[]))?.types();
+    partition::check_partitions(partitioning, &types)?;
+    if let (PartitionValues::LessThan(old_end), Some(PartitionValues::LessThan(new_end))) = &ends {
+        let eval = value_context(OnBadValue::Warn);
+        let (old_end, new_end) = (encode_all(old_end, &types, &eval)?, encode_all(new_end, &types, &eval)?);
+        if new_end < old_end || (new_end > old_end && !may_extend) {
+            return Err(Error::ReorgOutsideRange);
+        }
+    }
     Ok(())
 }
 
@@ -277,8 +304,7 @@ fn edit(
     match action {
         PartitionAction::Add(defs) => {
             let first = partitioning.physical().count();
-            partitioning.partitions.extend(build_partitions(&table, &partitioning, defs, ctx)?);
-            partitioning.declaration = PartitionDeclaration::Explicit;
+            add(&table, &mut partitioning, defs, ctx)?;
             fresh.extend(first..partitioning.physical().count());
         }
         PartitionAction::Drop(_) if !is_range_or_list(&partitioning) => {
@@ -342,12 +368,14 @@ async fn exchange(
         return Err(Error::PartitionExchangeTempTable { table: other.name.clone() });
     }
     let find = |schema: &InfoSchema| -> Result<Vec<ResolvedTable>> {
-        find_table(schema, &other_database, &other.name)?;
+        if find_table(schema, &other_database, &other.name)?.kind == TableKind::View {
+            return Err(Error::PartitionExchangeView);
+        }
         let tables = [
             lookup_table(schema, database, name, ctx)?,
             lookup_table(schema, &other_database, &other.name, ctx)?,
         ];
-        check_exchangeable(&tables[0].1, partition, &tables[1].1)?;
+        check_exchangeable(&tables[0].1, partition, &tables[1].1, schema)?;
         Ok(tables.to_vec())
     };
     let client = catalog.client();
@@ -413,12 +441,17 @@ fn single_position(partitioning: &Partitioning, name: &str) -> Option<usize> {
 }
 
 /// Checks that a table can be exchanged with a partition.
-fn check_exchangeable(table: &TableInfo, partition: &str, other: &TableInfo) -> Result<()> {
+fn check_exchangeable(
+    table: &TableInfo,
+    partition: &str,
+    other: &TableInfo,
+    schema: &InfoSchema,
+) -> Result<()> {
     let partitioning = table.partitioning.as_ref().ok_or_else(not_partitioned)?;
     if other.partitioning.is_some() {
         return Err(Error::PartitionExchangePartTable { table: other.name.clone() });
     }
-    if !other.foreign_keys.is_empty() {
+    if !other.foreign_keys.is_empty() || !schema.referrers(other.id).is_empty() {
         return Err(Error::PartitionExchangeForeignKey { table: other.name.clone() });
     }
     let positions = partitioning.positions_of(partition).ok_or_else(|| Error::UnknownPartition {
@@ -427,6 +460,11 @@ fn check_exchangeable(table: &TableInfo, partition: &str, other: &TableInfo) -> 
     })?;
     if positions.len() != 1 {
         return Err(Error::PartitionInsteadOfSubpartition);
+    }
+    let mut pairs = table.columns.iter().zip(other.columns.iter());
+    if table.columns.len() == other.columns.len() && pairs.any(|(a, b)| a.is_virtual() != b.is_virtual()) {
+        let what = "Exchanging partitions for non-generated columns";
+        return Err(Error::UnsupportedActionOnGeneratedColumn { what });
     }
     let columns = |table: &TableInfo| -> Vec<_> {
         // The counter of one AUTO_RANDOM layout says nothing about the values of another.
@@ -451,6 +489,9 @@ fn check_exchangeable(table: &TableInfo, partition: &str, other: &TableInfo) -> 
     {
         return Err(Error::TablesDifferentMetadata);
     }
+    if let Some(option) = differing_option(table, partitioning, positions.start, other) {
+        return Err(Error::PartitionExchangeDifferentOption { option });
+    }
     // Rows and index entries are encoded with these IDs and this restore data, so they must match too.
     let ids = |table: &TableInfo| {
         let columns: Vec<_> = table.columns.iter().map(|column| column.id).collect();
@@ -463,6 +504,28 @@ fn check_exchangeable(table: &TableInfo, partition: &str, other: &TableInfo) -> 
             "EXCHANGE PARTITION with a table whose columns or indexes came in another order; CREATE TABLE … LIKE makes one",
         )),
     }
+}
+
+/// Returns an option in which the physical partition at `position` and `other` differ. The options do not change how
+/// rows are stored, but a MySQL replica would refuse the statement.
+fn differing_option(
+    table: &TableInfo,
+    partitioning: &Partitioning,
+    position: usize,
+    other: &TableInfo,
+) -> Option<&'static str> {
+    if describe::row_format(table) != describe::row_format(other) {
+        return Some("ROW_FORMAT");
+    }
+    if table.collation != other.collation {
+        return Some("CHARACTER SET");
+    }
+    let parent = &partitioning.partitions[position / partitioning.subpartition_count()];
+    ["MAX_ROWS", "MIN_ROWS"].into_iter().find(|option| {
+        let of_partition = partitioning.at(position).option(option).or_else(|| parent.option(option));
+        let of_table = other.options.iter().find(|(name, _)| name == option);
+        of_partition.unwrap_or("0") != of_table.map_or("0", |(_, value)| value.as_str())
+    })
 }
 
 /// Checks that all rows of `other` belong in the partition. Rows that lack a column, and would read another value for it

@@ -1,16 +1,16 @@
-//! Length limits for table, column and index comments. An overlong comment is an error in strict mode and is
+//! Length limits for table, column, index and partition comments. An overlong comment is an error in strict mode and is
 //! truncated otherwise.
 
 use std::sync::Arc;
 
 use rutile_expr::EvalContext;
-use rutile_expr::context::WarningLevel;
 
 use rutile_catalog::model::TableInfo;
 use rutile_error::{Error, Result};
 
 const TABLE_COMMENT_CHARS_MAX: usize = 2048;
 const COLUMN_OR_INDEX_COMMENT_CHARS_MAX: usize = 1024;
+const PARTITION_COMMENT_CHARS_MAX: usize = 1024;
 
 /// Enforces the length limits on all comments of a definition.
 ///
@@ -39,6 +39,19 @@ pub fn enforce_limits(table: &mut TableInfo, eval: &EvalContext) -> Result<()> {
     Ok(())
 }
 
+/// Enforces the length limit on the comment of a partition.
+///
+/// # Errors
+///
+/// Returns error 1793 for an overlong comment in strict mode.
+pub fn enforce_partition_limit(comment: &mut String, partition: &str, eval: &EvalContext) -> Result<()> {
+    let error = || Error::TooLongPartitionComment {
+        partition: partition.to_owned(),
+        max: PARTITION_COMMENT_CHARS_MAX,
+    };
+    enforce_limit(comment, PARTITION_COMMENT_CHARS_MAX, error, eval)
+}
+
 fn enforce_limit(
     comment: &mut String,
     max: usize,
@@ -51,10 +64,14 @@ fn enforce_limit(
         return Err(error);
     }
     comment.truncate(end);
-    let message = error.to_string();
-    // A statement may build its definition several times, so avoid duplicate warnings.
-    if eval.warnings.list().iter().all(|warning| warning.message != message) {
-        eval.warnings.push(WarningLevel::Warning, error.code(), message);
-    }
+    warn_once(&error, eval);
     Ok(())
+}
+
+/// Raises a warning unless it has been raised, because a statement may build its definition several times.
+pub fn warn_once(error: &Error, eval: &EvalContext) {
+    let message = error.to_string();
+    if eval.warnings.list().iter().all(|warning| warning.message != message) {
+        eval.warn(error);
+    }
 }

@@ -113,6 +113,7 @@ pub fn build_with(
         ..TableInfo::new(TableId(0), create.name.name.clone(), TableKind::Base, collation)
     };
     options.merge_into(&mut table.options);
+    table.options.extend(table_options::default_row_format(ctx));
     table.handle = index::handle_kind(table.primary().map(|primary| &**primary), &table.columns);
     for def in &create.columns {
         check::add_column_checks(&mut table, def, &ctx.eval)?;

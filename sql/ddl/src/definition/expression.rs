@@ -80,9 +80,12 @@ pub fn first_stored_function(expr: &ast::Expr) -> Option<String> {
 
 /// Returns the canonical name of the first nondeterministic, stateful or stored function in an expression.
 pub fn first_nondeterministic_function(expr: &ast::Expr) -> Option<String> {
-    let is_disallowed =
-        |name: &str| STATEFUL_FUNCTIONS.contains(&name) || NONDETERMINISTIC_FUNCTIONS.contains(&name);
-    functions(expr).into_iter().find(|name| is_disallowed(name)).or_else(|| first_stored_function(expr))
+    functions(expr).into_iter().find(|name| is_nondeterministic(name)).or_else(|| first_stored_function(expr))
+}
+
+/// Returns whether the built-in function with this canonical name depends on more than its arguments.
+pub fn is_nondeterministic(name: &str) -> bool {
+    STATEFUL_FUNCTIONS.contains(&name) || NONDETERMINISTIC_FUNCTIONS.contains(&name)
 }
 
 /// Returns the columns whose values or defaults a stored expression references.

@@ -14,6 +14,7 @@ pub(crate) mod index;
 pub(crate) mod index_kind;
 pub(crate) mod key_expr;
 pub(crate) mod partition;
+pub(crate) mod partition_expr;
 pub(crate) mod table_options;
 pub(crate) mod timestamp;
 pub(crate) mod ttl;

@@ -4,20 +4,21 @@ use std::collections::BTreeMap;
 
 use rutile_expr::types::field_type::Family;
 use rutile_expr::types::{Datum, FieldType, MysqlType, format};
-use rutile_expr::{EvalContext, Expr, OnBadValue};
+use rutile_expr::{OnBadValue, SqlMode};
 
-use rutile_catalog::model::partition::router::{PartitionKey, encode_all, to_datum};
+use rutile_catalog::model::partition::router::{PartitionKey, encode_all, to_datum, value_context};
 use rutile_catalog::model::partition::{
     PartitionDeclaration, PartitionFunctionInfo, PartitionInfo, PartitionInput, PartitionMethod,
     PartitionValue, PartitionValues, Partitioning,
 };
-use rutile_catalog::model::{ColumnId, TableInfo};
+use rutile_catalog::model::{ColumnId, TableInfo, engine};
 use rutile_error::{Error, Result};
 use rutile_executor::context::StatementContext;
 use rutile_parser::ast;
 use rutile_planner::binder::{BindContext, bind_constant, bind_router, partition_key};
 
-use super::expression;
+use super::comment::{self, warn_once};
+use super::{expression, partition_expr};
 use crate::alter::AlteredTable;
 use crate::alter::algorithm::DdlAlgorithm;
 
@@ -25,43 +26,6 @@ use crate::alter::algorithm::DdlAlgorithm;
 pub const PARTITIONS_MAX: u64 = 8192;
 /// Maximum number of columns in a partitioning function.
 const COLUMNS_MAX: usize = 16;
-
-/// Canonical names of the functions allowed in a partitioning expression.
-const ALLOWED_FUNCTIONS: [&str; 32] = [
-    // Implicit conversions.
-    "cast",
-    "fuzzy_date",
-    "fuzzy_time",
-    "+",
-    "-",
-    "*",
-    "%",
-    "div",
-    "mod",
-    "neg",
-    "abs",
-    "ceiling",
-    "datediff",
-    "day",
-    "dayofmonth",
-    "dayofweek",
-    "dayofyear",
-    "extract",
-    "floor",
-    "hour",
-    "microsecond",
-    "minute",
-    "month",
-    "quarter",
-    "second",
-    "time_to_sec",
-    "to_days",
-    "to_seconds",
-    "weekday",
-    "year",
-    "yearweek",
-    "ceil",
-];
 
 /// Sets a table's partitioning from its PARTITION BY clause. The columns and indexes must already be defined.
 ///
@@ -73,6 +37,8 @@ pub fn set_partitioning(
     clause: &ast::PartitionClause,
     ctx: &StatementContext,
 ) -> Result<()> {
+    // The checks are in MySQL's order, which decides the error of a statement with several faults.
+    check_tablespaces(&clause.partitions, ctx)?;
     let function = function(table, &clause.function, ctx)?;
     let sub = clause.sub.as_ref().map(|sub| self::function(table, sub, ctx)).transpose()?;
     let by_value = matches!(function.method, PartitionMethod::Range | PartitionMethod::List);
@@ -119,7 +85,37 @@ pub fn set_partitioning(
     if partitioning.sub.is_some() {
         name_subpartitions(&mut partitioning.partitions, sub_count as usize);
     }
+    for function in std::iter::once(&partitioning.function).chain(&partitioning.sub) {
+        check_function(table, function, ctx)?;
+    }
     table.partitioning = Some(partitioning);
+    Ok(())
+}
+
+/// Fails with `error`, which is only a warning while `foreign_key_checks` is off. Every dump turns it off, and dumps
+/// of earlier releases can contain such definitions.
+fn refuse_unless_restoring(error: Error, ctx: &StatementContext) -> Result<()> {
+    if ctx.settings.foreign_key_checks {
+        return Err(error);
+    }
+    warn_once(&error, &ctx.eval);
+    Ok(())
+}
+
+/// Checks that partitions and their subpartitions name only the tablespaces that always exist.
+///
+/// # Errors
+///
+/// Returns error 3510 for any other tablespace.
+pub fn check_tablespaces(defs: &[ast::PartitionDef], ctx: &StatementContext) -> Result<()> {
+    for def in defs {
+        for (_, name) in def.options.iter().filter(|(option, _)| option == "TABLESPACE") {
+            if !matches!(name.as_str(), "innodb_file_per_table" | "innodb_system") {
+                refuse_unless_restoring(Error::TablespaceMissingWithName { name: name.clone() }, ctx)?;
+            }
+        }
+        check_tablespaces(&def.subpartitions, ctx)?;
+    }
     Ok(())
 }
 
@@ -152,29 +148,55 @@ pub fn build_partition(
     def: &ast::PartitionDef,
     ctx: &StatementContext,
 ) -> Result<PartitionInfo> {
-    if def.name.is_empty() || def.name.ends_with(' ') {
-        return Err(Error::WrongPartitionName);
-    }
-    let mut info = with_options(table, def)?;
+    let mut info = with_options(table, def, ctx)?;
     info.values = values(table, def, ctx)?;
     for sub in &def.subpartitions {
-        info.subpartitions.push(with_options(table, sub)?);
+        info.subpartitions.push(with_options(table, sub, ctx)?);
     }
     Ok(info)
 }
 
-fn with_options(table: &TableInfo, def: &ast::PartitionDef) -> Result<PartitionInfo> {
+/// Builds a partition or subpartition with its name and options. The last option of each kind wins.
+fn with_options(table: &TableInfo, def: &ast::PartitionDef, ctx: &StatementContext) -> Result<PartitionInfo> {
+    if def.name.is_empty() || def.name.ends_with(' ') {
+        return Err(Error::WrongPartitionName);
+    }
     let mut info = PartitionInfo::new(def.name.clone(), PartitionValues::None);
     for (name, value) in &def.options {
+        let mut value = value.clone();
         match name.as_str() {
-            "ENGINE" if value.eq_ignore_ascii_case(table.engine()) => {}
             "ENGINE" => {
-                return Err(Error::MixHandler);
+                check_engine(table, &value, ctx)?;
+                continue;
             }
-            _ => info.options.push((name.clone(), value.clone())),
+            "DATA DIRECTORY" | "INDEX DIRECTORY" if ctx.eval.sql_mode.contains(SqlMode::NO_DIR_IN_CREATE) => {
+                warn_once(&Error::DirectoryIgnored { option: name.clone() }, &ctx.eval);
+                continue;
+            }
+            "COMMENT" => comment::enforce_partition_limit(&mut value, &def.name, &ctx.eval)?,
+            _ => {}
         }
+        info.options.retain(|(other, _)| other != name);
+        info.options.push((name.clone(), value));
     }
     Ok(info)
+}
+
+/// Checks that a partition has the engine of its table. Without NO_ENGINE_SUBSTITUTION, an unknown engine means that one.
+fn check_engine(table: &TableInfo, name: &str, ctx: &StatementContext) -> Result<()> {
+    match engine::canonical_name(name) {
+        Some(known) if known == table.engine() => Ok(()),
+        Some("CSV" | "MRG_MYISAM") => Err(Error::PartitionMerge),
+        Some(_) => Err(Error::MixHandler),
+        None => {
+            let unknown = Error::UnknownStorageEngine { engine: name.to_owned() };
+            if ctx.eval.sql_mode.contains(SqlMode::NO_ENGINE_SUBSTITUTION) {
+                return Err(unknown);
+            }
+            warn_once(&unknown, &ctx.eval);
+            Ok(())
+        }
+    }
 }
 
 fn function(
@@ -184,15 +206,16 @@ fn function(
 ) -> Result<PartitionFunctionInfo> {
     let by = match &declared.by {
         ast::PartitionKeyDef::Expr(expr, text) => {
-            if let Some(column) =
-                expr.column_names().iter().find(|name| table.column_offset(&name.name).is_none())
-            {
-                return Err(Error::bad_field(&column.name, "partition function"));
-            }
-            if expr.any(&mut |part| matches!(part, ast::Expr::Cast { .. }))
-                || expression::first_stored_function(expr).is_some()
-            {
-                return Err(not_allowed_function());
+            partition_expr::check_syntax(expr, text)?;
+            for column in expr.column_names() {
+                let other_table =
+                    column.table.as_ref().filter(|name| !name.eq_ignore_ascii_case(&table.name));
+                if let Some(other) = other_table {
+                    return Err(Error::bad_field(format!("{other}.{}", column.name), "partition function"));
+                }
+                if table.column_offset(&column.name).is_none() {
+                    return Err(Error::bad_field(&column.name, "partition function"));
+                }
             }
             let charset = ctx.eval.connection_collation.charset().name();
             PartitionInput::Expr(expr.canonical(charset).unwrap_or_else(|| text.clone()))
@@ -210,14 +233,22 @@ fn function(
         }
     };
     let function = PartitionFunctionInfo { method: declared.method, by };
-    check_function(table, &function, ctx)?;
+    // The values are converted to the types of the columns.
+    if matches!(function.by, PartitionInput::Columns(_)) {
+        check_function(table, &function, ctx)?;
+    }
     Ok(function)
 }
 
 /// Checks that a partitioning function is allowed for the types of its columns.
 fn check_function(table: &TableInfo, function: &PartitionFunctionInfo, ctx: &StatementContext) -> Result<()> {
+    if let PartitionInput::Expr(text) = &function.by
+        && !partition_expr::has_valid_arguments(table, &rutile_parser::parse_expr(text)?)
+    {
+        refuse_unless_restoring(Error::WrongExprInPartitionFunc, ctx)?;
+    }
     match partition_key(table, function, ctx.bind_context(&[]))? {
-        PartitionKey::Expr(expr) => check_expr(table, &expr)?,
+        PartitionKey::Expr(expr) => partition_expr::check_bound(table, &expr)?,
         PartitionKey::Columns(columns) => {
             let is_range_or_list = matches!(function.method, PartitionMethod::Range | PartitionMethod::List);
             for (offset, ty) in &columns {
@@ -226,10 +257,6 @@ fn check_function(table: &TableInfo, function: &PartitionFunctionInfo, ctx: &Sta
         }
     }
     Ok(())
-}
-
-fn not_allowed_function() -> Error {
-    Error::PartitionFunctionIsNotAllowed
 }
 
 fn not_allowed(column: &str) -> Error {
@@ -243,38 +270,6 @@ fn check_column(name: &str, ty: &FieldType, is_range_or_list: bool) -> Result<()
     let by_key_only = matches!(ty.tp, MysqlType::Timestamp | MysqlType::Year | MysqlType::Bit)
         || matches!(ty.family(), Family::Double | Family::Decimal | Family::Enum);
     if is_range_or_list && by_key_only { Err(not_allowed(name)) } else { Ok(()) }
-}
-
-/// Checks that a partitioning expression is a deterministic, session-independent integer function of the row.
-fn check_expr(table: &TableInfo, expr: &Expr) -> Result<()> {
-    if let Expr::Column { index, field_type, .. } = expr {
-        return match field_type.family() {
-            Family::Int => Ok(()),
-            _ => Err(not_allowed(&table.columns[*index].name)),
-        };
-    }
-    let nondeterministic = || Err(Error::WrongExprInPartitionFunc);
-    if expr.columns().is_empty() {
-        return nondeterministic();
-    }
-    check_calls(expr, &mut |call| match call {
-        "timestamp_seconds" => Ok(()),
-        "timestamp_to_local" | "unix_timestamp" => nondeterministic(),
-        _ if !ALLOWED_FUNCTIONS.contains(&call) => Err(not_allowed_function()),
-        _ => Ok(()),
-    })?;
-    match expr.field_type().family() {
-        Family::Int => Ok(()),
-        _ => Err(Error::PartitionFuncNotAllowed),
-    }
-}
-
-fn check_calls(expr: &Expr, check: &mut dyn FnMut(&str) -> Result<()>) -> Result<()> {
-    if let Some(name) = expr.function_name() {
-        check(name)?;
-        expr.args().iter().try_for_each(|arg| check_calls(arg, check))?;
-    }
-    Ok(())
 }
 
 /// Converts a partition's VALUES clause to the types of the partitioning function.
@@ -330,7 +325,7 @@ fn constant(
         return Err(Error::bad_field(&column.name, "partition function"));
     }
     if expression::has_subquery(declared) || expression::has_variable(declared) {
-        return Err(not_allowed_function());
+        return Err(Error::PartitionFunctionIsNotAllowed);
     }
     let expr = bind_constant(declared, ctx.bind_context(&[]))?;
     let value = expr.eval_scalar(&ctx.eval)?;
@@ -364,12 +359,11 @@ fn constant(
             PartitionValue::Text(format::to_text(&value, expr.field_type()))
         }
         Datum::Bytes(bytes) if ty.is_string() => {
-            PartitionValue::Text(String::from_utf8(bytes).map_err(|_| type_error())?)
+            PartitionValue::Text(ty.collation.charset().decode(&bytes).ok_or_else(type_error)?.into_owned())
         }
         _ => return Err(type_error()),
     };
-    let strict = EvalContext { on_bad_value: OnBadValue::Fail, ..EvalContext::default() };
-    to_datum(&value, ty, &strict).map_err(|_| type_error())?;
+    to_datum(&value, ty, &value_context(OnBadValue::Fail)).map_err(|_| type_error())?;
     Ok(value)
 }
 
@@ -392,9 +386,8 @@ pub fn check(table: &TableInfo, ctx: &StatementContext) -> Result<()> {
     if physical > PARTITIONS_MAX {
         return Err(too_many());
     }
-    check_names(partitioning)?;
     let bind_ctx = ctx.bind_context(&[]);
-    check_order(partitioning, &partition_key(table, &partitioning.function, bind_ctx)?.types())?;
+    check_partitions(partitioning, &partition_key(table, &partitioning.function, bind_ctx)?.types())?;
     let router = bind_router(table, bind_ctx)?.ok_or_else(|| Error::internal("no partitioning"))?;
     let columns = router.offsets();
     for index in table.indexes.iter().filter(|index| index.unique) {
@@ -412,6 +405,16 @@ pub fn no_foreign_keys() -> Error {
     Error::ForeignKeyOnPartitioned
 }
 
+/// Checks the names and values of the partitions. `types` are those of the partitioning function.
+///
+/// # Errors
+///
+/// Fails if a name or value occurs twice, or if RANGE bounds do not increase.
+pub fn check_partitions(partitioning: &Partitioning, types: &[FieldType]) -> Result<()> {
+    check_names(partitioning)?;
+    check_order(partitioning, types)
+}
+
 fn check_names(partitioning: &Partitioning) -> Result<()> {
     let mut names = std::collections::HashSet::new();
     for partition in &partitioning.partitions {
@@ -426,7 +429,7 @@ fn check_names(partitioning: &Partitioning) -> Result<()> {
 
 /// Checks that RANGE bounds are strictly increasing and that LIST values are unique.
 fn check_order(partitioning: &Partitioning, types: &[FieldType]) -> Result<()> {
-    let eval = EvalContext::default();
+    let eval = value_context(OnBadValue::Warn);
     let (mut last, mut seen) = (Vec::new(), std::collections::HashSet::new());
     let count = partitioning.partitions.len();
     for (position, partition) in partitioning.partitions.iter().enumerate() {

@@ -123,6 +123,15 @@ pub fn default_engine(temporary: bool, ctx: &StatementContext) -> Result<TableOp
     Ok(TableOption::Engine(engine.as_str().unwrap_or(engine::INNODB).to_owned()))
 }
 
+/// Returns the option that records `innodb_default_row_format` in a new table, unless the variable has its default.
+pub fn default_row_format(ctx: &StatementContext) -> Option<(String, String)> {
+    let (format, _) =
+        ctx.environment.variable(Some(VariableScope::Global), "innodb_default_row_format").ok()?;
+    let format = format.as_str()?.to_uppercase();
+    matches!(format.as_str(), "COMPACT" | "REDUNDANT")
+        .then(|| (engine::DEFAULT_ROW_FORMAT.to_owned(), format))
+}
+
 /// Checks engine names. Without NO_ENGINE_SUBSTITUTION, an unknown engine is only a warning: a new table gets
 /// the default engine, and an existing table keeps its own.
 ///

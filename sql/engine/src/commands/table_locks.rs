@@ -17,7 +17,7 @@ use rutile_ddl::locks::{self, Batch, OnDeadlock};
 use rutile_error::{Error, Result};
 use rutile_executor::context::StatementContext;
 use rutile_parser::ast::{
-    AlterAction, FlushTarget, Ident, ObjectName, Statement, TableConstraint, TableLockType,
+    AlterAction, FlushTarget, Ident, ObjectName, PartitionAction, Statement, TableConstraint, TableLockType,
 };
 use rutile_planner::binder;
 
@@ -287,7 +287,12 @@ fn check_ddl(locks: &LockOwner, statement: &Statement, ctx: &StatementContext) -
             return Ok(());
         }
         Statement::DropTable(drop) => drop.names.iter().collect(),
-        Statement::AlterTable(alter) if alter.partition_maintenance().is_none() => vec![&alter.table],
+        Statement::AlterTable(alter) if alter.partition_maintenance().is_none() => {
+            match alter.partition_action() {
+                Some(PartitionAction::Exchange { table, .. }) => vec![&alter.table, table],
+                _ => vec![&alter.table],
+            }
+        }
         Statement::TruncateTable(name) => vec![name],
         // A name that an earlier pair has given to a table is locked under the old name.
         Statement::RenameTable(pairs) => {

@@ -373,6 +373,7 @@ pub const VARIABLES: &[Variable] = &[
     both("min_examined_row_limit", ANY, "0"),
     both("myisam_sort_buffer_size", UInt(4096, u64::MAX), "8388608"),
     both("myisam_stats_method", Enum(&["nulls_unequal", "nulls_equal", "nulls_ignored"]), "nulls_unequal"),
+    global("myisam_use_mmap", Bool, "OFF"),
     both("net_buffer_length", UInt(1024, 1_048_576), "16384"),
     both("net_read_timeout", UInt(1, YEAR_SECONDS), "30"),
     both("net_retry_count", ANY, "10"),

@@ -26,12 +26,12 @@ const WITHOUT_EFFECT: &[(&str, &str)] = &[
         "They tune InnoDB, MyISAM or the threads of MySQL",
         "concurrent_insert delay_key_write delayed_insert_limit delayed_insert_timeout delayed_queue_size \
          flush flush_time ft_boolean_syntax innodb_adaptive_hash_index innodb_ddl_threads \
-         innodb_default_row_format innodb_fast_shutdown innodb_io_capacity innodb_io_capacity_max \
+         innodb_fast_shutdown innodb_io_capacity innodb_io_capacity_max \
          innodb_optimize_fulltext_only innodb_parallel_read_threads innodb_redo_log_capacity \
          innodb_thread_concurrency innodb_tmpdir keep_files_on_create low_priority_updates \
          max_delayed_threads max_insert_delayed_threads max_write_lock_count mhnsw_default_m \
-         myisam_stats_method net_retry_count show_create_table_skip_secondary_engine slow_launch_time \
-         transaction_allow_batching use_secondary_engine",
+         myisam_stats_method myisam_use_mmap net_retry_count show_create_table_skip_secondary_engine \
+         slow_launch_time transaction_allow_batching use_secondary_engine",
     ),
     (
         "Rutile has its own optimizer and [statistics](../architecture/catalog.md#statistics), and sorts by whole values",

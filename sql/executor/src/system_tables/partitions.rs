@@ -35,21 +35,17 @@ pub async fn partitions(request: &TableRequest<'_>) -> Result<Vec<Row>> {
         for (position, partition) in partitioning.partitions.iter().enumerate() {
             if partition.subpartitions.is_empty() {
                 let columns = partition_columns(partitioning, position, None);
-                push(columns, partition_comment(partition).unwrap_or_default(), "default");
+                push(columns, partition.option("COMMENT").unwrap_or_default(), "default");
             }
             for (number, sub) in partition.subpartitions.iter().enumerate() {
                 let columns = partition_columns(partitioning, position, Some((number, sub)));
                 let comment =
-                    partition_comment(sub).or_else(|| partition_comment(partition)).unwrap_or_default();
+                    sub.option("COMMENT").or_else(|| partition.option("COMMENT")).unwrap_or_default();
                 push(columns, comment, "default");
             }
         }
     }
     Ok(rows)
-}
-
-fn partition_comment(partition: &PartitionInfo) -> Option<&str> {
-    partition.options.iter().find(|(name, _)| name == "COMMENT").map(|(_, comment)| comment.as_str())
 }
 
 /// Returns the values of the columns from `PARTITION_NAME` to `PARTITION_DESCRIPTION`.

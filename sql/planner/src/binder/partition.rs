@@ -5,7 +5,7 @@ use std::sync::Arc;
 use super::{BindContext, bind_over_columns};
 use rutile_error::{Error, Result};
 use rutile_schema::model::TableInfo;
-use rutile_schema::model::partition::router::{PartitionKey, PartitionLevel, Router};
+use rutile_schema::model::partition::router::{PartitionKey, PartitionLevel, Router, value_context};
 use rutile_schema::model::partition::{PartitionFunctionInfo, PartitionInput, PartitionValues, Partitioning};
 
 /// Returns the router that maps a table's rows to partitions, or `None` if the table is not partitioned. The
@@ -24,7 +24,7 @@ pub fn bind_router(table: &TableInfo, ctx: BindContext<'_>) -> Result<Option<Arc
 }
 
 fn build_router(table: &TableInfo, partitioning: &Partitioning, ctx: BindContext<'_>) -> Result<Router> {
-    let eval = rutile_expr::EvalContext::default();
+    let eval = value_context(rutile_expr::OnBadValue::Warn);
     let values: Vec<&PartitionValues> = partitioning.partitions.iter().map(|part| &part.values).collect();
     let build_level = |function: &PartitionFunctionInfo, values: &[&PartitionValues], count| {
         PartitionLevel::new(function.method, partition_key(table, function, ctx)?, values, count, &eval)

@@ -12,6 +12,8 @@ use crate::lexer::Tok;
 const PARTITION_COUNT_MISMATCH: &str = "Wrong number of partitions defined, mismatch with previous setting";
 const SUBPARTITION_COUNT_MISMATCH: &str =
     "Wrong number of subpartitions defined, mismatch with previous setting";
+/// Maximum number of values in a row of `VALUES IN`.
+const ROW_VALUES_MAX: usize = 16;
 const INCONSISTENT_COLUMN_LISTS: &str = "Inconsistency in usage of column lists for partitioning";
 const ROW_EXPRESSIONS_NOT_ALLOWED: &str =
     "Row expressions in VALUES IN only allowed for multi-field column partitioning";
@@ -59,6 +61,10 @@ impl Parser<'_> {
         let partitions = if self.is(Tok::LParen) { self.partition_defs(shape)? } else { Vec::new() };
         if count.is_some_and(|count| !partitions.is_empty() && count != partitions.len() as u64) {
             return Err(self.error_with_reason(PARTITION_COUNT_MISMATCH, start));
+        }
+        let declared = partitions.first().map_or(0, |partition| partition.subpartitions.len() as u64);
+        if sub_count.is_some_and(|count| count > 0 && declared > 0 && count != declared) {
+            return Err(self.error_with_reason(SUBPARTITION_COUNT_MISMATCH, start));
         }
         self.check_values(function.method, &partitions, start)?;
         Ok(PartitionClause { function, count, sub, sub_count, partitions })
@@ -190,6 +196,9 @@ impl Parser<'_> {
             Err(Error::PartitionWrongValues { method: name.to_owned(), values: values.to_owned() })
         };
         if self.eat_kws(&["LESS", "THAN"]) {
+            if !self.is(Tok::LParen) && !self.is_kw("MAXVALUE") {
+                return Err(self.error());
+            }
             if shape.method.is_some_and(|method| method != PartitionMethod::Range) {
                 return wrong_values_error("RANGE", "LESS THAN");
             }
@@ -213,12 +222,16 @@ impl Parser<'_> {
         }
         let start = self.tok.start;
         self.expect(Tok::LParen)?;
-        let rows = self.is(Tok::LParen) && shape.columns != Some(1);
-        let list = self.comma_list(|p| match p.is(Tok::LParen) {
+        let rows = self.is(Tok::LParen);
+        let list = self.comma_list(|p| match rows {
             true => {
-                p.bump();
+                p.expect(Tok::LParen)?;
                 let row = p.comma_list(Self::value_in_list)?;
-                if shape.method.is_some() && shape.columns.is_none_or(|columns| columns == 1) {
+                let takes_rows = match shape.method {
+                    Some(_) => shape.columns.is_some_and(|columns| columns > 1),
+                    None => (2..=ROW_VALUES_MAX).contains(&row.len()),
+                };
+                if !takes_rows {
                     return Err(p.error_with_reason(ROW_EXPRESSIONS_NOT_ALLOWED, p.tok.start));
                 }
                 if shape.columns.is_some_and(|columns| columns != row.len()) {

@@ -123,6 +123,11 @@ impl PartitionInfo {
             table: LazyCache::default(),
         }
     }
+
+    /// Returns the value of an option that was declared for this partition or subpartition.
+    pub fn option(&self, name: &str) -> Option<&str> {
+        self.options.iter().find(|(other, _)| other == name).map(|(_, value)| value.as_str())
+    }
 }
 
 impl Partitioning {

@@ -9,7 +9,7 @@ use std::collections::HashMap;
 use rutile_expr::convert::assignment;
 use rutile_expr::index_key::{self, KeyPart};
 use rutile_expr::types::{Datum, FieldType};
-use rutile_expr::{EvalContext, Expr};
+use rutile_expr::{EvalContext, Expr, OnBadValue, SqlMode};
 
 use super::key_hash::KeyHash;
 use crate::model::TableInfo;
@@ -200,6 +200,13 @@ fn linear_position(hash: i64, count: usize) -> usize {
     let slots = count.next_power_of_two();
     let position = hash as usize & (slots - 1);
     if position < count { position } else { hash as usize & (slots / 2 - 1) }
+}
+
+/// Returns the context in which the values of partition definitions are converted. It allows zeros in dates, whatever
+/// the session's `sql_mode`.
+pub fn value_context(on_bad_value: OnBadValue) -> EvalContext {
+    let sql_mode = SqlMode::DEFAULT.without(SqlMode::NO_ZERO_DATE).without(SqlMode::NO_ZERO_IN_DATE);
+    EvalContext { sql_mode, on_bad_value, ..EvalContext::default() }
 }
 
 /// Encodes the values of a partition definition as a key.
