@@ -159,6 +159,7 @@ async fn execute_create_table(create: &CreateTable, ctx: &StatementContext, cata
             spatial_system::check_references(&table, schema)?;
             ttl::check_new_name(&table, &database, &table.name, schema)?;
             table.renumber(ids.allocate_for(&table));
+            foreign_key::check(None, &table, &database, fk_context)?;
             let mut changes = foreign_key::propagate(None, &mut table, &database, fk_context)?;
             let parents = foreign_key::parents(&table.foreign_keys, table.id, schema);
             changes.extend(foreign_key::bump_versions(&parents, schema));

@@ -75,6 +75,7 @@ pub fn rename(
     let mut renamed = TableInfo::clone(table);
     renamed.name = to.1.into();
     let fk_context = ForeignKeyContext::new(schema, from.0, ctx);
+    foreign_key::check(Some(table), &renamed, to.0, fk_context)?;
     let mut changes = foreign_key::propagate(Some(table), &mut renamed, to.0, fk_context)?;
     if source.info.id != target.info.id {
         if table.kind == TableKind::View {

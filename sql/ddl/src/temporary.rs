@@ -52,9 +52,8 @@ pub fn create(
         ctx.eval.note(&exists);
         return Ok(None);
     }
-    let is_reference =
-        |constraint: &TableConstraint| matches!(constraint, TableConstraint::ForeignKey { .. });
-    if create.constraints.iter().any(is_reference) {
+    // MySQL 8.4 ignores the REFERENCES of a column.
+    if create.constraints.iter().any(|constraint| matches!(constraint, TableConstraint::ForeignKey { .. })) {
         return Err(foreign_key_not_allowed());
     }
     let mut table = match &create.like {

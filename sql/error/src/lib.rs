@@ -281,6 +281,7 @@ errors! {
     DropReferenced { table: String, name: String, child: String } => 3730u16, "HY000", "Cannot drop table '{table}' referenced by a foreign key constraint '{name}' on table '{child}'.";
     NoReferencedColumn { column: String, name: String, table: String } => 3734u16, "HY000", "Failed to add the foreign key constraint. Missing column '{column}' for constraint '{name}' in the referenced table '{table}'";
     IncompatibleReference { column: String, referenced: String, name: String } => 3780u16, "HY000", "Referencing column '{column}' and referenced column '{referenced}' in foreign key constraint '{name}' are incompatible.";
+    NoReferencingIndex { name: String, table: String } => 1821u16, "HY000", "Failed to add the foreign key constraint. Missing index for constraint '{name}' in the foreign table '{table}'";
     NoReferencedIndex { name: String, table: String } => 1822u16, "HY000", "Failed to add the foreign key constraint. Missing index for constraint '{name}' in the referenced table '{table}'";
     NonStandardReferencedKey { name: String } => 6124u16, "HY000", "Foreign key '{name}' refers to non-unique key or partial key. This is deprecated and will be removed in a future release.";
     NoReferencedKey { name: String, table: String } => 6125u16, "HY000", "Failed to add the foreign key constraint. Missing unique key for constraint '{name}' in the referenced table '{table}'";

@@ -104,6 +104,10 @@ pub fn check(actions: &[AlterAction], altered: &AlteredTable) -> Result<()> {
             instead: instead.to_owned(),
         })
     };
+    if requested == Some(DdlAlgorithm::Copy) && altered.renames_key_column {
+        let reason = "Columns participating in a foreign key are renamed";
+        return unsupported("ALGORITHM=COPY", reason, "ALGORITHM=INPLACE");
+    }
     if let Some(reason) = altered.copy_reason {
         match requested {
             Some(DdlAlgorithm::Instant) => {

@@ -18,9 +18,7 @@ use std::sync::Arc;
 use rutile_catalog::auto_id;
 use rutile_catalog::metadata_lock::{LockMode, LockRequest};
 use rutile_catalog::model::job::DdlJob;
-use rutile_catalog::model::{
-    ColumnId, ForeignKeyInfo, IndexId, InfoSchema, SchemaState, TableInfo, TableKind,
-};
+use rutile_catalog::model::{ColumnId, IndexId, InfoSchema, SchemaState, TableInfo, TableKind};
 use rutile_catalog::service::Catalog;
 use rutile_error::{Error, Result};
 use rutile_executor::context::StatementContext;
@@ -65,6 +63,8 @@ pub struct AlteredTable {
     /// MySQL's reason for copying the table, if it reports one.
     pub copy_reason: Option<&'static str>,
     pub renamed: Option<(String, String)>,
+    /// Whether a column on either side of an existing foreign key is renamed, which MySQL cannot do in a copy.
+    pub renames_key_column: bool,
     /// Columns that an action has already referred to.
     pub claimed_columns: Vec<ColumnId>,
     /// Columns that the statement redefines.
@@ -365,6 +365,7 @@ pub fn alter_table(
         algorithm: DdlAlgorithm::Instant,
         copy_reason: None,
         renamed: None,
+        renames_key_column: false,
         claimed_columns: Vec::new(),
         redefined_columns: Vec::new(),
         converted_columns: Vec::new(),
@@ -420,13 +421,19 @@ pub fn alter_table(
         index::shorten_parts(&mut def, &altered.table.columns, ctx);
         push_index(&mut altered.table, &def)?;
     }
-    for definition in std::mem::take(&mut altered.key_definitions) {
-        let key = ctx.eval.interruptible(|| foreign_key::build(&definition, &altered.table, fk_context))?;
-        foreign_key::update_implicit_indexes(&definition, &mut altered.table)?;
-        if let Some(key) = key {
-            foreign_key::push(&mut altered.table, ForeignKeyInfo { state: SchemaState::WriteOnly, ..key });
+    let mut definitions = std::mem::take(&mut altered.key_definitions);
+    if let Some((database, name)) = &altered.renamed {
+        for definition in &mut definitions {
+            definition.qualify_for_rename(
+                (fk_context.database, &table.name),
+                (database, name),
+                ctx.schema.name_case(),
+            );
         }
     }
+    ctx.eval.interruptible(|| {
+        foreign_key::add(&definitions, &mut altered.table, SchemaState::WriteOnly, fk_context)
+    })?;
     indexes::check_clustered_index(&mut altered);
     if altered.adds_indexes() {
         drop_superseded(&mut altered.table);
@@ -440,13 +447,28 @@ pub fn alter_table(
     }
     foreign_key::check_engine(table, &altered.table, fk_context)?;
     generated_key::check_alter(table, &altered.table, actions, ctx)?;
-    foreign_key::propagate(Some(table), &mut altered.table.clone(), fk_context.database, fk_context)?;
+    check_foreign_keys(&altered, fk_context)?;
+    altered.renames_key_column = foreign_key::renames_column(table, &altered.table, fk_context.schema);
     comment::enforce_limits(&mut altered.table, &ctx.eval)?;
     auto_random::check(&altered.table, Some(table), options_of(actions))?;
     create_table::check_table(&altered.table)?;
     partition::check_altered(table, &mut altered, actions, ctx)?;
     algorithm::classify_conversions(&mut altered);
     Ok(altered)
+}
+
+/// Validates the target against foreign keys, under its new name unless that is taken.
+fn check_foreign_keys(altered: &AlteredTable, context: ForeignKeyContext<'_>) -> Result<()> {
+    let old = Some(&*altered.old);
+    match &altered.renamed {
+        Some((database, name))
+            if !super::rename::name_exists(context.schema, database, name, altered.old.id) =>
+        {
+            let renamed = TableInfo { name: name.clone(), ..altered.table.clone() };
+            foreign_key::check(old, &renamed, database, context)
+        }
+        _ => foreign_key::check(old, &altered.table, context.database, context),
+    }
 }
 
 /// Adds and removes the hidden columns of functional key parts, and moves them after all other columns.

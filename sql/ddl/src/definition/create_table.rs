@@ -144,6 +144,13 @@ fn check_new_name(columns: &[BuiltColumn], name: &str) -> Result<()> {
     if columns.iter().any(same) { Err(Error::DupFieldName { column: name.into() }) } else { Ok(()) }
 }
 
+/// Returns whether the statement declares a foreign key.
+pub fn has_foreign_keys(create: &CreateTable) -> bool {
+    let is_key = |constraint: &TableConstraint| matches!(constraint, TableConstraint::ForeignKey { .. });
+    create.constraints.iter().any(is_key)
+        || create.columns.iter().flat_map(ForeignKeyDef::from_column_def).next().is_some()
+}
+
 /// Adds the statement's foreign keys and the indexes that they need.
 ///
 /// # Errors
@@ -166,12 +173,7 @@ pub fn add_foreign_keys(
             )?);
         }
     }
-    for definition in &definitions {
-        let key = foreign_key::build(definition, table, fk_context)?;
-        foreign_key::update_implicit_indexes(definition, table)?;
-        key.into_iter().for_each(|key| foreign_key::push(table, key));
-    }
-    Ok(())
+    foreign_key::add(&definitions, table, SchemaState::Public, fk_context)
 }
 
 /// Checks that a table name is not empty, has no trailing space and contains no NUL.

@@ -10,14 +10,14 @@ use rutile_expr::types::FieldType;
 
 use super::index;
 use rutile_catalog::model::{
-    CatalogChange, ColumnId, ForeignKeyInfo, IndexInfo, InfoSchema, NameHash, ReferentialAction, SchemaState,
-    TableId, TableInfo, TableKey,
+    CatalogChange, ColumnId, ColumnInfo, ForeignKeyInfo, IndexInfo, InfoSchema, NameCase, NameHash,
+    ReferentialAction, SchemaState, TableId, TableInfo, TableKey,
 };
 use rutile_catalog::table::foreign_key::constraint_name;
 use rutile_error::{Error, Result};
 use rutile_executor::context::StatementContext;
-use rutile_parser::ast;
 use rutile_parser::ast::{IndexColumn, IndexDef, IndexKeyPart, IndexOptions, KeyKind, Reference};
+use rutile_parser::{IDENT_LENGTH_MAX, ast};
 
 /// A foreign key as declared on a column or as a table constraint.
 #[derive(Clone)]
@@ -67,6 +67,15 @@ impl ForeignKeyDef {
             }
             _ => None,
         })
+    }
+
+    /// Qualifies the parent of a key that is added while its table is renamed `from` one database and name `to` another.
+    /// As in MySQL, the default is the new database, and the new name means the table itself.
+    pub fn qualify_for_rename(&mut self, from: (&str, &str), to: (&str, &str), case: NameCase) {
+        let parent = &mut self.reference.table;
+        let written = (parent.schema.as_deref().unwrap_or(to.0), parent.name.as_str());
+        let (database, name) = if case.same_table(written, to) { from } else { written };
+        *parent = ast::ObjectName { schema: Some(database.to_owned()), name: name.to_owned() };
     }
 }
 
@@ -118,13 +127,33 @@ impl<'a> ForeignKeyContext<'a> {
     }
 }
 
-/// Builds a foreign key. Returns `None` if the table's engine does not support foreign keys.
+/// Adds foreign keys in `state` and their implicit indexes. The indexes come first, because a key may refer to that of
+/// another.
 ///
 /// # Errors
 ///
-/// Fails if the name is taken, a column or the parent is missing, or the key is incompatible with either
+/// Fails if an index is invalid, a name is taken, a column or a parent is missing, or a key is incompatible with either
 /// table.
-pub fn build(
+pub fn add(
+    definitions: &[ForeignKeyDef],
+    table: &mut TableInfo,
+    state: SchemaState,
+    context: ForeignKeyContext<'_>,
+) -> Result<()> {
+    for (count, definition) in definitions.iter().enumerate() {
+        checkpoint(count);
+        update_implicit_indexes(definition, table)?;
+    }
+    for definition in definitions {
+        if let Some(key) = build(definition, table, context)? {
+            push(table, ForeignKeyInfo { state, ..key });
+        }
+    }
+    Ok(())
+}
+
+/// Builds a foreign key. Returns `None` if the table's engine does not support foreign keys.
+fn build(
     def: &ForeignKeyDef,
     table: &TableInfo,
     context: ForeignKeyContext<'_>,
@@ -134,7 +163,8 @@ pub fn build(
         Some(name) => name.clone(),
         None => generated_name(table),
     };
-    check_name_unique(&name, table, context)?;
+    let siblings = table.foreign_keys.iter().map(|key| key.name.as_str());
+    check_name_unique(&name, siblings, table.id, context)?;
     let mut columns: Vec<ColumnId> = Vec::with_capacity(def.columns.len());
     for column in &def.columns {
         let offset = table.column_offset(column);
@@ -144,6 +174,7 @@ pub fn build(
     if !table.supports_foreign_keys() {
         return Ok(None);
     }
+    check_name_length(&name)?;
     let reference = &def.reference;
     let parent_database =
         context.database_name(reference.table.schema.as_deref().unwrap_or(context.database));
@@ -162,13 +193,14 @@ pub fn build(
         return Err(Error::TtlOnParentTable);
     }
     let mut parent_columns = names(&reference.columns)?;
+    parent_columns.iter().try_for_each(|name| super::column::check_name(name))?;
     if let Some(parent) = parent
         && parent_columns.is_empty()
     {
         let primary = parent.primary().into_iter().flat_map(|primary| &primary.columns);
         parent_columns = primary.map(|part| parent.columns[part.offset].name.clone()).collect();
     }
-    if parent.is_none() && (context.checks || parent_columns.is_empty()) {
+    if parent.is_none() && context.checks && !parent_columns.is_empty() {
         return Err(Error::CannotOpenParent { table: parent_name });
     }
     if parent_columns.len() != columns.len() {
@@ -187,8 +219,11 @@ pub fn build(
     };
     check_nullable(table, &key)?;
     check_generated(table, &key)?;
+    if !table.indexes.iter().any(|index| index.supports_foreign_key(&key.columns)) {
+        return Err(Error::NoReferencingIndex { name: key.name, table: table.name.clone() });
+    }
     if let Some(parent) = parent {
-        check_parent(table, &key, parent, context.needs_unique_key, true)?;
+        check_parent(table, &key, parent, context)?;
         if !has_unique_key(&key, parent) {
             warn_non_standard(&key, context);
         }
@@ -199,9 +234,15 @@ pub fn build(
 
 /// Returns whether the referenced columns are a unique key of the parent.
 fn has_unique_key(key: &ForeignKeyInfo, parent: &TableInfo) -> bool {
-    let id = |name: &String| Some(parent.columns[parent.column_offset(name)?].id);
-    let columns: Option<Vec<ColumnId>> = key.parent_columns.iter().map(id).collect();
-    columns.is_some_and(|columns| parent.unique_key_on(&columns).is_some())
+    key.referenced_columns(parent).is_some_and(|columns| has_index(parent, &columns, true))
+}
+
+/// Returns whether a foreign key can refer to these columns.
+fn has_index(parent: &TableInfo, columns: &[ColumnId], needs_unique_key: bool) -> bool {
+    match needs_unique_key {
+        true => parent.unique_key_on(columns).is_some(),
+        false => parent.referenced_key(columns).is_some(),
+    }
 }
 
 /// Warns that a key refers to columns that are not unique. ALTER TABLE may build a key more than once.
@@ -238,6 +279,22 @@ pub fn check_engine(old: &TableInfo, new: &TableInfo, context: ForeignKeyContext
     Err(Error::FkCannotChangeEngine)
 }
 
+/// Returns whether a change renames a column that a remaining foreign key has or refers to.
+pub fn renames_column(old: &TableInfo, new: &TableInfo, schema: &InfoSchema) -> bool {
+    let is_renamed = |id: &ColumnId| {
+        let columns = find_column(old, *id).zip(find_column(new, *id));
+        columns.is_some_and(|(before, after)| before.name.to_lowercase() != after.name.to_lowercase())
+    };
+    let kept = || new.foreign_keys.iter().filter(|key| key.state.is_public());
+    let referrers = schema.referrers(old.id).iter();
+    let mut referrers =
+        referrers.filter(|child| child.table.id != old.id || kept().any(|key| key == child.foreign_key()));
+    kept().any(|key| key.columns.iter().any(is_renamed))
+        || referrers.any(|child| {
+            child.foreign_key().referenced_columns(old).is_some_and(|ids| ids.iter().any(is_renamed))
+        })
+}
+
 /// Generates a constraint name such as `t_ibfk_3`.
 fn generated_name(table: &TableInfo) -> String {
     let number = |key: &ForeignKeyInfo| number_of_generated(&table.name, &key.name);
@@ -250,14 +307,36 @@ fn number_of_generated(table: &str, key: &str) -> Option<u64> {
     prefix.eq_ignore_ascii_case(table).then(|| number.parse().ok()).flatten()
 }
 
-/// Checks that the foreign key name is unique within the database.
-fn check_name_unique(name: &str, table: &TableInfo, context: ForeignKeyContext<'_>) -> Result<()> {
+/// Returns the name that a key has once its table is renamed.
+fn name_after_rename(key: &str, old: &str, new: &str) -> String {
+    match number_of_generated(old, key).filter(|_| old != new) {
+        Some(number) => format!("{new}_ibfk_{number}"),
+        None => key.to_owned(),
+    }
+}
+
+/// Checks the length of a name that may have been generated.
+fn check_name_length(name: &str) -> Result<()> {
+    match name.chars().count() > IDENT_LENGTH_MAX {
+        true => Err(Error::TooLongIdent { name: name.to_owned() }),
+        false => Ok(()),
+    }
+}
+
+/// Checks that the name of a key of `table` is unique within the database. `siblings` are the table's other keys.
+fn check_name_unique<'n>(
+    name: &str,
+    mut siblings: impl Iterator<Item = &'n str>,
+    table: TableId,
+    context: ForeignKeyContext<'_>,
+) -> Result<()> {
     let database = context.schema.database(context.database).map(|entry| entry.info.id);
     let tables =
         context.schema.tables_with(TableKey::ForeignKeyName(NameHash::of(&[context.database, name])));
-    let others = tables.filter(|(info, other)| Some(info.id) == database && other.id != table.id);
-    let other_keys = others.flat_map(|(_, other)| &other.foreign_keys);
-    match other_keys.chain(&table.foreign_keys).any(|key| key.name.eq_ignore_ascii_case(name)) {
+    let others = tables.filter(|(info, other)| Some(info.id) == database && other.id != table);
+    let mut other_keys = others.flat_map(|(_, other)| &other.foreign_keys);
+    let is_same = |other: &str| other.eq_ignore_ascii_case(name);
+    match other_keys.any(|key| is_same(&key.name)) || siblings.any(is_same) {
         true => Err(Error::DupForeignKeyName { name: name.to_owned() }),
         false => Ok(()),
     }
@@ -280,15 +359,15 @@ fn check_nullable(table: &TableInfo, key: &ForeignKeyInfo) -> Result<()> {
 fn check_generated(table: &TableInfo, key: &ForeignKeyInfo) -> Result<()> {
     use ReferentialAction::{Cascade, SetNull};
     for column in table.columns.iter().filter(|column| key.columns.contains(&column.id)) {
-        if column.is_virtual() {
-            let (name, column) = (key.name.clone(), column.name.clone());
-            return Err(Error::ForeignKeyUsesVirtual { name, column });
-        }
         let clause = match (key.on_delete, key.on_update) {
             _ if column.generated.is_none() => continue,
             (SetNull, _) => "ON DELETE SET NULL",
             (_, SetNull) => "ON UPDATE SET NULL",
             (_, Cascade) => "ON UPDATE CASCADE",
+            _ if column.is_virtual() => {
+                let (name, column) = (key.name.clone(), column.name.clone());
+                return Err(Error::ForeignKeyUsesVirtual { name, column });
+            }
             _ => continue,
         };
         return Err(Error::WrongFkOptionForGeneratedColumn { clause: clause.to_owned() });
@@ -310,8 +389,7 @@ fn check_parent(
     table: &TableInfo,
     key: &ForeignKeyInfo,
     parent: &TableInfo,
-    needs_unique_key: bool,
-    needs_same_collation: bool,
+    context: ForeignKeyContext<'_>,
 ) -> Result<()> {
     let mut referenced = Vec::with_capacity(key.columns.len());
     for (child_id, name) in key.columns.iter().zip(&key.parent_columns) {
@@ -324,31 +402,47 @@ fn check_parent(
             let (name, column) = (key.name.clone(), parent_column.name.clone());
             return Err(Error::ForeignKeyUsesVirtual { name, column });
         }
-        let child_column = table.columns.iter().find(|column| column.id == *child_id);
-        if let Some(incompatible) =
-            child_column.filter(|child| !is_compatible(&child.ty, &parent_column.ty, needs_same_collation))
+        if let Some(child) = find_column(table, *child_id)
+            && !(is_compatible(&child.ty, &parent_column.ty, context.checks)
+                && has_same_collation(&child.ty, &parent_column.ty))
         {
-            let (column, referenced) = (incompatible.name.clone(), parent_column.name.clone());
-            return Err(Error::IncompatibleReference { column, referenced, name: key.name.clone() });
+            return Err(incompatible(key, child, parent_column));
         }
         referenced.push(parent_column.id);
     }
-    let (name, table) = (key.name.clone(), parent.name.clone());
-    match needs_unique_key {
-        true if parent.unique_key_on(&referenced).is_none() => Err(Error::NoReferencedKey { name, table }),
-        false if parent.referenced_key(&referenced).is_none() => {
-            Err(Error::NoReferencedIndex { name, table })
-        }
-        _ => Ok(()),
+    if has_index(parent, &referenced, context.needs_unique_key) {
+        return Ok(());
     }
+    let (name, table) = (key.name.clone(), parent.name.clone());
+    Err(match context.needs_unique_key {
+        true => Error::NoReferencedKey { name, table },
+        false => Error::NoReferencedIndex { name, table },
+    })
 }
 
-fn is_compatible(child: &FieldType, parent: &FieldType, needs_same_collation: bool) -> bool {
-    if child.is_string() && parent.is_string() && child.elems.is_none() && parent.elems.is_none() {
+fn find_column(table: &TableInfo, id: ColumnId) -> Option<&ColumnInfo> {
+    table.columns.iter().find(|column| column.id == id)
+}
+
+fn incompatible(key: &ForeignKeyInfo, child: &ColumnInfo, parent: &ColumnInfo) -> Error {
+    let (column, referenced) = (child.name.clone(), parent.name.clone());
+    Error::IncompatibleReference { column, referenced, name: key.name.clone() }
+}
+
+/// Returns whether a column may refer to another. Without `checks`, related tables can be converted to another character
+/// set one at a time, and a dump may have ENUM or SET columns of different sizes, which earlier releases accepted.
+fn is_compatible(child: &FieldType, parent: &FieldType, checks: bool) -> bool {
+    if child.is_string() && parent.is_string() {
         return child.collation == parent.collation
-            || !(needs_same_collation || child.is_binary_string() || parent.is_binary_string());
+            || !(checks || child.is_binary_string() || parent.is_binary_string());
     }
-    child.tp == parent.tp && child.unsigned == parent.unsigned
+    child.tp == parent.tp
+        && (child.unsigned == parent.unsigned || !child.is_integer())
+        && (child.storage_bytes() == parent.storage_bytes() || child.elems.is_none() || !checks)
+}
+
+fn has_same_collation(child: &FieldType, parent: &FieldType) -> bool {
+    !child.is_string() || child.collation == parent.collation
 }
 
 /// Returns the implicit index of a key, named after the constraint, the given index name, or its first
@@ -367,13 +461,9 @@ fn index_for(def: &ForeignKeyDef, table: &TableInfo) -> IndexDef {
     }
 }
 
-/// Adds an implicit index for a key that [`build`] has accepted, unless an existing index supports it. As in MySQL, the
-/// new index replaces the implicit indexes on a prefix of its columns.
-///
-/// # Errors
-///
-/// Fails if the table has too many indexes, or the index is invalid.
-pub fn update_implicit_indexes(def: &ForeignKeyDef, table: &mut TableInfo) -> Result<()> {
+/// Adds an implicit index for a key, unless an existing index supports it. As in MySQL, the new index replaces the
+/// implicit indexes on a prefix of its columns.
+fn update_implicit_indexes(def: &ForeignKeyDef, table: &mut TableInfo) -> Result<()> {
     let offsets: Vec<usize> = def.columns.iter().filter_map(|name| table.column_offset(name)).collect();
     let columns: Vec<ColumnId> = offsets.iter().map(|offset| table.columns[*offset].id).collect();
     if !table.indexes.iter().any(|index| index.supports_foreign_key(&columns)) {
@@ -405,7 +495,7 @@ fn rename_implicit_index(def: &ForeignKeyDef, offsets: &[usize], table: &mut Tab
 }
 
 /// Adds a foreign key to a table definition.
-pub fn push(table: &mut TableInfo, key: ForeignKeyInfo) {
+fn push(table: &mut TableInfo, key: ForeignKeyInfo) {
     table.foreign_keys.push(key);
     table.foreign_keys.sort_by_key(|key| key.name.to_lowercase());
 }
@@ -428,13 +518,113 @@ pub fn bump_versions(tables: &[TableId], schema: &InfoSchema) -> Vec<CatalogChan
     existing.map(|(database, table)| CatalogChange::PutTable(database.id, Arc::clone(table))).collect()
 }
 
-/// Propagates a table change or rename to foreign keys. Validates the table's own keys and those that
-/// reference it, and returns the changes that update the names in child tables. `old` is `None` when the
-/// table is created; `to` is its new database.
+/// Validates a new, changed or renamed table against its own foreign keys and those that reference it. `old` is `None` when
+/// the table is created; `to` is its new database.
 ///
 /// # Errors
 ///
-/// Fails if the change removes or alters a column or index that a foreign key needs.
+/// Fails if the change removes or alters a column or index that a foreign key needs, if a key's new name is invalid, or if
+/// the table does not suit a key that already refers to its new name.
+pub fn check(
+    old: Option<&TableInfo>,
+    new: &TableInfo,
+    to: &str,
+    context: ForeignKeyContext<'_>,
+) -> Result<()> {
+    let schema = context.schema;
+    let id = old.map_or(new.id, |old| old.id);
+    if let Some(old) = old {
+        check_child_keys(old, new)?;
+        check_renamed_keys(old, new, to, context)?;
+        // The other keys are new, and have been checked against the new definition.
+        for key in new.foreign_keys.iter().filter(|key| key.state.is_public()) {
+            if context.names_table(old, &key.parent_database, &key.parent) {
+                check_kept_key(key, [old, new], [old, new], context)?;
+            } else if let Some(parent) = schema.permanent(&key.parent_database, &key.parent) {
+                check_kept_key(key, [old, new], [&**parent; 2], context)?;
+            }
+        }
+        for referrer in schema.referrers(id).iter().filter(|referrer| referrer.table.id != id) {
+            check_kept_key(referrer.foreign_key(), [&*referrer.table; 2], [old, new], context)?;
+        }
+    }
+    if new.view.is_some() || new.id.is_temporary() || schema.permanent(to, &new.name).is_some() {
+        return Ok(());
+    }
+    // The table becomes the parent of the keys that have referred to a missing table.
+    for orphan in schema.referrers_by_name(to, &new.name).iter().filter(|orphan| orphan.table.id != id) {
+        // Earlier releases accepted such a parent, so their dumps may have one.
+        if new.partitioning.is_some() && (context.checks || old.is_some()) {
+            return Err(super::partition::no_foreign_keys());
+        }
+        check_parent(&orphan.table, orphan.foreign_key(), new, context)?;
+    }
+    for key in &new.foreign_keys {
+        if schema.name_case().same_table((&key.parent_database, &key.parent), (to, &new.name)) {
+            check_parent(new, key, new, context)?;
+        }
+    }
+    Ok(())
+}
+
+/// Checks an existing key against the old and new definitions of its child and parent. A rule that the key has already
+/// broken does not prevent the change.
+fn check_kept_key(
+    key: &ForeignKeyInfo,
+    [old_child, new_child]: [&TableInfo; 2],
+    [old_parent, new_parent]: [&TableInfo; 2],
+    context: ForeignKeyContext<'_>,
+) -> Result<()> {
+    rename_columns(&mut key.clone(), old_parent, new_parent, &old_child.name)?;
+    let Some(referenced) = key.referenced_columns(old_parent) else { return Ok(()) };
+    for (child, parent) in key.columns.iter().zip(&referenced) {
+        let before = find_column(old_child, *child).zip(find_column(old_parent, *parent));
+        let after = find_column(new_child, *child).zip(find_column(new_parent, *parent));
+        let Some((before, after)) = before.zip(after) else { continue };
+        let is_broken = |checks| {
+            is_compatible(&before.0.ty, &before.1.ty, checks)
+                && !is_compatible(&after.0.ty, &after.1.ty, checks)
+        };
+        if is_broken(false) || is_broken(context.checks) {
+            return Err(incompatible(key, after.0, after.1));
+        }
+    }
+    let loses_index =
+        |unique| has_index(old_parent, &referenced, unique) && !has_index(new_parent, &referenced, unique);
+    match loses_index(false) || loses_index(context.needs_unique_key) {
+        true => Err(needed_index(old_parent, new_parent)),
+        false => Ok(()),
+    }
+}
+
+/// Checks the names of the keys that a rename changes, or moves to the database `to`.
+fn check_renamed_keys(
+    old: &TableInfo,
+    new: &TableInfo,
+    to: &str,
+    context: ForeignKeyContext<'_>,
+) -> Result<()> {
+    let moves = !context.schema.name_case().same_database(context.database, to);
+    let names: Vec<String> =
+        new.foreign_keys.iter().map(|key| name_after_rename(&key.name, &old.name, &new.name)).collect();
+    for (at, (key, name)) in new.foreign_keys.iter().zip(&names).enumerate() {
+        if *name != key.name {
+            check_name_length(name)?;
+        }
+        if *name != key.name || moves {
+            let siblings = names[..at].iter().chain(&names[at + 1..]).map(String::as_str);
+            check_name_unique(name, siblings, old.id, ForeignKeyContext { database: to, ..context })?;
+        }
+    }
+    Ok(())
+}
+
+/// Propagates the new names of a table and its columns to its own foreign keys, and returns the changes that update them in
+/// child tables. The arguments are those of [`check`].
+///
+/// # Errors
+///
+/// Fails if a column that a child refers to has been dropped.
 pub fn propagate(
     old: Option<&TableInfo>,
     new: &mut TableInfo,
@@ -442,7 +632,6 @@ pub fn propagate(
     context: ForeignKeyContext<'_>,
 ) -> Result<Vec<CatalogChange>> {
     if let Some(old) = old {
-        check_child_keys(old, new)?;
         rename_constraints(old, new, to, context);
     }
     let referrers: Vec<_> = match old {
@@ -459,25 +648,12 @@ pub fn propagate(
                 changed.len() - 1
             }
         };
-        let child = &mut changed[position].1;
-        let mut key = child.foreign_keys[referrer.key].clone();
-        // A key that already refers to non-unique columns does not prevent changes to its parent.
-        let needs_unique_key = context.needs_unique_key && old.is_none_or(|old| has_unique_key(&key, old));
+        let key = &mut changed[position].1.foreign_keys[referrer.key];
         if let Some(old) = old {
-            rename_columns(&mut key, old, new, &child.name)?;
+            rename_columns(key, old, new, &referrer.table.name)?;
         }
         key.parent_database = context.database_name(to);
-        key.parent = new.name.clone();
-        // Without checks, related tables can be converted to another character set one at a time.
-        let needs_same_collation = context.checks || old.is_none();
-        let checked = check_parent(child, &key, new, needs_unique_key, needs_same_collation);
-        checked.map_err(|error| match (old, error) {
-            (Some(old), Error::NoReferencedKey { .. } | Error::NoReferencedIndex { .. }) => {
-                needed_index(old, new)
-            }
-            (_, error) => error,
-        })?;
-        child.foreign_keys[referrer.key] = key;
+        key.parent.clone_from(&new.name);
     }
     let is_new = |(_, table): &(_, TableInfo)| {
         context.schema.table_by_id(table.id).is_none_or(|(_, current)| **current != *table)
@@ -519,12 +695,14 @@ fn rename_constraints(old: &TableInfo, new: &mut TableInfo, to: &str, context: F
         }
     }
     for key in &mut new.foreign_keys {
-        if let Some(number) = number_of_generated(&old.name, &key.name) {
-            key.name = format!("{name}_ibfk_{number}");
-        }
+        key.name = name_after_rename(&key.name, &old.name, &name);
         if context.names_table(old, &key.parent_database, &key.parent) {
             key.parent_database = context.database_name(to);
             key.parent.clone_from(&name);
+            // A key that is being added has the new names already.
+            if !key.state.is_public() {
+                continue;
+            }
             for column in &mut key.parent_columns {
                 let id = old.column_offset(column).map(|offset| old.columns[offset].id);
                 if let Some(renamed) = columns.iter().find(|column| Some(column.id) == id) {

@@ -487,7 +487,8 @@ pub fn check_altered(
             }
         }
     }
-    if new.partitioning.is_some() && !ctx.schema.referrers(old.id).is_empty() {
+    if new.partitioning.is_some() && ctx.schema.referrers(old.id).iter().any(|child| child.table.id != old.id)
+    {
         return Err(no_foreign_keys());
     }
     check(new, ctx)?;

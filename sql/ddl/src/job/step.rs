@@ -61,7 +61,7 @@ pub fn step(job: &DdlJob, to: JobStage, schema: &InfoSchema) -> Result<(DdlJob, 
     if was_visible != is_visible {
         let to_database = if is_visible { &work.database } else { &job.database };
         entry = find_database(to_database)?;
-        // The keys were validated when the job was planned.
+        // Related tables may have changed since the job was planned.
         let fk_context = ForeignKeyContext {
             schema,
             database: &database.name,
@@ -76,6 +76,9 @@ pub fn step(job: &DdlJob, to: JobStage, schema: &InfoSchema) -> Result<(DdlJob, 
         let into = Arc::make_mut(into);
         if rename::name_exists(schema, to_database, &into.name, current.id) {
             return Err(Error::TableExists { table: into.name.clone() });
+        }
+        if is_visible {
+            foreign_key::check(Some(from), into, &entry.info.name, fk_context)?;
         }
         changes.extend(foreign_key::propagate(Some(from), into, &entry.info.name, fk_context)?);
     }

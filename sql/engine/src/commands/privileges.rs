@@ -138,6 +138,7 @@ impl PrivilegeChecker<'_> {
         if alter.actions.is_empty() {
             return self.permanent(P::ALTER, table);
         }
+        let child = alter.final_name();
         for action in &alter.actions {
             let required = match action {
                 AlterAction::Partition(PartitionAction::Exchange { .. }) => {
@@ -161,10 +162,10 @@ impl PrivilegeChecker<'_> {
                     self.permanent(required, other)?
                 }
                 AlterAction::RenameTable(to) => self.rename(table, to)?,
-                AlterAction::AddConstraint(constraint) => self.constraint(table, constraint)?,
+                AlterAction::AddConstraint(constraint) => self.constraint(child, constraint)?,
                 AlterAction::AddColumn { column, .. }
                 | AlterAction::ModifyColumn { column, .. }
-                | AlterAction::ChangeColumn { column, .. } => self.column(table, column)?,
+                | AlterAction::ChangeColumn { column, .. } => self.column(child, column)?,
                 _ => {}
             }
         }

@@ -235,17 +235,11 @@ pub(crate) async fn lock_new_names(
     ctx: &StatementContext,
 ) -> Result<()> {
     let Some(locked) = &caller.txn.locked_tables else { return Ok(()) };
-    let names: Vec<&ObjectName> = match statement {
-        Statement::RenameTable(pairs) => pairs.iter().map(|(_, to)| to).collect(),
-        Statement::AlterTable(alter) if ctx.locks.is_some() => {
-            let new = alter.actions.iter().filter_map(|action| match action {
-                AlterAction::RenameTable(to) => Some(to),
-                _ => None,
-            });
-            new.collect()
-        }
-        _ => return Ok(()),
-    };
+    let names = new_names(statement);
+    // ALTER TABLE has no locks if its table is temporary.
+    if names.is_empty() || matches!(statement, Statement::AlterTable(_)) && ctx.locks.is_none() {
+        return Ok(());
+    }
     let (mut requests, case) = (Vec::new(), ctx.schema.name_case());
     for name in names {
         let database = ctx.database_of(name)?;
@@ -254,6 +248,43 @@ pub(crate) async fn lock_new_names(
         }
     }
     locked.set.acquire(&requests, ctx.lock_wait()).await
+}
+
+/// Returns the names to which a statement renames tables.
+fn new_names(statement: &Statement) -> Vec<&ObjectName> {
+    match statement {
+        Statement::RenameTable(pairs) => pairs.iter().map(|(_, to)| to).collect(),
+        Statement::AlterTable(alter) => {
+            let new = alter.actions.iter().filter_map(|action| match action {
+                AlterAction::RenameTable(to) => Some(to),
+                _ => None,
+            });
+            new.collect()
+        }
+        _ => Vec::new(),
+    }
+}
+
+/// Checks that the tables whose missing parent a rename supplies are locked for writing. Writes to the parent will reach them.
+fn check_orphans_locked(locks: &LockOwner, statement: &Statement, ctx: &StatementContext) -> Result<()> {
+    let case = ctx.schema.name_case();
+    for name in new_names(statement) {
+        let database = ctx.database_of(name)?;
+        if ctx.schema.permanent(database, &name.name).is_some() {
+            continue;
+        }
+        for child in ctx.schema.referrers_by_name(database, &name.name) {
+            let (database, table) = (&child.database.name, &child.table.name);
+            // Only RENAME TABLE has another error for a child that is not locked at all.
+            if matches!(statement, Statement::RenameTable(_)) {
+                check_locked(locks, case, database, table, false)?;
+            }
+            if !locks.holds(&LockRequest::table(case, database, table, LockMode::SharedNoReadWrite)) {
+                return Err(Error::TableNotLockedForWrite { table: table.clone() });
+            }
+        }
+    }
+    Ok(())
 }
 
 /// Releases the locks of LOCK TABLES on names that no table has any longer. The last one ends LOCK TABLES mode.
@@ -340,17 +371,22 @@ fn check_ddl(locks: &LockOwner, statement: &Statement, ctx: &StatementContext) -
         | Statement::SpatialSystem(_) => return Err(Error::LockOrActiveTransaction),
         _ => return Ok(()),
     };
+    let mut is_shared = false;
     for name in names {
         let database = ctx.database_of(name)?;
         if ctx.schema.temporary(database, &name.name).is_none() {
             check_locked(locks, case, database, &name.name, true)?;
+            is_shared = true;
         }
+    }
+    if is_shared {
+        check_orphans_locked(locks, statement, ctx)?;
     }
     // Writes to the table will read its new parents.
     if let Statement::AlterTable(alter) = statement {
         for action in &alter.actions {
             if let AlterAction::AddConstraint(TableConstraint::ForeignKey { reference, .. }) = action {
-                let database = reference.table.schema.as_deref().or(alter.table.schema.as_deref());
+                let database = reference.table.schema.as_deref().or(alter.final_name().schema.as_deref());
                 let database = database.map_or_else(|| ctx.current_database(), Ok)?;
                 check_locked(locks, case, database, &reference.table.name, false)?;
             }

@@ -387,6 +387,15 @@ pub struct AlterTable {
 }
 
 impl AlterTable {
+    /// Returns the table's name after the statement. Its database is the default for the parents of new foreign keys.
+    pub fn final_name(&self) -> &ObjectName {
+        let renamed = self.actions.iter().rev().find_map(|action| match action {
+            AlterAction::RenameTable(to) => Some(to),
+            _ => None,
+        });
+        renamed.unwrap_or(&self.table)
+    }
+
     /// Returns the action on existing partitions, if any. PARTITION BY and REMOVE PARTITIONING are excluded,
     /// as they can be combined with other actions.
     pub fn partition_action(&self) -> Option<&PartitionAction> {

@@ -27,6 +27,11 @@ impl ForeignKeyInfo {
     pub fn parent_name(&self) -> (&str, &str, &[String]) {
         (&self.parent_database, &self.parent, &self.parent_columns)
     }
+
+    /// Returns the referenced columns, if the parent has them all.
+    pub fn referenced_columns(&self, parent: &TableInfo) -> Option<Vec<ColumnId>> {
+        self.parent_columns.iter().map(|name| Some(parent.columns[parent.column_offset(name)?].id)).collect()
+    }
 }
 
 /// A foreign key, seen from its parent.

@@ -1,6 +1,6 @@
 //! Parses CREATE statements for databases, tables and indexes, including column and constraint definitions.
 
-use rutile_error::Result;
+use rutile_error::{Error, Result};
 
 use crate::ast::{
     AlterAction, AlterDatabase, ColumnDef, ColumnOption, CreateDatabase, CreateSelect, CreateTable,
@@ -374,15 +374,29 @@ impl Parser<'_> {
 
     fn reference(&mut self) -> Result<Reference> {
         self.expect_kw("REFERENCES")?;
-        let table = self.object_name()?;
-        let columns = if self.is(Tok::LParen) { self.paren_list(Self::index_column)? } else { Vec::new() };
+        let table = match self.object_name() {
+            Err(Error::TooLongIdent { name }) if !self.is(Tok::Dot) => {
+                return Err(Error::WrongTableName { table: name });
+            }
+            table => table?,
+        };
+        let columns = match self.is(Tok::LParen).then(|| self.paren_list(Self::index_column)) {
+            Some(Err(Error::TooLongIdent { name })) => return Err(Error::WrongColumnName { column: name }),
+            Some(columns) => columns?,
+            None => Vec::new(),
+        };
         if self.eat_kw("MATCH") {
             self.upper_word()?;
         }
         let mut reference = Reference { table, columns, on_delete: None, on_update: None };
         while self.is_kw("ON") && (self.next_is("DELETE") || self.next_is("UPDATE")) {
             self.bump();
-            let delete = self.upper_word()? == "DELETE";
+            let delete = self.is_kw("DELETE");
+            let earlier = if delete { reference.on_delete } else { reference.on_update };
+            if earlier.is_some() {
+                return Err(self.error());
+            }
+            self.bump();
             let action = match self.eat_any(&["RESTRICT", "CASCADE", "SET", "NO"]) {
                 Some("RESTRICT") => ReferentialAction::Restrict,
                 Some("CASCADE") => ReferentialAction::Cascade,
