@@ -1,7 +1,7 @@
 //! CREATE TABLE … SELECT: derives columns from the query and manages the table while it is being filled.
 //!
 //! Only the creating session can use the table until it is filled. If the server dies first, the table is
-//! dropped like any other abandoned change.
+//! dropped like any other abandoned change. Updates and deletions in its parents wait for it meanwhile.
 
 use std::sync::Arc;
 
@@ -9,6 +9,7 @@ use futures::future::BoxFuture;
 use rutile_expr::SqlMode;
 use rutile_expr::types::field_type::Family;
 
+use rutile_catalog::metadata_lock::{LockKey, LockMode};
 use rutile_catalog::model::{
     CatalogChange, ColumnDefault, ColumnId, ColumnInfo, DatabaseInfo, TableAccess, TableChange, TableId,
     TableInfo,
@@ -17,9 +18,10 @@ use rutile_catalog::service::active_changes::ChangeGuard;
 use rutile_catalog::service::{Catalog, publishing_changes};
 use rutile_error::{Error, Result};
 use rutile_executor::context::StatementContext;
-use rutile_parser::ast::{ColumnDef, ColumnOption, CreateTable, TableConstraint};
+use rutile_parser::ast::CreateTable;
 use rutile_planner::plan::OutputColumn;
 
+use super::definition::foreign_key::{self, ForeignKeyContext};
 use super::definition::{create_table, partition};
 use super::{database_name, job, logging, temporary, writable_database};
 
@@ -62,7 +64,7 @@ pub fn exists(create: &CreateTable, ctx: &StatementContext) -> Result<bool> {
 ///
 /// # Errors
 ///
-/// Fails if the table exists, has foreign keys (3978) or has an invalid definition.
+/// Fails if the table exists, has an invalid definition, or has foreign keys while the session logs rows (3978).
 pub fn begin<'a>(
     create: &'a CreateTable,
     query: &'a [OutputColumn],
@@ -70,7 +72,9 @@ pub fn begin<'a>(
     catalog: &'a Catalog,
 ) -> BoxFuture<'a, Result<PendingTable>> {
     Box::pin(async move {
-        check_foreign_keys(create)?;
+        if create_table::has_foreign_keys(create) && logs_rows(ctx) {
+            return Err(Error::ForeignKeyWithAtomicCreateSelect);
+        }
         super::stopwords::load(ctx).await?;
         let selected: Vec<ColumnInfo> = query.iter().map(|column| column_from_output(column, ctx)).collect();
         let database = database_name(&create.name, ctx)?;
@@ -98,6 +102,8 @@ pub fn begin<'a>(
                     return Err(Error::TableExists { table: create.name.name.clone() });
                 }
                 let mut table = create_table::build_with(create, &selected, entry.info.collation, ctx)?;
+                let fk_context = ForeignKeyContext::new(schema, &database, ctx);
+                ctx.eval.interruptible(|| create_table::add_foreign_keys(&mut table, create, fk_context))?;
                 super::definition::index::cover_primary_key(&mut table.indexes, &[]);
                 partition::check(&table, ctx)?;
                 super::spatial_system::check_references(&table, schema)?;
@@ -105,24 +111,35 @@ pub fn begin<'a>(
                 id = ids.allocate_for(&table);
                 table.renumber(id);
                 table.change = Some(TableChange { creates: true, ..*guard });
-                let changes = vec![CatalogChange::PutTable(entry.info.id, Arc::new(table))];
+                let changes = foreign_key::for_new_table(table, entry.info.id, fk_context)?;
                 let name = (database.as_str(), create.name.name.as_str());
                 Ok(job::with_history(changes, "create table", name, schema, ctx, catalog))
             })
             .await?;
         let (database, table) = schema.table_by_id(id).ok_or(Error::SchemaChanged)?;
+        unlock_parents(&database.name, table, ctx);
         rutile_executor::regions::pre_split(table, None, ctx).await;
         Ok(show(database, table, Some(guard)))
     })
 }
 
-fn check_foreign_keys(create: &CreateTable) -> Result<()> {
-    let refers = |column: &ColumnDef| column.options.iter().any(|o| matches!(o, ColumnOption::References(_)));
-    let is_key = |constraint: &TableConstraint| matches!(constraint, TableConstraint::ForeignKey { .. });
-    if !create.columns.iter().any(refers) && !create.constraints.iter().any(is_key) {
-        return Ok(());
-    }
-    Err(Error::ForeignKeyWithAtomicCreateSelect)
+/// Returns whether the session's variables ask for row-based logging. A MySQL replica could then not repeat the statement.
+fn logs_rows(ctx: &StatementContext) -> bool {
+    let format = ctx.environment.variable(None, "binlog_format");
+    ctx.settings.log_bin && format.is_ok_and(|(value, _)| value.as_str() == Some("ROW"))
+}
+
+/// Releases the exclusive locks on the parents, which know their new child by now. Weaker locks keep their definitions.
+fn unlock_parents(database: &str, table: &TableInfo, ctx: &StatementContext) {
+    let Some(locks) = &ctx.locks else { return };
+    let case = ctx.schema.name_case();
+    let own = LockKey::table(case, database, &table.name);
+    let parents: Vec<LockKey> = table
+        .foreign_keys
+        .iter()
+        .map(|key| LockKey::table(case, &key.parent_database, &key.parent))
+        .collect();
+    locks.release(|lock| lock.mode == LockMode::Exclusive && lock.key != own && parents.contains(&lock.key));
 }
 
 /// Publishes the table, or drops it if it could not be filled.

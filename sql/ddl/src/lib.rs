@@ -38,7 +38,7 @@ use self::alter::columns;
 use self::definition::foreign_key::ForeignKeyContext;
 use self::definition::{check, create_table, foreign_key, partition, table_options, ttl};
 use futures::future::BoxFuture;
-use rutile_catalog::model::{CatalogChange, DatabaseEntry, DatabaseId, InfoSchema, TableInfo, TableKind};
+use rutile_catalog::model::{DatabaseEntry, DatabaseId, InfoSchema, TableInfo, TableKind};
 use rutile_catalog::service::Catalog;
 use rutile_error::{Error, Result};
 use rutile_executor::context::StatementContext;
@@ -159,11 +159,7 @@ async fn execute_create_table(create: &CreateTable, ctx: &StatementContext, cata
             spatial_system::check_references(&table, schema)?;
             ttl::check_new_name(&table, &database, &table.name, schema)?;
             table.renumber(ids.allocate_for(&table));
-            foreign_key::check(None, &table, &database, fk_context)?;
-            let mut changes = foreign_key::propagate(None, &mut table, &database, fk_context)?;
-            let parents = foreign_key::parents(&table.foreign_keys, table.id, schema);
-            changes.extend(foreign_key::bump_versions(&parents, schema));
-            changes.push(CatalogChange::PutTable(entry.info.id, Arc::new(table)));
+            let changes = foreign_key::for_new_table(table, entry.info.id, fk_context)?;
             let name = (database.as_str(), create.name.name.as_str());
             Ok(job::with_history(changes, "create table", name, schema, ctx, catalog))
         })

@@ -129,7 +129,7 @@ pub fn for_switch(old: (&str, &TableInfo), new: (&str, &TableInfo), schema: &Inf
 
 /// Returns the locks that a statement holds from start to end. ALTER TABLE locks its table by itself.
 pub fn for_statement(statement: &Statement, schema: &InfoSchema, ctx: &StatementContext) -> Vec<Batch> {
-    use LockMode::{Exclusive, IntentionExclusive, Shared, SharedRead};
+    use LockMode::{Exclusive, IntentionExclusive, Shared, SharedRead, SharedUpgradable};
     use Statement as S;
     let qualify =
         |name: &ObjectName| Some((name.schema.clone().or_else(|| ctx.database.clone())?, name.name.clone()));
@@ -162,6 +162,10 @@ pub fn for_statement(statement: &Statement, schema: &InfoSchema, ctx: &Statement
                 for parent in parents(create) {
                     let database = parent.schema.as_ref().unwrap_or(&database);
                     locks.related.push(LockRequest::table(case, database, &parent.name, Exclusive));
+                    // Only this lock is kept while the table is filled.
+                    if create.select.is_some() {
+                        locks.read.push(LockRequest::table(case, database, &parent.name, SharedUpgradable));
+                    }
                 }
             }
         }

@@ -10,8 +10,8 @@ use rutile_expr::types::FieldType;
 
 use super::index;
 use rutile_catalog::model::{
-    CatalogChange, ColumnId, ColumnInfo, ForeignKeyInfo, IndexInfo, InfoSchema, NameCase, NameHash,
-    ReferentialAction, SchemaState, TableId, TableInfo, TableKey,
+    CatalogChange, ColumnId, ColumnInfo, DatabaseId, ForeignKeyInfo, IndexInfo, InfoSchema, NameCase,
+    NameHash, ReferentialAction, SchemaState, TableId, TableInfo, TableKey,
 };
 use rutile_catalog::table::foreign_key::constraint_name;
 use rutile_error::{Error, Result};
@@ -516,6 +516,23 @@ pub fn parents(keys: &[ForeignKeyInfo], table: TableId, schema: &InfoSchema) -> 
 pub fn bump_versions(tables: &[TableId], schema: &InfoSchema) -> Vec<CatalogChange> {
     let existing = tables.iter().filter_map(|table| schema.table_by_id(*table));
     existing.map(|(database, table)| CatalogChange::PutTable(database.id, Arc::clone(table))).collect()
+}
+
+/// Returns the changes that add a table to the context's database and make it known to its parents and children.
+///
+/// # Errors
+///
+/// Fails as [`check`] does.
+pub fn for_new_table(
+    mut table: TableInfo,
+    database: DatabaseId,
+    context: ForeignKeyContext<'_>,
+) -> Result<Vec<CatalogChange>> {
+    check(None, &table, context.database, context)?;
+    let mut changes = propagate(None, &mut table, context.database, context)?;
+    changes.extend(bump_versions(&parents(&table.foreign_keys, table.id, context.schema), context.schema));
+    changes.push(CatalogChange::PutTable(database, Arc::new(table)));
+    Ok(changes)
 }
 
 /// Validates a new, changed or renamed table against its own foreign keys and those that reference it. `old` is `None` when

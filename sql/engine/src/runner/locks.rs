@@ -60,6 +60,8 @@ impl StatementLocks<'_> {
         for request in &requests[named..] {
             if let Some(table) =
                 request.key.table_name().and_then(|(database, name)| schema.permanent(database, name))
+                // A foreign key can lead back to the table that CREATE TABLE … SELECT is filling.
+                && !schema.is_private(table.id)
             {
                 let writes = request.mode == LockMode::SharedWrite;
                 self.check_access(table, writes)?;

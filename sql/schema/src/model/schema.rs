@@ -329,6 +329,11 @@ impl InfoSchema {
             .find(|(info, candidate)| case.same_table((&info.name, &candidate.name), (database, table)))
     }
 
+    /// Returns whether the session sees this table as one of its own: a temporary one, or one that it is filling.
+    pub fn is_private(&self, id: TableId) -> bool {
+        self.temporary.iter().any(|(_, table)| table.id == id)
+    }
+
     /// Returns the permanent table with this name, ignoring temporary tables.
     pub fn permanent(&self, database: &str, table: &str) -> Option<&Arc<TableInfo>> {
         self.objects.table(database, table)
