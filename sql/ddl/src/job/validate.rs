@@ -1,6 +1,6 @@
 //! Validates existing rows against foreign keys that are being added. All writers already enforce the keys.
 
-use rutile_client::{ScanOptions, Snapshot};
+use rutile_client::{KeyRange, ScanOptions, Snapshot};
 
 use super::progress::ProgressTracker;
 use rutile_catalog::model::{InfoSchema, TableId};
@@ -58,6 +58,11 @@ async fn have_parents(
             Parent::Missing => return Ok(false),
             Parent::Key(key) => parent_keys.push(key),
             Parent::Range(range) => ranges.push(range),
+            Parent::Candidates(range) => {
+                if !has_parent_among(row, key, range, snapshot, ctx).await? {
+                    return Ok(false);
+                }
+            }
         }
     }
     ranges.sort_unstable_by(|a, b| a.start.cmp(&b.start));
@@ -72,4 +77,27 @@ async fn have_parents(
     parent_keys.dedup();
     let count = parent_keys.len();
     Ok(snapshot.batch_get(parent_keys).await?.len() == count)
+}
+
+/// Returns whether one of the candidates in `range` is the parent of a row.
+async fn has_parent_among(
+    row: &Row,
+    key: &ParentKey<'_>,
+    range: KeyRange,
+    snapshot: &Snapshot,
+    ctx: &StatementContext,
+) -> Result<bool> {
+    let mut scanner = snapshot.scan(range, ScanOptions::default());
+    while let Some(page) = scanner.next_page().await? {
+        ctx.check_cancelled()?;
+        for pair in &page {
+            let row_key = key.candidate_key(&pair.key, &pair.value)?;
+            if let Some(value) = snapshot.get(&row_key).await?
+                && key.is_parent(&ctx.eval, row, &row_key, &value)?
+            {
+                return Ok(true);
+            }
+        }
+    }
+    Ok(false)
 }

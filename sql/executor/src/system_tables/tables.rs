@@ -355,8 +355,10 @@ pub fn referential_constraints(request: &TableRequest<'_>) -> Vec<Row> {
         for key in public_foreign_keys(table) {
             let parent = request.ctx.schema.permanent(&key.parent_database, &key.parent);
             let unique = parent.and_then(|parent| {
-                let id = |name: &String| Some(parent.columns[parent.column_offset(name)?].id);
-                parent.unique_key_on(&key.parent_columns.iter().map(id).collect::<Option<Vec<_>>>()?)
+                let columns = key.referenced_columns(parent)?;
+                parent
+                    .unique_key_on(&columns)
+                    .or_else(|| parent.extended_key(&columns).filter(|index| index.unique))
             });
             rows.push(vec![
                 string(CATALOG),

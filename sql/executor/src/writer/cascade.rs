@@ -173,7 +173,7 @@ impl<'a> TableWriter<'a> {
             match parent.parent_of(self.eval, row)? {
                 Parent::Key(key) if !self.references.has_found(&key) => keys.push(key),
                 Parent::Key(_) | Parent::None => {}
-                Parent::Missing | Parent::Range(_) => is_complete = false,
+                Parent::Missing | Parent::Range(_) | Parent::Candidates(_) => is_complete = false,
             }
         }
         Ok(is_complete)
@@ -204,6 +204,7 @@ impl<'a> TableWriter<'a> {
                     exists
                 }
                 Parent::Range(range) => self.has_parent_in(range).await?,
+                Parent::Candidates(range) => Box::pin(self.has_parent_among(parent, row, range)).await?,
             };
             if !exists {
                 return Err(missing_parent_error(
@@ -230,26 +231,36 @@ impl<'a> TableWriter<'a> {
         Ok(exists)
     }
 
-    /// Takes a shared lock on the first key of a range, and returns whether there is one.
-    async fn lock_first(&self, range: KeyRange, locks_gaps: bool) -> Result<bool> {
-        self.ctx.txn.check_may_lock_ranges()?;
-        let options = LockScanOptions {
-            wait: self.locks.wait,
-            shared: true,
-            key_only: true,
-            ..LockScanOptions::default()
-        };
-        let scanner = self.txn.lock_scan(range, options);
-        let mut scanner = if locks_gaps { scanner } else { scanner.without_gaps() };
-        while let Some(page) = scanner.next_page(1).await? {
-            if !locks_gaps {
-                scanner.release_page(page.iter().map(|pair| pair.key.clone()).collect()).await?;
-            }
-            if !page.is_empty() {
+    /// Locks the candidates for the parent of a row, and their rows, up to the first that is its parent. Returns whether
+    /// there is one.
+    async fn has_parent_among(&self, parent: &ParentKey<'_>, row: &[Datum], range: KeyRange) -> Result<bool> {
+        let locks_gaps = self.ctx.txn.locks_gaps();
+        let mut candidates = self.shared_scan(range, false, locks_gaps)?;
+        while let Some(candidate) = lock_next(&mut candidates, locks_gaps).await? {
+            let key = parent.candidate_key(&candidate.key, &candidate.value)?;
+            let mut rows = self.shared_scan(KeyRange::prefix(&key), false, locks_gaps)?;
+            if let Some(stored) = lock_next(&mut rows, locks_gaps).await?
+                && parent.is_parent(self.eval, row, &stored.key, &stored.value)?
+            {
                 return Ok(true);
             }
         }
         Ok(false)
+    }
+
+    /// Takes a shared lock on the first key of a range, and returns whether there is one.
+    async fn lock_first(&self, range: KeyRange, locks_gaps: bool) -> Result<bool> {
+        let mut scanner = self.shared_scan(range, true, locks_gaps)?;
+        Ok(lock_next(&mut scanner, locks_gaps).await?.is_some())
+    }
+
+    /// Starts a scan that takes shared locks.
+    fn shared_scan(&self, range: KeyRange, key_only: bool, locks_gaps: bool) -> Result<LockScanner> {
+        self.ctx.txn.check_may_lock_ranges()?;
+        let options =
+            LockScanOptions { wait: self.locks.wait, shared: true, key_only, ..LockScanOptions::default() };
+        let scanner = self.txn.lock_scan(range, options);
+        Ok(if locks_gaps { scanner } else { scanner.without_gaps() })
     }
 
     /// Returns whether the table references itself. If so, referential actions must be applied after each
@@ -648,6 +659,19 @@ impl<'a> TableWriter<'a> {
                 .ok_or_else(|| Error::internal("a row has no primary key")),
         }
     }
+}
+
+/// Locks the next key of a scan and returns its pair.
+async fn lock_next(scanner: &mut LockScanner, locks_gaps: bool) -> Result<Option<LockedPair>> {
+    while let Some(page) = scanner.next_page(1).await? {
+        if !locks_gaps {
+            scanner.release_page(page.iter().map(|pair| pair.key.clone()).collect()).await?;
+        }
+        if let Some(pair) = page.into_iter().next() {
+            return Ok(Some(pair));
+        }
+    }
+    Ok(None)
 }
 
 /// Returns whether an action rejects the change of a parent that has children.

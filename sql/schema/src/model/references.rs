@@ -6,7 +6,9 @@ use ahash::AHashSet;
 pub use rutile_parser::ast::ReferentialAction;
 use serde::{Deserialize, Serialize};
 
-use super::{ColumnId, DatabaseInfo, InfoSchema, NameHash, SchemaState, TableId, TableInfo, TableKey};
+use super::{
+    ColumnId, DatabaseInfo, IndexInfo, InfoSchema, NameHash, SchemaState, TableId, TableInfo, TableKey,
+};
 
 /// A foreign key. The parent is referenced by name and may not exist if `foreign_key_checks` was off.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -31,6 +33,27 @@ impl ForeignKeyInfo {
     /// Returns the referenced columns, if the parent has them all.
     pub fn referenced_columns(&self, parent: &TableInfo) -> Option<Vec<ColumnId>> {
         self.parent_columns.iter().map(|name| Some(parent.columns[parent.column_offset(name)?].id)).collect()
+    }
+}
+
+impl TableInfo {
+    /// Returns an index that starts with these columns only because InnoDB appends the primary key to it. In a table
+    /// without one, InnoDB appends the first unique key whose columns are NOT NULL.
+    pub fn extended_key(&self, columns: &[ColumnId]) -> Option<&Arc<IndexInfo>> {
+        let is_whole = |index: &IndexInfo| index.leading_columns().count() == index.columns.len();
+        let implicit = self.indexes.iter().find(|index| {
+            index.unique
+                && is_whole(index)
+                && index.columns.iter().all(|part| self.columns[part.offset].ty.not_null)
+        });
+        let primary = self.primary().or(implicit).filter(|index| is_whole(index))?;
+        let candidates = self.indexes.iter().filter(|index| {
+            let Some((declared, rest)) = columns.split_at_checked(index.columns.len()) else { return false };
+            let appended =
+                primary.columns.iter().map(|part| &part.column).filter(|id| !declared.contains(id));
+            !rest.is_empty() && index.supports_foreign_key(declared) && appended.take(rest.len()).eq(rest)
+        });
+        candidates.min_by_key(|index| (!index.state.is_public(), index.id))
     }
 }
 

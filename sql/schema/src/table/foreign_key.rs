@@ -1,8 +1,9 @@
 //! Foreign key checks: finds the parent of a child row and the children of a parent row.
 //!
 //! A foreign key normally refers to a primary or unique key. With `restrict_fk_on_non_standard_key` off, it may
-//! refer to the leading columns of any index. As in InnoDB, a child then needs any one matching parent, and a
-//! change to a parent affects the children as though no other parent had the same values.
+//! refer to the leading columns of any index, including those of the primary key that InnoDB appends to it. As in
+//! InnoDB, a child then needs any one matching parent, and a change to a parent affects the children as though no other
+//! parent had the same values.
 
 use std::sync::Arc;
 
@@ -14,9 +15,11 @@ use rutile_expr::{EvalContext, OnBadValue};
 use rutile_proto::key::KeyRange;
 
 use super::index::{encode_value, handle_of_values, index_prefix, unique_key};
-use super::row::{row_key, row_prefix};
+use super::index_kind::handle_of_entry;
+use super::row::{decode_row, handle_of_row_key, row_key, row_prefix};
 use crate::model::{
-    ColumnId, ForeignKeyInfo, HandleKind, IndexInfo, InfoSchema, ReferentialAction, Referrer, TableInfo,
+    ColumnId, ForeignKeyInfo, HandleKind, IndexColumnInfo, IndexInfo, InfoSchema, ReferentialAction,
+    Referrer, TableInfo,
 };
 use rutile_error::{Error, Result};
 
@@ -25,7 +28,47 @@ pub struct ParentKey<'a> {
     pub key: &'a ForeignKeyInfo,
     child: &'a TableInfo,
     offsets: Vec<usize>,
-    parent: Option<(&'a TableInfo, &'a IndexInfo)>,
+    parent: Option<Referenced<'a>>,
+}
+
+/// The parent's side of a foreign key.
+struct Referenced<'a> {
+    table: &'a TableInfo,
+    /// The offsets of the referenced columns.
+    offsets: Vec<usize>,
+    /// The index in which parents are looked up.
+    index: &'a IndexInfo,
+    /// Whether the index has only some of the referenced columns, so that rows must be compared.
+    is_partial: bool,
+}
+
+impl<'a> Referenced<'a> {
+    fn new(table: &'a TableInfo, key: &ForeignKeyInfo) -> Option<Referenced<'a>> {
+        let columns = key.referenced_columns(table)?;
+        let offsets = column_offsets(table, &columns);
+        if let Some(index) = table.referenced_key(&columns) {
+            return Some(Referenced { table, offsets, index, is_partial: false });
+        }
+        let extended = table.extended_key(&columns)?;
+        // A unique key among the columns leaves a single row to compare.
+        let unique = table.indexes.iter().find(|index| {
+            let covered = index.leading_columns().filter(|offset| offsets.contains(offset));
+            index.unique && index.state.is_public() && covered.count() == index.columns.len()
+        });
+        Some(Referenced { table, offsets, index: unique.unwrap_or(extended), is_partial: true })
+    }
+
+    /// Returns whether a parent row has these values in the referenced columns.
+    fn has_values(&self, row: &[Datum], values: &[Datum]) -> Result<bool> {
+        let (mut found, mut wanted) = (Vec::new(), Vec::new());
+        for (&offset, value) in self.offsets.iter().zip(values) {
+            let column = &self.table.columns[offset];
+            let part = IndexColumnInfo { column: column.id, offset, prefix: None, desc: false, multi: false };
+            encode_value(&mut found, &row[offset], &column.ty, &part)?;
+            encode_value(&mut wanted, value, &column.ty, &part)?;
+        }
+        Ok(found == wanted)
+    }
 }
 
 /// The parent that a child row references.
@@ -39,16 +82,16 @@ pub enum Parent {
     Key(Bytes),
     /// The range of the possible parents in a key that is not unique on the referenced columns.
     Range(KeyRange),
+    /// The range of the possible parents in a key that lacks some referenced columns. See [`ParentKey::candidate_key`].
+    Candidates(KeyRange),
 }
 
 impl<'a> ParentKey<'a> {
     /// Resolves the parent table and its referenced index in `schema`.
     pub fn new(child: &'a TableInfo, key: &'a ForeignKeyInfo, schema: &'a InfoSchema) -> ParentKey<'a> {
-        let parent = schema.permanent(&key.parent_database, &key.parent).and_then(|parent| {
-            let ids: Option<Vec<ColumnId>> =
-                key.parent_columns.iter().map(|name| column_id(parent, name)).collect();
-            Some((&**parent, &**parent.referenced_key(&ids?)?))
-        });
+        let parent = schema
+            .permanent(&key.parent_database, &key.parent)
+            .and_then(|parent| Referenced::new(parent, key));
         ParentKey { key, child, offsets: column_offsets(child, &key.columns), parent }
     }
 
@@ -66,17 +109,51 @@ impl<'a> ParentKey<'a> {
         if self.offsets.iter().any(|offset| row[*offset].is_null()) {
             return Ok(Parent::None);
         }
-        let Some((parent, index)) = self.parent else { return Ok(Parent::Missing) };
-        let mut values = Vec::with_capacity(self.offsets.len());
-        for (offset, part) in self.offsets.iter().zip(&index.columns) {
-            let (child_type, parent_type) =
-                (&self.child.columns[*offset].ty, &parent.columns[part.offset].ty);
-            let Some(value) = convert_lossless(eval, &row[*offset], child_type, parent_type) else {
-                return Ok(Parent::Missing);
-            };
-            values.push(value);
+        let Some((parent, values)) = self.parent_values(eval, row) else { return Ok(Parent::Missing) };
+        if !parent.is_partial {
+            return parent_with_values(parent.table, parent.index, &values);
         }
-        parent_with_values(parent, index, &values)
+        let value_of = |part: &IndexColumnInfo| {
+            parent.offsets.iter().position(|offset| *offset == part.offset).map(|at| values[at].clone())
+        };
+        let indexed: Vec<Datum> = parent.index.columns.iter().map_while(value_of).collect();
+        prefix_range(parent.table, parent.index, &indexed).map(Parent::Candidates)
+    }
+
+    /// Returns the values that a row references, in the parent's types, or `None` if no parent can have them.
+    fn parent_values(&self, eval: &EvalContext, row: &[Datum]) -> Option<(&Referenced<'a>, Vec<Datum>)> {
+        let parent = self.parent.as_ref()?;
+        let mut values = Vec::with_capacity(self.offsets.len());
+        for (&offset, &referenced) in self.offsets.iter().zip(&parent.offsets) {
+            let (from, to) = (&self.child.columns[offset].ty, &parent.table.columns[referenced].ty);
+            values.push(convert_lossless(eval, &row[offset], from, to)?);
+        }
+        Some((parent, values))
+    }
+
+    /// Returns the key of the row that a pair of [`Parent::Candidates`] belongs to. [`ParentKey::is_parent`] tests that row.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the pair is malformed.
+    pub fn candidate_key(&self, key: &[u8], value: &[u8]) -> Result<Bytes> {
+        let parent = self.parent.as_ref().ok_or_else(|| Error::internal("a missing table has a row"))?;
+        let handle = match parent.table.is_clustered(parent.index) {
+            true => handle_of_row_key(parent.table, key)?,
+            false => handle_of_entry(parent.table, parent.index, key, value)?,
+        };
+        Ok(row_key(parent.table.id, &handle))
+    }
+
+    /// Returns whether `row` references the stored row with this key and value.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the stored row is malformed.
+    pub fn is_parent(&self, eval: &EvalContext, row: &[Datum], key: &[u8], value: &[u8]) -> Result<bool> {
+        let Some((parent, values)) = self.parent_values(eval, row) else { return Ok(false) };
+        let stored = decode_row(eval, parent.table, &handle_of_row_key(parent.table, key)?, value)?;
+        parent.has_values(&stored, &values)
     }
 
     /// Returns whether a row references itself.
@@ -85,13 +162,13 @@ impl<'a> ParentKey<'a> {
     ///
     /// Fails if the parent key cannot be encoded.
     pub fn is_own_parent(&self, eval: &EvalContext, row: &[Datum]) -> Result<bool> {
-        let Some((parent, index)) = self.parent.filter(|(parent, _)| parent.id == self.child.id) else {
+        if self.parent.as_ref().is_none_or(|parent| parent.table.id != self.child.id) {
             return Ok(false);
-        };
-        let parts = &index.columns[..self.offsets.len()];
-        let own: Vec<Datum> = parts.iter().map(|part| row[part.offset].clone()).collect();
-        Ok(!own.iter().any(Datum::is_null)
-            && parent_with_values(parent, index, &own)? == self.parent_of(eval, row)?)
+        }
+        match self.parent_values(eval, row) {
+            Some((parent, values)) if !values.iter().any(Datum::is_null) => parent.has_values(row, &values),
+            _ => Ok(false),
+        }
     }
 }
 
@@ -262,10 +339,6 @@ fn fit_column(eval: &EvalContext, value: Datum, ty: &FieldType) -> Option<Datum>
     let target = AssignTarget { column: "", row: 1, field_type: ty };
     let stored = assignment::assign(&eval, value.clone(), ty, &target).ok()?;
     (stored == value || ty.tp == MysqlType::Char && !ty.is_binary_string()).then_some(stored)
-}
-
-fn column_id(table: &TableInfo, column: &str) -> Option<ColumnId> {
-    table.column_offset(column).map(|offset| table.columns[offset].id)
 }
 
 fn column_offsets(table: &TableInfo, columns: &[ColumnId]) -> Vec<usize> {

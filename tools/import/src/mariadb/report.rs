@@ -58,7 +58,10 @@ impl Report {
     pub fn translations(&self) -> Vec<String> {
         let mut notes = self.notes.clone();
         for (table, columns, indexes) in self.non_unique_references() {
-            if indexes.iter().any(|index| index.columns.starts_with(columns)) {
+            // InnoDB appends the primary key to every index.
+            let is_extended =
+                |index: &Index| !index.columns.is_empty() && columns.starts_with(&index.columns);
+            if indexes.iter().any(|index| index.columns.starts_with(columns) || is_extended(index)) {
                 notes.entry((false, NON_UNIQUE_KEY.to_owned())).or_default().insert(table.qualified_name());
             }
         }
@@ -76,19 +79,7 @@ impl Report {
 
     /// Returns one line for each object that cannot be translated.
     pub fn refusals(&self) -> Vec<String> {
-        let mut lines = self.refusals.clone();
-        for (table, columns, indexes) in self.non_unique_references() {
-            // InnoDB appends the primary key to every index.
-            if indexes.iter().any(|index| !index.columns.is_empty() && columns.starts_with(&index.columns))
-                && !indexes.iter().any(|index| index.columns.starts_with(columns))
-            {
-                let columns = columns.join(", ");
-                lines.push(format!(
-                    "{table}: a foreign key references ({columns}), with which no index starts"
-                ));
-            }
-        }
-        lines
+        self.refusals.clone()
     }
 
     /// Returns the foreign keys that reference a known table, but no unique key: each with its own table, the

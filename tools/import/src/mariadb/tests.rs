@@ -176,12 +176,9 @@ fn reports_each_kind_of_translation_once() {
     }
     let lines = report.translations();
     assert_eq!(lines.len(), 2, "{lines:?}");
-    assert!(lines[0].starts_with("translated: a foreign key") && lines[0].ends_with("d.c19 and 2 more)"));
+    assert!(lines[0].starts_with("translated: a foreign key") && lines[0].ends_with("d.c19 and 3 more)"));
     assert!(lines[1].starts_with("warning: type INET4") && lines[1].ends_with("(d.p.a)"));
-    assert_eq!(
-        report.refusals(),
-        ["table d.u: a foreign key references (k, id), with which no index starts"]
-    );
+    assert!(report.refusals().is_empty());
 }
 
 #[test]
