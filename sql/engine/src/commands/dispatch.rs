@@ -169,12 +169,11 @@ async fn authorize_and_run(
     }
     if class != Class::Plan {
         privileges::check(caller.frame, statement)?;
-        if let Some(objects) = &mut caller.objects {
-            objects.handlers.release_for(
-                caller.frame.name_case(),
-                statement,
-                caller.frame.database.as_deref(),
-            );
+        if let Some(objects) = &mut caller.objects
+            && !objects.handlers.is_empty()
+        {
+            let schema = caller.frame.instance().catalog.snapshot();
+            objects.handlers.release_for(&schema, statement, caller.frame.database.as_deref());
         }
     }
     match statement {

@@ -16,16 +16,16 @@ use self::cursor::{Position, RowOrder, Scan};
 use crate::commands::{Caller, QueryResult};
 use crate::runner::{StatementRequest, authorize, planning};
 use crate::transaction::OpenTransaction;
-use rutile_catalog::metadata_lock::{LockMode, LockOwner, LockRequest, LockSet};
-use rutile_catalog::model::{IndexInfo, TableInfo, TableKind};
+use rutile_catalog::metadata_lock::{LockMode, LockOwner, LockRequest, LockSet, LockWait};
+use rutile_catalog::model::{IndexInfo, InfoSchema, TableInfo, TableKind};
 use rutile_catalog::table::constraint::{self, ColumnSlot};
 use rutile_error::{Error, Result};
 use rutile_executor::context::{Output, ResultRows, StatementContext};
 use rutile_parser::NameCase;
 use rutile_parser::ast::{
     Expr, FlushTarget, HandlerRead, HandlerStart, IndexHint, IndexHintKind, IndexHintScope, Limit, Literal,
-    MaintenanceOp, ObjectName, Query, Select, SelectItem, SetExpr, Statement, TableFactor, TableHandler,
-    TableRef,
+    MaintenanceOp, ObjectName, ProgramKind, Query, Select, SelectItem, SetExpr, Statement, TableFactor,
+    TableHandler, TableRef,
 };
 use rutile_planner::plan::schema::Schema;
 
@@ -75,27 +75,37 @@ impl OpenHandlers {
             },
             _ => true,
         };
-        if !opens_tables {
-            return;
+        if opens_tables {
+            self.release_contested();
         }
+    }
+
+    /// Releases the metadata locks that other sessions wait for, and returns whether there were any.
+    fn release_contested(&mut self) -> bool {
+        let mut has_released = false;
         for handler in self.0.values_mut() {
             if handler.lock.take_if(|lock| lock.is_contested()).is_some() {
                 handler.cursor = None;
+                has_released = true;
             }
         }
+        has_released
     }
 
     /// Closes the handlers of the tables that a schema change of the session names, and rewinds those
     /// that it flushes.
-    pub fn release_for(&mut self, case: NameCase, statement: &Statement, current_database: Option<&str>) {
-        if self.0.is_empty() {
-            return;
-        }
+    pub fn release_for(
+        &mut self,
+        schema: &InfoSchema,
+        statement: &Statement,
+        current_database: Option<&str>,
+    ) {
+        let case = schema.name_case();
         let is_on = |handler: &OpenHandler, name: &ObjectName| {
             let database = name.schema.as_deref().or(current_database).unwrap_or_default();
             case.same_table((&handler.database, &handler.table), (database, &name.name))
         };
-        let sources;
+        let (sources, trigger_table);
         let redefined: Vec<&ObjectName> = match statement {
             Statement::CreateTable(create) => {
                 sources = create.sources();
@@ -108,6 +118,12 @@ impl OpenHandlers {
             Statement::CreateIndex(create) => vec![&create.table],
             Statement::DropIndex(drop) => vec![&drop.table],
             Statement::CreateTrigger(create) => vec![&create.table],
+            Statement::DropProgram { kind: ProgramKind::Trigger, name, .. } => {
+                let database = name.schema.as_deref().or(current_database).unwrap_or_default();
+                let Some(table) = rutile_ddl::trigger::table_of(schema, database, &name.name) else { return };
+                trigger_table = ObjectName { schema: Some(database.to_owned()), name: table.name.clone() };
+                vec![&trigger_table]
+            }
             Statement::Analyze(analyze) => analyze.tables.iter().collect(),
             Statement::TableMaintenance { verb, tables } if *verb != MaintenanceOp::Checksum => {
                 tables.iter().collect()
@@ -161,12 +177,7 @@ pub(crate) async fn table_handler(
     let ctx = caller.statement_context(request, false);
     match handler {
         TableHandler::Read(read) => {
-            let handler = caller.objects()?.handlers.get(&read.name)?;
-            if handler.lock.is_none() {
-                let (database, table) = (handler.database.clone(), handler.table.clone());
-                let lock = lock_handler(caller, &database, &table, &ctx).await?;
-                caller.objects()?.handlers.get(&read.name)?.lock = Some(lock);
-            }
+            let _reading = lock_for_read(caller, &read.name, &ctx).await?;
             let ctx = caller.statement_context(request, false);
             // The lock for reading ends with the statement, also in a transaction.
             let in_use = caller.txn.open.as_ref().map(OpenTransaction::tables_in_use).unwrap_or_default();
@@ -206,6 +217,33 @@ pub(crate) async fn table_handler(
         }
     }
     Ok(QueryResult::Ok(caller.ok()))
+}
+
+/// Takes the metadata lock of a handler if it has given it up, and returns the lock for one read.
+///
+/// The read may wait for a session that then asks for an exclusive lock. As in MySQL, the handler gives way and starts over.
+async fn lock_for_read(caller: &mut Caller<'_>, name: &str, ctx: &StatementContext) -> Result<LockSet> {
+    loop {
+        let handler = caller.objects()?.handlers.get(name)?;
+        let (database, table) = (handler.database.clone(), handler.table.clone());
+        if handler.lock.is_none() {
+            let lock = lock_handler(caller, &database, &table, ctx).await?;
+            caller.objects()?.handlers.get(name)?.lock = Some(lock);
+        }
+        let reading = caller.frame.locks.new_set();
+        if ctx.schema.temporary(&database, &table).is_some() {
+            return Ok(reading);
+        }
+        let requests = [LockRequest::table(ctx.schema.name_case(), &database, &table, LockMode::SharedRead)];
+        let uses = caller.txn.open.as_ref().and_then(OpenTransaction::definitions);
+        let locked = reading.acquire(&requests, LockWait { uses, ..ctx.lock_wait() }).await;
+        match locked {
+            Err(Error::Deadlock) if caller.objects()?.handlers.release_contested() => {}
+            // The query waits again, and rolls back the transaction if it has to.
+            Ok(()) | Err(Error::Deadlock | Error::LockLost) => return Ok(reading),
+            Err(error) => return Err(error),
+        }
+    }
 }
 
 /// Takes the metadata lock of a handler, and checks that the table still exists.
@@ -261,7 +299,13 @@ async fn read_handler(
     let handler = caller.objects()?.handlers.get(&read.name)?;
     let (database, name, cursor) = (handler.database.clone(), handler.table.clone(), handler.cursor.clone());
     let table = handler_table(caller, &database, &name, &ctx)?;
-    let index = read.index.as_deref().map(|index| ordered_index(&table, index, &read.name)).transpose()?;
+    let index = read.index.as_deref().map(|index| ordered_index(&table, index, &read.name)).transpose();
+    // MySQL resolves the condition before the index.
+    let index = index.map_err(|error| {
+        let mut columns = read.where_.iter().flat_map(Expr::column_names);
+        let unknown = columns.find(|column| table.column(&column.name).is_none());
+        unknown.map_or(error, |column| Error::bad_field(column.to_string(), "field list"))
+    })?;
     let key = match (&read.start, index) {
         (HandlerStart::Key(_, values), Some(index)) => {
             search_key(caller, values, &table, index, &ctx).await?
