@@ -123,6 +123,7 @@ fn defined_table(statement: &Statement, ctx: &StatementContext, catalog: &Catalo
 
 async fn execute_create_table(create: &CreateTable, ctx: &StatementContext, catalog: &Catalog) -> Result<()> {
     if mysql_tables::is_mysql_table(&create.name, ctx) {
+        mysql_tables::check_engines(&create.name, &create.options, ctx)?;
         return temporary::create(&mysql_tables::without_tablespace(create), &[], ctx).map(drop);
     }
     if create.temporary {

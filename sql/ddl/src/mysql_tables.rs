@@ -5,7 +5,8 @@
 
 use std::sync::Arc;
 
-use rutile_catalog::model::{NameCase, TableInfo, TableKind};
+use rutile_catalog::model::{NameCase, TableInfo, TableKind, engine};
+use rutile_error::{Error, Result};
 use rutile_executor::context::StatementContext;
 use rutile_parser::ast::{CreateTable, ObjectName, Statement, TableLockType, TableOption};
 
@@ -49,8 +50,48 @@ fn written_tables(statement: &Statement) -> Vec<&ObjectName> {
     }
 }
 
+/// Checks the engines that a statement gives to a table of the `mysql` database.
+///
+/// # Errors
+///
+/// Returns error 1726 if it is a system table other than a log, and an engine is neither InnoDB nor MyISAM.
+pub(crate) fn check_engines<'o>(
+    name: &ObjectName,
+    options: impl IntoIterator<Item = &'o TableOption>,
+    ctx: &StatementContext,
+) -> Result<()> {
+    let table = ctx.schema.permanent(DATABASE, &name.name);
+    let Some(table) = table.filter(|table| table.kind == TableKind::System) else { return Ok(()) };
+    if matches!(table.name.as_str(), "general_log" | "slow_log") {
+        return Ok(());
+    }
+    for option in options {
+        if let TableOption::Engine(given) = option
+            && let Some(canonical) = engine::canonical_name(given)
+            && ![engine::INNODB, "MyISAM"].contains(&canonical)
+        {
+            return Err(Error::UnsupportedEngine { engine: canonical, table: table.name.clone() });
+        }
+    }
+    Ok(())
+}
+
 /// Shadows each `mysql` system table that the statement writes to with an empty temporary table.
-pub fn shadow(statement: &Statement, ctx: &StatementContext) {
+///
+/// # Errors
+///
+/// Returns error 1428 if a write lock on a help or time zone table is combined with other locks.
+pub fn shadow(statement: &Statement, ctx: &StatementContext) -> Result<()> {
+    if let Statement::LockTables(tables) = statement {
+        let is_reserved = |name: &&ObjectName| {
+            is_mysql_table(name, ctx)
+                && (name.name.starts_with("help_") || name.name.starts_with("time_zone"))
+        };
+        let reserved = written_tables(statement).into_iter().filter(is_reserved).count();
+        if reserved > 0 && reserved < tables.len() {
+            return Err(Error::WrongLockOfSystemTable);
+        }
+    }
     for name in written_tables(statement).into_iter().filter(|name| is_mysql_table(name, ctx)) {
         let Some(entry) = ctx.schema.database(DATABASE) else { continue };
         let Some(computed) = ctx.schema.table(DATABASE, &name.name) else { continue };
@@ -60,4 +101,5 @@ pub fn shadow(statement: &Statement, ctx: &StatementContext) {
             ctx.temporary.put(Arc::clone(&entry.info), Arc::new(table), None);
         }
     }
+    Ok(())
 }

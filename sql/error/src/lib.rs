@@ -226,6 +226,7 @@ errors! {
     KeyDoesNotExist { key: String, table: String } => 1176u16, "42000", "Key '{key}' doesn't exist in table '{table}'";
     WrongNameForIndex { key: String } => 1280u16, "42000", "Incorrect index name '{key}'";
     NoSuchEngineOption { table: String } => 1031u16, "HY000", "Table storage engine for '{table}' doesn't have this option";
+    UnsupportedEngine { engine: &'static str, table: String } => 1726u16, "HY000", "Storage engine '{engine}' does not support system tables. [mysql.{table}]";
     UnknownStorageEngine { engine: String } => 1286u16, "42000", "Unknown storage engine '{engine}'";
     DuplicatedValueInType { column: String, value: String, tp: &'static str } => 1291u16, "HY000", "Column '{column}' has duplicated value '{value}' in {tp}";
     InvalidOnUpdate { column: String } => 1294u16, "HY000", "Invalid ON UPDATE clause for '{column}' column";
@@ -563,6 +564,7 @@ errors! {
     WriteConflict { detail: String } => 9007u16, "HY000", "Write conflict, {detail} [try again later]";
     TableNotLockedForWrite { table: String } => 1099u16, "HY000", "Table '{table}' was locked with a READ lock and can't be updated";
     TableNotLocked { table: String } => 1100u16, "HY000", "Table '{table}' was not locked with LOCK TABLES";
+    WrongLockOfSystemTable => 1428u16, "HY000", "You can't combine write-locking of system tables with other tables or lock types";
     RecordFileFull { table: String } => 1114u16, "HY000", "The table '{table}' is full";
     TooManyRows => 1172u16, "42000", "Result consisted of more than one row";
     LockOrActiveTransaction => 1192u16, "HY000", "Can't execute the given command because you have active locked tables or an active transaction";

@@ -42,7 +42,8 @@ use super::definition::{
 use super::job::{TableSize, queue};
 use super::rebuild::Copier;
 use super::{
-    access_denied, database_name, find_table, job, locks, logging, temporary, types, writable_database,
+    access_denied, database_name, find_table, job, locks, logging, mysql_tables, temporary, types,
+    writable_database,
 };
 
 /// The result of applying ALTER TABLE actions to a table definition.
@@ -159,6 +160,9 @@ async fn run(
     ctx: &StatementContext,
     catalog: &Arc<Catalog>,
 ) -> Result<()> {
+    if mysql_tables::is_mysql_table(name, ctx) {
+        mysql_tables::check_engines(name, options_of(actions), ctx)?;
+    }
     if let Some(temporary_table) = temporary::find(name, ctx)? {
         return temporary::alter(temporary_table, actions, ctx).await;
     }

@@ -165,7 +165,7 @@ async fn authorize_and_run(
         caller.frame.database.as_deref(),
     ) {
         caller.frame.identity.check_writable()?;
-        mysql_tables::shadow(statement, &caller.statement_context(&request, false));
+        mysql_tables::shadow(statement, &caller.statement_context(&request, false))?;
     }
     if class != Class::Plan {
         privileges::check(caller.frame, statement)?;
