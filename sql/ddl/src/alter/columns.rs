@@ -454,10 +454,12 @@ fn keeps_stored_form(old: &ColumnInfo, new: &ColumnInfo, indexed: bool) -> bool 
     if a.is_string() && b.is_string() {
         // An indexed vector has exactly the declared length.
         let fixed = |ty: &FieldType| ty.tp == MysqlType::Char || (indexed && ty.tp == MysqlType::Vector);
+        // A BINARY value is stored with its padding.
+        let may_grow = !fixed(a) || !indexed && !a.is_binary_string();
         return a.collation == b.collation
             && a.flen <= b.flen
             && fixed(a) == fixed(b)
-            && (!fixed(a) || a.flen == b.flen || !indexed);
+            && (may_grow || a.flen == b.flen);
     }
     match (a.elems.as_deref(), b.elems.as_deref()) {
         (Some(from), Some(to)) => a.tp == b.tp && a.collation == b.collation && to.starts_with(from),

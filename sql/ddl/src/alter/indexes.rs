@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use rutile_catalog::model::{ColumnId, HandleKind, IndexColumnInfo, IndexId, IndexInfo, TableInfo};
 use rutile_error::{Error, Result};
-use rutile_parser::ast::{IndexDef, KeyKind};
+use rutile_parser::ast::{AlterAction, IndexColumn, IndexDef, IndexKeyPart, IndexOptions, KeyKind};
 
 use super::AlteredTable;
 use super::algorithm::DdlAlgorithm;
@@ -37,6 +37,65 @@ pub fn remove_index(altered: &mut AlteredTable, name: &str) -> Result<()> {
         altered.require_rebuild(DdlAlgorithm::Inplace);
     }
     Ok(())
+}
+
+/// Defines again the indexes on a column that the statement drops and adds under the same name. MySQL matches key parts
+/// by name, so they pass to the new column. This concerns ordinary indexes on columns only.
+pub fn pass_to_added_columns(altered: &mut AlteredTable, actions: &[AlterAction]) {
+    let old = Arc::clone(&altered.old);
+    let mut defs = Vec::new();
+    for index in &old.indexes {
+        let drops_index = |action: &AlterAction| match action {
+            AlterAction::DropIndex(name) => name.eq_ignore_ascii_case(&index.name),
+            AlterAction::DropConstraint(name) => index.unique && name.eq_ignore_ascii_case(&index.name),
+            AlterAction::DropPrimaryKey => index.primary,
+            _ => false,
+        };
+        let has_expressions = index.columns.iter().any(|part| old.columns[part.offset].hidden);
+        if !index.is_ordered() || has_expressions || actions.iter().any(drops_index) {
+            continue;
+        }
+        let (mut columns, mut has_added) = (Vec::new(), false);
+        for part in &index.columns {
+            let before = &old.columns[part.offset];
+            let kept = altered.table.columns.iter().find(|column| column.id == before.id);
+            let same_name = altered.table.column(&before.name).map(|(_, column)| column);
+            let added = same_name.filter(|column| column.id.0 >= old.next_column_id.0);
+            let Some(column) = kept.or(added) else { continue };
+            has_added |= kept.is_none();
+            // The part keeps its length, which is a prefix of an added string that is longer.
+            let whole = before.ty.storage_bytes().unwrap_or(before.ty.flen);
+            let length = part.prefix.or(kept.is_none().then_some(whole));
+            let is_prefix =
+                |length: &u32| column.ty.is_blob() || column.ty.is_string() && *length < column.ty.flen;
+            let length = length.filter(is_prefix).map(u64::from);
+            columns.push(IndexColumn {
+                part: IndexKeyPart::Column { name: column.name.clone(), length },
+                desc: part.desc.then_some(true),
+            });
+        }
+        if !has_added {
+            continue;
+        }
+        // What remains of an index on several columns may have been renamed or hidden.
+        let position = altered.table.indexes.iter().position(|other| other.id == index.id);
+        let index = position.map_or_else(|| Arc::clone(index), |at| altered.table.indexes.remove(at));
+        let kind = match (index.primary, index.unique) {
+            (true, _) => KeyKind::Primary,
+            (false, true) => KeyKind::Unique,
+            (false, false) => KeyKind::Plain,
+        };
+        let options = IndexOptions {
+            using: index.using.clone(),
+            comment: Some(index.comment.clone()),
+            invisible: Some(index.invisible),
+            generated: index.generated,
+            ..IndexOptions::default()
+        };
+        defs.push(IndexDef { kind, name: (!index.primary).then(|| index.name.clone()), columns, options });
+    }
+    defs.append(&mut altered.added_indexes);
+    altered.added_indexes = defs;
 }
 
 /// Requires `ALGORITHM=COPY`, as MySQL does, if the clustered index is dropped and no added index replaces it.

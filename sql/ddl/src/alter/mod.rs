@@ -407,6 +407,7 @@ pub fn alter_table(
     altered.table.auto_increment = minimum.max(auto_increment::requested(actions).unwrap_or(0));
     columns::apply_positions(&mut altered)?;
     columns::check_names(&altered.table)?;
+    indexes::pass_to_added_columns(&mut altered, actions);
     columns::add_timestamp_defaults(&mut altered, actions, ctx)?;
     ttl::apply(&mut altered.table, Some(table), options_of(actions))?;
     if options_of(actions).any(TableOption::expires_rows) && !fk_context.schema.referrers(table.id).is_empty()

@@ -662,6 +662,15 @@ impl<'a> Inserter<'a> {
         self.ctx.effects.add_affected(rows);
     }
 
+    /// Returns whether ON DUPLICATE KEY UPDATE fails in any mode if it assigns NULL to this column, and the column is NOT
+    /// NULL. As in MySQL, only a VALUES list of several rows and IGNORE store the implicit default instead.
+    fn refuses_null_in_update(&self, column: &ColumnInfo) -> bool {
+        let has_several_rows = matches!(&self.plan.source, InsertSource::Values(rows) if rows.len() > 1);
+        let may_be_replaced =
+            column.auto_increment || triggers::exist_before(self.table(), TriggerEvent::Update);
+        !(has_several_rows || self.plan.ignore || may_be_replaced)
+    }
+
     /// Applies ON DUPLICATE KEY UPDATE to the conflicting row. Counts 2 affected rows if it changes, and
     /// otherwise 0 (1 with `CLIENT_FOUND_ROWS`).
     async fn update_existing(&mut self, new: &NewRow, conflict: UniqueConflict<'a>) -> Result<()> {
@@ -682,6 +691,9 @@ impl<'a> Inserter<'a> {
                 InsertValue::Default => self.column_default(assignment.column)?,
                 InsertValue::Expr(expr) => {
                     let value = self.exec.eval_row(self.eval, expr, &input).await?;
+                    if value.is_null() && self.refuses_null_in_update(slot.column) {
+                        constraint::check_null(self.eval, Datum::Null, slot, true, false)?;
+                    }
                     dml::convert_updated(
                         self.eval,
                         table,
