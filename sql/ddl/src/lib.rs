@@ -143,6 +143,7 @@ async fn execute_create_table(create: &CreateTable, ctx: &StatementContext, cata
                     existed = true;
                     return Ok(Vec::new());
                 }
+                check::validate(create, &[])?;
                 return Err(Error::TableExists { table: create.name.name.clone() });
             }
             let fk_context = ForeignKeyContext::new(schema, &database, ctx);

@@ -9,7 +9,7 @@ use rutile_executor::context::StatementContext;
 use rutile_parser::ast::ObjectName;
 
 use super::definition::foreign_key::ForeignKeyContext;
-use super::definition::{create_table, foreign_key, ttl};
+use super::definition::{check, create_table, foreign_key, ttl};
 use super::{access_denied, database_name, find_table, job, writable_database};
 
 /// Executes RENAME TABLE atomically. Renames apply in order, so two tables can be swapped through a third
@@ -72,6 +72,7 @@ pub fn rename(
         return Err(Error::TableExists { table: to.1.into() });
     }
     ttl::check_new_name(table, to.0, to.1, schema)?;
+    check::check_new_table_name(table, to.1)?;
     let mut renamed = TableInfo::clone(table);
     renamed.name = to.1.into();
     let fk_context = ForeignKeyContext::new(schema, from.0, ctx);

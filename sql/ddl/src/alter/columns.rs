@@ -12,8 +12,7 @@ use rutile_catalog::table::constraint::{self, ColumnSlot};
 use rutile_error::{Error, Result};
 use rutile_executor::context::StatementContext;
 use rutile_parser::ast::{
-    AlterAction, ColumnDef, ColumnOption, ColumnPosition, IndexColumn, IndexDef, IndexKeyPart, IndexOptions,
-    KeyKind,
+    AlterAction, ColumnDef, ColumnPosition, IndexColumn, IndexDef, IndexKeyPart, IndexOptions, KeyKind,
 };
 
 use super::AlteredTable;
@@ -172,10 +171,10 @@ fn add(
 
 /// Adds the CHECK constraints of a column definition. Existing rows must satisfy those that are enforced.
 fn add_checks(altered: &mut AlteredTable, def: &ColumnDef, ctx: &StatementContext) -> Result<()> {
-    if def.options.iter().any(|option| matches!(option, ColumnOption::Check { enforced: true, .. })) {
+    if def.checks().any(|check| check.enforced) {
         altered.require_rebuild(DdlAlgorithm::Copy);
     }
-    crate::definition::check::add_column_checks(&mut altered.table, def, &ctx.eval)
+    def.checks().try_for_each(|check| crate::definition::check::add(&mut altered.table, check, &ctx.eval))
 }
 
 /// Gives TIMESTAMP columns their implicit defaults, which depend on the final order of the columns. Existing rows get the

@@ -24,7 +24,7 @@ use rutile_error::{Error, Result};
 use rutile_executor::context::StatementContext;
 use rutile_expr::types::Collation;
 use rutile_parser::ast::{
-    AlterAction, AlterTable, ColumnPosition, CreateIndex, DropIndex, IndexDef, KeyKind, ObjectName,
+    AlterAction, AlterTable, CheckDef, ColumnPosition, CreateIndex, DropIndex, IndexDef, KeyKind, ObjectName,
     TableConstraint, TableOption,
 };
 
@@ -403,6 +403,9 @@ pub fn alter_table(
     {
         return Err(Error::TriggerInWrongSchema);
     }
+    if let Some((_, name)) = &altered.renamed {
+        check::check_new_table_name(&altered.table, name)?;
+    }
     let minimum = if auto_increment::keeps_counter(table, &altered.table) { table.auto_increment } else { 0 };
     altered.table.auto_increment = minimum.max(auto_increment::requested(actions).unwrap_or(0));
     columns::apply_positions(&mut altered)?;
@@ -526,7 +529,8 @@ fn apply(altered: &mut AlteredTable, action: &AlterAction, ctx: &StatementContex
             if *enforced {
                 altered.require_rebuild(DdlAlgorithm::Copy);
             }
-            check::add(&mut altered.table, name.as_ref(), expr, text, *enforced, &ctx.eval)
+            let def = CheckDef { name: name.as_ref(), expr, text, enforced: *enforced };
+            check::add(&mut altered.table, def, &ctx.eval)
         }
         A::AlterCheck { name, enforced } => {
             let position = check::position(&altered.table, name).ok_or_else(|| check::missing(name))?;

@@ -1,64 +1,94 @@
 //! CHECK constraints in CREATE and ALTER TABLE.
 
+use std::collections::HashSet;
+
 use rutile_base::checkpoint::checkpoint;
 use rutile_expr::EvalContext;
 
-use rutile_catalog::model::{CheckInfo, TableInfo};
+use rutile_catalog::model::{CheckInfo, ColumnInfo, TableInfo};
 use rutile_error::{Error, Result};
 use rutile_parser::{IDENT_LENGTH_MAX, ast};
 
 use super::expression;
 
-/// Adds a CHECK constraint to a table definition.
+/// Validates the constraints of CREATE TABLE from its text and the columns of its query. MySQL does so before it looks
+/// for an existing table.
 ///
 /// # Errors
 ///
-/// Fails if the name is a duplicate (3822), a column is unknown, or the expression is not allowed (3814 to 3816).
-pub fn add(
-    table: &mut TableInfo,
-    name: Option<&String>,
-    expr: &ast::Expr,
-    text: &str,
-    enforced: bool,
-    ctx: &EvalContext,
-) -> Result<()> {
-    // Each constraint is compared with the earlier ones.
-    checkpoint(table.checks.len());
-    ctx.check_killed()?;
-    let name = name.cloned().map_or_else(|| generated_name(table), Ok)?;
-    if position(table, &name).is_some() {
-        return Err(Error::CheckConstraintDupName { name });
+/// Fails if an expression is not allowed (3814 to 3816) or names an unknown column (3820).
+pub fn validate(create: &ast::CreateTable, selected: &[ColumnInfo]) -> Result<()> {
+    let checks = create.checks();
+    if checks.is_empty() {
+        return Ok(());
     }
-    for column in expr.column_names() {
-        if table.column_offset(&column.name).is_none() {
-            return Err(Error::bad_field(&column.name, format!("check constraint {name} expression")));
+    let names = create.columns.iter().map(|def| &def.name).chain(selected.iter().map(|column| &column.name));
+    let columns: HashSet<String> = names.map(|name| name.to_lowercase()).collect();
+    let mut unnamed = 0;
+    for def in checks {
+        checkpoint(1);
+        unnamed += usize::from(def.name.is_none());
+        let name = def.name.cloned().unwrap_or_else(|| format!("{}_chk_{unnamed}", create.name.name));
+        validate_expr(&name, def.expr)?;
+        let mut used = def.expr.column_names().into_iter();
+        if let Some(column) = used.find(|column| !columns.contains(&column.name.to_lowercase())) {
+            return Err(Error::CheckConstraintUnknownColumn { name, column: column.name.clone() });
         }
     }
+    Ok(())
+}
+
+fn validate_expr(name: &str, expr: &ast::Expr) -> Result<()> {
+    let name = name.to_owned();
     if expression::has_variable(expr) {
         return Err(Error::CheckConstraintVariables { name });
     }
     if expression::has_subquery(expr) {
         return Err(Error::CheckConstraintFunctionIsNotAllowed { name });
     }
-    if let Some(function) = expression::first_nondeterministic_function(expr) {
-        return Err(Error::CheckConstraintNamedFunctionIsNotAllowed { name, function });
+    match expression::first_nondeterministic_function(expr) {
+        Some(function) => Err(Error::CheckConstraintNamedFunctionIsNotAllowed { name, function }),
+        None => Ok(()),
+    }
+}
+
+/// Adds a CHECK constraint to a table definition.
+///
+/// # Errors
+///
+/// Fails if the name is a duplicate (3822), a column is unknown, or the expression is not allowed (3814 to 3816).
+pub fn add(table: &mut TableInfo, def: ast::CheckDef<'_>, ctx: &EvalContext) -> Result<()> {
+    // Each constraint is compared with the earlier ones.
+    checkpoint(table.checks.len());
+    ctx.check_killed()?;
+    let name = def.name.cloned().map_or_else(|| generated_name(table), Ok)?;
+    if position(table, &name).is_some() {
+        return Err(Error::CheckConstraintDupName { name });
+    }
+    validate_expr(&name, def.expr)?;
+    for column in def.expr.column_names() {
+        if table.column_offset(&column.name).is_none() {
+            return Err(Error::bad_field(&column.name, format!("check constraint {name} expression")));
+        }
     }
     let charset = ctx.connection_collation.charset().name();
-    let expr = expr.canonical(charset).unwrap_or_else(|| text.to_owned());
-    table.checks.push(CheckInfo { name, expr, enforced });
+    let expr = def.expr.canonical(charset).unwrap_or_else(|| def.text.to_owned());
+    table.checks.push(CheckInfo { name, expr, enforced: def.enforced });
     table.checks.sort_by_key(|check| check.name.to_lowercase());
     Ok(())
 }
 
-/// Adds the CHECK constraints declared in a column definition.
+/// Checks that the generated names of a table's constraints can follow it to a new name.
 ///
 /// # Errors
 ///
-/// Fails if a constraint is invalid; see [`add`].
-pub fn add_column_checks(table: &mut TableInfo, def: &ast::ColumnDef, ctx: &EvalContext) -> Result<()> {
-    for option in &def.options {
-        if let ast::ColumnOption::Check { name, expr, text, enforced } = option {
-            add(table, name.as_ref(), expr, text, *enforced, ctx)?;
+/// Returns `TooLongIdent` if one of them would be too long.
+pub fn check_new_table_name(table: &TableInfo, new: &str) -> Result<()> {
+    let prefix = format!("{}_chk_", table.name);
+    for number in table.checks.iter().filter_map(|check| check.name.strip_prefix(&prefix)) {
+        let name = format!("{new}_chk_{number}");
+        if name.chars().count() > IDENT_LENGTH_MAX {
+            return Err(Error::TooLongIdent { name });
         }
     }
     Ok(())

@@ -48,6 +48,7 @@ pub fn build_with(
 ) -> Result<TableInfo> {
     let create = &*generated_key::with_key(create, ctx)?;
     check_table_name(&create.name.name)?;
+    check::validate(create, selected)?;
     let mut option_list = vec![table_options::default_engine(create.temporary, ctx)?];
     option_list.extend_from_slice(&create.options);
     let options = table_options::read(&option_list, &create.name.name)?;
@@ -115,13 +116,8 @@ pub fn build_with(
     options.merge_into(&mut table.options);
     table.options.extend(table_options::default_row_format(ctx));
     table.handle = index::handle_kind(table.primary().map(|primary| &**primary), &table.columns);
-    for def in &create.columns {
-        check::add_column_checks(&mut table, def, &ctx.eval)?;
-    }
-    for constraint in &create.constraints {
-        if let TableConstraint::Check { name, expr, text, enforced } = constraint {
-            check::add(&mut table, name.as_ref(), expr, text, *enforced, &ctx.eval)?;
-        }
+    for def in create.checks() {
+        check::add(&mut table, def, &ctx.eval)?;
     }
     index_kind::prepare_new(&mut table, None, ctx)?;
     let schema = create.name.schema.as_deref().or(ctx.database.as_deref());

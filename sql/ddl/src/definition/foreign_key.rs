@@ -711,6 +711,7 @@ fn rename_constraints(old: &TableInfo, new: &mut TableInfo, to: &str, context: F
             check.name = format!("{name}_chk_{number}");
         }
     }
+    new.checks.sort_by_key(|check| check.name.to_lowercase());
     for key in &mut new.foreign_keys {
         key.name = name_after_rename(&key.name, &old.name, &name);
         if context.names_table(old, &key.parent_database, &key.parent) {

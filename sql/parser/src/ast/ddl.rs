@@ -166,10 +166,48 @@ pub struct CreateTable {
     pub name: ObjectName,
     pub columns: Vec<ColumnDef>,
     pub constraints: Vec<TableConstraint>,
+    /// The position of each CHECK in `constraints` among all CHECK constraints, including those of columns.
+    pub check_positions: Vec<usize>,
     pub options: Vec<TableOption>,
     pub partition: Option<Box<PartitionClause>>,
     pub like: Option<ObjectName>,
     pub select: Option<CreateSelect>,
+}
+
+/// A CHECK constraint of a column or a table.
+#[derive(Clone, Copy)]
+pub struct CheckDef<'a> {
+    pub name: Option<&'a Ident>,
+    pub expr: &'a Expr,
+    pub text: &'a str,
+    pub enforced: bool,
+}
+
+impl CreateTable {
+    /// Returns the CHECK constraints of the columns and the table in the order in which they are written.
+    pub fn checks(&self) -> Vec<CheckDef<'_>> {
+        let mut checks: Vec<_> = self.columns.iter().flat_map(ColumnDef::checks).collect();
+        let mut positions = self.check_positions.iter().copied();
+        for constraint in &self.constraints {
+            if let TableConstraint::Check { name, expr, text, enforced } = constraint {
+                let position = positions.next().unwrap_or(usize::MAX).min(checks.len());
+                checks.insert(position, CheckDef { name: name.as_ref(), expr, text, enforced: *enforced });
+            }
+        }
+        checks
+    }
+}
+
+impl ColumnDef {
+    /// Returns the column's CHECK constraints.
+    pub fn checks(&self) -> impl Iterator<Item = CheckDef<'_>> {
+        self.options.iter().filter_map(|option| match option {
+            ColumnOption::Check { name, expr, text, enforced } => {
+                Some(CheckDef { name: name.as_ref(), expr, text, enforced: *enforced })
+            }
+            _ => None,
+        })
+    }
 }
 
 /// `[IGNORE | REPLACE] [AS] query`

@@ -119,6 +119,7 @@ impl Parser<'_> {
             name: self.object_name()?,
             columns: Vec::new(),
             constraints: Vec::new(),
+            check_positions: Vec::new(),
             options: Vec::new(),
             partition: None,
             like: None,
@@ -154,10 +155,17 @@ impl Parser<'_> {
     }
 
     fn table_elements(&mut self, table: &mut CreateTable) -> Result<()> {
+        let mut column_checks = 0;
         loop {
-            match self.table_constraint()? {
-                Some(constraint) => table.constraints.push(constraint),
-                None => table.columns.push(self.column_def()?),
+            if let Some(constraint) = self.table_constraint()? {
+                if matches!(constraint, TableConstraint::Check { .. }) {
+                    table.check_positions.push(column_checks + table.check_positions.len());
+                }
+                table.constraints.push(constraint);
+            } else {
+                let column = self.column_def()?;
+                column_checks += column.checks().count();
+                table.columns.push(column);
             }
             if !self.eat(Tok::Comma) {
                 return Ok(());
