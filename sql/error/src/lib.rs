@@ -226,6 +226,7 @@ errors! {
     KeyDoesNotExist { key: String, table: String } => 1176u16, "42000", "Key '{key}' doesn't exist in table '{table}'";
     WrongNameForIndex { key: String } => 1280u16, "42000", "Incorrect index name '{key}'";
     NoSuchEngineOption { table: String } => 1031u16, "HY000", "Table storage engine for '{table}' doesn't have this option";
+    CannotDiscardTemporaryTable => 3007u16, "HY000", "Cannot DISCARD/IMPORT tablespace associated with temporary table";
     UnsupportedEngine { engine: &'static str, table: String } => 1726u16, "HY000", "Storage engine '{engine}' does not support system tables. [mysql.{table}]";
     UnknownStorageEngine { engine: String } => 1286u16, "42000", "Unknown storage engine '{engine}'";
     DuplicatedValueInType { column: String, value: String, tp: &'static str } => 1291u16, "HY000", "Column '{column}' has duplicated value '{value}' in {tp}";
@@ -718,6 +719,7 @@ errors! {
     UnknownCollation { collation: String } => 1273u16, "HY000", "Unknown collation: '{collation}'";
     UnknownCharset { charset: String } => 1115u16, "42000", "Unknown character set: '{charset}'";
     CollationCharsetMismatch { collation: String, charset: String } => 1253u16, "42000", "COLLATION '{collation}' is not valid for CHARACTER SET '{charset}'";
+    ConflictingCharsets { first: &'static str, second: &'static str } => 1302u16, "HY000", "Conflicting declarations: 'CHARACTER SET {first}' and 'CHARACTER SET {second}'";
     InvalidCharacterString { charset: String, text: String } => 1300u16, "HY000", "Invalid {charset} character string: '{text}'";
     CannotConvertString { value: String, from: &'static str, to: &'static str } => 3854u16, "HY000", "Cannot convert string '{value}' from {from} to {to}";
     ResultTooLarge { function: &'static str, limit: u64 } => 1301u16, "HY000", "Result of {function}() was larger than max_allowed_packet ({limit}) - truncated";

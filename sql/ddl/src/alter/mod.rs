@@ -18,11 +18,11 @@ use std::sync::Arc;
 use rutile_catalog::auto_id;
 use rutile_catalog::metadata_lock::{LockMode, LockRequest};
 use rutile_catalog::model::job::DdlJob;
-use rutile_catalog::model::{ColumnId, IndexId, InfoSchema, SchemaState, TableInfo, TableKind};
+use rutile_catalog::model::{ColumnId, IndexId, InfoSchema, SchemaState, TableInfo, TableKind, engine};
 use rutile_catalog::service::Catalog;
 use rutile_error::{Error, Result};
 use rutile_executor::context::StatementContext;
-use rutile_expr::types::Collation;
+use rutile_expr::types::{Charset, Collation};
 use rutile_parser::ast::{
     AlterAction, AlterTable, CheckDef, ColumnPosition, CreateIndex, DropIndex, IndexDef, KeyKind, ObjectName,
     TableConstraint, TableOption,
@@ -379,7 +379,7 @@ pub fn alter_table(
     // The table's new default applies to the columns that the statement defines, wherever the option is.
     let collation = requested_collation(table, actions, ctx)?;
     altered.table.collation = collation.unwrap_or(table.collation);
-    let mut checks = Vec::new();
+    let mut deferred = Vec::new();
     for (at, action) in actions.iter().enumerate() {
         if matches!(actions[..at].last(), Some(AlterAction::Condition))
             && !conditions::evaluate(&mut altered, action)
@@ -387,14 +387,14 @@ pub fn alter_table(
             continue;
         }
         match action {
-            AlterAction::AddConstraint(TableConstraint::Check { .. }) | AlterAction::AlterCheck { .. } => {
-                checks.push(action)
-            }
+            AlterAction::AddConstraint(TableConstraint::Check { .. })
+            | AlterAction::AlterCheck { .. }
+            | AlterAction::IndexVisibility { .. } => deferred.push(action),
             _ => apply(&mut altered, action, ctx)?,
         }
     }
-    // A new CHECK refers to the columns after the statement.
-    checks.into_iter().try_for_each(|action| apply(&mut altered, action, ctx))?;
+    // A new CHECK refers to the columns after the statement. ALTER INDEX does not find an index that the statement renames.
+    deferred.into_iter().try_for_each(|action| apply(&mut altered, action, ctx))?;
     // The option also overrides CONVERT TO.
     altered.table.collation = collation.unwrap_or(altered.table.collation);
     if let Some((database, _)) = &altered.renamed
@@ -576,6 +576,11 @@ fn apply(altered: &mut AlteredTable, action: &AlterAction, ctx: &StatementContex
         A::ConvertCharset { charset, collate } => convert(altered, charset, collate.as_deref(), ctx),
         A::Option(option) => set_option(altered, option),
         A::Partition(action) => partitions::apply(altered, action, ctx),
+        A::Tablespace => Err(match (altered.old.engine(), altered.old.id.is_temporary()) {
+            (engine::INNODB, false) => Error::not_supported("DISCARD TABLESPACE and IMPORT TABLESPACE"),
+            (engine::INNODB, true) => Error::CannotDiscardTemporaryTable,
+            _ => Error::NoSuchEngineOption { table: altered.old.name.clone() },
+        }),
         // These actions only choose how the change is done, or request the existing behavior.
         A::OrderBy(_) | A::Keys { .. } | A::Force | A::Algorithm(_) | A::Lock(_) | A::Validation(_) => Ok(()),
         // The callers handle these.
@@ -589,6 +594,7 @@ fn requested_collation(
     actions: &[AlterAction],
     ctx: &StatementContext,
 ) -> Result<Option<Collation>> {
+    check_charsets_agree(actions)?;
     let (mut charset, mut collate) = (None, None);
     for option in options_of(actions) {
         match option {
@@ -599,6 +605,21 @@ fn requested_collation(
     }
     let defaults = types::DefaultCollations::new(table.collation, &ctx.eval);
     charset.or(collate).map(|_| types::resolve_collation(charset, collate, defaults)).transpose()
+}
+
+/// Checks that the CHARACTER SET options and CONVERT TO clauses all name the same character set.
+fn check_charsets_agree(actions: &[AlterAction]) -> Result<()> {
+    let mut charsets = actions.iter().filter_map(|action| match action {
+        AlterAction::Option(TableOption::Charset(charset)) | AlterAction::ConvertCharset { charset, .. } => {
+            Charset::from_name(charset).ok()
+        }
+        _ => None,
+    });
+    let Some(first) = charsets.next() else { return Ok(()) };
+    match charsets.find(|other| *other != first) {
+        Some(second) => Err(Error::ConflictingCharsets { first: first.name(), second: second.name() }),
+        None => Ok(()),
+    }
 }
 
 fn set_option(altered: &mut AlteredTable, option: &TableOption) -> Result<()> {

@@ -67,10 +67,15 @@ pub fn build(def: &ColumnDef, id: ColumnId, table: Collation, ctx: &EvalContext)
     let info = &mut column.info;
     auto_random::apply_attribute(def, info)?;
     check_auto_increment(info)?;
-    let default = def.options.iter().rev().find_map(|option| match option {
+    let mut defaults = def.options.iter().rev().filter_map(|option| match option {
         ColumnOption::Default { expr, text, parenthesized } => Some((expr, text, *parenthesized)),
         _ => None,
     });
+    // The last default counts, but a literal and an expression exclude each other.
+    let default = defaults.next();
+    if default.is_some_and(|(_, _, is_expr)| defaults.any(|(_, _, other)| other != is_expr)) {
+        return Err(Error::InvalidDefault { column: info.name.clone() });
+    }
     (info.default, info.utc_default) = match default {
         None if info.ty.not_null || column.primary || info.generated.is_some() => (ColumnDefault::None, None),
         None => (ColumnDefault::Null, None),

@@ -46,7 +46,7 @@ pub fn build_with(
     database: Collation,
     ctx: &StatementContext,
 ) -> Result<TableInfo> {
-    let create = &*generated_key::with_key(create, ctx)?;
+    let create = &*generated_key::with_key(create, selected, ctx)?;
     check_table_name(&create.name.name)?;
     check::validate(create, selected)?;
     let mut option_list = vec![table_options::default_engine(create.temporary, ctx)?];

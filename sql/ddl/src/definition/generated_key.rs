@@ -5,11 +5,12 @@ use std::borrow::Cow;
 
 use rutile_expr::types::Datum;
 
-use rutile_catalog::model::TableInfo;
+use rutile_catalog::model::{ColumnInfo, TableInfo, engine};
 use rutile_error::{Error, Result};
 use rutile_executor::context::StatementContext;
 use rutile_parser::ast::{
-    AlterAction, ColumnDef, ColumnOption, CreateTable, DataType, KeyKind, TableConstraint, TypeName,
+    AlterAction, ColumnDef, ColumnOption, CreateTable, DataType, KeyKind, TableConstraint, TableOption,
+    TypeName,
 };
 use rutile_planner::context::VariableScope;
 
@@ -26,13 +27,18 @@ pub fn is_on(ctx: &StatementContext, variable: &str) -> bool {
     matches!(value, Ok((Datum::Int(1) | Datum::UInt(1), _)))
 }
 
-/// Adds the `my_row_id` column to the statement if the feature is on and the table has no primary key.
+/// Adds the `my_row_id` column to the statement if the feature is on, and the table has no primary key and names no other
+/// engine than InnoDB. `selected` holds the columns of its query.
 ///
 /// # Errors
 ///
 /// Returns error 4108 or 4109 if the key cannot be generated, or 3750 if `sql_require_primary_key` is
 /// violated.
-pub fn with_key<'c>(create: &'c CreateTable, ctx: &StatementContext) -> Result<Cow<'c, CreateTable>> {
+pub fn with_key<'c>(
+    create: &'c CreateTable,
+    selected: &[ColumnInfo],
+    ctx: &StatementContext,
+) -> Result<Cow<'c, CreateTable>> {
     use ColumnOption as O;
     let has = |predicate: &dyn Fn(&O) -> bool| {
         create.columns.iter().any(|column| column.options.iter().any(predicate))
@@ -41,13 +47,19 @@ pub fn with_key<'c>(create: &'c CreateTable, ctx: &StatementContext) -> Result<C
     if has(&|option| matches!(option, O::PrimaryKey | O::Key)) || create.constraints.iter().any(is_primary) {
         return Ok(Cow::Borrowed(create));
     }
-    if !is_enabled(ctx) {
+    let named_engine = create.options.iter().rev().find_map(|option| match option {
+        TableOption::Engine(name) => engine::canonical_name(name),
+        _ => None,
+    });
+    if !is_enabled(ctx) || named_engine.is_some_and(|name| name != engine::INNODB) {
         return match is_on(ctx, "sql_require_primary_key") {
             true => Err(missing()),
             false => Ok(Cow::Borrowed(create)),
         };
     }
-    if create.columns.iter().any(|column| column.name.eq_ignore_ascii_case(NAME)) {
+    let mut names =
+        create.columns.iter().map(|def| &def.name).chain(selected.iter().map(|column| &column.name));
+    if names.any(|name| name.eq_ignore_ascii_case(NAME)) {
         return Err(Error::GipkColumnExists);
     }
     if has(&|option| matches!(option, O::AutoIncrement))
@@ -60,6 +72,15 @@ pub fn with_key<'c>(create: &'c CreateTable, ctx: &StatementContext) -> Result<C
     let mut create = create.clone();
     create.columns.insert(0, ColumnDef { name: NAME.to_owned(), ty, options });
     Ok(Cow::Owned(create))
+}
+
+/// Checks that the copy that CREATE TABLE … LIKE makes has a primary key if one is required. It gets no generated one.
+///
+/// # Errors
+///
+/// Returns error 3750.
+pub fn check_copy(table: &TableInfo, ctx: &StatementContext) -> Result<()> {
+    if table.primary().is_none() && is_on(ctx, "sql_require_primary_key") { Err(missing()) } else { Ok(()) }
 }
 
 /// Returns the error for a violation of `sql_require_primary_key`.
@@ -99,7 +120,9 @@ pub fn check_alter(
                 return Err(Error::GipkColumnAlterNotAllowed);
             }
         }
-        if new.column_offset(NAME).is_some() && new.primary().is_none() {
+        let column_id = |table: &TableInfo| table.column(NAME).map(|(_, column)| column.id);
+        let key_id = |table: &TableInfo| table.primary().map(|key| key.id);
+        if column_id(new) == column_id(old) && key_id(new) != key_id(old) {
             return Err(Error::DropPkColumnToDropGipk);
         }
     }

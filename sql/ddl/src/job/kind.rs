@@ -44,7 +44,7 @@ fn for_action(action: &AlterAction) -> Option<&'static str> {
         A::Option(TableOption::RemoveTtl) => "alter table no_ttl",
         A::Option(_) => "modify table options",
         A::Partition(_) => "alter table partition",
-        A::OrderBy(_) | A::Keys { .. } | A::Force => "alter table",
+        A::OrderBy(_) | A::Keys { .. } | A::Force | A::Tablespace => "alter table",
         A::Algorithm(_) | A::Lock(_) | A::Validation(_) | A::Condition | A::TiFlashReplica => return None,
     })
 }

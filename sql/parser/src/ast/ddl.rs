@@ -534,6 +534,8 @@ pub enum AlterAction {
     Condition,
     /// TiDB's `SET TIFLASH REPLICA count`, which is ignored. It is the only action of its statement.
     TiFlashReplica,
+    /// `DISCARD TABLESPACE` or `IMPORT TABLESPACE`, which is refused. It is the only action of its statement.
+    Tablespace,
 }
 
 /// `DROP TABLE` or `DROP VIEW`.

@@ -618,13 +618,19 @@ impl<'a> Parser<'a> {
     }
 
     /// Parses the length of a type. A value that overflows becomes `u64::MAX`, so that it is later rejected
-    /// as too large rather than as a syntax error.
+    /// as too large rather than as a syntax error. As in MySQL, a fraction is ignored.
     ///
     /// # Errors
     ///
-    /// Returns a syntax error if the current token is not an integer.
+    /// Returns a syntax error if the current token is not a number.
     pub fn length(&mut self) -> Result<u64> {
         let digits = self.bytes(self.tok);
+        if self.eat(Tok::Decimal) {
+            let whole = digits.iter().take_while(|digit| digit.is_ascii_digit());
+            return Ok(
+                whole.fold(0u64, |sum, digit| sum.saturating_mul(10).saturating_add(u64::from(digit - b'0')))
+            );
+        }
         if self.tok.kind == Tok::Int && digits.len() > 19 && digits.iter().all(u8::is_ascii_digit) {
             self.bump();
             return Ok(u64::MAX);

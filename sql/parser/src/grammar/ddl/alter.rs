@@ -52,6 +52,8 @@ impl Parser<'_> {
         if self.eat_kws(&["SET", "TIFLASH", "REPLICA"]) {
             self.unsigned()?;
             actions.push(AlterAction::TiFlashReplica);
+        } else if self.eat_kws(&["DISCARD", "TABLESPACE"]) || self.eat_kws(&["IMPORT", "TABLESPACE"]) {
+            actions.push(AlterAction::Tablespace);
         } else if !matches!(self.tok.kind, Tok::Eof | Tok::Semicolon) {
             loop {
                 if let Some(action) = self.partition_action()? {
