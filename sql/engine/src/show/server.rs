@@ -102,7 +102,8 @@ pub fn grants(user: Option<&AccountRef>, using: &[AccountRef], ctx: &StatementCo
     }
     let columns = vec![(format!("Grants for {}@{}", name.user, name.host), text(1024))];
     let lines = account.grant_lines(accounts, &using, if is_current_user { &mandatory } else { &[] });
-    Ok(ShowResult { columns, rows: lines.into_iter().map(|line| vec![string(line)]).collect() })
+    let rows = lines.iter().map(|line| super::tables::definition(line, ctx).map(|text| vec![text]));
+    Ok(ShowResult { columns, rows: rows.collect::<Result<_>>()? })
 }
 
 /// `SHOW CREATE USER`

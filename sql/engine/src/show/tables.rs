@@ -153,8 +153,8 @@ fn view_status(database: &str, table: &Arc<TableInfo>, ctx: &StatementContext) -
     row
 }
 
-/// Returns a CREATE statement with its names quoted as `sql_quote_show_create` and `ANSI_QUOTES` request.
-fn definition(mut rest: &str, ctx: &StatementContext) -> Result<Datum> {
+/// Returns a CREATE or GRANT statement with its names quoted as `sql_quote_show_create` and `ANSI_QUOTES` request.
+pub(super) fn definition(mut rest: &str, ctx: &StatementContext) -> Result<Datum> {
     let quotes_all = ctx.environment.variable(None, "sql_quote_show_create")?.0.as_u64() != Some(0);
     let quote = if ctx.eval.sql_mode.contains(SqlMode::ANSI_QUOTES) { "\"" } else { "`" };
     let mut text = String::with_capacity(rest.len());

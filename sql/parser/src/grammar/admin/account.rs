@@ -26,12 +26,14 @@ impl Parser<'_> {
             }
             return Ok(AccountRef { user: String::new(), host: String::new(), current: true });
         }
-        let user = self.ident_or_string()?;
+        let user = if self.is(Tok::Str) { self.string()? } else { self.alias()? };
         let mut host = "%".to_string();
         if self.is(Tok::UserVar) {
             let token = self.bump();
             host = self.user_var_name(token)?;
-            if host.is_empty() && token.end - token.start == 1 && (self.is(Tok::Str) || self.is_ident()) {
+            // A lone `@` is an empty host, and a word after a space begins the next clause.
+            let is_host = self.is(Tok::Str) || self.is_ident() && self.tok.start == token.end;
+            if host.is_empty() && token.end - token.start == 1 && is_host {
                 host = self.ident_or_string()?;
             }
         }

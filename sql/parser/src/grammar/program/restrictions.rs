@@ -2,7 +2,7 @@
 
 use rutile_error::{Error, Result};
 
-use crate::ast::{BodyKind, MaintenanceOp, SetItem, Statement, ViewAction};
+use crate::ast::{BinlogStatement, BodyKind, MaintenanceOp, SetItem, Statement, ViewAction};
 
 impl Statement {
     /// Checks that a program of this kind may run the statement.
@@ -36,6 +36,9 @@ impl Statement {
                 Err(Error::NotAllowedInFunction { statement: "Dynamic SQL" })
             }
             S::Flush { .. } => Err(Error::NotAllowedInFunction { statement: "FLUSH" }),
+            S::Binlog(binlog) if matches!(**binlog, BinlogStatement::Reset { .. }) => {
+                Err(Error::NotAllowedInFunction { statement: "RESET" })
+            }
             S::Query(query) if query.into.is_some() => Ok(()),
             S::Query(_)
             | S::Show(_)
