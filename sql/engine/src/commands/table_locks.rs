@@ -287,11 +287,15 @@ fn check_orphans_locked(locks: &LockOwner, statement: &Statement, ctx: &Statemen
     Ok(())
 }
 
-/// Releases the locks of LOCK TABLES on names that no table has any longer. The last one ends LOCK TABLES mode.
+/// Releases the locks of LOCK TABLES on names that no table has any longer. The last base table ends LOCK TABLES
+/// mode.
 pub(crate) fn unlock_unused_names(caller: &mut Caller<'_>) {
     let schema = caller.frame.instance().catalog.snapshot();
     caller.txn.locked_tables.take_if(|locked| {
-        let tables = || locked.set.count(|lock| lock.key.table_name().is_some());
+        let is_view =
+            |db: &str, name: &str| schema.permanent(db, name).is_some_and(|table| table.view.is_some());
+        let tables =
+            || locked.set.count(|lock| lock.key.table_name().is_some_and(|(db, name)| !is_view(db, name)));
         let had_tables = tables() > 0;
         locked.set.release(|lock| {
             lock.key.table_name().is_some_and(|(db, name)| schema.permanent(db, name).is_none())
