@@ -755,6 +755,7 @@ errors! {
     OutOfRangeOfTable { column: String } => 3669u16, "22003", "Value is out of range for JSON_TABLE's column '{column}'";
     BinaryJsonString => 3144u16, "22032", "Cannot create a JSON value from a string with CHARACTER SET 'binary'.";
     InvalidJsonInColumn { reason: &'static str, position: usize, column: String } => 3140u16, "22032", "Invalid JSON text: \"{reason}\" at position {position} in value for column '{column}'.";
+    JsonSchemaViolated { reason: String } => 3934u16, "HY000", "{reason}.";
     InvalidJsonType { argument: usize, function: &'static str } => 3146u16, "22032", "Invalid data type for JSON data in argument {argument} to function {function}; a JSON string or JSON type is required.";
     JsonObjectRequired { function: &'static str } => 3853u16, "22032", "Invalid JSON type in argument 1 to function {function}; an object is required.";
     JsonStringRequired { function: &'static str } => 3064u16, "42000", "Incorrect type for argument 1 in function {function}.";

@@ -135,7 +135,15 @@ impl JsonTableColumnSpec {
                     [single] => single.to_tree(),
                     many => Json::Array(many.iter().map(|value| value.to_tree()).collect()),
                 };
-                convert(ctx, &value, name, ty).or_else(|error| apply_fallback(ctx, on_error, name, ty, error))
+                let converted = match value {
+                    // A string column gets the bytes of a binary value, not their Base64 form.
+                    Json::Opaque(_, bytes) if ty.is_string() => {
+                        let from = FieldType::varchar(bytes.len() as u32, Collation::Binary);
+                        assign_to_column(ctx, Datum::Bytes(bytes), &from, name, ty)
+                    }
+                    value => convert(ctx, &value, name, ty),
+                };
+                converted.or_else(|error| apply_fallback(ctx, on_error, name, ty, error))
             }
             JsonTableColumnSpec::Nested(_) => Ok(Datum::Null),
         }

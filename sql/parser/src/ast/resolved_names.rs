@@ -6,7 +6,9 @@
 use std::collections::{BTreeSet, HashMap};
 use std::rc::Rc;
 
-use super::{ColumnName, Function, Ident, Join, ObjectName, Query, SelectItem, TableFactor};
+use rutile_expr::types::Collation;
+
+use super::{ColumnName, DataType, Function, Ident, Join, ObjectName, Query, SelectItem, TableFactor};
 use crate::name_case::NameCase;
 
 /// The target of a column reference.
@@ -31,6 +33,8 @@ pub struct ResolvedNames {
     join_columns: HashMap<usize, Vec<(ColumnName, ColumnName)>>,
     /// Fractional seconds precision of each function call's result.
     fsps: HashMap<usize, u8>,
+    /// The collation of each JSON_TABLE column.
+    collations: HashMap<usize, Collation>,
     /// Queries whose names were resolved on a copy of their tree.
     copies: HashMap<usize, Rc<Query>>,
 }
@@ -78,6 +82,16 @@ impl ResolvedNames {
     /// Returns the fractional seconds precision of a function call's result.
     pub fn fsp(&self, function: &Function) -> Option<u8> {
         self.fsps.get(&node_address(function)).copied()
+    }
+
+    /// Records the collation of a column of type `ty`.
+    pub fn record_collation(&mut self, ty: &DataType, collation: Collation) {
+        self.collations.insert(node_address(ty), collation);
+    }
+
+    /// Returns the collation of a column of type `ty`.
+    pub fn collation(&self, ty: &DataType) -> Option<Collation> {
+        self.collations.get(&node_address(ty)).copied()
     }
 
     /// Records that the names of `query` were resolved on `copy`.

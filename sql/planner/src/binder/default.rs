@@ -119,7 +119,9 @@ impl Binder<'_> {
     fn bind_text(&mut self, text: &str, row: &Rc<ScopeChain>) -> Result<Expr> {
         // The stored text introduces each literal with its character set, and must mean the same in all sessions.
         let outer = std::mem::replace(&mut self.utf8mb4_collation, Collation::DEFAULT);
+        let was_in_definition = std::mem::replace(&mut self.in_table_definition, true);
         let bound = self.bind_stored_expr(text, row);
+        self.in_table_definition = was_in_definition;
         self.utf8mb4_collation = outer;
         bound
     }

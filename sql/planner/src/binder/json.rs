@@ -96,10 +96,17 @@ impl Binder<'_> {
         Ok(columns)
     }
 
-    fn json_type(&self, name: &str, ty: &ast::DataType) -> Result<FieldType> {
-        let defaults =
-            types::DefaultCollations { inherited: Collation::DEFAULT, utf8mb4: self.utf8mb4_collation };
-        types::field_type(name, ty, ty.collate.as_deref(), defaults)
+    /// Returns the type of a column. Text has the connection's collation by default, which a view writes into its
+    /// definition. A stored program keeps the collation that it had in earlier releases.
+    fn json_type(&mut self, name: &str, ty: &ast::DataType) -> Result<FieldType> {
+        let is_stored = !self.views.is_empty() || self.ctx.variable_types.is_some();
+        let inherited = if is_stored { Collation::DEFAULT } else { self.ctx.eval.connection_collation };
+        let defaults = types::DefaultCollations { inherited, utf8mb4: self.utf8mb4_collation };
+        let field_type = types::field_type(name, ty, ty.collate.as_deref(), defaults)?;
+        if let Some(resolved) = &mut self.resolved_names {
+            resolved.record_collation(ty, field_type.collation);
+        }
+        Ok(field_type)
     }
 
     /// Binds an `ON EMPTY` or `ON ERROR` clause. A DEFAULT string is parsed as a JSON document.
@@ -116,8 +123,10 @@ impl Binder<'_> {
         };
         let text = String::from_utf8_lossy(value);
         let value = json::parse(&text).map_err(|error| invalid_json_error(error, 1, "JSON_TABLE"))?;
-        rutile_expr::json_table::convert(&self.strict_eval_context(), &value, name, ty)?;
-        Ok(JsonTableFallback::Default(value))
+        match rutile_expr::json_table::convert(&self.strict_eval_context(), &value, name, ty) {
+            Err(Error::NoJsonScalar { column }) => Err(Error::InvalidDefault { column }),
+            converted => converted.map(|_| JsonTableFallback::Default(value)),
+        }
     }
 
     fn strict_eval_context(&self) -> EvalContext {
@@ -150,6 +159,9 @@ impl Binder<'_> {
                 JsonFallback::Error => JsonValueFallback::Error,
                 JsonFallback::Default(literal) => {
                     let literal = self.bind_expr(literal, names)?;
+                    if !self.in_stored_definition() {
+                        value::check_default(&strict, &literal, &ty)?;
+                    }
                     let cast = rutile_expr::registry::explicit_cast(literal, ty.clone());
                     JsonValueFallback::Default(cast.eval_scalar(&strict)?)
                 }

@@ -299,6 +299,8 @@ pub(crate) struct Binder<'a> {
     /// The table's columns by offset, when binding expressions from a table definition. The table may not be
     /// in the schema yet.
     definition_columns: &'a [ColumnInfo],
+    /// Whether a default, a generated column or a CHECK constraint is being bound.
+    in_table_definition: bool,
     /// The purpose for which the tables of the current FROM clause are read.
     purpose: ScanPurpose,
     /// The account needs at least one of these privileges on each table that the statement may modify.
@@ -387,6 +389,7 @@ impl<'a> Binder<'a> {
             assigned_types: HashMap::new(),
             load_variables: HashMap::new(),
             definition_columns: &[],
+            in_table_definition: false,
             purpose: ScanPurpose::Read,
             target_privileges: &[],
             is_dml: false,
@@ -500,6 +503,16 @@ impl<'a> Binder<'a> {
         let bound = eval.interruptible(|| bind(self));
         self.nesting -= 1;
         bound
+    }
+
+    /// Returns whether the text being bound is stored in a table, a view or a program. Checks that earlier releases
+    /// did not make skip it, so that their definitions can still be used and restored.
+    fn in_stored_definition(&self) -> bool {
+        self.in_table_definition
+            || !self.views.is_empty()
+            || self.resolved_names.is_some()
+            || self.ctx.variable_types.is_some()
+            || self.variable_operands.is_some()
     }
 
     fn new_id(&mut self) -> ColumnId {

@@ -6,8 +6,10 @@
 
 use std::sync::Arc;
 
+use rutile_expr::context::WarningLevel;
 use rutile_expr::convert::assignment;
 use rutile_expr::convert::assignment::AssignTarget;
+use rutile_expr::func::json::schema::explain_violation;
 use rutile_expr::types::field_type::Family;
 use rutile_expr::types::geometry::Stored;
 use rutile_expr::types::{Datum, FieldType, MysqlType, Time, TimeZone};
@@ -233,6 +235,11 @@ pub fn validate_row(
     for (name, condition) in checks {
         let value = condition.eval_value(eval, &EvalInput::Row(row))?.get(condition.field_type(), 0);
         if rutile_expr::convert::to_bool(eval, &value, condition.field_type())? == Some(false) {
+            if let Some(reason) = explain_violation(eval, condition, row) {
+                let is_strict = eval.on_bad_value == OnBadValue::Fail;
+                eval.warnings
+                    .add(if is_strict { WarningLevel::Error } else { WarningLevel::Warning }, &reason);
+            }
             return Err(Error::CheckViolated { name: name.clone() });
         }
     }

@@ -1,7 +1,7 @@
 //! JSON functions that create and search documents. Functions that modify documents are in `modify`.
 
 pub(crate) mod modify;
-pub(crate) mod schema;
+pub mod schema;
 pub mod value;
 
 use std::borrow::Cow;
@@ -231,6 +231,9 @@ fn unquote(scope: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {
         return Ok(Datum::String(
             JsonView::new(args[0].as_bytes().unwrap_or_default()).to_tree().to_unquoted(),
         ));
+    }
+    if scope.arg_type(0).is_binary_string() && !scope.arg_type(0).is_geometry() {
+        return Err(Error::BinaryJsonString);
     }
     let Datum::String(quoted) = &args[0] else {
         return Err(Error::JsonStringRequired { function: "json_unquote" });

@@ -4,8 +4,9 @@ use std::cell::RefCell;
 use std::sync::Arc;
 
 use super::{document, ret_json, to_datum};
+use crate::context::EvalContext;
 use crate::error::{Error, Result};
-use crate::expr::{CallContext, ScalarFunction};
+use crate::expr::{CallContext, Expr, ScalarFunction};
 use crate::func::registry::{Arg, FunctionEntry, ret};
 use crate::types::Datum;
 use crate::types::json::schema::{JsonSchema, JsonSchemaError, SchemaViolation};
@@ -66,18 +67,35 @@ fn valid(scope: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {
     Ok(Datum::bool(find_violation(scope, args)?.is_none()))
 }
 
+/// Returns the reason why a row violates a CHECK constraint, if its condition is a call of JSON_SCHEMA_VALID.
+#[must_use]
+pub fn explain_violation(ctx: &EvalContext, condition: &Expr, row: &[Datum]) -> Option<Error> {
+    let call = match condition {
+        Expr::Call(call) if call.func.name == "json_schema_valid" => call,
+        _ => return None,
+    };
+    // The arguments have raised their warnings already.
+    let ctx = &ctx.for_folding();
+    let args = call.args.iter().map(|arg| arg.eval_row(ctx, row).ok()).collect::<Option<Vec<Datum>>>()?;
+    let violation = find_violation(&CallContext { ctx, call }, &args).ok()??;
+    Some(Error::JsonSchemaViolated { reason: reason(&violation) })
+}
+
+fn reason(SchemaViolation { keyword, schema, document }: &SchemaViolation) -> String {
+    format!(
+        "The JSON document location '{document}' failed requirement '{keyword}' at JSON Schema location '{schema}'"
+    )
+}
+
 fn report(scope: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {
     let failure = find_violation(scope, args)?;
     let mut members = vec![("valid".to_owned(), Json::Bool(failure.is_none()))];
-    if let Some(SchemaViolation { keyword, schema, document }) = failure {
-        let reason = format!(
-            "The JSON document location '{document}' failed requirement '{keyword}' at JSON Schema location '{schema}'"
-        );
+    if let Some(violation) = failure {
         let texts = [
-            ("reason", reason),
-            ("schema-location", schema),
-            ("document-location", document),
-            ("schema-failed-keyword", keyword.to_owned()),
+            ("reason", reason(&violation)),
+            ("schema-location", violation.schema),
+            ("document-location", violation.document),
+            ("schema-failed-keyword", violation.keyword.to_owned()),
         ];
         members.extend(texts.map(|(name, text)| (name.to_owned(), Json::String(text))));
     }

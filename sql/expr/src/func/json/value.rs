@@ -8,7 +8,9 @@ use crate::expr::{CallContext, Expr, ScalarFunction};
 use crate::func::json;
 use crate::func::registry::FunctionEntry;
 use crate::types::field_type::Family;
+use crate::types::format::to_text;
 use crate::types::json::{Json, JsonView, scalar};
+use crate::types::number::{Consumed, parse_decimal};
 use crate::types::time::parse;
 use crate::types::time::parse::DateRules;
 use crate::types::{Collation, Datum, FieldType, MysqlType};
@@ -47,6 +49,53 @@ pub fn call(
     }
     let collation = ty.collation;
     ENTRIES[0].call(args, ty, collation)
+}
+
+/// Checks that the RETURNING type can represent a DEFAULT without loss. `ctx` must be configured to fail on bad values.
+///
+/// # Errors
+///
+/// Returns error 1292 if the default is not a value of the type, and error 1690 if it is out of range.
+pub fn check_default(ctx: &EvalContext, default: &Expr, to: &FieldType) -> Result<()> {
+    let (value, from) = (default.eval_scalar(ctx)?, default.field_type());
+    let text = to_text(&value, from);
+    let (number, consumed) = parse_decimal(&text);
+    let is_year = to.tp == MysqlType::Year;
+    let rules = DateRules { no_zero_date: true, no_zero_in_date: true, allow_invalid: false };
+    let (kind, fits) = match to.family() {
+        Family::Int if consumed != Consumed::All || number.rescale(0) != number => {
+            let kind = match to.unsigned {
+                _ if is_year => "YEAR",
+                true => "INTEGER UNSIGNED",
+                false => "INTEGER SIGNED",
+            };
+            return Err(Error::TruncatedWrongValue { kind, value: text });
+        }
+        Family::Int if is_year => ("YEAR", matches!(number.to_i64().0, 0 | 1901..=2155)),
+        Family::Int if to.unsigned => ("UNSIGNED DEFAULT", number.to_u64().1),
+        Family::Int => ("SIGNED DEFAULT", number.to_i64().1),
+        Family::Decimal if consumed == Consumed::All => {
+            let rounded = number.rescale(to.decimals);
+            ("DECIMAL DEFAULT", rounded == number && rounded.fits(to.flen))
+        }
+        Family::Time if to.tp == MysqlType::Date => {
+            return convert::to_date(ctx, &value, from, rules).map(|_| ());
+        }
+        Family::Time => {
+            let time = convert::to_time(ctx, &value, from, 6, rules)?;
+            ("TIME DEFAULT", time.is_none_or(|time| time.truncate(to.fsp()) == time))
+        }
+        Family::Duration => {
+            let time = convert::to_duration(ctx, &value, from, 6)?;
+            ("TIME DEFAULT", time.is_none_or(|time| time.truncate(to.fsp()) == time))
+        }
+        Family::String if !to.is_binary_string() => {
+            let is_encodable = text.chars().all(|c| to.collation.charset().can_encode(c));
+            ("CHAR DEFAULT", is_encodable && text.chars().count() <= to.flen as usize)
+        }
+        _ => return Ok(()),
+    };
+    if fits { Ok(()) } else { Err(Error::ValueOutOfRange { kind, expression: "json_value".to_owned() }) }
 }
 
 fn value(scope: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {

@@ -101,10 +101,12 @@ impl PathParser<'_> {
         if !self.eat("last") {
             return self.number().map(Index::FromStart);
         }
-        self.skip_whitespace();
-        if !self.eat("-") {
+        // Whitespace before `to` belongs to the range.
+        if !self.rest().trim_start().starts_with('-') {
             return Some(Index::FromEnd(0));
         }
+        self.skip_whitespace();
+        self.eat("-");
         self.skip_whitespace();
         self.number().map(Index::FromEnd)
     }
@@ -254,6 +256,7 @@ mod tests {
         };
         assert_eq!(find("$[1 to 2]"), r#"[2, 3] {"a": 4, "b": [5]}"#);
         assert_eq!(find("$[last-1][last]"), "3");
+        assert_eq!(find("$[last - 1][last to last ]"), "3");
         assert_eq!(find("$**[0]"), r#"1 2 3 {"a": 4, "b": [5]} 4 5"#);
         assert_eq!(find("$**.b"), "[5]");
         assert_eq!(find(" $ [2] . * "), "4 [5]");

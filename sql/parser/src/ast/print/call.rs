@@ -332,11 +332,12 @@ impl Printer<'_> {
             TypeName::MediumBlob => "mediumblob",
             TypeName::LongBlob => "longblob",
             TypeName::Json => "json",
+            TypeName::Geometry(subtype) => subtype.map_or("geometry", geometry::cast_name),
             TypeName::Enum | TypeName::Set => {
                 let name = if ty.name == TypeName::Enum { "enum" } else { "set" };
                 let members: Vec<String> =
                     ty.elems.iter().map(|member| quoted(&String::from_utf8_lossy(member))).collect();
-                return Some(format!("{name}({})", members.join(",")));
+                return Some(format!("{name}({}){}", members.join(","), self.column_collation(ty)));
             }
             _ => return None,
         };
@@ -352,8 +353,25 @@ impl Printer<'_> {
         let is_text = matches!(ty.name, TypeName::Char | TypeName::VarChar)
             || matches!(name, "tinytext" | "text" | "mediumtext" | "longtext");
         if is_text {
-            let _ = write!(text, " character set {}", ty.charset.as_deref().unwrap_or(self.charset));
+            text.push_str(&self.column_collation(ty));
         }
         Some(text)
+    }
+
+    /// Prints the character set of a JSON_TABLE column, and its collation unless that is the default.
+    fn column_collation(&self, ty: &DataType) -> String {
+        let resolved = match self.names {
+            NameStyle::Resolved(resolved) => resolved.collation(ty),
+            _ => None,
+        };
+        let (charset, collate) = match resolved {
+            Some(collation) => {
+                let is_default = collation == collation.charset().default_collation();
+                (collation.charset().name(), (!is_default).then_some(collation.name()))
+            }
+            None => (ty.charset.as_deref().unwrap_or(self.charset), ty.collate.as_deref()),
+        };
+        let collate = collate.map(|name| format!(" collate {name}")).unwrap_or_default();
+        format!(" character set {charset}{collate}")
     }
 }

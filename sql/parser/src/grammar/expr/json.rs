@@ -17,13 +17,22 @@ impl Parser<'_> {
         self.expect(Tok::LParen)?;
         let document = self.expr()?;
         self.expect(Tok::Comma)?;
-        let path = self.string()?;
+        let path = self.json_path()?;
         let columns = self.json_columns()?;
         self.expect(Tok::RParen)?;
         let Some(alias) = self.table_alias()? else {
             return Err(Error::TableFunctionMustHaveAlias);
         };
         Ok(TableRef::JsonTable(Box::new(JsonTable { document, path, columns, alias })))
+    }
+
+    /// Parses a path: a string literal, which may have an introducer.
+    fn json_path(&mut self) -> Result<String> {
+        let offset = self.tok.start;
+        match self.primary()? {
+            Expr::Literal(Literal::Str { value, .. }, _) => Ok(String::from_utf8_lossy(&value).into_owned()),
+            _ => Err(self.error_at(offset)),
+        }
     }
 
     fn json_columns(&mut self) -> Result<Vec<JsonColumn>> {
@@ -35,7 +44,7 @@ impl Parser<'_> {
         if self.is_kw("NESTED") && self.next_is("PATH") {
             self.bump();
             self.bump();
-            let path = self.string()?;
+            let path = self.json_path()?;
             return Ok(JsonColumn::Nested { path, columns: self.json_columns()? });
         }
         let name = self.ident()?;
@@ -45,7 +54,7 @@ impl Parser<'_> {
         let ty = self.data_type()?;
         let exists = self.eat_kw("EXISTS");
         self.expect_kw("PATH")?;
-        let path = self.string()?;
+        let path = self.json_path()?;
         if exists {
             return Ok(JsonColumn::Exists { name, ty, path });
         }
@@ -96,11 +105,7 @@ impl Parser<'_> {
     pub fn json_value(&mut self) -> Result<Expr> {
         let document = self.expr()?;
         self.expect(Tok::Comma)?;
-        let offset = self.tok.start;
-        let path = match self.primary()? {
-            Expr::Literal(Literal::Str { value, .. }, _) => String::from_utf8_lossy(&value).into_owned(),
-            _ => return Err(self.error_at(offset)),
-        };
+        let path = self.json_path()?;
         let returning = if self.eat_kw("RETURNING") { Some(self.cast_type()?) } else { None };
         let (mut on_empty, mut on_error) = (None, None);
         while on_error.is_none()

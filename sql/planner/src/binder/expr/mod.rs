@@ -21,6 +21,9 @@ use rutile_parser::ast::{BinaryOp, Truth, UnaryOp};
 
 /// Maximum length of a row whose order comparison is expanded column by column.
 const ROW_CHAIN_MAX: usize = 16;
+/// The predicates whose result has the type of an ordinary integer.
+const INTEGER_PREDICATES: [&str; 6] =
+    ["gtid_subset", "json_contains", "json_contains_path", "json_overlaps", "json_valid", "member_of"];
 
 impl Binder<'_> {
     /// Binds a scalar expression.
@@ -108,7 +111,7 @@ impl Binder<'_> {
             }
             E::MemberOf { expr, array } => {
                 let args = vec![self.bind_expr(expr, names)?, self.bind_expr(array, names)?];
-                self.call("member_of", args)
+                self.call("member_of", args).map(|test| self.mark_json_boolean(test))
             }
             E::Row(_) => Err(Error::OperandColumns { columns: 1 }),
             E::Case { operand, whens, else_ } => {
@@ -161,7 +164,7 @@ impl Binder<'_> {
                 if let Some(resolved) = &mut self.resolved_names {
                     resolved.record_fsp(function, bound.field_type().decimals);
                 }
-                Ok(bound)
+                Ok(self.mark_json_boolean(bound))
             }
             E::Extract { unit, expr } => {
                 let value = self.bind_expr(expr, names)?;
@@ -258,6 +261,18 @@ impl Binder<'_> {
             MysqlType::Json => self.call("<>", vec![value, Expr::int(0)]),
             _ => Ok(value),
         }
+    }
+
+    /// Makes the result of one of the [`INTEGER_PREDICATES`] convert to a JSON boolean. In a table definition it remains a
+    /// number, which is what existing rows and indexes hold.
+    fn mark_json_boolean(&self, mut value: Expr) -> Expr {
+        if let Expr::Call(call) = &mut value
+            && INTEGER_PREDICATES.contains(&call.func.name)
+            && !self.in_table_definition
+        {
+            call.field_type.boolean = true;
+        }
+        value
     }
 
     fn negate_if(&self, negated: bool, test: Expr) -> Result<Expr> {
@@ -528,6 +543,9 @@ impl Binder<'_> {
                 }
                 return Ok(args.swap_remove(1));
             }
+            "json_search" if args.get(3).is_some_and(has_several_chars) && !self.in_stored_definition() => {
+                return Err(Error::WrongArguments { to: "ESCAPE".to_owned() });
+            }
             "vec_distance" => name = self.indexed_distance(&args, names).map_or(name, str::to_owned),
             "adddate" | "subdate" if args.len() == 2 => args.push(unit_expr(ast::IntervalUnit::Day)),
             _ => {}
@@ -583,6 +601,20 @@ pub(super) fn conjuncts(expr: &ast::Expr) -> Vec<&ast::Expr> {
         }
     }
     parts
+}
+
+/// Returns whether a query can have more than one column.
+fn may_select_row(body: &ast::SetExpr) -> bool {
+    match body {
+        ast::SetExpr::Select(select) => !matches!(select.items[..], [ast::SelectItem::Expr { .. }]),
+        ast::SetExpr::SetOp { left, .. } => may_select_row(left),
+        ast::SetExpr::Query(query) => may_select_row(&query.body),
+        ast::SetExpr::Values(_) | ast::SetExpr::Table(_) => true,
+    }
+}
+
+fn has_several_chars(value: &Expr) -> bool {
+    matches!(value, Expr::Literal { value: Datum::String(text), .. } if text.chars().count() > 1)
 }
 
 /// Formats the first six bytes in hexadecimal for an error message.
