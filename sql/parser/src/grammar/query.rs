@@ -76,6 +76,13 @@ impl Parser<'_> {
         let mut into = None;
         query.body = self.set_expr(1, first, &mut into)?;
         query.into = into;
+        // The last operand of a set operation may have the INTO clause inside its parentheses.
+        if query.into.is_none()
+            && let SetExpr::SetOp { right, .. } = &mut query.body
+            && let SetExpr::Query(last) = &mut **right
+        {
+            query.into = last.into.take();
+        }
         query.order_by = self.order_by()?;
         query.limit = self.limit()?;
         self.query_tail(&mut query)?;

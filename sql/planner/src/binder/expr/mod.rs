@@ -303,7 +303,12 @@ impl Binder<'_> {
         right: &ast::Expr,
         names: &mut ExprScope<'_>,
     ) -> Result<Expr> {
-        if op.is_comparison() && (matches!(left, ast::Expr::Row(_)) || matches!(right, ast::Expr::Row(_))) {
+        let has_rows = match (left, right) {
+            (ast::Expr::Row(_), _) | (_, ast::Expr::Row(_)) => true,
+            (ast::Expr::Subquery(query), ast::Expr::Subquery(_)) => may_select_row(&query.body),
+            _ => false,
+        };
+        if op.is_comparison() && has_rows {
             let (left, right) = (self.bind_row(left, names)?, self.bind_row(right, names)?);
             if matches!(op, BinaryOp::Eq | BinaryOp::NullSafeEq | BinaryOp::Ne) {
                 return self.compare_rows(op, left, right);

@@ -228,8 +228,8 @@ impl Binder<'_> {
             ast::SetExpr::Table(name) => {
                 self.bind_select(&select_star(name), &[], LimitClause::default(), &[], outer)
             }
-            ast::SetExpr::SetOp { op: ast::SetOp::Union, all, left, right } => {
-                self.nested(|binder| binder.bind_union(*all, left, right, outer))
+            ast::SetExpr::SetOp { op: ast::SetOp::Union, .. } => {
+                self.nested(|binder| binder.bind_union(body, outer))
             }
             ast::SetExpr::SetOp { op, all, left, right } => {
                 let kind = if *op == ast::SetOp::Intersect { JoinKind::Semi } else { JoinKind::Anti };
@@ -250,7 +250,8 @@ impl Binder<'_> {
     ) -> Result<LogicalPlan> {
         let left = self.bind_set_expr(left, outer)?;
         let right = self.bind_set_expr(right, outer)?;
-        let (left, right, unified) = self.unify_sides(left, right)?;
+        let types = self.common_types(&[&left, &right])?;
+        let (left, right, unified) = self.unify_sides(left, right, &types)?;
         let sides = || left.schema().columns.iter().zip(&unified);
         let keeps_coercibility = sides().all(|(own, common)| own.coercibility == common.coercibility);
         let columns =
@@ -274,29 +275,48 @@ impl Binder<'_> {
         Ok(LogicalPlan::Project { input: Box::new(joined), exprs, schema: columns })
     }
 
-    fn bind_union(
-        &mut self,
-        all: bool,
-        left: &ast::SetExpr,
-        right: &ast::SetExpr,
-        outer: Option<&Rc<ScopeChain>>,
-    ) -> Result<LogicalPlan> {
-        if counts_found_rows(right) {
-            return Err(Error::WrongPlacement { option: "SQL_CALC_FOUND_ROWS" });
+    /// Binds a chain of unions. Each operand is converted once, to the types that all of them have in common.
+    fn bind_union(&mut self, body: &ast::SetExpr, outer: Option<&Rc<ScopeChain>>) -> Result<LogicalPlan> {
+        let (mut first, mut operands) = (body, Vec::new());
+        while let ast::SetExpr::SetOp { op: ast::SetOp::Union, all, left, right } = first {
+            if counts_found_rows(right) {
+                return Err(Error::WrongPlacement { option: "SQL_CALC_FOUND_ROWS" });
+            }
+            operands.push((*all, right));
+            first = left;
         }
-        let left = self.bind_set_expr(left, outer)?;
-        let right = self.bind_set_expr(right, outer)?;
-        self.build_union(all, left, right)
+        let first = self.bind_union_operand(first, outer)?;
+        let mut rest = Vec::with_capacity(operands.len());
+        for (all, operand) in operands.into_iter().rev() {
+            rest.push((all, self.bind_union_operand(operand, outer)?));
+        }
+        let plans: Vec<&LogicalPlan> =
+            std::iter::once(&first).chain(rest.iter().map(|(_, plan)| plan)).collect();
+        let types = self.common_types(&plans)?;
+        rest.into_iter().try_fold(first, |left, (all, right)| self.build_union(all, left, right, &types))
     }
 
-    /// Builds the UNION of two plans. A chain of unions becomes one node.
+    /// Binds an operand of UNION, whose order matters only under a LIMIT.
+    fn bind_union_operand(
+        &mut self,
+        operand: &ast::SetExpr,
+        outer: Option<&Rc<ScopeChain>>,
+    ) -> Result<LogicalPlan> {
+        if let ast::SetExpr::Query(query) = operand {
+            self.ignores_order = query.limit.is_none() && matches!(query.body, ast::SetExpr::Select(_));
+        }
+        self.bind_set_expr(operand, outer)
+    }
+
+    /// Builds the UNION of two plans, with columns of `types`. A chain of unions becomes one node.
     pub(super) fn build_union(
         &mut self,
         all: bool,
         left: LogicalPlan,
         right: LogicalPlan,
+        types: &[FieldType],
     ) -> Result<LogicalPlan> {
-        let (left, right, columns) = self.unify_sides(left, right)?;
+        let (left, right, columns) = self.unify_sides(left, right, types)?;
         let left = match left {
             LogicalPlan::Distinct { input } if !all && matches!(*input, LogicalPlan::Union { .. }) => *input,
             left => left,
@@ -310,22 +330,33 @@ impl Binder<'_> {
         Ok(if all { union } else { LogicalPlan::Distinct { input: Box::new(union) } })
     }
 
-    /// Casts both sides of a set operation to common types. Also returns the result columns.
+    /// Returns the column types of a set operation over `operands`.
+    pub(super) fn common_types(&self, operands: &[&LogicalPlan]) -> Result<Vec<FieldType>> {
+        let width = operands[0].schema().len();
+        if operands.iter().any(|operand| operand.schema().len() != width) {
+            return Err(Error::WrongNumberOfColumns);
+        }
+        let unify = |position: usize| {
+            let sources: Vec<Expr> =
+                operands.iter().map(|operand| column_source(operand, position)).collect();
+            self.unify(&sources.iter().collect::<Vec<_>>())
+        };
+        (0..width).map(unify).collect()
+    }
+
+    /// Casts both sides of a set operation to `types`. Also returns the result columns.
     fn unify_sides(
         &mut self,
         left: LogicalPlan,
         right: LogicalPlan,
+        types: &[FieldType],
     ) -> Result<(LogicalPlan, LogicalPlan, Vec<OutputColumn>)> {
-        if left.schema().len() != right.schema().len() {
-            return Err(Error::WrongNumberOfColumns);
-        }
-        let mut columns = Vec::with_capacity(left.schema().len());
-        for position in 0..left.schema().len() {
+        let mut columns = Vec::with_capacity(types.len());
+        for (position, ty) in types.iter().enumerate() {
             let sources = [&left, &right].map(|side| column_source(side, position));
-            let ty = self.unify(&sources.each_ref())?;
             let sides = [&left.schema().columns[position], &right.schema().columns[position]];
             let not_null = sides.iter().all(|side| side.ty.not_null);
-            let ty = FieldType { not_null, boolean: false, ..ty };
+            let ty = FieldType { not_null, boolean: false, ..ty.clone() };
             let metadata =
                 Metadata::set_operation(sides.map(|side| self.metadata.describe(&column_expr(side))), &ty);
             let column = self.output(&sides[0].name, ty).derived_from(&sources);

@@ -105,7 +105,10 @@ impl Binder<'_> {
             } else {
                 seed = Some(match seed {
                     None => plan,
-                    Some(previous) => self.build_union(!joined_distinct, previous, plan)?,
+                    Some(previous) => {
+                        let types = self.common_types(&[&previous, &plan])?;
+                        self.build_union(!joined_distinct, previous, plan, &types)?
+                    }
                 });
             }
         }
