@@ -288,9 +288,9 @@ impl Binder<'_> {
         names: &mut ExprScope<'_>,
     ) -> Result<Frame> {
         let window = || name.to_owned();
-        let by_peers = frame.is_none_or(|frame| frame.unit == FrameUnit::Range);
-        // A volatile key would give a row different peers on each evaluation.
-        if by_peers && order_by.first().is_some_and(|key| !self.is_deterministic(&key.expr)) {
+        let is_range = frame.is_some_and(|frame| frame.unit == FrameUnit::Range);
+        // The limits of a range evaluate the key again. Peers are found by the value that was sorted.
+        if is_range && order_by.first().is_some_and(|key| !self.is_deterministic(&key.expr)) {
             return Err(Error::RangeFrameOrder { window: window() });
         }
         let Some(ast::Frame { unit, start, end }) = frame else {
@@ -366,9 +366,7 @@ impl Binder<'_> {
                     return Err(Error::NonConstantFrameBound { window: window() });
                 }
                 let amount = self.bind_expr(value, names)?.fold(self.ctx.eval, false);
-                if matches!(&amount, Expr::Literal { value, .. } if is_negative(value)) {
-                    return Err(Error::IllegalFrame { window: window() });
-                }
+                self.check_range_offset(name, &amount)?;
                 let unit = crate::binder::expr::unit_expr(*unit);
                 self.call(if adds_offset { "date_add" } else { "date_sub" }, vec![key.clone(), amount, unit])?
             }
@@ -378,12 +376,29 @@ impl Binder<'_> {
             }
             (offset, false) => {
                 let offset = self.bind_expr(offset, names)?;
+                self.check_range_offset(name, &offset)?;
                 self.call(if adds_offset { "+" } else { "-" }, vec![key.clone(), offset])?
             }
         };
         let common = self.unify(&[key, &limit])?;
         let (key, limit) = (self.cast(key.clone(), &common)?, self.cast(limit, &common)?);
         Ok(WindowBound::Range { key, limit, desc: *desc })
+    }
+
+    /// Fails if the offset of a RANGE frame is a negative or NULL literal or parameter.
+    fn check_range_offset(&self, window: &str, offset: &Expr) -> Result<()> {
+        let value = match offset {
+            Expr::Literal { value, .. } => Some(value),
+            Expr::Param { index, .. } => {
+                self.ctx.eval.state.mark_execution_dependent();
+                self.ctx.eval.params.get(*index)
+            }
+            _ => None,
+        };
+        match value.is_some_and(is_negative) {
+            true => Err(Error::IllegalFrame { window: window.to_owned() }),
+            false => Ok(()),
+        }
     }
 
     /// Stacks the Window nodes of a query block on top of `plan`.
