@@ -357,7 +357,8 @@ pub fn character_lengths(ty: &FieldType) -> (Option<i64>, Option<i64>) {
     let width = i64::from(ty.collation.charset().char_bytes_max());
     match ty.tp {
         MysqlType::TinyBlob | MysqlType::Blob | MysqlType::MediumBlob | MysqlType::LongBlob => {
-            (Some(i64::from(ty.flen)), Some(i64::from(ty.flen)))
+            let width_min = ty.collation.charset().char_bytes_min() as i64;
+            (Some(i64::from(ty.flen) / width_min), Some(i64::from(ty.flen)))
         }
         _ => (Some(i64::from(ty.flen)), Some(i64::from(ty.flen) * width)),
     }

@@ -2,7 +2,8 @@
 
 use rutile_expr::convert::assignment;
 use rutile_expr::convert::assignment::AssignTarget;
-use rutile_expr::types::{Charset, Collation, Datum, Decimal, FieldType, MysqlType};
+use rutile_expr::types::time::parse::{DateRules, parse_datetime};
+use rutile_expr::types::{Charset, Collation, Datum, Decimal, FieldType, MysqlType, Time};
 use rutile_expr::{EvalContext, OnBadValue, SqlMode};
 
 use rutile_catalog::model::{ColumnDefault, ColumnId, ColumnInfo};
@@ -244,6 +245,15 @@ pub fn build_default(
             return Ok((if info.ty.not_null { ColumnDefault::None } else { ColumnDefault::Null }, None));
         }
         return Err(error);
+    }
+    // A TIMESTAMP has no zero month or day, except in the zero date.
+    if lenient
+        && info.ty.is_timestamp()
+        && let Some(parsed) = value.as_str().and_then(|text| parse_datetime(text, DateRules::fuzzy()))
+        && !parsed.truncated
+        && parsed.parts.pack().has_zero_in_date()
+    {
+        return Ok(info.constant_default(Datum::Time(Time::ZERO), &ctx.time_zone));
     }
     let target = AssignTarget { column: &info.name, row: 1, field_type: &info.ty };
     let mut strict = strict_context(ctx);

@@ -604,7 +604,10 @@ fn derive_settings(get: &dyn Fn(&'static str) -> VariableValue) -> SessionSettin
         value => Charset::from_name(value.as_str()).ok().filter(|charset| *charset != Charset::Binary),
     };
     let timestamp = match get("timestamp") {
-        VariableValue::Double(seconds) if seconds > 0.0 => Some((seconds * 1e6).round() as i64),
+        // Rounding never reaches the next second.
+        VariableValue::Double(seconds) if seconds > 0.0 => {
+            Some(seconds as i64 * 1_000_000 + ((seconds.fract() * 1e6).round() as i64).min(999_999))
+        }
         _ => None,
     };
     let number = |name| get(name).as_u64();

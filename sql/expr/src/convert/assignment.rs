@@ -438,7 +438,7 @@ fn assign_time(
         }
         return Ok(Datum::Time(time.to_date()));
     }
-    if !to.is_timestamp() || time == Time::ZERO {
+    if !to.is_timestamp() || time == Time::ZERO || (time.is_zero_date() && from.is_timestamp()) {
         return Ok(Datum::Time(time));
     }
     if time.is_zero_date() {

@@ -12,7 +12,8 @@ use crate::expr::eval::EvalValue;
 use crate::expr::{CallContext, Expr, ScalarFunction};
 use crate::sql_mode::SqlMode;
 use crate::types::decimal::POW10;
-use crate::types::field_type::{Family, LENGTH_UNSPECIFIED};
+use crate::types::field_type::{Family, LENGTH_UNSPECIFIED, NOT_FIXED_DECIMALS};
+use crate::types::format::to_text;
 use crate::types::time::parse::DateRules;
 use crate::types::{Charset, Collation, Datum, FieldType, MysqlType, Time};
 
@@ -110,13 +111,26 @@ fn resolve_using(ctx: &EvalContext, _: &'static FunctionEntry, args: Vec<Expr>) 
     Ok(super::registry::explicit_cast(arg, to))
 }
 
-/// Casts without truncating an integer to its display width.
+/// Casts without truncating a number to its display width, or a text to as many bytes as it has characters. A
+/// floating-point number that exceeds the width is written with an exponent.
 fn cast_untruncated(scope: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {
-    if scope.arg_type(0).family() != Family::Int || scope.return_type().tp != MysqlType::Varchar {
+    let (from, to) = (scope.arg_type(0), scope.return_type());
+    let may_exceed = matches!(from.family(), Family::Int | Family::Double)
+        || (from.has_charset() && to.is_binary_string());
+    if to.tp != MysqlType::Varchar || !may_exceed {
         return cast(scope, args);
     }
-    let to = FieldType::varchar(LENGTH_UNSPECIFIED, scope.return_type().collation);
-    convert::cast(scope.ctx, &args[0], scope.arg_type(0), &to)
+    if from.family() == Family::Double && from.decimals >= NOT_FIXED_DECIMALS && !from.zerofill {
+        let mut text = to_text(&args[0], from);
+        if text.len() > to.flen as usize
+            && let Ok(number) = text.parse::<f64>()
+        {
+            text = format!("{number:e}");
+        }
+        let is_binary = to.is_binary_string();
+        return Ok(if is_binary { Datum::Bytes(text.into_bytes()) } else { Datum::String(text) });
+    }
+    convert::cast(scope.ctx, &args[0], from, &FieldType::varchar(LENGTH_UNSPECIFIED, to.collation))
 }
 
 fn cast(scope: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {
@@ -132,7 +146,7 @@ fn cast(scope: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {
 /// Returns lenient date rules. A zero date given as a string is still rejected under NO_ZERO_DATE.
 fn fuzzy_rules(scope: &CallContext<'_>, value: &Datum) -> DateRules {
     let no_zero_date = value.as_bytes().is_some() && scope.ctx.sql_mode.contains(SqlMode::NO_ZERO_DATE);
-    DateRules { no_zero_date, ..DateRules::fuzzy() }
+    DateRules { no_zero_date, no_zero_in_date: false, ..DateRules::from_sql_mode(scope.ctx.sql_mode) }
 }
 
 fn fuzzy_time(scope: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {
@@ -144,22 +158,17 @@ fn fuzzy_date(scope: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {
     Ok(convert::to_date(scope.ctx, &args[0], scope.arg_type(0), fuzzy_rules(scope, &args[0]))?.into())
 }
 
-const COMPLETE_DATE_RULES: DateRules =
-    DateRules { no_zero_date: true, no_zero_in_date: true, allow_invalid: false };
+fn complete_rules(scope: &CallContext<'_>) -> DateRules {
+    DateRules { no_zero_date: true, no_zero_in_date: true, ..DateRules::from_sql_mode(scope.ctx.sql_mode) }
+}
 
 fn complete_time(scope: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {
-    Ok(convert::to_time(
-        scope.ctx,
-        &args[0],
-        scope.arg_type(0),
-        scope.return_type().fsp(),
-        COMPLETE_DATE_RULES,
-    )?
-    .into())
+    let (fsp, rules) = (scope.return_type().fsp(), complete_rules(scope));
+    Ok(convert::to_time(scope.ctx, &args[0], scope.arg_type(0), fsp, rules)?.into())
 }
 
 fn complete_date(scope: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {
-    Ok(convert::to_date(scope.ctx, &args[0], scope.arg_type(0), COMPLETE_DATE_RULES)?.into())
+    Ok(convert::to_date(scope.ctx, &args[0], scope.arg_type(0), complete_rules(scope))?.into())
 }
 
 fn stored_text_time(scope: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {

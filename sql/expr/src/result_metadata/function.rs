@@ -367,7 +367,10 @@ fn string_chars(call: &Call, args: &[FieldType]) -> Option<u32> {
         "concat_ws" => sum(1).saturating_add(chars(0).saturating_mul((args.len() as u32).saturating_sub(2))),
         "make_set" => sum(1).saturating_add((args.len() as u32).saturating_sub(2)),
         "elt" => (1..args.len()).map(chars).max()?,
-        "export_set" => chars(1).max(chars(2)).saturating_mul(64).saturating_add(63),
+        "export_set" => {
+            let separator = if args.len() > 3 { chars(3) } else { 1 };
+            chars(1).max(chars(2)).saturating_mul(64).saturating_add(separator.saturating_mul(63))
+        }
         "left" | "right" => constant(1).map_or(chars(0), |length| length.min(chars(0))),
         "substring" => {
             let from = match call.args.get(1).and_then(literal_int) {

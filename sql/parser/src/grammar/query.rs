@@ -392,6 +392,10 @@ impl Parser<'_> {
                 String::from_utf8_lossy(&self.src[start..end.min(start + 2 * TITLE_LENGTH_MAX)]).into_owned()
             }
         };
+        // Names are in utf8mb3.
+        if !title.is_ascii() {
+            title = title.replace(|c: char| c.len_utf8() == 4, "?");
+        }
         if title.len() > TITLE_LENGTH_MAX {
             title.truncate(title.floor_char_boundary(TITLE_LENGTH_MAX));
             title.shrink_to_fit();

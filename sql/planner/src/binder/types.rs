@@ -93,6 +93,10 @@ impl Binder<'_> {
             (None, None) if ty.binary => Charset::Utf8mb4.bin_collation(),
             (None, None) => self.ctx.eval.connection_collation,
         };
+        let bytes = ty.length.unwrap_or(0) * u64::from(collation.charset().char_bytes_max());
+        if bytes > u64::from(u32::MAX) && !self.in_stored_definition() {
+            return Err(Error::ValueOutOfRange { kind: "char(n)", expression: "cast_as_char".to_owned() });
+        }
         Ok(FieldType::varchar(length, collation))
     }
 }

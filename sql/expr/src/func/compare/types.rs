@@ -402,9 +402,12 @@ fn round_fixed_doubles(ctx: &EvalContext, a: Expr, b: Expr) -> Result<(Expr, Exp
         (ty.is_numeric() && ty.decimals < NOT_FIXED_DECIMALS).then_some(ty.decimals)
     };
     let (Some(of_a), Some(of_b)) = (decimals(&a), decimals(&b)) else { return Ok((a, b)) };
+    // The result of an aggregate is a column without a name. Rounding could separate it from an equal DOUBLE.
+    let has_exact_operand = [&a, &b].iter().any(|expr| expr.field_type().family() != Family::Double);
     let round = |expr: Expr| {
-        let is_arithmetic = matches!(expr.function_name(), Some("+" | "-" | "*"));
-        match is_arithmetic && expr.field_type().family() == Family::Double {
+        let is_computed = matches!(expr.function_name(), Some("+" | "-" | "*"))
+            || (has_exact_operand && matches!(&expr, Expr::Column { name, .. } if name.is_empty()));
+        match is_computed && expr.field_type().family() == Family::Double {
             true => registry::resolve(ctx, "round", vec![expr, Expr::int(of_a.max(of_b).into())]),
             false => Ok(expr),
         }

@@ -119,7 +119,7 @@ fn is_space(byte: u8) -> bool {
 
 /// Parses a trailing `+hh:mm` offset, in seconds.
 fn parse_offset(bytes: &[u8]) -> Option<i32> {
-    let [sign @ (b'+' | b'-'), h1, h2, b':', m1, m2] = bytes else { return None };
+    let [sign @ (b'+' | b'-'), h1, h2, b':', m1, m2] = bytes.trim_ascii_end() else { return None };
     let number = |a: u8, b: u8| Some((digit(Some(&a))? * 10 + digit(Some(&b))?) as i32);
     let (hours, minutes) = (number(*h1, *h2)?, number(*m1, *m2)?);
     let seconds = hours * 3600 + minutes * 60;

@@ -89,7 +89,8 @@ impl Title {
         let inside = shape.arguments.get(self.arguments.clone())?;
         let start = inside.first()?.span.start.checked_sub(self.prefix_bytes)?;
         let name = text.get(start..inside.last()?.span.end + self.suffix_bytes)?;
-        std::str::from_utf8(name).ok().filter(|name| name.len() <= NAME_BYTES_MAX)
+        let is_utf8mb3 = |name: &str| name.is_ascii() || name.chars().all(|c| c.len_utf8() < 4);
+        std::str::from_utf8(name).ok().filter(|name| name.len() <= NAME_BYTES_MAX && is_utf8mb3(name))
     }
 }
 
