@@ -241,7 +241,7 @@ fn has_unique_key(key: &ForeignKeyInfo, parent: &TableInfo) -> bool {
 fn has_index(parent: &TableInfo, columns: &[ColumnId], needs_unique_key: bool) -> bool {
     match needs_unique_key {
         true => parent.unique_key_on(columns).is_some(),
-        false => parent.referenced_key(columns).or_else(|| parent.extended_key(columns)).is_some(),
+        false => parent.referenced_key(columns).is_some(),
     }
 }
 

@@ -354,12 +354,16 @@ impl TableInfo {
     }
 
     /// Returns the index that a foreign key on these columns of this table refers to: their unique key, or else
-    /// the oldest index that starts with them.
+    /// the oldest index that starts with them, or else an [extended one](TableInfo::extended_key). A public index of any
+    /// kind comes first, because the others may lack entries.
     pub fn referenced_key(&self, columns: &[ColumnId]) -> Option<&Arc<IndexInfo>> {
-        self.unique_key_on(columns).or_else(|| {
-            let candidates = self.indexes.iter().filter(|index| index.supports_foreign_key(columns));
-            candidates.min_by_key(|index| (!index.state.is_public(), index.id))
-        })
+        let unique = self.unique_key_on(columns);
+        if unique.is_some_and(|index| index.state.is_public()) {
+            return unique;
+        }
+        let leading = self.indexes.iter().filter(|index| index.supports_foreign_key(columns));
+        let oldest = leading.min_by_key(|index| (!index.state.is_public(), index.id));
+        prefer_public([unique, oldest, self.extended_key(columns)].into_iter().flatten(), |index| index.state)
     }
 
     /// Whether this index has no entries of its own because its columns are the handle.

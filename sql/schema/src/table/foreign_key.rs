@@ -46,16 +46,16 @@ impl<'a> Referenced<'a> {
     fn new(table: &'a TableInfo, key: &ForeignKeyInfo) -> Option<Referenced<'a>> {
         let columns = key.referenced_columns(table)?;
         let offsets = column_offsets(table, &columns);
-        if let Some(index) = table.referenced_key(&columns) {
+        let index = table.referenced_key(&columns)?;
+        if index.starts_with(&columns) {
             return Some(Referenced { table, offsets, index, is_partial: false });
         }
-        let extended = table.extended_key(&columns)?;
         // A unique key among the columns leaves a single row to compare.
         let unique = table.indexes.iter().find(|index| {
             let covered = index.leading_columns().filter(|offset| offsets.contains(offset));
             index.unique && index.state.is_public() && covered.count() == index.columns.len()
         });
-        Some(Referenced { table, offsets, index: unique.unwrap_or(extended), is_partial: true })
+        Some(Referenced { table, offsets, index: unique.unwrap_or(index), is_partial: true })
     }
 
     /// Returns whether a parent row has these values in the referenced columns.

@@ -90,6 +90,27 @@ async fn value_moved_to_backfilled_row_keeps_its_entry() -> Result<()> {
     db.stop()
 }
 
+/// Foreign keys to a non-unique index keep using it while indexes that suit them better have no entries.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn parents_are_found_while_their_key_is_added() -> Result<()> {
+    let mut db = Playground::start()?;
+    let mut conn = create_numbered_table(&db, 2).await?;
+    conn.query_drop(
+        "SET restrict_fk_on_non_standard_key = OFF; ALTER TABLE s.t ADD INDEX k (u);
+         CREATE TABLE s.c (u INT, id INT, FOREIGN KEY (u) REFERENCES t (u), FOREIGN KEY (u, id) REFERENCES t (u, id))",
+    )
+    .await?;
+    let (mut holder, mut changer) = (begin(&db, USE).await?, db.connect("").await?);
+    let change =
+        tokio::spawn(async move { changer.query_drop(format!("{ADD}, ADD INDEX wide (u, id)")).await });
+    wait_for_job(&mut conn, "SCHEMA_STATE = 'delete only'").await?;
+    wait_until_blocked_by(&mut conn, &holder).await?;
+    conn.query_drop("INSERT INTO s.c VALUES (1, 1)").await?;
+    holder.query_drop("COMMIT").await?;
+    change.await??;
+    db.stop()
+}
+
 /// One writer creates an index entry. Another, still in the delete-only state, changes the value to one with
 /// the same key.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
