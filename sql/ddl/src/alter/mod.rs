@@ -395,7 +395,7 @@ pub fn alter_table(
     }
     // A new CHECK refers to the columns after the statement. ALTER INDEX does not find an index that the statement renames.
     deferred.into_iter().try_for_each(|action| apply(&mut altered, action, ctx))?;
-    // The option also overrides CONVERT TO.
+    // CONVERT TO may have replaced it.
     altered.table.collation = collation.unwrap_or(altered.table.collation);
     if let Some((database, _)) = &altered.renamed
         && !table.triggers.is_empty()
@@ -588,7 +588,8 @@ fn apply(altered: &mut AlteredTable, action: &AlterAction, ctx: &StatementContex
     }
 }
 
-/// Returns the table's collation according to the CHARACTER SET and COLLATE options, if there are any.
+/// Returns the table's collation according to the CHARACTER SET and COLLATE options, if there are any. CONVERT TO
+/// overrides them, unless COLLATE follows it.
 fn requested_collation(
     table: &TableInfo,
     actions: &[AlterAction],
@@ -604,7 +605,11 @@ fn requested_collation(
         }
     }
     let defaults = types::DefaultCollations::new(table.collation, &ctx.eval);
-    charset.or(collate).map(|_| types::resolve_collation(charset, collate, defaults)).transpose()
+    let collation =
+        charset.or(collate).map(|_| types::resolve_collation(charset, collate, defaults)).transpose()?;
+    let converts = actions.iter().rposition(|action| matches!(action, AlterAction::ConvertCharset { .. }));
+    let is_collate = |option: &TableOption| matches!(option, TableOption::Collate(_));
+    Ok(collation.filter(|_| converts.is_none_or(|at| options_of(&actions[at..]).any(is_collate))))
 }
 
 /// Checks that the CHARACTER SET options and CONVERT TO clauses all name the same character set.
