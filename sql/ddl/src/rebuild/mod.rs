@@ -323,10 +323,13 @@ impl Copier {
                 false => Ok(value),
             };
         }
-        // MySQL neither rounds nor checks the values that it leaves in place.
-        if self.algorithm < DdlAlgorithm::Copy && matches!(column.ty.family(), Family::Double | Family::Enum)
-        {
-            return Ok(value);
+        // MySQL neither rounds nor checks the values that it leaves in place, or copies in the same floating-point format.
+        let is_in_place = self.algorithm < DdlAlgorithm::Copy;
+        let number_format = |ty: &FieldType| (ty.tp, ty.decimals, ty.unsigned);
+        match column.ty.family() {
+            Family::Double | Family::Enum if is_in_place => return Ok(value),
+            Family::Double if number_format(&old.ty) == number_format(&column.ty) => return Ok(value),
+            _ => {}
         }
         // The implicit default of a VECTOR is empty, which an assignment would reject.
         if [old, column].iter().all(|c| c.ty.tp == MysqlType::Vector) && value.as_bytes() == Some(&[]) {
