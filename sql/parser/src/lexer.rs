@@ -307,7 +307,7 @@ impl<'a> Lexer<'a> {
     fn scan_number(&mut self) -> Tok {
         let start = self.pos;
         // As in `t.1a`, whatever follows an identifier and a dot is an identifier.
-        if start > 1 && self.src[start - 1] == b'.' && {
+        if start > 1 && self.src[start] != b'.' && self.src[start - 1] == b'.' && {
             let before = self.src[start - 2];
             is_ident_byte(before) || before == b'`'
         } {
@@ -487,4 +487,25 @@ pub fn without_version_markers(text: &[u8], options: crate::ParseOptions) -> Vec
         rest = &rest[len..];
     }
     kept
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{Lexer, Tok};
+
+    /// A token without text would make every loop over the tokens endless.
+    #[test]
+    fn every_token_consumes_input() {
+        const ALPHABET: &[u8] = b"10.aex`@' -/*!";
+        for mut number in 0..ALPHABET.len().pow(5) {
+            let text: [u8; 5] = std::array::from_fn(|_| {
+                let byte = ALPHABET[number % ALPHABET.len()];
+                number /= ALPHABET.len();
+                byte
+            });
+            let mut lexer = Lexer::new(&text, false, true);
+            let ends = (0..=text.len()).any(|_| matches!(lexer.next_token().kind, Tok::Eof | Tok::Error));
+            assert!(ends, "{}", text.escape_ascii());
+        }
+    }
 }
