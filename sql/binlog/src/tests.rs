@@ -77,6 +77,7 @@ fn table(name: &str, names: &str, types: Vec<FieldType>, key: &[(usize, Option<u
         version: 0,
         change: None,
         triggers: vec![],
+        has_old_letter_case: false,
     }
 }
 

@@ -34,6 +34,7 @@ pub fn bind_defaults(db: &str, table: &TableInfo, ctx: BindContext<'_>) -> Resul
 pub fn bind_rules(table: &TableInfo, ctx: BindContext<'_>) -> Result<RowRules> {
     let mut binder = Binder::new(ctx, 0);
     binder.definition_columns = &table.columns;
+    binder.has_old_letter_case = table.has_old_letter_case;
     let row = row_scope(written_columns(&table.columns))?;
     let mut rules = RowRules { router: super::bind_router(table, ctx)?, ..RowRules::default() };
     for check in table.checks.iter().filter(|check| check.enforced) {

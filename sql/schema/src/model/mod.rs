@@ -215,6 +215,16 @@ pub struct TableInfo {
     /// The triggers. Those for the same occasion fire in this order.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub triggers: Vec<Arc<StoredProgram>>,
+    /// Whether generated columns hold results of UPPER or LOWER with the case mapping of releases before 0.5. The table's
+    /// expressions and the queries on it keep that mapping, so that they agree with the stored values.
+    #[serde(default = "is_from_old_release")]
+    pub has_old_letter_case: bool,
+}
+
+/// Only the records of releases before 0.5 lack [`TableInfo::has_old_letter_case`]. [`TableInfo::shared`] clears it where
+/// nothing depends on it.
+fn is_from_old_release() -> bool {
+    true
 }
 
 /// A multi-step change of a table. A table has at most one, run by one server.
@@ -279,6 +289,7 @@ impl TableInfo {
             version: 0,
             change: None,
             triggers: Vec::new(),
+            has_old_letter_case: false,
         }
     }
 
@@ -539,6 +550,14 @@ pub struct GeneratedColumn {
     /// The expression's source text.
     pub expr: String,
     pub stored: bool,
+}
+
+impl GeneratedColumn {
+    /// Returns whether the expression may call UPPER or LOWER.
+    fn changes_case(&self) -> bool {
+        let text = self.expr.to_ascii_lowercase().replace(char::is_whitespace, "");
+        ["upper(", "lower(", "ucase(", "lcase("].iter().any(|call| text.contains(call))
+    }
 }
 
 /// The change that a statement made to a table's counts.

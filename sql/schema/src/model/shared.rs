@@ -129,6 +129,9 @@ impl TableInfo {
         self.foreign_keys.shrink_to_fit();
         self.checks.shrink_to_fit();
         self.options.shrink_to_fit();
+        let mut generated = self.columns.iter().filter_map(|column| column.generated.as_ref());
+        self.has_old_letter_case =
+            self.has_old_letter_case && generated.any(|generated| generated.changes_case());
         self
     }
 }

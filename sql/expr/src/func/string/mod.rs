@@ -245,19 +245,32 @@ fn char_length(_: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {
     Ok(Datum::Int(char_count(&args[0]) as i64))
 }
 
-fn change_case(scope: &CallContext<'_>, value: &Datum, case: LetterCase) -> Datum {
-    match value {
-        Datum::String(text) => Datum::String(scope.return_type().collation.change_case(text, case)),
-        other => other.clone(),
+/// Makes a call of UPPER or LOWER use the mapping of releases before 0.5, which a second argument indicates. Returns
+/// other expressions unchanged.
+#[must_use]
+pub fn with_old_letter_case(mut expr: Expr) -> Expr {
+    if let Expr::Call(call) = &mut expr
+        && matches!(call.func.name, "upper" | "lower")
+    {
+        call.args.push(Expr::int(0));
+    }
+    expr
+}
+
+fn change_case(scope: &CallContext<'_>, args: &[Datum], case: LetterCase) -> Datum {
+    match args {
+        [Datum::String(text)] => Datum::String(scope.return_type().collation.change_case(text, case)),
+        [Datum::String(text), _] => Datum::String(case.change_by_unicode(text)),
+        _ => args[0].clone(),
     }
 }
 
 fn upper(scope: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {
-    Ok(change_case(scope, &args[0], LetterCase::Upper))
+    Ok(change_case(scope, args, LetterCase::Upper))
 }
 
 fn lower(scope: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {
-    Ok(change_case(scope, &args[0], LetterCase::Lower))
+    Ok(change_case(scope, args, LetterCase::Lower))
 }
 
 fn left(scope: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {

@@ -24,6 +24,33 @@ pub enum LetterCase {
 }
 
 impl LetterCase {
+    /// Converts text as releases before 0.5 did in every collation: by Unicode's mappings to a single character.
+    #[must_use]
+    pub fn change_by_unicode(self, text: &str) -> String {
+        self.change(text, true, |c| match self {
+            LetterCase::Upper if c.to_uppercase().len() == 1 => c.to_uppercase().next().unwrap_or(c),
+            LetterCase::Lower if c.to_lowercase().len() == 1 => c.to_lowercase().next().unwrap_or(c),
+            _ => c,
+        })
+    }
+
+    fn change(self, text: &str, has_plain_ascii: bool, map: impl Fn(char) -> char) -> String {
+        let (mut changed, mut rest) = (String::with_capacity(text.len()), text);
+        while !rest.is_empty() {
+            let (part, tail) = rest.split_at(rest.floor_char_boundary(STEP_BYTES));
+            checkpoint(part.len());
+            if has_plain_ascii && part.is_ascii() {
+                let start = changed.len();
+                changed.push_str(part);
+                self.change_ascii(&mut changed[start..]);
+            } else {
+                changed.extend(part.chars().map(&map));
+            }
+            rest = tail;
+        }
+        changed
+    }
+
     fn change_ascii(self, text: &mut str) {
         match self {
             LetterCase::Upper => text.make_ascii_uppercase(),
@@ -78,20 +105,7 @@ impl Collation {
     #[must_use]
     pub fn change_case(self, text: &str, case: LetterCase) -> String {
         let mapping = MAPPINGS[self as usize][case as usize].get_or_init(|| Mapping::load(self, case));
-        let (mut changed, mut rest) = (String::with_capacity(text.len()), text);
-        while !rest.is_empty() {
-            let (part, tail) = rest.split_at(rest.floor_char_boundary(STEP_BYTES));
-            checkpoint(part.len());
-            if mapping.has_plain_ascii && part.is_ascii() {
-                let start = changed.len();
-                changed.push_str(part);
-                case.change_ascii(&mut changed[start..]);
-            } else {
-                changed.extend(part.chars().map(|c| mapping.apply(c)));
-            }
-            rest = tail;
-        }
-        changed
+        case.change(text, mapping.has_plain_ascii, |c| mapping.apply(c))
     }
 }
 

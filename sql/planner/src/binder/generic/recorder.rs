@@ -183,6 +183,7 @@ impl Binder<'_> {
             Err(site) => {
                 let mut binder = Binder::new(self.ctx, 0);
                 binder.site_operands = &site.operands;
+                binder.has_old_letter_case = self.has_old_letter_case;
                 let bound = binder.bind_expr(&site_template(expr, None), names)?;
                 positions(&site.template).into_iter().for_each(|position| self.pin(Some(position)));
                 Ok(Some(bound))
@@ -256,6 +257,7 @@ impl Binder<'_> {
     /// without an error or a warning.
     fn record_site(&mut self, site: Site) -> std::result::Result<Expr, Box<Site>> {
         let (ctx, mut site) = (self.ctx, Box::new(site));
+        site.has_old_letter_case = self.has_old_letter_case;
         let Some(recorder) = &mut self.recorder else { return Err(site) };
         let (text, eval, start) = (recorder.text, ctx.eval, recorder.values.len());
         let list = site.list_argument(text);

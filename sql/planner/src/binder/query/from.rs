@@ -240,9 +240,13 @@ impl Binder<'_> {
         let offsets: Vec<usize> = table.read_columns().map(|(offset, _)| offset).collect();
         let columns: Vec<OutputColumn> =
             offsets.iter().map(|&offset| self.table_column(db, table, alias, offset)).collect();
+        let had_old_letter_case = std::mem::replace(&mut self.has_old_letter_case, table.has_old_letter_case);
+        let computed = self.indexed_generated_columns(table, &offsets, &columns);
+        let zoned_columns = self.zoned_columns(table, &offsets, &columns);
+        self.has_old_letter_case |= had_old_letter_case;
         LogicalScan {
-            computed: self.indexed_generated_columns(table, &offsets, &columns),
-            zoned_columns: self.zoned_columns(table, &offsets, &columns),
+            computed,
+            zoned_columns,
             db: db.to_owned(),
             alias: alias.to_owned(),
             table: Arc::clone(table),
