@@ -14,8 +14,9 @@ use crate::error::{Error, Result};
 use crate::sql_mode::SqlMode;
 use crate::stage::ExecutionStage;
 use crate::types::cipher::CipherMode;
+use crate::types::field_type::Family;
 use crate::types::geometry::SpatialSystems;
-use crate::types::{Charset, Collation, Datum, FieldType, Locale, MysqlType, TimeZone};
+use crate::types::{Charset, Collation, Datum, FieldType, Locale, MysqlType, TimeZone, format};
 use rutile_base::{MemoryTracker, Reservation};
 
 /// Severity of a condition, as shown by SHOW WARNINGS.
@@ -224,12 +225,26 @@ impl UserVars {
         self.lock().0.get(&name.to_lowercase()).map(|variable| (**variable).clone())
     }
 
-    /// Sets the variable. As in MySQL, a geometry or a hexadecimal literal becomes a plain binary string.
+    /// Sets the variable. As in MySQL, a geometry or a hexadecimal literal becomes a plain binary string, and a date,
+    /// a time, a JSON document or a member of an ENUM or SET becomes text.
     ///
     /// # Errors
     ///
     /// Returns `MemoryQuotaExceeded`, and keeps the old value, if the new one is larger and does not fit.
-    pub fn set(&self, name: &str, value: Datum, mut field_type: FieldType) -> Result<()> {
+    pub fn set(&self, name: &str, mut value: Datum, mut field_type: FieldType) -> Result<()> {
+        let text_collation = match field_type.family() {
+            Family::Time | Family::Duration if value.is_null() => Some(Collation::DEFAULT),
+            Family::Time | Family::Duration => Some(Collation::Latin1SwedishCi),
+            Family::Json => Some(Collation::Utf8mb4Bin),
+            Family::Enum if field_type.collation != Collation::Binary => Some(field_type.collation),
+            _ => None,
+        };
+        if let Some(collation) = text_collation {
+            if !value.is_null() {
+                value = Datum::String(format::to_text(&value, &field_type));
+            }
+            field_type = format::text_type(&field_type, collation).with_collation(collation);
+        }
         if field_type.is_geometry() {
             field_type = FieldType::varchar(FieldType::new(MysqlType::MediumBlob).flen, Collation::Binary);
         }
