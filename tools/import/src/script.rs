@@ -200,6 +200,15 @@ impl DumpRunner {
         if self.import.checkpoint.contains(&name.to_string()) {
             return text.take_statement().map(drop);
         }
+        // Only the session that has defined the grant tables sees them, and its FLUSH PRIVILEGES makes the accounts.
+        if self.import.names.case.same_database(&name.database, "mysql") {
+            let verb = if replaces { "REPLACE" } else { "INSERT" };
+            let list: Vec<_> = columns.iter().map(|name| crate::remote::quoted(name)).collect();
+            let mut statement =
+                format!("{verb} INTO {} ({}) VALUES ", name.quoted(), list.join(", ")).into_bytes();
+            statement.extend(text.take_statement()?);
+            return self.control.query_drop(&statement[..]).await.map_err(|error| client_error(&error));
+        }
         let is_same_load =
             |load: &TableLoad| load.name == name && (columns.is_empty() || columns == load.columns);
         if !self.load.as_ref().is_some_and(is_same_load) {

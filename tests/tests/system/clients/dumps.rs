@@ -298,6 +298,10 @@ fn full_dump_imports_accounts() -> Result<()> {
     ensure!(identity == expected, "{identity}");
     let grants = query(&[], "SHOW GRANTS FOR shop")?;
     ensure!(grants.contains("GRANT SELECT, INSERT ON `shop`.* TO `shop`@`%` WITH GRANT OPTION"), "{grants}");
+    query(&[], "DROP USER shop")?;
+    let (dir, accounts) = (tempfile::tempdir()?, clients_dir().join("sql/accounts.sql"));
+    import(&db, &dir.path().join("checkpoint"), &[&accounts.to_string_lossy()])?;
+    ensure!(query(&[], "SHOW GRANTS FOR shop")? == grants);
     // Rutile's own dump can be loaded again.
     let full_dump = tempfile::NamedTempFile::new()?;
     dump("mysqldump", &db, &["--all-databases"], full_dump.path())?;
