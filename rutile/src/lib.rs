@@ -44,6 +44,9 @@ pub fn run(cli: Cli, runtime: &tokio::runtime::Runtime) -> Result<()> {
             Some(Command::Sql(args)) => processes::sql(&args).await,
             Some(Command::Ctl(args)) => ctl::run(&args).await,
             Some(Command::Import(args)) => rutile_import::run(&args).await.map_err(Into::into),
+            Some(Command::Migrate(command)) => {
+                rutile_import::migrate::run(&command).await.map_err(Into::into)
+            }
             Some(Command::Export(args)) => backup::export(&args).await,
             Some(Command::Backup(args)) => backup::back_up(&args).await,
             Some(Command::Restore(args)) => backup::restore(&args).await,

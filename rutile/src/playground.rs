@@ -58,9 +58,10 @@ impl SqlServer {
         let console_url = rutile_net::url(&status_addr);
         let peers = Peers::new(client.clone(), config.advertise_status_addr.clone().unwrap_or(status_addr));
         let status = StatusPort::open(status, &peers);
-        let sql = rutile_server::Server::start(config, client, peers, port)
-            .await
-            .map_err(|error| Error::Sql(error.to_string()))?;
+        let sql =
+            rutile_server::Server::start(config, client, peers, port, rutile_import::migrate::replicate)
+                .await
+                .map_err(|error| Error::Sql(error.to_string()))?;
         let console = supervisor::spawn(
             "console",
             rutile_console::serve(Arc::clone(sql.instance()), status, extra_metrics),

@@ -1,4 +1,4 @@
-//! Jobs page: schema changes, imports, exports, backups and restores.
+//! Jobs page: schema changes, imports, exports, backups, restores and replication.
 
 use maud::{Markup, html};
 use rutile_backup::log::LogBackup;
@@ -73,12 +73,26 @@ pub async fn page(request: &PageRequest) -> Result<Markup> {
             }
         }
     };
+    let replica = rutile_engine::replica::status(&request.console.instance, None).await?;
+    let replication = html! {
+        @if let Some(status) = &replica {
+            tr {
+                td { (status.settings.hosts) }
+                td { @if status.settings.databases.is_empty() { "All" } @else { (status.settings.databases.join(", ")) } }
+                td { (status.summary()) @if let Some(error) = status.error() { ": " (error) } }
+                td.unbroken { label { progress value=(status.copy_percent()) max="100" {} " " (status.copy_percent()) " %" } }
+                td { @if let Some(position) = &status.position { (position.to_string()) } }
+            }
+        }
+    };
     let binlog = request.console.instance.binlog.state();
     Ok(html! {
         h2 { "Imports, exports, backups and restores" }
         (table("Imports, exports, backups and restores", &TITLES, &tasks, "None so far."))
         h2 { "Continuous backups" }
         (table("Continuous backups", &["Target", "Checkpoint (UTC)", "State"], &logs, "None. Start one with BACKUP DATABASE * TO '…' CONTINUOUS."))
+        h2 { "Replication" }
+        (table("Replication", &["Source", "Databases", "State", "Copy", "Position"], &replication, "None. Start it with rutile migrate start."))
         h2 { "Binary log" }
         p {
             @if let Some(incident) = &binlog.incident { "Stopped. " (incident) ". " }

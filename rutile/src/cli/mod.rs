@@ -8,6 +8,7 @@ use clap::{Args, CommandFactory, Parser, Subcommand};
 use rutile_base::units::ByteSize;
 use rutile_catalog::model::NameCase;
 use rutile_import::args::ImportArgs;
+use rutile_import::migrate::args::MigrateCommand;
 use rutile_proto::ids::{RegionId, StoreId};
 
 pub use self::operate::*;
@@ -48,8 +49,11 @@ pub enum Command {
     Sql(SqlArgs),
     /// Inspect and control a running cluster.
     Ctl(CtlArgs),
-    /// Import dumps (mysqldump, mydumper) and CSV files, or migrate from a running MySQL server.
+    /// Import dumps (mysqldump, mydumper) and CSV files.
     Import(ImportArgs),
+    /// Copy and follow a running MySQL, MariaDB or Rutile server, to move in from it or as its standby.
+    #[command(subcommand)]
+    Migrate(MigrateCommand),
     /// Write a consistent snapshot of tables as Parquet files, for DuckDB, Spark and similar systems.
     Export(ExportArgs),
     /// Back up databases to a directory or bucket, or verify a backup.

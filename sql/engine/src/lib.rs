@@ -26,6 +26,7 @@ pub mod instance;
 pub mod plan_cache;
 #[cfg(test)]
 pub(crate) mod plan_tests;
+pub mod replica;
 pub mod runner;
 pub mod session;
 pub mod show;

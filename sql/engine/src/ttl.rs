@@ -90,8 +90,10 @@ impl Schedule {
             return;
         }
         self.queue.clear();
-        for (_, table) in schema.tables_with(TableKey::Expiring) {
-            if let Some(ttl) = table.ttl.as_ref().filter(|ttl| ttl.enabled) {
+        for (database, table) in schema.tables_with(TableKey::Expiring) {
+            if let Some(ttl) =
+                table.ttl.as_ref().filter(|ttl| ttl.enabled && !schema.is_replicated(&database.name))
+            {
                 let job = current_job(self.jobs.get(&table.id), ttl, now_ms);
                 self.queue.insert((job.map_or(0, due_ms), table.id));
             }

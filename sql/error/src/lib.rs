@@ -47,6 +47,11 @@ errors! {
     UnknownTargetBinlog => 1373u16, "HY000", "Target log not found in binlog index";
     ErrorWhenExecutingCommand { command: &'static str, reason: &'static str } => 1220u16, "HY000", "Error when executing command {command}: {reason}";
     BinlogNumberOutOfRange { number: u64, max: u64 } => 3567u16, "HY000", "The requested value '{number}' for the next binary log index is out of range. Please use a value between '1' and '{max}'.";
+    NotAReplica => 1200u16, "HY000", "The server is not configured as replica; fix in config file or with CHANGE REPLICATION SOURCE TO";
+    ReplicaRefused { reason: String } => 1200u16, "HY000", "Cannot replicate: {reason}";
+    ReplicaMustStop => 3081u16, "HY000", "This operation cannot be performed with running replication threads; run STOP REPLICA FOR CHANNEL '' first";
+    ReplicaWasRunning => 3083u16, "HY000", "Replication thread(s) for channel '' are already runnning.";
+    ReplicaNotRunning => 3084u16, "HY000", "Replication thread(s) for channel '' are already stopped.";
     NoBinaryLogging => 1381u16, "HY000", "You are not using binary logging";
 
     // Privileges, roles and passwords.

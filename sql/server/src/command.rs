@@ -227,6 +227,12 @@ impl Conn {
             };
             request.attributes = Arc::clone(&attributes);
             let (end, more) = (request.text.len(), request.text.len() < rest.len());
+            // A user of the source could hide a statement in a definition, in what only the source takes for a
+            // comment. The replication job would run it with all privileges.
+            if more && self.session.connection().is_applier() && !is_batched_by_applier(&statement) {
+                self.error(&syntax_error(&rest, end));
+                return Ok(());
+            }
             let succeeded = self.run_statement(statement, request, RowFormat::Text, more).await?;
             if !more || !succeeded {
                 return Ok(());
@@ -483,6 +489,20 @@ pub(super) fn is_validation(payload: &[u8]) -> bool {
         }
         _ => false,
     }
+}
+
+/// Returns whether the replication job may send further statements after this one in the same query.
+fn is_batched_by_applier(statement: &Statement) -> bool {
+    matches!(
+        statement,
+        Statement::Set(_)
+            | Statement::Begin(_)
+            | Statement::Savepoint(_)
+            | Statement::RollbackTo(_)
+            | Statement::Insert(_)
+            | Statement::Update(_)
+            | Statement::Delete(_)
+    )
 }
 
 /// Returns a syntax error (1064) at byte `offset`.

@@ -19,12 +19,13 @@ use tokio_util::sync::CancellationToken;
 use super::Shared;
 use super::command::{COM_PING, is_validation};
 use super::compression::Algorithm;
-use super::login::{LOGIN_PAYLOAD_BYTES_MAX, connect_timeout, host_name, log_in, reject};
+use super::login::{LOGIN_PAYLOAD_BYTES_MAX, connect_timeout, host_name, log_in, log_in_applier, reject};
 use super::packet::{PacketError, PacketIo, WaitLimits};
 use super::params::BoundTypes;
 use super::response::write_ok;
 use rutile_engine::instance::Counters;
 use rutile_engine::instance::drain::Phase;
+use rutile_engine::replica::Applier;
 use rutile_engine::session::Session;
 use rutile_error::Error;
 use rutile_error::panic::panic_error;
@@ -122,8 +123,14 @@ pub(super) enum ConnectionError {
     Panicked(Error),
 }
 
-/// Serves one client until the connection closes.
-pub(super) async fn serve(shared: Arc<Shared>, stream: TcpStream, peer: SocketAddr) {
+/// Serves one client until the connection closes. `applier` is given for the private port of the replication
+/// job.
+pub(super) async fn serve(
+    shared: Arc<Shared>,
+    stream: TcpStream,
+    peer: SocketAddr,
+    applier: Option<Arc<Applier>>,
+) {
     let _ = stream.set_nodelay(true);
     let timeout = connect_timeout(&shared);
     let limits =
@@ -139,7 +146,11 @@ pub(super) async fn serve(shared: Arc<Shared>, stream: TcpStream, peer: SocketAd
     };
     io.limits.ended = connection.ended.clone();
     let mut charset = Charset::Utf8mb4;
-    let logged_in = match log_in(&shared, &mut io, &connection, peer, &mut charset).await {
+    let logged_in = match &applier {
+        Some(applier) => Box::pin(log_in_applier(&shared, &mut io, &connection, applier)).await,
+        None => log_in(&shared, &mut io, &connection, peer, &mut charset).await,
+    };
+    let logged_in = match logged_in {
         Ok(logged_in) => logged_in,
         Err(reason) => {
             Counters::increment(&counters.aborted_connects);
@@ -158,6 +169,10 @@ pub(super) async fn serve(shared: Arc<Shared>, stream: TcpStream, peer: SocketAd
     let locks = Arc::clone(&conn.session.connection().leased_locks);
     let catalog = Arc::clone(&conn.shared.instance.catalog);
     let admitted = async {
+        if let Some(applier) = &applier {
+            conn.session.become_applier(applier);
+            return Ok(());
+        }
         conn.session.admit(logged_in.database)?;
         conn.session.run_init_connect().await
     };
@@ -238,7 +253,8 @@ impl Conn {
                 }
                 Ok(payload)
                     if instance.routing.must_move(connected_at, || is_validation(&payload))
-                        && !has_unfinished_work() =>
+                        && !has_unfinished_work()
+                        && !session.connection().is_applier() =>
                 {
                     return;
                 }

@@ -45,6 +45,7 @@ use futures::FutureExt;
 use futures::future::BoxFuture;
 use rutile_catalog::Catalog;
 use rutile_catalog::model::NameCase;
+use rutile_catalog::model::replica::Replicator;
 use rutile_catalog::peers::Peers;
 use rutile_catalog::statistics::worker::StatsWorker;
 use rutile_ddl::job::context::JobHost;
@@ -53,6 +54,7 @@ use rutile_engine::config::Config;
 use rutile_engine::instance::drain::{HANDOVER, Phase};
 use rutile_engine::instance::gc::GcWorker;
 use rutile_engine::instance::{Instance, VERSION, gc_report};
+use rutile_engine::replica;
 use rutile_engine::session::serve_explain_requests;
 use rutile_engine::variables::value_by_name;
 
@@ -100,7 +102,8 @@ pub struct Server {
 }
 
 impl Server {
-    /// Loads the catalog and starts serving.
+    /// Loads the catalog and starts serving. `replicator` runs the replication job when that is assigned to
+    /// this server.
     ///
     /// # Errors
     ///
@@ -111,6 +114,7 @@ impl Server {
         client: Client,
         peers: Arc<Peers>,
         listener: TcpListener,
+        replicator: Replicator,
     ) -> BoxFuture<'static, Result<Server, StartError>> {
         Box::pin(async move {
             let io = |e: std::io::Error| StartError(format!("sql listener: {e}"));
@@ -186,6 +190,14 @@ impl Server {
                 supervisor::spawn(
                     "lock-holders",
                     Arc::clone(&shared.instance).disconnect_former_lock_holders(),
+                ),
+                supervisor::spawn(
+                    "replication",
+                    replica::run(
+                        Arc::clone(&shared.instance),
+                        replicator,
+                        applier_acceptor(Arc::clone(&shared)),
+                    ),
                 ),
                 supervisor::spawn("memory-watch", Arc::clone(&shared.instance).watch_memory()),
                 supervisor::spawn("lock-waits", Arc::clone(&shared.instance).expedite_lock_holders()),
@@ -312,13 +324,22 @@ async fn poll_cluster_version(client: Client) {
     }
 }
 
+/// Serves the connections of the replication job. A shutdown does not wait for them, because the job resumes
+/// elsewhere.
+fn applier_acceptor(shared: Arc<Shared>) -> replica::Acceptor {
+    Box::new(move |stream, peer, applier| {
+        let connection = Box::pin(connection::serve(Arc::clone(&shared), stream, peer, Some(applier)));
+        tokio::spawn(cpu::scheduled(cpu::Task::new(), connection));
+    })
+}
+
 async fn accept(shared: Arc<Shared>, listener: TcpListener, connections: TaskTracker) {
     // A connection counts against the limits only once its task runs, and this loop can get far ahead of the tasks.
     let sockets = Arc::new(Semaphore::new(rutile_net::descriptors::for_mysql_port() + EXCESS_SOCKETS_MAX));
     while let Ok(permit) = Arc::clone(&sockets).acquire_owned().await {
         match listener.accept().await {
             Ok((stream, peer)) => {
-                let connection = Box::pin(connection::serve(Arc::clone(&shared), stream, peer));
+                let connection = Box::pin(connection::serve(Arc::clone(&shared), stream, peer, None));
                 connections.spawn(cpu::scheduled(cpu::Task::new(), connection).map(move |()| drop(permit)));
             }
             Err(error) => {

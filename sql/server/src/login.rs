@@ -24,6 +24,7 @@ use rutile_engine::instance::account_usage::ConnectionGuard;
 use rutile_engine::instance::connection::ConnectionHandle;
 use rutile_engine::instance::logins::source_of;
 use rutile_engine::instance::{VERSION, now_micros};
+use rutile_engine::replica::Applier;
 use rutile_engine::session::Login;
 use rutile_engine::session::outage::Exemption;
 use rutile_engine::variables::{lookup, value_in};
@@ -36,6 +37,8 @@ pub const LOGIN_PAYLOAD_BYTES_MAX: usize = 128 << 10;
 /// Number of queues for password checks, over which the sources are spread.
 const SOURCE_QUEUES: usize = 64;
 const DEFAULT_PLUGIN: &str = "caching_sha2_password";
+/// MySQL's name for the user of a replica's threads.
+const APPLIER_USER: &str = "system user";
 /// AuthMoreData of caching_sha2_password.
 const FAST_AUTH_SUCCESS: [u8; 2] = [1, 3];
 const PERFORM_FULL_AUTHENTICATION: [u8; 2] = [1, 4];
@@ -76,6 +79,34 @@ pub async fn log_in(
         None if shared.instance.catalog.is_current() => Err(ExchangeError::Disconnected),
         None => Err(Error::SchemaOutOfDate.into()),
     }
+}
+
+/// Performs the handshake on the private port of the replication job. The secret user name replaces an
+/// account, and is recorded nowhere. The traffic does not leave the machine, so it needs no TLS.
+///
+/// # Errors
+///
+/// Fails if the name is wrong, or the client disconnects or times out.
+pub async fn log_in_applier(
+    shared: &Shared,
+    io: &mut PacketIo,
+    connection: &ConnectionHandle,
+    applier: &Applier,
+) -> Result<LoggedIn, ExchangeError> {
+    let mut offered = SERVER_CAPABILITIES;
+    offered.remove(CapabilityFlags::CLIENT_SSL);
+    io.write(&greeting(VERSION, connection.id, &random_nonce(), "mysql_native_password", offered));
+    io.flush().await?;
+    let packet = tokio::time::timeout(connect_timeout(shared), io.read()).await;
+    let mut response = HandshakeResponse::decode(&packet.map_err(|_| ExchangeError::Disconnected)??)?;
+    if !applier.admits(&response.user) {
+        return Err(Error::BadHandshake.into());
+    }
+    response.user = APPLIER_USER.to_owned();
+    let account = AccountName::new(APPLIER_USER, "");
+    let authenticated = Authenticated { account, password_expired: false, connection_guard: None };
+    let capabilities = response.capabilities & offered;
+    Ok(logged_in(io, response, authenticated, capabilities, ""))
 }
 
 /// Returns the time that a client has for its login.

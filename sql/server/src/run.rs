@@ -115,7 +115,8 @@ impl Conn {
         statement: Arc<Statement>,
         mut request: StatementRequest,
     ) -> ConnResult<Result<QueryResult>> {
-        let is_enabled = self.shared.instance.globals().get("local_infile").is_none_or(|value| value.is_on());
+        let is_enabled = self.shared.instance.globals().get("local_infile").is_none_or(|value| value.is_on())
+            || self.session.connection().is_applier();
         if !is_enabled || !self.capabilities.contains(CapabilityFlags::CLIENT_LOCAL_FILES) {
             return Ok(Err(Error::LocalInfileDisabled));
         }

@@ -22,6 +22,7 @@ use rutile_engine::instance::drain::Phase;
 use rutile_engine::instance::gc_holds::HoldKind;
 use rutile_engine::instance::gc_report::GcReport;
 use rutile_engine::instance::{Instance, VERSION};
+use rutile_engine::replica;
 use rutile_monitor::statements::{BUCKET_ENDS, BUCKETS};
 use rutile_net::checks;
 use rutile_net::health::{self, Finding, Severity};
@@ -144,6 +145,27 @@ async fn gc_metrics(instance: &Instance) -> Vec<MetricFamily> {
     .concat()
 }
 
+/// Returns the metrics of the replication job. They are omitted if there is none, or the cluster does not
+/// respond in time.
+async fn replica_metrics(instance: &Instance) -> Vec<MetricFamily> {
+    let read = tokio::time::timeout(Duration::from_secs(1), replica::status(instance, None));
+    let Ok(Ok(Some(status))) = read.await else { return Vec::new() };
+    let report = &status.report;
+    [
+        gauge("replica_running", "Whether the replication job is running", status.is_running().into()),
+        gauge("replica_connected", "Whether its source answers", report.source.is_some().into()),
+        gauge("replica_copied_ratio", "Progress of its initial copy", status.copy_percent() as f64 / 100.0),
+        gauge("replica_lag_seconds", "Its lag", report.lag_s.map_or(f64::NAN, |lag_s| lag_s as f64)),
+        counter(
+            "replica_transactions_total",
+            "Transactions that it has applied",
+            report.applied_transactions,
+        ),
+        counter("replica_rows_total", "Row changes that it has applied", report.applied_rows),
+    ]
+    .concat()
+}
+
 fn job_metrics(instance: &Instance) -> Vec<MetricFamily> {
     let job_totals = instance.catalog.job_counters.totals();
     let family = |name: &str, help: &str, value: fn(&JobTotals) -> f64| {
@@ -223,13 +245,15 @@ async fn status(State(instance): State<Arc<Instance>>) -> impl IntoResponse {
 }
 
 async fn metrics(State(instance): State<Arc<Instance>>, extra_metrics: ExtraMetrics) -> impl IntoResponse {
-    let (backups, gc) = tokio::join!(backup_metrics(&instance), gc_metrics(&instance));
+    let (backups, gc, replication) =
+        tokio::join!(backup_metrics(&instance), gc_metrics(&instance), replica_metrics(&instance));
     let (binlog, errors) = (instance.binlog.state(), instance.counters.errors.load(Ordering::Relaxed));
     let mut families = [
         vec![statement_durations(&instance)],
         counter("errors_total", "Statements that have failed", errors),
         backups,
         gc,
+        replication,
         gauge("binlog_lag_seconds", "Age of the binary log's checkpoint", binlog.lag.as_secs_f64()),
         gauge("binlog_stopped", "Whether the binary log has stopped", binlog.incident.is_some().into()),
         gauge("binlog_size_bytes", "Size of the binary log's files", binlog.size_bytes as f64),

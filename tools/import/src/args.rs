@@ -48,8 +48,7 @@ pub struct ImportArgs {
     /// them, such as mydumper output.
     #[arg(required_unless_present = "follow", value_name = "PATH")]
     pub sources: Vec<PathBuf>,
-    /// Instead of files, copy a running MySQL or MariaDB server and replicate its binlog until Ctrl-C. The
-    /// URL is `mysql://user@host:port/[database,…]`, and the password is read from RUTILE_SOURCE_PASSWORD.
+    /// The same as `rutile migrate start --source URL`.
     #[arg(long, value_name = "URL", conflicts_with_all = ["sources", "database", "table"])]
     pub follow: Option<String>,
     /// Target server.

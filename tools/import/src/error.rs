@@ -10,9 +10,8 @@ pub enum Error {
     /// A source cannot be read, or a server has rejected a statement.
     #[error("{0}")]
     Import(String),
-    /// The connection to a server was lost or could not be established.
+    /// The connection to a server was lost or could not be established, or the server is briefly unable to
+    /// serve.
     #[error("{0}")]
     Connection(String),
-    #[error(transparent)]
-    Signal(#[from] rutile_base::signals::SignalError),
 }

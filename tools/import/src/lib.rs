@@ -10,10 +10,10 @@ mod checkpoint;
 mod csv;
 pub mod error;
 mod file;
-mod follow;
 mod foreign;
 mod load;
 pub mod mariadb;
+pub mod migrate;
 mod names;
 mod parquet;
 mod progress;
@@ -32,6 +32,7 @@ use futures::{StreamExt, TryStreamExt, stream};
 
 use self::checkpoint::Checkpoint;
 use self::load::TableLoad;
+pub use self::load::TableName;
 use self::mariadb::dump::DumpPlan;
 use self::names::SourceNames;
 use self::progress::ImportProgress;
@@ -122,7 +123,7 @@ fn boxed<'a>(
 /// Fails if a source cannot be read or parsed, the checkpoint is unusable, or the server rejects a statement.
 pub async fn run(args: &ImportArgs) -> Result<()> {
     if let Some(url) = &args.follow {
-        return Box::pin(follow::run(url, args)).await;
+        return Box::pin(migrate::follow(url, args)).await;
     }
     let sources = Sources::find(args)?;
     let server = RemoteServer::from_args(&args.to)?;

@@ -18,13 +18,6 @@ pub struct SourceNames {
     by_key: Mutex<HashMap<String, String>>,
 }
 
-impl Default for SourceNames {
-    /// Creates a set that is safe for any target.
-    fn default() -> SourceNames {
-        SourceNames::new(NameCase::Insensitive)
-    }
-}
-
 impl SourceNames {
     pub fn new(case: NameCase) -> SourceNames {
         SourceNames { case, by_key: Mutex::default() }

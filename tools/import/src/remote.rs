@@ -9,6 +9,11 @@ pub use rutile_parser::ast::quote_name as quoted;
 use crate::args::ServerArgs;
 use crate::error::{Error, Result};
 
+/// The errors that depend on the moment and not on the statement: too many connections, a shutdown, an
+/// interruption, conflicts, a replaced replication job, and a cluster that is unavailable or busy.
+const TRANSIENT_ERRORS: [u16; 14] =
+    [1040, 1053, 1205, 1213, 1317, 1927, 3084, 4031, 8027, 8028, 8176, 9001, 9005, 9007];
+
 /// Address and credentials of a SQL server.
 #[derive(Clone)]
 pub struct RemoteServer(pub Opts);
@@ -76,9 +81,20 @@ pub fn read_secret(path: &Path) -> Result<String> {
 pub fn client_error(error: &mysql_async::Error) -> Error {
     match error {
         mysql_async::Error::Server(error) => {
-            Error::Import(format!("ERROR {} ({}): {}", error.code, error.state, error.message))
+            let message = format!("ERROR {} ({}): {}", error.code, error.state, error.message);
+            let is_transient =
+                TRANSIENT_ERRORS.contains(&error.code) || message.contains("result undetermined");
+            if is_transient { Error::Connection(message) } else { Error::Import(message) }
         }
         other => Error::Connection(other.to_string()),
+    }
+}
+
+/// Returns the number of a server's error, or 0 for other errors.
+pub fn error_code(error: &mysql_async::Error) -> u16 {
+    match error {
+        mysql_async::Error::Server(error) => error.code,
+        _ => 0,
     }
 }
 

@@ -19,7 +19,8 @@
 //! m/B                       the most recent backup as JSON; see `rutile_backup::LastBackup`
 //! m/R                       ResourceGroups as JSON
 //! m/q                       SpatialSystems as JSON: created and dropped spatial reference systems
-//! m/f                       StoredVariables as JSON: the values of SET GLOBAL and SET PERSIST
+//! m/f                       StoredVariables as JSON: the values of SET GLOBAL and SET PERSIST, and the replication job
+//! m/P kind                  the progress and status of that job as JSON; see `replica`
 //! m/w                       the RSA private key for password exchange, PEM in a JSON string
 //! m/c version               SchemaDiff as JSON, for recent schema versions
 //! m/j job_id                DdlJob as JSON: a running or finished DDL job
@@ -46,6 +47,7 @@ pub mod endpoint;
 pub mod event_runs;
 pub mod name_case;
 pub mod prepared;
+pub mod replica;
 pub(crate) mod schema_diff;
 pub mod sequence;
 pub mod task;

@@ -16,6 +16,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::Catalog;
 use super::commit_gate::SchemaGate;
+use crate::meta::replica::ReplicaAccess;
 
 tokio::task_local! {
     /// The locks of the session that the task serves, on which its catalog changes depend.
@@ -36,6 +37,11 @@ pub(super) async fn session_gate() -> Result<Option<Arc<dyn CommitGate>>> {
         return Err(Error::LockLost);
     }
     Ok(Some(SchemaGate::for_generation(&catalog, generation)))
+}
+
+/// Returns what the current task may do to replicated databases, if it serves a session.
+pub(super) fn session_replica_access() -> Option<ReplicaAccess> {
+    SESSION.try_with(|session| session.as_ref().map(|(_, locks)| locks.replica_access())).ok().flatten()
 }
 
 /// Runs `cleanup`, whose catalog changes commit even if the session has lost its locks.
@@ -73,6 +79,8 @@ pub struct LeasedLocks {
     statement: Mutex<Option<u64>>,
     /// Whether the session has tried to change the catalog since [`LeasedLocks::take_catalog_change`].
     has_changed_catalog: AtomicBool,
+    /// The session's catalog changes depend on this too.
+    replica_access: Mutex<ReplicaAccess>,
 }
 
 /// Makes the catalog changes of a session depend on its statement's metadata locks, until it is dropped.
@@ -121,6 +129,15 @@ impl LeasedLocks {
     /// Returns whether the session has tried to change the catalog since the last call.
     pub fn take_catalog_change(&self) -> bool {
         self.has_changed_catalog.swap(false, Ordering::Relaxed)
+    }
+
+    /// Returns what the session may do to replicated databases.
+    pub fn replica_access(&self) -> ReplicaAccess {
+        self.replica_access.lock().clone()
+    }
+
+    pub fn set_replica_access(&self, access: ReplicaAccess) {
+        *self.replica_access.lock() = access;
     }
 
     /// Runs the session's `work`, whose catalog changes fail with `LockLost` once the session has lost a lock.

@@ -482,6 +482,12 @@ impl Catalog {
                     txn.rollback().await?;
                     return Ok(schema);
                 }
+                if let Some(access) = liveness::session_replica_access()
+                    && let Err(error) = Box::pin(access.admit_change(&txn, &schema, &changes)).await
+                {
+                    txn.rollback().await?;
+                    return Err(error);
+                }
                 let version = version + 1;
                 let changes = stamp(changes, version);
                 write(&meta, &schema, &changes)?;

@@ -26,6 +26,8 @@ pub enum ClusterTask {
     /// The full health assessment, and the history of the stores.
     Monitoring,
     AutoAnalyze(TableId),
+    /// The job that copies and follows another server.
+    Replication,
 }
 
 impl ClusterTask {
@@ -38,6 +40,7 @@ impl ClusterTask {
             ClusterTask::JobFailover => (5, 0),
             ClusterTask::Monitoring => (6, 0),
             ClusterTask::AutoAnalyze(table) => (7, table.0 as u64),
+            ClusterTask::Replication => (8, 0),
         };
         // `mix` is a bijection, so two servers never have the same weight for a task.
         mix(mix(mix(kind) ^ subject) ^ server)

@@ -20,6 +20,7 @@ use crate::rebuild::online::OnlineRebuild;
 use crate::rebuild::{Copier, online};
 use crate::{backfill, locks, rebuild};
 use rutile_catalog::meta;
+use rutile_catalog::meta::replica::ReplicaAccess;
 use rutile_catalog::metadata_lock::{LockOwner, LockWait};
 use rutile_catalog::model::job::{
     ControlRequest, DdlAlgorithm, DdlJob, JobError, JobStage, JobState, JobWork,
@@ -235,6 +236,7 @@ impl Runner {
     /// Takes a step under exclusive metadata locks.
     async fn step_exclusively(&mut self, to: JobStage) -> Result<()> {
         let (catalog, leased) = (Arc::clone(&self.host.catalog), Arc::new(LeasedLocks::default()));
+        leased.set_replica_access(ReplicaAccess::Admitted);
         let (_fence, set) = (leased.fence_statement(&catalog), self.lock_owner.new_set());
         let (timeout, cancel) =
             (Duration::from_millis(self.work()?.settings.wait_ms), CancellationToken::new());

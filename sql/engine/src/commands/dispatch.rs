@@ -13,8 +13,8 @@ use rutile_parser::ast::{self, Statement};
 use super::program::{call, diagnostics};
 use super::{
     Caller, QueryResult, accounts, admin, analyze, bindings, binlog, create_select, definition,
-    explain_connection, globals, handler, maintenance, prepared, privileges, resource_groups, set, split,
-    table_locks, tracking, transaction, xa,
+    explain_connection, globals, handler, maintenance, prepared, privileges, replica, resource_groups, set,
+    split, table_locks, tracking, transaction, xa,
 };
 use crate::runner::StatementRequest;
 use crate::transaction::no_savepoint;
@@ -64,6 +64,7 @@ impl Class {
             S::SetPassword(_) | S::ResourceGroup(_) => Class::Account,
             S::SetResourceGroup { .. } => Class::Other,
             S::Flush { .. } | S::Binlog(_) | S::Backup(_) | S::Shutdown => Class::Administration,
+            S::Replica(_) => Class::Administration,
             S::Begin(_) | S::Commit(_) | S::Rollback(_) | S::Xa(_) => Class::Other,
             S::Savepoint(_) | S::RollbackTo(_) | S::ReleaseSavepoint(_) => Class::Other,
             S::LockTables(_) | S::UnlockTables | S::LockInstance { .. } | S::Handler(_) => Class::Other,
@@ -248,6 +249,7 @@ async fn run_command(
         S::SetResourceGroup { name, connections } => resource_groups::set(caller.frame, name, connections)?,
         S::Bind(bind) => bindings::bind(caller, bind).await?,
         S::Binlog(binlog) => Box::pin(binlog::delete_binlogs(caller, binlog, ctx)).await?,
+        S::Replica(statement) => Box::pin(replica::execute(caller, statement, ctx)).await?,
         S::Backup(backup) => return Box::pin(admin::backup(caller, backup, ctx)).await,
         S::SplitTable(statement) => return Box::pin(split::split_table(caller, statement, ctx)).await,
         S::Admin(admin) => return admin::execute_admin(caller, admin, ctx).await,
@@ -283,6 +285,9 @@ async fn show(
         && let Some(rows) = binlog::binlog_rows(caller, &show.target, &ctx).await?
     {
         result = result.with_rows(rows);
+    }
+    if let Statement::Show(show) = statement {
+        result = replica::with_status(caller, &show.target, result).await?;
     }
     if let Some(condition) = result.condition(statement) {
         let matches = caller.runner().filter(&result.columns, &result.rows, &condition, request).await?;

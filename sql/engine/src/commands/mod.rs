@@ -18,6 +18,7 @@ pub mod outcome;
 pub mod prepared;
 pub(crate) mod privileges;
 pub mod program;
+mod replica;
 mod resource_groups;
 pub(crate) mod set;
 mod split;

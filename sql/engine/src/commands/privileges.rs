@@ -7,7 +7,7 @@ use rutile_error::{Error, Result};
 use rutile_parser::ast::{
     Admin, AlterAction, AlterTable, Backup, BackupAction, BackupObjects, BinlogStatement, ColumnDef,
     ColumnOption, CreateTable, FlushTarget, MaintenanceOp, ObjectName, PartitionAction, ProgramKind,
-    Reference, ShowTarget, Statement, TableConstraint, TableLockType, ViewAction,
+    Reference, ReplicaStatement, ShowTarget, Statement, TableConstraint, TableLockType, ViewAction,
 };
 use rutile_planner::plan::needs_privileges;
 
@@ -97,6 +97,7 @@ impl PrivilegeChecker<'_> {
             S::Backup(backup) => matches!(backup.action, BackupAction::Restore { .. }),
             S::Bind(bind) => bind.global,
             S::UnlockTables | S::Flush { .. } | S::Binlog(_) | S::SplitTable(_) | S::Admin(_) => false,
+            S::Replica(_) => false,
             // The remaining statements that commit implicitly change definitions or accounts.
             _ => statement.commits_implicitly(),
         }
@@ -248,6 +249,10 @@ impl PrivilegeChecker<'_> {
             Statement::Binlog(binlog) => self.access.check_global(match **binlog {
                 BinlogStatement::Reset { .. } => &[Global::RELOAD],
                 _ => &[Global::SUPER, Global::BINLOG_ADMIN],
+            }),
+            Statement::Replica(replica) => self.access.check_global(match **replica {
+                ReplicaStatement::Reset => &[Global::RELOAD],
+                _ => &[Global::SUPER, Global::REPLICATION_SLAVE_ADMIN],
             }),
             Statement::LockInstance { lock: true } => self.access.check_global(&[Global::BACKUP_ADMIN]),
             Statement::SetResourceGroup { connections, .. } if connections.is_empty() => {
@@ -502,7 +507,10 @@ impl PrivilegeChecker<'_> {
                 }),
             },
             ShowTarget::Engine { .. } => self.access.check_global(&[Global::PROCESS]),
-            ShowTarget::BinaryLogs | ShowTarget::BinaryLogStatus | ShowTarget::ReplicaStatus => self
+            ShowTarget::BinaryLogs
+            | ShowTarget::BinaryLogStatus
+            | ShowTarget::ReplicaStatus { .. }
+            | ShowTarget::ReplicaJob => self
                 .access
                 .check_global_as(&[Global::SUPER, Global::REPLICATION_CLIENT], "SUPER, REPLICATION CLIENT"),
             ShowTarget::Replicas | ShowTarget::BinlogEvents { .. } => {

@@ -139,7 +139,16 @@ impl Timer {
             Schedule::At { time_s } => time_s,
             Schedule::Every { .. } => (self.event.altered_ms / 1000).max(now_s - DELAY_S_MAX),
         };
-        if let Some(due_s) = last_s.filter(|time_s| *time_s >= earliest_s) {
+        let due_s = last_s.filter(|time_s| *time_s >= earliest_s);
+        let is_replicated = self.instance.catalog.snapshot().is_replicated(&self.database);
+        if is_replicated {
+            // The source runs the event. The claim keeps a promoted copy from repeating that run.
+            if let Some(due_s) = due_s {
+                event_runs::claim(&self.instance.client, &self.key, &self.event, due_s).await?;
+            }
+            return Ok(Some(next_s.unwrap_or(now_s + EXPIRATION_DELAY_S)));
+        }
+        if let Some(due_s) = due_s {
             if event_runs::claim(&self.instance.client, &self.key, &self.event, due_s).await? {
                 let run = execute(Arc::clone(&self.instance), self.database.clone(), Arc::clone(&self.event));
                 let run = self.connections.spawn(cpu::scheduled(cpu::Task::new(), Box::pin(run)));

@@ -21,6 +21,7 @@ use tokio_util::sync::CancellationToken;
 use super::logins::{PendingLogin, source_of};
 use super::memory_backstop::StatementMemory;
 use super::resource_groups::Membership;
+use rutile_catalog::meta::replica::ReplicaAccess;
 use rutile_catalog::metadata_lock::LockOwner;
 use rutile_catalog::service::liveness::LeasedLocks;
 use rutile_executor::context::{ProcessInfo, RowLockInfo, TransactionInfo};
@@ -286,6 +287,11 @@ impl ConnectionHandle {
     /// Returns whether the connection belongs to a client to which `offline_mode` and `init_connect` apply.
     pub fn is_ordinary_client(&self) -> bool {
         self.is_client.load(Ordering::Relaxed) && !self.is_admin_session.load(Ordering::Relaxed)
+    }
+
+    /// Returns whether the connection belongs to the replication job.
+    pub fn is_applier(&self) -> bool {
+        matches!(self.leased_locks.replica_access(), ReplicaAccess::Apply(_))
     }
 
     /// Stops the running statement.

@@ -514,6 +514,7 @@ impl Runner<'_> {
         })?;
         // The cluster may have become read-only just before the locks were granted.
         self.frame.identity.check_plan_writable(&plan)?;
+        self.frame.check_plan_unreplicated(&plan, &ctx.schema)?;
         if let Some(open) = &mut self.txn.open {
             if plan.properties.writes || plan.properties.locks_rows || plan.properties.runs_programs {
                 self.frame.statement.savepoint = Some(open.begin_statement(&self.frame.client).await?);
@@ -623,6 +624,12 @@ impl Runner<'_> {
             self.txn.outcome = Some(false);
         }
         let instance = self.frame.instance();
+        if let Some(txn) = open.started_transaction().filter(|_| self.frame.state.connection.is_applier())
+            && let Err(error) = Box::pin(self.frame.fence_commit(txn)).await
+        {
+            open.abort().await?;
+            return Err(error);
+        }
         let gate =
             open.gate(&instance.catalog, &self.frame.state.connection.leased_locks, Some(&self.frame.cancel));
         let admission = async {
@@ -633,6 +640,7 @@ impl Runner<'_> {
                 false => None,
             };
             self.frame.identity.check_commit_writable(txn)?;
+            self.frame.check_commit_unreplicated(&open)?;
             gate.wait().await.map(|()| lock)
         };
         let _lock = match admission.await {
@@ -698,6 +706,9 @@ impl Runner<'_> {
             });
             if let Some(gate) = &gate {
                 Box::pin(gate.wait()).await?;
+                if self.frame.state.connection.is_applier() {
+                    Box::pin(self.frame.fence_commit(txn)).await?;
+                }
                 if self.frame.skips_binlog() {
                     Box::pin(mark_unlogged(txn)).await?;
                 }

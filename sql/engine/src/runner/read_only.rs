@@ -6,13 +6,21 @@
 //! intention lock. SET GLOBAL takes the global read lock, which conflicts with both, and releases it when every
 //! server has the new value. A write therefore either ends before SET GLOBAL returns or sees the value. A server that
 //! stalls meanwhile loses its locks with its lease, and cannot commit what it began before.
+//!
+//! The databases that the [replication job](crate::replica) follows are read-only whatever these variables
+//! say. Their rows are checked here, and their definitions by the catalog. The job's own sessions are exempt
+//! from both, but fenced.
 
+use rutile_catalog::meta::replica::ReplicaAccess;
+use rutile_catalog::model::InfoSchema;
+use rutile_catalog::model::replica::{BinlogPosition, POSITION_VARIABLE};
 use rutile_client::{KeyRange, Timestamp, Transaction};
 use rutile_error::{Error, Result};
 use rutile_planner::plan::{Plan, TableUse};
 use rutile_proto::reserved;
 
-use super::Identity;
+use super::{Frame, Identity};
+use crate::transaction::OpenTransaction;
 
 impl Identity {
     /// Checks that the session may change stored data or definitions.
@@ -26,7 +34,7 @@ impl Identity {
         if modes.offline && self.session.connection.is_ordinary_client() {
             return Err(Error::ServerOfflineMode);
         }
-        if !modes.read_only {
+        if !modes.read_only || self.session.connection.is_applier() {
             return Ok(());
         }
         let option = match self.security_context().is_connection_admin() && !self.is_system {
@@ -58,5 +66,44 @@ impl Identity {
             let writes = txn.view(Timestamp::MAX).has_local_data(&[KeyRange::prefix(reserved::TABLES)]);
             if writes { Err(error) } else { Ok(()) }
         })
+    }
+}
+
+impl Frame {
+    /// Checks that a plan neither changes nor locks the rows of a replicated database, unless the session may
+    /// do so.
+    pub(super) fn check_plan_unreplicated(&self, plan: &Plan, schema: &InfoSchema) -> Result<()> {
+        if schema.replica_job().is_none() {
+            return Ok(());
+        }
+        let access = self.state.connection.leased_locks.replica_access();
+        let writes =
+            |used: &&TableUse| (used.writes || used.locks_exclusively) && !used.table.id.is_temporary();
+        plan.uses.iter().filter(writes).try_for_each(|used| access.check(schema, &used.db))
+    }
+
+    /// Checks that a transaction has not written to a database that has become replicated since.
+    pub(super) fn check_commit_unreplicated(&self, open: &OpenTransaction) -> Result<()> {
+        let schema = self.instance().catalog.snapshot();
+        if schema.replica_job().is_none() {
+            return Ok(());
+        }
+        let access = self.state.connection.leased_locks.replica_access();
+        open.written_databases().iter().try_for_each(|database| access.check(&schema, database))
+    }
+
+    /// Adds the fence and the position of the replication job to a transaction, if the session belongs to the
+    /// job.
+    pub(super) async fn fence_commit(&self, txn: &Transaction) -> Result<()> {
+        let access = self.state.connection.leased_locks.replica_access();
+        let ReplicaAccess::Apply(fence) = access else { return Ok(()) };
+        let position = match self.user_vars.get(POSITION_VARIABLE) {
+            Some((text, _)) => {
+                let text = String::from_utf8_lossy(text.as_bytes().unwrap_or_default()).into_owned();
+                Some(BinlogPosition::try_from(text).map_err(Error::internal)?)
+            }
+            None => None,
+        };
+        fence.add_to(txn, position).await
     }
 }

@@ -545,6 +545,9 @@ impl Session {
             table_locks::unlock_instance(&mut self.caller()).await;
             self.frame.temporary.clear();
             self.named_locks.reset().await;
+            if !self.connection.is_applier() {
+                self.connection.leased_locks.set_replica_access(Default::default());
+            }
             let closed = self.objects.prepared.clear() as u64;
             self.instance.counters.prepared.fetch_sub(closed, Ordering::Relaxed);
             *self.frame.state.variables.write() = SessionVariables::new(self.instance.globals());

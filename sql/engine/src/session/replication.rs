@@ -1,15 +1,24 @@
-//! The privilege check and the settings of a replica's binary log dump.
+//! Sessions in replication: the binary log dump of a replica, and the sessions of the cluster's own
+//! replication job.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use rutile_auth::GlobalPrivilege as Global;
+use rutile_catalog::meta::replica::ReplicaAccess;
 use rutile_error::{Error, Result};
 use rutile_expr::types::Datum;
 
 use super::Session;
+use crate::replica::Applier;
+use crate::runner::Identity;
+use crate::variables::definitions::{Scopes, find};
+use crate::variables::{SessionVariables, VariableValue, VariableValues};
 
 /// The shortest heartbeat period that MySQL accepts.
 const HEARTBEAT_PERIOD_MIN: Duration = Duration::from_millis(1);
+/// The largest value of `max_allowed_packet`.
+const PACKET_BYTES_MAX: u64 = 1 << 30;
 
 /// The settings that a replica makes with user variables before it requests a dump.
 pub struct DumpSettings {
@@ -22,6 +31,22 @@ pub struct DumpSettings {
 }
 
 impl Session {
+    /// Turns a new session into one of the replication job. It has all privileges, and the default values of
+    /// the session variables whatever SET GLOBAL has stored, except for the memory quota.
+    pub fn become_applier(&mut self, applier: &Applier) {
+        applier.add_connection(&self.connection);
+        self.connection.leased_locks.set_replica_access(ReplicaAccess::Apply(Arc::clone(&applier.fence)));
+        let mut globals = VariableValues::clone(&self.instance.globals());
+        globals.retain(|name, _| {
+            *name == "rutile_mem_quota_query"
+                || find(name).is_none_or(|variable| variable.scopes != Scopes::Both)
+        });
+        globals.insert("max_allowed_packet", VariableValue::UInt(PACKET_BYTES_MAX));
+        *self.frame.state.variables.write() = SessionVariables::new(Arc::new(globals));
+        let identity = Identity::system(&self.frame.state, self.frame.identity.account.clone());
+        self.frame.set_identity(identity);
+    }
+
     /// Checks that the account may register as a replica and read the binary log.
     ///
     /// # Errors

@@ -118,7 +118,8 @@ async fn rows(
         | W::BinaryLogStatus
         | W::BinlogEvents { .. }
         | W::Replicas
-        | W::ReplicaStatus
+        | W::ReplicaStatus { .. }
+        | W::ReplicaJob
         | W::Profiles
         | W::Profile => Ok(empty_result(target)),
     }
@@ -132,6 +133,7 @@ fn empty_result(target: &ShowTarget) -> ShowResult {
         W::BinaryLogs => "Log_name:255 File_size:n Encrypted:3",
         W::BinlogEvents { .. } => "Log_name Pos:n Event_type Server_id:n End_log_pos:n Info",
         W::Replicas => "Server_Id:n Host Port:n Source_Id:n Replica_UUID",
+        W::ReplicaJob => "Status:text",
         W::Profiles => "Query_ID:n Duration Query",
         W::Profile => "Status Duration",
         _ => REPLICA_STATUS_COLUMNS,

@@ -380,6 +380,13 @@ impl OpenTransaction {
         self.locks.as_ref().is_some_and(|locks| locks.count(|lock| lock.mode == LockMode::SharedWrite) > 0)
     }
 
+    /// Returns the database of each table that the transaction has locked for writing.
+    pub fn written_databases(&self) -> Vec<String> {
+        let locks = self.locks.iter().flat_map(|locks| locks.requests());
+        let writes = locks.filter(|lock| lock.mode == LockMode::SharedWrite);
+        writes.filter_map(|lock| Some(lock.key.table_name()?.0.to_owned())).collect()
+    }
+
     /// Returns whether the transaction has used a table.
     pub fn has_definitions(&self) -> bool {
         self.tables_in_use().definitions > 0

@@ -228,6 +228,7 @@ pub async fn events(databases: &[Arc<DatabaseInfo>], ctx: &StatementContext) -> 
             time(starts_s),
             time(ends_s),
             string(match event.status {
+                EventStatus::Enabled if ctx.schema.is_replicated(&database.name) => "REPLICA_SIDE_DISABLED",
                 EventStatus::Enabled => "ENABLED",
                 EventStatus::Disabled => "DISABLED",
                 EventStatus::DisabledOnReplica => "REPLICA_SIDE_DISABLED",

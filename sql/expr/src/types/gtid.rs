@@ -112,6 +112,17 @@ impl GtidSet {
         self.0.get(&(source, String::new())).map_or(&[], Vec::as_slice)
     }
 
+    /// Returns each source and tag with its sorted, inclusive intervals.
+    pub fn iter(&self) -> impl Iterator<Item = (SourceId, &str, &[(u64, u64)])> {
+        self.0.iter().map(|((source, tag), intervals)| (*source, tag.as_str(), intervals.as_slice()))
+    }
+
+    /// Adds the untagged GTID `source:number`.
+    pub fn insert(&mut self, source: SourceId, number: u64) {
+        self.0.entry((source, String::new())).or_default().push((number, number));
+        *self = std::mem::take(self).normalized();
+    }
+
     /// Returns whether the set contains the untagged GTID `source:number`.
     #[must_use]
     pub fn contains(&self, source: SourceId, number: u64) -> bool {
@@ -322,6 +333,14 @@ mod tests {
 
     fn text(set: &GtidSet) -> String {
         set.to_string().replace(SOURCE, "S")
+    }
+
+    #[test]
+    fn inserted_gtid_closes_a_gap() {
+        let mut gtids = set("S:1-5:7");
+        let source = gtids.iter().next().unwrap().0;
+        gtids.insert(source, 6);
+        assert_eq!(text(&gtids), "S:1-7");
     }
 
     #[test]

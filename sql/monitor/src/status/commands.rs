@@ -1,8 +1,8 @@
 //! The `Com_*` counter of each kind of statement.
 
 use rutile_parser::ast::{
-    BinlogStatement, GroupAction, InsertSource, MaintenanceOp, ProgramKind, ShowTarget, Statement,
-    TableHandler, TableRef, Xa,
+    BinlogStatement, GroupAction, InsertSource, MaintenanceOp, ProgramKind, ReplicaStatement, ShowTarget,
+    Statement, TableHandler, TableRef, Xa,
 };
 
 use super::Counter::{self, *};
@@ -109,6 +109,16 @@ pub fn command_counter(statement: &Statement) -> Option<Counter> {
             BinlogStatement::PurgeBefore(_) => ComPurgeBeforeDate,
             BinlogStatement::Reset { .. } => ComReset,
         },
+        S::Replica(replica) => match **replica {
+            ReplicaStatement::ChangeSource(_) => ComChangeReplicationSource,
+            ReplicaStatement::ChangeFilter(_) => ComChangeReplFilter,
+            ReplicaStatement::Start => ComReplicaStart,
+            ReplicaStatement::Stop => ComReplicaStop,
+            ReplicaStatement::Reset => ComReset,
+            ReplicaStatement::Hold { .. } | ReplicaStatement::Release | ReplicaStatement::AllowWrites => {
+                return None;
+            }
+        },
         S::CreateUser(_) => ComCreateUser,
         S::AlterUser(_) => ComAlterUser,
         S::DropUser { .. } => ComDropUser,
@@ -163,7 +173,7 @@ fn show_counter(target: &ShowTarget) -> Option<Counter> {
         W::BinaryLogs => ComShowBinlogs,
         W::BinlogEvents { .. } => ComShowBinlogEvents,
         W::Replicas => ComShowReplicas,
-        W::ReplicaStatus => ComShowReplicaStatus,
+        W::ReplicaStatus { .. } => ComShowReplicaStatus,
         W::Profiles => ComShowProfiles,
         W::Profile => ComShowProfile,
         _ => return None,

@@ -31,14 +31,16 @@ macro_rules! counters {
 counters! {
     BytesReceived BytesSent ComAdminCommands ComAlterDb ComAlterEvent ComAlterFunction ComAlterProcedure
     ComAlterResourceGroup ComAlterTable ComAlterUser ComAlterUserDefaultRole ComAnalyze ComBegin ComCallProcedure
-    ComChangeDb ComCheck ComChecksum ComCommit ComCreateDb ComCreateEvent ComCreateFunction ComCreateIndex
+    ComChangeDb ComChangeReplFilter ComChangeReplicationSource
+    ComCheck ComChecksum ComCommit ComCreateDb ComCreateEvent ComCreateFunction ComCreateIndex
     ComCreateProcedure ComCreateResourceGroup ComCreateRole ComCreateSpatialReferenceSystem ComCreateTable
     ComCreateTrigger ComCreateUser ComCreateView ComDeallocSql ComDelete ComDeleteMulti ComDo ComDropDb ComDropEvent
     ComDropFunction ComDropIndex ComDropProcedure ComDropResourceGroup ComDropRole ComDropSpatialReferenceSystem
     ComDropTable ComDropTrigger ComDropUser ComDropView ComEmptyQuery ComExecuteSql ComFlush ComGetDiagnostics
     ComGrant ComGrantRoles ComHaClose ComHaOpen ComHaRead ComHelp ComInsert ComInsertSelect ComKill ComLoad
     ComLockTables ComOptimize ComPrepareSql ComPurge ComPurgeBeforeDate ComReleaseSavepoint ComRenameTable
-    ComRenameUser ComRepair ComReplace ComReplaceSelect ComReset ComResignal ComRevoke ComRevokeRoles ComRollback
+    ComRenameUser ComRepair ComReplace ComReplaceSelect ComReplicaStart ComReplicaStop
+    ComReset ComResignal ComRevoke ComRevokeRoles ComRollback
     ComRollbackToSavepoint ComSavepoint ComSelect ComSetOption ComSetPassword ComSetResourceGroup ComSetRole
     ComShowBinaryLogStatus ComShowBinlogEvents ComShowBinlogs ComShowCharsets ComShowCollations ComShowCreateDb
     ComShowCreateEvent ComShowCreateFunc ComShowCreateProc ComShowCreateTable ComShowCreateTrigger ComShowCreateUser

@@ -204,7 +204,12 @@ pub enum ShowTarget {
         limit: Option<(u64, u64)>,
     },
     Replicas,
-    ReplicaStatus,
+    ReplicaStatus {
+        /// `SHOW SLAVE STATUS`
+        has_old_names: bool,
+    },
+    /// `ADMIN SHOW REPLICA`
+    ReplicaJob,
     Profiles,
     Profile,
     /// `ADMIN SHOW DDL JOBS [n]`; `limit` is the number of finished jobs to list.

@@ -18,6 +18,7 @@ mod print;
 mod program;
 mod query;
 mod regions;
+mod replica;
 mod resolved_names;
 mod resource_group;
 mod table_handler;
@@ -38,6 +39,7 @@ pub use print::quote_name;
 pub use program::*;
 pub use query::*;
 pub use regions::*;
+pub use replica::*;
 pub use resource_group::*;
 pub use table_handler::*;
 pub use view::*;
@@ -178,6 +180,7 @@ pub enum Statement {
     Backup(Box<Backup>),
     Bind(BindingStatement),
     Binlog(Box<BinlogStatement>),
+    Replica(Box<ReplicaStatement>),
     Shutdown,
 
     CreateUser(CreateUser),
@@ -253,6 +256,7 @@ impl Statement {
             | S::SetPassword(_)
             | S::Flush { .. }
             | S::Binlog(_)
+            | S::Replica(_)
             | S::Analyze(_)
             | S::TableMaintenance { .. }
             | S::SplitTable(_)

@@ -173,7 +173,7 @@ impl Parser<'_> {
             "SLAVE" | "REPLICA" => match self.eat_any(&["STATUS", "HOSTS"]) {
                 Some("STATUS") => {
                     self.rest()?;
-                    ShowTarget::ReplicaStatus
+                    ShowTarget::ReplicaStatus { has_old_names: word == "SLAVE" }
                 }
                 Some(_) => ShowTarget::Replicas,
                 None => return Err(self.error()),

@@ -6,7 +6,7 @@ use rutile_error::Result;
 use super::cursor::Parser;
 use crate::ast::{
     Analyze, Begin, BinlogStatement, EndTransaction, FlushTarget, HistogramClause, Kill, MaintenanceOp,
-    PrepareSource, Query, Statement, TableLockType,
+    PrepareSource, Query, ReplicaStatement, Statement, TableLockType,
 };
 use crate::lexer::Tok;
 
@@ -128,9 +128,12 @@ impl Parser<'_> {
             "RESET" if self.next_is("PERSIST") => self.reset_persist(),
             "RESET" => self.reset_binary_logs(),
             "HANDLER" => self.table_handler(),
-            "INSTALL" | "UNINSTALL" | "CHANGE" | "STOP" | "BINLOG" | "CLONE" | "IMPORT" | "RESTART" => {
-                self.unsupported(word)
+            "CHANGE" => self.change_replication(),
+            "STOP" => {
+                self.bump();
+                self.start_or_stop_replica(ReplicaStatement::Stop)
             }
+            "INSTALL" | "UNINSTALL" | "BINLOG" | "CLONE" | "IMPORT" | "RESTART" => self.unsupported(word),
             _ => Err(self.error()),
         }
     }
@@ -143,7 +146,7 @@ impl Parser<'_> {
         }
         self.bump();
         if self.is_any(&["REPLICA", "SLAVE", "GROUP_REPLICATION"]) {
-            return self.unsupported("START REPLICA");
+            return self.start_or_stop_replica(ReplicaStatement::Start);
         }
         self.expect_kw("TRANSACTION")?;
         while self.is_any(&["READ", "WITH"]) {
@@ -298,12 +301,15 @@ impl Parser<'_> {
         Ok(Statement::ResetPersist { if_exists, name })
     }
 
-    /// `RESET [REPLICA,] {BINARY LOGS AND GTIDS | MASTER} [TO number]`
+    /// `RESET [REPLICA,] {BINARY LOGS AND GTIDS | MASTER} [TO number]`, `RESET REPLICA ALL`
     fn reset_binary_logs(&mut self) -> Result<Statement> {
         self.bump();
-        // `mysqladmin refresh` also resets the replica state, which Rutile does not have.
+        // `mysqladmin refresh` also resets the relay log, which Rutile does not have.
         if self.eat_any(&["REPLICA", "SLAVE"]).is_some() && !self.eat(Tok::Comma) {
-            return self.unsupported("RESET");
+            return match self.eat_kw("ALL") {
+                true => self.for_channel(ReplicaStatement::Reset),
+                false => self.unsupported("RESET REPLICA without ALL"),
+            };
         }
         match self.eat_any(&["BINARY", "MASTER"]) {
             Some("BINARY") => self.expect_kws(&["LOGS", "AND", "GTIDS"])?,

@@ -16,6 +16,7 @@ mod objects;
 pub mod partition;
 pub mod program;
 pub mod references;
+pub mod replica;
 pub mod resource_group;
 mod schema;
 mod shared;

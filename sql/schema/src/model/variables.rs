@@ -2,6 +2,8 @@
 
 use serde::{Deserialize, Serialize};
 
+use super::replica::ReplicaJob;
+
 /// The variable that the catalog itself interprets, because it is part of the meaning of the accounts. Only its stored value
 /// counts, and that is on while any account has a partial revoke.
 pub const PARTIAL_REVOKES: &str = "partial_revokes";
@@ -25,6 +27,9 @@ pub struct StoredVariables {
     pub active: Vec<StoredVariable>,
     /// The values of SET PERSIST_ONLY, which await the next start of a server.
     pub pending: Vec<StoredVariable>,
+    /// The replication job. Like the variables, it is a setting of this cluster, which no backup includes.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub replica: Option<ReplicaJob>,
 }
 
 impl StoredVariables {

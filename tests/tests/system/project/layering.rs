@@ -34,7 +34,7 @@ const LAYERS: &[(&str, &str)] = &[
         "auth backup base binlog catalog client ddl engine error executor expr monitor net parser planner",
     ),
     ("console", "auth backup base binlog catalog client engine error monitor net proto server"),
-    ("tools/import", "base expr monitor net parser"),
+    ("tools/import", "expr monitor net parser schema"),
     ("rutile", "backup base catalog client console engine import kv net pd proto server"),
 ];
 

@@ -107,7 +107,7 @@ pub(super) fn translate(sql: &mut Rewrite<'_>, head: &Head) {
 }
 
 /// Returns the clauses from a position on, and the partitioning that follows them without a comma.
-fn split(sql: &Rewrite<'_>, start: usize) -> (Vec<Span>, Span) {
+pub(super) fn split(sql: &Rewrite<'_>, start: usize) -> (Vec<Span>, Span) {
     let is_partitioning =
         |&at: &usize| sql.are(at, &["PARTITION", "BY"]) || sql.are(at, &["REMOVE", "PARTITIONING"]);
     let end = sql.outer(start..sql.end()).into_iter().find(is_partitioning).unwrap_or(sql.end());

@@ -6,6 +6,8 @@
 //!
 //! The session that runs the results must first run [`SESSION_SETUP`]. The settings of a binlog event are converted by
 //! [`sql_mode_names`] and [`collation_by_id`], and the values in its rows by [`PluginType`].
+//!
+//! [`strip_clauses`] makes the few edits that the statements in MySQL's own binlog need.
 
 mod accounts;
 mod alter;
@@ -15,6 +17,7 @@ pub(crate) mod dump;
 mod expressions;
 mod head;
 mod keys;
+mod mysql;
 mod programs;
 mod report;
 mod rewrite;
@@ -27,6 +30,7 @@ mod types;
 
 pub use self::collations::{collation, collation_by_id};
 pub use self::head::Subject;
+pub use self::mysql::{Ignored, strip_clauses};
 pub use self::report::Report;
 pub use self::rewrite::{Context, Note, Origin};
 pub use self::settings::{SESSION_SETUP, sql_mode_names};

@@ -1,9 +1,10 @@
 //! Parses administrative statements. This file covers ADMIN (DDL jobs, consistency checks), RECOVER TABLE and
-//! FLASHBACK TABLE. The submodules cover accounts, backups and plan bindings.
+//! FLASHBACK TABLE. The submodules cover accounts, backups, plan bindings and replication.
 
 pub(crate) mod account;
 pub(crate) mod backup;
 pub(crate) mod binding;
+mod replica;
 
 use super::cursor::Parser;
 use crate::ast::{Admin, JobAction, RecoverTable, Show, ShowTarget, Statement};
@@ -23,6 +24,12 @@ impl Parser<'_> {
     /// Parses an ADMIN statement.
     pub fn admin(&mut self) -> Result<Statement> {
         self.bump();
+        if let Some(statement) = self.admin_replica()? {
+            return Ok(statement);
+        }
+        if self.eat_kws(&["SHOW", "REPLICA"]) {
+            return Ok(Statement::Show(Show { target: ShowTarget::ReplicaJob, filter: None }));
+        }
         if self.eat_kw("SHOW") {
             self.expect_kws(&["DDL", "JOBS"])?;
             let limit = if self.is(Tok::Int) { Some(self.unsigned()?) } else { None };

@@ -1,0 +1,343 @@
+//! The host of the replication job: runs it on the assigned server, and reads its status on any.
+//!
+//! The job itself is a client of the MySQL protocol, which the binary supplies as a [`Replicator`]. Each
+//! attempt gets an epoch, and a port on the loopback interface that admits only a secret user name. The
+//! sessions on that port carry the epoch's [`Fence`].
+
+use std::net::{Ipv4Addr, SocketAddr};
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use futures::future::BoxFuture;
+use futures::{FutureExt, TryFutureExt};
+use parking_lot::Mutex;
+use rutile_base::clock;
+use rutile_catalog::meta::replica::{Fence, Progress, Record};
+use rutile_catalog::model::replica::{
+    Attempt, BinlogPosition, Checkpoint, Failure, Hold, HostFuture, ReplicaHost, ReplicaJob, ReplicaReport,
+    ReplicaState, ReplicaStatus, Replicator, StatementId,
+};
+use rutile_catalog::model::variables::StoredVariables;
+use rutile_catalog::model::{CatalogChange, InfoSchema};
+use rutile_catalog::{Catalog, ClusterTask};
+use rutile_client::{Snapshot, Timestamp};
+use rutile_error::panic::catch_panic;
+use rutile_error::{Error, Result};
+use serde::{Deserialize, Serialize};
+use tokio::net::{TcpListener, TcpStream};
+
+use crate::instance::Instance;
+use crate::instance::connection::ConnectionHandle;
+
+/// Interval between checks whether this server should run the job.
+const TICK: Duration = Duration::from_millis(250);
+const RETRY_DELAY: Duration = Duration::from_secs(1);
+const REPORT_INTERVAL: Duration = Duration::from_millis(500);
+/// Interval at which a report is stored even if it has not changed.
+const HEARTBEAT_MS: u64 = 2_000;
+/// Age from which a report no longer shows that the source answers.
+const REPORT_AGE_MS_MAX: u64 = 6_000;
+/// Duration of a hold that is not renewed.
+const HOLD_MS: u64 = 5_000;
+const NOTES_MAX: usize = 200;
+const NOTE_CHARS_MAX: usize = 500;
+
+/// Serves a connection to the private port of an attempt.
+pub type Acceptor = Box<dyn Fn(TcpStream, SocketAddr, Arc<Applier>) + Send + Sync>;
+
+/// The stored form of a report.
+#[derive(Clone, Default, Serialize, Deserialize)]
+struct StoredReport {
+    run: u64,
+    updated_ms: u64,
+    report: ReplicaReport,
+}
+
+/// The stored form of a hold.
+#[derive(Clone, Serialize, Deserialize)]
+struct StoredHold {
+    created_ms: u64,
+    hold: Hold,
+}
+
+/// The SQL server's side of one attempt.
+pub struct Applier {
+    instance: Arc<Instance>,
+    job: ReplicaJob,
+    pub(crate) fence: Arc<Fence>,
+    /// The user name that the private port admits.
+    user: String,
+    connections: Mutex<Vec<Weak<ConnectionHandle>>>,
+    report: Arc<Mutex<ReplicaReport>>,
+    notes: Mutex<Vec<String>>,
+}
+
+impl Applier {
+    /// Returns whether a client of the private port belongs to the attempt.
+    pub fn admits(&self, user: &str) -> bool {
+        let difference =
+            user.bytes().zip(self.user.bytes()).fold(0, |bits, (given, own)| bits | (given ^ own));
+        user.len() == self.user.len() && difference == 0
+    }
+
+    /// Registers a connection, to be closed when the attempt ends.
+    pub(crate) fn add_connection(&self, connection: &Arc<ConnectionHandle>) {
+        let mut connections = self.connections.lock();
+        connections.retain(|connection| connection.strong_count() > 0);
+        connections.push(Arc::downgrade(connection));
+    }
+
+    fn close_connections(&self) {
+        for connection in self.connections.lock().iter().filter_map(Weak::upgrade) {
+            // A schema job then continues, and the next attempt waits for it.
+            connection.mark_disconnected();
+            connection.kill();
+        }
+    }
+
+    /// Stores the report and the notes, if they differ from the `stored` report and number of notes or those
+    /// are old.
+    async fn publish(&self, stored: &mut (StoredReport, usize)) -> Result<()> {
+        let (client, run) = (&self.instance.client, self.job.run().unwrap_or_default());
+        let report = StoredReport { run, updated_ms: clock::now_ms(), report: self.report.lock().clone() };
+        let notes = Some(self.notes.lock().clone()).filter(|notes| notes.len() != stored.1);
+        if let Some(count) = notes.as_ref().map(Vec::len) {
+            Record::Notes.write(client, &self.job, notes).await?;
+            stored.1 = count;
+        }
+        if report.report != stored.0.report || report.updated_ms.abs_diff(stored.0.updated_ms) >= HEARTBEAT_MS
+        {
+            Record::Report.write(client, &self.job, Some(report.clone())).await?;
+            stored.0 = report;
+        }
+        Ok(())
+    }
+
+    async fn read_hold(&self) -> Result<Option<Hold>> {
+        let snapshot = self.instance.client.snapshot(Timestamp::MAX);
+        let stored: Option<StoredHold> = Record::Hold.read(&snapshot, &self.job).await?;
+        // The clock may have been set back.
+        Ok(stored
+            .filter(|stored| stored.created_ms.abs_diff(clock::now_ms()) < HOLD_MS)
+            .map(|stored| stored.hold))
+    }
+}
+
+impl ReplicaHost for Applier {
+    fn save(&self, checkpoint: Checkpoint) -> HostFuture<'_, ()> {
+        self.fence
+            .save(&self.instance.client, &self.job, checkpoint)
+            .map_err(|error| error.to_string())
+            .boxed()
+    }
+
+    fn advance(&self, position: BinlogPosition) -> HostFuture<'_, ()> {
+        self.fence.advance(&self.instance.client, position).map_err(|error| error.to_string()).boxed()
+    }
+
+    fn name_statement(&self, statement: Option<StatementId>) {
+        *self.fence.statement.lock() = statement;
+    }
+
+    fn hold(&self) -> HostFuture<'_, Option<Hold>> {
+        self.read_hold().map_err(|error| error.to_string()).boxed()
+    }
+
+    fn note(&self, text: String) {
+        let text: String = text.chars().take(NOTE_CHARS_MAX).collect();
+        let mut notes = self.notes.lock();
+        if notes.contains(&text) {
+            return;
+        }
+        tracing::warn!(note = text, "replication has skipped or translated something");
+        if notes.len() < NOTES_MAX {
+            notes.push(text);
+        } else if notes.len() == NOTES_MAX {
+            notes.push("further notes are only in the log of the SQL server that runs the job".to_owned());
+        }
+    }
+}
+
+/// Runs the job whenever it is started and assigned to this server, until the task is aborted.
+pub fn run(instance: Arc<Instance>, replicator: Replicator, acceptor: Acceptor) -> BoxFuture<'static, ()> {
+    Box::pin(async move {
+        loop {
+            tokio::time::sleep(TICK).await;
+            let job = instance.catalog.snapshot().replica_job().filter(|job| job.run().is_some()).cloned();
+            let Some(job) = job else { continue };
+            if should_run(&instance, &job).await != Some(true) {
+                continue;
+            }
+            if let Err(error) =
+                catch_panic("replication", attempt(&instance, job, replicator, &acceptor)).await
+            {
+                tracing::warn!(%error, "replication was interrupted; it resumes at its checkpoint");
+                tokio::time::sleep(RETRY_DELAY).await;
+            }
+        }
+    })
+}
+
+/// Returns whether this server should run the job, or `None` if the registry cannot be read.
+async fn should_run(instance: &Instance, job: &ReplicaJob) -> Option<bool> {
+    if instance.drain.closing.is_cancelled() || instance.catalog.snapshot().replica_job() != Some(job) {
+        return Some(false);
+    }
+    // A new attempt repeats the unfinished part of a copy or of a large transaction.
+    instance.catalog.is_assigned_undisputed(ClusterTask::Replication).await.ok()
+}
+
+/// Runs the job in a new epoch, until it fails or this server should no longer run it.
+async fn attempt(
+    instance: &Arc<Instance>,
+    job: ReplicaJob,
+    replicator: Replicator,
+    acceptor: &Acceptor,
+) -> Result<()> {
+    let client = &instance.client;
+    let no_port =
+        |error: std::io::Error| Error::internal(format!("cannot listen on the loopback interface: {error}"));
+    let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await.map_err(no_port)?;
+    let address = listener.local_addr().map_err(no_port)?;
+    let (fence, progress) = Fence::claim(client, &job).await?;
+    let snapshot = client.snapshot(client.timestamp().await?);
+    let state: String = Record::State.read(&snapshot, &job).await?.unwrap_or_default();
+    let notes: Vec<String> = Record::Notes.read(&snapshot, &job).await?.unwrap_or_default();
+    let report = ReplicaReport { source: None, lag_s: None, ..read_report(&snapshot, &job).await? };
+    let mut stored = (StoredReport::default(), notes.len());
+    let applier = Arc::new(Applier {
+        instance: Arc::clone(instance),
+        job: job.clone(),
+        fence: Arc::new(fence),
+        user: hex::encode(rand::random::<[u8; 16]>()),
+        connections: Mutex::default(),
+        report: Arc::new(Mutex::new(report)),
+        notes: Mutex::new(notes),
+    });
+    let inputs = Attempt {
+        job: job.clone(),
+        checkpoint: Checkpoint { position: progress.position, is_copied: progress.is_copied, state },
+        applied_statement: progress.statement,
+        address,
+        user: applier.user.clone(),
+        report: Arc::clone(&applier.report),
+    };
+    let running = replicator(inputs, Arc::clone(&applier) as Arc<dyn ReplicaHost>);
+    let accepting = async {
+        loop {
+            match listener.accept().await {
+                Ok((stream, peer)) => acceptor(stream, peer, Arc::clone(&applier)),
+                Err(_) => tokio::time::sleep(TICK).await,
+            }
+        }
+    };
+    let reporting = async {
+        while should_run(instance, &job).await != Some(false) {
+            if let Err(error) = applier.publish(&mut stored).await {
+                tracing::debug!(%error, "cannot store the replication status");
+            }
+            tokio::time::sleep(REPORT_INTERVAL).await;
+        }
+    };
+    let failure = tokio::select! {
+        ended = catch_panic("replication", running.map(Ok)) => {
+            Some(ended.unwrap_or_else(|panic| Failure { message: panic.to_string(), is_final: true }))
+        }
+        () = accepting => None,
+        () = reporting => None,
+    };
+    applier.close_connections();
+    let Some(Failure { message, is_final }) = failure else { return Ok(()) };
+    // An attempt that has been deposed may have mistaken the work of its successor for a divergence.
+    applier.fence.resign(client).await?;
+    {
+        let mut report = applier.report.lock();
+        (report.source, report.lag_s, report.error) = (None, None, Some(message.clone()));
+    }
+    applier.publish(&mut stored).await?;
+    if !is_final {
+        return Err(Error::internal(message));
+    }
+    tracing::error!(error = message, "replication has stopped");
+    change_job(&instance.catalog, |current, _, _| {
+        if let Some(current) = current.as_mut().filter(|current| **current == job) {
+            current.state = ReplicaState::Failed { error: message.clone() };
+        }
+        Ok(())
+    })
+    .await
+}
+
+/// Changes the job's definition, and waits until all servers have loaded the change. `change` also gets the
+/// schema and the new revision, and may run several times.
+///
+/// # Errors
+///
+/// Returns the error of `change`, or fails if the catalog change cannot be committed.
+pub(crate) async fn change_job(
+    catalog: &Catalog,
+    mut change: impl FnMut(&mut Option<ReplicaJob>, &InfoSchema, u64) -> Result<()> + Send,
+) -> Result<()> {
+    let changed = catalog.change_and_sync(|schema| {
+        let mut variables = StoredVariables::clone(schema.variables());
+        variables.revision += 1;
+        change(&mut variables.replica, schema, variables.revision)?;
+        if variables.replica.as_ref() == schema.replica_job() {
+            return Ok(Vec::new());
+        }
+        Ok(vec![CatalogChange::PutVariables(Arc::new(variables))])
+    });
+    changed.await
+}
+
+/// Places, renews or, for `None`, ends the hold on the job.
+///
+/// # Errors
+///
+/// Fails if there is no job, or the record cannot be written.
+pub(crate) async fn set_hold(instance: &Instance, hold: Option<Hold>) -> Result<()> {
+    let job = instance.catalog.snapshot().replica_job().cloned().ok_or(Error::NotAReplica)?;
+    let stored = hold.map(|hold| StoredHold { created_ms: clock::now_ms(), hold });
+    Record::Hold.write(&instance.client, &job, stored).await
+}
+
+/// Reads the report, without what is no longer true.
+async fn read_report(snapshot: &Snapshot, job: &ReplicaJob) -> Result<ReplicaReport> {
+    let stored: Option<StoredReport> = Record::Report.read(snapshot, job).await?;
+    let StoredReport { run, updated_ms, mut report } = stored.unwrap_or_default();
+    let is_current = job.run() == Some(run);
+    if !is_current {
+        report.error = None;
+    }
+    if !is_current || clock::now_ms() > updated_ms + REPORT_AGE_MS_MAX {
+        (report.source, report.lag_s) = (None, None);
+    }
+    Ok(report)
+}
+
+/// Reads the status of the job, if there is one, as of `ts` or else now.
+///
+/// # Errors
+///
+/// Fails if its records cannot be read.
+pub fn status(instance: &Instance, ts: Option<Timestamp>) -> BoxFuture<'_, Result<Option<ReplicaStatus>>> {
+    Box::pin(async move {
+        let Some(job) = instance.catalog.snapshot().replica_job().cloned() else { return Ok(None) };
+        let ts = match ts {
+            Some(ts) => ts,
+            None => instance.client.timestamp().await?,
+        };
+        let snapshot = instance.client.snapshot(ts);
+        let Progress { position, is_copied, .. } = Progress::read(&snapshot, &job).await?;
+        let report = read_report(&snapshot, &job).await?;
+        let notes: Vec<String> = Record::Notes.read(&snapshot, &job).await?.unwrap_or_default();
+        Ok(Some(ReplicaStatus {
+            settings: job.settings,
+            state: job.state,
+            position,
+            is_copied,
+            report,
+            notes,
+        }))
+    })
+}
