@@ -15,6 +15,7 @@ mod commands;
 pub mod control;
 pub mod definitions;
 mod job;
+pub mod log;
 pub mod paired;
 pub mod schema;
 pub mod scope;
