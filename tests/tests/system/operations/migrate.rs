@@ -10,26 +10,26 @@ use super::machines::{MariaDb, MySql, Shell, expect_contains, expect_failure, so
 const PASSWORD: &str = "never-shown";
 
 /// Creates the account that a migration needs, which has neither SUPER nor RELOAD.
-fn create_mover(port: u16) -> Result<()> {
+pub(super) fn create_mover(port: u16) -> Result<()> {
     let privileges = "SELECT, SHOW VIEW, TRIGGER, EVENT, LOCK TABLES, REPLICATION SLAVE, REPLICATION CLIENT";
     sql(port, &format!("CREATE USER mover IDENTIFIED BY '{PASSWORD}'; GRANT {privileges} ON *.* TO mover"))
         .map(drop)
 }
 
-fn start_mariadb(shell: &Shell) -> Result<MariaDb> {
+pub(super) fn start_mariadb(shell: &Shell) -> Result<MariaDb> {
     let server = MariaDb::start(shell, "--log-bin=log --binlog-format=ROW")?;
     sql(server.port, "DROP USER IF EXISTS ''@localhost")?;
     Ok(server)
 }
 
 /// Runs `rutile migrate` on a cluster, and returns all that it prints.
-fn migrate(shell: &Shell, port: u16, arguments: &str) -> Result<String> {
+pub(super) fn migrate(shell: &Shell, port: u16, arguments: &str) -> Result<String> {
     let command = format!("timeout 120 rutile migrate {arguments} --server 127.0.0.1:{port}");
     shell.run(&format!("RUTILE_SOURCE_PASSWORD={PASSWORD} {command} 2>&1"))
 }
 
 /// Returns the arguments that start a job for a database.
-fn start_arguments(from: u16, database: &str) -> String {
+pub(super) fn start_arguments(from: u16, database: &str) -> String {
     format!(
         "start --source mysql://mover@127.0.0.1:{from}/{database} --range-rows 300 --ignore-lower-case-table-names"
     )

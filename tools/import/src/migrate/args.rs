@@ -17,6 +17,8 @@ pub enum MigrateCommand {
     Start(MigrateStartArgs),
     /// Show the job's progress, its lag, and what it has skipped or translated.
     Status(MigrateStatusArgs),
+    /// Compare the data of the source and the cluster, and name the rows that differ.
+    Verify(super::verify::VerifyArgs),
     /// Stop the job. The copy stays read-only.
     Stop(ServerArgs),
     /// Open the copy for writes because the source is gone, and report the last transaction applied.

@@ -35,6 +35,7 @@ pub async fn run(command: &MigrateCommand) -> Result<()> {
     match command {
         MigrateCommand::Start(args) => start(args).await,
         MigrateCommand::Status(args) => status(args).await,
+        MigrateCommand::Verify(args) => super::verify::run(args).await,
         MigrateCommand::Promote(args) => promote(args).await,
         MigrateCommand::Stop(args) => {
             let control = JobControl::new(args)?;

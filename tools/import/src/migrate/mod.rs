@@ -21,6 +21,7 @@ pub mod schema;
 pub mod scope;
 pub mod snapshot;
 pub mod source;
+pub mod verify;
 
 pub use self::commands::{follow, run};
 pub use self::job::replicate;

@@ -38,7 +38,7 @@ const TABLE_MAPS_MAX: usize = 4096;
 pub const BEGINNING: u64 = 0;
 
 /// The types of events. The library does not know MariaDB's, nor the newer ones of MySQL.
-mod kind {
+pub mod kind {
     pub const QUERY: u8 = 2;
     pub const ROTATE: u8 = 4;
     pub const FORMAT_DESCRIPTION: u8 = 15;
@@ -518,7 +518,7 @@ impl Reader {
 }
 
 /// Returns the id with which a table map and its row events begin.
-fn table_id(event: &Event) -> u64 {
+pub fn table_id(event: &Event) -> u64 {
     event.data().iter().take(6).rev().fold(0, |id, byte| (id << 8) | u64::from(*byte))
 }
 

@@ -6,14 +6,14 @@
 mod accounts;
 mod apply;
 mod batch;
-mod binlog;
+pub(super) mod binlog;
 mod context;
 mod copy;
 mod ddl;
 mod progress;
 mod ranges;
-mod rows;
-mod statement;
+pub(super) mod rows;
+pub(super) mod statement;
 
 use std::pin::Pin;
 use std::sync::Arc;
