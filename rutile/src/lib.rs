@@ -16,6 +16,7 @@ pub mod local_pd;
 pub mod local_transport;
 pub mod logging;
 pub mod memory;
+pub mod migrate;
 pub mod node;
 pub mod playground;
 pub mod ports;
@@ -44,9 +45,7 @@ pub fn run(cli: Cli, runtime: &tokio::runtime::Runtime) -> Result<()> {
             Some(Command::Sql(args)) => processes::sql(&args).await,
             Some(Command::Ctl(args)) => ctl::run(&args).await,
             Some(Command::Import(args)) => rutile_import::run(&args).await.map_err(Into::into),
-            Some(Command::Migrate(command)) => {
-                rutile_import::migrate::run(&command).await.map_err(Into::into)
-            }
+            Some(Command::Migrate(command)) => migrate::run(&command).await,
             Some(Command::Export(args)) => backup::export(&args).await,
             Some(Command::Backup(args)) => backup::back_up(&args).await,
             Some(Command::Restore(args)) => backup::restore(&args).await,

@@ -7,7 +7,7 @@ use rutile_tests::wait::wait_until;
 
 use super::machines::{MariaDb, MySql, Shell, expect_contains, expect_failure, source, sql};
 
-const PASSWORD: &str = "never-shown";
+pub(super) const PASSWORD: &str = "never-shown";
 
 /// Creates the account that a migration needs, which has neither SUPER nor RELOAD.
 pub(super) fn create_mover(port: u16) -> Result<()> {

@@ -11,6 +11,7 @@ mod late_commit;
 pub(crate) mod machines;
 mod maintenance;
 mod migrate;
+mod migrate_check;
 mod migrate_verify;
 mod name_case;
 mod port_fuzz;

@@ -13,6 +13,8 @@ use crate::remote::read_secret;
 /// The steps of a migration.
 #[derive(Debug, Clone, Subcommand)]
 pub enum MigrateCommand {
+    /// Try a server's definitions, accounts and statements on a temporary Rutile, and report what would fail.
+    Check(super::check::CheckArgs),
     /// Start or resume the job that copies a server and follows it, and wait until it has caught up.
     Start(MigrateStartArgs),
     /// Show the job's progress, its lag, and what it has skipped or translated.

@@ -10,6 +10,7 @@ use tokio::io::AsyncReadExt;
 use tokio::net::TcpStream;
 
 use super::args::{MigrateCommand, MigrateStartArgs, MigrateStatusArgs, PromoteArgs, SourceArgs};
+use super::check::Check;
 use super::control::{Counter, JobControl, no_job, not_running};
 use super::scope::Scope;
 use super::source::text;
@@ -30,9 +31,10 @@ const NOTICE_TIME: Duration = Duration::from_secs(5);
 const DRAIN_STALL_MAX: Duration = Duration::from_secs(15);
 const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Runs a command.
-pub async fn run(command: &MigrateCommand) -> Result<()> {
+/// Runs a command. `rehearse` must run a check on a temporary server.
+pub async fn run(command: &MigrateCommand, rehearse: impl AsyncFnOnce(Check) -> Result<()>) -> Result<()> {
     match command {
+        MigrateCommand::Check(args) => rehearse(Check::open(args).await?).await,
         MigrateCommand::Start(args) => start(args).await,
         MigrateCommand::Status(args) => status(args).await,
         MigrateCommand::Verify(args) => super::verify::run(args).await,

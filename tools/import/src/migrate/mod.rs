@@ -11,6 +11,7 @@
 
 pub mod accounts;
 pub mod args;
+pub mod check;
 mod commands;
 pub mod control;
 pub mod definitions;

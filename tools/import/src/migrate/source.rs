@@ -30,7 +30,7 @@ const SESSION_VARIABLES: [(&str, &str); 6] = [
     ("sql_quote_show_create", "ON"),
 ];
 /// Required values of the source's variables, where it has them.
-const REQUIRED_VARIABLES: [(&str, &str); 7] = [
+pub const REQUIRED_VARIABLES: [(&str, &str); 7] = [
     ("rutile_binlog", "ON"),
     ("log_bin", "ON"),
     ("binlog_format", "ROW"),
