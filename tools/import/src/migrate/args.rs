@@ -21,6 +21,8 @@ pub enum MigrateCommand {
     Status(MigrateStatusArgs),
     /// Compare the data of the source and the cluster, and name the rows that differ.
     Verify(super::verify::VerifyArgs),
+    /// Run the reads of a query log on both sides, and compare their answers and latency.
+    Replay(super::replay::ReplayArgs),
     /// Stop the job. The copy stays read-only.
     Stop(ServerArgs),
     /// Open the copy for writes because the source is gone, and report the last transaction applied.

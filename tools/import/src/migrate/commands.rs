@@ -38,6 +38,7 @@ pub async fn run(command: &MigrateCommand, rehearse: impl AsyncFnOnce(Check) -> 
         MigrateCommand::Start(args) => start(args).await,
         MigrateCommand::Status(args) => status(args).await,
         MigrateCommand::Verify(args) => super::verify::run(args).await,
+        MigrateCommand::Replay(args) => super::replay::run(args).await,
         MigrateCommand::Promote(args) => promote(args).await,
         MigrateCommand::Stop(args) => {
             let control = JobControl::new(args)?;

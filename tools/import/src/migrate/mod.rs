@@ -18,6 +18,7 @@ pub mod definitions;
 mod job;
 pub mod log;
 pub mod paired;
+pub mod replay;
 pub mod schema;
 pub mod scope;
 pub mod snapshot;
