@@ -37,6 +37,7 @@ fi
 
 "$(dirname "$0")/rocksdb.sh"
 [ "${1:-}" = run ] || "$(dirname "$0")/mysql.sh" install
+[ "${1:-}" = run ] || RUTILE_MYSQL_VERSION=5.7.20 "$(dirname "$0")/mysql.sh" install
 
 requirements="$(dirname "$0")/../tests/clients/python/requirements.txt"
 stamp="$venv/.requirements"

@@ -21,6 +21,7 @@ lacks=()
 "${RUTILE_VENV:-$HOME/.cache/rutile/venv}/bin/python" -c 'import duckdb' 2>/dev/null || lacks+=(duckdb)
 command -v go >/dev/null || lacks+=(go)
 scripts/mysql.sh is-installed || lacks+=(mysql)
+RUTILE_MYSQL_VERSION=5.7.20 scripts/mysql.sh is-installed || lacks+=(mysql57)
 unshare --net true 2>/dev/null || lacks+=(namespaces)
 unshare --mount mount -t tmpfs tmpfs /tmp 2>/dev/null || lacks+=(mounts)
 export RUTILE_TEST_LACKS=${lacks[*]}

@@ -439,6 +439,8 @@ pub const VARIABLES: &[Variable] = &[
     // Pushes filters, aggregation and sorting down to the stores. If off, all rows are sent to the SQL
     // server.
     both("rutile_coprocessor", Bool, "ON"),
+    // The record of `rutile migrate cutover`, as JSON.
+    global("rutile_cutover", Text, ""),
     // The number of cores that a large join or aggregation keeps busy in the SQL server, or 0 for all.
     both("rutile_executor_concurrency", UInt(0, 256), "0"),
     // Turns fast paths off, so that tests can compare them with the general paths.

@@ -78,6 +78,10 @@ const WITHOUT_EFFECT: &[(&str, &str)] = &[
          show_gipk_in_create_table_and_information_schema show_old_temporals sql_warnings \
          terminology_use_previous",
     ),
+    (
+        "The server only stores it, as the record of [`rutile migrate cutover`](../migrating-from-mysql.md)",
+        "rutile_cutover",
+    ),
 ];
 
 const INTRODUCTION: &str = "\

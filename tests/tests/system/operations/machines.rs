@@ -95,7 +95,9 @@ impl MariaDb {
     /// Starts a server with additional command-line options, and waits until it accepts connections.
     pub fn start(shell: &Shell, options: &str) -> Result<MariaDb> {
         let [port] = ports::free()?;
-        let common = "--no-defaults --user=$(id -un) --datadir=$PWD/maria --innodb-log-file-size=8M";
+        // A starting server deletes all temporary tables in its `tmpdir`, even those of other servers.
+        let common =
+            "--no-defaults --user=$(id -un) --datadir=$PWD/maria --tmpdir=$PWD --innodb-log-file-size=8M";
         shell.run(&format!("mariadb-install-db {common} --auth-root-authentication-method=normal"))?;
         let server = shell.spawn(&format!(
             "mariadbd {common} --socket=$PWD/sock --bind-address=127.0.0.1 --port={port} {options} 2>maria.log"
@@ -114,10 +116,16 @@ pub struct MySql {
 impl MySql {
     /// Starts a server with additional command-line options, and waits until it accepts connections.
     pub fn start(shell: &Shell, options: &str) -> Result<MySql> {
-        let ([port], script) = (ports::free()?, source("scripts/mysql.sh"));
-        let script = script.display();
-        shell.run(&format!("'{script}' initialize \"$PWD/mysql\""))?;
-        let server = shell.spawn(&format!("'{script}' serve \"$PWD/mysql\" {port} {options}"))?;
+        MySql::start_release(shell, None, options)
+    }
+
+    /// Starts another installed release, if one is given.
+    pub fn start_release(shell: &Shell, release: Option<&str>, options: &str) -> Result<MySql> {
+        let [port] = ports::free()?;
+        let setting = release.map(|release| format!("RUTILE_MYSQL_VERSION={release}")).unwrap_or_default();
+        let script = format!("env {setting} '{}'", source("scripts/mysql.sh").display());
+        shell.run(&format!("{script} initialize \"$PWD/mysql\""))?;
+        let server = shell.spawn(&format!("{script} serve \"$PWD/mysql\" {port} {options}"))?;
         wait_until("MySQL is up", || sql(port, "DO 1").map(|_| true))?;
         Ok(MySql { port, _server: server })
     }

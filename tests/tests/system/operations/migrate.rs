@@ -35,7 +35,7 @@ pub(super) fn start_arguments(from: u16, database: &str) -> String {
     )
 }
 
-fn wait_until_equal(from: u16, to: u16, query: &str) -> Result<()> {
+pub fn wait_until_equal(from: u16, to: u16, query: &str) -> Result<()> {
     wait_until(&format!("both sides agree on {query}"), || Ok(sql(from, query)? == sql(to, query)?))
 }
 

@@ -12,6 +12,7 @@ pub(crate) mod machines;
 mod maintenance;
 mod migrate;
 mod migrate_check;
+mod migrate_cutover;
 mod migrate_replay;
 mod migrate_verify;
 mod name_case;

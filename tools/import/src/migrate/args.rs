@@ -25,6 +25,8 @@ pub enum MigrateCommand {
     Replay(super::replay::ReplayArgs),
     /// Stop the job. The copy stays read-only.
     Stop(ServerArgs),
+    /// Move the writes to the cluster and make the source follow it, or with --back, the reverse.
+    Cutover(CutoverArgs),
     /// Open the copy for writes because the source is gone, and report the last transaction applied.
     Promote(PromoteArgs),
     /// Delete the job, and leave the copied databases writable as they are.
@@ -114,9 +116,44 @@ pub struct MigrateStatusArgs {
     /// The cluster that runs the job.
     #[command(flatten)]
     pub to: ServerArgs,
+    /// The source, for finding writes on the old side of a cutover.
+    #[command(flatten)]
+    pub from: SourceArgs,
     /// Print JSON.
     #[arg(long)]
     pub json: bool,
+}
+
+/// Options of `rutile migrate cutover`.
+#[derive(Debug, Clone, Args)]
+pub struct CutoverArgs {
+    /// The server that the job follows, or has followed.
+    #[command(flatten)]
+    pub from: SourceArgs,
+    /// The cluster.
+    #[command(flatten)]
+    pub to: ServerArgs,
+    /// Move the writes from the cluster back to the source.
+    #[arg(long)]
+    pub back: bool,
+    /// Give up an unfinished cutover, and reopen the side that had the writes.
+    #[arg(long)]
+    pub abort: bool,
+    /// The address at which the source reaches the cluster. Defaults to --server.
+    #[arg(long, value_name = "HOST:PORT")]
+    pub advertise: Option<String>,
+    /// Do not make the old side follow the new one. It cannot take over again.
+    #[arg(long)]
+    pub no_way_back: bool,
+    /// Do not ask. Without this and without a terminal, the command only shows its plan.
+    #[arg(long, short)]
+    pub yes: bool,
+    /// Wait for statements that must be run by hand, instead of exiting. This is the default on a terminal.
+    #[arg(long)]
+    pub wait: bool,
+    /// Number of connections that compare rows.
+    #[arg(long, default_value_t = 4, value_name = "N")]
+    pub jobs: usize,
 }
 
 /// Options of `rutile migrate promote`.

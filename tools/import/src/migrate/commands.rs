@@ -12,6 +12,7 @@ use tokio::net::TcpStream;
 use super::args::{MigrateCommand, MigrateStartArgs, MigrateStatusArgs, PromoteArgs, SourceArgs};
 use super::check::Check;
 use super::control::{Counter, JobControl, no_job, not_running};
+use super::cutover;
 use super::scope::Scope;
 use super::source::text;
 use crate::args::ImportArgs;
@@ -39,6 +40,7 @@ pub async fn run(command: &MigrateCommand, rehearse: impl AsyncFnOnce(Check) -> 
         MigrateCommand::Status(args) => status(args).await,
         MigrateCommand::Verify(args) => super::verify::run(args).await,
         MigrateCommand::Replay(args) => super::replay::run(args).await,
+        MigrateCommand::Cutover(args) => cutover::run(args).await,
         MigrateCommand::Promote(args) => promote(args).await,
         MigrateCommand::Stop(args) => {
             let control = JobControl::new(args)?;
@@ -102,7 +104,10 @@ fn describe(status: &ReplicaStatus) -> String {
 }
 
 async fn status(args: &MigrateStatusArgs) -> Result<()> {
-    let status = JobControl::new(&args.to)?.job().await?;
+    let Some(status) = JobControl::new(&args.to)?.status().await? else {
+        let has_moved = !args.json && cutover::status(&args.to, &args.from).await?;
+        return if has_moved { Ok(()) } else { Err(no_job()) };
+    };
     if args.json {
         say(&serde_json::to_string_pretty(&status).map_err(|error| Error::Import(error.to_string()))?);
         return Ok(());
@@ -111,11 +116,12 @@ async fn status(args: &MigrateStatusArgs) -> Result<()> {
     for note in &status.notes {
         say(note);
     }
-    Ok(())
+    cutover::status(&args.to, &args.from).await.map(drop)
 }
 
 async fn start(args: &MigrateStartArgs) -> Result<()> {
     let control = JobControl::new(&args.to)?;
+    cutover::check_job_may_start(&args.to).await?;
     let existing = control.status().await?;
     if existing.is_none() && args.from.source.is_none() {
         return Err(Error::Config("the cluster has no replication job; give --source".to_owned()));

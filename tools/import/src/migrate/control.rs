@@ -70,24 +70,10 @@ impl JobControl {
         password: Option<&str>,
         position: Option<&BinlogPosition>,
     ) -> Result<()> {
-        let databases: Vec<String> = settings.databases.iter().map(|name| quoted(name)).collect();
-        self.run(&format!("CHANGE REPLICATION FILTER REPLICATE_DO_DB = ({})", databases.join(", "))).await?;
-        let mut options = vec![
-            format!("SOURCE_HOST = {}", literal(&settings.hosts)),
-            format!("SOURCE_PORT = {}", settings.port),
-            format!("SOURCE_USER = {}", literal(&settings.user)),
-            format!("SOURCE_SSL = {}", u8::from(settings.uses_tls)),
-            format!("SOURCE_SSL_CA = {}", literal(&settings.tls_ca)),
-            format!("SOURCE_SSL_VERIFY_SERVER_CERT = {}", u8::from(settings.verifies_host)),
-            format!("COPY_THREADS = {}", settings.copy_threads),
-            format!("COPY_RANGE_ROWS = {}", settings.copy_range_rows),
-            format!("COPY_ACCOUNTS = {}", u8::from(settings.copies_accounts)),
-            format!("IGNORE_LOWER_CASE_TABLE_NAMES = {}", u8::from(settings.ignores_name_case)),
-        ];
-        options
-            .extend(position.map(|position| format!("SOURCE_GTID_SET = {}", literal(&position.to_string()))));
-        options.extend(password.map(|password| format!("SOURCE_PASSWORD = {}", literal(password))));
-        self.run(&format!("CHANGE REPLICATION SOURCE TO {}", options.join(", "))).await
+        for statement in configuration(settings, password, position) {
+            self.run(&statement).await?;
+        }
+        Ok(())
     }
 
     /// Starts the job. Its databases are read-only when this returns.
@@ -123,6 +109,31 @@ impl JobControl {
             tokio::time::sleep(POSITION_INTERVAL).await;
         }
     }
+}
+
+/// Returns the statements of [`JobControl::configure`].
+pub fn configuration(
+    settings: &ReplicaSettings,
+    password: Option<&str>,
+    position: Option<&BinlogPosition>,
+) -> [String; 2] {
+    let databases: Vec<String> = settings.databases.iter().map(|name| quoted(name)).collect();
+    let filter = format!("CHANGE REPLICATION FILTER REPLICATE_DO_DB = ({})", databases.join(", "));
+    let mut options = vec![
+        format!("SOURCE_HOST = {}", literal(&settings.hosts)),
+        format!("SOURCE_PORT = {}", settings.port),
+        format!("SOURCE_USER = {}", literal(&settings.user)),
+        format!("SOURCE_SSL = {}", u8::from(settings.uses_tls)),
+        format!("SOURCE_SSL_CA = {}", literal(&settings.tls_ca)),
+        format!("SOURCE_SSL_VERIFY_SERVER_CERT = {}", u8::from(settings.verifies_host)),
+        format!("COPY_THREADS = {}", settings.copy_threads),
+        format!("COPY_RANGE_ROWS = {}", settings.copy_range_rows),
+        format!("COPY_ACCOUNTS = {}", u8::from(settings.copies_accounts)),
+        format!("IGNORE_LOWER_CASE_TABLE_NAMES = {}", u8::from(settings.ignores_name_case)),
+    ];
+    options.extend(position.map(|position| format!("SOURCE_GTID_SET = {}", literal(&position.to_string()))));
+    options.extend(password.map(|password| format!("SOURCE_PASSWORD = {}", literal(password))));
+    [filter, format!("CHANGE REPLICATION SOURCE TO {}", options.join(", "))]
 }
 
 /// Reads the status of the job, if there is one. Inside a transaction, its position is that of the snapshot.

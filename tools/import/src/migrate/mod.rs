@@ -14,6 +14,7 @@ pub mod args;
 pub mod check;
 mod commands;
 pub mod control;
+mod cutover;
 pub mod definitions;
 mod job;
 pub mod log;

@@ -45,6 +45,8 @@ pub struct Migration {
     pub control: JobControl,
     pub source: Source,
     pub scope: Scope,
+    /// The source follows the cluster, which has no job. Snapshots then match only while both sides are idle.
+    pub is_reversed: bool,
 }
 
 impl Migration {
@@ -64,7 +66,7 @@ impl Migration {
         let mut conn = control.connect().await?;
         let copy_case: Option<u64> = conn.query_first("SELECT @@lower_case_table_names").await?;
         let scope = Scope::new(&settings, source.name_case(), copy_case.unwrap_or_default())?;
-        Ok(Migration { control, source, scope })
+        Ok(Migration { control, source, scope, is_reversed: false })
     }
 
     /// Takes snapshots on up to `count` pairs of connections, and at least one. It waits for the job to catch
@@ -75,6 +77,14 @@ impl Migration {
             let mut conn = self.control.connect().await?;
             conn.query_drop(REPEATABLE_READ).await?;
             copy.push(conn);
+        }
+        if self.is_reversed {
+            let Snapshot { conns, position } = Snapshot::take(&self.source, &self.scope, count).await?;
+            copy.truncate(conns.len());
+            for conn in &mut copy {
+                conn.query_drop(BEGIN_SNAPSHOT).await?;
+            }
+            return Ok(PairedSnapshots { source: conns, copy, position });
         }
         holder.query_drop(TAKE_TURN).await?;
         for _ in 0..TRIES_MAX {
