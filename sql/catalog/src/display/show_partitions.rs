@@ -45,13 +45,20 @@ pub fn clause(table: &TableInfo) -> String {
     if partitioning.declaration == PartitionDeclaration::Explicit {
         let with_subs =
             partitioning.sub.is_some() && partitioning.sub_declaration == PartitionDeclaration::Explicit;
+        // Once a partition names the default tablespace, MySQL shows it for the others too.
+        let tablespace = partitioning
+            .partitions
+            .iter()
+            .flat_map(|info| std::iter::once(info).chain(&info.subpartitions))
+            .filter_map(|info| info.option("TABLESPACE"))
+            .find(|name| *name == "innodb_file_per_table");
         let definition = |info: &PartitionInfo| {
             let mut sql = format!("PARTITION {}{}", name(&info.name), values(&info.values, by_columns));
             if !with_subs {
-                return sql + &options(info, None, table);
+                return sql + &options(info, None, tablespace, table);
             }
             let sub = |sub: &PartitionInfo| {
-                format!("SUBPARTITION {}{}", name(&sub.name), options(sub, Some(info), table))
+                format!("SUBPARTITION {}{}", name(&sub.name), options(sub, Some(info), tablespace, table))
             };
             let subs: Vec<String> = info.subpartitions.iter().map(sub).collect();
             let _ = write!(sql, "\n ({})", subs.join(",\n  "));
@@ -140,11 +147,18 @@ fn list(values: &[PartitionValue]) -> String {
     values.iter().map(value).collect::<Vec<_>>().join(",")
 }
 
-/// Formats the options of a partition. A subpartition inherits those of its `parent`.
-fn options(info: &PartitionInfo, parent: Option<&PartitionInfo>, table: &TableInfo) -> String {
+/// Formats the options of a partition. A subpartition inherits those of its `parent`. `tablespace` is shown if
+/// neither names one.
+fn options(
+    info: &PartitionInfo,
+    parent: Option<&PartitionInfo>,
+    tablespace: Option<&str>,
+    table: &TableInfo,
+) -> String {
     let mut sql = String::new();
     for option in OPTIONS {
-        if let Some(value) = info.option(option).or_else(|| parent?.option(option)) {
+        let default = tablespace.filter(|_| option == "TABLESPACE");
+        if let Some(value) = info.option(option).or_else(|| parent?.option(option)).or(default) {
             let value = match option {
                 "TABLESPACE" => quote_name(value),
                 "NODEGROUP" | "MAX_ROWS" | "MIN_ROWS" => value.to_owned(),
