@@ -595,6 +595,13 @@ fn requested_collation(
     actions: &[AlterAction],
     ctx: &StatementContext,
 ) -> Result<Option<Collation>> {
+    let defaults = types::DefaultCollations::new(table.collation, &ctx.eval);
+    // MySQL checks each CONVERT TO by itself before it compares the clauses.
+    for action in actions {
+        if let AlterAction::ConvertCharset { charset, collate } = action {
+            types::resolve_collation(Some(charset), collate.as_deref(), defaults)?;
+        }
+    }
     check_charsets_agree(actions)?;
     let (mut charset, mut collate) = (None, None);
     for option in options_of(actions) {
@@ -604,7 +611,6 @@ fn requested_collation(
             _ => {}
         }
     }
-    let defaults = types::DefaultCollations::new(table.collation, &ctx.eval);
     let collation =
         charset.or(collate).map(|_| types::resolve_collation(charset, collate, defaults)).transpose()?;
     let converts = actions.iter().rposition(|action| matches!(action, AlterAction::ConvertCharset { .. }));

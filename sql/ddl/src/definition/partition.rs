@@ -20,7 +20,6 @@ use rutile_planner::binder::{BindContext, bind_constant, bind_router, partition_
 use super::comment::{self, warn_once};
 use super::{expression, partition_expr};
 use crate::alter::AlteredTable;
-use crate::alter::algorithm::DdlAlgorithm;
 
 /// Maximum number of partitions in a table, including subpartitions.
 pub const PARTITIONS_MAX: u64 = 8192;
@@ -502,7 +501,7 @@ pub fn check_altered(
     }
     let collation = |(id, ty): (&ColumnId, &FieldType)| (*id, ty.collation);
     if !before.iter().map(collation).eq(after.iter().map(collation)) {
-        altered.require_rebuild(DdlAlgorithm::Copy);
+        altered.require_copy("Cannot change column type INPLACE");
     }
     after.into_keys().for_each(|column| altered.require_conversion(column));
     Ok(())
