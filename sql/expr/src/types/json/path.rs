@@ -132,7 +132,12 @@ impl PathParser<'_> {
             let before = self.pos;
             self.skip_whitespace();
             if self.pos > before && self.eat("to ") {
-                Leg::Cells(from, self.index()?)
+                let to = self.index()?;
+                // MySQL refuses every reversed range. The others stay valid, because stored definitions may contain them.
+                if from == Index::FromEnd(0) && matches!(to, Index::FromEnd(1..)) {
+                    return None;
+                }
+                Leg::Cells(from, to)
             } else {
                 Leg::Cell(from)
             }
