@@ -177,7 +177,7 @@ pub(crate) async fn table_handler(
     let ctx = caller.statement_context(request, false);
     match handler {
         TableHandler::Read(read) => {
-            let _reading = lock_for_read(caller, &read.name, &ctx).await?;
+            let _reading = lock_for_read(caller, &read.name, request, &ctx).await?;
             let ctx = caller.statement_context(request, false);
             // The lock for reading ends with the statement, also in a transaction.
             let in_use = caller.txn.open.as_ref().map(OpenTransaction::tables_in_use).unwrap_or_default();
@@ -222,7 +222,12 @@ pub(crate) async fn table_handler(
 /// Takes the metadata lock of a handler if it has given it up, and returns the lock for one read.
 ///
 /// The read may wait for a session that then asks for an exclusive lock. As in MySQL, the handler gives way and starts over.
-async fn lock_for_read(caller: &mut Caller<'_>, name: &str, ctx: &StatementContext) -> Result<LockSet> {
+async fn lock_for_read(
+    caller: &mut Caller<'_>,
+    name: &str,
+    request: &StatementRequest,
+    ctx: &StatementContext,
+) -> Result<LockSet> {
     loop {
         let handler = caller.objects()?.handlers.get(name)?;
         let (database, table) = (handler.database.clone(), handler.table.clone());
@@ -235,6 +240,11 @@ async fn lock_for_read(caller: &mut Caller<'_>, name: &str, ctx: &StatementConte
             return Ok(reading);
         }
         let requests = [LockRequest::table(ctx.schema.name_case(), &database, &table, LockMode::SharedRead)];
+        if reading.try_acquire(&requests) {
+            return Ok(reading);
+        }
+        // A read does not wait for a table that no longer supports handlers.
+        handler_table(caller, &database, &table, &caller.statement_context(request, false))?;
         let uses = caller.txn.open.as_ref().and_then(OpenTransaction::definitions);
         let locked = reading.acquire(&requests, LockWait { uses, ..ctx.lock_wait() }).await;
         match locked {
