@@ -220,3 +220,37 @@ fn steps_are_done_by_hand_and_later_writes_are_reported() -> Result<()> {
     as_app(&shell, to, "INSERT INTO parent VALUES (4)")?;
     wait_until_equal(from, to, ROWS)
 }
+
+/// Runs `action` while a transaction that has read `d.counted` is idle.
+fn with_reader(shell: &Shell, port: u16, action: impl FnOnce() -> Result<String>) -> Result<String> {
+    let statements = "BEGIN; SELECT * FROM d.counted; DO SLEEP(600)";
+    let client = format!("mysql --no-defaults -h127.0.0.1 -P{port} -uroot");
+    let _reader = shell.spawn(&format!("{client} -e '{statements}' >/dev/null 2>&1"))?;
+    let sleeper = "SELECT id FROM information_schema.processlist WHERE info LIKE 'DO SLEEP%'";
+    wait_until("the table has been read", || Ok(!sql(port, sleeper)?.is_empty()))?;
+    let outcome = action();
+    sql(port, &format!("KILL {}", sql(port, sleeper)?))?;
+    outcome
+}
+
+#[test]
+fn readers_of_the_new_side_do_not_keep_writes_paused() -> Result<()> {
+    let _permit = Permit::acquire(Weight::Cluster);
+    let (shell, db) = (Shell::new()?, Playground::start()?);
+    let source = start_mariadb(&shell)?;
+    let (from, to) = (source.port, db.ports.sql);
+    create_mover(from)?;
+    sql(from, &format!("GRANT ALL ON *.* TO mover; {SCHEMA}"))?;
+    migrate(&shell, to, &start_arguments(from, "d"))?;
+    sql(from, "BEGIN; INSERT INTO d.counted VALUES (5000); ROLLBACK")?;
+    with_reader(&shell, to, || migrate(&shell, to, "cutover --yes"))?;
+    ensure!(sql(to, "SELECT COUNT(*) FROM d.counted")? == "0");
+    check_has_taken_over(to, 5_001)?;
+
+    sql(to, "BEGIN; INSERT INTO d.counted VALUES (900000); ROLLBACK")?;
+    let back = with_reader(&shell, from, || migrate(&shell, to, "cutover --back --yes"));
+    expect_failure(back, "keeps a counter from being raised")?;
+    expect_failure(as_app(&shell, from, "DELETE FROM tick"), "ERROR 1290")?;
+    as_app(&shell, to, "INSERT INTO parent VALUES (1)")?;
+    wait_until_equal(from, to, ROWS)
+}

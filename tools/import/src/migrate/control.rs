@@ -13,7 +13,7 @@ use super::scope::is_one_of;
 use super::source::SESSION_SETUP;
 use crate::args::ServerArgs;
 use crate::error::{Error, Result};
-use crate::load::TableName;
+use crate::load::{TRIGGERS_OFF, TableName};
 use crate::remote::{RemoteServer, literal, quoted};
 
 const POSITION_INTERVAL: Duration = Duration::from_millis(10);
@@ -168,6 +168,7 @@ pub fn not_running(status: &ReplicaStatus) -> Error {
 #[derive(Debug, Clone)]
 pub struct Counter {
     pub table: TableName,
+    pub column: String,
     /// The `DATA_TYPE` of the column.
     pub data_type: String,
     pub next: u64,
@@ -177,17 +178,29 @@ impl Counter {
     /// Reads the counters of `databases`, on either side.
     pub async fn read_all(conn: &mut Conn, databases: &[String]) -> Result<Vec<Counter>> {
         let query = format!(
-            "SELECT table_schema, table_name, c.data_type, t.auto_increment FROM information_schema.tables t \
-             JOIN information_schema.columns c USING (table_schema, table_name) \
+            "SELECT table_schema, table_name, c.column_name, c.data_type, t.auto_increment \
+             FROM information_schema.tables t JOIN information_schema.columns c USING (table_schema, table_name) \
              WHERE {} AND c.extra LIKE '%auto_increment%' AND t.auto_increment IS NOT NULL",
             is_one_of("table_schema", databases)
         );
-        let rows: Vec<(String, String, String, u64)> = conn.query(query).await?;
+        let rows: Vec<(String, String, String, String, u64)> = conn.query(query).await?;
         let mut counters = Vec::new();
-        for (database, table, data_type, next) in rows.into_iter().filter(|row| databases.contains(&row.0)) {
-            counters.push(Counter { table: TableName { database, table }, data_type, next });
+        for (database, table, column, data_type, next) in
+            rows.into_iter().filter(|row| databases.contains(&row.0))
+        {
+            counters.push(Counter { table: TableName { database, table }, column, data_type, next });
         }
         Ok(counters)
+    }
+
+    /// Tries to raise the counter of a Rutile cluster with an insert that is rolled back. Unlike ALTER TABLE, that does
+    /// not wait for readers. The table may reject the row, and the counter is then possibly unchanged.
+    pub async fn try_raise(&self, conn: &mut Conn) -> Result<()> {
+        let (table, column, last) = (self.table.quoted(), quoted(&self.column), self.next.saturating_sub(1));
+        conn.query_drop(TRIGGERS_OFF).await?;
+        conn.query_drop("BEGIN").await?;
+        let _ = conn.query_drop(format!("INSERT IGNORE INTO {table} ({column}) VALUES ({last})")).await;
+        Ok(conn.query_drop("ROLLBACK").await?)
     }
 
     /// Sets the counter. On the copy, that needs [`JobControl::connect_writer`].

@@ -357,8 +357,14 @@ impl Cutover<'_> {
                 }
             }
         }
-        if self.record.phase == Phase::Begun {
-            Box::pin(self.drain()).await?;
+        if self.record.phase == Phase::Begun && !Box::pin(self.drain()).await? {
+            let reason = format!(
+                "an open transaction on {} keeps a counter from being raised, so nothing was switched; end it, and \
+                 run this command again",
+                self.sides.new.name
+            );
+            Box::pin(self.abort()).await?;
+            return Err(Error::Import(reason));
         }
         if self.record.phase == Phase::Drained {
             self.turn_around().await?;
@@ -390,8 +396,9 @@ impl Cutover<'_> {
         Err(Error::Import(format!("{breach}. Nothing is lost, but stop whoever did that ({bypass})")))
     }
 
-    /// Does all that is slow, and then fences the old side and makes the new one equal to it.
-    async fn drain(&mut self) -> Result<()> {
+    /// Does all that is slow, and then fences the old side and makes the new one equal to it. Returns `false` if a
+    /// transaction on the new side is in the way.
+    async fn drain(&mut self) -> Result<bool> {
         self.save(Phase::Begun).await?;
         self.sides.old.check_no_xa().await?;
         if self.record.has_way_back {
@@ -433,17 +440,19 @@ impl Cutover<'_> {
         say("both sides are equal");
         if new.is_rutile() {
             new.stop().await?;
-            new.raise_counters(&old.counters().await?).await?;
         } else {
             self.record.events = plan::event_changes(old, new).await?;
             self.record.has_scheduler |= self.record.events.iter().any(|change| change.ends_with("ENABLE"));
+        }
+        if !new.raise_counters(&old.counters().await?).await? {
+            return Ok(false);
         }
         if self.record.has_way_back {
             let uses_gtids = if self.record.is_back { self.record.uses_gtids } else { old.is_rutile() };
             self.record.start = Some(new.end(uses_gtids).await?);
         }
         self.check_fence().await?;
-        self.save(Phase::Drained).await
+        self.save(Phase::Drained).await.map(|()| true)
     }
 
     /// Returns the sides for a comparison, in which MySQL or MariaDB is always the source.

@@ -192,7 +192,7 @@ pub async fn describe(record: &Record, old: &Side, new: &Side) -> Result<String>
     let waiting = long_transactions(new).await.unwrap_or_default();
     if !waiting.is_empty() {
         lines.push(format!(
-            "warning: step 4 may keep writes paused until the open transactions of these connections to {to} end: {}",
+            "warning: the open transactions of these connections to {to} may make step 4 fail: {}",
             waiting.join(", ")
         ));
     }

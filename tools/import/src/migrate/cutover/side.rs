@@ -29,6 +29,9 @@ const SCRIPT_FILE: &str = "rutile-cutover.sql";
 const DENIED_ERRORS: [u16; 6] = [1044, 1045, 1142, 1227, 1290, 1401];
 /// A fence waits for running writes, and blocks new ones meanwhile.
 const LOCK_SETUP: &str = "SET lock_wait_timeout = 10";
+/// Raising a counter waits for the table's readers, while writes are paused.
+const COUNTER_LOCK_SETUP: &str = "SET lock_wait_timeout = 2";
+const LOCK_WAIT_TIMEOUT: &str = "ERROR 1205 ";
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 const MANUAL_INTERVAL: Duration = Duration::from_millis(200);
 /// Time for which a replica may still show the error of an earlier try.
@@ -126,17 +129,24 @@ impl Side {
         Counter::read_all(&mut conn, &databases).await
     }
 
-    /// Returns the statements that raise this side's counters to `wanted`.
-    async fn raises(&self, wanted: &[Counter]) -> Result<Vec<String>> {
+    /// Returns this side's counters that are below `wanted`, with the values that they need.
+    async fn low_counters(&self, wanted: &[Counter]) -> Result<Vec<Counter>> {
         let wanted: HashMap<_, _> =
             wanted.iter().map(|counter| (self.scope.key(&counter.table), counter.next)).collect();
-        let mut statements = Vec::new();
+        let mut low = Vec::new();
         for own in self.counters().await? {
-            if let Some(next) = wanted.get(&self.scope.key(&own.table)).filter(|next| **next > own.next) {
-                statements.push(format!("ALTER TABLE {} AUTO_INCREMENT = {next}", own.table.quoted()));
+            if let Some(&next) = wanted.get(&self.scope.key(&own.table)).filter(|next| **next > own.next) {
+                low.push(Counter { next, ..own });
             }
         }
-        Ok(statements)
+        Ok(low)
+    }
+
+    /// Returns the statements that raise this side's counters to `wanted`.
+    async fn raises(&self, wanted: &[Counter]) -> Result<Vec<String>> {
+        let raise =
+            |low: &Counter| format!("ALTER TABLE {} AUTO_INCREMENT = {}", low.table.quoted(), low.next);
+        Ok(self.low_counters(wanted).await?.iter().map(raise).collect())
     }
 
     /// Returns whether the server is in a state. Fails if its replication has an error that prevents that.
@@ -386,22 +396,46 @@ impl Side {
         Ok(())
     }
 
-    /// Raises the counters of a Rutile cluster whose job is stopped. The job keeps its databases closed.
-    pub async fn raise_counters(&self, wanted: &[Counter]) -> Result<()> {
-        let raises = self.raises(wanted).await?;
-        if raises.is_empty() {
-            return Ok(());
+    /// Raises the counters of a closed server, which stays closed. The job of a Rutile cluster must be stopped. Returns
+    /// `false` if an open transaction prevents it.
+    pub async fn raise_counters(&self, wanted: &[Counter]) -> Result<bool> {
+        let low = self.low_counters(wanted).await?;
+        if low.is_empty() {
+            return Ok(true);
         }
-        let mut statements = vec!["ADMIN ALLOW REPLICA WRITES".to_owned()];
-        if self.server.variable("super_read_only") == "ON" {
+        // In the source's binary log, these statements would count as writes after its fence.
+        let access = if self.is_rutile() { "ADMIN ALLOW REPLICA WRITES" } else { "SET sql_log_bin = 0" };
+        let mut statements = vec![access.to_owned(), COUNTER_LOCK_SETUP.to_owned()];
+        if self.server.flavor == Flavor::Mysql || self.server.variable("super_read_only") == "ON" {
             statements.push(self.set("super_read_only = OFF"));
         }
-        statements.extend(raises);
-        self.run(&statements, None, Goal::Counters(wanted)).await
+        if self.is_rutile() {
+            let (mut conn, mut is_allowed) = (self.server.connect().await?, true);
+            for statement in &statements {
+                is_allowed = is_allowed && conn.query_drop(statement.as_str()).await.is_ok();
+            }
+            if is_allowed {
+                for counter in &low {
+                    counter.try_raise(&mut conn).await?;
+                }
+            }
+        }
+        statements.extend(self.raises(wanted).await?);
+        let outcome = self.run(&statements, None, Goal::Counters(wanted)).await;
+        if self.server.flavor == Flavor::Mysql {
+            self.fence().await?;
+        }
+        match outcome {
+            Err(error) if error.to_string().contains(LOCK_WAIT_TIMEOUT) => {
+                say(&error.to_string());
+                Ok(false)
+            }
+            outcome => outcome.map(|()| true),
+        }
     }
 
-    /// Ends replication, and allows writes and events. MySQL and MariaDB first get `counters` and run `events`, which
-    /// their fence would have prevented.
+    /// Ends replication, and allows writes and events. MySQL and MariaDB first run `events`, which their fence would
+    /// have prevented, and get the `counters` that a restart has lowered.
     pub async fn open(&self, counters: &[Counter], events: &[String], has_scheduler: bool) -> Result<()> {
         let mut statements = self.removal().await?;
         let has_scheduler =
