@@ -254,3 +254,27 @@ fn readers_of_the_new_side_do_not_keep_writes_paused() -> Result<()> {
     as_app(&shell, to, "INSERT INTO parent VALUES (1)")?;
     wait_until_equal(from, to, ROWS)
 }
+
+#[test]
+fn way_back_is_completed_after_the_source_has_lost_its_fence() -> Result<()> {
+    let _permit = Permit::acquire(Weight::Cluster);
+    let (shell, db) = (Shell::new()?, Playground::start()?);
+    let source = start_mariadb(&shell)?;
+    let (from, to) = (source.port, db.ports.sql);
+    create_mover(from)?;
+    sql(from, &format!("GRANT ALL ON *.* TO mover; {SCHEMA}"))?;
+    migrate(&shell, to, &start_arguments(from, "d"))?;
+    migrate(&shell, to, "cutover --yes")?;
+    sql(to, "BEGIN; INSERT INTO d.counted VALUES (900000); ROLLBACK")?;
+    sql(to, &format!("{PORTABLE}; CREATE DEFINER = app EVENT d.newer ON SCHEDULE EVERY 1 DAY DO DO 1"))?;
+    // This stops the command at its first step after the drain.
+    sql(from, "SET sql_log_bin = 0; REVOKE SUPER, REPLICATION SLAVE ADMIN ON *.* FROM mover")?;
+    expect_failure(migrate(&shell, to, "cutover --back --yes"), "STOP SLAVE")?;
+    sql(from, "SET sql_log_bin = 0; GRANT ALL ON *.* TO mover; SET GLOBAL read_only = OFF")?;
+    as_app(&shell, from, "INSERT INTO parent VALUES (1)")?;
+
+    migrate(&shell, to, "cutover --back --yes")?;
+    check_has_taken_over(from, 900_000)?;
+    ensure!(sql(from, "SELECT COUNT(*) FROM information_schema.events WHERE status = 'ENABLED'")? == "2");
+    wait_until_equal(from, to, ROWS)
+}

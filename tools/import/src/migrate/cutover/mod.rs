@@ -346,6 +346,10 @@ impl Cutover<'_> {
     }
 
     async fn run(mut self) -> Result<()> {
+        if self.record.phase == Phase::Drained && !self.sides.new.is_rutile() {
+            // A restart may have lifted its fence. What it has taken since then follows `start` in its binary log.
+            self.sides.new.fence().await?;
+        }
         if self.record.phase != Phase::Begun {
             if !self.sides.new.is_closed().await? {
                 self.record.phase = Phase::Opening;

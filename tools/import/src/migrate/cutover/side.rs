@@ -440,7 +440,8 @@ impl Side {
         let mut statements = self.removal().await?;
         let has_scheduler =
             has_scheduler && !self.is_rutile() && self.server.variable("event_scheduler") != "DISABLED";
-        if !self.is_rutile() && self.is_closed().await? {
+        // A server that still has its replication has not been opened, even if a restart has lifted its fence.
+        if !self.is_rutile() && (!statements.is_empty() || self.is_closed().await?) {
             if self.server.flavor == Flavor::Mysql {
                 statements.push(self.set("super_read_only = OFF"));
             }
