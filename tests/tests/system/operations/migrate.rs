@@ -233,3 +233,32 @@ DELIMITER //
     migrate(&shell, from, &start_arguments(to, "bank"))?;
     wait_until_equal(to, from, "SELECT COUNT(*), MAX(id) FROM bank.entry")
 }
+
+#[test]
+fn accounts_are_kept_and_never_unrestricted() -> Result<()> {
+    let _permit = Permit::acquire(Weight::Cluster);
+    let (shell, source, db) = (Shell::new()?, Playground::start()?, Playground::start()?);
+    let (from, to) = (source.ports.sql, db.ports.sql);
+    for port in [from, to] {
+        sql(port, "SET GLOBAL rutile_binlog = ON, GLOBAL partial_revokes = ON")?;
+        sql(port, "CREATE USER app; GRANT SELECT ON d.* TO app")?;
+    }
+    create_mover(from)?;
+    sql(
+        from,
+        "CREATE USER limited; GRANT RELOAD, INSERT ON *.* TO limited; REVOKE INSERT ON d.* FROM limited",
+    )?;
+    migrate(&shell, to, &start_arguments(from, ""))?;
+    sql(from, "GRANT INSERT ON d.* TO app")?;
+    wait_until_equal(from, to, "SHOW GRANTS FOR app; SHOW GRANTS FOR limited; SHOW CREATE USER limited")?;
+    let log = sql(to, "SHOW BINLOG EVENTS")?;
+    let lines = |words: [&str; 2]| -> Vec<usize> {
+        let matching =
+            log.lines().enumerate().filter(|(_, line)| words.iter().all(|word| line.contains(word)));
+        matching.map(|(number, _)| number).collect()
+    };
+    ensure!(lines(["DROP USER", "app"]).is_empty(), "{log}");
+    let steps = ["ACCOUNT LOCK", "RELOAD", "REVOKE", "ALTER USER"].map(|step| lines([step, "limited"]));
+    ensure!(steps.iter().all(|step| step.len() == 1) && steps.is_sorted(), "{log}");
+    Ok(())
+}

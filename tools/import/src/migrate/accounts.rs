@@ -2,6 +2,8 @@
 //!
 //! The statements hold password hashes, so no message may quote them.
 
+use std::collections::BTreeSet;
+
 use mysql_async::prelude::Queryable;
 use mysql_async::{Conn, Row};
 use rutile_parser::lexer::{Lexer, Tok};
@@ -14,6 +16,17 @@ use crate::remote::{client_error, error_code, literal};
 /// The users that belong to a server or its provider, besides those whose names begin with `mysql.`.
 const SYSTEM_USERS: [&str; 6] = ["", "mariadb.sys", "PUBLIC", "debian-sys-maint", "rdsadmin", "rdsrepladmin"];
 const SYNTAX_ERROR: u16 = 1064;
+const GRANT_OPTION: &str = "GRANT OPTION";
+/// The clauses of CREATE USER that one server shows and another implies, as [`words`] spells them.
+const DEFAULT_CLAUSES: [&str; 7] = [
+    " IDENTIFIED WITH `caching_sha2_password",
+    " REQUIRE NONE",
+    " PASSWORD EXPIRE DEFAULT",
+    " ACCOUNT UNLOCK",
+    " PASSWORD HISTORY DEFAULT",
+    " PASSWORD REUSE INTERVAL DEFAULT",
+    " PASSWORD REQUIRE CURRENT DEFAULT",
+];
 
 /// An account or a role.
 #[derive(Clone, Default)]
@@ -25,6 +38,142 @@ pub struct Account {
     pub create: Vec<Vec<u8>>,
     /// The statements that give it its privileges and roles, once all accounts exist.
     pub grants: Vec<Vec<u8>>,
+}
+
+/// One privilege or role that a statement grants or revokes.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct Privilege {
+    is_revoked: bool,
+    name: String,
+    /// Empty for a role.
+    object: String,
+}
+
+impl Account {
+    /// Reads an account of the copy, by its quoted name.
+    pub async fn of_copy(copy: &mut Conn, name: &str) -> Result<Account> {
+        let create: Option<Vec<u8>> = copy.query_first(format!("SHOW CREATE USER {name}")).await?;
+        let rows: Vec<Row> = copy.query(format!("SHOW GRANTS FOR {name}")).await?;
+        let (create, default_roles) = split_default_roles(&create.unwrap_or_default(), name);
+        let grants = rows.iter().map(|row| text(row, 0).into_bytes()).chain(default_roles).collect();
+        Ok(Account { name: name.to_owned(), create: vec![create], grants, ..Account::default() })
+    }
+
+    pub fn has_partial_revokes(&self) -> bool {
+        self.grants.iter().any(|grant| is_partial_revoke(grant))
+    }
+
+    pub fn is_locked(&self) -> bool {
+        self.definition().contains(" ACCOUNT LOCK")
+    }
+
+    /// Returns whether the account becomes `wanted` by those of its grants that do not [affect partial
+    /// revokes](affects_partial_revokes), or by all if it has none. A difference in spelling makes the answer `false`.
+    pub fn can_become(&self, wanted: &Account) -> bool {
+        let (has, needs) = (self.privileges(), wanted.privileges());
+        let is_implied = |own: &Privilege| {
+            let all = Privilege {
+                is_revoked: false,
+                name: "ALL PRIVILEGES".to_owned(),
+                object: own.object.clone(),
+            };
+            !own.is_revoked && own.name != GRANT_OPTION && needs.contains(&all)
+        };
+        let lacks_restricted = needs.difference(&has).any(Privilege::affects_partial_revokes);
+        self.definition() == wanted.definition()
+            && has.difference(&needs).all(is_implied)
+            && !(wanted.has_partial_revokes() && lacks_restricted)
+    }
+
+    /// Returns what the CREATE statement says besides the name and the defaults.
+    fn definition(&self) -> String {
+        let words: Vec<String> = self.create.iter().flat_map(|statement| words(statement)).collect();
+        if words.get(1).is_some_and(|word| word == "ROLE") {
+            return " PASSWORD EXPIRE ACCOUNT LOCK".to_owned();
+        }
+        let clauses = words.iter().skip(2).skip_while(|word| word.starts_with('`'));
+        let text = clauses.fold(String::new(), |text, word| text + " " + word);
+        let text = text.replace(" MYSQL_NATIVE_PASSWORD", " `mysql_native_password");
+        DEFAULT_CLAUSES.iter().fold(text, |text, clause| text.replace(clause, ""))
+    }
+
+    fn privileges(&self) -> BTreeSet<Privilege> {
+        self.grants.iter().flat_map(|grant| Privilege::list(grant)).collect()
+    }
+}
+
+impl Privilege {
+    /// Takes apart a GRANT, a REVOKE or a SET DEFAULT ROLE.
+    fn list(statement: &[u8]) -> Vec<Privilege> {
+        let words = words(statement);
+        let end = words.iter().position(|word| word == "TO" || word == "FROM").unwrap_or(words.len());
+        let on = words[..end].iter().position(|word| word == "ON").unwrap_or(end);
+        let (mut names, mut is_in_columns) = (Vec::new(), false);
+        for item in words.get(1..on).unwrap_or_default().split(|word| {
+            is_in_columns = word == "(" || (is_in_columns && word != ")");
+            word == "," && !is_in_columns
+        }) {
+            let name = item.join(" ");
+            if words[end..].iter().any(|word| word == "ADMIN") {
+                names.push(format!("{name} WITH ADMIN OPTION"));
+            }
+            if words[end..].iter().any(|word| word == "GRANT") {
+                names.push(GRANT_OPTION.to_owned());
+            }
+            names.push(name);
+        }
+        names.retain(|name| name != "USAGE");
+        let (is_revoked, object) = (is_partial_revoke(statement), words[on..end].join(" "));
+        names.into_iter().map(|name| Privilege { is_revoked, name, object: object.clone() }).collect()
+    }
+
+    fn affects_partial_revokes(&self) -> bool {
+        self.is_revoked || self.object == "ON * . *"
+    }
+}
+
+pub fn is_partial_revoke(grant: &[u8]) -> bool {
+    grant.starts_with(b"REVOKE ")
+}
+
+/// Returns whether a statement is a partial revoke, or a global grant, which lifts those of its privileges.
+pub fn affects_partial_revokes(grant: &[u8]) -> bool {
+    Privilege::list(grant).iter().any(Privilege::affects_partial_revokes)
+}
+
+/// Returns the tokens of a statement in one spelling for all servers. Words are in upper case, anything quoted has just
+/// one leading backtick, and the host `%` is left out.
+fn words(statement: &[u8]) -> Vec<String> {
+    let (mut lexer, mut words, mut is_host) = (Lexer::new(statement, false, true), Vec::new(), false);
+    loop {
+        let token = lexer.next_token();
+        let text = &statement[token.start..token.end];
+        let name = text.strip_prefix(b"@").unwrap_or(text);
+        is_host |= token.kind == Tok::UserVar;
+        match (token.kind, name) {
+            (Tok::Eof | Tok::Error, _) => return words,
+            (_, []) => continue,
+            (_, b"`%`" | b"'%'") if is_host => {}
+            (_, [b'`' | b'\'', inner @ .., _]) => words.push(format!("`{}", inner.escape_ascii())),
+            _ => words.push(name.escape_ascii().to_string().to_ascii_uppercase()),
+        }
+        is_host = false;
+    }
+}
+
+/// Makes a CREATE USER create a locked account.
+pub fn locked(create: &[u8]) -> Vec<u8> {
+    let mut lexer = Lexer::new(create, false, true);
+    let end = loop {
+        let token = lexer.next_token();
+        match (token.kind, &create[token.start..token.end]) {
+            (Tok::Eof | Tok::Error, _) => break create.len(),
+            (Tok::Word, b"ATTRIBUTE" | b"COMMENT") => break token.start,
+            _ => {}
+        }
+    };
+    let parts: [&[u8]; 3] = [&create[..end], b" ACCOUNT LOCK ", &create[end..]];
+    parts.concat()
 }
 
 /// Returns the quoted name of an account.
@@ -150,6 +299,40 @@ mod tests {
         assert!(requires_certificate(b"CREATE USER u REQUIRE X509"));
         assert!(requires_certificate(b"CREATE USER u REQUIRE ISSUER '/CN=ca'"));
         assert!(!requires_certificate(b"CREATE USER 'REQUIRE X509' REQUIRE SSL PASSWORD REQUIRE CURRENT"));
+    }
+
+    fn account(create: &str, grants: &[&str]) -> Account {
+        let grants = grants.iter().map(|grant| grant.as_bytes().to_vec()).collect();
+        Account { create: vec![create.as_bytes().to_vec()], grants, ..Account::default() }
+    }
+
+    #[test]
+    fn an_account_is_kept_unless_it_must_lose_something() {
+        let shown =
+            "CREATE USER `u`@`%` IDENTIFIED WITH 'mysql_native_password' AS '*A' REQUIRE NONE ACCOUNT UNLOCK";
+        let create = "CREATE USER 'u'@'%' IDENTIFIED WITH mysql_native_password AS '*A'";
+        let own =
+            account(shown, &["GRANT USAGE ON *.* TO `u`@`%`", "GRANT SELECT, INSERT ON `d`.* TO `u`@`%`"]);
+        for (grant, is_kept) in [
+            ("GRANT INSERT, SELECT, DELETE ON `d`.* TO 'u'@'%'", true),
+            ("GRANT ALL PRIVILEGES ON `d`.* TO 'u'@'%'", true),
+            ("GRANT SELECT ON `d`.* TO 'u'@'%'", false),
+            ("GRANT SELECT, INSERT ON `D`.* TO 'u'@'%'", false),
+        ] {
+            assert_eq!(own.can_become(&account(create, &[grant])), is_kept, "{grant}");
+        }
+        assert!(!account(shown, &[]).can_become(&account(&create.replace("*A", "*B"), &[])));
+        let restricted = ["GRANT SELECT ON *.* TO `u`@`%`", "REVOKE SELECT ON `d`.* FROM `u`@`%`"];
+        assert!(restricted.iter().all(|grant| affects_partial_revokes(grant.as_bytes())));
+        assert!(account(shown, &restricted).can_become(&account(create, &restricted)));
+        assert!(!account(shown, &restricted[..1]).can_become(&account(create, &restricted)));
+        assert!(!account(shown, &restricted).can_become(&account(create, &restricted[..1])));
+    }
+
+    #[test]
+    fn the_lock_precedes_the_attributes() {
+        assert_eq!(locked(b"CREATE USER u ATTRIBUTE '{}'"), b"CREATE USER u  ACCOUNT LOCK ATTRIBUTE '{}'");
+        assert!(account("CREATE ROLE 'r'", &[]).is_locked() && !account("CREATE USER `u`", &[]).is_locked());
     }
 
     #[test]

@@ -1,8 +1,8 @@
 //! Keeps the copy's accounts equal to the source's.
 //!
 //! Account statements are not replayed, because they may concern accounts that were skipped. Each makes the
-//! job read all accounts again, and recreate those that differ. The accounts may therefore be ahead of the
-//! rows.
+//! job read all accounts again, and grant what the copy's lack. The accounts may therefore be ahead of the
+//! rows. One that differs in more is recreated, and stays locked until it has its grants and partial revokes.
 
 use std::collections::BTreeMap;
 
@@ -11,7 +11,9 @@ use mysql_async::prelude::Queryable;
 
 use super::context::Job;
 use crate::error::{Error, Result};
-use crate::migrate::accounts::{Account, account_name, export, try_statement};
+use crate::migrate::accounts::{
+    Account, account_name, affects_partial_revokes, export, is_partial_revoke, locked, try_statement,
+};
 
 /// The errors for a grant on a table, column or routine that the copy does not have, or not yet.
 const MISSING_OBJECT_ERRORS: [u16; 3] = [1054, 1146, 1305];
@@ -40,8 +42,9 @@ pub async fn sync(job: &Job) -> Result<()> {
     let mut owned = job.progress.lock().state.accounts.clone();
     // Even with another host, an account of the same user could take over the logins of one of the cluster's
     // own.
-    let mut protected = Vec::new();
+    let (mut protected, mut present) = (Vec::new(), Vec::new());
     for (user, host, is_administrator) in existing {
+        present.push(account_name(&user, &host));
         if (is_administrator || job.scope.is_filtered()) && !owned.contains_key(&account_name(&user, &host)) {
             protected.push(user);
         }
@@ -76,12 +79,20 @@ pub async fn sync(job: &Job) -> Result<()> {
         conn.query_drop(format!("DROP USER IF EXISTS {name}")).await?;
         owned.remove(&name);
     }
+    let mut created = Vec::new();
     for account in changed {
+        if present.contains(&account.name)
+            && Account::of_copy(&mut conn, &account.name).await?.can_become(account)
+        {
+            continue;
+        }
+        created.push(account.name.clone());
         let removal = format!("DROP USER IF EXISTS {}", account.name).into_bytes();
         let mut failure = try_statement(&mut conn, &removal).await?;
         for statement in &account.create {
             if failure.is_none() {
-                failure = try_statement(&mut conn, statement).await?;
+                let statement = if account.is_locked() { statement.clone() } else { locked(statement) };
+                failure = try_statement(&mut conn, &statement).await?;
             }
         }
         if let Some((_, reason)) = failure {
@@ -89,15 +100,21 @@ pub async fn sync(job: &Job) -> Result<()> {
             owned.remove(&account.name);
         }
     }
-    if wanted.iter().flat_map(|account| &account.grants).any(|grant| is_partial_revoke(grant)) {
+    if wanted.iter().any(Account::has_partial_revokes) {
         enable_partial_revokes(job, &mut conn).await?;
     }
+    // A role gets its partial revokes before its members.
+    wanted.sort_by_key(|account| !(account.has_partial_revokes() && account.is_locked()));
     // All grants are repeated, because a role that was recreated has lost its members.
     let mut is_complete = true;
     for account in &wanted {
         let Some(stored) = owned.get_mut(&account.name) else { continue };
         *stored = checksum(account);
+        let is_restricted = account.has_partial_revokes() && !created.contains(&account.name);
         for grant in &account.grants {
+            if is_restricted && affects_partial_revokes(grant) {
+                continue;
+            }
             let Some((code, reason)) = try_statement(&mut conn, grant).await? else { continue };
             // Without it, the account could do more than on the source.
             if is_partial_revoke(grant) {
@@ -111,13 +128,12 @@ pub async fn sync(job: &Job) -> Result<()> {
                 (*stored, is_complete) = (checksum(account) ^ LACKS_GRANT, false);
             }
         }
+        if created.contains(&account.name) && !account.is_locked() {
+            conn.query_drop(format!("ALTER USER IF EXISTS {} ACCOUNT UNLOCK", account.name)).await?;
+        }
     }
     job.progress.lock().accounts_position = is_complete.then_some(position);
     save(job, &owned).await
-}
-
-fn is_partial_revoke(grant: &[u8]) -> bool {
-    grant.starts_with(b"REVOKE ")
 }
 
 async fn enable_partial_revokes(job: &Job, copy: &mut Conn) -> Result<()> {
