@@ -1,6 +1,7 @@
 //! Import checkpoint: records the completed tables, so that an interrupted import resumes with the rest.
 //!
-//! The file has one line per table. Each table is imported atomically.
+//! The file has one line per table. Each table is imported atomically. A line that begins with a tab is a name that the
+//! import has claimed instead.
 
 use std::collections::HashSet;
 use std::io::Write;
@@ -16,6 +17,8 @@ pub struct Checkpoint {
     path: PathBuf,
     /// The keys of the names under `case`, the `lower_case_table_names` of the target.
     done: Mutex<HashSet<String>>,
+    /// The names that were free when the import began to define them, as its sources spell them.
+    claimed: Mutex<HashSet<String>>,
     case: NameCase,
 }
 
@@ -42,9 +45,11 @@ impl Checkpoint {
         if text.is_empty() {
             std::fs::write(&path, format!("{title}\n")).map_err(|error| checkpoint_error(&path, &error))?;
         }
+        let (claimed, done): (Vec<&str>, Vec<&str>) = lines.partition(|line| line.starts_with('\t'));
         Ok(Checkpoint {
             path,
-            done: Mutex::new(lines.map(|line| case.key(line).into_owned()).collect()),
+            done: Mutex::new(done.into_iter().map(|line| case.key(line).into_owned()).collect()),
+            claimed: Mutex::new(claimed.into_iter().map(|line| line[1..].to_owned()).collect()),
             case,
         })
     }
@@ -64,14 +69,33 @@ impl Checkpoint {
     /// Fails if the file cannot be written.
     pub fn add(&self, table: &str) -> Result<()> {
         let mut done = self.done.lock();
-        let write = || {
-            let mut file = std::fs::File::options().append(true).open(&self.path)?;
-            file.write_all(format!("{table}\n").as_bytes())?;
-            file.sync_data()
-        };
-        write().map_err(|error| checkpoint_error(&self.path, &error))?;
+        self.append(table)?;
         done.insert(self.case.key(table).into_owned());
         Ok(())
+    }
+
+    pub fn has_claimed(&self, name: &str) -> bool {
+        self.claimed.lock().contains(name)
+    }
+
+    /// Durably records that the object of this name is the import's own.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the file cannot be written.
+    pub fn claim(&self, name: &str) -> Result<()> {
+        self.append(&format!("\t{name}"))?;
+        self.claimed.lock().insert(name.to_owned());
+        Ok(())
+    }
+
+    fn append(&self, line: &str) -> Result<()> {
+        let write = || {
+            let mut file = std::fs::File::options().append(true).open(&self.path)?;
+            file.write_all(format!("{line}\n").as_bytes())?;
+            file.sync_data()
+        };
+        write().map_err(|error| checkpoint_error(&self.path, &error))
     }
 
     /// Deletes the checkpoint file.

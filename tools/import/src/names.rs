@@ -1,12 +1,13 @@
 //! Refuses sources with two names that differ only in letter case, unless the server tells them apart. The second would
 //! replace the first, or add its rows to it.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 
 use mysql_async::prelude::Queryable;
 use parking_lot::Mutex;
 use rutile_parser::NameCase;
 
+use crate::checkpoint::Checkpoint;
 use crate::error::{Error, Result};
 use crate::load::TableName;
 use crate::remote::RemoteServer;
@@ -16,11 +17,13 @@ pub struct SourceNames {
     /// The `lower_case_table_names` of the target.
     pub case: NameCase,
     by_key: Mutex<HashMap<String, String>>,
+    /// The tables of a target that stores names in lower case, and the databases that have any.
+    lowered: HashSet<String>,
 }
 
 impl SourceNames {
     pub fn new(case: NameCase) -> SourceNames {
-        SourceNames { case, by_key: Mutex::default() }
+        SourceNames { case, by_key: Mutex::default(), lowered: HashSet::new() }
     }
 
     /// Creates a set for this target. If it ignores letter case but keeps it, the set starts with its databases and tables.
@@ -35,7 +38,14 @@ impl SourceNames {
         let value: Option<u64> = conn.query_first("SELECT @@lower_case_table_names").await?;
         let case =
             NameCase::try_from(value.unwrap_or_default()).map_err(|error| Error::Import(error.to_owned()))?;
-        let names = SourceNames::new(case);
+        let mut names = SourceNames::new(case);
+        if case == NameCase::Lowercase {
+            let tables: Vec<(String, String)> =
+                conn.query("SELECT table_schema, table_name FROM information_schema.tables").await?;
+            for (database, table) in tables {
+                names.lowered.extend([format!("{database}.{table}"), database]);
+            }
+        }
         if case == NameCase::Insensitive {
             let existing: Vec<String> = conn.query(EXISTING).await?;
             names
@@ -60,6 +70,27 @@ impl SourceNames {
             ))),
             None => Ok(()),
         }
+    }
+
+    /// Checks a name that the import is about to drop or create. If the target stores it in lower case, nothing says
+    /// whether an existing object was spelled the same, unless the `checkpoint` shows that it is the import's own.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the object may be another one, or the checkpoint cannot be written.
+    pub fn claim(&self, name: &str, checkpoint: &Checkpoint) -> Result<()> {
+        let stored = self.case.key(name);
+        if self.case != NameCase::Lowercase || stored == name || checkpoint.has_claimed(name) {
+            return Ok(());
+        }
+        if self.lowered.contains(&*stored) {
+            return Err(Error::Import(format!(
+                "{name} and the existing {stored} differ only in letter case, and this cluster does not record \
+                 whether they are the same: drop {stored} first if it is to be replaced, rename one of them, or import \
+                 into a cluster created with --lower-case-table-names 0"
+            )));
+        }
+        checkpoint.claim(name)
     }
 
     /// Adds a name.

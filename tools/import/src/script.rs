@@ -141,6 +141,7 @@ impl DumpRunner {
                     true => self.import.names.add(&name)?,
                     false => self.import.names.check(&name)?,
                 }
+                self.import.names.claim(&name, &self.import.checkpoint)?;
                 match object {
                     ObjectKind::Table if self.import.checkpoint.contains(&name) => return Ok(()),
                     ObjectKind::Table => self.end_load().await?,

@@ -48,6 +48,16 @@ fn restores_and_imports_merge_nothing() -> Result<()> {
     ensure!(sql(from, "TABLE Shop.Users; TABLE Shop.users")? == "1\n2");
     expect_failure(import(to, "dump.sql"), "--lower-case-table-names 0")?;
     expect_failure(import(to, "rows.sql"), "differ only in letter case")?;
+    sql(to, "CREATE TABLE test.items (id INT); INSERT INTO test.items VALUES (5)")?;
+    // The trigger makes the import wait for the rows before it, so the second attempt is a resumption.
+    let trigger = "CREATE TRIGGER noted AFTER INSERT ON Earlier FOR EACH ROW DO 1;\n";
+    let later = format!("USE test;\n{}{trigger}{}", table("Earlier", 1), table("Items", 6));
+    std::fs::write(shell.dir().join("later.sql"), later)?;
+    for _ in 0..2 {
+        expect_failure(import(to, "later.sql"), "test.Items and the existing test.items differ")?;
+    }
+    ensure!(sql(to, "TABLE test.items; DROP TABLE test.items")? == "5");
+    import(to, "later.sql")?;
 
     let url = format!("file://{}", shell.path("new"));
     sql(from, &format!("BACKUP DATABASE Shop TO '{url}'"))?;

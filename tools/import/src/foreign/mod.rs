@@ -46,6 +46,7 @@ pub async fn load(import: &Arc<Import>, path: &Path, dialect: Dialect) -> Result
         }
     }
     schema.tables.keys().try_for_each(|name| import.names.add_table(name))?;
+    schema.tables.keys().try_for_each(|name| import.names.claim(&name.to_string(), &import.checkpoint))?;
     let mut conn = import.server.connect("").await?;
     for (name, table) in &schema.tables {
         let make_database = format!("CREATE DATABASE IF NOT EXISTS {}", quoted(&name.database));
