@@ -262,3 +262,20 @@ fn accounts_are_kept_and_never_unrestricted() -> Result<()> {
     ensure!(steps.iter().all(|step| step.len() == 1) && steps.is_sorted(), "{log}");
     Ok(())
 }
+
+#[test]
+fn copy_keeps_negative_zero_and_invalid_enum_values() -> Result<()> {
+    let _permit = Permit::acquire(Weight::Cluster);
+    let (shell, source, db) = (Shell::new()?, Playground::start()?, Playground::start()?);
+    let (from, to) = (source.ports.sql, db.ports.sql);
+    sql(from, "SET GLOBAL rutile_binlog = ON")?;
+    create_mover(from)?;
+    sql(
+        from,
+        "CREATE DATABASE d; CREATE TABLE d.t (id INT PRIMARY KEY, f DOUBLE, e ENUM('', '0'));
+         INSERT IGNORE INTO d.t VALUES (1, -0e0, 'invalid'), (2, 0, '')",
+    )?;
+    migrate(&shell, to, &start_arguments(from, "d"))?;
+    ensure!(sql(to, "SELECT f, e + 0 FROM d.t ORDER BY id")? == "-0\t0\n0\t1");
+    expect_contains(&migrate(&shell, to, "verify")?, "2 rows in 1 table: no differences")
+}

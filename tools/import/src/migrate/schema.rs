@@ -107,7 +107,12 @@ impl Table {
     /// Returns the select list that reads `columns` at full precision, with the same text on both sides.
     pub fn select_list(&self) -> String {
         let expression = |column: &Column| match (column.data_type.as_str(), quoted(&column.name)) {
-            ("float" | "double", name) => format!("{name} + 0e0"),
+            // A sum would lose the sign of -0.
+            ("float" | "double", name) => format!("{name} * 1e0"),
+            // The invalid value reads as '', which may be a member. No member is this long.
+            ("enum", name) if column.column_type.contains("''") => {
+                format!("IF({name} + 0 = 0, REPEAT('?', 256), {name})")
+            }
             // Normalize decimals in JSON to ordinary numbers, as a dump does.
             ("json", name) => format!("CAST(CAST({name} AS CHAR) AS JSON)"),
             (_, name) => name,

@@ -128,11 +128,24 @@ impl fmt::Display for Report {
         for note in &self.notes {
             writeln!(f, "note: {note}")?;
         }
-        write!(f, "compared {} rows in {} tables: ", self.rows, self.tables)?;
-        match self.unpaired.len() {
+        let (rows, tables) =
+            (counted(self.rows, "row", "rows"), counted(self.tables as u64, "table", "tables"));
+        write!(f, "compared {rows} in {tables}: ")?;
+        let differing = counted(total, "row differs", "rows differ");
+        match self.unpaired.len() as u64 {
             0 if total == 0 => write!(f, "no differences"),
-            0 => write!(f, "{total} rows differ"),
-            objects => write!(f, "{total} rows differ, and {objects} objects exist on one side only"),
+            0 => write!(f, "{differing}"),
+            objects => {
+                write!(
+                    f,
+                    "{differing}, and {} on one side only",
+                    counted(objects, "object exists", "objects exist")
+                )
+            }
         }
     }
+}
+
+fn counted(count: u64, singular: &str, plural: &str) -> String {
+    format!("{count} {}", if count == 1 { singular } else { plural })
 }
