@@ -279,3 +279,32 @@ fn copy_keeps_negative_zero_and_invalid_enum_values() -> Result<()> {
     ensure!(sql(to, "SELECT f, e + 0 FROM d.t ORDER BY id")? == "-0\t0\n0\t1");
     expect_contains(&migrate(&shell, to, "verify")?, "2 rows in 1 table: no differences")
 }
+
+#[test]
+fn job_follows_a_failover_and_backups_leave_out_its_password() -> Result<()> {
+    let _permit = Permit::acquire(Weight::Cluster);
+    let (shell, other, db) = (Shell::new()?, Shell::new()?, Playground::start()?);
+    let primary = start_mariadb(&shell)?;
+    let options = "--log-bin=log --binlog-format=ROW --server-id=2 --log-slave-updates --read-only";
+    let replica = MariaDb::start(&other, options)?;
+    let (from, next, to) = (primary.port, replica.port, db.ports.sql);
+    let leader = format!("MASTER_HOST = '127.0.0.1', MASTER_PORT = {from}, MASTER_USER = 'root'");
+    sql(next, &format!("CHANGE MASTER TO {leader}, MASTER_USE_GTID = slave_pos; START SLAVE"))?;
+    create_mover(from)?;
+    sql(from, "CREATE DATABASE d; CREATE TABLE d.t (id INT PRIMARY KEY); INSERT INTO d.t VALUES (1)")?;
+    wait_until_equal(from, next, "SELECT * FROM d.t")?;
+    migrate(&shell, to, &format!("{} --failover 127.0.0.1:{next}", start_arguments(from, "d")))?;
+    sql(from, "INSERT INTO d.t VALUES (2)")?;
+    wait_until_equal(from, next, "SELECT * FROM d.t")?;
+    drop(primary);
+    sql(next, "STOP SLAVE; SET GLOBAL read_only = OFF; INSERT INTO d.t VALUES (3)")?;
+    wait_until_equal(next, to, "SELECT * FROM d.t ORDER BY id")?;
+
+    let (url, restored) = (format!("file://{}", shell.path("backup")), Playground::start()?);
+    shell.run(&format!("rutile backup {url} --server 127.0.0.1:{to}"))?;
+    ensure!(shell.run(&format!("grep -rl {PASSWORD} backup || [ $? = 1 ]"))?.is_empty());
+    // The search cannot see into compressed files.
+    shell.run(&format!("rutile restore {url} --server 127.0.0.1:{}", restored.ports.sql))?;
+    ensure!(sql(restored.ports.sql, "SELECT COUNT(*) FROM d.t; ADMIN SHOW REPLICA")? == "3");
+    Ok(())
+}
