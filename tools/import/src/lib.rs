@@ -15,6 +15,7 @@ mod load;
 pub mod mariadb;
 pub mod migrate;
 mod names;
+mod output;
 mod parquet;
 mod progress;
 pub mod remote;
@@ -35,6 +36,7 @@ use self::load::TableLoad;
 pub use self::load::TableName;
 use self::mariadb::dump::DumpPlan;
 use self::names::SourceNames;
+use self::output::counted;
 use self::progress::ImportProgress;
 use self::script::DumpRunner;
 use self::sources::Sources;
@@ -162,9 +164,8 @@ pub async fn run(args: &ImportArgs) -> Result<()> {
     import.progress.end();
     match result {
         Ok(()) => {
-            let (rows, tables) = (import.progress.rows(), import.checkpoint.count());
+            let (rows, tables) = (import.progress.rows(), counted(import.checkpoint.count(), "table"));
             let seconds = start.elapsed().as_secs_f64();
-            let tables = if tables == 1 { "1 table".to_owned() } else { format!("{tables} tables") };
             import.progress.print_line(&format!("{rows} rows, {tables} in {seconds:.1} s"));
             import.checkpoint.remove();
             Ok(())

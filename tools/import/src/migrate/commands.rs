@@ -1,6 +1,6 @@
 //! The commands that control the job. Results go to stdout, and progress to stderr.
 
-use std::io::{IsTerminal, Write};
+use std::io::IsTerminal;
 use std::time::{Duration, Instant};
 
 use mysql_async::Row;
@@ -17,6 +17,7 @@ use super::scope::Scope;
 use super::source::text;
 use crate::args::ImportArgs;
 use crate::error::{Error, Result};
+use crate::output::say;
 use crate::progress::ImportProgress;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
@@ -73,11 +74,6 @@ pub async fn follow(url: &str, args: &ImportArgs) -> Result<()> {
         detach: false,
     };
     start(&args).await
-}
-
-/// Prints a result. A closed stdout must not interrupt a command.
-fn say(text: &str) {
-    let _ = writeln!(std::io::stdout(), "{text}");
 }
 
 fn describe(status: &ReplicaStatus) -> String {

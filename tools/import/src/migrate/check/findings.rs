@@ -83,8 +83,3 @@ impl fmt::Display for Findings {
         Ok(())
     }
 }
-
-/// Returns a number with its noun.
-pub fn counted(count: usize, noun: &str) -> String {
-    format!("{count} {noun}{}", if count == 1 { "" } else { "s" })
-}

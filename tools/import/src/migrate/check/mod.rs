@@ -19,7 +19,7 @@ use mysql_async::OptsBuilder;
 use mysql_async::prelude::Queryable;
 use rutile_schema::model::replica::ReplicaSettings;
 
-use self::findings::{Findings, Level, counted};
+use self::findings::{Findings, Level};
 use self::samples::Samples;
 use super::args::SourceArgs;
 use super::definitions;
@@ -27,6 +27,7 @@ use super::scope::Scope;
 use super::source::{PACKET_BYTES_MAX, Source};
 use crate::args::ServerArgs;
 use crate::error::{Error, Result};
+use crate::output::{counted, say};
 use crate::remote::RemoteServer;
 
 /// Options of `rutile migrate check`.
@@ -124,7 +125,7 @@ impl Check {
         if problems > 0 {
             return Err(Error::Import(format!("found {} and {warnings}", counted(problems, "problem"))));
         }
-        let _ = writeln!(std::io::stdout(), "No problems found; {warnings}.");
+        say(&format!("No problems found; {warnings}."));
         Ok(())
     }
 }

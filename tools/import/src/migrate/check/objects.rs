@@ -3,15 +3,16 @@
 use mysql_async::Conn;
 use mysql_async::prelude::Queryable;
 
+use super::findings::Findings;
 use super::findings::Level::{Note, Problem, Warning};
 use super::findings::Topic::{Accounts, Definitions};
-use super::findings::{Findings, counted};
 use crate::error::{Error, Result};
 use crate::migrate::accounts::{export, try_statement};
 use crate::migrate::definitions::{self, DefinitionReader, Object};
 use crate::migrate::schema::Schema;
 use crate::migrate::scope::Scope;
 use crate::migrate::source::{Flavor, SESSION_SETUP, Source};
+use crate::output::counted;
 use crate::remote::RemoteServer;
 
 /// The errors for a grant on a database, column, table or routine that is not there.

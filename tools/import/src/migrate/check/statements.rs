@@ -16,12 +16,13 @@ use rutile_schema::model::replica::is_system_database;
 
 use super::findings::Level::{Note, Problem, Warning};
 use super::findings::Topic::Statements;
-use super::findings::{Findings, Level, counted};
+use super::findings::{Findings, Level};
 use super::samples::{Sample, Samples, qualifiers, tokens};
 use super::settings::split_modes;
 use crate::error::{Error, Result};
 use crate::migrate::scope::Scope;
 use crate::migrate::source::Source;
+use crate::output::counted;
 use crate::remote::{RemoteServer, client_error, error_code, literal, quoted};
 
 const PREPARE_TIMEOUT: Duration = Duration::from_secs(20);

@@ -32,7 +32,7 @@ use rutile_schema::model::replica::{BinlogPosition, ReplicaSettings, ReplicaStat
 use tokio::sync::Mutex;
 
 use self::record::{Phase, Record};
-use self::side::{ACCOUNT, Goal, Side, say};
+use self::side::{ACCOUNT, Goal, Side};
 use super::args::{CutoverArgs, SourceArgs};
 use super::control::{JobControl, no_job, read_status};
 use super::paired::Migration;
@@ -41,6 +41,7 @@ use super::source::{Flavor, Source, text};
 use super::verify::{Verification, compare_all, compare_changed, compare_unpaired};
 use crate::args::ServerArgs;
 use crate::error::{Error, Result};
+use crate::output::say;
 use crate::remote::literal;
 
 /// It waits for as long as the lock of a dead SQL server may last.

@@ -17,6 +17,7 @@ use crate::error::{Error, Result};
 use crate::migrate::control::{Counter, configuration, has_reached, no_job, not_running, read_status};
 use crate::migrate::scope::Scope;
 use crate::migrate::source::{Flavor, Source, text};
+use crate::output::say;
 use crate::remote::{error_code, literal};
 
 /// The cluster's account with which the source follows it.
@@ -37,11 +38,6 @@ const MANUAL_INTERVAL: Duration = Duration::from_millis(200);
 /// Time for which a replica may still show the error of an earlier try.
 const STALE_ERROR_TIME: Duration = Duration::from_secs(1);
 const GOAL_TIMEOUT: Duration = Duration::from_secs(30);
-
-/// Prints a line. A closed stdout must not interrupt a cutover.
-pub fn say(text: &str) {
-    let _ = writeln!(std::io::stdout(), "{text}");
-}
 
 /// A state of a server.
 #[derive(Debug, Clone, Copy)]

@@ -10,7 +10,6 @@ mod session;
 mod statement;
 
 use std::collections::HashMap;
-use std::io::Write;
 use std::path::PathBuf;
 use std::time::{Duration, SystemTime};
 
@@ -29,6 +28,7 @@ use super::log::{self, LoggedStatement};
 use super::paired::Migration;
 use crate::args::ServerArgs;
 use crate::error::{Error, Result};
+use crate::output::say;
 use crate::remote::RemoteServer;
 
 /// The number of connections whose state is kept. A log does not show the end of each.
@@ -85,7 +85,7 @@ pub async fn run(args: &ReplayArgs) -> Result<()> {
     };
     let outcome = replay.all(statements).await;
     let Replay { report, .. } = replay;
-    let _ = writeln!(std::io::stdout(), "{}", report.text());
+    say(&report.text());
     if let Some(path) = &args.html {
         std::fs::write(path, report.html())
             .map_err(|error| Error::Config(format!("{} cannot be written: {error}", path.display())))?;

@@ -7,7 +7,6 @@ mod tables;
 
 use std::collections::{HashMap, VecDeque};
 use std::fmt;
-use std::io::Write;
 use std::sync::Arc;
 
 use clap::Args;
@@ -29,6 +28,7 @@ use super::snapshot::{BEGIN_SNAPSHOT, REPEATABLE_READ, Snapshot};
 use super::source::{Flavor, Source, read_error, text};
 use crate::args::ServerArgs;
 use crate::error::{Error, Result};
+use crate::output::say;
 use crate::remote::quoted;
 
 const RANGE_ROWS: u64 = 100_000;
@@ -87,7 +87,7 @@ pub async fn run(args: &VerifyArgs) -> Result<()> {
     } else {
         compare_without_job(&control, args).await?
     };
-    let _ = writeln!(std::io::stdout(), "{report}");
+    say(&report.to_string());
     if report.is_equal() {
         return Ok(());
     }
