@@ -6,9 +6,11 @@ use std::collections::BTreeSet;
 
 use mysql_async::prelude::Queryable;
 use mysql_async::{Conn, Row};
-use rutile_parser::lexer::{Lexer, Tok};
+use rutile_parser::ParseOptions;
+use rutile_parser::lexer::Tok;
 
 use super::source::{Flavor, Source, text};
+use super::tokens::tokenize;
 use crate::error::{Error, Result};
 use crate::mariadb::{self, Context, Report};
 use crate::remote::{client_error, error_code, literal};
@@ -250,25 +252,23 @@ fn translate(statement: &[u8], report: &mut Report) -> Vec<Vec<u8>> {
 
 /// Returns whether a CREATE USER demands more than an encrypted connection.
 fn requires_certificate(create: &[u8]) -> bool {
-    let (mut lexer, mut follows_require) = (Lexer::new(create, false, true), false);
-    loop {
-        let token = lexer.next_token();
+    let mut follows_require = false;
+    for token in tokenize(create, ParseOptions::default()) {
         match (token.kind, &create[token.start..token.end]) {
-            (Tok::Eof | Tok::Error, _) => return false,
             (Tok::Word, b"X509" | b"SUBJECT" | b"ISSUER" | b"CIPHER") if follows_require => return true,
             (_, word) => follows_require = word == b"REQUIRE",
         }
     }
+    false
 }
 
 /// Turns the DEFAULT ROLE clause of a CREATE USER into a statement of its own, because the roles may not
 /// exist yet.
 fn split_default_roles(create: &[u8], name: &str) -> (Vec<u8>, Option<Vec<u8>>) {
-    let (mut lexer, mut start) = (Lexer::new(create, false, true), None);
-    loop {
-        let token = lexer.next_token();
+    let mut start = None;
+    for token in tokenize(create, ParseOptions::default()) {
         match (token.kind, &create[token.start..token.end], start) {
-            (Tok::Eof | Tok::Error, ..) | (Tok::Word, b"REQUIRE", None) => return (create.to_vec(), None),
+            (Tok::Word, b"REQUIRE", None) => break,
             (Tok::Word, b"DEFAULT", None) => start = Some(token.start),
             (Tok::Word, b"REQUIRE", Some(start)) => {
                 let parts: [&[u8]; 4] = [b"SET ", &create[start..token.start], b"TO ", name.as_bytes()];
@@ -277,6 +277,7 @@ fn split_default_roles(create: &[u8], name: &str) -> (Vec<u8>, Option<Vec<u8>>) 
             _ => {}
         }
     }
+    (create.to_vec(), None)
 }
 
 /// Runs one of an account's statements. If the server rejects it, returns the error's number and a text

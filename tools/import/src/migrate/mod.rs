@@ -24,6 +24,7 @@ pub mod schema;
 pub mod scope;
 pub mod snapshot;
 pub mod source;
+mod tokens;
 pub mod verify;
 
 pub use self::commands::{follow, run};

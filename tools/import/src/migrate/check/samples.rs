@@ -6,13 +6,14 @@ use std::path::Path;
 
 use mysql_async::prelude::Queryable;
 use mysql_async::{Conn, Row};
-use rutile_parser::lexer::{Lexer, Tok};
+use rutile_parser::lexer::Tok;
 use rutile_parser::{Digest, ParseOptions};
 
 use crate::error::Result;
 use crate::migrate::log;
 use crate::migrate::scope::Scope;
 use crate::migrate::source::text;
+use crate::migrate::tokens::tokenize;
 use crate::remote::error_code;
 
 /// The lengths of a sample that Rutile has cut. MySQL appends dots.
@@ -133,9 +134,8 @@ impl Samples {
 
 /// Returns the tokens of a statement with their texts.
 pub fn tokens(sql: &str) -> Vec<(Tok, &str)> {
-    let mut lexer = Lexer::new(sql.as_bytes(), false, true);
-    std::iter::repeat_with(|| lexer.next_token())
-        .take_while(|token| !matches!(token.kind, Tok::Eof | Tok::Error))
+    tokenize(sql.as_bytes(), ParseOptions::default())
+        .take_while(|token| token.kind != Tok::Error)
         .map(|token| (token.kind, sql.get(token.start..token.end).unwrap_or_default()))
         .collect()
 }

@@ -7,12 +7,13 @@ use rutile_expr::SqlMode;
 use rutile_expr::types::Collation;
 use rutile_monitor::secrets;
 use rutile_parser::ast::{AlterAction, FlushTarget, ObjectName, PartitionAction, Statement};
-use rutile_parser::lexer::{Lexer, Tok};
+use rutile_parser::lexer::Tok;
 use rutile_parser::{ParseOptions, parse_one};
 
 use crate::load::TableName;
 use crate::mariadb::{self, Context, Ignored, Origin};
 use crate::migrate::scope::Scope;
+use crate::migrate::tokens::tokenize;
 use crate::remote::literal;
 
 /// The modes that affect the meaning of DDL. Only stored programs are created with the others too.
@@ -172,11 +173,9 @@ impl LoggedStatement {
 
     /// Returns the kind and the text of the first tokens.
     fn tokens(&self, count: usize) -> Vec<(Tok, String)> {
-        let options = self.options();
-        let mut lexer = Lexer::new(&self.text, options.ansi_quotes, !options.no_backslash_escapes);
-        let tokens = std::iter::repeat_with(|| lexer.next_token());
-        let tokens = tokens.take_while(|token| !matches!(token.kind, Tok::Eof | Tok::Error)).take(count);
-        tokens
+        tokenize(&self.text, self.options())
+            .take_while(|token| token.kind != Tok::Error)
+            .take(count)
             .map(|token| {
                 (token.kind, String::from_utf8_lossy(&self.text[token.start..token.end]).into_owned())
             })

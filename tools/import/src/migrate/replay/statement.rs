@@ -10,11 +10,12 @@ use mysql_async::{Conn, Row};
 use rutile_parser::ParseOptions;
 use rutile_parser::ast::Function;
 use rutile_parser::keywords::keyword;
-use rutile_parser::lexer::{Lexer, Tok, Token, is_ident_byte};
+use rutile_parser::lexer::{Tok, Token, is_ident_byte};
 use rutile_schema::model::replica::is_system_database;
 
 use crate::error::Result;
 use crate::migrate::source::{Source, text};
+use crate::migrate::tokens::tokenize;
 
 pub const SIDE_EFFECTS: &str = "could write, lock or wait";
 pub const SYSTEM_TABLES: &str = "read system tables or databases that are not followed";
@@ -45,17 +46,6 @@ pub struct Lexed {
     pub tokens: Vec<Token>,
     /// For each token, the word or quoted name in lower case, or else the empty text.
     names: Vec<String>,
-}
-
-fn tokenize(sql: &[u8], options: ParseOptions) -> impl Iterator<Item = Token> {
-    let mut lexer = Lexer::new(sql, options.ansi_quotes, !options.no_backslash_escapes);
-    let mut has_failed = false;
-    std::iter::from_fn(move || {
-        let token = lexer.next_token();
-        let is_end = has_failed || token.kind == Tok::Eof;
-        has_failed |= token.kind == Tok::Error;
-        (!is_end).then_some(token)
-    })
 }
 
 /// Returns the first word of a statement in lower case, after any parentheses.
