@@ -35,7 +35,7 @@ pub(super) fn start_arguments(from: u16, database: &str) -> String {
     )
 }
 
-pub fn wait_until_equal(from: u16, to: u16, query: &str) -> Result<()> {
+pub(super) fn wait_until_equal(from: u16, to: u16, query: &str) -> Result<()> {
     wait_until(&format!("both sides agree on {query}"), || Ok(sql(from, query)? == sql(to, query)?))
 }
 
@@ -210,7 +210,7 @@ DELIMITER //
         ensure!(!shown.contains(PASSWORD), "{shown}");
     }
 
-    // Nobody renews or releases this hold.
+    // This hold is neither renewed nor released.
     sql(to, "ADMIN HOLD REPLICA")?;
     expect_failure(migrate(&shell, to, "promote"), "answers and is writable")?;
     let is_whole =

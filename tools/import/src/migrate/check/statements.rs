@@ -33,7 +33,7 @@ const WRONG_VALUE: u16 = 1231;
 const NOT_PREPARABLE: u16 = 1295;
 const UNKNOWN_ROUTINE: u16 = 1305;
 const EXECUTE_DENIED: u16 = 1370;
-/// The errors with which the source declines to judge: privileges, locks, and the read-only session.
+/// The errors with which the source gives no verdict: privileges, locks, and the read-only session.
 const UNDECIDED_ERRORS: [u16; 10] = [0, 1044, 1142, 1143, 1205, 1227, 1290, 1345, 1370, 1792];
 /// The errors for a statement that does not fit the present tables, such as one on a temporary table.
 const SCHEMA_ERRORS: [u16; 8] = [1046, 1049, 1052, 1054, 1109, 1136, 1146, 1176];
@@ -74,7 +74,7 @@ pub async fn try_all(
     for ((database, _), sample) in &samples.by_digest {
         total += sample.runs();
         let exists = database.is_empty() || created.iter().any(|name| scope.fold(name) == *database);
-        match if exists { trial.judge(database, sample).await? } else { Outcome::Irrelevant } {
+        match if exists { trial.run(database, sample).await? } else { Outcome::Irrelevant } {
             Outcome::Accepted => tried += 1,
             Outcome::Untried => untried += 1,
             Outcome::Irrelevant => irrelevant += 1,
@@ -130,7 +130,7 @@ struct Trial<'a> {
 }
 
 impl Trial<'_> {
-    async fn judge(&mut self, database: &str, sample: &Sample) -> Result<Outcome> {
+    async fn run(&mut self, database: &str, sample: &Sample) -> Result<Outcome> {
         let words = tokens(&sample.sql);
         if matches!(words[..], [(_, xa), (_, verb), ..] if xa.eq_ignore_ascii_case("XA") && verb.eq_ignore_ascii_case("PREPARE"))
         {
@@ -165,7 +165,7 @@ impl Trial<'_> {
                 Some((code, _)) if !UNDECIDED_ERRORS.contains(&code) => {}
                 // A procedure is missing on both sides, or its definition has been reported.
                 Some(_) if lacks_object || reason.contains(": PROCEDURE ") => {}
-                // It is no built-in function there either. Whether it exists is told only to who may run it.
+                // It is no built-in function there either. Only an account that may run it learns whether it exists.
                 Some((EXECUTE_DENIED, denial)) if names_same_function(&reason, &denial) => {
                     let reason = format!(
                         "{reason}; it is not built into the source either, and may be missing there too"

@@ -143,7 +143,7 @@ impl Job {
         self.host.save(checkpoint).await.map_err(Error::Connection)
     }
 
-    /// Reads the tables of the copy. While that is incomplete, it first drops those that must be copied anew,
+    /// Reads the tables of the copy. While that is incomplete, it first drops those that must be copied again,
     /// such as the `changed` ones.
     pub async fn targets(&self, changed: &[Changed]) -> Result<Targets> {
         let mut conn = self.connect().await?;

@@ -233,7 +233,7 @@ impl LoggedStatement {
             is_qualifier.then(|| tokens[at].1.trim_matches(['`', '"']))
         };
         let first = tokens.iter().position(|(_, text)| !is_dml_word(text)).and_then(qualifier);
-        // Without a filter, aliases could not be told from databases.
+        // Without a filter, aliases could not be distinguished from databases.
         let mut named = (0..tokens.len()).filter_map(qualifier).chain([self.database.as_str()]);
         scope.follows(first.unwrap_or(&self.database))
             || (scope.is_filtered() && named.any(|name| scope.follows(name)))

@@ -136,7 +136,7 @@ impl Answer {
 
     /// Returns whether the rows may stand at `offset` of a query's full result. `up` and `down` are the first `window` rows
     /// of that, with ties in ascending and in descending order, so a group of ties ends where both have had the same rows.
-    /// Returns `None` if the rows fit as far as can be told, but the window ends too early.
+    /// Returns `None` if the rows fit as far as can be determined, but the window ends too early.
     pub fn fits(&self, offset: usize, up: &Answer, down: &Answer, window: usize) -> Option<bool> {
         let (end, mut start, mut balance) = (offset + self.rows.len(), 0, 0u64);
         for (index, (a, b)) in up.rows.iter().zip(&down.rows).enumerate() {

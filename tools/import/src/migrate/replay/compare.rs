@@ -52,7 +52,7 @@ pub struct Comparison<'a, 'b> {
 }
 
 impl Comparison<'_, '_> {
-    pub async fn judge(&mut self, actual: &Answer) -> Verdict {
+    pub async fn verdict(&mut self, actual: &Answer) -> Verdict {
         let (expected, clauses) = (self.expected, self.lexed.clauses());
         let is_same_multiset = expected.is_same_multiset(actual);
         let (kind, may_be_ties) = if expected.columns.len() != actual.columns.len() {
@@ -104,7 +104,7 @@ impl Comparison<'_, '_> {
         false
     }
 
-    /// Returns whether the source could have given the copy's answer, if that can be told.
+    /// Returns whether the source could have given the copy's answer, if that can be determined.
     async fn fits(&mut self, clauses: &Clauses, actual: &Answer) -> Option<bool> {
         let offset = match self.query.limit.as_ref().and_then(|limit| limit.offset.as_ref()) {
             Some(Expr::Literal(Literal::Int(offset), _)) => usize::try_from(*offset).ok()?.min(KEPT_MAX),

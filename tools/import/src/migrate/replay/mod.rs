@@ -326,7 +326,7 @@ impl<'a> Replay<'a> {
             true => Verdict::SetAside("depend on chance, the session or the server"),
             false => {
                 let mut comparison = Comparison { source, lexed, query: &query, expected: &expected };
-                comparison.judge(&actual).await
+                comparison.verdict(&actual).await
             }
         };
         let is_doubtful = usage.is_unversioned && matches!(verdict, Verdict::Different(..));

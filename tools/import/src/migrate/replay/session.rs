@@ -34,7 +34,7 @@ pub const TIMEOUT_ERRORS: [u16; 2] = [3024, 1969];
 const KILL_DELAY: Duration = Duration::from_secs(1);
 /// An old snapshot keeps both sides from removing old versions of rows.
 const SNAPSHOT_AGE_MAX: Duration = Duration::from_secs(30);
-/// The same where a snapshot briefly locks the source's tables.
+/// Maximum age of a snapshot that briefly locks the source's tables.
 const LOCKED_SNAPSHOT_AGE_MAX: Duration = Duration::from_secs(240);
 /// Larger or further user variables are NULL on both sides.
 const VARIABLE_BYTES_MAX: usize = 16 << 10;
