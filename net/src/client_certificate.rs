@@ -158,7 +158,7 @@ fn has_issued_version_1(authority: &[u8], certificate: &Outline<'_>) -> bool {
 
 /// The undecoded fields of a certificate (RFC 5280, section 4.1).
 struct Outline<'a> {
-    /// Whether it has no version, and none of the fields of later versions.
+    /// Whether the certificate has no version field, and none of the fields of later versions.
     is_version_1: bool,
     /// `tbsCertificate`
     signed: AnyRef<'a>,

@@ -48,7 +48,7 @@ pub struct ImportArgs {
     /// them, such as mydumper output.
     #[arg(required_unless_present = "follow", value_name = "PATH")]
     pub sources: Vec<PathBuf>,
-    /// The same as `rutile migrate start --source URL`.
+    /// Alias for `rutile migrate start --source URL`.
     #[arg(long, value_name = "URL", conflicts_with_all = ["sources", "database", "table"])]
     pub follow: Option<String>,
     /// Target server.

@@ -275,7 +275,7 @@ impl Fence {
     }
 }
 
-/// What a session may do to replicated databases.
+/// A session's level of access to replicated databases.
 #[derive(Debug, Clone, Default)]
 pub enum ReplicaAccess {
     #[default]

@@ -11,7 +11,7 @@ use rutile_parser::ast::{self, BinaryOp, Expr as E, IntervalUnit, UnaryOp};
 
 use super::expression;
 
-/// What a function accepts as its argument.
+/// The kind of argument that a partitioning function accepts.
 #[derive(Clone, Copy)]
 enum Argument {
     Any,

@@ -1,4 +1,4 @@
-//! What `performance_schema` shows of a connection besides its row in the process list.
+//! Connection details that `performance_schema` shows in addition to the process list row.
 
 use std::sync::{Arc, Weak};
 

@@ -33,7 +33,7 @@ pub(super) struct FinishedStatement<'a> {
     pub prepared: Option<u32>,
     pub text: &'a [u8],
     pub summary: Arc<Summary>,
-    /// Whether it has used a table other than a system table, which takes a transaction.
+    /// Whether the statement has used a table other than a system table, which takes a transaction.
     pub uses_storage: bool,
     /// Whether the transaction that it has ended, if any, has committed.
     pub outcome: Option<bool>,

@@ -17,7 +17,7 @@ pub struct SessionInfo {
     pub user_variables: Vec<(String, Option<Vec<u8>>)>,
 }
 
-/// A connection and what its client has told about itself.
+/// A connection and the metadata that its client has sent.
 #[derive(Serialize, Deserialize)]
 pub struct ThreadInfo {
     /// The connection's row in the process list.

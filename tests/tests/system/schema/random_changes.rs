@@ -20,7 +20,7 @@ const IN_PLACE: &str = ", ALGORITHM=INPLACE";
 
 type Rows = Vec<Vec<String>>;
 
-/// What the servers must agree on.
+/// The state of a table, which must be equal on both servers.
 #[derive(Default)]
 struct Table {
     /// The name, type and nullability of each column.

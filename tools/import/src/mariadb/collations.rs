@@ -40,7 +40,7 @@ pub(super) fn charset_of(collation: &str) -> Option<Charset> {
 
 /// Returns the collation that stands for one of MariaDB, given by its full name.
 ///
-/// Where no collation ignores the same differences, the result ignores fewer, so that unique values stay unique.
+/// If no collation ignores the same differences, the result ignores fewer, so that unique values stay unique.
 pub fn collation(name: &str) -> Option<Collation> {
     let name = name.to_ascii_lowercase();
     let charset = charset_of(&name)?.name();

@@ -15,7 +15,7 @@ const VOLATILE: &str = "connection_id curdate current_date current_time current_
     database localtime localtimestamp now rand sys_guid sysdate unix_timestamp user utc_date utc_time \
     utc_timestamp uuid uuid_short uuid_v4 uuid_v7 version";
 
-/// What indexes need to know of a collation.
+/// The properties of a collation that affect indexes.
 #[derive(Clone, Copy, Default)]
 pub(super) struct Encoding {
     pub charset: Option<Charset>,
@@ -52,7 +52,7 @@ pub(super) enum Class {
     Other,
 }
 
-/// What the translation needs to know of a column.
+/// The column properties that the translation needs.
 #[derive(Clone, Default)]
 pub(super) struct Column {
     pub name: String,
@@ -101,7 +101,7 @@ impl Column {
     }
 }
 
-/// Returns the bytes that a value of a type without a character set takes in an index, at least.
+/// Returns the minimum size in bytes of an indexed value of a type without a character set.
 fn fixed_bytes(ty: &str, digits: u64) -> u64 {
     match ty {
         "smallint" => 2,

@@ -29,7 +29,7 @@ const SYSTEM_DATABASES_NOTE: &str =
 /// The role under which `mariadb-dump --system=users` creates the other roles.
 const IMPORT_ROLE: &str = "mariadb_dump_import_role";
 
-/// How the files of an import are translated.
+/// The translation plan for the files of an import.
 #[derive(Default)]
 pub struct DumpPlan {
     translated: HashSet<PathBuf>,

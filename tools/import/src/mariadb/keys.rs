@@ -76,7 +76,7 @@ pub(super) struct Key {
     pub kind: Kind,
     pub name: Option<String>,
     pub parts: Vec<Part>,
-    /// Where the name of the index is or would be.
+    /// The position of the index name, or its insertion point if the index is unnamed.
     pub name_at: usize,
     /// The opening parenthesis of the parts or the condition.
     pub open: usize,

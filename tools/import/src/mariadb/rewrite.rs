@@ -10,7 +10,7 @@ use rutile_expr::{Charset, SqlMode};
 use rutile_parser::ParseOptions;
 use rutile_parser::lexer::{Lexer, Tok, Token};
 
-/// Where a statement comes from.
+/// The origin of a statement.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum Origin {
     /// MariaDB has printed it, in a dump or for `SHOW CREATE` or `SHOW GRANTS`.
@@ -22,7 +22,7 @@ pub enum Origin {
     Unknown,
 }
 
-/// What a translation depends on, besides the statement.
+/// The inputs of a translation other than the statement.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct Context<'a> {
     pub origin: Origin,
@@ -51,7 +51,7 @@ impl Context<'_> {
 /// One change that a translation has made.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Note {
-    /// What has changed. It names no object, so equal changes have equal messages.
+    /// A description of the change. It names no object, so equal changes have equal messages.
     pub message: String,
     /// The change affects comparisons, uniqueness or other behaviour.
     pub is_warning: bool,

@@ -16,7 +16,7 @@ pub struct Translation {
     pub notes: Vec<Note>,
     /// The indexes that the statement gives its subject.
     pub(super) indexes: Vec<Index>,
-    /// What the foreign keys that it gives its subject reference.
+    /// The targets of the foreign keys that the statement adds to its table.
     pub(super) references: Vec<Reference>,
 }
 

@@ -23,7 +23,7 @@ const OPTIONS: [&str; 7] = [
     "IETF_QUOTES",
 ];
 
-/// What the translation needs to know of a table.
+/// The table properties that the translation needs.
 #[derive(Clone, Default)]
 pub(super) struct Table {
     pub encoding: Encoding,

@@ -54,7 +54,7 @@ struct LogReader<R> {
     has_other_text: bool,
     /// The statement whose lines are being read.
     open: Option<LoggedStatement>,
-    /// What the headers have said so far. A slow log names the database only when it differs from the previous entry's.
+    /// The header values read so far. A slow log names the database only when it differs from the previous entry's.
     header: LoggedStatement,
     /// The database of each connection of a general log.
     databases: BTreeMap<u64, String>,

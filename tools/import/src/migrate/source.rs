@@ -57,7 +57,7 @@ pub enum Flavor {
     Rutile,
 }
 
-/// What a server must have in order to continue a job.
+/// The requirements that a source server must meet to continue a job.
 #[derive(Debug, Clone, Default)]
 pub struct Continuation {
     /// The position of the copy.

@@ -221,7 +221,7 @@ pub(crate) async fn table_handler(
 
 /// Takes the metadata lock of a handler if it has given it up, and returns the lock for one read.
 ///
-/// The read may wait for a session that then asks for an exclusive lock. As in MySQL, the handler gives way and starts over.
+/// The read may wait for a session that then asks for an exclusive lock. As in MySQL, the handler releases its lock and retries.
 async fn lock_for_read(
     caller: &mut Caller<'_>,
     name: &str,

@@ -32,7 +32,7 @@ const READ_WRITE_TIMERS: TimerColumns = timer_columns!("READ_WRITE", "READ_WRITE
 const READ_ONLY_TIMERS: TimerColumns = timer_columns!("READ_ONLY", "READ_ONLY");
 pub const EXECUTE_TIMERS: TimerColumns = timer_columns!("EXECUTE", "EXECUTE");
 
-/// What a table sums.
+/// The kind of data that a summary table aggregates.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Subject {
     Connections,

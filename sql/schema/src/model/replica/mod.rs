@@ -164,11 +164,11 @@ pub struct SourceReport {
     pub server_id: u64,
     /// Empty for MariaDB.
     pub uuid: String,
-    /// Whether its `read_only` is off.
+    /// Whether the source's `read_only` is off.
     pub is_writable: bool,
 }
 
-/// What the running job says about itself. Nothing depends on it, and it may be a second old.
+/// The status that the running job reports. Nothing depends on it, and it may be a second old.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct ReplicaReport {
@@ -198,7 +198,7 @@ pub struct ReplicaStatus {
     /// Whether the databases are complete as of `position`.
     pub is_copied: bool,
     pub report: ReplicaReport,
-    /// What the job has skipped or translated.
+    /// Notes on everything that the job has skipped or translated.
     pub notes: Vec<String>,
 }
 

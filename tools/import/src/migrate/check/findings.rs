@@ -17,7 +17,7 @@ pub enum Topic {
     WayBack,
 }
 
-/// How much a finding matters. Only a problem makes the command fail.
+/// The severity of a finding. Only a problem makes the command fail.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Level {
     /// Something will fail.

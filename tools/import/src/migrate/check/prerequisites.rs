@@ -1,4 +1,4 @@
-//! What `start` and `cutover` need: the source's binary log, privileges, and names that are free.
+//! Prerequisites of `start` and `cutover`: the source's binary log, privileges, and unused names.
 
 use std::collections::BTreeMap;
 

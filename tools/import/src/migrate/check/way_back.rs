@@ -1,4 +1,4 @@
-//! What would keep the source from replicating from Rutile after a cutover.
+//! Checks for problems that would prevent the source from replicating from Rutile after a cutover.
 
 use std::collections::BTreeMap;
 

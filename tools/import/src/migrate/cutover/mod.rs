@@ -14,7 +14,7 @@
 //! | `Drained` | Goes on if the fence has held, and otherwise returns to `Begun` | Returns to `Begun` first |
 //! | `Opening` | Opens the new side. While that is certainly closed, it acts as in `Drained` | Refused |
 //!
-//! A named lock admits one command. The record is written on that connection, and a command that loses it begins anew,
+//! A named lock admits one command. The record is written on that connection, and a command that loses it restarts,
 //! as it does after any lost connection.
 
 mod native;
@@ -156,7 +156,7 @@ async fn keep_alive(lock: &Mutex<Conn>) -> Error {
     }
 }
 
-/// Finds out from the record what is to be done, and does it.
+/// Determines the remaining steps from the cutover record, and runs them.
 async fn decide(args: &CutoverArgs, lock: &Mutex<Conn>, is_confirmed: &mut bool) -> Result<()> {
     let refusal = |reason: &str| Error::Import(reason.to_owned());
     let stored = read_record(&args.to).await?;

@@ -1,4 +1,4 @@
-//! What a cutover reads before it changes anything: the obstacles, and the plan that it shows.
+//! Cutover planning: finds obstacles and builds the displayed plan before anything is changed.
 
 use mysql_async::prelude::Queryable;
 

@@ -10,7 +10,7 @@ use crate::error::{Error, Result};
 use crate::migrate::args::SourceArgs;
 use crate::remote::literal;
 
-/// How far a cutover has certainly come.
+/// The last phase that a cutover is known to have reached.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Phase {
     /// The old side may be fenced. It applies nothing of the new one.

@@ -1,4 +1,4 @@
-//! What a cutover does to one server, whether that is MySQL, MariaDB or Rutile.
+//! Cutover steps on a single server: MySQL, MariaDB or Rutile.
 //!
 //! Each step is a list of statements and a [`Goal`] that can be observed. It may be repeated, and it makes no
 //! difference whether the command or an administrator runs the statements.
@@ -49,14 +49,14 @@ pub enum Goal<'a> {
     },
     /// It knows how to reach this leader, but applies nothing. MySQL and MariaDB have also logged in there.
     Prepared(&'a ReplicaSettings),
-    /// Its replication is started.
+    /// The server's replication is started.
     Started,
-    /// Its replication is connected, and has no error.
+    /// The server's replication is connected, and has no error.
     Following,
     Applied(&'a BinlogPosition),
     /// It applies nothing, even after a restart.
     Stopped,
-    /// Its replication is deleted.
+    /// The server's replication is deleted.
     Detached,
     /// No AUTO_INCREMENT counter is below these.
     Counters(&'a [Counter]),
@@ -64,9 +64,9 @@ pub enum Goal<'a> {
 
 /// One of the two servers.
 pub struct Side {
-    /// Its positions are file positions.
+    /// The server, whose binary log positions are file positions.
     pub server: Source,
-    /// What messages call it.
+    /// The name of the server in messages.
     pub name: String,
     pub scope: Scope,
     /// Whether to wait for statements that must be run by hand.

@@ -43,7 +43,7 @@ impl RowChange {
     }
 }
 
-/// How closely statements follow the order of the source.
+/// The degree to which statements preserve the source's order of changes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Order {
     /// Cascading deletions wait until the end. Statements fail if a later change depends on one, such as the
@@ -55,7 +55,7 @@ pub enum Order {
     Exact,
 }
 
-/// What a statement must report.
+/// The expected result of a statement.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Expected {
     Anything,

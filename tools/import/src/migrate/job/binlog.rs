@@ -186,7 +186,7 @@ impl Feed {
     }
 }
 
-/// What is known of the transaction that is being read.
+/// The state of the transaction that is being read.
 #[derive(Default)]
 struct Transaction {
     is_begun: bool,

@@ -1,4 +1,4 @@
-//! What all parts of an attempt share: the two sides, and the progress.
+//! State shared by all parts of an attempt: the two sides, and the progress.
 
 use std::sync::Arc;
 

@@ -1,4 +1,4 @@
-//! What the job stores besides its position: how far each table has been copied, and the accounts that it has
+//! State that the job stores besides its position: the copy progress of each table, and the accounts that it has
 //! created.
 
 use std::collections::{BTreeMap, HashMap};
@@ -23,7 +23,7 @@ pub struct JobState {
     pub accounts: BTreeMap<String, u64>,
 }
 
-/// How far a table has been copied.
+/// The copy progress of a table.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TableProgress {
     pub rows: u64,

@@ -61,7 +61,7 @@ impl Range {
     }
 }
 
-/// What the connections share.
+/// State shared by the connections that copy ranges.
 struct Work {
     /// The rest of each table.
     queue: tokio::sync::Mutex<VecDeque<Range>>,

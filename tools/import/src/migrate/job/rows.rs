@@ -17,7 +17,7 @@ use crate::remote::literal;
 /// The literal of each of a table's stored columns.
 pub type Image = Vec<String>;
 
-/// How the source logs a column.
+/// The format of a column in the source's binary log.
 struct Field {
     ty: ColumnType,
     metadata: Vec<u8>,

@@ -47,7 +47,7 @@ impl Changed {
     }
 }
 
-/// What a statement means to the job. Savepoints have a hash of their name.
+/// The effect of a statement on the job. Savepoints have a hash of their name.
 #[derive(Debug, PartialEq, Eq)]
 pub enum Effect {
     Begin,

@@ -19,7 +19,7 @@ const PAGE_START: &str = "<!DOCTYPE html>\n<html lang=\"en\"><meta charset=\"utf
     td:last-child{font-family:monospace;white-space:pre-wrap;overflow-wrap:anywhere}\
     .different{background:#fdd}</style>\n<h1>Replay report</h1>\n";
 
-/// What has become of a statement.
+/// The outcome of replaying a statement.
 #[derive(Debug)]
 pub enum Verdict {
     Equal,

@@ -40,7 +40,7 @@ const LOCKED_SNAPSHOT_AGE_MAX: Duration = Duration::from_secs(240);
 const VARIABLE_BYTES_MAX: usize = 16 << 10;
 const VARIABLES_MAX: usize = 64;
 
-/// What a logged connection has set, as the source has evaluated it.
+/// The settings and user variables of a logged connection, as evaluated by the source.
 #[derive(Clone, Default)]
 pub struct Session {
     /// The values of [`SETTINGS`].

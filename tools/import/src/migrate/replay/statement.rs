@@ -159,7 +159,7 @@ impl Lexed {
     }
 }
 
-/// How a query orders and limits its rows.
+/// The ORDER BY and LIMIT clauses of a query.
 pub struct Clauses {
     /// Whether the outermost query has an ORDER BY.
     pub is_ordered: bool,
@@ -173,7 +173,7 @@ pub struct LimitClause {
     pub is_nested: bool,
 }
 
-/// What a harmless statement uses.
+/// The features that a harmless statement uses.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct Usage {
     pub is_volatile: bool,

@@ -290,7 +290,7 @@ enum Part {
     Rest(Option<String>),
 }
 
-/// What the connections share.
+/// State shared by the connections that compare tables.
 struct Work {
     queue: tokio::sync::Mutex<VecDeque<(Arc<Pair>, Part)>>,
     report: Mutex<Report>,

@@ -25,7 +25,7 @@ struct Differences {
     named: u64,
 }
 
-/// What has been compared, and what differs.
+/// The result of a comparison: the amount of data compared and the differences found.
 #[derive(Debug, Clone, Default)]
 pub struct Report {
     pub tables: usize,
@@ -33,7 +33,7 @@ pub struct Report {
     /// A sentence for each database, table and column that only one side has.
     pub unpaired: Vec<String>,
     pub notes: BTreeSet<String>,
-    /// What differs, for the next comparison.
+    /// The differences that the next comparison must check again.
     pub recheck: Changes,
     differences: BTreeMap<TableName, Differences>,
     line_count: usize,

@@ -24,7 +24,7 @@ const JSON_ERROR_MAX: f64 = 4.0 * f64::EPSILON;
 /// The values of a row's fields.
 pub type Values = Vec<Option<Vec<u8>>>;
 
-/// How a row differs.
+/// The kind of difference found in a row.
 pub enum Difference {
     /// The cluster has this many copies fewer.
     Missing(u64),

@@ -14,7 +14,7 @@ use crate::migrate::scope::{Scope, is_one_of};
 use crate::migrate::source::{Flavor, text};
 use crate::remote::{literal, quoted};
 
-/// How the values of a column are compared, and written as literals.
+/// The kind of a column, which determines how its values are compared and written as literals.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Kind {
     Number,
