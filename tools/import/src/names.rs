@@ -86,7 +86,7 @@ impl SourceNames {
         if self.lowered.contains(&*stored) {
             return Err(Error::Import(format!(
                 "{name} and the existing {stored} differ only in letter case, and this cluster does not record \
-                 whether they are the same: drop {stored} first if it is to be replaced, rename one of them, or import \
+                 whether they are the same: drop {stored} first to replace it, rename one of them, or import \
                  into a cluster created with --lower-case-table-names 0"
             )));
         }

@@ -398,7 +398,7 @@ impl Cutover<'_> {
     async fn check_fence(&self) -> Result<()> {
         let Some(breach) = self.sides.breach(&self.record).await? else { return Ok(()) };
         let bypass = plan::bypass(&self.sides.old).await?;
-        Err(Error::Import(format!("{breach}. Nothing is lost, but stop whoever did that ({bypass})")))
+        Err(Error::Import(format!("{breach}. Nothing is lost, but stop that client ({bypass})")))
     }
 
     /// Does all that is slow, and then fences the old side and makes the new one equal to it. Returns `false` if a
