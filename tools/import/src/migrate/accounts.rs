@@ -146,14 +146,13 @@ pub fn affects_partial_revokes(grant: &[u8]) -> bool {
 /// Returns the tokens of a statement in one spelling for all servers. Words are in upper case, anything quoted has just
 /// one leading backtick, and the host `%` is left out.
 fn words(statement: &[u8]) -> Vec<String> {
-    let (mut lexer, mut words, mut is_host) = (Lexer::new(statement, false, true), Vec::new(), false);
-    loop {
-        let token = lexer.next_token();
+    let (mut words, mut is_host) = (Vec::new(), false);
+    for token in tokenize(statement, ParseOptions::default()) {
         let text = &statement[token.start..token.end];
         let name = text.strip_prefix(b"@").unwrap_or(text);
         is_host |= token.kind == Tok::UserVar;
         match (token.kind, name) {
-            (Tok::Eof | Tok::Error, _) => return words,
+            (Tok::Error, _) => break,
             (_, []) => continue,
             (_, b"`%`" | b"'%'") if is_host => {}
             (_, [b'`' | b'\'', inner @ .., _]) => words.push(format!("`{}", inner.escape_ascii())),
@@ -161,19 +160,15 @@ fn words(statement: &[u8]) -> Vec<String> {
         }
         is_host = false;
     }
+    words
 }
 
 /// Makes a CREATE USER create a locked account.
 pub fn locked(create: &[u8]) -> Vec<u8> {
-    let mut lexer = Lexer::new(create, false, true);
-    let end = loop {
-        let token = lexer.next_token();
-        match (token.kind, &create[token.start..token.end]) {
-            (Tok::Eof | Tok::Error, _) => break create.len(),
-            (Tok::Word, b"ATTRIBUTE" | b"COMMENT") => break token.start,
-            _ => {}
-        }
-    };
+    let comment = tokenize(create, ParseOptions::default()).find(|token| {
+        token.kind == Tok::Word && matches!(&create[token.start..token.end], b"ATTRIBUTE" | b"COMMENT")
+    });
+    let end = comment.map_or(create.len(), |token| token.start);
     let parts: [&[u8]; 3] = [&create[..end], b" ACCOUNT LOCK ", &create[end..]];
     parts.concat()
 }
