@@ -77,9 +77,21 @@ impl Scope {
         TableName { database: self.fold(&name.database), table: self.fold(&name.table) }
     }
 
-    /// Lists the followed databases of the source.
+    /// Lists the followed databases of the source. Fails if all are followed, and one would be taken for a system database.
     pub async fn source_databases(&self, source: &mut Conn) -> Result<Vec<String>> {
-        let mut names: Vec<String> = source.query("SHOW DATABASES").await?;
+        self.followed(source.query("SHOW DATABASES").await?)
+    }
+
+    fn followed(&self, mut names: Vec<String>) -> Result<Vec<String>> {
+        let is_mistaken = |name: &&String| is_system_database(name) && **name != name.to_lowercase();
+        if !self.is_filtered()
+            && let Some(name) = names.iter().find(is_mistaken)
+        {
+            return Err(Error::Import(format!(
+                "database {name} cannot be migrated, because its name differs from a system database's only in \
+                 letter case: move its tables to another database, or name the other databases in the URL"
+            )));
+        }
         names.retain(|name| self.follows(name));
         Ok(names)
     }
@@ -119,5 +131,15 @@ mod tests {
             let scope = Scope::new(&settings, source, copy).unwrap();
             assert_eq!((scope.follows("shop"), scope.fold("T").as_str()), (follows, folded));
         }
+    }
+
+    #[test]
+    fn database_named_like_a_system_one_is_not_skipped_silently() {
+        let names = |list: &str| list.split(' ').map(str::to_owned).collect::<Vec<_>>();
+        assert_eq!(Scope::default().followed(names("mysql shop sys")).unwrap(), ["shop"]);
+        let error = Scope::default().followed(names("SYS shop sys")).unwrap_err();
+        assert!(error.to_string().contains("database SYS cannot be migrated"), "{error}");
+        let filtered = Scope { databases: names("shop"), ..Scope::default() };
+        assert_eq!(filtered.followed(names("SYS shop sys")).unwrap(), ["shop"]);
     }
 }

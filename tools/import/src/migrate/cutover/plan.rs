@@ -153,7 +153,8 @@ pub async fn describe(record: &Record, old: &Side, new: &Side) -> Result<String>
         bypass(old).await?,
     ];
     let mut conn = old.server.connect().await?;
-    let mut others = Scope::default().source_databases(&mut conn).await?;
+    let mut others: Vec<String> = conn.query("SHOW DATABASES").await?;
+    others.retain(|name| Scope::default().follows(name));
     others.retain(|name| !old.scope.follows(name));
     if !others.is_empty() {
         let time = if record.is_back && record.has_way_back { " during the pause" } else { "" };
