@@ -19,7 +19,7 @@ pub(super) async fn show(endpoints: &[String]) -> Result<()> {
         false => format!("safe point {}\tage {} s", report.safe_point, report.age_s(report.safe_point)),
     };
     if report.life_time_s > 0 {
-        summary = format!("{summary}\tlife time {} s", report.life_time_s);
+        summary = format!("{summary}\tretention {} s", report.life_time_s);
     }
     say!("{summary}\nKIND\tAGE_S\tEXPIRES_IN_S\tSUBJECT");
     for hold in &report.holds {

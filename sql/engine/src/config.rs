@@ -31,7 +31,7 @@ pub struct Config {
     /// Maximum time that a shutdown then waits for open transactions. A playground and Ctrl-C wait only
     /// for running statements.
     pub graceful_shutdown: ReadableDuration,
-    /// Minimum retention of old row versions. Running transactions extend it.
+    /// Time for which old row versions stay readable, until `SET GLOBAL rutile_history_retention` overrides it.
     pub gc_life_time: ReadableDuration,
     /// Directory that LOAD DATA INFILE (without LOCAL) may read. If unset, no path is allowed; if empty, any
     /// path is.
@@ -152,7 +152,7 @@ impl Default for Config {
             memory_quota_total: ByteSize(0),
             shutdown_delay: ReadableDuration::ms(5000),
             graceful_shutdown: ReadableDuration::ms(10_000),
-            gc_life_time: ReadableDuration::ms(600_000),
+            gc_life_time: ReadableDuration::ms(3_600_000),
             secure_file_priv: None,
             backup_dir: None,
             lower_case_table_names: None,

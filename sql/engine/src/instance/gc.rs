@@ -1,22 +1,22 @@
-//! MVCC garbage collection worker of a SQL server (TiDB's `gc_worker`). Old versions are retained for the GC
-//! life time, and longer while a transaction or statement on any SQL server still reads them.
+//! MVCC garbage collection worker of a SQL server (TiDB's `gc_worker`). Old versions are retained for
+//! `rutile_history_retention`, and longer while a transaction or statement on any SQL server still reads them.
 //!
 //! Every server periodically reports its oldest read timestamp to PD as a service safe point. The service
 //! safe point has a TTL, so it expires if the server dies. One server is assigned garbage collection
 //! (`Catalog::is_assigned`). In each round it:
 //!
-//! 1. Picks a safe point one life time in the past, lowered to the minimum service safe point.
+//! 1. Picks a safe point one retention in the past, lowered to the minimum service safe point.
 //! 2. Resolves the locks of transactions that started before it.
 //! 3. Advances the GC safe point.
 //!
 //! The stores then remove the versions that can no longer be read, and that server deletes the data of tables
 //! dropped before the safe point, and the named locks of dead servers.
 //!
-//! There is one round per life time. While a store is full there is one per tick, which first releases the hold for the
+//! There is one round per minute, or per retention if that is shorter. While a store is full there is one per tick, which first releases the hold for the
 //! next incremental backup and frees purged binary logs. No other hold is ever removed by anybody but its owner.
 
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use futures::future::BoxFuture;
 use rutile_client::pd_client::GcStatus;
@@ -34,30 +34,36 @@ use rutile_error::{Error, Result};
 const ROUND_SERVICE: &str = "gc_worker";
 const TICK_MIN: Duration = Duration::from_millis(100);
 const TICK_MAX: Duration = Duration::from_secs(60);
-/// Number of ticks per GC life time. The tick is clamped to `TICK_MIN..=TICK_MAX`.
-const TICKS_PER_LIFE_TIME: u32 = 10;
+/// Number of ticks per retention. The tick is clamped to `TICK_MIN..=TICK_MAX`.
+const TICKS_PER_RETENTION: u32 = 10;
+const ROUND_INTERVAL: Duration = Duration::from_secs(60);
+/// Time within which a shorter retention shortens the current tick.
+const RETENTION_POLL: Duration = Duration::from_secs(1);
 /// TTL of a service safe point, in ticks.
 const SERVICE_TTL_TICKS: u32 = 4;
 /// Timeout for removing the service safe point when the server stops.
 const UNREGISTER_TIMEOUT: Duration = Duration::from_secs(1);
 
+fn tick_of(retention: Duration) -> Duration {
+    (retention / TICKS_PER_RETENTION).clamp(TICK_MIN, TICK_MAX)
+}
+
 /// The garbage collection worker of one server.
 pub struct GcWorker {
     instance: Arc<Instance>,
     client: Client,
-    life_time: Duration,
-    tick: Duration,
-    /// Physical time of the target of the last GC round that this server ran, in milliseconds.
-    last_target_ms: u64,
+    /// The retention at the start of the current tick.
+    retention: Duration,
+    /// The start of the last GC round that this server ran.
+    last_round: Option<Instant>,
     /// The address up to which this server has freed the purged part of the binary log.
     binlog_freed: u64,
 }
 
 impl GcWorker {
     pub fn new(instance: Arc<Instance>) -> Self {
-        let (client, life_time) = (instance.catalog.client().clone(), instance.config.gc_life_time.0);
-        let tick = (life_time / TICKS_PER_LIFE_TIME).clamp(TICK_MIN, TICK_MAX);
-        GcWorker { instance, client, life_time, tick, last_target_ms: 0, binlog_freed: 0 }
+        let (client, retention) = (instance.catalog.client().clone(), instance.history_retention());
+        GcWorker { instance, client, retention, last_round: None, binlog_freed: 0 }
     }
 
     /// Runs until the server stops.
@@ -68,7 +74,7 @@ impl GcWorker {
         loop {
             tokio::select! {
                 () = stop.cancelled() => break,
-                () = tokio::time::sleep(self.tick) => {}
+                () = self.next_tick() => {}
             }
             tokio::select! {
                 () = stop.cancelled() => break,
@@ -83,18 +89,29 @@ impl GcWorker {
         let _ = tokio::time::timeout(UNREGISTER_TIMEOUT, self.client.release_safe_point(&name)).await;
     }
 
+    /// Waits for the end of the tick. A longer retention must not prolong it, or the service safe point would expire.
+    async fn next_tick(&self) {
+        let started = Instant::now();
+        loop {
+            let tick = tick_of(self.retention.min(self.instance.history_retention()));
+            let Some(left) = tick.checked_sub(started.elapsed()) else { return };
+            tokio::time::sleep(left.min(RETENTION_POLL)).await;
+        }
+    }
+
     fn run_once(&mut self) -> BoxFuture<'_, Result<()>> {
         Box::pin(async move {
+            self.retention = self.instance.history_retention();
             let target = self.renew_service_safe_point().await?;
             let status = self.client.pd().gc_status().await?;
-            let due = target.physical_ms() >= self.last_target_ms + self.life_time.as_millis() as u64;
+            let due = self.last_round.is_none_or(|last| last.elapsed() >= ROUND_INTERVAL.min(self.retention));
             if !due && status.full_stores.is_empty() {
                 return Ok(());
             }
             let mut round = GcRound::default();
             // A round that resolves a large transaction can outlast the TTL of the service safe point.
             let (client, service, ttl_s, tick) =
-                (self.client.clone(), self.service_id(), self.service_ttl_s(), self.tick);
+                (self.client.clone(), self.service_id(), self.service_ttl_s(), tick_of(self.retention));
             let renew = async {
                 loop {
                     tokio::time::sleep(tick).await;
@@ -120,11 +137,12 @@ impl GcWorker {
         if !self.instance.catalog.is_assigned(ClusterTask::GarbageCollection).await? {
             return Ok(());
         }
+        let started = Instant::now();
         match foreign_data::check(&self.client).await {
             Err(error @ Error::ForeignData { .. }) => {
                 tracing::error!(%error, "garbage collection is suspended");
                 round.error = Some(error.to_string());
-                self.last_target_ms = target.physical_ms();
+                self.last_round = Some(started);
                 return Ok(());
             }
             checked => checked?,
@@ -133,7 +151,7 @@ impl GcWorker {
             self.make_room(target, status).await?;
         }
         round.lowered_to = self.advance_safe_point(target).await?;
-        self.last_target_ms = target.physical_ms();
+        self.last_round = Some(started);
         let safe_point = self.client.pd().gc_safe_point().await?;
         if let Err(error) = gc::delete_dropped_data(&self.instance.catalog, safe_point).await {
             tracing::warn!(%error, "failed to delete data of dropped tables; retrying in the next round");
@@ -165,14 +183,14 @@ impl GcWorker {
     }
 
     fn service_ttl_s(&self) -> u32 {
-        (self.tick * SERVICE_TTL_TICKS).as_millis().div_ceil(1000).max(2) as u32
+        (tick_of(self.retention) * SERVICE_TTL_TICKS).as_millis().div_ceil(1000).max(2) as u32
     }
 
-    /// Sets this server's service safe point to its oldest open timestamp. It is capped at the target, one life
-    /// time ago, since the GC safe point never advances beyond that. Returns the target.
+    /// Sets this server's service safe point to its oldest open timestamp. It is capped at the target, one
+    /// retention ago, since the GC safe point never advances beyond that. Returns the target.
     async fn renew_service_safe_point(&self) -> Result<Timestamp> {
         let now_ms = self.client.timestamp().await?.physical_ms();
-        let target = Timestamp::compose(now_ms.saturating_sub(self.life_time.as_millis() as u64), 0);
+        let target = Timestamp::compose(now_ms.saturating_sub(self.retention.as_millis() as u64), 0);
         self.client.hold_safe_point(&self.service_id(), self.service_ttl_s(), target).await?;
         Ok(target)
     }

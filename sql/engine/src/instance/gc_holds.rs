@@ -212,7 +212,7 @@ impl Instance {
                 "an XA transaction or a key-value client".to_owned(),
             ));
         }
-        ServerHolds { holds, life_time_s: self.config.gc_life_time.0.as_secs(), error }
+        ServerHolds { holds, life_time_s: self.history_retention().as_secs(), error }
     }
 }
 

@@ -33,7 +33,7 @@ pub struct GcReport {
     pub now: Timestamp,
     /// Zero before the first round.
     pub safe_point: Timestamp,
-    /// The longest life time of the SQL servers that have answered, or 0 if none has.
+    /// The longest history retention of the SQL servers that have answered, or 0 if none has.
     pub life_time_s: u64,
     /// Oldest first.
     pub holds: Vec<GcHold>,
@@ -138,7 +138,7 @@ impl GcReport {
         let allowed_s = oldest.map_or(self.life_time_s, |hold| self.age_s(hold.ts));
         if let Some(error) = &self.error
             && !self.safe_point.is_zero()
-            && self.age_s(self.safe_point) > allowed_s + self.life_time_s + DELAY_S_MAX
+            && self.age_s(self.safe_point) > allowed_s + DELAY_S_MAX
         {
             let message = format!("garbage collection fails: {error}");
             findings.push(checks::GC_STALLED.finding(Severity::Warning, message));

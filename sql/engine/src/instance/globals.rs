@@ -185,6 +185,7 @@ fn configured(config: &Config, catalog: &Catalog) -> VariableValues {
     values.insert("max_connections", VariableValue::UInt(u64::from(config.max_connections)));
     values.insert("require_secure_transport", VariableValue::Bool(config.tls.require));
     values.insert("rutile_mem_quota_query", VariableValue::UInt(config.query_quota_bytes() as u64));
+    values.insert("rutile_history_retention", VariableValue::UInt(config.gc_life_time.0.as_secs()));
     let slow_log = config.slow_query_log_file.as_deref().unwrap_or(Path::new("slow.log"));
     values.insert("slow_query_log", VariableValue::Bool(config.slow_query_log));
     values.insert("slow_query_log_file", VariableValue::text(slow_log.display().to_string()));

@@ -213,6 +213,12 @@ impl Instance {
         instance
     }
 
+    /// Returns `rutile_history_retention`: the time for which old row versions stay readable.
+    pub fn history_retention(&self) -> std::time::Duration {
+        let seconds = super::variables::value_by_name(&self.globals(), "rutile_history_retention").as_u64();
+        std::time::Duration::from_secs(seconds)
+    }
+
     /// Returns the auto-analyze settings from the global variables.
     pub fn auto_analyze(&self) -> AutoAnalyze {
         let globals = self.globals();

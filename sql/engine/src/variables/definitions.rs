@@ -445,6 +445,8 @@ pub const VARIABLES: &[Variable] = &[
     both("rutile_executor_concurrency", UInt(0, 256), "0"),
     // Turns fast paths off, so that tests can compare them with the general paths.
     session("rutile_fast_paths", Flags, FastPaths::DEFAULT),
+    // Seconds for which old row versions stay readable.
+    global("rutile_history_retention", UInt(1, YEAR_SECONDS), "3600"),
     // Seconds after which an idle transaction is rolled back, because it holds back garbage collection. 0 is no limit.
     both("rutile_idle_transaction_timeout", UInt(0, YEAR_SECONDS), "3600"),
     // Plan baselines: after ANALYZE, a SELECT keeps its plan until the new one is verified to be faster.

@@ -185,3 +185,20 @@ async fn dropped_table_is_recoverable_until_gc() -> Result<()> {
     drop((reader, writer));
     db.stop()
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn history_retention_takes_effect_without_a_restart() -> Result<()> {
+    let db = Playground::start_configured(SETTINGS)?;
+    let kv = TransactionClient::new(vec![format!("127.0.0.1:{}", db.ports.pd)]).await?;
+    let mut conn = db.connect("").await?;
+    ensure!(conn.query_first("SELECT @@rutile_history_retention").await? == Some(1));
+    conn.query_drop("SET GLOBAL rutile_history_retention = 3600").await?;
+    let kept = kv.current_timestamp().await?;
+    let start = Instant::now();
+    while start.elapsed() < Duration::from_secs(3) {
+        ensure!(!is_below_safe_point(&kv, &kept).await, "the safe point passed retained history");
+        tokio::time::sleep(Duration::from_millis(100)).await;
+    }
+    conn.query_drop("SET GLOBAL rutile_history_retention = DEFAULT").await?;
+    wait_for_safe_point(&kv, &kept).await
+}
