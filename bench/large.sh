@@ -10,7 +10,7 @@
 #   rows          LARGE_ROWS=5000000 (50000000)  LARGE_TRAFFIC_SECONDS=300 (3600)
 #                 LARGE_STEPS='load traffic index backup restart'
 #   tables        LARGE_TABLES=20000 (200000)
-#   queue         LARGE_QUEUE_SECONDS=60 (1800)
+#   queue         LARGE_QUEUE_SECONDS=60 (7200)  LARGE_QUEUE_RATE=1000000 (3000), the most jobs per second
 #   all           LARGE_MEMORY_MIB=2048  LARGE_INTERVAL_SECONDS=60, the length of one measurement
 # The data is in $TMPDIR, which must be on a disk. LARGE_DIR=… keeps that of `transaction` and `rows` there instead, so
 # that their steps can run separately, and `load` continues where it was interrupted.

@@ -27,7 +27,8 @@ def take_seconds(connection):
 
 
 def measure(run):
-    seconds = run.size("LARGE_QUEUE_SECONDS", 60, 1800)
+    seconds = run.size("LARGE_QUEUE_SECONDS", 60, 7200)
+    rate = run.size("LARGE_QUEUE_RATE", 1_000_000, 3000)
     run.title = f"Queue for {seconds:,} s"
     with cluster(run, 1) as (node,):
         connection = node.connect()
@@ -36,17 +37,26 @@ def measure(run):
             connection,
             "CREATE TABLE job (id BIGINT PRIMARY KEY AUTO_INCREMENT, state INT, due BIGINT, body VARCHAR(200), KEY (state, due))",
         )
-        fresh, worn, jobs, busy_seconds = take_seconds(connection), [], 0, 0
-        while busy_seconds < seconds:
-            interval_end = min(busy_seconds + INTERVAL_SECONDS, seconds)
-            while busy_seconds < interval_end:
-                busy_seconds += timed(connection, *(statement.format(jobs) for statement in ROUND))
+        fresh, worn, rounds, disk_mib = take_seconds(connection), [], [], []
+        start, jobs = time.monotonic(), 0
+        for end in range(INTERVAL_SECONDS, seconds + INTERVAL_SECONDS, INTERVAL_SECONDS):
+            times = []
+            while time.monotonic() < start + min(end, seconds) or not times:
+                times.append(timed(connection, *(statement.format(jobs) for statement in ROUND)))
                 jobs += ROUND_JOBS
+                time.sleep(max(start + jobs / rate - time.monotonic(), 0))
+            rounds.append(statistics.median(times))
             worn.append(take_seconds(connection))
-            progress(f"{jobs:,} jobs in {busy_seconds:.0f} s; taking one: {1000 * worn[-1]:.2f} ms, new {1000 * fresh:.2f} ms")
+            disk_mib.append(node.disk_mib())
+            progress(
+                f"{jobs:,} jobs in {end} s; a round: {1000 * rounds[-1]:.1f} ms;"
+                f" taking one: {1000 * worn[-1]:.2f} ms, new {1000 * fresh:.2f} ms; {disk_mib[-1]} MiB"
+            )
         run.check(not query(connection, "SELECT id FROM job"), "jobs are left")
-        run.report("throughput", "jobs/s", jobs / busy_seconds)
+        run.report("throughput", "jobs/s", jobs / (time.monotonic() - start))
         run.report("taking a job, new table", "ms", 1000 * fresh)
         run.report("taking a job, worst interval", "ms", 1000 * max(worn))
         run.report_ratio("the last interval relative to the new table", worn[-1] / fresh, 2)
-        run.report("data directory", "MiB", node.disk_mib())
+        run.report_ratio("a round in the last interval relative to the first", rounds[-1] / rounds[0], 2)
+        run.report("data directory, peak", "MiB", max(disk_mib))
+        run.report("data directory", "MiB", disk_mib[-1])
