@@ -7,7 +7,7 @@ use futures::future::BoxFuture;
 use rutile_client::{KeyRange, Timestamp, TxnOptions};
 
 use super::meta::{self, DroppedTable, Meta};
-use super::model::CatalogChange;
+use super::model::{CatalogChange, TableId};
 use crate::service::Catalog;
 use rutile_error::{Error, Result};
 
@@ -16,6 +16,18 @@ const RANGES_MAX: usize = 64;
 
 /// Maximum number of attempts when the schema changes concurrently.
 const ATTEMPTS_MAX: usize = 10;
+
+/// Returns whether none of the physical IDs has been purged. The caller must hold the GC safe point at a time when they
+/// were in use. A reader of the past calls this before and after it reads, since purged data reads as an empty table.
+///
+/// # Errors
+///
+/// Fails if the catalog cannot be read.
+pub async fn is_intact(catalog: &Catalog, ids: &[TableId]) -> Result<bool> {
+    let client = catalog.client();
+    let dropped = meta::get_dropped(&client.snapshot(client.timestamp().await?), ids).await?;
+    Ok(!dropped.iter().any(|dropped| dropped.is_purged))
+}
 
 /// Passes the dropped tables of the latest schema version to `decide` and commits the changes it returns.
 ///
@@ -112,7 +124,6 @@ fn coalesce_ranges(mut dropped: Vec<DroppedTable>) -> Vec<(KeyRange, Vec<Dropped
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::model::TableId;
 
     #[test]
     fn adjacent_ranges_are_coalesced() {

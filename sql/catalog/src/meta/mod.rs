@@ -183,6 +183,10 @@ pub struct DroppedTable {
     /// The table's definition, if it can be recovered.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub definition: Option<DroppedDefinition>,
+    /// Whether the data is destroyed without waiting for the GC safe point. The record remains until that has passed
+    /// the drop, so that readers of the past can tell.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_purged: bool,
 }
 
 /// The definition of a table at the time it was dropped.
@@ -198,7 +202,7 @@ pub struct DroppedDefinition {
 impl DroppedTable {
     /// Creates a record for data that cannot be recovered.
     pub fn garbage(table: TableId, index: Option<i64>) -> DroppedTable {
-        DroppedTable { table, index, definition: None }
+        DroppedTable { table, index, definition: None, is_purged: false }
     }
 
     /// Returns the prefix of the keys to delete: `t table_id [_i index_id]`.
@@ -800,6 +804,13 @@ pub fn jobs_from(snapshot: &Snapshot, first: JobId) -> BoxFuture<'_, Result<Vec<
         let pairs = snapshot.scan(range, ScanOptions::default()).collect().await?;
         pairs.iter().rev().map(|pair| decode(&pair.key, &pair.value)).collect()
     })
+}
+
+/// Reads the deletion records of those of the physical IDs that have one.
+pub async fn get_dropped(snapshot: &Snapshot, ids: &[TableId]) -> Result<Vec<DroppedTable>> {
+    let keys: Vec<((), Vec<u8>)> =
+        ids.iter().map(|id| ((), dropped_key(&DroppedTable::garbage(*id, None)))).collect();
+    Ok(records(snapshot, keys.into_iter()).await?.into_iter().filter_map(|((), dropped)| dropped).collect())
 }
 
 /// Reads the dropped tables and indexes whose data has not been deleted yet.
