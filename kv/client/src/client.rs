@@ -265,6 +265,12 @@ impl Client {
         self.core.hold_safe_point(service, ttl_s, ts).await
     }
 
+    /// Returns the lowest timestamp at which [`Client::hold_safe_point`] still protects a new snapshot.
+    #[must_use]
+    pub fn lowest_protected_timestamp(&self) -> Timestamp {
+        self.core.safe_point_lease.floor()
+    }
+
     /// Returns the oldest timestamp of this client's open transactions and snapshots.
     #[must_use]
     pub fn oldest_open_timestamp(&self) -> Option<Timestamp> {

@@ -10,6 +10,7 @@ pub mod display;
 pub mod estimate;
 pub mod foreign_data;
 pub mod gc;
+pub mod history;
 pub mod meta;
 pub mod metadata_lock;
 pub mod peers;

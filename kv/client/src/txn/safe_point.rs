@@ -33,6 +33,11 @@ impl SafePointLease {
             && state.until.is_some_and(|(instant, time)| Instant::now() < instant && SystemTime::now() < time)
     }
 
+    /// Returns the lowest protected timestamp.
+    pub(crate) fn floor(&self) -> Timestamp {
+        self.0.lock().floor
+    }
+
     fn raise_floor(&self, ts: Timestamp) {
         let mut state = self.0.lock();
         state.floor = state.floor.max(ts);

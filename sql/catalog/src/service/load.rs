@@ -7,12 +7,12 @@
 use std::sync::Arc;
 
 use futures::future::BoxFuture;
-use rutile_client::{Client, Snapshot, Timestamp};
+use rutile_client::{Client, Snapshot};
 use rutile_error::Result;
 
 use super::Catalog;
 use crate::meta::{self, compute, schema_diff};
-use crate::model::{CatalogChange, InfoSchema, TableAccess, TableId, TableInfo, TableKey};
+use crate::model::{CatalogChange, InfoSchema, TableAccess, TableInfo, TableKey};
 use crate::schema_use::private_version;
 use crate::system_schema;
 
@@ -77,19 +77,18 @@ impl Catalog {
     /// Fails if the catalog cannot be read or decoded.
     pub async fn schema_at(&self, snapshot: &Snapshot) -> Result<InfoSchema> {
         let cached = self.snapshot();
-        Ok(self.derive(&cached, snapshot).await?.0)
+        self.derive(&cached, snapshot).await
     }
 
-    /// Returns the schema as of `ts`, limited to tables that still exist, because the data of other tables is
-    /// not retained. No table is being changed, because that would never end in this schema.
+    /// Returns the schema of `snapshot`, with the current accounts and variables. No table is being changed, because that
+    /// would never end in this schema.
     ///
     /// # Errors
     ///
-    /// Fails if the catalog cannot be read at `ts` or decoded.
-    pub async fn snapshot_at(&self, ts: Timestamp) -> Result<Arc<InfoSchema>> {
-        let snapshot = self.client.snapshot(ts);
+    /// Fails if the catalog cannot be read or decoded.
+    pub(crate) async fn settled_schema_at(&self, snapshot: &Snapshot) -> Result<Arc<InfoSchema>> {
         let current = self.snapshot();
-        let (schema, differing) = self.derive(&current, &snapshot).await?;
+        let schema = self.derive(&current, snapshot).await?;
         if schema.version() == current.version()
             && current.tables_with(TableKey::Changing).all(|(_, table)| table.access() == TableAccess::All)
         {
@@ -99,48 +98,35 @@ impl Catalog {
         for (database, table) in schema.tables_with(TableKey::Changing) {
             changes.push(table.undo_change(database.id));
         }
-        for id in differing {
-            if let Some((database, _)) = schema.table_by_id(id)
-                && current.table_by_id(id).is_none()
-            {
-                changes.push(CatalogChange::DetachTable(database.id, id));
-            }
-        }
         let schema = schema.with_changes(private_version(), &changes);
         let schema = schema.with_variables(Arc::clone(current.variables()));
         Ok(Arc::new(schema.with_accounts(Arc::clone(current.accounts()))))
     }
 
-    /// Returns the objects of `snapshot`, and those of their tables that may differ from `cached`.
+    /// Returns the objects of `snapshot`, derived from `cached` if possible.
     fn derive<'a>(
         &'a self,
         cached: &'a InfoSchema,
         snapshot: &'a Snapshot,
-    ) -> BoxFuture<'a, Result<(InfoSchema, Vec<TableId>)>> {
+    ) -> BoxFuture<'a, Result<InfoSchema>> {
         Box::pin(async move {
             let version = meta::latest_version(snapshot).await?;
             if version == cached.version() {
-                return Ok((cached.clone(), Vec::new()));
+                return Ok(cached.clone());
             }
             let latest = self.client.snapshot(self.client.timestamp().await?);
             let (older, newer) = (version.min(cached.version()), version.max(cached.version()));
             let Some(mut diff) = schema_diff::between(&latest, older, newer).await? else {
-                return load_with_table_ids(snapshot).await;
+                return load_objects(snapshot).await;
             };
             if version == older {
                 diff.add_dropped_contents(snapshot, cached).await?;
             }
             let changes = diff.read_changes(snapshot).await?;
             if changes.iter().any(|change| drops_system_tables(cached, change)) {
-                return load_with_table_ids(snapshot).await;
+                return load_objects(snapshot).await;
             }
-            let mut tables = Vec::new();
-            for change in &changes {
-                if let CatalogChange::PutTable(_, table) = change {
-                    tables.push(table.id);
-                }
-            }
-            Ok((apply(cached, version, changes).await?, tables))
+            apply(cached, version, changes).await
         })
     }
 }
@@ -151,13 +137,6 @@ fn drops_system_tables(schema: &InfoSchema, change: &CatalogChange) -> bool {
     schema.database_by_id(*id).is_some_and(|dropped| {
         system_schema::databases().any(|(system, _)| system.name.eq_ignore_ascii_case(&dropped.info.name))
     })
-}
-
-/// Like [`load_objects`], and also returns the IDs of all tables.
-async fn load_with_table_ids(snapshot: &Snapshot) -> Result<(InfoSchema, Vec<TableId>)> {
-    let schema = load_objects(snapshot).await?;
-    let tables: Vec<TableId> = schema.all_tables().map(|(_, table)| table.id).collect();
-    Ok((schema, tables))
 }
 
 async fn apply(schema: &InfoSchema, version: i64, changes: Vec<CatalogChange>) -> Result<InfoSchema> {

@@ -6,7 +6,7 @@ use std::sync::atomic::Ordering;
 use rutile_expr::types::{Collation, FieldType};
 
 use super::maintenance::check_indexes;
-use super::{Caller, QueryResult, stale_read};
+use super::{Caller, QueryResult, history};
 use crate::instance::kill::KillRequest;
 use crate::runner::Frame;
 use crate::show::{self, ShowResult};
@@ -76,7 +76,7 @@ pub(crate) async fn backup(
         }
         BackupAction::Restore { renamed, as_of } => {
             let as_of_ms = match as_of {
-                Some(time) => Some(stale_read::wall_ms_of(caller, time, ctx).await?),
+                Some(time) => Some(history::wall_ms_of(caller, time, ctx).await?),
                 None => None,
             };
             rutile_backup::restore(
@@ -90,10 +90,11 @@ pub(crate) async fn backup(
             .await?
         }
         BackupAction::Export { as_of } => {
-            let ts = match as_of {
-                Some(time) => Some(stale_read::stale_read_timestamp(caller, time, ctx).await?),
+            let past = match as_of {
+                Some(time) => Some(history::open(caller, time, ctx).await?),
                 None => None,
             };
+            let ts = past.as_ref().map(|past| past.ts());
             rutile_backup::export_parquet(statement, ts, backup_dir, ctx, &instance.catalog).await?
         }
         BackupAction::Stop => {

@@ -11,7 +11,7 @@ use rutile_parser::ast::{BinlogStatement, Show, ShowTarget};
 use rutile_proto::clock::UnclearTime;
 use rutile_proto::ids::Timestamp;
 
-use super::{Caller, stale_read};
+use super::{Caller, history};
 use crate::instance::replicas::{ListReplicas, ReplicaRegistration};
 use crate::runner::binlog::GTID_EXECUTED;
 use crate::transaction::OpenTransaction;
@@ -32,7 +32,7 @@ pub(crate) async fn delete_binlogs(
 ) -> Result<()> {
     let purge = match statement {
         BinlogStatement::PurgeTo(file) => Purge::To(file),
-        BinlogStatement::PurgeBefore(time) => match stale_read::wall_ms_of(caller, time, ctx).await {
+        BinlogStatement::PurgeBefore(time) => match history::wall_ms_of(caller, time, ctx).await {
             Err(Error::InvalidAsOfTimestamp { .. }) => return Ok(()),
             wall_ms => {
                 let (wall_ms, history) = (wall_ms?, ctx.client.clock_history().await?);
@@ -41,7 +41,7 @@ pub(crate) async fn delete_binlogs(
                     Err(UnclearTime::Skipped { last_ms }) => {
                         history.timestamp_at(last_ms).unwrap_or(Timestamp::ZERO)
                     }
-                    _ => stale_read::timestamp_at(&ctx.client, wall_ms).await?,
+                    _ => history::timestamp_at(&ctx.client, wall_ms).await?,
                 };
                 Purge::Before(ts.physical_ms())
             }

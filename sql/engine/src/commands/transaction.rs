@@ -6,7 +6,7 @@ use rutile_error::{Error, Result};
 use rutile_executor::context::{IsolationLevel, StatementContext};
 use rutile_parser::ast::{Begin, EndTransaction};
 
-use super::{Caller, stale_read, table_locks, tracking};
+use super::{Caller, history, table_locks, tracking};
 use crate::transaction::OpenTransaction;
 use crate::variables::TrackTransaction;
 
@@ -15,10 +15,9 @@ pub(super) async fn begin(caller: &mut Caller<'_>, begin: &Begin, ctx: &Statemen
     table_locks::unlock_named_tables(caller).await;
     if let Some(expr) = &begin.as_of {
         caller.txn.next = (None, None);
-        let ts = stale_read::stale_read_timestamp(caller, expr, ctx).await?;
-        let schema = caller.frame.instance().catalog.snapshot_at(ts).await?;
-        let accounts = caller.frame.instance().catalog.accounts_at(ts).await?;
-        caller.txn.open = Some(OpenTransaction::as_of(ts, schema, accounts));
+        let past = history::open(caller, expr, ctx).await?;
+        let accounts = caller.frame.instance().catalog.accounts_at(past.ts()).await?;
+        caller.txn.open = Some(OpenTransaction::as_of(past, accounts));
         return Ok(());
     }
     let settings = caller.frame.settings();

@@ -19,6 +19,7 @@ use crate::variables::SessionSettings;
 use crate::xa::BranchWork;
 use rutile_auth::AccountSet;
 use rutile_catalog::Catalog;
+use rutile_catalog::history::History;
 use rutile_catalog::metadata_lock::{LockMode, LockOwner, LockSet};
 use rutile_catalog::model::{InfoSchema, TableInfo, TableKind};
 use rutile_catalog::schema_use::{TouchedTables, TransactionSchema};
@@ -66,7 +67,7 @@ impl TransactionState {
             shared_reads: invoker.shared_reads(),
             schema: outer.schema.clone(),
             locks: outer.locks.clone(),
-            historical_schema: outer.historical_schema.clone(),
+            history: outer.history.clone(),
             historical_accounts: outer.historical_accounts.clone(),
             // No savepoint of a program may release the locks of the whole transaction.
             activity: TransactionActivity { uses_storage: true, ..outer.activity },
@@ -213,8 +214,8 @@ pub struct OpenTransaction {
     locks: Option<Arc<LockSet>>,
     /// Number of times this server's schema lease had lapsed when the first statement started.
     lease_lapses: u64,
-    /// Historical schema of an `AS OF` transaction.
-    historical_schema: Option<Arc<InfoSchema>>,
+    /// The past that an `AS OF` transaction reads.
+    history: Option<Arc<History>>,
     /// The accounts at the same time.
     pub historical_accounts: Option<Arc<AccountSet>>,
     /// Row count changes per table, for statistics.
@@ -257,7 +258,7 @@ impl OpenTransaction {
             schema: None,
             locks: None,
             lease_lapses: 0,
-            historical_schema: None,
+            history: None,
             historical_accounts: None,
             changes: Vec::new(),
             savepoints: Vec::new(),
@@ -308,12 +309,12 @@ impl OpenTransaction {
         self
     }
 
-    /// Creates a READ ONLY transaction that sees the data and schema as of `ts`, using stale reads from any
+    /// Creates a READ ONLY transaction that sees the data and schema of `history`, using stale reads from any
     /// replica.
-    pub fn as_of(ts: Timestamp, schema: Arc<InfoSchema>, accounts: Arc<AccountSet>) -> OpenTransaction {
+    pub fn as_of(history: History, accounts: Arc<AccountSet>) -> OpenTransaction {
         let mut open = OpenTransaction::new(true, IsolationLevel::RepeatableRead, true, true);
-        open.options.start_ts = Some(ts);
-        (open.historical_schema, open.historical_accounts) = (Some(schema), Some(accounts));
+        open.options.start_ts = Some(history.ts());
+        (open.history, open.historical_accounts) = (Some(Arc::new(history)), Some(accounts));
         open.read_from(ReadFrom::Stale)
     }
 
@@ -352,7 +353,7 @@ impl OpenTransaction {
     pub fn check_readable<'a>(&self, mut tables: impl Iterator<Item = &'a Arc<TableInfo>>) -> Result<()> {
         let renewable =
             self.shared_reads.as_deref().filter(|_| self.isolation == IsolationLevel::ReadCommitted);
-        if (renewable.is_none() && !self.has_snapshot()) || self.historical_schema.is_some() {
+        if (renewable.is_none() && !self.has_snapshot()) || self.history.is_some() {
             return Ok(());
         }
         let Some(schema) = self.schema.as_deref().map(TransactionSchema::snapshot_schema) else {
@@ -367,7 +368,7 @@ impl OpenTransaction {
 
     /// Returns whether this is an `AS OF` transaction, which takes no metadata locks.
     pub fn is_historical(&self) -> bool {
-        self.historical_schema.is_some()
+        self.history.is_some()
     }
 
     /// Keeps a statement's metadata locks on tables until the transaction ends.
@@ -447,8 +448,8 @@ impl OpenTransaction {
 
     /// Returns the schema for the next statement, given the latest schema.
     pub fn schema(&self, current: Arc<InfoSchema>) -> Arc<InfoSchema> {
-        match (&self.historical_schema, &self.schema) {
-            (Some(historical), _) => Arc::clone(historical),
+        match (&self.history, &self.schema) {
+            (Some(history), _) => Arc::clone(&history.schema),
             (None, Some(schema)) => schema.view(&current),
             (None, None) => current,
         }
@@ -462,7 +463,7 @@ impl OpenTransaction {
     /// See [`TransactionSchema::touch`].
     pub fn touch<'a>(&self, tables: impl IntoIterator<Item = (&'a Arc<TableInfo>, bool)>) {
         if let Some(schema) = &self.schema
-            && self.historical_schema.is_none()
+            && self.history.is_none()
         {
             schema.touch(tables);
         }

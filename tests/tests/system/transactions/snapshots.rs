@@ -120,7 +120,8 @@ async fn stale_read_sees_the_definitions_of_its_time() -> Result<()> {
     ensure!(reader.query::<(i64, i64), _>("SELECT * FROM t, earlier.moved").await? == [(1, 2)]);
     let routines = "SELECT routine_name FROM information_schema.routines WHERE routine_schema = 'earlier'";
     ensure!(reader.query::<String, _>(routines).await? == ["three"]);
-    for table in ["renamed", "later", "earlier.dropped"] {
+    reader.query_drop("TABLE earlier.dropped").await?;
+    for table in ["renamed", "later"] {
         ensure!(reader.query_drop(format!("TABLE {table}")).await.is_err(), "{table} exists");
     }
     Ok(())

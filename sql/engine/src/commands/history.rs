@@ -1,9 +1,11 @@
-//! Stale reads: converts an `AS OF TIMESTAMP` expression to a read timestamp.
+//! Opens the [`History`] that the `AS OF TIMESTAMP` clause of a command names.
 
 use rutile_client::{Client, Timestamp};
 use rutile_expr::types::Datum;
 
 use super::Caller;
+use crate::instance::Instance;
+use rutile_catalog::history::History;
 use rutile_error::{Error, Result};
 use rutile_executor::context::StatementContext;
 use rutile_parser::ast::{Expr, Function};
@@ -39,22 +41,14 @@ pub(crate) async fn timestamp_at(client: &Client, wall_ms: u64) -> Result<Timest
         .map_err(|reason| invalid_as_of(rutile_backup::describe_unclear_time(reason)))
 }
 
-/// Returns the read timestamp for `AS OF TIMESTAMP`, given a datetime in the session's time zone. Fails
-/// if it is in the future or before the GC safe point.
-pub(crate) async fn stale_read_timestamp(
-    caller: &mut Caller<'_>,
-    expr: &Expr,
-    ctx: &StatementContext,
-) -> Result<Timestamp> {
+/// Opens the past for `AS OF TIMESTAMP`, given a datetime in the session's time zone.
+pub(crate) async fn open(caller: &mut Caller<'_>, expr: &Expr, ctx: &StatementContext) -> Result<History> {
     let wall_ms = wall_ms_of(caller, expr, ctx).await?;
-    let client = &caller.frame.client;
-    let ts = timestamp_at(client, wall_ms).await?;
-    if ts > client.timestamp().await? {
-        return Err(invalid_as_of("cannot set read timestamp to a future time"));
-    }
-    let safe_point = client.pd().gc_safe_point().await?;
-    if ts < safe_point {
-        return Err(invalid_as_of("it is older than the GC safe point (see gc-life-time)"));
-    }
-    Ok(ts)
+    let ts = timestamp_at(&caller.frame.client, wall_ms).await?;
+    open_at(caller.frame.instance(), ts, ctx).await
+}
+
+/// Opens the past at a timestamp. Fails if that is in the future or outside the history retention.
+pub(crate) async fn open_at(instance: &Instance, ts: Timestamp, ctx: &StatementContext) -> Result<History> {
+    Box::pin(History::open(&instance.catalog, ts, instance.history_retention(), &ctx.eval.time_zone)).await
 }
