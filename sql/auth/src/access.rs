@@ -72,6 +72,21 @@ impl SecurityContext {
         }
     }
 
+    /// Returns the privileges that the account had when the accounts were `then`, without the roles that it was granted
+    /// since. It needs them too in order to read that time, so that a grant does not reveal what preceded it. Returns `None`
+    /// if it has the global SELECT privilege, which covers the past.
+    pub fn in_the_past(&self, then: &AccountSet, now: &AccountSet) -> Option<SecurityContext> {
+        if self.has_global(Privileges::SELECT) {
+            return None;
+        }
+        let is_granted = |accounts: &AccountSet, role: &AccountName| {
+            accounts.with_roles([&self.account]).iter().any(|reachable| reachable.name == *role)
+        };
+        // An active role that is not granted is a mandatory one.
+        let roles = self.roles.iter().filter(|role| is_granted(then, role) || !is_granted(now, role));
+        Some(SecurityContext::new(then, &self.account, &roles.cloned().collect(), &self.client))
+    }
+
     /// Returns a context with all privileges, for internal work and `skip_grant_tables`.
     pub fn unrestricted() -> SecurityContext {
         let root = Account::root();

@@ -127,6 +127,7 @@ pub fn context(tables: &[Arc<TableInfo>]) -> StatementContext {
         temporary: TemporaryTables::new(&Client::new(Arc::new(NoCluster)), MemoryBudget::new(0)).1,
         locks: None,
         statistics: Arc::default(),
+        past: Default::default(),
         planning_statistics: Mutex::default(),
         definitions: OnceLock::new(),
         rules: std::sync::OnceLock::new(),

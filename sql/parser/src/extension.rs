@@ -8,6 +8,7 @@ const NAMES_BYTES_MAX: usize = 64;
 /// Syntax that MySQL cannot parse.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Extension {
+    AsOf,
     AutoIdCache,
     AutoRandom,
     AutoRandomBase,
@@ -17,7 +18,8 @@ pub enum Extension {
 }
 
 impl Extension {
-    const ALL: [Extension; 6] = [
+    const ALL: [Extension; 7] = [
+        Self::AsOf,
         Self::AutoIdCache,
         Self::AutoRandom,
         Self::AutoRandomBase,
@@ -28,6 +30,7 @@ impl Extension {
 
     fn name(self) -> &'static str {
         match self {
+            Self::AsOf => "as_of",
             Self::AutoIdCache => "auto_id_cache",
             Self::AutoRandom => "auto_rand",
             Self::AutoRandomBase => "auto_rand_base",

@@ -18,7 +18,7 @@ pub mod text;
 
 pub use grammar::cursor::IDENT_LENGTH_MAX;
 pub use grammar::program::parse_program;
-pub use grammar::{Parsed, parse_accounts, parse_expr, parse_first, parse_one};
+pub use grammar::{Parsed, as_of_clause_len, parse_accounts, parse_expr, parse_first, parse_one};
 pub use name_case::NameCase;
 pub use options::ParseOptions;
 pub use text::digest::{Digest, digest};

@@ -86,6 +86,7 @@ impl JobHost {
             effects: Effects::default(),
             cancel: progress.token(),
             local_files: None,
+            past: Default::default(),
             planning_statistics: Mutex::default(),
             definitions: OnceLock::new(),
             rules: OnceLock::new(),

@@ -11,9 +11,11 @@ use rutile_catalog::model::{
 use rutile_catalog::service::now_ms;
 use rutile_expr::types::Collation;
 use rutile_expr::{SqlMode, TimeZone};
+use rutile_parser::ParseOptions;
 use rutile_parser::ast::quote_name;
 
 use super::UTF8MB4_GENERAL_CI;
+use super::text::StatementText;
 
 /// Returns the statements for the databases, tables, programs, views and accounts of `changes`, in this order.
 /// Changes to tables that are already accessible in `old` are ignored.
@@ -87,8 +89,13 @@ fn generated(database: Option<&str>, sql: String) -> LoggedStatement {
 }
 
 fn create_program(database: &str, program: &StoredProgram, table: &str) -> LoggedStatement {
-    let mut statement =
-        generated(Some(database), programs::create(program, table, SqlMode(program.sql_mode)));
+    let mut sql = programs::create(program, table, SqlMode(program.sql_mode));
+    let mut text = StatementText::new(sql.as_bytes(), ParseOptions::from_sql_mode(SqlMode(program.sql_mode)));
+    if text.has_word("OF") {
+        text.hide_past_times();
+        sql = text.finish();
+    }
+    let mut statement = generated(Some(database), sql);
     statement.sql_mode = program.sql_mode;
     statement.collation_connection = program.connection_collation.id();
     statement.default_collation_for_utf8mb4 = program.utf8mb4_collation.id();

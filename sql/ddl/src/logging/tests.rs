@@ -63,6 +63,16 @@ fn for_rutile(sql: &str) -> String {
 }
 
 #[test]
+fn past_times_in_programs_are_hidden_from_mysql_only() {
+    let sql = "CREATE PROCEDURE p() SELECT 1 FROM t AS OF TIMESTAMP NOW() - INTERVAL 1 HOUR a, t FOR SYSTEM_TIME AS OF @x";
+    let mut text = text(sql.as_bytes());
+    text.hide_past_times();
+    let logged = text.finish();
+    assert_eq!(for_mysql(&logged), "CREATE PROCEDURE p() SELECT 1 FROM t a, t");
+    assert_eq!(for_rutile(&logged), for_rutile(sql));
+}
+
+#[test]
 fn extensions_are_hidden_from_mysql_only() {
     for (sql, expected) in [
         (

@@ -10,7 +10,7 @@ use rutile_error::{Error, Result};
 use rutile_parser::ast::{AccountRef, AuthOption, Grant, GrantLevel, Statement, quote_name};
 use rutile_parser::extension::Extension;
 use rutile_parser::lexer::{Lexer, Tok, Token, unescape, without_version_markers};
-use rutile_parser::{ParseOptions, keywords, parse_one};
+use rutile_parser::{ParseOptions, as_of_clause_len, keywords, parse_one};
 
 const VERBS: [&str; 5] = ["CREATE", "ALTER", "DROP", "RECOVER", "FLASHBACK"];
 const OBJECTS: [&str; 10] =
@@ -262,6 +262,22 @@ impl StatementText {
                 && let Some(end) = self.auto_random_attribute(at)
             {
                 self.hide(at..end, Extension::AutoRandom, "");
+            }
+        }
+    }
+
+    /// Puts the `AS OF TIMESTAMP` clauses in the body of a stored program into extension comments.
+    pub fn hide_past_times(&mut self) {
+        for at in 1..self.tokens.len() {
+            let starts_clause = (self.is_word(at, "AS") && self.is_word(at + 1, "OF"))
+                || (self.is_word(at, "FOR") && self.is_word(at + 1, "SYSTEM_TIME"));
+            let start = self.tokens[at].start;
+            if starts_clause
+                && self.replacements[at].is_none()
+                && let Some(len) = as_of_clause_len(&self.sql[start..], self.options)
+            {
+                let end = self.tokens.partition_point(|token| token.start < start + len);
+                self.hide(at..end, Extension::AsOf, "");
             }
         }
     }

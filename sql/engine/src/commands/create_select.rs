@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use super::{Caller, QueryResult, definition, table_locks, transaction};
-use crate::runner::{StatementRequest, authorize, planning};
+use crate::runner::{StatementRequest, authorize, past, planning};
 use rutile_ddl::create_select;
 use rutile_error::{Error, Result};
 use rutile_parser::ast::{CreateTable, Insert, InsertSource, ObjectName, Statement};
@@ -13,7 +13,7 @@ use rutile_parser::ast::{CreateTable, Insert, InsertSource, ObjectName, Statemen
 pub(crate) async fn create_table_select(
     caller: &mut Caller<'_>,
     create: &CreateTable,
-    request: StatementRequest,
+    mut request: StatementRequest,
 ) -> Result<QueryResult> {
     let Some(select) = &create.select else {
         return Err(Error::internal("CREATE TABLE has no SELECT clause"));
@@ -22,7 +22,13 @@ pub(crate) async fn create_table_select(
     definition::check_schema_change(caller)?;
     let (ctx, _fence) = table_locks::lock_for(caller, &statement, &request).await?;
     let query = Statement::Query(select.query.clone());
-    let plan = planning::plan(&query, request.params.len(), &ctx);
+    let mut plan = planning::plan(&query, request.params.len(), &ctx);
+    while ctx.past.is_missing() {
+        Box::pin(past::open_missing(caller.frame.instance(), &ctx)).await?;
+        plan = planning::plan(&query, request.params.len(), &ctx);
+    }
+    // The rows must be those of the times from which the columns are derived.
+    request.past_times.clone_from(&ctx.past.times.lock());
     // MySQL opens the tables of the query before it checks the new name.
     if !matches!(plan, Err(Error::NoSuchTable { .. })) && create_select::exists(create, &ctx)? {
         return Ok(QueryResult::Ok(caller.ok()));

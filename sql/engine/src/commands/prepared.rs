@@ -288,15 +288,22 @@ fn describe(caller: &Caller<'_>, prepared: &mut Prepared) -> Result<()> {
     let build = |ctx: &StatementContext| planning::plan(&prepared.statement, prepared.params, ctx);
     // A plan that was built without parameter values serves no execution, unless there are no parameters.
     let plan = match prepared.cached(caller.frame.instance()).filter(|_| prepared.params > 0) {
-        None => Arc::new(build(&ctx)?),
+        None => build(&ctx).map(Arc::new),
         Some(cached) => {
             let (cache, settings) = (&caller.frame.instance().plan_cache, caller.frame.settings());
             match cached.find(&settings, &mut ctx) {
-                Some((_, plan)) => plan,
-                None => cache.plan(&cached, &settings, &mut ctx, |ctx| Ok((build(ctx)?, true)))?.1,
+                Some((_, plan)) => Ok(plan),
+                None => cache
+                    .plan(&cached, &settings, &mut ctx, |ctx| Ok((build(ctx)?, true)))
+                    .map(|(_, plan)| plan),
             }
         }
     };
+    // The definition of a table that is read `AS OF TIMESTAMP` is known only when the statement runs.
+    if ctx.past.is_missing() {
+        return Ok(());
+    }
+    let plan = plan?;
     authorize::check_privileges(&plan, caller.frame)?;
     if !matches!(&*prepared.statement, Statement::Query(query) if query.into.is_some()) {
         prepared.columns = plan.schema();

@@ -10,8 +10,8 @@
 //! | The row estimates for these values are similar | `plan::estimate` |
 //!
 //! Plans are validated on use, so a change affects only the plans that depend on it. A plan is not cached if
-//! planning read any other value of the execution (`EvalState::mark_execution_dependent`) or raised a warning.
-//! Privileges are checked for each execution, as for any plan.
+//! planning read any other value of the execution (`EvalState::mark_execution_dependent`) or raised a warning, or if it
+//! reads a table `AS OF TIMESTAMP`. Privileges are checked for each execution, as for any plan.
 
 pub mod baseline;
 pub mod cached_plan;
@@ -296,7 +296,7 @@ impl PlanCache {
         ctx.eval.state.replace_execution_dependent(false);
         let (plan, may_cache) = build(ctx)?;
         let plan = Arc::new(plan);
-        if !may_cache || ctx.lacks_statistics() || ctx.eval.warnings.count() > warnings {
+        if !may_cache || plan.reads_past() || ctx.lacks_statistics() || ctx.eval.warnings.count() > warnings {
             return Ok((None, plan));
         }
         if !entry.change_credit(|credit| credit.checked_sub(BUILD_COST)) {

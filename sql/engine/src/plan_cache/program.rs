@@ -55,6 +55,7 @@ impl FragmentPlans {
         ctx.eval.state.replace_execution_dependent(false);
         let plan = Arc::new(build(ctx)?);
         if is_reusable(ctx)
+            && !plan.reads_past()
             && ctx.eval.warnings.count() == warnings
             && ctx.statistics.generation() == generation
         {

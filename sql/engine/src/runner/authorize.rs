@@ -1,7 +1,7 @@
 //! The authorization step: checks a plan's privileges and table locks. It runs before every execution, wherever
 //! the plan came from, because cached plans are shared between accounts and outlive changes of roles and locks.
 
-use rutile_auth::{AccountName, Privileges, SecurityContext};
+use rutile_auth::{AccountName, AccountSet, Privileges, SecurityContext};
 use rutile_catalog::metadata_lock::LockKey;
 use rutile_catalog::model::TableKind;
 use rutile_error::{Error, Result};
@@ -27,11 +27,10 @@ pub fn authorize(plan: &Plan, frame: &Frame, txn: &TransactionState) -> Result<(
     frame.identity.check_plan_writable(plan)?;
     check_privileges(plan, frame)?;
     if let Some(accounts) = txn.open.as_ref().and_then(|open| open.historical_accounts.as_ref()) {
-        // A later grant must not reveal the columns that a table or view had before it.
-        let now = frame.identity.security_context();
-        if !now.has_global(Privileges::SELECT) {
-            let then = SecurityContext::new(accounts, &now.account, &now.roles, &now.client);
-            check_objects(plan, false, &then, frame.instance())?;
+        let (access, instance) = (frame.identity.security_context(), frame.instance());
+        plan.present_uses().try_for_each(|used| check_past(used, accounts, plan, &access, instance))?;
+        if let Some(then) = access.in_the_past(accounts, instance.catalog.snapshot().accounts()) {
+            plan.routines.iter().try_for_each(|used| check_routine(used, plan, &then, instance))?;
         }
     }
     if let Some(branch) = txn.xa.as_ref().filter(|_| !plan.uses.is_empty()) {
@@ -54,7 +53,7 @@ pub fn authorize(plan: &Plan, frame: &Frame, txn: &TransactionState) -> Result<(
 /// Checks that the locks of LOCK TABLES cover the plan.
 fn check_table_locks(plan: &Plan, frame: &Frame, txn: &TransactionState) -> Result<()> {
     let shared = || {
-        plan.uses.iter().filter(|used| used.table.kind == TableKind::Base && !used.table.id.is_temporary())
+        plan.present_uses().filter(|used| used.table.kind == TableKind::Base && !used.table.id.is_temporary())
     };
     let checked = shared().try_for_each(|used| {
         // LOCK TABLES takes a read lock on the tables that a trigger only queries, also with FOR UPDATE.
@@ -125,7 +124,42 @@ pub(crate) fn check_objects(
             return Err(Error::ViewInvalid { view: format!("{}.{}", view.db, view.table.name) });
         }
     }
+    for used in &plan.uses {
+        if let Some(as_of) = &used.as_of {
+            check_past(used, &as_of.accounts, plan, access, instance)?;
+        }
+    }
     plan.routines.iter().try_for_each(|used| check_routine(used, plan, access, instance))
+}
+
+/// Checks what a read of the past needs in addition to the current privileges on the names of that time: the privileges of
+/// that time, when the accounts were `accounts`, and the current ones on the names that the table and its columns have now.
+fn check_past(
+    used: &TableUse,
+    accounts: &AccountSet,
+    plan: &Plan,
+    access: &SecurityContext,
+    instance: &Instance,
+) -> Result<()> {
+    let definer = used.definer.as_deref().map(|definer| definer_access(definer, instance));
+    let (now, schema) = (definer.as_ref().unwrap_or(access), instance.catalog.snapshot());
+    let Some(then) = now.in_the_past(accounts, schema.accounts()) else { return Ok(()) };
+    let checked = check_table(&then, used).and_then(|()| check_columns(&then, used)).and_then(|()| {
+        let Some((database, current)) = schema.table_by_id(used.table.id) else { return Ok(()) };
+        let columns = used.table.columns.iter().zip(&used.column_privileges);
+        let names = columns.filter(|(_, needed)| needed.has(Privileges::SELECT)).map(|(column, _)| {
+            let kept = current.columns.iter().find(|kept| kept.id == column.id);
+            kept.filter(|_| current.kind == TableKind::Base).unwrap_or(column).name.as_str()
+        });
+        now.check_table(Privileges::SELECT, &database.name, &current.name)
+            .and_then(|()| now.check_columns(Privileges::SELECT, &database.name, &current.name, names))
+            // The error must not reveal the new names.
+            .map_err(|_| now.denied(Privileges::SELECT, &used.table.name))
+    });
+    checked.map_err(|error| match used.view.map(|index| &plan.uses[index]) {
+        Some(view) => Error::ViewInvalid { view: format!("{}.{}", view.db, view.table.name) },
+        None => error,
+    })
 }
 
 fn definer_access((user, host): &(String, String), instance: &Instance) -> SecurityContext {

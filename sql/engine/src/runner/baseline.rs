@@ -177,6 +177,7 @@ fn depends_on_statistics(plan: &Plan) -> bool {
     matches!(plan.body, PlanBody::Query(_))
         && !plan.properties.has_side_effects()
         && !plan.from_binding
+        && !plan.reads_past()
         && plan.tables().all(is_base_table)
         && (plan.tables().nth(1).is_some() || plan.tables().any(|table| !table.indexes.is_empty()))
 }

@@ -22,7 +22,9 @@ use crate::variables::{SessionSettings, SessionVariables};
 use rutile_catalog::metadata_lock::LockOwner;
 use rutile_catalog::model::{InfoSchema, StoredProgram, TableId};
 use rutile_catalog::temporary::TemporaryTables;
-use rutile_executor::context::{Effects, ExecutionSettings, Programs, StatementContext, StatementTxn};
+use rutile_executor::context::{
+    Effects, ExecutionSettings, PastReads, Programs, StatementContext, StatementTxn,
+};
 use rutile_expr::types::{Datum, FieldType};
 use rutile_monitor::statements::Summary;
 use rutile_parser::NameCase;
@@ -343,6 +345,7 @@ impl Frame {
             cancel: self.cancel.clone(),
             local_files: request.local_files.clone(),
             statistics: Arc::clone(&self.instance().statistics),
+            past: PastReads::new(request.past_times.clone()),
             planning_statistics: Mutex::default(),
             definitions: OnceLock::new(),
             rules: OnceLock::new(),

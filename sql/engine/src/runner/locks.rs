@@ -53,7 +53,7 @@ impl StatementLocks<'_> {
             }
             return Err(Blocker::Locks(requests));
         }
-        for used in &plan.uses {
+        for used in plan.present_uses() {
             self.check_access(&used.table, used.writes && plan.properties.writes)?;
         }
         let mut implied = Vec::new();
@@ -149,7 +149,7 @@ pub(super) fn requests(
     foreign_key_checks: bool,
 ) -> (Vec<LockRequest>, usize) {
     let changes = row_changes(plan);
-    let shared = || plan.uses.iter().filter(|used| is_shared(&used.table));
+    let shared = || plan.present_uses().filter(|used| is_shared(&used.table));
     let mut requests = Vec::new();
     for used in shared() {
         let writes = used.writes && plan.properties.writes || used.locks_exclusively;

@@ -2,7 +2,8 @@
 //!
 //! [`Runner::run`] takes a parsed statement through these steps:
 //!
-//! 1. Plan: reuse a cached plan, or bind and optimize (`planning`). If an analysis was missing, load it and plan again.
+//! 1. Plan: reuse a cached plan, or bind and optimize (`planning`). If an analysis or a past time (`past`) was
+//!    missing, load it and plan again.
 //! 2. Choose the transaction mode from the plan's properties (`retry`), and set the statement's savepoint.
 //! 3. Authorize: check privileges (`authorize`), then take metadata locks (`locks`).
 //! 4. Execute, on a dedicated thread if the plan may block.
@@ -25,6 +26,7 @@ pub mod binlog;
 mod frame;
 mod identity;
 mod locks;
+pub(crate) mod past;
 mod plan_counters;
 pub mod planning;
 pub mod point_read;
@@ -65,7 +67,7 @@ use rutile_catalog::schema_use::SchemaPin;
 use rutile_catalog::service::commit_gate::SchemaGate;
 use rutile_error::{Error, Result};
 use rutile_executor::context::{
-    IsolationLevel, LocalFiles, Output, ResultRows, RowBuffer, StatementContext, StatementTxn,
+    IsolationLevel, LocalFiles, Output, PastTime, ResultRows, RowBuffer, StatementContext, StatementTxn,
 };
 use rutile_parser::ast::{Expr, LoadConflict, SetExpr, SetVar, Statement};
 use rutile_planner::binder::{bind_all_rules, is_aggregate};
@@ -104,6 +106,8 @@ pub struct StatementRequest {
     pub is_assigned: bool,
     /// The rows that a DELETE of row expiry deletes.
     pub expired: Option<Arc<ExpiredRows>>,
+    /// The times of `AS OF TIMESTAMP` clauses that an earlier step of the statement has opened.
+    pub past_times: Vec<Arc<PastTime>>,
 }
 
 /// A result set to send to the client.
@@ -313,7 +317,12 @@ impl Runner<'_> {
                     ctx.schema = schema;
                 }
                 loads.provide(&mut ctx);
-                let plan = self.plan(source, request, &mut ctx);
+                let mut plan = self.plan(source, request, &mut ctx);
+                while ctx.past.is_missing() {
+                    self.reset_warnings(request);
+                    let opened = Box::pin(past::open_missing(self.frame.instance(), &ctx)).await;
+                    plan = opened.and_then(|()| self.plan(source, request, &mut ctx));
+                }
                 if plan.is_ok() && loads.take_missing(&mut ctx) {
                     drop((plan, ctx, pin));
                     Box::pin(loads.load(self.frame.instance(), &cancel)).await;
@@ -525,12 +534,16 @@ impl Runner<'_> {
             } else if plan.properties.writes
                 && ctx.txn.effective_lock(plan.properties.implicit_lock).is_none()
             {
-                open.check_readable(plan.uses.iter().filter(|used| !used.writes).map(|used| &used.table))?;
+                open.check_readable(plan.present_uses().filter(|used| !used.writes).map(|used| &used.table))?;
             }
             open.activity.add(&plan);
         }
-        let named = plan.uses.iter().map(|used| (&used.table, used.writes || used.locks_exclusively));
+        let named = plan.present_uses().map(|used| (&used.table, used.writes || used.locks_exclusively));
         self.hold_definitions(named.chain(related.iter().map(|(table, writes)| (table, *writes))), ctx, pin);
+        let is_historical = self.txn.open.as_ref().is_some_and(OpenTransaction::is_historical);
+        if is_historical || plan.reads_past() {
+            Box::pin(past::begin_reads(&plan, is_historical, ctx)).await?;
+        }
         // A cached plan brings its rules along.
         if plan.properties.writes && ctx.rules.get().is_none() {
             let related: Vec<_> =
@@ -689,6 +702,14 @@ impl Runner<'_> {
     async fn finish_statement(&mut self, ctx: &StatementContext) -> Result<()> {
         if let Some(txn) = ctx.txn.active_transaction() {
             txn.check_spill()?;
+        }
+        // A bulk load has checked before it published its rows.
+        if ctx.past.tables.get().is_some()
+            && !is_publishing(ctx)
+            && let Err(error) = Box::pin(ctx.check_past_intact()).await
+        {
+            Box::pin(self.abort(ctx, &error)).await;
+            return Err(error);
         }
         if !ctx.txn.is_explicit()
             && let Some(txn) = ctx.txn.active_transaction()

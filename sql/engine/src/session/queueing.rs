@@ -34,7 +34,7 @@ fn inspects_server(statement: &Statement, database: Option<&str>) -> bool {
             schema.eq_ignore_ascii_case("information_schema")
                 || schema.eq_ignore_ascii_case("performance_schema")
         }),
-        ObjectReference::Routine(..) => false,
+        ObjectReference::PastTable | ObjectReference::Routine(..) => false,
     };
     !references.is_empty() && references.iter().all(is_system_table)
 }

@@ -263,6 +263,7 @@ impl BulkLoad {
         while !self.encoding.is_empty() {
             self.next_encoded().await?;
         }
+        self.ctx.check_past_intact().await?;
         let skipped = self.resolve_duplicates(on_duplicate).await?;
         let count = skipped.count();
         let is_staged = self.encoder.target.id != self.table.id;

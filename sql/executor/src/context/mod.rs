@@ -7,6 +7,7 @@
 mod effects;
 mod local_file;
 mod memory_queue;
+mod past;
 mod programs;
 mod row_buffer;
 mod sessions;
@@ -31,11 +32,13 @@ pub use self::effects::{Effects, RowCounts};
 pub use self::local_file::{LocalFileReader, LocalFileRequest, LocalFiles};
 pub use self::memory_queue::MemoryQueue;
 pub(crate) use self::memory_queue::MemorySlot;
+pub use self::past::{PastReads, PastTime};
 pub use self::programs::Programs;
 pub use self::row_buffer::{BufferedBatches, RowBuffer, RowCursor};
 pub use self::sessions::{RowLockInfo, SessionInfo, ThreadInfo, TransactionInfo, TransactionProperties};
 pub use self::txn::{IsolationLevel, SharedReads, StatementTxn};
 use rutile_catalog::Catalog;
+use rutile_catalog::history::History;
 use rutile_catalog::metadata_lock::{LockSet, LockWait};
 use rutile_catalog::model::{IndexInfo, InfoSchema, TableId, TableInfo};
 use rutile_catalog::schema_use::TransactionSchema;
@@ -70,6 +73,8 @@ pub struct StatementContext {
     pub eval: Arc<EvalContext>,
     /// The statement's transaction and read views.
     pub txn: StatementTxn,
+    /// The times and tables that the statement reads `AS OF TIMESTAMP`.
+    pub past: PastReads,
     /// The session's temporary tables. They are also visible in `schema`.
     pub temporary: Arc<TemporaryTables>,
     /// The metadata locks that end with the statement.
@@ -139,6 +144,7 @@ impl StatementContext {
         BindContext {
             schema: &self.schema,
             statistics: self,
+            history: &self.past,
             database: self.database.as_deref(),
             text: &self.text,
             eval: &self.eval,
@@ -404,6 +410,18 @@ impl StatementContext {
     pub async fn spill_writes(&self) -> Result<()> {
         if let Some(txn) = self.txn.active_transaction() {
             txn.spill_if_needed().await?;
+        }
+        Ok(())
+    }
+
+    /// Checks that no table whose past the statement reads has been purged, which would make it appear empty.
+    ///
+    /// # Errors
+    ///
+    /// Fails as [`History::check_intact`] does.
+    pub async fn check_past_intact(&self) -> Result<()> {
+        for table in self.past.tables.get().map_or(&[][..], Vec::as_slice) {
+            Box::pin(History::check_intact(self.server_catalog()?, table)).await?;
         }
         Ok(())
     }

@@ -25,7 +25,7 @@ use arrow::record_batch::RecordBatch;
 use datafusion_execution::TaskContext;
 use futures::StreamExt;
 use futures::stream::BoxStream;
-use rutile_client::ReadView;
+use rutile_client::{ReadView, Timestamp};
 use rutile_expr::operator as datafusion;
 use rutile_expr::types::Datum;
 use rutile_expr::{EvalContext, Expr};
@@ -35,7 +35,7 @@ use rutile_catalog::model::TableId;
 use rutile_error::Result;
 use rutile_planner::plan::exprs::column_id;
 use rutile_planner::plan::physical::{PhysicalNode, PhysicalPlan};
-use rutile_planner::plan::{Plan, PlanBody, PlanProperties, SchemaRef};
+use rutile_planner::plan::{AsOf, Plan, PlanBody, PlanProperties, SchemaRef};
 
 /// Opens a plan. Rows are not read until the stream is polled.
 ///
@@ -246,13 +246,16 @@ impl ExecContext {
         ExecContext { new_rows: other_ctes.chain([(number, rows)]).collect(), ..self.clone() }
     }
 
-    /// Returns the view for reads that take no locks.
+    /// Returns the view for reads that take no locks. That of a past time lacks the transaction's writes.
     ///
     /// # Errors
     ///
     /// Fails if a read timestamp cannot be obtained.
-    pub async fn view(&self) -> Result<ReadView> {
-        self.statement.txn.read_view().await
+    pub async fn view(&self, as_of: Option<&AsOf>) -> Result<ReadView> {
+        match as_of {
+            Some(as_of) => Ok(self.statement.client.snapshot(Timestamp(as_of.ts)).into()),
+            None => self.statement.txn.read_view().await,
+        }
     }
 
     /// Returns whether any scan of the statement may lock rows.
@@ -281,7 +284,7 @@ fn outermost_table(plan: &PhysicalPlan) -> Option<TableId> {
         PhysicalNode::Project { input, .. } | PhysicalNode::Filter { input, .. } => outermost_table(input),
         PhysicalNode::Gather(gather) => outermost_table(&gather.input),
         PhysicalNode::IndexJoin(join) => outermost_table(&join.outer),
-        _ => plan.access().map(|access| access.table.id),
+        _ => plan.access().filter(|access| access.as_of.is_none()).map(|access| access.table.id),
     }
 }
 

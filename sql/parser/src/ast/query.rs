@@ -165,6 +165,8 @@ pub struct TableFactor {
     pub alias: Option<Ident>,
     pub partitions: Vec<Ident>,
     pub index_hints: Vec<IndexHint>,
+    /// `AS OF TIMESTAMP expr`
+    pub as_of: Option<Box<Expr>>,
     /// Whether names can also refer to the hidden columns of functional indexes and to
     /// [`TableFactor::ROW_KEY_COLUMN`]. Only the queries that implement HANDLER set this.
     pub exposes_keys: bool,
@@ -176,7 +178,14 @@ impl TableFactor {
 
     /// Creates a reference that consists only of a name.
     pub fn new(name: ObjectName) -> Self {
-        Self { name, alias: None, partitions: Vec::new(), index_hints: Vec::new(), exposes_keys: false }
+        Self {
+            name,
+            alias: None,
+            partitions: Vec::new(),
+            index_hints: Vec::new(),
+            as_of: None,
+            exposes_keys: false,
+        }
     }
 }
 

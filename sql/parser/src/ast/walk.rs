@@ -90,6 +90,8 @@ pub enum ObjectReference {
         name: ObjectName,
         may_write: bool,
     },
+    /// A table `AS OF TIMESTAMP`, which need not be the one that has its name now.
+    PastTable,
     Routine(ProgramKind, ObjectName),
 }
 
@@ -99,7 +101,7 @@ impl CreateTable {
         let query = self.select.iter().map(|select| Statement::Query(select.query.clone()));
         let tables = query.flat_map(|query| query.references()).filter_map(|reference| match reference {
             ObjectReference::Table { name, .. } => Some(name),
-            ObjectReference::Routine(..) => None,
+            ObjectReference::PastTable | ObjectReference::Routine(..) => None,
         });
         self.like.iter().cloned().chain(tables).collect()
     }
@@ -235,6 +237,7 @@ fn tables_of_query(query: &Query, found: &mut Vec<ObjectReference>) {
 
 fn tables_of_reference(table: &TableRef, may_write: bool, found: &mut Vec<ObjectReference>) {
     match table {
+        TableRef::Table(factor) if factor.as_of.is_some() => found.push(ObjectReference::PastTable),
         TableRef::Table(factor) => {
             found.push(ObjectReference::Table { name: factor.name.clone(), may_write })
         }
@@ -283,7 +286,7 @@ fn any_in_body(body: &SetExpr, test: &mut dyn FnMut(&Expr) -> bool) -> bool {
 
 fn any_in_table(table: &TableRef, test: &mut dyn FnMut(&Expr) -> bool) -> bool {
     match table {
-        TableRef::Table(_) => false,
+        TableRef::Table(factor) => factor.as_of.as_ref().is_some_and(|time| any_with_subqueries(time, test)),
         TableRef::Derived { query, .. } => query.any_expr(test),
         TableRef::JsonTable(table) => any_with_subqueries(&table.document, test),
         TableRef::Join(join) => {

@@ -4,8 +4,8 @@ use rutile_error::{Error, Result};
 
 use super::cursor::Parser;
 use crate::ast::{
-    Ident, IndexHint, IndexHintKind, IndexHintScope, Join, JoinConstraint, JoinKind, Query, TableFactor,
-    TableRef,
+    Expr, Ident, IndexHint, IndexHintKind, IndexHintScope, Join, JoinConstraint, JoinKind, Query,
+    TableFactor, TableRef,
 };
 use crate::lexer::Tok;
 
@@ -136,12 +136,26 @@ impl Parser<'_> {
         // The name is also the default alias, which keeps its case.
         let name = self.written_name()?;
         let partitions = self.partition_names()?;
+        let mut as_of = self.table_as_of()?;
         let alias = self.table_alias()?;
+        if as_of.is_none() {
+            as_of = self.table_as_of()?;
+        }
         let index_hints = self.index_hints()?;
         if self.is_kw("TABLESAMPLE") {
             return self.unsupported("TABLESAMPLE");
         }
-        Ok(TableRef::Table(TableFactor { alias, partitions, index_hints, ..TableFactor::new(name) }))
+        Ok(TableRef::Table(TableFactor { alias, partitions, index_hints, as_of, ..TableFactor::new(name) }))
+    }
+
+    /// Parses an optional `AS OF TIMESTAMP expr`, or MariaDB's `FOR SYSTEM_TIME AS OF [TIMESTAMP] expr`.
+    pub(super) fn table_as_of(&mut self) -> Result<Option<Box<Expr>>> {
+        if self.is_kw("FOR") && self.eat_kws(&["FOR", "SYSTEM_TIME", "AS", "OF"]) {
+            self.eat_kw("TIMESTAMP");
+        } else if !(self.is_kw("AS") && self.eat_kws(&["AS", "OF", "TIMESTAMP"])) {
+            return Ok(None);
+        }
+        Ok(Some(Box::new(self.expr()?)))
     }
 
     /// Parses a query or table references in parentheses. After `((SELECT …)`, the next token decides which.

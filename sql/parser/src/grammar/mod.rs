@@ -113,6 +113,13 @@ pub fn parse_accounts(text: &str) -> Result<Vec<ast::AccountRef>> {
     if parser.is(Tok::Eof) { Ok(accounts) } else { Err(parser.error()) }
 }
 
+/// Returns the offset of the token after the `AS OF TIMESTAMP` clause of a table at the start of `sql`, if there is one.
+pub fn as_of_clause_len(sql: &[u8], options: ParseOptions) -> Option<usize> {
+    let mut parser = Parser::new(sql, options);
+    parser.table_as_of().ok()??;
+    Some(if parser.is(Tok::Eof) { sql.len() } else { parser.tok.start })
+}
+
 /// Parses a stored expression, such as a column default or a generated column expression.
 ///
 /// # Errors

@@ -51,6 +51,7 @@ pub use crate::context::BindContext;
 pub use default::{bind_all_rules, bind_defaults, bind_over_columns, bind_rules};
 pub use expr::stored_function::bind_scalar;
 pub use partition::{bind_router, partition_key};
+pub use query::as_of::evaluate_time;
 pub use rutile_expr::agg::is_aggregate;
 pub use view::{ViewQuery, is_mergeable, preserves_base_rows, resolve_view, view_columns};
 

@@ -10,7 +10,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use super::scope::Scope;
-use crate::plan::{Definer, TableUse};
+use crate::plan::{AsOf, Definer, TableUse};
 use rutile_auth::Privileges;
 use rutile_parser::ast;
 use rutile_schema::model::{TableInfo, ViewInfo};
@@ -71,6 +71,7 @@ impl UseRecorder {
         let used = TableUse {
             db: db.to_owned(),
             table: Arc::clone(table),
+            as_of: None,
             definer: self.views.last().and_then(|view| view.principal.clone()),
             view: self.views.first().map(|view| view.reference),
             writes: false,
@@ -100,6 +101,16 @@ impl UseRecorder {
     /// Returns the table or view of a reference.
     pub fn table(&self, reference: usize) -> &TableInfo {
         &self.references[reference].used.table
+    }
+
+    /// Records the past time at which a reference is read.
+    pub fn set_as_of(&mut self, reference: usize, as_of: Option<Arc<AsOf>>) {
+        self.references[reference].used.as_of = as_of;
+    }
+
+    /// Returns the past time at which a reference is read.
+    pub fn as_of(&self, reference: usize) -> Option<Arc<AsOf>> {
+        self.references[reference].used.as_of.clone()
     }
 
     /// Links the columns of `scope` to the columns of a reference at `offsets`.

@@ -11,10 +11,11 @@ use rutile_expr::{EvalContext, Expr, SqlMode};
 use tokio_util::sync::CancellationToken;
 
 pub use self::fast_paths::{FastPath, FastPaths};
-use crate::plan::Plan;
 use crate::plan::logical::LockClause;
+use crate::plan::{AsOf, Plan};
 use rutile_auth::{AccountName, SecurityContext};
 use rutile_error::{Error, Result};
+use rutile_parser::ast;
 use rutile_schema::model::binding::Bindings;
 use rutile_schema::model::partition::router::Router;
 use rutile_schema::model::{InfoSchema, TableId, TableInfo};
@@ -26,6 +27,7 @@ pub struct BindContext<'a> {
     /// The snapshot in which names are resolved.
     pub schema: &'a InfoSchema,
     pub statistics: &'a dyn StatisticsSource,
+    pub history: &'a dyn HistorySource,
     /// The current database as spelled in USE, if one is selected.
     pub database: Option<&'a str>,
     /// Original SQL text of the statement.
@@ -62,6 +64,13 @@ impl<'a> BindContext<'a> {
 pub trait StatisticsSource: Sync {
     /// Returns a table's statistics, or pseudo statistics if it has none.
     fn table_statistics(&self, table: &TableInfo) -> Arc<TableStats>;
+}
+
+/// Provides the times of a statement's `AS OF TIMESTAMP` clauses.
+pub trait HistorySource: Sync {
+    /// Returns the time that an expression stands for, and its schema. Returns `None`, and notes the expression, if the time
+    /// has not been opened.
+    fn find(&self, time: &ast::Expr) -> Option<(Arc<AsOf>, Arc<InfoSchema>)>;
 }
 
 /// The [`RowRules`] of several tables.

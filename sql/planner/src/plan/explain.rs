@@ -291,7 +291,8 @@ fn operator_info(plan: &PhysicalPlan) -> (&'static str, String, String) {
 }
 
 fn object(access: &TableAccess, index: Option<&IndexInfo>) -> String {
-    let table = format!("table:{}", access.alias);
+    let as_of = access.as_of.as_ref().map(|as_of| format!(", as of:{}", as_of.time));
+    let table = format!("table:{}{}", access.alias, as_of.unwrap_or_default());
     match index {
         None => table,
         Some(index) => {

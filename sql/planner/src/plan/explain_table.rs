@@ -461,6 +461,9 @@ impl<'p> TableBuilder<'p> {
         if has_conditions(filter) || row.access_type == "range" {
             row.note("Using where");
         }
+        if let Some(as_of) = &access.as_of {
+            row.note(&format!("As of '{}'", as_of.time));
+        }
         if desc {
             row.note("Backward index scan");
         }

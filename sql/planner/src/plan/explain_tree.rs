@@ -634,7 +634,7 @@ impl TreeBuilder<'_> {
         key: String,
     ) -> ExplainStep {
         let mut step = index_step(access, index);
-        step.operation = format!("{name} on {} using {} ({key})", access.alias, index_name(index));
+        step.operation = format!("{name} on {} using {} ({key})", table_label(access), index_name(index));
         step.set_property("index_access_type", "index_lookup");
         step.set_property("lookup_condition", key);
         step
@@ -648,7 +648,7 @@ impl TreeBuilder<'_> {
         ranges: String,
     ) -> ExplainStep {
         let mut step = index_step(access, index);
-        step.operation = format!("{name} on {} using {}", access.alias, index_name(index));
+        step.operation = format!("{name} on {} using {}", table_label(access), index_name(index));
         step.set_property(
             "index_access_type",
             if ranges.is_empty() { "index_scan" } else { "index_range_scan" },
@@ -693,9 +693,17 @@ fn key_names<'t>(table: &'t TableInfo, index: Option<&'t IndexInfo>) -> Vec<&'t 
     }
 }
 
+/// Returns the alias of a table, with the past time at which it is read.
+fn table_label(access: &TableAccess) -> String {
+    match &access.as_of {
+        Some(as_of) => format!("{} as of '{}'", access.alias, as_of.time),
+        None => access.alias.clone(),
+    }
+}
+
 fn table_scan(access: &TableAccess) -> ExplainStep {
     let mut step =
-        ExplainStep::new(format!("Table scan on {}", access.alias), json!({ "access_type": "table" }));
+        ExplainStep::new(format!("Table scan on {}", table_label(access)), json!({ "access_type": "table" }));
     set_table_properties(&mut step, access);
     step
 }
@@ -710,6 +718,9 @@ fn index_step(access: &TableAccess, index: Option<&IndexInfo>) -> ExplainStep {
 fn set_table_properties(step: &mut ExplainStep, access: &TableAccess) {
     step.set_property("table_name", access.alias.as_str());
     step.set_property("schema_name", access.db.as_str());
+    if let Some(as_of) = &access.as_of {
+        step.set_property("as_of", as_of.time.as_str());
+    }
     let columns = access.offsets.iter().filter_map(|offset| access.table.columns.get(*offset));
     step.set_property("used_columns", columns.map(|column| column.name.as_str()).collect::<Vec<_>>());
 }

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use rutile_expr::types::{Collation, FieldType};
 use rutile_expr::{EvalContext, Expr, agg, registry, window};
 
+use super::AsOf;
 use super::physical::PartitionPruning;
 use super::schema::{ColumnId, OutputColumn, Schema, SchemaRef};
 use rutile_parser::ast::IndexHintKind;
@@ -178,6 +179,8 @@ pub struct LogicalScan {
     pub search: Option<SearchAccess>,
     /// The lock to take on everything that the scan reads, before its filters. `None` for a snapshot read.
     pub lock: Option<LockClause>,
+    /// The past time at which the table is read. Such a scan takes no lock.
+    pub as_of: Option<Arc<AsOf>>,
     /// Partition pruning state of a partitioned table. Its conditions are filled in when the access path is
     /// chosen.
     pub partitions: Option<PartitionPruning>,

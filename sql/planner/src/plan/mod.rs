@@ -30,7 +30,7 @@ use rutile_expr::types::field_type::Family;
 use rutile_expr::types::{Collation, Datum, FieldType};
 use rutile_expr::{Expr, SideEffect};
 
-use rutile_auth::Privileges;
+use rutile_auth::{AccountSet, Privileges};
 use rutile_schema::model::{IndexInfo, StoredProgram, TableInfo};
 
 /// A bound and optimized statement: immutable, and shared between executions by the plan cache.
@@ -128,11 +128,24 @@ impl PlanProperties {
     }
 }
 
+/// The past time at which a table is read.
+#[derive(Debug)]
+pub struct AsOf {
+    /// The read timestamp.
+    pub ts: u64,
+    /// The date and time in the session's time zone.
+    pub time: String,
+    /// The accounts of that time.
+    pub accounts: Arc<AccountSet>,
+}
+
 /// One reference to a table or view, and the privileges that the statement needs on it.
 #[derive(Debug, Clone)]
 pub struct TableUse {
     pub db: String,
     pub table: Arc<TableInfo>,
+    /// Set if the table is read `AS OF TIMESTAMP`. `db` and `table` are then those of that time.
+    pub as_of: Option<Arc<AsOf>>,
     /// The view definer who needs the privileges, or `None` for the session's account.
     pub definer: Option<Definer>,
     /// For a reference inside a view: the index in `Plan::uses` of the view that the statement names.
@@ -248,6 +261,8 @@ pub struct FullTextSearch {
     pub reference: usize,
     /// The lock of that scan, which the optimizer fills in. A search must see the same versions as its scan.
     pub lock: Option<logical::LockClause>,
+    /// The time at which that scan reads, if it is a past one.
+    pub as_of: Option<Arc<AsOf>>,
 }
 
 /// Equal searches give the same result for the same string.
@@ -256,7 +271,8 @@ impl PartialEq for FullTextSearch {
         let identity = |search: &FullTextSearch| {
             (search.table.id, search.index.as_ref().map(|index| index.id), search.collation, search.mode)
         };
-        identity(self) == identity(other) && self.lock == other.lock
+        let ts = |search: &FullTextSearch| search.as_of.as_ref().map(|as_of| as_of.ts);
+        identity(self) == identity(other) && self.lock == other.lock && ts(self) == ts(other)
     }
 }
 
@@ -326,9 +342,19 @@ impl Plan {
         })
     }
 
-    /// Returns the tables that the statement references, possibly with duplicates.
+    /// Returns whether a table is read `AS OF TIMESTAMP`. The plan is then valid for one execution only.
+    pub fn reads_past(&self) -> bool {
+        self.uses.iter().any(|used| used.as_of.is_some())
+    }
+
+    /// Returns the references to tables and views, except those `AS OF TIMESTAMP`.
+    pub fn present_uses(&self) -> impl Iterator<Item = &TableUse> + Clone {
+        self.uses.iter().filter(|used| used.as_of.is_none())
+    }
+
+    /// Returns the tables of [`Plan::present_uses`], possibly with duplicates.
     pub fn tables(&self) -> impl Iterator<Item = &Arc<TableInfo>> + Clone {
-        self.uses.iter().map(|used| &used.table)
+        self.present_uses().map(|used| &used.table)
     }
 
     /// Returns the tables that the statement modifies.

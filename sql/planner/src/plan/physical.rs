@@ -8,6 +8,7 @@ use std::sync::Arc;
 use rutile_expr::Expr;
 pub use rutile_expr::store_plan::aggregate::AggregatePhase;
 
+use super::AsOf;
 use super::logical::{
     BoundAggregateCall, BoundWindowCall, CteRows, JoinKind, LimitClause, LockClause, SortKey,
 };
@@ -82,6 +83,8 @@ pub struct TableAccess {
     pub offsets: Vec<usize>,
     /// The lock to take on every row and gap that is read, before any filter. `None` for a snapshot read.
     pub lock: Option<LockClause>,
+    /// The past time at which the table is read, instead of from the transaction's view.
+    pub as_of: Option<Arc<AsOf>>,
     /// Partition pruning state of a partitioned table.
     pub partitions: Option<PartitionPruning>,
 }

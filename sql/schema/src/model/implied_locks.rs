@@ -193,6 +193,7 @@ impl Search<'_> {
                     let changes = if may_write { RowChanges::ALL } else { RowChanges::NONE };
                     self.table(&database_of(&name), &name.name, changes);
                 }
+                ObjectReference::PastTable => {}
                 ObjectReference::Routine(kind, name) => self.routine(&database_of(&name), kind, &name.name),
             }
         }

@@ -1,5 +1,6 @@
 //! Locking, isolation, garbage collection and crash recovery.
 
+mod as_of;
 mod crash;
 mod foreign_keys;
 mod gc;

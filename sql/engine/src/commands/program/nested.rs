@@ -128,7 +128,7 @@ impl Programs for NestedPrograms {
         new: &'a mut [Datum],
     ) -> BoxFuture<'a, Result<Vec<usize>>> {
         Box::pin(async move {
-            let used = self.plan.uses.iter().find(|used| used.table.id == table.id);
+            let used = self.plan.present_uses().find(|used| used.table.id == table.id);
             let used = used.ok_or_else(|| Error::internal("a changed table is not in the plan"))?;
             let mut invoker = self.invoker.lock().await;
             let (caller, mut assigned) = (&mut invoker.caller(), Vec::new());

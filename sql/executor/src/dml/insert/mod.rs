@@ -68,7 +68,7 @@ pub async fn execute(plan: &InsertPlan, ctx: &ExecContext) -> Result<()> {
 
 /// Returns whether a query reads the table that is inserted into. MySQL then reads all rows first.
 fn reads_target(plan: &InsertPlan, query: &PhysicalPlan) -> bool {
-    query.access().is_some_and(|access| access.table.id == plan.table.id)
+    query.access().is_some_and(|access| access.table.id == plan.table.id && access.as_of.is_none())
         || query.inputs().into_iter().any(|input| reads_target(plan, input))
 }
 

@@ -34,7 +34,7 @@ struct BatchPointGetState {
 
 impl BatchPointGetState {
     async fn begin(get: BatchPointGet, schema: SchemaRef, ctx: ExecContext) -> Result<RowStream> {
-        let view = ctx.view().await?;
+        let view = ctx.view(get.access.as_of.as_deref()).await?;
         let decoder = BatchDecoder::for_rows(&get.access, schema.arrow(), &ctx.eval, get.keys.len())?
             .found_through(&get.access.table, get.keys.first().and_then(|key| key.index.as_deref()));
         io_counts::count_keys(&get.access.table, &get.keys, &ctx.eval);

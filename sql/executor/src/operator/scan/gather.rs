@@ -208,7 +208,7 @@ pub(crate) fn open(gather: &Gather, plan: &PhysicalPlan, ctx: &ExecContext) -> R
         ranges.sort_by(|a, b| a.start.cmp(&b.start));
         let (access, txn) = (table_access(&input)?, &ctx.statement.txn);
         let view = match txn.effective_lock(access.lock) {
-            None => Some(ctx.view().await?),
+            None => Some(ctx.view(access.as_of.as_deref()).await?),
             Some(_) if fetch_limit.is_some() => None,
             Some(clause) => txn.lock_ranges(access.table.id, &ranges, clause).await?,
         };

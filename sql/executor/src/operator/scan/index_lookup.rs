@@ -29,6 +29,7 @@ use rutile_catalog::table::index_kind::{handle_of_entry, spatial};
 use rutile_catalog::table::row::{row_key, table_of_key};
 use rutile_error::Result;
 use rutile_planner::context::FastPath;
+use rutile_planner::plan::AsOf;
 use rutile_planner::plan::physical::{IndexLookup, PhysicalPlan};
 use rutile_planner::plan::range::AccessConditions;
 
@@ -94,6 +95,7 @@ pub(crate) fn open(reader: &IndexLookup, plan: &PhysicalPlan, ctx: &ExecContext)
         may_push_down,
         keys_read: 0,
         node: ctx.profile.as_ref().map_or(0, |profile| profile.key(plan)),
+        as_of: reader.access.as_of.clone(),
         ctx: ctx.clone(),
         remaining: row_limit(bounds),
         seen: may_repeat.then(KeySet::default),
@@ -147,6 +149,7 @@ struct IndexLookupState {
     keys_read: usize,
     /// The key of this node in the EXPLAIN ANALYZE profile.
     node: usize,
+    as_of: Option<Arc<AsOf>>,
     ctx: ExecContext,
     remaining: usize,
     /// The row keys already returned, if a row can be found more than once.
@@ -168,7 +171,7 @@ impl IndexLookupState {
             if self.fetch.is_empty() && self.sources.iter().all(is_at_end) {
                 break;
             }
-            let view = self.ctx.view().await?;
+            let view = self.ctx.view(self.as_of.as_deref()).await?;
             if self.fetch.is_empty() {
                 let Some(mut slots) = self.next_keys(&view).await? else { break };
                 if let Some(seen) = &mut self.seen {

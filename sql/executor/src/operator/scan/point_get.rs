@@ -81,10 +81,11 @@ pub async fn read(get: &PointGet, ctx: &ExecContext, is_whole_statement: bool) -
             ReadMode::Locked(txn.transaction_for_lock(table.id, clause).await?, options)
         }
         None => {
-            let newest = if is_whole_statement && get.key.index.is_none() { txn.latest_view() } else { None };
+            let is_single_read = is_whole_statement && get.key.index.is_none() && get.access.as_of.is_none();
+            let newest = if is_single_read { txn.latest_view() } else { None };
             ReadMode::View(match newest {
                 Some(view) => view,
-                None => ctx.view().await?,
+                None => ctx.view(get.access.as_of.as_deref()).await?,
             })
         }
     };

@@ -4,6 +4,7 @@
 //! coprocessor.
 
 use std::collections::VecDeque;
+use std::sync::Arc;
 
 use arrow::record_batch::RecordBatch;
 use bytes::Bytes;
@@ -23,7 +24,8 @@ use rutile_catalog::model::HandleKind;
 use rutile_catalog::table::index::key_part;
 use rutile_catalog::table::row::PREFIX_LEN;
 use rutile_error::Result;
-use rutile_planner::plan::physical::{IndexReader, PhysicalPlan, TableReader};
+use rutile_planner::plan::AsOf;
+use rutile_planner::plan::physical::{IndexReader, PhysicalPlan, TableAccess, TableReader};
 
 /// Number of rejected rows after which the coprocessor continues a scan.
 const REJECTED_ROWS_MAX: usize = 1024;
@@ -41,7 +43,7 @@ pub(crate) fn open_table(reader: &TableReader, plan: &PhysicalPlan, ctx: &ExecCo
             RowSource::Ranges(pages.for_demand(bounds, !reader.filter.is_empty(), ctx))
         }
     };
-    Ok(open(rows, decoder, &reader.filter, bounds, plan, ctx))
+    Ok(open(rows, decoder, &reader.access, &reader.filter, bounds, plan, ctx))
 }
 
 pub(crate) fn open_index(reader: &IndexReader, plan: &PhysicalPlan, ctx: &ExecContext) -> Result<RowStream> {
@@ -51,12 +53,13 @@ pub(crate) fn open_index(reader: &IndexReader, plan: &PhysicalPlan, ctx: &ExecCo
         BatchDecoder::for_index_entries(&reader.access, &reader.index, plan.schema.arrow(), &ctx.eval);
     let pages = PagedScan::new(ranges, reader.desc, reader.keep_order, decoder.keys_only());
     let rows = RowSource::Ranges(pages.for_demand(bounds, !reader.filter.is_empty(), ctx));
-    Ok(open(rows, decoder, &reader.filter, bounds, plan, ctx))
+    Ok(open(rows, decoder, &reader.access, &reader.filter, bounds, plan, ctx))
 }
 
 fn open(
     rows: RowSource,
     decoder: BatchDecoder,
+    access: &TableAccess,
     filter: &[Expr],
     bounds: Option<Bounds>,
     plan: &PhysicalPlan,
@@ -68,6 +71,7 @@ fn open(
         decoder,
         filter: filter.to_vec(),
         node: ctx.profile.as_ref().map_or(0, |profile| profile.key(plan)),
+        as_of: access.as_of.clone(),
         ctx: ctx.clone(),
         remaining: row_limit(bounds),
         rejected: 0,
@@ -126,6 +130,7 @@ struct ReaderState {
     filter: Vec<Expr>,
     /// The key of this node in the EXPLAIN ANALYZE profile.
     node: usize,
+    as_of: Option<Arc<AsOf>>,
     ctx: ExecContext,
     remaining: usize,
     /// Number of rows that have failed the filter.
@@ -156,7 +161,7 @@ impl ReaderState {
 
     /// Returns the rows of the next page that pass the filter.
     async fn read(&mut self) -> Result<Option<RecordBatch>> {
-        let view = self.ctx.view().await?;
+        let view = self.ctx.view(self.as_of.as_deref()).await?;
         if (self.rejected > REJECTED_ROWS_MAX || self.windows.is_some())
             && let Some(rows) = self.continue_in_coprocessor(&view)
         {

@@ -16,6 +16,7 @@ use crate::operator::{ExecContext, RowStream, filter};
 use rutile_catalog::model::{IndexInfo, TableInfo};
 use rutile_catalog::table::index::key_part;
 use rutile_error::{Error, Result};
+use rutile_planner::plan::AsOf;
 use rutile_planner::plan::physical::{PhysicalNode, PhysicalPlan};
 use rutile_planner::plan::range::SkipRows;
 
@@ -67,6 +68,7 @@ pub(crate) fn open(plan: &PhysicalPlan, ctx: &ExecContext) -> Result<Option<RowS
         scanners: VecDeque::new(),
         decoder,
         filter: filter.clone(),
+        as_of: access.as_of.clone(),
         ctx: ctx.clone(),
     };
     let batches = futures::stream::try_unfold(state, |mut state| async move {
@@ -106,12 +108,13 @@ struct SkipScanState {
     scanners: VecDeque<TxnScanner>,
     decoder: BatchDecoder,
     filter: Vec<Expr>,
+    as_of: Option<Arc<AsOf>>,
     ctx: ExecContext,
 }
 
 impl SkipScanState {
     async fn next(&mut self) -> Result<Option<RecordBatch>> {
-        let view = self.ctx.view().await?;
+        let view = self.ctx.view(self.as_of.as_deref()).await?;
         let mut pairs = Vec::new();
         while pairs.len() < BATCH_ROWS_MIN {
             self.ctx.statement.check_cancelled()?;

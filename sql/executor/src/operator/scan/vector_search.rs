@@ -90,7 +90,7 @@ struct SearchState {
 impl SearchState {
     /// Returns the rows, or `None` if the exact plan must run.
     async fn run(mut self, query: Point) -> Result<Option<Vec<RecordBatch>>> {
-        let (statement, view) = (Arc::clone(&self.ctx.statement), self.ctx.view().await?);
+        let (statement, view) = (Arc::clone(&self.ctx.statement), self.ctx.view(None).await?);
         let index = statement.vector_index(&self.table, &self.index)?;
         let effort = statement.settings.vector_search_effort;
         let mut search = Search::begin(index, self.table.id, query, effort, &view).await?;

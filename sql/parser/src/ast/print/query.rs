@@ -283,6 +283,9 @@ impl Printer<'_> {
         if !factor.partitions.is_empty() {
             let _ = write!(text, " PARTITION {}", names_in_parens(&factor.partitions).trim_start());
         }
+        if let Some(time) = &factor.as_of {
+            let _ = write!(text, " AS OF TIMESTAMP {}", self.expr(time)?);
+        }
         // A table of `information_schema` is found in any case, but its columns refer to the name as written.
         let is_respelled = matches!(self.names, NameStyle::Resolved(resolved)
             if !resolved.name_case().equal(&name.name, &factor.name.name));

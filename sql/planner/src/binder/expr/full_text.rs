@@ -120,10 +120,8 @@ impl Binder<'_> {
             }
             None => return Err(Error::FullTextIndexNotFound),
         };
-        Ok((
-            FullTextSearch { table, index, collation, mode, reference: first.reference, lock: None },
-            columns,
-        ))
+        let (reference, as_of) = (first.reference, self.uses.as_of(first.reference));
+        Ok((FullTextSearch { table, index, collation, mode, reference, lock: None, as_of }, columns))
     }
 
     /// Returns the parameter slot of a search, and adds the search to the statement if it is new.

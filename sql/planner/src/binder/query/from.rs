@@ -21,7 +21,7 @@ use crate::plan::logical::{
 };
 use crate::plan::physical::PartitionPruning;
 use crate::plan::schema::{KeyFlags, OutputColumn, Schema};
-use crate::plan::{ApplyKind, SubqueryKind, SubqueryTiming, needs_privileges};
+use crate::plan::{ApplyKind, AsOf, SubqueryKind, SubqueryTiming, needs_privileges};
 use rutile_auth::Privileges;
 use rutile_error::{Error, Result};
 use rutile_parser::{NameCase, ast};
@@ -140,6 +140,9 @@ impl Binder<'_> {
         if factor.name.schema.is_none()
             && let Some(cte) = self.find_cte(&factor.name.name)
         {
+            if factor.as_of.is_some() {
+                return Err(Error::not_supported("AS OF TIMESTAMP on a common table expression"));
+            }
             let plan = LogicalPlan::CteRead(self.read_cte(&cte)?);
             return derived(self.ctx.schema.name_case(), plan, alias, &cte.columns);
         }
@@ -147,7 +150,12 @@ impl Binder<'_> {
             ScanPurpose::Modify => self.target_privileges,
             ScanPurpose::Read => &[Privileges::SELECT],
         };
-        let (db, table) = self.resolve_table(&factor.name, one_of)?;
+        let (db, table, as_of) = match &factor.as_of {
+            Some(time) => self
+                .resolve_past_table(&factor.name, time)
+                .map(|(db, table, as_of)| (db, table, Some(as_of)))?,
+            None => self.resolve_table(&factor.name, one_of).map(|(db, table)| (db, table, None))?,
+        };
         if let Some(resolved) = &mut self.resolved_names {
             let name = table.name.clone();
             resolved.record_table(factor, ast::ObjectName { schema: Some(db.clone()), name });
@@ -159,7 +167,7 @@ impl Binder<'_> {
             index_hints(factor, &table)?;
             return self.bind_view(&db, &table, view, alias);
         }
-        let mut scan = self.scan_table(&db, &table, alias);
+        let mut scan = self.scan_table(&db, &table, alias, as_of);
         let named = table.named_partitions(&factor.partitions)?;
         scan.partitions = crate::binder::bind_router(&table, self.ctx)?.map(|router| PartitionPruning {
             router,
@@ -167,7 +175,9 @@ impl Binder<'_> {
             conditions: Vec::new(),
         });
         let exposes_row_key = factor.exposes_keys && table.primary().is_none();
-        if table.kind != TableKind::System && (self.purpose == ScanPurpose::Modify || exposes_row_key) {
+        // A scan without the row key cannot be the target of a statement.
+        let is_modifiable = self.purpose == ScanPurpose::Modify && scan.as_of.is_none();
+        if table.kind != TableKind::System && (is_modifiable || exposes_row_key) {
             self.add_row_key(&mut scan);
         }
         self.lockable.push(LockableTable { alias: alias.to_owned(), references: vec![scan.reference] });
@@ -236,14 +246,23 @@ impl Binder<'_> {
     }
 
     /// Creates a scan of all readable columns.
-    fn scan_table(&mut self, db: &str, table: &Arc<TableInfo>, alias: &str) -> LogicalScan {
+    fn scan_table(
+        &mut self,
+        db: &str,
+        table: &Arc<TableInfo>,
+        alias: &str,
+        as_of: Option<Arc<AsOf>>,
+    ) -> LogicalScan {
         let offsets: Vec<usize> = table.read_columns().map(|(offset, _)| offset).collect();
         let columns: Vec<OutputColumn> =
             offsets.iter().map(|&offset| self.table_column(db, table, alias, offset)).collect();
         let had_old_letter_case = std::mem::replace(&mut self.has_old_letter_case, table.has_old_letter_case);
         let computed = self.indexed_generated_columns(table, &offsets, &columns);
-        let zoned_columns = self.zoned_columns(table, &offsets, &columns);
+        let may_write = self.purpose == ScanPurpose::Modify && as_of.is_none();
+        let zoned_columns = self.zoned_columns(table, &offsets, &columns, may_write);
         self.has_old_letter_case |= had_old_letter_case;
+        let reference = self.uses.add(db, table);
+        self.uses.set_as_of(reference, as_of.clone());
         LogicalScan {
             computed,
             zoned_columns,
@@ -254,7 +273,8 @@ impl Binder<'_> {
             schema: Schema::new(columns),
             filters: Vec::new(),
             search: None,
-            lock: self.implicit_lock_on(table),
+            lock: if as_of.is_some() { None } else { self.implicit_lock_on(table) },
+            as_of,
             partitions: None,
             is_virtual: table.kind == TableKind::System,
             hints: Vec::new(),
@@ -262,7 +282,7 @@ impl Binder<'_> {
             join_method: None,
             stats: self.ctx.statistics.table_statistics(table),
             eval: Arc::clone(self.ctx.eval),
-            reference: self.uses.add(db, table),
+            reference,
         }
     }
 
@@ -296,6 +316,7 @@ impl Binder<'_> {
         table: &TableInfo,
         offsets: &[usize],
         columns: &[OutputColumn],
+        may_write: bool,
     ) -> Vec<ZonedColumn> {
         let mut zoned: Vec<ZonedColumn> = Vec::new();
         for (offset, column) in offsets.iter().zip(columns) {
@@ -307,7 +328,7 @@ impl Binder<'_> {
             let indexed =
                 table.indexes.iter().any(|index| index.columns.iter().any(|part| part.offset == *offset));
             // A write needs the stored value to find the row's index entries.
-            if indexed && self.purpose == ScanPurpose::Modify {
+            if indexed && may_write {
                 continue;
             }
             let Ok(mut expr) = self.bind_default(&generated.expr, columns.iter().cloned()) else { continue };

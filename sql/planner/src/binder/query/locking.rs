@@ -2,6 +2,7 @@
 //!
 //! | Table | Lock |
 //! |---|---|
+//! | Read `AS OF TIMESTAMP` | None |
 //! | Target of UPDATE or DELETE | Exclusive |
 //! | In the FROM clause of a block with `FOR UPDATE` or `FOR SHARE`, also through a merged view | As written |
 //! | Any other table of a statement that is not a query | Shared |
@@ -75,7 +76,7 @@ impl Binder<'_> {
         for (table, lock) in tables.iter().zip(locks) {
             let Some(lock) = lock else { continue };
             for_each_scan(plan, &mut |scan| {
-                if table.references.contains(&scan.reference) && !scan.is_virtual {
+                if table.references.contains(&scan.reference) && !scan.is_virtual && scan.as_of.is_none() {
                     scan.lock = Some(lock);
                     self.properties.locks_rows = true;
                     if lock.exclusive {

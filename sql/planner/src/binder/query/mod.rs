@@ -1,6 +1,7 @@
 //! Binding of query expressions: WITH, set operations, VALUES, and their ORDER BY and LIMIT.
 
 pub(crate) mod aggregate;
+pub(crate) mod as_of;
 pub(crate) mod distinct;
 pub(crate) mod from;
 pub(crate) mod locking;

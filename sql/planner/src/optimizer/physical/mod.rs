@@ -499,6 +499,7 @@ fn table_access(scan: &LogicalScan) -> TableAccess {
         table: scan.table.clone(),
         offsets: scan.offsets.clone(),
         lock: scan.lock,
+        as_of: scan.as_of.clone(),
         partitions: scan.partitions.clone().map(|read| with_conditions(read, scan)),
     }
 }

@@ -17,6 +17,8 @@ pub(super) fn plan(input: &LogicalPlan, key: &SortKey, limit: &LimitClause) -> R
         leaf = input;
     }
     match leaf {
+        // A server's state of a vector index describes the present.
+        LogicalPlan::Scan(scan) if scan.as_of.is_some() => Ok(None),
         LogicalPlan::Scan(scan) if scan.table.indexes.iter().any(|index| index.kind.is_vector()) => {
             plan_projections(input, scan, key.clone(), limit)
         }

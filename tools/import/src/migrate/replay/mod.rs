@@ -271,7 +271,9 @@ impl<'a> Replay<'a> {
         };
         let parsed = parse_one(&lexed.sql, session.parse_options()).map(|parsed| parsed.statement);
         let is_followed = |reference: &ObjectReference| {
-            let (ObjectReference::Table { name, .. } | ObjectReference::Routine(_, name)) = reference;
+            let (ObjectReference::Table { name, .. } | ObjectReference::Routine(_, name)) = reference else {
+                return false;
+            };
             name.schema.as_ref().map_or(request.database.is_some(), |schema| migration.scope.follows(schema))
         };
         if parsed.as_ref().is_ok_and(|statement| !statement.references().iter().all(is_followed)) {

@@ -88,7 +88,7 @@ impl RankedRows {
             }
             self.fetch = RowFetch::new(keys);
         }
-        let view = self.ctx.view().await?;
+        let view = self.ctx.view(self.result.as_of()).await?;
         self.fetch.next(&view).await
     }
 }

@@ -25,9 +25,9 @@ use rutile_catalog::model::{HandleKind, IndexInfo, IndexKind, TableInfo};
 use rutile_catalog::table::index_kind::full_text::{scan_parts, search_syntax, term_range};
 use rutile_catalog::table::row::{Handle, PREFIX_LEN, handle_of_row_key, row_key, row_range};
 use rutile_error::{Error, Result};
-use rutile_planner::plan::FullTextSearch;
 use rutile_planner::plan::logical::row_key_type;
 use rutile_planner::plan::physical::TableAccess;
+use rutile_planner::plan::{AsOf, FullTextSearch};
 
 /// A range with at least this many keys is read by the coprocessor, which returns columns and caches them.
 const COPROCESSOR_KEYS_MIN: usize = 256;
@@ -58,6 +58,11 @@ pub(crate) struct SearchResult {
 }
 
 impl SearchResult {
+    /// Returns the past time at which the table was searched.
+    pub(super) fn as_of(&self) -> Option<&AsOf> {
+        self.plan.as_of.as_deref()
+    }
+
     /// Returns the result of the search in a parameter slot.
     pub(crate) fn of(slot: usize, ctx: &ExecContext) -> Result<&Arc<SearchResult>> {
         let found = ctx.searches.iter().find(|(other, _)| *other == slot);
@@ -116,7 +121,7 @@ async fn search(plan: &Arc<FullTextSearch>, text: String, ctx: &ExecContext) -> 
             let txn = &ctx.statement.txn;
             let view = match txn.effective_lock(plan.lock).is_some() && txn.is_pessimistic() {
                 true => txn.current_view().await?,
-                false => ctx.view().await?,
+                false => ctx.view(plan.as_of.as_deref()).await?,
             };
             IndexSearch { table: &plan.table, index, view, ctx }.rank(&mut search, plan.mode).await?
         }
@@ -302,6 +307,7 @@ impl IndexSearch<'_> {
             table: Arc::clone(table),
             offsets: self.index.columns.iter().map(|part| part.offset).collect(),
             lock: None,
+            as_of: None,
             partitions: None,
         };
         let spec = rows_spec(&access, eval)?;

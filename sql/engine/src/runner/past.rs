@@ -1,0 +1,89 @@
+//! The runner's steps for tables that are read `AS OF TIMESTAMP`.
+//!
+//! Planning does no I/O, so it fails for a time that is not open yet, and is repeated once that has been opened. The plan
+//! holds the timestamps and is never cached. Its scans of the past take neither row locks nor metadata locks.
+
+use std::sync::Arc;
+
+use rutile_catalog::history::{History, format_timestamp};
+use rutile_catalog::model::{TableInfo, TableKind};
+use rutile_client::{Client, Timestamp};
+use rutile_error::{Error, Result};
+use rutile_executor::context::{PastTime, StatementContext};
+use rutile_expr::types::Datum;
+use rutile_planner::binder::evaluate_time;
+use rutile_planner::plan::{AsOf, Plan};
+
+use crate::instance::Instance;
+
+/// Maximum number of different times in one statement. Each may hold a copy of the catalog.
+const TIMES_MAX: usize = 64;
+
+/// Returns error 8135, which TiDB uses for an invalid `AS OF` timestamp.
+fn invalid_as_of(reason: impl std::fmt::Display) -> Error {
+    Error::InvalidAsOfTimestamp { reason: reason.to_string() }
+}
+
+/// Converts the result of `UNIX_TIMESTAMP` to milliseconds.
+pub(crate) fn wall_ms(seconds: &Datum) -> Result<u64> {
+    let millis = match seconds {
+        Datum::Int(seconds) => u64::try_from(*seconds).unwrap_or(0) * 1000,
+        Datum::UInt(seconds) => seconds * 1000,
+        Datum::Decimal(seconds) => (seconds.to_f64() * 1e6).round() as u64 / 1000,
+        Datum::Double(seconds) => (seconds * 1000.0) as u64,
+        _ => 0,
+    };
+    if millis == 0 {
+        return Err(invalid_as_of("not a date and time"));
+    }
+    Ok(millis)
+}
+
+/// Converts a cluster time to a timestamp. Fails if the cluster's clock has skipped or repeated it.
+pub(crate) async fn timestamp_at(client: &Client, wall_ms: u64) -> Result<Timestamp> {
+    let history = client.clock_history().await?;
+    history
+        .timestamp_at(wall_ms)
+        .map_err(|reason| invalid_as_of(rutile_backup::describe_unclear_time(reason)))
+}
+
+/// Opens the time for which the last planning in `ctx` has failed, if any.
+pub(crate) async fn open_missing(instance: &Instance, ctx: &StatementContext) -> Result<()> {
+    let Some(expr) = ctx.past.missing.lock().take() else { return Ok(()) };
+    if ctx.past.times.lock().len() >= TIMES_MAX {
+        return Err(invalid_as_of(format!("a statement can read at most {TIMES_MAX} different times")));
+    }
+    let time_ms = wall_ms(&evaluate_time(&expr, ctx.bind_context(&ctx.param_types()))?)?;
+    let (catalog, zone) = (&instance.catalog, &ctx.eval.time_zone);
+    let open = async {
+        let ts = timestamp_at(&ctx.client, time_ms).await?;
+        let history = History::open(catalog, ts, instance.history_retention(), zone).await?;
+        let accounts = catalog.accounts_at(ts).await?;
+        Ok::<_, Error>((history, AsOf { ts: ts.0, time: format_timestamp(ts, zone), accounts }))
+    };
+    let (history, as_of) = ctx.cancel.run_until_cancelled(open).await.ok_or(Error::QueryInterrupted)??;
+    ctx.past.times.lock().push(Arc::new(PastTime { expr: *expr, history, as_of: Arc::new(as_of) }));
+    Ok(())
+}
+
+/// Records the tables whose past a plan reads, and checks that none has been purged. In an `AS OF` transaction, those are
+/// all its tables.
+pub(super) async fn begin_reads(plan: &Plan, is_historical: bool, ctx: &StatementContext) -> Result<()> {
+    let mut tables: Vec<Arc<TableInfo>> = Vec::new();
+    for used in plan.uses.iter().filter(|used| is_historical || used.as_of.is_some()) {
+        let table = &used.table;
+        if table.kind == TableKind::Base
+            && !table.id.is_temporary()
+            && !tables.iter().any(|other| Arc::ptr_eq(other, table))
+        {
+            tables.push(Arc::clone(table));
+        }
+    }
+    // For a table that still exists, the check after the reads suffices.
+    let current = ctx.server_catalog()?.snapshot();
+    let have_changed = tables
+        .iter()
+        .any(|table| current.table_by_id(table.id).is_none_or(|(_, now)| now.version != table.version));
+    let _ = ctx.past.tables.set(tables);
+    if have_changed { ctx.check_past_intact().await } else { Ok(()) }
+}

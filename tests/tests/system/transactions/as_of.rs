@@ -1,0 +1,160 @@
+//! `FROM t AS OF TIMESTAMP e`.
+
+use anyhow::{Result, ensure};
+use mysql_async::prelude::Queryable;
+use mysql_async::{Conn, Opts, Row};
+use rutile_tests::process::Playground;
+
+/// Sets `@then` to a time between the preceding and the following statements.
+const MARK: &str = "DO SLEEP(0.05); SET @then = NOW(6); DO SLEEP(0.05)";
+
+/// Runs statements separated by `; `, in which `THEN` stands for the clause.
+async fn run(conn: &mut Conn, statements: &str) -> Result<()> {
+    for statement in statements.split("; ") {
+        let answer = answer(conn, statement).await;
+        ensure!(!answer.contains("ERROR"), "{statement}: {answer}");
+    }
+    Ok(())
+}
+
+/// Returns a statement's error, or its values separated by spaces.
+async fn answer(conn: &mut Conn, sql: &str) -> String {
+    match conn.query::<Row, _>(sql.replace("THEN", "AS OF TIMESTAMP @then")).await {
+        Ok(rows) => {
+            let values = rows.into_iter().flat_map(Row::unwrap);
+            values.map(|value| value.as_sql(true).trim_matches('\'').to_owned()).collect::<Vec<_>>().join(" ")
+        }
+        Err(error) => format!("ERROR {error}"),
+    }
+}
+
+/// Checks each answer. An expectation that starts with `~` need only be contained in it.
+async fn expect(conn: &mut Conn, cases: &[(&str, &str)]) -> Result<()> {
+    for (sql, expected) in cases {
+        let answer = answer(conn, sql).await;
+        let matches = expected.strip_prefix('~').map_or(answer == *expected, |part| answer.contains(part));
+        ensure!(matches, "{sql}: {answer} instead of {expected}");
+    }
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn tables_are_read_as_of_a_past_time() -> Result<()> {
+    let db = Playground::start()?;
+    let mut root = db.connect("").await?;
+    run(&mut root, "CREATE DATABASE s; USE s").await?;
+    past_joins_and_repairs_the_present(&mut root).await?;
+    definitions_are_those_of_the_time(&mut root).await?;
+    past_reveals_nothing_new(&db, &mut root).await
+}
+
+async fn past_joins_and_repairs_the_present(conn: &mut Conn) -> Result<()> {
+    run(conn, "CREATE TABLE t (id INT PRIMARY KEY, v INT, w TEXT, KEY (v), FULLTEXT (w))").await?;
+    run(conn, "INSERT INTO t VALUES (1, 10, 'apple'), (2, 20, 'pear'), (3, 30, 'plum')").await?;
+    run(conn, "CREATE VIEW tv AS SELECT id FROM t; CREATE TEMPORARY TABLE temp (a INT)").await?;
+    run(conn, "CREATE PROCEDURE p(moment DATETIME(6)) SELECT SUM(v) FROM t AS OF TIMESTAMP moment").await?;
+    run(conn, MARK).await?;
+    run(conn, "UPDATE t SET v = 0, w = 'none'; DELETE FROM t WHERE id = 3; DO SLEEP(0.05)").await?;
+    run(conn, "SET @later = NOW(6); DO SLEEP(0.05); PREPARE q FROM 'SELECT v FROM t AS OF TIMESTAMP ? WHERE id = 1'")
+        .await?;
+    // The repetitions would use cached plans.
+    for _ in 0..3 {
+        let cases = [
+            ("SELECT v FROM t THEN WHERE id = 1", "10"),
+            ("SELECT v FROM t THEN WHERE id IN (2, 3) ORDER BY v", "20 30"),
+            ("SELECT w FROM t old THEN FORCE INDEX (v) WHERE old.v > 25", "plum"),
+            ("SELECT COUNT(*) FROM t FOR SYSTEM_TIME AS OF @then AS old", "3"),
+            ("SELECT w FROM t THEN WHERE MATCH (w) AGAINST ('pear')", "pear"),
+            ("SELECT a.v, b.v FROM t THEN a JOIN t AS OF TIMESTAMP @later b USING (id) WHERE id = 2", "20 0"),
+            (
+                "WITH old AS (SELECT id FROM t THEN) SELECT id FROM old WHERE id NOT IN (SELECT id FROM t)",
+                "3",
+            ),
+            ("EXECUTE q USING @then", "10"),
+            ("EXECUTE q USING @later", "0"),
+            ("CALL p(@then)", "60"),
+            ("CALL p(@later)", "0"),
+        ];
+        expect(conn, &cases).await?;
+    }
+    let cases = [
+        ("EXPLAIN FORMAT = TRADITIONAL SELECT * FROM t THEN", "~As of "),
+        ("EXPLAIN FORMAT = TREE SELECT * FROM t THEN", "~t as of "),
+        ("UPDATE t THEN SET v = 1", "~1288"),
+        ("DELETE old FROM t JOIN t THEN old USING (id)", "~1288"),
+        ("SELECT * FROM tv THEN", "~on a view"),
+        ("SELECT * FROM temp THEN", "~on a temporary table"),
+        ("SELECT * FROM mysql.user THEN", "~on a system table"),
+        ("CREATE VIEW bad AS SELECT * FROM t AS OF TIMESTAMP NOW()", "~definition of a view"),
+        ("SELECT * FROM t AS OF TIMESTAMP NOW() - INTERVAL 1 YEAR", "~earliest time"),
+        ("SELECT * FROM t AS OF TIMESTAMP NOW() + INTERVAL 1 HOUR", "~future"),
+        ("SELECT * FROM t AS OF TIMESTAMP (SELECT NOW())", "~subquery"),
+        ("BEGIN", ""),
+        ("UPDATE t JOIN t THEN old USING (id) SET t.v = old.v + 1", ""),
+        ("INSERT INTO t SELECT * FROM t THEN WHERE id = 3", ""),
+        ("SELECT SUM(t.v), SUM(old.v) FROM t JOIN t THEN old USING (id) FOR UPDATE", "62 60"),
+        ("COMMIT", ""),
+        ("REPLACE INTO t SELECT * FROM t THEN", ""),
+        ("SELECT v, w FROM t ORDER BY id", "10 apple 20 pear 30 plum"),
+    ];
+    expect(conn, &cases).await
+}
+
+async fn definitions_are_those_of_the_time(conn: &mut Conn) -> Result<()> {
+    let changes = [
+        "TRUNCATE TABLE d0",
+        "DROP TABLE d1",
+        "RENAME TABLE d2 TO renamed",
+        "ALTER TABLE d3 MODIFY v VARCHAR(5), ADD extra INT",
+        "ALTER TABLE d4 DROP KEY v, DROP v",
+    ];
+    for number in 0..changes.len() {
+        run(conn, &format!("CREATE TABLE d{number} (id INT PRIMARY KEY, v INT, KEY (v))")).await?;
+        run(conn, &format!("INSERT INTO d{number} VALUES (1, 7)")).await?;
+    }
+    run(conn, MARK).await?;
+    for (number, change) in changes.into_iter().enumerate() {
+        run(conn, change).await?;
+        let query = format!("SELECT * FROM d{number} THEN FORCE INDEX (v) WHERE v = 7");
+        expect(conn, &[(query.as_str(), "1 7")]).await?;
+    }
+    let cases = [
+        ("SELECT * FROM renamed THEN", "~1146"),
+        ("START TRANSACTION READ ONLY THEN", ""),
+        ("SELECT * FROM d0, d1", "1 7 1 7"),
+        ("COMMIT", ""),
+        ("CREATE TABLE d1 SELECT * FROM d1 THEN", ""),
+        ("TABLE d1", "1 7"),
+    ];
+    expect(conn, &cases).await
+}
+
+async fn past_reveals_nothing_new(db: &Playground, root: &mut Conn) -> Result<()> {
+    run(root, "CREATE USER u; CREATE ROLE r; CREATE DATABASE vault").await?;
+    for table in ["open", "late", "by_role", "moved", "revoked", "narrow"] {
+        run(root, &format!("CREATE TABLE s.{table} SELECT 1 AS id, 2 AS a, 3 AS b")).await?;
+    }
+    run(root, "GRANT SELECT ON s.open TO u; GRANT SELECT ON moved TO u; GRANT SELECT ON revoked TO u")
+        .await?;
+    run(root, "GRANT SELECT (id, a) ON narrow TO u; GRANT SELECT ON by_role TO r").await?;
+    let url = format!("mysql://u@127.0.0.1:{}/s?prefer_socket=false", db.ports.sql);
+    let mut user = Conn::new(Opts::from_url(&url)?).await?;
+    run(&mut user, MARK).await?;
+    run(root, "GRANT SELECT ON late TO u; GRANT r TO u; REVOKE SELECT ON revoked FROM u").await?;
+    run(root, "RENAME TABLE moved TO vault.hidden; ALTER TABLE narrow RENAME COLUMN a TO secret").await?;
+    let cases = [
+        ("SET ROLE r", ""),
+        ("SELECT * FROM s.open THEN", "1 2 3"),
+        ("SELECT missing FROM late THEN", "~1142"),
+        ("SELECT id FROM by_role", "1"),
+        ("SELECT id FROM by_role THEN", "~1142"),
+        ("SELECT id FROM revoked THEN", "~1142"),
+        ("SELECT id FROM moved THEN", "~for table 'moved'"),
+        ("SELECT id FROM narrow THEN", "1"),
+        ("SELECT a FROM narrow THEN", "~denied"),
+        ("SELECT b FROM narrow THEN", "~1143"),
+        ("START TRANSACTION READ ONLY THEN", ""),
+        ("SELECT id FROM moved", "~1142"),
+    ];
+    expect(&mut user, &cases).await
+}
