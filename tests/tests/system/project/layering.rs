@@ -6,14 +6,15 @@ use std::path::{Path, PathBuf};
 
 /// The product's crates and the workspace crates that each may depend on.
 const LAYERS: &[(&str, &str)] = &[
-    ("base", ""),
+    ("encryption", ""),
+    ("base", "encryption"),
     ("proto", ""),
     ("net", "base proto"),
-    ("pd", "base net proto"),
+    ("pd", "base encryption net proto"),
     ("sql/spatial", ""),
     ("sql/error", "base"),
     ("sql/expr", "base error proto spatial"),
-    ("kv", "base expr net proto"),
+    ("kv", "base encryption expr net proto"),
     ("kv/client", "base error net proto"),
     ("sql/parser", "base error expr"),
     ("sql/auth", "base error parser"),
@@ -35,7 +36,7 @@ const LAYERS: &[(&str, &str)] = &[
     ),
     ("console", "auth backup base binlog catalog client engine error monitor net proto server"),
     ("tools/import", "expr monitor net parser schema"),
-    ("rutile", "backup base catalog client console engine import kv net pd proto server"),
+    ("rutile", "backup base catalog client console encryption engine import kv net pd proto server"),
 ];
 
 /// The crates whose modules are parts of one component, and may refer to each other.
