@@ -1,15 +1,20 @@
-//! Lets executables find a prebuilt RocksDB shared library at run time (see `scripts/rocksdb.sh`).
-//!
-//! Link arguments apply only to the package that emits them, so every package that links `rutile-kv` into an
-//! executable uses this build script.
+//! Compiles RocksDB's encrypted environment, which its C interface lacks.
 
-use std::env;
+mod rpath;
+
+const SOURCE: &str = "src/engine/encrypted_env.cc";
 
 fn main() {
-    println!("cargo::rerun-if-env-changed=ROCKSDB_COMPILE");
-    println!("cargo::rerun-if-env-changed=ROCKSDB_LIB_DIR");
-    let from_source = env::var("ROCKSDB_COMPILE").is_ok_and(|v| v == "1" || v.eq_ignore_ascii_case("true"));
-    if !from_source && let Ok(directory) = env::var("ROCKSDB_LIB_DIR") {
-        println!("cargo::rustc-link-arg=-Wl,-rpath,{directory}");
-    }
+    rpath::main();
+    println!("cargo::rerun-if-changed={SOURCE}");
+    // A prebuilt library has the same version as the bundled source, so these headers fit both.
+    let bundled =
+        std::env::var("DEP_ROCKSDB_CARGO_MANIFEST_DIR").expect("librocksdb-sys names its directory");
+    cc::Build::new()
+        .cpp(true)
+        .std("c++20")
+        .define("NDEBUG", None)
+        .flag(format!("-isystem{bundled}/rocksdb/include"))
+        .file(SOURCE)
+        .compile("encrypted_env");
 }

@@ -107,8 +107,9 @@ impl DataKey {
         DataKey::new(&random())
     }
 
-    /// Returns a name for the key that reveals nothing about it.
-    pub(crate) fn id(&self) -> String {
+    /// Returns a name for the key that reveals nothing about it: 16 hexadecimal digits.
+    #[must_use]
+    pub fn id(&self) -> String {
         let (info, mut id): ([&[u8]; 1], Secret) = ([b"rutile id"], [0; 32]);
         self.0.secret.expand(&info, HKDF_SHA256).and_then(|key| key.fill(&mut id)).expect("a short key");
         hex::encode(&id[..8])
@@ -149,6 +150,13 @@ impl DataKey {
         let len = key.open_in_place(nonce, Aad::from(context), &mut contents).ok()?.len();
         contents.truncate(len);
         Some(contents)
+    }
+}
+
+/// This lets a configuration hold a key.
+impl PartialEq for DataKey {
+    fn eq(&self, other: &DataKey) -> bool {
+        self.id() == other.id()
     }
 }
 

@@ -21,7 +21,9 @@ pub enum Error {
     NotEncrypted { dir: PathBuf },
     #[error("{dir} is only partly encrypted; run `rutile encrypt` again to finish")]
     Converting { dir: PathBuf },
-    #[error("the key file {path} is damaged or missing; restore it from a copy, or replace the node")]
+    #[error(
+        "the key file {path} is damaged, missing or from another directory; restore it, or replace the node"
+    )]
     DamagedKeyFile { path: PathBuf },
     #[error("{path}: {reason}")]
     Io { path: PathBuf, reason: String },

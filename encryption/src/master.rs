@@ -20,7 +20,8 @@ use crate::source::KeySource;
 pub struct MasterKey(Arc<Inner>);
 
 struct Inner {
-    source: KeySource,
+    /// `None` for a throwaway key.
+    source: Option<KeySource>,
     /// Held while key files are written.
     state: Mutex<State>,
     /// The id of the current key, which can be read while a rotation waits for the source or the disk.
@@ -52,10 +53,19 @@ impl MasterKey {
     ///
     /// Fails if the source cannot be read or holds anything but keys.
     pub fn load(source: KeySource) -> Result<MasterKey> {
-        let keys = read_keys(&source)?;
+        Ok(MasterKey::new(read_keys(&source)?, Some(source)))
+    }
+
+    /// Returns a random key that exists only in memory, for directories that do not outlive the process.
+    #[must_use]
+    pub fn throwaway() -> MasterKey {
+        MasterKey::new(vec![DataKey::throwaway()], None)
+    }
+
+    fn new(keys: Vec<DataKey>, source: Option<KeySource>) -> MasterKey {
         let id = Mutex::new(keys[0].id());
         let state = Mutex::new(State { keys, directories: BTreeMap::new() });
-        Ok(MasterKey(Arc::new(Inner { source, state, id })))
+        MasterKey(Arc::new(Inner { source, state, id }))
     }
 
     /// Returns the id of the key that wraps all open directories: 16 hexadecimal digits that are not secret.
@@ -72,7 +82,7 @@ impl MasterKey {
     /// Fails if the source cannot be read, which changes nothing, or a key file cannot be written.
     pub fn rotate(&self) -> Result<Rotation> {
         let mut state = self.0.state.lock();
-        let keys = read_keys(&self.0.source)?;
+        let keys = self.0.source.as_ref().map_or_else(|| Ok(state.keys.clone()), read_keys)?;
         for (dir, secret) in &state.directories {
             key_file::write(dir, KEY_FILE, secret, &keys[0])?;
         }

@@ -3,6 +3,7 @@
 use std::path::PathBuf;
 
 pub use rutile_base::units::{ByteSize, ReadableDuration};
+use rutile_encryption::{DataKey, MasterKey};
 use serde::{Deserialize, Serialize};
 
 /// An invalid value in a configuration file or flag.
@@ -41,6 +42,9 @@ pub struct Config {
     /// Capacity of the version cache, which holds the latest versions of keys in frequent point gets, lock requests and
     /// short scans.
     pub version_cache_size: ByteSize,
+    /// The master key of the process, if the directory is encrypted.
+    #[serde(skip)]
+    pub master_key: Option<MasterKey>,
 }
 
 /// Coprocessor settings.
@@ -139,6 +143,9 @@ pub struct EngineConfig {
     pub verify_interval: ReadableDuration,
     /// Bytes per second at which the files are verified in the background. `0B` is unlimited.
     pub verify_rate: ByteSize,
+    /// The key of the store's directory, once that is open.
+    #[serde(skip)]
+    pub key: Option<DataKey>,
 }
 
 /// Settings of raft-engine, which stores the Raft logs.
@@ -149,6 +156,9 @@ pub struct RaftLogConfig {
     pub file_size: ByteSize,
     /// Total log size above which old logs are purged, unless a lagging replica needs them.
     pub purge_threshold: ByteSize,
+    /// The key of the store's directory, once that is open.
+    #[serde(skip)]
+    pub key: Option<DataKey>,
 }
 
 /// Raft and region settings.
@@ -225,6 +235,7 @@ impl Default for Config {
             load_split: LoadSplitConfig::default(),
             copr: CoprConfig::default(),
             version_cache_size: share_of_memory(16),
+            master_key: None,
         }
     }
 }
@@ -256,13 +267,14 @@ impl Default for EngineConfig {
             verify_at_start_max: ByteSize::mib(64),
             verify_interval: ReadableDuration::ms(24 * 3_600_000),
             verify_rate: ByteSize::mib(8),
+            key: None,
         }
     }
 }
 
 impl Default for RaftLogConfig {
     fn default() -> Self {
-        RaftLogConfig { file_size: ByteSize::mib(32), purge_threshold: ByteSize::mib(256) }
+        RaftLogConfig { file_size: ByteSize::mib(32), purge_threshold: ByteSize::mib(256), key: None }
     }
 }
 

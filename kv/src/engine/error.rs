@@ -29,6 +29,9 @@ pub enum Error {
         /// The store's directory.
         dir: PathBuf,
     },
+    /// The master key or the key file does not fit the directory. This is never corruption.
+    #[error(transparent)]
+    Encryption(#[from] rutile_encryption::Error),
     /// A file system operation failed.
     #[error("{path}: {reason}")]
     Io {

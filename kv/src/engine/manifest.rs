@@ -11,19 +11,20 @@
 
 use std::ffi::{CStr, c_char};
 use std::fs::{self, File};
-use std::io::Write;
 use std::path::Path;
 
 use librocksdb_sys as ffi;
 use rocksdb::{AsColumnFamilyRef, AsRawPtr, ColumnFamily};
+use rutile_encryption::DataKey;
 
-use super::{Engine, Error, Result};
+use super::{Engine, Error, Result, encryption};
 
 pub(super) const CURRENT: &str = "CURRENT";
 pub(super) const MANIFEST_PREFIX: &str = "MANIFEST-";
 /// Size from which RocksDB may replace the MANIFEST by a compacted one.
 pub(super) const MANIFEST_SIZE_BYTES_MAX: usize = 16 << 20;
 const BLOCK_SIZE_BYTES: usize = 32 << 10;
+const RECORD_HEADER_BYTES: usize = 7;
 /// Type of a record that is not split.
 const FULL_RECORD: u8 = 1;
 const TAG_DELETED_FILE: u64 = 6;
@@ -75,15 +76,29 @@ fn removals(size_bytes: usize, files: &[FilePosition]) -> Vec<u8> {
 }
 
 /// Removes files from a database that was closed cleanly. RocksDB deletes them when it is opened again.
-pub(super) fn remove_files(dir: &Path, files: &[FilePosition]) -> Result<()> {
+pub(super) fn remove_files(dir: &Path, key: Option<&DataKey>, files: &[FilePosition]) -> Result<()> {
     let append = || -> std::io::Result<()> {
-        let name = fs::read_to_string(dir.join(CURRENT))?;
-        let mut manifest = File::options().append(true).open(dir.join(name.trim_end()))?;
-        let size_bytes = manifest.metadata()?.len() as usize;
-        manifest.write_all(&removals(size_bytes, files))?;
-        manifest.sync_all()
+        let name = encryption::read_file(&dir.join(CURRENT), key)?;
+        let manifest = dir.join(String::from_utf8_lossy(&name).trim_end());
+        encryption::append_to_file(&manifest, key, |size_bytes| removals(size_bytes, files))
     };
     append().map_err(|e| Error::io(dir, &e))
+}
+
+/// Cuts off the zeros that a power failure can leave in place of the last write to an encrypted MANIFEST. RocksDB skips
+/// zeros, but not what they decrypt to. The first few stay, because they may be ciphertext; RocksDB ignores less than a
+/// header at the end of a file.
+pub(super) fn cut_zeroed_tails(dir: &Path) -> Result<()> {
+    let cut = |path: &Path| -> std::io::Result<()> {
+        // RocksDB reports a MANIFEST that it needs and cannot read.
+        let bytes = fs::read(path).unwrap_or_default();
+        let len =
+            bytes.iter().rposition(|byte| *byte != 0).map_or(bytes.len(), |last| last + RECORD_HEADER_BYTES);
+        if len < bytes.len() { File::options().write(true).open(path)?.set_len(len as u64) } else { Ok(()) }
+    };
+    let mut names = file_names(dir)?;
+    names.retain(|name| name.starts_with(MANIFEST_PREFIX));
+    names.iter().try_for_each(|name| cut(&dir.join(name))).map_err(|e| Error::io(dir, &e))
 }
 
 /// Returns the names of the files in a directory. Those that are not valid UTF-8 are not RocksDB's.
@@ -105,21 +120,16 @@ pub(super) fn check_current(dir: &Path) -> Result<()> {
 }
 
 /// Writes a damaged or missing `CURRENT` again, if there is only one MANIFEST that it can name.
-pub(super) fn repair_current(dir: &Path) -> Result<()> {
+pub(super) fn repair_current(dir: &Path, key: Option<&DataKey>) -> Result<()> {
     let mut names = file_names(dir)?;
     names.retain(|name| name.starts_with(MANIFEST_PREFIX));
     let [manifest] = names.as_slice() else { return Ok(()) };
     let (path, text) = (dir.join(CURRENT), format!("{manifest}\n"));
-    if fs::read(&path).is_ok_and(|current| current == text.as_bytes()) {
+    if encryption::read_file(&path, key).is_ok_and(|current| current == text.as_bytes()) {
         return Ok(());
     }
     tracing::warn!(path = %path.display(), "writing a damaged file again");
-    let write = || -> std::io::Result<()> {
-        let mut file = File::create(&path)?;
-        file.write_all(text.as_bytes())?;
-        file.sync_all()
-    };
-    write().map_err(|e| Error::io(&path, &e))
+    encryption::write_file(&path, key, text.as_bytes()).map_err(|e| Error::io(&path, &e))
 }
 
 impl Engine {
@@ -180,6 +190,25 @@ mod tests {
     }
 
     #[test]
+    fn encrypted_manifest_may_end_in_zeros() {
+        let dir = tempfile::tempdir().unwrap();
+        let config = EngineConfig { key: Some(DataKey::throwaway()), ..EngineConfig::default() };
+        let engine = Engine::open(dir.path(), &config).unwrap();
+        let mut batch = engine.batch();
+        batch.put(Cf::Default, b"key", b"value");
+        engine.write(batch).unwrap();
+        engine.flush().unwrap();
+        drop(engine);
+        let name = encryption::read_file(&dir.path().join(CURRENT), config.key.as_ref()).unwrap();
+        let manifest = dir.path().join(String::from_utf8(name).unwrap().trim_end());
+        // Enough for any length that the header of a record may claim.
+        encryption::append_to_file(&manifest, None, |_| vec![0; 2 * BLOCK_SIZE_BYTES]).unwrap();
+        fs::remove_file(dir.path().join(CURRENT)).unwrap();
+        repair_current(dir.path(), config.key.as_ref()).unwrap();
+        assert!(Engine::open(dir.path(), &config).unwrap().get(Cf::Default, b"key").unwrap().is_some());
+    }
+
+    #[test]
     fn damaged_manifest_is_rewritten_from_memory() {
         let dir = tempfile::tempdir().unwrap();
         let open = || Engine::open(dir.path(), &EngineConfig::default());
@@ -199,7 +228,7 @@ mod tests {
 
         fs::remove_file(dir.path().join(CURRENT)).unwrap();
         assert!(matches!(open(), Err(Error::Corruption(_))));
-        repair_current(dir.path()).unwrap();
+        repair_current(dir.path(), None).unwrap();
         assert!(open().unwrap().get(Cf::Default, b"key").unwrap().is_some());
     }
 }

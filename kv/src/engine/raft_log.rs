@@ -14,6 +14,8 @@
 //! - `g`: the [generation](RaftLog::generation).
 //! - `p`: a byte that is written only to probe the disk.
 //!
+//! With a key, the entries and `s` are sealed. The other values are numbers.
+//!
 //! Compaction commands are written only in synced batches, so a gap in the log is always corruption.
 
 use std::path::Path;
@@ -25,12 +27,13 @@ use prost::Message as _;
 use protobuf::Message as _;
 use raft::eraftpb::{Entry, HardState};
 use raft_engine::{Command, LogBatch, MessageExt, ReadableSize, RecoveryMode};
+use rutile_encryption::DataKey;
 use rutile_proto::ids::RegionId;
 use rutile_proto::raft_serverpb::{RaftSnapshotData, RaftTruncatedState, StoreIdent};
 
 use super::raft_log_verify::{self, BrokenEntries, CleanMarker};
 use super::zeroed_fs::ZeroedFs;
-use super::{Error, Pace, Result};
+use super::{Error, Pace, Result, raft_log_seal};
 use crate::config::RaftLogConfig;
 
 const STORE_KEY_SPACE: u64 = 0;
@@ -42,6 +45,8 @@ const FENCE_KEY: &[u8] = b"f";
 const HARD_STATE_KEY: &[u8] = b"h";
 const TRUNCATED_KEY: &[u8] = b"t";
 const APPLYING_KEY: &[u8] = b"s";
+/// Size of the batches in which a log is copied.
+const COPY_BATCH_BYTES: usize = 1 << 20;
 
 #[cfg(not(test))]
 use raft_engine::env::DefaultFileSystem as LogFs;
@@ -79,6 +84,7 @@ pub struct RaftLog {
     dir: Arc<Path>,
     purge_threshold_bytes: u64,
     has_sync_failed: Arc<AtomicBool>,
+    key: Option<DataKey>,
 }
 
 impl RaftLog {
@@ -113,6 +119,55 @@ impl RaftLog {
         Ok(CleanMarker::read(dir)?.is_some())
     }
 
+    /// Verifies the log in `dir` as [`RaftLog::open`] does, without opening it.
+    pub(crate) fn verify_stopped(dir: &Path) -> Result<()> {
+        raft_log_verify::verify_dir(dir, CleanMarker::read(dir)?.as_ref(), BrokenEntries::Refuse)
+    }
+
+    /// Durably copies all entries and states of the unencrypted log in `source` to a new log with `config`.
+    pub(crate) fn copy_unencrypted(source: &Path, target: &Path, config: &RaftLogConfig) -> Result<()> {
+        let copy = || -> Result<()> {
+            let was_closed = RaftLog::was_closed(source)?;
+            let old = RaftLog::open(source, &RaftLogConfig { key: None, ..config.clone() })?;
+            let new = RaftLog::open(target, config)?;
+            for region_id in old.regions()?.into_iter().chain([RegionId(STORE_KEY_SPACE)]) {
+                old.copy_region(region_id, &new)?;
+            }
+            // An empty batch would not be synced.
+            let mut batch = new.batch();
+            batch.put_probe()?;
+            new.write(&mut batch, true)?;
+            if was_closed { new.close() } else { Ok(()) }
+        };
+        // raft-engine caches the last block that a thread has read by its position, whichever log it was in.
+        std::thread::scope(|scope| scope.spawn(copy).join()).unwrap_or_else(|e| std::panic::resume_unwind(e))
+    }
+
+    fn copy_region(&self, region_id: RegionId, target: &RaftLog) -> Result<()> {
+        let (id, mut batch, mut states) = (region_id.get(), target.batch(), Vec::new());
+        let (first, last) = self.with_engine(|engine| {
+            engine.scan_raw_messages(id, None, None, false, |key, value| {
+                states.push((key.to_vec(), value.to_vec()));
+                true
+            })?;
+            Ok((engine.first_index(id), engine.last_index(id)))
+        })?;
+        let (mut next, end) = (first.unwrap_or(0), last.map_or(0, |last| last + 1));
+        while next < end {
+            let entries = self.entries(region_id, next, end, Some(COPY_BATCH_BYTES))?;
+            next += entries.len() as u64;
+            batch.append(region_id, &entries)?;
+            target.write(&mut batch, false)?;
+        }
+        for (key, value) in states.into_iter().filter(|(key, _)| key != APPLYING_KEY) {
+            batch.batch.put(id, key, value)?;
+        }
+        if let Some(applying) = self.applying(region_id)? {
+            batch.put_applying(region_id, &applying)?;
+        }
+        target.write(&mut batch, false)
+    }
+
     /// Like [`RaftLog::open`], but on the given file system.
     pub(crate) fn open_on(dir: &Path, config: &RaftLogConfig, fs: LogFs) -> Result<Self> {
         Self::open_with(dir, config, fs, BrokenEntries::Refuse)
@@ -124,7 +179,8 @@ impl RaftLog {
         raft_log_verify::verify_dir(dir, marker.as_ref(), entries)?;
         CleanMarker::remove(dir)?;
         let purge_threshold_bytes = config.purge_threshold.bytes();
-        let config = raft_engine::Config {
+        let key = config.key.clone();
+        let mut config = raft_engine::Config {
             dir: dir.to_string_lossy().into_owned(),
             recovery_mode: RecoveryMode::TolerateTailCorruption,
             target_file_size: ReadableSize(config.file_size.bytes()),
@@ -134,6 +190,10 @@ impl RaftLog {
             enable_log_recycle: false,
             ..Default::default()
         };
+        if key.is_some() {
+            // Sealed entries cannot be compressed.
+            config.batch_compression_threshold = ReadableSize(0);
+        }
         let has_sync_failed = Arc::new(AtomicBool::new(false));
         let fs = ZeroedFs { inner: fs, has_sync_failed: Arc::clone(&has_sync_failed) };
         match Logs::open_with_file_system(config, Arc::new(fs)) {
@@ -142,6 +202,7 @@ impl RaftLog {
                 dir: Arc::from(dir),
                 purge_threshold_bytes,
                 has_sync_failed,
+                key,
             }),
             Err(raft_engine::Error::Other(e)) if e.to_string().contains("lock") => {
                 Err(Error::Locked { dir: dir.to_owned() })
@@ -184,7 +245,7 @@ impl RaftLog {
     /// Creates an empty batch.
     #[must_use]
     pub fn batch(&self) -> RaftLogBatch {
-        RaftLogBatch { batch: LogBatch::default() }
+        RaftLogBatch { batch: LogBatch::default(), key: self.key.clone() }
     }
 
     /// Appends a batch and clears it. With `sync`, it is durable when this returns.
@@ -310,7 +371,20 @@ impl RaftLog {
     ///
     /// Fails if the log is closed or the entry cannot be read.
     pub fn entry(&self, region_id: RegionId, index: u64) -> Result<Option<Entry>> {
-        self.with_engine(|engine| engine.get_entry::<EntryCodec>(region_id.get(), index))
+        let stored = self.with_engine(|engine| engine.get_entry::<EntryCodec>(region_id.get(), index))?;
+        stored.map(|stored| self.unseal(region_id, stored)).transpose()
+    }
+
+    fn unseal(&self, region_id: RegionId, stored: Entry) -> Result<Entry> {
+        let Some(key) = &self.key else { return Ok(stored) };
+        raft_log_seal::unseal(key, region_id, &stored).ok_or_else(|| self.undecryptable(region_id))
+    }
+
+    fn undecryptable(&self, region_id: RegionId) -> Error {
+        Error::Corruption(format!(
+            "{}: a record of region {region_id} cannot be decrypted",
+            self.dir.display()
+        ))
     }
 
     /// Returns the entries in `[low, high)`, limited to `bytes_max` bytes but at least one entry.
@@ -329,7 +403,20 @@ impl RaftLog {
         self.with_engine(|engine| {
             engine.fetch_entries_to::<EntryCodec>(region_id.get(), low, high, bytes_max, &mut entries)
         })?;
-        Ok(entries)
+        if self.key.is_none() {
+            return Ok(entries);
+        }
+        // Entries grow when they are decompressed.
+        let (mut unsealed, mut size_bytes) = (Vec::with_capacity(entries.len()), 0);
+        for stored in entries {
+            let entry = self.unseal(region_id, stored)?;
+            size_bytes += entry.compute_size() as usize;
+            if !unsealed.is_empty() && bytes_max.is_some_and(|bytes_max| size_bytes > bytes_max) {
+                break;
+            }
+            unsealed.push(entry);
+        }
+        Ok(unsealed)
     }
 
     /// Returns whether the log holds no data.
@@ -375,9 +462,14 @@ impl RaftLog {
     }
 
     fn get_decoded<M: prost::Message + Default>(&self, region_id: RegionId, key: &[u8]) -> Result<Option<M>> {
-        let Some(bytes) = self.with_engine(|engine| Ok(engine.get(region_id.get(), key)))? else {
+        let Some(mut bytes) = self.with_engine(|engine| Ok(engine.get(region_id.get(), key)))? else {
             return Ok(None);
         };
+        if key == APPLYING_KEY
+            && let Some(data_key) = &self.key
+        {
+            bytes = data_key.unseal(APPLYING_KEY, &bytes).ok_or_else(|| self.undecryptable(region_id))?;
+        }
         let decoded = M::decode(&bytes[..]);
         decoded.map(Some).map_err(|e| Error::Corruption(format!("{}: {e}", self.dir.display())))
     }
@@ -395,6 +487,7 @@ impl RaftLog {
 /// Changes to the raft logs that are written with one append.
 pub struct RaftLogBatch {
     batch: LogBatch,
+    key: Option<DataKey>,
 }
 
 impl RaftLogBatch {
@@ -455,7 +548,10 @@ impl RaftLogBatch {
     ///
     /// Fails if raft-engine cannot encode the data or add it to the batch.
     pub fn append(&mut self, region_id: RegionId, entries: &[Entry]) -> Result<()> {
-        Ok(self.batch.add_entries::<EntryCodec>(region_id.get(), entries)?)
+        let seal =
+            |key: &DataKey| entries.iter().map(|entry| raft_log_seal::seal(key, region_id, entry)).collect();
+        let sealed: Option<Vec<Entry>> = self.key.as_ref().map(seal);
+        Ok(self.batch.add_entries::<EntryCodec>(region_id.get(), sealed.as_deref().unwrap_or(entries))?)
     }
 
     /// Sets a region's hard state.
@@ -495,7 +591,11 @@ impl RaftLogBatch {
     ///
     /// Fails if raft-engine cannot encode the data or add it to the batch.
     pub fn put_applying(&mut self, region_id: RegionId, snapshot: &RaftSnapshotData) -> Result<()> {
-        Ok(self.batch.put(region_id.get(), APPLYING_KEY.to_vec(), snapshot.encode_to_vec())?)
+        let mut bytes = snapshot.encode_to_vec();
+        if let Some(key) = &self.key {
+            bytes = key.seal(APPLYING_KEY, &bytes);
+        }
+        Ok(self.batch.put(region_id.get(), APPLYING_KEY.to_vec(), bytes)?)
     }
 
     /// Clears the applying record, once the snapshot is applied and flushed.

@@ -16,6 +16,7 @@ use rocksdb::{
     DBCompressionType, FlushOptions, Options, Range, ReadOptions, ReadTier, SliceTransform, WriteOptions,
 };
 use rutile_base::memory;
+use rutile_encryption::DataKey;
 
 use super::compaction_filter::GcFilterFactory;
 use super::compaction_space::CompactionSpace;
@@ -24,7 +25,7 @@ use super::key_timestamps::KeyTimestamps;
 use super::recent_versions::IngestedFiles;
 use super::reclaim::{DataRange, DeletedRanges};
 use super::snapshot::LatestSnapshot;
-use super::{Cf, DataGap, EngineSnapshot, Error, Result, blocking_reads, manifest};
+use super::{Cf, DataGap, EngineSnapshot, Error, Result, blocking_reads, encryption, manifest};
 use crate::config::{ByteSize, EngineConfig};
 
 /// Length of the timestamp suffix of keys in the write and default column families.
@@ -78,6 +79,7 @@ pub(super) struct Inner {
     pub(super) latest_snapshot: LatestSnapshot,
     _block_cache: Arc<BlockCache>,
     dir: PathBuf,
+    pub(super) key: Option<DataKey>,
     /// Number of flushes started by [`Engine::flush_shared`], and the lock that serializes them.
     flushes: (AtomicU64, Mutex<()>),
     failure: Mutex<Option<Error>>,
@@ -147,6 +149,9 @@ impl Engine {
     pub fn open(dir: &Path, config: &EngineConfig) -> Result<Self> {
         std::fs::create_dir_all(dir).map_err(|e| Error::io(dir, &e))?;
         manifest::check_current(dir)?;
+        if config.key.is_some() {
+            manifest::cut_zeroed_tails(dir)?;
+        }
         blocking_reads::expect_device_reads();
         let cache = Cache::new_lru_cache(config.block_cache_size.bytes() as usize);
         let gc_filter = GcFilterFactory::default();
@@ -170,6 +175,7 @@ impl Engine {
             latest_snapshot: LatestSnapshot::default(),
             _block_cache: BlockCache::register(&cache, config),
             dir: dir.to_owned(),
+            key: config.key.clone(),
             flushes: (AtomicU64::new(0), Mutex::new(())),
             failure: Mutex::new(None),
             is_halted: AtomicBool::new(false),
@@ -482,7 +488,7 @@ pub(super) enum Access {
 }
 
 /// Opens an existing database even if some of its SST files are unreadable. It runs no compactions.
-pub(super) fn open_lenient(dir: &Path, access: Access) -> Result<DB> {
+pub(super) fn open_lenient(dir: &Path, key: Option<&DataKey>, access: Access) -> Result<DB> {
     manifest::check_current(dir)?;
     let config = EngineConfig { write_buffer_size: ByteSize::mib(16), ..EngineConfig::default() };
     let (cache, gc_filter) = (Cache::new_lru_cache(8 << 20), GcFilterFactory::default());
@@ -504,6 +510,7 @@ pub(super) fn open_lenient(dir: &Path, access: Access) -> Result<DB> {
     options.set_max_file_opening_threads(1);
     options.set_stats_dump_period_sec(0);
     options.set_stats_persist_period_sec(0);
+    encryption::configure(&mut options, key);
     let db = match access {
         Access::Verify | Access::Salvage => DB::open_cf_descriptors_read_only(&options, dir, families, false),
         Access::Write => DB::open_cf_descriptors(&options, dir, families),
@@ -554,13 +561,16 @@ fn db_options(config: &EngineConfig) -> Options {
     options.set_max_manifest_file_size(manifest::MANIFEST_SIZE_BYTES_MAX);
     options.set_stats_dump_period_sec(0);
     options.set_stats_persist_period_sec(0);
+    encryption::configure(&mut options, config.key.as_ref());
     options
 }
 
 /// Returns the options for SST files written outside the engine. They get the compression of the bottom level, where
 /// most of them are ingested.
-pub(super) fn sst_options(cf: Cf) -> Options {
-    table_options(cf, None)
+pub(super) fn sst_options(cf: Cf, key: Option<&DataKey>) -> Options {
+    let mut options = table_options(cf, None);
+    encryption::configure(&mut options, key);
+    options
 }
 
 /// Window size, in entries, of the compaction trigger: a file is compacted if half of any window consists of

@@ -14,7 +14,9 @@ use std::io::ErrorKind;
 use std::path::Path;
 
 use rocksdb::{ColumnFamily, DB, DBRawIterator, FlushOptions, LiveFile, ReadOptions};
+use rutile_encryption::DataKey;
 
+use super::encryption::PREFIX_BYTES;
 use super::error::sst_numbers;
 use super::manifest::{self, FilePosition};
 use super::rocks::{Access, open_lenient};
@@ -47,8 +49,9 @@ pub fn salvage(
     suspects: &[u64],
     verified_bytes_max: u64,
 ) -> Result<Salvaged> {
-    manifest::repair_current(source)?;
-    let db = match open_lenient(source, Access::Salvage) {
+    let key = config.key.as_ref();
+    manifest::repair_current(source, key)?;
+    let db = match open_lenient(source, key, Access::Salvage) {
         Err(Error::Corruption(_)) => return remove_dir(target).map(|()| Salvaged::MetadataLost),
         opened => opened?,
     };
@@ -56,7 +59,7 @@ pub fn salvage(
     let is_bad = |file: &&LiveFile| {
         suspects.contains(&number(file))
             || match fs::metadata(source.join(file.name.trim_start_matches('/'))) {
-                Ok(metadata) => metadata.len() != file.size as u64,
+                Ok(metadata) => metadata.len() != (file.size + key.map_or(0, |_| PREFIX_BYTES)) as u64,
                 Err(e) => e.kind() == ErrorKind::NotFound,
             }
     };
@@ -126,7 +129,7 @@ impl Source {
 
     /// Makes one attempt, which fails if it meets another damaged file.
     fn copy_to(&self, dir: &Path, config: &EngineConfig, verified_bytes_max: u64) -> Result<Salvaged> {
-        let target = self.link_without_bad_files(dir)?;
+        let target = self.link_without_bad_files(dir, config.key.as_ref())?;
         let mut gaps = Vec::new();
         for cf in Cf::ALL {
             self.copy_family(&target, cf, &mut gaps)?;
@@ -152,7 +155,7 @@ impl Source {
         Ok(Salvaged::Copied(engine))
     }
 
-    fn link_without_bad_files(&self, dir: &Path) -> Result<DB> {
+    fn link_without_bad_files(&self, dir: &Path, key: Option<&DataKey>) -> Result<DB> {
         remove_dir(dir)?;
         fs::create_dir(dir).map_err(|e| Error::io(dir, &e))?;
         for name in manifest::file_names(self.db.path())? {
@@ -164,15 +167,15 @@ impl Source {
             }
         }
         // Opening writes a new MANIFEST, which does not end in a torn record.
-        let db = open_lenient(dir, Access::Write)?;
+        let db = open_lenient(dir, key, Access::Write)?;
         let mut removed = Vec::new();
         for file in db.live_files()?.iter().filter(|file| self.bad.contains(&number(file))) {
             let cf = Cf::from_name(&file.column_family_name).expect("only these families are opened");
             removed.push(FilePosition::new(family(&db, cf), file.level, number(file)));
         }
         drop(db);
-        manifest::remove_files(dir, &removed)?;
-        open_lenient(dir, Access::Write)
+        manifest::remove_files(dir, key, &removed)?;
+        open_lenient(dir, key, Access::Write)
     }
 
     /// Makes `target` equal to this database wherever a bad file of a column family has keys, and adds the ranges that
@@ -326,8 +329,8 @@ mod tests {
 
     /// Writes three files, of which the second overwrites and deletes keys of the first. Returns that file, and the
     /// first byte of each key's value.
-    fn write_files(dir: &Path, cf: Cf) -> (PathBuf, BTreeMap<u32, u8>) {
-        let (engine, mut expected) = (Engine::open(dir, &config()).unwrap(), BTreeMap::new());
+    fn write_files(dir: &Path, config: &EngineConfig, cf: Cf) -> (PathBuf, BTreeMap<u32, u8>) {
+        let (engine, mut expected) = (Engine::open(dir, config).unwrap(), BTreeMap::new());
         let mut rng = StdRng::seed_from_u64(1);
         for step in [1_u8, 2, 10] {
             let mut batch = engine.batch();
@@ -363,12 +366,16 @@ mod tests {
 
     /// Damages the second file, salvages the database, checks the result, and returns the number of lost keys.
     fn lost_keys(is_suspected: bool, damage: impl Fn(&Path)) -> usize {
+        lost_keys_with(&config(), is_suspected, damage)
+    }
+
+    fn lost_keys_with(config: &EngineConfig, is_suspected: bool, damage: impl Fn(&Path)) -> usize {
         let dir = tempfile::tempdir().unwrap();
         let (source, target) = (dir.path().join("db"), dir.path().join("db.new"));
-        let (file, expected) = write_files(&source, Cf::Write);
+        let (file, expected) = write_files(&source, config, Cf::Write);
         damage(&file);
         let suspects = if is_suspected { sst_numbers(&file.to_string_lossy()) } else { Vec::new() };
-        let Salvaged::Copied(engine) = salvage((&source, &target), &config(), &suspects, u64::MAX).unwrap()
+        let Salvaged::Copied(engine) = salvage((&source, &target), config, &suspects, u64::MAX).unwrap()
         else {
             panic!("there is no copy");
         };
@@ -395,6 +402,18 @@ mod tests {
         let lost = lost_keys(false, |file| flip(file, |size| size / 3));
         assert!((1..1000).contains(&lost), "{lost} keys");
         assert_eq!(lost_keys(true, |_| ()), 0);
+    }
+
+    #[test]
+    fn encrypted_files_are_salvaged_alike() {
+        let config = EngineConfig { key: Some(DataKey::throwaway()), ..config() };
+        let lost = lost_keys_with(&config, false, |file| flip(file, |size| size / 3));
+        assert!((1..1000).contains(&lost), "{lost} keys");
+        assert_eq!(lost_keys_with(&config, true, |file| flip(file, |_| PREFIX_BYTES - 1)), 0);
+        assert_eq!(
+            lost_keys_with(&config, false, |file| fs::write(file, b"short").unwrap()),
+            KEYS as usize - 1
+        );
     }
 
     #[test]
@@ -425,7 +444,7 @@ mod tests {
     fn intact_database_and_lost_metadata_leave_no_copy() {
         let dir = tempfile::tempdir().unwrap();
         let (source, target) = (dir.path().join("db"), dir.path().join("db.new"));
-        let (file, _) = write_files(&source, Cf::Raft);
+        let (file, _) = write_files(&source, &config(), Cf::Raft);
         let run = || salvage((&source, &target), &config(), &[], u64::MAX).unwrap();
         assert!(matches!(run(), Salvaged::Intact) && !target.exists());
         flip(&file, |size| size / 3);

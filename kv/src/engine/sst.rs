@@ -14,7 +14,7 @@ impl Engine {
     /// Returns the options for SST files that this engine will ingest.
     #[must_use]
     pub fn sst_options(&self, cf: Cf) -> SstOptions {
-        SstOptions(rocks::sst_options(cf))
+        SstOptions(rocks::sst_options(cf, self.inner.key.as_ref()))
     }
 
     /// Ingests SST files, each into its column family. Their keys must not exist yet, or must be covered by

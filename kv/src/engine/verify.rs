@@ -85,7 +85,7 @@ impl Engine {
         let (db, opened_at) =
             match instance.take().filter(|(_, opened_at)| opened_at.elapsed() < INSTANCE_AGE_MAX) {
                 Some(recent) => recent,
-                None => (open_lenient(self.dir(), Access::Verify)?, Instant::now()),
+                None => (open_lenient(self.dir(), self.inner.key.as_ref(), Access::Verify)?, Instant::now()),
             };
         let (mut iter, mut bytes) = (iterate(&db, cf, start, end), 0);
         iter.seek_to_first();

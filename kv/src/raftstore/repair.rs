@@ -30,7 +30,7 @@ use crate::engine::{self, Engine, Error};
 pub(crate) const KEPT_DIR: &str = "damaged";
 pub(crate) const REASON_FILE: &str = "REASON";
 const REGION_PREFIX: &str = "region-";
-const VOTERS_FILE: &str = "VOTERS";
+pub(crate) const VOTERS_FILE: &str = "VOTERS";
 /// Name of the directory of the Raft log, within the store's.
 pub(crate) const LOG_DIR: &str = "raft";
 

@@ -3,6 +3,7 @@
 pub mod batch_commands;
 mod client_service;
 pub mod deadlock;
+pub mod encryption;
 pub mod grpc;
 pub mod health;
 pub mod import;

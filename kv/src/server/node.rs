@@ -50,7 +50,7 @@ use super::raft_client::RaftClient;
 use super::service::Service;
 use super::store_client::StoreClient;
 use super::verify::Verifier;
-use super::{load, salvage, status};
+use super::{encryption, load, salvage, status};
 use crate::config::{Config, ConfigError};
 use crate::copr;
 use crate::copr::cache::ColumnCache;
@@ -176,12 +176,15 @@ impl OpenedStorage {
         let dir = &config.data_dir;
         std::fs::create_dir_all(dir).map_err(|e| engine::Error::io(dir, &e))?;
         let lock = lock_dir(dir)?;
-        let (engine, raft_log) = salvage::open(config, pd).await?;
+        let mut config = config.clone();
+        config.engine.key = encryption::open(dir, config.master_key.as_ref())?;
+        config.raft_log.key = config.engine.key.clone();
+        let (engine, raft_log) = salvage::open(&config, pd).await?;
         Ok(Self { lock, raft_log, engine })
     }
 }
 
-fn lock_dir(dir: &Path) -> Result<File, engine::Error> {
+pub(super) fn lock_dir(dir: &Path) -> Result<File, engine::Error> {
     let path = dir.join("LOCK");
     let file = File::options().create(true).truncate(false).write(true).open(&path);
     let file = file.map_err(|e| engine::Error::io(&path, &e))?;

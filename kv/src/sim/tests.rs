@@ -4,7 +4,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use rand::Rng;
 
-use super::world::{MS, World};
+use super::world::{ENCRYPTED, MS, World};
 use crate::raftstore::sim_hooks::{Bug, crash_points_passed};
 
 /// Number of stores. Three of them host the first region.
@@ -106,7 +106,23 @@ fn same_seed_gives_same_trace() {
 /// a single one.
 #[test]
 fn crash_at_any_point_loses_no_data() {
-    let seed = 5;
+    crash_at_points(5);
+}
+
+#[test]
+fn crash_at_any_point_loses_no_encrypted_data() {
+    crash_at_points(5 | ENCRYPTED);
+}
+
+#[test]
+fn encrypted_stores_survive_faults_and_ingest_files() {
+    for seed in seeds("1,2").into_iter().map(|seed| seed | ENCRYPTED) {
+        replayable(seed, || run(seed, None));
+        replayable(seed, || run_under_load(seed, None, INGESTS));
+    }
+}
+
+fn crash_at_points(seed: u64) {
     let number = |name: &str| std::env::var(name).ok().map(|n| n.parse::<u64>().expect("a number"));
     if let Some(point) = number("SIM_EDGE") {
         super::scenarios::mixed_scenario(seed, Some(point));

@@ -35,6 +35,8 @@ use crate::raftstore::store::bootstrap;
 use crate::raftstore::{RaftKv, RaftStore, RegionEvent, RegionObserver, StoreOptions, worker};
 
 pub(super) const MS: u64 = 1_000_000;
+/// The bit of a seed that makes the stores encrypt their files.
+pub(super) const ENCRYPTED: u64 = 1 << 32;
 
 /// A running store.
 pub(super) struct RunningStore {
@@ -148,7 +150,7 @@ impl World {
     /// Creates `stores` stores. The first three host a peer of the only region.
     pub(super) fn new(seed: u64, stores: usize, bug: Option<Bug>) -> Self {
         sim_hooks::begin(bug);
-        let mut rng = StdRng::seed_from_u64(seed);
+        let mut rng = StdRng::seed_from_u64(seed & !ENCRYPTED);
         let mut config = Config::default();
         config.engine.block_cache_size = ByteSize::mib(4);
         config.engine.write_buffer_size = ByteSize::mib(8);
@@ -188,6 +190,8 @@ impl World {
             crashes: 0,
             snapshots: 0,
         };
+        world.config.engine.key = (seed & ENCRYPTED != 0).then(rutile_encryption::DataKey::throwaway);
+        world.config.raft_log.key = world.config.engine.key.clone();
         let peer = |id| metapb::Peer { id: 10 + id, store_id: id, ..Default::default() };
         let region = metapb::Region {
             id: 2,

@@ -29,9 +29,9 @@ use crate::raftstore::repair::{KEPT_DIR, LOG_DIR};
 use crate::raftstore::store::load::load_region_states;
 use crate::server::node;
 
-const ENGINE_DIR: &str = "db";
+pub(crate) const ENGINE_DIR: &str = "db";
 /// The directories of the files that wait to be ingested.
-const RECEIVED_DIRS: [&str; 2] = ["snap", "import"];
+pub(crate) const RECEIVED_DIRS: [&str; 2] = ["snap", "import"];
 /// Maximum number of salvages in one start. Each may reveal damage to another kind of file.
 const SALVAGES_MAX: usize = 3;
 

@@ -22,6 +22,7 @@ use rutile_proto::raft_serverpb::PeerState;
 use tokio::sync::watch;
 
 pub use self::damage::open;
+pub(crate) use self::damage::{ENGINE_DIR, RECEIVED_DIRS};
 use super::node;
 use crate::engine::{Engine, Error, RaftLog};
 use crate::pd_client::PdClient;
