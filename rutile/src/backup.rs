@@ -208,6 +208,10 @@ async fn verify(url: &str, args: &TransferArgs) -> Result<()> {
     for until in ["", "WITHOUT LOG"] {
         let statement = format!("RESTORE {} FROM {} {until} {}", scope(args), literal(url), options(args)?);
         let mut config = PlaygroundConfig::disposable();
+        // The backup may be of an encrypted cluster, whose data must not reach this disk unencrypted.
+        rutile_base::encryption::install(rutile_encryption::MasterKey::throwaway());
+        config.kv.master_key = Some(rutile_encryption::MasterKey::throwaway());
+        config.pd.master_key = config.kv.master_key.clone();
         // The backup brings its own accounts.
         config.sql.skip_grant_tables = true;
         config.sql.lower_case_table_names = name_case;

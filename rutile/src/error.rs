@@ -41,6 +41,9 @@ pub enum Error {
     /// A configuration file or flag is invalid.
     #[error("{0}")]
     Config(String),
+    /// The master key cannot be read, or does not fit the data directory.
+    #[error(transparent)]
+    Encryption(#[from] rutile_encryption::Error),
     /// PD is unreachable.
     #[error(
         "cannot reach the placement driver at {endpoints}: {reason}; start one with `rutile start` or `rutile pd`, or correct --pd or --certs"

@@ -10,6 +10,7 @@ pub mod cli;
 pub mod config;
 pub mod ctl;
 pub mod doctor;
+pub mod encrypt;
 pub mod error;
 pub mod liveness;
 pub mod local_pd;
@@ -50,6 +51,7 @@ pub fn run(cli: Cli, runtime: &tokio::runtime::Runtime) -> Result<()> {
             Some(Command::Backup(args)) => backup::back_up(&args).await,
             Some(Command::Restore(args)) => backup::restore(&args).await,
             Some(Command::Cert(command)) => cert::run(&command),
+            Some(Command::Encrypt(args)) => encrypt::run(&args),
             Some(Command::Doctor(args)) => doctor::run(&args).await,
             Some(Command::Recover(args)) => recover::run(&args).await,
             Some(Command::Completions { shell }) => {

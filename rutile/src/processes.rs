@@ -15,7 +15,7 @@ use crate::playground::{
     Playground, SqlServer, join_host_port, prepare_dir, restart_or_exit, root_password_notice, store_error,
 };
 use crate::ports::{self, Port};
-use crate::{logging, security, waiting};
+use crate::{encrypt, logging, security, waiting};
 use rutile_base::signals::StopSignals;
 
 /// Runs `rutile [playground]`.
@@ -25,9 +25,14 @@ use rutile_base::signals::StopSignals;
 /// Fails if the configuration is invalid, startup fails or a store fails.
 pub async fn playground(args: &PlaygroundArgs) -> Result<()> {
     let resources = Resources::load(&args.common)?;
-    let config = PlaygroundConfig::load(args)?;
+    let mut config = PlaygroundConfig::load(args)?;
     if args.common.print_config {
         return config::print(&resources, &config);
+    }
+    config.kv.master_key = resources.install_master_key()?;
+    config.pd.master_key = config.kv.master_key.clone();
+    if !config.ephemeral {
+        encrypt::check_data_dir(&config.data_dir, config.kv.master_key.as_ref())?;
     }
     logging::init(&config.log_level)?;
     resources.apply((!config.ephemeral).then_some(config.data_dir.as_path()));
@@ -55,10 +60,12 @@ pub async fn playground(args: &PlaygroundArgs) -> Result<()> {
 /// Fails if the configuration is invalid or startup fails.
 pub async fn pd(args: &PdArgs) -> Result<()> {
     let resources = Resources::load(&args.common)?;
-    let config = config::load_pd(args)?;
+    let mut config = config::load_pd(args)?;
     if args.common.print_config {
         return config::print(&resources, &config);
     }
+    config.master_key = resources.install_master_key()?;
+    encrypt::check_data_dir(&config.data_dir, config.master_key.as_ref())?;
     logging::init(config::log_level(&args.common))?;
     resources.apply(Some(&config.data_dir));
     let mut signals = StopSignals::install()?;
@@ -94,10 +101,12 @@ pub async fn pd(args: &PdArgs) -> Result<()> {
 /// Fails if the configuration is invalid, startup fails or the store fails.
 pub async fn kv(args: &KvArgs) -> Result<()> {
     let resources = Resources::load(&args.common)?;
-    let config = config::load_kv(args)?;
+    let mut config = config::load_kv(args)?;
     if args.common.print_config {
         return config::print(&resources, &config);
     }
+    config.master_key = resources.install_master_key()?;
+    encrypt::check_data_dir(&config.data_dir, config.master_key.as_ref())?;
     logging::init(config::log_level(&args.common))?;
     resources.apply(Some(&config.data_dir));
     let mut signals = StopSignals::install()?;
@@ -165,6 +174,7 @@ pub async fn sql(args: &SqlArgs) -> Result<()> {
     if args.common.print_config {
         return config::print(&resources, &config);
     }
+    resources.install_master_key()?;
     logging::init(config::log_level(&args.common))?;
     resources.apply(None);
     let mut signals = StopSignals::install()?;

@@ -63,6 +63,8 @@ pub enum Command {
     /// Create TLS certificates.
     #[command(subcommand)]
     Cert(CertCommand),
+    /// Generate a master key, or encrypt the data directory of a stopped server.
+    Encrypt(EncryptArgs),
     /// Check a cluster's clocks, disks, limits, versions and certificates, and suggest fixes.
     Doctor(DoctorArgs),
     /// Recover the survivors after most machines are permanently lost. Data that only they held is lost.
@@ -95,6 +97,9 @@ pub struct CommonArgs {
     /// Directory of the spill files. Defaults to tmp in the data directory, or else to TMPDIR or /var/tmp.
     #[arg(long, value_name = "DIR")]
     pub spill_dir: Option<PathBuf>,
+    /// Master key for encryption at rest: a file, or command: followed by a shell command that prints it.
+    #[arg(long, value_name = "FILE|command:COMMAND")]
+    pub encryption_key: Option<String>,
     /// Directory with this machine's certificates, from `rutile cert node`. Defaults to RUTILE_CERTS.
     #[arg(long, value_name = "DIR")]
     pub certs: Option<PathBuf>,

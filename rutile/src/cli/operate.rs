@@ -1,4 +1,4 @@
-//! Command-line arguments of the operator tools: backup, restore, export, cert and recover.
+//! Command-line arguments of the operator tools: backup, restore, export, cert, encrypt and recover.
 
 use std::path::PathBuf;
 
@@ -208,6 +208,9 @@ pub struct RecoverArgs {
     /// Data directory of a surviving store.
     #[arg(long, value_name = "DIR")]
     pub kv_dir: Vec<PathBuf>,
+    /// The master key of encrypted directories, as for the servers.
+    #[arg(long, value_name = "FILE|command:COMMAND")]
+    pub encryption_key: Option<String>,
     /// Show what would be lost, without changing the data directories.
     #[arg(long)]
     pub dry_run: bool,
@@ -234,4 +237,18 @@ pub struct RecoverArgs {
     /// Third, apply this plan to the directories of each surviving machine.
     #[arg(long, value_name = "FILE")]
     pub plan: Option<PathBuf>,
+}
+
+/// Options of `rutile encrypt`.
+#[derive(Debug, Clone, Args)]
+pub struct EncryptArgs {
+    /// Data directory of a stopped node, playground, placement driver or store. It can be repeated.
+    #[arg(long, value_name = "DIR", required_unless_present = "generate_key", requires = "encryption_key")]
+    pub data_dir: Vec<PathBuf>,
+    /// Master key for encryption at rest: a file, or command: followed by a shell command that prints it.
+    #[arg(long, value_name = "FILE|command:COMMAND", requires = "data_dir")]
+    pub encryption_key: Option<String>,
+    /// Write a new master key to this file, which must not exist.
+    #[arg(long, value_name = "FILE")]
+    pub generate_key: Option<PathBuf>,
 }

@@ -9,6 +9,7 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 pub use self::resources::Resources;
+pub(crate) use self::resources::install_master_key;
 use crate::cli::{CommonArgs, KvArgs, PdArgs, PlaygroundArgs, SqlArgs, StartArgs};
 use crate::error::{Error, Result};
 use crate::ports;

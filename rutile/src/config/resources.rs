@@ -1,4 +1,5 @@
-//! The settings that belong to the process as a whole, whatever roles it runs: its memory limit and its spill files.
+//! The settings that belong to the process as a whole, whatever roles it runs: its memory limit, its spill files and its
+//! master key.
 //!
 //! The defaults of other settings derive from the memory limit, so these are read before the rest of the file.
 
@@ -6,6 +7,7 @@ use std::path::{Path, PathBuf};
 
 use rutile_base::units::ByteSize;
 use rutile_base::{memory, spill, system_memory};
+use rutile_encryption::{KeySource, MasterKey};
 use serde::{Deserialize, Serialize};
 
 use super::set_option;
@@ -13,17 +15,18 @@ use crate::cli::CommonArgs;
 use crate::error::{Error, Result};
 
 /// The keys of [`Resources`], at the top level of every kind of file.
-pub(super) const KEYS: [&str; 3] = ["memory-limit", "spill-limit", "spill-dir"];
+pub(super) const KEYS: [&str; 4] = ["memory-limit", "spill-limit", "spill-dir", "encryption-key"];
 /// Below this limit, the executable and the fixed buffers would leave no memory for work.
 const MEMORY_LIMIT_MIN: ByteSize = ByteSize::mib(512);
 
-/// The limits of a server process. The flags of the same names describe them.
+/// The settings of a server process. The flags of the same names describe them.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default, rename_all = "kebab-case")]
 pub struct Resources {
     memory_limit: Option<ByteSize>,
     spill_limit: Option<ByteSize>,
     spill_dir: Option<PathBuf>,
+    encryption_key: Option<String>,
 }
 
 impl Resources {
@@ -60,10 +63,20 @@ impl Resources {
         set_option(&mut resources.memory_limit, &args.memory_limit);
         set_option(&mut resources.spill_limit, &args.spill_limit);
         set_option(&mut resources.spill_dir, &args.spill_dir);
+        set_option(&mut resources.encryption_key, &args.encryption_key);
         if resources.memory_limit.is_some_and(|limit| limit < MEMORY_LIMIT_MIN) {
             return Err(Error::Config(format!("memory-limit must be at least {MEMORY_LIMIT_MIN}")));
         }
         Ok(resources)
+    }
+
+    /// Reads the master key, if one is configured, and makes it that of the process.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the key cannot be read.
+    pub fn install_master_key(&self) -> Result<Option<MasterKey>> {
+        install_master_key(self.encryption_key.as_deref())
     }
 
     /// Places the spill files, and starts to enforce the memory limit.
@@ -72,6 +85,14 @@ impl Resources {
         spill::configure(dir.unwrap_or_else(system_spill_dir), self.spill_limit.map(ByteSize::bytes));
         crate::memory::enable_monitor();
     }
+}
+
+/// Reads the master key that the value of `--encryption-key` names, and makes it that of the process.
+pub(crate) fn install_master_key(option: Option<&str>) -> Result<Option<MasterKey>> {
+    let Some(option) = option else { return Ok(None) };
+    let key = MasterKey::load(KeySource::parse(option))?;
+    rutile_base::encryption::install(key.clone());
+    Ok(Some(key))
 }
 
 /// Returns the spill directory of a process without a data directory. `/tmp` comes last, because it is often in memory.

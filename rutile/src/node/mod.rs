@@ -32,7 +32,7 @@ use crate::local_transport::LocalTransport;
 use crate::playground::{self, SqlServer, join_host_port, root_password_notice, store_error};
 use crate::ports::{self, Port};
 use crate::waiting::{self, WaitReporter};
-use crate::{logging, runtime, security};
+use crate::{encrypt, logging, runtime, security};
 use rutile_base::signals::{StopMode, StopSignals};
 
 /// Runs `rutile start`.
@@ -42,10 +42,13 @@ use rutile_base::signals::{StopMode, StopSignals};
 /// Fails if the configuration is invalid, startup fails, the store fails or the node has been removed before.
 pub async fn run(args: &StartArgs) -> Result<()> {
     let resources = Resources::load(&args.common)?;
-    let config = NodeConfig::load(args)?;
+    let mut config = NodeConfig::load(args)?;
     if args.common.print_config {
         return config::print(&resources, &config);
     }
+    config.kv.master_key = resources.install_master_key()?;
+    config.pd.master_key = config.kv.master_key.clone();
+    encrypt::check_data_dir(&config.data_dir, config.kv.master_key.as_ref())?;
     logging::init(&config.log_level)?;
     resources.apply(Some(&config.data_dir));
     let addresses = NodeAddresses::resolve(&config)?;

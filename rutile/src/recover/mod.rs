@@ -21,7 +21,9 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use self::plan::{RecoveryPlan, Report};
+pub(crate) use self::scratch::remove_copies;
 use self::survivors::Survivors;
+pub(crate) use self::survivors::{MEMBER_MARKER, lock};
 use crate::cli::RecoverArgs;
 use crate::error::{Error, Result};
 
@@ -55,6 +57,7 @@ pub async fn run(args: &RecoverArgs) -> Result<()> {
 
 async fn run_on_directories(args: &RecoverArgs) -> Result<()> {
     let given_plan: Option<RecoveryPlan> = args.plan.as_deref().map(read_file).transpose()?;
+    crate::config::install_master_key(args.encryption_key.as_deref())?;
     let survivors = Survivors::open(args).await?;
     if let Some(path) = &args.write_report {
         write_file(path, &survivors.report()?)?;
@@ -114,7 +117,7 @@ fn make_plan(reports: Vec<Report>, args: &RecoverArgs) -> Result<RecoveryPlan> {
     Ok(plan)
 }
 
-fn file_error(path: &Path, error: impl std::fmt::Display) -> Error {
+pub(crate) fn file_error(path: &Path, error: impl std::fmt::Display) -> Error {
     Error::Ctl(format!("{}: {error}", path.display()))
 }
 

@@ -12,7 +12,7 @@ use tempfile::TempDir;
 const PREFIX: &str = "dry-run-";
 
 /// Removes the copies that interrupted dry runs have left in a directory.
-pub(super) fn remove_copies(dir: &Path) -> Result<()> {
+pub(crate) fn remove_copies(dir: &Path) -> Result<()> {
     for entry in fs::read_dir(dir)? {
         let entry = entry?;
         if entry.file_name().to_string_lossy().starts_with(PREFIX) {

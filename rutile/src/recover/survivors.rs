@@ -14,7 +14,7 @@ use crate::cli::RecoverArgs;
 use crate::error::{Error, Result};
 use crate::playground::{store_dir, store_error, stores_on_disk};
 
-const MEMBER_MARKER: &str = "member.toml";
+pub(crate) const MEMBER_MARKER: &str = "member.toml";
 
 /// The opened directories, which stay locked until they are dropped.
 #[derive(Default)]
@@ -61,7 +61,8 @@ impl Survivors {
         }
         for dir in kv_dirs {
             let data_dir = survivors.working_dir(&dir, args.dry_run)?;
-            let config = rutile_kv::Config { data_dir, ..rutile_kv::Config::default() };
+            let master_key = rutile_base::encryption::master_key().cloned();
+            let config = rutile_kv::Config { data_dir, master_key, ..rutile_kv::Config::default() };
             let store = StoppedStore::open(&config).await.map_err(|error| store_error(&error))?;
             survivors.stores.push(store);
         }
@@ -198,7 +199,7 @@ fn list_directories(args: &RecoverArgs) -> Result<(Vec<PathBuf>, Vec<PathBuf>)> 
 }
 
 /// Locks a directory, unless it has no lock file.
-fn lock(dir: &Path) -> Result<Option<File>> {
+pub(crate) fn lock(dir: &Path) -> Result<Option<File>> {
     let file = File::open(dir.join("LOCK")).ok();
     if file.as_ref().is_some_and(|file| file.try_lock().is_err()) {
         return Err(Error::Ctl(format!("a process is running on {}: stop it first", dir.display())));

@@ -21,8 +21,8 @@ the settings of its servers in the tables `[pd]`, `[kv]` and `[sql]`. Durations 
 sizes like `\"64MiB\"`. The [earlier names](../rutile/src/config/old_keys.rs) of keys are accepted too.
 Keys that have been removed are ignored with a warning.
 
-Every file can also have the top-level keys `memory-limit`, `spill-limit` and `spill-dir`, which equal the flags of those
-names. See [Memory limits](operations/tuning.md#memory-limits).
+Every file can also have the top-level keys `memory-limit`, `spill-limit`, `spill-dir` and `encryption-key`, which equal the
+flags of those names. See [Memory limits](operations/tuning.md#memory-limits) and [Encryption at rest](operations/encryption.md).
 ";
 
 fn repository() -> PathBuf {

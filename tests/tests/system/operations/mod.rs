@@ -5,6 +5,7 @@ mod binlog;
 mod console;
 mod containers;
 mod deploy;
+mod encrypt;
 mod export;
 mod import_mariadb;
 mod late_commit;

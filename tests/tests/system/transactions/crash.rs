@@ -151,7 +151,17 @@ async fn run_and_kill(db: &mut Playground, next: &mut BTreeMap<u32, u32>, round:
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 async fn sigkill_loses_no_acknowledged_commit() -> Result<()> {
     let _permit = Permit::acquire(Weight::CpuHeavy);
-    let mut db = Playground::start()?;
+    crash_repeatedly(Playground::start()?).await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 4)]
+async fn sigkill_loses_no_encrypted_commit() -> Result<()> {
+    let _permit = Permit::acquire(Weight::CpuHeavy);
+    let key = format!("command:echo {}", "5a".repeat(32));
+    crash_repeatedly(Playground::start_with(&["--encryption-key", &key])?).await
+}
+
+async fn crash_repeatedly(mut db: Playground) -> Result<()> {
     prepare(&db).await?;
     let mut next: BTreeMap<u32, u32> = (0..INSERTERS).map(|w| (w, 0)).collect();
     let mut watched = 0;
