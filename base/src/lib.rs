@@ -5,15 +5,18 @@ pub mod background;
 pub mod checkpoint;
 pub mod clock;
 pub mod cpu;
+pub mod encryption;
 pub mod exit;
 pub mod faults;
 pub mod hash;
 pub mod memory;
+pub mod redact;
 pub mod signals;
 pub mod spill;
 pub mod stderr;
 pub mod supervisor;
 pub mod system_memory;
+pub mod temp_file;
 pub mod units;
 
 pub use self::memory::{MemoryBudget, MemoryTracker, Reservation};

@@ -4,14 +4,14 @@
 //! have no checksums. All calls block, as a rule only for as long as a copy to or from the page cache takes. Each file
 //! holds a descriptor, so a user with many runs keeps them in one file.
 
-use std::fs::File;
 use std::io;
-use std::os::unix::fs::FileExt;
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 
 use parking_lot::Mutex;
+
+use crate::temp_file::TempFile;
 
 /// Spill files leave this much of their disk free, whatever their quota.
 const FREE_BYTES_MIN: u64 = 256 << 20;
@@ -81,7 +81,7 @@ fn has_room(free_bytes: u64, used_bytes: u64, has_quota: bool) -> bool {
 /// An append-only temporary file. It may be read while it is written.
 #[derive(Debug)]
 pub struct SpillFile {
-    file: File,
+    file: TempFile,
     len: AtomicU64,
     /// Held while the length changes.
     writing: Mutex<()>,
@@ -100,7 +100,7 @@ impl SpillFile {
 
     fn create_in(space: &Arc<Space>) -> io::Result<SpillFile> {
         std::fs::create_dir_all(&space.dir)?;
-        let file = tempfile::tempfile_in(&space.dir)?;
+        let file = TempFile::create_in(&space.dir)?;
         Ok(SpillFile { file, len: AtomicU64::new(0), writing: Mutex::new(()), space: Arc::clone(space) })
     }
 
@@ -140,22 +140,6 @@ impl SpillFile {
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.len() == 0
-    }
-
-    /// Shortens the file to at most `len` bytes, and returns the rest to the quota.
-    ///
-    /// # Errors
-    ///
-    /// Returns the operating system's error.
-    pub fn truncate(&self, len: u64) -> io::Result<()> {
-        let _writing = self.writing.lock();
-        let before = self.len();
-        if len < before {
-            self.file.set_len(len)?;
-            self.len.store(len, Ordering::Release);
-            self.space.release(before - len);
-        }
-        Ok(())
     }
 
     /// Returns an unbuffered reader that starts at `offset`.
@@ -227,13 +211,12 @@ mod tests {
         assert!(is_full(&second.append(b"1234").unwrap_err()));
         assert_eq!((second.len(), used_bytes()), (0, 7));
 
-        first.truncate(5).unwrap();
-        second.append(b"1234").unwrap();
+        second.append(b"12").unwrap();
         first.append(b"X").unwrap();
         let mut text = String::new();
         first.reader(2).read_to_string(&mut text).unwrap();
-        assert_eq!(text, "cdeX");
-        assert_eq!(first.read_exact_at(&mut [0; 2], 5).unwrap_err().kind(), io::ErrorKind::UnexpectedEof);
+        assert_eq!(text, "cdefgX");
+        assert_eq!(first.read_exact_at(&mut [0; 2], 7).unwrap_err().kind(), io::ErrorKind::UnexpectedEof);
 
         drop((first, second));
         assert_eq!(used_bytes(), 0);

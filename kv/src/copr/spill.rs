@@ -3,15 +3,14 @@
 //! Arrays are appended in Arrow IPC format. The files are anonymous, so a crash leaves nothing behind, and
 //! each is deleted when its last column is dropped.
 
-use std::fs::File;
 use std::io;
-use std::os::unix::fs::FileExt;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use arrow::array::ArrayRef;
 use parking_lot::Mutex;
+use rutile_base::temp_file::TempFile;
 use rutile_expr::expr::dictionary;
 use rutile_expr::store_plan::wire;
 
@@ -32,7 +31,7 @@ pub struct SpillFiles {
 
 #[derive(Debug)]
 struct Segment {
-    file: File,
+    file: TempFile,
     len: AtomicU64,
     /// Total size of all files.
     bytes: Arc<AtomicU64>,
@@ -87,7 +86,7 @@ impl SpillFiles {
             let disk = fs2::statvfs(&self.dir).ok()?;
             // Leave a tenth of a small disk free, or the full spill capacity on a large one.
             if disk.available_space() > full + self.bytes_max.min(disk.total_space() / FREE_SPACE_DIVISOR) {
-                let (file, bytes) = (tempfile::tempfile_in(&self.dir).ok()?, Arc::clone(&self.bytes));
+                let (file, bytes) = (TempFile::create_in(&self.dir).ok()?, Arc::clone(&self.bytes));
                 *last = Some(Arc::new(Segment { file, len: AtomicU64::new(0), bytes }));
             }
         }

@@ -357,7 +357,7 @@ mod tests {
     fn damaged_piece_is_an_error() {
         let file = SpillFile::create().unwrap();
         let piece = Piece::write(&file, b"original").unwrap();
-        file.truncate(0).unwrap();
+        let file = SpillFile::create().unwrap();
         let replaced = Piece::write(&file, b"replaced").unwrap();
         assert!(piece.read(&file).is_err());
         assert_eq!(replaced.read(&file).unwrap(), b"replaced");
