@@ -3,6 +3,7 @@
 use std::path::PathBuf;
 
 use rutile_base::units::{ByteSize, ReadableDuration};
+use rutile_encryption::MasterKey;
 use serde::{Deserialize, Serialize};
 
 use crate::error::{Error, Result};
@@ -38,6 +39,9 @@ pub struct Config {
     pub watch_progress_interval: ReadableDuration,
     /// Time without a heartbeat after which a store is considered disconnected.
     pub store_disconnected: ReadableDuration,
+    /// The master key, with which the log and the snapshots are encrypted.
+    #[serde(skip)]
+    pub master_key: Option<MasterKey>,
 }
 
 impl Default for Config {
@@ -56,6 +60,7 @@ impl Default for Config {
             log_size_max: ByteSize::mib(8),
             watch_progress_interval: ReadableDuration::ms(600_000),
             store_disconnected: ReadableDuration::ms(20_000),
+            master_key: None,
         }
     }
 }

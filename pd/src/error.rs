@@ -40,6 +40,9 @@ pub enum Error {
     /// The member has forgotten entries, and possibly votes, so it must never run under its Raft id again.
     #[error("the PD member lacks log entries that it has acknowledged, so it was started from an old copy")]
     Outdated,
+    /// The master key or the key file does not fit the directory, whose files may well be intact.
+    #[error(transparent)]
+    Encryption(#[from] rutile_encryption::Error),
     /// The configuration is invalid.
     #[error("configuration: {0}")]
     Config(String),
@@ -85,6 +88,7 @@ impl From<Error> for tonic::Status {
             Error::Invalid(_) | Error::Config(_) | Error::Rejected(_) | Error::Incompatible(_) => {
                 tonic::Status::invalid_argument(text)
             }
+            Error::Encryption(_) => tonic::Status::unknown(text),
             Error::Raft(_) | Error::Outdated => tonic::Status::unavailable(text),
             Error::Io { .. } | Error::Locked { .. } | Error::Corrupt { .. } | Error::Undetermined(_) => {
                 tonic::Status::unknown(text)

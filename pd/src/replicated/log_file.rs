@@ -1,7 +1,7 @@
 //! The append-only Raft log file, which is read only at startup.
 //!
 //! Format: magic (8 B), then records of `marker (4 B) | payload length (4 B, LE) | CRC32 of length and
-//! payload (4 B, LE) | payload`.
+//! payload (4 B, LE) | payload`. In an encrypted directory, each payload is [sealed](super::sealing).
 //!
 //! Invariant: every synced record is read back, or startup fails. A torn write appears as a record prefix (or
 //! zeros) at the end of the file with no valid record after it. It was never acknowledged and is truncated.
@@ -11,10 +11,12 @@ use std::io::Read;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
+use rutile_encryption::DataKey;
+
 use super::disk::DiskWait;
+use super::sealing::{LOG, MAGIC_BYTES};
 use crate::error::{Error, Result};
 
-const MAGIC: &[u8; 8] = b"RTLPDLG1";
 const MARKER: [u8; 4] = [0xA7, 0x52, 0x4C, 0x1E];
 const HEADER_SIZE_BYTES: usize = 12;
 /// Maximum record size. Larger records are rejected on write, so a larger length on read means corruption.
@@ -29,6 +31,7 @@ pub struct LogFile {
     /// The size at the last successful sync.
     synced_bytes: u64,
     buffer: Vec<u8>,
+    key: Option<DataKey>,
 }
 
 impl LogFile {
@@ -37,19 +40,26 @@ impl LogFile {
     /// # Errors
     ///
     /// Returns `Error::Io` if the file cannot be written.
-    pub fn create(path: &Path, records: &[Vec<u8>], disk: &DiskWait) -> Result<Self> {
-        let mut content = MAGIC.to_vec();
+    pub fn create(path: &Path, records: &[Vec<u8>], key: Option<&DataKey>, disk: &DiskWait) -> Result<Self> {
+        let mut content = LOG.magic(key).to_vec();
         for record in records {
-            push_record(&mut content, record);
+            push_record(&mut content, &LOG.seal(record, key));
         }
         let temporary = path.with_extension("tmp");
         let file = disk.write_new(&temporary, &[content.as_slice()])?;
         disk.rename(&temporary, path)?;
-        Ok(LogFile::new(path, file, content.len() as u64))
+        Ok(LogFile::new(path, file, content.len() as u64, key))
     }
 
-    fn new(path: &Path, file: File, size_bytes: u64) -> Self {
-        LogFile { path: path.into(), file, size_bytes, synced_bytes: size_bytes, buffer: Vec::new() }
+    fn new(path: &Path, file: File, size_bytes: u64, key: Option<&DataKey>) -> Self {
+        LogFile {
+            path: path.into(),
+            file,
+            size_bytes,
+            synced_bytes: size_bytes,
+            buffer: Vec::new(),
+            key: key.cloned(),
+        }
     }
 
     /// Opens an existing file, passes every record to `visit` and truncates a torn tail.
@@ -57,8 +67,10 @@ impl LogFile {
     /// # Errors
     ///
     /// Returns `Error::Io` on I/O errors, and `Error::Corrupt` if a record is corrupt or `visit` fails.
+    /// Returns `Error::Encryption` if `key` does not fit the file.
     pub fn open(
         path: &Path,
+        key: Option<&DataKey>,
         mut visit: impl FnMut(&[u8]) -> std::result::Result<(), String>,
     ) -> Result<Self> {
         let mut file = OpenOptions::new().read(true).write(true).open(path).map_err(Error::io(path))?;
@@ -69,14 +81,12 @@ impl LogFile {
             offset: offset as u64,
             reason,
         };
-        if !content.starts_with(MAGIC) {
-            return Err(corrupt(0, "not a PD log file".into()));
-        }
-        let mut offset = MAGIC.len();
+        LOG.check_magic(path, &content, key)?;
+        let mut offset = MAGIC_BYTES;
         while offset < content.len() {
             match read_record(&content[offset..]) {
                 Ok(payload) => {
-                    visit(payload).map_err(|reason| corrupt(offset, reason))?;
+                    visit(&LOG.unseal(path, payload, key)?).map_err(|reason| corrupt(offset, reason))?;
                     offset += HEADER_SIZE_BYTES + payload.len();
                 }
                 Err(reason) => {
@@ -91,7 +101,7 @@ impl LogFile {
         }
         // A killed process may have left records that were never synced.
         file.sync_all().map_err(Error::io(path))?;
-        Ok(LogFile::new(path, file, offset as u64))
+        Ok(LogFile::new(path, file, offset as u64, key))
     }
 
     /// Appends a record. With `sync`, the record is durable when this returns.
@@ -101,11 +111,12 @@ impl LogFile {
     /// Returns `Error::Invalid` if the record is too large, and `Error::Io` if the write or the sync fails. The
     /// file must not be used after the latter.
     pub fn append(&mut self, payload: &[u8], sync: bool, disk: &DiskWait) -> Result<()> {
+        let payload = LOG.seal(payload, self.key.as_ref());
         if payload.len() > RECORD_SIZE_BYTES_MAX {
             return Err(Error::Invalid(format!("a log record of {} bytes is too large", payload.len())));
         }
         self.buffer.clear();
-        push_record(&mut self.buffer, payload);
+        push_record(&mut self.buffer, &payload);
         // A repeated write overwrites what the failed one has left.
         disk.retry(&self.path, || self.file.write_all_at(&self.buffer, self.size_bytes))?;
         self.size_bytes += self.buffer.len() as u64;
@@ -186,7 +197,7 @@ mod tests {
 
     fn read(path: &Path) -> Result<Vec<Vec<u8>>> {
         let mut records = Vec::new();
-        LogFile::open(path, |record| {
+        LogFile::open(path, None, |record| {
             records.push(record.to_vec());
             Ok(())
         })?;
@@ -195,7 +206,7 @@ mod tests {
 
     fn sample(path: &Path) -> (Vec<Vec<u8>>, Vec<u8>) {
         let records: Vec<Vec<u8>> = (1..=3u8).map(|i| vec![i; 40 * usize::from(i)]).collect();
-        LogFile::create(path, &records, &DiskWait::default()).unwrap();
+        LogFile::create(path, &records, None, &DiskWait::default()).unwrap();
         (records, std::fs::read(path).unwrap())
     }
 
@@ -208,7 +219,7 @@ mod tests {
         for cut in last..content.len() {
             std::fs::write(&path, &content[..cut]).unwrap();
             assert_eq!(read(&path).unwrap(), records[..2], "cut at {cut}");
-            let mut log = LogFile::open(&path, |_| Ok(())).unwrap();
+            let mut log = LogFile::open(&path, None, |_| Ok(())).unwrap();
             log.append(b"after", true, &DiskWait::default()).unwrap();
             assert_eq!(read(&path).unwrap()[2], b"after");
         }

@@ -9,6 +9,7 @@
 //! the log of an intact member reaches the index, however late the member learns of it.
 
 pub mod command;
+pub(crate) mod conversion;
 mod disk;
 pub mod etcd;
 mod lease;
@@ -16,6 +17,7 @@ mod log_file;
 pub mod membership;
 mod node;
 mod raft_log;
+mod sealing;
 pub mod state;
 
 use std::path::Path;
@@ -29,6 +31,7 @@ use parking_lot::{Mutex, RwLock, RwLockReadGuard};
 use prost::Message as _;
 use raft::eraftpb::{HardState, Message, Snapshot};
 use rutile_base::{faults, supervisor};
+use rutile_encryption::DataKey;
 use tokio::sync::{mpsc, oneshot, watch};
 
 use self::command::{ApplyResult, CommandOp, LogCommand, SystemBatch};
@@ -78,6 +81,8 @@ pub struct GroupOptions {
     pub election_timeout: Duration,
     /// Transport to the other members.
     pub transport: Box<dyn PeerTransport>,
+    /// The key of an encrypted directory.
+    pub key: Option<DataKey>,
 }
 
 /// This member's view of the group's leadership.
@@ -201,6 +206,7 @@ impl ReplicatedStore {
             log_size_bytes_max,
             election_timeout: Duration::from_secs(1),
             transport: Box::new(SingleMemberTransport),
+            key: None,
         };
         Self::open_group(dir, mpsc::channel(QUEUE_MAX), options)
     }
@@ -235,7 +241,7 @@ impl ReplicatedStore {
             return Err(Error::Outdated);
         }
         let is_new = !dir.exists();
-        let (log, image) = RaftStorage::open(dir, &options.voters)?;
+        let (log, image) = RaftStorage::open(dir, &options.voters, options.key.as_ref())?;
         let members = log.members();
         let is_configured = |id: &u64| options.voters.contains(&(id % MEMBER_SLOTS));
         let is_as_configured = members.voters.iter().all(is_configured) && members.learners.is_empty();
@@ -452,8 +458,12 @@ impl ReplicatedStore {
     /// # Errors
     ///
     /// Fails on I/O errors or if the log is corrupt.
-    pub fn read_stopped(dir: &Path, raft_id: u64) -> Result<(StateMachine, (u64, u64))> {
-        let (log, state) = replay(dir, raft_id)?;
+    pub fn read_stopped(
+        dir: &Path,
+        raft_id: u64,
+        key: Option<&DataKey>,
+    ) -> Result<(StateMachine, (u64, u64))> {
+        let (log, state) = replay(dir, raft_id, key)?;
         Ok((state, (log.last_entry_term(), log.last_entry_index())))
     }
 
@@ -466,9 +476,10 @@ impl ReplicatedStore {
     pub fn force_single_member(
         dir: &Path,
         raft_id: u64,
+        key: Option<&DataKey>,
         change: impl FnOnce(&StateMachine) -> SystemBatch,
     ) -> Result<()> {
-        let (mut log, mut state) = replay(dir, raft_id)?;
+        let (mut log, mut state) = replay(dir, raft_id, key)?;
         state.apply(LogCommand { op: Some(CommandOp::System(change(&state))) });
         let hard_state = HardState { term: log.hard_state().term + 1, ..HardState::default() };
         let mut snapshot = Snapshot::default();
@@ -538,8 +549,8 @@ fn acknowledged_key(raft_id: u64) -> Vec<u8> {
 }
 
 /// Opens the log of a stopped member and applies all its entries, committed or not.
-fn replay(dir: &Path, raft_id: u64) -> Result<(RaftStorage, StateMachine)> {
-    let (log, image) = RaftStorage::open(dir, &[raft_id])?;
+fn replay(dir: &Path, raft_id: u64, key: Option<&DataKey>) -> Result<(RaftStorage, StateMachine)> {
+    let (log, image) = RaftStorage::open(dir, &[raft_id], key)?;
     let mut state = StateMachine::from_image(image);
     for data in log.commands() {
         state.apply(

@@ -19,14 +19,15 @@ use prost::Message as _;
 use protobuf::Message as _;
 use raft::eraftpb::{ConfState, Entry, EntryType, HardState, Snapshot};
 use raft::{GetEntriesContext, RaftState, Storage, StorageError};
+use rutile_encryption::DataKey;
 
 use super::command::StateImage;
 use super::disk::DiskWait;
 use super::log_file::LogFile;
+use super::sealing::{MAGIC_BYTES, SNAPSHOT};
 use crate::error::{Error, Result};
 use crate::state_file::{self, sync_dir};
 
-const SNAPSHOT_MAGIC: &[u8; 8] = b"RTLPDSN1";
 /// File that holds the longest election timeout that the member has had.
 pub(crate) const ELECTION_TIMEOUT_FILE: &str = "election-timeout-ms";
 /// Empty file that marks the log as lacking entries that the member has acknowledged.
@@ -66,6 +67,7 @@ struct PendingSnapshot {
 #[derive(Debug)]
 pub struct RaftStorage {
     dir: PathBuf,
+    key: Option<DataKey>,
     disk: Arc<DiskWait>,
     log: LogFile,
     hard_state: HardState,
@@ -96,8 +98,8 @@ impl RaftStorage {
     /// # Errors
     ///
     /// Returns `Error::Io` on I/O errors, and `Error::Corrupt` if a file is corrupt or the snapshot is
-    /// missing.
-    pub fn open(dir: &Path, voters: &[u64]) -> Result<(Self, StateImage)> {
+    /// missing. Returns `Error::Encryption` if `key` does not fit the files.
+    pub fn open(dir: &Path, voters: &[u64], key: Option<&DataKey>) -> Result<(Self, StateImage)> {
         fs::create_dir_all(dir).map_err(Error::io(dir))?;
         let mut newest = None;
         let mut files = Vec::new();
@@ -119,9 +121,9 @@ impl RaftStorage {
                     return Err(Error::Corrupt { path, offset: 0, reason });
                 }
             }
-            return Self::create(dir, voters);
+            return Self::create(dir, voters, key);
         };
-        let (this, image) = Self::load(dir, index)?;
+        let (this, image) = Self::load(dir, index, key)?;
         for name in files {
             let keep = name == log_name(index) || name == snapshot_name(index);
             if !keep && (is_log(&name) || name.starts_with("snapshot-") || name.ends_with(".tmp")) {
@@ -132,17 +134,18 @@ impl RaftStorage {
         Ok((this, image))
     }
 
-    fn create(dir: &Path, voters: &[u64]) -> Result<(Self, StateImage)> {
+    fn create(dir: &Path, voters: &[u64], key: Option<&DataKey>) -> Result<(Self, StateImage)> {
         let mut hard_state = HardState::default();
         hard_state.set_term(1);
         hard_state.set_commit(1);
         let conf_state = ConfState::from((voters.to_vec(), vec![]));
         let disk = DiskWait::default();
-        let log = write_log(dir, 1, &hard_state, &[], &disk)?;
+        let log = write_log(dir, 1, &hard_state, &[], key, &disk)?;
         let image = super::state::StateMachine::default().image();
-        write_snapshot(dir, 1, 1, &conf_state, image.clone(), &disk)?;
+        write_snapshot(dir, 1, 1, &conf_state, image.clone(), key, &disk)?;
         let this = RaftStorage {
             dir: dir.into(),
+            key: key.cloned(),
             disk: Arc::new(disk),
             log,
             hard_state,
@@ -157,9 +160,9 @@ impl RaftStorage {
         Ok((this, image))
     }
 
-    fn load(dir: &Path, index: u64) -> Result<(Self, StateImage)> {
+    fn load(dir: &Path, index: u64, key: Option<&DataKey>) -> Result<(Self, StateImage)> {
         let path = dir.join(snapshot_name(index));
-        let snapshot = read_snapshot(&path)?;
+        let snapshot = read_snapshot(&path, key)?;
         let conf_state = ConfState::parse_from_bytes(&snapshot.conf_state).map_err(|e| Error::Corrupt {
             path: path.clone(),
             offset: 0,
@@ -171,7 +174,7 @@ impl RaftStorage {
         if log_path.try_exists().is_ok_and(|exists| !exists) {
             return Err(Error::Corrupt { path: log_path, offset: 0, reason: "the file is missing".into() });
         }
-        let log = LogFile::open(&log_path, |record| {
+        let log = LogFile::open(&log_path, key, |record| {
             let record = LogRecord::decode(record).map_err(|e| e.to_string())?;
             if let Some(bytes) = record.hard_state {
                 hard_state = HardState::parse_from_bytes(&bytes).map_err(|e| e.to_string())?;
@@ -185,6 +188,7 @@ impl RaftStorage {
         hard_state.set_commit(hard_state.get_commit().max(snapshot.index));
         let this = RaftStorage {
             dir: dir.into(),
+            key: key.cloned(),
             disk: Arc::default(),
             log,
             hard_state,
@@ -295,7 +299,8 @@ impl RaftStorage {
             .term_of(applied)
             .ok_or_else(|| Error::Undetermined("applied entry is not in the log".into()))?;
         let (dir, conf_state, disk) = (self.dir.clone(), self.conf_state.clone(), self.disk.clone());
-        let write = move || prepare_snapshot(&dir, applied, term, &conf_state, image, &disk);
+        let key = self.key.clone();
+        let write = move || prepare_snapshot(&dir, applied, term, &conf_state, image, key.as_ref(), &disk);
         let writer = std::thread::Builder::new()
             .name("pd-snapshot".into())
             .spawn(write)
@@ -317,7 +322,14 @@ impl RaftStorage {
         };
         writer.join().map_err(|_| Error::Undetermined("writing a snapshot panicked".into()))??;
         let keep = (applied - self.snapshot_index) as usize;
-        let log = write_log(&self.dir, applied, &self.hard_state, &self.entries[keep..], &self.disk)?;
+        let log = write_log(
+            &self.dir,
+            applied,
+            &self.hard_state,
+            &self.entries[keep..],
+            self.key.as_ref(),
+            &self.disk,
+        )?;
         publish_snapshot(&self.dir, applied, &self.disk)?;
         self.entries.drain(..keep);
         self.switch_files(log, applied, term)
@@ -354,9 +366,9 @@ impl RaftStorage {
         assert!(index > self.snapshot_index, "snapshot {index} is not newer than {}", self.snapshot_index);
         let mut hard_state = hard_state.clone();
         hard_state.set_commit(hard_state.get_commit().max(index));
-        let log = write_log(&self.dir, index, &hard_state, &[], &self.disk)?;
+        let log = write_log(&self.dir, index, &hard_state, &[], self.key.as_ref(), &self.disk)?;
         let conf_state = snapshot.get_metadata().get_conf_state().clone();
-        write_snapshot(&self.dir, index, term, &conf_state, image, &self.disk)?;
+        write_snapshot(&self.dir, index, term, &conf_state, image, self.key.as_ref(), &self.disk)?;
         self.hard_state = hard_state;
         self.conf_state = conf_state;
         self.entries.clear();
@@ -466,7 +478,7 @@ impl Storage for RaftStorage {
             return Err(unavailable());
         }
         let path = self.dir.join(snapshot_name(self.snapshot_index));
-        let Ok(file) = read_snapshot(&path) else {
+        let Ok(file) = read_snapshot(&path, self.key.as_ref()) else {
             tracing::warn!(path = %path.display(), "replacing a snapshot that cannot be read; check the disk");
             self.must_rewrite.set(true);
             return Err(unavailable());
@@ -533,9 +545,11 @@ fn write_log(
     index: u64,
     hard_state: &HardState,
     entries: &[Entry],
+    key: Option<&DataKey>,
     disk: &DiskWait,
 ) -> Result<LogFile> {
-    let log = LogFile::create(&dir.join(log_name(index)), &[encode_record(entries, Some(hard_state))], disk)?;
+    let log =
+        LogFile::create(&dir.join(log_name(index)), &[encode_record(entries, Some(hard_state))], key, disk)?;
     sync_dir(dir)?;
     Ok(log)
 }
@@ -546,9 +560,10 @@ fn write_snapshot(
     term: u64,
     conf_state: &ConfState,
     state: StateImage,
+    key: Option<&DataKey>,
     disk: &DiskWait,
 ) -> Result<()> {
-    prepare_snapshot(dir, index, term, conf_state, state, disk)?;
+    prepare_snapshot(dir, index, term, conf_state, state, key, disk)?;
     publish_snapshot(dir, index, disk)
 }
 
@@ -559,13 +574,25 @@ fn prepare_snapshot(
     term: u64,
     conf_state: &ConfState,
     state: StateImage,
+    key: Option<&DataKey>,
     disk: &DiskWait,
 ) -> Result<()> {
     let conf_state = conf_state.write_to_bytes().expect("a conf state always encodes");
     let payload = SnapshotFile { index, term, conf_state, state: Some(state) }.encode_to_vec();
     let temporary = dir.join(format!("{}.tmp", snapshot_name(index)));
-    let header = [&SNAPSHOT_MAGIC[..], &crc32fast::hash(&payload).to_le_bytes()].concat();
-    disk.write_new(&temporary, &[header.as_slice(), payload.as_slice()]).map(drop)
+    write_snapshot_payload(&temporary, &payload, key, disk)
+}
+
+/// Creates and syncs a snapshot file.
+pub(super) fn write_snapshot_payload(
+    path: &Path,
+    payload: &[u8],
+    key: Option<&DataKey>,
+    disk: &DiskWait,
+) -> Result<()> {
+    let stored = SNAPSHOT.seal(payload, key);
+    let checksum = crc32fast::hash(&stored).to_le_bytes();
+    disk.write_new(path, &[SNAPSHOT.magic(key), &checksum[..], &stored[..]]).map(drop)
 }
 
 /// Gives the temporary file of a snapshot its final name.
@@ -575,17 +602,25 @@ fn publish_snapshot(dir: &Path, index: u64, disk: &DiskWait) -> Result<()> {
     sync_dir(dir)
 }
 
-fn read_snapshot(path: &Path) -> Result<SnapshotFile> {
+fn read_snapshot(path: &Path, key: Option<&DataKey>) -> Result<SnapshotFile> {
+    let payload = read_snapshot_payload(path, key)?;
+    SnapshotFile::decode(payload.as_slice()).map_err(|e| Error::Corrupt {
+        path: path.into(),
+        offset: 0,
+        reason: e.to_string(),
+    })
+}
+
+pub(super) fn read_snapshot_payload(path: &Path, key: Option<&DataKey>) -> Result<Vec<u8>> {
     let content = fs::read(path).map_err(Error::io(path))?;
     let corrupt = |reason: &str| Error::Corrupt { path: path.into(), offset: 0, reason: reason.into() };
-    let payload = content
-        .strip_prefix(&SNAPSHOT_MAGIC[..])
-        .and_then(|rest| rest.split_at_checked(4))
-        .ok_or_else(|| corrupt("not a PD snapshot file"))?;
-    if crc32fast::hash(payload.1).to_le_bytes() != payload.0 {
+    SNAPSHOT.check_magic(path, &content, key)?;
+    let (checksum, stored) =
+        content[MAGIC_BYTES..].split_at_checked(4).ok_or_else(|| corrupt("not a PD snapshot file"))?;
+    if crc32fast::hash(stored).to_le_bytes() != checksum {
         return Err(corrupt("the checksum does not match"));
     }
-    SnapshotFile::decode(payload.1).map_err(|e| corrupt(&e.to_string()))
+    Ok(SNAPSHOT.unseal(path, stored, key)?.into_owned())
 }
 
 /// Records that the member in `dir` runs with `timeout`, and returns the longest election timeout that it has ever

@@ -2,6 +2,7 @@
 
 mod clock;
 mod completion;
+mod encryption;
 mod etcd_api;
 mod files;
 mod forward;
@@ -39,6 +40,7 @@ use futures::future::BoxFuture;
 use parking_lot::Mutex;
 use rutile_base::clock::{Reading, SteadyClock};
 use rutile_base::supervisor;
+use rutile_encryption::DataKey;
 use rutile_net::health::Registration;
 use tokio::net::TcpListener;
 use tokio::task::JoinHandle;
@@ -51,6 +53,7 @@ use crate::metrics::Metrics;
 use crate::replicated::{GroupOptions, Inbox, ReplicatedStore};
 use crate::tso::Tso;
 
+pub use self::encryption::encrypt_directory;
 pub use self::http::render_metrics;
 pub use self::join::JoinOptions;
 use self::listener::Listener;
@@ -87,18 +90,19 @@ impl Server {
     ///
     /// # Errors
     ///
-    /// Fails if the configuration is invalid, the data directory is locked or corrupt, another member
-    /// rejects this one, or a member or store runs an incompatible release.
+    /// Fails if the configuration is invalid, the data directory is locked or corrupt, the master key does not
+    /// fit it, another member rejects this one, or a member or store runs an incompatible release.
     pub fn start(config: Config) -> BoxFuture<'static, Result<Self>> {
         Box::pin(async move {
             config.validate()?;
             let lock = lock_dir(&config)?;
+            let key = encryption::open_key(&config)?;
             let mut members = Members::parse(&config)?;
             members.claim(&config.data_dir)?;
-            let log = match open_log(&config, &members).await {
+            let log = match open_log(&config, &members, key.as_ref()).await {
                 Err(loss) if rejoin::is_loss(&loss) && members.is_multi_member() => {
                     rejoin::replace_member(&config, &mut members, loss).await?;
-                    open_log(&config, &members).await?
+                    open_log(&config, &members, key.as_ref()).await?
                 }
                 opened => opened?,
             };
@@ -131,6 +135,7 @@ impl Server {
         Box::pin(async move {
             config.validate()?;
             let lock = lock_dir(&config)?;
+            let key = encryption::open_key(&config)?;
             let mut members = Members::parse(&config)?;
             members.is_node = true;
             let share_listener =
@@ -140,11 +145,11 @@ impl Server {
                 join::join_or_create(&mut members, &options, share_listener()?, None).await?;
             }
             members.claim(&config.data_dir)?;
-            let log = match open_log(&config, &members).await {
+            let log = match open_log(&config, &members, key.as_ref()).await {
                 Err(loss) if rejoin::is_loss(&loss) => {
                     rejoin::replace_node(&config.data_dir, &mut members, &options, share_listener()?, loss)
                         .await?;
-                    open_log(&config, &members).await?
+                    open_log(&config, &members, key.as_ref()).await?
                 }
                 opened => opened?,
             };
@@ -303,7 +308,7 @@ impl Drop for Server {
     }
 }
 
-async fn open_log(config: &Config, members: &Members) -> Result<OpenedLog> {
+async fn open_log(config: &Config, members: &Members, key: Option<&DataKey>) -> Result<OpenedLog> {
     let (inbox, receiver) = ReplicatedStore::channel();
     let (transport, queues) = peers::GrpcPeerTransport::new(members, inbox.clone());
     let has_joined = members.joined_cluster_id != 0;
@@ -314,6 +319,7 @@ async fn open_log(config: &Config, members: &Members) -> Result<OpenedLog> {
         log_size_bytes_max: config.log_size_max.bytes(),
         election_timeout: config.election_timeout.0,
         transport: Box::new(transport),
+        key: key.cloned(),
     };
     let (dir, channel) = (config.data_dir.join("raft"), (inbox.clone(), receiver));
     let store = tokio::task::spawn_blocking(move || ReplicatedStore::open_member(&dir, channel, options))

@@ -8,6 +8,7 @@ use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
 use prost::Message as _;
+use rutile_encryption::{DataKey, MasterKey};
 use rutile_proto::ids::{StoreId, Timestamp};
 use rutile_proto::metapb::{NodeState, Region, Store, StoreState};
 use rutile_proto::pdpb::ClockHistory;
@@ -77,6 +78,7 @@ pub struct Timeline {
 /// The locked data directory of a member that is not running.
 pub struct StoppedMember {
     config: Config,
+    key: Option<DataKey>,
     _lock: File,
 }
 
@@ -85,10 +87,12 @@ impl StoppedMember {
     ///
     /// # Errors
     ///
-    /// Fails if the directory is in use or cannot be written.
-    pub fn open(dir: &Path) -> Result<Self> {
+    /// Fails if the directory is in use or cannot be written, or if `master` does not fit it.
+    pub fn open(dir: &Path, master: Option<&MasterKey>) -> Result<Self> {
         let config = Config { data_dir: dir.to_owned(), ..Config::default() };
-        Ok(StoppedMember { _lock: super::lock_dir(&config)?, config })
+        let lock = super::lock_dir(&config)?;
+        let key = rutile_encryption::check_directory(dir, master, Members::is_claimed(dir))?;
+        Ok(StoppedMember { config, key, _lock: lock })
     }
 
     /// Describes the member, taking its entire log as committed.
@@ -100,7 +104,7 @@ impl StoppedMember {
         let members = Members::from_dir(&self.config.data_dir)?;
         let log_dir = self.config.data_dir.join("raft");
         let (state, last_entry) = match log_dir.is_dir() {
-            true => ReplicatedStore::read_stopped(&log_dir, members.raft_id())?,
+            true => ReplicatedStore::read_stopped(&log_dir, members.raft_id(), self.key.as_ref())?,
             false => (StateMachine::default(), (0, 0)),
         };
         let mut cluster_ids = cluster::former_cluster_ids(&state);
@@ -130,7 +134,8 @@ impl StoppedMember {
     /// Fails if a file is corrupt, or cannot be read or written.
     pub fn force(&self, timeline: Option<&Timeline>) -> Result<()> {
         let members = Members::from_dir(&self.config.data_dir)?;
-        ReplicatedStore::force_single_member(&self.config.data_dir.join("raft"), members.raft_id(), |state| {
+        let log_dir = self.config.data_dir.join("raft");
+        ReplicatedStore::force_single_member(&log_dir, members.raft_id(), self.key.as_ref(), |state| {
             let now_ms = rutile_net::now_ms() + tso::stored_history(state).current().lead_ms;
             let newest_commit_ms = timeline.map_or(0, |timeline| timeline.newest_commit.physical_ms());
             let window_end_ms = now_ms.max(newest_commit_ms) + self.config.tso_window.as_ms();

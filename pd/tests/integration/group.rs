@@ -116,6 +116,7 @@ impl Group {
             log_size_bytes_max: self.log_size_bytes_max,
             election_timeout: self.election_timeout,
             transport: Box::new(TestTransport { network: self.network.clone(), local_id: id }),
+            key: None,
         };
         let store = Arc::new(ReplicatedStore::open_member(&self.path(id), (inbox, receiver), options)?);
         let tso = Tso::new(store.clone(), 500);
@@ -409,7 +410,7 @@ async fn old_copy_is_recognized_after_a_restart_of_all_members() {
     assert!(matches!(group.try_start_member(3), Err(Error::Outdated)));
 
     // A recovery can still use it.
-    ReplicatedStore::force_single_member(&group.path(3), 3, |_| SystemBatch::default()).unwrap();
+    ReplicatedStore::force_single_member(&group.path(3), 3, None, |_| SystemBatch::default()).unwrap();
     group.start_member(3);
     assert!(group.put(3, "k", "v").await);
 }

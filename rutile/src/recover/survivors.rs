@@ -48,7 +48,10 @@ impl Survivors {
         let (pd_dirs, kv_dirs) = list_directories(args)?;
         let mut survivors = Survivors::default();
         for dir in pd_dirs {
-            let stopped = StoppedMember::open(&survivors.working_dir(&dir, args.dry_run)?)?;
+            let stopped = StoppedMember::open(
+                &survivors.working_dir(&dir, args.dry_run)?,
+                rutile_base::encryption::master_key(),
+            )?;
             let report = match stopped.report() {
                 Ok(report) => Some(report),
                 Err(rutile_pd::Error::Corrupt { reason, .. }) => {
