@@ -7,14 +7,18 @@ use std::os::unix::process::CommandExt;
 use std::process::Command;
 use std::time::Duration;
 
-use crate::stderr;
+use crate::{encryption, redact, stderr};
 
 /// Maximum time that an exit waits for the queued log lines.
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(5);
 
+fn printable(reason: &str) -> String {
+    if encryption::is_enabled() { redact::without_keys(reason) } else { reason.to_owned() }
+}
+
 /// Prints the reason as the last line of the process, and exits with status 1.
 pub fn with_error(reason: &str) -> ! {
-    stderr::close(format!("rutile: {reason}\n").as_bytes());
+    stderr::close(format!("rutile: {}\n", printable(reason)).as_bytes());
     now(1)
 }
 
@@ -33,7 +37,7 @@ pub fn now(code: u8) -> ! {
 pub(crate) fn restart(reason: &str) -> ! {
     let _ = std::io::stdout().flush();
     // The queue stays open for the error below.
-    stderr::write(format!("rutile: restarting: {reason}\n").as_bytes());
+    stderr::write(format!("rutile: restarting: {}\n", printable(reason)).as_bytes());
     stderr::flush(FLUSH_TIMEOUT);
     close_files_on_exec();
     #[cfg(target_os = "linux")]

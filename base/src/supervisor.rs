@@ -15,6 +15,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use tokio::task::JoinHandle;
 
+use crate::redact::UserData;
 use crate::{exit, faults};
 
 static IS_INSTALLED: AtomicBool = AtomicBool::new(false);
@@ -99,7 +100,7 @@ fn panicked(name: &str, panic: Box<dyn Any + Send>) -> ! {
     let text = panic.downcast_ref::<String>().map(String::as_str);
     let text = text.or_else(|| panic.downcast_ref::<&str>().copied()).unwrap_or("no reason given");
     let text = text.replace('\n', " ");
-    fail(&format!("{name} panicked: {text}; start the process again, and report this as a bug"));
+    fail(&format!("{name} panicked: {}; start the process again, and report this as a bug", UserData(text)));
     resume_unwind(panic)
 }
 

@@ -1,12 +1,18 @@
 //! Structured logging to stderr, through a [queue](rutile_base::stderr) that never blocks the caller.
+//!
+//! A process with a master key [redacts](rutile_base::redact) every event and panic here.
 
 use std::backtrace::{Backtrace, BacktraceStatus};
+use std::fmt;
 use std::panic::PanicHookInfo;
 use std::time::Duration;
 
+use rutile_base::redact::{self, UserData};
 use rutile_base::stderr::{self, QueuedStderr};
+use tracing::field::{Field, Visit};
 use tracing_subscriber::EnvFilter;
-use tracing_subscriber::fmt::format::FmtSpan;
+use tracing_subscriber::field::RecordFields;
+use tracing_subscriber::fmt::format::{DefaultFields, FmtSpan, FormatFields, Writer};
 
 use crate::error::{Error, Result};
 
@@ -26,6 +32,7 @@ pub fn init(level: &str) -> Result<()> {
     let filter = EnvFilter::try_new(&text)
         .map_err(|e| Error::Config(format!("log level \"{text}\" is not valid: {e}")))?;
     let result = tracing_subscriber::fmt()
+        .fmt_fields(Fields)
         .with_env_filter(filter)
         .with_writer(|| QueuedStderr)
         .with_ansi(false)
@@ -39,10 +46,60 @@ pub fn init(level: &str) -> Result<()> {
     Ok(())
 }
 
+/// Formats the fields of events and spans.
+struct Fields;
+
+impl<'w> FormatFields<'w> for Fields {
+    fn format_fields<R: RecordFields>(&self, mut writer: Writer<'w>, fields: R) -> fmt::Result {
+        if !rutile_base::encryption::is_enabled() {
+            return DefaultFields::new().format_fields(writer, fields);
+        }
+        let mut texts = FieldTexts::default();
+        fields.record(&mut texts);
+        writer.write_str(&texts.redacted())
+    }
+}
+
+/// The names and values of fields.
+#[derive(Default)]
+struct FieldTexts(Vec<(&'static str, String)>);
+
+impl Visit for FieldTexts {
+    fn record_str(&mut self, field: &Field, value: &str) {
+        self.0.push((field.name(), value.to_owned()));
+    }
+
+    fn record_debug(&mut self, field: &Field, value: &dyn fmt::Debug) {
+        self.0.push((field.name(), format!("{value:?}")));
+    }
+}
+
+impl FieldTexts {
+    /// Rutile's own messages keep their quotes, because their values are in fields. Those of libraries that use the
+    /// `log` crate do not.
+    fn redacted(&self) -> String {
+        let is_metadata = |name: &str| name.starts_with("log.");
+        let is_from_library = self.0.iter().any(|(name, _)| is_metadata(name));
+        let fields = self.0.iter().filter(|(name, _)| !is_metadata(name)).map(|(name, value)| match *name {
+            "message" if is_from_library => redact::without_values(value),
+            "message" => redact::without_keys(value),
+            _ => format!("{name}={}", redact::without_values(value)),
+        });
+        fields.collect::<Vec<_>>().join(" ").replace(char::is_control, " ")
+    }
+}
+
 /// Logs a panic. The standard hook would block on a hung log, and so keep the panic from reaching the supervisor.
 fn log_panic(info: &PanicHookInfo<'_>) {
     let (thread, backtrace) = (std::thread::current(), Backtrace::capture());
-    let mut text = format!("thread '{}' {info}\n", thread.name().unwrap_or("<unnamed>"));
+    let name = thread.name().unwrap_or("<unnamed>");
+    // Only a formatted message can hold values.
+    let mut text = match (info.location(), info.payload().downcast_ref::<String>()) {
+        (Some(location), Some(message)) => {
+            format!("thread '{name}' panicked at {location}:\n{}\n", UserData(message))
+        }
+        _ => format!("thread '{name}' {info}\n"),
+    };
     if backtrace.status() == BacktraceStatus::Captured {
         text += &backtrace.to_string();
     }

@@ -12,6 +12,7 @@ use futures::future::BoxFuture;
 use futures::{FutureExt, TryFutureExt};
 use parking_lot::Mutex;
 use rutile_base::clock;
+use rutile_base::redact::UserData;
 use rutile_catalog::meta::replica::{Fence, Progress, Record};
 use rutile_catalog::model::replica::{
     Attempt, BinlogPosition, Checkpoint, Failure, Hold, HostFuture, ReplicaHost, ReplicaJob, ReplicaReport,
@@ -149,7 +150,7 @@ impl ReplicaHost for Applier {
         if notes.contains(&text) {
             return;
         }
-        tracing::warn!(note = text, "replication has skipped or translated something");
+        tracing::warn!(note = UserData(&text).to_string(), "replication has skipped or translated something");
         if notes.len() < NOTES_MAX {
             notes.push(text);
         } else if notes.len() == NOTES_MAX {
@@ -171,7 +172,7 @@ pub fn run(instance: Arc<Instance>, replicator: Replicator, acceptor: Acceptor) 
             if let Err(error) =
                 catch_panic("replication", attempt(&instance, job, replicator, &acceptor)).await
             {
-                tracing::warn!(%error, "replication was interrupted; it resumes at its checkpoint");
+                tracing::warn!(error = %UserData(&error), "replication was interrupted; it resumes at its checkpoint");
                 tokio::time::sleep(RETRY_DELAY).await;
             }
         }
@@ -258,7 +259,7 @@ async fn attempt(
     if !is_final {
         return Err(Error::internal(message));
     }
-    tracing::error!(error = message, "replication has stopped");
+    tracing::error!(error = UserData(&message).to_string(), "replication has stopped");
     change_job(&instance.catalog, |current, _, _| {
         if let Some(current) = current.as_mut().filter(|current| **current == job) {
             current.state = ReplicaState::Failed { error: message.clone() };

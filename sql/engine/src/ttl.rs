@@ -9,6 +9,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use futures::future::BoxFuture;
+use rutile_base::redact::UserData;
 use rutile_base::{background, clock};
 use rutile_catalog::ClusterTask;
 use rutile_catalog::meta::ttl_jobs::{self, TtlJob};
@@ -157,7 +158,7 @@ impl Worker {
         if let Err(error) = &result
             && !EXPECTED_ERRORS.contains(&error.code())
         {
-            tracing::warn!(table = %name, %error, "row expiry failed; retrying");
+            tracing::warn!(table = %name, code = error.code(), error = %UserData(error), "row expiry failed; retrying");
         }
         job.failures = if result.is_ok() { 0 } else { job.failures.saturating_add(1) };
         (job.error, job.updated_ms) = (result.err().map(|error| error.to_string()), now_ms());

@@ -4,6 +4,7 @@ use std::any::Any;
 use std::panic::AssertUnwindSafe;
 
 use futures::FutureExt;
+use rutile_base::redact::UserData;
 
 use crate::{Error, Result};
 
@@ -20,7 +21,7 @@ pub async fn catch_panic<T>(what: &'static str, work: impl Future<Output = Resul
 pub fn panic_error(what: &'static str, panic: &(dyn Any + Send)) -> Error {
     let text = panic.downcast_ref::<String>().map(String::as_str);
     let text = text.or_else(|| panic.downcast_ref::<&str>().copied()).unwrap_or("no reason given");
-    tracing::error!(what, panic = text, "caught a panic");
+    tracing::error!(what, panic = UserData(text).to_string(), "caught a panic");
     Error::internal(format!("internal error: {text}"))
 }
 

@@ -13,6 +13,7 @@ use std::time::Duration;
 
 use futures::future::BoxFuture;
 use rutile_base::cpu;
+use rutile_base::redact::UserData;
 use rutile_catalog::meta::event_runs;
 use rutile_catalog::model::event::{EventInfo, EventStatus, Schedule};
 use rutile_catalog::model::program::ProgramDetail;
@@ -217,6 +218,6 @@ async fn execute(instance: Arc<Instance>, database: String, event: Arc<StoredPro
         Err(error) => Err(error),
     };
     if let Err(error) = result {
-        tracing::error!(%database, event = %event.name, code = error.code(), %error, "event failed");
+        tracing::error!(%database, event = %event.name, code = error.code(), error = %UserData(&error), "event failed");
     }
 }

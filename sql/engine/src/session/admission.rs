@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use rutile_base::redact::UserData;
 use rutile_error::{Error, Result};
 use rutile_parser::Parsed;
 
@@ -42,7 +43,7 @@ impl Session {
         self.set_result_sink(ResultSink::Refused);
         result.map_err(|error| {
             let user = self.frame.state.user.read().clone();
-            tracing::warn!(connection = self.connection.id, user, %error, "init_connect failed");
+            tracing::warn!(connection = self.connection.id, user, code = error.code(), error = %UserData(&error), "init_connect failed");
             Error::InitConnectFailed {
                 id: self.connection.id,
                 db: self.database().unwrap_or("unconnected").into(),

@@ -1,5 +1,6 @@
 //! Records finished statements in the status counters, the session's events, the statement summary and the slow-query log.
 
+use std::borrow::Cow;
 use std::net::IpAddr;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -197,7 +198,10 @@ impl Session {
             return;
         }
         let end_micros = now_micros();
-        let text = secrets::redact(text);
+        let text = match rutile_base::encryption::is_enabled() {
+            true => Cow::Owned(without_values(text, settings).into_bytes()),
+            false => secrets::redact(text),
+        };
         let text = text.trim_ascii_end().strip_suffix(b";").unwrap_or(&text).trim_ascii();
         let account = &self.frame.identity.account.user;
         let host = self.connection.host();
@@ -215,6 +219,11 @@ impl Session {
         };
         log.add(entry, slow);
     }
+}
+
+/// Returns the digest text of a statement. In a text that does not parse, values cannot be told from names.
+fn without_values(text: &[u8], settings: &SessionSettings) -> String {
+    rutile_parser::digest(text, settings.parse).map_or_else(|_| "?".to_owned(), |(_, text)| text)
 }
 
 /// Returns the plan's operators, tables and indexes, which do not depend on parameter values.
