@@ -8,7 +8,7 @@ use rutile_net::health::{Check, Finding, Severity};
 use rutile_proto::release::Release;
 
 use crate::survey::{ProcessStatus, Store, Survey};
-use crate::units;
+use crate::{encryption, units};
 
 const CLOCK_SKEW_MS_MAX: i64 = 500;
 const OPEN_FILES_MIN: u64 = 8192;
@@ -30,6 +30,7 @@ pub fn check(survey: &Survey) -> Vec<Finding> {
     survey.topology.stores.iter().for_each(|store| findings.check_store(store));
     findings.check_clocks(survey);
     survey.processes.iter().for_each(|process| findings.check_process(process, survey.now_ms / 1000));
+    findings.0.extend(encryption::findings(&survey.processes));
     findings.defer_to_stalled_disks();
     findings.0.sort_by_key(|finding| std::cmp::Reverse(finding.severity));
     findings.0

@@ -11,6 +11,7 @@
 pub mod assessment;
 mod charts;
 mod damage;
+mod encryption;
 pub mod findings;
 mod heat;
 mod history;

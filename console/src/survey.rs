@@ -19,6 +19,9 @@ use serde::{Deserialize, Deserializer};
 use crate::servers::GetStatus;
 use crate::timeout::{TIMEOUT, with_timeout};
 
+/// The start of the [name](ProcessStatus::name) of a SQL server.
+pub(crate) const SQL_SERVER: &str = "SQL server";
+
 pub(crate) async fn get<T: DeserializeOwned>(address: &str, path: &str) -> Result<T, String> {
     serde_json::from_value(with_timeout(http::call(address, "GET", path, None)).await?)
         .map_err(|error| error.to_string())
@@ -160,7 +163,7 @@ impl ProcessStatus {
                 Err(PeerError::NotRegistered | PeerError::NotServing) => return None,
                 Err(error) => (status_address, Err(error.to_string())),
             };
-            Some(ProcessStatus::new("SQL server", &address, vitals, before_ms))
+            Some(ProcessStatus::new(SQL_SERVER, &address, vitals, before_ms))
         };
         let mut probes = Vec::new();
         for (server, _) in servers.iter().filter(|(_, entry)| entry.until_ms >= ts.physical_ms()) {

@@ -23,6 +23,7 @@ pub const ALL: &[Check] = &[
     DISK_FULL,
     DISK_FILLING,
     DISK_SLOW,
+    ENCRYPTION,
     GC_HELD,
     GC_STALLED,
     XA_PREPARED,
@@ -163,6 +164,13 @@ pub const DISK_FILLING: Check =
 
 /// A disk's syncs are slow.
 pub const DISK_SLOW: Check = Check::new("disk-slow", "disks", "Check the volume, and what else uses it.");
+
+/// Only some processes encrypt their files, or they have different master keys.
+pub const ENCRYPTION: Check = Check::new(
+    "encryption",
+    "disks",
+    "Convert the other nodes, and start every process with --encryption-key.",
+);
 
 /// Something holds back garbage collection.
 pub const GC_HELD: Check =

@@ -15,12 +15,14 @@ pub mod http;
 pub mod progress;
 pub mod relay;
 pub mod release;
+mod rotation;
 mod serve;
 pub mod tls;
 mod vitals;
 
 pub use channel::{Dial, endpoint};
 pub use dial::{root_cause, strip_scheme, url};
+pub use rotation::KeyRotation;
 pub use rutile_base::clock::{now_ms, now_us};
 pub use serve::{AccessPolicy, RemoteAddr, serve};
 pub use tls::{CertRole, ClientAuth};

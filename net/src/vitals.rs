@@ -7,11 +7,12 @@ use std::time::Duration;
 use axum::routing::{get, post};
 use axum::{Json, Router};
 use futures::future::join_all;
-use rutile_base::{clock, cpu};
+use rutile_base::{clock, cpu, encryption};
 use rutile_proto::release::Release;
 use serde::{Deserialize, Serialize};
 
 use crate::health::{self, Finding};
+use crate::rotation::{self, KeyRotation};
 use crate::{http, tls};
 
 /// Maximum number of addresses that one request for `/links` tries.
@@ -30,6 +31,8 @@ pub struct Vitals {
     pub open_files_max: Option<u64>,
     /// Certificate expiry in Unix seconds, or `None` without TLS.
     pub certificate_expires_s: Option<u64>,
+    /// The id of the master key, or `None` without encryption at rest.
+    pub master_key_id: Option<String>,
     /// A random number, which tells whether two addresses belong to one process.
     pub process_id: u64,
     pub findings: Vec<Finding>,
@@ -51,6 +54,7 @@ impl Vitals {
             release: Release::current().to_string(),
             open_files_max: crate::descriptors::limit(),
             certificate_expires_s: tls::identity().map(|identity| identity.expires_s),
+            master_key_id: encryption::master_key().map(|key| key.id()),
             process_id: *PROCESS_ID,
             findings: health::local_findings(),
         }
@@ -61,6 +65,7 @@ impl Vitals {
         Vitals::clock_router()
             .route(Vitals::PATH, get(async || Json(Vitals::current())))
             .route(Vitals::LINKS_PATH, post(broken_links))
+            .route(KeyRotation::PATH, post(rotation::rotate))
     }
 
     /// Builds the router for [`Vitals::CLOCK_PATH`] alone, which may be public.

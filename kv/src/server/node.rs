@@ -514,6 +514,7 @@ fn store_meta(config: &Config, store_id: StoreId, start_timestamp: i64) -> metap
         start_timestamp,
         deploy_path: config.data_dir.to_string_lossy().into_owned(),
         node_state: metapb::NodeState::Serving.into(),
+        is_encrypted: rutile_base::encryption::is_enabled(),
         ..Default::default()
     }
 }

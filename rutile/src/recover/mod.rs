@@ -130,5 +130,11 @@ fn read_file<T: DeserializeOwned>(path: &Path) -> Result<T> {
 fn write_file<T: Serialize>(path: &Path, content: &T) -> Result<()> {
     let text = serde_json::to_vec(&Versioned { format: FORMAT, content })
         .map_err(|error| file_error(path, error))?;
+    if rutile_base::encryption::is_enabled() {
+        eprintln!(
+            "rutile: warning: {} is not encrypted, and has region boundaries; delete it afterwards",
+            path.display()
+        );
+    }
     std::fs::write(path, text).map_err(|error| file_error(path, error))
 }

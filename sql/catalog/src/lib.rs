@@ -7,6 +7,7 @@ pub mod auto_id;
 pub mod auto_increment;
 pub mod change_cursor;
 pub mod display;
+pub mod encryption;
 pub mod estimate;
 pub mod foreign_data;
 pub mod gc;

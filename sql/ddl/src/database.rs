@@ -13,8 +13,14 @@ use super::definition::foreign_key;
 use super::{access_denied, job, program, types, writable_database};
 
 fn reject_unsupported(options: &DatabaseOptions) -> Result<()> {
-    if options.encryption.as_deref().is_some_and(|value| !value.eq_ignore_ascii_case("n")) {
-        return Err(Error::not_supported("ENCRYPTION"));
+    // The session has checked that the cluster is encrypted if the option asks for that.
+    if let Some(value) =
+        options.encryption.as_deref().filter(|value| !matches!(*value, "Y" | "y" | "N" | "n"))
+    {
+        return Err(Error::IncorrectValue {
+            kind: "argument (should be Y or N)".into(),
+            value: value.into(),
+        });
     }
     if options.read_only == Some(true) {
         return Err(Error::not_supported("READ ONLY databases"));

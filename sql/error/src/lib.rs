@@ -846,6 +846,9 @@ errors! {
     VectorIndexNotFound => 4206u16, "HY000", "Cannot determine distance type for VEC_DISTANCE, index is not found";
 
     // Encryption and compression.
+    InvalidEncryptionOption => 3184u16, "HY000", "Invalid encryption option.";
+    MasterKeyNotFound => 3185u16, "HY000", "Can't find master key from keyring, please check in the server log if a keyring is loaded and initialized successfully.";
+    EncryptionIncomplete { reason: String } => 9160u16, "HY000", "Encryption at rest: {reason}";
     InvalidKdfName => 3235u16, "HY000", "KDF method name is not valid. Please use hkdf or pbkdf2_hmac method name";
     InvalidKdfIterations => 3236u16, "HY000", "For KDF method pbkdf2_hmac iterations value less than 1000 or more than 65535 is not allowed due to security reasons. Please provide iterations >= 1000 and iterations < 65535";
     InvalidKdfOptionSize => 3238u16, "HY000", "KDF option size is invalid, please provide valid size < 256 bytes and not NULL";

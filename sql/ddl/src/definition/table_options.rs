@@ -101,7 +101,9 @@ fn display_option(name: &str, value: &str, table: &str) -> Result<Option<(String
         }
         "CONNECTION" | "COMPRESSION" => (!text.is_empty()).then(|| text.to_owned()),
         "INSERT_METHOD" | "PASSWORD" | "UNION" => return Ok(None),
-        "ENCRYPTION" if text.eq_ignore_ascii_case("n") => return Ok(None),
+        // The session has checked that the cluster is encrypted if the option asks for that.
+        "ENCRYPTION" if matches!(text, "Y" | "y" | "N" | "n" | "") => return Ok(None),
+        "ENCRYPTION" => return Err(Error::InvalidEncryptionOption),
         "TABLESPACE" if ["innodb_file_per_table", "innodb_system"].contains(&text) => Some(text.to_owned()),
         "TABLESPACE" => {
             return Err(Error::TablespaceMissingWithName { name: text.to_owned() });

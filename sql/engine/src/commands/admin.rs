@@ -68,6 +68,7 @@ pub(crate) async fn backup(
     ctx: &Arc<StatementContext>,
 ) -> Result<QueryResult> {
     let start = std::time::Instant::now();
+    super::encryption::warn_of_plain_backup(statement, ctx).await?;
     let instance = Arc::clone(caller.frame.instance());
     let backup_dir = instance.config.backup_dir.as_deref();
     let summary = match &statement.action {

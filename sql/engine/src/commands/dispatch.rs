@@ -12,7 +12,7 @@ use rutile_parser::ast::{self, Statement};
 
 use super::program::{call, diagnostics};
 use super::{
-    Caller, QueryResult, accounts, admin, analyze, bindings, binlog, create_select, definition,
+    Caller, QueryResult, accounts, admin, analyze, bindings, binlog, create_select, definition, encryption,
     explain_connection, globals, handler, maintenance, prepared, privileges, replica, resource_groups, set,
     split, table_locks, tracking, transaction, xa,
 };
@@ -64,7 +64,7 @@ impl Class {
             S::SetPassword(_) | S::ResourceGroup(_) => Class::Account,
             S::SetResourceGroup { .. } => Class::Other,
             S::Flush { .. } | S::Binlog(_) | S::Backup(_) | S::Shutdown => Class::Administration,
-            S::Replica(_) => Class::Administration,
+            S::Replica(_) | S::RotateMasterKey => Class::Administration,
             S::Begin(_) | S::Commit(_) | S::Rollback(_) | S::Xa(_) => Class::Other,
             S::Savepoint(_) | S::RollbackTo(_) | S::ReleaseSavepoint(_) => Class::Other,
             S::LockTables(_) | S::UnlockTables | S::LockInstance { .. } | S::Handler(_) => Class::Other,
@@ -170,6 +170,9 @@ async fn authorize_and_run(
     }
     if class != Class::Plan {
         privileges::check(caller.frame, statement)?;
+        if encryption::is_requested(statement) {
+            Box::pin(encryption::check_stores(&caller.frame.client)).await?;
+        }
         if let Some(objects) = &mut caller.objects
             && !objects.handlers.is_empty()
         {
@@ -259,6 +262,7 @@ async fn run_command(
         S::AlterTable(alter) if alter.partition_maintenance().is_some() => {
             return maintenance::maintain_partitions(caller, alter, ctx).await;
         }
+        S::RotateMasterKey => Box::pin(encryption::rotate_master_key(ctx)).await?,
         S::Shutdown => return Err(Error::not_supported("SHUTDOWN")),
         _ if class == Class::Definition => {
             return Box::pin(definition::execute_ddl(caller, statement, ctx)).await;

@@ -10,6 +10,7 @@ mod create_select;
 mod created_names;
 mod definition;
 pub(crate) mod dispatch;
+mod encryption;
 pub mod explain_connection;
 mod globals;
 mod handler;

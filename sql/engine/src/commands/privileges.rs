@@ -97,7 +97,7 @@ impl PrivilegeChecker<'_> {
             S::Backup(backup) => matches!(backup.action, BackupAction::Restore { .. }),
             S::Bind(bind) => bind.global,
             S::UnlockTables | S::Flush { .. } | S::Binlog(_) | S::SplitTable(_) | S::Admin(_) => false,
-            S::Replica(_) => false,
+            S::Replica(_) | S::RotateMasterKey => false,
             // The remaining statements that commit implicitly change definitions or accounts.
             _ => statement.commits_implicitly(),
         }
@@ -260,6 +260,9 @@ impl PrivilegeChecker<'_> {
             }
             Statement::ResourceGroup(_) | Statement::SetResourceGroup { .. } => {
                 self.access.check_global(&[Global::RESOURCE_GROUP_ADMIN])
+            }
+            Statement::RotateMasterKey => {
+                self.access.check_global(&[Global::SUPER, Global::ENCRYPTION_KEY_ADMIN])
             }
             Statement::Shutdown => self.access.check_global(&[Global::SHUTDOWN]),
             Statement::Describe { table, .. } => self.check_show_table(table),

@@ -6,6 +6,7 @@
 mod accounts;
 pub mod cluster;
 mod databases;
+mod encryption;
 pub mod help;
 mod monitoring;
 mod partitions;
@@ -78,6 +79,7 @@ fn rows<'a>(database: &'a str, request: &'a TableRequest<'a>) -> BoxFuture<'a, R
             "ST_GEOMETRY_COLUMNS" => spatial::geometry_columns(request),
             "ST_SPATIAL_REFERENCE_SYSTEMS" => spatial::reference_systems(ctx),
             "RUTILE_TTL_STATUS" => ttl::status(ctx).await?,
+            "RUTILE_ENCRYPTION_STATUS" => encryption::status(ctx).await?,
             "ST_UNITS_OF_MEASURE" => spatial::units(),
             "RESOURCE_GROUPS" => resource_groups::rows(ctx),
             "KEYWORDS" => server::keywords(),

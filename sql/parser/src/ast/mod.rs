@@ -182,6 +182,8 @@ pub enum Statement {
     Binlog(Box<BinlogStatement>),
     Replica(Box<ReplicaStatement>),
     Shutdown,
+    /// `ALTER INSTANCE ROTATE INNODB MASTER KEY`
+    RotateMasterKey,
 
     CreateUser(CreateUser),
     AlterUser(CreateUser),
@@ -257,6 +259,7 @@ impl Statement {
             | S::Flush { .. }
             | S::Binlog(_)
             | S::Replica(_)
+            | S::RotateMasterKey
             | S::Analyze(_)
             | S::TableMaintenance { .. }
             | S::SplitTable(_)

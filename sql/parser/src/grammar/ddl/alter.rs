@@ -26,6 +26,9 @@ impl Parser<'_> {
         if self.eat_kw("DATABASE") || self.eat_kw("SCHEMA") {
             return self.alter_database();
         }
+        if self.eat_kws(&["INSTANCE", "ROTATE", "INNODB", "MASTER", "KEY"]) {
+            return Ok(Statement::RotateMasterKey);
+        }
         if self.is_kw("USER") {
             return self.create_user(false);
         }
