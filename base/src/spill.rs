@@ -94,10 +94,12 @@ impl SpillFile {
     /// # Errors
     ///
     /// Returns the operating system's error.
+    #[track_caller]
     pub fn create() -> io::Result<SpillFile> {
         SpillFile::create_in(SPACE.get_or_init(|| Space::new(std::env::temp_dir(), None)))
     }
 
+    #[track_caller]
     fn create_in(space: &Arc<Space>) -> io::Result<SpillFile> {
         std::fs::create_dir_all(&space.dir)?;
         let file = TempFile::create_in(&space.dir)?;

@@ -5,10 +5,13 @@
 use std::fs::File;
 use std::io;
 use std::os::unix::fs::FileExt;
+use std::panic::Location;
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use rutile_encryption::StreamCipher;
+
+use crate::{encryption, faults};
 
 /// Size of the pieces in which a write is copied and encrypted.
 const PIECE_BYTES: usize = 256 << 10;
@@ -28,8 +31,13 @@ impl TempFile {
     /// # Errors
     ///
     /// Returns the operating system's error.
+    #[track_caller]
     pub fn create_in(dir: &Path) -> io::Result<TempFile> {
-        Ok(TempFile::new(tempfile::tempfile_in(dir)?, crate::encryption::is_enabled()))
+        let file = match faults::is_active("keep-temporary-files") {
+            true => create_kept(dir, Location::caller())?,
+            false => tempfile::tempfile_in(dir)?,
+        };
+        Ok(TempFile::new(file, encryption::is_enabled()))
     }
 
     fn new(file: File, is_encrypted: bool) -> TempFile {
@@ -73,6 +81,14 @@ impl TempFile {
         }
         Ok(())
     }
+}
+
+/// Creates a deleted file that stays open, so that a test finds it in `/proc` under the name of its creator's source file.
+fn create_kept(dir: &Path, creator: &Location<'_>) -> io::Result<File> {
+    let file =
+        tempfile::Builder::new().prefix(&creator.file().replace('/', "-")).tempfile_in(dir)?.into_file();
+    std::mem::forget(file.try_clone()?);
+    Ok(file)
 }
 
 #[cfg(test)]

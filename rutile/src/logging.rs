@@ -107,3 +107,18 @@ fn log_panic(info: &PanicHookInfo<'_>) {
     // The panic may abort the process.
     stderr::flush(PANIC_FLUSH_TIMEOUT);
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn fields_and_messages_of_libraries_are_redacted() {
+        let redacted = |fields: &[(&'static str, &str)]| {
+            FieldTexts(fields.iter().map(|(name, value)| (*name, value.to_string())).collect()).redacted()
+        };
+        let own = [("message", "run `it`"), ("job", "7"), ("error", "Duplicate entry 'a' for key 'k'")];
+        assert_eq!(redacted(&own), "run `it` job=7 error=Duplicate entry <redacted>");
+        assert_eq!(redacted(&[("message", "got \"a\""), ("log.line", "1")]), "got <redacted>");
+    }
+}

@@ -185,6 +185,10 @@ impl RaftLog {
             recovery_mode: RecoveryMode::TolerateTailCorruption,
             target_file_size: ReadableSize(config.file_size.bytes()),
             purge_threshold: ReadableSize(purge_threshold_bytes),
+            batch_compression_threshold: match rutile_base::faults::is_active("no-compression") {
+                true => ReadableSize(0),
+                false => ReadableSize::kb(8),
+            },
             recovery_threads: 2,
             // The verification would mistake stale bytes in a recycled file for corruption.
             enable_log_recycle: false,

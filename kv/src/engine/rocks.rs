@@ -645,6 +645,10 @@ fn table_options(cf: Cf, cache: Option<&Cache>) -> Options {
         table.set_metadata_block_size(4096);
         table.set_pin_top_level_index_and_filter(true);
     }
+    if rutile_base::faults::is_active("no-compression") {
+        options.set_compression_type(DBCompressionType::None);
+        options.set_bottommost_compression_type(DBCompressionType::None);
+    }
     if cf == Cf::Write {
         options.set_prefix_extractor(SliceTransform::create(
             "rutile.WithoutTimestamp",

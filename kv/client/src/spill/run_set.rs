@@ -336,7 +336,7 @@ impl Job {
     }
 
     fn merge(&self, caller: &Weak<()>) -> io::Result<(Run, Filter)> {
-        let file = self.config.on_disk.then(SpillFile::create).transpose()?;
+        let file = if self.config.on_disk { Some(SpillFile::create()?) } else { None };
         let mut writer =
             RunWriter::new(&self.config, self.inputs.iter().map(|part| part.run.filter_keys).sum());
         let mut cursors = Vec::with_capacity(self.inputs.len());

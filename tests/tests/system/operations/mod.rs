@@ -6,6 +6,7 @@ mod console;
 mod containers;
 mod deploy;
 mod encrypt;
+mod encryption_marker;
 mod export;
 mod import_mariadb;
 mod late_commit;
