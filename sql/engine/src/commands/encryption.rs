@@ -97,13 +97,10 @@ pub(super) async fn rotate_master_key(ctx: &StatementContext) -> Result<()> {
         [id] => ctx.eval.warn(&incomplete(format!(
             "the master key is still {id}; to replace it, first put a new key at the top of every node's key source"
         ))),
-        _ => {
-            return Err(incomplete(format!(
-                "keep the previous master key, put the same new key at the top of every node's key source, and repeat \
-                 the rotation; the keys in use are {}",
-                ids.join(", ")
-            )));
-        }
+        _ => ctx.eval.warn(&incomplete(format!(
+            "the nodes have different master keys, so some may lack the new one: {}",
+            ids.join(", ")
+        ))),
     }
     if !unencrypted.is_empty() {
         ctx.eval.warn(&incomplete(format!("not encrypted: {}", unencrypted.join(", "))));
