@@ -15,4 +15,5 @@ case " $* " in
   *" incremental="*) units=256 ;;
   *) units=8 ;;
 esac
-exec "$@" -C opt-level=$level -C lto=off -C debuginfo=0 -C codegen-units=$units
+# `test_build` lets the executable imitate a later release; see proto/src/release.rs.
+exec "$@" --cfg test_build -C opt-level=$level -C lto=off -C debuginfo=0 -C codegen-units=$units

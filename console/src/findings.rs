@@ -97,14 +97,18 @@ impl Findings {
             .filter_map(|process| Release::parse(&process.vitals.as_ref().ok()?.release));
         let stores =
             survey.topology.stores.iter().map(|store| Release::from_store_version(&store.store.version));
-        let releases: BTreeSet<String> = reported
-            .chain(stores)
-            .filter(|release| *release != Release::FOREIGN)
-            .map(|release| release.to_string())
-            .collect();
+        let releases: BTreeSet<Release> =
+            reported.chain(stores).filter(|release| *release != Release::FOREIGN).collect();
         if releases.len() > 1 {
-            let message = format!("mixed versions are running: {}", Vec::from_iter(releases).join(" and "));
+            let names: Vec<String> = releases.iter().map(Release::to_string).collect();
+            let message = format!("mixed versions are running: {}", names.join(" and "));
             self.add(checks::MIXED_VERSIONS, Severity::Warning, message);
+        }
+        if let Some((oldest, enabled)) = releases.first().zip(survey.enabled_release)
+            && oldest.series() > enabled
+        {
+            let message = format!("the upgrade from {enabled} to {} is not finalized", oldest.series());
+            self.add(checks::UPGRADE_NOT_FINALIZED, Severity::Warning, message);
         }
         if let Some(incident) = &survey.binlog_incident {
             self.add(

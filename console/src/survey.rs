@@ -7,6 +7,7 @@ use rutile_backup::log::LogBackup;
 use rutile_base::clock::Reading;
 use rutile_catalog::meta;
 use rutile_catalog::peers::{PeerError, Peers};
+use rutile_catalog::service::upgrade;
 use rutile_client::Client;
 use rutile_client::clock::ClusterClock;
 use rutile_net::{Vitals, http, now_ms, strip_scheme};
@@ -216,6 +217,8 @@ pub struct Survey {
     pub topology: Topology,
     pub processes: Vec<ProcessStatus>,
     pub logs: Vec<LogBackup>,
+    /// The release that is enabled for the SQL servers, which is the last to be raised.
+    pub enabled_release: Option<Release>,
     /// Why the binary log has stopped, if it has.
     pub binlog_incident: Option<String>,
     /// The error if the topology could not be read from PD.
@@ -248,10 +251,11 @@ impl Survey {
                 probes.push(ProcessStatus::probe(format!("store {}", store.id), &store.address));
             }
         }
-        let (mut processes, servers, logs, binlog_incident) = tokio::join!(
+        let (mut processes, servers, logs, enabled_release, binlog_incident) = tokio::join!(
             join_all(probes),
             tokio::time::timeout(2 * TIMEOUT, ProcessStatus::probe_sql_servers(client, peers)),
             with_timeout(LogBackup::list(client)),
+            with_timeout(upgrade::enabled(client)),
             with_timeout(rutile_binlog::service::incident(client))
         );
         processes.extend(servers.into_iter().flatten().flatten());
@@ -267,6 +271,7 @@ impl Survey {
             pd_error: None,
             catalog_error: logs.as_ref().err().or(binlog_incident.as_ref().err()).cloned(),
             logs: logs.unwrap_or_default(),
+            enabled_release: enabled_release.ok(),
             binlog_incident: binlog_incident.unwrap_or_default(),
         }
     }

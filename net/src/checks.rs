@@ -30,6 +30,7 @@ pub const ALL: &[Check] = &[
     HOT_SPOT,
     OPEN_FILES,
     MIXED_VERSIONS,
+    UPGRADE_NOT_FINALIZED,
     UNAUTHENTICATED,
     CERTIFICATE,
     SKIP_GRANT_TABLES,
@@ -201,7 +202,14 @@ pub const OPEN_FILES: Check =
 pub const MIXED_VERSIONS: Check = Check::new(
     "mixed-versions",
     "versions",
-    "Finish the upgrade. New features are enabled once all processes are upgraded.",
+    "Upgrade the remaining processes, or take the others back. See rutile ctl upgrade status.",
+);
+
+/// All processes run a release that the cluster has not enabled.
+pub const UPGRADE_NOT_FINALIZED: Check = Check::new(
+    "upgrade-not-finalized",
+    "versions",
+    "Once you no longer need the way back, run rutile ctl upgrade finalize.",
 );
 
 /// A process accepts connections from other machines without certificates.

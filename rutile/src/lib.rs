@@ -23,6 +23,7 @@ pub mod playground;
 pub mod ports;
 pub mod processes;
 pub mod recover;
+pub mod release;
 pub mod runtime;
 pub mod security;
 pub mod waiting;

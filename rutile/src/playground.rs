@@ -21,6 +21,7 @@ use crate::error::{Error, Result};
 use crate::local_pd::LocalPd;
 use crate::local_transport::LocalTransport;
 use crate::ports::{self, Port};
+use crate::release;
 use rutile_base::signals::StopMode;
 
 /// A running playground.
@@ -159,6 +160,7 @@ impl Playground {
         };
         let pd = rutile_pd::Server::start(pd_config).await.map_err(|error| pd_error(error, &data_dir))?;
         pd.serve(ports.pd.listen()?).await?;
+        release::follow_member(&data_dir, &pd.service());
         let stores = start_stores(&config, &data_dir, &pd, ports.kv).await?;
         let client = local_client(&pd, &stores)?;
         let sql_config = rutile_engine::config::Config {
@@ -304,12 +306,13 @@ fn data_dir(config: &PlaygroundConfig) -> Result<(PathBuf, Option<tempfile::Temp
     Ok((config.data_dir.clone(), None))
 }
 
-/// Creates a data directory if necessary, and checks that it is writable.
+/// Creates a data directory if necessary, and checks that it is writable and not from a later release.
 ///
 /// # Errors
 ///
 /// Fails with `DataDir` if it cannot be created or written.
 pub fn prepare_dir(dir: &Path) -> Result<()> {
+    release::check_stamp(dir)?;
     std::fs::create_dir_all(dir).map_err(|e| data_dir_error(dir, &e.to_string()))?;
     let probe = dir.join(format!(".probe-{}", std::process::id()));
     std::fs::write(&probe, b"").map_err(|e| data_dir_error(dir, &e.to_string()))?;

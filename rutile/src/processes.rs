@@ -15,7 +15,7 @@ use crate::playground::{
     Playground, SqlServer, join_host_port, prepare_dir, restart_or_exit, root_password_notice, store_error,
 };
 use crate::ports::{self, Port};
-use crate::{encrypt, logging, security, waiting};
+use crate::{encrypt, logging, release, security, waiting};
 use rutile_base::signals::StopSignals;
 
 /// Runs `rutile [playground]`.
@@ -89,9 +89,13 @@ pub async fn pd(args: &PdArgs) -> Result<()> {
     }
     let address = server.serve(port.listen()?).await?;
     tracing::info!(%address, cluster = server.service().cluster_id(), "the placement driver is ready");
-    signals.wait().await;
+    release::follow_member(&config.data_dir, &server.service());
+    let result = tokio::select! {
+        _ = signals.wait() => Ok(()),
+        error = release::outdated(server.service()) => Err(error),
+    };
     signals.stop(server.shutdown()).await;
-    Ok(())
+    result
 }
 
 /// Runs `rutile kv`.
@@ -124,7 +128,9 @@ pub async fn kv(args: &KvArgs) -> Result<()> {
     if wait_for_pd(&endpoints, status.as_ref(), &mut signals, connect).await?.is_none() {
         return Ok(());
     }
+    let data_dir = config.data_dir.clone();
     let store = StoreNode::start(config, pd).await.map_err(|error| store_error(&error))?;
+    release::follow_endpoints(&data_dir, endpoints.clone());
     let address = store.serve_grpc(port.listen()?).map_err(|error| store_error(&error))?;
     if let Some(status) = status {
         store.serve_status(ports::register(status)?).map_err(|error| store_error(&error))?;

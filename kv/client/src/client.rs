@@ -111,7 +111,7 @@ impl Client {
         self.core.cluster.pd()
     }
 
-    /// Fetches and caches the oldest release in the cluster. Before the first call, the client assumes
+    /// Fetches and caches the release that PD has enabled. Before the first call, the client assumes
     /// Rutile's stores of the [oldest compatible release](Release::OLDEST_COMPATIBLE), so on TiKV this must come first.
     ///
     /// # Errors
@@ -120,18 +120,19 @@ impl Client {
     pub async fn refresh_release(&self) -> Result<Release> {
         let oldest = match Release::parse(&self.pd().members().await?.cluster_release) {
             Some(recorded) => recorded,
-            // TiKV's PD stores no cluster release, and the stores may be Rutile or TiKV.
+            // TiKV's PD stores no cluster release, and the stores may be Rutile or TiKV. It cannot refuse a store
+            // that goes back, so no later release is enabled.
             None => {
                 let stores = self.pd().all_stores().await?;
                 let releases = stores.iter().map(|store| Release::from_store_version(&store.version));
-                releases.min().unwrap_or(Release::FOREIGN)
+                releases.min().unwrap_or(Release::FOREIGN).min(Release::OLDEST_COMPATIBLE)
             }
         };
         *self.core.release.write() = oldest;
         Ok(oldest)
     }
 
-    /// Returns the oldest release in the cluster, as of the last [`Client::refresh_release`].
+    /// Returns the release whose requests PD and all stores accept, as of the last [`Client::refresh_release`].
     #[must_use]
     pub fn release(&self) -> Release {
         *self.core.release.read()

@@ -9,12 +9,13 @@ use axum::response::{IntoResponse, Response};
 use axum::routing::get;
 use axum::{Json, Router};
 use rutile_net::progress::PdProgress;
+use rutile_net::release::UpgradeState;
 use rutile_proto::ids::{RegionId, StoreId};
 use rutile_proto::metapb::{Peer, PeerRole};
 use rutile_proto::pdpb::{Member, RegionLoad};
 use serde_json::{Value, json};
 
-use super::{PdService, http_admin, http_nodes, progress};
+use super::{PdService, http_admin, http_nodes, progress, release};
 use crate::cluster::ClusterState;
 use crate::cluster::region_tree::RegionInfo;
 use crate::cluster::stores::StoreInfo;
@@ -39,6 +40,7 @@ pub fn router(service: Arc<PdService>) -> Router {
         .route("/pd/api/v1/leader", get(leader))
         .route("/pd/api/v1/health", get(health))
         .route("/pd/api/v1/cluster", get(cluster))
+        .route(UpgradeState::PATH, get(release::show).post(release::finalize))
         .route(PdProgress::PATH, get(progress::observe))
         .route("/pd/api/v1/version", get(|| async { Json(json!({ "version": env!("CARGO_PKG_VERSION") })) }))
         .route("/health", get(etcd_health))

@@ -69,7 +69,13 @@ pub struct JoinOptions {
 #[serde(rename_all = "snake_case")]
 pub(super) enum NodeDescription {
     /// The node has not joined a cluster. `addresses` are those that it was given, with its own.
-    New { incarnation: u64, addresses: BTreeSet<String>, has_store: bool },
+    New {
+        incarnation: u64,
+        addresses: BTreeSet<String>,
+        has_store: bool,
+        #[serde(default)]
+        version: String,
+    },
     /// The node belongs to a cluster, whose id is 0 for a moment after its creation.
     Member {
         cluster_id: u64,
@@ -203,7 +209,8 @@ pub(super) async fn join_or_create(
     members.incarnation = rand::random::<u64>().max(1);
     let listed: BTreeSet<String> = options.addresses.iter().chain([&options.listed_as]).cloned().collect();
     let (incarnation, has_store) = (members.incarnation, options.has_store || replaces.is_some());
-    let description = NodeDescription::New { incarnation, addresses: listed.clone(), has_store };
+    let description =
+        NodeDescription::New { incarnation, addresses: listed.clone(), has_store, version: version() };
     let contacts = Arc::new(Mutex::new(BTreeSet::new()));
     let router = peers::peer_routes(ContactRecorder(Arc::clone(&contacts)))
         .route(Vitals::CLOCK_PATH, get(|| async { Json(system_us()) }))
@@ -327,7 +334,12 @@ mod tests {
     fn new(address: &str, addresses: &[&str]) -> Probe {
         (
             address.into(),
-            Ok(NodeDescription::New { incarnation: 1, addresses: list(addresses), has_store: false }),
+            Ok(NodeDescription::New {
+                incarnation: 1,
+                addresses: list(addresses),
+                has_store: false,
+                version: version(),
+            }),
         )
     }
 

@@ -39,7 +39,7 @@ pub struct LeaderState {
     pub since: Instant,
     /// Scheduling configuration and operators.
     pub scheduling: Coordinator,
-    /// Prevents stores from joining while the cluster release is being raised.
+    /// Prevents stores from joining while the cluster release is being raised. It is taken before `nodes_lock`.
     pub release_lock: tokio::sync::Mutex<()>,
     /// Serializes changes of the node records and of the preferred node.
     pub nodes_lock: tokio::sync::Mutex<()>,
@@ -79,6 +79,7 @@ impl PdService {
     /// Starts serving as the leader of `term`.
     pub(super) async fn become_leader(self: &Arc<Self>, term: u64) -> Result<()> {
         let now = self.agree_on_time(term).await?;
+        self.check_own_release()?;
         self.clock.set(&now);
         let store = self.store.in_term(term);
         let cluster = RaftCluster::open(store.clone(), self.clock.now_ms()).await?;

@@ -190,6 +190,7 @@ impl Server {
             preference_lease: Mutex::default(),
             clock_floor: Mutex::new(Reading::at(Instant::now(), 0)),
         });
+        service.check_own_release()?;
         service.check_stores_stopped().await?;
         files::repair_state_files(&service).await;
         let rewrites = supervisor::spawn("pd-files", files::run_rewrites(Arc::downgrade(&service)));

@@ -281,10 +281,10 @@ impl PdService {
         request: JoinRequest,
     ) -> Result<Admission> {
         let JoinRequest { incarnation, address, version, has_store, replaces } = request;
+        let _guard = leader_state.nodes_lock.lock().await;
         if let Some(Err(reason)) = Release::parse(&version).map(|release| self.check_release(release)) {
             return Ok(Admission::Refused(reason));
         }
-        let _guard = leader_state.nodes_lock.lock().await;
         let (nodes, cluster_id) = (self.nodes(), self.cluster_id());
         // The default has an id that no node has.
         let mut predecessor = NodeRecord::default();
@@ -338,13 +338,13 @@ impl PdService {
                 self.cluster_id()
             )));
         }
-        if let Err(reason) = self.check_release(Release::from_member_version(&version)) {
-            return Ok(Admission::Refused(reason));
-        }
         if let Err(reason) = self.check_not_copied(id, &address).await {
             return Ok(Admission::Refused(reason));
         }
         let _guard = leader_state.nodes_lock.lock().await;
+        if let Err(reason) = self.check_release(Release::from_member_version(&version)) {
+            return Ok(Admission::Refused(reason));
+        }
         let Some(known) = self.node(id).filter(|node| !node.is_removed && node.incarnation == incarnation)
         else {
             return Ok(match self.has_rejoined(id, incarnation) {

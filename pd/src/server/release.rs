@@ -1,36 +1,61 @@
-//! The cluster release: the oldest release among the members and stores. It never decreases, because data may
-//! already have been written in a newer format.
+//! The cluster release, whose requests and formats the members and stores may use. It never decreases, and older
+//! processes cannot join.
 //!
-//! A member or store that is recorded with an [incompatible](Release::is_compatible) release can only return with a
-//! compatible one, so it does not hold the cluster release back.
+//! A cluster starts at the release of its oldest founder, and rises by itself only as far as
+//! [`Release::OLDEST_COMPATIBLE`]. A member or store that is recorded with an [incompatible](Release::is_compatible)
+//! release can only return with a compatible one, so it does not prevent that.
+//!
+//! Beyond that, it rises only when an upgrade is finalized. That is one write, under the locks with which stores and nodes
+//! register, so a process that goes back meanwhile either prevents it or is refused. Separate members register without a
+//! lock, and therefore also check their own release while they run.
 
+use std::sync::Arc;
+
+use axum::Json;
+use axum::extract::State;
+use futures::future::join_all;
 use prost::Message as _;
+use rutile_net::release::UpgradeState;
+use rutile_net::strip_scheme;
 use rutile_proto::metapb::{Store, StoreState};
 use rutile_proto::release::Release;
 
 use super::PdService;
+use super::http_admin::ApiError;
+use super::join::{self, NodeDescription};
 use super::leader::LeaderState;
 use crate::cluster::STORE_PREFIX;
-use crate::error::Result;
+use crate::error::{Error, Result};
 use crate::replicated::command::SystemBatch;
 
 const KEY: &[u8] = b"cluster/release";
 
 impl PdService {
     /// Returns the cluster release, or `None` before the first store has registered.
-    pub(super) fn release(&self) -> Option<Release> {
+    #[must_use]
+    pub fn release(&self) -> Option<Release> {
         Release::parse(std::str::from_utf8(&self.store.system_get(KEY)?).ok()?)
     }
 
     /// Checks that a process of the given release may join the cluster.
     pub(super) fn check_release(&self, release: Release) -> std::result::Result<(), String> {
         release.check_compatible("this process").map_err(|refusal| refusal.to_string())?;
-        match self.release().filter(|current| release < *current) {
-            Some(current) => Err(format!(
-                "the cluster release is Rutile {current}: older or non-Rutile processes cannot join it"
-            )),
+        match self.release() {
+            Some(current) if release == Release::FOREIGN && release < current => {
+                Err(format!("the cluster release is Rutile {current}: non-Rutile processes cannot join it"))
+            }
+            Some(current) => release.check_reads(current).map_err(|refusal| refusal.to_string()),
             None => Ok(()),
         }
+    }
+
+    /// Checks this member's release against the cluster release, as far as it knows that.
+    ///
+    /// # Errors
+    ///
+    /// Fails if an upgrade to a later release has been finalized.
+    pub fn check_own_release(&self) -> Result<()> {
+        self.check_release(Release::current()).map_err(Error::Invalid)
     }
 
     /// Checks that the stores which last registered with an incompatible release are not running.
@@ -46,27 +71,102 @@ impl PdService {
         Ok(rutile_net::release::check_processes(&addresses).await?)
     }
 
-    /// Raises the cluster release if every member and store has been upgraded. The caller must hold
-    /// `release_lock`.
-    pub(super) async fn raise_release(&self, leader_state: &LeaderState) -> Result<()> {
-        let stores = leader_state
-            .cluster
-            .view()
-            .stores
-            .iter()
-            .filter(|store| !store.is_tombstone())
-            .map(|store| Release::from_store_version(&store.meta.version))
-            .min();
-        let members =
-            self.all_members().iter().filter_map(|member| Release::parse(&member.binary_version)).min();
-        let next = |oldest: Release| match oldest.is_compatible() {
-            true => oldest.series(),
-            false => Release::OLDEST_COMPATIBLE,
+    /// Returns the name and the release of each member and store that has not been removed, whether or not it is running.
+    fn process_releases(&self, leader_state: &LeaderState) -> Vec<(String, Release)> {
+        let members: Vec<(String, String)> = match self.members.is_node {
+            true => {
+                let nodes = self.nodes().into_iter().filter(|node| !node.is_removed);
+                nodes.map(|node| (node.address, node.version)).collect()
+            }
+            false => {
+                self.all_members().into_iter().map(|member| (member.name, member.binary_version)).collect()
+            }
         };
-        if let Some(oldest) = stores.min(members).map(next).filter(|oldest| Some(*oldest) > self.release()) {
-            leader_state.store.write_system(SystemBatch::default().put(KEY, oldest.to_string())).await?;
-            tracing::info!(release = %oldest, "raised the cluster release");
+        let mut processes = Vec::new();
+        for (name, version) in members {
+            // A member introduces itself before its record changes.
+            let introduced =
+                self.introductions.lock().get(&name).and_then(|other| Release::parse(&other.version));
+            if let Some(release) = Release::parse(&version).into_iter().chain(introduced).min() {
+                processes.push((format!("placement driver {}", strip_scheme(&name)), release));
+            }
+        }
+        let view = leader_state.cluster.view();
+        for store in view.stores.iter().filter(|store| !store.is_tombstone()) {
+            let name = format!("store {} at {}", store.meta.id, store.meta.address);
+            processes.push((name, Release::from_store_version(&store.meta.version)));
+        }
+        processes
+    }
+
+    fn upgrade_state(&self, leader_state: &LeaderState) -> UpgradeState {
+        let enabled = self.release().unwrap_or(Release::OLDEST_COMPATIBLE);
+        UpgradeState { enabled, processes: self.process_releases(leader_state) }
+    }
+
+    /// Gives a release to a new cluster, or to one that had incompatible or foreign processes. The caller must hold
+    /// `release_lock`.
+    pub(super) async fn initialize_release(&self, leader_state: &LeaderState) -> Result<()> {
+        let recorded = self.release();
+        if recorded >= Some(Release::OLDEST_COMPATIBLE)
+            || leader_state.cluster.view().stores.iter().next().is_none()
+        {
+            return Ok(());
+        }
+        // A founder that does not describe itself as new has been admitted, so the records are read afterwards.
+        let founders = self.founding_peers.lock().clone();
+        let probes = join_all(founders.iter().map(|address| join::describe(address))).await;
+        let mut releases: Vec<Release> = Vec::new();
+        for probe in probes {
+            if let Ok(NodeDescription::New { version, .. }) = probe {
+                releases.extend(Release::parse(&version));
+            }
+        }
+        let _nodes_guard = leader_state.nodes_lock.lock().await;
+        releases.extend(self.process_releases(leader_state).into_iter().map(|(_, release)| release));
+        let release = match releases.into_iter().min() {
+            None => return Ok(()),
+            Some(Release::FOREIGN) => Release::FOREIGN,
+            Some(oldest) if recorded.is_none() => oldest.series().max(Release::OLDEST_COMPATIBLE),
+            Some(_) => Release::OLDEST_COMPATIBLE,
+        };
+        self.raise_release(leader_state, release).await
+    }
+
+    /// Raises the cluster release to `target`, unless a member or store is older. Returns the resulting state.
+    async fn finalize_upgrade(&self, leader_state: &LeaderState, target: Release) -> Result<UpgradeState> {
+        let _release_guard = leader_state.release_lock.lock().await;
+        let _nodes_guard = leader_state.nodes_lock.lock().await;
+        if self.upgrade_state(leader_state).older_than(target).is_none() {
+            self.raise_release(leader_state, target).await?;
+        }
+        Ok(self.upgrade_state(leader_state))
+    }
+
+    async fn raise_release(&self, leader_state: &LeaderState, release: Release) -> Result<()> {
+        if Some(release) > self.release() {
+            leader_state.store.write_system(SystemBatch::default().put(KEY, release.to_string())).await?;
+            tracing::info!(%release, "raised the cluster release");
         }
         Ok(())
     }
+}
+
+/// Handles `GET` of [`UpgradeState::PATH`].
+pub(super) async fn show(
+    State(service): State<Arc<PdService>>,
+) -> std::result::Result<Json<UpgradeState>, ApiError> {
+    let leader_state = service.leader_state()?;
+    Ok(Json(service.upgrade_state(&leader_state)))
+}
+
+/// Handles `POST` of [`UpgradeState::PATH`].
+pub(super) async fn finalize(
+    State(service): State<Arc<PdService>>,
+    Json(target): Json<Release>,
+) -> std::result::Result<Json<UpgradeState>, ApiError> {
+    let leader_state = service.leader_state()?;
+    // The locks must be held until the write has ended, even if the caller disconnects.
+    let task = tokio::spawn(async move { service.finalize_upgrade(&leader_state, target.series()).await });
+    Ok(Json(task.await.map_err(|error| ApiError::Internal(error.to_string()))??))
 }

@@ -204,7 +204,7 @@ impl PdService {
             member_id: self.member_id(),
             peer_urls: vec![rutile_net::url(&self.members.local().peer_url)],
             client_urls: vec![self.config.client_url()],
-            binary_version: format!("v{}", env!("CARGO_PKG_VERSION")),
+            binary_version: format!("v{}", Release::current()),
             deploy_path: self.config.data_dir.display().to_string(),
             ..Default::default()
         }
@@ -401,7 +401,7 @@ impl PdService {
         }
         let result =
             self.metrics.time_write(leader_state.cluster.put_store(store, self.clock.now_ms())).await?;
-        self.raise_release(&leader_state).await?;
+        self.initialize_release(&leader_state).await?;
         Ok(PutStoreResponse {
             header: result.map_or_else(|error| self.register_error_header(error), |()| self.ok_header()),
         })
@@ -441,8 +441,8 @@ impl PdService {
             return Ok(StoreHeartbeatResponse { header });
         };
         if let Ok(_release_guard) = leader_state.release_lock.try_lock() {
-            // Members may have been upgraded or replaced.
-            self.raise_release(&leader_state).await?;
+            // The last foreign store may have been removed.
+            self.initialize_release(&leader_state).await?;
         }
         let store_id = stats.store_id();
         let tombstone =

@@ -3,6 +3,7 @@
 mod operate;
 
 use std::path::PathBuf;
+use std::sync::LazyLock;
 
 use clap::{Args, CommandFactory, Parser, Subcommand};
 use rutile_base::units::ByteSize;
@@ -10,12 +11,18 @@ use rutile_catalog::model::NameCase;
 use rutile_import::args::ImportArgs;
 use rutile_import::migrate::args::MigrateCommand;
 use rutile_proto::ids::{RegionId, StoreId};
+use rutile_proto::release::Release;
 
 pub use self::operate::*;
 
+fn version() -> &'static str {
+    static VERSION: LazyLock<String> = LazyLock::new(|| Release::current().to_string());
+    VERSION.as_str()
+}
+
 /// A MySQL-compatible distributed SQL database. Runs the playground if no command is given.
 #[derive(Debug, Parser)]
-#[command(name = "rutile", version, args_conflicts_with_subcommands = true)]
+#[command(name = "rutile", version = version(), args_conflicts_with_subcommands = true)]
 pub struct Cli {
     /// Command to run. Defaults to the playground.
     #[command(subcommand)]
@@ -360,6 +367,12 @@ pub enum CtlCommand {
         #[arg(long, value_name = "ID")]
         store: Option<StoreId>,
     },
+    /// Show or finalize an upgrade.
+    Upgrade {
+        /// Upgrade command.
+        #[command(subcommand)]
+        command: UpgradeCommand,
+    },
     /// Get a new timestamp.
     Tso,
     /// Show or change the placement driver configuration.
@@ -368,6 +381,15 @@ pub enum CtlCommand {
         #[command(subcommand)]
         command: Option<ConfigCommand>,
     },
+}
+
+/// Subcommands of `rutile ctl upgrade`.
+#[derive(Debug, Clone, Subcommand)]
+pub enum UpgradeCommand {
+    /// Show the release of each process, and the one whose formats the cluster uses.
+    Status,
+    /// Enable the formats of the release that all processes run. Older releases are refused from then on.
+    Finalize,
 }
 
 /// Subcommands of `rutile ctl node`.

@@ -6,6 +6,7 @@ mod gc;
 pub(crate) mod keys;
 mod nodes;
 mod show;
+mod upgrade;
 
 use std::collections::HashMap;
 use std::time::{Duration, Instant};
@@ -98,6 +99,7 @@ async fn run_on_leader(args: &CtlArgs) -> Result<()> {
                 rutile_client::Client::connect(&args.cluster.pd).await.map_err(|_| Error::NoPdLeader)?;
             damage::verify(&client, *store).await
         }
+        CtlCommand::Upgrade { command } => upgrade::run(&args.cluster.pd, command).await,
         CtlCommand::Tso => pd.tso().await,
         CtlCommand::Config { command } => pd.config(command.as_ref()).await,
     }

@@ -32,7 +32,7 @@ use crate::local_transport::LocalTransport;
 use crate::playground::{self, SqlServer, join_host_port, root_password_notice, store_error};
 use crate::ports::{self, Port};
 use crate::waiting::{self, WaitReporter};
-use crate::{encrypt, logging, runtime, security};
+use crate::{encrypt, logging, release, runtime, security};
 use rutile_base::signals::{StopMode, StopSignals};
 
 /// Runs `rutile start`.
@@ -101,6 +101,7 @@ impl Node {
             return Ok(None);
         };
         let pd = pd?;
+        release::follow_member(&config.data_dir, &pd.service());
         let service = Arc::downgrade(&pd.service());
         rutile_net::relay::enable(runtime.clone(), move || {
             service.upgrade().map(|service| service.node_addresses()).unwrap_or_default()

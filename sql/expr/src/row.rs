@@ -20,6 +20,7 @@
 use std::collections::HashMap;
 
 use ethnum::I256;
+use rutile_proto::release::{reads_test_format, writes_test_format};
 
 use crate::array::ColumnBuilder;
 use crate::error::{Error, Result};
@@ -27,6 +28,8 @@ use crate::types::field_type::Family;
 use crate::types::{Datum, Decimal, Duration, FieldType, Time};
 
 const VERSION: u8 = 1;
+/// The version that the test build gives to the rows of an imitated later release.
+const TEST_VERSION: u8 = 0xFF;
 const FLAG_LARGE: u8 = 1;
 const HEADER_SIZE_BYTES: usize = 6;
 
@@ -51,7 +54,8 @@ pub fn encode(columns: &[(i64, &Datum)], out: &mut Vec<u8>) {
     let large = max_id > 0xFF || values.len() > 0xFFFF;
     let (id_bytes, end_bytes) = if large { (4, 4) } else { (1, 2) };
     out.reserve(HEADER_SIZE_BYTES + columns.len() * id_bytes + ends.len() * end_bytes + values.len());
-    out.extend_from_slice(&[VERSION, if large { FLAG_LARGE } else { 0 }]);
+    let version = if writes_test_format() { TEST_VERSION } else { VERSION };
+    out.extend_from_slice(&[version, if large { FLAG_LARGE } else { 0 }]);
     out.extend_from_slice(&(present.len() as u16).to_le_bytes());
     out.extend_from_slice(&(nulls.len() as u16).to_le_bytes());
     for id in present.iter().map(|(id, _)| *id).chain(nulls) {
@@ -99,6 +103,11 @@ fn encode_value(value: &Datum, out: &mut Vec<u8>) {
         Datum::Time(v) => out.extend_from_slice(&v.0.to_le_bytes()),
         Datum::Duration(v) => out.extend_from_slice(&v.0.to_le_bytes()),
     }
+}
+
+#[inline]
+fn is_known(version: u8) -> bool {
+    version == VERSION || (version == TEST_VERSION && reads_test_format())
 }
 
 fn corrupt(reason: &str) -> Error {
@@ -193,7 +202,7 @@ impl<'a> RowView<'a> {
     ///
     /// Returns `Corrupt` if the version is unknown or the row is truncated.
     pub fn new(row: &'a [u8]) -> Result<RowView<'a>> {
-        if row.len() < HEADER_SIZE_BYTES || row[0] != VERSION {
+        if row.len() < HEADER_SIZE_BYTES || !is_known(row[0]) {
             return Err(corrupt("header"));
         }
         let large = row[1] & FLAG_LARGE != 0;
@@ -331,4 +340,18 @@ pub(crate) fn push_bytes(builder: &mut ColumnBuilder, bytes: &[u8], field_type: 
         }
     }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn row_of_an_imitated_later_release_is_unreadable() {
+        let mut row = Vec::new();
+        encode(&[(1, &Datum::Int(7))], &mut row);
+        assert!(RowView::new(&row).is_ok());
+        row[0] = TEST_VERSION;
+        assert!(RowView::new(&row).is_err());
+    }
 }

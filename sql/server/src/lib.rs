@@ -139,6 +139,7 @@ impl Server {
             clock.synchronize().await.map_err(without_time)?;
             rutile_catalog::foreign_data::check(&client).await.map_err(|e| StartError(e.to_string()))?;
             let refused = |e: rutile_error::Error| StartError(e.to_string());
+            rutile_catalog::service::upgrade::refresh(&client).await.map_err(refused)?;
             rutile_catalog::service::release::check_servers_stopped(&client).await.map_err(refused)?;
             let name_case = name_case(&client, config.lower_case_table_names).await?;
             let entered = timeline::enter(&client).await;
@@ -314,12 +315,15 @@ impl Server {
     }
 }
 
-/// Polls the cluster version, so that new features are enabled once the last node has been upgraded.
+/// Polls the cluster version, so that new features are enabled once an upgrade has been finalized.
 async fn poll_cluster_version(client: Client) {
     loop {
         tokio::time::sleep(Duration::from_secs(10)).await;
         if let Err(error) = client.refresh_release().await {
             tracing::debug!(%error, "failed to refresh the cluster version");
+        }
+        if let Err(error) = rutile_catalog::service::upgrade::refresh(&client).await {
+            tracing::debug!(%error, "failed to read the enabled release");
         }
     }
 }

@@ -4,6 +4,7 @@
 //!
 //! ```text
 //! m/v                       schema version, decimal, in a JSON string; every change writes it, which serializes them
+//! m/V                       the enabled release as JSON; see `service::upgrade`
 //! m/n                       last allocated database or table ID, decimal
 //! m/L                       `lower_case_table_names`, decimal; see `name_case`
 //! m/d database_id           DatabaseInfo as JSON

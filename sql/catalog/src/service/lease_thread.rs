@@ -15,7 +15,7 @@ use rutile_error::{Error, Result};
 use serde::{Deserialize, Serialize};
 use tokio::sync::{Notify, oneshot};
 
-use super::{Catalog, spawn_thread};
+use super::{Catalog, spawn_thread, upgrade};
 use crate::meta::{self, prepared};
 use crate::metadata_lock::{Audience, ClusterView};
 use crate::peers::PeerRequest;
@@ -90,6 +90,10 @@ impl Catalog {
 
     /// Writes the registry entry if it has changed or the lease is due for renewal.
     async fn announce(self: &Arc<Self>, client: &Client) -> Result<()> {
+        if !self.membership.has_lease() {
+            // A refused server must write no entry, for which the others would wait.
+            upgrade::refresh(client).await?;
+        }
         let has_committed = self.has_committed.swap(false, Ordering::Relaxed);
         let locks = self.metadata_locks.published();
         let in_use = self.schema_users.in_use(&self.snapshot());
@@ -100,6 +104,7 @@ impl Catalog {
             return Ok(());
         };
         if renewal.expired {
+            upgrade::admit(client).await?;
             self.reload(client).await?;
             self.follow(client).await?;
         }

@@ -15,6 +15,7 @@ mod load;
 pub mod release;
 pub(crate) mod servers;
 pub mod tasks;
+pub mod upgrade;
 pub(crate) mod write;
 
 use std::collections::BTreeSet;

@@ -1,4 +1,5 @@
-//! ADMIN CANCEL, PAUSE, RESUME and ALTER DDL JOBS; ADMIN CHECK TABLE and INDEX; BACKUP, RESTORE and EXPORT; KILL.
+//! ADMIN CANCEL, PAUSE, RESUME and ALTER DDL JOBS; ADMIN CHECK TABLE and INDEX; ADMIN SHOW and FINALIZE UPGRADE;
+//! BACKUP, RESTORE and EXPORT; KILL.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -12,6 +13,7 @@ use crate::runner::Frame;
 use crate::show::{self, ShowResult};
 use rutile_catalog::meta::task::BackgroundTask;
 use rutile_catalog::model::TableKind;
+use rutile_catalog::service::upgrade;
 use rutile_ddl::job::control;
 use rutile_error::{Error, Result};
 use rutile_executor::context::{Output, StatementContext};
@@ -51,6 +53,23 @@ pub(crate) async fn execute_admin(
             .save(&caller.frame.client)
             .await?;
             Ok(QueryResult::Ok(caller.ok()))
+        }
+        Admin::Upgrade { finalize } => {
+            let client = caller.frame.instance().client.clone();
+            let state = match *finalize {
+                true => Box::pin(upgrade::finalize(&client)).await?,
+                false => Box::pin(upgrade::status(&client)).await?,
+            };
+            let columns = [
+                ("PROCESS", FieldType::varchar(512, Collation::DEFAULT)),
+                ("RUNS", FieldType::varchar(64, Collation::DEFAULT)),
+                ("ENABLED", FieldType::varchar(64, Collation::DEFAULT)),
+            ];
+            let mut rows = Vec::new();
+            for (name, release) in state.processes {
+                rows.push(vec![string(name), string(release.to_string()), string(state.enabled.to_string())]);
+            }
+            Ok(caller.output_to_result(ShowResult::new(columns, rows).output()?, Arc::clone(ctx)))
         }
         Admin::Check { tables, index } => {
             for name in tables {

@@ -243,9 +243,13 @@ impl PrivilegeChecker<'_> {
             }),
             Statement::SplitTable(split) => self.table(P::ALTER, &split.scope.table),
             Statement::Admin(Admin::Check { tables, .. }) => self.tables(P::SELECT, tables),
-            Statement::Admin(Admin::Import { .. }) => self.access.check_global(&[Global::PROCESS]),
+            Statement::Admin(Admin::Import { .. } | Admin::Upgrade { finalize: false }) => {
+                self.access.check_global(&[Global::PROCESS])
+            }
             Statement::Backup(backup) => self.backup(backup),
-            Statement::Admin(Admin::Jobs { .. }) => self.access.check_global(&[Global::SUPER]),
+            Statement::Admin(Admin::Jobs { .. } | Admin::Upgrade { finalize: true }) => {
+                self.access.check_global(&[Global::SUPER])
+            }
             Statement::Binlog(binlog) => self.access.check_global(match **binlog {
                 BinlogStatement::Reset { .. } => &[Global::RELOAD],
                 _ => &[Global::SUPER, Global::BINLOG_ADMIN],

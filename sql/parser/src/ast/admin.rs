@@ -345,7 +345,7 @@ pub enum JobAction {
     Limit(u64),
 }
 
-/// `ADMIN …` statements other than `ADMIN SHOW`.
+/// `ADMIN …` statements, other than those on the replication job and `ADMIN SHOW DDL JOBS`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Admin {
     /// `CANCEL | PAUSE | RESUME DDL JOBS id, …`, `ALTER DDL JOBS id, … MAX_ROWS_PER_SECOND = n`
@@ -354,6 +354,8 @@ pub enum Admin {
     Check { tables: Vec<ObjectName>, index: Option<Ident> },
     /// `NOTE IMPORT id subject done OF total [end]`: a client reports the progress of an import.
     Import { id: u64, subject: String, done: u64, total: u64, end: Option<String> },
+    /// `SHOW UPGRADE`, `FINALIZE UPGRADE`
+    Upgrade { finalize: bool },
 }
 
 /// `'user'@'host'`; without a host, `%`.

@@ -181,7 +181,7 @@ async fn cluster_release_follows_oldest_store_and_never_decreases() -> Result<()
         Some(metapb::Region { id: 3, region_epoch: Some(Default::default()), peers, ..Default::default() });
     let (tikv, old) = ("8.5.3", Release(0, 4, 0).store_version());
     pd.bootstrap(BootstrapRequest { header: header(), store: store(1, tikv), region }).await?;
-    let (new, reached) = (Release::current().store_version(), Release::current().series().to_string());
+    let (new, reached) = (Release::current().store_version(), Release::OLDEST_COMPATIBLE.to_string());
     for (id, version, is_accepted, release) in [
         (2, &*new, true, "0.0.0"),
         (2, &old, false, "0.0.0"),

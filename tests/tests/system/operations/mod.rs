@@ -1,6 +1,7 @@
 //! End-to-end tests of operational tasks: backup, upgrade, security, migration and the console.
 
 mod backup;
+mod bank;
 mod binlog;
 mod console;
 mod containers;

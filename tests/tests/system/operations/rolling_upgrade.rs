@@ -1,73 +1,204 @@
-//! A rolling upgrade under load, from the executable of a release since 0.5 that `RUTILE_PREVIOUS_BIN` names.
+//! Rolling upgrades under load, the way back, and the step that ends it.
+//!
+//! The test build imitates a later release if `RUTILE_TEST_RELEASE` names one. Once that is enabled, it writes rows that it
+//! cannot read without the variable. The ignored test starts from the executable that `RUTILE_PREVIOUS_BIN` names instead.
 
+use std::collections::BTreeSet;
 use std::path::PathBuf;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use anyhow::{Context, Result, ensure};
+use nix::sys::signal::Signal;
+use rutile_client::{KeyRange, ScanOptions};
+use rutile_proto::release::Release;
+use rutile_tests::cluster::Cluster;
+use rutile_tests::process::{Playground, ServerProcess, binary};
 use rutile_tests::wait::wait_until;
 
-use super::machines::{TlsCluster, numbers, sql};
+use super::bank::{self, Client, wait_for_progress};
+use super::machines::{Shell, TlsCluster, expect_contains, expect_failure, sql};
 
-const ACCOUNTS: u32 = 200;
-const BALANCE: u32 = 1000;
+const VARIABLE: &str = "RUTILE_TEST_RELEASE";
+/// The first byte of a row in this release, and in the imitated one.
+const OWN_FORMAT: u8 = 1;
+const LATER_FORMAT: u8 = 0xFF;
 
-/// The progress of the client of one SQL server.
-#[derive(Default)]
-struct Client {
-    acknowledged: AtomicU64,
-    /// Whether the client's server is being restarted, so that errors are expected.
-    is_disconnected: AtomicBool,
+fn later() -> Release {
+    let Release(major, minor, _) = Release::current();
+    Release(major, minor + 1, 0)
 }
 
-/// Transfers money until `stop` is set. Returns the ids of the acknowledged transfers, and the unexpected errors.
-fn transfer(port: u16, first_id: u32, client: &Client, stop: &AtomicBool) -> (Vec<u32>, Vec<String>) {
-    let (mut acknowledged, mut errors) = (Vec::new(), Vec::new());
-    for id in (first_id..).take_while(|_| !stop.load(Ordering::SeqCst)) {
-        // Locking the lower account first avoids deadlocks.
-        let (from, to) = (id % (ACCOUNTS / 2) + 1, ACCOUNTS - id % 7);
-        let was_disconnected = client.is_disconnected.load(Ordering::SeqCst);
-        let statements = format!(
-            "USE bank; BEGIN; UPDATE account SET balance = balance - 1 WHERE id = {from};
-             UPDATE account SET balance = balance + 1 WHERE id = {to};
-             INSERT INTO transfer VALUES ({id}, {from}, {to}, REPEAT('x', 1000)); COMMIT;
-             SELECT SUM(balance) FROM account"
-        );
-        match sql(port, &statements) {
-            Ok(total) if total == (ACCOUNTS * BALANCE).to_string() => {
-                acknowledged.push(id);
-                client.acknowledged.fetch_add(1, Ordering::SeqCst);
-            }
-            Ok(total) => errors.push(format!("the total is {total}")),
-            Err(_) if was_disconnected || client.is_disconnected.load(Ordering::SeqCst) => {}
-            Err(error) => errors.push(format!("{error:#}")),
-        }
+fn set_release(process: &mut ServerProcess, release: Release) {
+    process.environment.retain(|(name, _)| name != VARIABLE);
+    process.environment.push((VARIABLE.to_owned(), release.to_string()));
+}
+
+/// Returns whether the executable can imitate a release. Only that of the test build must.
+fn can_imitate(shell: &Shell) -> Result<bool> {
+    let version = shell.run(&format!("{VARIABLE}={} '{}' --version", later(), binary()?.display()))?;
+    let can = version.ends_with(&later().to_string());
+    ensure!(can || !binary()?.ends_with("test/release/rutile"), "the test build reports {version}");
+    Ok(can)
+}
+
+/// Restarts a node with a release, unless it has that already, and waits until all clients make progress.
+fn switch(node: &mut ServerProcess, release: Release, clients: &[Client]) -> Result<()> {
+    if node.is_running() && node.environment.contains(&(VARIABLE.to_owned(), release.to_string())) {
+        return Ok(());
     }
-    (acknowledged, errors)
+    clients.iter().for_each(|client| client.set_disconnected(true));
+    if node.is_running() {
+        node.stop_with(Signal::SIGINT)?;
+    }
+    set_release(node, release);
+    node.spawn()?;
+    wait_for_progress(clients).with_context(|| format!("{} with {release}: {}", node.name, node.log()))?;
+    clients.iter().for_each(|client| client.set_disconnected(false));
+    Ok(())
 }
 
-/// Waits until every client has committed a few more transfers.
-fn wait_for_progress(clients: &[Client]) -> Result<()> {
-    clients.iter().try_for_each(|client| {
-        let before = client.acknowledged.load(Ordering::SeqCst);
-        wait_until("a client commits", || Ok(client.acknowledged.load(Ordering::SeqCst) >= before + 5))
+fn kill(node: &ServerProcess, clients: &[Client]) {
+    clients.iter().for_each(|client| client.set_disconnected(true));
+    node.kill();
+}
+
+/// Returns the first bytes of the stored rows.
+fn row_formats(cluster: &Cluster) -> Result<BTreeSet<u8>> {
+    tokio::runtime::Runtime::new()?.block_on(async {
+        let client = rutile_client::Client::connect(&cluster.pd_endpoints()).await?;
+        let snapshot = client.snapshot(client.timestamp().await?);
+        let pairs = snapshot.scan(KeyRange::prefix(b"t"), ScanOptions::default()).collect().await?;
+        let rows = pairs.iter().filter(|pair| pair.key.get(9..11) == Some(&b"_r"[..]));
+        anyhow::Ok(rows.map(|pair| pair.value[0]).collect::<BTreeSet<u8>>())
     })
 }
 
+/// Starts a process, and checks that it exits with status 1 because its release is too old.
+fn expect_outdated(process: &ServerProcess) -> Result<()> {
+    let before = process.log().len();
+    process.spawn()?;
+    wait_until("the process exits", || Ok(process.unexpected_exit().is_some()))?;
+    expect_contains(&process.unexpected_exit().unwrap_or_default(), "exit status: 1")?;
+    process.kill();
+    let printed = process.log().split_off(before);
+    let line = printed.lines().last().unwrap_or_default();
+    ensure!(line.starts_with("rutile: "), "{printed}");
+    expect_contains(line, &format!("start this process with {} or later", later()))
+}
+
+#[test]
+fn nodes_can_go_back_until_the_upgrade_is_finalized() -> Result<()> {
+    let (shell, own) = (Shell::new()?, Release::current());
+    if !can_imitate(&shell)? {
+        return Ok(());
+    }
+    let mut cluster = Cluster::of_nodes(3, "")?;
+    let (ports, pd): (Vec<u16>, _) =
+        (cluster.sql_addresses().iter().map(|address| address.port()).collect(), cluster.pd_endpoints());
+    // The first address creates the cluster, which still admits the older founders.
+    let mut order = [0, 1, 2];
+    order.sort_by_key(|n: &usize| pd[*n].clone());
+    let [first, second, last] = order;
+    for (n, node) in cluster.nodes.iter_mut().enumerate() {
+        set_release(node, if n == first { later() } else { own });
+        node.spawn()?;
+    }
+    for port in &ports {
+        wait_until("the node serves", || sql(*port, "DO 1").map(|_| true))?;
+    }
+    wait_until("the nodes are voters and have all regions", || {
+        let is_replicated = cluster.regions()?.iter().all(|region| region.stores.len() == 3);
+        Ok(is_replicated && !(cluster.ctl(&["regions"])? + &cluster.ctl(&["nodes"])?).contains("learner"))
+    })?;
+    let port = ports[first];
+    bank::create(port)?;
+    let doctor = || shell.run(&format!("rutile doctor --pd {} || true", pd.join(",")));
+
+    bank::under_load(&ports, |clients| {
+        switch(&mut cluster.nodes[second], later(), clients)?;
+        expect_failure(sql(port, "ADMIN FINALIZE UPGRADE"), "SQL server at")?;
+        kill(&cluster.nodes[last], clients);
+        wait_until("the node that is down prevents the step", || {
+            let refusal = cluster.ctl(&["upgrade", "finalize"]).err().map(|error| error.to_string());
+            let refusal = refusal.unwrap_or_default();
+            expect_contains(&refusal, &format!("placement driver {} ({own})", pd[last]))?;
+            expect_contains(&refusal, "store ").map(|()| true)
+        })?;
+        switch(&mut cluster.nodes[last], later(), clients)?;
+        wait_until("doctor reminds of the step", || Ok(doctor()?.contains("rutile ctl upgrade finalize")))?;
+        sql(port, "ALTER TABLE bank.transfer ADD INDEX (payer, payee)")?;
+        ensure!(row_formats(&cluster)? == BTreeSet::from([OWN_FORMAT]));
+
+        for release in [own, later()] {
+            for n in order {
+                switch(&mut cluster.nodes[n], release, clients)?;
+            }
+            let status = cluster.ctl(&["upgrade", "status"])?;
+            expect_contains(&status, &format!("Release {} is enabled", own.series()))?;
+        }
+
+        sql(port, "CREATE USER visitor")?;
+        for (statement, privilege) in [("ADMIN SHOW UPGRADE", "PROCESS"), ("ADMIN FINALIZE UPGRADE", "SUPER")]
+        {
+            let command = format!("mysql --no-defaults -h127.0.0.1 -P{port} -uvisitor -e '{statement}'");
+            expect_failure(shell.run(&command), privilege)?;
+        }
+        // The entry of a killed SQL server counts until its lease has expired.
+        wait_until("the upgrade is finalized", || sql(port, "ADMIN FINALIZE UPGRADE").map(|_| true))?;
+        wait_for_progress(clients)?;
+        ensure!(row_formats(&cluster)?.contains(&LATER_FORMAT));
+        expect_contains(&cluster.ctl(&["upgrade", "finalize"])?, &format!("Release {} is enabled", later()))?;
+        ensure!(!doctor()?.contains("rutile ctl upgrade finalize"));
+
+        let dir = cluster.dir().join(&cluster.nodes[last].name);
+        wait_until("the directory has its stamp", || Ok(dir.join("RELEASE").exists()))?;
+        let node = &mut cluster.nodes[last];
+        kill(node, clients);
+        set_release(node, own);
+        let files = || shell.run(&format!("find '{}' -printf '%p %s %T@\\n' | sort", dir.display()));
+        let before = files()?;
+        expect_outdated(node)?;
+        ensure!(files()? == before, "the refused release has changed the directory");
+        // A node that was down during the step has no stamp, and is refused by the others.
+        std::fs::remove_file(dir.join("RELEASE"))?;
+        expect_outdated(node)?;
+        switch(node, later(), clients)
+    })?;
+
+    let line = format!("sql --addr 127.0.0.1:0 --status-addr 127.0.0.1:0 --pd {}", pd.join(","));
+    let args = line.split_whitespace().map(str::to_owned).collect();
+    expect_outdated(&ServerProcess::new(shell.dir(), "sql", ([127, 0, 0, 1], 0).into(), args))
+}
+
+#[test]
+fn without_an_upgrade_there_is_nothing_to_finalize() -> Result<()> {
+    let db = Playground::start()?;
+    let rows = sql(db.ports.sql, "ADMIN FINALIZE UPGRADE")?;
+    let releases = format!("\t{}\t{}", Release::current(), Release::current().series());
+    ensure!(rows.lines().count() == 3 && rows.lines().all(|row| row.ends_with(&releases)), "{rows}");
+    ensure!(sql(db.ports.sql, "ADMIN SHOW UPGRADE")? == rows);
+    Ok(())
+}
+
 /// Replaces one process after the other, and changes the schema through old and new SQL servers in between.
-fn upgrade(cluster: &mut TlsCluster, clients: &[Client]) -> Result<()> {
+fn replace(
+    cluster: &mut TlsCluster,
+    executable: Option<&PathBuf>,
+    round: usize,
+    clients: &[Client],
+) -> Result<()> {
     let ports: Vec<u16> = cluster.sql.iter().map(|server| server.port).collect();
     for (n, client) in clients.iter().enumerate() {
         for process in [&mut cluster.pd[n], &mut cluster.kv[n], &mut cluster.sql[n]] {
-            wait_for_progress(clients).with_context(|| format!("before upgrading {}", process.name))?;
-            client.is_disconnected.store(process.port == ports[n], Ordering::SeqCst);
+            wait_for_progress(clients).with_context(|| format!("before replacing {}", process.name))?;
+            client.set_disconnected(process.port == ports[n]);
             process.stop()?;
-            process.executable = None;
+            process.executable = executable.cloned();
             process.restart()?;
         }
         wait_until("the SQL server answers", || sql(ports[n], "DO 1").map(|_| true))?;
-        client.is_disconnected.store(false, Ordering::SeqCst);
+        client.set_disconnected(false);
         for (server, port) in [("first", ports[0]), ("last", ports[2])] {
-            sql(port, &format!("ALTER TABLE bank.transfer ADD INDEX {server}{n} (payer, payee)"))?;
+            sql(port, &format!("ALTER TABLE bank.transfer ADD INDEX {server}{round}{n} (payer, payee)"))?;
         }
     }
     wait_for_progress(clients)
@@ -80,43 +211,13 @@ fn upgrade_under_load_loses_nothing() -> Result<()> {
         .map(PathBuf::from)
         .context("RUTILE_PREVIOUS_BIN is not set")?;
     let mut cluster = TlsCluster::start_release(3, Some(&old))?;
-    let port = cluster.sql[0].port;
-    sql(
-        port,
-        &format!(
-            "CREATE DATABASE bank; USE bank;
-             CREATE TABLE account (id INT PRIMARY KEY, owner VARCHAR(40), balance INT, KEY (balance));
-             CREATE TABLE transfer (id INT PRIMARY KEY, payer INT, payee INT, note TEXT);
-             INSERT INTO account SELECT id, CONCAT('owner', id), {BALANCE} FROM {}",
-            numbers(ACCOUNTS)
-        ),
-    )?;
-    let (clients, stop) = (<[Client; 3]>::default(), AtomicBool::new(false));
-    let (upgraded, outcomes) = std::thread::scope(|scope| {
-        let threads: Vec<_> = (0..3)
-            .map(|n| {
-                let (port, client, stop) = (cluster.sql[n].port, &clients[n], &stop);
-                scope.spawn(move || transfer(port, n as u32 * 1_000_000, client, stop))
-            })
-            .collect();
-        let upgraded = upgrade(&mut cluster, &clients);
-        stop.store(true, Ordering::SeqCst);
-        (upgraded, threads.into_iter().map(|thread| thread.join().unwrap()).collect::<Vec<_>>())
-    });
-    let errors: Vec<_> = outcomes.iter().flat_map(|(_, errors)| errors).take(10).collect();
-    upgraded.with_context(|| format!("client errors: {errors:#?}"))?;
-    ensure!(errors.is_empty(), "client errors: {errors:#?}");
-
-    let stored = sql(port, "SELECT id FROM bank.transfer ORDER BY id")?;
-    let stored: Vec<u32> = stored.lines().map(str::parse).collect::<Result<_, _>>()?;
-    for id in outcomes.iter().flat_map(|(acknowledged, _)| acknowledged) {
-        ensure!(stored.binary_search(id).is_ok(), "acknowledged transfer {id} is lost");
-    }
-    let wrong_balances = format!(
-        "USE bank; ADMIN CHECK TABLE account, transfer; SELECT COUNT(*) FROM account a
-         WHERE balance <> {BALANCE} + (SELECT COUNT(*) FROM transfer WHERE payee = a.id)
-                                    - (SELECT COUNT(*) FROM transfer WHERE payer = a.id)"
-    );
-    ensure!(sql(port, &wrong_balances)? == "0");
-    Ok(())
+    let ports: Vec<u16> = cluster.sql.iter().map(|server| server.port).collect();
+    bank::create(ports[0])?;
+    bank::under_load(&ports, |clients| {
+        for (round, executable) in [None, Some(&old), None].into_iter().enumerate() {
+            replace(&mut cluster, executable, round, clients)?;
+        }
+        cluster.admin("ctl upgrade finalize")?;
+        wait_for_progress(clients)
+    })
 }

@@ -30,6 +30,10 @@ impl Parser<'_> {
         if self.eat_kws(&["SHOW", "REPLICA"]) {
             return Ok(Statement::Show(Show { target: ShowTarget::ReplicaJob, filter: None }));
         }
+        let finalize = self.eat_kws(&["FINALIZE", "UPGRADE"]);
+        if finalize || self.eat_kws(&["SHOW", "UPGRADE"]) {
+            return Ok(Statement::Admin(Admin::Upgrade { finalize }));
+        }
         if self.eat_kw("SHOW") {
             self.expect_kws(&["DDL", "JOBS"])?;
             let limit = if self.is(Tok::Int) { Some(self.unsigned()?) } else { None };
