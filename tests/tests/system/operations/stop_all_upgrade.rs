@@ -7,6 +7,7 @@ use std::path::PathBuf;
 use anyhow::{Context, Result, ensure};
 use axum::routing::get;
 use axum::{Json, Router};
+use nix::sys::signal::Signal;
 use rutile_client::{Client, Timestamp, TxnOptions};
 use rutile_net::{AccessPolicy, Vitals};
 use rutile_proto::pdpb::pd_client::PdClient;
@@ -23,10 +24,12 @@ use serde_json::json;
 use tokio::task::{JoinHandle, block_in_place};
 use tonic::{Request, Response, Status, Streaming};
 
-use super::machines::{Shell, TlsCluster, expect_contains, sql};
+use super::bank;
+use super::machines::{BackgroundCommand, MySql, Shell, TlsCluster, expect_contains, numbers, sql};
 
 const OLD: Release = Release(0, 4, 0);
 const REFUSAL: &str = "runs a release before 0.5.0";
+const LEDGER_ROWS: u32 = 50_000;
 
 /// Starts a process, and checks that it exits with status 1 and a last line that explains the refusal.
 fn expect_refusal(process: &ServerProcess) -> Result<()> {
@@ -205,32 +208,84 @@ fn old_executable() -> Result<PathBuf> {
     std::env::var_os("RUTILE_OLD_BIN").map(PathBuf::from).context("RUTILE_OLD_BIN is not set")
 }
 
-/// Writes a row, and prepares a transaction that writes another.
+/// Writes a row, and prepares two transactions that write others.
 fn write_before_upgrade(port: u16) -> Result<()> {
     wait_until("the cluster serves", || sql(port, "DO 1").map(|_| true))?;
     let statements = "USE test; CREATE TABLE t (id INT PRIMARY KEY); INSERT INTO t VALUES (1);
         XA START 'x'; INSERT INTO t VALUES (2); XA END 'x'; XA PREPARE 'x'";
-    sql(port, statements).map(drop)
+    sql(port, statements)?;
+    sql(port, "XA START 'z'; INSERT INTO test.t VALUES (16); XA END 'z'; XA PREPARE 'z'").map(drop)
 }
 
 fn check_after_upgrade(port: u16) -> Result<()> {
     wait_until("the cluster serves", || sql(port, "DO 1").map(|_| true))?;
+    ensure!(sql(port, "XA RECOVER")?.lines().count() == 2);
+    ensure!(sql(port, "TABLE test.t")? == "1");
     let statements =
-        "USE test; XA COMMIT 'x'; XA START 'y'; INSERT INTO t VALUES (4); XA END 'y'; XA PREPARE 'y';
+        "USE test; XA COMMIT 'x'; XA ROLLBACK 'z'; XA START 'y'; INSERT INTO t VALUES (4); XA END 'y'; XA PREPARE 'y';
         XA COMMIT 'y'; ALTER TABLE t ADD COLUMN v INT; SELECT SUM(id) FROM t";
     ensure!(sql(port, statements)? == "7");
     Ok(())
 }
 
+/// Returns the ID of the job that adds an index to `bank.ledger`, if it meets a condition.
+fn ledger_job(port: u16, condition: &str) -> Result<Option<String>> {
+    let filter = format!("TABLE_NAME = 'ledger' AND JOB_TYPE = 'add index' AND {condition}");
+    let row = sql(port, &format!("ADMIN SHOW DDL JOBS WHERE {filter}"))?;
+    Ok(row.split_once('\t').map(|(id, _)| id.to_owned()))
+}
+
+/// Starts that job with a low rate limit, and waits until it has indexed some rows. Returns its ID and its client.
+fn start_slow_job(shell: &Shell, port: u16) -> Result<(String, BackgroundCommand)> {
+    let spawn = |statements: &str| {
+        shell.spawn(&format!("mysql --no-defaults -h127.0.0.1 -P{port} -uroot -e '{statements}' &>/dev/null"))
+    };
+    // The job waits for this transaction, so that it gets its limit before the backfill.
+    let _holder = spawn("BEGIN; SELECT 1 FROM bank.ledger LIMIT 1; DO SLEEP(600)")?;
+    let holder = || sql(port, "SELECT id FROM information_schema.processlist WHERE info = 'DO SLEEP(600)'");
+    wait_until("the transaction is open", || Ok(!holder()?.is_empty()))?;
+    let client = spawn("ALTER TABLE bank.ledger ADD INDEX by_amount (amount)")?;
+    wait_until("the job exists", || Ok(ledger_job(port, "TRUE")?.is_some()))?;
+    let id = ledger_job(port, "TRUE")?.context("the job is gone")?;
+    sql(port, &format!("ADMIN ALTER DDL JOBS {id} MAX_ROWS_PER_SECOND = 200; KILL {}", holder()?))?;
+    wait_until("the backfill has begun", || Ok(ledger_job(port, "ROW_COUNT > 0")?.is_some()))?;
+    Ok((id, client))
+}
+
+/// Waits until a MySQL replica has applied the whole binary log, and compares its tables with the source's.
+fn check_replica(port: u16, replica: u16) -> Result<()> {
+    let errors = "SELECT last_error_message FROM performance_schema.replication_applier_status_by_worker
+        WHERE last_error_number <> 0";
+    let executed = sql(port, "SELECT @@gtid_executed")?;
+    wait_until("the replica catches up or stops", || {
+        let is_done = sql(replica, &format!("SELECT GTID_SUBSET('{executed}', @@gtid_executed)"))? == "1";
+        Ok(is_done || !sql(replica, errors)?.is_empty())
+    })?;
+    let errors = sql(replica, errors)?;
+    ensure!(errors.is_empty(), "{errors}");
+    for query in [
+        "SELECT * FROM test.t ORDER BY id",
+        "SELECT * FROM bank.account ORDER BY id",
+        "SELECT id, payer, payee FROM bank.transfer ORDER BY id",
+        "SELECT COUNT(*), SUM(id * amount) FROM bank.ledger FORCE INDEX (by_amount) WHERE amount >= 0",
+    ] {
+        ensure!(sql(port, query)? == sql(replica, query)?, "the replica differs: {query}");
+    }
+    Ok(())
+}
+
+/// Kills three nodes under load, with prepared XA transactions, a running schema job and a replica of the binary log.
 #[test]
 #[ignore = "needs RUTILE_OLD_BIN"]
 fn nodes_are_upgraded_only_after_all_have_stopped() -> Result<()> {
-    let (old, mut cluster) = (old_executable()?, Cluster::of_nodes(3, "")?);
-    let port = cluster.sql_addresses()[1].port();
+    let (old, mut cluster, shell) = (old_executable()?, Cluster::of_nodes(3, "")?, Shell::new()?);
+    let ports: Vec<u16> = cluster.sql_addresses().iter().map(|address| address.port()).collect();
+    let port = ports[1];
     for node in &mut cluster.nodes {
         node.executable = Some(old.clone());
         node.spawn()?;
     }
+    wait_until("the binary log is on", || sql(port, "SET GLOBAL rutile_binlog = ON").map(|_| true))?;
     write_before_upgrade(port)?;
     wait_until("the nodes are voters and have all regions", || {
         let is_replicated = cluster.regions()?.iter().all(|region| region.stores.len() == 3);
@@ -245,19 +300,57 @@ fn nodes_are_upgraded_only_after_all_have_stopped() -> Result<()> {
     cluster.nodes[1].spawn()?;
     wait_until("the node serves", || sql(port, "TABLE test.t").map(|_| true))?;
 
-    // A majority is enough, although the third node is still recorded with the old release.
-    cluster.nodes.iter().for_each(ServerProcess::kill);
-    for node in cluster.nodes[1..].iter_mut().rev() {
-        node.executable = None;
-        node.spawn()?;
-    }
-    check_after_upgrade(port)?;
-    expect_refusal(&cluster.nodes[0])?;
-    cluster.nodes[0].executable = None;
-    cluster.nodes[0].spawn()?;
+    let mysql = MySql::start(&shell, "--gtid-mode=ON --enforce-gtid-consistency=ON")?;
+    let follow = format!(
+        "CREATE DATABASE test; CHANGE REPLICATION SOURCE TO SOURCE_HOST = '127.0.0.1', SOURCE_PORT = {port},
+           SOURCE_USER = 'root', SOURCE_AUTO_POSITION = 1, GET_SOURCE_PUBLIC_KEY = 1; START REPLICA"
+    );
+    sql(mysql.port, &follow)?;
+    bank::create(port)?;
+    let ledger = "USE bank; CREATE TABLE ledger (id INT PRIMARY KEY, amount INT)";
+    sql(port, &format!("{ledger}; INSERT INTO ledger SELECT id, id % 97 FROM {}", numbers(LEDGER_ROWS)))?;
+    bank::under_load(&ports, |clients| {
+        wait_until("the replica follows", || {
+            Ok(sql(mysql.port, "SELECT COUNT(*) FROM bank.transfer")? != "0")
+        })?;
+        let (job, _client) = start_slow_job(&shell, port)?;
+        bank::wait_for_progress(clients)?;
+        ensure!(ledger_job(port, "STATE = 'running'")?.is_some(), "the job has ended too early");
+        clients.iter().for_each(|client| client.set_disconnected(true));
+        cluster.nodes.iter().try_for_each(|node| node.signal(Signal::SIGKILL))?;
+        cluster.nodes.iter().for_each(ServerProcess::kill);
+
+        // A majority is enough, although the third node is still recorded with the old release.
+        for node in cluster.nodes[1..].iter_mut().rev() {
+            node.executable = None;
+            node.spawn()?;
+        }
+        check_after_upgrade(port)?;
+        if ledger_job(port, "STATE <> 'synced'")?.is_some() {
+            sql(port, &format!("ADMIN ALTER DDL JOBS {job} MAX_ROWS_PER_SECOND = 0"))?;
+        }
+        wait_until("the job finishes", || Ok(ledger_job(port, "STATE = 'synced'")?.is_some()))?;
+        expect_refusal(&cluster.nodes[0])?;
+        cluster.nodes[0].executable = None;
+        cluster.nodes[0].spawn()?;
+        bank::wait_for_progress(clients)
+    })?;
+    sql(port, "ADMIN CHECK TABLE bank.ledger, test.t")?;
+    expect_contains(
+        &cluster.ctl(&["upgrade", "status"])?,
+        &format!("Release {} is enabled", Release::OLDEST_COMPATIBLE),
+    )?;
+
+    // The replica continues where the old release left it, and then replays the log from its start.
+    sql(mysql.port, "STOP REPLICA; START REPLICA")?;
+    check_replica(port, mysql.port)?;
+    let reset =
+        "STOP REPLICA; DROP DATABASE bank; DROP TABLE test.t; RESET BINARY LOGS AND GTIDS; RESET REPLICA";
+    sql(mysql.port, &format!("{reset}; START REPLICA"))?;
+    check_replica(port, mysql.port)?;
+
     cluster.nodes[2].kill();
-    let port = cluster.sql_addresses()[0].port();
-    wait_until("the last node serves", || sql(port, "REPLACE INTO test.t VALUES (8, 8)").map(|_| true))
+    wait_until("the last node serves", || sql(ports[0], "REPLACE INTO test.t VALUES (8, 8)").map(|_| true))
 }
 
 #[test]
