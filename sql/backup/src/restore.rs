@@ -157,12 +157,8 @@ pub fn restore<'a>(
                 })
                 .await?;
             ctx.statistics.record_changes(&rows);
-            let keys = target
-                .dropped_foreign_keys
-                .iter()
-                .map(|key| Error::ForeignKeyNotRestored { key: key.clone() });
-            for warning in keys.chain(warnings) {
-                ctx.eval.warn(&warning);
+            for warning in target.warnings.iter().chain(&warnings) {
+                ctx.eval.warn(warning);
             }
             safe_point.release().await?;
             Ok(BackupSummary {

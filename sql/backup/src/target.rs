@@ -11,6 +11,7 @@ use rutile_catalog::model::{
     CatalogChange, DatabaseId, DatabaseInfo, InfoSchema, NameCase, TableId, TableInfo,
 };
 use rutile_catalog::service::IdAllocator;
+use rutile_ddl::redirect::{self, Redirection};
 use rutile_ddl::{public_definition, trigger};
 use rutile_error::{Error, Result};
 use rutile_parser::ast::quote_name;
@@ -41,8 +42,9 @@ pub struct RestoreTarget {
     global_objects: Vec<CatalogChange>,
     /// Whether accounts are restored, and were backed up with `partial_revokes` on.
     partial_revokes: bool,
-    /// Foreign keys that are dropped because their parents are not restored and may have lost rows since.
-    pub dropped_foreign_keys: Vec<String>,
+    /// The foreign keys that are dropped because their parents are not restored and may have lost rows since, and the
+    /// objects of a copy that may reach outside it.
+    pub warnings: Vec<Error>,
 }
 
 impl RestoreTarget {
@@ -87,20 +89,25 @@ impl RestoreTarget {
         {
             let name = case.stored(renaming.map_or(&entry.info.name, |to| &to.database));
             target.original_names.extend(renaming.is_none().then(|| entry.info.name.clone()));
-            for program in backup_schema
-                .programs(entry.info.id)
-                .filter(|_| scope.has_programs(backup_case, &entry.info.name))
-            {
+            let is_renamed = !case.same_database(&name, &entry.info.name);
+            let is_whole = scope.has_programs(backup_case, &entry.info.name);
+            let redirection = (is_renamed && is_whole).then_some(Redirection {
+                from: &entry.info.name,
+                to: &name,
+                schema: &backup_schema,
+            });
+            for program in backup_schema.programs(entry.info.id).filter(|_| is_whole) {
                 let mut program = StoredProgram::clone(program);
                 // The events of a copy must not run beside those of the original.
                 if let ProgramDetail::Event(event) = &mut program.detail
-                    && !case.same_database(&name, &entry.info.name)
+                    && is_renamed
                 {
                     event.status = EventStatus::Disabled;
                 }
+                target.warnings.extend(redirection.and_then(|copy| copy.program(&mut program)));
                 target.programs.push((name.clone(), Arc::new(program)));
             }
-            target.databases.push(DatabaseInfo { name, ..DatabaseInfo::clone(&entry.info) });
+            target.databases.push(DatabaseInfo { name: name.clone(), ..DatabaseInfo::clone(&entry.info) });
             for old in
                 entry.tables.values().filter(|table| scope.has_table(backup_case, &entry.info.name, table))
             {
@@ -108,12 +115,28 @@ impl RestoreTarget {
                 let mut new = TableInfo { name, ..public_definition(old) };
                 let dropped =
                     new.foreign_keys.extract_if(.., |key| !is_restored(&key.parent_database, &key.parent));
-                target
-                    .dropped_foreign_keys
-                    .extend(dropped.map(|key| format!("'{}' of table '{}'", key.name, old.name)));
-                apply_renaming(&mut new, renamed);
+                let keys = dropped.map(|key| format!("'{}' of table '{}'", key.name, old.name));
+                target.warnings.extend(keys.map(|key| Error::ForeignKeyNotRestored { key }));
+                for key in &mut new.foreign_keys {
+                    (key.parent_database, key.parent) = renamed(&key.parent_database, &key.parent);
+                }
+                if backup_case != case {
+                    rename_sources(&mut new, renamed);
+                }
+                if let Some(copy) = redirection {
+                    target.warnings.extend(copy.table(&mut new));
+                } else if renaming.is_some() && !is_whole {
+                    let original = (entry.info.name.as_str(), old.name.as_str());
+                    target.warnings.extend(redirect::check_single_table(
+                        &database,
+                        &new,
+                        original,
+                        &backup_schema,
+                    ));
+                }
                 if let Some(view) = new.view.as_mut().map(Arc::make_mut)
-                    && scope.has_programs(backup_case, &entry.info.name)
+                    && is_whole
+                    && !is_renamed
                 {
                     for function in backup_schema.programs(entry.info.id) {
                         let call = |database: &str| format!("{}(", quoted(database, &function.name));
@@ -296,11 +319,8 @@ fn quoted(database: &str, name: &str) -> String {
     format!("{}.{}", quote_name(database), quote_name(name))
 }
 
-/// Updates foreign keys and views to the new names of the restored tables.
-fn apply_renaming(table: &mut TableInfo, renamed: impl Fn(&str, &str) -> (String, String)) {
-    for key in &mut table.foreign_keys {
-        (key.parent_database, key.parent) = renamed(&key.parent_database, &key.parent);
-    }
+/// Updates a view to the names of the restored tables in a cluster with other rules for letter case.
+fn rename_sources(table: &mut TableInfo, renamed: impl Fn(&str, &str) -> (String, String)) {
     let Some(view) = table.view.as_mut().map(Arc::make_mut) else { return };
     for name in &mut view.tables {
         let new = renamed(&name.0, &name.1);

@@ -18,6 +18,7 @@ pub mod mysql_tables;
 pub mod program;
 mod rebuild;
 mod recover;
+pub mod redirect;
 mod rename;
 mod spatial_system;
 pub mod stopwords;

@@ -613,6 +613,7 @@ errors! {
     EarlierBackupRestored { time: String } => 1105u16, "HY000", "No log backup covers the requested time; restoring the backup taken at {time}";
     ProgramNotRestored { kind: &'static str, name: String } => 1105u16, "HY000", "{kind} {name} is not restored because the name is in use";
     ForeignKeyNotRestored { key: String } => 1105u16, "HY000", "Foreign key {key} is not restored because its parent table is not restored";
+    CopyReachesOutside { kind: &'static str, name: String, uses: String } => 9140u16, "HY000", "{kind} {name} may affect the original or other data outside the copy: it uses {uses}";
     ForeignKeysNotRecovered { count: String, table: String } => 1105u16, "HY000", "{count} foreign keys of table '{table}' were not restored";
     TtlDisabled { table: String } => 1105u16, "HY000", "Row expiry of table '{table}' is disabled; enable it with ALTER TABLE ... TTL_ENABLE = 'ON'";
     FallbackToFullBackup { time: String } => 1105u16, "HY000", "Taking a full backup: the versions at {time} have been garbage collected (see KEEP_VERSIONS; a full disk also releases them)";

@@ -17,6 +17,7 @@ mod tests;
 pub mod text;
 
 pub use grammar::cursor::IDENT_LENGTH_MAX;
+pub use grammar::program::database_names::{DatabaseName, database_names};
 pub use grammar::program::parse_program;
 pub use grammar::{Parsed, as_of_clause_len, parse_accounts, parse_expr, parse_first, parse_one};
 pub use name_case::NameCase;

@@ -73,6 +73,8 @@ pub(crate) struct Parser<'a> {
     pub titles: Vec<Range<usize>>,
     /// The stored program whose body is being parsed.
     pub program: Option<Box<super::program::builder::ProgramBuilder>>,
+    /// The end offsets of the names of databases, if they are to be recorded. Backtracking repeats some.
+    pub database_ends: Option<Vec<usize>>,
 }
 
 /// A saved parser position for backtracking. Rules backtrack over a flat sequence of tokens only: parsing a nested
@@ -112,6 +114,7 @@ impl<'a> Parser<'a> {
             positions: None,
             titles: Vec::new(),
             program: None,
+            database_ends: None,
         }
     }
 
@@ -419,9 +422,17 @@ impl<'a> Parser<'a> {
         })
     }
 
+    /// Records that the token which ends at offset `end` names a database.
+    pub fn record_database(&mut self, end: usize) {
+        if let Some(ends) = &mut self.database_ends {
+            ends.push(end);
+        }
+    }
+
     /// Parses the name of a database, or of a table without its database, as it is stored.
     pub fn stored_name(&mut self) -> Result<String> {
         let name = self.ident()?;
+        self.record_database(self.prev_end);
         Ok(self.options.name_case.stored(name))
     }
 
@@ -444,7 +455,9 @@ impl<'a> Parser<'a> {
             return Ok(ObjectName { schema: None, name: self.ident_any()? });
         }
         let first = self.ident()?;
+        let first_end = self.prev_end;
         if self.eat(Tok::Dot) {
+            self.record_database(first_end);
             return Ok(ObjectName { schema: Some(first), name: self.ident_any()? });
         }
         Ok(ObjectName { schema: None, name: first })

@@ -202,11 +202,13 @@ impl Parser<'_> {
     fn delete_targets(&mut self) -> Result<Vec<ObjectName>> {
         self.comma_list(|p| {
             let mut name = ObjectName { schema: None, name: p.ident()? };
+            let first_end = p.prev_end;
             while p.eat(Tok::Dot) {
                 if p.eat(Tok::Star) {
                     break;
                 }
                 let next = p.ident_any()?;
+                p.record_database(first_end);
                 name.schema = Some(std::mem::replace(&mut name.name, next));
             }
             Ok(name)

@@ -321,6 +321,7 @@ impl Parser<'_> {
     fn table_wildcard(&mut self) -> Result<Option<ObjectName>> {
         let mark = self.mark();
         let first = self.alias_any()?;
+        let first_end = self.prev_end;
         self.bump();
         if self.eat(Tok::Star) {
             return Ok(Some(ObjectName { schema: None, name: first }));
@@ -328,6 +329,7 @@ impl Parser<'_> {
         if matches!(self.tok.kind, Tok::Word | Tok::QuotedIdent) {
             let name = self.alias_any()?;
             if self.eat(Tok::Dot) && self.eat(Tok::Star) {
+                self.record_database(first_end);
                 return Ok(Some(ObjectName { schema: Some(first), name }));
             }
         }

@@ -560,10 +560,13 @@ impl Parser<'_> {
     /// Parses the rest of a column name after its first part.
     #[inline(never)]
     fn column_rest(&mut self, first: String) -> Result<Expr> {
-        let mut parts = vec![first];
+        let (mut parts, first_end) = (vec![first], self.prev_end);
         while parts.len() < 3 && self.is(Tok::Dot) && self.peek().kind != Tok::Star {
             self.bump();
             parts.push(self.alias_any()?);
+        }
+        if parts.len() == 3 {
+            self.record_database(first_end);
         }
         let name = parts.pop().unwrap_or_default();
         let table = parts.pop();
@@ -585,6 +588,7 @@ impl Parser<'_> {
             return self.call(None, name);
         }
         if self.is(Tok::Dot) && self.peek2().kind == Tok::LParen {
+            self.record_database(self.prev_end);
             self.bump();
             let routine = self.ident_any()?;
             return self.call(Some(name), routine);

@@ -2,6 +2,7 @@
 
 mod body;
 pub(crate) mod builder;
+pub(crate) mod database_names;
 mod diagnostics;
 mod event;
 mod restrictions;
