@@ -133,7 +133,10 @@ fn describe(
             if tables.len() > NAMES_MAX {
                 names += &format!(" and {} more tables", tables.len() - NAMES_MAX);
             }
-            (names, format!("Drop these tables, restore them with RESTORE TABLE, and run {forget}."))
+            (
+                names,
+                format!("Drop these tables, PURGE them, restore them with RESTORE TABLE, and run {forget}."),
+            )
         }
     };
     let message = format!("the keys that store {store_id} has lost belong to {subject}");

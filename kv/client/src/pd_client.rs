@@ -136,6 +136,12 @@ impl PdClient {
         Ok(call!(self, GetStore, GetStoreRequest { store_id: id.get() }).store)
     }
 
+    /// Returns the statistics of a store's last heartbeat.
+    #[allow(clippy::needless_update)]
+    pub async fn store_stats(&self, id: StoreId) -> Result<Option<pdpb::StoreStats>> {
+        Ok(call!(self, GetStore, GetStoreRequest { store_id: id.get() }).stats)
+    }
+
     /// Returns all stores except tombstones.
     #[allow(clippy::needless_update)]
     pub async fn all_stores(&self) -> Result<Vec<metapb::Store>> {

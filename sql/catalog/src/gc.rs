@@ -1,21 +1,17 @@
-//! Background deletion of the data of dropped tables and indexes. Data is deleted once the GC safe point has
-//! passed the drop, so no reader can still need it. Until then a dropped table can be recovered.
-
-use std::collections::HashMap;
+//! Background deletion of the data of dropped tables and indexes that is not in the [recycle bin](crate::recycle_bin).
+//! Data is deleted once the GC safe point has passed the drop, so no reader can still need it. Only purged data is
+//! deleted earlier.
 
 use futures::future::BoxFuture;
-use rutile_client::{KeyRange, Timestamp, TxnOptions};
+use rutile_client::{Client, KeyRange, Timestamp, TxnOptions};
 
-use super::meta::{self, DroppedTable, Meta};
-use super::model::{CatalogChange, TableId};
+use super::meta::{self, Deletion, DroppedTable, Meta};
+use super::model::TableId;
 use crate::service::Catalog;
-use rutile_error::{Error, Result};
+use rutile_error::Result;
 
 /// Maximum number of ranges destroyed concurrently. Concurrent ranges share the cost of syncing.
 const RANGES_MAX: usize = 64;
-
-/// Maximum number of attempts when the schema changes concurrently.
-const ATTEMPTS_MAX: usize = 10;
 
 /// Returns whether none of the physical IDs has been purged. The caller must hold the GC safe point at a time when they
 /// were in use. A reader of the past calls this before and after it reads, since purged data reads as an empty table.
@@ -26,65 +22,40 @@ const ATTEMPTS_MAX: usize = 10;
 pub async fn is_intact(catalog: &Catalog, ids: &[TableId]) -> Result<bool> {
     let client = catalog.client();
     let dropped = meta::get_dropped(&client.snapshot(client.timestamp().await?), ids).await?;
-    Ok(!dropped.iter().any(|dropped| dropped.is_purged))
+    Ok(!dropped.iter().any(|dropped| matches!(dropped.deletion, Deletion::Purged | Deletion::Destroyed)))
 }
 
-/// Passes the dropped tables of the latest schema version to `decide` and commits the changes it returns.
-///
-/// # Errors
-///
-/// Returns the error of `decide`, a storage error, or `SchemaChanged` if every attempt raced with another
-/// schema change.
-pub async fn update_dropped_tables<T>(
-    catalog: &Catalog,
-    decide: impl Fn(Vec<DroppedTable>) -> Result<(T, Vec<CatalogChange>)>,
-) -> Result<T> {
-    for _ in 0..ATTEMPTS_MAX {
-        let client = catalog.client();
-        let snapshot = client.snapshot(client.timestamp().await?);
-        let version = meta::latest_version(&snapshot).await?;
-        if catalog.snapshot().version() != version {
-            catalog.refresh().await?;
-            continue;
-        }
-        let (output, changes) = decide(meta::dropped_tables(&snapshot).await?)?;
-        if changes.is_empty() {
-            return Ok(output);
-        }
-        let changed = catalog.change(|schema, _| match schema.version() == version {
-            true => Ok(changes.clone()),
-            false => Err(Error::SchemaChanged),
-        });
-        match changed.await {
-            Err(Error::SchemaChanged) => {}
-            result => return result.map(|_| output),
-        }
-    }
-    Err(Error::SchemaChanged)
-}
-
-/// Deletes the data of everything dropped at or before the GC safe point.
+/// Deletes the data of everything dropped at or before the GC safe point, and purged data that was dropped at or before
+/// `purge_until`. The binary log and backups must have passed that timestamp, since they do not call [`is_intact`].
 ///
 /// # Errors
 ///
 /// Fails if a catalog update or a range deletion fails.
-pub fn delete_dropped_data(catalog: &Catalog, safe_point: Timestamp) -> BoxFuture<'_, Result<()>> {
+pub fn delete_dropped_data(
+    client: &Client,
+    safe_point: Timestamp,
+    purge_until: Timestamp,
+) -> BoxFuture<'_, Result<()>> {
     Box::pin(async move {
-        let client = catalog.client();
-        if meta::dropped_tables(&client.snapshot(client.timestamp().await?)).await?.is_empty() {
+        let now = client.timestamp().await?;
+        let mut dropped = meta::dropped_tables(&client.snapshot(now)).await?;
+        if dropped.is_empty() {
             return Ok(());
         }
-        let at_safe_point = meta::dropped_tables(&client.snapshot(safe_point)).await?;
-        let at_safe_point: HashMap<_, DroppedTable> =
-            at_safe_point.into_iter().map(|dropped| ((dropped.table, dropped.index), dropped)).collect();
-        let dropped = update_dropped_tables(catalog, |mut dropped| {
-            dropped.retain(|dropped| at_safe_point.get(&(dropped.table, dropped.index)) == Some(dropped));
-            // Remove the definitions first, so that these tables can no longer be recovered.
-            let recoverable = dropped.iter().filter(|dropped| dropped.definition.is_some());
-            let changes = recoverable.map(|dropped| CatalogChange::DropData(dropped.table)).collect();
-            Ok((dropped, changes))
-        })
-        .await?;
+        let safe_version = meta::latest_version(&client.snapshot(safe_point)).await?;
+        let mut purge_version = safe_version;
+        if dropped
+            .iter()
+            .any(|dropped| dropped.deletion == Deletion::Purged && dropped.version > safe_version)
+        {
+            // Purged data may hold the primary key that decides a lock in another table.
+            let resolved = client.resolve_locks_for_gc(purge_until.min(now).max(safe_point)).await?;
+            purge_version = meta::latest_version(&client.snapshot(resolved.max(safe_point))).await?;
+        }
+        dropped.retain(|dropped| {
+            let last = if dropped.deletion == Deletion::Purged { purge_version } else { safe_version };
+            (1..=last).contains(&dropped.version)
+        });
         for ranges in coalesce_ranges(dropped).chunks(RANGES_MAX) {
             let removed = ranges.iter().map(|(range, _)| client.unsafe_destroy_range(range));
             // A store that is down must not keep the others from freeing their space.
@@ -94,10 +65,15 @@ pub fn delete_dropped_data(catalog: &Catalog, safe_point: Timestamp) -> BoxFutur
             let txn =
                 client.begin(TxnOptions { allow_on_almost_full: true, ..TxnOptions::default() }).await?;
             let meta = Meta::new(&txn).await?;
-            ranges
-                .iter()
-                .flat_map(|(_, dropped)| dropped)
-                .try_for_each(|dropped| meta.delete_dropped(dropped))?;
+            for dropped in ranges.iter().flat_map(|(_, dropped)| dropped) {
+                // Purged data is destroyed again at the safe point, in case a lagging replica has applied more of it.
+                match dropped.version <= safe_version {
+                    true => meta.delete_dropped(dropped)?,
+                    false => {
+                        meta.put_dropped(&DroppedTable { deletion: Deletion::Destroyed, ..dropped.clone() })?
+                    }
+                }
+            }
             txn.commit().await?;
         }
         Ok(())

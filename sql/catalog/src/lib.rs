@@ -15,6 +15,7 @@ pub mod history;
 pub mod meta;
 pub mod metadata_lock;
 pub mod peers;
+pub mod recycle_bin;
 pub mod schema_use;
 pub mod service;
 pub mod short_uuid;

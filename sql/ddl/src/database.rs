@@ -28,6 +28,18 @@ fn reject_unsupported(options: &DatabaseOptions) -> Result<()> {
     Ok(())
 }
 
+/// Checks the name of a new database.
+pub(super) fn check_name(name: &str, ctx: &StatementContext) -> Result<()> {
+    if name.is_empty() || name.ends_with(' ') {
+        return Err(Error::WrongDbName { db: name.to_owned() });
+    }
+    // MySQL reserves this name in every letter case.
+    if name.eq_ignore_ascii_case("performance_schema") && ctx.schema.database(name).is_none() {
+        return Err(access_denied(name, ctx));
+    }
+    Ok(())
+}
+
 /// Executes CREATE DATABASE.
 ///
 /// # Errors
@@ -35,13 +47,7 @@ fn reject_unsupported(options: &DatabaseOptions) -> Result<()> {
 /// Returns `DbCreateExists`, `DbAccessDenied` or `WrongDbName`, or fails if an option is invalid.
 pub async fn create(create: &CreateDatabase, ctx: &StatementContext, catalog: &Catalog) -> Result<()> {
     let name = &create.name;
-    if name.is_empty() || name.ends_with(' ') {
-        return Err(Error::WrongDbName { db: name.clone() });
-    }
-    // MySQL reserves this name in every letter case.
-    if name.eq_ignore_ascii_case("performance_schema") && ctx.schema.database(name).is_none() {
-        return Err(access_denied(name, ctx));
-    }
+    check_name(name, ctx)?;
     reject_unsupported(&create.options)?;
     let options = &create.options;
     let (server, _) = ctx.environment.variable(None, "collation_server")?;

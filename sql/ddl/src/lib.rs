@@ -17,7 +17,7 @@ pub mod logging;
 pub mod mysql_tables;
 pub mod program;
 mod rebuild;
-mod recover;
+pub mod recover;
 pub mod redirect;
 mod rename;
 mod spatial_system;
@@ -73,7 +73,7 @@ pub fn execute<'a>(
             Statement::DropDatabase(drop) => database::drop(drop, ctx, catalog).await,
             Statement::CreateTable(create) => execute_create_table(create, ctx, catalog).await,
             Statement::DropTable(drop) => drop::drop_tables(drop, ctx, catalog).await,
-            Statement::RecoverTable(table) => recover::recover(table, ctx, catalog).await,
+            Statement::RecycleBin(statement) => recover::execute(statement, ctx, catalog).await,
             Statement::TruncateTable(name) => drop::truncate(name, ctx, catalog).await,
             Statement::RenameTable(pairs) => rename::rename_tables(pairs, ctx, catalog).await,
             Statement::AlterTable(alter) => alter::execute(alter, ctx, catalog).await,

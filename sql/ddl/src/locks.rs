@@ -10,8 +10,8 @@ use rutile_catalog::service::Catalog;
 use rutile_error::{Error, Result};
 use rutile_executor::context::StatementContext;
 use rutile_parser::ast::{
-    BackupAction, ColumnOption, CreateTable, MaintenanceOp, ObjectName, Statement, TableConstraint,
-    ViewAction,
+    BackupAction, ColumnOption, CreateTable, DroppedName, MaintenanceOp, ObjectName, RecycleBin, Statement,
+    TableConstraint, ViewAction,
 };
 use tokio::time::{Instant, timeout_at};
 
@@ -229,6 +229,20 @@ pub fn for_statement(statement: &Statement, schema: &InfoSchema, ctx: &Statement
             }
         }
         S::CreateDatabase(create) => locks.database(&create.name, Exclusive),
+        S::RecycleBin(statement) => match &**statement {
+            RecycleBin::Flashback { object, to } => match &object.name {
+                DroppedName::Database(name) => locks.database(to.as_ref().unwrap_or(name), Exclusive),
+                DroppedName::Table { table, .. } => {
+                    let Some((database, table)) = qualify(table) else { return Vec::new() };
+                    let name = to.as_ref().unwrap_or(&table);
+                    match schema.permanent(&database, name) {
+                        Some(_) => locks.change(&database, name, Shared),
+                        None => locks.redefine(&database, name, schema),
+                    }
+                }
+            },
+            RecycleBin::Purge(_) => locks.define(),
+        },
         S::DropDatabase(drop) => {
             locks.database(&drop.name, Exclusive);
             for table in schema.database(&drop.name).iter().flat_map(|entry| entry.tables.values()) {
@@ -253,7 +267,6 @@ pub fn for_statement(statement: &Statement, schema: &InfoSchema, ctx: &Statement
         }
         S::Backup(backup) if matches!(backup.action, BackupAction::Restore { .. }) => locks.define(),
         S::AlterDatabase(_)
-        | S::RecoverTable(_)
         | S::SpatialSystem(_)
         | S::ResourceGroup(_)
         | S::CreateRoutine(_)

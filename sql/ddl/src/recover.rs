@@ -1,61 +1,448 @@
-//! RECOVER TABLE and FLASHBACK TABLE. A dropped or truncated table can be restored until the GC safe point
-//! passes the drop.
+//! FLASHBACK, RECOVER TABLE and PURGE: the statements of the [recycle bin](rutile_catalog::recycle_bin).
+//!
+//! A flashback copies nothing. It publishes the old definitions under their old table IDs, in one schema version. The binary
+//! log gets generated definitions and the rows, and a backup copies in full whatever comes into use.
 
+use std::collections::HashSet;
 use std::sync::Arc;
 
-use rutile_catalog::meta::DroppedDefinition;
-use rutile_catalog::model::{CatalogChange, TableInfo};
-use rutile_catalog::{Catalog, gc};
+use rutile_auth::{AccountName, GlobalPrivilege as Global, Privileges};
+use rutile_catalog::meta::recycle_bin::{self as stored, BinEntry, BinObject, Operation};
+use rutile_catalog::metadata_lock::{LockMode, LockRequest, LockSet};
+use rutile_catalog::model::event::EventStatus;
+use rutile_catalog::model::program::ProgramDetail;
+use rutile_catalog::model::{
+    CatalogChange, DatabaseId, DatabaseInfo, ForeignKeyInfo, InfoSchema, ProgramKind, StoredProgram, TableId,
+    TableInfo,
+};
+use rutile_catalog::recycle_bin::{self, Limits};
+use rutile_catalog::table::foreign_key::ParentKey;
+use rutile_catalog::{Catalog, auto_id};
 use rutile_error::{Error, Result};
 use rutile_executor::context::StatementContext;
-use rutile_parser::ast::RecoverTable;
+use rutile_parser::ast::{DroppedName, DroppedObject, RecycleBin};
+use rutile_planner::context::VariableScope;
 
-use super::definition::create_table;
-use super::{database_name, job, trigger, writable_database};
+use super::alter::{auto_increment, columns};
+use super::definition::foreign_key::{self, ForeignKeyContext};
+use super::definition::{check, create_table, ttl};
+use super::redirect::{self, Redirection};
+use super::{database, database_name, job, locks, logging, trigger, writable_database};
 
-/// Restores the most recently dropped table with the given name.
+/// Returns the entries that can be brought back, newest first, and the bounds of the bin. Entries beyond the bounds are
+/// left out, although only the next round of garbage collection removes them.
 ///
 /// # Errors
 ///
-/// Returns `TableExists` if the target name is taken, or error 1105 if no such table is recoverable.
-pub async fn recover(recover: &RecoverTable, ctx: &StatementContext, catalog: &Catalog) -> Result<()> {
-    let database = database_name(&recover.table, ctx)?;
-    let name = recover.to.as_ref().unwrap_or(&recover.table.name);
-    create_table::check_table_name(name)?;
-    let is_match = |definition: &DroppedDefinition| {
-        ctx.schema
-            .name_case()
-            .same_table((&definition.database, &definition.table.name), (&database, &recover.table.name))
-    };
-    let (keys, mut warnings) = gc::update_dropped_tables(catalog, |dropped| {
-        let schema = catalog.snapshot();
-        let entry = writable_database(&schema, &database, ctx)?;
-        if schema.table(&database, name).is_some() {
-            return Err(Error::TableExists { table: name.clone() });
+/// Fails if the catalog cannot be read.
+pub async fn list(ctx: &StatementContext) -> Result<(Vec<BinEntry>, Limits)> {
+    let limits = Limits::from_variables(|name| {
+        let value = ctx.environment.variable(Some(VariableScope::Global), name);
+        value.ok().and_then(|(value, _)| value.as_u64()).unwrap_or(0)
+    });
+    let snapshot = ctx.client.snapshot(ctx.client.timestamp().await?);
+    let mut entries = stored::entries(&snapshot).await?;
+    entries.truncate(limits.kept(&entries, snapshot.ts()));
+    Ok((entries, limits))
+}
+
+/// Executes FLASHBACK, RECOVER TABLE or PURGE.
+///
+/// # Errors
+///
+/// Returns `NotInRecycleBin` if there is no such entry, and `TableExists` or `DbCreateExists` if the name is taken.
+pub(super) async fn execute(statement: &RecycleBin, ctx: &StatementContext, catalog: &Catalog) -> Result<()> {
+    match statement {
+        RecycleBin::Flashback { object, to } => {
+            Box::pin(flash_back(object, to.as_deref(), ctx, catalog)).await
         }
-        let candidates = dropped.into_iter().filter_map(|dropped| dropped.definition).filter(is_match);
-        let last = candidates
-            .max_by_key(|definition| definition.version)
-            .ok_or_else(|| Error::DroppedTableNotFound { table: recover.table.name.clone() })?;
-        let mut table = TableInfo { name: name.clone(), ..TableInfo::clone(&last.table) };
-        // Foreign keys are not restored, because parent rows may have been deleted since.
-        let keys = std::mem::take(&mut table.foreign_keys).len();
-        let mut warnings = trigger::remove_duplicates(&mut table, &database, &schema);
-        if table.disable_ttl() {
-            warnings.push(Error::TtlDisabled { table: name.clone() });
-        }
-        let ids = std::iter::once(table.id).chain(table.physical_ids());
-        let mut changes: Vec<CatalogChange> = ids.map(CatalogChange::KeepData).collect();
-        changes.push(CatalogChange::PutTable(entry.info.id, Arc::new(table)));
-        let changes = job::with_history(changes, "recover table", (&database, name), &schema, ctx, catalog);
-        Ok(((keys, warnings), changes))
-    })
-    .await?;
-    if keys > 0 {
-        warnings.push(Error::ForeignKeysNotRecovered { count: keys.to_string(), table: name.clone() });
+        RecycleBin::Purge(object) => Box::pin(purge(object.as_ref(), ctx)).await,
     }
-    for warning in warnings {
-        ctx.eval.warn(&warning);
+}
+
+/// Returns the newest entry of an object, followed by those of its tables if it is a database.
+fn newest(
+    mut entries: Vec<BinEntry>,
+    object: &DroppedObject,
+    ctx: &StatementContext,
+) -> Result<Vec<BinEntry>> {
+    let wants_partition = matches!(object.name, DroppedName::Table { partition: Some(_), .. });
+    let wants_table = matches!(object.name, DroppedName::Table { .. });
+    let is_match = |entry: &&BinEntry| {
+        (entry.table.is_some(), entry.partition.is_some()) == (wants_table, wants_partition)
+            && object.id.is_none_or(|id| id == entry.id as u64)
+            && is_within(entry, &object.name, ctx)
+    };
+    let Some(found) = entries.iter().find(is_match).cloned() else { return Err(not_found(object)) };
+    entries.retain(|entry| entry.id == found.id || (!wants_table && entry.version == found.version));
+    Ok(entries)
+}
+
+/// Returns whether an entry is, or is a part of, an object with this name.
+fn is_within(entry: &BinEntry, name: &DroppedName, ctx: &StatementContext) -> bool {
+    let case = ctx.schema.name_case();
+    match name {
+        DroppedName::Database(name) => case.same_database(&entry.database, name),
+        DroppedName::Table { table, partition } => {
+            let (Ok(database), Some(name)) = (ctx.database_of(table), &entry.table) else { return false };
+            let lower = |name: &Option<String>| name.as_deref().map(str::to_lowercase);
+            case.same_table((&entry.database, name), (database, &table.name))
+                && (partition.is_none() || lower(partition) == lower(&entry.partition))
+        }
+    }
+}
+
+fn not_found(object: &DroppedObject) -> Error {
+    let name = match &object.name {
+        DroppedName::Database(name) => format!("database '{name}'"),
+        DroppedName::Table { table, partition: None } => format!("table '{}'", table.name),
+        DroppedName::Table { table, partition: Some(name) } => {
+            format!("partition '{name}' of table '{}'", table.name)
+        }
+    };
+    let id = object.id.map(|id| format!(" with ID {id}")).unwrap_or_default();
+    Error::NotInRecycleBin { object: format!("{name}{id}") }
+}
+
+/// Purges the entry with the ID, or else everything under the name, or else the whole bin.
+async fn purge(object: Option<&DroppedObject>, ctx: &StatementContext) -> Result<()> {
+    let mut entries = stored::entries(&ctx.client.snapshot(ctx.client.timestamp().await?)).await?;
+    match object {
+        Some(object) if object.id.is_some() => entries = newest(entries, object, ctx)?,
+        Some(object) => {
+            entries.retain(|entry| is_within(entry, &object.name, ctx));
+            if entries.is_empty() {
+                return Err(not_found(object));
+            }
+        }
+        None => {}
+    }
+    recycle_bin::purge(&ctx.client, &entries).await?;
+    if object.is_none() {
+        recycle_bin::purge_evicted(&ctx.client).await?;
+    }
+    ctx.effects.add_affected(entries.len() as u64);
+    Ok(())
+}
+
+/// The objects of a flashback. They are all in one database.
+struct Flashback {
+    /// The database from which they were dropped, and that to which they return.
+    from: String,
+    to: String,
+    /// The database's definition, if it returns too.
+    database: Option<DatabaseInfo>,
+    /// Base tables and views.
+    tables: Vec<TableInfo>,
+    programs: Vec<StoredProgram>,
+    warnings: Vec<Error>,
+}
+
+async fn flash_back(
+    object: &DroppedObject,
+    to: Option<&str>,
+    ctx: &StatementContext,
+    catalog: &Catalog,
+) -> Result<()> {
+    let (database, table) = match &object.name {
+        DroppedName::Database(name) => (to.unwrap_or(name).to_owned(), None),
+        DroppedName::Table { partition: Some(_), .. } if to.is_none() => {
+            return Err(Error::not_supported(
+                "FLASHBACK of a partition without TO and a name for a new table",
+            ));
+        }
+        DroppedName::Table { table, .. } => (database_name(table, ctx)?, Some(to.unwrap_or(&table.name))),
+    };
+    table.map_or_else(|| database::check_name(&database, ctx), create_table::check_table_name)?;
+    let entries = newest(list(ctx).await?.0, object, ctx)?;
+    existing_database(&catalog.snapshot(), &database, table, ctx)?;
+
+    let mut flashback = Flashback::load(&entries, ctx, catalog).await?;
+    if to.is_some() && table.is_none() {
+        flashback.to.clone_from(&database);
+    }
+    flashback.check_privileges(table, ctx)?;
+    // The old rows of a table that still exists must not restrict the changes of its parents.
+    let is_side_copy = to.is_some() && entries[0].operation == Operation::TruncateTable;
+    let _parent_locks = flashback.check_parents(is_side_copy, ctx, catalog).await?;
+    flashback.rename(to.filter(|_| table.is_some()), &catalog.snapshot())?;
+
+    let change = catalog.change(|schema, ids| {
+        let existing = existing_database(schema, &database, table, ctx)?;
+        let id = existing.unwrap_or_else(|| DatabaseId(ids.next_id()));
+        let taken = |entry: &BinEntry| CatalogChange::TakeFromBin { id: entry.id, version: entry.version };
+        let mut changes: Vec<CatalogChange> = entries.iter().map(taken).collect();
+        changes.extend(flashback.changes(id, schema, ctx)?);
+        let kind = if table.is_some() { "recover table" } else { "recover schema" };
+        Ok(job::with_history(changes, kind, (&database, table.unwrap_or("")), schema, ctx, catalog))
+    });
+    change.await?;
+    for warning in &flashback.warnings {
+        ctx.eval.warn(warning);
     }
     Ok(())
+}
+
+/// Checks that the name of a returning table or database is free. Returns the table's database.
+fn existing_database(
+    schema: &InfoSchema,
+    database: &str,
+    table: Option<&str>,
+    ctx: &StatementContext,
+) -> Result<Option<DatabaseId>> {
+    match table {
+        None if schema.database(database).is_some() => Err(Error::DbCreateExists { db: database.to_owned() }),
+        None => Ok(None),
+        Some(name) if schema.table(database, name).is_some() => {
+            Err(Error::TableExists { table: name.to_owned() })
+        }
+        Some(_) => Ok(Some(writable_database(schema, database, ctx)?.info.id)),
+    }
+}
+
+/// Returns a context that accepts every key that could have been created.
+fn key_context<'a>(schema: &'a InfoSchema, database: &'a str) -> ForeignKeyContext<'a> {
+    ForeignKeyContext { schema, database, checks: false, needs_unique_key: false, warnings: None }
+}
+
+impl Flashback {
+    /// Reads the definitions of `entries`, of which there is at least one, and the tables' counters.
+    async fn load(entries: &[BinEntry], ctx: &StatementContext, catalog: &Catalog) -> Result<Flashback> {
+        let snapshot = ctx.client.snapshot(ctx.client.timestamp().await?);
+        let (mut database, mut tables, mut programs) = (None, Vec::new(), Vec::new());
+        for entry in entries {
+            ctx.check_cancelled()?;
+            for object in stored::objects(&snapshot, entry).await? {
+                match object {
+                    BinObject::Database(info) => database = Some(info),
+                    BinObject::Program(program) => programs.push(Arc::unwrap_or_clone(program)),
+                    BinObject::Table(old) => {
+                        let mut table = columns::public_definition(&old).shared();
+                        // A replica learns the counter only from the definition.
+                        let next = auto_id::next_unused(catalog, &table).await?;
+                        table.auto_increment = auto_increment::raised(&table, next);
+                        if entry.partition.is_some() {
+                            let last_row_id = auto_id::last_row_id(&ctx.client, table.id).await?;
+                            table.id = TableId(entry.id);
+                            auto_id::rebase_row_id(&ctx.client, table.id, last_row_id).await?;
+                        }
+                        tables.push(table);
+                    }
+                }
+            }
+        }
+        let from = entries[0].database.clone();
+        Ok(Flashback { to: from.clone(), from, database, tables, programs, warnings: Vec::new() })
+    }
+
+    fn moves(&self, schema: &InfoSchema) -> bool {
+        !schema.name_case().same_database(&self.from, &self.to)
+    }
+
+    /// Checks that the account may create such views and programs. In another database they run on other objects, so
+    /// it must also be allowed to name their definers. `name` is that of a single table.
+    fn check_privileges(&self, name: Option<&str>, ctx: &StatementContext) -> Result<()> {
+        let (mut required, mut definers) = (Privileges::NONE, HashSet::new());
+        for view in self.tables.iter().filter_map(|table| table.view.as_ref()) {
+            required = required.or(Privileges::CREATE_VIEW);
+            definers.insert(&view.definer);
+        }
+        let triggers = self.tables.iter().flat_map(|table| &table.triggers).map(|trigger| &**trigger);
+        for program in self.programs.iter().chain(triggers) {
+            required = required.or(match program.kind() {
+                ProgramKind::Function | ProgramKind::Procedure => Privileges::CREATE_ROUTINE,
+                ProgramKind::Trigger => Privileges::TRIGGER,
+                ProgramKind::Event => Privileges::EVENT,
+            });
+            definers.insert(&program.definer);
+        }
+        let access = ctx.environment.security_context();
+        match name {
+            Some(name) => access.check_table(required, &self.to, name)?,
+            None => access.check_database(required, &self.to)?,
+        }
+        for (user, host) in definers.into_iter().filter(|_| self.moves(&ctx.schema)) {
+            let definer = AccountName::new(user, host);
+            if definer != access.account {
+                access.check_global(&[Global::SUPER, Global::SET_ANY_DEFINER])?;
+                if let Some(account) = ctx.schema.accounts().resolve_definer(&definer) {
+                    access.check_system_user(account)?;
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Removes the foreign keys to other tables that no longer hold. Keys among the returning tables do, because those
+    /// were dropped together. Returns the locks that keep the parents from changing.
+    async fn check_parents(
+        &mut self,
+        is_side_copy: bool,
+        ctx: &StatementContext,
+        catalog: &Catalog,
+    ) -> Result<Vec<LockSet>> {
+        let (case, access, moves) =
+            (ctx.schema.name_case(), ctx.environment.security_context(), self.moves(&ctx.schema));
+        let names: HashSet<String> =
+            self.tables.iter().map(|table| case.table_key(&self.from, &table.name).into_owned()).collect();
+        let mut outward: Vec<(usize, ForeignKeyInfo)> = Vec::new();
+        for (at, table) in self.tables.iter_mut().enumerate() {
+            for key in std::mem::take(&mut table.foreign_keys) {
+                let is_local = case.same_database(&key.parent_database, &self.from);
+                if is_local && names.contains(&*case.table_key(&self.from, &key.parent)) {
+                    table.foreign_keys.push(key);
+                } else if is_side_copy || (is_local && moves) {
+                    self.warnings.push(key_not_restored(
+                        table,
+                        &key,
+                        "it belongs to the original".to_owned(),
+                    ));
+                } else if !access.on_table(&key.parent_database, &key.parent).has(Privileges::REFERENCES) {
+                    let reason = format!("it needs the REFERENCES privilege on '{}'", key.parent);
+                    self.warnings.push(key_not_restored(table, &key, reason));
+                } else {
+                    outward.push((at, key));
+                }
+            }
+        }
+        if outward.is_empty() {
+            return Ok(Vec::new());
+        }
+        let requests = |mode: LockMode| {
+            let parents = outward.iter().map(|(_, key)| (&key.parent_database, &key.parent));
+            let mut requests: Vec<LockRequest> =
+                parents.map(|(database, name)| LockRequest::table(case, database, name, mode)).collect();
+            requests.sort();
+            requests.dedup();
+            requests
+        };
+        let (readable, exclusive) = (requests(LockMode::SharedNoWrite), requests(LockMode::Exclusive));
+        let sets = vec![locks::new_set(ctx)?, locks::new_set(ctx)?];
+        sets[0].acquire(&readable, ctx.lock_wait()).await?;
+        let schema = catalog.snapshot();
+        for (at, key) in outward {
+            let table = &mut self.tables[at];
+            if let Err(error) = foreign_key::check_returning(table, &key, key_context(&schema, &self.from)) {
+                let reason = format!("its parent has changed: {error}");
+                self.warnings.push(key_not_restored(table, &key, reason));
+            } else if has_parents(table, &key, &schema, ctx).await? {
+                table.foreign_keys.push(key);
+            } else {
+                self.warnings.push(key_not_restored(table, &key, "a row has lost its parent".to_owned()));
+            }
+        }
+        sets[1].acquire(&exclusive, ctx.lock_wait()).await?;
+        Ok(sets)
+    }
+
+    /// Adapts the objects to their database, and a single table to its new `name`.
+    fn rename(&mut self, name: Option<&str>, schema: &InfoSchema) -> Result<()> {
+        let moves = self.moves(schema);
+        let redirection = Redirection { from: &self.from, to: &self.to, schema };
+        for table in &mut self.tables {
+            let old = table.clone();
+            if let Some(name) = name {
+                check::check_new_table_name(table, name)?;
+                name.clone_into(&mut table.name);
+            }
+            foreign_key::rename_returning(&old, table, &self.to, key_context(schema, &self.from))?;
+            if has_taken_check_name(table, &self.to, schema) {
+                check::regenerate_names(table)?;
+            }
+            self.warnings.extend(trigger::remove_duplicates(table, &self.to, schema));
+            if table.disable_ttl() {
+                self.warnings.push(Error::TtlDisabled { table: table.name.clone() });
+            }
+            if moves {
+                self.warnings.extend(redirection.table(table));
+            } else if table.name != old.name {
+                let original = (self.from.as_str(), old.name.as_str());
+                self.warnings.extend(redirect::check_single_table(&self.to, table, original, schema));
+            }
+        }
+        for program in self.programs.iter_mut().filter(|_| moves) {
+            if let ProgramDetail::Event(event) = &mut program.detail {
+                event.status = EventStatus::Disabled;
+            }
+            self.warnings.extend(redirection.program(program));
+        }
+        Ok(())
+    }
+
+    /// Removes the views that read a missing table, which a replica would refuse to create.
+    fn remove_invalid_views(&mut self, schema: &InfoSchema) {
+        let case = schema.name_case();
+        loop {
+            let names: HashSet<String> =
+                self.tables.iter().map(|table| case.table_key(&self.to, &table.name).into_owned()).collect();
+            let is_missing =
+                |(database, name): &(String, String)| match case.same_database(database, &self.to) {
+                    true => !names.contains(&*case.table_key(database, name)),
+                    false => schema.table(database, name).is_none(),
+                };
+            let is_invalid = |table: &TableInfo| {
+                table.view.as_ref().is_some_and(|view| view.tables.iter().any(is_missing))
+            };
+            let Some(at) = self.tables.iter().position(is_invalid) else { return };
+            let table = self.tables.remove(at);
+            let query = table.view.as_ref().map_or("", |view| view.query.as_str());
+            self.warnings.push(Error::NotFlashedBack {
+                object: format!("View '{}'", table.name),
+                reason: format!("it reads a missing table, so that a replica could not create it: {query}"),
+            });
+        }
+    }
+
+    /// Returns the changes that publish the objects in the database `id`.
+    fn changes(
+        &mut self,
+        id: DatabaseId,
+        schema: &InfoSchema,
+        ctx: &StatementContext,
+    ) -> Result<Vec<CatalogChange>> {
+        if logging::is_enabled(schema, ctx) {
+            self.remove_invalid_views(schema);
+        }
+        let mut changes = Vec::new();
+        if let Some(info) = &self.database {
+            changes.push(CatalogChange::PutDatabase(DatabaseInfo {
+                id,
+                name: self.to.clone(),
+                ..info.clone()
+            }));
+        }
+        for table in &self.tables {
+            ttl::check_new_name(table, &self.to, &table.name, schema)?;
+            changes.extend(foreign_key::for_new_table(table.clone(), id, key_context(schema, &self.to))?);
+        }
+        changes.extend(
+            self.programs.iter().map(|program| CatalogChange::PutProgram(id, Arc::new(program.clone()))),
+        );
+        Ok(changes)
+    }
+}
+
+/// Returns whether every row of a table has its parent for `key`.
+async fn has_parents(
+    table: &TableInfo,
+    key: &ForeignKeyInfo,
+    schema: &InfoSchema,
+    ctx: &StatementContext,
+) -> Result<bool> {
+    let keys = [ParentKey::new(table, key, schema)];
+    match job::validate::check_rows(&key.parent_database, table, &keys, ctx, |_| {}).await {
+        Err(Error::NoReferencedRow { .. }) => Ok(false),
+        checked => checked.map(|_| true),
+    }
+}
+
+fn key_not_restored(table: &TableInfo, key: &ForeignKeyInfo, reason: String) -> Error {
+    Error::NotFlashedBack { object: format!("Foreign key '{}' of table '{}'", key.name, table.name), reason }
+}
+
+/// Returns whether a table of `database` has a CHECK constraint of the same name, which a MySQL replica would refuse.
+fn has_taken_check_name(table: &TableInfo, database: &str, schema: &InfoSchema) -> bool {
+    let others = schema.database(database).into_iter().flat_map(|entry| entry.tables.values());
+    let mut taken = others.flat_map(|other| &other.checks);
+    !table.checks.is_empty() && taken.any(|other| check::position(table, &other.name).is_some())
 }

@@ -102,7 +102,7 @@ impl Redirection<'_> {
                 schema: Some(name.database.clone()),
                 name: name.object.clone().unwrap_or_default(),
             };
-            let mut uses = references.iter().filter(|used| *name_of(used) == written).peekable();
+            let mut uses = references.iter().filter(|used| name_of(used) == Some(&written)).peekable();
             uses.peek().is_some() && uses.all(|used| only_reads(used, self.to, self.schema))
         };
         // DDL is not among the references, so a table that is read may also be truncated.
@@ -134,7 +134,7 @@ pub fn check_single_table(
     let exits_of = |statement: &Statement, is_updatable: bool| -> BTreeSet<String> {
         let mut exits = BTreeSet::new();
         for used in statement.references() {
-            let name = name_of(&used);
+            let Some(name) = name_of(&used) else { continue };
             let qualified = (name.schema.as_deref().unwrap_or(database), name.name.as_str());
             let is_original = schema.name_case().same_table(qualified, original);
             if is_updatable || is_original || !only_reads(&used, database, schema) {
@@ -157,9 +157,10 @@ pub fn check_single_table(
     warnings
 }
 
-fn name_of(used: &ObjectReference) -> &ObjectName {
+fn name_of(used: &ObjectReference) -> Option<&ObjectName> {
     match used {
-        ObjectReference::Table { name, .. } | ObjectReference::Routine(_, name) => name,
+        ObjectReference::Table { name, .. } | ObjectReference::Routine(_, name) => Some(name),
+        ObjectReference::PastTable => None,
     }
 }
 

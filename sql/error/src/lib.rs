@@ -585,7 +585,7 @@ errors! {
     BindingStatementsDiffer => 1105u16, "HY000", "A binding's two statements must be the same but for their hints";
     ExplainsBaseline => 1105u16, "HY000", "This is the plan of the statement's baseline. The latest statistics give another plan, which replaces it once it proves faster; see rutile_keep_plans";
     ExplainsCachedPlan => 1105u16, "HY000", "This is the statement's cached plan, which was chosen for similar values";
-    DroppedTableNotFound { table: String } => 1105u16, "HY000", "Can't find dropped/truncated table '{table}' in GC safe point";
+    NotInRecycleBin { object: String } => 1105u16, "HY000", "Can't find {object} in the recycle bin: see SHOW RECYCLEBIN";
     InvalidBindingDigest { digest: String } => 1105u16, "HY000", "'{digest}' is not a valid digest: see SHOW BINDINGS";
     BackupFailed { operation: &'static str, reason: String } => 8124u16, "HY000", "{operation}: {reason}";
     TtlColumnType { column: String } => 8148u16, "HY000", "Field '{column}' is of a not supported type for TTL config, expect DATETIME, DATE or TIMESTAMP";
@@ -614,7 +614,7 @@ errors! {
     ProgramNotRestored { kind: &'static str, name: String } => 1105u16, "HY000", "{kind} {name} is not restored because the name is in use";
     ForeignKeyNotRestored { key: String } => 1105u16, "HY000", "Foreign key {key} is not restored because its parent table is not restored";
     CopyReachesOutside { kind: &'static str, name: String, uses: String } => 9140u16, "HY000", "{kind} {name} may affect the original or other data outside the copy: it uses {uses}";
-    ForeignKeysNotRecovered { count: String, table: String } => 1105u16, "HY000", "{count} foreign keys of table '{table}' were not restored";
+    NotFlashedBack { object: String, reason: String } => 1105u16, "HY000", "{object} is not restored because {reason}";
     TtlDisabled { table: String } => 1105u16, "HY000", "Row expiry of table '{table}' is disabled; enable it with ALTER TABLE ... TTL_ENABLE = 'ON'";
     FallbackToFullBackup { time: String } => 1105u16, "HY000", "Taking a full backup: the versions at {time} have been garbage collected (see KEEP_VERSIONS; a full disk also releases them)";
     FullBackupAfterIncident => 1105u16, "HY000", "Taking a full backup: the earlier backups may lack a transaction";

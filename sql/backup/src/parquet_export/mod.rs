@@ -20,7 +20,7 @@ use std::time::Duration;
 use futures::future::{BoxFuture, try_join_all};
 use parking_lot::Mutex;
 use rutile_catalog::Catalog;
-use rutile_catalog::model::{InfoSchema, TableInfo, TableKind};
+use rutile_catalog::model::{InfoSchema, TableId, TableInfo, TableKind};
 use rutile_catalog::table::row;
 use rutile_client::clock::wall_ms;
 use rutile_client::{Client, KeyRange, ScanOptions, Snapshot, Timestamp};
@@ -184,6 +184,10 @@ impl Export<'_> {
         // The hold may have expired unnoticed, and the destroyed range of a dropped table reads as empty.
         if client.pd().gc_safe_point().await? > ts {
             return Err(collected_error(ts));
+        }
+        let ids: Vec<TableId> = tables.iter().flat_map(|table| table.info.physical_ids()).collect();
+        if !rutile_catalog::gc::is_intact(catalog, &ids).await? {
+            return Err(backup_error("a table of that time has been purged from the recycle bin"));
         }
         let manifest = Manifest {
             format: MANIFEST_FORMAT,

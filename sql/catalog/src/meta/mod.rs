@@ -30,6 +30,7 @@
 //! m/l job_id                the job's rate limit in rows per second, decimal
 //! m/h job_id                Subtasks as JSON: backfill work assigned to other servers
 //! m/g table_id              DroppedTable as JSON: data awaiting deletion
+//! m/G, m/H                  the recycle bin; see `recycle_bin`
 //! m/i                       the leader of the AUTO_INCREMENT counters as JSON; see `auto_increment`
 //! m/C                       the cluster ID whose timeline has been entered, decimal; see `timeline`
 //! m/o, m/u                  whether the binary log is enabled; unlogged transactions; see `binlog`
@@ -48,6 +49,7 @@ pub mod endpoint;
 pub mod event_runs;
 pub mod name_case;
 pub mod prepared;
+pub mod recycle_bin;
 pub mod replica;
 pub(crate) mod schema_diff;
 pub mod sequence;
@@ -181,13 +183,29 @@ pub struct DroppedTable {
     /// The dropped index, or `None` if the whole table was dropped.
     #[serde(default)]
     pub index: Option<i64>,
-    /// The table's definition, if it can be recovered.
+    /// The schema version that dropped it. Release 0.4 does not write it.
+    #[serde(default)]
+    pub version: i64,
+    #[serde(default)]
+    pub deletion: Deletion,
+    /// The definition of a recoverable table. Only release 0.4 writes it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub definition: Option<DroppedDefinition>,
-    /// Whether the data is destroyed without waiting for the GC safe point. The record remains until that has passed
-    /// the drop, so that readers of the past can tell.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub is_purged: bool,
+}
+
+/// The state of a deletion. The record remains until the GC safe point has passed the drop, so that readers of the past
+/// can tell purged data from an empty table.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Deletion {
+    /// The data waits for the GC safe point. It may belong to a table that is still being filled.
+    #[default]
+    Scheduled,
+    /// The data has left the recycle bin. It waits for the GC safe point, unless it is purged.
+    Evicted,
+    /// The data is to be destroyed without waiting for the GC safe point.
+    Purged,
+    /// The purged data has been destroyed.
+    Destroyed,
 }
 
 /// The definition of a table at the time it was dropped.
@@ -203,7 +221,7 @@ pub struct DroppedDefinition {
 impl DroppedTable {
     /// Creates a record for data that cannot be recovered.
     pub fn garbage(table: TableId, index: Option<i64>) -> DroppedTable {
-        DroppedTable { table, index, definition: None, is_purged: false }
+        DroppedTable { table, index, version: 0, deletion: Deletion::Scheduled, definition: None }
     }
 
     /// Returns the prefix of the keys to delete: `t table_id [_i index_id]`.
@@ -534,6 +552,7 @@ fn account_key(name: &AccountName) -> Vec<u8> {
 pub struct Meta<'a> {
     txn: &'a Transaction,
     view: ReadView,
+    ts: Timestamp,
 }
 
 impl<'a> Meta<'a> {
@@ -543,8 +562,13 @@ impl<'a> Meta<'a> {
     ///
     /// Fails if the start timestamp cannot be obtained.
     pub async fn new(txn: &'a Transaction) -> Result<Meta<'a>> {
-        let view = txn.view(txn.start_ts().await?);
-        Ok(Meta { txn, view })
+        let ts = txn.start_ts().await?;
+        Ok(Meta { txn, view: txn.view(ts), ts })
+    }
+
+    /// Returns the transaction's start timestamp.
+    pub fn ts(&self) -> Timestamp {
+        self.ts
     }
 
     /// Reads the schema version.

@@ -73,6 +73,8 @@ impl SchemaDiff {
                 CatalogChange::PutResourceGroups(_) => diff.resource_groups = true,
                 CatalogChange::DropData(_)
                 | CatalogChange::KeepData(_)
+                | CatalogChange::DropPartitions { .. }
+                | CatalogChange::TakeFromBin { .. }
                 | CatalogChange::DropIndexData(..)
                 | CatalogChange::PutJob(_) => {}
             }

@@ -35,7 +35,7 @@ use self::active_changes::{ActiveChanges, ChangeGuard};
 use self::job_counters::JobCounters;
 use self::servers::{LEASE_MS, Membership, RENEWAL_WAIT, SchemaLease};
 use self::tasks::{ClusterTask, TaskAssignment};
-use self::write::{stamp, write};
+use self::write::{stamp, take_from_bin, write};
 use super::foreign_data;
 use super::meta::{self, Meta};
 use super::model::{
@@ -492,6 +492,7 @@ impl Catalog {
                 let version = version + 1;
                 let changes = stamp(changes, version);
                 write(&meta, &schema, &changes)?;
+                take_from_bin(&meta, &changes).await?;
                 if ids.last != first_id {
                     Box::pin(foreign_data::check(&self.client)).await?;
                     meta.set_last_id(ids.last)?;

@@ -48,7 +48,8 @@ pub async fn check_servers_stopped(client: &Client) -> Result<()> {
 /// Fails if such a server has started since that check, or if the catalog cannot be read or written.
 pub async fn exclude_servers(client: &Client) -> Result<()> {
     meta::upgrade_version_record(client).await?;
-    check_servers_stopped(client).await
+    check_servers_stopped(client).await?;
+    Box::pin(crate::recycle_bin::adopt_old_records(client)).await
 }
 
 /// Returns the ID and the lease expiration of each server of an incompatible release whose lease is valid.

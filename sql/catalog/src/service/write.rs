@@ -2,9 +2,12 @@
 
 use std::sync::Arc;
 
-use crate::meta::{DroppedDefinition, DroppedTable, Meta};
-use crate::model::{CatalogChange, InfoSchema, ProgramKey, TableId, TableInfo, TableKind};
-use rutile_error::Result;
+use futures::future::BoxFuture;
+
+use crate::meta::recycle_bin::{BinEntry, BinObject, Operation};
+use crate::meta::{DroppedTable, Meta};
+use crate::model::{CatalogChange, DatabaseEntry, InfoSchema, ProgramKey, TableId, TableInfo, TableKind};
+use rutile_error::{Error, Result};
 
 /// Sets the version of every changed table to `version`.
 pub fn stamp(changes: Vec<CatalogChange>, version: i64) -> Vec<CatalogChange> {
@@ -26,20 +29,90 @@ fn physical_ids(schema: &InfoSchema, id: TableId) -> Vec<TableId> {
     schema.table_by_id(id).map_or_else(|| vec![id], |(_, table)| table.physical_ids())
 }
 
-/// Returns the deletion records for a dropped table and its partitions.
-fn dropped_table(schema: &InfoSchema, id: TableId) -> Vec<DroppedTable> {
-    let is_recoverable = |table: &TableInfo| {
-        table.kind == TableKind::Base && !table.change.is_some_and(|change| change.creates)
+/// Puts a dropped table into the recycle bin. Returns the deletion records of one that has never been accessible.
+fn recycle_table(
+    meta: &Meta<'_>,
+    schema: &InfoSchema,
+    id: TableId,
+    operation: Operation,
+) -> Result<Vec<DroppedTable>> {
+    let Some((database, table)) = schema.table_by_id(id) else {
+        return Ok(vec![DroppedTable::garbage(id, None)]);
     };
-    let recoverable = schema.table_by_id(id).filter(|(_, table)| is_recoverable(table));
-    let definition = recoverable.map(|(database, table)| DroppedDefinition {
-        database: database.name.clone(),
-        table: Arc::new(TableInfo { change: None, ..TableInfo::clone(table) }),
+    if table.kind != TableKind::Base {
+        return Ok(Vec::new());
+    }
+    let entry = BinEntry::of_table(&database.name, table, operation, schema.version() + 1, meta.ts().0);
+    if table.change.is_some_and(|change| change.creates) {
+        return Ok(entry.data.iter().map(|id| DroppedTable::garbage(*id, None)).collect());
+    }
+    meta.put_bin_entry(&entry, &[BinObject::Table(Arc::clone(table))])?;
+    Ok(Vec::new())
+}
+
+/// Puts the physical partitions `ids` of a table into the recycle bin.
+fn recycle_partitions(
+    meta: &Meta<'_>,
+    schema: &InfoSchema,
+    table: TableId,
+    ids: &[TableId],
+    operation: Operation,
+) -> Result<()> {
+    let (database, table) = schema.table_by_id(table).ok_or(Error::SchemaChanged)?;
+    let mut definition = TableInfo { original_id: None, triggers: Vec::new(), ..TableInfo::clone(table) };
+    let partitioning = definition.partitioning.take().ok_or(Error::SchemaChanged)?;
+    let whole = BinEntry::of_table(&database.name, &definition, operation, schema.version() + 1, meta.ts().0);
+    let objects = [BinObject::Table(Arc::new(definition))];
+    for part in partitioning.physical().filter(|part| ids.contains(&part.id)) {
+        let partition = Some(part.name.clone());
+        let entry = BinEntry { id: part.id.0, partition, data: vec![part.id], ..whole.clone() };
+        meta.put_bin_entry(&entry, &objects)?;
+    }
+    Ok(())
+}
+
+/// Puts a database into the recycle bin, with its views and programs.
+fn recycle_database(meta: &Meta<'_>, schema: &InfoSchema, database: &DatabaseEntry) -> Result<()> {
+    let views = database.tables.values().filter(|table| table.kind == TableKind::View && table.id.0 > 0);
+    let mut objects: Vec<BinObject> = views.cloned().map(BinObject::Table).collect();
+    objects.extend(schema.programs(database.info.id).cloned().map(BinObject::Program));
+    objects.push(BinObject::Database(database.info.as_ref().clone()));
+    let entry = BinEntry {
+        id: database.info.id.0,
         version: schema.version() + 1,
+        dropped_ts: meta.ts().0,
+        operation: Operation::DropDatabase,
+        database: database.info.name.clone(),
+        table: None,
+        partition: None,
+        data: Vec::new(),
+        objects: objects.len(),
+        bytes: Some(0),
+    };
+    meta.put_bin_entry(&entry, &objects)
+}
+
+/// Deletes the entries that `changes` take from the recycle bin.
+///
+/// # Errors
+///
+/// Returns `NotInRecycleBin` if one has left it, or fails if the catalog cannot be read or written.
+pub fn take_from_bin<'a>(meta: &'a Meta<'a>, changes: &[CatalogChange]) -> BoxFuture<'a, Result<()>> {
+    let wanted = changes.iter().filter_map(|change| match change {
+        CatalogChange::TakeFromBin { id, version } => Some((*id, *version)),
+        _ => None,
     });
-    let parts = physical_ids(schema, id).into_iter().filter(|part| *part != id);
-    let record = DroppedTable { definition, ..DroppedTable::garbage(id, None) };
-    std::iter::once(record).chain(parts.map(|part| DroppedTable::garbage(part, None))).collect()
+    let wanted: Vec<(i64, i64)> = wanted.collect();
+    Box::pin(async move {
+        if wanted.is_empty() {
+            return Ok(());
+        }
+        let entries = meta.bin_entries(&wanted).await?;
+        if entries.len() < wanted.len() {
+            return Err(Error::NotInRecycleBin { object: "an object that has just been removed".to_owned() });
+        }
+        entries.iter().try_for_each(|entry| meta.delete_bin_entry(entry))
+    })
 }
 
 /// Writes `changes` into a transaction, and records the data that [`crate::gc`] must delete later.
@@ -49,7 +122,7 @@ fn dropped_table(schema: &InfoSchema, id: TableId) -> Vec<DroppedTable> {
 /// Fails if a record cannot be serialized or the transaction rejects a write.
 pub fn write(meta: &Meta<'_>, schema: &InfoSchema, changes: &[CatalogChange]) -> Result<()> {
     let mut dropped = Vec::new();
-    for change in changes {
+    for (at, change) in changes.iter().enumerate() {
         match change {
             CatalogChange::PutDatabase(info) => meta.put_database(info)?,
             CatalogChange::DropDatabase(id) => {
@@ -60,15 +133,27 @@ pub fn write(meta: &Meta<'_>, schema: &InfoSchema, changes: &[CatalogChange]) ->
                 if let Some(entry) = schema.database_by_id(*id) {
                     for table in entry.tables.values() {
                         meta.delete_table(*id, table.id)?;
-                        dropped.extend(dropped_table(schema, table.id));
+                        dropped.extend(recycle_table(meta, schema, table.id, Operation::DropDatabase)?);
                     }
+                    recycle_database(meta, schema, entry)?;
                 }
             }
             CatalogChange::PutTable(database, table) => meta.put_table(*database, table)?,
             CatalogChange::DropTable(database, table) => {
                 meta.delete_table(*database, *table)?;
-                dropped.extend(dropped_table(schema, *table));
+                let is_replaced = schema.table_by_id(*table).is_some_and(|(_, old)| {
+                    matches!(changes.get(at + 1), Some(CatalogChange::PutTable(_, new)) if new.name == old.name)
+                });
+                let operation = if is_replaced { Operation::TruncateTable } else { Operation::DropTable };
+                dropped.extend(recycle_table(meta, schema, *table, operation)?);
             }
+            CatalogChange::DropPartitions { table, ids, is_truncated } => {
+                let operation =
+                    if *is_truncated { Operation::TruncatePartition } else { Operation::DropPartition };
+                recycle_partitions(meta, schema, *table, ids, operation)?;
+            }
+            // See `take_from_bin`.
+            CatalogChange::TakeFromBin { .. } => {}
             CatalogChange::DetachTable(database, table) => meta.delete_table(*database, *table)?,
             CatalogChange::PutProgram(database, program) => meta.put_program(*database, program)?,
             CatalogChange::DropProgram(key) => meta.delete_program(key)?,
@@ -90,5 +175,6 @@ pub fn write(meta: &Meta<'_>, schema: &InfoSchema, changes: &[CatalogChange]) ->
             }
         }
     }
-    dropped.iter().try_for_each(|dropped| meta.put_dropped(dropped))
+    let version = schema.version() + 1;
+    dropped.into_iter().try_for_each(|dropped| meta.put_dropped(&DroppedTable { version, ..dropped }))
 }

@@ -269,8 +269,9 @@ pub async fn execute(
         if restarts_counter {
             auto_increment::restart(&mut table, 0);
         }
-        let mut changes = vec![CatalogChange::PutTable(database, Arc::new(table))];
-        changes.extend(dropped.into_iter().map(CatalogChange::DropData));
+        let is_truncated = matches!(action, PartitionAction::Truncate(_));
+        let recycled = CatalogChange::DropPartitions { table: table.id, ids: dropped, is_truncated };
+        let changes = vec![recycled, CatalogChange::PutTable(database, Arc::new(table))];
         let names = (names.0.as_str(), names.1);
         Ok(job::with_history(changes, "alter table partition", names, schema, ctx, catalog))
     });
@@ -288,7 +289,7 @@ pub(super) fn lookup_table(
     Ok((entry.info.id, table))
 }
 
-/// Returns the new definition and the physical IDs whose data must be deleted. New partitions are assigned
+/// Returns the new definition and the physical IDs that the table loses. New partitions are assigned
 /// IDs only if `ids` is given.
 fn edit(
     table: &TableInfo,

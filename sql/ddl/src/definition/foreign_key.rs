@@ -731,6 +731,49 @@ fn rename_constraints(old: &TableInfo, new: &mut TableInfo, to: &str, context: F
     }
 }
 
+/// Checks that the definition of another table still suits a key of a table that returns from the recycle bin.
+///
+/// # Errors
+///
+/// Returns the error that adding the key would.
+pub fn check_returning(
+    table: &TableInfo,
+    key: &ForeignKeyInfo,
+    context: ForeignKeyContext<'_>,
+) -> Result<()> {
+    let parent = context.schema.permanent(&key.parent_database, &key.parent);
+    match parent.filter(|parent| parent.view.is_none() && parent.supports_foreign_keys()) {
+        None => Err(Error::CannotOpenParent { table: key.parent.clone() }),
+        Some(parent) if parent.partitioning.is_some() => Err(super::partition::no_foreign_keys()),
+        Some(parent) if parent.ttl.is_some() => Err(Error::TtlOnParentTable),
+        Some(parent) => check_parent(table, key, parent, context),
+    }
+}
+
+/// Updates the constraints of a table that returns from the recycle bin to its new name in the database `to`. A key whose
+/// name has been taken gets a generated one.
+///
+/// # Errors
+///
+/// Fails if a generated name is too long.
+pub fn rename_returning(
+    old: &TableInfo,
+    new: &mut TableInfo,
+    to: &str,
+    context: ForeignKeyContext<'_>,
+) -> Result<()> {
+    rename_constraints(old, new, to, context);
+    let context = ForeignKeyContext { database: to, ..context };
+    for at in 0..new.foreign_keys.len() {
+        while check_name_unique(&new.foreign_keys[at].name, std::iter::empty(), new.id, context).is_err() {
+            new.foreign_keys[at].name = generated_name(new);
+        }
+        check_name_length(&new.foreign_keys[at].name)?;
+    }
+    new.foreign_keys.sort_by_key(|key| key.name.to_lowercase());
+    Ok(())
+}
+
 /// Updates a child's key to the new names of the parent's columns, which must still exist.
 fn rename_columns(key: &mut ForeignKeyInfo, old: &TableInfo, new: &TableInfo, child: &str) -> Result<()> {
     for column in &mut key.parent_columns {

@@ -3,7 +3,7 @@
 use rutile_client::{KeyRange, ScanOptions, Snapshot};
 
 use super::progress::ProgressTracker;
-use rutile_catalog::model::{InfoSchema, TableId};
+use rutile_catalog::model::{InfoSchema, TableId, TableInfo};
 use rutile_catalog::table::foreign_key::{Parent, ParentKey, missing_parent_error};
 use rutile_catalog::table::{Row, row};
 use rutile_error::{Error, Result};
@@ -24,6 +24,21 @@ pub async fn validate_foreign_keys(
     let (database, table) = schema.table_by_id(table).ok_or(Error::SchemaChanged)?;
     let new = table.foreign_keys.iter().filter(|key| !key.state.is_public());
     let keys: Vec<ParentKey<'_>> = new.map(|key| ParentKey::new(table, key, schema)).collect();
+    check_rows(&database.name, table, &keys, ctx, |rows| progress.add_rows(rows)).await
+}
+
+/// Checks the rows of a table against `keys`, reports the rows of each page to `on_rows`, and returns their total.
+///
+/// # Errors
+///
+/// Fails as [`validate_foreign_keys`] does.
+pub async fn check_rows(
+    database: &str,
+    table: &TableInfo,
+    keys: &[ParentKey<'_>],
+    ctx: &StatementContext,
+    on_rows: impl Fn(u64),
+) -> Result<u64> {
     let snapshot = ctx.client.snapshot(ctx.client.timestamp().await?);
     let mut scanner = snapshot.scan(row::row_range(table.id), ScanOptions::default());
     let mut count = 0;
@@ -34,13 +49,13 @@ pub async fn validate_foreign_keys(
             let handle = row::handle_of_row_key(table, &pair.key)?;
             rows.push(row::decode_row(&ctx.eval, table, &handle, &pair.value)?);
         }
-        for key in &keys {
+        for key in keys {
             if !have_parents(&rows, key, &snapshot, ctx).await? {
-                return Err(missing_parent_error(&database.name, table, key.key));
+                return Err(missing_parent_error(database, table, key.key));
             }
         }
         count += page.len() as u64;
-        progress.add_rows(page.len() as u64);
+        on_rows(page.len() as u64);
     }
     Ok(count)
 }

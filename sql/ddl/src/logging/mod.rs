@@ -5,7 +5,7 @@
 //!
 //! | statement | logged as |
 //! |---|---|
-//! | CREATE TABLE … SELECT or LIKE, RECOVER TABLE, RESTORE | the generated `definitions`, and the rows |
+//! | CREATE TABLE … SELECT or LIKE, FLASHBACK, RESTORE | the generated `definitions`, and the rows |
 //! | DROP TABLE | the list of the permanent tables that were dropped |
 //! | a view or stored program | its `text` with an explicit definer |
 //! | an account statement | its `text` with password hashes instead of passwords, and with `AS` for a restricted grantor |

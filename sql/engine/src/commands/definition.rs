@@ -95,6 +95,7 @@ async fn refresh_views(caller: &Caller<'_>, statement: &Statement) -> Result<()>
     let affects_views = match statement {
         Statement::CreateTable(create) => !create.temporary,
         Statement::AlterTable(_) | Statement::CreateView(_) | Statement::RenameTable(_) => true,
+        Statement::RecycleBin(statement) => matches!(**statement, ast::RecycleBin::Flashback { .. }),
         _ => false,
     };
     if !affects_views {

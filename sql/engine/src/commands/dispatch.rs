@@ -49,9 +49,7 @@ impl Class {
                 Class::Definition
             }
             S::CreateTable(_) | S::AlterTable(_) | S::DropTable(_) | S::RenameTable(_) => Class::Definition,
-            S::TruncateTable(_) | S::RecoverTable(_) | S::CreateIndex(_) | S::DropIndex(_) => {
-                Class::Definition
-            }
+            S::TruncateTable(_) | S::RecycleBin(_) | S::CreateIndex(_) | S::DropIndex(_) => Class::Definition,
             S::CreateView(_) | S::DropView(_) | S::CreateRoutine(_) | S::AlterRoutine { .. } => {
                 Class::Definition
             }

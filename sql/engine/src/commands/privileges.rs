@@ -6,8 +6,9 @@ use rutile_catalog::model::InfoSchema;
 use rutile_error::{Error, Result};
 use rutile_parser::ast::{
     Admin, AlterAction, AlterTable, Backup, BackupAction, BackupObjects, BinlogStatement, ColumnDef,
-    ColumnOption, CreateTable, FlushTarget, MaintenanceOp, ObjectName, PartitionAction, ProgramKind,
-    Reference, ReplicaStatement, ShowTarget, Statement, TableConstraint, TableLockType, ViewAction,
+    ColumnOption, CreateTable, DroppedName, FlushTarget, MaintenanceOp, ObjectName, PartitionAction,
+    ProgramKind, RecycleBin, Reference, ReplicaStatement, ShowTarget, Statement, TableConstraint,
+    TableLockType, ViewAction,
 };
 use rutile_planner::plan::needs_privileges;
 
@@ -191,11 +192,7 @@ impl PrivilegeChecker<'_> {
                 allowed.map_err(|_| Error::SrsAccessDenied { command: statement.command() })
             }
             Statement::RenameTable(pairs) => pairs.iter().try_for_each(|(from, to)| self.rename(from, to)),
-            Statement::RecoverTable(recover) => {
-                self.permanent(P::CREATE.or(P::DROP), &recover.table)?;
-                let renamed = |name: &String| ObjectName { name: name.clone(), ..recover.table.clone() };
-                recover.to.as_ref().map_or(Ok(()), |name| self.rename(&recover.table, &renamed(name)))
-            }
+            Statement::RecycleBin(statement) => self.recycle_bin(statement),
             Statement::TruncateTable(name) => self.table(P::DROP, name),
             Statement::CreateIndex(create) => self.table(P::INDEX, &create.table),
             Statement::DropIndex(drop) => self.table(P::INDEX, &drop.table),
@@ -329,6 +326,41 @@ impl PrivilegeChecker<'_> {
             | Statement::LockInstance { lock: false }
             | Statement::Deallocate { .. }
             | Statement::Bind(_) => Ok(()),
+        }
+    }
+
+    /// FLASHBACK needs the privileges to drop and create the object. Under another name it also reveals the rows. What the
+    /// object's programs and foreign keys need is checked once they are known.
+    fn recycle_bin(&self, statement: &RecycleBin) -> Result<()> {
+        use Privileges as P;
+        let (object, required, to) = match statement {
+            RecycleBin::Purge(None) => {
+                self.access.check_global(&[Global::SUPER])?;
+                let restrictions = &self.access.grants.restrictions;
+                let case = self.schema.name_case();
+                return match restrictions.iter().find(|(name, _)| restrictions.on(case, name).has(P::DROP)) {
+                    Some((name, _)) => Err(self.access.denied_database(name)),
+                    None if self.access.grants.global.has(P::DROP) => Ok(()),
+                    None => Err(Error::SpecificAccessDenied { privilege: P::DROP.to_string() }),
+                };
+            }
+            RecycleBin::Purge(Some(object)) => (object, P::DROP, None),
+            RecycleBin::Flashback { object, to } => (object, P::CREATE.or(P::DROP), to.as_ref()),
+        };
+        match (&object.name, to) {
+            (DroppedName::Database(name), None) => self.access.check_database(required, name),
+            (DroppedName::Database(name), Some(to)) => {
+                self.access.check_database(required.or(P::SELECT), name)?;
+                self.access.check_database(P::CREATE.or(P::INSERT), to)
+            }
+            (DroppedName::Table { table, .. }, None) => self.permanent(required, table),
+            (DroppedName::Table { table, .. }, Some(to)) => {
+                self.permanent(required, table)?;
+                if !self.access.on_table(self.database_of(table)?, &table.name).has(P::SELECT) {
+                    return Err(self.access.denied(P::SELECT, &table.name));
+                }
+                self.rename(table, &ObjectName { name: to.clone(), ..table.clone() })
+            }
         }
     }
 
@@ -532,6 +564,7 @@ impl PrivilegeChecker<'_> {
             | ShowTarget::Grants { .. }
             | ShowTarget::ProcedureStatus
             | ShowTarget::FunctionStatus
+            | ShowTarget::RecycleBin
             | ShowTarget::StatsMeta
             | ShowTarget::StatsHistograms
             | ShowTarget::StatsHealthy => Ok(()),

@@ -364,7 +364,7 @@ fn check_ddl(locks: &LockOwner, statement: &Statement, ctx: &StatementContext) -
         Statement::CreateDatabase(_)
         | Statement::AlterDatabase(_)
         | Statement::DropDatabase(_)
-        | Statement::RecoverTable(_)
+        | Statement::RecycleBin(_)
         | Statement::CreateView(_)
         | Statement::DropView(_)
         | Statement::CreateRoutine(_)

@@ -9,8 +9,8 @@
 //! 2. Resolves the locks of transactions that started before it.
 //! 3. Advances the GC safe point.
 //!
-//! The stores then remove the versions that can no longer be read, and that server deletes the data of tables
-//! dropped before the safe point, and the named locks of dead servers.
+//! The stores then remove the versions that can no longer be read, and that server trims the recycle bin. It deletes
+//! the data of the tables that have left the bin, and the named locks of dead servers.
 //!
 //! There is one round per minute, or per retention if that is shorter. While a store is full there is one per tick, which first releases the hold for the
 //! next incremental backup and frees purged binary logs. No other hold is ever removed by anybody but its owner.
@@ -25,6 +25,8 @@ use tokio_util::sync::CancellationToken;
 
 use super::Instance;
 use super::gc_holds::{self, GcRound};
+use crate::variables::value_by_name;
+use rutile_catalog::recycle_bin::{self, Limits};
 use rutile_catalog::{ClusterTask, foreign_data, gc};
 use rutile_error::panic::catch_panic;
 use rutile_error::{Error, Result};
@@ -153,7 +155,13 @@ impl GcWorker {
         round.lowered_to = self.advance_safe_point(target).await?;
         self.last_round = Some(started);
         let safe_point = self.client.pd().gc_safe_point().await?;
-        if let Err(error) = gc::delete_dropped_data(&self.instance.catalog, safe_point).await {
+        let globals = self.instance.globals();
+        let limits = Limits::from_variables(|name| value_by_name(&globals, name).as_u64());
+        if let Err(error) = recycle_bin::maintain(&self.client, limits).await {
+            tracing::warn!(%error, "failed to maintain the recycle bin; retrying in the next round");
+        }
+        let purge_until = gc_holds::purge_limit(&self.client.pd().gc_status().await?.holds);
+        if let Err(error) = gc::delete_dropped_data(&self.client, safe_point, purge_until).await {
             tracing::warn!(%error, "failed to delete data of dropped tables; retrying in the next round");
         }
         self.instance.named_locks.delete_expired().await?;

@@ -232,6 +232,16 @@ pub(super) fn yielding_holds(holds: &[ServiceHold], target: Timestamp) -> Vec<&S
     yielding
 }
 
+/// Returns the timestamp up to which purged data may be destroyed. The other holders read no dropped table, or check
+/// that it is intact.
+pub(super) fn purge_limit(holds: &[ServiceHold]) -> Timestamp {
+    use HoldKind::{Backup, Binlog, ContinuousBackup, Export, Other};
+    let reads_dropped = |hold: &&ServiceHold| {
+        matches!(HoldKind::of_service(&hold.service).0, Binlog | ContinuousBackup | Backup | Export | Other)
+    };
+    holds.iter().filter(reads_dropped).map(|hold| hold.ts).fold(Timestamp::MAX, Timestamp::min)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -6,6 +6,7 @@ mod help;
 mod jobs;
 mod privileges;
 mod programs;
+mod recycle_bin;
 mod regions;
 mod result;
 mod server;
@@ -111,6 +112,7 @@ async fn rows(
         }
         W::Tasks { kind } => tasks::tasks(kind, ctx).await,
         W::DdlJobs { limit } => jobs::jobs(*limit, ctx).await,
+        W::RecycleBin => recycle_bin::entries(ctx).await,
         W::StatsMeta => statistics::meta(statement, ctx),
         W::StatsHistograms => statistics::histograms(statement, ctx).await,
         W::StatsHealthy => statistics::healthy(statement, ctx),

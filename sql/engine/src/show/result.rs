@@ -66,7 +66,7 @@ impl ShowResult {
         };
         let column = match statement {
             Statement::Show(show) => match show.target {
-                ShowTarget::Triggers { .. } => 2,
+                ShowTarget::Triggers { .. } | ShowTarget::RecycleBin => 2,
                 ShowTarget::Events { .. } | ShowTarget::ProcedureStatus | ShowTarget::FunctionStatus => 1,
                 _ => 0,
             },

@@ -458,6 +458,10 @@ pub const VARIABLES: &[Variable] = &[
     // Staleness in seconds. A SELECT outside a transaction may read data this old from any replica. 0
     // disables stale reads.
     both("rutile_read_staleness", UInt(0, 86_400), "0"),
+    // The bounds of the recycle bin. A retention of 0 seconds turns it off.
+    global("rutile_recyclebin_max_bytes", UInt(1, u64::MAX), "107374182400"),
+    global("rutile_recyclebin_max_entries", UInt(1, 100_000), "1000"),
+    global("rutile_recyclebin_retention", UInt(0, YEAR_SECONDS), "86400"),
     // Replicas that SELECT reads from.
     both("rutile_replica_read", Enum(&["leader", "follower", "leader-and-follower", "local"]), "local"),
     // Enables the coprocessor cache. `rutile_scan_concurrency` is the number of regions that one scan reads

@@ -410,11 +410,28 @@ impl TableOption {
     }
 }
 
-/// `RECOVER TABLE table`, `FLASHBACK TABLE table [TO name]`
+/// A statement that takes something out of the recycle bin.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct RecoverTable {
-    pub table: ObjectName,
-    pub to: Option<Ident>,
+pub enum RecycleBin {
+    /// `FLASHBACK object [TO name]`, `RECOVER TABLE table`
+    Flashback { object: DroppedObject, to: Option<Ident> },
+    /// `PURGE object`, or `PURGE RECYCLEBIN` for `None`
+    Purge(Option<DroppedObject>),
+}
+
+/// `{DATABASE name | TABLE table [PARTITION name]} [ID number]`
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct DroppedObject {
+    pub name: DroppedName,
+    /// Chooses among the entries of this name.
+    pub id: Option<u64>,
+}
+
+/// The name of something in the recycle bin.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum DroppedName {
+    Database(Ident),
+    Table { table: ObjectName, partition: Option<Ident> },
 }
 
 /// `ALTER TABLE`

@@ -94,7 +94,7 @@ pub enum Statement {
     DropTable(DropTable),
     RenameTable(Vec<(ObjectName, ObjectName)>),
     TruncateTable(ObjectName),
-    RecoverTable(RecoverTable),
+    RecycleBin(Box<RecycleBin>),
     CreateIndex(CreateIndex),
     DropIndex(DropIndex),
     CreateView(Box<CreateView>),
@@ -239,7 +239,7 @@ impl Statement {
             | S::AlterTable(_)
             | S::RenameTable(_)
             | S::TruncateTable(_)
-            | S::RecoverTable(_)
+            | S::RecycleBin(_)
             | S::CreateIndex(_)
             | S::DropIndex(_)
             | S::CreateView(_)

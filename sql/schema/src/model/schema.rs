@@ -21,11 +21,11 @@ use rutile_auth::{Account, AccountName, AccountSet};
 pub enum CatalogChange {
     /// Creates a database, or updates the one with the same ID.
     PutDatabase(DatabaseInfo),
-    /// Drops a database with its tables and programs, and schedules their data for deletion.
+    /// Moves a database with its tables and programs into the recycle bin.
     DropDatabase(DatabaseId),
     /// Creates a table, or updates the one with the same ID.
     PutTable(DatabaseId, Arc<TableInfo>),
-    /// Drops a table and schedules its data for deletion.
+    /// Moves a table into the recycle bin. It counts as truncated if the next change puts one of the same name.
     DropTable(DatabaseId, TableId),
     /// Removes a table from a database but retains its data, as for a RENAME to another database.
     DetachTable(DatabaseId, TableId),
@@ -33,8 +33,13 @@ pub enum CatalogChange {
     DropIndexData(TableId, IndexId),
     /// Schedules the rows and index entries under a physical table ID for deletion.
     DropData(TableId),
-    /// Cancels a scheduled deletion, because the data is being recovered or published.
+    /// Cancels a scheduled deletion, because the data is being published.
     KeepData(TableId),
+    /// Puts physical partitions that a table is losing into the recycle bin.
+    DropPartitions { table: TableId, ids: Vec<TableId>, is_truncated: bool },
+    /// Removes the entry of an object that is being published again from the recycle bin. The whole change fails if the
+    /// entry is gone.
+    TakeFromBin { id: i64, version: i64 },
     /// Creates or replaces a procedure, function or event.
     PutProgram(DatabaseId, Arc<StoredProgram>),
     /// Drops a procedure, function or event.
@@ -291,6 +296,8 @@ impl InfoSchema {
             CatalogChange::DropIndexData(..)
             | CatalogChange::DropData(_)
             | CatalogChange::KeepData(_)
+            | CatalogChange::DropPartitions { .. }
+            | CatalogChange::TakeFromBin { .. }
             | CatalogChange::Log(_)
             | CatalogChange::PutJob(_) => {}
         }

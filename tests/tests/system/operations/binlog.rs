@@ -342,6 +342,12 @@ fn mysql_replica_applies_everything() -> Result<()> {
          BACKUP DATABASE loaded TO 'file://{backup}'; RESTORE DATABASE loaded AS restored FROM 'file://{backup}'"
     );
     sql(port, &load)?;
+    sql(port, super::recycle_bin::SHOP)?;
+    sql(
+        port,
+        "DROP DATABASE shop; FLASHBACK DATABASE shop TO back; USE back; TRUNCATE line; FLASHBACK TABLE line TO old_line;
+         ALTER TABLE log DROP PARTITION p0; FLASHBACK TABLE log PARTITION p0 TO old_log; PURGE RECYCLEBIN",
+    )?;
 
     let executed = sql(port, "SELECT @@gtid_executed")?;
     let errors = "SELECT last_error_message FROM performance_schema.replication_applier_status_by_worker
@@ -362,6 +368,8 @@ fn mysql_replica_applies_everything() -> Result<()> {
            WHERE table_schema = 'logged' AND table_name LIKE 'implicit%' ORDER BY 1",
         "SELECT COUNT(*), SUM(id * v) FROM loaded.t",
         "SELECT COUNT(*), SUM(id * v) FROM restored.t",
+        "SHOW TABLES FROM back",
+        "SELECT * FROM back.doubled, back.old_line, back.old_log ORDER BY 1, 2, 3, 4",
     ];
     for query in selects.chain(others.map(str::to_owned)) {
         let (expected, actual) = (sql(port, &query)?, sql(replica, &query)?);

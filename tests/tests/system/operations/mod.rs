@@ -23,6 +23,7 @@ mod port_fuzz;
 mod preferred_node;
 mod readiness;
 mod recover;
+mod recycle_bin;
 mod releases;
 mod reserved_keys;
 mod rolling_upgrade;

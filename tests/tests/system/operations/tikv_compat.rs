@@ -200,7 +200,7 @@ async fn cluster_with_tidbs_data_is_refused() -> Result<()> {
     sql(server.port, "CREATE TABLE test.t (id INT PRIMARY KEY)")?;
     set(&client, metadata, true).await?;
     set(&client, &row(100), true).await?;
-    sql(server.port, "DROP TABLE test.t")?;
+    sql(server.port, "DROP TABLE test.t; PURGE TABLE test.t")?;
     let rounds = || server.log().matches("garbage collection is suspended").count();
     let before = rounds();
     until_async("GC has had time to erase the table", async || Ok(rounds() >= before + 3)).await?;

@@ -123,6 +123,7 @@ async fn dropped_table_data_remains_until_safe_point_passes() -> Result<()> {
     let mut db = Playground::start_configured(SETTINGS)?;
     let kv = TransactionClient::new(vec![format!("127.0.0.1:{}", db.ports.pd)]).await?;
     let (mut reader, mut writer) = (db.connect("").await?, db.connect("").await?);
+    writer.query_drop("SET GLOBAL rutile_recyclebin_retention = 0").await?;
     writer.query_drop("CREATE DATABASE g").await?;
     let rows: Vec<String> = (0..500).map(|i| format!("({i})")).collect();
     for table in ["a", "b", "c"] {
@@ -142,12 +143,20 @@ async fn dropped_table_data_remains_until_safe_point_passes() -> Result<()> {
     until_async("the dropped tables are deleted", async || Ok(stored_keys(&kv).await? < 1000)).await?;
     let count: Option<u64> = writer.query_first("SELECT COUNT(*) FROM g.c").await?;
     ensure!(count == Some(500), "{count:?}");
+
+    // Purged data does not wait for the safe point.
+    reader.query_drop("SET SESSION rutile_idle_transaction_timeout = 0").await?;
+    writer.query_drop("SET GLOBAL rutile_recyclebin_retention = DEFAULT").await?;
+    reader.query_drop("START TRANSACTION WITH CONSISTENT SNAPSHOT").await?;
+    writer.query_drop("DROP TABLE g.c").await?;
+    writer.query_drop("PURGE TABLE g.c").await?;
+    until_async("the purged table is deleted", async || Ok(stored_keys(&kv).await? == 0)).await?;
     drop((reader, writer));
     db.stop()
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn dropped_table_is_recoverable_until_gc() -> Result<()> {
+async fn recycle_bin_outlasts_the_history_within_its_bounds() -> Result<()> {
     let mut db = Playground::start_configured(SETTINGS)?;
     let kv = TransactionClient::new(vec![format!("127.0.0.1:{}", db.ports.pd)]).await?;
     let (mut reader, mut writer) = (db.connect("").await?, db.connect("").await?);
@@ -172,14 +181,17 @@ async fn dropped_table_is_recoverable_until_gc() -> Result<()> {
     reader.query_drop("COMMIT").await?;
     writer.query_drop("CREATE TABLE g.gone (id INT PRIMARY KEY)").await?;
     writer.query_drop("DROP TABLE g.gone").await?;
+    writer.query_drop("DROP TABLE g.before_it").await?;
+    writer.query_drop("SET GLOBAL rutile_recyclebin_max_entries = 1").await?;
     // A GC round deletes dropped tables after it advances the safe point. It has ended once the next round
     // advances the safe point again.
     for _ in 0..2 {
         wait_for_safe_point(&kv, &kv.current_timestamp().await?).await?;
     }
+    writer.query_drop("SET GLOBAL rutile_recyclebin_max_entries = DEFAULT").await?;
+    writer.query_drop("RECOVER TABLE g.before_it").await?;
     let result = writer.query_drop("RECOVER TABLE g.gone").await;
     ensure!(matches!(&result, Err(mysql_async::Error::Server(e)) if e.code == 1105), "{result:?}");
-    // The recovered table is no longer subject to deletion by GC.
     let rows: Vec<i32> = writer.query("SELECT v FROM g.before_it ORDER BY id").await?;
     ensure!(rows == [10, 20, 30], "{rows:?}");
     drop((reader, writer));

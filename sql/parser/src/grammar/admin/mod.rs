@@ -1,5 +1,5 @@
-//! Parses administrative statements. This file covers ADMIN (DDL jobs, consistency checks), RECOVER TABLE and
-//! FLASHBACK TABLE. The submodules cover accounts, backups, plan bindings and replication.
+//! Parses administrative statements. This file covers ADMIN (DDL jobs, consistency checks) and the recycle
+//! bin. The submodules cover accounts, backups, plan bindings and replication.
 
 pub(crate) mod account;
 pub(crate) mod backup;
@@ -7,18 +7,49 @@ pub(crate) mod binding;
 mod replica;
 
 use super::cursor::Parser;
-use crate::ast::{Admin, JobAction, RecoverTable, Show, ShowTarget, Statement};
+use crate::ast::{Admin, DroppedName, DroppedObject, JobAction, RecycleBin, Show, ShowTarget, Statement};
 use crate::lexer::Tok;
 use rutile_error::Result;
 
 impl Parser<'_> {
-    /// `RECOVER TABLE table`, `FLASHBACK TABLE table [TO name]`
+    /// `RECOVER TABLE table`, `FLASHBACK object [TO name | TO BEFORE DROP [RENAME TO name]]`
     pub fn recover_table(&mut self, allows_rename: bool) -> Result<Statement> {
         self.bump();
-        self.expect_kw("TABLE")?;
-        let table = self.object_name()?;
-        let to = if allows_rename && self.eat_kw("TO") { Some(self.stored_name()?) } else { None };
-        Ok(Statement::RecoverTable(RecoverTable { table, to }))
+        let object = self.dropped_object()?;
+        let is_renamed = match allows_rename && self.eat_kws(&["TO", "BEFORE", "DROP"]) {
+            true => self.eat_kws(&["RENAME", "TO"]),
+            false => allows_rename && self.eat_kw("TO"),
+        };
+        let to = match object.name {
+            _ if !is_renamed => None,
+            DroppedName::Database(_) => Some(self.stored_name()?),
+            DroppedName::Table { .. } => {
+                let name = self.ident()?;
+                Some(self.options.name_case.stored(name))
+            }
+        };
+        Ok(Statement::RecycleBin(Box::new(RecycleBin::Flashback { object, to })))
+    }
+
+    /// `PURGE {RECYCLEBIN | object}`
+    pub fn purge_recycle_bin(&mut self) -> Result<Statement> {
+        self.bump();
+        let object = if self.eat_kw("RECYCLEBIN") { None } else { Some(self.dropped_object()?) };
+        Ok(Statement::RecycleBin(Box::new(RecycleBin::Purge(object))))
+    }
+
+    /// `{{DATABASE | SCHEMA} name | TABLE table [PARTITION name]} [ID number]`
+    fn dropped_object(&mut self) -> Result<DroppedObject> {
+        let name = if self.eat_any(&["DATABASE", "SCHEMA"]).is_some() {
+            DroppedName::Database(self.stored_name()?)
+        } else {
+            self.expect_kw("TABLE")?;
+            let table = self.object_name()?;
+            let partition = if self.eat_kw("PARTITION") { Some(self.ident()?) } else { None };
+            DroppedName::Table { table, partition }
+        };
+        let id = if self.eat_kw("ID") { Some(self.unsigned()?) } else { None };
+        Ok(DroppedObject { name, id })
     }
 
     /// Parses an ADMIN statement.
