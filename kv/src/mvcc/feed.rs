@@ -1,9 +1,9 @@
 //! Finds and reads the versions that a change feed delivers.
 
 use bytes::Bytes;
-use rutile_proto::codec;
 use rutile_proto::ids::Timestamp;
 use rutile_proto::kvrpcpb::FeedChange;
+use rutile_proto::{codec, reserved};
 
 use super::changes::is_at_key;
 use super::key::{TS_LEN, split_ts};
@@ -113,7 +113,16 @@ impl<'a> VersionCursor<'a> {
     }
 }
 
-/// Reads the puts and deletes among the write records with the keys `versions`, until they reach `bytes_max`.
+/// The changes that a subscriber wants, and their parts. See `EventFeedRequest`.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct ChangeSelection {
+    pub old_values: bool,
+    pub only_start_ts: Option<Timestamp>,
+    pub until: Option<Timestamp>,
+    pub omit_row_values: bool,
+}
+
+/// Reads the selected puts and deletes among the write records with the keys `versions`, until they reach `bytes_max`.
 ///
 /// # Errors
 ///
@@ -121,7 +130,7 @@ impl<'a> VersionCursor<'a> {
 pub fn read_changes(
     snapshot: &RegionSnapshot,
     versions: &mut std::vec::IntoIter<Vec<u8>>,
-    old_values: bool,
+    selection: ChangeSelection,
     bytes_max: usize,
 ) -> Result<Vec<FeedChange>> {
     let mut cursor = VersionCursor::new(snapshot, versions.as_slice())?;
@@ -131,12 +140,12 @@ pub fn read_changes(
     {
         let (encoded, commit_ts) = split_ts(&version)?;
         // Rollback and lock records can be replaced by later ones, and a range can be deleted with its history.
-        if !cursor.find(&version)? {
+        if selection.until.is_some_and(|until| commit_ts > until) || !cursor.find(&version)? {
             continue;
         }
         let writes = &mut cursor.writes;
         let write = WriteRef::parse(writes.value())?;
-        if !is_data(&write) {
+        if !is_data(&write) || selection.only_start_ts.is_some_and(|only| only != write.start_ts) {
             continue;
         }
         let mut change = FeedChange {
@@ -146,7 +155,7 @@ pub fn read_changes(
             start_ts: write.start_ts.0,
             commit_ts: commit_ts.0,
         };
-        while old_values && writes.next()? && is_at_key(writes, encoded) {
+        while selection.old_values && writes.next()? && is_at_key(writes, encoded) {
             let older = WriteRef::parse(writes.value())?;
             if is_data(&older) {
                 change.old_value = load_value(snapshot, encoded, &older)?;
@@ -154,6 +163,13 @@ pub fn read_changes(
             }
         }
         bytes += prost::Message::encoded_len(&change);
+        if selection.omit_row_values && change.key.starts_with(reserved::TABLES) {
+            if selection.old_values && change.value == change.old_value {
+                continue;
+            }
+            change.value = change.value.map(|_| Bytes::new());
+            change.old_value = change.old_value.map(|_| Bytes::new());
+        }
         changes.push(change);
     }
     Ok(changes)
@@ -210,9 +226,18 @@ mod tests {
         }
         engine.write(batch).unwrap();
         let snapshot = RegionSnapshot::new(Arc::new(engine.snapshot()), Arc::default(), 0);
-        let read = |versions: Vec<Vec<u8>>| {
-            read_changes(&snapshot, &mut versions.into_iter(), true, usize::MAX).unwrap()
+        let all = ChangeSelection { old_values: true, ..ChangeSelection::default() };
+        let select = |versions: Vec<Vec<u8>>, selection: ChangeSelection| {
+            read_changes(&snapshot, &mut versions.into_iter(), selection, usize::MAX).unwrap()
         };
+        let read = |versions: Vec<Vec<u8>>| select(versions, all);
+
+        let commits = |selection: ChangeSelection| -> Vec<u64> {
+            let changes = select([30, 20, 10].map(|ts| version(2, ts)).to_vec(), selection);
+            changes.iter().map(|change| change.commit_ts).collect()
+        };
+        assert_eq!(commits(ChangeSelection { only_start_ts: Some(Timestamp(19)), ..all }), [20]);
+        assert_eq!(commits(ChangeSelection { until: Some(Timestamp(20)), ..all }), [20, 10]);
 
         for (stride, is_dense) in [(1, true), (10, false)] {
             let rows = || (0..ROWS).step_by(stride);

@@ -33,7 +33,7 @@ use super::scheduler::blocking::run_blocking;
 use super::scheduler::quiet::WokenRegions;
 use super::scheduler::resolved_ts::SubscribedRegion;
 use crate::engine::{self, Cf, Engine};
-use crate::mvcc::feed::{data_start_ts, find_versions, read_changes};
+use crate::mvcc::feed::{ChangeSelection, data_start_ts, find_versions, read_changes};
 use crate::mvcc::lock::Lock;
 use crate::raftstore::region_error::key_not_in_region;
 use crate::raftstore::{
@@ -69,7 +69,12 @@ impl Scheduler {
         let (sender, receiver) = mpsc::channel(2);
         let feed = Feed {
             scheduler: self.clone(),
-            old_values: request.old_values,
+            selection: ChangeSelection {
+                old_values: request.old_values,
+                only_start_ts: request.only_start_ts.map(Timestamp),
+                until: request.until.map(Timestamp),
+                omit_row_values: request.omit_row_values,
+            },
             hides_reserved,
             sender: sender.clone(),
             response: EventFeedResponse::default(),
@@ -159,7 +164,7 @@ struct Parked {
 /// The state of one call.
 struct Feed {
     scheduler: Scheduler,
-    old_values: bool,
+    selection: ChangeSelection,
     hides_reserved: bool,
     sender: mpsc::Sender<EventFeedResponse>,
     response: EventFeedResponse,
@@ -355,14 +360,14 @@ impl Feed {
     /// Reads and sends versions. Even if there are none, it checks that the region is still here and that garbage
     /// collection has removed nothing that should have been sent.
     async fn send_changes(&mut self, subscription: &Subscription, versions: Vec<Vec<u8>>) -> Result<()> {
-        let (mut versions, old_values) = (versions.into_iter(), self.old_values);
+        let (mut versions, selection) = (versions.into_iter(), self.selection);
         loop {
             let snapshot = self.snapshot(subscription)?;
             if versions.as_slice().is_empty() {
                 return self.scheduler.check_safe_point(subscription.sent);
             }
             let read =
-                move || (read_changes(&snapshot, &mut versions, old_values, RESPONSE_BYTES_MAX), versions);
+                move || (read_changes(&snapshot, &mut versions, selection, RESPONSE_BYTES_MAX), versions);
             let (changes, rest) = run_blocking(CommandPri::Normal, read).await?;
             self.scheduler.check_safe_point(subscription.sent)?;
             let mut changes = changes?;

@@ -214,12 +214,22 @@ impl Driver {
             });
             spans.insert(id, region);
         }
-        let FeedOptions { old_values, skip_index_entries, ignore_ingestions, .. } = self.options;
+        let FeedOptions { old_values, skip_index_entries, ignore_ingestions, omit_row_values, .. } =
+            self.options;
+        let (only_start_ts, until) =
+            (self.options.only_start_ts.map(|ts| ts.0), self.options.until.map(|ts| ts.0));
         for (store, (subscriptions, spans)) in by_store {
             self.next_id += 1;
             let (call, transport) = (self.next_id, Arc::clone(&self.transport));
-            let request =
-                EventFeedRequest { subscriptions, old_values, skip_index_entries, ignore_ingestions };
+            let request = EventFeedRequest {
+                subscriptions,
+                old_values,
+                skip_index_entries,
+                ignore_ingestions,
+                only_start_ts,
+                until,
+                omit_row_values,
+            };
             let responses = async move { transport.event_feed(store, request).await }.try_flatten_stream();
             self.responses.push(until_error(responses.boxed()).map(move |response| (call, response)).boxed());
             self.calls

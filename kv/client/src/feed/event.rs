@@ -14,6 +14,12 @@ pub struct FeedOptions {
     pub skip_index_entries: bool,
     /// Whether to leave out [`FeedEvent::Ingested`], which saves a scan of the region after each ingestion.
     pub ignore_ingestions: bool,
+    /// The start timestamp of the only transaction whose changes are wanted.
+    pub only_start_ts: Option<Timestamp>,
+    /// The last commit timestamp whose changes are wanted. The resolved timestamps continue beyond it.
+    pub until: Option<Timestamp>,
+    /// Whether the keys of SQL tables have empty values and old values. A write that keeps the value is then left out.
+    pub omit_row_values: bool,
     /// Memory for changes that have been received but not yet returned. The rest go to spill files, and
     /// earlier if the process is short of memory.
     pub memory_bytes_max: usize,
@@ -25,6 +31,9 @@ impl Default for FeedOptions {
             old_values: false,
             skip_index_entries: false,
             ignore_ingestions: false,
+            only_start_ts: None,
+            until: None,
+            omit_row_values: false,
             memory_bytes_max: (rutile_base::memory::limit_bytes() / 64).clamp(4 << 20, 64 << 20),
         }
     }
