@@ -7,6 +7,7 @@ mod overview;
 mod runbook;
 mod sessions;
 mod statements;
+mod undo;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -29,13 +30,14 @@ use crate::Console;
 use crate::history::{HistorySample, PERIODS, Period};
 use crate::login::{self, ConsoleUser};
 
-const PAGES: [(&str, &str); 6] = [
+const PAGES: [(&str, &str); 7] = [
     ("/", "Overview"),
     ("/cluster", "Cluster"),
     ("/heat", "Heat map"),
     ("/statements", "Statements"),
     ("/sessions", "Sessions"),
     ("/jobs", "Jobs"),
+    ("/undo", "Undo"),
 ];
 /// The page that only findings link to.
 const RUNBOOK: (&str, &str) = ("/runbook", "Runbook");
@@ -59,6 +61,7 @@ pub fn router(console: Arc<Console>) -> Router {
                 .post(sessions::kill),
         )
         .route("/jobs", get(async |request: PageRequest| request.page(jobs::page(&request)).await))
+        .route("/undo", get(async |request: PageRequest| request.page(undo::page(&request)).await))
         .route(RUNBOOK.0, get(async |request: PageRequest| request.page(runbook::page(&request)).await))
         .route("/login", get(async || login_page(None)).post(log_in))
         .route("/logout", post(log_out))
@@ -102,6 +105,10 @@ struct PageQuery {
     period: String,
     show: String,
     live: String,
+    /// The subject of the undo page, which links do not carry over.
+    database: String,
+    table: String,
+    transaction: String,
 }
 
 impl PageQuery {

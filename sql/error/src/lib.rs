@@ -593,6 +593,7 @@ errors! {
     TtlOptionWithoutTtl { option: &'static str } => 8150u16, "HY000", "Cannot set {option} on a table without TTL config";
     TtlOnTemporaryTable => 8151u16, "HY000", "Set TTL for temporary table is not allowed";
     TtlOnParentTable => 8152u16, "HY000", "Set TTL for a table referenced by foreign key is not allowed";
+    CannotUndo { id: u64, reason: String } => 9130u16, "HY000", "Cannot undo transaction {id}: {reason}";
     InvalidSplit { reason: String } => 8212u16, "HY000", "Failed to split region ranges: {reason}";
     DdlJobInterrupted { times: u32 } => 8214u16, "HY000", "Cancelled DDL job: its server stopped {times} times before the job made progress; check the servers' logs and memory";
     CancelledDdlJob => 8214u16, "HY000", "Cancelled DDL job";

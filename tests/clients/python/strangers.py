@@ -18,7 +18,7 @@ import time
 
 PAUSE_S = 0.01
 OPEN = ("/status", "/metrics", "/health", "/login", "/logout", "/style.css")
-CLOSED = ("/", "/cluster", "/sessions", "/config", "/vitals", "/progress", "/links", "/runbook", "/pd/api/v1/stores", "/pd/api/v1/store/1", "/status/../config", "//config")
+CLOSED = ("/", "/cluster", "/sessions", "/undo", "/config", "/vitals", "/progress", "/links", "/runbook", "/pd/api/v1/stores", "/pd/api/v1/store/1", "/status/../config", "//config")
 # Internal RPCs, which none of the fuzzer's certificates may access.
 INTERNAL = re.compile("Raft|Snapshot$|Unsafe|PutStore|Heartbeat|/Bootstrap|/Update|Advance|ImportSST|pdpeerpb|deadlock|KV/(Put|Delete|Txn)")
 

@@ -250,6 +250,11 @@ fn id_key(prefix: &[u8], ids: &[i64]) -> Vec<u8> {
     key
 }
 
+/// Returns the key of a table's definition.
+pub fn table_key(database: DatabaseId, table: TableId) -> Vec<u8> {
+    id_key(TABLE_PREFIX, &[database.0, table.0])
+}
+
 /// Serializes a catalog record, and reads it back, because one that cannot be decoded would keep every server from starting.
 ///
 /// # Errors
@@ -608,7 +613,7 @@ impl<'a> Meta<'a> {
     }
 
     pub fn put_table(&self, database: DatabaseId, table: &TableInfo) -> Result<()> {
-        Ok(self.txn.put(id_key(TABLE_PREFIX, &[database.0, table.id.0]), encode(table)?)?)
+        Ok(self.txn.put(table_key(database, table.id), encode(table)?)?)
     }
 
     /// Writes a procedure, function or event.
@@ -623,7 +628,7 @@ impl<'a> Meta<'a> {
     }
 
     pub fn delete_table(&self, database: DatabaseId, table: TableId) -> Result<()> {
-        Ok(self.txn.delete(id_key(TABLE_PREFIX, &[database.0, table.0]))?)
+        Ok(self.txn.delete(table_key(database, table))?)
     }
 
     pub fn put_account(&self, account: &Account) -> Result<()> {

@@ -20,7 +20,8 @@ use crate::model::job::{JobId, JobState};
 use crate::model::replica::{BinlogPosition, Checkpoint, ReplicaJob, StatementId};
 use crate::model::{CatalogChange, DatabaseId, InfoSchema};
 
-const PROGRESS_KEY: &[u8] = b"m/Pp";
+/// The key of the [`Progress`].
+pub const PROGRESS_KEY: &[u8] = b"m/Pp";
 /// Interval between checks whether a schema job has finished.
 const SETTLE_INTERVAL: Duration = Duration::from_millis(200);
 

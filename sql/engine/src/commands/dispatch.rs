@@ -14,7 +14,7 @@ use super::program::{call, diagnostics};
 use super::{
     Caller, QueryResult, accounts, admin, analyze, bindings, binlog, create_select, definition, encryption,
     explain_connection, globals, handler, maintenance, prepared, privileges, replica, resource_groups, set,
-    split, table_locks, tracking, transaction, xa,
+    split, table_locks, tracking, transaction, undo, xa,
 };
 use crate::runner::StatementRequest;
 use crate::transaction::no_savepoint;
@@ -28,7 +28,7 @@ enum Class {
     Definition,
     /// It changes accounts, and is audited.
     Account,
-    /// It concerns the server's logs, files or caches, and is audited.
+    /// It concerns the server's logs, files or caches, or undoes a transaction, and is audited.
     Administration,
     Other,
 }
@@ -63,6 +63,8 @@ impl Class {
             S::SetResourceGroup { .. } => Class::Other,
             S::Flush { .. } | S::Binlog(_) | S::Backup(_) | S::Shutdown => Class::Administration,
             S::Replica(_) | S::RotateMasterKey => Class::Administration,
+            S::Undo(undo) if matches!(**undo, ast::Undo::Apply { .. }) => Class::Administration,
+            S::Undo(_) => Class::Other,
             S::Begin(_) | S::Commit(_) | S::Rollback(_) | S::Xa(_) => Class::Other,
             S::Savepoint(_) | S::RollbackTo(_) | S::ReleaseSavepoint(_) => Class::Other,
             S::LockTables(_) | S::UnlockTables | S::LockInstance { .. } | S::Handler(_) => Class::Other,
@@ -187,6 +189,7 @@ async fn authorize_and_run(
         // These run other statements, which take their own locks.
         S::Execute { name, using } => Box::pin(prepared::execute(caller, name, using, request)).await,
         S::Handler(handler) => Box::pin(handler::table_handler(caller, handler, &request)).await,
+        S::Undo(statement) => Box::pin(undo::execute(caller, statement, &request)).await,
         S::Call(call) => Box::pin(call::call(caller, call, &request)).await,
         S::Show(_) | S::Describe { .. } | S::Help(_) => Box::pin(show(caller, statement, &request)).await,
         S::CreateTable(create) if create.select.is_some() => {

@@ -27,6 +27,7 @@ mod split;
 pub(crate) mod table_locks;
 pub(crate) mod tracking;
 mod transaction;
+mod undo;
 mod xa;
 
 use std::sync::Arc;

@@ -8,7 +8,7 @@ use rutile_parser::ast::{
     Admin, AlterAction, AlterTable, Backup, BackupAction, BackupObjects, BinlogStatement, ColumnDef,
     ColumnOption, CreateTable, DroppedName, FlushTarget, MaintenanceOp, ObjectName, PartitionAction,
     ProgramKind, RecycleBin, Reference, ReplicaStatement, ShowTarget, Statement, TableConstraint,
-    TableLockType, ViewAction,
+    TableLockType, Undo, ViewAction,
 };
 use rutile_planner::plan::needs_privileges;
 
@@ -238,6 +238,18 @@ impl PrivilegeChecker<'_> {
                     _ => Ok(()),
                 }
             }),
+            Statement::Undo(undo) => match &**undo {
+                Undo::List { table, .. } if self.is_temporary(table) => Ok(()),
+                // A privilege on some columns must not reveal when the others have changed.
+                Undo::List { table, .. } => {
+                    match self.access.on_table(self.database_of(table)?, &table.name).has(P::SELECT) {
+                        true => Ok(()),
+                        false => Err(self.access.denied(P::SELECT, &table.name)),
+                    }
+                }
+                // Checked once the transaction's tables are known.
+                Undo::Preview { .. } | Undo::Apply { .. } => Ok(()),
+            },
             Statement::SplitTable(split) => self.table(P::ALTER, &split.scope.table),
             Statement::Admin(Admin::Check { tables, .. }) => self.tables(P::SELECT, tables),
             Statement::Admin(Admin::Import { .. } | Admin::Upgrade { finalize: false }) => {

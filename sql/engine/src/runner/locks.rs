@@ -88,7 +88,7 @@ impl StatementLocks<'_> {
                 (statement.references(), query.locking.iter().any(is_update))
             }
             Source::Statement(statement) => (statement.references(), false),
-            Source::Filter { .. } => (Vec::new(), false),
+            Source::Filter { .. } | Source::Reversal(_) => (Vec::new(), false),
         };
         let case = ctx.schema.name_case();
         let (mut missing, mut requests) =
@@ -199,6 +199,8 @@ fn row_changes(plan: &Plan) -> RowChanges {
         PlanBody::Update(_) => RowChanges { updates: true, ..RowChanges::NONE },
         PlanBody::Delete(_) => RowChanges { deletes: true, ..RowChanges::NONE },
         PlanBody::Explain(explain) => row_changes(&explain.target),
+        // The plan of a reversal.
+        PlanBody::Query(_) if plan.properties.writes => RowChanges::ALL,
         PlanBody::Query(_) => RowChanges::NONE,
     }
 }

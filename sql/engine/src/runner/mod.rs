@@ -32,6 +32,7 @@ pub mod planning;
 pub mod point_read;
 mod read_only;
 mod retry;
+pub(crate) mod reversal;
 mod select_into;
 pub mod state;
 mod undetermined;
@@ -42,6 +43,7 @@ use std::time::Duration;
 
 use arrow::record_batch::RecordBatch;
 use bytes::Bytes;
+use futures::future::BoxFuture;
 use rutile_base::{Reservation, cpu};
 use rutile_client::{Transaction, TxnMode};
 use rutile_expr::array::datum_at;
@@ -69,6 +71,7 @@ use rutile_error::{Error, Result};
 use rutile_executor::context::{
     IsolationLevel, LocalFiles, Output, PastTime, ResultRows, RowBuffer, StatementContext, StatementTxn,
 };
+use rutile_executor::writer::reversal::Reversal;
 use rutile_parser::ast::{Expr, LoadConflict, SetExpr, SetVar, Statement};
 use rutile_planner::binder::{bind_all_rules, is_aggregate};
 use rutile_planner::plan::dml::ExpiredRows;
@@ -136,6 +139,8 @@ enum Source<'a> {
     Statement(&'a Statement),
     /// A condition over constant rows.
     Filter { columns: &'a [(String, FieldType)], rows: &'a [Vec<Datum>], condition: &'a Expr },
+    /// The reversal of a committed transaction, which is always a transaction of its own.
+    Reversal(&'a Reversal),
 }
 
 /// Runs statements in a frame.
@@ -221,6 +226,22 @@ impl Runner<'_> {
         Ok(indexes)
     }
 
+    /// Undoes a transaction in a new one, and returns the context with its counters. No transaction may be open.
+    ///
+    /// # Errors
+    ///
+    /// Fails with `CannotUndo`, or as an autocommit UPDATE of the same rows would.
+    pub(crate) async fn reverse(
+        &mut self,
+        reversal: &Reversal,
+        request: &StatementRequest,
+    ) -> Result<Arc<StatementContext>> {
+        match Box::pin(self.run_source(Source::Reversal(reversal), request)).await? {
+            Outcome::Done(ctx) => Ok(ctx),
+            Outcome::Rows(_) => Err(Error::internal("a reversal returned a result set")),
+        }
+    }
+
     async fn query(&mut self, source: Source<'_>, request: &StatementRequest) -> Result<ResultSet> {
         match Box::pin(self.run_source(source, request)).await? {
             Outcome::Rows(result) => Ok(result),
@@ -289,7 +310,9 @@ impl Runner<'_> {
                 let current = Box::pin(cancel.run_until_cancelled(catalog.await_current())).await;
                 current.ok_or(Error::QueryInterrupted)??;
             }
-            self.txn.open_implicitly(&self.frame.settings());
+            if !matches!(source, Source::Reversal(_)) {
+                self.txn.open_implicitly(&self.frame.settings());
+            }
             if self.txn.open.is_none() {
                 autocommit = self.take_autocommit_characteristics();
             }
@@ -561,7 +584,7 @@ impl Runner<'_> {
             true => Box::pin(execute_on_thread(Arc::clone(&plan), Arc::clone(ctx))).await?,
             false => tokio::select! {
                 biased;
-                output = rutile_executor::execute(&plan, ctx) => output?,
+                output = source.execute(&plan, ctx) => output?,
                 () = interruption(ctx) => return Err(Error::QueryInterrupted),
             },
         };
@@ -904,7 +927,17 @@ pub(crate) fn may_use_tables(statement: &Statement) -> bool {
     Source::Statement(statement).may_use_tables()
 }
 
-impl Source<'_> {
+impl<'a> Source<'a> {
+    /// Executes the plan of the source.
+    fn execute(self, plan: &'a Plan, ctx: &'a Arc<StatementContext>) -> BoxFuture<'a, Result<Output>> {
+        match self {
+            Source::Reversal(reversal) => {
+                Box::pin(async move { reversal.apply(ctx).await.map(|()| Output::Done) })
+            }
+            Source::Statement(_) | Source::Filter { .. } => rutile_executor::execute(plan, ctx),
+        }
+    }
+
     /// Returns whether the source can refer to a table, and therefore opens a transaction when autocommit is
     /// off. The transaction determines the schema, so this must be known before binding.
     fn may_use_tables(self) -> bool {
@@ -917,7 +950,7 @@ impl Source<'_> {
             },
             Source::Statement(Statement::Do(exprs)) => exprs.iter().any(|expr| expr.any(is_subquery)),
             Source::Statement(Statement::Explain(_)) => false,
-            Source::Statement(_) => true,
+            Source::Statement(_) | Source::Reversal(_) => true,
             Source::Filter { condition, .. } => condition.any(is_subquery),
         }
     }

@@ -81,6 +81,7 @@ impl Runner<'_> {
     ) -> Result<Arc<Plan>> {
         let statement = match source {
             Source::Statement(statement) => statement,
+            Source::Reversal(reversal) => return super::reversal::plan(reversal, ctx).map(Arc::new),
             Source::Filter { columns, rows, condition } => {
                 let param_types = ctx.param_types();
                 let ctx = ctx.bind_context(&param_types);

@@ -5,6 +5,7 @@
 //! statement with a result set ends, and commits if it is an autocommit statement, in [`Session::finish_rows`].
 
 mod admission;
+pub mod console;
 mod event;
 mod monitoring;
 mod named_locks;

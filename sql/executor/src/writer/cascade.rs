@@ -19,12 +19,12 @@ use std::collections::HashSet;
 use ahash::AHashSet;
 use bytes::Bytes;
 use futures::future::BoxFuture;
-use rutile_client::{KeyRange, LockScanOptions, LockScanner, LockWait, LockedPair, TxnMode};
+use rutile_client::{KeyRange, LockScanOptions, LockScanner, LockWait, LockedPair, ScanOptions, TxnMode};
 use rutile_expr::types::Datum;
 
 use super::{KeyMode, TableWriter, is_row_error};
 use crate::context::StatementContext;
-use rutile_catalog::model::{HandleKind, ReferentialAction, TableId, TableInfo};
+use rutile_catalog::model::{HandleKind, ReferentialAction, Referrer, TableId, TableInfo};
 use rutile_catalog::table::constraint::{RowContext, generate};
 use rutile_catalog::table::foreign_key::{
     ChildKey, Parent, ParentChange, ParentKey, database_name, missing_parent_error, referenced_parent_error,
@@ -468,6 +468,66 @@ impl<'a> TableWriter<'a> {
             }
         }
         Ok(false)
+    }
+
+    /// Returns the numbers of those changes that leave a child without a parent, each with the foreign key. The changes
+    /// must have been written and locked, without their referential actions. Another row may have taken a removed key.
+    pub(super) async fn find_orphans(
+        &self,
+        changes: &[(usize, ParentChange)],
+    ) -> Result<Vec<(usize, &'a Referrer)>> {
+        let mut found = Vec::new();
+        for child in &self.references.children {
+            let mut removed = Vec::new();
+            for (number, change) in changes {
+                if child.action(change).is_some()
+                    && let Some(range) = child.range(self.eval, &change.old)?
+                {
+                    removed.push((*number, &change.old, range));
+                }
+            }
+            let ranges: Vec<KeyRange> = removed.iter().map(|(.., range)| range.clone()).collect();
+            if ranges.is_empty() || !self.has_child_in(ranges).await? {
+                continue;
+            }
+            for (number, parent, range) in removed {
+                self.ctx.check_cancelled()?;
+                if self.has_child_in(vec![range]).await? && !self.has_parent_like(child, parent).await? {
+                    found.push((number, child.referrer));
+                }
+            }
+        }
+        Ok(found)
+    }
+
+    /// Like `has_any_key`. An optimistic transaction only reads, since it would keep every range in memory for its commit.
+    async fn has_child_in(&self, mut ranges: Vec<KeyRange>) -> Result<bool> {
+        if self.txn.mode() == TxnMode::Pessimistic {
+            return self.has_any_key(ranges).await;
+        }
+        ranges.sort_unstable_by(|a, b| a.start.cmp(&b.start));
+        ranges.dedup();
+        let ts = self.txn.read_ts().await?;
+        let mut scanner = self.txn.view(ts).scan_ranges(ranges.into(), ScanOptions::default());
+        while let Some(page) = scanner.next_page().await? {
+            if !page.is_empty() {
+                return Ok(true);
+            }
+        }
+        Ok(false)
+    }
+
+    /// Locks a row that has the referenced values of `parent`, and returns whether there is one.
+    async fn has_parent_like(&self, child: &ChildKey<'a>, parent: &Row) -> Result<bool> {
+        let (table, key) = (&*child.referrer.table, child.referrer.foreign_key());
+        let nulls = vec![Datum::Null; table.columns.len()];
+        let Ok(row) = child.updated_child(self.eval, &nulls, Some(parent)) else { return Ok(false) };
+        let mut writer = TableWriter::new(self.ctx, self.eval, table).await?;
+        writer.references.parents.retain(|other| other.key.name == key.name);
+        match writer.check_parents(&row, None).await {
+            Err(Error::NoReferencedRow { .. }) => Ok(false),
+            result => result.map(|()| true),
+        }
     }
 
     /// Deletes or updates the children of several rows. Returns false, without having changed or locked anything, if

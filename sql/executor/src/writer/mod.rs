@@ -19,6 +19,7 @@
 pub(crate) mod cascade;
 mod key_locks;
 mod prediction;
+pub mod reversal;
 mod vector;
 
 use std::collections::BTreeMap;

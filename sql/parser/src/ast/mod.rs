@@ -22,6 +22,7 @@ mod replica;
 mod resolved_names;
 mod resource_group;
 mod table_handler;
+mod undo;
 mod view;
 mod walk;
 mod xa;
@@ -42,6 +43,7 @@ pub use regions::*;
 pub use replica::*;
 pub use resource_group::*;
 pub use table_handler::*;
+pub use undo::*;
 pub use view::*;
 pub use walk::ObjectReference;
 pub use xa::*;
@@ -176,6 +178,7 @@ pub enum Statement {
         tables: Vec<ObjectName>,
     },
     SplitTable(Box<SplitTable>),
+    Undo(Box<Undo>),
     Admin(Admin),
     Backup(Box<Backup>),
     Bind(BindingStatement),
@@ -233,6 +236,7 @@ impl Statement {
         match self {
             S::CreateTable(create) => !create.temporary,
             S::DropTable(drop) => !drop.temporary,
+            S::Undo(undo) => matches!(**undo, Undo::Apply { .. }),
             S::CreateDatabase(_)
             | S::AlterDatabase(_)
             | S::DropDatabase(_)

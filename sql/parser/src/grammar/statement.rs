@@ -46,6 +46,7 @@ impl Parser<'_> {
             b"SET" => self.set(),
             b"BEGIN" | b"START" => self.begin(),
             b"COMMIT" | b"ROLLBACK" | b"SAVEPOINT" | b"RELEASE" => self.transaction_end(),
+            b"SHOW" if self.next_is("TRANSACTIONS") => self.show_transactions(),
             b"SHOW" => self.show(),
             b"EXPLAIN" | b"DESCRIBE" | b"DESC" => self.explain(),
             b"USE" => {
@@ -101,6 +102,7 @@ impl Parser<'_> {
                 })?))
             }
             "ADMIN" => self.admin(),
+            "FLASHBACK" if self.next_is("TRANSACTION") => self.flashback_transaction(),
             "SPLIT" => self.split_table(),
             "BACKUP" | "RESTORE" | "EXPORT" => self.backup(word),
             "RECOVER" | "FLASHBACK" => self.recover_table(word == "FLASHBACK"),

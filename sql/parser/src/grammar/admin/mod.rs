@@ -5,6 +5,7 @@ pub(crate) mod account;
 pub(crate) mod backup;
 pub(crate) mod binding;
 mod replica;
+mod undo;
 
 use super::cursor::Parser;
 use crate::ast::{Admin, DroppedName, DroppedObject, JobAction, RecycleBin, Show, ShowTarget, Statement};

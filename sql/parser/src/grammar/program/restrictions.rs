@@ -50,6 +50,7 @@ impl Statement {
             S::Set(items) if items.iter().any(is_autocommit) => Err(Error::AutocommitInFunction),
             S::Commit(_) | S::Rollback(_) | S::Xa(_) => Err(Error::CommitInFunction),
             _ if self.commits_implicitly() => Err(Error::CommitInFunction),
+            S::Undo(_) => Err(Error::ResultSetFromProgram { program }),
             _ => Ok(()),
         }
     }

@@ -1,0 +1,105 @@
+//! Undo page: the recent transactions on a table, and the preview of a reversal. Both are statements of the logged-in
+//! account, which therefore sees only what it may read. The page changes nothing.
+
+use std::time::Duration;
+
+use maud::{Markup, html};
+use rutile_engine::session::console::ConsoleQuery;
+use rutile_error::Result;
+
+use super::{PageRequest, table};
+
+/// Time after which a statement is killed. It is below the timeout of the page.
+const STATEMENT_TIMEOUT: Duration = Duration::from_secs(13);
+
+/// Renders the undo page.
+///
+/// # Errors
+///
+/// Never fails: the error of a statement is a part of the page.
+pub async fn page(request: &PageRequest) -> Result<Markup> {
+    let query = &request.query;
+    let content = match query.transaction.parse::<u64>() {
+        Ok(id) => run(request, ConsoleQuery::Preview { id }).await.map(|rows| preview(id, &rows)),
+        Err(_) if query.database.is_empty() || query.table.is_empty() => {
+            Ok(html! { p.quiet { "Name a table to list the transactions that have recently changed it." } })
+        }
+        Err(_) => {
+            let statement = ConsoleQuery::Transactions { database: &query.database, table: &query.table };
+            run(request, statement).await.map(|rows| list(request, &rows))
+        }
+    };
+    Ok(html! {
+        form.bar method="get" action="/undo" {
+            label { "Database " input name="database" value=(query.database) autocapitalize="none" required; }
+            label { "Table " input name="table" value=(query.table) autocapitalize="none" required; }
+            button { "List transactions" }
+        }
+        @match content {
+            Ok(content) => (content),
+            Err(reason) => p.verdict.problem role="alert" { (reason) },
+        }
+    })
+}
+
+async fn run(request: &PageRequest, statement: ConsoleQuery<'_>) -> Result<Vec<Vec<String>>, String> {
+    let user = &request.user;
+    let rows = statement.run(&request.console.instance, &user.access.account, &user.host);
+    match tokio::time::timeout(STATEMENT_TIMEOUT, rows).await {
+        Ok(rows) => rows.map_err(|error| error.to_string()),
+        Err(_) => Err(
+            "This takes too long for the console. Run SHOW TRANSACTIONS or FLASHBACK TRANSACTION … DRY RUN \
+                       in an SQL client."
+                .to_owned(),
+        ),
+    }
+}
+
+fn list(request: &PageRequest, transactions: &[Vec<String>]) -> Markup {
+    let rows = html! {
+        @for transaction in transactions {
+            tr {
+                @for value in transaction { td.unbroken { (value) } }
+                td {
+                    form method="get" action="/undo" {
+                        input type="hidden" name="database" value=(request.query.database);
+                        input type="hidden" name="table" value=(request.query.table);
+                        button name="transaction" value=(transaction[0]) { "Preview undo" }
+                    }
+                }
+            }
+        }
+    };
+    let titles = ["Transaction", "Commit time", "Inserted", "Updated", "Deleted", "Reversal"];
+    table(
+        "Transactions",
+        &titles,
+        &rows,
+        "No transaction has changed this table within the history retention.",
+    )
+}
+
+/// Renders the rows of DRY RUN, whose columns are the kind, table, action, row count, key and details.
+fn preview(id: u64, rows: &[Vec<String>]) -> Markup {
+    let section = |kind: &str, columns: &[usize]| {
+        html! {
+            @for row in rows.iter().filter(|row| row[0] == kind) {
+                tr { @for column in columns { td { (row[*column]) } } }
+            }
+        }
+    };
+    let obstacles = section("obstacle", &[1, 4, 5]);
+    html! {
+        @if obstacles.0.is_empty() {
+            p.verdict.well { "This transaction can be undone with " code { "FLASHBACK TRANSACTION " (id) } }
+        } @else {
+            p.verdict.problem { "Transaction " (id) " cannot be undone." }
+            h2 { "Obstacles" }
+            (table("Obstacles", &["Table", "Key", "Reason"], &obstacles, ""))
+        }
+        h2 { "Tables" }
+        (table("Tables", &["Table", "Action", "Rows", "Note"], &section("table", &[1, 2, 3, 5]), "No tables are shown."))
+        h2 { "First rows of each table" }
+        (table("Rows", &["Table", "Action", "Key", "Values"], &section("row", &[1, 2, 4, 5]), "No rows are shown."))
+    }
+}

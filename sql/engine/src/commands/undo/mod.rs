@@ -1,0 +1,187 @@
+//! SHOW TRANSACTIONS and FLASHBACK TRANSACTION. A transaction's ID is its start timestamp.
+//!
+//! Both read the old versions with a change feed (`feed`). The executor's [`Reversal`] writes or previews the previous
+//! rows. See "Undoing a transaction" in `docs/architecture/change-feed.md`.
+
+mod feed;
+
+use std::sync::Arc;
+
+use rutile_catalog::history::format_timestamp;
+use rutile_catalog::model::TableKind;
+use rutile_client::{SpillConfig, Timestamp, TxnMode, TxnOptions};
+use rutile_error::{Error, Result};
+use rutile_executor::context::{IsolationLevel, StatementContext, StatementTxn};
+use rutile_executor::system_tables::{opt_string, string, uint};
+use rutile_executor::writer::reversal::{Obstacle, Reversal};
+use rutile_expr::types::Datum;
+use rutile_parser::ast::{Expr, ObjectName, Undo};
+use rutile_planner::binder::bind_all_rules;
+
+use super::{Caller, QueryResult, history};
+use crate::runner::{Frame, StatementRequest};
+use crate::show::ShowResult;
+use crate::transaction::TransactionState;
+
+/// Number of transactions in a list, and of rows per table in a preview, without LIMIT.
+const DEFAULT_LIMIT: u64 = 100;
+/// Number of obstacles at which a preview stops.
+const OBSTACLES_MAX: usize = 100;
+/// Approximate memory usage of a result row, without its longer texts.
+const RESULT_ROW_BYTES: usize = 512;
+
+/// Runs SHOW TRANSACTIONS or FLASHBACK TRANSACTION.
+pub(super) async fn execute(
+    caller: &mut Caller<'_>,
+    undo: &Undo,
+    request: &StatementRequest,
+) -> Result<QueryResult> {
+    if caller.frame.client.is_on_tikv() {
+        return Err(Error::not_supported(match undo {
+            Undo::List { .. } => "SHOW TRANSACTIONS on TiKV",
+            Undo::Preview { .. } | Undo::Apply { .. } => "FLASHBACK TRANSACTION on TiKV",
+        }));
+    }
+    let ctx = caller.statement_context(request, false);
+    let result = match *undo {
+        Undo::List { ref table, ref since, limit } => {
+            Box::pin(list(caller, table, since.as_ref(), limit.unwrap_or(DEFAULT_LIMIT), &ctx)).await?
+        }
+        Undo::Preview { id, limit } => {
+            let (reversal, mut obstacles) = Box::pin(feed::find(caller.frame, id, &ctx)).await?;
+            // The rows of other definitions may have columns that the account has never been allowed to read.
+            let is_known = obstacles.is_empty();
+            if is_known {
+                obstacles = Box::pin(try_out(caller.frame, &reversal, request)).await?;
+            }
+            preview(is_known.then_some(&reversal), obstacles, limit.unwrap_or(DEFAULT_LIMIT), &ctx)?
+        }
+        Undo::Apply { id } => {
+            let (reversal, obstacles) = Box::pin(feed::find(caller.frame, id, &ctx)).await?;
+            if let Some(obstacle) = obstacles.into_iter().next() {
+                return Err(obstacle.into_error(id));
+            }
+            let done = caller.runner().reverse(&reversal, request).await?;
+            return Ok(QueryResult::Ok(caller.effects_ok(&done)));
+        }
+    };
+    Ok(caller.output_to_result(result.output()?, ctx))
+}
+
+/// Lists the transactions that have changed a table, newest first.
+async fn list(
+    caller: &mut Caller<'_>,
+    name: &ObjectName,
+    since: Option<&Expr>,
+    limit: u64,
+    ctx: &StatementContext,
+) -> Result<ShowResult> {
+    let instance = Arc::clone(caller.frame.instance());
+    let (schema, db) = (instance.catalog.snapshot(), ctx.database_of(name)?);
+    if ctx.schema.temporary(db, &name.name).is_some() {
+        return Err(Error::not_supported("SHOW TRANSACTIONS for a temporary table"));
+    }
+    let missing = || Error::NoSuchTable { db: db.to_owned(), table: name.name.clone() };
+    let id = schema.permanent(db, &name.name).ok_or_else(missing)?.id;
+    let Some((database, table)) = schema.table_by_id(id).filter(|(_, table)| table.kind == TableKind::Base)
+    else {
+        return Err(Error::WrongObject { name: format!("{db}.{}", name.name), expected: "BASE TABLE" });
+    };
+    let mut start = Timestamp::ZERO;
+    if let Some(since) = since {
+        let wall_ms = history::wall_ms_of(caller, since, ctx).await?;
+        start = history::timestamp_at(&instance.client, wall_ms).await?;
+    }
+    let now = instance.client.timestamp().await?;
+    let held = feed::hold(&instance, Timestamp(start.0.saturating_sub(1)), now).await?;
+    if since.is_some() && held.ts() >= start {
+        let earliest = format_timestamp(held.ts(), &ctx.eval.time_zone);
+        let reason = format!("SINCE is outside the history retention; the list begins at '{earliest}'");
+        ctx.eval.warn(&Error::InvalidAsOfTimestamp { reason });
+    }
+    let limit = usize::try_from(limit).unwrap_or(usize::MAX);
+    let commits = feed::recent(&instance, (database.id, &**table), (held.ts(), now), limit, ctx).await?;
+    let row = |commit: &feed::Commit| {
+        let counts = commit.counts;
+        let time = string(format_timestamp(commit.commit_ts, &ctx.eval.time_zone));
+        vec![uint(commit.start_ts.0), time, uint(counts.inserted), uint(counts.updated), uint(counts.deleted)]
+    };
+    Ok(ShowResult::empty("Id:n Commit_time:32 Inserted:n Updated:n Deleted:n")
+        .with_rows(commits.iter().map(row).collect()))
+}
+
+/// Writes a reversal in an optimistic transaction of its own, which is discarded, and returns the obstacles. Nothing is
+/// locked or sent to the stores, so it needs no write privileges.
+async fn try_out(frame: &Frame, reversal: &Reversal, request: &StatementRequest) -> Result<Vec<Obstacle>> {
+    let options = TxnOptions {
+        mode: TxnMode::Optimistic,
+        spill: Some(SpillConfig::default()),
+        ..TxnOptions::default()
+    };
+    let isolation = IsolationLevel::RepeatableRead;
+    let txn = StatementTxn::explicit(frame.client.clone(), Arc::default(), options, isolation, false, true);
+    let ctx = frame.context(&TransactionState::default(), txn, request, false);
+    let rules = bind_all_rules(reversal.tables.iter().map(|changed| &changed.table), ctx.bind_context(&[]))?;
+    let _ = ctx.rules.set(rules);
+    let obstacles = ctx.cancel.run_until_cancelled(reversal.write(&ctx, OBSTACLES_MAX)).await;
+    if let Some(txn) = ctx.txn.active_transaction() {
+        txn.rollback().await?;
+    }
+    obstacles.ok_or(Error::QueryInterrupted)?
+}
+
+/// Builds a preview: the verdict, the obstacles, the row counts, and the first `limit` rows of each table.
+fn preview(
+    reversal: Option<&Reversal>,
+    obstacles: Vec<Obstacle>,
+    limit: u64,
+    ctx: &StatementContext,
+) -> Result<ShowResult> {
+    let verdict = if obstacles.is_empty() { "can be undone" } else { "cannot be undone" };
+    let null = || Datum::Null;
+    let mut rows = vec![vec![string("verdict"), null(), null(), null(), null(), string(verdict)]];
+    for Obstacle { table, key, reason } in obstacles {
+        rows.push(vec![
+            string("obstacle"),
+            opt_string(table),
+            null(),
+            null(),
+            opt_string(key),
+            string(reason),
+        ]);
+    }
+    let result = ShowResult::empty("Kind:16 Table:129 Action:16 Rows:n Key:text Details:text");
+    let Some(reversal) = reversal else { return Ok(result.with_rows(rows)) };
+    for changed in &reversal.tables {
+        let counts = reversal.changes.counts(&changed.table);
+        let note = (!changed.shows_values).then_some("rows are not shown, since SELECT was granted later");
+        for (action, count) in
+            [("delete", counts.inserted), ("update", counts.updated), ("insert", counts.deleted)]
+        {
+            if count > 0 {
+                let name = string(changed.name());
+                rows.push(vec![string("table"), name, string(action), uint(count), null(), opt_string(note)]);
+            }
+        }
+    }
+    let mut memory = ctx.memory.reserve();
+    for changed in reversal.tables.iter().filter(|changed| changed.shows_values) {
+        let (table, mut left) = (&*changed.table, usize::try_from(limit).unwrap_or(usize::MAX));
+        let mut pages = reversal.changes.pages(table);
+        while left > 0
+            && let Some(mut page) = pages.next(&ctx.eval)?
+        {
+            ctx.check_cancelled()?;
+            page.truncate(left);
+            left -= page.len();
+            for row in page {
+                let (key, values) =
+                    (row.describe_key(table, &ctx.eval), row.describe_values(table, &ctx.eval));
+                memory.grow(RESULT_ROW_BYTES + 2 * (key.len() + values.len()))?;
+                let (name, action) = (string(changed.name()), string(row.action()));
+                rows.push(vec![string("row"), name, action, null(), string(key), string(values)]);
+            }
+        }
+    }
+    Ok(result.with_rows(rows))
+}

@@ -1,0 +1,31 @@
+//! Parses SHOW TRANSACTIONS and FLASHBACK TRANSACTION.
+
+use rutile_error::Result;
+
+use crate::ast::{Statement, Undo};
+use crate::grammar::cursor::Parser;
+
+impl Parser<'_> {
+    /// `SHOW TRANSACTIONS FOR TABLE table [SINCE time] [LIMIT n]`
+    pub fn show_transactions(&mut self) -> Result<Statement> {
+        self.expect_kws(&["SHOW", "TRANSACTIONS", "FOR", "TABLE"])?;
+        let table = self.object_name()?;
+        let since = if self.eat_kw("SINCE") { Some(self.expr()?) } else { None };
+        Ok(Statement::Undo(Box::new(Undo::List { table, since, limit: self.undo_limit()? })))
+    }
+
+    /// `FLASHBACK TRANSACTION id [DRY RUN [LIMIT n]]`
+    pub fn flashback_transaction(&mut self) -> Result<Statement> {
+        self.expect_kws(&["FLASHBACK", "TRANSACTION"])?;
+        let id = self.unsigned()?;
+        let undo = match self.eat_kws(&["DRY", "RUN"]) {
+            true => Undo::Preview { id, limit: self.undo_limit()? },
+            false => Undo::Apply { id },
+        };
+        Ok(Statement::Undo(Box::new(undo)))
+    }
+
+    fn undo_limit(&mut self) -> Result<Option<u64>> {
+        if self.eat_kw("LIMIT") { self.unsigned().map(Some) } else { Ok(None) }
+    }
+}
