@@ -16,7 +16,7 @@ from concurrent.futures import ThreadPoolExecutor
 import pymysql
 from playwright.sync_api import expect, sync_playwright
 
-PAGES = ["", "cluster", "heat", "statements", "sessions", "jobs"]
+PAGES = ["", "cluster", "heat", "statements", "sessions", "jobs", "undo"]
 PICTURES = os.environ.get("CONSOLE_PICTURES")
 PORT, SITE = int(sys.argv[2]), f"https://127.0.0.1:{sys.argv[3]}/"
 
@@ -106,6 +106,11 @@ def work(page):
     picture(page, "heat")
     shows(page, "jobs", "shop.item.csvdone", r"backupshop to \S+done 100 %", "add index")
     picture(page, "jobs")
+    db.execute("UPDATE item SET price = -1 WHERE id = 3")
+    shows(page, "undo?database=shop&table=item", "Preview undo")
+    with page.expect_navigation():
+        page.get_by_role("button", name="Preview undo").first.press("Enter")
+    expect(page.locator("main")).to_contain_text(re.compile("can be undone.*price: -1 -> 21", re.S))
 
     holder = session("BEGIN", "DELETE FROM shop.item WHERE id = 7")
     waiter = ThreadPoolExecutor().submit(session, "BEGIN", "UPDATE shop.item SET stock = LENGTH('<i>') WHERE id = 7", "COMMIT")
@@ -126,6 +131,7 @@ def work(page):
     db.execute("ALTER USER admin IDENTIFIED BY 'another'")
     log_in(page, "watcher", "w")
     assert page.request.post(SITE + "sessions", form=end).status == 403
+    shows(page, "undo?database=shop&table=item", "SELECT command denied")
 
     cookies = page.context.cookies()
     page.request.post(SITE + "logout")

@@ -47,6 +47,8 @@ async fn sql_layer_runs_on_tikv() -> Result<()> {
         shop(&format!("BACKUP DATABASE shop TO 'file://{dir}/backup'")),
         "on TiKV; use mysqldump",
     )?;
+    expect_failure(shop("SHOW TRANSACTIONS FOR TABLE big"), "SHOW TRANSACTIONS on TiKV")?;
+    expect_failure(shop("FLASHBACK TRANSACTION 1"), "FLASHBACK TRANSACTION on TiKV")?;
     wait_until("heartbeats come", || {
         Ok(!shell
             .run(&format!("curl -s 127.0.0.1:{backend_pd}/metrics"))?

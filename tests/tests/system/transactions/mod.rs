@@ -15,4 +15,5 @@ mod serializable;
 mod snapshots;
 mod stalled_locks;
 mod undetermined;
+mod undo;
 mod xa;

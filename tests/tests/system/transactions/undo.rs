@@ -1,0 +1,262 @@
+//! SHOW TRANSACTIONS and FLASHBACK TRANSACTION. Each case has its own database in one playground.
+
+use anyhow::{Context, Result, bail, ensure};
+use mysql_async::prelude::Queryable;
+use mysql_async::{Conn, Opts, OptsBuilder, Row};
+use rutile_tests::process::Playground;
+
+const CANNOT_UNDO: u16 = 9130;
+
+/// A row of SHOW TRANSACTIONS: the ID, the time, and the numbers of inserted, updated and deleted rows.
+type Listed = (u64, String, u64, u64, u64);
+/// A row of DRY RUN.
+type Previewed = (String, Option<String>, Option<String>, Option<u64>, Option<String>, Option<String>);
+
+async fn run(conn: &mut Conn, statements: &[&str]) -> Result<()> {
+    for statement in statements {
+        conn.query_drop(*statement).await.with_context(|| statement.to_string())?;
+    }
+    Ok(())
+}
+
+async fn open(db: &Playground, database: &str, statements: &[&str]) -> Result<Conn> {
+    let mut conn = db.connect("test").await?;
+    run(&mut conn, &[&format!("CREATE DATABASE {database}"), &format!("USE {database}")]).await?;
+    run(&mut conn, statements).await?;
+    Ok(conn)
+}
+
+/// Returns the ID of the last transaction that changed a table.
+async fn last(conn: &mut Conn, table: &str) -> Result<u64> {
+    let listed: Option<Listed> =
+        conn.query_first(format!("SHOW TRANSACTIONS FOR TABLE {table} LIMIT 1")).await?;
+    Ok(listed.context("no transaction")?.0)
+}
+
+/// Returns the rows of the tables, after checking their indexes.
+async fn contents(conn: &mut Conn, tables: &[&str]) -> Result<Vec<String>> {
+    let mut all = Vec::new();
+    for table in tables {
+        conn.query_drop(format!("ADMIN CHECK TABLE {table}")).await?;
+        let rows: Vec<Row> = conn.query(format!("SELECT * FROM {table}")).await?;
+        for row in rows {
+            let values: Vec<String> = row.unwrap().iter().map(|value| value.as_sql(false)).collect();
+            all.push(format!("{table} {values:?}"));
+        }
+    }
+    all.sort();
+    Ok(all)
+}
+
+/// Returns the preview, with one line per row.
+async fn preview(conn: &mut Conn, id: u64) -> Result<String> {
+    let rows: Vec<Previewed> = conn.query(format!("FLASHBACK TRANSACTION {id} DRY RUN")).await?;
+    let line = |(kind, table, action, count, key, details): Previewed| {
+        let parts = [Some(kind), table, action, count.map(|count| count.to_string()), key, details];
+        parts.into_iter().flatten().collect::<Vec<_>>().join("|")
+    };
+    Ok(rows.into_iter().map(line).collect::<Vec<_>>().join("\n"))
+}
+
+async fn fails(conn: &mut Conn, statement: &str, code: u16) -> Result<String> {
+    match conn.query_drop(statement).await {
+        Err(mysql_async::Error::Server(error)) if error.code == code => Ok(error.message),
+        other => bail!("{statement}: {other:?}"),
+    }
+}
+
+/// Checks that the preview and the statement name the same obstacle, and that nothing changes.
+async fn is_refused(conn: &mut Conn, id: u64, tables: &[&str], reason: &str) -> Result<()> {
+    let before = contents(conn, tables).await?;
+    let previewed = preview(conn, id).await?;
+    ensure!(previewed.starts_with("verdict|cannot be undone") && previewed.contains(reason), "{previewed}");
+    let message = fails(conn, &format!("FLASHBACK TRANSACTION {id}"), CANNOT_UNDO).await?;
+    ensure!(message.contains(reason), "{message}");
+    ensure!(contents(conn, tables).await? == before, "{reason}: rows have changed");
+    Ok(())
+}
+
+async fn undo(conn: &mut Conn, id: u64) -> Result<u64> {
+    conn.query_drop(format!("FLASHBACK TRANSACTION {id}")).await?;
+    Ok(conn.affected_rows())
+}
+
+async fn all_tables_are_restored(db: &Playground) -> Result<()> {
+    let setup = [
+        "CREATE TABLE parent (id INT PRIMARY KEY, code CHAR(3) UNIQUE, body TEXT, FULLTEXT (body), \
+         changed TIMESTAMP(6) DEFAULT NOW(6) ON UPDATE NOW(6), twice INT AS (id * 2) STORED, KEY (twice))",
+        "CREATE TABLE child (id INT PRIMARY KEY, parent INT, FOREIGN KEY (parent) REFERENCES parent (id) ON DELETE CASCADE)",
+        "CREATE TABLE coded (code CHAR(3), FOREIGN KEY (code) REFERENCES parent (code) ON UPDATE CASCADE)",
+        "CREATE TABLE test.trail (what INT, KEY (what))",
+        "CREATE TABLE part (a INT, b INT, KEY (b)) PARTITION BY HASH (a) PARTITIONS 2",
+        "CREATE TRIGGER added AFTER INSERT ON parent FOR EACH ROW INSERT INTO test.trail VALUES (NEW.id)",
+        "INSERT INTO parent (id, code, body) VALUES (1, 'a', 'apple'), (2, 'b', 'banana'), (3, 'c', 'cherry')",
+        "INSERT INTO child VALUES (1, 1), (3, 3)",
+        "INSERT INTO coded VALUES ('a'), ('b')",
+        "INSERT INTO part VALUES (1, 1), (2, 2), (2, 2)",
+    ];
+    let conn = &mut open(db, "restored", &setup).await?;
+    let tables = ["parent", "child", "coded", "test.trail", "part"];
+    let before = contents(conn, &tables).await?;
+    let mistake = [
+        "BEGIN",
+        "UPDATE parent SET code = 'x' WHERE id = 1",
+        "UPDATE parent SET code = 'a', body = 'melon' WHERE id = 2",
+        "UPDATE parent SET code = 'b' WHERE id = 1",
+        "DELETE FROM parent WHERE id = 3",
+        "INSERT INTO parent (id, code) VALUES (4, 'c')",
+        "INSERT INTO child VALUES (4, 4)",
+        "UPDATE part SET a = a + 1",
+        "COMMIT",
+    ];
+    run(conn, &mistake).await?;
+    let after = contents(conn, &tables).await?;
+    let listed: Vec<Listed> =
+        conn.query("SHOW TRANSACTIONS FOR TABLE parent SINCE NOW() - INTERVAL 1 DAY").await?;
+    let counts: Vec<_> = listed.iter().map(|row| (row.2, row.3, row.4)).collect();
+    ensure!(counts == [(1, 2, 1), (3, 0, 0)], "{listed:?}");
+
+    let previewed = preview(conn, listed[0].0).await?;
+    for line in [
+        "verdict|can be undone",
+        "table|test.trail|delete|1",
+        "row|restored.child|insert|id=3|id=3, parent=3",
+    ] {
+        ensure!(previewed.lines().any(|found| found == line), "{line} is not in {previewed}");
+    }
+    ensure!(previewed.contains("id=2|code: 'a' -> 'b', body: 'melon' -> 'banana'"), "{previewed}");
+    ensure!(contents(conn, &tables).await? == after, "the preview has changed rows");
+
+    undo(conn, listed[0].0).await?;
+    ensure!(contents(conn, &tables).await? == before, "the rows were not restored");
+    is_refused(conn, listed[0].0, &tables, "the row has changed since").await?;
+    let reversal = last(conn, "parent").await?;
+    undo(conn, reversal).await?;
+    ensure!(contents(conn, &tables).await? == after, "the reversal was not undone");
+    Ok(())
+}
+
+async fn later_work_stays(db: &Playground) -> Result<()> {
+    let setup = [
+        "CREATE TABLE t (id INT PRIMARY KEY, u INT UNIQUE, v INT, KEY (v))",
+        "SET cte_max_recursion_depth = 5000",
+        "INSERT INTO t WITH RECURSIVE n (i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n WHERE i < 3000) SELECT i, i, i FROM n",
+        "SPLIT TABLE t BY (1000), (2000)",
+        "XA START 'x'",
+        "UPDATE t SET u = u + 1, v = 0 ORDER BY id DESC",
+        "XA END 'x'",
+        "XA PREPARE 'x'",
+        "XA COMMIT 'x'",
+    ];
+    let conn = &mut open(db, "later", &setup).await?;
+    let id = last(conn, "t").await?;
+    run(conn, &["INSERT INTO t VALUES (9000, 9000, 7)", "SET autocommit = 0"]).await?;
+    ensure!(undo(conn, id).await? == 3000, "wrong number of affected rows");
+    run(conn, &["ROLLBACK", "ADMIN CHECK TABLE t"]).await?;
+    let counts: Option<(u64, u64)> =
+        conn.query_first("SELECT COUNT(*), COUNT(IF(u = id AND v = id, 1, NULL)) FROM t").await?;
+    ensure!(counts == Some((3001, 3000)), "{counts:?}");
+    run(conn, &["COMMIT"]).await
+}
+
+async fn obstacles_are_named(db: &Playground) -> Result<()> {
+    let setup = [
+        "CREATE TABLE p (id INT PRIMARY KEY, u INT UNIQUE)",
+        "CREATE TABLE c (id INT PRIMARY KEY, p INT, FOREIGN KEY (p) REFERENCES p (id) ON DELETE CASCADE)",
+        "CREATE TABLE other (a INT)",
+        "INSERT INTO p VALUES (1, 1), (2, 2), (3, 3)",
+        "INSERT INTO c VALUES (3, 3)",
+    ];
+    let conn = &mut open(db, "obstacles", &setup).await?;
+    let both = "BEGIN; INSERT INTO p VALUES (8, 8); INSERT INTO other VALUES (1); COMMIT";
+    for (mistake, table, later, reason) in [
+        (
+            "UPDATE p SET u = 10 WHERE id = 1",
+            "p",
+            "UPDATE p SET u = 11 WHERE id = 1",
+            "the row has changed since",
+        ),
+        ("DELETE FROM p WHERE id = 2", "p", "INSERT INTO p VALUES (5, 2)", "the unique key 'p.u'"),
+        ("INSERT INTO p VALUES (6, 6)", "p", "INSERT INTO c VALUES (6, 6)", "a child row refers"),
+        ("DELETE FROM c WHERE id = 3", "c", "DELETE FROM p WHERE id = 3", "the parent row is missing"),
+        ("INSERT INTO p VALUES (7, 7)", "p", "ALTER TABLE p ADD COLUMN w INT", "definition has changed"),
+        ("ALTER TABLE p DROP COLUMN w; INSERT INTO other VALUES (0)", "other", "TRUNCATE other", "truncated"),
+        (both, "p", "DROP TABLE other", "dropped"),
+    ] {
+        run(conn, &mistake.split("; ").collect::<Vec<_>>()).await?;
+        let id = last(conn, table).await?;
+        run(conn, &[later]).await?;
+        is_refused(conn, id, &["p", "c"], reason).await?;
+    }
+    for id in [1, u64::MAX] {
+        let message = fails(conn, &format!("FLASHBACK TRANSACTION {id}"), CANNOT_UNDO).await?;
+        ensure!(message.contains("history retention"), "{message}");
+    }
+    run(conn, &["CREATE TABLE copied SELECT * FROM p"]).await?;
+    let listed: Vec<Listed> = conn.query("SHOW TRANSACTIONS FOR TABLE copied").await?;
+    ensure!(listed.is_empty(), "{listed:?}");
+    Ok(())
+}
+
+async fn privileges_are_checked(db: &Playground) -> Result<()> {
+    let setup = [
+        "CREATE TABLE shown (id INT PRIMARY KEY, v INT)",
+        "CREATE TABLE secret (id INT PRIMARY KEY)",
+        "CREATE USER undoer",
+        "GRANT SELECT ON shown TO undoer",
+        "INSERT INTO secret VALUES (4711)",
+        "BEGIN",
+        "INSERT INTO shown VALUES (1, 1)",
+        "DELETE FROM secret",
+        "COMMIT",
+    ];
+    let root = &mut open(db, "guarded", &setup).await?;
+    let options = OptsBuilder::from_opts(Opts::from_url(&db.url())?).user(Some("undoer"));
+    let user = &mut Conn::new(options.db_name(Some("guarded")).prefer_socket(false)).await?;
+    let id = last(user, "shown").await?;
+    let statement = format!("FLASHBACK TRANSACTION {id}");
+    fails(user, "SHOW TRANSACTIONS FOR TABLE secret", 1142).await?;
+    let message = fails(user, &format!("{statement} DRY RUN"), 1142).await?;
+    ensure!(!message.contains("secret"), "{message}");
+
+    run(root, &["GRANT SELECT ON secret TO undoer", "GRANT DELETE ON shown TO undoer"]).await?;
+    let previewed = preview(user, id).await?;
+    ensure!(previewed.contains("id=1, v=1") && !previewed.contains("4711"), "{previewed}");
+    fails(user, &statement, 1142).await?;
+    run(root, &["GRANT INSERT ON secret TO undoer", "SET GLOBAL read_only = ON"]).await?;
+    fails(user, &statement, 1290).await?;
+    run(root, &["SET GLOBAL read_only = OFF"]).await?;
+    ensure!(undo(user, id).await? == 2, "wrong number of affected rows");
+    Ok(())
+}
+
+async fn unknown_changes_are_refused(db: &Playground) -> Result<()> {
+    let setup = [
+        "CREATE TABLE kept (a INT)",
+        "CREATE TABLE gone (a INT)",
+        "SET GLOBAL rutile_binlog = ON",
+        "SET sql_log_bin = 0",
+        "INSERT INTO kept VALUES (1)",
+        "SET sql_log_bin = 1",
+    ];
+    let conn = &mut open(db, "incomplete", &setup).await?;
+    let id = last(conn, "kept").await?;
+    is_refused(conn, id, &["kept"], "sql_log_bin").await?;
+    run(conn, &["BEGIN", "INSERT INTO kept VALUES (2)", "INSERT INTO gone VALUES (2)", "COMMIT"]).await?;
+    let id = last(conn, "kept").await?;
+    run(conn, &["DROP TABLE gone", "PURGE TABLE gone"]).await?;
+    // Whether the purged rows are still found depends on when they are destroyed.
+    let previewed = preview(conn, id).await?;
+    ensure!(previewed.contains("not completely known"), "{previewed}");
+    fails(conn, &format!("FLASHBACK TRANSACTION {id}"), CANNOT_UNDO).await.map(drop)
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn transactions_are_undone_or_refused() -> Result<()> {
+    let mut db = Playground::start()?;
+    tokio::try_join!(all_tables_are_restored(&db), later_work_stays(&db), obstacles_are_named(&db))?;
+    // These change the whole cluster.
+    privileges_are_checked(&db).await?;
+    unknown_changes_are_refused(&db).await?;
+    db.stop()
+}
