@@ -202,7 +202,8 @@ async fn run_on(mut conn: Conn, server: &RemoteServer, statement: &str, verb: &s
 /// Verifies a backup by restoring its latest point into a temporary playground. If that point comes from the
 /// log and has no checksum, also restores the last snapshot that has one. RESTORE compares the checksums.
 async fn verify(url: &str, args: &TransferArgs) -> Result<()> {
-    let name_case = rutile_backup::name_case_of(url, Some(std::path::Path::new("/"))).await;
+    let policy = rutile_backup::StoragePolicy { backup_dir: Some("/".into()), allowlist: None };
+    let name_case = rutile_backup::name_case_of(url, &policy).await;
     let name_case = name_case.map_err(|error| Error::Ctl(error.to_string()))?;
     let mut signals = StopSignals::install()?;
     for until in ["", "WITHOUT LOG"] {

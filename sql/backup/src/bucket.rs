@@ -6,9 +6,12 @@
 //! - A URL with its own endpoint is opened without the server's environment, and its requests are signed with
 //!   its own key or not at all.
 //! - The other parts of a URL that become part of a host name cannot change its domain.
+//! - If the server has an [allowlist](super::policy), redirects are not followed.
 
+use std::collections::BTreeMap;
 use std::str::FromStr;
 use std::sync::Arc;
+use std::time::Duration;
 
 use async_trait::async_trait;
 use axum::http::{StatusCode, header};
@@ -16,7 +19,8 @@ use chrono::{DateTime, Utc};
 use object_store::aws::{AmazonS3Builder, AmazonS3ConfigKey};
 use object_store::azure::{AzureConfigKey, MicrosoftAzureBuilder};
 use object_store::client::{
-    HttpClient, HttpConnector, HttpError, HttpRequest, HttpResponse, HttpService, ReqwestConnector,
+    HttpClient, HttpConnector, HttpError, HttpErrorKind, HttpRequest, HttpResponse, HttpService,
+    ReqwestConnector,
 };
 use object_store::gcp::{GoogleCloudStorageBuilder, GoogleConfigKey};
 use object_store::{ClientConfigKey, ClientOptions, ObjectStore, RetryConfig};
@@ -29,6 +33,15 @@ use rutile_error::Result;
 /// the time that a response takes.
 const SUSPECT_OFFSET_MINUTES_MIN: i64 = 14;
 
+/// The time limits of `object_store`'s own HTTP client.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
+pub const INVALID_LOCATION: &str =
+    "the location must be file:///directory, s3://bucket/prefix, gs://bucket/prefix or az://container/prefix";
+
+/// The options of a URL that decide where its requests go, by their names in the lists below.
+pub type Routing = BTreeMap<&'static str, String>;
+
 /// The effect of an option on where requests go and how they are signed.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum OptionKind {
@@ -40,6 +53,8 @@ enum OptionKind {
     SkipSignature,
     /// A label of the provider's host name.
     HostLabel,
+    /// Whether the bucket is part of the host name or of the path.
+    Addressing,
     Other,
 }
 
@@ -54,7 +69,7 @@ const S3_OPTIONS: AllowList = &[
     ("secret-access-key", OptionKind::Key),
     ("session-token", OptionKind::Other),
     ("skip-signature", OptionKind::SkipSignature),
-    ("virtual-hosted-style-request", OptionKind::Other),
+    ("virtual-hosted-style-request", OptionKind::Addressing),
     ("server-side-encryption", OptionKind::Other),
     ("sse-kms-key-id", OptionKind::Other),
     ("checksum-algorithm", OptionKind::Other),
@@ -81,9 +96,11 @@ const AZURE_OPTIONS: AllowList = &[
 /// The validated options of a URL, with the provider's option type `K`.
 struct BucketOptions<K> {
     values: Vec<(K, String)>,
+    routing: Routing,
     has_endpoint: bool,
     /// Whether the URL has an endpoint but no key, so that its requests must not be signed.
     is_anonymous: bool,
+    mentions_signature: bool,
 }
 
 impl<K: FromStr + PartialEq> BucketOptions<K> {
@@ -95,13 +112,13 @@ impl<K: FromStr + PartialEq> BucketOptions<K> {
         };
         // Form decoding would turn the `+` in a key into a space.
         let query = url.query().unwrap_or_default().replace('+', "%2B");
-        let (mut values, mut kinds) = (Vec::new(), Vec::new());
+        let (mut values, mut kinds, mut routing) = (Vec::new(), Vec::new(), Routing::new());
         for (name, value) in url::form_urlencoded::parse(query.as_bytes()) {
             let option = parse_key(&name).and_then(|key| {
                 let entry = allowed.iter().find(|(allowed, _)| parse_key(allowed).as_ref() == Some(&key))?;
-                Some((key, entry.1))
+                Some((key, *entry))
             });
-            let Some((key, kind)) = option else {
+            let Some((key, (listed_name, kind))) = option else {
                 let names: Vec<&str> = allowed.iter().map(|(name, _)| *name).collect();
                 let names = names.join(", ");
                 return Err(backup_error(format!(
@@ -110,31 +127,56 @@ impl<K: FromStr + PartialEq> BucketOptions<K> {
             };
             let value = validate(kind, &value, url.scheme())
                 .ok_or_else(|| backup_error(format!("the URL option '{name}' has an invalid value")))?;
+            // The last value of an option counts, as in `object_store`.
+            if matches!(kind, OptionKind::Endpoint | OptionKind::HostLabel | OptionKind::Addressing) {
+                routing.insert(listed_name, value.clone());
+            }
             values.push((key, value));
             kinds.push(kind);
         }
         let has_endpoint = kinds.contains(&OptionKind::Endpoint);
         let is_anonymous = has_endpoint && !kinds.contains(&OptionKind::Key);
-        if is_anonymous && !kinds.contains(&OptionKind::SkipSignature) {
-            return Err(backup_error(
-                "a URL with an endpoint never uses the server's credentials: add its own, or skip-signature=true",
-            ));
-        }
-        Ok(BucketOptions { values, has_endpoint, is_anonymous })
+        let mentions_signature = kinds.contains(&OptionKind::SkipSignature);
+        Ok(BucketOptions { values, routing, has_endpoint, is_anonymous, mentions_signature })
     }
+}
+
+/// Returns the options of a bucket URL that decide where its requests go.
+///
+/// # Errors
+///
+/// Fails if the scheme, the bucket name or an option is invalid or not allowed.
+pub fn routing(url: &Url) -> Result<Routing> {
+    let routing = match url.scheme() {
+        "s3" => BucketOptions::<AmazonS3ConfigKey>::parse(url, S3_OPTIONS)?.routing,
+        "gs" => BucketOptions::<GoogleConfigKey>::parse(url, GCS_OPTIONS)?.routing,
+        "az" | "azure" => BucketOptions::<AzureConfigKey>::parse(url, AZURE_OPTIONS)?.routing,
+        _ => return Err(backup_error(INVALID_LOCATION)),
+    };
+    // A name such as `..` would leave the path of an endpoint.
+    match url.host_str().unwrap_or_default() {
+        name if is_subdomain(name) && !name.trim_matches('.').is_empty() => Ok(routing),
+        name => Err(backup_error(format!("'{name}' is not a bucket name"))),
+    }
+}
+
+/// Returns the normal form of an endpoint, or `None` if it is invalid. Error messages quote endpoints, so they must
+/// not contain credentials.
+pub fn parse_endpoint(text: &str) -> Option<String> {
+    let url = Url::parse(text).ok()?;
+    let is_valid = matches!(url.scheme(), "http" | "https")
+        && url.username().is_empty()
+        && url.password().is_none()
+        && url.query().is_none()
+        && url.fragment().is_none()
+        && url.as_str().parse::<axum::http::Uri>().is_ok();
+    is_valid.then(|| url.as_str().trim_end_matches('/').to_owned())
 }
 
 /// Returns the value to pass to `object_store`, or `None` if it is invalid.
 fn validate(kind: OptionKind, value: &str, scheme: &str) -> Option<String> {
     let is_valid = match kind {
-        OptionKind::Endpoint => {
-            let url = Url::parse(value).ok()?;
-            let is_valid = matches!(url.scheme(), "http" | "https")
-                && url.query().is_none()
-                && url.fragment().is_none()
-                && url.as_str().parse::<axum::http::Uri>().is_ok();
-            return is_valid.then(|| url.as_str().trim_end_matches('/').to_owned());
-        }
+        OptionKind::Endpoint => return parse_endpoint(value),
         OptionKind::HostLabel => is_subdomain(value) && !value.contains('.'),
         // A service account key is a JSON document. It must not name an endpoint, which would not be validated.
         OptionKind::Key if scheme == "gs" => {
@@ -153,8 +195,13 @@ fn is_subdomain(name: &str) -> bool {
 }
 
 macro_rules! build {
-    ($builder:ty, $key:ident, $allowed:expr, $url:expr, $bucket:expr) => {{
+    ($builder:ty, $key:ident, $allowed:expr, $url:expr, $bucket:expr, $connector:expr) => {{
         let options = BucketOptions::<$key>::parse($url, $allowed)?;
+        if options.is_anonymous && !options.mentions_signature {
+            return Err(backup_error(
+                "a URL with an endpoint never uses the server's credentials: add its own, or skip-signature=true",
+            ));
+        }
         let mut builder = if options.has_endpoint { <$builder>::new() } else { <$builder>::from_env() };
         for (key, value) in options.values {
             builder = builder.with_config(key, value);
@@ -167,7 +214,7 @@ macro_rules! build {
             .with_config($key::Client(ClientConfigKey::AllowHttp), "true")
             .with_url($bucket)
             .with_retry(RetryConfig { max_retries: 2, ..RetryConfig::default() })
-            .with_http_connector(BucketConnector)
+            .with_http_connector($connector)
             .build();
         Arc::new(store.map_err(backup_error)?)
     }};
@@ -178,16 +225,19 @@ macro_rules! build {
 /// # Errors
 ///
 /// Fails if the bucket name or an option is invalid or not allowed.
-pub fn open(url: &Url) -> Result<Option<Arc<dyn ObjectStore>>> {
+pub fn open(url: &Url, follows_redirects: bool) -> Result<Option<Arc<dyn ObjectStore>>> {
     let name = url.host_str().unwrap_or_default();
     if !is_subdomain(name) {
         return Err(backup_error(format!("'{name}' is not a bucket name")));
     }
     let bucket = format!("{}://{name}", url.scheme());
+    let connector = BucketConnector { follows_redirects };
     let store: Arc<dyn ObjectStore> = match url.scheme() {
-        "s3" => build!(AmazonS3Builder, AmazonS3ConfigKey, S3_OPTIONS, url, bucket),
-        "gs" => build!(GoogleCloudStorageBuilder, GoogleConfigKey, GCS_OPTIONS, url, bucket),
-        "az" | "azure" => build!(MicrosoftAzureBuilder, AzureConfigKey, AZURE_OPTIONS, url, bucket),
+        "s3" => build!(AmazonS3Builder, AmazonS3ConfigKey, S3_OPTIONS, url, bucket, connector),
+        "gs" => build!(GoogleCloudStorageBuilder, GoogleConfigKey, GCS_OPTIONS, url, bucket, connector),
+        "az" | "azure" => {
+            build!(MicrosoftAzureBuilder, AzureConfigKey, AZURE_OPTIONS, url, bucket, connector)
+        }
         _ => return Ok(None),
     };
     Ok(Some(store))
@@ -195,19 +245,51 @@ pub fn open(url: &Url) -> Result<Option<Arc<dyn ObjectStore>>> {
 
 /// Creates [`BucketClient`]s.
 #[derive(Debug)]
-struct BucketConnector;
+struct BucketConnector {
+    follows_redirects: bool,
+}
 
 impl HttpConnector for BucketConnector {
     fn connect(&self, options: &ClientOptions) -> object_store::Result<HttpClient> {
-        Ok(HttpClient::new(BucketClient(ReqwestConnector::default().connect(options)?)))
+        let client =
+            match self.follows_redirects {
+                true => ReqwestConnector::default().connect(options)?,
+                false => HttpClient::new(client_without_redirects(options).map_err(|error| {
+                    object_store::Error::Generic { store: "HTTP", source: Box::new(error) }
+                })?),
+            };
+        Ok(HttpClient::new(BucketClient(client)))
     }
 }
 
-/// An HTTP client that adjusts two kinds of response:
+/// Builds a client like `object_store`'s, which has no option for redirects.
+fn client_without_redirects(options: &ClientOptions) -> reqwest::Result<reqwest::Client> {
+    let option = |key: ClientConfigKey| options.get_config_value(&key);
+    let is_on = |key: ClientConfigKey| option(key).is_some_and(|value| value.eq_ignore_ascii_case("true"));
+    let mut builder = reqwest::Client::builder()
+        .redirect(reqwest::redirect::Policy::none())
+        .connect_timeout(CONNECT_TIMEOUT)
+        .timeout(REQUEST_TIMEOUT)
+        .http1_only()
+        .https_only(!is_on(ClientConfigKey::AllowHttp))
+        .danger_accept_invalid_certs(is_on(ClientConfigKey::AllowInvalidCertificates));
+    if let Some(proxy) = option(ClientConfigKey::ProxyUrl) {
+        let excludes = option(ClientConfigKey::ProxyExcludes).unwrap_or_default();
+        builder =
+            builder.proxy(reqwest::Proxy::all(proxy)?.no_proxy(reqwest::NoProxy::from_string(&excludes)));
+    }
+    if let Some(certificate) = option(ClientConfigKey::ProxyCaCertificate) {
+        builder = builder.add_root_certificate(reqwest::Certificate::from_pem(certificate.as_bytes())?);
+    }
+    builder.build()
+}
+
+/// An HTTP client that adjusts three kinds of response:
 ///
 /// - One with `Content-Range` is partial. `rclone serve s3` answers a range request with the right bytes but status
 ///   200 instead of 206, which `object_store` rejects.
 /// - A refusal names this machine's clock if that is wrong. `object_store` signs with it, and accepts no other time.
+/// - A redirect that was not followed names the reason.
 #[derive(Debug)]
 struct BucketClient(HttpClient);
 
@@ -215,6 +297,10 @@ struct BucketClient(HttpClient);
 impl HttpService for BucketClient {
     async fn call(&self, request: HttpRequest) -> std::result::Result<HttpResponse, HttpError> {
         let mut response = self.0.execute(request).await?;
+        if response.status().is_redirection() && response.headers().contains_key(header::LOCATION) {
+            let reason = "the server sent a redirect, which is not followed if backup-allowlist is set";
+            return Err(HttpError::new(HttpErrorKind::Unknown, std::io::Error::other(reason)));
+        }
         if response.status() == StatusCode::OK && response.headers().contains_key(header::CONTENT_RANGE) {
             *response.status_mut() = StatusCode::PARTIAL_CONTENT;
         }
@@ -252,7 +338,7 @@ mod tests {
     use super::*;
 
     fn error(url: &str) -> String {
-        open(&Url::parse(url).unwrap()).err().map(|error| error.to_string()).unwrap_or_default()
+        open(&Url::parse(url).unwrap(), true).err().map(|error| error.to_string()).unwrap_or_default()
     }
 
     #[test]
@@ -319,8 +405,26 @@ mod tests {
         tokio::spawn(async move { axum::serve(listener, router).await });
         // The last value would make `object_store` look for the server's credentials.
         let url = format!("s3://b?endpoint=http://{address}&skip-signature=true&skip-signature=false");
-        let store = open(&Url::parse(&url).unwrap()).unwrap().unwrap();
+        let store = open(&Url::parse(&url).unwrap(), true).unwrap().unwrap();
         assert_eq!(store.get_range(&"hello".into(), 1..3).await.unwrap(), "el");
+    }
+
+    #[tokio::test]
+    async fn redirect_is_not_followed_with_an_allowlist() {
+        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let address = listener.local_addr().unwrap();
+        let router = axum::Router::new()
+            .route(
+                "/elsewhere",
+                axum::routing::get(|| async { ([(header::CONTENT_RANGE, "bytes 1-2/5")], "el") }),
+            )
+            .fallback(|| async { axum::response::Redirect::temporary("/elsewhere") });
+        tokio::spawn(async move { axum::serve(listener, router).await });
+        let url = Url::parse(&format!("s3://b?endpoint=http://{address}&skip-signature=true")).unwrap();
+        let [following, restricted] = [true, false].map(|follows| open(&url, follows).unwrap().unwrap());
+        assert_eq!(following.get_range(&"hello".into(), 1..3).await.unwrap(), "el");
+        let message = restricted.get_range(&"hello".into(), 1..3).await.unwrap_err().to_string();
+        assert!(message.contains("backup-allowlist"), "{message}");
     }
 
     #[tokio::test]
@@ -339,7 +443,7 @@ mod tests {
             });
             tokio::spawn(async move { axum::serve(listener, router).await });
             let url = format!("s3://b?endpoint=http://{address}&access-key=a&secret-access-key=b");
-            let store = open(&Url::parse(&url).unwrap()).unwrap().unwrap();
+            let store = open(&Url::parse(&url).unwrap(), true).unwrap().unwrap();
             let message = store.get_range(&"hello".into(), 1..3).await.unwrap_err().to_string();
             assert!(message.contains("the store's reason"), "{message}");
             match expected {

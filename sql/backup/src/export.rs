@@ -7,7 +7,6 @@
 
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
-use std::path::Path;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
@@ -23,6 +22,7 @@ use super::clock::save_history;
 use super::definitions::{self, BackupScope, CATALOG, SegmentPlan, span_range, table_spans};
 use super::incident::Incident;
 use super::last::LastBackup;
+use super::policy::StoragePolicy;
 use super::progress::{BackupProgress, until_killed};
 use super::segment::{BackupBlock, KvChecksum, Manifest, Segment, SpanBackup, SpanId};
 use super::storage::{BackupMetadata, BackupStorage};
@@ -60,7 +60,7 @@ const KEEP_HOURS: u64 = 26;
 pub fn back_up<'a>(
     backup: &'a Backup,
     kind: BackupKind,
-    backup_dir: Option<&'a Path>,
+    policy: &'a StoragePolicy,
     ctx: &'a StatementContext,
     catalog: &'a Catalog,
 ) -> BoxFuture<'a, Result<BackupSummary>> {
@@ -73,7 +73,7 @@ pub fn back_up<'a>(
         scope.check(&ctx.schema)?;
         check_stores(client)?;
         let (storage, mut metadata) =
-            open_location(backup, backup_dir, &scope, catalog.name_case(), client).await?;
+            open_location(backup, policy, &scope, catalog.name_case(), client).await?;
         let is_forked = metadata.cluster_id != client.cluster_id().get();
         metadata.cluster_id = client.cluster_id().get();
         let progress = BackupProgress::new(options, ctx.memory.quota_bytes());
@@ -140,13 +140,13 @@ pub fn back_up<'a>(
 /// recovery.
 async fn open_location(
     backup: &Backup,
-    backup_dir: Option<&Path>,
+    policy: &StoragePolicy,
     scope: &BackupScope,
     name_case: NameCase,
     client: &Client,
 ) -> Result<(BackupStorage, BackupMetadata)> {
     let (mut storage, password, cluster_id) = (
-        BackupStorage::open(&backup.url, backup_dir)?,
+        BackupStorage::open(&backup.url, policy)?,
         backup.options.password.as_deref(),
         client.cluster_id().get(),
     );

@@ -17,6 +17,7 @@ mod incident;
 mod last;
 pub mod log;
 mod parquet_export;
+mod policy;
 mod progress;
 mod restore;
 mod segment;
@@ -29,6 +30,7 @@ pub use self::clock::describe_unclear_time;
 pub use self::export::back_up;
 pub use self::last::LastBackup;
 pub use self::parquet_export::export_parquet;
+pub use self::policy::StoragePolicy;
 pub use self::restore::{name_case_of, restore};
 use rutile_error::{Error, Result};
 

@@ -9,7 +9,6 @@
 //! A late commit or a recovery of the cluster stops a task until a BACKUP statement starts it again from a full backup.
 
 use std::collections::HashMap;
-use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -20,6 +19,7 @@ use serde::{Deserialize, Serialize};
 use super::definitions::BackupScope;
 use super::incident::Incident;
 use super::last::LastBackup;
+use super::policy::StoragePolicy;
 use super::progress::BackupProgress;
 use super::segment::Segment;
 use super::storage::BackupStorage;
@@ -273,12 +273,12 @@ pub async fn stop(client: &Client, url: &str) -> Result<bool> {
 }
 
 /// Runs the continuous backup loop until the future is dropped.
-pub fn run(catalog: Arc<Catalog>, backup_dir: Option<PathBuf>) -> BoxFuture<'static, ()> {
+pub fn run(catalog: Arc<Catalog>, policy: StoragePolicy) -> BoxFuture<'static, ()> {
     Box::pin(async move {
         let (mut storages, mut cursors) = (HashMap::new(), HashMap::new());
         loop {
             tokio::time::sleep(INTERVAL).await;
-            let tick = tick(&catalog, backup_dir.as_deref(), &mut storages, &mut cursors);
+            let tick = tick(&catalog, &policy, &mut storages, &mut cursors);
             if let Err(error) = catch_panic("continuous backups", tick).await {
                 tracing::debug!(%error, "continuous backup iteration failed; will retry");
             }
@@ -290,7 +290,7 @@ pub fn run(catalog: Arc<Catalog>, backup_dir: Option<PathBuf>) -> BoxFuture<'sta
 /// error, and does not stop the others.
 async fn tick(
     catalog: &Catalog,
-    backup_dir: Option<&Path>,
+    policy: &StoragePolicy,
     storages: &mut HashMap<String, Result<BackupStorage>>,
     cursors: &mut HashMap<String, Option<ChangeCursor>>,
 ) -> Result<()> {
@@ -302,7 +302,7 @@ async fn tick(
         return Ok(());
     }
     for log in &logs {
-        let open = || BackupStorage::open(&log.url, backup_dir);
+        let open = || BackupStorage::open(&log.url, policy);
         if let Ok(storage) = storages.entry(log.url.clone()).or_insert_with(open) {
             storage.key = log.key;
         }

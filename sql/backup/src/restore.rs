@@ -6,7 +6,6 @@
 //! repeating the statement resumes an interrupted restore, and only one session can run it at a time.
 
 use std::collections::{BTreeMap, HashMap};
-use std::path::Path;
 
 use bytes::Bytes;
 use futures::future::BoxFuture;
@@ -21,6 +20,7 @@ use serde::{Deserialize, Serialize};
 use super::clock::{describe_unclear_time, load_history};
 use super::definitions::{self, BackupScope, CATALOG, span_range, table_spans};
 use super::incident::Incident;
+use super::policy::StoragePolicy;
 use super::progress::{BackupProgress, until_killed};
 use super::segment::{BackupBlock, KvChecksum, Segment, layers};
 use super::storage::BackupStorage;
@@ -70,8 +70,8 @@ struct Restorer<'a> {
 /// # Errors
 ///
 /// Fails if the location is invalid or cannot be read.
-pub async fn name_case_of(url: &str, backup_dir: Option<&Path>) -> Result<Option<NameCase>> {
-    let storage = BackupStorage::open(url, backup_dir)?;
+pub async fn name_case_of(url: &str, policy: &StoragePolicy) -> Result<Option<NameCase>> {
+    let storage = BackupStorage::open(url, policy)?;
     Ok(storage.metadata().await?.map(|metadata| metadata.name_case))
 }
 
@@ -85,7 +85,7 @@ pub fn restore<'a>(
     backup: &'a Backup,
     renamed: Option<&'a ObjectName>,
     as_of_ms: Option<u64>,
-    backup_dir: Option<&'a Path>,
+    policy: &'a StoragePolicy,
     ctx: &'a StatementContext,
     catalog: &'a Catalog,
 ) -> BoxFuture<'a, Result<BackupSummary>> {
@@ -93,7 +93,7 @@ pub fn restore<'a>(
         let client = &ctx.client;
         let renaming = renamed.map(|name| renaming(&backup.objects, name, ctx)).transpose()?;
         check_stores(client)?;
-        let mut storage = BackupStorage::open(&backup.url, backup_dir)?;
+        let mut storage = BackupStorage::open(&backup.url, policy)?;
         let metadata = storage.unlock(backup.options.password.as_deref()).await?;
         let backup_case = metadata.ok_or_else(|| storage.error("has no backup"))?.name_case;
         let case = catalog.name_case();

@@ -18,15 +18,15 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use url::Url;
 
+use super::backup_error;
+use super::bucket::{self, INVALID_LOCATION};
 use super::definitions::BackupScope;
-use super::{backup_error, bucket};
+use super::policy::StoragePolicy;
 use rutile_error::Result;
 use rutile_executor::bulk::Priority;
 use rutile_parser::NameCase;
 
 const METADATA_FILE: &str = "rutile-backup.json";
-const INVALID_LOCATION: &str =
-    "the location must be file:///directory, s3://bucket/prefix, gs://bucket/prefix or az://container/prefix";
 /// Maximum length of a location URL. `object_store` panics if a request URL exceeds 64 KiB.
 const URL_BYTES_MAX: usize = 16 << 10;
 const FORMAT: u32 = 1;
@@ -84,20 +84,23 @@ impl BackupStorage {
         Ok((url, location))
     }
 
-    /// Opens a location without accessing it. A local location can be used only within `backup_dir`.
+    /// Opens a location without accessing it.
     ///
     /// # Errors
     ///
-    /// Fails if the URL, its scheme or its options are invalid or not allowed, or if the location is local and
-    /// there is no `backup_dir`.
-    pub fn open(url: &str, backup_dir: Option<&std::path::Path>) -> Result<BackupStorage> {
+    /// Fails if the URL, its scheme or its options are invalid or not allowed, or if the policy excludes the location.
+    pub fn open(url: &str, policy: &StoragePolicy) -> Result<BackupStorage> {
         let (url, location) = BackupStorage::parse_location(url)?;
         let (store, backup_dir): (Arc<dyn ObjectStore>, _) = match url.scheme() {
             "file" if !url.has_host() && url.query().is_none() => {
                 let not_set = || backup_error("file:// locations need the SQL server's backup-dir setting");
-                (Arc::new(LocalFileSystem::new()), Some(backup_dir.ok_or_else(not_set)?.to_owned()))
+                (Arc::new(LocalFileSystem::new()), Some(policy.backup_dir.clone().ok_or_else(not_set)?))
             }
-            _ => (bucket::open(&url)?.ok_or_else(|| backup_error(INVALID_LOCATION))?, None),
+            _ => {
+                policy.check_bucket(&url)?;
+                let store = bucket::open(&url, policy.allowlist.is_none())?;
+                (store.ok_or_else(|| backup_error(INVALID_LOCATION))?, None)
+            }
         };
         Ok(BackupStorage {
             store,

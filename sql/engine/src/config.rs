@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
 
+use rutile_backup::StoragePolicy;
 use rutile_base::units::{ByteSize, ReadableDuration};
 use rutile_catalog::model::NameCase;
 use serde::{Deserialize, Serialize};
@@ -39,6 +40,9 @@ pub struct Config {
     /// Directory that the `file://` locations of BACKUP, RESTORE and EXPORT must be in. If unset, a playground
     /// allows any path and a SQL server allows none.
     pub backup_dir: Option<PathBuf>,
+    /// Buckets and endpoints that BACKUP, RESTORE and EXPORT may use, such as
+    /// `["s3://backups/prod", "https://minio.internal:9000"]`. If unset, all are allowed.
+    pub backup_allowlist: Option<Vec<String>>,
     /// Letter case of database and table names in a new cluster: 0 (the default) distinguishes it, 1 stores names in lower
     /// case, 2 keeps but ignores it. An existing cluster keeps its value, and a server with another one refuses to start.
     pub lower_case_table_names: Option<NameCase>,
@@ -155,6 +159,7 @@ impl Default for Config {
             gc_life_time: ReadableDuration::ms(3_600_000),
             secure_file_priv: None,
             backup_dir: None,
+            backup_allowlist: None,
             lower_case_table_names: None,
             binlog: false,
             slow_query_log: false,
@@ -178,6 +183,11 @@ const ROOT_PASSWORD_VARIABLE: &str = "RUTILE_ROOT_PASSWORD";
 const MEMORY_TOTAL_BYTES_MIN: usize = 16 << 20;
 
 impl Config {
+    /// Returns the restrictions on the locations of backups and exports.
+    pub fn storage_policy(&self) -> StoragePolicy {
+        StoragePolicy { backup_dir: self.backup_dir.clone(), allowlist: self.backup_allowlist.clone() }
+    }
+
     /// Returns the configured initial password for root, if any.
     ///
     /// # Errors
@@ -237,6 +247,7 @@ impl Config {
         if self.backup_dir.as_ref().is_some_and(|dir| dir.as_os_str().is_empty()) {
             return Err("backup-dir must not be empty".to_owned());
         }
+        self.storage_policy().validate()?;
         if self.tls.cert.is_some() != self.tls.key.is_some() {
             return Err("tls.cert and tls.key must be set together".to_owned());
         }

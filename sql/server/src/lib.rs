@@ -212,7 +212,7 @@ impl Server {
                     "log-backup",
                     rutile_backup::log::run(
                         Arc::clone(&shared.instance.catalog),
-                        shared.instance.config.backup_dir.clone(),
+                        shared.instance.config.storage_policy(),
                     ),
                 ),
             ];

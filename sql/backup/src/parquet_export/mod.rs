@@ -13,7 +13,6 @@
 mod columns;
 mod file;
 
-use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -32,6 +31,7 @@ use serde::Serialize;
 
 use self::file::ParquetFile;
 use super::definitions::BackupScope;
+use super::policy::StoragePolicy;
 use super::progress::{BackupProgress, until_killed};
 use super::storage::BackupStorage;
 use super::{BackupSummary, ServiceSafePoint, backup_error, collected_error, format_utc};
@@ -55,13 +55,13 @@ const PAGE_COPIES: usize = 3;
 pub fn export_parquet<'a>(
     statement: &'a Backup,
     as_of: Option<Timestamp>,
-    backup_dir: Option<&'a Path>,
+    policy: &'a StoragePolicy,
     ctx: &'a StatementContext,
     catalog: &'a Catalog,
 ) -> BoxFuture<'a, Result<BackupSummary>> {
     Box::pin(async move {
         let scope = BackupScope::from_objects(ctx.schema.name_case(), &statement.objects, ctx)?;
-        let storage = BackupStorage::open(&statement.url, backup_dir).map_err(as_export_error)?;
+        let storage = BackupStorage::open(&statement.url, policy).map_err(as_export_error)?;
         let progress = BackupProgress::new(&statement.options, ctx.memory.quota_bytes());
         let subject = format!("{scope} to {}", storage.location);
         let id = format!("{:016x}", rand::random::<u64>());

@@ -89,10 +89,10 @@ pub(crate) async fn backup(
     let start = std::time::Instant::now();
     super::encryption::warn_of_plain_backup(statement, ctx).await?;
     let instance = Arc::clone(caller.frame.instance());
-    let backup_dir = instance.config.backup_dir.as_deref();
+    let policy = &instance.config.storage_policy();
     let summary = match &statement.action {
         BackupAction::Create(kind) => {
-            rutile_backup::back_up(statement, *kind, backup_dir, ctx, &instance.catalog).await?
+            rutile_backup::back_up(statement, *kind, policy, ctx, &instance.catalog).await?
         }
         BackupAction::Restore { renamed, as_of } => {
             let as_of_ms = match as_of {
@@ -103,7 +103,7 @@ pub(crate) async fn backup(
                 statement,
                 renamed.as_ref(),
                 as_of_ms,
-                backup_dir,
+                policy,
                 ctx,
                 &caller.frame.instance().catalog,
             )
@@ -115,7 +115,7 @@ pub(crate) async fn backup(
                 None => None,
             };
             let ts = past.as_ref().map(|past| past.ts());
-            rutile_backup::export_parquet(statement, ts, backup_dir, ctx, &instance.catalog).await?
+            rutile_backup::export_parquet(statement, ts, policy, ctx, &instance.catalog).await?
         }
         BackupAction::Stop => {
             ctx.effects
