@@ -3,6 +3,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use rutile_backup::format_utc;
+use rutile_client::Timestamp;
 use rutile_net::checks;
 use rutile_net::health::{Check, Finding, Severity};
 use rutile_proto::release::Release;
@@ -14,6 +16,8 @@ const CLOCK_SKEW_MS_MAX: i64 = 500;
 const OPEN_FILES_MIN: u64 = 8192;
 const DAY_S: u64 = 86_400;
 const LOG_LAG_MS_MAX: u64 = 60_000;
+/// Time for which a gap in a continuous backup is a warning.
+const GAP_REPORT_MS: u64 = 86_400_000;
 const STALLED_ADVICE: &str =
     "A stalled disk can cause this. Fix that first, and restart any process that is down.";
 
@@ -27,6 +31,7 @@ pub fn check(survey: &Survey) -> Vec<Finding> {
     // What a process reports about itself is often the cause of the rest.
     findings.add_reported(&survey.processes);
     findings.check_cluster(survey);
+    findings.check_backups(survey);
     survey.topology.stores.iter().for_each(|store| findings.check_store(store));
     findings.check_clocks(survey);
     survey.processes.iter().for_each(|process| findings.check_process(process, survey.now_ms / 1000));
@@ -117,22 +122,42 @@ impl Findings {
                 format!("the binary log has stopped. {incident}"),
             );
         }
-        for log in &survey.logs {
-            let lag_ms = survey.timestamp_ms().saturating_sub(log.until().physical_ms());
-            if log.error.is_some() || lag_ms > LOG_LAG_MS_MAX {
+    }
+
+    fn check_backups(&mut self, survey: &Survey) {
+        let age_ms = |ts: Timestamp| survey.timestamp_ms().saturating_sub(ts.physical_ms());
+        for task in &survey.logs {
+            let (subject, schedule, lag_ms) = (task.subject(), task.schedule, age_ms(task.until()));
+            // A run may take as long as the interval.
+            let overdue_ms_max = (schedule.interval_s().unwrap_or_default() * 1000).max(LOG_LAG_MS_MAX);
+            let is_overdue = schedule.next_run().is_some_and(|due| age_ms(due) > overdue_ms_max);
+            if task.last_error().is_some() || is_overdue || !schedule.is_periodic && lag_ms > LOG_LAG_MS_MAX {
+                let reason =
+                    task.last_error().unwrap_or(if is_overdue { "A scheduled run is overdue." } else { "" });
                 let message = format!(
-                    "the backup of {} is {} behind. {}",
-                    log.subject(),
-                    units::seconds(lag_ms as f64 / 1e3),
-                    log.error.as_deref().unwrap_or_default()
+                    "the backup of {subject} is {} behind. {reason}",
+                    units::seconds(lag_ms as f64 / 1e3)
                 );
                 let mut finding = checks::BACKUP_BEHIND.finding(Severity::Problem, message);
-                if log.is_stopped() {
+                if task.is_stopped() {
                     finding = finding.with_advice(
-                        "It has stopped. Rerun BACKUP … CONTINUOUS, which takes a full backup and continues from there.",
+                        "It has stopped. Rerun its BACKUP statement, which takes a full backup and continues from there.",
                     );
                 }
                 self.0.push(finding);
+            } else if let Some(due) = schedule.next_run() {
+                let message =
+                    format!("the next backup of {subject} is due at {} ({schedule})", format_utc(due));
+                self.add(checks::BACKUP_AGE, Severity::Info, message);
+            }
+            if let Some((start, end)) = task.gap().filter(|(_, end)| age_ms(*end) < GAP_REPORT_MS) {
+                let (start, end) = (format_utc(start), format_utc(end));
+                let message =
+                    format!("the backup of {subject} cannot restore the times between {start} and {end}");
+                let finding = checks::BACKUP_BEHIND.finding(Severity::Warning, message);
+                self.0.push(finding.with_advice(
+                    "It has continued from a new full backup. A higher KEEP_VERSIONS bridges longer outages.",
+                ));
             }
         }
     }

@@ -3,7 +3,7 @@
 use std::time::Instant;
 
 use futures::future::join_all;
-use rutile_backup::log::LogBackup;
+use rutile_backup::task::BackupTask;
 use rutile_base::clock::Reading;
 use rutile_catalog::meta;
 use rutile_catalog::peers::{PeerError, Peers};
@@ -216,7 +216,7 @@ pub struct Survey {
     pub clock_history: Option<ClockHistory>,
     pub topology: Topology,
     pub processes: Vec<ProcessStatus>,
-    pub logs: Vec<LogBackup>,
+    pub logs: Vec<BackupTask>,
     /// The release that is enabled for the SQL servers, which is the last to be raised.
     pub enabled_release: Option<Release>,
     /// Why the binary log has stopped, if it has.
@@ -254,7 +254,7 @@ impl Survey {
         let (mut processes, servers, logs, enabled_release, binlog_incident) = tokio::join!(
             join_all(probes),
             tokio::time::timeout(2 * TIMEOUT, ProcessStatus::probe_sql_servers(client, peers)),
-            with_timeout(LogBackup::list(client)),
+            with_timeout(BackupTask::list(client)),
             with_timeout(upgrade::enabled(client)),
             with_timeout(rutile_binlog::service::incident(client))
         );

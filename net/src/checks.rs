@@ -232,13 +232,14 @@ pub const SKIP_GRANT_TABLES: Check =
 
 /// The age of the last backup.
 pub const BACKUP_AGE: Check =
-    Check::new("backup-age", "backups", "Take backups regularly, or run a continuous one.").cluster_wide();
+    Check::new("backup-age", "backups", "Take backups regularly, or run a continuous or scheduled one.")
+        .cluster_wide();
 
-/// A continuous backup lags or has stopped.
+/// A continuous or scheduled backup lags, fails or has stopped.
 pub const BACKUP_BEHIND: Check = Check::new(
     "backup-behind",
     "backups",
-    "It resumes when the destination is reachable. Rerun BACKUP … CONTINUOUS to update its credentials.",
+    "It resumes when the destination is reachable. Rerun its BACKUP statement to update its credentials.",
 );
 
 /// The binary log lags.

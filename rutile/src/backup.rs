@@ -31,9 +31,9 @@ pub async fn back_up(args: &BackupArgs) -> Result<()> {
             say!(
                 "{}",
                 if conn.affected_rows() > 0 {
-                    "The continuous backup was stopped."
+                    "The continuous or scheduled backup was stopped."
                 } else {
-                    "No continuous backup was running to this destination. Any row versions kept for it were released."
+                    "No continuous or scheduled backup was running to this destination. Any row versions kept for it were released."
                 }
             );
             return Ok(());
@@ -48,9 +48,13 @@ pub async fn back_up(args: &BackupArgs) -> Result<()> {
         ""
     };
     let keep = args.keep_versions.map(|hours| format!("KEEP_VERSIONS = {hours} HOUR")).unwrap_or_default();
+    let periods = [("EVERY", args.every), ("FULL EVERY", args.full_every), ("RETENTION =", args.retention)];
+    let periods = periods
+        .map(|(name, period)| period.map(|seconds| format!("{name} {seconds} SECOND")).unwrap_or_default());
+    let periods = periods.join(" ");
     let destination = literal(args.place.as_deref().unwrap_or_default());
     let statement = format!(
-        "BACKUP {} TO {destination} {kind} {keep} {}",
+        "BACKUP {} TO {destination} {kind} {periods} {keep} {}",
         scope(&args.transfer),
         options(&args.transfer)?
     );

@@ -52,7 +52,7 @@ pub async fn run(options: &DoctorArgs) -> Result<()> {
         if survey.pd_error.is_none() && topic_findings().all(|finding| finding.severity == Severity::Info) {
             match topic {
                 "backups" if survey.logs.is_empty() => {
-                    say!("-        backups: no continuous backup is running")
+                    say!("-        backups: no continuous or scheduled backup is running")
                 }
                 "replicas" if assessment.is_on_tikv() => say!("-        replicas: not checked on TiKV"),
                 // Most clusters have no binary log, and hot spots are only shown.

@@ -1,7 +1,7 @@
 //! Jobs page: schema changes, imports, exports, backups, restores and replication.
 
 use maud::{Markup, html};
-use rutile_backup::log::LogBackup;
+use rutile_backup::task::BackupTask;
 use rutile_catalog::meta;
 use rutile_catalog::meta::task::BackgroundTask;
 use rutile_catalog::model::job::JobState;
@@ -41,7 +41,7 @@ pub async fn page(request: &PageRequest) -> Result<Markup> {
     let client = &request.console.instance.client;
     let snapshot = client.snapshot(client.timestamp().await?);
     let (mut jobs, tasks, logs) =
-        tokio::try_join!(meta::jobs(&snapshot), BackgroundTask::list(client), LogBackup::list(client))?;
+        tokio::try_join!(meta::jobs(&snapshot), BackgroundTask::list(client), BackupTask::list(client))?;
     jobs.sort_by_key(|job| job.state.is_finished());
     let mut changes = html! {};
     for job in jobs.iter().take(ROWS_MAX) {
@@ -69,7 +69,8 @@ pub async fn page(request: &PageRequest) -> Result<Markup> {
             tr {
                 td { (log.subject()) }
                 td.unbroken { (units::time(rutile_client::clock::wall_ms(log.until()) / 1000, TIME)) }
-                td { (log.error.as_deref().unwrap_or("running")) }
+                td { (log.schedule.to_string()) }
+                td { (log.last_error().unwrap_or(log.status())) }
             }
         }
     };
@@ -89,8 +90,8 @@ pub async fn page(request: &PageRequest) -> Result<Markup> {
     Ok(html! {
         h2 { "Imports, exports, backups and restores" }
         (table("Imports, exports, backups and restores", &TITLES, &tasks, "None so far."))
-        h2 { "Continuous backups" }
-        (table("Continuous backups", &["Target", "Checkpoint (UTC)", "State"], &logs, "None. Start one with BACKUP DATABASE * TO '…' CONTINUOUS."))
+        h2 { "Continuous and scheduled backups" }
+        (table("Continuous and scheduled backups", &["Target", "Checkpoint (UTC)", "Schedule", "State"], &logs, "None. Start one with BACKUP DATABASE * TO '…' CONTINUOUS."))
         h2 { "Replication" }
         (table("Replication", &["Source", "Databases", "State", "Copy", "Position"], &replication, "None. Start it with rutile migrate start."))
         h2 { "Binary log" }

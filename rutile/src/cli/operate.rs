@@ -68,6 +68,15 @@ pub struct BackupArgs {
     /// Take an incremental backup and then log every change, for point-in-time recovery.
     #[arg(long, conflicts_with = "incremental")]
     pub continuous: bool,
+    /// Have the cluster repeat the backup at this interval, such as 30m, 6h or 1d.
+    #[arg(long, value_name = "PERIOD", value_parser = period_s)]
+    pub every: Option<u64>,
+    /// Interval between the full backups of --continuous or --incremental --every [default: the retention, at most 7d].
+    #[arg(long, value_name = "PERIOD", value_parser = period_s)]
+    pub full_every: Option<u64>,
+    /// Delete what is not needed to restore the times within this period, such as 14d.
+    #[arg(long, value_name = "PERIOD", value_parser = period_s)]
+    pub retention: Option<u64>,
     /// Hours to retain old MVCC versions for the next incremental backup [default: 26].
     #[arg(long, value_name = "HOURS")]
     pub keep_versions: Option<u64>,
@@ -75,6 +84,14 @@ pub struct BackupArgs {
     pub transfer: TransferArgs,
     #[command(flatten)]
     pub server: ServerArgs,
+}
+
+/// Parses a period such as `7d` into seconds.
+fn period_s(text: &str) -> Result<u64, &'static str> {
+    let units = [('s', 1), ('m', 60), ('h', 3600), ('d', 86_400), ('w', 7 * 86_400)];
+    let parse =
+        |(unit, seconds): (char, u64)| text.strip_suffix(unit)?.parse::<u64>().ok()?.checked_mul(seconds);
+    units.into_iter().find_map(parse).ok_or("expected a number and one of the units s, m, h, d and w")
 }
 
 /// Subcommands of `rutile backup`.
@@ -88,7 +105,7 @@ pub enum BackupCommand {
         #[command(flatten)]
         transfer: TransferArgs,
     },
-    /// Stop a continuous backup, and stop retaining versions for incremental backups.
+    /// Stop a continuous or scheduled backup, and stop retaining versions for incremental backups.
     Stop {
         /// Location of the backup.
         #[arg(value_name = "URL")]

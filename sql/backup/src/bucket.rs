@@ -160,6 +160,15 @@ pub fn routing(url: &Url) -> Result<Routing> {
     }
 }
 
+/// Returns the values of a URL's keys and tokens, except those so short that they occur in ordinary text.
+pub fn secrets(url: &Url) -> Vec<String> {
+    let query = url.query().unwrap_or_default().replace('+', "%2B");
+    url::form_urlencoded::parse(query.as_bytes())
+        .filter(|(name, value)| (name.contains("key") || name.contains("token")) && value.len() >= 8)
+        .map(|(_, value)| value.into_owned())
+        .collect()
+}
+
 /// Returns the normal form of an endpoint, or `None` if it is invalid. Error messages quote endpoints, so they must
 /// not contain credentials.
 pub fn parse_endpoint(text: &str) -> Option<String> {

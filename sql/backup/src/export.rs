@@ -24,9 +24,13 @@ use super::incident::Incident;
 use super::last::LastBackup;
 use super::policy::StoragePolicy;
 use super::progress::{BackupProgress, until_killed};
+use super::schedule::Schedule;
 use super::segment::{BackupBlock, KvChecksum, Manifest, Segment, SpanBackup, SpanId};
 use super::storage::{BackupMetadata, BackupStorage};
-use super::{BackupSummary, RESUME_TTL_S, ServiceSafePoint, backup_error, check_stores, format_utc, log};
+use super::{
+    BackupSummary, RESUME_TTL_S, ServiceSafePoint, backup_error, check_stores, collected_error, format_utc,
+    is_collected, retention, task,
+};
 use rutile_catalog::Catalog;
 use rutile_catalog::change_cursor::ChangeCursor;
 use rutile_catalog::model::{InfoSchema, TableId};
@@ -37,7 +41,10 @@ use rutile_executor::context::StatementContext;
 use rutile_parser::NameCase;
 use rutile_parser::ast::{Backup, BackupKind};
 
-const PENDING: &str = "pending";
+pub const PENDING: &str = "pending";
+/// The directories of checkpoints.
+pub const NOTES: &str = "notes";
+pub const LOG_NOTES: &str = "log-notes";
 /// Size at which a data file is closed.
 const FILE_BYTES: usize = 16 << 20;
 /// Age at which a data file is closed, which bounds the work lost in an interruption.
@@ -45,11 +52,11 @@ const FILE_AGE: Duration = Duration::from_secs(2);
 /// Size of the changes from a feed that are sorted and compressed together.
 const CHANGES_BYTES: usize = 8 << 20;
 /// Time after which a log segment stops waiting for the change feed and is exported by the stores. The feed may have
-/// to catch up first, so the duration of the segment is added, up to `FEED_TIMEOUT_MAX`.
+/// to catch up first, so the lag of the log is added, up to `FEED_TIMEOUT_MAX`.
 const FEED_TIMEOUT: Duration = Duration::from_secs(30);
 const FEED_TIMEOUT_MAX: Duration = Duration::from_secs(600);
 /// Default retention of MVCC versions for the next incremental backup; enough for daily backups.
-const KEEP_HOURS: u64 = 26;
+pub const KEEP_HOURS: u64 = 26;
 
 /// Executes BACKUP.
 ///
@@ -72,6 +79,7 @@ pub fn back_up<'a>(
         );
         scope.check(&ctx.schema)?;
         check_stores(client)?;
+        let schedule = Schedule::of(kind, options)?;
         let (storage, mut metadata) =
             open_location(backup, policy, &scope, catalog.name_case(), client).await?;
         let is_forked = metadata.cluster_id != client.cluster_id().get();
@@ -95,26 +103,30 @@ pub fn back_up<'a>(
             let manifest = safe_point
                 .hold_while(
                     segment.since(),
-                    write(catalog, &storage, &scope, segment, previous_segment, &progress, &mut None),
+                    write(catalog, &storage, &scope, segment, previous_segment, &progress, None),
                 )
                 .await?;
             // Only now does the location have a segment of the new timeline, on which later ones can build.
             if is_forked {
                 storage.put_metadata(&metadata).await?;
             }
-            let (ts, keep_s) =
-                (Timestamp(segment.to), options.keep_hours.unwrap_or(KEEP_HOURS).saturating_mul(3600));
-            match kind {
-                BackupKind::Continuous => {
-                    log::begin(client, &backup.url, &storage, &scope, segment, keep_s.max(RESUME_TTL_S))
-                        .await?
-                }
-                _ => drop(ServiceSafePoint::new(client, "backup", &storage.location).hold(ts, keep_s).await?),
+            let ts = Timestamp(segment.to);
+            if let Some(schedule) = schedule {
+                task::begin(client, backup, &storage, &scope, segment, schedule, &progress).await?;
+            } else {
+                let keep_s = options.keep_hours.unwrap_or(KEEP_HOURS).saturating_mul(3600);
+                ServiceSafePoint::new(client, "backup", &storage.location).hold(ts, keep_s).await?;
             }
             storage.discard(PENDING).await;
             safe_point.release().await?;
             let finished = LastBackup { ts, subject: format!("{scope} to {}", storage.location) };
             finished.record(client).await;
+            // A task applies its retention period itself.
+            if let Some(retention_s) = options.retention_s.filter(|_| schedule.is_none())
+                && let Err(error) = retention::expire(client, &storage, retention_s).await
+            {
+                ctx.eval.warn(&error);
+            }
             let bytes = manifest.values().flat_map(|span| &span.blocks).map(|block| block.len).sum();
             let checksum = manifest.values().map(|span| span.sum.checksum).reduce(u64::wrapping_add);
             Ok(BackupSummary {
@@ -175,7 +187,7 @@ async fn choose_segment(
     ctx: &StatementContext,
 ) -> Result<(Segment, Option<Segment>)> {
     let segments = Segment::list(storage).await?;
-    if let Some(incident) = log::incident(&ctx.client, &storage.location).await? {
+    if let Some(incident) = task::incident(&ctx.client, &storage.location).await? {
         incident.record(storage).await?;
     }
     let incidents = Incident::list(storage).await?;
@@ -196,6 +208,7 @@ async fn choose_segment(
     if let Some((segment, before)) =
         pending.filter(|(segment, before)| !segments.contains(segment) && before.is_none() == wants_full)
         && !is_forked
+        && before.is_none_or(|before| segments.contains(&before))
         && incidents.iter().all(|incident| incident.detected_ts <= segment.to)
         && safe_point.hold(segment.since(), RESUME_TTL_S).await?
     {
@@ -262,8 +275,8 @@ struct SegmentWriter<'a> {
     parts: Mutex<Vec<(SpanId, KeyRange)>>,
 }
 
-/// Writes a segment, or the parts that an interrupted attempt left out. `changes` carries the change feed from one
-/// log segment to the next.
+/// Writes a segment, or the parts that an interrupted attempt left out. `feed` carries the change feed from one
+/// log segment to the next. Without it, the stores export everything.
 ///
 /// # Errors
 ///
@@ -276,10 +289,10 @@ pub async fn write(
     segment: Segment,
     previous_segment: Option<Segment>,
     progress: &BackupProgress,
-    changes: &mut Option<ChangeCursor>,
+    mut feed: Option<&mut Option<ChangeCursor>>,
 ) -> Result<Manifest> {
     // A failure drops the feed, so that nothing accumulates during an outage.
-    let previous_cursor = changes.take();
+    let previous_cursor = feed.as_deref_mut().and_then(Option::take);
     let client = catalog.client();
     let before = match previous_segment {
         Some(previous) => {
@@ -304,32 +317,33 @@ pub async fn write(
         parts: Mutex::default(),
     };
     let cursor =
-        if segment.is_log { writer.read_feed(client, &mut plan, previous_cursor).await? } else { None };
+        if feed.is_some() { writer.read_feed(client, &mut plan, previous_cursor).await? } else { None };
     let mut files: Vec<DataFile> = (0..progress.concurrency).map(|_| DataFile::new()).collect();
     if cursor.is_none() {
         writer.export_catalog(&mut plan, &mut files[0]).await?;
     }
     drop(plan);
-    writer.find_parts(client, cursor.is_some()).await?;
+    let has_checkpoints = writer.find_parts(client, cursor.is_some()).await?;
     try_join_all(files.into_iter().map(|file| writer.read_parts(file))).await?;
 
     let manifest = std::mem::take(&mut *writer.manifest.lock());
-    let mut missing_files: BTreeSet<&String> =
-        manifest.values().flat_map(|span| &span.blocks).map(|block| &block.file).collect();
-    if !missing_files.is_empty() {
-        writer.list("data").await?.iter().for_each(|name| {
-            missing_files.remove(name);
-        });
-    }
-    if let Some(missing) = missing_files.first() {
+    if let Some(missing) = segment.missing_file(storage, &manifest).await? {
+        // The next attempt must not rely on that file again.
+        writer.discard_checkpoints().await?;
         return Err(storage.error(format!("is missing {missing}, which this backup wrote earlier")));
+    }
+    // If the safe point has expired, the destroyed range of a dropped table has read as empty.
+    if is_collected(client, segment.since()).await? {
+        return Err(collected_error(segment.since()));
     }
     save_history(client, storage).await?;
     storage.put_record(&segment.name(), &manifest).await?;
-    for checkpoint in writer.checkpoint_files().await? {
-        storage.discard(&checkpoint).await;
+    if has_checkpoints {
+        writer.discard_checkpoints().await?;
     }
-    *changes = cursor;
+    if let Some(feed) = feed {
+        *feed = cursor;
+    }
     Ok(manifest)
 }
 
@@ -338,13 +352,20 @@ impl SegmentWriter<'_> {
         format!("{directory}/{}/{:016x}", self.segment.to, file.id)
     }
 
-    async fn list(&self, directory: &str) -> Result<Vec<String>> {
-        let directory = format!("{directory}/{}", self.segment.to);
-        Ok(self.storage.list(&directory).await?.iter().map(|name| format!("{directory}/{name}")).collect())
+    fn notes(&self) -> &'static str {
+        if self.segment.is_log { LOG_NOTES } else { NOTES }
     }
 
     async fn checkpoint_files(&self) -> Result<Vec<String>> {
-        if self.segment.is_log { Ok(Vec::new()) } else { self.list("notes").await }
+        let directory = format!("{}/{}", self.notes(), self.segment.to);
+        Ok(self.storage.list(&directory).await?.iter().map(|name| format!("{directory}/{name}")).collect())
+    }
+
+    async fn discard_checkpoints(&self) -> Result<()> {
+        for checkpoint in self.checkpoint_files().await? {
+            self.storage.discard(&checkpoint).await;
+        }
+        Ok(())
     }
 
     fn add_to_manifest(&self, range: ExportedRange) {
@@ -388,8 +409,8 @@ impl SegmentWriter<'_> {
         let Some(mut cursor) = ChangeCursor::resume(previous, client, plan.feed_ranges(), from) else {
             return Ok(None);
         };
-        let duration = Duration::from_millis(to.physical_ms().saturating_sub(from.physical_ms()));
-        let timeout = FEED_TIMEOUT_MAX.min(FEED_TIMEOUT + duration);
+        let lag = Duration::from_millis(rutile_client::clock::age_ms(from));
+        let timeout = FEED_TIMEOUT_MAX.min(FEED_TIMEOUT + lag);
         let (mut changes, mut bytes) = (Vec::new(), 0);
         loop {
             let batch = match cursor.next(to, timeout).await {
@@ -436,7 +457,7 @@ impl SegmentWriter<'_> {
         let mut file = DataFile::new();
         for (span, sorted) in spans.into_iter().zip(blocks).chain([(CATALOG.to_owned(), records)]) {
             if let Some(block) = self.append(&mut file, &sorted) {
-                file.ranges.push(ExportedRange::unbounded(span, Some(block)));
+                self.add_to_manifest(ExportedRange::unbounded(span, Some(block)));
             }
         }
         self.upload(file).await
@@ -453,14 +474,19 @@ impl SegmentWriter<'_> {
     }
 
     /// Reuses the ranges that an earlier attempt exported and queues the rest. `only_full` leaves out the spans whose
-    /// changes came from the feed.
-    async fn find_parts(&self, client: &Client, only_full: bool) -> Result<()> {
+    /// changes came from the feed. Returns whether there is any span to export.
+    async fn find_parts(&self, client: &Client, only_full: bool) -> Result<bool> {
+        let spans = self.spans(|span| span.is_full || !only_full);
+        if spans.is_empty() {
+            return Ok(false);
+        }
         let mut done: Vec<ExportedRange> = Vec::new();
         for checkpoint in self.checkpoint_files().await? {
             done.extend(self.storage.record::<Vec<ExportedRange>>(&checkpoint).await?.unwrap_or_default());
         }
+        done.retain(|exported| spans.binary_search(&exported.span).is_ok());
         done.sort_by(|a, b| b.start.cmp(&a.start));
-        for span in self.spans(|span| span.is_full || !only_full) {
+        for span in spans {
             let (mut rest, mut gaps) = (span_range(&span), Vec::new());
             while let Some(piece) = done.pop_if(|exported| exported.span == span) {
                 // Two attempts may have run concurrently, so ranges can overlap.
@@ -478,10 +504,11 @@ impl SegmentWriter<'_> {
                 self.parts.lock().extend(parts.into_iter().map(|(_, part)| (span.clone(), part)));
             }
         }
-        Ok(())
+        Ok(true)
     }
 
     async fn read_parts(&self, mut file: DataFile) -> Result<()> {
+        let file_bytes = FILE_BYTES.min(self.progress.file_bytes_max);
         let next = || self.parts.lock().pop();
         while let Some((span, mut rest)) = next() {
             while !rest.is_empty() {
@@ -489,6 +516,7 @@ impl SegmentWriter<'_> {
                 request.whole = self.manifest.lock()[&span].is_full;
                 request.max_bytes =
                     request.max_bytes.min(self.progress.bytes_per_s_max / self.progress.concurrency as u64);
+                request.max_bytes = request.max_bytes.min(file_bytes as u64);
                 let response = self.snapshot.export(request).await?;
                 let (block, sum) = (
                     self.append(&mut file, &response.file),
@@ -502,7 +530,7 @@ impl SegmentWriter<'_> {
                     block,
                 });
                 rest.start = response.end_key;
-                if file.data.len() >= FILE_BYTES || file.started_at.elapsed() >= FILE_AGE {
+                if file.data.len() >= file_bytes || file.started_at.elapsed() >= FILE_AGE {
                     self.upload(std::mem::replace(&mut file, DataFile::new())).await?;
                 }
                 self.progress.advance(response.pairs, response.read_bytes).await;
@@ -521,12 +549,13 @@ impl SegmentWriter<'_> {
     }
 
     async fn upload(&self, file: DataFile) -> Result<()> {
-        let (data, checkpoint) = (self.name("data", &file), self.name("notes", &file));
+        let (data, checkpoint) = (self.name("data", &file), self.name(self.notes(), &file));
         if !file.data.is_empty() {
             self.storage.put(&data, file.data.into()).await?;
         }
-        if !self.segment.is_log && !file.ranges.is_empty() {
+        if !file.ranges.is_empty() {
             self.storage.put_record(&checkpoint, &file.ranges).await?;
+            self.progress.note_upload();
         }
         file.ranges.into_iter().for_each(|range| self.add_to_manifest(range));
         Ok(())

@@ -5,7 +5,7 @@ use rutile_client::{Client, Timestamp};
 use rutile_error::Result;
 use serde::{Deserialize, Serialize};
 
-use super::log::LogBackup;
+use super::task::BackupTask;
 
 const KEY: &[u8] = b"m/B";
 
@@ -18,15 +18,18 @@ pub struct LastBackup {
 }
 
 impl LastBackup {
-    /// Reads the most recent of the finished backups and the continuous ones.
+    /// Reads the most recent of the finished backups and those of tasks.
     ///
     /// # Errors
     ///
     /// Fails if the records cannot be read.
     pub async fn read(client: &Client) -> Result<Option<LastBackup>> {
-        let (finished, logs) =
-            tokio::try_join!(meta::scan_records::<LastBackup>(client, KEY), LogBackup::list(client))?;
-        Ok(finished.into_iter().chain(logs.iter().map(LogBackup::last_backup)).max_by_key(|backup| backup.ts))
+        let (finished, tasks) =
+            tokio::try_join!(meta::scan_records::<LastBackup>(client, KEY), BackupTask::list(client))?;
+        Ok(finished
+            .into_iter()
+            .chain(tasks.iter().map(BackupTask::last_backup))
+            .max_by_key(|backup| backup.ts))
     }
 
     /// Records a finished backup, unless a later one is known. A failure does not fail the backup.

@@ -15,14 +15,17 @@ mod definitions;
 mod export;
 mod incident;
 mod last;
-pub mod log;
 mod parquet_export;
 mod policy;
 mod progress;
 mod restore;
+mod retention;
+mod runner;
+mod schedule;
 mod segment;
 mod storage;
 mod target;
+pub mod task;
 
 use rutile_client::{Client, Timestamp};
 
@@ -32,6 +35,8 @@ pub use self::last::LastBackup;
 pub use self::parquet_export::export_parquet;
 pub use self::policy::StoragePolicy;
 pub use self::restore::{name_case_of, restore};
+pub use self::runner::run_tasks;
+pub use self::schedule::Schedule;
 use rutile_error::{Error, Result};
 
 /// Retention time of MVCC versions, so that an interrupted backup or restore can resume.
@@ -57,6 +62,11 @@ fn backup_error(reason: impl std::fmt::Display) -> Error {
 
 fn collected_error(ts: Timestamp) -> Error {
     backup_error(format!("the versions at {} have been garbage collected", format_utc(ts)))
+}
+
+/// Returns whether GC has passed a timestamp.
+async fn is_collected(client: &Client, ts: Timestamp) -> Result<bool> {
+    Ok(client.pd().gc_safe_point().await? > ts)
 }
 
 /// Formats a timestamp of this cluster as UTC time for messages.

@@ -1,6 +1,6 @@
 //! Concurrency, rate limiting and progress reporting of a backup or restore.
 
-use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 
 use tokio::time::{Instant, sleep, sleep_until};
@@ -18,10 +18,13 @@ const TRANSFER_BYTES: usize = 32 << 20;
 pub struct BackupProgress {
     pub concurrency: usize,
     pub bytes_per_s_max: u64,
+    /// Lowers the size of exported blocks and of their files.
+    pub file_bytes_max: usize,
     /// The time at which the data transferred so far is within the rate limit.
     due: parking_lot::Mutex<Instant>,
     done: AtomicU64,
     total: AtomicU64,
+    has_uploaded: AtomicBool,
 }
 
 impl BackupProgress {
@@ -34,15 +37,27 @@ impl BackupProgress {
                 .mb_per_s
                 .filter(|rate| *rate > 0)
                 .map_or(u64::MAX, |rate| rate.saturating_mul(1 << 20)),
+            file_bytes_max: usize::MAX,
             due: Instant::now().into(),
             done: AtomicU64::new(0),
             total: AtomicU64::new(0),
+            has_uploaded: AtomicBool::new(false),
         }
     }
 
     /// Adds `amount` to the expected total.
     pub fn add_total(&self, amount: u64) {
         self.total.fetch_add(amount, Relaxed);
+    }
+
+    /// Records that a checkpoint has reached the storage.
+    pub fn note_upload(&self) {
+        self.has_uploaded.store(true, Relaxed);
+    }
+
+    /// Returns whether a checkpoint has reached the storage since the last call.
+    pub fn take_has_uploaded(&self) -> bool {
+        self.has_uploaded.swap(false, Relaxed)
     }
 
     /// Records `amount` of progress, made of `bytes` of keys and values, and sleeps to respect the rate

@@ -22,6 +22,7 @@ use super::definitions::{self, BackupScope, CATALOG, span_range, table_spans};
 use super::incident::Incident;
 use super::policy::StoragePolicy;
 use super::progress::{BackupProgress, until_killed};
+use super::retention::ReaderGuard;
 use super::segment::{BackupBlock, KvChecksum, Segment, layers};
 use super::storage::BackupStorage;
 use super::target::{Renaming, RestoreTarget};
@@ -48,7 +49,7 @@ type Writes = BTreeMap<Bytes, Option<Bytes>>;
 struct RestoreCheckpoint {
     /// Random ID of the attempt that owns the restore.
     owner: u64,
-    /// The timestamp being restored and its number of blocks.
+    /// The timestamp being restored and the fingerprint of its blocks.
     #[serde(rename = "of")]
     identity: (u64, usize),
     /// Commit timestamp of the ingested SST files.
@@ -105,6 +106,7 @@ pub fn restore<'a>(
             )));
         }
         let scope = BackupScope::from_objects(backup_case, &backup.objects, ctx)?;
+        let _reader = ReaderGuard::register(&storage).await;
         let mut segments = Segment::list(&storage).await?;
         let last_snapshot = segments.iter().find(|segment| !segment.is_log).map(|segment| segment.to);
         segments.retain(|segment| !backup.options.without_log || Some(segment.to) <= last_snapshot);
@@ -136,7 +138,7 @@ pub fn restore<'a>(
             target.check_names_available(&catalog.snapshot())?;
             let blocks = restorer.blocks(&segments, &target).await?;
             let bytes = blocks.iter().map(|(block, _)| block.len).sum();
-            let checkpoint = restorer.claim(&mut target, blocks.len(), &safe_point, catalog).await?;
+            let checkpoint = restorer.claim(&mut target, fingerprint(&blocks), &safe_point, catalog).await?;
             let checksum_segment =
                 segments.iter().copied().find(|segment| !segment.is_log && segment.to == ts.0);
             let (checksum, rows) = safe_point
@@ -228,6 +230,13 @@ fn resolve_timestamp(
     Ok(restorable)
 }
 
+/// Identifies a list of blocks. A full backup that finishes between two attempts changes the list of the same timestamp.
+fn fingerprint(blocks: &[(BackupBlock, bool)]) -> usize {
+    let mut hasher = crc32fast::Hasher::new();
+    blocks.iter().for_each(|(block, _)| hasher.update(block.name().as_bytes()));
+    hasher.finalize() as usize
+}
+
 /// Maps the backed-up table IDs to the new ones.
 fn new_ids(target: &RestoreTarget) -> HashMap<TableId, TableId> {
     let pairs = target.tables.iter().flat_map(|table| {
@@ -291,11 +300,11 @@ impl Restorer<'_> {
     async fn claim(
         &self,
         target: &mut RestoreTarget,
-        blocks: usize,
+        fingerprint: usize,
         safe_point: &ServiceSafePoint<'_>,
         catalog: &Catalog,
     ) -> Result<RestoreCheckpoint> {
-        let (owner, identity, mut earlier) = (rand::random(), (self.ts.0, blocks), None);
+        let (owner, identity, mut earlier) = (rand::random(), (self.ts.0, fingerprint), None);
         meta::update(self.client, &self.key, |stored: Option<RestoreCheckpoint>| {
             earlier = stored
                 .filter(|checkpoint| checkpoint.identity == identity)

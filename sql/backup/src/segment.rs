@@ -7,8 +7,11 @@
 //! incidents/COMMIT-FOUND    a transaction that the segments may lack
 //! clock                     the cluster's clock history, if it has one
 //! pending, notes/TO/FILE    the segment in progress, and the ranges that its files cover
+//! log-notes/TO/FILE         the same for a log segment, which may end at the same time as a full backup
+//! readers/ID                a running restore; see `retention`
 //! ```
 
+use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
 use futures::{StreamExt, stream};
@@ -140,7 +143,25 @@ impl Segment {
             .ok_or_else(|| storage.error(format!("is missing {}", self.name())))
     }
 
-    /// Lists the segments of a location, newest first.
+    /// Returns a data file that the segment's manifest names and the location lacks.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the storage cannot be listed.
+    pub async fn missing_file(self, storage: &BackupStorage, manifest: &Manifest) -> Result<Option<String>> {
+        let mut missing: BTreeSet<&String> =
+            manifest.values().flat_map(|span| &span.blocks).map(|block| &block.file).collect();
+        if !missing.is_empty() {
+            let directory = format!("data/{}", self.to);
+            for name in storage.list(&directory).await? {
+                missing.remove(&format!("{directory}/{name}"));
+            }
+        }
+        Ok(missing.pop_first().cloned())
+    }
+
+    /// Lists the segments of a location, newest first. A full backup precedes the other segments with the same end, so a
+    /// restore does not read those.
     ///
     /// # Errors
     ///
@@ -148,14 +169,21 @@ impl Segment {
     pub async fn list(storage: &BackupStorage) -> Result<Vec<Segment>> {
         let parse = |name: &String| {
             let mut parts = name.split('-');
-            Some(Segment {
+            let segment = Segment {
                 to: parts.next()?.parse().ok()?,
                 from: parts.next()?.parse().ok()?,
                 is_log: parts.next()? == "log",
-            })
+            };
+            (segment.name().strip_prefix("segments/") == Some(name.as_str())).then_some(segment)
         };
-        let segments: BTreeSet<Segment> = storage.list("segments").await?.iter().filter_map(parse).collect();
-        Ok(segments.into_iter().rev().collect())
+        Ok(Segment::sorted(storage.list("segments").await?.iter().filter_map(parse).collect()))
+    }
+
+    /// Returns the segments in the order of [`Segment::list`].
+    pub fn sorted(mut segments: Vec<Segment>) -> Vec<Segment> {
+        segments.sort_unstable_by_key(|segment| Reverse((segment.to, segment.from == 0, *segment)));
+        segments.dedup();
+        segments
     }
 
     /// Returns the latest timestamp at or before `at` that this segment can restore.

@@ -30,6 +30,8 @@ const METADATA_FILE: &str = "rutile-backup.json";
 /// Maximum length of a location URL. `object_store` panics if a request URL exceeds 64 KiB.
 const URL_BYTES_MAX: usize = 16 << 10;
 const FORMAT: u32 = 1;
+/// The prefix of a local file that is being written. `object_store` does not list such names.
+const UNFINISHED: &str = "unfinished#";
 const PASSWORD_ROUNDS: NonZeroU32 = NonZeroU32::new(600_000).expect("nonzero");
 /// Time limit for retrying requests once the storage has responded successfully.
 const RETRY_TIMEOUT: Duration = Duration::from_secs(300);
@@ -53,6 +55,7 @@ pub struct BackupMetadata {
 }
 
 /// An open backup location.
+#[derive(Clone)]
 pub struct BackupStorage {
     store: Arc<dyn ObjectStore>,
     root: Path,
@@ -62,6 +65,8 @@ pub struct BackupStorage {
     pub location: String,
     pub key: Option<[u8; 32]>,
     retry_timeout: Duration,
+    /// The credentials in the URL, which an object store may quote in its errors.
+    secrets: Vec<String>,
 }
 
 impl BackupStorage {
@@ -109,7 +114,33 @@ impl BackupStorage {
             location,
             key: None,
             retry_timeout: Duration::ZERO,
+            secrets: bucket::secrets(&url),
         })
+    }
+
+    /// Returns a handle whose requests fail without waiting for the storage to recover.
+    pub fn without_retries(&self) -> BackupStorage {
+        BackupStorage { retry_timeout: Duration::ZERO, ..self.clone() }
+    }
+
+    /// Checks that the location still holds the backups of this cluster and scope, under the same key.
+    ///
+    /// # Errors
+    ///
+    /// Fails if it does not, or the metadata cannot be read.
+    pub async fn check_identity(&self, cluster_id: u64, scope: &BackupScope) -> Result<()> {
+        let is_same = self.metadata().await?.is_some_and(|metadata| {
+            // The tasks of release 0.4 have no cluster ID.
+            [0, metadata.cluster_id].contains(&cluster_id)
+                && metadata.scope == *scope
+                && self.unseal(METADATA_FILE, &metadata.password_check).is_ok()
+        });
+        match is_same {
+            true => Ok(()),
+            false => Err(self.error(format!(
+                "is missing its {METADATA_FILE}, or has another one: make it available to all SQL servers, or run BACKUP again"
+            ))),
+        }
     }
 
     /// Reads the metadata, if there is any.
@@ -293,7 +324,14 @@ impl BackupStorage {
                 Err(error) if error.to_string().contains("//169.254.169.254/") => return Err(self.error(
                     "cannot be used: there are no credentials in the URL or in the SQL server's environment",
                 )),
-                done => return done.map_err(|error| self.error(format!("cannot be used: {error}"))),
+                Err(error) => {
+                    let text = self
+                        .secrets
+                        .iter()
+                        .fold(error.to_string(), |text, secret| text.replace(secret, "<secret>"));
+                    return Err(self.error(format!("cannot be used: {text}")));
+                }
+                Ok(done) => return Ok(done),
             }
         }
     }
@@ -336,15 +374,88 @@ impl BackupStorage {
         self.with_retries(|| self.store.get_range(&path, range.clone())).await
     }
 
-    /// Lists the file names in a directory.
+    /// Returns whether an object exists.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the storage is unavailable.
+    pub async fn exists(&self, name: &str) -> Result<bool> {
+        let path = &self.path(name).await?;
+        self.with_retries(|| async move {
+            match self.store.head(path).await {
+                Err(object_store::Error::NotFound { .. }) => Ok(false),
+                result => result.map(|_| true),
+            }
+        })
+        .await
+    }
+
+    /// Lists the names of the files directly in a directory.
     ///
     /// # Errors
     ///
     /// Fails if the storage cannot be listed.
     pub async fn list(&self, directory: &str) -> Result<Vec<String>> {
+        Ok(self.list_with_times(directory).await?.into_iter().map(|(name, _)| name).collect())
+    }
+
+    /// Like [`Self::list`], with the Unix time at which each file was written, by the storage's clock.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the storage cannot be listed.
+    pub async fn list_with_times(&self, directory: &str) -> Result<Vec<(String, i64)>> {
         let path = self.path(directory).await?;
         let objects: Vec<_> = self.with_retries(|| self.store.list(Some(&path)).try_collect()).await?;
-        Ok(objects.iter().filter_map(|object| object.location.filename()).map(str::to_owned).collect())
+        let children =
+            objects.iter().filter(|object| object.location.parts_count() == path.parts_count() + 1);
+        Ok(children
+            .filter_map(|object| {
+                Some((object.location.filename()?.to_owned(), object.last_modified.timestamp()))
+            })
+            .collect())
+    }
+
+    /// Lists the names of the directories in a directory.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the storage cannot be listed.
+    pub async fn directories(&self, parent: &str) -> Result<Vec<String>> {
+        let path = self.path(parent).await?;
+        let listed = self.with_retries(|| self.store.list_with_delimiter(Some(&path))).await?;
+        Ok(listed.common_prefixes.iter().filter_map(Path::filename).map(str::to_owned).collect())
+    }
+
+    /// Deletes an object durably, if it exists.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the storage cannot be written.
+    pub async fn delete(&self, name: &str) -> Result<()> {
+        let path = &self.path(name).await?;
+        if self.is_local() {
+            return delete_local(path, delete_synced).await;
+        }
+        self.with_retries(|| async move {
+            match self.store.delete(path).await {
+                Err(object_store::Error::NotFound { .. }) => Ok(()),
+                result => result,
+            }
+        })
+        .await
+    }
+
+    /// Removes a local directory if it holds nothing but unfinished files. Buckets have no directories.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the storage cannot be written.
+    pub async fn remove_directory(&self, name: &str) -> Result<()> {
+        if !self.is_local() {
+            return Ok(());
+        }
+        delete_local(&self.path(name).await?, remove_directory).await
     }
 
     /// Deletes an object, ignoring errors.
@@ -381,6 +492,36 @@ fn local_file(path: &Path) -> Result<PathBuf> {
     LocalFileSystem::new().path_to_filesystem(path).map_err(backup_error)
 }
 
+/// Deletes something on a thread that may block. It is no error if it is already gone.
+async fn delete_local(path: &Path, delete: fn(&std::path::Path) -> std::io::Result<()>) -> Result<()> {
+    let file = local_file(path)?;
+    Priority::Foreground
+        .run(move || match delete(&file) {
+            Err(error) if error.kind() != std::io::ErrorKind::NotFound => {
+                Err(backup_error(format!("{}: {error}", file.display())))
+            }
+            _ => Ok(()),
+        })
+        .await
+}
+
+fn delete_synced(file: &std::path::Path) -> std::io::Result<()> {
+    std::fs::remove_file(file)?;
+    std::fs::File::open(file.parent().unwrap_or(file))?.sync_all()
+}
+
+fn remove_directory(directory: &std::path::Path) -> std::io::Result<()> {
+    for entry in std::fs::read_dir(directory)? {
+        let entry = entry?;
+        if entry.file_name().to_string_lossy().starts_with(UNFINISHED) {
+            std::fs::remove_file(entry.path())?;
+        }
+    }
+    // This fails if somebody else keeps a file there.
+    let _ = std::fs::remove_dir(directory);
+    Ok(())
+}
+
 fn crc(name: &str, data: &[u8]) -> [u8; 4] {
     (crc32fast::hash(name.as_bytes()) ^ crc32fast::hash(data)).to_le_bytes()
 }
@@ -400,8 +541,7 @@ fn write_synced(file: &std::path::Path, data: &[u8]) -> std::io::Result<()> {
     let directory = file.parent().unwrap_or(file);
     let created = directory.ancestors().take_while(|dir| !dir.exists()).count();
     std::fs::create_dir_all(directory)?;
-    // `object_store` does not list names of this form.
-    let unfinished = directory.join(format!("unfinished#{}", rand::random::<u32>()));
+    let unfinished = directory.join(format!("{UNFINISHED}{}", rand::random::<u32>()));
     std::fs::write(&unfinished, data)?;
     std::fs::File::open(&unfinished)?.sync_all()?;
     std::fs::rename(unfinished, file)?;

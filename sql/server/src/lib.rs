@@ -209,8 +209,8 @@ impl Server {
                 supervisor::spawn("gc-report", gc_report::report_health(Arc::clone(&shared.instance))),
                 supervisor::spawn("xa-recovery", Arc::clone(&shared.instance.xa).run_recovery()),
                 supervisor::spawn(
-                    "log-backup",
-                    rutile_backup::log::run(
+                    "backup-tasks",
+                    rutile_backup::run_tasks(
                         Arc::clone(&shared.instance.catalog),
                         shared.instance.config.storage_policy(),
                     ),

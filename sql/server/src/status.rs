@@ -15,7 +15,7 @@ use prometheus::proto::{Bucket, Histogram, Metric, MetricFamily, MetricType};
 use prometheus::{Counter, CounterVec, Gauge, GaugeVec, Opts, TEXT_FORMAT, TextEncoder};
 
 use rutile_backup::LastBackup;
-use rutile_backup::log::LogBackup;
+use rutile_backup::task::BackupTask;
 use rutile_catalog::JobTotals;
 use rutile_client::Timestamp;
 use rutile_engine::instance::drain::Phase;
@@ -103,15 +103,16 @@ fn statement_durations(instance: &Instance) -> MetricFamily {
 /// metrics remain available during an outage.
 async fn backup_metrics(instance: &Instance) -> Vec<MetricFamily> {
     let read =
-        futures::future::try_join(LogBackup::list(&instance.client), LastBackup::read(&instance.client));
-    let Ok(Ok((logs, last))) = tokio::time::timeout(Duration::from_secs(1), read).await else {
+        futures::future::try_join(BackupTask::list(&instance.client), LastBackup::read(&instance.client));
+    let Ok(Ok((tasks, last))) = tokio::time::timeout(Duration::from_secs(1), read).await else {
         return Vec::new();
     };
     // Without a backup there is no age, and 0 would look like a fresh one.
     let age =
         |ts: Option<Timestamp>| ts.map_or(f64::NAN, |ts| (rutile_client::clock::age_ms(ts) / 1000) as f64);
-    let (lag, stopped) =
-        (age(logs.iter().map(LogBackup::until).min()), logs.iter().filter(|log| log.is_stopped()).count());
+    let lag = age(tasks.iter().filter(|task| !task.schedule.is_periodic).map(BackupTask::until).min());
+    let overdue = age(tasks.iter().filter_map(|task| task.schedule.next_run()).min());
+    let count = |test: fn(&BackupTask) -> bool| tasks.iter().filter(|task| test(task)).count() as f64;
     [
         gauge(
             "last_backup_age_seconds",
@@ -119,7 +120,17 @@ async fn backup_metrics(instance: &Instance) -> Vec<MetricFamily> {
             age(last.map(|last| last.ts)),
         ),
         gauge("backup_lag_seconds", "Largest lag of a continuous backup", lag),
-        gauge("backups_stopped", "Continuous backups that have stopped", stopped as f64),
+        gauge("backup_overdue_seconds", "Longest time since an unfinished scheduled backup was due", overdue),
+        gauge(
+            "backups_stopped",
+            "Continuous and scheduled backups that have stopped",
+            count(BackupTask::is_stopped),
+        ),
+        gauge(
+            "backups_failing",
+            "Continuous and scheduled backups whose last attempt failed",
+            count(|task| task.last_error().is_some()),
+        ),
     ]
     .concat()
 }

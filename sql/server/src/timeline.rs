@@ -21,6 +21,6 @@ pub(crate) async fn enter(client: &Client) -> Result<()> {
         "the cluster was recovered: the binary log starts a new timeline, and continuous backups stop"
     );
     rutile_binlog::service::enter_timeline(client).await?;
-    rutile_backup::log::enter_timeline(client).await?;
+    rutile_backup::task::enter_timeline(client).await?;
     meta::timeline::enter(client).await
 }

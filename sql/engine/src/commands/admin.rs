@@ -119,7 +119,7 @@ pub(crate) async fn backup(
         }
         BackupAction::Stop => {
             ctx.effects
-                .add_affected(rutile_backup::log::stop(&caller.frame.client, &statement.url).await?.into());
+                .add_affected(rutile_backup::task::stop(&caller.frame.client, &statement.url).await?.into());
             return Ok(caller.output_to_result(Output::Done, Arc::clone(ctx)));
         }
     };

@@ -2,29 +2,35 @@
 
 use std::time::Duration;
 
-use rutile_client::clock;
+use rutile_client::{Timestamp, clock};
 use rutile_expr::types::Datum;
 
 use super::result::ShowResult;
-use rutile_backup::log::LogBackup;
-use rutile_backup::{BackupSummary, format_utc_ms};
+use rutile_backup::task::BackupTask;
+use rutile_backup::{BackupSummary, format_utc, format_utc_ms};
 use rutile_catalog::meta::task::BackgroundTask;
 use rutile_error::Result;
 use rutile_executor::context::{Output, StatementContext};
 use rutile_executor::system_tables::{opt_string, string, uint};
 
-/// Lists continuous backups, followed by the running and most recent tasks of this kind.
+/// Lists continuous and scheduled backups, followed by the running and most recent tasks of this kind.
 pub(super) async fn tasks(kind: &str, ctx: &StatementContext) -> Result<ShowResult> {
     let mut rows = Vec::new();
-    for log in LogBackup::list(&ctx.client).await?.iter().filter(|_| kind == "BACKUP") {
-        let state = log.error.as_deref().unwrap_or("continuous");
+    let (is_backup, moment) = (kind == "BACKUP", |ts: Timestamp| time(clock::wall_ms(ts)));
+    for task in BackupTask::list(&ctx.client).await?.iter().filter(|_| is_backup) {
         rows.push(vec![
-            string(log.subject()),
-            string(state),
+            string(task.subject()),
+            string(task.status()),
             Datum::Null,
             Datum::Null,
-            Datum::Null,
-            time(clock::wall_ms(log.until())),
+            task.earliest().map_or(Datum::Null, moment),
+            moment(task.until()),
+            string(task.schedule.to_string()),
+            task.schedule.next_run().filter(|_| !task.is_stopped()).map_or(Datum::Null, moment),
+            opt_string(task.last_error()),
+            opt_string(
+                task.gap().map(|(start, end)| format!("{} to {}", format_utc(start), format_utc(end))),
+            ),
         ]);
     }
     for task in
@@ -40,8 +46,12 @@ pub(super) async fn tasks(kind: &str, ctx: &StatementContext) -> Result<ShowResu
             updated,
         ]);
     }
-    Ok(ShowResult::empty("Subject:text State:text Percent:n Seconds_left:n Begun_UTC:32 Until_UTC:32")
-        .with_rows(rows))
+    let more = if is_backup { " Schedule:text Next_run_UTC:32 Last_error:text Gap:text" } else { "" };
+    let result = ShowResult::empty(&format!(
+        "Subject:text State:text Percent:n Seconds_left:n Begun_UTC:32 Until_UTC:32{more}"
+    ));
+    rows.iter_mut().for_each(|row| row.resize(result.columns.len(), Datum::Null));
+    Ok(result.with_rows(rows))
 }
 
 /// Builds the single-row result of a finished BACKUP, RESTORE or EXPORT.

@@ -57,6 +57,12 @@ pub struct BackupOptions {
     pub password: Option<String>,
     /// `KEEP_VERSIONS = n HOUR`: how long to retain old versions for the next incremental backup.
     pub keep_hours: Option<u64>,
+    /// `EVERY n unit`: repeat the backup at this interval.
+    pub every_s: Option<u64>,
+    /// `FULL EVERY n unit`: the interval between the full backups of a schedule or a log.
+    pub full_every_s: Option<u64>,
+    /// `RETENTION = n unit`: delete what is not needed to restore the times within this period.
+    pub retention_s: Option<u64>,
     /// `WITHOUT LOG`: restore only up to the last full or incremental backup.
     pub without_log: bool,
     /// `IGNORE_LOWER_CASE_TABLE_NAMES`: restore although the backup's setting differs from the cluster's.

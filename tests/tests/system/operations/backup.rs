@@ -4,6 +4,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
+use rutile_client::Client;
 use rutile_tests::limiter::{Permit, Weight};
 use rutile_tests::ports;
 use rutile_tests::process::Playground;
@@ -164,6 +165,79 @@ fn continuous_backup_follows_schema_changes() -> Result<()> {
         ensure!(values == *expected, "point {number}: {values}");
     }
     Ok(())
+}
+
+/// Two tasks go through a crash. The schedule deletes what has expired, and the log loses its history in an outage.
+#[test]
+fn scheduled_and_continuous_backups_look_after_themselves() -> Result<()> {
+    let shell = Shell::new()?;
+    let mut bucket = Bucket::start(&shell)?;
+    let mut db = Playground::start_configured(&format!(
+        "sql.gc-life-time = '1s'\nsql.backup-allowlist = ['s3://backups/bank?endpoint=http://127.0.0.1:{}']",
+        bucket.ports[1]
+    ))?;
+    let (ports, log, local) = (db.ports, bucket.url(), format!("file://{}", shell.path("local")));
+    let run = |statements: &str| sql(ports.sql, &format!("SET time_zone = '+00:00'; {statements}"));
+    let wait_for = |condition: &str| {
+        wait_until(condition, || Ok(!run(&format!("SHOW BACKUPS WHERE {condition}"))?.is_empty()))
+    };
+    let restored = |name: &str, url: &str, as_of: &str| {
+        run(&format!("RESTORE DATABASE d AS {name} FROM '{url}' {as_of}"))?;
+        run(&format!("SELECT SUM(v) FROM {name}.t"))
+    };
+    run("CREATE DATABASE d; CREATE TABLE d.t (v INT); INSERT INTO d.t VALUES (1)")?;
+    for statement in ["BACKUP DATABASE d TO", "EXPORT DATABASE d TO", "RESTORE DATABASE d FROM"] {
+        expect_failure(
+            run(&format!("{statement} '{}'", log.replace("/bank", "/bank2"))),
+            "backup-allowlist",
+        )?;
+    }
+    run(&format!("BACKUP DATABASE d TO '{log}' CONTINUOUS FULL EVERY 1 SECOND"))?;
+    shell.run(&format!(
+        "rutile backup {local} --database d --incremental --every 1s --retention 2s --server 127.0.0.1:{}",
+        ports.sql
+    ))?;
+    let first = shell.run("ls local/segments | sort | sed -n 1p")?;
+    shell.run(
+        "mkdir local/data/1 local/data/2; touch local/data/1/0123456789abcdef local/data/2/foreign
+         touch local/segments/1-0-full.foreign",
+    )?;
+
+    bucket.disconnect();
+    db.kill()?;
+    db.spawn()?;
+    run("INSERT INTO d.t VALUES (2); DO SLEEP(0.1)")?;
+    let during_outage = run("SELECT NOW(3)")?;
+    let client = bucket.runtime.block_on(Client::connect(&[format!("127.0.0.1:{}", ports.pd)]))?;
+    let lost = bucket.runtime.block_on(client.timestamp())?;
+    for hold in ["rutile-log-s3://backups/bank", "rutile-pending-s3://backups/bank#scheduled"] {
+        bucket.runtime.block_on(client.release_safe_point(hold))?;
+    }
+    wait_for("Last_error LIKE '%cannot be used%'")?;
+    wait_until("GC has passed the log", || Ok(bucket.runtime.block_on(client.pd().gc_safe_point())? > lost))?;
+    bucket.connect()?;
+
+    wait_for(&format!("Schedule LIKE 'INCREMENTAL%' AND Begun_UTC > '{during_outage}'"))?;
+    shell.run(&format!(
+        "test ! -e local/segments/{} && test ! -e local/data/1 && ls local/data/2/foreign local/segments/*.foreign",
+        first.trim()
+    ))?;
+    ensure!(restored("scheduled", &local, "")? == "3");
+    expect_failure(
+        restored("expired", &local, &format!("AS OF TIMESTAMP '{during_outage}'")),
+        "does not include",
+    )?;
+    run(&format!("BACKUP STOP '{local}'"))?;
+
+    wait_for("Gap IS NOT NULL")?;
+    run("INSERT INTO d.t VALUES (4); DO SLEEP(0.1)")?;
+    let after_outage = run("SELECT NOW(3)")?;
+    wait_for(&format!("State = 'continuous' AND Until_UTC > '{after_outage}'"))?;
+    ensure!(restored("caught_up", &log, &format!("AS OF TIMESTAMP '{after_outage}'"))? == "7");
+    expect_contains(
+        &run(&format!("RESTORE DATABASE d AS in_gap FROM '{log}' AS OF TIMESTAMP '{during_outage}'"))?,
+        "No log backup covers",
+    )
 }
 
 /// A prepared transaction neither delays a backup nor is part of it. Its commit belongs to the next one, although

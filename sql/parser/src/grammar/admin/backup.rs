@@ -32,7 +32,15 @@ impl Parser<'_> {
         let action_options: &[_] = match verb {
             "RESTORE" => &["AS", "WITHOUT", "ENCRYPTION_PASSWORD", "IGNORE_LOWER_CASE_TABLE_NAMES"],
             "EXPORT" => &["AS", "FORMAT", "DATES_AS_TEXT"],
-            _ => &["INCREMENTAL", "CONTINUOUS", "KEEP_VERSIONS", "ENCRYPTION_PASSWORD"],
+            _ => &[
+                "INCREMENTAL",
+                "CONTINUOUS",
+                "EVERY",
+                "FULL",
+                "RETENTION",
+                "KEEP_VERSIONS",
+                "ENCRYPTION_PASSWORD",
+            ],
         };
         while let Some(option) =
             self.eat_any(action_options).or_else(|| self.eat_any(&["RATE_LIMIT", "CONCURRENCY"]))
@@ -41,6 +49,12 @@ impl Parser<'_> {
             match option {
                 "INCREMENTAL" => kind = BackupKind::Incremental,
                 "CONTINUOUS" => kind = BackupKind::Continuous,
+                "EVERY" => options.every_s = Some(self.backup_period_s()?),
+                "FULL" => {
+                    self.expect_kw("EVERY")?;
+                    options.full_every_s = Some(self.backup_period_s()?);
+                }
+                "RETENTION" => options.retention_s = Some(self.backup_period_s()?),
                 "CONCURRENCY" => options.concurrency = Some(self.unsigned()?),
                 "ENCRYPTION_PASSWORD" => options.password = Some(self.string()?),
                 "FORMAT" => self.expect_kw("PARQUET")?,
@@ -72,5 +86,19 @@ impl Parser<'_> {
             _ => BackupAction::Create(kind),
         };
         Ok(Statement::Backup(Box::new(Backup { action, objects, url, options })))
+    }
+
+    /// Parses a period such as `7 DAY`, and returns it in seconds.
+    fn backup_period_s(&mut self) -> Result<u64> {
+        let count = self.unsigned()?;
+        let unit_s = match self.eat_any(&["SECOND", "MINUTE", "HOUR", "DAY", "WEEK"]) {
+            Some("SECOND") => 1,
+            Some("MINUTE") => 60,
+            Some("HOUR") => 3600,
+            Some("DAY") => 86_400,
+            Some(_) => 7 * 86_400,
+            None => return Err(self.error()),
+        };
+        Ok(count.saturating_mul(unit_s))
     }
 }
