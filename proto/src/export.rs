@@ -55,6 +55,12 @@ impl Writer {
         }
         zstd::bulk::compress(&self.data, COMPRESSION_LEVEL).expect("in-memory compression cannot fail").into()
     }
+
+    /// Returns the file without compression, for [`read_plain`].
+    #[must_use]
+    pub fn finish_plain(self) -> Bytes {
+        self.data.into()
+    }
 }
 
 /// Decodes all versions of a file.
@@ -63,21 +69,34 @@ impl Writer {
 ///
 /// Fails if the file cannot be decompressed or is truncated.
 pub fn read(file: &[u8]) -> Result<Vec<ExportedVersion>> {
+    let data = if file.is_empty() { Bytes::new() } else { zstd::decode_all(file)?.into() };
+    let mut versions = Vec::new();
+    read_plain(data, |key, commit_ts, value| {
+        versions.push(ExportedVersion { key: Bytes::copy_from_slice(key), commit_ts, value });
+    })?;
+    Ok(versions)
+}
+
+/// Passes the key, commit timestamp and value of each version of an uncompressed file to `visit`.
+///
+/// # Errors
+///
+/// Fails if the file is truncated.
+pub fn read_plain(mut data: Bytes, mut visit: impl FnMut(&[u8], Timestamp, Option<Bytes>)) -> Result<()> {
     fn take(data: &mut Bytes, len: u64) -> Result<Bytes> {
         let fits = len <= data.len() as u64;
         fits.then(|| data.split_to(len as usize)).ok_or_else(|| Error::other("truncated version record"))
     }
-    let mut data = if file.is_empty() { Bytes::new() } else { zstd::decode_all(file)?.into() };
-    let (mut versions, mut key, mut ts) = (Vec::new(), Vec::new(), 0);
+    let (mut key, mut ts) = (Vec::new(), 0);
     while !data.is_empty() {
         key.truncate(decode_varint(&mut data)? as usize);
         let rest = decode_varint(&mut data)?;
         key.extend_from_slice(&take(&mut data, rest)?);
         ts ^= decode_varint(&mut data)?;
         let value = decode_varint(&mut data)?.checked_sub(1).map(|len| take(&mut data, len)).transpose()?;
-        versions.push(ExportedVersion { key: Bytes::copy_from_slice(&key), commit_ts: Timestamp(ts), value });
+        visit(&key, Timestamp(ts), value);
     }
-    Ok(versions)
+    Ok(())
 }
 
 #[cfg(test)]

@@ -71,7 +71,7 @@ pub fn export(
         }
     }
     Ok(ExportResponse {
-        file: export.file.finish(),
+        file: if request.plain { export.file.finish_plain() } else { export.file.finish() },
         end_key: codec::decode_bytes_exact(&encoded)?.into(),
         ..export.response
     })
@@ -98,7 +98,7 @@ impl Export<'_> {
                 if content != Content::Checksum && (is_new || request.whole && value.is_some()) {
                     self.file.add(&self.key, commit_ts, value);
                 }
-                if let Some(value) = value.filter(|_| content != Content::History) {
+                if let Some(value) = value.filter(|_| content != Content::History && !request.plain) {
                     let mut digest = crc64fast::Digest::new();
                     digest.write(self.key.get(request.unsummed_len as usize..).unwrap_or_default());
                     digest.write(value);
