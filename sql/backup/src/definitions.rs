@@ -55,6 +55,12 @@ impl BackupScope {
         Ok(BackupScope(names))
     }
 
+    /// Returns the scope of one database, or of one of its tables.
+    pub fn single(case: NameCase, database: &str, table: Option<&str>) -> BackupScope {
+        let table = table.map(|table| case.table_key(database, table).into_owned());
+        BackupScope(BTreeSet::from([(case.database_key(database).into_owned(), table)]))
+    }
+
     pub fn is_everything(&self) -> bool {
         self.0.is_empty()
     }

@@ -1,4 +1,5 @@
-//! BACKUP and RESTORE, and EXPORT, which shares their locations and progress reports.
+//! BACKUP and RESTORE; EXPORT, which shares their locations and progress reports; and CLONE, which restores from the
+//! cluster itself.
 //!
 //! A backup location holds *segments*, each of which covers the changes between two timestamps. A full backup
 //! starts from nothing, an incremental backup has the latest version of each changed key, and a log segment
@@ -11,6 +12,7 @@
 
 mod bucket;
 mod clock;
+pub mod clone;
 mod definitions;
 mod export;
 mod incident;

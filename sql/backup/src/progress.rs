@@ -12,7 +12,7 @@ use rutile_parser::ast::BackupOptions;
 
 const TICK: Duration = Duration::from_millis(500);
 /// Memory reserved for each range in transfer: a data file, and a block before and after its encoding.
-const TRANSFER_BYTES: usize = 32 << 20;
+pub const TRANSFER_BYTES: usize = 32 << 20;
 
 /// The limits and progress of one backup or restore.
 pub struct BackupProgress {

@@ -38,9 +38,9 @@ use rutile_executor::context::StatementContext;
 use rutile_parser::ast::{Backup, BackupObjects, ObjectName};
 
 /// Smaller blocks are written by transactions instead of being ingested.
-const FILE_BYTES_MIN: u64 = 32 << 10;
+pub const FILE_BYTES_MIN: u64 = 32 << 10;
 /// Size of the keys and values restored between two checkpoints.
-const CHECKPOINT_BYTES: u64 = 4 << 20;
+pub const CHECKPOINT_BYTES: u64 = 4 << 20;
 
 /// Pending writes. `None` is a deletion.
 type Writes = BTreeMap<Bytes, Option<Bytes>>;

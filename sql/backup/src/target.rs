@@ -12,7 +12,7 @@ use rutile_catalog::model::{
 };
 use rutile_catalog::service::IdAllocator;
 use rutile_ddl::redirect::{self, Redirection};
-use rutile_ddl::{public_definition, trigger};
+use rutile_ddl::{copy, public_definition, trigger};
 use rutile_error::{Error, Result};
 use rutile_parser::ast::quote_name;
 
@@ -20,6 +20,16 @@ use rutile_parser::ast::quote_name;
 pub struct Renaming {
     pub database: String,
     pub table: Option<String>,
+}
+
+/// The statement that makes the copy.
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
+pub enum CopyKind {
+    /// Drops the foreign keys whose parents are not restored, and the triggers whose names are taken.
+    #[default]
+    Restore,
+    /// Keeps both. The caller checks those keys against their parents.
+    Clone,
 }
 
 /// A table's definition in the backup and after the restore.
@@ -37,7 +47,10 @@ pub struct RestoreTarget {
     original_names: Vec<String>,
     pub tables: Vec<RestoredTable>,
     /// Procedures, functions and events, with the new names of their databases.
-    programs: Vec<(String, Arc<StoredProgram>)>,
+    pub programs: Vec<(String, Arc<StoredProgram>)>,
+    kind: CopyKind,
+    /// The original database of a single table that gets a new name.
+    renamed_from: Option<String>,
     /// Accounts and plan bindings.
     global_objects: Vec<CatalogChange>,
     /// Whether accounts are restored, and were backed up with `partial_revokes` on.
@@ -67,86 +80,7 @@ impl RestoreTarget {
                 "the backup does not contain the requested objects at that time ({error})"
             ))
         })?;
-        let is_restored = |database: &str, table: &str| {
-            backup_schema
-                .permanent(database, table)
-                .is_some_and(|table| scope.has_table(backup_case, database, table))
-        };
-        let renamed = |database: &str, table: &str| {
-            // A reference may differ in case from the definition.
-            let name = backup_schema.permanent(database, table).map_or(table, |info| info.name.as_str());
-            match renaming.filter(|_| is_restored(database, table)) {
-                Some(to) => (to.database.clone(), to.table.clone().unwrap_or_else(|| case.stored(name))),
-                None => {
-                    let entry = backup_schema.database(database);
-                    (case.stored(entry.map_or(database, |entry| entry.info.name.as_str())), case.stored(name))
-                }
-            }
-        };
-        let mut target = RestoreTarget::default();
-        for entry in
-            backup_schema.databases().filter(|entry| scope.has_database(backup_case, &entry.info.name))
-        {
-            let name = case.stored(renaming.map_or(&entry.info.name, |to| &to.database));
-            target.original_names.extend(renaming.is_none().then(|| entry.info.name.clone()));
-            let is_renamed = !case.same_database(&name, &entry.info.name);
-            let is_whole = scope.has_programs(backup_case, &entry.info.name);
-            let redirection = (is_renamed && is_whole).then_some(Redirection {
-                from: &entry.info.name,
-                to: &name,
-                schema: &backup_schema,
-            });
-            for program in backup_schema.programs(entry.info.id).filter(|_| is_whole) {
-                let mut program = StoredProgram::clone(program);
-                // The events of a copy must not run beside those of the original.
-                if let ProgramDetail::Event(event) = &mut program.detail
-                    && is_renamed
-                {
-                    event.status = EventStatus::Disabled;
-                }
-                target.warnings.extend(redirection.and_then(|copy| copy.program(&mut program)));
-                target.programs.push((name.clone(), Arc::new(program)));
-            }
-            target.databases.push(DatabaseInfo { name: name.clone(), ..DatabaseInfo::clone(&entry.info) });
-            for old in
-                entry.tables.values().filter(|table| scope.has_table(backup_case, &entry.info.name, table))
-            {
-                let (database, name) = renamed(&entry.info.name, &old.name);
-                let mut new = TableInfo { name, ..public_definition(old) };
-                let dropped =
-                    new.foreign_keys.extract_if(.., |key| !is_restored(&key.parent_database, &key.parent));
-                let keys = dropped.map(|key| format!("'{}' of table '{}'", key.name, old.name));
-                target.warnings.extend(keys.map(|key| Error::ForeignKeyNotRestored { key }));
-                for key in &mut new.foreign_keys {
-                    (key.parent_database, key.parent) = renamed(&key.parent_database, &key.parent);
-                }
-                if backup_case != case {
-                    rename_sources(&mut new, renamed);
-                }
-                if let Some(copy) = redirection {
-                    target.warnings.extend(copy.table(&mut new));
-                } else if renaming.is_some() && !is_whole {
-                    let original = (entry.info.name.as_str(), old.name.as_str());
-                    target.warnings.extend(redirect::check_single_table(
-                        &database,
-                        &new,
-                        original,
-                        &backup_schema,
-                    ));
-                }
-                if let Some(view) = new.view.as_mut().map(Arc::make_mut)
-                    && is_whole
-                    && !is_renamed
-                {
-                    for function in backup_schema.programs(entry.info.id) {
-                        let call = |database: &str| format!("{}(", quoted(database, &function.name));
-                        view.query = view.query.replace(&call(&entry.info.name), &call(&database));
-                    }
-                }
-                target.tables.push(RestoredTable { database, old: Arc::clone(old), new });
-            }
-        }
-        target.check_names_distinct(case)?;
+        let mut target = RestoreTarget::select(&backup_schema, scope, renaming, case, CopyKind::Restore)?;
         let is_global_object = |record: &CatalogChange| {
             matches!(
                 record,
@@ -172,6 +106,96 @@ impl RestoreTarget {
                 });
             }
         }
+        Ok(target)
+    }
+
+    /// Selects and renames the databases, tables and programs of `backup_schema` that are in `scope`.
+    ///
+    /// # Errors
+    ///
+    /// Fails if two of their names are the same in the cluster.
+    pub fn select(
+        backup_schema: &InfoSchema,
+        scope: &BackupScope,
+        renaming: Option<&Renaming>,
+        case: NameCase,
+        kind: CopyKind,
+    ) -> Result<RestoreTarget> {
+        let backup_case = backup_schema.name_case();
+        let is_restored = |database: &str, table: &str| {
+            backup_schema
+                .permanent(database, table)
+                .is_some_and(|table| scope.has_table(backup_case, database, table))
+        };
+        let renamed = |database: &str, table: &str| {
+            // A reference may differ in case from the definition.
+            let name = backup_schema.permanent(database, table).map_or(table, |info| info.name.as_str());
+            match renaming.filter(|_| is_restored(database, table)) {
+                Some(to) => (to.database.clone(), to.table.clone().unwrap_or_else(|| case.stored(name))),
+                None => {
+                    let entry = backup_schema.database(database);
+                    (case.stored(entry.map_or(database, |entry| entry.info.name.as_str())), case.stored(name))
+                }
+            }
+        };
+        let mut target = RestoreTarget { kind, ..RestoreTarget::default() };
+        for entry in
+            backup_schema.databases().filter(|entry| scope.has_database(backup_case, &entry.info.name))
+        {
+            let name = case.stored(renaming.map_or(&entry.info.name, |to| &to.database));
+            target.original_names.extend(renaming.is_none().then(|| entry.info.name.clone()));
+            target.renamed_from = renaming.and_then(|to| to.table.as_ref()).map(|_| entry.info.name.clone());
+            let is_renamed = !case.same_database(&name, &entry.info.name);
+            let is_whole = scope.has_programs(backup_case, &entry.info.name);
+            let redirection = (is_renamed && is_whole).then_some(Redirection {
+                from: &entry.info.name,
+                to: &name,
+                schema: backup_schema,
+            });
+            for program in backup_schema.programs(entry.info.id).filter(|_| is_whole) {
+                let mut program = StoredProgram::clone(program);
+                // The events of a copy must not run beside those of the original.
+                if let ProgramDetail::Event(event) = &mut program.detail
+                    && is_renamed
+                {
+                    event.status = EventStatus::Disabled;
+                }
+                target.warnings.extend(redirection.and_then(|names| names.program(&mut program)));
+                target.programs.push((name.clone(), Arc::new(program)));
+            }
+            target.databases.push(DatabaseInfo { name: name.clone(), ..DatabaseInfo::clone(&entry.info) });
+            for old in
+                entry.tables.values().filter(|table| scope.has_table(backup_case, &entry.info.name, table))
+            {
+                let (database, name) = renamed(&entry.info.name, &old.name);
+                let mut new = TableInfo { name, ..public_definition(old) };
+                let dropped = new.foreign_keys.extract_if(.., |key| {
+                    kind == CopyKind::Restore && !is_restored(&key.parent_database, &key.parent)
+                });
+                let keys = dropped.map(|key| format!("'{}' of table '{}'", key.name, old.name));
+                target.warnings.extend(keys.map(|key| Error::ForeignKeyNotRestored { key }));
+                for key in &mut new.foreign_keys {
+                    (key.parent_database, key.parent) = renamed(&key.parent_database, &key.parent);
+                }
+                if backup_case != case {
+                    rename_sources(&mut new, renamed);
+                }
+                if let Some(redirection) = redirection {
+                    target.warnings.extend(redirection.table(&mut new));
+                }
+                if let Some(view) = new.view.as_mut().map(Arc::make_mut)
+                    && is_whole
+                    && !is_renamed
+                {
+                    for function in backup_schema.programs(entry.info.id) {
+                        let call = |database: &str| format!("{}(", quoted(database, &function.name));
+                        view.query = view.query.replace(&call(&entry.info.name), &call(&database));
+                    }
+                }
+                target.tables.push(RestoredTable { database, old: Arc::clone(old), new });
+            }
+        }
+        target.check_names_distinct(case)?;
         Ok(target)
     }
 
@@ -260,11 +284,18 @@ impl RestoreTarget {
                 stored.is_none().then(|| CatalogChange::PutDatabase(DatabaseInfo { id, ..info.clone() })),
             );
             for table in tables.remove(database).unwrap_or_default() {
-                let mut table = table.new.clone();
+                let (old, mut table) = (&table.old, table.new.clone());
                 if table.disable_ttl() {
                     warnings.push(Error::TtlDisabled { table: format!("{}.{}", info.name, table.name) });
                 }
-                warnings.extend(trigger::remove_duplicates(&mut table, &info.name, schema));
+                if self.kind == CopyKind::Restore {
+                    warnings.extend(trigger::remove_duplicates(&mut table, database, schema));
+                }
+                if let Some(from) = &self.renamed_from {
+                    copy::make_names_unique(&mut table, &old.name, database, schema);
+                    let original = (from.as_str(), old.name.as_str());
+                    warnings.extend(redirect::check_single_table(database, &table, original, schema));
+                }
                 changes.push(CatalogChange::PutTable(id, Arc::new(table)));
             }
             for program in programs.remove(database).unwrap_or_default() {

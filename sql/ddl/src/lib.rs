@@ -6,6 +6,7 @@
 
 mod alter;
 pub mod backfill;
+pub mod copy;
 pub mod create_select;
 mod database;
 pub mod definition;

@@ -127,6 +127,25 @@ pub fn for_switch(old: (&str, &TableInfo), new: (&str, &TableInfo), schema: &Inf
     requests
 }
 
+/// Returns the locks under which a clone creates a database or a table, whose foreign keys refer to these other tables.
+pub fn for_copy(
+    database: &str,
+    table: Option<&str>,
+    parents: &[(String, String)],
+    schema: &InfoSchema,
+) -> Vec<Batch> {
+    let case = schema.name_case();
+    let mut locks = Locks { case, ..Locks::default() };
+    match table {
+        Some(table) => locks.redefine(database, table, schema),
+        None => locks.database(database, LockMode::Exclusive),
+    }
+    for (database, parent) in parents {
+        locks.related.push(LockRequest::table(case, database, parent, LockMode::Exclusive));
+    }
+    locks.into_batches()
+}
+
 /// Returns the locks that a statement holds from start to end. ALTER TABLE locks its table by itself.
 pub fn for_statement(statement: &Statement, schema: &InfoSchema, ctx: &StatementContext) -> Vec<Batch> {
     use LockMode::{Exclusive, IntentionExclusive, Shared, SharedRead, SharedUpgradable};
@@ -267,6 +286,7 @@ pub fn for_statement(statement: &Statement, schema: &InfoSchema, ctx: &Statement
         }
         S::Backup(backup) if matches!(backup.action, BackupAction::Restore { .. }) => locks.define(),
         S::AlterDatabase(_)
+        | S::CreateClone(_)
         | S::SpatialSystem(_)
         | S::ResourceGroup(_)
         | S::CreateRoutine(_)

@@ -231,6 +231,10 @@ impl Server {
                 statistics: Arc::clone(&instance.statistics),
                 memory: Arc::new(MemoryTracker::with_budget(&instance.memory, 0)),
             };
+            let (clones, stop) = (rutile_backup::clone::resume_abandoned(jobs.clone()), ended.clone());
+            supervisor::spawn("clone-failover", async move {
+                stop.run_until_cancelled(clones).await;
+            });
             supervisor::spawn("ddl-failover", failover::run(jobs, ended.clone()));
             let settings = Arc::clone(instance);
             let statistics =

@@ -25,6 +25,7 @@
 //! m/w                       the RSA private key for password exchange, PEM in a JSON string
 //! m/c version               SchemaDiff as JSON, for recent schema versions
 //! m/j job_id                DdlJob as JSON: a running or finished DDL job
+//! m/K job_id                the same ID, decimal, while the job is an unfinished clone
 //! m/p job_id                JobProgress as JSON
 //! m/k job_id                ControlRequest as JSON: a cancel or pause request
 //! m/l job_id                the job's rate limit in rows per second, decimal
@@ -106,6 +107,7 @@ const SERVER_PREFIX: &[u8] = b"m/s";
 const STOPPED_SERVERS_KEY: &[u8] = b"m/S";
 const SCHEMA_DIFF_PREFIX: &[u8] = b"m/c";
 const JOB_PREFIX: &[u8] = b"m/j";
+const CLONE_PREFIX: &[u8] = b"m/K";
 const PROGRESS_PREFIX: &[u8] = b"m/p";
 const CONTROL_REQUEST_PREFIX: &[u8] = b"m/k";
 const RATE_LIMIT_PREFIX: &[u8] = b"m/l";
@@ -675,6 +677,11 @@ impl<'a> Meta<'a> {
 
     /// Writes a job's record.
     pub fn put_job(&self, job: &DdlJob) -> Result<()> {
+        if job.is_unfinished_clone() {
+            self.txn.put(id_key(CLONE_PREFIX, &[job.id.0]), encode(&job.id)?)?;
+        } else if job.cloning.is_some() {
+            self.txn.delete(id_key(CLONE_PREFIX, &[job.id.0]))?;
+        }
         Ok(self.txn.put(id_key(JOB_PREFIX, &[job.id.0]), encode(job)?)?)
     }
 
@@ -795,6 +802,17 @@ pub fn job_key(id: JobId) -> Vec<u8> {
 /// Reads a job's record.
 pub fn job(snapshot: &Snapshot, id: JobId) -> BoxFuture<'_, Result<Option<DdlJob>>> {
     Box::pin(job_record(snapshot, JOB_PREFIX, id))
+}
+
+/// Reads the records of the clones that have not ended.
+pub async fn unfinished_clones(snapshot: &Snapshot) -> Result<Vec<DdlJob>> {
+    let pairs = snapshot.scan(KeyRange::prefix(CLONE_PREFIX), ScanOptions::default()).collect().await?;
+    let mut jobs = Vec::new();
+    for pair in pairs {
+        let id: JobId = decode(&pair.key, &pair.value)?;
+        jobs.extend(job(snapshot, id).await?.filter(DdlJob::is_unfinished_clone));
+    }
+    Ok(jobs)
 }
 
 /// Reads a job's progress.

@@ -263,6 +263,17 @@ impl Statistics {
         Ok(self.read_analysis(client, table).await?.map(|analysis| analysis.stored.clone()))
     }
 
+    /// Gives a table the last analysis of another with the same columns and indexes. Returns whether there is one.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the analysis cannot be read or written.
+    pub async fn copy_analysis(&self, client: &Client, from: TableId, to: TableId) -> Result<bool> {
+        let Some(stored) = self.stored(client, from).await? else { return Ok(false) };
+        self.put(client, to, stored, false).await?;
+        Ok(true)
+    }
+
     /// Stores an analysis. If `recount` is true, also resets the table's counts to the analyzed row count.
     pub(super) async fn put(
         &self,

@@ -385,7 +385,7 @@ fn check_generated(table: &TableInfo, key: &ForeignKeyInfo) -> Result<()> {
 }
 
 /// Checks that the parent has the referenced columns, with compatible types and an index on them.
-fn check_parent(
+pub(crate) fn check_parent(
     table: &TableInfo,
     key: &ForeignKeyInfo,
     parent: &TableInfo,

@@ -179,15 +179,15 @@ async fn prune_history(host: &JobHost, first: JobId) -> Result<JobId> {
     let client = host.catalog.client();
     let snapshot = client.snapshot(Timestamp::MAX);
     let servers = host.catalog.live_servers().await?;
-    let mut kept: Vec<JobId> = Vec::new();
+    let (mut kept, mut running): (Vec<JobId>, Vec<JobId>) = (Vec::new(), Vec::new());
     for job in meta::jobs_from(&snapshot, first).await? {
         kept.push(job.id);
+        running.extend(job.is_unfinished_clone().then_some(job.id));
         if job.state == JobState::Queueing && !servers.contains(&job.server) {
             queue::cancel_queued(job, &Error::QueryInterrupted, &host.catalog).await?;
         }
     }
-    let running: Vec<JobId> =
-        tables_with_jobs(host).iter().map(|(_, change)| JobId(change.job as i64)).collect();
+    running.extend(tables_with_jobs(host).iter().map(|(_, change)| JobId(change.job as i64)));
     let mut old = kept.split_off(kept.len().min(HISTORY_MAX));
     kept.extend(old.extract_if(.., |id| running.contains(id)));
     let oldest = kept.last().copied().unwrap_or(first);

@@ -12,7 +12,7 @@ mod kind;
 pub mod ownership;
 pub mod progress;
 pub mod queue;
-mod report;
+pub mod report;
 mod run;
 mod stages;
 mod step;
@@ -25,6 +25,7 @@ use std::time::Duration;
 
 use rutile_client::{Client, ScanOptions, Timestamp};
 use rutile_expr::context::WarningLevel;
+use tokio::task::JoinHandle;
 
 use rutile_catalog::metadata_lock::{LockMode, LockRequest};
 use rutile_catalog::model::job::{DdlJob, Interruptions, JobId, JobStage, JobState, JobWork};
@@ -39,7 +40,8 @@ use rutile_parser::ast::{AlterAction, JobAction};
 use super::alter::AlteredTable;
 use super::{locks, logging};
 use context::JobHost;
-use progress::StopReason;
+use progress::{ProgressTracker, StopReason};
+pub use run::{INTERRUPTIONS_MAX, JobOutcome, is_transient};
 use run::{Runner, is_outage};
 
 /// Interval between updates of the client's state in the process list.
@@ -199,7 +201,7 @@ pub fn with_history(
 }
 
 /// Creates the record of a finished single-step job.
-fn record(kind: &str, schema: &InfoSchema, ctx: &StatementContext, catalog: &Catalog) -> DdlJob {
+pub fn record(kind: &str, schema: &InfoSchema, ctx: &StatementContext, catalog: &Catalog) -> DdlJob {
     let text = &ctx.text[..ctx.text.len().min(STATEMENT_BYTES_MAX)];
     DdlJob {
         // Every catalog change has its own version and starts at most one job, so the version is a unique ID.
@@ -218,6 +220,7 @@ fn record(kind: &str, schema: &InfoSchema, ctx: &StatementContext, catalog: &Cat
         ended_ms: Some(now_ms()),
         error: None,
         work: None,
+        cloning: None,
     }
 }
 
@@ -239,13 +242,28 @@ pub async fn finish(job: DdlJob, ctx: &StatementContext, catalog: &Arc<Catalog>)
     let (id, kind) = (job.id, job.kind.clone());
     // If this server stalled after the first step, its failover task may already have resumed the job.
     let Some(guard) = catalog.register_job(id) else { return wait_for_remote(id, ctx, catalog).await };
-    let (progress, mut running) =
-        Runner::new(job, host, Arc::clone(locks::new_set(ctx)?.owner())).start(guard);
+    let (progress, running) = Runner::new(job, host, Arc::clone(locks::new_set(ctx)?.owner())).start(guard);
+    wait(id, &kind, &progress, running, ctx, catalog).await
+}
+
+/// Waits for a job that the statement has started on this server, as [`finish`] does.
+///
+/// # Errors
+///
+/// Returns the error that made the job roll back, or `QueryInterrupted`.
+pub async fn wait(
+    id: JobId,
+    kind: &str,
+    progress: &ProgressTracker,
+    mut running: JoinHandle<Result<JobOutcome>>,
+    ctx: &StatementContext,
+    catalog: &Catalog,
+) -> Result<()> {
     let mut killed = false;
     let mut stage_guard = None;
     let done = loop {
         drop(stage_guard.take());
-        stage_guard = Some(ctx.eval.stage.enter(progress.describe(&kind)));
+        stage_guard = Some(ctx.eval.stage.enter(progress.describe(kind)));
         tokio::select! {
             done = &mut running => break done,
             () = ctx.cancel.cancelled(), if !killed => {
@@ -274,7 +292,11 @@ pub async fn finish(job: DdlJob, ctx: &StatementContext, catalog: &Arc<Catalog>)
 }
 
 /// Waits for a job that is run by another server or task.
-async fn wait_for_remote(id: JobId, ctx: &StatementContext, catalog: &Catalog) -> Result<()> {
+///
+/// # Errors
+///
+/// Returns the error that made the job roll back, or `QueryInterrupted`.
+pub async fn wait_for_remote(id: JobId, ctx: &StatementContext, catalog: &Catalog) -> Result<()> {
     loop {
         ctx.check_cancelled()?;
         match meta::job(&catalog.client().snapshot(Timestamp::MAX), id).await {
@@ -296,6 +318,9 @@ async fn wait_for_remote(id: JobId, ctx: &StatementContext, catalog: &Catalog) -
                 // Refresh so that the client's next statement sees the change. A failure is harmless: the
                 // server reloads before it commits.
                 drop(catalog.refresh().await);
+                if let Some(warning) = job.error {
+                    ctx.eval.warnings.push(WarningLevel::Warning, warning.code, warning.message);
+                }
                 return Ok(());
             }
             Ok(Some(DdlJob { error: Some(error), .. })) => {

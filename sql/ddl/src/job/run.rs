@@ -34,7 +34,7 @@ use rutile_error::panic::catch_panic;
 use rutile_error::{Error, Result};
 
 /// Number of server failures without progress after which a job is rolled back, or paused if it no longer can be.
-const INTERRUPTIONS_MAX: u32 = 5;
+pub const INTERRUPTIONS_MAX: u32 = 5;
 /// Backoff before retrying a step that must eventually succeed.
 const RETRY_BACKOFF: Duration = Duration::from_millis(500);
 /// Metadata lock timeout once the job can no longer be rolled back.
@@ -549,7 +549,7 @@ pub fn is_outage(error: &Error) -> bool {
 
 /// Returns whether the work may succeed when retried. A pause may end before the worker notices the
 /// interruption, and a stalled server may have lost its locks.
-fn is_transient(error: &Error) -> bool {
+pub fn is_transient(error: &Error) -> bool {
     is_outage(error)
         || matches!(error, Error::QueryInterrupted | Error::WriteConflict { .. } | Error::LockLost)
 }

@@ -12,9 +12,9 @@ use rutile_parser::ast::{self, Statement};
 
 use super::program::{call, diagnostics};
 use super::{
-    Caller, QueryResult, accounts, admin, analyze, bindings, binlog, create_select, definition, encryption,
-    explain_connection, globals, handler, maintenance, prepared, privileges, replica, resource_groups, set,
-    split, table_locks, tracking, transaction, undo, xa,
+    Caller, QueryResult, accounts, admin, analyze, bindings, binlog, clone, create_select, definition,
+    encryption, explain_connection, globals, handler, maintenance, prepared, privileges, replica,
+    resource_groups, set, split, table_locks, tracking, transaction, undo, xa,
 };
 use crate::runner::StatementRequest;
 use crate::transaction::no_savepoint;
@@ -48,6 +48,7 @@ impl Class {
             S::CreateDatabase(_) | S::AlterDatabase(_) | S::DropDatabase(_) | S::SpatialSystem(_) => {
                 Class::Definition
             }
+            S::CreateClone(_) => Class::Definition,
             S::CreateTable(_) | S::AlterTable(_) | S::DropTable(_) | S::RenameTable(_) => Class::Definition,
             S::TruncateTable(_) | S::RecycleBin(_) | S::CreateIndex(_) | S::DropIndex(_) => Class::Definition,
             S::CreateView(_) | S::DropView(_) | S::CreateRoutine(_) | S::AlterRoutine { .. } => {
@@ -255,6 +256,7 @@ async fn run_command(
         S::Binlog(binlog) => Box::pin(binlog::delete_binlogs(caller, binlog, ctx)).await?,
         S::Replica(statement) => Box::pin(replica::execute(caller, statement, ctx)).await?,
         S::Backup(backup) => return Box::pin(admin::backup(caller, backup, ctx)).await,
+        S::CreateClone(create) => return Box::pin(clone::create_clone(caller, create, ctx)).await,
         S::SplitTable(statement) => return Box::pin(split::split_table(caller, statement, ctx)).await,
         S::Admin(admin) => return admin::execute_admin(caller, admin, ctx).await,
         S::TableMaintenance { verb, tables } => {

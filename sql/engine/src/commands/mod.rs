@@ -6,6 +6,7 @@ pub(crate) mod admin;
 mod analyze;
 mod bindings;
 mod binlog;
+mod clone;
 mod create_select;
 mod created_names;
 mod definition;

@@ -5,10 +5,10 @@ use rutile_auth::{AccountName, GlobalPrivilege as Global, Privileges, SecurityCo
 use rutile_catalog::model::InfoSchema;
 use rutile_error::{Error, Result};
 use rutile_parser::ast::{
-    Admin, AlterAction, AlterTable, Backup, BackupAction, BackupObjects, BinlogStatement, ColumnDef,
-    ColumnOption, CreateTable, DroppedName, FlushTarget, MaintenanceOp, ObjectName, PartitionAction,
-    ProgramKind, RecycleBin, Reference, ReplicaStatement, ShowTarget, Statement, TableConstraint,
-    TableLockType, Undo, ViewAction,
+    Admin, AlterAction, AlterTable, Backup, BackupAction, BackupObjects, BinlogStatement, CloneObjects,
+    ColumnDef, ColumnOption, CreateTable, DroppedName, FlushTarget, MaintenanceOp, ObjectName,
+    PartitionAction, ProgramKind, RecycleBin, Reference, ReplicaStatement, ShowTarget, Statement,
+    TableConstraint, TableLockType, Undo, ViewAction,
 };
 use rutile_planner::plan::needs_privileges;
 
@@ -182,6 +182,17 @@ impl PrivilegeChecker<'_> {
             Statement::DropDatabase(drop) => self.database(P::DROP, Some(&drop.name)),
             Statement::AlterDatabase(alter) => self.database(P::ALTER, alter.name.as_deref()),
             Statement::CreateTable(create) => self.create_table(create),
+            // The command checks each object that it copies.
+            Statement::CreateClone(create) => match &create.objects {
+                CloneObjects::Database { source, target } if self.access.can_access_database(source) => {
+                    self.database(P::CREATE, Some(target))
+                }
+                CloneObjects::Database { source, .. } => Err(self.access.denied_database(source)),
+                CloneObjects::Table { source, target } => {
+                    self.permanent(P::CREATE.or(P::INSERT), target)?;
+                    self.permanent(P::SELECT, source)
+                }
+            },
             Statement::AlterTable(alter) => self.alter_table(alter),
             Statement::DropTable(drop) if drop.temporary => Ok(()),
             Statement::DropTable(drop) => self.tables(P::DROP, &drop.names),

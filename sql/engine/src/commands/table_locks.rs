@@ -362,6 +362,7 @@ fn check_ddl(locks: &LockOwner, statement: &Statement, ctx: &StatementContext) -
             return Ok(());
         }
         Statement::CreateDatabase(_)
+        | Statement::CreateClone(_)
         | Statement::AlterDatabase(_)
         | Statement::DropDatabase(_)
         | Statement::RecycleBin(_)

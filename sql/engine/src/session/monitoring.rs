@@ -56,6 +56,7 @@ impl Session {
             Statement::AlterTable(_)
                 | Statement::Analyze(_)
                 | Statement::TableMaintenance { .. }
+                | Statement::CreateClone(_)
                 | Statement::CreateIndex(_)
                 | Statement::DropIndex(_)
         );

@@ -35,6 +35,10 @@ pub fn command_counter(statement: &Statement) -> Option<Counter> {
         S::AlterDatabase(_) => ComAlterDb,
         S::DropDatabase(_) => ComDropDb,
         S::CreateTable(_) => ComCreateTable,
+        S::CreateClone(create) => match create.objects {
+            rutile_parser::ast::CloneObjects::Database { .. } => ComCreateDb,
+            rutile_parser::ast::CloneObjects::Table { .. } => ComCreateTable,
+        },
         S::AlterTable(_) => ComAlterTable,
         S::DropTable(_) => ComDropTable,
         S::RenameTable(_) => ComRenameTable,

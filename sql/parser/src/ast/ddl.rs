@@ -434,6 +434,21 @@ pub enum DroppedName {
     Table { table: ObjectName, partition: Option<Ident> },
 }
 
+/// `CREATE DATABASE | TABLE [IF NOT EXISTS] target CLONE source [AS OF TIMESTAMP time]`
+#[derive(Debug, Clone, PartialEq)]
+pub struct CreateClone {
+    pub if_not_exists: bool,
+    pub objects: CloneObjects,
+    pub as_of: Option<Expr>,
+}
+
+/// What a [`CreateClone`] copies, and the name of the copy.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum CloneObjects {
+    Database { source: Ident, target: Ident },
+    Table { source: ObjectName, target: ObjectName },
+}
+
 /// `ALTER TABLE`
 #[derive(Debug, Clone, PartialEq)]
 pub struct AlterTable {

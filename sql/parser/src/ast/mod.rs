@@ -92,6 +92,7 @@ pub enum Statement {
     AlterDatabase(AlterDatabase),
     DropDatabase(DropDatabase),
     CreateTable(Box<CreateTable>),
+    CreateClone(Box<CreateClone>),
     AlterTable(AlterTable),
     DropTable(DropTable),
     RenameTable(Vec<(ObjectName, ObjectName)>),
@@ -238,6 +239,7 @@ impl Statement {
             S::DropTable(drop) => !drop.temporary,
             S::Undo(undo) => matches!(**undo, Undo::Apply { .. }),
             S::CreateDatabase(_)
+            | S::CreateClone(_)
             | S::AlterDatabase(_)
             | S::DropDatabase(_)
             | S::AlterTable(_)

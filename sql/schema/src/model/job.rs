@@ -79,6 +79,29 @@ pub struct DdlJob {
     pub error: Option<JobError>,
     /// The change to perform; `None` once the job has finished.
     pub work: Option<Arc<JobWork>>,
+    /// What the job copies, if it is a clone. It then has no `work`, and `database` and `table` name the copy.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub cloning: Option<Arc<CloneWork>>,
+}
+
+/// The source of a clone, and the IDs of its copy.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub struct CloneWork {
+    pub database: String,
+    /// The table, or `None` for the whole database.
+    pub table: Option<String>,
+    /// The timestamp of the definitions and rows that are copied.
+    pub read_ts: u64,
+    /// Whether the statement has `AS OF TIMESTAMP`.
+    pub is_past: bool,
+    /// The commit timestamp of the ingested files.
+    pub commit_ts: u64,
+    /// The IDs of the new tables and their partitions.
+    pub ids: std::ops::Range<i64>,
+    /// The session's `sql_log_bin`.
+    pub log_bin: bool,
+    pub settings: JobSettings,
+    pub interruptions: Interruptions,
 }
 
 /// The progress of a job, for display.
@@ -99,10 +122,16 @@ impl DdlJob {
         self.server == other.server && step(self) == step(other)
     }
 
+    /// Returns whether this is a clone that has not ended.
+    pub fn is_unfinished_clone(&self) -> bool {
+        self.cloning.is_some() && !self.state.is_finished()
+    }
+
     /// Computes the progress report from the last recorded progress.
     pub fn progress_report(&self, progress: Option<&JobProgress>) -> ProgressReport {
         // Progress recorded for another stage does not apply to this one.
         let stage = self.work.as_ref().map(|work| work.stage);
+        let stage = stage.or(self.is_unfinished_clone().then_some(JobStage::Copying));
         let progress = progress.filter(|progress| Some(progress.stage) == stage);
         let (done, estimated) =
             progress.map_or((self.rows_done, 0), |now| (now.rows_done, now.rows_estimated));

@@ -339,7 +339,8 @@ fn mysql_replica_applies_everything() -> Result<()> {
     let (rows, backup) = (numbers(BULK_ROWS), shell.path("backup"));
     let load = format!(
         "CREATE DATABASE loaded; USE loaded; CREATE TABLE t (id INT PRIMARY KEY, v INT); INSERT INTO t SELECT id, id % 7 FROM {rows};
-         BACKUP DATABASE loaded TO 'file://{backup}'; RESTORE DATABASE loaded AS restored FROM 'file://{backup}'"
+         BACKUP DATABASE loaded TO 'file://{backup}'; RESTORE DATABASE loaded AS restored FROM 'file://{backup}';
+         CREATE DATABASE cloned CLONE loaded; CREATE TABLE cloned.twin CLONE t"
     );
     sql(port, &load)?;
     sql(port, super::recycle_bin::SHOP)?;
@@ -370,6 +371,7 @@ fn mysql_replica_applies_everything() -> Result<()> {
         "SELECT COUNT(*), SUM(id * v) FROM restored.t",
         "SHOW TABLES FROM back",
         "SELECT * FROM back.doubled, back.old_line, back.old_log ORDER BY 1, 2, 3, 4",
+        "SELECT COUNT(*), SUM(t.v * twin.v) FROM cloned.t JOIN cloned.twin USING (id)",
     ];
     for query in selects.chain(others.map(str::to_owned)) {
         let (expected, actual) = (sql(port, &query)?, sql(replica, &query)?);

@@ -2,6 +2,7 @@
 
 mod backfill;
 mod changed_keys;
+mod clones;
 mod jobs;
 mod random_changes;
 mod soak;

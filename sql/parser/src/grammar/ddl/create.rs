@@ -3,9 +3,9 @@
 use rutile_error::{Error, Result};
 
 use crate::ast::{
-    AlterAction, AlterDatabase, ColumnDef, ColumnOption, CreateDatabase, CreateSelect, CreateTable,
-    DatabaseOptions, Expr, Function, Ident, KeyKind, Literal, ProgramKind, Reference, ReferentialAction,
-    Statement, TableConstraint, UnaryOp,
+    AlterAction, AlterDatabase, CloneObjects, ColumnDef, ColumnOption, CreateClone, CreateDatabase,
+    CreateSelect, CreateTable, DatabaseOptions, Expr, Function, Ident, KeyKind, Literal, ProgramKind,
+    Reference, ReferentialAction, Statement, TableConstraint, UnaryOp,
 };
 use crate::grammar::cursor::Parser;
 use crate::lexer::Tok;
@@ -66,8 +66,18 @@ impl Parser<'_> {
     fn create_database(&mut self) -> Result<Statement> {
         let if_not_exists = self.eat_if_not_exists()?;
         let name = self.stored_name()?;
+        if self.eat_kw("CLONE") {
+            let objects = CloneObjects::Database { source: self.stored_name()?, target: name };
+            return self.create_clone(if_not_exists, objects);
+        }
         let options = self.database_options()?;
         Ok(Statement::CreateDatabase(CreateDatabase { if_not_exists, name, options }))
+    }
+
+    /// Parses the rest of `CREATE … CLONE`, after the source.
+    fn create_clone(&mut self, if_not_exists: bool, objects: CloneObjects) -> Result<Statement> {
+        let as_of = if self.eat_kws(&["AS", "OF", "TIMESTAMP"]) { Some(self.expr()?) } else { None };
+        Ok(Statement::CreateClone(Box::new(CreateClone { if_not_exists, objects, as_of })))
     }
 
     /// Parses the rest of ALTER DATABASE.
@@ -125,6 +135,13 @@ impl Parser<'_> {
             like: None,
             select: None,
         };
+        if self.eat_kw("CLONE") {
+            if temporary {
+                return self.unsupported("CREATE TEMPORARY TABLE ... CLONE");
+            }
+            let objects = CloneObjects::Table { source: self.object_name()?, target: table.name };
+            return self.create_clone(if_not_exists, objects);
+        }
         if self.eat_kw("LIKE") {
             table.like = Some(self.object_name()?);
             return Ok(Statement::CreateTable(Box::new(table)));

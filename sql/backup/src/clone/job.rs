@@ -1,0 +1,461 @@
+//! Runs the job of a clone on its owner, and resumes those whose owner has died.
+//!
+//! Every catalog change of the job checks that its record is unfinished and names this server. The job therefore ends
+//! once: it either publishes the copy, or is rolled back, after which its data is destroyed.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures::future::BoxFuture;
+use rutile_catalog::meta::replica::ReplicaAccess;
+use rutile_catalog::meta::sequence::{self, Sequence};
+use rutile_catalog::metadata_lock::{LockOwner, LockWait};
+use rutile_catalog::model::job::{
+    Checkpoint, CloneWork, ControlRequest, DdlJob, JobError, JobProgress, JobStage, JobState,
+};
+use rutile_catalog::model::{CatalogChange, InfoSchema, SchemaState, TableDelta, TableId, TableInfo};
+use rutile_catalog::service::active_changes::ChangeGuard;
+use rutile_catalog::service::liveness::LeasedLocks;
+use rutile_catalog::service::{IdAllocator, now_ms};
+use rutile_catalog::table::row;
+use rutile_catalog::{ClusterTask, auto_id, meta};
+use rutile_client::{KeyRange, KvPair, Snapshot, Timestamp};
+use rutile_ddl::job::context::JobHost;
+use rutile_ddl::job::ownership::JobOwnership;
+use rutile_ddl::job::progress::{ProgressTracker, StopReason};
+use rutile_ddl::job::{INTERRUPTIONS_MAX, JobOutcome, is_transient, report};
+use rutile_ddl::{copy, locks, logging};
+use rutile_error::panic::catch_panic;
+use rutile_error::{Error, Result};
+use rutile_executor::context::StatementContext;
+use tokio::task::JoinHandle;
+use tokio::time::sleep;
+
+use super::copy::DataCopier;
+use super::{CloneName, ClonePlan, clone_error};
+
+/// Pause before a failed step is repeated, and interval between checks for jobs without an owner.
+const RETRY_INTERVAL: Duration = Duration::from_millis(500);
+/// Maximum number of warnings in the record of a job.
+const RECORDED_WARNINGS_MAX: usize = 100;
+
+/// Runs the job of a clone on its owner.
+pub(super) struct CloneRunner {
+    host: JobHost,
+    job: DdlJob,
+    work: Arc<CloneWork>,
+    /// The session that has submitted the job, if it is on this server, because it holds some of the job's locks.
+    lock_owner: Arc<LockOwner>,
+    ownership: JobOwnership,
+    progress: Arc<ProgressTracker>,
+    /// Whether the job was taken over, so that no client may be waiting for it.
+    is_adopted: bool,
+}
+
+impl CloneRunner {
+    /// Creates the runner of a job, with the progress that an earlier owner has saved.
+    pub fn new(
+        job: DdlJob,
+        saved: Option<JobProgress>,
+        host: JobHost,
+        lock_owner: Arc<LockOwner>,
+    ) -> Result<CloneRunner> {
+        let work = job.cloning.clone().ok_or(Error::SchemaChanged)?;
+        let saved = saved.unwrap_or_else(|| JobProgress {
+            stage: JobStage::Copying,
+            rows_done: 0,
+            rows_finished: 0,
+            rows_estimated: 0,
+            rows_per_s: 0.0,
+            finished: Vec::new(),
+            // The reporting task keeps the safe point at this timestamp.
+            checkpoint: Some(Checkpoint { snapshot_ts: work.read_ts, ..Checkpoint::default() }),
+        });
+        let ownership = JobOwnership::new(&job, host.catalog.client());
+        let progress = Arc::new(ProgressTracker::resumed(&saved));
+        Ok(CloneRunner { host, job, work, lock_owner, ownership, progress, is_adopted: false })
+    }
+
+    /// Spawns the runner as a task.
+    pub fn start(self, guard: ChangeGuard) -> (Arc<ProgressTracker>, JoinHandle<Result<JobOutcome>>) {
+        let progress = Arc::clone(&self.progress);
+        let running = tokio::spawn(async move {
+            let report =
+                tokio::spawn(report::run(self.job.clone(), self.host.clone(), Arc::clone(&self.progress)));
+            let done = self.run().await;
+            report.abort();
+            if !self.is_lost()
+                && let Err(error) = self.ownership.release_safe_point().await
+            {
+                tracing::debug!(%error, "failed to remove the service safe point; it will expire");
+            }
+            drop(guard);
+            done
+        });
+        (progress, running)
+    }
+
+    fn is_lost(&self) -> bool {
+        self.progress.stop_reason() == Some(StopReason::OwnershipLost)
+    }
+
+    fn target(&self) -> CloneName<'_> {
+        let table = self.work.table.is_some().then_some(self.job.table.as_str());
+        CloneName { database: &self.job.database, table }
+    }
+
+    /// Repeats attempts until the copy is published, the job is rolled back, or it has another owner.
+    async fn run(&self) -> Result<JobOutcome> {
+        let mut is_first = !self.is_adopted;
+        loop {
+            let attempt: BoxFuture<'_, Result<JobOutcome>> = Box::pin(self.attempt(is_first));
+            let error = match catch_panic("clone", attempt).await {
+                Ok(outcome) => return Ok(outcome),
+                Err(error) => error,
+            };
+            is_first = false;
+            let (state, error) = match self.progress.stop_reason() {
+                Some(StopReason::OwnershipLost) => return Err(error),
+                Some(StopReason::Cancelled) => (JobState::Cancelled, Error::CancelledDdlJob),
+                Some(StopReason::Killed) => (JobState::Cancelled, Error::QueryInterrupted),
+                Some(StopReason::Paused) => {
+                    self.set_state(JobState::Paused, None).await;
+                    self.progress.wait_until(|reason| reason != Some(StopReason::Paused)).await;
+                    self.set_state(JobState::Running, None).await;
+                    continue;
+                }
+                None if is_transient(&error) || matches!(error, Error::SchemaChanged) => {
+                    tracing::info!(job = self.job.id.0, %error, "a clone was interrupted; will retry");
+                    let _stage = self.progress.stage().enter(format!("will retry: {error}"));
+                    sleep(RETRY_INTERVAL).await;
+                    continue;
+                }
+                None => (JobState::RolledBack, error),
+            };
+            if self.set_state(state, Some(&error)).await {
+                self.destroy_data().await;
+            }
+            return Err(error);
+        }
+    }
+
+    async fn attempt(&self, is_first: bool) -> Result<JobOutcome> {
+        let ctx = self.host.context(&self.work.settings, &self.progress);
+        let leased = Arc::new(LeasedLocks::default());
+        leased.set_replica_access(ReplicaAccess::Admitted);
+        let (catalog, set) = (&self.host.catalog, self.lock_owner.new_set());
+        let prepare = async {
+            let (plan, rows) = self.copy(is_first, &ctx).await?;
+            let fence = leased.fence_statement(catalog);
+            let wait = || LockWait {
+                timeout: Duration::from_millis(self.work.settings.wait_ms),
+                cancel: &ctx.cancel,
+                stage: self.progress.stage(),
+                uses: None,
+                runs: None,
+                gives_way: false,
+            };
+            let CloneName { database, table } = self.target();
+            let mut parents: Vec<(String, String)> = Vec::new();
+            for (_, new) in plan.tables() {
+                let keys = copy::outer_keys(new, (database, table), catalog.name_case());
+                parents.extend(keys.into_iter().map(|key| (key.parent_database, key.parent)));
+            }
+            let batches = |schema: &InfoSchema| locks::for_copy(database, table, &parents, schema);
+            locks::acquire(&set, catalog, wait, batches).await?;
+            // Data that was collected or purged would have read as missing rows.
+            self.hold_safe_point().await?;
+            plan.check_intact(catalog).await?;
+            self.apply_control_request().await?;
+            Ok::<_, Error>((plan, rows, fence))
+        };
+        let (plan, rows, _fence) = tokio::select! {
+            biased;
+            () = self.progress.wait_until(|reason| reason.is_some()) => return Err(Error::QueryInterrupted),
+            prepared = Box::pin(prepare) => prepared?,
+        };
+        let affected_rows: u64 = rows.values().sum();
+        // A request to stop must not interrupt the commit, whose outcome would be unknown.
+        leased.fence(catalog, self.publish(&plan, affected_rows, &ctx)).await?;
+        drop(set);
+        self.copy_statistics(&plan, &rows).await;
+        Ok(JobOutcome { affected_rows, warnings: ctx.eval.warnings.list() })
+    }
+
+    /// Copies the data. Returns the final definitions, and the number of rows of each new table.
+    async fn copy(
+        &self,
+        is_first: bool,
+        ctx: &StatementContext,
+    ) -> Result<(ClonePlan, HashMap<TableId, u64>)> {
+        let (catalog, client, work) = (&self.host.catalog, &ctx.client, &self.work);
+        // An earlier attempt may have published the copy without learning of it.
+        let record = meta::job(&client.snapshot(client.timestamp().await?), self.job.id).await?;
+        self.check_owned(record.as_ref())?;
+        if work.interruptions.count >= INTERRUPTIONS_MAX {
+            return Err(Error::DdlJobInterrupted { times: work.interruptions.count });
+        }
+        self.hold_safe_point().await?;
+        self.apply_control_request().await?;
+        let source = client.snapshot(Timestamp(work.read_ts));
+        let name = CloneName { database: &work.database, table: work.table.as_deref() };
+        let mut plan = ClonePlan::new(&catalog.schema_at(&source).await?, name, self.target())?;
+        if plan.0.renumber(work.ids.start) != work.ids.end {
+            return Err(Error::internal("the tables of a clone differ from those that it began with"));
+        }
+        plan.check_intact(catalog).await?;
+        self.progress.rewind();
+        let estimated = plan.tables().map(|(old, _)| self.estimated_rows(old)).sum();
+        self.progress.enter(JobStage::Copying, estimated);
+        let counters = self.copy_counters(&mut plan, &source).await?;
+        let copier = DataCopier {
+            source: source.in_background(),
+            commit_ts: Timestamp(work.commit_ts),
+            ownership: &self.ownership,
+            progress: &self.progress,
+            ctx,
+        };
+        let mut rows = copier.run(&plan.0, is_first, counters).await?;
+        let CloneName { database, table: name } = self.target();
+        for table in &mut plan.0.tables {
+            if !is_first && table.new.view.is_none() {
+                // The rows that earlier attempts have ingested were not counted.
+                let counted = rows.entry(table.new.id).or_default();
+                *counted = self.estimated_rows(&table.old).max(*counted);
+            }
+            table.new.create_time_ms = now_ms();
+            copy::drop_violated_keys(&mut table.new, (database, name), &catalog.snapshot(), ctx).await?;
+        }
+        Ok((plan, rows))
+    }
+
+    fn estimated_rows(&self, table: &TableInfo) -> u64 {
+        self.host.statistics.counts(table.id).map_or(0, |counts| counts.rows.max(0) as u64)
+    }
+
+    /// Makes the new tables continue the AUTO_INCREMENT values and row IDs of the old ones, and returns the writes for that.
+    /// A counter that is still in use gives its exact value, and any other its stored bound.
+    async fn copy_counters(&self, plan: &mut ClonePlan, source: &Snapshot) -> Result<Vec<KvPair>> {
+        let (catalog, mut keys) = (&self.host.catalog, Vec::new());
+        let current = catalog.snapshot();
+        for table in &mut plan.0.tables {
+            let (old, mut sequences) = (&*table.old, vec![Sequence::RowId]);
+            if let Some((_, column)) = old.auto_column() {
+                let is_in_use = current
+                    .table_by_id(old.id)
+                    .is_some_and(|(_, now)| now.auto_increment_epoch == old.auto_increment_epoch);
+                let next = match is_in_use && !self.work.is_past {
+                    true => auto_id::next_unused(catalog, old).await.ok(),
+                    false => None,
+                };
+                match next {
+                    Some(1) => {}
+                    Some(next) => table.new.auto_increment = next.min(auto_id::counter_max(column)),
+                    None => sequences.push(Sequence::increment(old)),
+                }
+            }
+            for kind in sequences {
+                let [from, to] = [old.id, table.new.id].map(|id| Bytes::from(sequence::key(id, kind)));
+                keys.push((from, to));
+            }
+        }
+        let sources: Vec<Bytes> = keys.iter().map(|(from, _)| from.clone()).collect();
+        let bounds = source.batch_get(sources).await?;
+        Ok(keys
+            .into_iter()
+            .filter_map(|(from, key)| Some(KvPair { key, value: bounds.get(&from)?.clone() }))
+            .collect())
+    }
+
+    /// Creates all objects and ends the job, in one catalog change.
+    async fn publish(&self, plan: &ClonePlan, rows: u64, ctx: &StatementContext) -> Result<()> {
+        let (target, mut warnings) = (self.target(), Vec::new());
+        self.change(|schema, ids| {
+            target.check_available(schema)?;
+            let mut changes = plan.0.changes(schema, ids, &mut warnings)?;
+            copy::link_to_parents(&mut changes, (target.database, target.table), schema, &mut warnings)?;
+            let mut job = DdlJob {
+                state: JobState::Done,
+                schema_state: SchemaState::Public,
+                rows_done: rows,
+                ended_ms: Some(now_ms()),
+                ..self.job.clone()
+            };
+            if self.is_adopted {
+                let all = plan.0.warnings.iter().chain(&warnings);
+                let mut texts: Vec<String> = all.map(Error::to_string).collect();
+                texts.extend(ctx.eval.warnings.list().into_iter().map(|warning| warning.message));
+                texts.truncate(RECORDED_WARNINGS_MAX);
+                let note = Error::CloneHasWarnings { warnings: texts.join("; ") };
+                job.error = (!texts.is_empty()).then(|| JobError::from_error(&note));
+            }
+            if self.work.log_bin {
+                changes = logging::with_server_definitions(changes, schema);
+            }
+            changes.push(CatalogChange::PutJob(Arc::new(job)));
+            Ok(changes)
+        })
+        .await?;
+        for warning in plan.0.warnings.iter().chain(&warnings) {
+            ctx.eval.warn(warning);
+        }
+        Ok(())
+    }
+
+    /// Gives the new tables their row counts and the last analyses of the old ones. Any other table is analyzed as usual.
+    async fn copy_statistics(&self, plan: &ClonePlan, rows: &HashMap<TableId, u64>) {
+        let (statistics, client) = (&self.host.statistics, self.host.catalog.client());
+        for table in &plan.0.tables {
+            let Some(&rows) = rows.get(&table.new.id) else { continue };
+            let is_analyzed = !self.work.is_past
+                && statistics.copy_analysis(client, table.old.id, table.new.id).await.unwrap_or(false);
+            let modified = match is_analyzed {
+                true => statistics.counts(table.old.id).map_or(0, |counts| counts.modified),
+                false => rows,
+            };
+            statistics.record_changes(&[TableDelta { table: table.new.id, rows: rows as i64, modified }]);
+        }
+    }
+
+    async fn hold_safe_point(&self) -> Result<()> {
+        match self.ownership.hold_safe_point(Timestamp(self.work.read_ts)).await? {
+            true => Ok(()),
+            false => Err(clone_error("the state that it copies has been garbage collected; run it again")),
+        }
+    }
+
+    /// Acts on a request that the reporting task has not polled yet.
+    async fn apply_control_request(&self) -> Result<()> {
+        let newest = self.host.catalog.client().snapshot(Timestamp::MAX);
+        self.progress.set_limit(meta::rate_limit(&newest, self.job.id).await?);
+        let request = meta::control_request(&newest, self.job.id).await?;
+        self.progress.stop(match request {
+            Some(ControlRequest::Cancel) => StopReason::Cancelled,
+            Some(ControlRequest::Pause) => StopReason::Paused,
+            None => return Ok(()),
+        });
+        Err(Error::QueryInterrupted)
+    }
+
+    /// Stops the runner if the job has ended or has another owner. Its client then learns the outcome from the record.
+    fn check_owned(&self, record: Option<&DdlJob>) -> Result<()> {
+        if record.is_some_and(|record| record.server == self.job.server && !record.state.is_finished()) {
+            return Ok(());
+        }
+        self.progress.stop(StopReason::OwnershipLost);
+        Err(Error::SchemaChanged)
+    }
+
+    /// Commits a catalog change, provided that this server owns the unfinished job.
+    async fn change(
+        &self,
+        mut decide: impl FnMut(&InfoSchema, &mut IdAllocator) -> Result<Vec<CatalogChange>> + Send,
+    ) -> Result<()> {
+        let changed = self.host.catalog.change_with_job(Some(self.job.id), |schema, ids, record| {
+            self.check_owned(record.as_ref())?;
+            decide(schema, ids)
+        });
+        changed.await.map(drop)
+    }
+
+    /// Records a state, retrying until that succeeds. Returns `false` if the job was lost instead.
+    async fn set_state(&self, state: JobState, error: Option<&Error>) -> bool {
+        let mut job = DdlJob { state, error: error.map(JobError::from_error), ..self.job.clone() };
+        if state.is_finished() {
+            (job.schema_state, job.ended_ms) = (SchemaState::Absent, Some(now_ms()));
+        }
+        let job = Arc::new(job);
+        while !self.is_lost() {
+            match self.change(|_, _| Ok(vec![CatalogChange::PutJob(Arc::clone(&job))])).await {
+                Ok(()) => return true,
+                Err(error) => tracing::info!(job = job.id.0, %error, "failed to record the state of a clone"),
+            }
+            sleep(RETRY_INTERVAL).await;
+        }
+        false
+    }
+
+    /// Frees the space of a job that has been rolled back. Garbage collection removes whatever this misses.
+    async fn destroy_data(&self) {
+        let [start, end] =
+            [self.work.ids.start, self.work.ids.end].map(|id| row::table_range(TableId(id)).start);
+        let range = KeyRange::new(start, end);
+        if !range.is_empty()
+            && let Err(error) = self.host.catalog.client().unsafe_destroy_range(&range).await
+        {
+            tracing::info!(job = self.job.id.0, %error, "garbage collection will remove the data of a clone");
+        }
+    }
+}
+
+/// Resumes the clones whose owner has died, until the future is dropped.
+pub fn resume_abandoned(host: JobHost) -> BoxFuture<'static, ()> {
+    Box::pin(async move {
+        // A schema version without unfinished clones. Submitting one changes the version.
+        let mut idle_version = None;
+        loop {
+            sleep(RETRY_INTERVAL).await;
+            let version = Some(host.catalog.version());
+            if version == idle_version {
+                continue;
+            }
+            match catch_panic("clone failover", adopt_abandoned(&host)).await {
+                Ok(true) => {}
+                Ok(false) => idle_version = version,
+                Err(error) => tracing::info!(%error, "failed to check for abandoned clones; will retry"),
+            }
+        }
+    })
+}
+
+/// Takes over abandoned clones. Returns whether there are any unfinished ones.
+async fn adopt_abandoned(host: &JobHost) -> Result<bool> {
+    let (catalog, client) = (&host.catalog, host.catalog.client());
+    let jobs = meta::unfinished_clones(&client.snapshot(Timestamp::MAX)).await?;
+    if jobs.is_empty() {
+        return Ok(false);
+    }
+    let assignment = catalog.task_assignment().await?;
+    let is_assigned = assignment.is_local(ClusterTask::JobFailover);
+    let responding: Vec<u64> = assignment.servers().collect();
+    for job in jobs {
+        if (job.server == catalog.server_id() || is_assigned && !responding.contains(&job.server))
+            && let Some(guard) = catalog.register_job(job.id)
+        {
+            adopt(&job, guard, host).await?;
+        }
+    }
+    Ok(true)
+}
+
+async fn adopt(job: &DdlJob, guard: ChangeGuard, host: &JobHost) -> Result<()> {
+    let catalog = &host.catalog;
+    // Progress that the previous owner saves later is only repeated.
+    let newest = catalog.client().snapshot(Timestamp::MAX);
+    let saved = meta::progress(&newest, job.id).await?;
+    let is_orderly = meta::has_stopped_in_order(&newest, job.server).await?;
+    let position = (JobStage::Copying, saved.as_ref().map_or(0, |saved| saved.rows_finished));
+    let mut adopted = None;
+    catalog
+        .change_with_job(Some(job.id), |_, _, record| {
+            adopted = record.filter(|record| record.server == job.server && !record.state.is_finished());
+            let Some(record) = &mut adopted else { return Ok(Vec::new()) };
+            if record.state == JobState::Running
+                && !is_orderly
+                && let Some(work) = record.cloning.as_mut().map(Arc::make_mut)
+            {
+                work.interruptions = work.interruptions.and_one_at(position);
+            }
+            (record.server, record.state) = (guard.server, JobState::Running);
+            Ok(vec![CatalogChange::PutJob(Arc::new(record.clone()))])
+        })
+        .await?;
+    if let Some(job) = adopted {
+        tracing::info!(job = job.id.0, kind = job.kind, database = job.database, "resuming a clone");
+        let runner = CloneRunner::new(job, saved, host.clone(), catalog.metadata_locks().new_owner(0))?;
+        drop(CloneRunner { is_adopted: true, ..runner }.start(guard));
+    }
+    Ok(())
+}
