@@ -9,7 +9,7 @@
 //! | DROP TABLE | the list of the permanent tables that were dropped |
 //! | a view or stored program | its `text` with an explicit definer |
 //! | an account statement | its `text` with password hashes instead of passwords, and with `AS` for a restricted grantor |
-//! | any other | its `text`, without conditions on columns and indexes |
+//! | any other | its `text`, without conditions on columns and indexes, and without `ENCRYPTION='Y'` |
 //!
 //! Clauses that MySQL cannot parse are put into extension comments. Without those, MySQL gets a valid statement, and
 //! with them, Rutile gets the original effect.
@@ -69,6 +69,14 @@ pub fn with_statement(
             if !ctx.eval.params.is_empty() || text.has_in_event_header(Tok::UserVar) =>
         {
             return with_definitions(changes, schema, ctx);
+        }
+        // Its only option is ENCRYPTION.
+        ("ALTER", "DATABASE" | "SCHEMA")
+            if !["CHAR", "CHARACTER", "CHARSET", "COLLATE", "READ"]
+                .iter()
+                .any(|word| text.has_word(word)) =>
+        {
+            return changes;
         }
         ("DROP", "TABLE" | "TABLES") => drop_tables(&changes, text.has_word("EXISTS"), schema, ctx),
         ("CREATE", "PROCEDURE" | "FUNCTION" | "TRIGGER") | ("CREATE" | "ALTER", "VIEW" | "EVENT") => {
@@ -164,6 +172,7 @@ fn statement_text(schema: &InfoSchema, ctx: &StatementContext) -> StatementText 
     let mut text = StatementText::new(&ctx.text, ParseOptions::from_sql_mode(ctx.eval.sql_mode));
     text.use_stored_names(schema, ctx.database.as_deref());
     text.relax_algorithm_and_lock();
+    text.remove_encryption();
     text
 }
 

@@ -251,6 +251,28 @@ fn global_grant_names_a_restricted_grantor() {
 }
 
 #[test]
+fn encryption_is_not_asked_of_a_replica() {
+    for (sql, expected) in [
+        ("CREATE DATABASE e /*!80016 DEFAULT ENCRYPTION='Y' */", Some("CREATE DATABASE e")),
+        ("ALTER SCHEMA d ENCRYPTION 'y' CHARSET latin1", Some("ALTER SCHEMA d CHARSET latin1")),
+        ("ALTER DATABASE d DEFAULT ENCRYPTION = 'Y'", None),
+        ("ALTER TABLE t ROW_FORMAT DEFAULT ENCRYPTION='Y'", Some("ALTER TABLE t ROW_FORMAT DEFAULT")),
+        ("ALTER TABLE t ADD b INT, ENCRYPTION='Y'", Some("ALTER TABLE t ADD b INT, INSERT_METHOD=NO")),
+        ("ALTER TABLE t CHANGE encryption y INT", Some("ALTER TABLE t CHANGE encryption y INT")),
+        ("ALTER TABLE t ADD CHECK (encryption = 'Y')", Some("ALTER TABLE t ADD CHECK (encryption = 'Y')")),
+    ] {
+        let mut ctx = test_context::context(&[]);
+        ctx.text = sql.into();
+        let changes = vec![CatalogChange::DropTable(DatabaseId(1), TableId(7))];
+        let logged = match &with_statement(changes, &schema(vec![table()]), &ctx)[..] {
+            [_, CatalogChange::Log(statement)] => Some(for_mysql(&statement.sql)),
+            _ => None,
+        };
+        assert_eq!(logged.as_deref(), expected);
+    }
+}
+
+#[test]
 fn drop_table_names_only_the_dropped_tables() {
     let mut ctx = test_context::context(&[]);
     ctx.text = "DROP TABLE IF EXISTS temporary_table, d.t".into();

@@ -17,6 +17,8 @@ const OBJECTS: [&str; 10] =
     ["TABLE", "TABLES", "INDEX", "DATABASE", "SCHEMA", "VIEW", "PROCEDURE", "FUNCTION", "TRIGGER", "EVENT"];
 /// The keywords other than `OBJECTS` that precede the name of an object.
 const BEFORE_NAMES: [&str; 5] = ["EXISTS", "ON", "REFERENCES", "TO", "TRUNCATE"];
+/// A table option that both servers ignore. It takes the place of one that is removed next to a comma.
+const IGNORED_OPTION: &str = "INSERT_METHOD=NO ";
 
 /// A statement's text with pending replacements of tokens. Version comments are resolved, so that a replica of any
 /// version runs what this server has run.
@@ -159,6 +161,33 @@ impl StatementText {
         }
     }
 
+    /// Removes the option `ENCRYPTION='Y'`. It changes nothing here, and would stop a replica that has no key.
+    pub fn remove_encryption(&mut self) {
+        let ("CREATE" | "ALTER", object @ ("TABLE" | "DATABASE" | "SCHEMA")) = self.verb_and_object() else {
+            return;
+        };
+        let mut depth = 0;
+        for at in 2..self.tokens.len() {
+            depth += i32::from(self.is(at, Tok::LParen)) - i32::from(self.is(at, Tok::RParen));
+            let value = at + 1 + usize::from(self.is(at + 1, Tok::Eq));
+            let is_yes = match self.is(value, Tok::Str) {
+                true => matches!(self.source(value), [_, b'Y' | b'y', _]),
+                false => value > at + 1 && self.name(value).eq_ignore_ascii_case("y"),
+            };
+            if depth != 0 || !is_yes || !self.is_word(at, "ENCRYPTION") {
+                continue;
+            }
+            // DEFAULT may also be the value of the previous option.
+            let has_default = object != "TABLE"
+                && self.is_word(at - 1, "DEFAULT")
+                && !self.is(at - 2, Tok::Eq)
+                && !self.is_word(at - 2, "ONLY");
+            let has_comma = self.is(at - 1, Tok::Comma) || self.is(value + 1, Tok::Comma);
+            let text = if has_comma { IGNORED_OPTION } else { " " };
+            self.replace(at - usize::from(has_default)..value + 1, text.to_owned());
+        }
+    }
+
     /// Removes `IF [NOT] EXISTS` from the clauses for columns and indexes, because MySQL cannot parse it there. A
     /// clause whose outcome is false is removed as a whole.
     pub fn resolve_conditions(&mut self, outcomes: impl Iterator<Item = bool>) {
@@ -254,9 +283,8 @@ impl StatementText {
                 && self.replacements[at].is_none()
                 && let Some((extension, end)) = self.extension_option(at)
             {
-                // A comma needs an option next to it. Both servers ignore this one.
                 let has_comma = self.is(at - 1, Tok::Comma) || self.is(end, Tok::Comma);
-                self.hide(at..end, extension, if has_comma { "INSERT_METHOD=NO " } else { "" });
+                self.hide(at..end, extension, if has_comma { IGNORED_OPTION } else { "" });
             } else if depth.is_some()
                 && self.replacements[at].is_none()
                 && let Some(end) = self.auto_random_attribute(at)
