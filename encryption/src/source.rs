@@ -4,8 +4,12 @@
 //! those that start with `#` are skipped.
 
 use std::fmt;
-use std::path::PathBuf;
-use std::process::{Command, Stdio};
+use std::fs::File;
+use std::io::{self, Read};
+use std::os::fd::OwnedFd;
+use std::os::unix::net::UnixStream;
+use std::path::{Path, PathBuf};
+use std::process::{Command, ExitStatus, Stdio};
 use std::time::{Duration, Instant};
 
 use base64::Engine as _;
@@ -13,7 +17,9 @@ use base64::Engine as _;
 use crate::cipher::{Secret, random};
 use crate::error::{Error, Result};
 
-const COMMAND_TIMEOUT: Duration = Duration::from_secs(30);
+const COMMAND_TIMEOUT: Duration = Duration::from_secs(20);
+/// Bounds what is read from a device or a command that never ends.
+const INPUT_BYTES_MAX: usize = 1 << 20;
 
 /// Where the master keys come from.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -42,8 +48,8 @@ impl KeySource {
     /// Returns at least one key.
     pub(crate) fn read(&self) -> Result<Vec<Secret>> {
         let bytes = match self {
-            KeySource::File(path) => std::fs::read(path).map_err(|e| e.to_string()),
-            KeySource::Command(command) => run(command).map_err(|e| e.to_string()),
+            KeySource::File(path) => read_file(path).map_err(|e| e.to_string()),
+            KeySource::Command(command) => run(command, COMMAND_TIMEOUT).map_err(|e| e.to_string()),
         };
         let keys = bytes.and_then(|bytes| parse_keys(&String::from_utf8_lossy(&bytes)));
         keys.map_err(|reason| Error::Source { from: self.to_string(), reason })
@@ -60,29 +66,60 @@ impl fmt::Display for KeySource {
     }
 }
 
-fn run(command: &str) -> std::io::Result<Vec<u8>> {
+/// Appends to `bytes` what `input` has, up to its end or until it would block.
+fn read_available(input: impl Read, bytes: &mut Vec<u8>) -> io::Result<()> {
+    match input.take(INPUT_BYTES_MAX as u64 + 1).read_to_end(bytes) {
+        Err(e) if e.kind() != io::ErrorKind::WouldBlock => Err(e),
+        _ if bytes.len() > INPUT_BYTES_MAX => Err(io::Error::other("it supplies too much text")),
+        _ => Ok(()),
+    }
+}
+
+fn read_file(path: &Path) -> io::Result<Vec<u8>> {
+    let mut bytes = Vec::new();
+    read_available(File::open(path)?, &mut bytes).map(|()| bytes)
+}
+
+/// Returns a pipe whose reads do not block. Only sockets have a method for that, but it works on any descriptor.
+fn polled_pipe() -> io::Result<(File, io::PipeWriter)> {
+    let (reader, writer) = io::pipe()?;
+    let reader = UnixStream::from(OwnedFd::from(reader));
+    reader.set_nonblocking(true)?;
+    Ok((File::from(OwnedFd::from(reader)), writer))
+}
+
+/// Waits for the command's exit, and not for the end of its output, which an agent that it has started may keep open.
+fn run(command: &str, timeout: Duration) -> io::Result<Vec<u8>> {
+    let ((stdout, to_stdout), (stderr, to_stderr)) = (polled_pipe()?, polled_pipe()?);
     let mut child = Command::new("/bin/sh")
         .args(["-c", command])
         .stdin(Stdio::null())
-        .stdout(Stdio::piped())
-        .stderr(Stdio::piped())
+        .stdout(to_stdout)
+        .stderr(to_stderr)
         .spawn()?;
-    let started = Instant::now();
-    while child.try_wait()?.is_none() {
-        if started.elapsed() > COMMAND_TIMEOUT {
-            child.kill()?;
-            child.wait()?;
-            return Err(std::io::Error::other(format!("it did not finish within {COMMAND_TIMEOUT:?}")));
+    let (started, mut output, mut messages) = (Instant::now(), Vec::new(), Vec::new());
+    let mut wait = || -> io::Result<ExitStatus> {
+        while started.elapsed() < timeout {
+            let status = child.try_wait()?;
+            read_available(&stdout, &mut output)?;
+            read_available(&stderr, &mut messages)?;
+            match status {
+                Some(status) => return Ok(status),
+                None => std::thread::sleep(Duration::from_millis(5)),
+            }
         }
-        std::thread::sleep(Duration::from_millis(5));
+        Err(io::Error::other(format!("it did not finish within {timeout:?}")))
+    };
+    let status = wait();
+    child.kill()?;
+    child.wait()?;
+    let status = status?;
+    if status.success() {
+        return Ok(output);
     }
-    let output = child.wait_with_output()?;
-    if output.status.success() {
-        return Ok(output.stdout);
-    }
-    let messages = String::from_utf8_lossy(&output.stderr);
+    let messages = String::from_utf8_lossy(&messages);
     let last = messages.lines().rfind(|line| !line.trim().is_empty()).unwrap_or("no message");
-    Err(std::io::Error::other(format!("{} ({})", last.trim(), output.status)))
+    Err(io::Error::other(format!("{} ({status})", last.trim())))
 }
 
 fn parse_keys(text: &str) -> std::result::Result<Vec<Secret>, String> {
@@ -117,6 +154,7 @@ mod tests {
         for (command, expected) in [
             ("echo secret", "line 1 is not a key"),
             ("true secret", "there is no key"),
+            ("yes secret", "too much text"),
             ("echo secret; echo first >&2; echo denied >&2; exit 3", "denied (exit status: 3)"),
         ] {
             let message = read(command).unwrap_err().to_string();
@@ -125,5 +163,15 @@ mod tests {
                 "{message}"
             );
         }
+    }
+
+    #[test]
+    fn no_source_is_awaited_forever() {
+        // The loop stands for an agent, and ends when its output is closed.
+        let with_agent = "(while echo >&2; do sleep 1; done) & head -c 200000 /dev/zero >&2; echo key";
+        assert_eq!(run(with_agent, COMMAND_TIMEOUT).unwrap(), b"key\n");
+        let hung = run("exec sleep 600", Duration::from_millis(20));
+        assert!(hung.unwrap_err().to_string().contains("did not finish"));
+        assert!(KeySource::parse("/dev/zero").read().is_err());
     }
 }

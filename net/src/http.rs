@@ -10,7 +10,8 @@ use serde_json::Value;
 
 use crate::dial::{connect, root_cause, strip_scheme};
 
-const TIMEOUT: Duration = Duration::from_secs(10);
+/// The time for which [`call`] waits for a response.
+pub const TIMEOUT: Duration = Duration::from_secs(10);
 const RESPONSE_BYTES_MAX: usize = 1 << 30;
 
 /// Failure of an HTTP call.
@@ -36,6 +37,21 @@ pub fn call<'a>(
     path: &'a str,
     body: Option<&'a Value>,
 ) -> BoxFuture<'a, Result<Value, Error>> {
+    call_within(TIMEOUT, address, method, path, body)
+}
+
+/// Like [`call`], for a request that may take another time than usual.
+///
+/// # Errors
+///
+/// Fails like [`call`].
+pub fn call_within<'a>(
+    timeout: Duration,
+    address: &'a str,
+    method: &'a str,
+    path: &'a str,
+    body: Option<&'a Value>,
+) -> BoxFuture<'a, Result<Value, Error>> {
     Box::pin(async move {
         let address = strip_scheme(address);
         let exchange = async {
@@ -54,7 +70,7 @@ pub fn call<'a>(
             Ok::<_, axum::BoxError>((head.status, to_bytes(Body::new(body), RESPONSE_BYTES_MAX).await?))
         };
         let response =
-            tokio::time::timeout(TIMEOUT, exchange).await.unwrap_or_else(|_| Err("no answer".into()));
+            tokio::time::timeout(timeout, exchange).await.unwrap_or_else(|_| Err("no answer".into()));
         let (status, body) = response.map_err(|error| Error::Unreachable {
             address: address.to_owned(),
             reason: root_cause(&*error),

@@ -2,11 +2,16 @@
 //!
 //! A node's PD member may be a learner, which is not listed. It shares its process, and so its key, with a store.
 
+use std::time::Duration;
+
 use futures::future::join_all;
 use rutile_client::Client;
 use rutile_error::Result;
 use rutile_net::{KeyRotation, Vitals, http, strip_scheme};
 use serde::de::DeserializeOwned;
+
+/// Enough for a key command to run twice, since a node is asked both as a store and as a PD member.
+const ROTATION_TIMEOUT: Duration = Duration::from_secs(45);
 
 /// The answer of a store or PD member.
 pub struct Answer<T> {
@@ -23,7 +28,7 @@ pub struct Answer<T> {
 ///
 /// Fails if PD has no leader.
 pub async fn master_key_ids(client: &Client) -> Result<Vec<Answer<String>>> {
-    let answers = ask_all::<Vitals>(client, "GET", Vitals::PATH).await?;
+    let answers = ask_all::<Vitals>(client, "GET", Vitals::PATH, http::TIMEOUT).await?;
     let key_id = |Answer { role, address, result }: Answer<Vitals>| Answer {
         role,
         address,
@@ -38,23 +43,24 @@ pub async fn master_key_ids(client: &Client) -> Result<Vec<Answer<String>>> {
 ///
 /// Fails if PD has no leader.
 pub async fn rotate(client: &Client) -> Result<Vec<Answer<KeyRotation>>> {
-    ask_all(client, "POST", KeyRotation::PATH).await
+    ask_all(client, "POST", KeyRotation::PATH, ROTATION_TIMEOUT).await
 }
 
 async fn ask_all<T: DeserializeOwned>(
     client: &Client,
     method: &'static str,
     path: &'static str,
+    timeout: Duration,
 ) -> Result<Vec<Answer<T>>> {
     let (members, stores) = (client.pd().members().await?.members, client.pd().all_stores().await?);
     let mut calls = Vec::new();
     for member in members {
         if let Some(url) = member.client_urls.first() {
-            calls.push(ask("pd", strip_scheme(url).to_owned(), method, path));
+            calls.push(ask("pd", strip_scheme(url).to_owned(), method, path, timeout));
         }
     }
     for store in stores {
-        calls.push(ask("store", store.address, method, path));
+        calls.push(ask("store", store.address, method, path, timeout));
     }
     Ok(join_all(calls).await)
 }
@@ -64,8 +70,9 @@ async fn ask<T: DeserializeOwned>(
     address: String,
     method: &'static str,
     path: &'static str,
+    timeout: Duration,
 ) -> Answer<T> {
-    let result = match http::call(&address, method, path, None).await {
+    let result = match http::call_within(timeout, &address, method, path, None).await {
         Ok(response) => serde_json::from_value(response).map_err(|error| error.to_string()),
         Err(http::Error::Unreachable { reason, .. } | http::Error::Rejected(reason)) => Err(reason),
     };
