@@ -33,7 +33,7 @@ pub fn new_salt() -> Salt {
 
 /// AES-256-CTR for a file that is read at any offset. It keeps the length, and does not detect changes.
 ///
-/// An offset must be encrypted only once: a file that is truncated or rewritten needs another cipher or stream.
+/// An offset must be encrypted only once: a file that is truncated or rewritten needs another cipher.
 #[derive(Debug)]
 pub struct StreamCipher(EncryptingKey);
 
@@ -51,13 +51,8 @@ impl StreamCipher {
 
     /// Encrypts or decrypts the bytes that are at `offset` in the file.
     pub fn apply(&self, offset: u64, bytes: &mut [u8]) {
-        self.apply_stream(0, offset, bytes);
-    }
-
-    /// Like [`StreamCipher::apply`], with one of many independent key streams.
-    pub fn apply_stream(&self, stream: u64, offset: u64, bytes: &mut [u8]) {
         let apply_from = |block: u64, bytes: &mut [u8]| {
-            let counter = ((u128::from(stream) << 64) | u128::from(block)).to_be_bytes();
+            let counter = u128::from(block).to_be_bytes();
             self.0
                 .less_safe_encrypt(bytes, EncryptionContext::Iv128(counter.into()))
                 .expect("a valid counter");
@@ -185,10 +180,9 @@ mod tests {
                 assert_eq!(part, plain[start..end]);
             }
         }
-        let (mut other_file, mut other_stream) = (plain.clone(), plain);
+        let mut other_file = plain;
         key.file_cipher(&new_salt()).apply(0, &mut other_file);
-        cipher.apply_stream(1, 0, &mut other_stream);
-        assert!(other_file != file && other_stream != file);
+        assert_ne!(other_file, file);
     }
 
     #[test]
