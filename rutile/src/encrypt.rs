@@ -12,6 +12,7 @@ use crate::cli::EncryptArgs;
 use crate::error::{Error, Result};
 use crate::playground::{store_dir, stores_on_disk};
 use crate::recover::{MEMBER_MARKER, file_error, lock, remove_copies};
+use crate::release;
 
 /// The directories of the servers in a data directory. Each has its own key file.
 struct Servers {
@@ -56,6 +57,7 @@ pub fn check_data_dir(dir: &Path, master: Option<&MasterKey>) -> Result<()> {
     if !dir.is_dir() {
         return Ok(());
     }
+    release::check_stamp(dir)?;
     let servers = Servers::find(dir);
     let states = servers.states()?;
     if states.contains(&DirectoryState::Converting) || states.iter().any(|state| *state != states[0]) {
@@ -101,6 +103,7 @@ fn write_new_key(path: &Path) -> io::Result<()> {
 }
 
 fn convert(dir: &Path, master: &MasterKey) -> Result<()> {
+    release::check_stamp(dir)?;
     let servers = Servers::find(dir);
     if servers.dirs().next().is_none() {
         return Err(Error::Ctl(format!(
