@@ -1,8 +1,6 @@
 //! Applies SST ingestion entries. If a file is missing, the region pauses and waits for a snapshot.
 
-use prost::Message as _;
 use raft::eraftpb::Entry;
-use rutile_proto::import_sstpb::SstMeta;
 use rutile_proto::raft_serverpb::IngestCommand;
 
 use super::{Applier, ApplyDelegate};
@@ -68,11 +66,10 @@ impl Applier {
     }
 
     fn ingest_files(&self, delegate: &mut ApplyDelegate, index: u64, ingest: &IngestCommand) -> Result<()> {
-        let malformed =
-            |meta: &SstMeta| Error::Corruption(format!("invalid SST metadata {:?}", meta.encode_to_vec()));
+        let malformed = || Error::Corruption(format!("entry {index} has invalid SST metadata"));
         let mut files = Vec::with_capacity(ingest.files.len());
         for meta in &ingest.files {
-            files.push(ingest::sst_location(&self.engine, meta).ok_or_else(|| malformed(meta))?);
+            files.push(ingest::sst_location(&self.engine, meta).ok_or_else(malformed)?);
             delegate.bytes += meta.total_bytes;
         }
         // Ingest values before the write records that reference them.

@@ -155,8 +155,8 @@ fn salvage(config: &Config, has_other_stores: bool) -> std::result::Result<(), n
         }
         tracing::error!(
             reason,
-            ?gaps,
-            ?given_up,
+            gaps = %gaps.join("; "),
+            given_up = given_up.as_deref(),
             old_files = %kept.display(),
             "salvaged the store's damaged files; check its disk"
         );

@@ -16,6 +16,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
+use rutile_base::{encryption, redact};
 use rutile_proto::ids::{RegionId, StoreId};
 use rutile_proto::metapb::{self, PeerRole};
 use rutile_proto::raft_serverpb::PeerState;
@@ -198,10 +199,29 @@ fn append_reason(dir: &Path, reason: &str) -> Result<(), Error> {
     written.and_then(|()| File::open(dir)?.sync_all()).map_err(|e| Error::io(&kept, &e))
 }
 
-/// Durably appends a line to a file in `dir`.
+/// Returns a line without the keys that RocksDB's errors can show. Paths stay, because a salvage looks for them.
+fn redacted(line: &str) -> String {
+    let redact = |word: &str| if word.contains('/') { word.to_owned() } else { redact::without_keys(word) };
+    line.split(' ').map(redact).collect::<Vec<_>>().join(" ")
+}
+
+/// Durably appends a line to a file in `dir`, which is not encrypted.
 fn append_line(dir: &Path, name: &str, line: &str) -> io::Result<()> {
+    let line = if encryption::is_enabled() { redacted(line) } else { line.to_owned() };
     let mut file = File::options().create(true).append(true).open(dir.join(name))?;
     file.write_all((line.replace('\n', " ") + "\n").as_bytes())?;
     file.sync_all()?;
     File::open(dir)?.sync_all()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn notes_keep_paths_but_no_keys() {
+        let hex = "7A74800000000000000A5F72AB";
+        let expected = format!("/import/{hex}.sst: largest key: '<redacted>' seq:7");
+        assert_eq!(redacted(&format!("/import/{hex}.sst: largest key: '{hex}' seq:7")), expected);
+    }
 }
