@@ -85,19 +85,24 @@ pub(super) fn remove_files(dir: &Path, key: Option<&DataKey>, files: &[FilePosit
     append().map_err(|e| Error::io(dir, &e))
 }
 
-/// Cuts off the zeros that a power failure can leave in place of the last write to an encrypted MANIFEST. RocksDB skips
-/// zeros, but not what they decrypt to. The first few stay, because they may be ciphertext; RocksDB ignores less than a
-/// header at the end of a file.
-pub(super) fn cut_zeroed_tails(dir: &Path) -> Result<()> {
+/// Cuts off the torn writes that RocksDB tolerates only without encryption: an incomplete prefix of a WAL, and the zeros
+/// that a power failure can leave in place of the last write to a MANIFEST. RocksDB skips zeros, but not what they decrypt
+/// to. The first few stay, because they may be ciphertext; RocksDB ignores less than a header at the end of a file.
+pub(super) fn cut_torn_writes(dir: &Path) -> Result<()> {
     let cut = |path: &Path| -> std::io::Result<()> {
         // RocksDB reports a MANIFEST that it needs and cannot read.
         let bytes = fs::read(path).unwrap_or_default();
-        let len =
-            bytes.iter().rposition(|byte| *byte != 0).map_or(bytes.len(), |last| last + RECORD_HEADER_BYTES);
+        let len = if path.extension().is_none() {
+            bytes.iter().rposition(|byte| *byte != 0).map_or(bytes.len(), |last| last + RECORD_HEADER_BYTES)
+        } else if bytes.len() < encryption::PREFIX_BYTES {
+            0
+        } else {
+            bytes.len()
+        };
         if len < bytes.len() { File::options().write(true).open(path)?.set_len(len as u64) } else { Ok(()) }
     };
     let mut names = file_names(dir)?;
-    names.retain(|name| name.starts_with(MANIFEST_PREFIX));
+    names.retain(|name| name.starts_with(MANIFEST_PREFIX) || name.ends_with(".log"));
     names.iter().try_for_each(|name| cut(&dir.join(name))).map_err(|e| Error::io(dir, &e))
 }
 
@@ -190,7 +195,7 @@ mod tests {
     }
 
     #[test]
-    fn encrypted_manifest_may_end_in_zeros() {
+    fn encrypted_files_may_be_torn() {
         let dir = tempfile::tempdir().unwrap();
         let config = EngineConfig { key: Some(DataKey::throwaway()), ..EngineConfig::default() };
         let engine = Engine::open(dir.path(), &config).unwrap();
@@ -203,6 +208,8 @@ mod tests {
         let manifest = dir.path().join(String::from_utf8(name).unwrap().trim_end());
         // Enough for any length that the header of a record may claim.
         encryption::append_to_file(&manifest, None, |_| vec![0; 2 * BLOCK_SIZE_BYTES]).unwrap();
+        let wal = file_names(dir.path()).unwrap().into_iter().filter(|name| name.ends_with(".log")).max();
+        fs::write(dir.path().join(wal.unwrap()), b"RUTILE").unwrap();
         fs::remove_file(dir.path().join(CURRENT)).unwrap();
         repair_current(dir.path(), config.key.as_ref()).unwrap();
         assert!(Engine::open(dir.path(), &config).unwrap().get(Cf::Default, b"key").unwrap().is_some());

@@ -150,7 +150,7 @@ impl Engine {
         std::fs::create_dir_all(dir).map_err(|e| Error::io(dir, &e))?;
         manifest::check_current(dir)?;
         if config.key.is_some() {
-            manifest::cut_zeroed_tails(dir)?;
+            manifest::cut_torn_writes(dir)?;
         }
         blocking_reads::expect_device_reads();
         let cache = Cache::new_lru_cache(config.block_cache_size.bytes() as usize);
