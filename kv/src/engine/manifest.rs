@@ -85,25 +85,32 @@ pub(super) fn remove_files(dir: &Path, key: Option<&DataKey>, files: &[FilePosit
     append().map_err(|e| Error::io(dir, &e))
 }
 
-/// Cuts off the torn writes that RocksDB tolerates only without encryption: an incomplete prefix of a WAL, and the zeros
-/// that a power failure can leave in place of the last write to a MANIFEST. RocksDB skips zeros, but not what they decrypt
-/// to. The first few stay, because they may be ciphertext; RocksDB ignores less than a header at the end of a file.
+/// Cuts off the torn writes that RocksDB tolerates only without encryption:
+///
+/// - The incomplete prefix of a WAL or of `IDENTITY`.
+/// - The zeros that a power failure can leave in place of the last write to a MANIFEST. RocksDB skips zeros, but not what
+///   they decrypt to. The first few stay, because they may be ciphertext; RocksDB ignores less than a header at the end of
+///   a file.
 pub(super) fn cut_torn_writes(dir: &Path) -> Result<()> {
-    let cut = |path: &Path| -> std::io::Result<()> {
-        // RocksDB reports a MANIFEST that it needs and cannot read.
-        let bytes = fs::read(path).unwrap_or_default();
-        let len = if path.extension().is_none() {
-            bytes.iter().rposition(|byte| *byte != 0).map_or(bytes.len(), |last| last + RECORD_HEADER_BYTES)
-        } else if bytes.len() < encryption::PREFIX_BYTES {
-            0
-        } else {
-            bytes.len()
+    for name in file_names(dir)? {
+        let is_manifest = name.starts_with(MANIFEST_PREFIX);
+        if !is_manifest && name != "IDENTITY" && !name.ends_with(".log") {
+            continue;
+        }
+        let path = dir.join(name);
+        // RocksDB reports a file that it needs and cannot read.
+        let bytes = fs::read(&path).unwrap_or_default();
+        let len = match bytes.iter().rposition(|byte| *byte != 0) {
+            Some(last) if is_manifest => last + RECORD_HEADER_BYTES,
+            _ if bytes.len() < encryption::PREFIX_BYTES => 0,
+            _ => continue,
         };
-        if len < bytes.len() { File::options().write(true).open(path)?.set_len(len as u64) } else { Ok(()) }
-    };
-    let mut names = file_names(dir)?;
-    names.retain(|name| name.starts_with(MANIFEST_PREFIX) || name.ends_with(".log"));
-    names.iter().try_for_each(|name| cut(&dir.join(name))).map_err(|e| Error::io(dir, &e))
+        if len < bytes.len() {
+            let file = File::options().write(true).open(&path);
+            file.and_then(|file| file.set_len(len as u64)).map_err(|e| Error::io(&path, &e))?;
+        }
+    }
+    Ok(())
 }
 
 /// Returns the names of the files in a directory. Those that are not valid UTF-8 are not RocksDB's.
@@ -209,8 +216,10 @@ mod tests {
         // Enough for any length that the header of a record may claim.
         encryption::append_to_file(&manifest, None, |_| vec![0; 2 * BLOCK_SIZE_BYTES]).unwrap();
         let wal = file_names(dir.path()).unwrap().into_iter().filter(|name| name.ends_with(".log")).max();
-        fs::write(dir.path().join(wal.unwrap()), b"RUTILE").unwrap();
-        fs::remove_file(dir.path().join(CURRENT)).unwrap();
+        for name in [wal.as_deref().unwrap(), "IDENTITY", CURRENT] {
+            fs::write(dir.path().join(name), b"RUTILE").unwrap();
+        }
+        assert!(matches!(Engine::open(dir.path(), &config), Err(Error::Corruption(_))));
         repair_current(dir.path(), config.key.as_ref()).unwrap();
         assert!(Engine::open(dir.path(), &config).unwrap().get(Cf::Default, b"key").unwrap().is_some());
     }

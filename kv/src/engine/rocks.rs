@@ -524,7 +524,10 @@ fn open_error(dir: &Path, e: rocksdb::Error) -> Error {
         && (text.contains("No such file") || text.contains("Input/output error"));
     match Error::from(e) {
         _ if text.contains("/LOCK") => Error::Locked { dir: dir.to_owned() },
-        Error::Rocks(message) if is_manifest_lost => Error::Corruption(message),
+        // RocksDB reports an encrypted CURRENT without a whole prefix as an invalid argument.
+        Error::Rocks(message) if is_manifest_lost || text.contains(": Corruption: ") => {
+            Error::Corruption(message)
+        }
         Error::Corruption(message) if !message.contains('/') => {
             Error::Corruption(format!("{}: {message}", dir.display()))
         }
