@@ -59,6 +59,12 @@ pub fn check_data_dir(dir: &Path, master: Option<&MasterKey>) -> Result<()> {
     }
     release::check_stamp(dir)?;
     let servers = Servers::find(dir);
+    // A store that has lost its key file would otherwise pass for one that has yet to be converted.
+    for store in &servers.stores {
+        if DirectoryState::of(store)? == DirectoryState::Plain {
+            store::check(store, None).map_err(store_error)?;
+        }
+    }
     let states = servers.states()?;
     if states.contains(&DirectoryState::Converting) || states.iter().any(|state| *state != states[0]) {
         return Err(rutile_encryption::Error::Converting { dir: dir.to_owned() }.into());
