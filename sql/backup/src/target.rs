@@ -296,7 +296,10 @@ impl RestoreTarget {
                     let original = (from.as_str(), old.name.as_str());
                     warnings.extend(redirect::check_single_table(database, &table, original, schema));
                 }
-                changes.push(CatalogChange::PutTable(id, Arc::new(table)));
+                match self.kind {
+                    CopyKind::Restore => changes.push(CatalogChange::PutTable(id, Arc::new(table))),
+                    CopyKind::Clone => changes.extend(copy::add_table(table, (id, database), schema)?),
+                }
             }
             for program in programs.remove(database).unwrap_or_default() {
                 let (kind, name) = (program.kind(), &program.name);

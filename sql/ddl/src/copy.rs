@@ -1,24 +1,28 @@
-//! Fits the copy of a table into the schema: the names that must be unique in its database, and its *outer* foreign keys,
-//! whose parents are not part of the copy.
-//!
-//! A `copy` argument is the name of what is being created: a database, or a database and a table.
+//! Fits copies into the schema, for clones, flashbacks and restores: the names that must be unique in a database, the
+//! definers, and the *outer* foreign keys, whose parents are not part of the copy.
 
-use std::collections::HashSet;
+use std::collections::{BTreeSet, HashSet};
 use std::sync::Arc;
 
+use rutile_auth::AccountName;
+use rutile_catalog::Catalog;
+use rutile_catalog::metadata_lock::{LockMode, LockRequest, LockSet};
 use rutile_catalog::model::{
-    CatalogChange, ForeignKeyInfo, InfoSchema, NameCase, SchemaState, TableId, TableInfo, TableKind,
+    CatalogChange, DatabaseId, ForeignKeyInfo, InfoSchema, NameCase, StoredProgram, TableInfo,
 };
+use rutile_catalog::table::foreign_key::ParentKey;
 use rutile_error::{Error, Result};
 use rutile_executor::context::StatementContext;
 use rutile_parser::IDENT_LENGTH_MAX;
+use rutile_planner::binder;
+use rutile_planner::context::BindContext;
 
 use super::definition::foreign_key::{self, ForeignKeyContext};
-use super::job::progress::ProgressTracker;
-use super::job::validate::validate_foreign_keys;
-use super::spatial_system;
+use super::definition::ttl;
+use super::job::validate;
+use super::{program, spatial_system};
 
-/// Renames the constraints and triggers of a table that is copied into `database` on its own, from a table named `old`.
+/// Renames the constraints and triggers of a table that is copied into `database`, from a table named `old`.
 /// Generated names follow the table, and any other name that is taken gets the table's as a prefix. Rutile accepts equal
 /// names of CHECK constraints, but a MySQL replica does not.
 pub fn make_names_unique(table: &mut TableInfo, old: &str, database: &str, schema: &InfoSchema) {
@@ -39,6 +43,7 @@ pub fn make_names_unique(table: &mut TableInfo, old: &str, database: &str, schem
     for key in &mut table.foreign_keys {
         key.name = unique_name(&follow(&key.name, "_ibfk_"), &table.name, &mut keys);
     }
+    table.foreign_keys.sort_by_key(|key| key.name.to_lowercase());
     for trigger in &mut table.triggers {
         let name = unique_name(&trigger.name, &table.name, &mut triggers);
         Arc::make_mut(trigger).name = name;
@@ -60,7 +65,7 @@ fn unique_name(name: &str, table: &str, taken: &mut HashSet<String>) -> String {
     }
 }
 
-/// Returns the outer foreign keys of a table of the copy.
+/// Returns the outer foreign keys of a table of `copy`, which is a database, or a database and a table.
 pub fn outer_keys(table: &TableInfo, copy: (&str, Option<&str>), case: NameCase) -> Vec<ForeignKeyInfo> {
     let is_inner = |key: &ForeignKeyInfo| match copy {
         (database, Some(name)) => case.same_table((&key.parent_database, &key.parent), (database, name)),
@@ -69,88 +74,136 @@ pub fn outer_keys(table: &TableInfo, copy: (&str, Option<&str>), case: NameCase)
     table.foreign_keys.iter().filter(|key| !is_inner(key)).cloned().collect()
 }
 
-/// Returns whether the parent of an outer key exists and still suits it.
-fn has_parent(table: &TableInfo, key: &ForeignKeyInfo, schema: &InfoSchema) -> bool {
-    let database = &key.parent_database;
-    let context =
-        ForeignKeyContext { schema, database, checks: true, needs_unique_key: false, warnings: None };
-    schema.permanent(database, &key.parent).is_some_and(|parent| {
-        parent.kind == TableKind::Base
-            && parent.partitioning.is_none()
-            && parent.ttl.is_none()
-            && foreign_key::check_parent(table, key, parent, context).is_ok()
-    })
+/// Returns a context that accepts every key that could have been created.
+fn key_context<'a>(schema: &'a InfoSchema, database: &'a str) -> ForeignKeyContext<'a> {
+    ForeignKeyContext { schema, database, checks: false, needs_unique_key: false, warnings: None }
 }
 
-fn drop_key(table: &mut TableInfo, key: &ForeignKeyInfo) -> Error {
+/// Removes a foreign key from a table, and returns the warning about it.
+pub(super) fn remove_key(table: &mut TableInfo, key: &ForeignKeyInfo, reason: String) -> Error {
     table.foreign_keys.retain(|other| other.name != key.name);
-    let parent = format!("{}.{}", key.parent_database, key.parent);
-    Error::ForeignKeyNotCloned { key: format!("'{}' of table '{}'", key.name, table.name), parent }
+    Error::ObjectLeftOut { object: format!("Foreign key '{}' of table '{}'", key.name, table.name), reason }
 }
 
-/// Drops the outer keys that the rows of a filled but unpublished table violate, with a warning. Their parents may have lost
-/// rows since the time of the copy.
+/// Removes the outer keys that no longer hold, and returns the warnings about them. Each of `tables` is filled but not
+/// published, and comes with its outer keys. The parents cannot be written from the start of the check, and cannot be used
+/// from its end, until the caller has published the tables and releases `locks`.
 ///
 /// # Errors
 ///
-/// Fails on cancellation or a storage error.
-pub async fn drop_violated_keys(
-    table: &mut TableInfo,
-    copy: (&str, Option<&str>),
+/// Fails if a lock is not granted, on cancellation, or on a storage error.
+pub async fn remove_broken_keys(
+    tables: Vec<(&mut TableInfo, Vec<ForeignKeyInfo>)>,
+    locks: &LockSet,
+    ctx: &StatementContext,
+    catalog: &Catalog,
+) -> Result<Vec<Error>> {
+    let (case, mut warnings) = (catalog.name_case(), Vec::new());
+    let (mut readable, mut exclusive) = (Vec::<LockRequest>::new(), Vec::<LockRequest>::new());
+    for (_, keys) in &tables {
+        for key in keys {
+            let (database, parent) = (&key.parent_database, &key.parent);
+            readable.push(LockRequest::table(case, database, parent, LockMode::SharedNoWrite));
+            exclusive.push(LockRequest::table(case, database, parent, LockMode::Exclusive));
+        }
+    }
+    if readable.is_empty() {
+        return Ok(warnings);
+    }
+    for requests in [&mut readable, &mut exclusive] {
+        requests.sort();
+        requests.dedup();
+    }
+    locks.acquire(&readable, ctx.lock_wait()).await?;
+    let schema = catalog.snapshot();
+    for (table, keys) in tables {
+        for key in keys {
+            let context = key_context(&schema, &key.parent_database);
+            if let Err(error) = foreign_key::check_outer(table, &key, context) {
+                warnings.push(remove_key(table, &key, format!("its parent has changed: {error}")));
+            } else if ctx.settings.foreign_key_checks && !has_parents(table, &key, &schema, ctx).await? {
+                warnings.push(remove_key(table, &key, "a row has lost its parent".to_owned()));
+            }
+        }
+    }
+    locks.acquire(&exclusive, ctx.lock_wait()).await?;
+    Ok(warnings)
+}
+
+/// Returns whether every row of a table has its parent for `key`.
+async fn has_parents(
+    table: &TableInfo,
+    key: &ForeignKeyInfo,
     schema: &InfoSchema,
     ctx: &StatementContext,
-) -> Result<()> {
-    for key in outer_keys(table, copy, schema.name_case()) {
-        let Some(entry) = schema.database(&key.parent_database) else { continue };
-        if !ctx.settings.foreign_key_checks || !has_parent(table, &key, schema) {
-            continue;
-        }
-        // The validation finds the table in a schema, under any name.
-        let foreign_keys = vec![ForeignKeyInfo { state: SchemaState::WriteOnly, ..key.clone() }];
-        let child = TableInfo { name: format!("#sql-{:x}", table.id.0), foreign_keys, ..table.clone() };
-        let change = CatalogChange::PutTable(entry.info.id, Arc::new(child));
-        let with_child = schema.with_changes(schema.version(), &[change]);
-        match validate_foreign_keys(table.id, &with_child, &ProgressTracker::default(), ctx).await {
-            Ok(_) => {}
-            Err(Error::NoReferencedRow { .. }) => ctx.eval.warn(&drop_key(table, &key)),
-            Err(error) => return Err(error),
-        }
+) -> Result<bool> {
+    let keys = [ParentKey::new(table, key, schema)];
+    match validate::check_rows(&key.parent_database, table, &keys, ctx, |_| {}).await {
+        Err(Error::NoReferencedRow { .. }) => Ok(false),
+        checked => checked.map(|_| true),
     }
-    Ok(())
 }
 
-/// Completes the changes that create a copy: makes the parents of its outer keys aware of their new children, and drops the
-/// keys that have no suitable parent. Both are reported in `warnings`.
+/// Returns the changes that add a table or view to a database, and make it known to its parents and children.
 ///
 /// # Errors
 ///
-/// Fails if a column's spatial reference system no longer exists.
-pub fn link_to_parents(
-    changes: &mut Vec<CatalogChange>,
-    copy: (&str, Option<&str>),
+/// Fails if a column's spatial reference system no longer exists, or if the table does not suit a foreign key that
+/// already refers to its name.
+pub fn add_table(
+    table: TableInfo,
+    (id, database): (DatabaseId, &str),
     schema: &InfoSchema,
-    warnings: &mut Vec<Error>,
-) -> Result<()> {
-    let mut parents: Vec<TableId> = Vec::new();
-    for change in changes.iter_mut() {
-        let CatalogChange::PutTable(_, table) = change else { continue };
-        spatial_system::check_references(table, schema)?;
-        for key in outer_keys(table, copy, schema.name_case()) {
-            if !has_parent(table, &key, schema) {
-                warnings.push(drop_key(Arc::make_mut(table), &key));
-                continue;
-            }
-            parents.extend(foreign_key::parents(std::slice::from_ref(&key), table.id, schema));
-            warnings.push(Error::CopyReachesOutside {
-                kind: "FOREIGN KEY",
-                name: format!("{} of {}.{}", key.name, copy.0, table.name),
-                uses: format!("{}.{}", key.parent_database, key.parent),
+) -> Result<Vec<CatalogChange>> {
+    spatial_system::check_references(&table, schema)?;
+    ttl::check_new_name(&table, database, &table.name, schema)?;
+    foreign_key::for_new_table(table, id, key_context(schema, database))
+}
+
+/// Removes the invalid views from the changes that publish a copy, and returns the warnings about them. A replica would
+/// refuse to create them, and stop.
+pub fn remove_invalid_views(
+    changes: &mut Vec<CatalogChange>,
+    schema: &InfoSchema,
+    ctx: &StatementContext,
+) -> Vec<Error> {
+    let published = schema.with_changes(schema.version(), changes);
+    let bind_ctx = BindContext { schema: &published, ..ctx.bind_context(&[]) };
+    let mut warnings = Vec::new();
+    changes.retain(|change| {
+        let CatalogChange::PutTable(id, table) = change else { return true };
+        let (Some(view), Some(entry)) = (&table.view, published.database_by_id(*id)) else { return true };
+        let bound = binder::view_columns(&entry.info.name, table, bind_ctx);
+        let is_invalid = matches!(bound, Err(Error::ViewInvalid { .. } | Error::ViewRecursion { .. }));
+        if is_invalid {
+            warnings.push(Error::ObjectLeftOut {
+                object: format!("View '{}'", table.name),
+                reason: format!("it is invalid, so that a replica could not create it: {}", view.query),
             });
         }
+        !is_invalid
+    });
+    warnings
+}
+
+/// Checks that the session may name the definers of these views, of the tables' triggers, and of these programs.
+///
+/// # Errors
+///
+/// Returns the error that a DEFINER clause would.
+pub fn check_definers<'a>(
+    tables: impl Iterator<Item = &'a TableInfo>,
+    programs: impl Iterator<Item = &'a StoredProgram>,
+    ctx: &StatementContext,
+) -> Result<()> {
+    let mut definers: BTreeSet<&(String, String)> = programs.map(|program| &program.definer).collect();
+    for table in tables {
+        definers.extend(table.view.iter().map(|view| &view.definer));
+        definers.extend(table.triggers.iter().map(|trigger| &trigger.definer));
     }
-    parents.sort_unstable();
-    parents.dedup();
-    changes.extend(foreign_key::bump_versions(&parents, schema));
+    for (user, host) in definers {
+        program::check_definer(&AccountName::new(user, host), ctx)?;
+    }
     Ok(())
 }
 

@@ -127,21 +127,13 @@ pub fn for_switch(old: (&str, &TableInfo), new: (&str, &TableInfo), schema: &Inf
     requests
 }
 
-/// Returns the locks under which a clone creates a database or a table, whose foreign keys refer to these other tables.
-pub fn for_copy(
-    database: &str,
-    table: Option<&str>,
-    parents: &[(String, String)],
-    schema: &InfoSchema,
-) -> Vec<Batch> {
+/// Returns the locks under which a clone creates a database or a table.
+pub fn for_copy(database: &str, table: Option<&str>, schema: &InfoSchema) -> Vec<Batch> {
     let case = schema.name_case();
     let mut locks = Locks { case, ..Locks::default() };
     match table {
         Some(table) => locks.redefine(database, table, schema),
         None => locks.database(database, LockMode::Exclusive),
-    }
-    for (database, parent) in parents {
-        locks.related.push(LockRequest::table(case, database, parent, LockMode::Exclusive));
     }
     locks.into_batches()
 }

@@ -63,17 +63,31 @@ pub(super) fn resolve_definer(
     let named = definer.filter(|definer| !definer.current);
     let name =
         named.map_or_else(|| access.account.clone(), |named| AccountName::new(&named.user, &named.host));
-    if name != access.account {
-        access.check_global(&[Global::SUPER, Global::SET_ANY_DEFINER])?;
-        match ctx.schema.accounts().resolve_definer(&name) {
-            Some(account) => access.check_system_user(account)?,
-            None => {
-                access.check_global(&[Global::SUPER, Global::ALLOW_NONEXISTENT_DEFINER])?;
-                ctx.eval.note(&Error::NoSuchDefiner { user: name.user.clone(), host: name.host.clone() });
-            }
-        }
+    check_definer(&name, ctx)?;
+    if name != access.account && ctx.schema.accounts().resolve_definer(&name).is_none() {
+        ctx.eval.note(&Error::NoSuchDefiner { user: name.user.clone(), host: name.host.clone() });
     }
     Ok((name.user, name.host))
+}
+
+/// Checks that the session may create an object with this definer.
+///
+/// # Errors
+///
+/// Fails if the session lacks a privilege for that.
+pub(super) fn check_definer(name: &AccountName, ctx: &StatementContext) -> Result<()> {
+    let (access, accounts) = (ctx.environment.security_context(), ctx.schema.accounts());
+    if *name == access.account {
+        return Ok(());
+    }
+    access.check_global(&[Global::SUPER, Global::SET_ANY_DEFINER])?;
+    let Some(account) = accounts.resolve_definer(name) else {
+        return access.check_global(&[Global::SUPER, Global::ALLOW_NONEXISTENT_DEFINER]);
+    };
+    for other in accounts.with_roles([&account.name]) {
+        access.check_system_user(other)?;
+    }
+    Ok(())
 }
 
 /// Checks that the session may alter or drop a program of its definer.

@@ -6,17 +6,15 @@
 use std::collections::HashSet;
 use std::sync::Arc;
 
-use rutile_auth::{AccountName, GlobalPrivilege as Global, Privileges};
+use rutile_auth::Privileges;
 use rutile_catalog::meta::recycle_bin::{self as stored, BinEntry, BinObject, Operation};
-use rutile_catalog::metadata_lock::{LockMode, LockRequest, LockSet};
+use rutile_catalog::metadata_lock::LockSet;
 use rutile_catalog::model::event::EventStatus;
 use rutile_catalog::model::program::ProgramDetail;
 use rutile_catalog::model::{
-    CatalogChange, DatabaseId, DatabaseInfo, ForeignKeyInfo, InfoSchema, ProgramKind, StoredProgram, TableId,
-    TableInfo,
+    CatalogChange, DatabaseId, DatabaseInfo, InfoSchema, ProgramKind, StoredProgram, TableId, TableInfo,
 };
 use rutile_catalog::recycle_bin::{self, Limits};
-use rutile_catalog::table::foreign_key::ParentKey;
 use rutile_catalog::{Catalog, auto_id};
 use rutile_error::{Error, Result};
 use rutile_executor::context::StatementContext;
@@ -24,10 +22,9 @@ use rutile_parser::ast::{DroppedName, DroppedObject, RecycleBin};
 use rutile_planner::context::VariableScope;
 
 use super::alter::{auto_increment, columns};
-use super::definition::foreign_key::{self, ForeignKeyContext};
-use super::definition::{check, create_table, ttl};
+use super::definition::create_table;
 use super::redirect::{self, Redirection};
-use super::{database, database_name, job, locks, logging, trigger, writable_database};
+use super::{copy, database, database_name, job, locks, logging, trigger, writable_database};
 
 /// Returns the entries that can be brought back, newest first, and the bounds of the bin. Entries beyond the bounds are
 /// left out, although only the next round of garbage collection removes them.
@@ -165,19 +162,25 @@ async fn flash_back(
     // The old rows of a table that still exists must not restrict the changes of its parents.
     let is_side_copy = to.is_some() && entries[0].operation == Operation::TruncateTable;
     let _parent_locks = flashback.check_parents(is_side_copy, ctx, catalog).await?;
-    flashback.rename(to.filter(|_| table.is_some()), &catalog.snapshot())?;
+    flashback.rename(to.filter(|_| table.is_some()), &catalog.snapshot());
 
+    let mut invalid_views = Vec::new();
     let change = catalog.change(|schema, ids| {
         let existing = existing_database(schema, &database, table, ctx)?;
         let id = existing.unwrap_or_else(|| DatabaseId(ids.next_id()));
         let taken = |entry: &BinEntry| CatalogChange::TakeFromBin { id: entry.id, version: entry.version };
         let mut changes: Vec<CatalogChange> = entries.iter().map(taken).collect();
-        changes.extend(flashback.changes(id, schema, ctx)?);
+        changes.extend(flashback.changes(id, schema)?);
+        if logging::is_enabled(schema, ctx) {
+            invalid_views = copy::remove_invalid_views(&mut changes, schema, ctx);
+        } else {
+            invalid_views.clear();
+        }
         let kind = if table.is_some() { "recover table" } else { "recover schema" };
         Ok(job::with_history(changes, kind, (&database, table.unwrap_or("")), schema, ctx, catalog))
     });
     change.await?;
-    for warning in &flashback.warnings {
+    for warning in flashback.warnings.iter().chain(&invalid_views) {
         ctx.eval.warn(warning);
     }
     Ok(())
@@ -198,11 +201,6 @@ fn existing_database(
         }
         Some(_) => Ok(Some(writable_database(schema, database, ctx)?.info.id)),
     }
-}
-
-/// Returns a context that accepts every key that could have been created.
-fn key_context<'a>(schema: &'a InfoSchema, database: &'a str) -> ForeignKeyContext<'a> {
-    ForeignKeyContext { schema, database, checks: false, needs_unique_key: false, warnings: None }
 }
 
 impl Flashback {
@@ -242,11 +240,8 @@ impl Flashback {
     /// Checks that the account may create such views and programs. In another database they run on other objects, so
     /// it must also be allowed to name their definers. `name` is that of a single table.
     fn check_privileges(&self, name: Option<&str>, ctx: &StatementContext) -> Result<()> {
-        let (mut required, mut definers) = (Privileges::NONE, HashSet::new());
-        for view in self.tables.iter().filter_map(|table| table.view.as_ref()) {
-            required = required.or(Privileges::CREATE_VIEW);
-            definers.insert(&view.definer);
-        }
+        let has_views = self.tables.iter().any(|table| table.view.is_some());
+        let mut required = if has_views { Privileges::CREATE_VIEW } else { Privileges::NONE };
         let triggers = self.tables.iter().flat_map(|table| &table.triggers).map(|trigger| &**trigger);
         for program in self.programs.iter().chain(triggers) {
             required = required.or(match program.kind() {
@@ -254,21 +249,14 @@ impl Flashback {
                 ProgramKind::Trigger => Privileges::TRIGGER,
                 ProgramKind::Event => Privileges::EVENT,
             });
-            definers.insert(&program.definer);
         }
         let access = ctx.environment.security_context();
         match name {
             Some(name) => access.check_table(required, &self.to, name)?,
             None => access.check_database(required, &self.to)?,
         }
-        for (user, host) in definers.into_iter().filter(|_| self.moves(&ctx.schema)) {
-            let definer = AccountName::new(user, host);
-            if definer != access.account {
-                access.check_global(&[Global::SUPER, Global::SET_ANY_DEFINER])?;
-                if let Some(account) = ctx.schema.accounts().resolve_definer(&definer) {
-                    access.check_system_user(account)?;
-                }
-            }
+        if self.moves(&ctx.schema) {
+            copy::check_definers(self.tables.iter(), self.programs.iter(), ctx)?;
         }
         Ok(())
     }
@@ -280,83 +268,63 @@ impl Flashback {
         is_side_copy: bool,
         ctx: &StatementContext,
         catalog: &Catalog,
-    ) -> Result<Vec<LockSet>> {
+    ) -> Result<LockSet> {
         let (case, access, moves) =
             (ctx.schema.name_case(), ctx.environment.security_context(), self.moves(&ctx.schema));
         let names: HashSet<String> =
             self.tables.iter().map(|table| case.table_key(&self.from, &table.name).into_owned()).collect();
-        let mut outward: Vec<(usize, ForeignKeyInfo)> = Vec::new();
-        for (at, table) in self.tables.iter_mut().enumerate() {
-            for key in std::mem::take(&mut table.foreign_keys) {
+        let mut tables = Vec::new();
+        for table in &mut self.tables {
+            let mut outer = Vec::new();
+            for key in table.foreign_keys.clone() {
                 let is_local = case.same_database(&key.parent_database, &self.from);
                 if is_local && names.contains(&*case.table_key(&self.from, &key.parent)) {
-                    table.foreign_keys.push(key);
-                } else if is_side_copy || (is_local && moves) {
-                    self.warnings.push(key_not_restored(
+                    continue;
+                }
+                if is_side_copy || (is_local && moves) {
+                    self.warnings.push(copy::remove_key(
                         table,
                         &key,
                         "it belongs to the original".to_owned(),
                     ));
                 } else if !access.on_table(&key.parent_database, &key.parent).has(Privileges::REFERENCES) {
                     let reason = format!("it needs the REFERENCES privilege on '{}'", key.parent);
-                    self.warnings.push(key_not_restored(table, &key, reason));
+                    self.warnings.push(copy::remove_key(table, &key, reason));
                 } else {
-                    outward.push((at, key));
+                    outer.push(key);
                 }
             }
+            tables.push((table, outer));
         }
-        if outward.is_empty() {
-            return Ok(Vec::new());
-        }
-        let requests = |mode: LockMode| {
-            let parents = outward.iter().map(|(_, key)| (&key.parent_database, &key.parent));
-            let mut requests: Vec<LockRequest> =
-                parents.map(|(database, name)| LockRequest::table(case, database, name, mode)).collect();
-            requests.sort();
-            requests.dedup();
-            requests
-        };
-        let (readable, exclusive) = (requests(LockMode::SharedNoWrite), requests(LockMode::Exclusive));
-        let sets = vec![locks::new_set(ctx)?, locks::new_set(ctx)?];
-        sets[0].acquire(&readable, ctx.lock_wait()).await?;
-        let schema = catalog.snapshot();
-        for (at, key) in outward {
-            let table = &mut self.tables[at];
-            if let Err(error) = foreign_key::check_returning(table, &key, key_context(&schema, &self.from)) {
-                let reason = format!("its parent has changed: {error}");
-                self.warnings.push(key_not_restored(table, &key, reason));
-            } else if has_parents(table, &key, &schema, ctx).await? {
-                table.foreign_keys.push(key);
-            } else {
-                self.warnings.push(key_not_restored(table, &key, "a row has lost its parent".to_owned()));
-            }
-        }
-        sets[1].acquire(&exclusive, ctx.lock_wait()).await?;
-        Ok(sets)
+        let set = locks::new_set(ctx)?;
+        let removed = copy::remove_broken_keys(tables, &set, ctx, catalog).await?;
+        self.warnings.extend(removed);
+        Ok(set)
     }
 
     /// Adapts the objects to their database, and a single table to its new `name`.
-    fn rename(&mut self, name: Option<&str>, schema: &InfoSchema) -> Result<()> {
-        let moves = self.moves(schema);
+    fn rename(&mut self, name: Option<&str>, schema: &InfoSchema) {
+        let (case, moves) = (schema.name_case(), self.moves(schema));
         let redirection = Redirection { from: &self.from, to: &self.to, schema };
         for table in &mut self.tables {
-            let old = table.clone();
+            let old = table.name.clone();
+            let original = (self.from.as_str(), old.as_str());
             if let Some(name) = name {
-                check::check_new_table_name(table, name)?;
                 name.clone_into(&mut table.name);
-            }
-            foreign_key::rename_returning(&old, table, &self.to, key_context(schema, &self.from))?;
-            if has_taken_check_name(table, &self.to, schema) {
-                check::regenerate_names(table)?;
+                for key in &mut table.foreign_keys {
+                    if case.same_table((&key.parent_database, &key.parent), original) {
+                        name.clone_into(&mut key.parent);
+                    }
+                }
             }
             self.warnings.extend(trigger::remove_duplicates(table, &self.to, schema));
+            copy::make_names_unique(table, &old, &self.to, schema);
             if table.disable_ttl() {
                 self.warnings.push(Error::TtlDisabled { table: table.name.clone() });
             }
             if moves {
                 self.warnings.extend(redirection.table(table));
-            } else if table.name != old.name {
-                let original = (self.from.as_str(), old.name.as_str());
+            } else if table.name != old {
                 self.warnings.extend(redirect::check_single_table(&self.to, table, original, schema));
             }
         }
@@ -366,43 +334,10 @@ impl Flashback {
             }
             self.warnings.extend(redirection.program(program));
         }
-        Ok(())
-    }
-
-    /// Removes the views that read a missing table, which a replica would refuse to create.
-    fn remove_invalid_views(&mut self, schema: &InfoSchema) {
-        let case = schema.name_case();
-        loop {
-            let names: HashSet<String> =
-                self.tables.iter().map(|table| case.table_key(&self.to, &table.name).into_owned()).collect();
-            let is_missing =
-                |(database, name): &(String, String)| match case.same_database(database, &self.to) {
-                    true => !names.contains(&*case.table_key(database, name)),
-                    false => schema.table(database, name).is_none(),
-                };
-            let is_invalid = |table: &TableInfo| {
-                table.view.as_ref().is_some_and(|view| view.tables.iter().any(is_missing))
-            };
-            let Some(at) = self.tables.iter().position(is_invalid) else { return };
-            let table = self.tables.remove(at);
-            let query = table.view.as_ref().map_or("", |view| view.query.as_str());
-            self.warnings.push(Error::NotFlashedBack {
-                object: format!("View '{}'", table.name),
-                reason: format!("it reads a missing table, so that a replica could not create it: {query}"),
-            });
-        }
     }
 
     /// Returns the changes that publish the objects in the database `id`.
-    fn changes(
-        &mut self,
-        id: DatabaseId,
-        schema: &InfoSchema,
-        ctx: &StatementContext,
-    ) -> Result<Vec<CatalogChange>> {
-        if logging::is_enabled(schema, ctx) {
-            self.remove_invalid_views(schema);
-        }
+    fn changes(&self, id: DatabaseId, schema: &InfoSchema) -> Result<Vec<CatalogChange>> {
         let mut changes = Vec::new();
         if let Some(info) = &self.database {
             changes.push(CatalogChange::PutDatabase(DatabaseInfo {
@@ -412,37 +347,11 @@ impl Flashback {
             }));
         }
         for table in &self.tables {
-            ttl::check_new_name(table, &self.to, &table.name, schema)?;
-            changes.extend(foreign_key::for_new_table(table.clone(), id, key_context(schema, &self.to))?);
+            changes.extend(copy::add_table(table.clone(), (id, &self.to), schema)?);
         }
         changes.extend(
             self.programs.iter().map(|program| CatalogChange::PutProgram(id, Arc::new(program.clone()))),
         );
         Ok(changes)
     }
-}
-
-/// Returns whether every row of a table has its parent for `key`.
-async fn has_parents(
-    table: &TableInfo,
-    key: &ForeignKeyInfo,
-    schema: &InfoSchema,
-    ctx: &StatementContext,
-) -> Result<bool> {
-    let keys = [ParentKey::new(table, key, schema)];
-    match job::validate::check_rows(&key.parent_database, table, &keys, ctx, |_| {}).await {
-        Err(Error::NoReferencedRow { .. }) => Ok(false),
-        checked => checked.map(|_| true),
-    }
-}
-
-fn key_not_restored(table: &TableInfo, key: &ForeignKeyInfo, reason: String) -> Error {
-    Error::NotFlashedBack { object: format!("Foreign key '{}' of table '{}'", key.name, table.name), reason }
-}
-
-/// Returns whether a table of `database` has a CHECK constraint of the same name, which a MySQL replica would refuse.
-fn has_taken_check_name(table: &TableInfo, database: &str, schema: &InfoSchema) -> bool {
-    let others = schema.database(database).into_iter().flat_map(|entry| entry.tables.values());
-    let mut taken = others.flat_map(|other| &other.checks);
-    !table.checks.is_empty() && taken.any(|other| check::position(table, &other.name).is_some())
 }

@@ -615,8 +615,7 @@ errors! {
     ProgramNotRestored { kind: &'static str, name: String } => 1105u16, "HY000", "{kind} {name} is not restored because the name is in use";
     ForeignKeyNotRestored { key: String } => 1105u16, "HY000", "Foreign key {key} is not restored because its parent table is not restored";
     CopyReachesOutside { kind: &'static str, name: String, uses: String } => 9140u16, "HY000", "{kind} {name} may affect the original or other data outside the copy: it uses {uses}";
-    NotFlashedBack { object: String, reason: String } => 1105u16, "HY000", "{object} is not restored because {reason}";
-    ForeignKeyNotCloned { key: String, parent: String } => 9141u16, "HY000", "Foreign key {key} is not cloned because its parent table {parent} is missing or no longer matches the copy";
+    ObjectLeftOut { object: String, reason: String } => 9141u16, "HY000", "{object} is left out because {reason}";
     CloneFailed { reason: String } => 9142u16, "HY000", "The clone cannot be completed: {reason}";
     CloneHasWarnings { warnings: String } => 9143u16, "HY000", "The clone was completed with warnings: {warnings}";
     TtlDisabled { table: String } => 1105u16, "HY000", "Row expiry of table '{table}' is disabled; enable it with ALTER TABLE ... TTL_ENABLE = 'ON'";

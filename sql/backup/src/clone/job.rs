@@ -11,10 +11,8 @@ use bytes::Bytes;
 use futures::future::BoxFuture;
 use rutile_catalog::meta::replica::ReplicaAccess;
 use rutile_catalog::meta::sequence::{self, Sequence};
-use rutile_catalog::metadata_lock::{LockOwner, LockWait};
-use rutile_catalog::model::job::{
-    Checkpoint, CloneWork, ControlRequest, DdlJob, JobError, JobProgress, JobStage, JobState,
-};
+use rutile_catalog::metadata_lock::{LockOwner, LockSet};
+use rutile_catalog::model::job::{Checkpoint, CloneWork, DdlJob, JobError, JobProgress, JobStage, JobState};
 use rutile_catalog::model::{CatalogChange, InfoSchema, SchemaState, TableDelta, TableId, TableInfo};
 use rutile_catalog::service::active_changes::ChangeGuard;
 use rutile_catalog::service::liveness::LeasedLocks;
@@ -126,7 +124,7 @@ impl CloneRunner {
                     self.set_state(JobState::Running, None).await;
                     continue;
                 }
-                None if is_transient(&error) || matches!(error, Error::SchemaChanged) => {
+                None if is_transient(&error) || matches!(error, Error::SchemaChanged | Error::Deadlock) => {
                     tracing::info!(job = self.job.id.0, %error, "a clone was interrupted; will retry");
                     let _stage = self.progress.stage().enter(format!("will retry: {error}"));
                     sleep(RETRY_INTERVAL).await;
@@ -147,24 +145,12 @@ impl CloneRunner {
         leased.set_replica_access(ReplicaAccess::Admitted);
         let (catalog, set) = (&self.host.catalog, self.lock_owner.new_set());
         let prepare = async {
-            let (plan, rows) = self.copy(is_first, &ctx).await?;
+            let (mut plan, rows) = self.copy(is_first, &ctx).await?;
             let fence = leased.fence_statement(catalog);
-            let wait = || LockWait {
-                timeout: Duration::from_millis(self.work.settings.wait_ms),
-                cancel: &ctx.cancel,
-                stage: self.progress.stage(),
-                uses: None,
-                runs: None,
-                gives_way: false,
-            };
             let CloneName { database, table } = self.target();
-            let mut parents: Vec<(String, String)> = Vec::new();
-            for (_, new) in plan.tables() {
-                let keys = copy::outer_keys(new, (database, table), catalog.name_case());
-                parents.extend(keys.into_iter().map(|key| (key.parent_database, key.parent)));
-            }
-            let batches = |schema: &InfoSchema| locks::for_copy(database, table, &parents, schema);
-            locks::acquire(&set, catalog, wait, batches).await?;
+            let batches = |schema: &InfoSchema| locks::for_copy(database, table, schema);
+            locks::acquire(&set, catalog, || ctx.lock_wait(), batches).await?;
+            self.check_parents(&mut plan, &set, &ctx).await?;
             // Data that was collected or purged would have read as missing rows.
             self.hold_safe_point().await?;
             plan.check_intact(catalog).await?;
@@ -218,7 +204,6 @@ impl CloneRunner {
             ctx,
         };
         let mut rows = copier.run(&plan.0, is_first, counters).await?;
-        let CloneName { database, table: name } = self.target();
         for table in &mut plan.0.tables {
             if !is_first && table.new.view.is_none() {
                 // The rows that earlier attempts have ingested were not counted.
@@ -226,9 +211,30 @@ impl CloneRunner {
                 *counted = self.estimated_rows(&table.old).max(*counted);
             }
             table.new.create_time_ms = now_ms();
-            copy::drop_violated_keys(&mut table.new, (database, name), &catalog.snapshot(), ctx).await?;
         }
         Ok((plan, rows))
+    }
+
+    /// Removes the foreign keys to other tables that no longer hold, and warns of the others. `set` gets their parents' locks.
+    async fn check_parents(&self, plan: &mut ClonePlan, set: &LockSet, ctx: &StatementContext) -> Result<()> {
+        let (catalog, CloneName { database, table: name }) = (&self.host.catalog, self.target());
+        let (case, mut tables) = (catalog.name_case(), Vec::new());
+        for table in &mut plan.0.tables {
+            let keys = copy::outer_keys(&table.new, (database, name), case);
+            tables.push((&mut table.new, keys));
+        }
+        let removed = copy::remove_broken_keys(tables, set, ctx, catalog).await?;
+        plan.0.warnings.extend(removed);
+        for table in &plan.0.tables {
+            for key in copy::outer_keys(&table.new, (database, name), case) {
+                plan.0.warnings.push(Error::CopyReachesOutside {
+                    kind: "FOREIGN KEY",
+                    name: format!("{} of {database}.{}", key.name, table.new.name),
+                    uses: format!("{}.{}", key.parent_database, key.parent),
+                });
+            }
+        }
+        Ok(())
     }
 
     fn estimated_rows(&self, table: &TableInfo) -> u64 {
@@ -275,7 +281,10 @@ impl CloneRunner {
         self.change(|schema, ids| {
             target.check_available(schema)?;
             let mut changes = plan.0.changes(schema, ids, &mut warnings)?;
-            copy::link_to_parents(&mut changes, (target.database, target.table), schema, &mut warnings)?;
+            if self.work.log_bin && schema.binlog_enabled() {
+                warnings.extend(copy::remove_invalid_views(&mut changes, schema, ctx));
+                changes = logging::with_server_definitions(changes, schema);
+            }
             let mut job = DdlJob {
                 state: JobState::Done,
                 schema_state: SchemaState::Public,
@@ -285,14 +294,9 @@ impl CloneRunner {
             };
             if self.is_adopted {
                 let all = plan.0.warnings.iter().chain(&warnings);
-                let mut texts: Vec<String> = all.map(Error::to_string).collect();
-                texts.extend(ctx.eval.warnings.list().into_iter().map(|warning| warning.message));
-                texts.truncate(RECORDED_WARNINGS_MAX);
+                let texts: Vec<String> = all.take(RECORDED_WARNINGS_MAX).map(Error::to_string).collect();
                 let note = Error::CloneHasWarnings { warnings: texts.join("; ") };
                 job.error = (!texts.is_empty()).then(|| JobError::from_error(&note));
-            }
-            if self.work.log_bin {
-                changes = logging::with_server_definitions(changes, schema);
             }
             changes.push(CatalogChange::PutJob(Arc::new(job)));
             Ok(changes)
@@ -328,15 +332,11 @@ impl CloneRunner {
 
     /// Acts on a request that the reporting task has not polled yet.
     async fn apply_control_request(&self) -> Result<()> {
-        let newest = self.host.catalog.client().snapshot(Timestamp::MAX);
-        self.progress.set_limit(meta::rate_limit(&newest, self.job.id).await?);
-        let request = meta::control_request(&newest, self.job.id).await?;
-        self.progress.stop(match request {
-            Some(ControlRequest::Cancel) => StopReason::Cancelled,
-            Some(ControlRequest::Pause) => StopReason::Paused,
-            None => return Ok(()),
-        });
-        Err(Error::QueryInterrupted)
+        report::apply_control_requests(&self.job, &self.host, &self.progress).await?;
+        match self.progress.stop_reason() {
+            Some(_) => Err(Error::QueryInterrupted),
+            None => Ok(()),
+        }
     }
 
     /// Stops the runner if the job has ended or has another owner. Its client then learns the outcome from the record.

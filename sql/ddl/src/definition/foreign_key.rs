@@ -385,7 +385,7 @@ fn check_generated(table: &TableInfo, key: &ForeignKeyInfo) -> Result<()> {
 }
 
 /// Checks that the parent has the referenced columns, with compatible types and an index on them.
-pub(crate) fn check_parent(
+fn check_parent(
     table: &TableInfo,
     key: &ForeignKeyInfo,
     parent: &TableInfo,
@@ -731,16 +731,12 @@ fn rename_constraints(old: &TableInfo, new: &mut TableInfo, to: &str, context: F
     }
 }
 
-/// Checks that the definition of another table still suits a key of a table that returns from the recycle bin.
+/// Checks that the definition of another table still suits a key of a table that is cloned or returns from the recycle bin.
 ///
 /// # Errors
 ///
 /// Returns the error that adding the key would.
-pub fn check_returning(
-    table: &TableInfo,
-    key: &ForeignKeyInfo,
-    context: ForeignKeyContext<'_>,
-) -> Result<()> {
+pub fn check_outer(table: &TableInfo, key: &ForeignKeyInfo, context: ForeignKeyContext<'_>) -> Result<()> {
     let parent = context.schema.permanent(&key.parent_database, &key.parent);
     match parent.filter(|parent| parent.view.is_none() && parent.supports_foreign_keys()) {
         None => Err(Error::CannotOpenParent { table: key.parent.clone() }),
@@ -748,30 +744,6 @@ pub fn check_returning(
         Some(parent) if parent.ttl.is_some() => Err(Error::TtlOnParentTable),
         Some(parent) => check_parent(table, key, parent, context),
     }
-}
-
-/// Updates the constraints of a table that returns from the recycle bin to its new name in the database `to`. A key whose
-/// name has been taken gets a generated one.
-///
-/// # Errors
-///
-/// Fails if a generated name is too long.
-pub fn rename_returning(
-    old: &TableInfo,
-    new: &mut TableInfo,
-    to: &str,
-    context: ForeignKeyContext<'_>,
-) -> Result<()> {
-    rename_constraints(old, new, to, context);
-    let context = ForeignKeyContext { database: to, ..context };
-    for at in 0..new.foreign_keys.len() {
-        while check_name_unique(&new.foreign_keys[at].name, std::iter::empty(), new.id, context).is_err() {
-            new.foreign_keys[at].name = generated_name(new);
-        }
-        check_name_length(&new.foreign_keys[at].name)?;
-    }
-    new.foreign_keys.sort_by_key(|key| key.name.to_lowercase());
-    Ok(())
 }
 
 /// Updates a child's key to the new names of the parent's columns, which must still exist.

@@ -55,7 +55,12 @@ pub async fn run(job: DdlJob, host: JobHost, progress: Arc<ProgressTracker>) {
     }
 }
 
-async fn apply_control_requests(job: &DdlJob, host: &JobHost, progress: &ProgressTracker) -> Result<()> {
+/// Passes the job's rate limit, and any request to cancel, pause or resume it, to `progress`.
+///
+/// # Errors
+///
+/// Fails if the catalog cannot be read.
+pub async fn apply_control_requests(job: &DdlJob, host: &JobHost, progress: &ProgressTracker) -> Result<()> {
     let newest = host.catalog.client().snapshot(Timestamp::MAX);
     progress.set_limit(meta::rate_limit(&newest, job.id).await?);
     match meta::control_request(&newest, job.id).await? {

@@ -6,10 +6,9 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use rutile_auth::{AccountName, GlobalPrivilege as Global, Privileges as P, SecurityContext};
+use rutile_auth::{GlobalPrivilege as Global, Privileges as P, SecurityContext};
 use rutile_backup::clone::{self, CloneName, ClonePlan, CloneRequest};
 use rutile_catalog::history::History;
-use rutile_catalog::model::InfoSchema;
 use rutile_error::{Error, Result};
 use rutile_executor::context::StatementContext;
 use rutile_executor::system_tables::programs::can_read_routine;
@@ -72,7 +71,7 @@ async fn run(caller: &mut Caller<'_>, create: &CreateClone, ctx: &StatementConte
         let then = SecurityContext::new(&accounts, &access.account, &access.roles, &access.client);
         check_source(&then, &plan, source)?;
     }
-    check_target(caller, &plan, target, &current)?;
+    check_target(&access, &plan, target, ctx)?;
     let request = CloneRequest { source, target, plan, history: &history, is_past: create.as_of.is_some() };
     clone::create(request, ctx, &catalog).await
 }
@@ -108,39 +107,25 @@ fn check_source(access: &SecurityContext, plan: &ClonePlan, source: CloneName<'_
 
 /// Checks that the account could create every object of the copy itself.
 fn check_target(
-    caller: &Caller<'_>,
+    access: &SecurityContext,
     plan: &ClonePlan,
     target: CloneName<'_>,
-    schema: &InfoSchema,
+    ctx: &StatementContext,
 ) -> Result<()> {
-    let (access, database) = (caller.frame.identity.security_context(), target.database);
-    let mut definers = Vec::new();
+    let database = target.database;
     for (_, table) in plan.tables() {
         let create = if table.view.is_some() { P::CREATE_VIEW } else { P::CREATE.or(P::INSERT) };
         let triggers = if table.triggers.is_empty() { P::NONE } else { P::TRIGGER };
         access.check_table(create.or(triggers), database, &table.name)?;
-        for key in rutile_ddl::copy::outer_keys(table, (database, target.table), schema.name_case()) {
+        for key in rutile_ddl::copy::outer_keys(table, (database, target.table), ctx.schema.name_case()) {
             if !access.on_table(&key.parent_database, &key.parent).has(P::REFERENCES) {
                 return Err(access.denied(P::REFERENCES, &format!("{}.{}", key.parent_database, key.parent)));
             }
         }
-        definers.extend(table.view.iter().map(|view| &view.definer));
-        definers.extend(table.triggers.iter().map(|trigger| &trigger.definer));
     }
     for program in plan.programs() {
         access
             .check_database(if program.event().is_some() { P::EVENT } else { P::CREATE_ROUTINE }, database)?;
-        definers.push(&program.definer);
     }
-    for (user, host) in definers {
-        let definer = AccountName::new(user, host);
-        if definer != access.account {
-            access.check_global(&[Global::SUPER, Global::SET_ANY_DEFINER])?;
-            match schema.accounts().resolve_definer(&definer) {
-                Some(account) => caller.frame.identity.check_system_users([&account.name])?,
-                None => access.check_global(&[Global::SUPER, Global::ALLOW_NONEXISTENT_DEFINER])?,
-            }
-        }
-    }
-    Ok(())
+    rutile_ddl::copy::check_definers(plan.tables().map(|(_, table)| table), plan.programs(), ctx)
 }

@@ -340,6 +340,7 @@ fn mysql_replica_applies_everything() -> Result<()> {
     let load = format!(
         "CREATE DATABASE loaded; USE loaded; CREATE TABLE t (id INT PRIMARY KEY, v INT); INSERT INTO t SELECT id, id % 7 FROM {rows};
          BACKUP DATABASE loaded TO 'file://{backup}'; RESTORE DATABASE loaded AS restored FROM 'file://{backup}';
+         CREATE TABLE gone (a INT, b INT); CREATE VIEW stale AS SELECT b FROM gone; ALTER TABLE gone DROP b;
          CREATE DATABASE cloned CLONE loaded; CREATE TABLE cloned.twin CLONE t"
     );
     sql(port, &load)?;

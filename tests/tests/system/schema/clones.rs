@@ -71,7 +71,7 @@ async fn clone_is_complete_and_independent() -> Result<()> {
     conn.query_drop("DELETE FROM parent WHERE id = 1; DROP TABLE child").await?;
     let texts =
         warnings(&mut conn, "CREATE TABLE child CLONE child AS OF TIMESTAMP @before").await?.join("\n");
-    ensure!(texts.contains("is not cloned") && number(&mut conn, "SELECT COUNT(*) FROM child").await? == 2);
+    ensure!(texts.contains("lost its parent") && number(&mut conn, "SELECT COUNT(*) FROM child").await? == 2);
 
     conn.query_drop("CREATE USER u; GRANT ALL ON c.* TO u; GRANT SELECT (id) ON a.parent TO u").await?;
     conn.query_drop("GRANT SELECT, TRIGGER ON a.child TO u; GRANT SELECT ON a.log TO u; CREATE DATABASE c")
@@ -117,8 +117,10 @@ async fn clone_can_be_cancelled_and_fails_over() -> Result<()> {
     let job = wait_for_running_job(&mut conn).await?;
     drop(second);
     cloning.await?;
-    holder.query_drop("COMMIT").await?;
-    let done = format!("JOB_ID = {} AND STATE = 'synced' AND ERROR LIKE '%twin_logs%'", job.id);
+    // The copied rows lose a parent after they have been copied.
+    holder.query_drop("DELETE FROM a.parent WHERE id = 1; COMMIT").await?;
+    let done =
+        format!("JOB_ID = {} AND STATE = 'synced' AND ERROR LIKE '%lost its parent%twin_logs%'", job.id);
     until_async("the clone is complete", async || Ok(!jobs(&mut conn, &done).await?.is_empty())).await?;
     ensure!(number(&mut conn, "SELECT COUNT(*) FROM twin").await? == 2);
     db.stop()
