@@ -231,6 +231,7 @@ mod tests {
             ("DELETE a.t, a FROM a.t JOIN a", "DELETE `b`.t, a FROM `b`.t JOIN a"),
             ("BEGIN CALL a.q(); TRUNCATE a.t; END", "BEGIN CALL `b`.q(); TRUNCATE `b`.t; END"),
             ("DROP DATABASE a", "DROP DATABASE `b`"),
+            ("REVOKE SELECT ON a.* FROM a", "REVOKE SELECT ON `b`.* FROM a"),
         ] {
             assert_eq!(redirected(body), (expected.to_owned(), String::new()));
         }

@@ -429,7 +429,7 @@ impl<'a> Parser<'a> {
         }
     }
 
-    /// Parses the name of a database, or of a table without its database, as it is stored.
+    /// Parses the name of a database, as it is stored.
     pub fn stored_name(&mut self) -> Result<String> {
         let name = self.ident()?;
         self.record_database(self.prev_end);

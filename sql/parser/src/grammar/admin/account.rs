@@ -335,9 +335,11 @@ impl Parser<'_> {
             return Ok(GrantLevel::CurrentDatabase);
         }
         let first = self.ident()?;
+        let first_end = self.prev_end;
         if !self.eat(Tok::Dot) {
             return Ok(GrantLevel::Table(ObjectName { schema: None, name: first }));
         }
+        self.record_database(first_end);
         if self.eat(Tok::Star) {
             return Ok(GrantLevel::Database(first));
         }
