@@ -2,16 +2,25 @@
 //! Data is deleted once the GC safe point has passed the drop, so no reader can still need it. Only purged data is
 //! deleted earlier.
 
+use std::collections::HashMap;
+use std::ops::RangeInclusive;
+use std::time::Duration;
+
 use futures::future::BoxFuture;
-use rutile_client::{Client, KeyRange, Timestamp, TxnOptions};
+use rutile_client::{Client, FeedEvent, FeedOptions, KeyRange, Timestamp, TxnOptions};
 
 use super::meta::{self, Deletion, DroppedTable, Meta};
 use super::model::TableId;
 use crate::service::Catalog;
+use crate::table::row;
 use rutile_error::Result;
 
 /// Maximum number of ranges destroyed concurrently. Concurrent ranges share the cost of syncing.
 const RANGES_MAX: usize = 64;
+/// Time for which a round looks for the transactions that have written purged data.
+const SURVEY_TIME_MAX: Duration = Duration::from_secs(20);
+/// Maximum length of [`DroppedTable::commits`].
+const INTERVALS_MAX: usize = 64;
 
 /// Returns whether none of the physical IDs has been purged. The caller must hold the GC safe point at a time when they
 /// were in use. A reader of the past calls this before and after it reads, since purged data reads as an empty table.
@@ -25,8 +34,21 @@ pub async fn is_intact(catalog: &Catalog, ids: &[TableId]) -> Result<bool> {
     Ok(!dropped.iter().any(|dropped| matches!(dropped.deletion, Deletion::Purged | Deletion::Destroyed)))
 }
 
+/// Returns whether a change feed that has ended may have missed changes of `commit_ts` to these physical IDs, because
+/// they were purged. The caller must hold the GC safe point below that timestamp.
+///
+/// # Errors
+///
+/// Fails if the catalog cannot be read.
+pub async fn has_lost_commit(client: &Client, ids: &[TableId], commit_ts: Timestamp) -> Result<bool> {
+    let dropped = meta::get_dropped(&client.snapshot(client.timestamp().await?), ids).await?;
+    let mut intervals = dropped.iter().filter_map(|dropped| dropped.commits.as_ref()).flatten();
+    Ok(intervals.any(|(first, last)| (*first..=*last).contains(&commit_ts.0)))
+}
+
 /// Deletes the data of everything dropped at or before the GC safe point, and purged data that was dropped at or before
 /// `purge_until`. The binary log and backups must have passed that timestamp, since they do not call [`is_intact`].
+/// `is_full` tells that a disk is full.
 ///
 /// # Errors
 ///
@@ -35,6 +57,7 @@ pub fn delete_dropped_data(
     client: &Client,
     safe_point: Timestamp,
     purge_until: Timestamp,
+    is_full: bool,
 ) -> BoxFuture<'_, Result<()>> {
     Box::pin(async move {
         let now = client.timestamp().await?;
@@ -43,18 +66,17 @@ pub fn delete_dropped_data(
             return Ok(());
         }
         let safe_version = meta::latest_version(&client.snapshot(safe_point)).await?;
-        let mut purge_version = safe_version;
-        if dropped
-            .iter()
-            .any(|dropped| dropped.deletion == Deletion::Purged && dropped.version > safe_version)
-        {
+        if dropped.iter().any(|dropped| is_waiting(dropped) && dropped.version > safe_version) {
             // Purged data may hold the primary key that decides a lock in another table.
             let resolved = client.resolve_locks_for_gc(purge_until.min(now).max(safe_point)).await?;
-            purge_version = meta::latest_version(&client.snapshot(resolved.max(safe_point))).await?;
+            let resolved = resolved.max(safe_point);
+            let versions = safe_version + 1..=meta::latest_version(&client.snapshot(resolved)).await?;
+            dropped =
+                Box::pin(announce_destruction(client, versions, (safe_point, resolved), is_full)).await?;
         }
         dropped.retain(|dropped| {
-            let last = if dropped.deletion == Deletion::Purged { purge_version } else { safe_version };
-            (1..=last).contains(&dropped.version)
+            (1..=safe_version).contains(&dropped.version)
+                || (dropped.deletion == Deletion::Purged && dropped.commits.is_some())
         });
         for ranges in coalesce_ranges(dropped).chunks(RANGES_MAX) {
             let removed = ranges.iter().map(|(range, _)| client.unsafe_destroy_range(range));
@@ -80,6 +102,94 @@ pub fn delete_dropped_data(
     })
 }
 
+/// Returns whether data is purged, and its destruction has not been announced.
+fn is_waiting(dropped: &DroppedTable) -> bool {
+    dropped.deletion == Deletion::Purged && dropped.commits.is_none()
+}
+
+/// Records what is about to be lost with the purged data of these schema versions. `period` must cover its retained
+/// history. Returns all deletion records.
+async fn announce_destruction(
+    client: &Client,
+    versions: RangeInclusive<i64>,
+    period: (Timestamp, Timestamp),
+    is_full: bool,
+) -> Result<Vec<DroppedTable>> {
+    // A server that has done the same in the meantime makes this transaction fail.
+    let txn = client.begin(TxnOptions { allow_on_almost_full: true, ..TxnOptions::default() }).await?;
+    let meta = Meta::new(&txn).await?;
+    let snapshot = client.snapshot(meta.ts());
+    let (mut due, mut others): (Vec<DroppedTable>, Vec<DroppedTable>) = meta::dropped_tables(&snapshot)
+        .await?
+        .into_iter()
+        .partition(|dropped| is_waiting(dropped) && versions.contains(&dropped.version));
+    if due.is_empty() {
+        return Ok(others);
+    }
+    let mut commits = None;
+    // A change feed may need spill files.
+    if !is_full && !client.is_on_tikv() {
+        let ranges = coalesce_ranges(due.clone()).into_iter().map(|(range, _)| range).collect();
+        let survey = tokio::time::timeout(SURVEY_TIME_MAX, find_commits(client, ranges, period));
+        commits = survey.await.ok().and_then(Result::ok);
+    }
+    for dropped in &mut due {
+        dropped.commits = Some(match &mut commits {
+            Some(commits) => commits.remove(&dropped.table).unwrap_or_default(),
+            None => vec![(0, u64::MAX)],
+        });
+        meta.put_dropped(dropped)?;
+    }
+    txn.commit().await?;
+    others.append(&mut due);
+    Ok(others)
+}
+
+/// Returns, for each table in `ranges`, intervals that cover the commit timestamps of its changes in `(since, until]`.
+async fn find_commits(
+    client: &Client,
+    ranges: Vec<KeyRange>,
+    (since, until): (Timestamp, Timestamp),
+) -> Result<HashMap<TableId, Vec<(u64, u64)>>> {
+    let options = FeedOptions {
+        skip_index_entries: true,
+        ignore_ingestions: true,
+        omit_row_values: true,
+        until: Some(until),
+        ..FeedOptions::default()
+    };
+    let mut feed = client.change_feed(ranges, since, options);
+    let mut commits: HashMap<TableId, Vec<(u64, u64)>> = HashMap::new();
+    loop {
+        match feed.next().await? {
+            FeedEvent::Changes(changes) => {
+                for change in changes {
+                    add_commit(
+                        commits.entry(row::table_of_key(&change.key)).or_default(),
+                        change.commit_ts.0,
+                    );
+                }
+            }
+            FeedEvent::Resolved(ts) if ts >= until => return Ok(commits),
+            FeedEvent::Resolved(_) | FeedEvent::Ingested { .. } => {}
+        }
+    }
+}
+
+/// Adds the latest commit timestamp to ascending intervals. If they are too many, the closest two are joined.
+fn add_commit(intervals: &mut Vec<(u64, u64)>, ts: u64) {
+    if intervals.last().is_some_and(|(_, last)| *last == ts) {
+        return;
+    }
+    intervals.push((ts, ts));
+    if intervals.len() > INTERVALS_MAX
+        && let Some(at) = (1..intervals.len()).min_by_key(|at| intervals[*at].0 - intervals[*at - 1].1)
+    {
+        let (_, last) = intervals.remove(at);
+        intervals[at - 1].1 = last;
+    }
+}
+
 /// Merges the key ranges of adjacent dropped objects. Returns each range with the objects that it covers.
 fn coalesce_ranges(mut dropped: Vec<DroppedTable>) -> Vec<(KeyRange, Vec<DroppedTable>)> {
     dropped.sort_by_cached_key(DroppedTable::key_prefix);
@@ -100,6 +210,19 @@ fn coalesce_ranges(mut dropped: Vec<DroppedTable>) -> Vec<(KeyRange, Vec<Dropped
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn intervals_cover_all_commits_and_keep_the_wide_gaps() {
+        let commits: Vec<u64> = (0..500).map(|i| i / 2 + i / 100 * 1000).collect();
+        let mut intervals = Vec::new();
+        for ts in &commits {
+            add_commit(&mut intervals, *ts);
+        }
+        let covers = |ts: &u64| intervals.iter().any(|(first, last)| (first..=last).contains(&ts));
+        assert_eq!(intervals.len(), INTERVALS_MAX);
+        assert!(commits.iter().all(covers));
+        assert!(![500, 1500, 2500, 3500, 9000].iter().any(covers));
+    }
 
     #[test]
     fn adjacent_ranges_are_coalesced() {

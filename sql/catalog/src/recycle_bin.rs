@@ -127,17 +127,32 @@ pub async fn purge(client: &Client, entries: &[BinEntry]) -> Result<()> {
 ///
 /// Fails if the catalog cannot be read or written.
 pub async fn purge_evicted(client: &Client) -> Result<()> {
-    let mut dropped = meta::dropped_tables(&client.snapshot(client.timestamp().await?)).await?;
-    dropped.retain(|dropped| dropped.deletion == Deletion::Evicted);
-    if dropped.is_empty() {
-        return Ok(());
-    }
-    update(client, &[], |meta, _| {
-        dropped.iter().try_for_each(|dropped| {
-            meta.put_dropped(&DroppedTable { deletion: Deletion::Purged, ..dropped.clone() })
-        })
+    rewrite_records(client, |meta, records, _| {
+        for dropped in records.into_iter().filter(|dropped| dropped.deletion == Deletion::Evicted) {
+            meta.put_dropped(&DroppedTable { deletion: Deletion::Purged, ..dropped })?;
+        }
+        Ok(())
     })
     .await
+}
+
+/// Commits the writes of `change`, which is given the deletion records and the schema version that its transaction sees.
+async fn rewrite_records(
+    client: &Client,
+    change: impl Fn(&Meta<'_>, Vec<DroppedTable>, i64) -> Result<()>,
+) -> Result<()> {
+    let mut retries = 0;
+    loop {
+        let txn = client.begin(TxnOptions { allow_on_almost_full: true, ..TxnOptions::default() }).await?;
+        let meta = Meta::new(&txn).await?;
+        let records = meta::dropped_tables(&client.snapshot(meta.ts())).await?;
+        let version = meta.version().await?;
+        change(&meta, records, version)?;
+        match txn.commit().await {
+            Err(error) if error.is_retryable_transaction() && retries < RETRIES_MAX => retries += 1,
+            result => return Ok(result.map(drop)?),
+        }
+    }
 }
 
 /// Replaces entries with the deletion records of their data.
@@ -170,7 +185,7 @@ async fn update(
     loop {
         let txn = client.begin(TxnOptions { allow_on_almost_full: true, ..TxnOptions::default() }).await?;
         let meta = Meta::new(&txn).await?;
-        let current = if wanted.is_empty() { Vec::new() } else { meta.bin_entries(&wanted).await? };
+        let current = meta.bin_entries(&wanted).await?;
         change(&meta, &current)?;
         match txn.commit().await {
             Err(error) if error.is_retryable_transaction() && retries < RETRIES_MAX => retries += 1,
@@ -257,16 +272,8 @@ fn estimate_bytes<'a>(
 ///
 /// Fails if the catalog cannot be read or written.
 pub(crate) async fn adopt_old_records(client: &Client) -> Result<()> {
-    let mut retries = 0;
-    loop {
-        let txn = client.begin(TxnOptions { allow_on_almost_full: true, ..TxnOptions::default() }).await?;
-        let meta = Meta::new(&txn).await?;
-        let mut old = meta::dropped_tables(&client.snapshot(meta.ts())).await?;
+    rewrite_records(client, |meta, mut old, version| {
         old.retain(|dropped| dropped.version == 0);
-        if old.is_empty() {
-            return Ok(());
-        }
-        let version = meta.version().await?;
         for dropped in &old {
             meta.put_dropped(&DroppedTable { version, definition: None, ..dropped.clone() })?;
         }
@@ -277,11 +284,9 @@ pub(crate) async fn adopt_old_records(client: &Client) -> Result<()> {
             entry.data.iter().try_for_each(|id| meta.delete_dropped(&DroppedTable::garbage(*id, None)))?;
             meta.put_bin_entry(&entry, &[BinObject::Table(definition.table)])?;
         }
-        match txn.commit().await {
-            Err(error) if error.is_retryable_transaction() && retries < RETRIES_MAX => retries += 1,
-            result => return Ok(result.map(drop)?),
-        }
-    }
+        Ok(())
+    })
+    .await
 }
 
 #[cfg(test)]

@@ -190,6 +190,10 @@ pub struct DroppedTable {
     pub version: i64,
     #[serde(default)]
     pub deletion: Deletion,
+    /// Inclusive intervals that cover the commit timestamps of the retained changes of purged data. They are stored
+    /// before its destruction begins.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub commits: Option<Vec<(u64, u64)>>,
     /// The definition of a recoverable table. Only release 0.4 writes it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub definition: Option<DroppedDefinition>,
@@ -223,7 +227,14 @@ pub struct DroppedDefinition {
 impl DroppedTable {
     /// Creates a record for data that cannot be recovered.
     pub fn garbage(table: TableId, index: Option<i64>) -> DroppedTable {
-        DroppedTable { table, index, version: 0, deletion: Deletion::Scheduled, definition: None }
+        DroppedTable {
+            table,
+            index,
+            version: 0,
+            deletion: Deletion::Scheduled,
+            commits: None,
+            definition: None,
+        }
     }
 
     /// Returns the prefix of the keys to delete: `t table_id [_i index_id]`.

@@ -161,7 +161,8 @@ impl GcWorker {
             tracing::warn!(%error, "failed to maintain the recycle bin; retrying in the next round");
         }
         let purge_until = gc_holds::purge_limit(&self.client.pd().gc_status().await?.holds);
-        if let Err(error) = gc::delete_dropped_data(&self.client, safe_point, purge_until).await {
+        let is_full = !status.full_stores.is_empty();
+        if let Err(error) = gc::delete_dropped_data(&self.client, safe_point, purge_until, is_full).await {
             tracing::warn!(%error, "failed to delete data of dropped tables; retrying in the next round");
         }
         self.instance.named_locks.delete_expired().await?;

@@ -148,9 +148,30 @@ async fn dropped_table_data_remains_until_safe_point_passes() -> Result<()> {
     reader.query_drop("SET SESSION rutile_idle_transaction_timeout = 0").await?;
     writer.query_drop("SET GLOBAL rutile_recyclebin_retention = DEFAULT").await?;
     reader.query_drop("START TRANSACTION WITH CONSISTENT SNAPSHOT").await?;
-    writer.query_drop("DROP TABLE g.c").await?;
-    writer.query_drop("PURGE TABLE g.c").await?;
-    until_async("the purged table is deleted", async || Ok(stored_keys(&kv).await? == 0)).await?;
+    for statement in [
+        "CREATE TABLE g.d (id INT PRIMARY KEY)",
+        "BEGIN",
+        "INSERT INTO g.d VALUES (1)",
+        "DELETE FROM g.c WHERE id = 1",
+        "COMMIT",
+        "DO SLEEP(0.01)",
+        "INSERT INTO g.d VALUES (2)",
+        "DO SLEEP(0.01)",
+        "DELETE FROM g.c WHERE id = 2",
+        "DROP TABLE g.c",
+        "PURGE TABLE g.c",
+    ] {
+        writer.query_drop(statement).await?;
+    }
+    until_async("the purged table is deleted", async || Ok(stored_keys(&kv).await? == 2)).await?;
+
+    // Only the transaction that has changed it cannot be undone.
+    writer.query_drop("SET GLOBAL rutile_history_retention = 3600").await?;
+    let listed: Vec<(u64, String, u64, u64, u64)> = writer.query("SHOW TRANSACTIONS FOR TABLE g.d").await?;
+    ensure!(listed.len() == 2, "{listed:?}");
+    writer.query_drop(format!("FLASHBACK TRANSACTION {}", listed[0].0)).await?;
+    let refused = writer.query_drop(format!("FLASHBACK TRANSACTION {}", listed[1].0)).await;
+    ensure!(format!("{refused:?}").contains("not completely known"), "{refused:?}");
     drop((reader, writer));
     db.stop()
 }

@@ -244,11 +244,13 @@ async fn unknown_changes_are_refused(db: &Playground) -> Result<()> {
     is_refused(conn, id, &["kept"], "sql_log_bin").await?;
     run(conn, &["BEGIN", "INSERT INTO kept VALUES (2)", "INSERT INTO gone VALUES (2)", "COMMIT"]).await?;
     let id = last(conn, "kept").await?;
-    run(conn, &["DROP TABLE gone", "PURGE TABLE gone"]).await?;
+    run(conn, &["INSERT INTO kept VALUES (3)"]).await?;
+    let unrelated = last(conn, "kept").await?;
+    run(conn, &["INSERT INTO gone VALUES (4)", "DROP TABLE gone", "PURGE TABLE gone"]).await?;
     // Whether the purged rows are still found depends on when they are destroyed.
-    let previewed = preview(conn, id).await?;
-    ensure!(previewed.contains("not completely known"), "{previewed}");
-    fails(conn, &format!("FLASHBACK TRANSACTION {id}"), CANNOT_UNDO).await.map(drop)
+    fails(conn, &format!("FLASHBACK TRANSACTION {id}"), CANNOT_UNDO).await?;
+    ensure!(undo(conn, unrelated).await? == 1, "wrong number of affected rows");
+    Ok(())
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -233,9 +233,9 @@ pub(super) async fn find(
     if is_unpublished {
         reasons.push("it is a part of a bulk load, a copy, a restore or a schema change");
     }
-    if !gc::is_intact(&instance.catalog, &removed_ids(&then, &current)).await? {
+    if gc::has_lost_commit(&instance.client, &removed_ids(&then, &current), commit_ts).await? {
         reasons.push(
-            "its changes are not completely known, because a table that existed at the time has been purged",
+            "its changes are not completely known, because a table that it may have changed has been purged",
         );
     }
     if writes.is_unlogged && current.binlog_enabled() && !frame.skips_binlog() {
