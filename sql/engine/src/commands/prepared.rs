@@ -16,7 +16,7 @@ use super::{Caller, QueryResult, dispatch, privileges};
 use crate::instance::Instance;
 use crate::instance::connection::ConnectionHandle;
 use crate::plan_cache::{self, CachedStatement};
-use crate::runner::{Frame, StatementRequest, authorize, planning};
+use crate::runner::{Frame, StatementRequest, authorize, past, planning};
 use rutile_error::{Error, Result};
 use rutile_executor::context::{StatementContext, StatementTxn};
 use rutile_monitor::events::{PreparedUse, SessionStatus};
@@ -287,7 +287,7 @@ fn describe(caller: &Caller<'_>, prepared: &mut Prepared) -> Result<()> {
     let mut ctx = caller.frame.context(caller.txn, txn, &request, false);
     let build = |ctx: &StatementContext| planning::plan(&prepared.statement, prepared.params, ctx);
     // A plan that was built without parameter values serves no execution, unless there are no parameters.
-    let plan = match prepared.cached(caller.frame.instance()).filter(|_| prepared.params > 0) {
+    let mut plan = match prepared.cached(caller.frame.instance()).filter(|_| prepared.params > 0) {
         None => build(&ctx).map(Arc::new),
         Some(cached) => {
             let (cache, settings) = (&caller.frame.instance().plan_cache, caller.frame.settings());
@@ -299,12 +299,16 @@ fn describe(caller: &Caller<'_>, prepared: &mut Prepared) -> Result<()> {
             }
         }
     };
-    // The definition of a table that is read `AS OF TIMESTAMP` is known only when the statement runs.
-    if ctx.past.is_missing() {
-        return Ok(());
+    // The time of `AS OF TIMESTAMP` is known only when the statement runs, so the present stands in for it.
+    let reads_past = ctx.past.is_missing();
+    while past::assume_present(&ctx) {
+        plan = build(&ctx).map(Arc::new);
     }
-    let plan = plan?;
-    authorize::check_privileges(&plan, caller.frame)?;
+    let plan = match plan.and_then(|plan| authorize::check_privileges(&plan, caller.frame).map(|()| plan)) {
+        // The statement may still be valid for the definitions of that time.
+        Err(_) if reads_past => return Ok(()),
+        plan => plan?,
+    };
     if !matches!(&*prepared.statement, Statement::Query(query) if query.into.is_some()) {
         prepared.columns = plan.schema();
         prepared.reservation.grow(prepared.columns.columns.len() * COLUMN_BYTES)?;

@@ -66,6 +66,18 @@ pub(crate) async fn open_missing(instance: &Instance, ctx: &StatementContext) ->
     Ok(())
 }
 
+/// Lets the present stand in for the time for which the last planning in `ctx` has failed. Returns whether there was one.
+/// The next plan can be described, but must not be executed.
+pub(crate) fn assume_present(ctx: &StatementContext) -> bool {
+    let missing = ctx.past.missing.lock().take();
+    let mut times = ctx.past.times.lock();
+    let Some(expr) = missing.filter(|_| times.len() < TIMES_MAX) else { return false };
+    let history = History { snapshot: ctx.client.snapshot(Timestamp::MAX), schema: Arc::clone(&ctx.schema) };
+    let as_of = AsOf { ts: history.ts().0, time: String::new(), accounts: Arc::clone(ctx.schema.accounts()) };
+    times.push(Arc::new(PastTime { expr: *expr, history, as_of: Arc::new(as_of) }));
+    true
+}
+
 /// Records the tables whose past a plan reads, and checks that none has been purged. In an `AS OF` transaction, those are
 /// all its tables.
 pub(super) async fn begin_reads(plan: &Plan, is_historical: bool, ctx: &StatementContext) -> Result<()> {

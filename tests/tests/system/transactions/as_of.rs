@@ -126,6 +126,13 @@ async fn definitions_are_those_of_the_time(conn: &mut Conn) -> Result<()> {
         ("CREATE TABLE d1 SELECT * FROM d1 THEN", ""),
         ("TABLE d1", "1 7"),
     ];
+    // The column of `d4` has been dropped.
+    for (table, described) in [("d0", 1), ("d4", 0)] {
+        let statement =
+            conn.prep(format!("SELECT v FROM {table} AS OF TIMESTAMP @then WHERE id = ?")).await?;
+        ensure!(statement.num_columns() == described, "{table} is described wrongly");
+        ensure!(conn.exec::<i64, _, _>(&statement, (1,)).await? == [7]);
+    }
     expect(conn, &cases).await
 }
 
