@@ -45,6 +45,12 @@ const PUBLIC_PERFORMANCE_TABLES: [&str; 8] = [
     "variables_info",
 ];
 
+/// Explains an error of the privileges [of a past time](SecurityContext::in_the_past), since the account has the privilege
+/// now.
+pub fn denied_in_the_past(denial: &Error) -> Error {
+    Error::PastAccessDenied { denial: denial.to_string() }
+}
+
 impl SecurityContext {
     /// Computes the privileges of an account with the given roles. A dropped account or role contributes
     /// none.

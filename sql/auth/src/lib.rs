@@ -18,7 +18,7 @@ mod routine;
 mod show;
 
 pub use self::options::{AccountOptions, PastPassword, Tls};
-pub use access::SecurityContext;
+pub use access::{SecurityContext, denied_in_the_past};
 pub use account::{Account, AccountName, AuthPlugin, Grants, TableGrant};
 pub use account_set::{AccountSet, host_matches};
 pub use dynamic::{DYNAMIC, dynamic};

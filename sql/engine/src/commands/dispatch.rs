@@ -16,7 +16,7 @@ use super::{
     encryption, explain_connection, globals, handler, maintenance, prepared, privileges, replica,
     resource_groups, set, split, table_locks, tracking, transaction, undo, xa,
 };
-use crate::runner::StatementRequest;
+use crate::runner::{StatementRequest, authorize};
 use crate::transaction::no_savepoint;
 
 /// The kind of a statement, which decides how it is authorized, run and audited.
@@ -286,6 +286,9 @@ async fn show(
     statement: &Statement,
     request: &StatementRequest,
 ) -> Result<QueryResult> {
+    if !crate::show::describes_server(statement) {
+        authorize::check_past_definitions(caller.frame, caller.txn)?;
+    }
     let ctx = caller.statement_context(request, false);
     let mut result = crate::show::execute(statement, &ctx).await?;
     if let Statement::Show(show) = statement

@@ -1,7 +1,7 @@
 //! The authorization step: checks a plan's privileges and table locks. It runs before every execution, wherever
 //! the plan came from, because cached plans are shared between accounts and outlive changes of roles and locks.
 
-use rutile_auth::{AccountName, AccountSet, Privileges, SecurityContext};
+use rutile_auth::{AccountName, AccountSet, Privileges, SecurityContext, denied_in_the_past};
 use rutile_catalog::metadata_lock::LockKey;
 use rutile_catalog::model::TableKind;
 use rutile_error::{Error, Result};
@@ -30,7 +30,12 @@ pub fn authorize(plan: &Plan, frame: &Frame, txn: &TransactionState) -> Result<(
         let (access, instance) = (frame.identity.security_context(), frame.instance());
         plan.present_uses().try_for_each(|used| check_past(used, accounts, plan, &access, instance))?;
         if let Some(then) = access.in_the_past(accounts, instance.catalog.snapshot().accounts()) {
-            plan.routines.iter().try_for_each(|used| check_routine(used, plan, &then, instance))?;
+            let checked =
+                plan.routines.iter().try_for_each(|used| check_routine(used, plan, &then, instance));
+            checked.map_err(|error| denied_in_the_past(&error))?;
+        }
+        if plan.tables().any(|table| table.kind == TableKind::System) {
+            check_past_definitions(frame, txn)?;
         }
     }
     if let Some(branch) = txn.xa.as_ref().filter(|_| !plan.uses.is_empty()) {
@@ -48,6 +53,25 @@ pub fn authorize(plan: &Plan, frame: &Frame, txn: &TransactionState) -> Result<(
         check_table_locks(plan, frame, txn)?;
     }
     Ok(())
+}
+
+/// Checks that SHOW and the system tables may list definitions. In an `AS OF` transaction they filter those of that time by
+/// the current privileges, which must therefore be the ones that the account had then.
+///
+/// # Errors
+///
+/// Fails with error 1142 if they are not.
+pub(crate) fn check_past_definitions(frame: &Frame, txn: &TransactionState) -> Result<()> {
+    let Some(accounts) = txn.open.as_ref().and_then(|open| open.historical_accounts.as_ref()) else {
+        return Ok(());
+    };
+    let (access, schema) = (frame.identity.security_context(), frame.instance().catalog.snapshot());
+    if access.in_the_past(accounts, schema.accounts()).is_none_or(|then| then.grants == access.grants) {
+        return Ok(());
+    }
+    let (user, host) = (&access.account.user, &access.client);
+    let denial = format!("Definitions denied to user '{user}'@'{host}', who had other privileges");
+    Err(Error::PastAccessDenied { denial })
 }
 
 /// Checks that the locks of LOCK TABLES cover the plan.
@@ -144,7 +168,8 @@ fn check_past(
     let definer = used.definer.as_deref().map(|definer| definer_access(definer, instance));
     let (now, schema) = (definer.as_ref().unwrap_or(access), instance.catalog.snapshot());
     let Some(then) = now.in_the_past(accounts, schema.accounts()) else { return Ok(()) };
-    let checked = check_table(&then, used).and_then(|()| check_columns(&then, used)).and_then(|()| {
+    let checked = check_table(&then, used).and_then(|()| check_columns(&then, used));
+    let checked = checked.map_err(|error| denied_in_the_past(&error)).and_then(|()| {
         let Some((database, current)) = schema.table_by_id(used.table.id) else { return Ok(()) };
         let columns = used.table.columns.iter().zip(&used.column_privileges);
         let names = columns.filter(|(_, needed)| needed.has(Privileges::SELECT)).map(|(column, _)| {

@@ -52,6 +52,23 @@ pub async fn execute(statement: &Statement, ctx: &StatementContext) -> Result<Sh
     }
 }
 
+/// Returns whether a statement is known to describe only the server or the session, and no definitions.
+pub fn describes_server(statement: &Statement) -> bool {
+    use ShowTarget as W;
+    let Statement::Show(show) = statement else { return matches!(statement, Statement::Help(_)) };
+    matches!(
+        show.target,
+        W::Variables { .. }
+            | W::Status { .. }
+            | W::Warnings { .. }
+            | W::Errors { .. }
+            | W::ProcessList { .. }
+            | W::Grants { .. }
+            | W::CharacterSet
+            | W::Collation
+    )
+}
+
 /// Returns the LIKE pattern, which some column titles include.
 fn pattern(filter: &Option<ShowFilter>) -> Option<String> {
     match filter {

@@ -152,7 +152,7 @@ async fn past_reveals_nothing_new(db: &Playground, root: &mut Conn) -> Result<()
     let cases = [
         ("SET ROLE r", ""),
         ("SELECT * FROM s.open THEN", "1 2 3"),
-        ("SELECT missing FROM late THEN", "~1142"),
+        ("SELECT missing FROM late THEN", "~for table 'late' at that time"),
         ("SELECT id FROM by_role", "1"),
         ("SELECT id FROM by_role THEN", "~1142"),
         ("SELECT id FROM revoked THEN", "~1142"),
@@ -162,6 +162,14 @@ async fn past_reveals_nothing_new(db: &Playground, root: &mut Conn) -> Result<()
         ("SELECT b FROM narrow THEN", "~1143"),
         ("START TRANSACTION READ ONLY THEN", ""),
         ("SELECT id FROM moved", "~1142"),
+        ("SELECT id FROM late", "~both now and then"),
+        ("SHOW CREATE TABLE late", "~other privileges"),
+        ("SELECT column_name FROM information_schema.columns", "~other privileges"),
+        ("SHOW VARIABLES LIKE 'autocommit'", "autocommit ON"),
+        ("COMMIT", ""),
     ];
+    expect(&mut user, &cases).await?;
+    run(&mut user, MARK).await?;
+    let cases = [("START TRANSACTION READ ONLY THEN", ""), ("SHOW TABLES LIKE 'late'", "late")];
     expect(&mut user, &cases).await
 }
