@@ -419,7 +419,9 @@ impl<'p> TableBuilder<'p> {
     fn read(&self, access: &TableAccess, reads: &[KeyRanges<'_>], filter: &[Expr], desc: bool) -> TableRow {
         let table = &access.table;
         let mut row = TableRow::scan(access.alias.clone(), None);
-        (row.table_id, row.partitions) = (Some(table.id), self.partition_names(access));
+        // A read of the past is never the target of the statement.
+        row.table_id = access.as_of.is_none().then_some(table.id);
+        row.partitions = self.partition_names(access);
         let mut compared = self.compared_columns(access, filter);
         for (index, conditions) in reads {
             let parts = self.used_parts(table, index, conditions);

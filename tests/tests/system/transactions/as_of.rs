@@ -80,6 +80,10 @@ async fn past_joins_and_repairs_the_present(conn: &mut Conn) -> Result<()> {
     let cases = [
         ("EXPLAIN FORMAT = TRADITIONAL SELECT * FROM t THEN", "~As of "),
         ("EXPLAIN FORMAT = TREE SELECT * FROM t THEN", "~t as of "),
+        (
+            "EXPLAIN FORMAT = TRADITIONAL UPDATE t THEN old STRAIGHT_JOIN t USING (id) SET t.v = old.v",
+            "~SIMPLE old",
+        ),
         ("UPDATE t THEN SET v = 1", "~1288"),
         ("DELETE old FROM t JOIN t THEN old USING (id)", "~1288"),
         ("SELECT * FROM tv THEN", "~on a view"),
