@@ -98,7 +98,7 @@ fn preview(id: u64, rows: &[Vec<String>]) -> Markup {
             (table("Obstacles", &["Table", "Key", "Reason"], &obstacles, ""))
         }
         h2 { "Tables" }
-        (table("Tables", &["Table", "Action", "Rows", "Note"], &section("table", &[1, 2, 3, 5]), "No tables are shown."))
+        (table("Tables", &["Table", "Action", "Rows"], &section("table", &[1, 2, 3]), "No tables are shown."))
         h2 { "First rows of each table" }
         (table("Rows", &["Table", "Action", "Key", "Values"], &section("row", &[1, 2, 4, 5]), "No rows are shown."))
     }

@@ -21,7 +21,7 @@ pub(crate) fn changed_definition(changed: &ChangedTable, schema: &InfoSchema) ->
         Some((_, table)) if table.version != changed.table.version => "its definition has changed since",
         Some(_) => return None,
     };
-    Some(Obstacle { table: Some(changed.name()), key: None, reason: reason.to_owned() })
+    Some(changed.obstacle(reason))
 }
 
 /// Plans a reversal. Fails with `CannotUndo` if a definition has changed.

@@ -228,14 +228,17 @@ fn describe(value: &Datum, column: &ColumnInfo, eval: &EvalContext) -> String {
 pub struct ChangedTable {
     pub database: Arc<DatabaseInfo>,
     pub table: Arc<TableInfo>,
-    /// Whether the account may see the keys and values of the changed rows.
-    pub shows_values: bool,
 }
 
 impl ChangedTable {
     /// Returns the qualified name.
     pub fn name(&self) -> String {
         format!("{}.{}", self.database.name, self.table.name)
+    }
+
+    /// Returns an obstacle that concerns the whole table.
+    pub fn obstacle(&self, reason: &str) -> Obstacle {
+        Obstacle { table: Some(self.name()), key: None, reason: reason.to_owned() }
     }
 }
 
@@ -286,15 +289,12 @@ enum Cause {
 }
 
 impl Cause {
-    fn describe(self, shows_values: bool) -> String {
+    fn describe(self) -> String {
         match self {
             Cause::Changed => "the row has changed since".to_owned(),
             Cause::Misplaced => "the row does not belong to the partition that holds it".to_owned(),
-            Cause::Constraint(Error::DupEntry { key, entry }) if shows_values => {
+            Cause::Constraint(Error::DupEntry { key, entry }) => {
                 format!("the unique key '{key}' would be violated, since another row has '{entry}'")
-            }
-            Cause::Constraint(Error::DupEntry { key, .. }) => {
-                format!("the unique key '{key}' would be violated")
             }
             Cause::Constraint(Error::NoReferencedRow { key }) => {
                 format!("a foreign key would be violated, since the parent row is missing ({key})")
@@ -371,8 +371,8 @@ impl Reversal {
                         failed_keys.insert(row.key.clone());
                         obstacles.push(Obstacle {
                             table: Some(changed.name()),
-                            key: changed.shows_values.then(|| row.describe_key(table, &eval)),
-                            reason: cause.describe(changed.shows_values),
+                            key: Some(row.describe_key(table, &eval)),
+                            reason: cause.describe(),
                         });
                         if obstacles.len() >= obstacles_max {
                             return Ok(obstacles);

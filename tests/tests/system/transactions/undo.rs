@@ -204,10 +204,10 @@ async fn privileges_are_checked(db: &Playground) -> Result<()> {
         "CREATE TABLE secret (id INT PRIMARY KEY)",
         "CREATE USER undoer",
         "GRANT SELECT ON shown TO undoer",
-        "INSERT INTO secret VALUES (4711)",
+        "INSERT INTO secret VALUES (4711), (1)",
         "BEGIN",
         "INSERT INTO shown VALUES (1, 1)",
-        "DELETE FROM secret",
+        "DELETE FROM secret WHERE id = 4711",
         "COMMIT",
     ];
     let root = &mut open(db, "guarded", &setup).await?;
@@ -220,8 +220,13 @@ async fn privileges_are_checked(db: &Playground) -> Result<()> {
     ensure!(!message.contains("secret"), "{message}");
 
     run(root, &["GRANT SELECT ON secret TO undoer", "GRANT DELETE ON shown TO undoer"]).await?;
-    let previewed = preview(user, id).await?;
-    ensure!(previewed.contains("id=1, v=1") && !previewed.contains("4711"), "{previewed}");
+    is_refused(user, id, &[], "SELECT was granted after the commit").await?;
+    ensure!(!preview(user, id).await?.contains("4711"), "the preview shows a row from before the grant");
+
+    run(root, &["BEGIN", "INSERT INTO shown VALUES (2, 2)", "DELETE FROM secret", "COMMIT"]).await?;
+    let id = last(user, "shown").await?;
+    let statement = format!("FLASHBACK TRANSACTION {id}");
+    ensure!(preview(user, id).await?.contains("id=2, v=2"), "the preview shows no rows");
     fails(user, &statement, 1142).await?;
     run(root, &["GRANT INSERT ON secret TO undoer", "SET GLOBAL read_only = ON"]).await?;
     fails(user, &statement, 1290).await?;

@@ -217,8 +217,8 @@ pub(super) async fn find(
         return Err(Error::CannotUndo { id, reason });
     };
     let then = instance.catalog.schema_at(&instance.client.snapshot(commit_ts)).await?;
-    let (mut tables, is_unpublished) = changed_tables(&writes.rows, &then);
-    authorize(frame, &mut tables, commit_ts).await?;
+    let (tables, is_unpublished) = changed_tables(&writes.rows, &then);
+    let mut obstacles = authorize(frame, &tables, commit_ts).await?;
 
     let fresh = instance.client.timestamp().await?;
     let current = instance.catalog.schema_at(&instance.client.snapshot(fresh)).await?;
@@ -243,8 +243,7 @@ pub(super) async fn find(
             "it was left out of the binary log, so its reversal must be too; SET sql_log_bin = 0 first",
         );
     }
-    let mut obstacles: Vec<Obstacle> =
-        tables.iter().filter_map(|changed| changed_definition(changed, &current)).collect();
+    obstacles.extend(tables.iter().filter_map(|changed| changed_definition(changed, &current)));
     obstacles.extend(reasons.into_iter().map(|reason| Obstacle {
         table: None,
         key: None,
@@ -265,11 +264,7 @@ fn changed_tables(rows: &ChangedRows, schema: &InfoSchema) -> (Vec<ChangedTable>
         match owner(schema, id).filter(|(database, table)| is_logged(database, table)) {
             Some((database, table)) => {
                 let (database, table) = (Arc::clone(database), Arc::clone(table));
-                tables.extend(seen.insert(table.id).then_some(ChangedTable {
-                    database,
-                    table,
-                    shows_values: false,
-                }));
+                tables.extend(seen.insert(table.id).then_some(ChangedTable { database, table }));
             }
             None => is_unpublished = true,
         }
@@ -283,26 +278,24 @@ fn removed_ids(then: &InfoSchema, current: &InfoSchema) -> Vec<TableId> {
     tables.flat_map(|(_, table)| table.physical_ids()).filter(|id| owner(current, *id).is_none()).collect()
 }
 
-/// Checks that the account may read all tables. As with AS OF TIMESTAMP, it sees their old rows only if it could already
-/// read them at the time.
-async fn authorize(frame: &Frame, tables: &mut [ChangedTable], commit_ts: Timestamp) -> Result<()> {
-    let access = frame.identity.security_context();
+/// Checks that the account may read all tables. As with AS OF TIMESTAMP, it must also have been able to at the time, or a
+/// reversal would show it rows that were removed before its grant. Returns an obstacle for each table that it could not read.
+async fn authorize(frame: &Frame, tables: &[ChangedTable], commit_ts: Timestamp) -> Result<Vec<Obstacle>> {
+    let (access, catalog) = (frame.identity.security_context(), &frame.instance().catalog);
+    if access.has_global(Privileges::SELECT) {
+        return Ok(Vec::new());
+    }
     let may_read = |access: &SecurityContext, changed: &ChangedTable| {
-        access.has_global(Privileges::SELECT)
-            || access.on_table(&changed.database.name, &changed.table.name).has(Privileges::SELECT)
+        access.on_table(&changed.database.name, &changed.table.name).has(Privileges::SELECT)
     };
     if let Some(denied) = tables.iter().find(|changed| !may_read(&access, changed)) {
         let is_visible = access.can_see_table(&denied.database.name, &denied.table.name);
         let name = if is_visible { denied.table.name.as_str() } else { "(a table of the transaction)" };
         return Err(access.denied(Privileges::SELECT, name));
     }
-    let mut then = None;
-    if !access.has_global(Privileges::SELECT) {
-        let accounts = frame.instance().catalog.accounts_at(commit_ts).await?;
-        then = Some(SecurityContext::new(&accounts, &access.account, &access.roles, &access.client));
-    }
-    for changed in tables {
-        changed.shows_values = then.as_ref().is_none_or(|then| may_read(then, changed));
-    }
-    Ok(())
+    let accounts = catalog.accounts_at(commit_ts).await?;
+    let then = access.in_the_past(&accounts, catalog.snapshot().accounts());
+    let hidden = tables.iter().filter(|changed| then.as_ref().is_some_and(|then| !may_read(then, changed)));
+    let reason = "SELECT was granted after the commit; use an account that had it then, or has it globally";
+    Ok(hidden.map(|changed| changed.obstacle(reason)).collect())
 }

@@ -49,7 +49,7 @@ pub(super) async fn execute(
         }
         Undo::Preview { id, limit } => {
             let (reversal, mut obstacles) = Box::pin(feed::find(caller.frame, id, &ctx)).await?;
-            // The rows of other definitions may have columns that the account has never been allowed to read.
+            // After these obstacles, the rows may hold values that the account has never been allowed to read.
             let is_known = obstacles.is_empty();
             if is_known {
                 obstacles = Box::pin(try_out(caller.frame, &reversal, request)).await?;
@@ -154,18 +154,17 @@ fn preview(
     let Some(reversal) = reversal else { return Ok(result.with_rows(rows)) };
     for changed in &reversal.tables {
         let counts = reversal.changes.counts(&changed.table);
-        let note = (!changed.shows_values).then_some("rows are not shown, since SELECT was granted later");
         for (action, count) in
             [("delete", counts.inserted), ("update", counts.updated), ("insert", counts.deleted)]
         {
             if count > 0 {
                 let name = string(changed.name());
-                rows.push(vec![string("table"), name, string(action), uint(count), null(), opt_string(note)]);
+                rows.push(vec![string("table"), name, string(action), uint(count), null(), null()]);
             }
         }
     }
     let mut memory = ctx.memory.reserve();
-    for changed in reversal.tables.iter().filter(|changed| changed.shows_values) {
+    for changed in &reversal.tables {
         let (table, mut left) = (&*changed.table, usize::try_from(limit).unwrap_or(usize::MAX));
         let mut pages = reversal.changes.pages(table);
         while left > 0
