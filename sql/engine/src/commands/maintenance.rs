@@ -266,6 +266,10 @@ async fn count_and_checksum(
 ) -> Result<[Datum; 2]> {
     let value = |offset: &usize| match &table.columns[*offset] {
         column if column.hidden => format!("QUOTE({})", column.label()),
+        // An index key does not keep the sign of a zero, which the addition removes.
+        column if matches!(column.ty.tp, MysqlType::Float | MysqlType::Double) => {
+            format!("QUOTE({} + 0e0)", quote_name(&column.name))
+        }
         // QUOTE does not accept a vector.
         column if column.ty.tp == MysqlType::Vector => format!("QUOTE(HEX({}))", quote_name(&column.name)),
         column => format!("QUOTE({})", quote_name(&column.name)),
