@@ -12,6 +12,7 @@ use crate::config::PlaygroundConfig;
 use crate::error::{Error, Result};
 use crate::playground::Playground;
 use rutile_base::signals::StopSignals;
+use rutile_import::counted;
 use rutile_import::remote::{RemoteServer, literal, quoted, read_secret};
 
 /// Time limit for stopping the statement of an interrupted export.
@@ -197,7 +198,8 @@ async fn run_on(mut conn: Conn, server: &RemoteServer, statement: &str, verb: &s
     let checksum_text =
         checksum.as_ref().map(|checksum| format!(", checksum {checksum}")).unwrap_or_default();
     say!(
-        "{verb} {tables} tables as of {as_of} UTC: {location}, {:.1} MB in {seconds} s{checksum_text}",
+        "{verb} {} as of {as_of} UTC: {location}, {:.1} MB in {seconds} s{checksum_text}",
+        counted(tables as usize, "table"),
         bytes as f64 / 1e6
     );
     Ok(checksum.is_some())

@@ -36,7 +36,7 @@ use self::load::TableLoad;
 pub use self::load::TableName;
 use self::mariadb::dump::DumpPlan;
 use self::names::SourceNames;
-use self::output::counted;
+pub use self::output::counted;
 use self::progress::ImportProgress;
 use self::script::DumpRunner;
 use self::sources::Sources;
