@@ -29,7 +29,7 @@ use super::segment::{BackupBlock, KvChecksum, Manifest, Segment, SpanBackup, Spa
 use super::storage::{BackupMetadata, BackupStorage};
 use super::{
     BackupSummary, RESUME_TTL_S, ServiceSafePoint, backup_error, check_stores, collected_error, format_utc,
-    is_collected, retention, task,
+    is_lost, retention, task,
 };
 use rutile_catalog::Catalog;
 use rutile_catalog::change_cursor::ChangeCursor;
@@ -211,6 +211,7 @@ async fn choose_segment(
         && before.is_none_or(|before| segments.contains(&before))
         && incidents.iter().all(|incident| incident.detected_ts <= segment.to)
         && safe_point.hold(segment.since(), RESUME_TTL_S).await?
+        && !is_lost(&ctx.client, segment).await?
     {
         let warning = Error::InterruptedBackupResumed { time: format_utc(Timestamp(segment.to)) };
         ctx.eval.warn(&warning);
@@ -333,7 +334,7 @@ pub async fn write(
         return Err(storage.error(format!("is missing {missing}, which this backup wrote earlier")));
     }
     // If the safe point has expired, the destroyed range of a dropped table has read as empty.
-    if is_collected(client, segment.since()).await? {
+    if is_lost(client, segment).await? {
         return Err(collected_error(segment.since()));
     }
     save_history(client, storage).await?;
@@ -460,7 +461,9 @@ impl SegmentWriter<'_> {
                 self.add_to_manifest(ExportedRange::unbounded(span, Some(block)));
             }
         }
-        self.upload(file).await
+        self.upload(file).await?;
+        self.progress.note_upload();
+        Ok(())
     }
 
     /// Returns the spans of tables and indexes that pass a filter, in key order.

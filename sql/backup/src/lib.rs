@@ -39,6 +39,7 @@ pub use self::policy::StoragePolicy;
 pub use self::restore::{name_case_of, restore};
 pub use self::runner::run_tasks;
 pub use self::schedule::Schedule;
+use self::segment::Segment;
 use rutile_error::{Error, Result};
 
 /// Retention time of MVCC versions, so that an interrupted backup or restore can resume.
@@ -63,12 +64,16 @@ fn backup_error(reason: impl std::fmt::Display) -> Error {
 }
 
 fn collected_error(ts: Timestamp) -> Error {
-    backup_error(format!("the versions at {} have been garbage collected", format_utc(ts)))
+    backup_error(format!("the versions at {} have been garbage collected or purged", format_utc(ts)))
 }
 
-/// Returns whether GC has passed a timestamp.
-async fn is_collected(client: &Client, ts: Timestamp) -> Result<bool> {
-    Ok(client.pd().gc_safe_point().await? > ts)
+/// Returns whether data that a segment needs is gone, which can happen once its service safe point has expired. A purge
+/// does not wait for GC.
+async fn is_lost(client: &Client, segment: Segment) -> Result<bool> {
+    // Only a log reads the tables that were dropped before its end.
+    let oldest_schema = Timestamp(if segment.is_log { segment.from } else { segment.to });
+    Ok(client.pd().gc_safe_point().await? > segment.since()
+        || rutile_catalog::gc::has_destroyed_since(client, oldest_schema).await?)
 }
 
 /// Formats a timestamp of this cluster as UTC time for messages.

@@ -50,12 +50,12 @@ impl BackupProgress {
         self.total.fetch_add(amount, Relaxed);
     }
 
-    /// Records that a checkpoint has reached the storage.
+    /// Records that a checkpoint or a part of the change feed has reached the storage.
     pub fn note_upload(&self) {
         self.has_uploaded.store(true, Relaxed);
     }
 
-    /// Returns whether a checkpoint has reached the storage since the last call.
+    /// Returns whether there has been such an upload since the last call.
     pub fn take_has_uploaded(&self) -> bool {
         self.has_uploaded.swap(false, Relaxed)
     }

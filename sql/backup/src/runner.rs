@@ -31,7 +31,7 @@ use super::schedule::log_step;
 use super::segment::Segment;
 use super::storage::BackupStorage;
 use super::task::{self, BackupTask, TaskHolds};
-use super::{ServiceSafePoint, backup_error, export, format_utc, is_collected, retention};
+use super::{ServiceSafePoint, backup_error, export, format_utc, is_lost, retention};
 
 /// The pause between log segments, and after a failure.
 const INTERVAL: Duration = Duration::from_secs(5);
@@ -211,7 +211,12 @@ impl Runner<'_> {
             self.storage()?.check_identity(task.cluster_id, &task.scope).await?;
             return Ok(false);
         }
-        Ok(!is_collected(self.client, task.until()).await?)
+        let next = Segment {
+            to: self.client.timestamp().await?.0,
+            from: task.last.to,
+            is_log: !task.schedule.is_periodic,
+        };
+        Ok(!is_lost(self.client, next).await?)
     }
 
     /// Writes a segment, and renews the safe point that it needs as long as it makes progress.
@@ -414,7 +419,7 @@ impl Runner<'_> {
     /// Returns the backup in progress if it can be resumed, or stores a new one. Returns `None` if that has to wait.
     async fn choose_snapshot(&self, task: &BackupTask, now: Timestamp) -> Result<Option<Segment>> {
         if let Some(segment) = task.state.snapshot
-            && !is_collected(self.client, segment.since()).await?
+            && !is_lost(self.client, segment).await?
             && (segment.from == 0 || self.can_continue(task).await?)
         {
             return Ok(Some(segment));

@@ -46,6 +46,21 @@ pub async fn has_lost_commit(client: &Client, ids: &[TableId], commit_ts: Timest
     Ok(intervals.any(|(first, last)| (*first..=*last).contains(&commit_ts.0)))
 }
 
+/// Returns whether purged data that was dropped after `ts` has been destroyed. The GC safe point must not have passed `ts`.
+///
+/// # Errors
+///
+/// Fails if the catalog cannot be read.
+pub async fn has_destroyed_since(client: &Client, ts: Timestamp) -> Result<bool> {
+    let (then, now) = (client.snapshot(ts), client.snapshot(client.timestamp().await?));
+    let version = meta::latest_version(&then).await?;
+    if version == meta::latest_version(&now).await? {
+        return Ok(false);
+    }
+    let dropped = meta::dropped_tables(&now).await?;
+    Ok(dropped.iter().any(|dropped| dropped.deletion == Deletion::Destroyed && dropped.version > version))
+}
+
 /// Deletes the data of everything dropped at or before the GC safe point, and purged data that was dropped at or before
 /// `purge_until`. The binary log and backups must have passed that timestamp, since they do not call [`is_intact`].
 /// `is_full` tells that a disk is full.
