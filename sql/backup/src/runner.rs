@@ -31,7 +31,7 @@ use super::schedule::log_step;
 use super::segment::Segment;
 use super::storage::BackupStorage;
 use super::task::{self, BackupTask, TaskHolds};
-use super::{ServiceSafePoint, backup_error, export, format_utc, is_lost, retention};
+use super::{RESUME_TTL_S, ServiceSafePoint, backup_error, export, format_utc, is_lost, retention};
 
 /// The pause between log segments, and after a failure.
 const INTERVAL: Duration = Duration::from_secs(5);
@@ -226,10 +226,11 @@ impl Runner<'_> {
         segment: Segment,
         feed: Option<&mut Option<ChangeCursor>>,
     ) -> Result<()> {
-        let (hold, options) = match segment.is_log {
-            true => (&self.holds.log, BackupOptions::default()),
+        let (hold, ttl_s, options) = match segment.is_log {
+            true => (&self.holds.log, task.keep_s, BackupOptions::default()),
             false => (
                 &self.holds.snapshot,
+                RESUME_TTL_S,
                 BackupOptions {
                     mb_per_s: task.mb_per_s,
                     concurrency: task.concurrency,
@@ -253,7 +254,7 @@ impl Runner<'_> {
             let renewal = async {
                 sleep(INTERVAL).await;
                 if progress.take_has_uploaded() {
-                    let _ = hold.hold(segment.since(), task.keep_s).await;
+                    let _ = hold.hold(segment.since(), ttl_s).await;
                 }
             };
             tokio::select! {
@@ -434,12 +435,12 @@ impl Runner<'_> {
         } else if task.schedule.due(now) == Some(BackupKind::Incremental) && self.can_continue(task).await? {
             segment.from = task.last.to;
         }
-        if !self.holds.snapshot.hold(segment.since(), task.keep_s).await? {
+        if !self.holds.snapshot.hold(segment.since(), RESUME_TTL_S).await? {
             if segment.from == 0 {
                 return Ok(None);
             }
             segment.from = 0;
-            self.holds.snapshot.hold(now, task.keep_s).await?;
+            self.holds.snapshot.hold(now, RESUME_TTL_S).await?;
         }
         let needs_base = task.state.needs_base;
         self.update(|task| task.state.snapshot = (task.state.needs_base == needs_base).then_some(segment))
