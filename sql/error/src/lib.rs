@@ -333,6 +333,7 @@ errors! {
     CheckConstraintNamedFunctionIsNotAllowed { name: String, function: String } => 3814u16, "HY000", "An expression of a check constraint '{name}' contains disallowed function: {function}.";
     CheckConstraintFunctionIsNotAllowed { name: String } => 3815u16, "HY000", "An expression of a check constraint '{name}' contains disallowed function.";
     CheckConstraintVariables { name: String } => 3816u16, "HY000", "An expression of a check constraint '{name}' cannot refer to a user or system variable.";
+    CheckConstraintAutoIncrement { name: String } => 3818u16, "HY000", "Check constraint '{name}' cannot refer to an auto-increment column.";
     CheckConstraintUnknownColumn { name: String, column: String } => 3820u16, "HY000", "Check constraint '{name}' refers to non-existing column '{column}'.";
     CheckConstraintNotFound { name: String } => 3821u16, "HY000", "Check constraint '{name}' is not found in the table.";
     CheckConstraintDupName { name: String } => 3822u16, "HY000", "Duplicate check constraint name '{name}'.";

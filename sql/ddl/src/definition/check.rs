@@ -56,7 +56,7 @@ fn validate_expr(name: &str, expr: &ast::Expr) -> Result<()> {
 ///
 /// # Errors
 ///
-/// Fails if the name is a duplicate (3822), a column is unknown, or the expression is not allowed (3814 to 3816).
+/// Fails if the name is a duplicate (3822), a column is unknown, or the expression is not allowed (3814 to 3818).
 pub fn add(table: &mut TableInfo, def: ast::CheckDef<'_>, ctx: &EvalContext) -> Result<()> {
     // Each constraint is compared with the earlier ones.
     checkpoint(table.checks.len());
@@ -67,8 +67,11 @@ pub fn add(table: &mut TableInfo, def: ast::CheckDef<'_>, ctx: &EvalContext) -> 
     }
     validate_expr(&name, def.expr)?;
     for column in def.expr.column_names() {
-        if table.column_offset(&column.name).is_none() {
+        let Some(offset) = table.column_offset(&column.name) else {
             return Err(Error::bad_field(&column.name, format!("check constraint {name} expression")));
+        };
+        if table.columns[offset].auto_increment {
+            return Err(Error::CheckConstraintAutoIncrement { name });
         }
     }
     let charset = ctx.connection_collation.charset().name();
