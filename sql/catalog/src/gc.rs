@@ -46,7 +46,8 @@ pub async fn has_lost_commit(client: &Client, ids: &[TableId], commit_ts: Timest
     Ok(intervals.any(|(first, last)| (*first..=*last).contains(&commit_ts.0)))
 }
 
-/// Returns whether purged data that was dropped after `ts` has been destroyed. The GC safe point must not have passed `ts`.
+/// Returns whether purged data that was dropped after `ts` may have been destroyed. The GC safe point must not have
+/// passed `ts`.
 ///
 /// # Errors
 ///
@@ -58,7 +59,7 @@ pub async fn has_destroyed_since(client: &Client, ts: Timestamp) -> Result<bool>
         return Ok(false);
     }
     let dropped = meta::dropped_tables(&now).await?;
-    Ok(dropped.iter().any(|dropped| dropped.deletion == Deletion::Destroyed && dropped.version > version))
+    Ok(dropped.iter().any(|dropped| dropped.commits.is_some() && dropped.version > version))
 }
 
 /// Deletes the data of everything dropped at or before the GC safe point, and purged data that was dropped at or before
