@@ -45,6 +45,9 @@ const PARTIAL_RESOLUTIONS_MAX: u32 = 32;
 /// Number of locks in the first and in the largest [`ResolveScope::Following`].
 const FOLLOWING_MIN: u32 = 64;
 const FOLLOWING_MAX: u32 = 4096;
+/// Number of pessimistic locks of a dead client that are removed with the first one. A writer of rows locks a contended
+/// key in an operation of its own, so its scope never grows.
+const ORPHANED_FOLLOWING: u32 = 512;
 
 /// The locks of a large finished transaction that a resolution covers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -667,6 +670,7 @@ impl LockResolver {
         let Some(first) = locks.first() else { return Ok(()) };
         let (lock_ts, has_finished) = (first.lock_version, status != TxnStatus::StaleLock);
         let limit = match scope {
+            ResolveScope::Keys if self.is_orphaned(first) => ORPHANED_FOLLOWING,
             ResolveScope::Keys => 0,
             ResolveScope::Following(limit) => limit,
             ResolveScope::Regions => FOLLOWING_MAX,
