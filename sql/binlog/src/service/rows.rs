@@ -94,6 +94,11 @@ impl TransactionRows {
                     hash_unique_keys(info, index, after, &handle, &mut taken)?;
                 }
             }
+            // Without a primary key, MySQL applies the rows of an event in the order in which its scan finds them.
+            if info.primary().is_none() {
+                released.append(&mut taken);
+                taken.clone_from(&released);
+            }
             if self.unique.admits_update(&released, &taken) {
                 return updates.events.row(map, RowChange::Update { before, after });
             }
