@@ -6,7 +6,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use rutile_auth::{GlobalPrivilege as Global, Privileges as P, SecurityContext};
+use rutile_auth::{GlobalPrivilege as Global, Privileges as P, SecurityContext, denied_in_the_past};
 use rutile_backup::clone::{self, CloneName, ClonePlan, CloneRequest};
 use rutile_catalog::history::History;
 use rutile_error::{Error, Result};
@@ -65,11 +65,12 @@ async fn run(caller: &mut Caller<'_>, create: &CreateClone, ctx: &StatementConte
     let plan = ClonePlan::new(&history.schema, source, target)?;
     let access = caller.frame.identity.security_context();
     check_source(&access, &plan, source)?;
-    if create.as_of.is_some() && !access.has_global(P::SELECT) {
+    if create.as_of.is_some() {
         // A later grant must not reveal what the account could not read at that time.
         let accounts = catalog.accounts_at(history.ts()).await?;
-        let then = SecurityContext::new(&accounts, &access.account, &access.roles, &access.client);
-        check_source(&then, &plan, source)?;
+        if let Some(then) = access.in_the_past(&accounts, catalog.snapshot().accounts()) {
+            check_source(&then, &plan, source).map_err(|error| denied_in_the_past(&error))?;
+        }
     }
     check_target(&access, &plan, target, ctx)?;
     let request = CloneRequest { source, target, plan, history: &history, is_past: create.as_of.is_some() };
