@@ -297,17 +297,25 @@ async fn challenge(
     };
     let account = matched.cloned().unwrap_or_else(|| Arc::new(unknown()));
     let client_plugin = response.plugin.as_deref().unwrap_or("mysql_native_password");
-    let is_known_plugin = AuthPlugin::from_name(client_plugin).is_ok();
-    let empty = response.auth.is_empty() || response.auth == [0];
-    if account.auth.is_empty() && is_known_plugin && nonce.is_some() {
-        shared.instance.failed_logins.record(&account.name, host, empty).await?;
-        return match empty {
+    let is_empty = |auth: &[u8]| auth.is_empty() || auth == [0];
+    // A client that starts with another plugin than the announced one sends no data, and awaits a new challenge.
+    let awaits_challenge =
+        is_empty(&response.auth) && response.plugin.as_deref().is_some_and(|plugin| plugin != DEFAULT_PLUGIN);
+    // Without a password, the client need not have the account's plugin.
+    if account.auth.is_empty()
+        && nonce.is_some()
+        && let Ok(plugin) = AuthPlugin::from_name(client_plugin)
+    {
+        let auth_data = match awaits_challenge {
+            true => switch_auth_plugin(io, plugin).await?.1,
+            false => Bytes::copy_from_slice(&response.auth),
+        };
+        shared.instance.failed_logins.record(&account.name, host, is_empty(&auth_data)).await?;
+        return match is_empty(&auth_data) {
             true => admit(shared, &account, response, host, io),
-            false => Err(access_denied(&response.auth).into()),
+            false => Err(access_denied(&auth_data).into()),
         };
     }
-    // A client that lacks the announced plugin, such as a MariaDB replica, sends no data and awaits a new challenge.
-    let awaits_challenge = empty && response.plugin.as_deref().is_some_and(|plugin| plugin != DEFAULT_PLUGIN);
     let (nonce, auth_data) = match nonce {
         Some(nonce) if client_plugin == account.plugin.name() && !awaits_challenge => {
             (nonce, Bytes::copy_from_slice(&response.auth))

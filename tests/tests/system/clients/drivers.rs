@@ -74,6 +74,9 @@ fn mysql_command_line() -> Result<()> {
     if let Ok(program) = std::env::var("MYSQL_CLIENT") {
         command_line(&program, &db)?;
     }
+    run(Command::new("mysql")
+        .args(["-h", "127.0.0.1", "-u", "root", "--default-auth=mysql_native_password", "-e", "DO 1"])
+        .arg(format!("-P{}", db.ports.sql)))?;
     let denied = Command::new("mysql")
         .args(["-h", "127.0.0.1", "-u", "nobody", "-pwrong"])
         .arg(format!("-P{}", db.ports.sql))
