@@ -126,7 +126,7 @@ impl Findings {
 
     fn check_backups(&mut self, survey: &Survey) {
         let age_ms = |ts: Timestamp| survey.timestamp_ms().saturating_sub(ts.physical_ms());
-        for task in &survey.logs {
+        for task in &survey.backups {
             let (subject, schedule, lag_ms) = (task.subject(), task.schedule, age_ms(task.until()));
             // A run may take as long as the interval.
             let overdue_ms_max = (schedule.interval_s().unwrap_or_default() * 1000).max(LOG_LAG_MS_MAX);

@@ -216,7 +216,7 @@ pub struct Survey {
     pub clock_history: Option<ClockHistory>,
     pub topology: Topology,
     pub processes: Vec<ProcessStatus>,
-    pub logs: Vec<BackupTask>,
+    pub backups: Vec<BackupTask>,
     /// The release that is enabled for the SQL servers, which is the last to be raised.
     pub enabled_release: Option<Release>,
     /// Why the binary log has stopped, if it has.
@@ -251,7 +251,7 @@ impl Survey {
                 probes.push(ProcessStatus::probe(format!("store {}", store.id), &store.address));
             }
         }
-        let (mut processes, servers, logs, enabled_release, binlog_incident) = tokio::join!(
+        let (mut processes, servers, backups, enabled_release, binlog_incident) = tokio::join!(
             join_all(probes),
             tokio::time::timeout(2 * TIMEOUT, ProcessStatus::probe_sql_servers(client, peers)),
             with_timeout(BackupTask::list(client)),
@@ -269,8 +269,8 @@ impl Survey {
             topology,
             processes,
             pd_error: None,
-            catalog_error: logs.as_ref().err().or(binlog_incident.as_ref().err()).cloned(),
-            logs: logs.unwrap_or_default(),
+            catalog_error: backups.as_ref().err().or(binlog_incident.as_ref().err()).cloned(),
+            backups: backups.unwrap_or_default(),
             enabled_release: enabled_release.ok(),
             binlog_incident: binlog_incident.unwrap_or_default(),
         }

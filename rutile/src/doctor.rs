@@ -51,7 +51,7 @@ pub async fn run(options: &DoctorArgs) -> Result<()> {
         let topic_findings = || all_findings.iter().filter(move |finding| finding.topic == topic);
         if survey.pd_error.is_none() && topic_findings().all(|finding| finding.severity == Severity::Info) {
             match topic {
-                "backups" if survey.logs.is_empty() => {
+                "backups" if survey.backups.is_empty() => {
                     say!("-        backups: no continuous or scheduled backup is running")
                 }
                 "replicas" if assessment.is_on_tikv() => say!("-        replicas: not checked on TiKV"),

@@ -23,7 +23,7 @@ struct Timer {
     due_ms: u64,
 }
 
-/// What a task does, and when. The default is a log without further full backups.
+/// The kinds of backups that a task takes, and their times. The default is a log without further full backups.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Schedule {
     /// Whether the task writes only full and incremental backups, and no log.

@@ -517,7 +517,7 @@ fn remove_directory(directory: &std::path::Path) -> std::io::Result<()> {
             std::fs::remove_file(entry.path())?;
         }
     }
-    // This fails if somebody else keeps a file there.
+    // This fails if the directory holds other files.
     let _ = std::fs::remove_dir(directory);
     Ok(())
 }

@@ -1,9 +1,6 @@
 //! Opens the [`History`] that the `AS OF TIMESTAMP` clause of a command names.
 
-use rutile_client::Timestamp;
-
 use super::Caller;
-use crate::instance::Instance;
 use crate::runner::past;
 pub(crate) use crate::runner::past::timestamp_at;
 use rutile_catalog::history::History;
@@ -19,14 +16,11 @@ pub(crate) async fn wall_ms_of(caller: &mut Caller<'_>, expr: &Expr, ctx: &State
     past::wall_ms(&datum)
 }
 
-/// Opens the past for `AS OF TIMESTAMP`, given a datetime in the session's time zone.
+/// Opens the past for `AS OF TIMESTAMP`, given a datetime in the session's time zone. Fails if that is in the future or
+/// outside the history retention.
 pub(crate) async fn open(caller: &mut Caller<'_>, expr: &Expr, ctx: &StatementContext) -> Result<History> {
     let wall_ms = wall_ms_of(caller, expr, ctx).await?;
     let ts = timestamp_at(&caller.frame.client, wall_ms).await?;
-    open_at(caller.frame.instance(), ts, ctx).await
-}
-
-/// Opens the past at a timestamp. Fails if that is in the future or outside the history retention.
-pub(crate) async fn open_at(instance: &Instance, ts: Timestamp, ctx: &StatementContext) -> Result<History> {
+    let instance = caller.frame.instance();
     Box::pin(History::open(&instance.catalog, ts, instance.history_retention(), &ctx.eval.time_zone)).await
 }

@@ -12,8 +12,9 @@
 //! The stores then remove the versions that can no longer be read, and that server trims the recycle bin. It deletes
 //! the data of the tables that have left the bin, and the named locks of dead servers.
 //!
-//! There is one round per minute, or per retention if that is shorter. While a store is full there is one per tick, which first releases the hold for the
-//! next incremental backup and frees purged binary logs. No other hold is ever removed by anybody but its owner.
+//! There is one round per minute, or per retention if that is shorter. While a store is full there is one per
+//! tick, which first releases the hold for the next incremental backup and frees purged binary logs. Any other hold is
+//! removed only by its owner.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};

@@ -222,7 +222,7 @@ impl Session {
     }
 }
 
-/// Returns the digest text of a statement. In a text that does not parse, values cannot be told from names.
+/// Returns the digest text of a statement. Text that does not parse becomes `?`, because any part of it may be a value.
 fn without_values(text: &[u8], settings: &SessionSettings) -> String {
     rutile_parser::digest(text, settings.parse).map_or_else(|_| "?".to_owned(), |(_, text)| text)
 }

@@ -1,4 +1,4 @@
-//! Reads past transactions from change feeds.
+//! Reads committed transactions from change feeds.
 //!
 //! Invariant: a reversal without obstacles has all rows that its transaction changed. The feed covers every key of the
 //! cluster, and reports a commit only once no lock can add to it. Versions disappear in two ways only: by garbage
@@ -149,9 +149,9 @@ fn visible_ids(key: &[u8], record: Option<&[u8]>) -> Result<AHashSet<TableId>> {
 struct Writes {
     commit_ts: Option<Timestamp>,
     rows: ChangedRows,
-    /// Whether it was left out of the binary log.
+    /// Whether the transaction was left out of the binary log.
     is_unlogged: bool,
-    /// Whether it has changed anything but rows, such as definitions, accounts or the data of key-value clients.
+    /// Whether the transaction has changed anything but rows, such as definitions, accounts or the data of key-value clients.
     has_other_keys: bool,
 }
 
