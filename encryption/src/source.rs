@@ -21,7 +21,7 @@ const COMMAND_TIMEOUT: Duration = Duration::from_secs(20);
 /// Bounds what is read from a device or a command that never ends.
 const INPUT_BYTES_MAX: usize = 1 << 20;
 
-/// Where the master keys come from.
+/// The source of the master keys.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum KeySource {
     File(PathBuf),

@@ -1,4 +1,4 @@
-//! The endpoint through which a process is told to rotate its master key.
+//! The endpoint that makes a process rotate its master key.
 
 use axum::Json;
 use axum::http::StatusCode;

@@ -122,7 +122,7 @@ pub(super) fn configure(options: &mut Options, key: Option<&DataKey>) {
     options.set_info_logger(InfoLogger::new_callback_logger(LogLevel::Header, |_, _| {}));
 }
 
-/// The same as `RutileCallbacks` in `encrypted_env.cc`. A key is a boxed [`DataKey`], and a cipher a boxed
+/// Mirrors `RutileCallbacks` in `encrypted_env.cc`. A key is a boxed [`DataKey`], and a cipher a boxed
 /// [`StreamCipher`]. Several threads may use either at once. A panic in a callback aborts the process.
 #[repr(C)]
 struct Callbacks {

@@ -208,7 +208,7 @@ pub enum Deletion {
     Scheduled,
     /// The data has left the recycle bin. It waits for the GC safe point, unless it is purged.
     Evicted,
-    /// The data is to be destroyed without waiting for the GC safe point.
+    /// The data will be destroyed without waiting for the GC safe point.
     Purged,
     /// The purged data has been destroyed.
     Destroyed,

@@ -18,7 +18,7 @@ pub struct PastTime {
     pub as_of: Arc<AsOf>,
 }
 
-/// What one statement reads of the past.
+/// The past times and tables that one statement reads.
 #[derive(Default)]
 pub struct PastReads {
     pub times: Mutex<Vec<Arc<PastTime>>>,

@@ -442,7 +442,7 @@ pub struct CreateClone {
     pub as_of: Option<Expr>,
 }
 
-/// What a [`CreateClone`] copies, and the name of the copy.
+/// The source and the target of a [`CreateClone`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum CloneObjects {
     Database { source: Ident, target: Ident },

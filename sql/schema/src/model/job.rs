@@ -79,7 +79,7 @@ pub struct DdlJob {
     pub error: Option<JobError>,
     /// The change to perform; `None` once the job has finished.
     pub work: Option<Arc<JobWork>>,
-    /// What the job copies, if it is a clone. It then has no `work`, and `database` and `table` name the copy.
+    /// The work of a clone. Such a job has no `work`, and `database` and `table` name the copy.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cloning: Option<Arc<CloneWork>>,
 }
