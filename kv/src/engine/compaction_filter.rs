@@ -22,8 +22,9 @@ const NAME: &CStr = c"rutile.Garbage";
 /// Classification of a write record, for GC purposes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum WriteRecordKind {
-    /// A put with an inline value, or a delete.
+    /// A put with an inline value.
     Version,
+    Deletion,
     /// A put whose value is in the default column family.
     LongVersion,
     /// A Lock or Rollback record, which readers skip.
@@ -69,7 +70,7 @@ impl GcFilter {
         match (self.rule.classify)(value) {
             None => false,
             Some(WriteRecordKind::LockOrRollback) => true,
-            Some(record) if self.covered == key => record == WriteRecordKind::Version,
+            Some(record) if self.covered == key => record != WriteRecordKind::LongVersion,
             Some(_) => {
                 key.clone_into(&mut self.covered);
                 false

@@ -34,7 +34,7 @@ pub use gaps::{DataGap, describe_keys};
 pub use raft_log::{RaftLog, RaftLogBatch};
 pub use recent_versions::FileSet;
 pub use reclaim::DataRange;
-pub use rocks::{Engine, WeakEngine, WriteBatch};
+pub use rocks::{Engine, TS_SIZE_BYTES, WeakEngine, WriteBatch};
 pub use salvage::{Salvaged, salvage};
 pub use snapshot::{EngineIterator, EngineSnapshot, FirstKey, IterOptions};
 pub use sst::{SstOptions, SstWriter, prefetch_file};

@@ -29,7 +29,7 @@ use super::{Cf, DataGap, EngineSnapshot, Error, Result, blocking_reads, encrypti
 use crate::config::{ByteSize, EngineConfig};
 
 /// Length of the timestamp suffix of keys in the write and default column families.
-pub(super) const TS_SIZE_BYTES: usize = 8;
+pub const TS_SIZE_BYTES: usize = 8;
 /// Bloom filter bits per key, for about 1% false positives.
 const BLOOM_BITS_PER_KEY: f64 = 10.0;
 

@@ -63,7 +63,8 @@ pub fn gc_rule_for(safe_point: Timestamp) -> GcRule {
         let write = WriteRef::parse(bytes).ok()?;
         Some(match write.write_type {
             WriteType::Put if write.short_value.is_none() => WriteRecordKind::LongVersion,
-            WriteType::Put | WriteType::Delete => WriteRecordKind::Version,
+            WriteType::Put => WriteRecordKind::Version,
+            WriteType::Delete => WriteRecordKind::Deletion,
             WriteType::Lock | WriteType::Rollback => WriteRecordKind::LockOrRollback,
         })
     };

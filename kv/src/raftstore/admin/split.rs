@@ -4,6 +4,7 @@ use bytes::Bytes;
 use rutile_proto::{codec, key, metapb};
 use tokio::sync::oneshot;
 
+use crate::engine::TS_SIZE_BYTES;
 use crate::pd_client::PdClient;
 use crate::raftstore::api::RegionResult;
 use crate::raftstore::command::{self, NewRegion, SplitCommand};
@@ -11,9 +12,6 @@ use crate::raftstore::context::StoreContext;
 use crate::raftstore::messages::{Callback, StoreMsg};
 use crate::raftstore::region_error;
 use crate::raftstore::registry::ReadDelegate;
-
-/// Length in bytes of the timestamp suffix of a versioned key.
-const TS_SIZE_BYTES: usize = 8;
 
 /// Returns a valid region boundary at or near `pd_key`. Clients decode boundaries as memcomparable strings
 /// without a timestamp, so a timestamp is stripped. An arbitrary raw key is reduced to its first 8 bytes and

@@ -6,6 +6,9 @@
 //!
 //! The scan of a large region reads only samples. After each one it skips a part that takes several times as much space in
 //! the files, and assumes the same compression there. An error only affects the sizes of the resulting regions.
+//!
+//! Splits go by *weight*: the size, in which deleted keys count for a fraction. A scan skips those keys but not their regions,
+//! so the retained history of a queue table would otherwise cost each of its readers a growing number of requests.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -17,7 +20,7 @@ use rutile_proto::ids::RegionId;
 use rutile_proto::{key, metapb};
 use tokio::sync::mpsc::UnboundedReceiver;
 
-use crate::engine::{Cf, Engine, IterOptions, Result};
+use crate::engine::{Cf, Engine, IterOptions, Result, TS_SIZE_BYTES, WriteRecordKind};
 use crate::metrics;
 use crate::pd_client::PdClient;
 use crate::raftstore::RegionSnapshot;
@@ -35,6 +38,8 @@ const SAMPLE_DIVISOR: u64 = 256;
 const SAMPLE_BYTES_MIN: u64 = if cfg!(test) { 64 << 10 } else { 256 << 10 };
 /// The largest ratio of a skipped part to the preceding sample.
 const SKIP_FACTOR: u64 = 15;
+/// The ratio of a deleted key's size to its weight, and thus of the largest region to the usual maximum.
+const DELETED_DIVISOR: u64 = 8;
 /// Maximum number of bisections in the search for the end of a skipped part.
 const BISECTIONS_MAX: usize = 48;
 
@@ -58,12 +63,12 @@ pub(super) async fn run(
             true => background::run(read).await.ok(),
             false => tokio::task::spawn_blocking(read).await.ok(),
         };
-        let Some(Ok((size_bytes, keys))) = read else { continue };
+        let Some(Ok(Measurement { size_bytes, weight, keys })) = read else { continue };
         measured.insert(region_id, size_bytes);
         metrics::SPLIT_SCANS.inc();
         let Some(handle) = ctx.registry.get(region_id) else { continue };
         handle.approximate_size.store(size_bytes, Ordering::Relaxed);
-        if size_bytes <= split_size.midpoint(max) || keys.is_empty() {
+        if weight <= split_size.midpoint(max) || keys.is_empty() {
             continue;
         }
         let delegate = handle.delegate();
@@ -79,9 +84,8 @@ pub(super) async fn run(
 /// Returns the key that splits a region into roughly equal halves, or `None` if it has too few keys.
 pub(super) fn midpoint(ctx: &StoreContext, region: &Arc<metapb::Region>) -> Result<Option<Bytes>> {
     let snapshot = RegionSnapshot::new(Arc::new(ctx.engine.snapshot()), Arc::clone(region), 0);
-    let (size, _) = measure(&ctx.engine, &snapshot, u64::MAX)?;
-    let (_, keys) = measure(&ctx.engine, &snapshot, (size / 2).max(1))?;
-    Ok(keys.into_iter().next())
+    let weight = measure(&ctx.engine, &snapshot, u64::MAX)?.weight;
+    Ok(measure(&ctx.engine, &snapshot, (weight / 2).max(1))?.keys.into_iter().next())
 }
 
 /// Returns a snapshot of the region if it may be too large.
@@ -99,42 +103,76 @@ fn snapshot_if_oversized(
     let bound = grown.max(ctx.engine.approximate_size_bytes(&start, &end));
     handle.approximate_size.store(bound, Ordering::Relaxed);
     let max = ctx.config.region_size_max.bytes();
-    // Do not rescan a region just below the maximum until it could have grown by an eighth.
-    if !delegate.is_leader || bound <= max || bound < last_measured + max / 8 {
+    // Do not rescan a region that was not split until it could have grown by an eighth.
+    if !delegate.is_leader || bound <= max || bound < last_measured + max.max(last_measured) / 8 {
         return None;
     }
     Some(RegionSnapshot::new(Arc::new(ctx.engine.snapshot()), Arc::clone(&delegate.region), delegate.term))
 }
 
-/// Returns the size of a region and the keys that split it into parts of `split_size` bytes.
-fn measure(engine: &Engine, snapshot: &RegionSnapshot, split_size: u64) -> Result<(u64, Vec<Bytes>)> {
+struct Measurement {
+    size_bytes: u64,
+    weight: u64,
+    /// The keys that split the region into parts of the requested weight.
+    keys: Vec<Bytes>,
+}
+
+/// Weighs the entries of all column families, which must be passed in key order.
+struct Scale {
+    classify: fn(&[u8]) -> Option<WriteRecordKind>,
+    /// The key of the last version, without its timestamp.
+    key: Vec<u8>,
+    /// Whether the newest version of that key is a deletion.
+    is_deleted: bool,
+}
+
+impl Scale {
+    fn weigh(&mut self, cf: Cf, key: &[u8], value: &[u8]) -> u64 {
+        let bytes = (key.len() + value.len()) as u64;
+        let Some((key, _)) = key.split_last_chunk::<TS_SIZE_BYTES>() else { return bytes };
+        if self.key != key {
+            let kind = (cf == Cf::Write).then(|| (self.classify)(value)).flatten();
+            if kind.is_none_or(|kind| kind == WriteRecordKind::LockOrRollback) {
+                return bytes;
+            }
+            key.clone_into(&mut self.key);
+            self.is_deleted = kind == Some(WriteRecordKind::Deletion);
+        }
+        if self.is_deleted { bytes.div_ceil(DELETED_DIVISOR) } else { bytes }
+    }
+}
+
+fn measure(engine: &Engine, snapshot: &RegionSnapshot, split_size: u64) -> Result<Measurement> {
     let region = snapshot.region();
     let (mut sample_start, end) = (key::data_key(&region.start_key), key::data_end_key(&region.end_key));
-    let (sample_size_max, mut sample_size) = (split_size / SAMPLE_DIVISOR, 0);
+    let (sample_size_max, mut sample_size, mut sample_weight) = (split_size / SAMPLE_DIVISOR, 0, 0);
+    let mut scale = Scale { classify: engine.gc_rule().classify, key: Vec::new(), is_deleted: false };
     let options = || IterOptions { skip_cache: true, ..Default::default() };
     // Until a large transaction commits, most of its data is in its locks.
-    let mut iters = Cf::DATA.map(|cf| snapshot.iter(cf, options()));
-    for iter in &mut iters {
+    let mut iters = Cf::DATA.map(|cf| (cf, snapshot.iter(cf, options())));
+    for (_, iter) in &mut iters {
         iter.seek_to_first()?;
     }
-    let (mut size, mut part_size) = (0_u64, 0);
+    let (mut size, mut weight, mut part_weight) = (0_u64, 0, 0);
     let mut keys: Vec<Bytes> = Vec::new();
-    while let Some(iter) = iters.iter_mut().filter(|iter| iter.valid()).min_by(|a, b| a.key().cmp(b.key())) {
-        if part_size >= split_size {
+    while let Some((cf, iter)) =
+        iters.iter_mut().filter(|(_, iter)| iter.valid()).min_by(|a, b| a.1.key().cmp(b.1.key()))
+    {
+        if part_weight >= split_size {
             let bound = split::split_bound(iter.key());
             let after = keys.last().unwrap_or(&region.start_key);
             if bound > *after && (region.end_key.is_empty() || bound < region.end_key) {
                 keys.push(bound);
-                part_size = 0;
+                part_weight = 0;
             }
         }
         let bytes = (iter.key().len() + iter.value().len()) as u64;
         if (size + bytes) / THROTTLE_BYTES > size / THROTTLE_BYTES {
             background::throttle();
         }
-        size += bytes;
-        part_size += bytes;
-        sample_size += bytes;
+        let added = scale.weigh(*cf, iter.key(), iter.value());
+        (size, sample_size) = (size + bytes, sample_size + bytes);
+        (weight, part_weight, sample_weight) = (weight + added, part_weight + added, sample_weight + added);
         if sample_size_max < SAMPLE_BYTES_MIN || sample_size < sample_size_max {
             iter.next()?;
             continue;
@@ -145,22 +183,22 @@ fn measure(engine: &Engine, snapshot: &RegionSnapshot, split_size: u64) -> Resul
         // A sample takes more space than its size if it lies among deleted data, which may end anywhere.
         let skip_max = SKIP_FACTOR * stored.min(sample_size);
         if let Some((target, skipped)) = skip_target(engine, &position, &end, skip_max) {
-            let bytes = skipped.saturating_mul(sample_size) / stored;
-            size += bytes;
-            part_size += bytes;
+            size += skipped.saturating_mul(sample_size) / stored;
+            let added = skipped.saturating_mul(sample_weight) / stored;
+            (weight, part_weight) = (weight + added, part_weight + added);
             // An iterator that is further ahead would step over the same tombstones again.
-            for iter in iters.iter_mut().filter(|iter| iter.valid() && iter.key() < &target[1..]) {
+            for (_, iter) in iters.iter_mut().filter(|(_, iter)| iter.valid() && iter.key() < &target[1..]) {
                 iter.seek(&target[1..])?;
             }
             position = target;
         }
-        (sample_start, sample_size) = (position, 0);
+        (sample_start, sample_size, sample_weight) = (position, 0, 0);
     }
     // Avoid a small final region.
-    if part_size < split_size / 2 && keys.len() > 1 {
+    if part_weight < split_size / 2 && keys.len() > 1 {
         keys.pop();
     }
-    Ok((size, keys))
+    Ok(Measurement { size_bytes: size, weight, keys })
 }
 
 /// Returns a data key between `start` and `end`, and the size of the files from `start` to it, which is close to
@@ -205,6 +243,34 @@ mod tests {
 
     use super::*;
     use crate::config::EngineConfig;
+    use crate::engine::GcRule;
+
+    #[test]
+    fn deleted_keys_count_for_a_fraction() {
+        let dir = tempfile::tempdir().unwrap();
+        let engine = Engine::open(dir.path(), &EngineConfig::default()).unwrap();
+        let classify = |value: &[u8]| {
+            Some(if value[0] == b'D' { WriteRecordKind::Deletion } else { WriteRecordKind::LongVersion })
+        };
+        engine.set_gc_rule(GcRule { classify, ..GcRule::default() });
+        let encoded = |row: u64| codec::encoded_bytes(&row.to_be_bytes());
+        let mut batch = engine.batch();
+        for row in 0..1000 {
+            let at = |ts: u64| key::data_key(&[&encoded(row)[..], &(!ts).to_be_bytes()].concat());
+            batch.put(Cf::Default, &at(1), &[0; 1000]);
+            batch.put(Cf::Write, &at(2), b"P");
+            // The last 200 rows have been deleted too, but were inserted again.
+            batch.put(Cf::Write, &at(3), b"D");
+            if row >= 800 {
+                batch.put(Cf::Write, &at(4), b"P");
+            }
+        }
+        engine.write(batch).unwrap();
+        let snapshot = RegionSnapshot::new(Arc::new(engine.snapshot()), Arc::default(), 0);
+        let Measurement { size_bytes, weight, keys } = measure(&engine, &snapshot, 200_000).unwrap();
+        assert!(size_bytes > 1_000_000 && (300_000..350_000).contains(&weight), "{size_bytes}, {weight}");
+        assert!(keys.len() == 1 && (encoded(850)..encoded(900)).contains(&keys[0].to_vec()), "{keys:?}");
+    }
 
     #[test]
     fn samples_give_the_size_and_the_split_key() {
@@ -231,7 +297,8 @@ mod tests {
         write(Cf::Write, ROWS / 4 * 3..ROWS, 1);
 
         let snapshot = RegionSnapshot::new(Arc::new(engine.snapshot()), Arc::default(), 0);
-        let (size, keys) = measure(&engine, &snapshot, ROWS * ROW_BYTES / 8 * 5).unwrap();
+        let Measurement { size_bytes: size, keys, .. } =
+            measure(&engine, &snapshot, ROWS * ROW_BYTES / 8 * 5).unwrap();
         assert!(size.abs_diff(ROWS * ROW_BYTES) < ROWS * ROW_BYTES / 5, "{size} bytes");
         assert_eq!(keys.len(), 1);
         assert!((encoded(ROWS / 2)..encoded(ROWS / 4 * 3)).contains(&keys[0].to_vec()), "{keys:?}");
