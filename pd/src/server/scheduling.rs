@@ -292,24 +292,24 @@ impl PdService {
 
     async fn schedule_once(&self, leader_state: &LeaderState) {
         let now_ms = self.clock.now_ms();
-        let single_store =
+        let unavailable: Vec<StoreId> = leader_state.with_view(now_ms, |cluster, _| {
+            let stores = cluster.stores.values().filter(|store| store.health != StoreHealth::Up);
+            stores.map(|store| store.id).collect()
+        });
+        leader_state.scheduling.controller.lock().cancel_for_stores(&unavailable);
+        let begin = std::time::Instant::now();
+        let has_one_store =
             leader_state.cluster.view().stores.iter().filter(|store| !store.is_tombstone()).count() < 2;
-        if !single_store {
-            let unavailable: Vec<StoreId> = leader_state.with_view(now_ms, |cluster, _| {
-                let stores = cluster.stores.values().filter(|store| store.health != StoreHealth::Up);
-                stores.map(|store| store.id).collect()
-            });
-            leader_state.scheduling.controller.lock().cancel_for_stores(&unavailable);
-            let begin = std::time::Instant::now();
-            for proposal in leader_state.propose(self.leader_preferences(leader_state, now_ms), now_ms) {
-                if let Err(error) = leader_state.start_proposal(&proposal, proposal.reason, now_ms).await {
-                    tracing::debug!(%proposal, %error, "proposal rejected");
-                }
+        let mut proposals = leader_state.propose(self.leader_preferences(leader_state, now_ms), now_ms);
+        proposals.retain(|proposal| !has_one_store || proposal.kind == OperatorKind::Merge);
+        for proposal in proposals {
+            if let Err(error) = leader_state.start_proposal(&proposal, proposal.reason, now_ms).await {
+                tracing::debug!(%proposal, %error, "proposal rejected");
             }
-            self.metrics.schedule_seconds.observe(begin.elapsed().as_secs_f64());
-            if let Err(error) = leader_state.bury_empty_stores(now_ms).await {
-                tracing::warn!(%error, "failed to mark an empty store as a tombstone");
-            }
+        }
+        self.metrics.schedule_seconds.observe(begin.elapsed().as_secs_f64());
+        if let Err(error) = leader_state.bury_empty_stores(now_ms).await {
+            tracing::warn!(%error, "failed to mark an empty store as a tombstone");
         }
         let responses = {
             // Lock order: cluster metadata first, then the controller.
