@@ -154,6 +154,9 @@ pub struct GcProgress {
     /// Whether the sweep leaves the garbage that compaction can drop.
     #[prost(bool, tag = "7")]
     pub rely_on_compaction: bool,
+    /// Number of the records read that are garbage, whether the sweep or a compaction removes them.
+    #[prost(uint64, tag = "8")]
+    pub expired: u64,
 }
 
 /// Replaces the region's [`GcProgress`], apart from its count of written records.

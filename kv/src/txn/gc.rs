@@ -251,8 +251,10 @@ pub(crate) fn find_garbage(snapshot: &RegionSnapshot, sweep: &mut GcProgress) ->
             is_pending |= write_type != WriteType::Put;
         } else if sweep.rely_on_compaction && compaction.should_drop(cursor.key(), cursor.value()) {
             is_pending = true;
+            sweep.expired += 1;
         } else {
             let garbage = covered || write_type != WriteType::Put;
+            sweep.expired += u64::from(garbage);
             covered |= matches!(write_type, WriteType::Put | WriteType::Delete);
             if garbage && keys.last().is_none_or(|last| last.encoded() != &current[..]) {
                 keys.push(Key::from_encoded(&current).map_err(crate::mvcc::Error::from)?);

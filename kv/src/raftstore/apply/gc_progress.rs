@@ -3,6 +3,8 @@
 //! Invariant: the stored count is zero only if no write record was added since then. Otherwise it may lack a fifth, so
 //! that few writes have to store it. A replica without a record knows nothing, and counts nothing.
 
+use std::sync::atomic::Ordering;
+
 use prost::Message as _;
 use rutile_proto::ids::RegionId;
 use rutile_proto::metapb;
@@ -48,6 +50,15 @@ impl Applier {
 
     /// Stores what the leader reports about its sweep.
     pub(super) fn exec_gc_progress(&mut self, delegate: &mut ApplyDelegate, report: GcProgressCommand) {
+        if let Some(sweep) =
+            report.progress.as_ref().filter(|sweep| sweep.resume_key.is_none() && sweep.expired > 0)
+        {
+            // Writes only ever add to the counted size, so an emptied region would never be merged.
+            let kept = 1.0 - sweep.expired as f64 / sweep.records as f64;
+            for counter in [&delegate.handle.approximate_size, &delegate.handle.unchecked_bytes] {
+                counter.store((counter.load(Ordering::Relaxed) as f64 * kept) as u64, Ordering::Relaxed);
+            }
+        }
         let written = match &delegate.gc {
             _ if report.begins => 0,
             Some(tracked) => tracked.progress.written,
@@ -63,6 +74,7 @@ impl Applier {
     pub(super) fn split_gc_progress(&mut self, delegate: &mut ApplyDelegate, regions: &[metapb::Region]) {
         let Some(mut progress) = delegate.gc.take().map(|tracked| tracked.progress) else { return };
         progress.records /= regions.len() as u64;
+        progress.expired /= regions.len() as u64;
         for region in regions {
             self.put_gc_progress(region.id(), &progress);
         }

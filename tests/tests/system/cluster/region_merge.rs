@@ -20,9 +20,12 @@ fn bounds(cluster: &Cluster) -> Result<usize> {
     Ok(cluster.regions()?.iter().filter(|region| is_named(&region.start)).count())
 }
 
-/// Starts a cluster with one region per name. It has two stores, because PD schedules nothing with only one.
+/// Starts a cluster with one region per name.
 async fn split_cluster() -> Result<(Cluster, Client)> {
-    let cluster = Cluster::with_stores(2)?;
+    split(Cluster::with_stores(2)?).await
+}
+
+async fn split(cluster: Cluster) -> Result<(Cluster, Client)> {
     let client = Client::connect(&[format!("127.0.0.1:{}", cluster.pds[0].port)]).await?;
     for name in NAMES {
         client.split_region(name.as_bytes()).await?;
@@ -80,5 +83,21 @@ async fn emptied_regions_are_merged() -> Result<()> {
     fill(&client).await?;
     assert_no_merges(&cluster).await?;
     client.unsafe_destroy_range(&KeyRange::prefix(b"k")).await?;
+    wait_until("the regions are merged", || Ok(bounds(&cluster)? == 0))
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn regions_of_collected_rows_are_merged_on_a_single_store() -> Result<()> {
+    let mut cluster = Cluster::start_configured("[gc]\npoll-interval = '50ms'\n")?;
+    cluster.add_stores(1)?;
+    let (cluster, client) = split(cluster).await?;
+    fill(&client).await?;
+    assert_no_merges(&cluster).await?;
+    let txn = client.begin(TxnOptions::default()).await?;
+    for name in NAMES {
+        (0..100).try_for_each(|number| txn.delete(format!("{name}{number}").into_bytes()))?;
+    }
+    txn.commit().await?;
+    client.pd().update_gc_safe_point(client.resolve_locks_for_gc(client.timestamp().await?).await?).await?;
     wait_until("the regions are merged", || Ok(bounds(&cluster)? == 0))
 }
