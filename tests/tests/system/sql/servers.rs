@@ -6,6 +6,7 @@ use anyhow::{Context, Result, ensure};
 use mysql_async::prelude::{FromRow, Queryable};
 use mysql_async::{BinlogStreamRequest, Conn, Opts, OptsBuilder};
 use nix::sys::signal::{Signal, kill};
+use nix::sys::wait::{WaitPidFlag, waitpid};
 use nix::unistd::Pid;
 use rutile_tests::process::{Playground, SqlServer, connect};
 use rutile_tests::wait::until_async;
@@ -46,6 +47,8 @@ async fn sessions_of_all_servers_are_visible_on_each() -> Result<()> {
     let mut remote = connect(second.port, "").await?;
     let pid = Pid::from_raw(second.pid() as i32);
     kill(pid, Signal::SIGSTOP)?;
+    // The threads of a process stop some time after the signal is sent.
+    waitpid(pid, Some(WaitPidFlag::WUNTRACED))?;
     let query =
         "SELECT id FROM information_schema.processlist JOIN performance_schema.threads ON id = thread_id";
     let ids: Vec<u32> = admin.query(query).await?;
