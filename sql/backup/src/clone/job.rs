@@ -228,8 +228,9 @@ impl CloneRunner {
         for table in &plan.0.tables {
             for key in copy::outer_keys(&table.new, (database, name), case) {
                 plan.0.warnings.push(Error::CopyReachesOutside {
-                    kind: "FOREIGN KEY",
-                    name: format!("{} of {database}.{}", key.name, table.new.name),
+                    // The key gets its final name only when the table is published.
+                    kind: "A FOREIGN KEY of",
+                    name: format!("{database}.{}", table.new.name),
                     uses: format!("{}.{}", key.parent_database, key.parent),
                 });
             }

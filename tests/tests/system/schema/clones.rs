@@ -64,8 +64,11 @@ async fn clone_is_complete_and_independent() -> Result<()> {
 
     // A single table keeps its foreign key and its trigger, under new names.
     let texts = warnings(&mut conn, "CREATE TABLE twin CLONE child").await?.join("\n");
-    ensure!(texts.contains("TRIGGER a.twin_logs") && texts.contains("FOREIGN KEY twin_ibfk_1"), "{texts}");
+    ensure!(texts.contains("TRIGGER a.twin_logs") && texts.contains("FOREIGN KEY of a.twin"), "{texts}");
     ensure!(error_code(&mut conn, "INSERT INTO twin VALUES (-1)").await == Some(1452));
+    let named =
+        "SELECT COUNT(*) FROM information_schema.table_constraints WHERE constraint_name = 'twin_ibfk_1'";
+    ensure!(number(&mut conn, named).await? == 1);
 
     // The rows of the past have lost a parent.
     conn.query_drop("DELETE FROM parent WHERE id = 1; DROP TABLE child").await?;
