@@ -32,7 +32,7 @@ use rutile_catalog::model::{CatalogChange, NameCase, TableId};
 use rutile_catalog::table::row;
 use rutile_catalog::{Catalog, meta, statistics};
 use rutile_ddl::definition::create_table::check_table_name;
-use rutile_ddl::logging;
+use rutile_ddl::{copy, logging};
 use rutile_error::{Error, Result};
 use rutile_executor::context::StatementContext;
 use rutile_parser::ast::{Backup, BackupObjects, ObjectName};
@@ -155,7 +155,11 @@ pub fn restore<'a>(
             let mut warnings = Vec::new();
             catalog
                 .change(|schema, ids| {
-                    Ok(logging::with_definitions(target.changes(schema, ids, &mut warnings)?, schema, ctx))
+                    let mut changes = target.changes(schema, ids, &mut warnings)?;
+                    if logging::is_enabled(schema, ctx) {
+                        warnings.extend(copy::remove_invalid_views(&mut changes, schema, ctx));
+                    }
+                    Ok(logging::with_definitions(changes, schema, ctx))
                 })
                 .await?;
             ctx.statistics.record_changes(&rows);

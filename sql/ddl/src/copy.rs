@@ -174,7 +174,18 @@ pub fn remove_invalid_views(
         let CatalogChange::PutTable(id, table) = change else { return true };
         let (Some(view), Some(entry)) = (&table.view, published.database_by_id(*id)) else { return true };
         let bound = binder::view_columns(&entry.info.name, table, bind_ctx);
-        let is_invalid = matches!(bound, Err(Error::ViewInvalid { .. } | Error::ViewRecursion { .. }));
+        let is_invalid = matches!(
+            bound,
+            Err(Error::ViewInvalid { .. }
+                | Error::ViewRecursion { .. }
+                | Error::WrongArgumentCount { .. }
+                | Error::UnknownPartition { .. }
+                | Error::PartitionClauseOnNonpartitioned
+                | Error::IllegalMix { .. }
+                | Error::IllegalMix2 { .. }
+                | Error::IllegalMix3 { .. }
+                | Error::CollationCharsetMismatch { .. })
+        );
         if is_invalid {
             warnings.push(Error::ObjectLeftOut {
                 object: format!("View '{}'", table.name),

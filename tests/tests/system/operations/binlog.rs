@@ -339,8 +339,10 @@ fn mysql_replica_applies_everything() -> Result<()> {
     let (rows, backup) = (numbers(BULK_ROWS), shell.path("backup"));
     let load = format!(
         "CREATE DATABASE loaded; USE loaded; CREATE TABLE t (id INT PRIMARY KEY, v INT); INSERT INTO t SELECT id, id % 7 FROM {rows};
-         BACKUP DATABASE loaded TO 'file://{backup}'; RESTORE DATABASE loaded AS restored FROM 'file://{backup}';
          CREATE TABLE gone (a INT, b INT); CREATE VIEW stale AS SELECT b FROM gone; ALTER TABLE gone DROP b;
+         CREATE FUNCTION f() RETURNS INT NO SQL RETURN 1; CREATE VIEW calls AS SELECT f();
+         DROP FUNCTION f; CREATE FUNCTION f(a INT) RETURNS INT NO SQL RETURN a; CREATE VIEW valid AS SELECT f(2);
+         BACKUP DATABASE loaded TO 'file://{backup}'; RESTORE DATABASE loaded AS restored FROM 'file://{backup}';
          CREATE DATABASE cloned CLONE loaded; CREATE TABLE cloned.twin CLONE t"
     );
     sql(port, &load)?;
@@ -370,6 +372,7 @@ fn mysql_replica_applies_everything() -> Result<()> {
            WHERE table_schema = 'logged' AND table_name LIKE 'implicit%' ORDER BY 1",
         "SELECT COUNT(*), SUM(id * v) FROM loaded.t",
         "SELECT COUNT(*), SUM(id * v) FROM restored.t",
+        "SELECT * FROM restored.valid, cloned.valid AS other",
         "SHOW TABLES FROM back",
         "SELECT * FROM back.doubled, back.old_line, back.old_log ORDER BY 1, 2, 3, 4",
         "SELECT COUNT(*), SUM(t.v * twin.v) FROM cloned.t JOIN cloned.twin USING (id)",
