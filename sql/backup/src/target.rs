@@ -291,8 +291,10 @@ impl RestoreTarget {
                 if self.kind == CopyKind::Restore {
                     warnings.extend(trigger::remove_duplicates(&mut table, database, schema));
                 }
-                if let Some(from) = &self.renamed_from {
+                if stored.is_some() || self.renamed_from.is_some() {
                     copy::make_names_unique(&mut table, &old.name, database, schema);
+                }
+                if let Some(from) = &self.renamed_from {
                     let original = (from.as_str(), old.name.as_str());
                     warnings.extend(redirect::check_single_table(database, &table, original, schema));
                 }

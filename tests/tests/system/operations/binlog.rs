@@ -339,10 +339,12 @@ fn mysql_replica_applies_everything() -> Result<()> {
     let (rows, backup) = (numbers(BULK_ROWS), shell.path("backup"));
     let load = format!(
         "CREATE DATABASE loaded; USE loaded; CREATE TABLE t (id INT PRIMARY KEY, v INT); INSERT INTO t SELECT id, id % 7 FROM {rows};
-         CREATE TABLE gone (a INT, b INT); CREATE VIEW stale AS SELECT b FROM gone; ALTER TABLE gone DROP b;
+         CREATE TABLE gone (a INT, b INT, CONSTRAINT positive CHECK (a > 0));
+         CREATE VIEW stale AS SELECT b FROM gone; ALTER TABLE gone DROP b;
          CREATE FUNCTION f() RETURNS INT NO SQL RETURN 1; CREATE VIEW calls AS SELECT f();
          DROP FUNCTION f; CREATE FUNCTION f(a INT) RETURNS INT NO SQL RETURN a; CREATE VIEW valid AS SELECT f(2);
          BACKUP DATABASE loaded TO 'file://{backup}'; RESTORE DATABASE loaded AS restored FROM 'file://{backup}';
+         RENAME TABLE gone TO aside; RESTORE TABLE loaded.gone FROM 'file://{backup}';
          CREATE DATABASE cloned CLONE loaded; CREATE TABLE cloned.twin CLONE t"
     );
     sql(port, &load)?;
