@@ -91,7 +91,8 @@ fn generated(database: Option<&str>, sql: String) -> LoggedStatement {
 fn create_program(database: &str, program: &StoredProgram, table: &str) -> LoggedStatement {
     let mut sql = programs::create(program, table, SqlMode(program.sql_mode));
     let mut text = StatementText::new(sql.as_bytes(), ParseOptions::from_sql_mode(SqlMode(program.sql_mode)));
-    if text.has_word("OF") {
+    if text.has_word("TABLE") || text.has_word("OF") {
+        text.hide_options();
         text.hide_past_times();
         sql = text.finish();
     }
