@@ -341,8 +341,9 @@ fn mysql_replica_applies_everything() -> Result<()> {
         "CREATE DATABASE loaded; USE loaded; CREATE TABLE t (id INT PRIMARY KEY, v INT); INSERT INTO t SELECT id, id % 7 FROM {rows};
          CREATE TABLE gone (a INT, b INT, CONSTRAINT positive CHECK (a > 0));
          CREATE VIEW stale AS SELECT b FROM gone; ALTER TABLE gone DROP b;
-         CREATE FUNCTION f() RETURNS INT NO SQL RETURN 1; CREATE VIEW calls AS SELECT f();
-         DROP FUNCTION f; CREATE FUNCTION f(a INT) RETURNS INT NO SQL RETURN a; CREATE VIEW valid AS SELECT f(2);
+         CREATE FUNCTION f() RETURNS INT NO SQL SQL SECURITY INVOKER RETURN 1; CREATE VIEW calls AS SELECT f();
+         DROP FUNCTION f; CREATE FUNCTION f(a INT) RETURNS INT NO SQL SQL SECURITY INVOKER RETURN a;
+         CREATE SQL SECURITY INVOKER VIEW valid AS SELECT f(2);
          CREATE PROCEDURE expiring() CREATE TABLE e (d DATETIME) TTL = d + INTERVAL 1 DAY;
          BACKUP DATABASE loaded TO 'file://{backup}'; RESTORE DATABASE loaded AS restored FROM 'file://{backup}';
          RENAME TABLE gone TO aside; RESTORE TABLE loaded.gone FROM 'file://{backup}';
