@@ -111,5 +111,5 @@ soak: setup-bench build $(if $(RUTILE_OLD_BIN),,$(CARGO_TARGET_DIR)/previous/rut
 	LINEAR_SEEDS=$$(seq -s, 1 $${SEEDS:-100}) cargo test --release --locked --workspace --test integration -- linearizability:: --nocapture
 	RUTILE_BIN=$(CARGO_TARGET_DIR)/release/rutile bench/large.sh --full
 
-dist: build-pgo ## Build dist/rutile, and pack it with a systemd unit and shell completions.
+dist: build-pgo ## Build dist/rutile, and pack it with a systemd unit, shell completions and the documentation.
 	scripts/package.sh $(CARGO_TARGET_DIR)/dist/rutile $(CARGO_TARGET_DIR)/dist

@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Packs an executable with its systemd unit, shell completions and runbooks, and prints the path of the archive.
+# Packs an executable with its systemd unit, shell completions and documentation, and prints the path of the archive.
 #
 #   scripts/package.sh EXECUTABLE OUTPUT_DIRECTORY
 set -euo pipefail
@@ -8,11 +8,10 @@ name=$("$executable" --version | tr ' ' -)-$(uname -s | tr '[:upper:]' '[:lower:
 staging=$(mktemp -d)
 trap 'rm -rf "$staging"' EXIT
 
-mkdir -p "$staging/$name"/{bin,systemd,completions,docs/operations}
+mkdir -p "$staging/$name"/{bin,systemd,completions}
 cp "$executable" "$staging/$name/bin/rutile"
 cp "$repository/deploy/rutile.service" "$staging/$name/systemd/"
-cp "$repository"/{README.md,CHANGELOG.md,LICENSE*} "$staging/$name/"
-cp "$repository/docs/operations/runbooks.md" "$staging/$name/docs/operations/"
+cp -R "$repository"/{README.md,CHANGELOG.md,CONTRIBUTING.md,SECURITY.md,LICENSE*,docs,deploy} "$staging/$name/"
 "$executable" completions bash >"$staging/$name/completions/rutile.bash"
 "$executable" completions zsh >"$staging/$name/completions/_rutile"
 "$executable" completions fish >"$staging/$name/completions/rutile.fish"

@@ -59,12 +59,13 @@ fn alert_rules_pass_promtool() -> Result<()> {
 }
 
 #[test]
-fn archive_has_the_executable_a_unit_and_completions() -> Result<()> {
+fn archive_has_the_executable_guides_a_unit_and_completions() -> Result<()> {
     let shell = Shell::new()?;
     shell.run(&format!(
         "tar -xf $(GZIP_LEVEL=1 {} $(which rutile) .)",
         source("scripts/package.sh").display()
     ))?;
+    shell.run(r"(cd rutile-*/ && ls deploy/haproxy.cfg $(grep -oP '\]\(\K[^):#]+(?=[)#])' README.md))")?;
     let unit_arguments = "$(sed -n 's|^ExecStart=/usr/local/bin/rutile \\(.*\\)$RUTILE_OPTIONS|\\1|p' */systemd/rutile.service)";
     expect_contains(
         &shell.run(&format!("*/bin/rutile {unit_arguments} --print-config"))?,
