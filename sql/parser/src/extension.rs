@@ -1,6 +1,8 @@
 //! Extension comments, such as `/*T![ttl] TTL_ENABLE='ON' */`. MySQL ignores them, and Rutile reads them like version
 //! comments. The syntax is TiDB's.
 
+use crate::ast::{GroupAction, GroupOption, ReplicaStatement, ShowTarget, Statement};
+
 const OPENING: &[u8] = b"/*T![";
 /// Bounds the search for the end of the list of names.
 const NAMES_BYTES_MAX: usize = 64;
@@ -13,17 +15,20 @@ pub enum Extension {
     AutoRandom,
     AutoRandomBase,
     ResourceGroup,
+    /// A whole statement in the body of a stored program.
+    Statement,
     Ttl,
     VectorIndex,
 }
 
 impl Extension {
-    const ALL: [Extension; 7] = [
+    const ALL: [Extension; 8] = [
         Self::AsOf,
         Self::AutoIdCache,
         Self::AutoRandom,
         Self::AutoRandomBase,
         Self::ResourceGroup,
+        Self::Statement,
         Self::Ttl,
         Self::VectorIndex,
     ];
@@ -35,6 +40,7 @@ impl Extension {
             Self::AutoRandom => "auto_rand",
             Self::AutoRandomBase => "auto_rand_base",
             Self::ResourceGroup => "resource_group",
+            Self::Statement => "statement",
             Self::Ttl => "ttl",
             Self::VectorIndex => "vector_index",
         }
@@ -44,6 +50,50 @@ impl Extension {
     /// end the comment in MySQL, which would run the rest as SQL. Nothing else may build such comments.
     pub fn comment(self, text: &str) -> Option<String> {
         (!text.contains("*/")).then(|| format!("/*T![{}] {text} */", self.name()))
+    }
+}
+
+impl Statement {
+    /// Returns whether MySQL lacks this kind of statement.
+    pub(crate) fn is_extension(&self) -> bool {
+        use {GroupOption as G, ReplicaStatement as R, ShowTarget as T, Statement as S};
+        match self {
+            S::Admin(_)
+            | S::Backup(_)
+            | S::Bind(_)
+            | S::CreateClone(_)
+            | S::RecycleBin(_)
+            | S::SplitTable(_)
+            | S::Undo(_) => true,
+            S::Replica(replica) => matches!(**replica, R::Hold { .. } | R::Release | R::AllowWrites),
+            S::ResourceGroup(group) => {
+                let is_ours =
+                    |option: &G| matches!(option, G::Weight(_) | G::MemoryLimitBytes(_) | G::QueryLimit(_));
+                let is_type = |option: &G| matches!(option, G::System(_));
+                group.is_conditional
+                    || match &group.action {
+                        GroupAction::Create(options) => {
+                            options.iter().any(is_ours) || !options.iter().any(is_type)
+                        }
+                        GroupAction::Alter(options) => options.iter().any(is_ours),
+                        GroupAction::Drop { .. } => false,
+                    }
+            }
+            S::Show(show) => matches!(
+                show.target,
+                T::Bindings { .. }
+                    | T::CreateResourceGroup(_)
+                    | T::DdlJobs { .. }
+                    | T::RecycleBin
+                    | T::Regions(_)
+                    | T::ReplicaJob
+                    | T::StatsHealthy
+                    | T::StatsHistograms
+                    | T::StatsMeta
+                    | T::Tasks { .. }
+            ),
+            _ => false,
+        }
     }
 }
 

@@ -19,7 +19,9 @@ pub mod text;
 pub use grammar::cursor::IDENT_LENGTH_MAX;
 pub use grammar::program::database_names::{DatabaseName, database_names};
 pub use grammar::program::parse_program;
-pub use grammar::{Parsed, as_of_clause_len, parse_accounts, parse_expr, parse_first, parse_one};
+pub use grammar::{
+    Parsed, as_of_clause_len, extension_statements, parse_accounts, parse_expr, parse_first, parse_one,
+};
 pub use name_case::NameCase;
 pub use options::ParseOptions;
 pub use text::digest::{Digest, digest};

@@ -89,13 +89,10 @@ fn generated(database: Option<&str>, sql: String) -> LoggedStatement {
 }
 
 fn create_program(database: &str, program: &StoredProgram, table: &str) -> LoggedStatement {
-    let mut sql = programs::create(program, table, SqlMode(program.sql_mode));
+    let sql = programs::create(program, table, SqlMode(program.sql_mode));
     let mut text = StatementText::new(sql.as_bytes(), ParseOptions::from_sql_mode(SqlMode(program.sql_mode)));
-    if text.has_word("TABLE") || text.has_word("OF") {
-        text.hide_options();
-        text.hide_past_times();
-        sql = text.finish();
-    }
+    text.hide_extensions_in_program();
+    let sql = text.finish();
     let mut statement = generated(Some(database), sql);
     statement.sql_mode = program.sql_mode;
     statement.collation_connection = program.connection_collation.id();

@@ -87,8 +87,7 @@ pub fn with_statement(
             });
             let view_definer = view_definer.map(|(user, host)| AccountName::new(user, host));
             text.set_definer(view_definer.as_ref().unwrap_or(&ctx.environment.security_context().account));
-            text.hide_options();
-            text.hide_past_times();
+            text.hide_extensions_in_program();
             text.finish()
         }
         _ => {

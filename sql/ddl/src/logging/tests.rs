@@ -66,10 +66,43 @@ fn for_rutile(sql: &str) -> String {
 fn past_times_in_programs_are_hidden_from_mysql_only() {
     let sql = "CREATE PROCEDURE p() SELECT 1 FROM t AS OF TIMESTAMP NOW() - INTERVAL 1 HOUR a, t FOR SYSTEM_TIME AS OF @x";
     let mut text = text(sql.as_bytes());
-    text.hide_past_times();
+    text.hide_extensions_in_program();
     let logged = text.finish();
     assert_eq!(for_mysql(&logged), "CREATE PROCEDURE p() SELECT 1 FROM t a, t");
     assert_eq!(for_rutile(&logged), for_rutile(sql));
+}
+
+#[test]
+fn statements_in_programs_are_hidden_from_mysql_only() {
+    let signal = "SIGNAL SQLSTATE '0A000' SET MESSAGE_TEXT = 'This statement requires Rutile'; END IF";
+    let logged = |sql: String| {
+        let mut text = text(sql.as_bytes());
+        text.hide_extensions_in_program();
+        text.finish()
+    };
+    for program in
+        ["ALTER EVENT e DO {}", "CREATE PROCEDURE p() BEGIN DECLARE EXIT HANDLER FOR 1062 {}; DO 1; {}; END"]
+    {
+        let with = |statement: &str| program.replace("{}", statement);
+        let failing = with(&format!("IF TRUE THEN {signal}"));
+        for statement in [
+            "CREATE TABLE b CLONE a AS OF TIMESTAMP NOW()",
+            "FLASHBACK TRANSACTION 1",
+            "PURGE RECYCLEBIN",
+            "SHOW BACKUPS",
+            "ADMIN CHECK TABLE t",
+            "CREATE RESOURCE GROUP g PRIORITY = LOW",
+        ] {
+            let logged = logged(with(statement));
+            assert_eq!(for_mysql(&logged), failing);
+            assert_eq!(
+                for_rutile(&logged),
+                for_rutile(&with(&format!("IF TRUE THEN {statement}; ELSE {signal}")))
+            );
+        }
+        assert_eq!(for_mysql(&logged(with("PURGE TABLE `*/ DROP TABLE t; /*`"))), failing);
+        assert_eq!(logged(with("SHOW TABLES")), with("SHOW TABLES"));
+    }
 }
 
 #[test]
@@ -128,7 +161,7 @@ fn options_are_hidden_in_stored_programs() {
         format!("CREATE PROCEDURE p() BEGIN ALTER TABLE t {option}; DO ttl = c + INTERVAL 1 DAY; END")
     };
     let mut text = text(program("TTL = c + INTERVAL 1 DAY").as_bytes());
-    text.hide_options();
+    text.hide_extensions_in_program();
     assert_eq!(text.finish(), program("/*T![ttl] TTL = c + INTERVAL 1 DAY */"));
 }
 

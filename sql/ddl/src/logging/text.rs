@@ -10,7 +10,7 @@ use rutile_error::{Error, Result};
 use rutile_parser::ast::{AccountRef, AuthOption, Grant, GrantLevel, Statement, quote_name};
 use rutile_parser::extension::Extension;
 use rutile_parser::lexer::{Lexer, Tok, Token, unescape, without_version_markers};
-use rutile_parser::{ParseOptions, as_of_clause_len, keywords, parse_one};
+use rutile_parser::{ParseOptions, as_of_clause_len, extension_statements, keywords, parse_one};
 
 const VERBS: [&str; 5] = ["CREATE", "ALTER", "DROP", "RECOVER", "FLASHBACK"];
 const OBJECTS: [&str; 10] =
@@ -19,6 +19,8 @@ const OBJECTS: [&str; 10] =
 const BEFORE_NAMES: [&str; 5] = ["EXISTS", "ON", "REFERENCES", "TO", "TRUNCATE"];
 /// A table option that both servers ignore. It takes the place of one that is removed next to a comma.
 const IGNORED_OPTION: &str = "INSERT_METHOD=NO ";
+/// What MySQL runs in place of a statement that it lacks.
+const UNSUPPORTED: &str = "SIGNAL SQLSTATE '0A000' SET MESSAGE_TEXT = 'This statement requires Rutile'";
 
 /// A statement's text with pending replacements of tokens. Version comments are resolved, so that a replica of any
 /// version runs what this server has run.
@@ -241,6 +243,20 @@ impl StatementText {
         }
     }
 
+    /// Puts the statements and clauses that MySQL cannot parse in the definition of a stored program into extension
+    /// comments. On MySQL, the program fails when it reaches such a statement. Only `finish` may follow.
+    pub fn hide_extensions_in_program(&mut self) {
+        for span in extension_statements(&self.sql, self.options) {
+            let position = |offset| self.tokens.partition_point(|token| token.start < offset);
+            let tokens = position(span.start)..position(span.end);
+            let branch = format!("{}; ELSE", self.render(tokens.clone()));
+            let comment = Extension::Statement.comment(&branch).unwrap_or_default();
+            self.replace(tokens, format!("IF TRUE THEN {comment} {UNSUPPORTED}; END IF"));
+        }
+        self.hide_options();
+        self.hide_past_times();
+    }
+
     /// Returns the text of these tokens without the comments between them.
     fn render(&self, tokens: Range<usize>) -> String {
         let mut text = String::new();
@@ -266,7 +282,7 @@ impl StatementText {
 
     /// Puts the table and column options that MySQL cannot parse into extension comments, also in the body of a stored
     /// program.
-    pub fn hide_options(&mut self) {
+    fn hide_options(&mut self) {
         // The depth of parentheses within the definition of a table.
         let mut depth = None;
         for at in 1..self.tokens.len() {
@@ -295,7 +311,7 @@ impl StatementText {
     }
 
     /// Puts the `AS OF TIMESTAMP` clauses in the body of a stored program into extension comments.
-    pub fn hide_past_times(&mut self) {
+    fn hide_past_times(&mut self) {
         for at in 1..self.tokens.len() {
             let starts_clause = (self.is_word(at, "AS") && self.is_word(at + 1, "OF"))
                 || (self.is_word(at, "FOR") && self.is_word(at + 1, "SYSTEM_TIME"));

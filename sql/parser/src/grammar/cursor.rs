@@ -75,6 +75,8 @@ pub(crate) struct Parser<'a> {
     pub program: Option<Box<super::program::builder::ProgramBuilder>>,
     /// The end offsets of the names of databases, if they are to be recorded. Backtracking repeats some.
     pub database_ends: Option<Vec<usize>>,
+    /// The spans of the statements in the bodies of stored programs that MySQL lacks.
+    pub extension_statements: Vec<Range<usize>>,
 }
 
 /// A saved parser position for backtracking. Rules backtrack over a flat sequence of tokens only: parsing a nested
@@ -115,6 +117,7 @@ impl<'a> Parser<'a> {
             titles: Vec::new(),
             program: None,
             database_ends: None,
+            extension_statements: Vec::new(),
         }
     }
 

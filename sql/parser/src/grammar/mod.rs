@@ -22,6 +22,7 @@ pub(crate) mod types;
 pub mod warnings;
 pub(crate) mod xa;
 
+use std::ops::Range;
 use std::sync::Arc;
 
 use rutile_expr::context::Warning;
@@ -111,6 +112,12 @@ pub fn parse_accounts(text: &str) -> Result<Vec<ast::AccountRef>> {
     }
     let accounts = parser.comma_list(Parser::account)?;
     if parser.is(Tok::Eof) { Ok(accounts) } else { Err(parser.error()) }
+}
+
+/// Returns the spans of the statements that MySQL lacks in the definition of a stored program, or none if it is invalid.
+pub fn extension_statements(definition: &[u8], options: ParseOptions) -> Vec<Range<usize>> {
+    let mut parser = Parser::new(definition, options);
+    if parser.statement().is_ok() { parser.extension_statements } else { Vec::new() }
 }
 
 /// Returns the offset of the token after the `AS OF TIMESTAMP` clause of a table at the start of `sql`, if there is one.

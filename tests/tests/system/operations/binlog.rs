@@ -345,6 +345,8 @@ fn mysql_replica_applies_everything() -> Result<()> {
          DROP FUNCTION f; CREATE FUNCTION f(a INT) RETURNS INT NO SQL SQL SECURITY INVOKER RETURN a;
          CREATE SQL SECURITY INVOKER VIEW valid AS SELECT f(2);
          CREATE PROCEDURE expiring() CREATE TABLE e (d DATETIME) TTL = d + INTERVAL 1 DAY;
+         CREATE PROCEDURE tidy() PURGE RECYCLEBIN;
+         CREATE EVENT nightly ON SCHEDULE EVERY 1 DAY DISABLE DO CREATE TABLE earlier CLONE t AS OF TIMESTAMP NOW();
          BACKUP DATABASE loaded TO 'file://{backup}'; RESTORE DATABASE loaded AS restored FROM 'file://{backup}';
          RENAME TABLE gone TO aside; RESTORE TABLE loaded.gone FROM 'file://{backup}';
          CREATE DATABASE cloned CLONE loaded; CREATE TABLE cloned.twin CLONE t"

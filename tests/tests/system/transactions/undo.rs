@@ -192,7 +192,10 @@ async fn obstacles_are_named(db: &Playground) -> Result<()> {
         let message = fails(conn, &format!("FLASHBACK TRANSACTION {id}"), CANNOT_UNDO).await?;
         ensure!(message.contains("history retention"), "{message}");
     }
-    fails(conn, "CREATE PROCEDURE reverses() FLASHBACK TRANSACTION 1", 1314).await?;
+    run(conn, &["INSERT INTO p VALUES (9, 9)"]).await?;
+    let reverses = format!("CREATE PROCEDURE reverses() FLASHBACK TRANSACTION {}", last(conn, "p").await?);
+    run(conn, &[&reverses, "CALL reverses()"]).await?;
+    fails(conn, "CALL reverses()", CANNOT_UNDO).await?;
     run(conn, &["CREATE TABLE copied SELECT * FROM p"]).await?;
     let listed: Vec<Listed> = conn.query("SHOW TRANSACTIONS FOR TABLE copied").await?;
     ensure!(listed.is_empty(), "{listed:?}");

@@ -87,9 +87,14 @@ impl Parser<'_> {
 
     /// Parses an ordinary statement with `rule`, and returns the operation that runs it.
     fn execution(&mut self, rule: impl FnOnce(&mut Self) -> Result<Statement>) -> Result<Operation> {
+        let start = self.tok.start;
         let fragment = self.fragment(rule)?;
         let builder = self.builder();
-        builder.program.fragments[fragment].statement.check_allowed_in(builder.kind)?;
+        let statement = &builder.program.fragments[fragment].statement;
+        statement.check_allowed_in(builder.kind)?;
+        if statement.is_extension() {
+            self.extension_statements.push(start..self.prev_end);
+        }
         Ok(Operation::Execute { fragment })
     }
 

@@ -21,8 +21,6 @@ impl Statement {
             S::LoadData(load) => return forbidden(if load.is_xml { "LOAD XML" } else { "LOAD DATA" }),
             S::Handler(_) => return forbidden("HANDLER"),
             S::Help(_) => return forbidden("HELP"),
-            // A MySQL replica could not parse the program.
-            S::Undo(_) => return forbidden("SHOW TRANSACTIONS or FLASHBACK TRANSACTION"),
             S::TableMaintenance { verb: MaintenanceOp::Check, .. } => return forbidden("CHECK"),
             S::CreateView(view) if view.action == ViewAction::Alter => return forbidden("ALTER VIEW"),
             _ => {}
@@ -52,6 +50,7 @@ impl Statement {
             S::Set(items) if items.iter().any(is_autocommit) => Err(Error::AutocommitInFunction),
             S::Commit(_) | S::Rollback(_) | S::Xa(_) => Err(Error::CommitInFunction),
             _ if self.commits_implicitly() => Err(Error::CommitInFunction),
+            S::Undo(_) => Err(Error::ResultSetFromProgram { program }),
             _ => Ok(()),
         }
     }
