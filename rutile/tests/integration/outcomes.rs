@@ -298,6 +298,36 @@ async fn locks_end_with_the_lease_unless_they_are_prepared() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn orphaned_locks_are_released_on_both_sides_of_the_one_that_is_met() {
+    let playground = playground(|_| ()).await;
+    let (client, (transport, stalled)) = (playground.client(), HoldingTransport::connect(&playground).await);
+    let keys: Vec<Bytes> = (0..9).map(|number| key("row", number)).collect();
+    write(&client, optimistic(), &keys, "old").await.unwrap();
+    let _never_renewed = stalled.take_lease(None).await.unwrap().unwrap();
+    let owner = stalled.begin(pessimistic()).await.unwrap();
+    owner.lock_keys(keys.clone(), LockOptions::default()).await.unwrap();
+    let count_locks = async || {
+        let context = client.regions(&KeyRange::point(&keys[0])).await.unwrap()[0].0.context();
+        let store = StoreId(context.peer.as_ref().unwrap().store_id);
+        let request = rutile_proto::kvrpcpb::ScanLockRequest {
+            context: Some(context),
+            max_version: client.timestamp().await.unwrap().0,
+            start_key: keys[0].clone(),
+            end_key: key("row", 9),
+            ..Default::default()
+        };
+        match transport.store(store, StoreRequest::ScanLock(request)).await.unwrap() {
+            StoreResponse::ScanLock(response) => response.locks.len(),
+            _ => panic!("the response has another type"),
+        }
+    };
+    assert_eq!(count_locks().await, keys.len());
+    let _holder = lock(&client, pessimistic(), &keys[5], LockOptions::default()).await;
+    assert_eq!(count_locks().await, 1);
+    playground.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn successor_ends_a_lease_that_is_still_being_renewed() {
     let playground = playground(|_| ()).await;
     let (_, first) = HoldingTransport::connect(&playground).await;

@@ -575,27 +575,43 @@ impl LockResolver {
         self.resolve_keys(lock_ts, status, keys, backoff).await
     }
 
-    /// Scans up to `limit` locks in the region of `first`, from that lock on, and returns those of its transaction.
+    /// Scans up to `limit` locks in the region of `first`, from that lock on, and returns those of its transaction. For a
+    /// pessimistic lock the scan wraps around, because a writer may meet such locks singly and in descending order.
     async fn following_locks(&self, first: &LockInfo, limit: u32, backoff: &Backoff) -> Vec<LockInfo> {
         // The scan only saves requests, and a client may lack the permission for it.
-        let mut locks = self.scan_locks(first, limit, &mut backoff.clone()).await.unwrap_or_default();
-        locks.retain(|lock| lock.lock_version == first.lock_version);
+        let mut locks = Vec::new();
+        let _ = self.scan_locks(first, limit, &mut locks, &mut backoff.clone()).await;
         locks
     }
 
-    async fn scan_locks(&self, first: &LockInfo, limit: u32, backoff: &mut Backoff) -> Result<Vec<LockInfo>> {
+    async fn scan_locks(
+        &self,
+        first: &LockInfo,
+        limit: u32,
+        found: &mut Vec<LockInfo>,
+        backoff: &mut Backoff,
+    ) -> Result<()> {
         let region = self.cluster.locate(&txn_pd_key(&first.key), backoff).await?;
-        let request = ScanLockRequest {
-            max_version: first.lock_version + 1,
-            start_key: first.key.clone(),
-            end_key: region.txn_bounds()?.1,
-            limit,
-            ..Default::default()
-        };
-        Ok(match self.cluster.send(&region, request, |_| (), backoff).await? {
-            SendOutcome::Response(response) => flatten_shared_locks(response.locks),
-            SendOutcome::Relocate => Vec::new(),
-        })
+        let (start, end) = region.txn_bounds()?;
+        let before = (is_pessimistic(first) && start < first.key).then(|| (start, first.key.clone()));
+        for (start_key, end_key) in std::iter::once((first.key.clone(), end)).chain(before) {
+            let limit @ 1.. = limit.saturating_sub(found.len() as u32) else { break };
+            let request = ScanLockRequest {
+                max_version: first.lock_version + 1,
+                start_key,
+                end_key,
+                limit,
+                ..Default::default()
+            };
+            let SendOutcome::Response(response) =
+                self.cluster.send(&region, request, |_| (), backoff).await?
+            else {
+                break;
+            };
+            let locks = flatten_shared_locks(response.locks).into_iter();
+            found.extend(locks.filter(|lock| lock.lock_version == first.lock_version));
+        }
+        Ok(())
     }
 
     async fn resolve_keys(
