@@ -78,6 +78,7 @@ fn table(name: &str, names: &str, types: Vec<FieldType>, key: &[(usize, Option<u
         change: None,
         triggers: vec![],
         has_old_letter_case: false,
+        has_instant_columns: false,
     }
 }
 

@@ -30,7 +30,7 @@ use rutile_planner::binder::{bind_router, partition_key};
 use super::algorithm::DdlAlgorithm;
 use super::{AlteredTable, auto_increment, base_table};
 use crate::definition::partition;
-use crate::{ResolvedTable, database_name, find_table, job, locks};
+use crate::{ResolvedTable, database_name, find_table, job, locks, logging};
 
 fn not_partitioned() -> Error {
     Error::PartitionMgmtOnNonpartitioned
@@ -402,10 +402,13 @@ async fn exchange(
                 return Err(Error::SchemaChanged);
             };
             let (mut table, mut other) = (TableInfo::clone(table), TableInfo::clone(other));
-            let changes = vec![
+            let mut changes = vec![
                 CatalogChange::DetachTable(*database, table.id),
                 CatalogChange::DetachTable(*other_database, other.id),
             ];
+            for side in [&mut table, &mut other] {
+                changes.extend(logging::rebuild_for_exchange(side, schema, ctx));
+            }
             let partitioning = table.partitioning.as_mut().ok_or_else(not_partitioned)?;
             let position = single_position(partitioning, partition).ok_or(Error::SchemaChanged)?;
             std::mem::swap(&mut partitioning.at_mut(position).id, &mut other.id);

@@ -104,6 +104,8 @@ pub fn create(
 ) -> Result<DdlJob> {
     let (database, _) = schema.table_by_id(altered.old.id).ok_or(Error::SchemaChanged)?;
     let mut target = altered.table;
+    target.has_instant_columns |= target.next_column_id != altered.old.next_column_id
+        || target.columns.len() != altered.old.columns.len();
     if rebuild.is_some() {
         match altered.only_new_partitions {
             // The other partitions keep their rows.

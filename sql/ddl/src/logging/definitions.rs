@@ -74,7 +74,7 @@ pub(super) fn statements(changes: &[CatalogChange], old: &InfoSchema) -> Vec<Log
 }
 
 /// Returns a statement with settings under which any generated definition is valid.
-fn generated(database: Option<&str>, sql: String) -> LoggedStatement {
+pub(super) fn generated(database: Option<&str>, sql: String) -> LoggedStatement {
     LoggedStatement {
         database: database.map(str::to_owned),
         sql,
@@ -89,17 +89,19 @@ fn generated(database: Option<&str>, sql: String) -> LoggedStatement {
 }
 
 fn create_program(database: &str, program: &StoredProgram, table: &str) -> LoggedStatement {
-    let sql = programs::create(program, table, SqlMode(program.sql_mode));
+    let (mut statement, mut program) = (generated(Some(database), String::new()), program.clone());
+    if let ProgramDetail::Event(event) = &mut program.detail {
+        statement.time_zone.clone_from(&event.time_zone);
+        // The replica would otherwise skip an expired event, and stop at a later statement on it.
+        event.preserve |= event.schedule.end_s().is_some_and(|end_s| end_s < statement.time_us / 1_000_000);
+    }
+    let sql = programs::create(&program, table, SqlMode(program.sql_mode));
     let mut text = StatementText::new(sql.as_bytes(), ParseOptions::from_sql_mode(SqlMode(program.sql_mode)));
     text.hide_extensions_in_program();
-    let sql = text.finish();
-    let mut statement = generated(Some(database), sql);
+    statement.sql = text.finish();
     statement.sql_mode = program.sql_mode;
     statement.collation_connection = program.connection_collation.id();
     statement.default_collation_for_utf8mb4 = program.utf8mb4_collation.id();
-    if let ProgramDetail::Event(event) = &program.detail {
-        statement.time_zone.clone_from(&event.time_zone);
-    }
     statement
 }
 

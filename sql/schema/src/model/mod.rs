@@ -220,6 +220,10 @@ pub struct TableInfo {
     /// expressions and the queries on it keep that mapping, so that they agree with the stored values.
     #[serde(default = "is_from_old_release")]
     pub has_old_letter_case: bool,
+    /// Whether a MySQL replica may have added or dropped columns instantly. It must then rebuild the table before an
+    /// EXCHANGE PARTITION.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub has_instant_columns: bool,
 }
 
 /// Only the records of releases before 0.5 lack [`TableInfo::has_old_letter_case`]. [`TableInfo::shared`] clears it where
@@ -291,6 +295,7 @@ impl TableInfo {
             change: None,
             triggers: Vec::new(),
             has_old_letter_case: false,
+            has_instant_columns: false,
         }
     }
 

@@ -352,6 +352,18 @@ fn mysql_replica_applies_everything() -> Result<()> {
          CREATE DATABASE cloned CLONE loaded; CREATE TABLE cloned.twin CLONE t"
     );
     sql(port, &load)?;
+    sql(
+        port,
+        "CREATE DATABASE timed; SET timestamp = UNIX_TIMESTAMP() - 3600;
+         CREATE EVENT timed.expired ON SCHEDULE AT NOW() + INTERVAL 1 MINUTE DISABLE DO DO 1; SET timestamp = DEFAULT;
+         CREATE DATABASE later CLONE timed; DROP EVENT later.expired",
+    )?;
+    sql(
+        port,
+        "USE logged; CREATE TABLE whole (a INT) PARTITION BY HASH (a) PARTITIONS 2; CREATE TABLE half (a INT);
+         INSERT INTO whole VALUES (1), (2); ALTER TABLE whole ADD b INT; ALTER TABLE half ADD b INT;
+         ALTER TABLE whole EXCHANGE PARTITION p0 WITH TABLE half",
+    )?;
     sql(port, super::recycle_bin::SHOP)?;
     sql(
         port,
