@@ -130,10 +130,10 @@ start_mysql() {
   add_peer MySQL "$port"
 }
 
-start_rutile() {
+start_rutile() { # options…
   local port; port=$(free_port)
   run_in_background "${rutile_prefix}rutile" "$bin" playground --data-dir "$work/${rutile_prefix}rutile" --sql-port "$port" \
-    --pd-port "$(free_port)" --kv-port "$(free_port)" --status-port "$(free_port)"
+    --pd-port "$(free_port)" --kv-port "$(free_port)" --status-port "$(free_port)" "$@"
   wait_ready "$port"
   names+=("$rutile_name"); ports+=("$port")
 }
