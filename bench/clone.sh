@@ -20,7 +20,7 @@ clone_and_log() { query "$1" "CREATE DATABASE $2 CLONE original; SHOW BINARY LOG
 
 dump_and_load() {
   query "$1" "CREATE DATABASE $2"
-  mysqldump --no-defaults -h127.0.0.1 -P"$1" -uroot --single-transaction --set-gtid-purged=OFF original |
+  mysqldump --no-defaults -h127.0.0.1 -P"$1" -uroot --single-transaction --loose-set-gtid-purged=OFF original |
     mysql --no-defaults -h127.0.0.1 -P"$1" -uroot "$2"
 }
 
