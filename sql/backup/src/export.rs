@@ -123,7 +123,7 @@ pub fn back_up<'a>(
             finished.record(client).await;
             // A task applies its retention period itself.
             if let Some(retention_s) = options.retention_s.filter(|_| schedule.is_none())
-                && let Err(error) = retention::expire(client, &storage, retention_s).await
+                && let Err(error) = retention::expire_once(client, &storage, retention_s).await
             {
                 ctx.eval.warn(&error);
             }

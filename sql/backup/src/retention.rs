@@ -89,6 +89,18 @@ pub(super) async fn expire(
     Ok(Some(Timestamp(base.to)))
 }
 
+/// Applies the retention period of a single backup.
+///
+/// # Errors
+///
+/// As [`expire`]. Also fails if the location has a task, because only its own period may limit what it can restore.
+pub(super) async fn expire_once(client: &Client, storage: &BackupStorage, retention_s: u64) -> Result<()> {
+    if BackupTask::read(client, &storage.location).await?.is_some() {
+        return Err(storage.error("has a schedule or a continuous backup, so RETENTION is ignored"));
+    }
+    expire(client, storage, retention_s).await.map(drop)
+}
+
 /// Returns the oldest timestamp that a backup to the location builds on, if it is running or can be resumed.
 async fn oldest_in_use(client: &Client, location: &str) -> Result<Timestamp> {
     let statement = ServiceSafePoint::new(client, PENDING, location).name;

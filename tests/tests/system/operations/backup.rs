@@ -234,6 +234,8 @@ fn scheduled_and_continuous_backups_look_after_themselves() -> Result<()> {
     run("INSERT INTO d.t VALUES (4); DO SLEEP(0.1)")?;
     let after_outage = run("SELECT NOW(3)")?;
     wait_for(&format!("State = 'continuous' AND Until_UTC > '{after_outage}'"))?;
+    let single = run(&format!("BACKUP DATABASE d TO '{log}' RETENTION = 1 SECOND; SHOW WARNINGS"))?;
+    expect_contains(&single, "RETENTION is ignored")?;
     ensure!(restored("caught_up", &log, &format!("AS OF TIMESTAMP '{after_outage}'"))? == "7");
     expect_contains(
         &run(&format!("RESTORE DATABASE d AS in_gap FROM '{log}' AS OF TIMESTAMP '{during_outage}'"))?,
