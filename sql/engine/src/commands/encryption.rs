@@ -59,7 +59,8 @@ pub(super) async fn warn_of_plain_backup(backup: &Backup, ctx: &StatementContext
         }
         _ => "the cluster is encrypted, but this backup is not encrypted; give it an ENCRYPTION_PASSWORD",
     };
-    let is_protected = backup.options.password.is_some() || backup.url.contains("server-side-encryption=");
+    let is_protected =
+        backup.options.password.is_some() || backup.url.replace('_', "-").contains("server-side-encryption=");
     if !is_protected && unencrypted_stores(&ctx.client).await?.is_some() {
         ctx.eval.warn(&incomplete(warning));
     }
