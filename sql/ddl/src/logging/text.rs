@@ -19,7 +19,7 @@ const OBJECTS: [&str; 10] =
 const BEFORE_NAMES: [&str; 5] = ["EXISTS", "ON", "REFERENCES", "TO", "TRUNCATE"];
 /// A table option that both servers ignore. It takes the place of one that is removed next to a comma.
 const IGNORED_OPTION: &str = "INSERT_METHOD=NO ";
-/// What MySQL runs in place of a statement that it lacks.
+/// The replacement for a statement that MySQL does not have.
 const UNSUPPORTED: &str = "SIGNAL SQLSTATE '0A000' SET MESSAGE_TEXT = 'This statement requires Rutile'";
 
 /// A statement's text with pending replacements of tokens. Version comments are resolved, so that a replica of any
