@@ -190,6 +190,10 @@ async fn authorize_and_run(
         // These run other statements, which take their own locks.
         S::Execute { name, using } => Box::pin(prepared::execute(caller, name, using, request)).await,
         S::Handler(handler) => Box::pin(handler::table_handler(caller, handler, &request)).await,
+        S::TableMaintenance { verb: ast::MaintenanceOp::Checksum, tables } => {
+            let ctx = caller.statement_context(&request, false);
+            Box::pin(maintenance::checksums(caller, tables, &ctx)).await
+        }
         S::Undo(statement) => Box::pin(undo::execute(caller, statement, &request)).await,
         S::Call(call) => Box::pin(call::call(caller, call, &request)).await,
         S::Show(_) | S::Describe { .. } | S::Help(_) => Box::pin(show(caller, statement, &request)).await,

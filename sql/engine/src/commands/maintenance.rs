@@ -13,7 +13,7 @@ use rutile_expr::types::{Collation, Datum, FieldType, MysqlType};
 
 use super::analyze::{TableMessages, output};
 use super::{Caller, QueryResult, analyze};
-use crate::runner::planning;
+use crate::runner::{StatementRequest, planning};
 use crate::show::ShowResult;
 use rutile_catalog::model::{IndexInfo, TableInfo, TableKind};
 use rutile_catalog::statistics::build::HistogramRequests;
@@ -24,19 +24,16 @@ use rutile_client::ScanOptions;
 use rutile_error::{Error, Result};
 use rutile_executor::context::{Output, StatementContext};
 use rutile_executor::system_tables::string;
-use rutile_parser::ast::{AlterTable, MaintenanceOp, ObjectName, PartitionNames, quote_name};
+use rutile_parser::ast::{AlterTable, MaintenanceOp, ObjectName, PartitionNames, Statement, quote_name};
 use rutile_parser::{ParseOptions, parse_one};
 
-/// Runs a table maintenance statement.
+/// Runs a table maintenance statement other than CHECKSUM TABLE.
 pub(crate) async fn maintain(
     caller: &mut Caller<'_>,
     verb: MaintenanceOp,
     tables: &[ObjectName],
     ctx: &Arc<StatementContext>,
 ) -> Result<QueryResult> {
-    if verb == MaintenanceOp::Checksum {
-        return checksums(caller, tables, ctx).await;
-    }
     let mut rows = Vec::new();
     for name in tables {
         let db = ctx.database_of(name)?.to_owned();
@@ -123,8 +120,8 @@ pub(crate) async fn maintain_partitions(
     Ok(caller.output_to_result(output(messages.rows)?, Arc::clone(ctx)))
 }
 
-/// Runs CHECKSUM TABLE. The checksum depends on the rows but not on their order.
-async fn checksums(
+/// Runs CHECKSUM TABLE in the session's transaction. The checksum depends on the rows but not on their order.
+pub(crate) async fn checksums(
     caller: &mut Caller<'_>,
     tables: &[ObjectName],
     ctx: &Arc<StatementContext>,
@@ -145,8 +142,13 @@ async fn checksums(
             continue;
         }
         let columns: Vec<usize> = table.public_columns().map(|(offset, _)| offset).collect();
-        let [_, sum] = count_and_checksum(&db, table, &columns, "", ctx).await?;
-        rows.push(vec![title, sum]);
+        let query = checksum_query(&db, table, &columns, "")?;
+        let QueryResult::Rows(result) = Box::pin(caller.run(&query, &StatementRequest::default())).await?
+        else {
+            return Err(Error::internal("query returned no result set"));
+        };
+        let sum = caller.runner().finish_with_rows(result).await?.pop().and_then(|mut row| row.pop());
+        rows.push(vec![title, sum.ok_or_else(|| Error::internal("aggregate returned no row"))?]);
     }
     let columns = [("Table", FieldType::varchar(128, Collation::DEFAULT)), ("Checksum", FieldType::bigint())];
     Ok(caller.output_to_result(ShowResult::new(columns, rows).output()?, Arc::clone(ctx)))
@@ -256,14 +258,8 @@ async fn compare_entries(
     })
 }
 
-/// Returns the row count and a checksum of `columns`, read with the index hint `hint`.
-async fn count_and_checksum(
-    db: &str,
-    table: &TableInfo,
-    columns: &[usize],
-    hint: &str,
-    ctx: &Arc<StatementContext>,
-) -> Result<[Datum; 2]> {
+/// Returns a query for the row count and a checksum of `columns`, read with the index hint `hint`.
+fn checksum_query(db: &str, table: &TableInfo, columns: &[usize], hint: &str) -> Result<Statement> {
     let value = |offset: &usize| match &table.columns[*offset] {
         column if column.hidden => format!("QUOTE({})", column.label()),
         // An index key does not keep the sign of a zero, which the addition removes.
@@ -276,13 +272,23 @@ async fn count_and_checksum(
     };
     let values: Vec<String> = columns.iter().map(value).collect();
     let text = format!(
-        "SELECT COUNT(*), CAST(COALESCE(SUM(CRC32(CONCAT_WS(',', {}))), 0) % 4294967296 AS SIGNED) FROM {}.{} {hint}",
+        "SELECT COUNT(*), CAST(COALESCE(SUM(CRC32(CONCAT_WS(',', {}))), 0) % 4294967296 AS SIGNED) FROM {}.{} {hint} LIMIT 1",
         values.join(", "),
         quote_name(db),
         quote_name(&table.name),
     );
-    let parsed = parse_one(text.as_bytes(), ParseOptions::default())?;
-    let plan = planning::plan(&parsed.statement, 0, ctx)?;
+    Ok(parse_one(text.as_bytes(), ParseOptions::default())?.statement)
+}
+
+/// Runs [`checksum_query`] on the snapshot of `ctx`.
+async fn count_and_checksum(
+    db: &str,
+    table: &TableInfo,
+    columns: &[usize],
+    hint: &str,
+    ctx: &Arc<StatementContext>,
+) -> Result<[Datum; 2]> {
+    let plan = planning::plan(&checksum_query(db, table, columns, hint)?, 0, ctx)?;
     let Output::Rows { schema, rows } = rutile_executor::execute(&plan, ctx).await? else {
         return Err(Error::internal("query returned no result set"));
     };

@@ -288,7 +288,7 @@ impl Runner<'_> {
     }
 
     /// Reads a small result set and ends its statement.
-    async fn finish_with_rows(&mut self, result: ResultSet) -> Result<Vec<Vec<Datum>>> {
+    pub(crate) async fn finish_with_rows(&mut self, result: ResultSet) -> Result<Vec<Vec<Datum>>> {
         let schema = Arc::clone(&result.schema);
         let (batches, _reservation) = self.collect(result).await?;
         let mut rows = Vec::new();

@@ -238,6 +238,8 @@ impl Statement {
             S::CreateTable(create) => !create.temporary,
             S::DropTable(drop) => !drop.temporary,
             S::Undo(undo) => matches!(**undo, Undo::Apply { .. }),
+            S::Binlog(binlog) => matches!(**binlog, BinlogStatement::Reset { .. }),
+            S::TableMaintenance { verb, .. } => *verb != MaintenanceOp::Checksum,
             S::CreateDatabase(_)
             | S::CreateClone(_)
             | S::AlterDatabase(_)
@@ -263,11 +265,9 @@ impl Statement {
             | S::UnlockTables
             | S::SetPassword(_)
             | S::Flush { .. }
-            | S::Binlog(_)
             | S::Replica(_)
             | S::RotateMasterKey
             | S::Analyze(_)
-            | S::TableMaintenance { .. }
             | S::SplitTable(_)
             | S::Admin(_)
             | S::Backup(_)
