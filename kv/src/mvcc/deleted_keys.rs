@@ -68,7 +68,7 @@ fn walk(
     upper: &[u8],
     reverse: bool,
 ) -> Result<(Vec<(Bytes, Timestamp)>, Bytes)> {
-    let (snapshot, _) = snapshot.skipping_empty_ranges(lower, upper, reverse, Timestamp::MAX);
+    let (snapshot, _) = snapshot.skipping_empty_ranges(lower, upper, Timestamp::MAX);
     let bound_at = |key: &[u8]| if reverse { after_versions(key) } else { Bytes::copy_from_slice(key) };
     let mut scanner = NewestScanner::new(&snapshot, lower, upper, reverse)?;
     let mut deleted: Vec<(Bytes, Timestamp)> = Vec::new();

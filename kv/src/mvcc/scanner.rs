@@ -78,7 +78,7 @@ impl MvccScanner {
             prefix_seek: false,
             skip_cache: options.skip_cache,
         };
-        let (snapshot, skipped_ts_max) = snapshot.skipping_empty_ranges(lower, upper, reverse, options.ts);
+        let (snapshot, skipped_ts_max) = snapshot.skipping_empty_ranges(lower, upper, options.ts);
         let write = snapshot.iter(Cf::Write, bounds());
         MvccScanner {
             snapshot,

@@ -22,8 +22,6 @@ use rutile_proto::ids::Timestamp;
 const RANGE_KEYS_MAX: usize = if cfg!(test) { 3 } else { 2048 };
 /// Number of ranges above which adjoining ones are merged.
 const RANGES_MAX: usize = if cfg!(test) { 8 } else { 256 };
-/// Maximum number of separate ranges that one scan skips.
-const SKIPPED_RANGES_MAX: usize = 32;
 /// Maximum number of watches. A watch outlives its probe, so that a scan can start another with the same snapshot.
 const PROBES_MAX: usize = 8;
 /// The end of the key space that a probe watches.
@@ -208,35 +206,27 @@ impl EmptyRanges {
         last.is_some_and(|(_, range)| range.end > *lower)
     }
 
-    /// Returns the first ranges, in scan order, that a read of `[lower, upper)` at `ts` may skip in a snapshot at
-    /// `applied_index`.
+    /// Returns all ranges that a read of `[lower, upper)` at `ts` may skip in a snapshot at `applied_index`.
     pub(super) fn skippable(
         &self,
         (lower, upper): (&[u8], &[u8]),
-        reverse: bool,
         ts: Timestamp,
         applied_index: u64,
     ) -> SkippedRanges {
         let state = self.0.lock();
         let first = state.containing(lower).map_or(lower, |(start, _)| &start[..]);
         let upper = if upper.is_empty() { Unbounded } else { Excluded(upper.max(first)) };
-        let mut candidates = state
+        let candidates = state
             .ranges
             .range::<[u8], _>((Included(first), upper))
             .filter(|(_, range)| range.newest_ts <= ts && range.verified_at <= applied_index);
         let (mut joined, mut newest_ts): (Vec<Range<&Bytes>>, _) = (Vec::new(), Timestamp::ZERO);
-        while let Some((start, range)) = if reverse { candidates.next_back() } else { candidates.next() } {
-            let is_full = joined.len() == SKIPPED_RANGES_MAX;
+        for (start, range) in candidates {
             match joined.last_mut() {
-                Some(last) if !reverse && last.end == start => last.end = &range.end,
-                Some(last) if reverse && *last.start == range.end => last.start = start,
-                _ if is_full => break,
+                Some(last) if last.end == start => last.end = &range.end,
                 _ => joined.push(start..&range.end),
             }
             newest_ts = newest_ts.max(range.newest_ts);
-        }
-        if reverse {
-            joined.reverse();
         }
         let ranges = joined.into_iter().map(|range| range.start.clone()..range.end.clone()).collect();
         SkippedRanges { ranges, newest_ts }
@@ -294,7 +284,7 @@ mod tests {
     }
 
     fn skipped(ranges: &EmptyRanges, ts: u64, applied_index: u64) -> Vec<u8> {
-        let ranges = ranges.skippable((&[], &[]), false, Timestamp(ts), applied_index).ranges;
+        let ranges = ranges.skippable((&[], &[]), Timestamp(ts), applied_index).ranges;
         (0..100).filter(|number| ranges.iter().any(|range| range.contains(&key(*number)))).collect()
     }
 
@@ -339,6 +329,17 @@ mod tests {
         }
         assert_eq!(ranges.0.lock().ranges.len(), RANGES_MAX / 2);
         assert!(skipped(&ranges, 100, 1).ends_with(&[90, 91, 92]));
+    }
+
+    #[test]
+    fn range_behind_many_separate_ones_is_skipped() {
+        let ranges = Arc::new(EmptyRanges::default());
+        finish(ranges.probe(&key(97), 1, 1).unwrap(), 97..100);
+        let last = ranges.0.lock().ranges[&key(97)].clone();
+        // Tests have a small `RANGES_MAX`, so probes cannot record this many.
+        let short = |number| (key(number), EmptyRange { end: key(number + 1), ..last.clone() });
+        ranges.0.lock().ranges.extend((0..96).step_by(2).map(short));
+        assert!(skipped(&ranges, 100, 1).ends_with(&[94, 97, 98, 99]));
     }
 
     #[test]

@@ -94,17 +94,11 @@ impl RegionSnapshot {
     /// Returns a snapshot whose iterators skip the ranges of `[lower, upper)` that are known to hold only keys which
     /// were deleted at or before `ts`. Also returns the newest timestamp in those ranges.
     #[must_use]
-    pub fn skipping_empty_ranges(
-        &self,
-        lower: &[u8],
-        upper: &[u8],
-        reverse: bool,
-        ts: Timestamp,
-    ) -> (Self, Timestamp) {
+    pub fn skipping_empty_ranges(&self, lower: &[u8], upper: &[u8], ts: Timestamp) -> (Self, Timestamp) {
         let known = self.changes.as_ref().and_then(|changes| changes.empty_ranges());
         let SkippedRanges { ranges, newest_ts } = match known.filter(|known| known.overlaps(lower, upper)) {
             // A failed read has already stopped the store.
-            Some(known) => known.skippable((lower, upper), reverse, ts, self.applied_index().unwrap_or(0)),
+            Some(known) => known.skippable((lower, upper), ts, self.applied_index().unwrap_or(0)),
             None => SkippedRanges::default(),
         };
         let skipped = (!ranges.is_empty()).then(|| ranges.into());

@@ -109,8 +109,7 @@ impl ScanOutcome {
 /// Fails if storage cannot be read.
 pub fn read_page(reader: &CommandReader, props: &ScanProps, range: &KeySpan) -> Result<Page> {
     let KeySpan { start, end } = range.encoded();
-    let (snapshot, newest_ts) =
-        reader.snapshot().skipping_empty_ranges(&start, &end, props.reverse, Timestamp::MAX);
+    let (snapshot, newest_ts) = reader.snapshot().skipping_empty_ranges(&start, &end, Timestamp::MAX);
     let mut scanner = NewestScanner::new(&snapshot, &start, &end, props.reverse)?;
     let (mut page, mut bytes, mut run) = (Page { newest_ts, ..Page::default() }, 0, DeletedRun::default());
     for _ in 0..KEYS_MAX {

@@ -95,7 +95,7 @@ impl CommandReader {
         let bounds =
             IterOptions { lower: span.start.to_vec(), upper: span.end.to_vec(), ..IterOptions::default() };
         let (snapshot, _) =
-            self.mvcc.snapshot().skipping_empty_ranges(&span.start, &span.end, reverse, Timestamp::MAX);
+            self.mvcc.snapshot().skipping_empty_ranges(&span.start, &span.end, Timestamp::MAX);
         let mut cursor = snapshot.iter(Cf::Lock, bounds);
         let mut valid = if reverse { cursor.seek_to_last()? } else { cursor.seek_to_first()? };
         while valid && keys.len() < len_max {

@@ -46,7 +46,7 @@ impl TxnHarness {
     fn unskipped_records(&self) -> usize {
         let request = Context::default();
         let snapshot = self.scheduler.raft().try_snapshot(&request).unwrap().unwrap();
-        let (snapshot, _) = snapshot.skipping_empty_ranges(&[], &[], false, Timestamp::MAX);
+        let (snapshot, _) = snapshot.skipping_empty_ranges(&[], &[], Timestamp::MAX);
         let (mut cursor, mut records) = (snapshot.iter(Cf::Write, IterOptions::default()), 0);
         let mut valid = cursor.seek_to_first().unwrap();
         while valid {
