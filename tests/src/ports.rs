@@ -15,26 +15,23 @@ const PROCESS_STRIDE: u32 = 211;
 
 static NEXT_OFFSET: AtomicU32 = AtomicU32::new(0);
 
-/// Returns loopback ports that are free now and that no other call in this process returns.
+/// Returns consecutive loopback ports that are free now and that no other call in this process returns.
 ///
 /// # Errors
 ///
 /// Fails if the port range is exhausted.
 pub fn free<const N: usize>() -> Result<[u16; N]> {
     let begin = std::process::id().wrapping_mul(PROCESS_STRIDE);
-    let mut ports = [0; N];
-    for port in &mut ports {
-        *port = loop {
-            let chosen = NEXT_OFFSET.fetch_add(1, Ordering::Relaxed);
-            ensure!(chosen < RANGE.end - RANGE.start, "no port is free for a test");
-            let port = RANGE.start + begin.wrapping_add(chosen) % (RANGE.end - RANGE.start);
-            let port = u16::try_from(port)?;
-            if is_free(([127, 0, 0, 1], port).into()) {
-                break port;
-            }
-        };
+    let count = u32::try_from(N)?;
+    loop {
+        let chosen = NEXT_OFFSET.fetch_add(count, Ordering::Relaxed);
+        ensure!(chosen + count <= RANGE.end - RANGE.start, "no port is free for a test");
+        let first = RANGE.start + begin.wrapping_add(chosen) % (RANGE.end - RANGE.start);
+        let ports = std::array::from_fn(|index| (first as usize + index) as u16);
+        if first + count <= RANGE.end && ports.iter().all(|port| is_free(([127, 0, 0, 1], *port).into())) {
+            return Ok(ports);
+        }
     }
-    Ok(ports)
 }
 
 /// Returns whether an address can be bound. It does not listen, because a child that another thread is

@@ -306,7 +306,8 @@ impl Ports {
     ///
     /// Fails if no ports are free.
     pub fn free() -> Result<Ports> {
-        let [sql, status, pd, kv] = ports::free()?;
+        // A playground's second store listens on the port after `kv`.
+        let [sql, status, pd, kv, _] = ports::free()?;
         Ok(Ports { sql, status, pd, kv })
     }
 
