@@ -140,7 +140,10 @@ fn data_and_backups_of_past_releases_open() -> Result<()> {
             "mysql --no-defaults -h127.0.0.1 -P{port} -uclerk -pclerk shop -Ne '{rows}' | sha256sum | cmp - rows.sha256"
         );
         shell.run(&compare)?;
-        ensure!(sql(port, "SELECT @@lower_case_table_names FROM SHOP.Item LIMIT 1")? == "2");
+        // Data keeps the default of the release that created it.
+        let ignores_case = (1..5).any(|minor| archive.ends_with(&format!("/0.{minor}.0.tar.xz")));
+        let (table, setting) = if ignores_case { ("SHOP.Item", "2") } else { ("shop.item", "0") };
+        ensure!(sql(port, &format!("SELECT @@lower_case_table_names FROM {table} LIMIT 1"))? == setting);
         sql(port, "USE shop; INSERT INTO item (name) VALUES ('new'); ADMIN CHECK TABLE item, note, sale")?;
         if shell.dir().join("backup").exists() {
             sql(
