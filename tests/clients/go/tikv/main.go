@@ -160,6 +160,11 @@ func splits(ctx context.Context, client *txnkv.Client) {
 	check(err, "split")
 	ensure(len(regions) >= len(at), "%d regions after %d cuts", len(regions), len(at))
 	now, err := client.GetRegionCache().LoadRegionsInKeyRange(kvBackoffer(ctx), key(100), key(1000))
+	// As on TiKV, the store answers before PD has heard of the split.
+	for deadline := time.Now().Add(30 * time.Second); err == nil && len(now) < len(at) && time.Now().Before(deadline); {
+		time.Sleep(10 * time.Millisecond)
+		now, err = client.GetRegionCache().LoadRegionsInKeyRange(kvBackoffer(ctx), key(100), key(1000))
+	}
 	check(err, "regions of a range")
 	ensure(len(now) == len(at), "%d regions in the range", len(now))
 	for i, region := range now {
