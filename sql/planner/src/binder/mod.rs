@@ -22,6 +22,7 @@ mod resolved_names;
 mod scope;
 mod types;
 mod uses;
+mod variable_scales;
 mod view;
 
 use std::collections::{HashMap, HashSet};
@@ -47,6 +48,7 @@ use scope::{Clause, ScopeChain};
 
 use self::expr::search_key::SearchRole;
 use self::query::{aggregate, select, subquery};
+use self::variable_scales::VariableScales;
 pub use crate::context::BindContext;
 pub use default::{bind_all_rules, bind_defaults, bind_over_columns, bind_rules};
 pub use expr::stored_function::bind_scalar;
@@ -166,10 +168,21 @@ pub fn explain_format(explain: &ast::Explain, ctx: BindContext<'_>) -> Result<Fo
 ///
 /// Fails if a name cannot be resolved, a privilege is missing, or the statement is semantically invalid.
 pub fn bind(statement: &ast::Statement, params: usize, ctx: BindContext<'_>) -> Result<BoundStatement> {
-    let mut binder = Binder::new(ctx, params);
-    binder.limit_variables = ctx.variable_types.is_some().then(Vec::new);
-    let (body, found_rows_limit) = binder.bind_statement(statement)?;
-    Ok(binder.finish(body, found_rows_limit))
+    let (mut variable_scales, mut passes) = (VariableScales::default(), 0);
+    let earlier_warnings = ctx.eval.warnings.count();
+    loop {
+        let mut binder = Binder::new(ctx, params);
+        binder.limit_variables = ctx.variable_types.is_some().then(Vec::new);
+        binder.variable_scales = variable_scales;
+        let (body, found_rows_limit) = binder.bind_statement(statement)?;
+        passes += 1;
+        // Each pass carries a scale to one more variable. That of `@a := @a * 0.5` would never settle.
+        match binder.variable_scales.for_next_pass() {
+            Some(scales) if passes <= binder.assigned_variables.len() => variable_scales = scales,
+            _ => return Ok(binder.finish(body, found_rows_limit)),
+        }
+        ctx.eval.warnings.truncate(earlier_warnings);
+    }
 }
 
 /// Plans a query of a view for LOCK TABLES, which needs only the tables and routines that it uses.
@@ -295,6 +308,7 @@ pub(crate) struct Binder<'a> {
     volatile_aliases: HashMap<ColumnId, Expr>,
     /// Types of the user variables assigned so far, by lower-case name.
     assigned_types: HashMap<String, FieldType>,
+    variable_scales: VariableScales,
     /// User variables that receive LOAD DATA fields, by lower-case name.
     load_variables: HashMap<String, OutputColumn>,
     /// The table's columns by offset, when binding expressions from a table definition. The table may not be
@@ -390,6 +404,7 @@ impl<'a> Binder<'a> {
             assigned_variables: HashSet::new(),
             volatile_aliases: HashMap::new(),
             assigned_types: HashMap::new(),
+            variable_scales: VariableScales::default(),
             load_variables: HashMap::new(),
             definition_columns: &[],
             in_table_definition: false,

@@ -58,6 +58,7 @@ impl Binder<'_> {
                 self.properties.add(rutile_expr::SideEffect::Assigns);
                 self.ctx.eval.state.mark_execution_dependent();
                 let value = self.bind_expr(value, names)?;
+                self.variable_scales.record_assignment(var, value.field_type());
                 self.assigned_types
                     .insert(var.to_lowercase(), value.field_type().clone().with_not_null(false));
                 let var = Expr::string(var, Collation::DEFAULT);

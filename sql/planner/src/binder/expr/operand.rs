@@ -104,7 +104,11 @@ impl Binder<'_> {
         if let Some(ty) = self.assigned_types.get(&name.to_lowercase()) {
             args.push(Expr::literal(Datum::Null, ty.clone()));
         }
-        self.call("getvar_now", args)
+        let mut read = self.call("getvar_now", args)?;
+        if let Expr::Call(call) = &mut read {
+            self.variable_scales.widen_read(name, &mut call.field_type);
+        }
+        Ok(read)
     }
 
     pub(super) fn bind_system_var(&mut self, scope: Option<ast::VarScope>, name: &str) -> Result<Expr> {

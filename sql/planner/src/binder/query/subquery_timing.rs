@@ -14,6 +14,7 @@
 use rutile_expr::func::coercion::derivation;
 use rutile_expr::func::subquery;
 use rutile_expr::types::FieldType;
+use rutile_expr::types::field_type::Family;
 use rutile_expr::{Coercibility, Expr};
 
 use super::from::has_no_table;
@@ -196,7 +197,13 @@ impl Binder<'_> {
             // The item has been evaluated already, and its variable holds the result.
             (Some("setvar"), [name, _]) => {
                 let sample = Expr::literal(rutile_expr::Datum::Null, item.field_type().clone());
-                self.call("getvar_now", vec![name.clone(), sample])?
+                let mut read = self.call("getvar_now", vec![name.clone(), sample])?;
+                if let Expr::Call(call) = &mut read
+                    && [&call.field_type, item.field_type()].iter().all(|ty| ty.family() == Family::Decimal)
+                {
+                    call.field_type.decimals = item.field_type().decimals;
+                }
+                read
             }
             _ => item,
         };

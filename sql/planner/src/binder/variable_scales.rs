@@ -1,0 +1,45 @@
+//! The scale at which a statement reads a DECIMAL user variable that it also assigns.
+//!
+//! In MySQL each value has its own scale, but here the type of an expression fixes it. A read must therefore have room for
+//! whatever the statement assigns, also further on, as in `SELECT @previous, @previous := price`.
+
+use std::collections::HashMap;
+
+use rutile_expr::types::FieldType;
+use rutile_expr::types::field_type::{DECIMAL_SCALE_MAX, Family};
+
+/// Scales by lower-case variable name.
+#[derive(Default)]
+pub(super) struct VariableScales {
+    /// The largest scale that is assigned, in this or an earlier pass of the binder.
+    assigned: HashMap<String, u8>,
+    /// The scale of the first read in this pass, which is the smallest.
+    read: HashMap<String, u8>,
+}
+
+impl VariableScales {
+    pub(super) fn record_assignment(&mut self, name: &str, ty: &FieldType) {
+        let scale = match ty.family() {
+            Family::Decimal => ty.decimals.min(DECIMAL_SCALE_MAX),
+            Family::Double | Family::String | Family::Json => DECIMAL_SCALE_MAX,
+            _ => return,
+        };
+        let largest = self.assigned.entry(name.to_lowercase()).or_default();
+        *largest = scale.max(*largest);
+    }
+
+    /// Raises the scale of a read to that of the assignments that are known.
+    pub(super) fn widen_read(&mut self, name: &str, ty: &mut FieldType) {
+        if ty.family() == Family::Decimal {
+            let name = name.to_lowercase();
+            ty.decimals = ty.decimals.max(self.assigned.get(&name).copied().unwrap_or(0));
+            self.read.entry(name).or_insert(ty.decimals);
+        }
+    }
+
+    /// Returns the scales for another pass, if a read would round a value.
+    pub(super) fn for_next_pass(&self) -> Option<VariableScales> {
+        let rounds = self.read.iter().any(|(name, scale)| self.assigned.get(name) > Some(scale));
+        rounds.then(|| VariableScales { assigned: self.assigned.clone(), read: HashMap::new() })
+    }
+}
