@@ -15,7 +15,7 @@ use rocksdb::compaction_filter_factory::{CompactionFilterContext, CompactionFilt
 use rutile_proto::ids::Timestamp;
 
 use super::rocks::TS_SIZE_BYTES;
-use super::{Cf, Engine, IterOptions, Result};
+use super::{Cf, Engine, EngineIterator, IterOptions, Result};
 
 const NAME: &CStr = c"rutile.Garbage";
 
@@ -124,23 +124,31 @@ impl Engine {
         self.inner.db.compact_range_cf(self.inner.handle(Cf::Write), None::<&[u8]>, None::<&[u8]>);
     }
 
-    /// Returns the data keys of the write record `newest` and of all older records of the same key that still
-    /// exist. It ignores gaps.
+    /// Returns a cursor over the write records that exist now. It ignores gaps.
+    #[must_use]
+    pub fn versions(&self) -> VersionCursor {
+        let mut snapshot = self.snapshot();
+        snapshot.gaps = None;
+        let options = IterOptions { prefix_seek: true, ..IterOptions::default() };
+        VersionCursor(Arc::new(snapshot).iter(Cf::Write, options))
+    }
+}
+
+/// Lists the write records of one key after another.
+pub struct VersionCursor(EngineIterator);
+
+impl VersionCursor {
+    /// Returns the data keys of the write record `newest` and of all older records of the same key.
     ///
     /// # Errors
     ///
     /// Fails if RocksDB cannot be read.
-    pub fn versions_from(&self, newest: &[u8]) -> Result<Vec<Vec<u8>>> {
+    pub fn at_or_before(&mut self, newest: &[u8]) -> Result<Vec<Vec<u8>>> {
         let key = &newest[..newest.len().saturating_sub(TS_SIZE_BYTES)];
-        let upper = [key, &[u8::MAX; TS_SIZE_BYTES + 1]].concat();
-        let options = IterOptions { upper, prefix_seek: true, ..IterOptions::default() };
-        let mut snapshot = self.snapshot();
-        snapshot.gaps = None;
-        let mut cursor = Arc::new(snapshot).iter(Cf::Write, options);
-        let (mut keys, mut valid) = (Vec::new(), cursor.seek(newest)?);
-        while valid {
-            keys.push(cursor.key().to_vec());
-            valid = cursor.next()?;
+        let (mut keys, mut valid) = (Vec::new(), self.0.seek(newest)?);
+        while valid && self.0.key().starts_with(key) {
+            keys.push(self.0.key().to_vec());
+            valid = self.0.next()?;
         }
         Ok(keys)
     }

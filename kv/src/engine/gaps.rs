@@ -354,7 +354,7 @@ mod tests {
         assert!(!iter.seek(&version(4, 40)).unwrap());
         assert!(iter.seek(&version(5, 40)).unwrap());
         assert!(iter.next().is_err() && iter.seek(&version(5, 25)).is_err());
-        assert_eq!(engine.versions_from(&version(5, 40)).unwrap().len(), 1);
+        assert_eq!(engine.versions().at_or_before(&version(5, 40)).unwrap().len(), 1);
     }
 
     #[test]

@@ -26,7 +26,7 @@ mod sst;
 mod verify;
 mod zeroed_fs;
 
-pub use self::compaction_filter::{GcFilter, GcRule, WriteRecordKind};
+pub use self::compaction_filter::{GcFilter, GcRule, VersionCursor, WriteRecordKind};
 pub use self::crash_image::CrashImage;
 pub use encryption::{file_key_id, write_file};
 pub use error::{Error, Result, sst_numbers};

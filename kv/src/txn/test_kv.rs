@@ -177,7 +177,7 @@ impl TestKv {
                 Modify::Put(cf, key, value) => batch.put(cf, &data_key(&key), &value),
                 Modify::Delete(cf, key) => batch.delete(cf, &data_key(&key)),
                 Modify::DeleteVersions(key) => {
-                    let versions = self.engine.versions_from(&data_key(&key)).unwrap();
+                    let versions = self.engine.versions().at_or_before(&data_key(&key)).unwrap();
                     versions.iter().for_each(|version| batch.delete(Cf::Write, version));
                 }
                 Modify::DeleteRange(cf, start, end) => {

@@ -20,7 +20,7 @@ fn progress(store: &RaftStore, pd_key: &[u8]) -> Option<GcProgress> {
 /// Returns the number of write records of a key.
 fn versions(store: &RaftStore, key: &str) -> usize {
     let newest = [&data_key(&txn_pd_key(key.as_bytes()))[..], &[0; 8][..]].concat();
-    store.engine().versions_from(&newest).unwrap().len()
+    store.engine().versions().at_or_before(&newest).unwrap().len()
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -612,7 +612,7 @@ fn version(ts: u64) -> Vec<u8> {
 /// Returns the number of versions of the test key on each store.
 fn versions(cluster: &TestCluster) -> [usize; 3] {
     let newest = rutile_proto::key::data_key(&version(u64::MAX));
-    [0, 1, 2].map(|i| cluster.store(i).engine.versions_from(&newest).unwrap().len())
+    [0, 1, 2].map(|i| cluster.store(i).engine.versions().at_or_before(&newest).unwrap().len())
 }
 
 async fn modify(cluster: &TestCluster, modifies: Vec<Modify>) {

@@ -126,7 +126,7 @@ impl Applier {
         changes: ModifyIter<'_>,
     ) -> Result<(), MalformedEntry> {
         let recorder = delegate.handle.changes.begin(index);
-        let (mut deletes_data, mut written) = (false, 0);
+        let (mut deletes_data, mut written, mut version_cursor) = (false, 0, None);
         for change in changes {
             delegate.keys += 1;
             let change = change?;
@@ -163,7 +163,8 @@ impl Applier {
                 }
                 ModifyRef::DeleteVersions(key) => {
                     deletes_data = true;
-                    let versions = self.engine.versions_from(&key::data_key(key));
+                    let cursor = version_cursor.get_or_insert_with(|| self.engine.versions());
+                    let versions = cursor.at_or_before(&key::data_key(key));
                     if let Err(error) = &versions {
                         self.failed = true;
                         self.engine.fail(error.clone());

@@ -79,7 +79,7 @@ fn apply_tail(engine: &Engine, log: &RaftLog, replica: &Replica) -> Result<()> {
                         ModifyRef::Put(cf, key, value) => batch.put(cf, &data_key(key), value),
                         ModifyRef::Delete(cf, key) => batch.delete(cf, &data_key(key)),
                         ModifyRef::DeleteVersions(key) => {
-                            for version_key in engine.versions_from(&data_key(key))? {
+                            for version_key in engine.versions().at_or_before(&data_key(key))? {
                                 batch.delete(Cf::Write, &version_key);
                             }
                         }
