@@ -548,15 +548,18 @@ impl Runner<'_> {
         self.frame.identity.check_plan_writable(&plan)?;
         self.frame.check_plan_unreplicated(&plan, &ctx.schema)?;
         if let Some(open) = &mut self.txn.open {
+            let locks_implicitly = ctx.txn.effective_lock(plan.properties.implicit_lock).is_some();
+            if !plan.uses.is_empty() {
+                let reads_latest = plan.properties.writes || plan.properties.locks_rows || locks_implicitly;
+                open.check_definitions(&self.frame.instance().catalog, reads_latest)?;
+            }
             if plan.properties.writes || plan.properties.locks_rows || plan.properties.runs_programs {
                 self.frame.statement.savepoint = Some(open.begin_statement(&self.frame.client).await?);
             }
             if matches!(plan.body, PlanBody::Query(_)) {
                 open.check_readable(plan.tables())
                     .inspect_err(|_| self.frame.statement.has_newer_table = true)?;
-            } else if plan.properties.writes
-                && ctx.txn.effective_lock(plan.properties.implicit_lock).is_none()
-            {
+            } else if plan.properties.writes && !locks_implicitly {
                 open.check_readable(plan.present_uses().filter(|used| !used.writes).map(|used| &used.table))?;
             }
             open.activity.add(&plan);

@@ -366,6 +366,23 @@ impl OpenTransaction {
         Ok(())
     }
 
+    /// Keeps a statement from reading current rows with an outdated definition. Schema changes do not wait for a server
+    /// whose lease has lapsed. The transaction's snapshot stays readable.
+    ///
+    /// # Errors
+    ///
+    /// Fails with `LockLost` if the lease has lapsed during the transaction, and a table that it has used has changed.
+    pub fn check_definitions(&self, catalog: &Catalog, reads_latest: bool) -> Result<()> {
+        if self.is_historical() || (self.has_snapshot() && !reads_latest) {
+            return Ok(());
+        }
+        let has_lapsed = !catalog.has_lease() || catalog.lease().expirations != self.lease_lapses;
+        if has_lapsed && self.definitions().is_some_and(|tables| !tables.are_current(&catalog.snapshot())) {
+            return Err(Error::LockLost);
+        }
+        Ok(())
+    }
+
     /// Returns whether this is an `AS OF` transaction, which takes no metadata locks.
     pub fn is_historical(&self) -> bool {
         self.history.is_some()

@@ -141,3 +141,46 @@ async fn truncate_waits_again_after_its_server_has_stalled() -> Result<()> {
     drop(second);
     db.stop()
 }
+
+/// A schema change does not wait for a stalled server, whose transactions would misread the rows written afterwards.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn stalled_transaction_reads_no_new_rows_with_an_old_definition() -> Result<()> {
+    let mut db = Playground::start()?;
+    let mut conn = db.connect("test").await?;
+    conn.query_drop("CREATE TABLE t (e ENUM('a')); INSERT INTO t VALUES ('a')").await?;
+    conn.query_drop("CREATE TABLE unchanged AS TABLE t").await?;
+    let second = SqlServer::start(&db)?;
+    let mut readers = Vec::new();
+    for (isolation, table, locking, fails) in [
+        ("READ COMMITTED", "t", "", true),
+        ("REPEATABLE READ", "t", "FOR SHARE", true),
+        ("REPEATABLE READ", "t", "", false),
+        ("READ COMMITTED", "unchanged", "", false),
+    ] {
+        let mut reader = rutile_tests::process::connect(second.port, "test").await?;
+        reader.query_drop(format!("SET TRANSACTION ISOLATION LEVEL {isolation}; BEGIN")).await?;
+        reader.query_drop(format!("TABLE {table}")).await?;
+        readers.push((reader, format!("SELECT e FROM {table} {locking}"), fails));
+    }
+
+    let pid = Pid::from_raw(second.pid() as i32);
+    kill(pid, Signal::SIGSTOP)?;
+    conn.query_drop("ALTER TABLE t MODIFY e ENUM('a', 'b')").await?;
+    conn.query_drop("INSERT INTO t VALUES ('b')").await?;
+    kill(pid, Signal::SIGCONT)?;
+
+    for (mut reader, query, fails) in readers {
+        let result = reader.query::<String, _>(&query).await;
+        if fails {
+            ensure!(
+                matches!(&result, Err(mysql_async::Error::Server(e)) if e.code == 1213),
+                "{query}: {result:?}"
+            );
+            ensure!(reader.query::<String, _>(&query).await? == ["a", "b"], "{query}");
+        } else {
+            ensure!(result? == ["a"], "{query}");
+        }
+    }
+    drop(second);
+    db.stop()
+}
