@@ -8,7 +8,6 @@ use rutile_auth::AccountName;
 use rutile_error::panic::catch_panic;
 use rutile_error::{Error, Result};
 use rutile_expr::array::datum_at;
-use rutile_expr::types::Collation;
 use rutile_expr::types::format::to_text;
 use rutile_parser::ast::quote_name;
 
@@ -45,18 +44,7 @@ impl ConsoleQuery<'_> {
         if instance.connection_count() >= instance.clients_max() {
             return Err(Error::TooManyConnections);
         }
-        let login = Login {
-            user: account.user.clone(),
-            account: account.clone(),
-            host: host.to_owned(),
-            password_expired: false,
-            connection_guard: None,
-            collation_id: Collation::DEFAULT.id(),
-            client_found_rows: false,
-            deprecate_eof: false,
-            interactive: false,
-            tls: None,
-        };
+        let login = Login::internal(account.clone(), host.to_owned());
         let connection = instance.connect(host.to_owned())?;
         let _kill = connection.ended.clone().drop_guard();
         let mut session = Session::new(Arc::clone(instance), connection, login);

@@ -22,16 +22,8 @@ impl Session {
     ) -> Session {
         let (user, host) = &event.definer;
         let login = Login {
-            user: user.clone(),
-            account: AccountName::new(user, host),
-            host: host.clone(),
-            password_expired: false,
-            connection_guard: None,
             collation_id: event.connection_collation.id(),
-            client_found_rows: false,
-            deprecate_eof: false,
-            interactive: false,
-            tls: None,
+            ..Login::internal(AccountName::new(user, host), host.clone())
         };
         let session = Session::new(instance, connection, login);
         if let Some(info) = event.event() {

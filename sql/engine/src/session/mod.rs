@@ -99,6 +99,24 @@ pub struct Login {
     pub tls: Option<(String, String)>,
 }
 
+impl Login {
+    /// Returns the login of a session that the server opens itself.
+    fn internal(account: AccountName, host: String) -> Login {
+        Login {
+            user: account.user.clone(),
+            account,
+            host,
+            password_expired: false,
+            connection_guard: None,
+            collation_id: Collation::DEFAULT.id(),
+            client_found_rows: false,
+            deprecate_eof: false,
+            interactive: false,
+            tls: None,
+        }
+    }
+}
+
 impl Session {
     /// Creates a session for an authenticated user.
     pub fn new(instance: Arc<Instance>, connection: Arc<ConnectionHandle>, login: Login) -> Session {

@@ -8,7 +8,6 @@ use rutile_auth::AccountName;
 use rutile_base::cpu;
 use rutile_error::panic::catch_panic;
 use rutile_error::{Error, Result};
-use rutile_expr::types::Collation;
 use rutile_parser::{ParseOptions, parse_one};
 use rutile_planner::plan::dml::ExpiredRows;
 
@@ -52,18 +51,7 @@ fn open(instance: &Arc<Instance>) -> Result<Session> {
         return Err(Error::TooManyConnections);
     }
     let account = AccountName::new(USER, "");
-    let login = Login {
-        user: USER.to_owned(),
-        account: account.clone(),
-        host: String::new(),
-        password_expired: false,
-        connection_guard: None,
-        collation_id: Collation::DEFAULT.id(),
-        client_found_rows: false,
-        deprecate_eof: false,
-        interactive: false,
-        tls: None,
-    };
+    let login = Login::internal(account.clone(), String::new());
     let mut session = Session::new(Arc::clone(instance), instance.connect(String::new())?, login);
     session.connection.group.lock().is_background = true;
     let identity = Identity::system(&session.frame.state, account);
