@@ -113,7 +113,7 @@ pub fn context(tables: &[Arc<TableInfo>]) -> StatementContext {
         client: client.clone(),
         catalog: None,
         schema: Arc::new(InfoSchema::new(1, [(db, tables.to_vec())])),
-        lease_expirations: 0,
+        lease: rutile_catalog::service::SchemaLease::default(),
         database: Some("test".to_owned()),
         text: bytes::Bytes::new(),
         eval: Arc::new(EvalContext::default()),

@@ -33,7 +33,8 @@ use tokio_util::sync::CancellationToken;
 
 use self::active_changes::{ActiveChanges, ChangeGuard};
 use self::job_counters::JobCounters;
-use self::servers::{LEASE_MS, Membership, RENEWAL_WAIT, SchemaLease};
+pub use self::servers::SchemaLease;
+use self::servers::{LEASE_MS, Membership, RENEWAL_WAIT};
 use self::tasks::{ClusterTask, TaskAssignment};
 use self::write::{stamp, take_from_bin, write};
 use super::foreign_data;
@@ -565,6 +566,13 @@ impl Catalog {
     /// Returns whether the schema lease is valid according to the local clock.
     pub fn has_lease(&self) -> bool {
         self.membership.has_lease()
+    }
+
+    /// Returns whether schema changes are certain to have waited for a read that has just ended. `lease` is the lease from
+    /// before the reader obtained its definitions. `snapshot_ts` is `None` if it has read current rows.
+    pub fn lease_covers_read(&self, lease: &SchemaLease, snapshot_ts: Option<Timestamp>) -> bool {
+        snapshot_ts.is_some_and(|ts| ts <= lease.until)
+            || (self.has_lease() && self.lease().expirations == lease.expirations)
     }
 
     /// Waits until the schema lease covers a commit at `ts`.

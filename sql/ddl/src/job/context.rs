@@ -64,7 +64,7 @@ impl JobHost {
         StatementContext {
             connection_id: 0,
             schema,
-            lease_expirations: self.catalog.lease().expirations,
+            lease: self.catalog.lease(),
             database: None,
             text: bytes::Bytes::new(),
             eval: Arc::new(eval),

@@ -31,11 +31,8 @@ pub(super) async fn begin(caller: &mut Caller<'_>, begin: &Begin, ctx: &Statemen
     if begin.consistent_snapshot {
         // As in InnoDB, no other isolation level keeps a snapshot.
         if isolation == IsolationLevel::RepeatableRead {
-            open.pin(
-                &caller.frame.instance().catalog,
-                &caller.frame.instance().catalog.snapshot(),
-                &caller.frame.locks,
-            );
+            let catalog = &caller.frame.instance().catalog;
+            open.pin(catalog, catalog.lease(), &catalog.snapshot(), &caller.frame.locks);
             open.take_snapshot(&caller.frame.client).await?;
         }
         (open.activity.read, open.activity.uses_storage) = (true, true);

@@ -282,6 +282,7 @@ impl Frame {
             &self.state.connection.memory_budget(),
             settings.memory_quota_bytes,
         ));
+        let lease = self.instance().catalog.lease();
         let schema = self.schema(session_txn);
         let eval = EvalContext {
             sql_mode: settings.sql_mode,
@@ -331,7 +332,7 @@ impl Frame {
             catalog: Some(Arc::clone(&self.instance().catalog)),
             temporary: Arc::clone(&self.temporary),
             locks: None,
-            lease_expirations: self.instance().catalog.lease().expirations,
+            lease,
             schema,
             database: self.database.clone(),
             text: request.text.clone(),

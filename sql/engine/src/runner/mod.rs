@@ -6,7 +6,7 @@
 //!    missing, load it and plan again.
 //! 2. Choose the transaction mode from the plan's properties (`retry`), and set the statement's savepoint.
 //! 3. Authorize: check privileges (`authorize`), then take metadata locks (`locks`).
-//! 4. Execute, on a dedicated thread if the plan may block.
+//! 4. Execute, on a dedicated thread if the plan may block, and validate the definitions that were used (`definitions`).
 //! 5. Finish: commit an autocommit statement. After an error, roll back to the savepoint and, if the error was
 //!    a conflict of an autocommit statement, start again at step 1.
 //!
@@ -23,6 +23,7 @@
 pub mod authorize;
 pub(crate) mod baseline;
 pub mod binlog;
+mod definitions;
 mod frame;
 mod identity;
 mod locks;
@@ -64,7 +65,6 @@ use crate::transaction::{OpenTransaction, TransactionScope, TransactionState, co
 use rutile_base::checkpoint::THREAD_STACK_BYTES;
 use rutile_catalog::meta::binlog::mark_unlogged;
 use rutile_catalog::metadata_lock::LockSet;
-use rutile_catalog::model::TableInfo;
 use rutile_catalog::schema_use::SchemaPin;
 use rutile_catalog::service::commit_gate::SchemaGate;
 use rutile_error::{Error, Result};
@@ -325,9 +325,10 @@ impl Runner<'_> {
         let mut loads = AnalysisLoads::default();
         loop {
             // Pin the schema so that DDL can see that this statement may be using it.
-            let pin = self.frame.instance().catalog.pin();
+            let catalog = &self.frame.instance().catalog;
+            let pin = catalog.pin();
             if let Some(open) = &mut self.txn.open {
-                open.pin(&self.frame.instance().catalog, &pin.schema, &self.frame.locks);
+                open.pin(catalog, catalog.lease(), &pin.schema, &self.frame.locks);
             }
             let (ctx, mut plan, properties, mode) = {
                 let txn = self.txn.for_metadata(&self.frame.client);
@@ -362,7 +363,7 @@ impl Runner<'_> {
                     }
                     let open =
                         self.txn.open.get_or_insert_with(|| OpenTransaction::for_statement(autocommit));
-                    open.pin(&self.frame.instance().catalog, &pin.schema, &self.frame.locks);
+                    open.pin(&self.frame.instance().catalog, ctx.lease, &pin.schema, &self.frame.locks);
                 }
                 if let Some(open) = &mut self.txn.open {
                     open.join_group(&self.frame.state.connection);
@@ -411,9 +412,7 @@ impl Runner<'_> {
             let failure = Failure::of(&error);
             let retry = mode.retry(failure).filter(|_| properties.may_retry());
             let allocated_ids = ctx.effects.reserved_ids();
-            let is_snapshot_read = !properties.writes
-                && !properties.locks_rows
-                && ctx.txn.effective_lock(properties.implicit_lock).is_none();
+            let is_snapshot_read = definitions::is_snapshot_read(properties, &ctx);
             // Release the statement's definitions before waiting.
             drop(ctx);
             let mut restore_variables = |frame: &mut Frame| {
@@ -548,18 +547,15 @@ impl Runner<'_> {
         self.frame.identity.check_plan_writable(&plan)?;
         self.frame.check_plan_unreplicated(&plan, &ctx.schema)?;
         if let Some(open) = &mut self.txn.open {
-            let locks_implicitly = ctx.txn.effective_lock(plan.properties.implicit_lock).is_some();
-            if !plan.uses.is_empty() {
-                let reads_latest = plan.properties.writes || plan.properties.locks_rows || locks_implicitly;
-                open.check_definitions(&self.frame.instance().catalog, reads_latest)?;
-            }
             if plan.properties.writes || plan.properties.locks_rows || plan.properties.runs_programs {
                 self.frame.statement.savepoint = Some(open.begin_statement(&self.frame.client).await?);
             }
             if matches!(plan.body, PlanBody::Query(_)) {
                 open.check_readable(plan.tables())
                     .inspect_err(|_| self.frame.statement.has_newer_table = true)?;
-            } else if plan.properties.writes && !locks_implicitly {
+            } else if plan.properties.writes
+                && ctx.txn.effective_lock(plan.properties.implicit_lock).is_none()
+            {
                 open.check_readable(plan.present_uses().filter(|used| !used.writes).map(|used| &used.table))?;
             }
             open.activity.add(&plan);
@@ -584,12 +580,16 @@ impl Runner<'_> {
         self.frame.state.connection.set_plan(Arc::clone(&plan), ctx);
         plan_counters::count(&plan, &mut self.frame.state.connection.status.lock().counters);
         let output = match plan.properties.may_block {
-            true => Box::pin(execute_on_thread(Arc::clone(&plan), Arc::clone(ctx))).await?,
+            true => Box::pin(execute_on_thread(Arc::clone(&plan), Arc::clone(ctx))).await,
             false => tokio::select! {
                 biased;
-                output = source.execute(&plan, ctx) => output?,
+                output = source.execute(&plan, ctx) => output,
                 () = interruption(ctx) => return Err(Error::QueryInterrupted),
             },
+        };
+        let output = match self.read_check(&plan, ctx) {
+            Some(check) => check.apply(output).await?,
+            None => output?,
         };
         if let Output::Rows { schema, rows } = output {
             let into = match source {
@@ -610,25 +610,6 @@ impl Runner<'_> {
         }
         self.finish(ctx).await?;
         Ok(Outcome::Done(Arc::clone(ctx)))
-    }
-
-    /// Holds the definitions of the statement's tables and releases the pin on the whole schema.
-    fn hold_definitions<'t>(
-        &self,
-        tables: impl Iterator<Item = (&'t Arc<TableInfo>, bool)>,
-        ctx: &StatementContext,
-        pin: SchemaPin,
-    ) {
-        match &self.txn.open {
-            Some(open) => open.touch(tables),
-            None => {
-                let txn_schema =
-                    self.frame.instance().catalog.begin_transaction(self.frame.state.connection.id);
-                txn_schema.touch(tables);
-                ctx.hold_definitions(txn_schema);
-            }
-        }
-        drop(pin);
     }
 
     /// Finishes a successful statement, and commits it if it is an autocommit statement.
@@ -745,7 +726,7 @@ impl Runner<'_> {
             let gate = txn.is_dirty().then(|| {
                 SchemaGate::new(
                     &self.frame.instance().catalog,
-                    ctx.lease_expirations,
+                    ctx.lease.expirations,
                     &self.frame.state.connection.leased_locks,
                     None,
                     Some(ctx.cancel.clone()),

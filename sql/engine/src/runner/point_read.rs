@@ -37,12 +37,14 @@ pub fn try_read(
     {
         return None;
     }
-    let view = match &txn.open {
-        None if settings.autocommit => ReadView::from(frame.client.snapshot(Timestamp::MAX)),
+    let (view, lease) = match &txn.open {
+        None if settings.autocommit => {
+            (ReadView::from(frame.client.snapshot(Timestamp::MAX)), instance.catalog.lease())
+        }
         None => return None,
         Some(open) if open.isolation() == IsolationLevel::RepeatableRead => {
             let txn = open.started_transaction()?;
-            txn.view(txn.try_read_ts()?)
+            (txn.view(txn.try_read_ts()?), open.lease)
         }
         Some(_) => return None,
     };
@@ -72,5 +74,5 @@ pub fn try_read(
         true => read.read(if params.is_empty() { &values } else { params }, &view)?,
         false => read.read(&[params, &values].concat(), &view)?,
     };
-    Some((found, read, row))
+    instance.catalog.lease_covers_read(&lease, Some(view.ts())).then_some((found, read, row))
 }

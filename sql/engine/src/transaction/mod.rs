@@ -23,6 +23,7 @@ use rutile_catalog::history::History;
 use rutile_catalog::metadata_lock::{LockMode, LockOwner, LockSet};
 use rutile_catalog::model::{InfoSchema, TableInfo, TableKind};
 use rutile_catalog::schema_use::{TouchedTables, TransactionSchema};
+use rutile_catalog::service::SchemaLease;
 use rutile_catalog::service::commit_gate::SchemaGate;
 use rutile_catalog::service::liveness::LeasedLocks;
 use rutile_catalog::statistics::TableDelta;
@@ -67,6 +68,7 @@ impl TransactionState {
             shared_reads: invoker.shared_reads(),
             schema: outer.schema.clone(),
             locks: outer.locks.clone(),
+            lease: outer.lease,
             history: outer.history.clone(),
             historical_accounts: outer.historical_accounts.clone(),
             // No savepoint of a program may release the locks of the whole transaction.
@@ -212,8 +214,8 @@ pub struct OpenTransaction {
     schema: Option<Arc<TransactionSchema>>,
     /// The metadata locks on the tables that the statements have used. Functions and triggers share them.
     locks: Option<Arc<LockSet>>,
-    /// Number of times this server's schema lease had lapsed when the first statement started.
-    lease_lapses: u64,
+    /// The schema lease under which the first statement started, with its renewals up to the last statement.
+    pub(crate) lease: SchemaLease,
     /// The past that an `AS OF` transaction reads.
     history: Option<Arc<History>>,
     /// The accounts at the same time.
@@ -257,7 +259,7 @@ impl OpenTransaction {
             shared_reads: None,
             schema: None,
             locks: None,
-            lease_lapses: 0,
+            lease: SchemaLease::default(),
             history: None,
             historical_accounts: None,
             changes: Vec::new(),
@@ -319,14 +321,21 @@ impl OpenTransaction {
     }
 
     /// Prepares the transaction's view of the schema for a statement. Until the snapshot is taken, the view
-    /// follows `current`.
-    pub fn pin(&mut self, catalog: &Catalog, current: &Arc<InfoSchema>, owner: &Arc<LockOwner>) {
+    /// follows `current`. `lease` must be from before the statement was planned.
+    pub fn pin(
+        &mut self,
+        catalog: &Catalog,
+        lease: SchemaLease,
+        current: &Arc<InfoSchema>,
+        owner: &Arc<LockOwner>,
+    ) {
         let has_snapshot = self.has_snapshot();
         self.locks.get_or_insert_with(|| Arc::new(owner.new_set()));
-        let schema = self.schema.get_or_insert_with(|| {
-            self.lease_lapses = catalog.lease().expirations;
-            Arc::new(catalog.begin_transaction(owner.connection()))
-        });
+        if self.schema.is_none() || lease.expirations == self.lease.expirations {
+            self.lease = lease;
+        }
+        let schema =
+            self.schema.get_or_insert_with(|| Arc::new(catalog.begin_transaction(owner.connection())));
         if let Some(schema) = Arc::get_mut(schema).filter(|_| !has_snapshot) {
             schema.advance_snapshot(current);
         }
@@ -362,23 +371,6 @@ impl OpenTransaction {
         let is_base_table = |table: &TableInfo| table.kind == TableKind::Base && !table.id.is_temporary();
         if tables.any(|table| is_base_table(table) && schema.table_by_id(table.id).is_none()) {
             renewable.ok_or(Error::TableDefinitionChanged)?.discard_snapshot();
-        }
-        Ok(())
-    }
-
-    /// Keeps a statement from reading current rows with an outdated definition. Schema changes do not wait for a server
-    /// whose lease has lapsed. The transaction's snapshot stays readable.
-    ///
-    /// # Errors
-    ///
-    /// Fails with `LockLost` if the lease has lapsed during the transaction, and a table that it has used has changed.
-    pub fn check_definitions(&self, catalog: &Catalog, reads_latest: bool) -> Result<()> {
-        if self.is_historical() || (self.has_snapshot() && !reads_latest) {
-            return Ok(());
-        }
-        let has_lapsed = !catalog.has_lease() || catalog.lease().expirations != self.lease_lapses;
-        if has_lapsed && self.definitions().is_some_and(|tables| !tables.are_current(&catalog.snapshot())) {
-            return Err(Error::LockLost);
         }
         Ok(())
     }
@@ -449,7 +441,7 @@ impl OpenTransaction {
         let is_dirty = self.started_transaction().is_some_and(Transaction::is_dirty);
         self.definitions()
             .filter(|_| is_dirty)
-            .map(|tables| SchemaGate::new(catalog, self.lease_lapses, locks, Some(tables), cancel))
+            .map(|tables| SchemaGate::new(catalog, self.lease.expirations, locks, Some(tables), cancel))
     }
 
     /// Returns what XA PREPARE must store.

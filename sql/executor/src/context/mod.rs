@@ -42,6 +42,7 @@ use rutile_catalog::history::History;
 use rutile_catalog::metadata_lock::{LockSet, LockWait};
 use rutile_catalog::model::{IndexInfo, InfoSchema, TableId, TableInfo};
 use rutile_catalog::schema_use::TransactionSchema;
+use rutile_catalog::service::SchemaLease;
 use rutile_catalog::statistics::{Analysis, Statistics, TableStats};
 use rutile_catalog::temporary::TemporaryTables;
 use rutile_catalog::vector_index::VectorIndex;
@@ -62,9 +63,8 @@ pub struct StatementContext {
     pub catalog: Option<Arc<Catalog>>,
     /// Schema snapshot in which all names of the statement are resolved.
     pub schema: Arc<InfoSchema>,
-    /// Number of schema lease expirations on this server when the snapshot was taken. See
-    /// `Catalog::hold_lease`.
-    pub lease_expirations: u64,
+    /// This server's schema lease just before the snapshot was taken.
+    pub lease: SchemaLease,
     /// The current database as spelled in USE, if one is selected.
     pub database: Option<String>,
     /// Original SQL text of the statement.

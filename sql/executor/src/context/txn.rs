@@ -360,6 +360,13 @@ impl StatementTxn {
         self.txn.get()
     }
 
+    /// Returns the timestamp of the snapshot that plain reads use, if it has been taken.
+    pub fn snapshot_ts(&self) -> Option<Timestamp> {
+        let of_transaction =
+            || self.txn.get().filter(|_| self.isolation != IsolationLevel::ReadCommitted)?.try_read_ts();
+        self.view.get().map(ReadView::ts).or_else(of_transaction)
+    }
+
     /// Returns the view for snapshot reads (plain SELECT): one consistent snapshot per statement, overlaid
     /// with the transaction's writes.
     ///

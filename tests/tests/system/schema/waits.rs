@@ -184,3 +184,53 @@ async fn stalled_transaction_reads_no_new_rows_with_an_old_definition() -> Resul
     drop(second);
     db.stop()
 }
+
+/// The server stalls while its statements wait for a row lock, so they read `t` only after it has changed.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn stalled_statement_reads_no_new_rows_with_an_old_definition() -> Result<()> {
+    let mut db = Playground::start()?;
+    let mut conn = db.connect("test").await?;
+    conn.query_drop("CREATE TABLE t (id INT PRIMARY KEY, e ENUM('a'))").await?;
+    conn.query_drop("CREATE TABLE gate (id INT PRIMARY KEY, target INT); INSERT INTO gate VALUES (1, 1)")
+        .await?;
+    let second = SqlServer::start(&db)?;
+    let mut holder = begin(&db, "SELECT * FROM test.gate FOR UPDATE").await?;
+    let mut readers = Vec::new();
+    for setup in ["SET autocommit = 1", "BEGIN"] {
+        let mut reader = rutile_tests::process::connect(second.port, "test").await?;
+        reader.query_drop(setup).await?;
+        let query = "SELECT e FROM gate STRAIGHT_JOIN t ON t.id = target WHERE gate.id = 1 FOR SHARE";
+        readers.push(tokio::spawn(async move { reader.query::<String, _>(query).await }));
+    }
+    wait_until(&mut conn, "SELECT COUNT(*) FROM performance_schema.data_lock_waits", 2).await?;
+
+    let pid = Pid::from_raw(second.pid() as i32);
+    kill(pid, Signal::SIGSTOP)?;
+    conn.query_drop("ALTER TABLE t MODIFY e ENUM('a', 'b'); INSERT INTO t VALUES (1, 'b')").await?;
+    holder.query_drop("COMMIT").await?;
+    kill(pid, Signal::SIGCONT)?;
+
+    // The autocommit statement runs again.
+    ensure!(readers.remove(0).await?? == ["b"]);
+    let result = readers.remove(0).await?;
+    ensure!(matches!(&result, Err(mysql_async::Error::Server(e)) if e.code == 1213), "{result:?}");
+    drop(second);
+    db.stop()
+}
+
+/// A change that waits for a transaction is no reason for the transaction's triggers to fail.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn trigger_runs_while_a_change_waits_for_its_transaction() -> Result<()> {
+    let mut db = Playground::start()?;
+    let mut conn = create_two_tables(&db).await?;
+    conn.query_drop("CREATE TRIGGER s.count AFTER INSERT ON s.t FOR EACH ROW UPDATE s.other SET k = k + 1")
+        .await?;
+    let mut writer = begin(&db, "INSERT INTO s.t VALUES (2, 2)").await?;
+    let change = spawn_ddl(&db, "ALTER TABLE s.t ADD INDEX a (k, id)").await?;
+    wait_for_running_job(&mut conn).await?;
+    writer.query_drop("INSERT INTO s.t VALUES (3, 3); COMMIT").await?;
+    change.await??;
+    wait_until(&mut conn, "SELECT k FROM s.other", 3).await?;
+    conn.query_drop("ADMIN CHECK TABLE s.t").await?;
+    db.stop()
+}
