@@ -42,7 +42,7 @@ impl Runner<'_> {
         drop(pin);
     }
 
-    /// Returns the check for the results of an executed statement, or `None` if it needs none.
+    /// Returns the check for a statement's reads, or `None` if it needs none.
     pub(super) fn read_check(&self, plan: &Plan, ctx: &Arc<StatementContext>) -> Option<ReadCheck> {
         if !plan.tables().any(|table| table.kind == TableKind::Base && !table.id.is_temporary()) {
             return None;
@@ -74,7 +74,7 @@ impl ReadCheck {
     ///
     /// # Errors
     ///
-    /// Fails with `LockLost` if the lease has lapsed and a table of the transaction has changed.
+    /// Returns the error of `output` or of [`ReadCheck::check`].
     pub async fn apply(self, output: Result<Output>) -> Result<Output> {
         let output = output.map_err(|error| self.explain(error))?;
         let Output::Rows { schema, rows: ResultRows::Stream(rows) } = output else {
@@ -88,7 +88,12 @@ impl ReadCheck {
         Ok(Output::Rows { schema, rows: ResultRows::Stream(rows.boxed()) })
     }
 
-    async fn check(&self) -> Result<()> {
+    /// Checks the reads so far.
+    ///
+    /// # Errors
+    ///
+    /// Fails with `LockLost` if the lease has lapsed and a table of the transaction has changed.
+    pub async fn check(&self) -> Result<()> {
         let catalog = self.ctx.server_catalog()?;
         if self.is_covered(catalog) {
             return Ok(());

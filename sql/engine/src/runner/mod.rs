@@ -562,6 +562,10 @@ impl Runner<'_> {
         }
         let named = plan.present_uses().map(|used| (&used.table, used.writes || used.locks_exclusively));
         self.hold_definitions(named.chain(related.iter().map(|(table, writes)| (table, *writes))), ctx, pin);
+        // A statement that is bound to fail must not wait for locks or assign variables.
+        if let Some(check) = self.txn.open.as_ref().and_then(|_| self.read_check(&plan, ctx)) {
+            check.check().await?;
+        }
         let is_historical = self.txn.open.as_ref().is_some_and(OpenTransaction::is_historical);
         if is_historical || plan.reads_past() {
             Box::pin(past::begin_reads(&plan, is_historical, ctx)).await?;

@@ -160,7 +160,7 @@ async fn stalled_transaction_reads_no_new_rows_with_an_old_definition() -> Resul
         let mut reader = rutile_tests::process::connect(second.port, "test").await?;
         reader.query_drop(format!("SET TRANSACTION ISOLATION LEVEL {isolation}; BEGIN")).await?;
         reader.query_drop(format!("TABLE {table}")).await?;
-        readers.push((reader, format!("SELECT e FROM {table} {locking}"), fails));
+        readers.push((reader, format!("SELECT @e := e FROM {table} {locking}"), fails));
     }
 
     let pid = Pid::from_raw(second.pid() as i32);
@@ -176,6 +176,7 @@ async fn stalled_transaction_reads_no_new_rows_with_an_old_definition() -> Resul
                 matches!(&result, Err(mysql_async::Error::Server(e)) if e.code == 1213),
                 "{query}: {result:?}"
             );
+            ensure!(reader.query_first("SELECT @e IS NULL").await? == Some(true), "{query}");
             ensure!(reader.query::<String, _>(&query).await? == ["a", "b"], "{query}");
         } else {
             ensure!(result? == ["a"], "{query}");
