@@ -13,17 +13,29 @@ ROUND = (
 )
 TAKE = (
     "BEGIN",
-    "SELECT id INTO @id FROM job WHERE state = 0 ORDER BY due LIMIT 1 FOR UPDATE SKIP LOCKED",
-    "DELETE FROM job WHERE id = @id",
+    "SELECT id INTO @id FROM {} WHERE state = 0 ORDER BY due LIMIT 1 FOR UPDATE SKIP LOCKED",
+    "DELETE FROM {} WHERE id = @id",
     "COMMIT",
-    "SELECT COUNT(*) FROM job",
+    "SELECT COUNT(*) FROM {}",
 )
 
 
-def take_seconds(connection):
+def take_seconds(connection, table="job"):
     """Returns the median time to take one job and count the others."""
-    query(connection, "INSERT INTO job (state, due, body) SELECT 0, 9e12 + n, 'x' FROM seq WHERE n <= 20")
-    return statistics.median(timed(connection, *TAKE) for _ in range(20))
+    query(connection, f"INSERT INTO {table} (state, due, body) SELECT 0, 9e12 + n, 'x' FROM seq WHERE n <= 20")
+    statements = [statement.format(table) for statement in TAKE]
+    return statistics.median(timed(connection, *statements) for _ in range(20))
+
+
+def wear(connection, is_split):
+    """Returns the time to take a job relative to a new table. The tables take turns, so that other load affects both.
+
+    Any table that spans regions commits in two phases, so the new one is split too if `is_split`.
+    """
+    query(connection, "CREATE TABLE control LIKE job")
+    if is_split:
+        query(connection, "SPLIT TABLE control BY (0)")
+    return statistics.median(take_seconds(connection) / take_seconds(connection, "control") for _ in range(9))
 
 
 def measure(run):
@@ -56,7 +68,10 @@ def measure(run):
         run.report("throughput", "jobs/s", jobs / (time.monotonic() - start))
         run.report("taking a job, new table", "ms", 1000 * fresh)
         run.report("taking a job, worst interval", "ms", 1000 * max(worn))
-        run.report_ratio("the last interval relative to the new table", worn[-1] / fresh, 2)
+        run.report("taking a job, last interval", "ms", 1000 * worn[-1])
+        regions = len(query(connection, "SHOW TABLE job REGIONS"))
+        run.report("the table", "regions", regions)
+        run.report_ratio("taking a job at the end, relative to a new table", wear(connection, regions > 1), 2)
         run.report_ratio("a round in the last interval relative to the first", rounds[-1] / rounds[0], 2)
         run.report("data directory, peak", "MiB", max(disk_mib))
         run.report("data directory", "MiB", disk_mib[-1])
