@@ -210,9 +210,8 @@ impl<'a> SegmentPlan<'a> {
     /// Fails if a record cannot be decoded.
     pub fn add(&mut self, versions: Vec<ExportedVersion>, manifest: &mut Manifest) -> Result<Bytes> {
         let case = self.before.name_case();
-        let (scope, mut file, mut last_key) = (self.scope, Writer::default(), Bytes::new());
+        let (scope, mut file) = (self.scope, Writer::default());
         for ExportedVersion { key, commit_ts, value } in versions {
-            let is_newest = std::mem::replace(&mut last_key, key.clone()) != key;
             let record = value.as_ref().map(|value| meta::change_from_record(&key, value)).transpose()?;
             let belongs = match record.flatten() {
                 Some(CatalogChange::PutDatabase(info)) => {
@@ -224,9 +223,7 @@ impl<'a> SegmentPlan<'a> {
                     for id in table_spans(&table).into_iter().filter(|_| belongs) {
                         let is_full =
                             !self.continued_spans(row::table_of_key(&span_range(&id).start)).contains(&id);
-                        let span =
-                            manifest.entry(id).or_insert(SpanBackup { is_full, ..SpanBackup::default() });
-                        span.is_in_use |= is_newest;
+                        manifest.entry(id).or_insert(SpanBackup { is_full, ..SpanBackup::default() });
                     }
                     belongs
                 }

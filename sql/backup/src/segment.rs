@@ -49,9 +49,6 @@ pub struct SpanBackup {
     /// Whether the span is complete without earlier segments.
     #[serde(rename = "is_whole")]
     pub is_full: bool,
-    /// Whether the span is in use at the end of the segment. Only releases up to 0.4 read it, and it is exact only
-    /// if the manifest lists all spans.
-    pub is_in_use: bool,
     /// Set in the catalog's span if the manifest may leave out spans that were in use at the start of the segment
     /// and have no version in it.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
