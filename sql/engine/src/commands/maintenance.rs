@@ -174,7 +174,8 @@ async fn check(
 
 /// Compares every index, or just `only`, with the table's rows in one snapshot. Returns the name of each
 /// inconsistent index with a description of the mismatch. For an ordered index, the stores compute both
-/// sides. The entries of any other index are compared with those that the rows produce.
+/// sides. The entries of any other index are compared with those that the rows produce. An index that is dropped
+/// meanwhile is left out.
 pub(crate) async fn check_indexes(
     db: &str,
     table: &TableInfo,
@@ -200,7 +201,7 @@ pub(crate) async fn check_indexes(
                 }
                 false => compare_entries(table, index, ctx).await?,
             };
-            mismatches.extend(mismatch.map(|description| (index.name.clone(), description)));
+            mismatches.extend(mismatch.map(|description| (index, description)));
             continue;
         }
         // Include the primary key columns, which identify the row of each entry.
@@ -212,12 +213,20 @@ pub(crate) async fn check_indexes(
         if by_rows[0] != by_index[0] {
             let counts = [&by_index[0], &by_rows[0]].map(|count| count.as_u64().unwrap_or_default());
             let description = format!("contains {} entries, should be {}.", counts[0], counts[1]);
-            mismatches.push((index.name.clone(), description));
+            mismatches.push((index, description));
         } else if by_rows != by_index {
-            mismatches.push((index.name.clone(), "has other values than the rows.".to_owned()));
+            mismatches.push((index, "has other values than the rows.".to_owned()));
         }
     }
-    Ok(mismatches)
+    // Schema changes do not wait for the check, and writers stop maintaining an index that is being dropped.
+    if !mismatches.is_empty() && !table.id.is_temporary() {
+        let catalog = ctx.server_catalog()?;
+        ctx.cancel.run_until_cancelled(catalog.refresh()).await.ok_or(Error::QueryInterrupted)??;
+        let schema = catalog.snapshot();
+        let latest = schema.table_by_id(table.id).map_or(&[][..], |(_, table)| &table.indexes);
+        mismatches.retain(|(index, _)| latest.iter().any(|now| now.id == index.id && now.state.is_public()));
+    }
+    Ok(mismatches.into_iter().map(|(index, description)| (index.name.clone(), description)).collect())
 }
 
 /// Compares the stored entries of an index with those that the rows produce, and describes a mismatch.

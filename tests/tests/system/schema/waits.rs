@@ -235,3 +235,21 @@ async fn trigger_runs_while_a_change_waits_for_its_transaction() -> Result<()> {
     conn.query_drop("ADMIN CHECK TABLE s.t").await?;
     db.stop()
 }
+
+/// The statement resolves its tables once, so its later checks use the definition from before the change.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn check_table_ignores_an_index_that_is_dropped_meanwhile() -> Result<()> {
+    let mut db = Playground::start()?;
+    let mut conn = db.connect("test").await?;
+    conn.query_drop("CREATE TABLE t (id SERIAL, j JSON, KEY m ((CAST(j AS UNSIGNED ARRAY))))").await?;
+    let mut checker = db.connect("test").await?;
+    let check = format!("CHECK TABLE {}", ["t"; 1000].join(","));
+    let check =
+        tokio::spawn(async move { checker.query::<(String, String, String, String), _>(check).await });
+    let running = "SELECT COUNT(*) FROM performance_schema.metadata_locks WHERE object_name = 't'";
+    while !check.is_finished() && conn.query_first(running).await? == Some(0) {}
+    conn.query_drop("ALTER TABLE t DROP INDEX m; INSERT INTO t (j) VALUES ('[1]')").await?;
+    let complaint = check.await??.into_iter().find(|(.., text)| text != "OK");
+    ensure!(complaint.is_none(), "{complaint:?}");
+    db.stop()
+}
