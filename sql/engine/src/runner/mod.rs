@@ -397,6 +397,7 @@ impl Runner<'_> {
             let mut variables = properties.assigns_variables.then(|| {
                 (self.frame.user_vars.list(), self.frame.state.last_insert_id.load(Ordering::Relaxed))
             });
+            let named_locks = properties.may_change_named_locks().then(|| self.frame.named_locks.held());
             let error = match self.attempt(source, plan, request, &ctx, &locks, pin).await {
                 Ok(outcome) => return Ok(outcome),
                 Err(error) => planning::with_slot_values(error, request.params.len(), &ctx),
@@ -410,7 +411,9 @@ impl Runner<'_> {
             let error = unconfirmed.map_or(error, Error::from);
             Box::pin(self.abort(&ctx, &error)).await;
             let failure = Failure::of(&error);
-            let retry = mode.retry(failure).filter(|_| properties.may_retry());
+            // The rollback has not undone changes to named locks, so another attempt would repeat them.
+            let is_undone = named_locks.is_none_or(|before| before == self.frame.named_locks.held());
+            let retry = mode.retry(failure).filter(|_| is_undone);
             let allocated_ids = ctx.effects.reserved_ids();
             let is_snapshot_read = definitions::is_snapshot_read(properties, &ctx);
             // Release the statement's definitions before waiting.

@@ -146,4 +146,8 @@ impl NamedLocks for SessionLocks {
     fn holder(&self, name: &str) -> Result<Option<u64>> {
         block_on(self.find_holder(name)).map_err(|error| to_eval_error(&error))
     }
+
+    fn held(&self) -> HashMap<String, u64> {
+        self.held.lock().iter().map(|(name, (_, count, _))| (name.clone(), *count)).collect()
+    }
 }

@@ -24,7 +24,7 @@ impl ExecContext {
     pub(super) async fn wait_for_memory(&self) -> Result<()> {
         let statement = &self.statement;
         let Some(queue) = &statement.memory_queue else { return Ok(()) };
-        let may_lock = self.may_lock() || self.properties.takes_named_locks || self.properties.runs_programs;
+        let may_lock = self.may_lock() || self.properties.may_change_named_locks();
         if may_lock
             || !self.is_large()
             || statement

@@ -306,6 +306,8 @@ pub trait NamedLocks: Send + Sync + std::fmt::Debug {
     ///
     /// Fails if the lock service is unreachable.
     fn holder(&self, name: &str) -> Result<Option<u64>>;
+    /// Returns the names of the session's locks, each with the number of times that it is held.
+    fn held(&self) -> HashMap<String, u64>;
 }
 
 /// Server facilities needed by some built-in functions.

@@ -122,9 +122,9 @@ impl PlanProperties {
         self != PlanProperties::default()
     }
 
-    /// Returns whether the plan may run again after its transaction lost a conflict.
-    pub fn may_retry(self) -> bool {
-        !self.takes_named_locks
+    /// Returns whether the plan, or a program that it runs, may acquire or release user-level locks.
+    pub fn may_change_named_locks(self) -> bool {
+        self.takes_named_locks || self.runs_programs
     }
 }
 

@@ -237,3 +237,40 @@ async fn bulk_load_validates_the_locks_on_its_source() -> Result<()> {
     }
     Ok(())
 }
+
+/// A rollback keeps named locks, so a statement runs again only if its trigger has left them as they were.
+#[tokio::test(flavor = "multi_thread")]
+async fn retry_does_not_acquire_a_named_lock_twice() -> Result<()> {
+    let mut cluster = Cluster::with_stores(1)?;
+    cluster.add_sql()?;
+    let mut other = cluster.connect("").await?;
+    other.query_drop("CREATE DATABASE d; USE d").await?;
+    let mut updates = Vec::new();
+    for (name, release) in [("keeps", "0"), ("releases", "RELEASE_LOCK('releases')")] {
+        other
+            .query_drop(format!(
+                "CREATE TABLE {name} (id INT PRIMARY KEY, v INT); INSERT INTO {name} VALUES (1, 0);
+                CREATE TRIGGER {name} BEFORE UPDATE ON {name} FOR EACH ROW DO GET_LOCK('{name}', 100), {release};
+                DO GET_LOCK('{name}', 0)"
+            ))
+            .await?;
+        let mut conn = cluster.connect("d").await?;
+        updates.push(tokio::spawn(async move {
+            let error = conn.query_drop(format!("UPDATE {name} SET v = v + 1")).await.err();
+            let state = format!("SELECT v, RELEASE_ALL_LOCKS() FROM {name}");
+            anyhow::Ok((error, conn.query_first::<(i64, u64), _>(state).await?))
+        }));
+    }
+    let waiting = "SELECT COUNT(*) FROM information_schema.processlist WHERE state = 'User lock'";
+    until_async("both triggers wait", async || Ok(other.query_first::<u64, _>(waiting).await? == Some(2)))
+        .await?;
+    cluster.stores[0].restart()?;
+    other.query_drop("UPDATE keeps SET v = 10; UPDATE releases SET v = 10; DO RELEASE_ALL_LOCKS()").await?;
+
+    let (error, state) = updates.remove(0).await??;
+    ensure!(state == Some((10, 1)), "{state:?}");
+    ensure!(matches!(&error, Some(mysql_async::Error::Server(error)) if error.code == 1213), "{error:?}");
+    let (error, state) = updates.remove(0).await??;
+    ensure!(error.is_none() && state == Some((11, 0)), "{error:?}, {state:?}");
+    Ok(())
+}
