@@ -56,11 +56,10 @@ pub(super) fn check_locks(
     let mut locks = snapshot.iter(Cf::Lock, bounds);
     let mut valid = locks.seek_to_first()?;
     while valid {
-        if let Some(lock) = Lock::parse_exclusive(locks.value())? {
-            let raw = Bytes::from(codec::decode_bytes_exact(locks.key())?);
-            if lock_effect(&lock, &raw, options) != LockEffect::Ignore {
-                return Err(lock_error(&lock, raw, options));
-            }
+        if let Some(lock) = Lock::parse_exclusive(locks.value())?
+            && lock_effect(&lock, options) != LockEffect::Ignore
+        {
+            return Err(lock_error(&lock, Bytes::from(codec::decode_bytes_exact(locks.key())?), options));
         }
         valid = locks.next()?;
     }

@@ -264,19 +264,15 @@ impl Lock {
         }
     }
 
-    /// Returns whether this lock blocks a snapshot read of `key` (in request form) at `read_ts`.
+    /// Returns whether this lock blocks a snapshot read at `read_ts`.
     ///
     /// `bypass` holds the start timestamps of locks that the reader can ignore.
     #[must_use]
-    pub fn blocks_read(&self, key: &[u8], read_ts: Timestamp, bypass: &[u64]) -> bool {
+    pub fn blocks_read(&self, read_ts: Timestamp, bypass: &[u64]) -> bool {
         if matches!(self.lock_type, LockType::Lock | LockType::Pessimistic)
             || self.start_ts > read_ts
             || self.min_commit_ts > read_ts
         {
-            return false;
-        }
-        // A read at `Timestamp::MAX` can be ordered before a commit that is still undecided.
-        if read_ts == Timestamp::MAX && !self.use_async_commit && self.primary == key {
             return false;
         }
         !bypass.contains(&self.start_ts.0)
@@ -374,20 +370,17 @@ mod tests {
     #[test]
     fn lock_blocks_read_by_type_and_timestamp() {
         let mut lock = sample();
-        assert!(lock.blocks_read(b"k", Timestamp(100), &[]));
-        assert!(!lock.blocks_read(b"k", Timestamp(99), &[]));
-        assert!(!lock.blocks_read(b"k", Timestamp(100), &[1, 100]));
-        assert!(lock.blocks_read(b"k", Timestamp::MAX, &[]));
-        assert!(!lock.blocks_read(b"pk", Timestamp::MAX, &[]));
+        assert!(lock.blocks_read(Timestamp(100), &[]));
+        assert!(!lock.blocks_read(Timestamp(99), &[]));
+        assert!(!lock.blocks_read(Timestamp(100), &[1, 100]));
+        assert!(lock.blocks_read(Timestamp::MAX, &[]));
         lock.min_commit_ts = Timestamp(150);
-        assert!(!lock.blocks_read(b"k", Timestamp(149), &[]));
-        assert!(lock.blocks_read(b"k", Timestamp(150), &[]));
-        lock.use_async_commit = true;
-        assert!(lock.blocks_read(b"pk", Timestamp::MAX, &[]));
+        assert!(!lock.blocks_read(Timestamp(149), &[]));
+        assert!(lock.blocks_read(Timestamp(150), &[]));
         lock.lock_type = LockType::Lock;
-        assert!(!lock.blocks_read(b"k", Timestamp(200), &[]));
+        assert!(!lock.blocks_read(Timestamp(200), &[]));
         lock.lock_type = LockType::Pessimistic;
-        assert!(!lock.blocks_read(b"k", Timestamp(200), &[]));
+        assert!(!lock.blocks_read(Timestamp(200), &[]));
     }
 
     proptest! {

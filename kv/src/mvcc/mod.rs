@@ -116,7 +116,7 @@ enum LockEffect {
     Block,
 }
 
-fn lock_effect(lock: &lock::Lock, raw_key: &[u8], options: &ReadOptions) -> LockEffect {
+fn lock_effect(lock: &lock::Lock, options: &ReadOptions) -> LockEffect {
     match options.isolation {
         kvrpcpb::IsolationLevel::Rc => LockEffect::Ignore,
         kvrpcpb::IsolationLevel::RcCheckTs => {
@@ -128,7 +128,7 @@ fn lock_effect(lock: &lock::Lock, raw_key: &[u8], options: &ReadOptions) -> Lock
             }
         }
         kvrpcpb::IsolationLevel::Si => {
-            if !lock.blocks_read(raw_key, options.ts, &options.bypass_locks) {
+            if !lock.blocks_read(options.ts, &options.bypass_locks) {
                 LockEffect::Ignore
             } else if options.access_locks.contains(&lock.start_ts.0) {
                 LockEffect::ReadThrough

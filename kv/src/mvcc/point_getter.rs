@@ -51,7 +51,7 @@ impl<'a> PointGetter<'a> {
             && let Some(stored) = self.snapshot.get(Cf::Lock, key.encoded())?
             && let Some(lock) = Lock::parse_exclusive(&stored)?
         {
-            match lock_effect(&lock, key.raw(), self.options) {
+            match lock_effect(&lock, self.options) {
                 LockEffect::Ignore => {}
                 LockEffect::Block => return Err(lock_error(&lock, key.raw().clone(), self.options)),
                 LockEffect::ReadThrough => match lock.lock_type {

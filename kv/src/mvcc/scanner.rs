@@ -234,11 +234,10 @@ impl MvccScanner {
         let mut valid = locks.seek_to_first()?;
         self.newer_seen |= valid;
         while valid {
-            if let Some(lock) = Lock::parse_exclusive(locks.value())? {
-                let raw = raw_key(locks.key())?;
-                if lock_effect(&lock, &raw, &self.options) != LockEffect::Ignore {
-                    return Err(lock_error(&lock, raw, &self.options));
-                }
+            if let Some(lock) = Lock::parse_exclusive(locks.value())?
+                && lock_effect(&lock, &self.options) != LockEffect::Ignore
+            {
+                return Err(lock_error(&lock, raw_key(locks.key())?, &self.options));
             }
             valid = locks.next()?;
         }
@@ -496,7 +495,7 @@ impl MvccScanner {
         }
         let Some(lock) = lock else { return Ok(Ok(LockView::Committed)) };
         let raw = raw_key(encoded)?;
-        Ok(match lock_effect(&lock, &raw, &self.options) {
+        Ok(match lock_effect(&lock, &self.options) {
             LockEffect::Ignore => Ok(LockView::Committed),
             LockEffect::Block => Err(lock_error(&lock, raw, &self.options)),
             LockEffect::ReadThrough => match lock.lock_type {

@@ -202,7 +202,7 @@ pub struct PeerStatus {
     pub is_leader: bool,
     /// The leader, if known.
     pub leader: Option<metapb::Peer>,
-    /// Whether the leader lease is valid and all entries from earlier terms are applied.
+    /// Whether the leader lease is valid, and all entries are applied that an earlier leader or a follower may have served.
     pub has_lease: bool,
     /// All entries up to this index are visible.
     pub applied_index: u64,

@@ -50,6 +50,8 @@ pub(crate) struct RegionHandle {
     watcher: Mutex<Option<Arc<AppliedRegions>>>,
     /// Readers use [`Registry::has_valid_lease`].
     pub(crate) lease: LeaderLease,
+    /// A follower may have served the entries up to this index, so the lease is usable only once they are applied.
+    lease_floor: AtomicU64,
     /// The last term in which this peer gave up a write whose outcome was unknown.
     abandoned_term: AtomicU64,
     /// A replica read or a stale read has arrived since the store thread last looked.
@@ -133,6 +135,7 @@ impl RegionHandle {
             watcher: Mutex::default(),
             lease: LeaderLease::default(),
             abandoned_term: AtomicU64::new(0),
+            lease_floor: AtomicU64::new(0),
             has_replica_read: AtomicBool::new(false),
             unchecked_bytes: AtomicU64::new(0),
             split_check_pending: AtomicBool::new(false),
@@ -174,6 +177,11 @@ impl RegionHandle {
     /// Returns whether a replica read or a stale read has arrived since the last call.
     pub(crate) fn take_replica_read(&self) -> bool {
         self.has_replica_read.swap(false, Ordering::Relaxed)
+    }
+
+    /// Keeps the leader from reading under its lease until it has applied the committed entry at `index`.
+    pub(crate) fn raise_lease_floor(&self, index: u64) {
+        self.lease_floor.fetch_max(index, Ordering::AcqRel);
     }
 
     pub(crate) fn applied_index(&self) -> u64 {
@@ -481,6 +489,9 @@ impl Registry {
     /// Returns whether the peer may serve reads under its leader lease.
     pub(crate) fn has_valid_lease(&self, handle: &RegionHandle, delegate: &Arc<ReadDelegate>) -> bool {
         if !delegate.is_leader || delegate.merging || handle.applied_term() != delegate.term {
+            return false;
+        }
+        if handle.lease_floor.load(Ordering::Acquire) > handle.applied_index() {
             return false;
         }
         // The lease may belong to a later term, whose entries are not applied yet, or to a smaller range.

@@ -234,6 +234,35 @@ fn merge_rolls_back_when_target_changes() {
 }
 
 #[test]
+fn leader_does_not_miss_a_write_that_a_follower_has_served() {
+    let mut world = World::with_leader(7);
+    world.clients = 0;
+    world.run_until("no operation is pending", |w| !w.is_busy());
+    let (leader, region) = world.leader(b"").unwrap();
+    // Returns whether the key exists, or `None` if the read is still waiting after some time.
+    let read = |world: &mut World, i: usize| {
+        let store = Arc::clone(world.store(i).unwrap());
+        let ctx = Context { replica_read: i != leader, ..store.context_for(&region) };
+        let mut snapshot = store.snapshot(&ctx);
+        let snapshot = (0..100).find_map(|_| {
+            world.step();
+            (&mut snapshot).now_or_never()
+        });
+        Some(snapshot?.unwrap().get(Cf::Default, b"new").unwrap().is_some())
+    };
+    world.nodes[leader].is_apply_stalled = true;
+    let store = world.store(leader).unwrap();
+    let data = WriteData::new(vec![Modify::Put(Cf::Default, "new".into(), "1".into())]);
+    store.write(&store.context_for(&region), data).now_or_never();
+    world.run_for(20);
+    assert_eq!(read(&mut world, (leader + 1) % 3), Some(true));
+    assert_eq!(read(&mut world, leader), None);
+    world.nodes[leader].is_apply_stalled = false;
+    assert_eq!(read(&mut world, leader), Some(true));
+    world.finish_and_check();
+}
+
+#[test]
 fn snapshot_is_applied_while_its_region_splits() {
     for seed in 1..=4 {
         let mut world = World::with_leader(seed);

@@ -63,6 +63,8 @@ pub(super) struct SimNode {
     pub(super) paused_until: u64,
     /// The region worker runs no tasks, as during a slow flush.
     pub(super) is_region_worker_stalled: bool,
+    /// The apply threads do nothing, as during a slow write to the engine.
+    pub(super) is_apply_stalled: bool,
     /// Time at which a crashed store restarts.
     pub(super) restart_at: u64,
     pub(super) live: Option<RunningStore>,
@@ -219,6 +221,7 @@ impl World {
             rate: self.rng.random_range(960_000..1_040_000),
             paused_until: 0,
             is_region_worker_stalled: false,
+            is_apply_stalled: false,
             restart_at: 0,
             live: None,
         });
@@ -415,7 +418,11 @@ impl World {
         let mut parts: Vec<usize> = (0..=loops + appliers).collect();
         parts.shuffle(&mut self.rng);
         for part in parts {
-            if self.rng.random_bool(0.3) || (part == 0 && self.nodes[i].is_region_worker_stalled) {
+            let is_stalled = match part {
+                0 => self.nodes[i].is_region_worker_stalled,
+                part => part > loops && self.nodes[i].is_apply_stalled,
+            };
+            if self.rng.random_bool(0.3) || is_stalled {
                 continue;
             }
             let limit = *[1, 3, 4096].get(self.rng.random_range(0..3)).expect("three");

@@ -85,6 +85,9 @@ async fn followers_see_every_acknowledged_write() {
         let response = nodes.nodes[i].service().raw_get(get).await;
         assert_eq!(&response.value[..], b"v", "node {i}: {response:?}");
     }
+    // Only the leader knows which version is the latest.
+    let redirected = nodes.get(1, "k", Timestamp::MAX, replica).await;
+    assert!(redirected.region_error.unwrap().not_leader.unwrap().leader.is_some());
     // A follower rejects a read that is not marked as a follower read.
     let rejected = nodes.get(1, "k", nodes.timestamp().await, |_| ()).await;
     assert!(rejected.region_error.unwrap().not_leader.is_some());

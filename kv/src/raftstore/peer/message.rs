@@ -95,6 +95,9 @@ impl Peer {
             return;
         }
         self.record_sender(ctx, from);
+        if message.get_msg_type() == MessageType::MsgReadIndex {
+            self.handle.raise_lease_floor(self.raft.raft.raft_log.committed);
+        }
         // Raft would answer by repeating its snapshot request, which is not sent during the flush. A leader that needs
         // this peer for its quorum would then step down, and the next term would void the snapshot.
         let hidden_request = (message.get_msg_type() == MessageType::MsgHeartbeat

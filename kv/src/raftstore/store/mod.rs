@@ -466,6 +466,14 @@ impl RaftStore {
         Ok((command::encode_write(version, data), handle, delegate.term))
     }
 
+    /// Runs a read index round, and waits until its index is applied.
+    async fn read_index(&self, region_id: RegionId) -> RegionResult<()> {
+        let (tx, rx) = oneshot::channel();
+        let callback = Box::new(move |result| drop(tx.send(result)));
+        let _ = self.ctx.store_sender(region_id).send(StoreMsg::ReadIndex { region_id, callback });
+        rx.await.unwrap_or_else(|_| Err(region_error::region_not_found(region_id)))
+    }
+
     async fn until_applied(
         &self,
         region_id: RegionId,
@@ -592,13 +600,14 @@ impl RaftKv for RaftStore {
         if let Some(result) = self.try_snapshot(ctx) {
             return result;
         }
-        let term = self.check_request(ctx)?.1.term;
-        let (tx, rx) = oneshot::channel();
-        let callback = Box::new(move |result| drop(tx.send(result)));
-        let read = StoreMsg::ReadIndex { region_id: ctx.region_id(), callback };
-        let _ = self.ctx.store_sender(ctx.region_id()).send(read);
-        rx.await.unwrap_or_else(|_| Err(region_error::region_not_found(ctx.region_id())))?;
+        let ReadDelegate { term, is_leader, .. } = *self.check_request(ctx)?.1;
+        self.read_index(ctx.region_id()).await?;
         let snapshot = self.local_snapshot(ctx)?;
+        // A follower may have applied more than its leader. Another round raises the leader's lease floor, so that no later
+        // read misses what this one has seen.
+        if !is_leader {
+            self.read_index(ctx.region_id()).await?;
+        }
         // A write is accepted in its snapshot's term, but the index does not cover the leaders before a later term.
         if snapshot.term() == term { Ok(snapshot) } else { Err(region_error::stale_command()) }
     }

@@ -42,7 +42,7 @@ struct InFlightEntry {
 
 impl InFlightEntry {
     fn blocking(&self, read_ts: Timestamp, bypass: &[u64]) -> Option<&Arc<Lock>> {
-        self.locks.iter().find(|lock| lock.blocks_read(&self.raw_key, read_ts, bypass))
+        self.locks.iter().find(|lock| lock.blocks_read(read_ts, bypass))
     }
 }
 

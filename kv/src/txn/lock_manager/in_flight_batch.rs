@@ -52,10 +52,9 @@ impl InFlightBatch {
         let first = self.entries.partition_point(|(key, _)| self.keys[key.clone()] < *start);
         let entries =
             self.entries[first..].iter().map(|(key, lock)| (&self.keys[key.clone()], &self.locks[*lock]));
-        // The key matters only for a primary lock of two-phase commit, which is never in flight.
         let (encoded, lock) = entries
             .take_while(|(encoded, _)| is_read(encoded))
-            .find(|(_, lock)| lock.blocks_read(&[], read_ts, bypass))?;
+            .find(|(_, lock)| lock.blocks_read(read_ts, bypass))?;
         let key = Key::from_encoded(encoded).expect("the batch holds encoded keys");
         let info = lock.to_info(key.raw().clone());
         Some((key, info))

@@ -7,6 +7,7 @@
 //!
 //! Rutile's client obtains read indexes for whole regions (`BatchReadIndex`), and passes them with all reads of a
 //! snapshot. For a read without one, as from TiKV's clients, the follower asks its leader (`ReadIndex`).
+//! A read of the latest version is redirected to the leader.
 
 use std::time::Duration;
 
@@ -165,6 +166,10 @@ impl Scheduler {
         // Reject invalid requests before contacting the leader.
         self.raft().check(ctx)?;
         let leader = state.leader.ok_or_else(|| region_error::not_leader(region_id, None))?;
+        if options.ts == Timestamp::MAX {
+            // It could return a write that this peer has applied before its leader, and that a later read there misses.
+            return Err(region_error::not_leader(region_id, Some(leader)).into());
+        }
         let request = ReadIndexRequest {
             context: Some(Context {
                 region_id: region_id.get(),

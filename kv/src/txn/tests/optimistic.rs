@@ -1,5 +1,6 @@
 //! Tests of prewrite, commit and rollback in optimistic transactions, and of concurrent reads.
 
+use futures::FutureExt;
 use rutile_proto::kvrpcpb::write_conflict::Reason;
 use rutile_proto::kvrpcpb::*;
 
@@ -311,4 +312,18 @@ async fn large_prewrite_finds_every_conflict() {
         s.write(50, 60, vec![mutation(Op::Del, &key(position), "")]).await;
         s.prewrite(inserts(70)).await.unwrap();
     }
+}
+
+/// A follower may apply the commit first, and show it to a snapshot read.
+#[tokio::test]
+async fn latest_read_does_not_pass_a_primary_lock_that_is_being_committed() {
+    let s = TxnHarness::new();
+    s.prewrite(prewrite_request(10, vec![put("a", "1")])).await.unwrap();
+    let commit =
+        CommitRequest { start_version: 10, commit_version: 20, keys: vec![b("a")], ..Default::default() };
+    let mut commit = Box::pin(s.scheduler.commit(&commit));
+    assert!((&mut commit).now_or_never().is_none(), "the commit is in flight");
+    let mut read = Box::pin(s.expect("a", u64::MAX, Some("1")));
+    assert!((&mut read).now_or_never().is_none());
+    tokio::join!(commit, read).0.unwrap();
 }
