@@ -9,6 +9,7 @@ const LOCAL_PREFIX: u8 = 0x01;
 const APPLY_STATE: u8 = 0x01;
 const REGION_STATE: u8 = 0x02;
 const GC_PROGRESS: u8 = 0x03;
+const SNAPSHOT_EPOCH: u8 = 0x04;
 /// Lower bound of all per-region records.
 pub(crate) const REGIONS_MIN: &[u8] = &[LOCAL_PREFIX];
 /// Upper bound of all per-region records.
@@ -41,6 +42,12 @@ pub(crate) fn region_state(region_id: RegionId) -> [u8; 10] {
 /// Returns the key of a region's `GcProgress`.
 pub(crate) fn gc_progress(region_id: RegionId) -> [u8; 10] {
     local_key(region_id, GC_PROGRESS)
+}
+
+/// Returns the key of the `RegionEpoch` of the last snapshot that a region has received. It outlives the peer, as its
+/// tombstone does.
+pub(crate) fn snapshot_epoch(region_id: RegionId) -> [u8; 10] {
+    local_key(region_id, SNAPSHOT_EPOCH)
 }
 
 /// Returns the region ID if `key` is the key of a `RegionLocalState`.

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 use rand::Rng;
 use rand::rngs::StdRng;
-use rutile_proto::ids::StoreId;
+use rutile_proto::ids::{RegionId, StoreId};
 use rutile_proto::raft_serverpb::RaftMessage;
 
 use crate::raftstore::{RaftTransport, SnapshotSource};
@@ -57,6 +57,8 @@ pub(super) struct SimNetwork {
     pub(super) packets: Vec<Packet>,
     /// Blocked links, as (source, destination) store IDs.
     pub(super) blocked_links: Vec<(StoreId, StoreId)>,
+    /// Stores whose messages for one region are lost.
+    pub(super) muted_peers: Vec<(StoreId, RegionId)>,
     /// The stores between which lease renewals pass even on blocked links, as if only their regions' messages were lost.
     pub(super) renewing_stores: Vec<StoreId>,
     pub(super) fault_rates: FaultRates,
@@ -69,7 +71,8 @@ impl SimNetwork {
         let passes = message.lease_renewal.is_some()
             && self.renewing_stores.contains(&from)
             && self.renewing_stores.contains(&to);
-        !passes && self.blocked_links.contains(&(from, to))
+        (!passes && self.blocked_links.contains(&(from, to)))
+            || self.muted_peers.contains(&(from, message.region_id()))
     }
 
     /// Accepts a message for delivery. Returns it if it is dropped immediately.

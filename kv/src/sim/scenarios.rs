@@ -233,6 +233,73 @@ fn merge_rolls_back_when_target_changes() {
     );
 }
 
+/// After splits that the source's leader has missed, the target's version could also stem from the merge.
+#[test]
+fn merge_rolls_back_when_target_leaves_the_leaders_store() {
+    for splits in [0, 2] {
+        let mut world = World::with_two_regions(3);
+        let (left, right) = (register_key(LEFT), register_key(RIGHT));
+        world.must_transfer_leader(&left, 0);
+        world.must_transfer_leader(&right, 1);
+        world.clients = 0;
+        world.run_for(50);
+        let (source, target) = (world.leader(&left).unwrap().1, world.leader(&right).unwrap().1);
+        let store_id = world.nodes[0].id;
+        // The prepare and the changes to the target each reach only one of the two leaders.
+        world.net.blocked_links.extend([(store_id, world.nodes[1].id), (world.nodes[1].id, store_id)]);
+        world.merge_into(&left, &right);
+        let peer = |w: &World, id: RegionId| w.store(0).and_then(|store| store.ctx.registry.get(id));
+        world.run_until("the source is merging", |w| peer(w, source.id()).unwrap().delegate().merging);
+        for split in 0..splits {
+            let key = register_key(110 + 10 * split);
+            world.split_at(&key);
+            world.run_until("the target has split", |w| {
+                w.leader(&right).is_some_and(|(_, r)| r.start_key == key)
+            });
+        }
+        let leaving = *target.peers.iter().find(|peer| peer.store_id() == store_id).unwrap();
+        world.must_change_peer(&right, RemoveNode, leaving);
+        world.net.blocked_links.clear();
+        world.run_until("the target has left", |w| peer(w, target.id()).is_none());
+        world.finish_and_check();
+        assert_eq!(world.region_id(&left), Some(source.id()));
+    }
+}
+
+/// Store 2 commits the merge and splits. Store 1 gets the smaller target by snapshot, and leads a quorum of the source with
+/// store 3, which applies nothing.
+#[test]
+fn merge_that_a_snapshot_has_skipped_is_not_rolled_back() {
+    let mut world = World::with_two_regions(3);
+    let (left, right) = (register_key(LEFT), register_key(RIGHT));
+    world.must_transfer_leader(&left, 0);
+    world.must_transfer_leader(&right, 1);
+    world.clients = 0;
+    world.run_for(50);
+    let (source, target) = (world.leader(&left).unwrap().1.id(), world.leader(&right).unwrap().1.id());
+    let delegate = |w: &World, i: usize, id| Some(w.store(i)?.ctx.registry.get(id)?.delegate());
+    world.net.blocked_links.push((world.nodes[1].id, world.nodes[0].id));
+    world.net.muted_peers.push((world.nodes[1].id, source));
+    world.nodes[2].is_apply_stalled = true;
+    world.merge_into(&left, &right);
+    world.run_until("the merge is committed", |w| delegate(w, 1, source).is_none());
+    world.split_at(&right);
+    let has_split = |w: &World, i| delegate(w, i, target).is_some_and(|d| d.region.start_key == right);
+    world.run_until("the target has split", |w| has_split(w, 1));
+    for _ in 0..10 {
+        world.run_operation(1, RIGHT, Some(1));
+        world.truncate_store_logs(1);
+    }
+    world.net.blocked_links.clear();
+    world.run_until("the snapshot is applied", |w| has_split(w, 0));
+    world.run_for(500);
+    assert!(delegate(&world, 0, source).unwrap().merging);
+    world.net.muted_peers.clear();
+    world.nodes[2].is_apply_stalled = false;
+    world.finish_and_check();
+    assert_ne!(world.region_id(&left), Some(source));
+}
+
 #[test]
 fn leader_does_not_miss_a_write_that_a_follower_has_served() {
     let mut world = World::with_leader(7);

@@ -9,17 +9,18 @@ use std::sync::Arc;
 use raft::GetEntriesContext;
 use raft::eraftpb::{Entry, MessageType};
 use rutile_proto::ids::RegionId;
-use rutile_proto::metapb;
+use rutile_proto::metapb::{self, PeerRole};
 use rutile_proto::raft_serverpb::{MergeState, PeerState};
 
 use super::Peer;
+use crate::engine::Cf;
 use crate::raftstore::apply::ApplyMsg;
 use crate::raftstore::apply::conf_change::is_joint;
 use crate::raftstore::apply::merge::merge_regions;
 use crate::raftstore::command::{self, CommitMergeCommand, PrepareMergeCommand};
 use crate::raftstore::context::StoreContext;
 use crate::raftstore::messages::{AdminCallback, Callback, StoreMsg};
-use crate::raftstore::region_error;
+use crate::raftstore::{keys, region_error};
 
 /// Maximum number of entries by which a source peer may lag behind its leader.
 const LAG_MAX: u64 = 1024;
@@ -33,6 +34,19 @@ pub(super) struct PendingMerge {
     ticks: u32,
     /// ID of the local target region, if it is paused waiting for this source.
     waiting_target: Option<RegionId>,
+}
+
+/// Returns a region's version and `conf_ver`.
+fn epoch(region: &metapb::Region) -> (u64, u64) {
+    let epoch = region.region_epoch.unwrap_or_default();
+    (epoch.version, epoch.conf_ver)
+}
+
+/// Returns the version of the last snapshot that a region has received on this store, 0 if there was none, or `None` if
+/// the record cannot be read.
+fn snapshot_version(ctx: &StoreContext, region_id: RegionId) -> Option<u64> {
+    let record = ctx.engine.get(Cf::Raft, &keys::snapshot_epoch(region_id)).ok()?.unwrap_or_default();
+    <metapb::RegionEpoch as prost::Message>::decode(record).ok().map(|epoch| epoch.version)
 }
 
 impl Peer {
@@ -215,52 +229,53 @@ impl Peer {
         merge.ticks += 1;
         let Some(state) = merge.state.as_ref().filter(|_| merge.ticks % OFFER_TICKS == 1) else { return };
         let (Some(expected), commit) = (&state.target, state.commit) else { return };
-        let target_id = expected.id();
-        let Some(target) = ctx.registry.get(target_id) else {
-            if self.is_leader && self.is_merged(ctx, target_id) && self.is_still_merging(ctx) {
-                self.propose_rollback();
+        let local_target = ctx.registry.get(expected.id()).map(|target| target.delegate());
+        match local_target.filter(|target| epoch(&target.region) == epoch(expected)) {
+            Some(target) if target.is_leader => {
+                let (min_index, region_id, (version, conf_ver)) =
+                    (state.min_index, expected.id(), epoch(expected));
+                let entries = self.encoded_entries(min_index + 1, commit);
+                let source = Some((*self.region).clone());
+                let offer = CommitMergeCommand { conf_ver, version, source, commit, entries, min_index };
+                let _ = ctx.store_sender(region_id).send(StoreMsg::CommitMerge { region_id, commit: offer });
+            }
+            None if self.is_leader => {
+                let (expected, round) = (expected.clone(), merge.ticks / OFFER_TICKS);
+                self.check_changed_target(ctx, &expected, round as usize);
+            }
+            _ => {}
+        }
+    }
+
+    /// On the leader: rolls the merge back if this store can prove that the target has changed without committing it. If the
+    /// target has changed but the proof is missing, the other voters take turns to lead, since their stores may have it.
+    ///
+    /// Entries that were applied here did not commit the merge, or the source would be gone. Entries that a snapshot or the
+    /// peer's removal has skipped did not either, unless they end at a higher version than both regions had.
+    fn check_changed_target(&mut self, ctx: &StoreContext, expected: &metapb::Region, round: usize) {
+        let Some(target) = ctx.load_region_state(expected.id()) else { return };
+        let is_destroyed = target.state() == PeerState::Tombstone;
+        let last = target.region.as_ref().map(epoch).unwrap_or_default();
+        if (!is_destroyed && last <= epoch(expected)) || !self.is_still_merging(ctx) {
+            return;
+        }
+        // A target that was itself merged into another region has applied its whole log.
+        let was_removed = is_destroyed && target.merge_state.is_none_or(|merge| merge.commit == 0);
+        let skipped_to = if was_removed { Some(last.0) } else { snapshot_version(ctx, expected.id()) };
+        let version_max = epoch(expected).0.max(epoch(&self.region).0);
+        // An older tombstone may be that of an earlier peer.
+        let has_changed = !was_removed || last.1 > epoch(expected).1;
+        if has_changed && skipped_to.is_some_and(|version| version <= version_max) {
+            let rollback = command::encode_rollback_merge(epoch(&self.region).0);
+            if let Err(error) = self.raft.propose(Vec::new(), rollback) {
+                tracing::debug!(region_id = %self.region.id(), %error, "merge rollback proposal dropped");
             }
             return;
-        };
-        let local_target = target.delegate();
-        let epoch = |r: &metapb::Region| {
-            let epoch = r.region_epoch.unwrap_or_default();
-            (epoch.version, epoch.conf_ver)
-        };
-        if epoch(&local_target.region) == epoch(expected) {
-            if !local_target.is_leader {
-                return;
-            }
-            let (min_index, expected) = (state.min_index, expected.clone());
-            let entries = self.encoded_entries(min_index + 1, commit);
-            let (version, conf_ver) = epoch(&expected);
-            let source = Some((*self.region).clone());
-            let offer = CommitMergeCommand { conf_ver, version, source, commit, entries, min_index };
-            let region_id = expected.id();
-            let _ = ctx.store_sender(region_id).send(StoreMsg::CommitMerge { region_id, commit: offer });
-        } else if self.is_leader
-            && epoch(&local_target.region) > epoch(expected)
-            && self.is_still_merging(ctx)
-        {
-            // The change to the target precedes the merge in its log, so no store can commit the merge any
-            // more.
-            self.propose_rollback();
         }
-    }
-
-    fn propose_rollback(&mut self) {
-        let version = self.region.region_epoch.unwrap_or_default().version;
-        if let Err(error) = self.raft.propose(Vec::new(), command::encode_rollback_merge(version)) {
-            tracing::debug!(region_id = %self.region.id(), %error, "merge rollback proposal dropped");
+        let is_candidate = |peer: &&metapb::Peer| peer.role() == PeerRole::Voter && peer.id != self.peer.id;
+        if let Some(&next) = self.region.peers.iter().filter(is_candidate).cycle().nth(round) {
+            self.transfer_leader(&next);
         }
-    }
-
-    /// Returns whether a region was itself merged into another. Its log has then ended on this store without
-    /// committing this merge.
-    fn is_merged(&self, ctx: &StoreContext, region_id: RegionId) -> bool {
-        let state = ctx.load_region_state(region_id);
-        state
-            .is_some_and(|s| s.state() == PeerState::Tombstone && s.merge_state.is_some_and(|m| m.commit > 0))
     }
 
     /// Checks the persisted state of the source, which changes in the same batch as the target's.

@@ -135,6 +135,8 @@ fn replace_data(engine: &Engine, task: &SnapshotTask, files: Option<&SnapshotFil
         ..Default::default()
     };
     batch.put(Cf::Raft, &keys::region_state(task.region_id), &state.encode_to_vec());
+    let epoch = region.region_epoch.unwrap_or_default();
+    batch.put(Cf::Raft, &keys::snapshot_epoch(task.region_id), &epoch.encode_to_vec());
     let applied = RaftApplyState { applied_index: task.index, commit_term: task.term, ..Default::default() };
     batch.put(Cf::Raft, &keys::apply_state(task.region_id), &applied.encode_to_vec());
     batch.delete(Cf::Raft, &keys::gc_progress(task.region_id));
