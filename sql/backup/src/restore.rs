@@ -41,6 +41,8 @@ use rutile_parser::ast::{Backup, BackupObjects, ObjectName};
 pub const FILE_BYTES_MIN: u64 = 32 << 10;
 /// Size of the keys and values restored between two checkpoints.
 pub const CHECKPOINT_BYTES: u64 = 4 << 20;
+/// Retries of a checkpoint's transaction, which others roll back if it stalls.
+const COMMIT_RETRIES_MAX: u32 = 5;
 
 /// Pending writes. `None` is a deletion.
 type Writes = BTreeMap<Bytes, Option<Bytes>>;
@@ -385,20 +387,28 @@ impl Restorer<'_> {
     }
 
     async fn commit(&self, mut writes: Writes, owner: u64, next: Option<&RestoreCheckpoint>) -> Result<()> {
-        let txn = self.client.begin(TxnOptions::default()).await?;
-        let stored: Option<RestoreCheckpoint> =
-            txn.get(&self.key).await?.map(|value| meta::decode(&self.key, &value)).transpose()?;
-        if stored.is_none_or(|checkpoint| checkpoint.owner != owner) {
-            return Err(backup_error("another session has taken over this restore"));
-        }
         writes.insert(self.key.clone().into(), next.map(meta::encode).transpose()?.map(Bytes::from));
-        for (key, value) in writes {
-            match value {
-                Some(value) => txn.put(key, value)?,
-                None => txn.delete(key)?,
+        let mut retries = 0;
+        loop {
+            let txn = self.client.begin(TxnOptions::default()).await?;
+            let stored: Option<RestoreCheckpoint> =
+                txn.get(&self.key).await?.map(|value| meta::decode(&self.key, &value)).transpose()?;
+            if stored.is_none_or(|checkpoint| checkpoint.owner != owner) {
+                return Err(backup_error("another session has taken over this restore"));
+            }
+            for (key, value) in &writes {
+                match value {
+                    Some(value) => txn.put(key.clone(), value.clone())?,
+                    None => txn.delete(key.clone())?,
+                }
+            }
+            match txn.commit().await {
+                Err(error) if error.is_retryable_transaction() && retries < COMMIT_RETRIES_MAX => {
+                    retries += 1
+                }
+                result => return Ok(result.map(drop)?),
             }
         }
-        Ok(txn.commit().await.map(drop)?)
     }
 
     /// Verifies the checksums of the restored data against `checksum_segment`. Returns the total checksum and
