@@ -294,7 +294,9 @@ fn interrupted_backup_and_restore_resume() -> Result<()> {
                 "dd if=/dev/zero of=$(ls -tr big/data/*/* | sed -n 1p) bs=1k seek=100 count=1 conv=notrunc",
             )?;
         }
-        ensure!(shell.run(&line)?.contains("interrupted backup") == (kind == "backup"));
+        // The rate per job keeps the blocks at 1 MB. A larger one could take the restore past half before its first checkpoint.
+        let resumed = shell.run(&format!("{line} --rate-limit 4 --jobs 4"))?;
+        ensure!(resumed.contains("interrupted backup") == (kind == "backup"));
     }
     ensure!(sql(port, "SELECT COUNT(*) FROM big.t NATURAL JOIN copy.t c")? == "20000");
     Ok(())
