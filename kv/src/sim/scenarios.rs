@@ -400,6 +400,36 @@ fn follower_keeps_its_leader_in_office_during_a_slow_flush() {
     world.finish_and_check();
 }
 
+/// The requested index is not committed, and the next leader cannot commit it without sending the follower an entry.
+#[test]
+fn snapshot_request_of_an_earlier_term_does_not_block_the_quorum() {
+    for seed in 1..=8 {
+        let mut world = World::with_leader(seed);
+        world.clients = 0;
+        world.run_until("no operation is pending", |w| !w.is_busy());
+        let (leader, region) = world.leader(b"").unwrap();
+        let (follower, other) = ((leader + 1) % 3, (leader + 2) % 3);
+        let applied = |w: &World, i| Some(w.store(i)?.ctx.registry.get(region.id())?.applied_index());
+        world.isolate(other, true, true);
+        world.nodes[follower].is_apply_stalled = true;
+        world.ingest_at(middle(), &[other]);
+        world.run_for(50);
+        world.net.blocked_links.push((world.nodes[follower].id, world.nodes[leader].id));
+        let store = world.store(leader).unwrap();
+        let data = WriteData::new(vec![Modify::Put(Cf::Default, "new".into(), "1".into())]);
+        store.write(&store.context_for(&region), data).now_or_never();
+        world.run_for(5);
+        world.nodes[follower].is_apply_stalled = false;
+        world.run_until("the leader has stepped down", |w| w.leader(b"").is_none());
+        // By then, either of the two may win the election.
+        world.run_for(1000);
+        world.net.blocked_links.pop();
+        let ingested = applied(&world, leader);
+        world.run_until("the follower has caught up", |w| applied(w, follower) > ingested);
+        world.finish_and_check();
+    }
+}
+
 #[test]
 fn snapshot_for_a_truncated_log_is_not_repeated_during_a_slow_flush() {
     check_slow_flush(|world, slow| {

@@ -180,7 +180,7 @@ fn regions_change_under_load() {
 
 #[test]
 fn peers_missing_sst_files_catch_up() {
-    for seed in seeds("1-6,181,227,343,818") {
+    for seed in seeds("1-6,181,206,227,343,818") {
         replayable(seed, || run_under_load(seed, None, INGESTS));
     }
 }

@@ -95,6 +95,11 @@ impl Peer {
             return;
         }
         self.record_sender(ctx, from);
+        // Raft sends no more entries to a peer that has requested a snapshot, so the snapshot must not depend on any. The
+        // peer repeats its request.
+        if message.request_snapshot > self.raft.raft.raft_log.committed {
+            return;
+        }
         if message.get_msg_type() == MessageType::MsgReadIndex {
             self.handle.raise_lease_floor(self.raft.raft.raft_log.committed);
         }
