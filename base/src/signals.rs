@@ -1,4 +1,5 @@
 //! Shutdown signal handling.
+#![allow(unsafe_code)]
 
 use tokio::signal::unix::{SignalKind, signal};
 
@@ -16,11 +17,11 @@ pub enum StopMode {
     Quick,
 }
 
-/// Listens for SIGINT (Ctrl-C), SIGTERM and SIGHUP.
+/// Listens for SIGINT (Ctrl-C), SIGTERM and SIGHUP. If the process was started to ignore SIGHUP, as by `nohup`, it still does.
 pub struct StopSignals {
     interrupt: tokio::signal::unix::Signal,
     terminate: tokio::signal::unix::Signal,
-    hang_up: tokio::signal::unix::Signal,
+    hang_up: Option<tokio::signal::unix::Signal>,
 }
 
 impl StopSignals {
@@ -34,17 +35,18 @@ impl StopSignals {
         Ok(StopSignals {
             interrupt: on(SignalKind::interrupt())?,
             terminate: on(SignalKind::terminate())?,
-            hang_up: on(SignalKind::hangup())?,
+            hang_up: (!is_ignored(SignalKind::hangup())).then(|| on(SignalKind::hangup())).transpose()?,
         })
     }
 
     /// Waits for the next signal. Only SIGTERM, which service managers send, asks for a drain.
     pub async fn wait(&mut self) -> StopMode {
-        let mode = tokio::select! {
-            _ = self.interrupt.recv() => StopMode::Quick,
-            _ = self.terminate.recv() => StopMode::Drain,
-            _ = self.hang_up.recv() => StopMode::Quick,
+        let (name, mode) = tokio::select! {
+            _ = self.interrupt.recv() => ("SIGINT", StopMode::Quick),
+            _ = self.terminate.recv() => ("SIGTERM", StopMode::Drain),
+            Some(()) = async { self.hang_up.as_mut()?.recv().await } => ("SIGHUP", StopMode::Quick),
         };
+        tracing::info!("stopping: received {name}");
         crate::supervisor::note_stop_signal();
         mode
     }
@@ -57,5 +59,14 @@ impl StopSignals {
                 crate::exit::with_error("exiting immediately; recovery runs at the next start");
             }
         }
+    }
+}
+
+fn is_ignored(kind: SignalKind) -> bool {
+    // SAFETY: A `sigaction` of zeros is valid. Without a new action, the call only writes the current one into it.
+    unsafe {
+        let mut current: libc::sigaction = std::mem::zeroed();
+        libc::sigaction(kind.as_raw_value(), std::ptr::null(), &raw mut current) == 0
+            && current.sa_sigaction == libc::SIG_IGN
     }
 }

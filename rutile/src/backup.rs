@@ -108,7 +108,7 @@ pub async fn export(args: &ExportArgs) -> Result<()> {
     let server = RemoteServer::from_args(&args.server)?;
     let conn = server.connect("").await?;
     let id = conn.id();
-    // `StopSignals` would also handle SIGHUP, which `nohup` ignores.
+    // Unlike `StopSignals`, this lets the export go on if the terminal closes.
     let mut terminate = signal(SignalKind::terminate()).map_err(|error| Error::System(error.to_string()))?;
     tokio::select! {
         result = run_on(conn, &server, &statement, "Exported") => return result.map(drop),

@@ -1,4 +1,5 @@
-//! `/ready`, rolling restarts behind the HAProxy of `deploy/`, and servers that must not serve their cached catalog.
+//! `/ready`, stop signals, rolling restarts behind the HAProxy of `deploy/`, and servers that must not serve their cached
+//! catalog.
 
 use std::io::{Read, Write};
 use std::net::TcpStream;
@@ -12,11 +13,12 @@ use mysql_async::{Conn, OptsBuilder};
 use nix::sys::signal::Signal;
 use rutile_client::{Client, TxnOptions};
 use rutile_tests::cluster::Cluster;
+use rutile_tests::limiter::{Permit, Weight};
 use rutile_tests::ports;
-use rutile_tests::process::{Playground, ServerProcess, connect};
+use rutile_tests::process::{Playground, Ports, ServerProcess, connect, localhost, words};
 use rutile_tests::wait::{until_async, wait_until};
 
-use super::machines::{BackgroundCommand, Shell, source};
+use super::machines::{BackgroundCommand, Shell, expect_contains, source, sql};
 
 const SETTINGS: &str = "
 [sql]
@@ -243,4 +245,27 @@ async fn server_that_cannot_load_the_catalog_serves_only_administrators() -> Res
     ensure!(admin.query_first::<u32, _>("SELECT n FROM test.t").await? == Some(7));
     wait_for_readiness(db.ports.status, 200)?;
     db.stop()
+}
+
+#[test]
+fn hang_up_stops_a_server_unless_it_runs_under_nohup() -> Result<()> {
+    let _permit = Permit::acquire(Weight::Light);
+    for (launcher, stop_signal) in
+        [(&["env", "--default-signal=HUP"][..], Signal::SIGHUP), (&["nohup"], Signal::SIGTERM)]
+    {
+        let (dir, ports) = (tempfile::tempdir()?, Ports::free()?);
+        let data_dir = dir.path().join("data").display().to_string();
+        let args = [words(&["playground", "--log-level", "info", "--data-dir", &data_dir]), ports.args()];
+        let mut server = ServerProcess::new(dir.path(), "playground", localhost(ports.sql), args.concat());
+        server.launcher = words(launcher);
+        server.restart()?;
+        sql(ports.sql, "CREATE DATABASE d")?;
+        if stop_signal != Signal::SIGHUP {
+            server.signal(Signal::SIGHUP)?;
+            sql(ports.sql, "DO SLEEP(0.5); DROP DATABASE d")?;
+        }
+        server.stop_with(stop_signal)?;
+        expect_contains(&server.log(), &format!("received {stop_signal}"))?;
+    }
+    Ok(())
 }
