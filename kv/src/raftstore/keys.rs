@@ -1,6 +1,6 @@
 //! Keys of the store-local records in the `raft` column family.
 //!
-//! Layout: `0x01` | region ID (8 bytes, big-endian) | kind (1 byte), so all records of a region are adjacent.
+//! Layout: `0x01` | region ID (8 bytes, big-endian) | kind (1 byte) | suffix of that kind, so all records of a region are adjacent.
 
 use rutile_proto::ids::RegionId;
 
@@ -10,6 +10,7 @@ const APPLY_STATE: u8 = 0x01;
 const REGION_STATE: u8 = 0x02;
 const GC_PROGRESS: u8 = 0x03;
 const SNAPSHOT_EPOCH: u8 = 0x04;
+const ENDED_SPAN: u8 = 0x05;
 /// Lower bound of all per-region records.
 pub(crate) const REGIONS_MIN: &[u8] = &[LOCAL_PREFIX];
 /// Upper bound of all per-region records.
@@ -44,10 +45,15 @@ pub(crate) fn gc_progress(region_id: RegionId) -> [u8; 10] {
     local_key(region_id, GC_PROGRESS)
 }
 
-/// Returns the key of the `RegionEpoch` of the last snapshot that a region has received. It outlives the peer, as its
-/// tombstone does.
+/// Returns the key of the `RegionEpoch` of the last snapshot that a region has received.
 pub(crate) fn snapshot_epoch(region_id: RegionId) -> [u8; 10] {
     local_key(region_id, SNAPSHOT_EPOCH)
+}
+
+/// Returns the key of the `RegionEpoch` at the start of the [span](super::storage::epoch_history) that has ended at this
+/// version and `conf_ver`. A region's keys are in the order of these epochs.
+pub(crate) fn ended_span(region_id: RegionId, version: u64, conf_ver: u64) -> Vec<u8> {
+    [&local_key(region_id, ENDED_SPAN)[..], &version.to_be_bytes(), &conf_ver.to_be_bytes()].concat()
 }
 
 /// Returns the region ID if `key` is the key of a `RegionLocalState`.
@@ -66,6 +72,7 @@ mod tests {
     fn round_trip() {
         assert_eq!(decode_region_state_key(&region_state(RegionId(7))), Some(RegionId(7)));
         assert_eq!(decode_region_state_key(&apply_state(RegionId(7))), None);
+        assert_eq!(decode_region_state_key(&ended_span(RegionId(7), 1, REGION_STATE.into())), None);
         assert!(
             region_state(RegionId(u64::MAX))[..] < *REGIONS_MAX
                 && region_state(RegionId::UNSET)[..] > *REGIONS_MIN

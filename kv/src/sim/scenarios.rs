@@ -266,6 +266,45 @@ fn merge_rolls_back_when_target_leaves_the_leaders_store() {
     }
 }
 
+/// The source has no quorum meanwhile, so that it applies its prepare only when the target has left all of its stores.
+#[test]
+fn merge_rolls_back_when_target_splits_and_leaves_all_stores() {
+    let mut world = World::with_two_regions(3);
+    let (left, right) = (register_key(LEFT), register_key(RIGHT));
+    world.must_transfer_leader(&left, 0);
+    world.clients = 0;
+    world.run_for(50);
+    let (source, target) = (world.leader(&left).unwrap().1, world.leader(&right).unwrap().1);
+    world.net.muted_peers.extend([1, 2].map(|i| (world.nodes[i].id, source.id())));
+    world.merge_into(&left, &right);
+    world.run_for(20);
+    world.split_at(&right);
+    world.run_until("the target has split", |w| w.leader(&right).is_some_and(|(_, r)| r.start_key == right));
+    world.run_for(20);
+    world.split_at(&register_key(160));
+    let right = register_key(160);
+    world.run_until("the target has split again", |w| {
+        w.leader(&right).is_some_and(|(_, r)| r.start_key == right)
+    });
+    let added =
+        metapb::Peer { id: world.pd.alloc_id(), store_id: world.nodes[3].id.get(), ..Default::default() };
+    world.must_change_peer(&right, AddLearnerNode, added);
+    world.must_change_peer(&right, AddNode, added);
+    world.must_transfer_leader(&right, 3);
+    for peer in &target.peers {
+        world.must_change_peer(&right, RemoveNode, *peer);
+    }
+    let has_left =
+        |w: &World, i| w.store(i).is_some_and(|store| store.ctx.registry.get(target.id()).is_none());
+    world.run_until("the target has left", |w| (0..3).all(|i| has_left(w, i)));
+    world.net.muted_peers.clear();
+    let version = |r: &metapb::Region| r.region_epoch.unwrap_or_default().version;
+    world.run_until("the merge is rolled back", |w| {
+        w.leader(&left).is_some_and(|(_, r)| r.id() == source.id() && version(&r) == version(&source) + 2)
+    });
+    world.finish_and_check();
+}
+
 /// Store 2 commits the merge and splits. Store 1 gets the smaller target by snapshot, and leads a quorum of the source with
 /// store 3, which applies nothing.
 #[test]

@@ -10,17 +10,18 @@ use raft::GetEntriesContext;
 use raft::eraftpb::{Entry, MessageType};
 use rutile_proto::ids::RegionId;
 use rutile_proto::metapb::{self, PeerRole};
-use rutile_proto::raft_serverpb::{MergeState, PeerState};
+use rutile_proto::raft_serverpb::{MergeState, PeerState, RegionLocalState};
 
 use super::Peer;
-use crate::engine::Cf;
+use crate::engine::{self, Engine};
 use crate::raftstore::apply::ApplyMsg;
 use crate::raftstore::apply::conf_change::is_joint;
 use crate::raftstore::apply::merge::merge_regions;
 use crate::raftstore::command::{self, CommitMergeCommand, PrepareMergeCommand};
 use crate::raftstore::context::StoreContext;
 use crate::raftstore::messages::{AdminCallback, Callback, StoreMsg};
-use crate::raftstore::{keys, region_error};
+use crate::raftstore::region_error;
+use crate::raftstore::storage::epoch_history;
 
 /// Maximum number of entries by which a source peer may lag behind its leader.
 const LAG_MAX: u64 = 1024;
@@ -42,11 +43,26 @@ fn epoch(region: &metapb::Region) -> (u64, u64) {
     (epoch.version, epoch.conf_ver)
 }
 
-/// Returns the version of the last snapshot that a region has received on this store, 0 if there was none, or `None` if
-/// the record cannot be read.
-fn snapshot_version(ctx: &StoreContext, region_id: RegionId) -> Option<u64> {
-    let record = ctx.engine.get(Cf::Raft, &keys::snapshot_epoch(region_id)).ok()?.unwrap_or_default();
-    <metapb::RegionEpoch as prost::Message>::decode(record).ok().map(|epoch| epoch.version)
+/// Returns the version up to which this store had skipped the target's log when the target went past the `expected` epoch,
+/// or `None` if that is unknown. `target` is its present state, which is a tombstone or has a later epoch.
+fn skipped_version(
+    engine: &Engine,
+    expected: &metapb::Region,
+    target: &RegionLocalState,
+) -> engine::Result<Option<u64>> {
+    let past = expected.region_epoch.unwrap_or_default();
+    if let Some(start) = epoch_history::start_of_span_past(engine, expected.id(), past)? {
+        return Ok(Some(start.version));
+    }
+    // A target that was itself merged into another region has applied its whole log.
+    if target.state() != PeerState::Tombstone
+        || target.merge_state.as_ref().is_some_and(|merge| merge.commit > 0)
+    {
+        return Ok(Some(epoch_history::snapshot_epoch(engine, expected.id())?.version));
+    }
+    // An older tombstone may be that of an earlier peer.
+    let (version, conf_ver) = target.region.as_ref().map(epoch).unwrap_or_default();
+    Ok((conf_ver > past.conf_ver).then_some(version))
 }
 
 impl Peer {
@@ -254,18 +270,19 @@ impl Peer {
     /// peer's removal has skipped did not either, unless they end at a higher version than both regions had.
     fn check_changed_target(&mut self, ctx: &StoreContext, expected: &metapb::Region, round: usize) {
         let Some(target) = ctx.load_region_state(expected.id()) else { return };
-        let is_destroyed = target.state() == PeerState::Tombstone;
         let last = target.region.as_ref().map(epoch).unwrap_or_default();
-        if (!is_destroyed && last <= epoch(expected)) || !self.is_still_merging(ctx) {
+        if target.state() != PeerState::Tombstone && last <= epoch(expected) {
             return;
         }
-        // A target that was itself merged into another region has applied its whole log.
-        let was_removed = is_destroyed && target.merge_state.is_none_or(|merge| merge.commit == 0);
-        let skipped_to = if was_removed { Some(last.0) } else { snapshot_version(ctx, expected.id()) };
-        let version_max = epoch(expected).0.max(epoch(&self.region).0);
-        // An older tombstone may be that of an earlier peer.
-        let has_changed = !was_removed || last.1 > epoch(expected).1;
-        if has_changed && skipped_to.is_some_and(|version| version <= version_max) {
+        let skipped_to = match skipped_version(&ctx.engine, expected, &target) {
+            Ok(version) => version,
+            Err(error) => return ctx.engine.fail(error),
+        };
+        // The source is read last, because the target may be applying entries meanwhile.
+        if !self.is_still_merging(ctx) {
+            return;
+        }
+        if skipped_to.is_some_and(|version| version <= epoch(expected).0.max(epoch(&self.region).0)) {
             let rollback = command::encode_rollback_merge(epoch(&self.region).0);
             if let Err(error) = self.raft.propose(Vec::new(), rollback) {
                 tracing::debug!(region_id = %self.region.id(), %error, "merge rollback proposal dropped");

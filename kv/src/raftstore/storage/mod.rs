@@ -1,6 +1,7 @@
-//! Durable state of a peer outside the key-value data: the Raft log, Raft snapshots, and SST files awaiting
-//! ingestion.
+//! Durable state of a peer outside the key-value data: the Raft log, Raft snapshots, the history of its epoch,
+//! and SST files awaiting ingestion.
 
+pub(crate) mod epoch_history;
 pub(crate) mod ingest;
 pub(crate) mod peer_storage;
 pub(crate) mod snapshot;

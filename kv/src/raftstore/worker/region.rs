@@ -13,6 +13,7 @@ use rutile_proto::raft_serverpb::{MergeState, PeerState, RaftApplyState, RegionL
 use crate::engine::{Cf, DataGap, Engine, Error, GcFilter, IterOptions, Result};
 use crate::raftstore::messages::{ClearTask, HashTask, RegionTask, SnapshotTask, StoreMsg};
 use crate::raftstore::registry::data_range;
+use crate::raftstore::storage::epoch_history;
 use crate::raftstore::storage::snapshot::SnapshotFiles;
 use crate::raftstore::{keys, repair, threads};
 
@@ -135,8 +136,7 @@ fn replace_data(engine: &Engine, task: &SnapshotTask, files: Option<&SnapshotFil
         ..Default::default()
     };
     batch.put(Cf::Raft, &keys::region_state(task.region_id), &state.encode_to_vec());
-    let epoch = region.region_epoch.unwrap_or_default();
-    batch.put(Cf::Raft, &keys::snapshot_epoch(task.region_id), &epoch.encode_to_vec());
+    epoch_history::end_span(engine, &mut batch, task.region_id, region.region_epoch)?;
     let applied = RaftApplyState { applied_index: task.index, commit_term: task.term, ..Default::default() };
     batch.put(Cf::Raft, &keys::apply_state(task.region_id), &applied.encode_to_vec());
     batch.delete(Cf::Raft, &keys::gc_progress(task.region_id));
@@ -201,6 +201,7 @@ pub(in crate::raftstore) fn clear(engine: &Engine, task: &ClearTask) -> Result<(
             .map(|target| MergeState { target: Some(target), ..Default::default() }),
     };
     batch.put(Cf::Raft, &keys::region_state(task.region_id), &state.encode_to_vec());
+    epoch_history::end_span(engine, &mut batch, task.region_id, None)?;
     batch.delete(Cf::Raft, &keys::apply_state(task.region_id));
     batch.delete(Cf::Raft, &keys::gc_progress(task.region_id));
     engine.write(batch)?;
