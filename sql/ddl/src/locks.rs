@@ -242,10 +242,12 @@ pub fn for_statement(statement: &Statement, schema: &InfoSchema, ctx: &Statement
         S::CreateDatabase(create) => locks.database(&create.name, Exclusive),
         S::RecycleBin(statement) => match &**statement {
             RecycleBin::Flashback { object, to } => match &object.name {
-                DroppedName::Database(name) => locks.database(to.as_ref().unwrap_or(name), Exclusive),
+                DroppedName::Database(name) => {
+                    locks.database(to.as_ref().map_or(name, |to| &to.name), Exclusive)
+                }
                 DroppedName::Table { table, .. } => {
                     let Some((database, table)) = qualify(table) else { return Vec::new() };
-                    let name = to.as_ref().unwrap_or(&table);
+                    let name = to.as_ref().map_or(&table, |to| &to.name);
                     match schema.permanent(&database, name) {
                         Some(_) => locks.change(&database, name, Shared),
                         None => locks.redefine(&database, name, schema),

@@ -18,7 +18,7 @@ use rutile_catalog::recycle_bin::{self, Limits};
 use rutile_catalog::{Catalog, auto_id};
 use rutile_error::{Error, Result};
 use rutile_executor::context::StatementContext;
-use rutile_parser::ast::{DroppedName, DroppedObject, RecycleBin};
+use rutile_parser::ast::{DroppedName, DroppedObject, ObjectName, RecycleBin};
 use rutile_planner::context::VariableScope;
 
 use super::alter::{auto_increment, columns};
@@ -51,7 +51,15 @@ pub async fn list(ctx: &StatementContext) -> Result<(Vec<BinEntry>, Limits)> {
 pub(super) async fn execute(statement: &RecycleBin, ctx: &StatementContext, catalog: &Catalog) -> Result<()> {
     match statement {
         RecycleBin::Flashback { object, to } => {
-            Box::pin(flash_back(object, to.as_deref(), ctx, catalog)).await
+            if let (DroppedName::Table { table, .. }, Some(ObjectName { schema: Some(to), .. })) =
+                (&object.name, to)
+                && !ctx.schema.name_case().same_database(ctx.database_of(table)?, to)
+            {
+                return Err(Error::not_supported(
+                    "FLASHBACK TABLE into another database; bring it back in its own, then use RENAME TABLE",
+                ));
+            }
+            Box::pin(flash_back(object, to.as_ref().map(|to| to.name.as_str()), ctx, catalog)).await
         }
         RecycleBin::Purge(object) => Box::pin(purge(object.as_ref(), ctx)).await,
     }

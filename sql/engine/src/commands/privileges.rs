@@ -374,7 +374,7 @@ impl PrivilegeChecker<'_> {
             (DroppedName::Database(name), None) => self.access.check_database(required, name),
             (DroppedName::Database(name), Some(to)) => {
                 self.access.check_database(required.or(P::SELECT), name)?;
-                self.access.check_database(P::CREATE.or(P::INSERT), to)
+                self.access.check_database(P::CREATE.or(P::INSERT), &to.name)
             }
             (DroppedName::Table { table, .. }, None) => self.permanent(required, table),
             (DroppedName::Table { table, .. }, Some(to)) => {
@@ -382,7 +382,7 @@ impl PrivilegeChecker<'_> {
                 if !self.access.on_table(self.database_of(table)?, &table.name).has(P::SELECT) {
                     return Err(self.access.denied(P::SELECT, &table.name));
                 }
-                self.rename(table, &ObjectName { name: to.clone(), ..table.clone() })
+                self.rename(table, &ObjectName { name: to.name.clone(), ..table.clone() })
             }
         }
     }

@@ -413,8 +413,8 @@ impl TableOption {
 /// A statement that takes something out of the recycle bin.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum RecycleBin {
-    /// `FLASHBACK object [TO name]`, `RECOVER TABLE table`
-    Flashback { object: DroppedObject, to: Option<Ident> },
+    /// `FLASHBACK object [TO name]`, `RECOVER TABLE table`. Only a table's new name can be qualified.
+    Flashback { object: DroppedObject, to: Option<ObjectName> },
     /// `PURGE object`, or `PURGE RECYCLEBIN` for `None`
     Purge(Option<DroppedObject>),
 }

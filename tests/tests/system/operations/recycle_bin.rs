@@ -76,6 +76,13 @@ fn flashback_brings_back_every_kind_of_object() -> Result<()> {
     run("USE back; ALTER TABLE log TRUNCATE PARTITION p0; FLASHBACK TABLE log PARTITION p0 TO early")?;
     expect("INSERT INTO back.early VALUES (5); SELECT COUNT(*), SUM(v) FROM back.early", "3\t9")?;
 
+    // The new name can be qualified, but a table returns to its own database.
+    expect_failure(
+        run("TRUNCATE back.early; FLASHBACK TABLE back.early TO restored.earlier"),
+        "RENAME TABLE",
+    )?;
+    expect("FLASHBACK TABLE back.early TO back.earlier; SELECT SUM(v) FROM back.earlier", "9")?;
+
     run("USE back; TRUNCATE early; DROP TABLE early; PURGE TABLE early")?;
     expect_failure(run("FLASHBACK TABLE back.early"), "recycle bin")?;
     expect("PURGE RECYCLEBIN; SHOW RECYCLEBIN", "")

@@ -8,7 +8,9 @@ mod replica;
 mod undo;
 
 use super::cursor::Parser;
-use crate::ast::{Admin, DroppedName, DroppedObject, JobAction, RecycleBin, Show, ShowTarget, Statement};
+use crate::ast::{
+    Admin, DroppedName, DroppedObject, JobAction, ObjectName, RecycleBin, Show, ShowTarget, Statement,
+};
 use crate::lexer::Tok;
 use rutile_error::Result;
 
@@ -23,11 +25,8 @@ impl Parser<'_> {
         };
         let to = match object.name {
             _ if !is_renamed => None,
-            DroppedName::Database(_) => Some(self.stored_name()?),
-            DroppedName::Table { .. } => {
-                let name = self.ident()?;
-                Some(self.options.name_case.stored(name))
-            }
+            DroppedName::Database(_) => Some(ObjectName::bare(self.stored_name()?)),
+            DroppedName::Table { .. } => Some(self.object_name()?),
         };
         Ok(Statement::RecycleBin(Box::new(RecycleBin::Flashback { object, to })))
     }
