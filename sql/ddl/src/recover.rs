@@ -20,6 +20,7 @@ use rutile_error::{Error, Result};
 use rutile_executor::context::StatementContext;
 use rutile_parser::ast::{DroppedName, DroppedObject, ObjectName, RecycleBin};
 use rutile_planner::context::VariableScope;
+use rutile_planner::plan::privileges::check_present_names;
 
 use super::alter::{auto_increment, columns};
 use super::definition::create_table;
@@ -212,7 +213,8 @@ fn existing_database(
 }
 
 impl Flashback {
-    /// Reads the definitions of `entries`, of which there is at least one, and the tables' counters.
+    /// Reads the definitions of `entries`, of which there is at least one, and the tables' counters. Fails for a partition
+    /// whose table has been renamed out of the account's reach.
     async fn load(entries: &[BinEntry], ctx: &StatementContext, catalog: &Catalog) -> Result<Flashback> {
         let snapshot = ctx.client.snapshot(ctx.client.timestamp().await?);
         let (mut database, mut tables, mut programs) = (None, Vec::new(), Vec::new());
@@ -228,6 +230,9 @@ impl Flashback {
                         let next = auto_id::next_unused(catalog, &table).await?;
                         table.auto_increment = auto_increment::raised(&table, next);
                         if entry.partition.is_some() {
+                            let columns = old.public_columns().map(|(_, column)| column);
+                            let access = ctx.environment.security_context();
+                            check_present_names(&access, &old, columns, &catalog.snapshot())?;
                             let last_row_id = auto_id::last_row_id(&ctx.client, table.id).await?;
                             table.id = TableId(entry.id);
                             auto_id::rebase_row_id(&ctx.client, table.id, last_row_id).await?;

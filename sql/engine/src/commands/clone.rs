@@ -13,6 +13,7 @@ use rutile_error::{Error, Result};
 use rutile_executor::context::StatementContext;
 use rutile_executor::system_tables::programs::can_read_routine;
 use rutile_parser::ast::{CloneObjects, CreateClone};
+use rutile_planner::plan::privileges::check_present_names;
 
 use super::{Caller, OkInfo, QueryResult, definition, history};
 
@@ -66,10 +67,18 @@ async fn run(caller: &mut Caller<'_>, create: &CreateClone, ctx: &StatementConte
     let access = caller.frame.identity.security_context();
     check_source(&access, &plan, source)?;
     if create.as_of.is_some() {
-        // A later grant must not reveal what the account could not read at that time.
-        let accounts = catalog.accounts_at(history.ts()).await?;
-        if let Some(then) = access.in_the_past(&accounts, catalog.snapshot().accounts()) {
+        // The rules are those of a query: a later grant must not reveal what the account could not read at that time.
+        let (accounts, schema) = (catalog.accounts_at(history.ts()).await?, catalog.snapshot());
+        if let Some(then) = access.in_the_past(&accounts, schema.accounts()) {
             check_source(&then, &plan, source).map_err(|error| denied_in_the_past(&error))?;
+            for (table, _) in plan.tables() {
+                check_present_names(
+                    &access,
+                    table,
+                    table.public_columns().map(|(_, column)| column),
+                    &schema,
+                )?;
+            }
         }
     }
     check_target(&access, &plan, target, ctx)?;

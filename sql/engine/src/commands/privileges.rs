@@ -10,7 +10,7 @@ use rutile_parser::ast::{
     PartitionAction, ProgramKind, RecycleBin, Reference, ReplicaStatement, ShowTarget, Statement,
     TableConstraint, TableLockType, Undo, ViewAction,
 };
-use rutile_planner::plan::needs_privileges;
+use rutile_planner::plan::privileges::needs_privileges;
 
 /// Variables whose session value can only be set by a privileged account.
 const RESTRICTED_VARIABLES: &[&str] = &[

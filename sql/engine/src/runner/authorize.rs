@@ -5,7 +5,7 @@ use rutile_auth::{AccountName, AccountSet, Privileges, SecurityContext, denied_i
 use rutile_catalog::metadata_lock::LockKey;
 use rutile_catalog::model::TableKind;
 use rutile_error::{Error, Result};
-use rutile_planner::plan::{Plan, PlanBody, RoutineUse, TableUse, needs_privileges};
+use rutile_planner::plan::{Plan, PlanBody, RoutineUse, TableUse, privileges};
 
 use super::Frame;
 use crate::instance::Instance;
@@ -15,8 +15,6 @@ use crate::transaction::explicit_locks::check_locked;
 /// Privileges that allow any use of a table when they are granted globally.
 const DML_PRIVILEGES: Privileges =
     Privileges::SELECT.or(Privileges::INSERT).or(Privileges::UPDATE).or(Privileges::DELETE);
-/// `FOR UPDATE` needs one of these privileges.
-const LOCK_PRIVILEGES: Privileges = Privileges::UPDATE.or(Privileges::DELETE).or(Privileges::LOCK_TABLES);
 
 /// Checks that the frame may run the plan now.
 ///
@@ -133,8 +131,8 @@ pub(crate) fn check_objects(
 ) -> Result<()> {
     let named = || plan.uses.iter().filter(|used| used.view.is_none());
     if !access.has_global(DML_PRIVILEGES) {
-        named().try_for_each(|used| check_table(access, used))?;
-        named().try_for_each(|used| check_columns(access, used))?;
+        named().try_for_each(|used| used.check_table(access))?;
+        named().try_for_each(|used| used.check_columns(access))?;
     }
     if is_explained {
         check_explain(access, plan)?;
@@ -143,7 +141,7 @@ pub(crate) fn check_objects(
         let Some(view) = used.view.map(|index| &plan.uses[index]) else { continue };
         let definer = used.definer.as_deref().map(|definer| definer_access(definer, instance));
         let principal = definer.as_ref().unwrap_or(access);
-        if check_table(principal, used).and_then(|()| check_columns(principal, used)).is_err() {
+        if used.check(principal).is_err() {
             // The error must not reveal what the view refers to.
             return Err(Error::ViewInvalid { view: format!("{}.{}", view.db, view.table.name) });
         }
@@ -168,18 +166,10 @@ fn check_past(
     let definer = used.definer.as_deref().map(|definer| definer_access(definer, instance));
     let (now, schema) = (definer.as_ref().unwrap_or(access), instance.catalog.snapshot());
     let Some(then) = now.in_the_past(accounts, schema.accounts()) else { return Ok(()) };
-    let checked = check_table(&then, used).and_then(|()| check_columns(&then, used));
-    let checked = checked.map_err(|error| denied_in_the_past(&error)).and_then(|()| {
-        let Some((database, current)) = schema.table_by_id(used.table.id) else { return Ok(()) };
+    let checked = used.check(&then).map_err(|error| denied_in_the_past(&error)).and_then(|()| {
         let columns = used.table.columns.iter().zip(&used.column_privileges);
-        let names = columns.filter(|(_, needed)| needed.has(Privileges::SELECT)).map(|(column, _)| {
-            let kept = current.columns.iter().find(|kept| kept.id == column.id);
-            kept.filter(|_| current.kind == TableKind::Base).unwrap_or(column).name.as_str()
-        });
-        now.check_table(Privileges::SELECT, &database.name, &current.name)
-            .and_then(|()| now.check_columns(Privileges::SELECT, &database.name, &current.name, names))
-            // The error must not reveal the new names.
-            .map_err(|_| now.denied(Privileges::SELECT, &used.table.name))
+        let read = columns.filter(|(_, needed)| needed.has(Privileges::SELECT)).map(|(column, _)| column);
+        privileges::check_present_names(now, &used.table, read, &schema)
     });
     checked.map_err(|error| match used.view.map(|index| &plan.uses[index]) {
         Some(view) => Error::ViewInvalid { view: format!("{}.{}", view.db, view.table.name) },
@@ -187,10 +177,8 @@ fn check_past(
     })
 }
 
-fn definer_access((user, host): &(String, String), instance: &Instance) -> SecurityContext {
-    let (schema, name) = (instance.catalog.snapshot(), AccountName::new(user, host));
-    let account = schema.accounts().resolve_definer(&name);
-    schema.accounts().security_context(account.map_or(&name, |account| &account.name))
+fn definer_access(definer: &(String, String), instance: &Instance) -> SecurityContext {
+    privileges::definer_access(definer, instance.catalog.snapshot().accounts())
 }
 
 /// Checks that the caller of a stored function may execute it, and so may the definer of one that is inlined.
@@ -221,41 +209,6 @@ fn check_routine(
         Some(_) => check(&definer_access(&routine.definer, instance)),
         None => Err(Error::NoSuchDefiner { user: user.clone(), host: host.clone() }),
     }
-}
-
-fn check_table(access: &SecurityContext, used: &TableUse) -> Result<()> {
-    let (db, table) = (&used.db, &used.table);
-    if !needs_privileges(db, table) {
-        return Ok(());
-    }
-    access.check_table(used.privileges, db, &table.name)?;
-    if used.locks_exclusively && !access.has_any_on_table(LOCK_PRIVILEGES, db, &table.name) {
-        return Err(access.denied_command("SELECT with locking clause", &table.name));
-    }
-    Ok(())
-}
-
-fn check_columns(access: &SecurityContext, used: &TableUse) -> Result<()> {
-    let (db, table) = (&used.db, &used.table);
-    if !needs_privileges(db, table) {
-        return Ok(());
-    }
-    let on_any_column = used.column_privileges.iter().copied().fold(Privileges::NONE, Privileges::or);
-    for privilege in [Privileges::INSERT, Privileges::UPDATE, Privileges::SELECT] {
-        if !on_any_column.has(privilege) {
-            continue;
-        }
-        let columns = table.columns.iter().zip(&used.column_privileges);
-        let columns =
-            columns.filter(|(_, needed)| needed.has(privilege)).map(|(column, _)| column.name.as_str());
-        match access.check_columns(privilege, db, &table.name, columns) {
-            Err(_) if used.wildcard_privileges.has(privilege) => {
-                return Err(access.denied(privilege, &table.name));
-            }
-            checked => checked?,
-        }
-    }
-    Ok(())
 }
 
 /// A plan reveals the definition of its views, so the account needs SHOW VIEW on each view and SELECT on

@@ -10,6 +10,7 @@ mod explain_tree;
 pub mod exprs;
 pub mod logical;
 pub mod physical;
+pub mod privileges;
 mod query_block;
 pub mod range;
 pub mod schema;
@@ -185,12 +186,6 @@ impl RoutineUse {
 
 /// User and host of a view's definer, with whose privileges the view runs.
 pub type Definer = Arc<(String, String)>;
-
-/// Returns whether access to a table needs privileges. A session's temporary tables need none, except for its
-/// private copies of the `mysql` tables, which it gets without creating them.
-pub fn needs_privileges(db: &str, table: &TableInfo) -> bool {
-    !table.id.is_temporary() || db.eq_ignore_ascii_case("mysql")
-}
 
 /// The statement-specific part of a plan.
 #[derive(Debug, Clone)]

@@ -93,6 +93,32 @@ async fn clone_is_complete_and_independent() -> Result<()> {
             format!("CREATE TABLE c.t CLONE {}", source.replace("@before", &format!("'{before}'")));
         ensure!(error_code(&mut user, &statement).await == expected, "{statement}");
     }
+
+    // The old names give no access to what has been renamed since.
+    conn.query_drop(
+        "CREATE DATABASE d; GRANT ALL ON d.* TO u; GRANT ALL ON e.* TO u;
+         CREATE TABLE d.moved (id INT) PARTITION BY HASH (id) PARTITIONS 2; ALTER TABLE d.moved TRUNCATE PARTITION p0;
+         CREATE TABLE narrowed (id INT); GRANT SELECT (id) ON narrowed TO u; DO SLEEP(0.01)",
+    )
+    .await?;
+    let before: String = conn.query_first("SELECT CAST(NOW(3) AS CHAR)").await?.context("no time")?;
+    conn.query_drop(
+        "DO SLEEP(0.01); RENAME TABLE d.moved TO a.moved; ALTER TABLE narrowed RENAME COLUMN id TO secret",
+    )
+    .await?;
+    let statements = [
+        format!("CREATE TABLE c.t1 CLONE d.moved AS OF TIMESTAMP '{before}'"),
+        format!("CREATE DATABASE e CLONE d AS OF TIMESTAMP '{before}'"),
+        format!("CREATE TABLE c.t2 CLONE a.narrowed AS OF TIMESTAMP '{before}'"),
+        "FLASHBACK TABLE d.moved PARTITION p0 TO part".to_owned(),
+    ];
+    for statement in &statements {
+        ensure!(error_code(&mut user, statement).await == Some(1142), "{statement}");
+    }
+    conn.query_drop("GRANT SELECT ON a.moved TO u; GRANT SELECT (secret) ON narrowed TO u").await?;
+    for statement in &statements {
+        user.query_drop(statement).await?;
+    }
     db.stop()
 }
 

@@ -20,8 +20,9 @@ use crate::plan::logical::{
     ROW_KEY_OFFSET, ZonedColumn, row_key_type,
 };
 use crate::plan::physical::PartitionPruning;
+use crate::plan::privileges::needs_privileges;
 use crate::plan::schema::{KeyFlags, OutputColumn, Schema};
-use crate::plan::{ApplyKind, AsOf, SubqueryKind, SubqueryTiming, needs_privileges};
+use crate::plan::{ApplyKind, AsOf, SubqueryKind, SubqueryTiming};
 use rutile_auth::Privileges;
 use rutile_error::{Error, Result};
 use rutile_parser::{NameCase, ast};

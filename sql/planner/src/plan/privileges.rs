@@ -1,0 +1,93 @@
+//! Checks of the privileges on the tables that a plan uses.
+
+use rutile_auth::{AccountName, AccountSet, Privileges, SecurityContext};
+use rutile_error::Result;
+use rutile_schema::model::{ColumnInfo, InfoSchema, TableInfo, TableKind};
+
+use super::TableUse;
+
+/// `FOR UPDATE` needs one of these privileges.
+const LOCK_PRIVILEGES: Privileges = Privileges::UPDATE.or(Privileges::DELETE).or(Privileges::LOCK_TABLES);
+
+/// Returns whether access to a table needs privileges. A session's temporary tables need none, except for its
+/// private copies of the `mysql` tables, which it gets without creating them.
+pub fn needs_privileges(db: &str, table: &TableInfo) -> bool {
+    !table.id.is_temporary() || db.eq_ignore_ascii_case("mysql")
+}
+
+/// Returns the privileges of the definer of a view or program, which has none if it does not exist.
+pub fn definer_access((user, host): &(String, String), accounts: &AccountSet) -> SecurityContext {
+    let name = AccountName::new(user, host);
+    accounts.security_context(accounts.resolve_definer(&name).map_or(&name, |account| &account.name))
+}
+
+/// Checks that `columns` of an earlier definition of a table may be read under the names that they and the table have in
+/// `schema`, if it is still there. Otherwise, its old rows would be readable after it was renamed out of the account's reach.
+///
+/// # Errors
+///
+/// Fails with error 1142, which does not reveal the new names.
+pub fn check_present_names<'a>(
+    access: &SecurityContext,
+    earlier: &TableInfo,
+    columns: impl Iterator<Item = &'a ColumnInfo>,
+    schema: &'a InfoSchema,
+) -> Result<()> {
+    let Some((database, current)) = schema.table_by_id(earlier.id) else { return Ok(()) };
+    let names = columns.map(|column| {
+        let kept = current.columns.iter().find(|kept| kept.id == column.id);
+        kept.filter(|_| current.kind == TableKind::Base).unwrap_or(column).name.as_str()
+    });
+    access
+        .check_table(Privileges::SELECT, &database.name, &current.name)
+        .and_then(|()| access.check_columns(Privileges::SELECT, &database.name, &current.name, names))
+        .map_err(|_| access.denied(Privileges::SELECT, &earlier.name))
+}
+
+impl TableUse {
+    /// Checks the privileges on the table and on its columns.
+    ///
+    /// # Errors
+    ///
+    /// Fails with error 1142 or 1143.
+    pub fn check(&self, access: &SecurityContext) -> Result<()> {
+        self.check_table(access).and_then(|()| self.check_columns(access))
+    }
+
+    /// The part of [`TableUse::check`] that MySQL does for all tables first.
+    pub fn check_table(&self, access: &SecurityContext) -> Result<()> {
+        let (db, table) = (&self.db, &self.table);
+        if !needs_privileges(db, table) {
+            return Ok(());
+        }
+        access.check_table(self.privileges, db, &table.name)?;
+        if self.locks_exclusively && !access.has_any_on_table(LOCK_PRIVILEGES, db, &table.name) {
+            return Err(access.denied_command("SELECT with locking clause", &table.name));
+        }
+        Ok(())
+    }
+
+    /// The part of [`TableUse::check`] that concerns single columns.
+    pub fn check_columns(&self, access: &SecurityContext) -> Result<()> {
+        let (db, table) = (&self.db, &self.table);
+        if !needs_privileges(db, table) {
+            return Ok(());
+        }
+        let on_any_column = self.column_privileges.iter().copied().fold(Privileges::NONE, Privileges::or);
+        for privilege in [Privileges::INSERT, Privileges::UPDATE, Privileges::SELECT] {
+            if !on_any_column.has(privilege) {
+                continue;
+            }
+            let columns = table.columns.iter().zip(&self.column_privileges);
+            let columns =
+                columns.filter(|(_, needed)| needed.has(privilege)).map(|(column, _)| column.name.as_str());
+            match access.check_columns(privilege, db, &table.name, columns) {
+                Err(_) if self.wildcard_privileges.has(privilege) => {
+                    return Err(access.denied(privilege, &table.name));
+                }
+                checked => checked?,
+            }
+        }
+        Ok(())
+    }
+}
