@@ -20,7 +20,7 @@ use rutile_planner::context::BindContext;
 use super::definition::foreign_key::{self, ForeignKeyContext};
 use super::definition::ttl;
 use super::job::validate;
-use super::{program, spatial_system};
+use super::{logging, program, spatial_system};
 
 /// Renames the constraints and triggers of a table that is copied into `database`, from a table named `old`.
 /// Generated names follow the table, and any other name that is taken gets the table's as a prefix. Rutile accepts equal
@@ -167,16 +167,19 @@ pub fn remove_invalid_views(
     schema: &InfoSchema,
     ctx: &StatementContext,
 ) -> Vec<Error> {
-    let published = schema.with_changes(schema.version(), changes);
+    let logged: Vec<CatalogChange> = changes.iter().map(logging::without_definer_rights).collect();
+    let published = schema.with_changes(schema.version(), &logged);
     let bind_ctx = BindContext { schema: &published, ..ctx.bind_context(&[]) };
     let mut warnings = Vec::new();
     changes.retain(|change| {
         let CatalogChange::PutTable(id, table) = change else { return true };
         let (Some(view), Some(entry)) = (&table.view, published.database_by_id(*id)) else { return true };
-        let bound = binder::view_columns(&entry.info.name, table, bind_ctx);
+        let bound = binder::check_view_sources(&entry.info.name, table, bind_ctx);
         let is_invalid = matches!(
             bound,
             Err(Error::ViewInvalid { .. }
+                | Error::NoSuchDefiner { .. }
+                | Error::RoutineAccessDenied { .. }
                 | Error::ViewRecursion { .. }
                 | Error::WrongArgumentCount { .. }
                 | Error::UnknownPartition { .. }

@@ -25,7 +25,7 @@ use rutile_planner::plan::schema::OutputColumn;
 
 use super::definition::create_table;
 use super::drop::report_missing;
-use super::{access_denied, database_name, job, writable_database};
+use super::{access_denied, database_name, job, logging, writable_database};
 
 /// Returns whether this is a built-in view, which cannot be changed.
 fn is_system_view(view: &TableInfo) -> bool {
@@ -58,7 +58,11 @@ pub async fn create(create: &CreateView, ctx: &StatementContext, catalog: &Catal
         ctx.eval.note(&existing);
         return Ok(());
     }
-    let definition = build(create, old.map(|old| old.id), ctx)?;
+    let definition = Arc::new(build(create, old.map(|old| old.id), ctx)?);
+    // Such a view works once the definers have their privileges, but a replica would refuse it and stop.
+    if logging::is_enabled(&ctx.schema, ctx) {
+        binder::check_view_sources(&database, &definition, ctx.bind_context(&[]))?;
+    }
     let mut existed = None;
     catalog
         .change(|schema, ids| {
@@ -68,7 +72,7 @@ pub async fn create(create: &CreateView, ctx: &StatementContext, catalog: &Catal
             if existed.is_some() {
                 return Ok(Vec::new());
             }
-            let mut view = definition.clone();
+            let mut view = TableInfo::clone(&definition);
             view.id = old.map_or_else(|| TableId(ids.next_id()), |old| old.id);
             view.collation = entry.info.collation;
             let changes = vec![CatalogChange::PutTable(entry.info.id, Arc::new(view))];

@@ -1,12 +1,14 @@
 //! Generates the statements that repeat catalog changes on a replica, where the original statement cannot.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 
 use rutile_auth::{Account, AccountName};
 use rutile_catalog::display::{programs, show_create};
-use rutile_catalog::model::program::ProgramDetail;
+use rutile_catalog::model::program::{ProgramDetail, RoutineInfo};
 use rutile_catalog::model::{
     CatalogChange, DatabaseId, InfoSchema, LoggedStatement, ProgramKind, StoredProgram, TableId, TableInfo,
+    ViewInfo,
 };
 use rutile_catalog::service::now_ms;
 use rutile_expr::types::Collation;
@@ -19,6 +21,9 @@ use super::text::StatementText;
 
 /// Returns the statements for the databases, tables, programs, views and accounts of `changes`, in this order.
 /// Changes to tables that are already accessible in `old` are ignored.
+///
+/// MySQL creates no view over a view or function whose definer is missing or lacks privileges, as is common in a copy. Those
+/// are therefore created with `SQL SECURITY INVOKER`, and get their definers' rights after everything that uses them.
 pub(super) fn statements(changes: &[CatalogChange], old: &InfoSchema) -> Vec<LoggedStatement> {
     let new = old.with_changes(old.version(), changes);
     let name_of = |id: DatabaseId| new.database_by_id(id).map_or("", |entry| entry.info.name.as_str());
@@ -26,7 +31,10 @@ pub(super) fn statements(changes: &[CatalogChange], old: &InfoSchema) -> Vec<Log
         old.table_by_id(id).is_some_and(|(_, table)| !table.change.is_some_and(|change| change.creates))
     };
     let (mut logged, mut later) = (Vec::new(), Vec::new());
-    let (mut views, mut accounts) = (Vec::new(), Vec::new());
+    let (mut views, mut accounts, mut secured) = (Vec::new(), Vec::new(), Vec::new());
+    let has_views = changes
+        .iter()
+        .any(|change| matches!(change, CatalogChange::PutTable(_, table) if table.view.is_some()));
     for change in changes {
         match change {
             CatalogChange::PutDatabase(info) => {
@@ -49,7 +57,10 @@ pub(super) fn statements(changes: &[CatalogChange], old: &InfoSchema) -> Vec<Log
                 if old.program(database, kind, &program.name).is_some() {
                     later.push(drop_program(database, kind, &program.name));
                 }
-                later.push(create_program(database, program, ""));
+                let invoked = function_by_invoker(program).filter(|_| has_views);
+                later.push(create_program(database, invoked.as_ref().unwrap_or(program), ""));
+                let sql = format!("ALTER FUNCTION {} SQL SECURITY DEFINER", quote_name(&program.name));
+                secured.extend(invoked.map(|_| generated(Some(database), sql)));
             }
             CatalogChange::DropProgram(key) => {
                 later.push(drop_program(name_of(key.database), key.kind, &key.name));
@@ -66,9 +77,18 @@ pub(super) fn statements(changes: &[CatalogChange], old: &InfoSchema) -> Vec<Log
     }
     logged.append(&mut later);
     let mut pending: BTreeSet<TableId> = views.iter().copied().collect();
+    let mut ordered = Vec::new();
     for view in views {
-        create_view(view, &new, &mut pending, &mut logged);
+        order_views(view, &new, &mut pending, &mut ordered);
     }
+    let sources = ordered.iter().flat_map(|(_, table)| view_sources(table, &new));
+    let sources: BTreeSet<TableId> = sources.collect();
+    for (database, table) in ordered {
+        let invoked = view_by_invoker(table).filter(|_| sources.contains(&table.id));
+        logged.extend(create_view("CREATE", database, invoked.as_ref().unwrap_or(table)));
+        secured.extend(invoked.and_then(|_| create_view("CREATE OR REPLACE", database, table)));
+    }
+    logged.extend(secured.into_iter().rev());
     logged.extend(account_statements(&accounts, old).into_iter().map(|sql| generated(None, sql)));
     logged
 }
@@ -109,24 +129,59 @@ fn drop_program(database: &str, kind: ProgramKind, name: &str) -> LoggedStatemen
     generated(Some(database), format!("DROP {} IF EXISTS {}", kind.name(), quote_name(name)))
 }
 
-/// Appends the definition of a pending view, after those of the pending views that it reads.
-fn create_view(
+/// Returns a change as the replica knows it while it creates the views of [`statements`].
+pub(crate) fn without_definer_rights(change: &CatalogChange) -> CatalogChange {
+    let changed = match change {
+        CatalogChange::PutTable(id, table) => {
+            view_by_invoker(table).map(|view| CatalogChange::PutTable(*id, Arc::new(view)))
+        }
+        CatalogChange::PutProgram(id, program) => {
+            function_by_invoker(program).map(|function| CatalogChange::PutProgram(*id, Arc::new(function)))
+        }
+        _ => None,
+    };
+    changed.unwrap_or_else(|| change.clone())
+}
+
+/// Returns a view with `SQL SECURITY INVOKER`, if it has `DEFINER`.
+fn view_by_invoker(table: &TableInfo) -> Option<TableInfo> {
+    let view = table.view.as_deref().filter(|view| !view.by_invoker)?;
+    Some(TableInfo { view: Some(Arc::new(ViewInfo { by_invoker: true, ..view.clone() })), ..table.clone() })
+}
+
+/// Returns a function with `SQL SECURITY INVOKER`, if it has `DEFINER`.
+fn function_by_invoker(program: &StoredProgram) -> Option<StoredProgram> {
+    let info =
+        program.routine().filter(|info| program.kind() == ProgramKind::Function && !info.by_invoker)?;
+    let detail = ProgramDetail::Routine(RoutineInfo { by_invoker: true, ..info.clone() });
+    Some(StoredProgram { detail, ..program.clone() })
+}
+
+/// Returns the tables and views that a view reads.
+fn view_sources(table: &TableInfo, schema: &InfoSchema) -> Vec<TableId> {
+    let names = table.view.iter().flat_map(|view| &view.tables);
+    names.filter_map(|(database, name)| Some(schema.permanent(database, name)?.id)).collect()
+}
+
+/// Appends a pending view and the name of its database, after the pending views that it reads.
+fn order_views<'a>(
     id: TableId,
-    schema: &InfoSchema,
+    schema: &'a InfoSchema,
     pending: &mut BTreeSet<TableId>,
-    logged: &mut Vec<LoggedStatement>,
+    ordered: &mut Vec<(&'a str, &'a TableInfo)>,
 ) {
     let Some((database, table)) = schema.table_by_id(id).filter(|_| pending.remove(&id)) else { return };
-    let TableInfo { view: Some(view), .. } = &**table else { return };
-    for source in view.tables.iter().filter_map(|(database, name)| schema.permanent(database, name)) {
-        create_view(source.id, schema, pending, logged);
+    for source in view_sources(table, schema) {
+        order_views(source, schema, pending, ordered);
     }
-    match show_create::view(&database.name, table, view, None, false) {
-        Ok(sql) => logged.push(generated(Some(&database.name), sql)),
-        Err(error) => {
-            tracing::error!(%error, view = table.name, "an invalid view is missing from the binary log")
-        }
-    }
+    ordered.push((&database.name, table));
+}
+
+fn create_view(verb: &str, database: &str, table: &TableInfo) -> Option<LoggedStatement> {
+    let sql = show_create::view(database, table, table.view.as_ref()?, None, false).inspect_err(|error| {
+        tracing::error!(%error, view = table.name, "an invalid view is missing from the binary log");
+    });
+    Some(generated(Some(database), sql.ok()?.replacen("CREATE", verb, 1)))
 }
 
 /// Returns the statements that create or overwrite accounts. Roles must exist before they are granted.

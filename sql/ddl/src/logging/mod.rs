@@ -31,6 +31,7 @@ use rutile_parser::ast::quote_name;
 use rutile_parser::lexer::Tok;
 use rutile_planner::context::VariableScope;
 
+pub(crate) use self::definitions::without_definer_rights;
 use self::text::StatementText;
 use super::definition::generated_key;
 

@@ -55,7 +55,9 @@ pub use expr::stored_function::bind_scalar;
 pub use partition::{bind_router, partition_key};
 pub use query::as_of::evaluate_time;
 pub use rutile_expr::agg::is_aggregate;
-pub use view::{ViewQuery, is_mergeable, preserves_base_rows, resolve_view, view_columns};
+pub use view::{
+    ViewQuery, check_view_sources, is_mergeable, preserves_base_rows, resolve_view, view_columns,
+};
 
 /// Binds and optimizes a query, a DML statement, or an EXPLAIN of either.
 ///

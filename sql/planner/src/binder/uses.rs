@@ -160,6 +160,12 @@ impl UseRecorder {
         }
     }
 
+    /// Records that the inputs of every column of every view are read, whether the column is used or not.
+    pub fn read_all_view_columns(&mut self) {
+        let inputs = self.references.iter().flat_map(|reference| reference.inputs.iter().flatten());
+        self.reads.borrow_mut().extend(inputs);
+    }
+
     /// Requires a privilege on a column and, for a view, on the columns that it is computed from.
     pub fn require_column(&mut self, column: ColumnRef, privilege: Privileges) {
         let mut pending = vec![column];

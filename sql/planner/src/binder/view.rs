@@ -19,6 +19,7 @@ use super::{BindContext, Binder, ExprScope, ScanPurpose};
 use crate::plan::RoutineUse;
 use crate::plan::dml::{InsertTarget, InsertView, RowCheck, TargetColumn};
 use crate::plan::logical::{LogicalPlan, LogicalScan};
+use crate::plan::privileges::definer_access;
 use crate::plan::schema::{ColumnId, OutputColumn};
 use rutile_auth::{AccountName, Privileges};
 use rutile_error::{Error, Result};
@@ -69,6 +70,40 @@ pub fn view_columns(db: &str, table: &Arc<TableInfo>, ctx: BindContext<'_>) -> R
     binder.checks_grouping = false;
     let from = binder.bind_view(db, table, view, &table.name)?;
     Ok(from.plan.schema().columns.clone())
+}
+
+/// Checks a view as MySQL does when it creates one: the definers of the views and functions that it uses must exist and have
+/// the privileges that those need. Its own definer is not checked.
+///
+/// # Errors
+///
+/// Fails as [`view_columns`] does, or with `NoSuchDefiner`. A missing privilege gives `ViewInvalid` within another view, and
+/// otherwise error 1370.
+pub fn check_view_sources(db: &str, table: &Arc<TableInfo>, ctx: BindContext<'_>) -> Result<()> {
+    let Some(view) = &table.view else { return Ok(()) };
+    let mut binder = Binder::new(ctx, 0);
+    binder.checks_grouping = false;
+    binder.bind_view(db, table, &ViewInfo { by_invoker: true, ..ViewInfo::clone(view) }, &table.name)?;
+    binder.uses.read_all_view_columns();
+    let (accounts, mut is_allowed) = (ctx.schema.accounts(), true);
+    for used in binder.uses.finish() {
+        is_allowed &=
+            used.definer.iter().all(|definer| used.check(&definer_access(definer, accounts)).is_ok());
+    }
+    for RoutineUse { db, routine, definer: caller, .. } in &binder.routines {
+        let definer = routine.routine().filter(|info| !info.by_invoker).map(|_| &routine.definer);
+        for account @ (user, host) in caller.as_deref().into_iter().chain(definer) {
+            if accounts.resolve_definer(&AccountName::new(user, host)).is_none() {
+                return Err(Error::NoSuchDefiner { user: user.clone(), host: host.clone() });
+            }
+            let access = definer_access(account, accounts);
+            match access.check_routine(Privileges::EXECUTE, routine.kind(), db, &routine.name) {
+                Err(error) if caller.is_none() => return Err(error),
+                checked => is_allowed &= checked.is_ok(),
+            }
+        }
+    }
+    if is_allowed { Ok(()) } else { Err(Error::ViewInvalid { view: format!("{db}.{}", table.name) }) }
 }
 
 /// Returns whether a query can be merged into the statement that references it: it has no grouping, DISTINCT,
