@@ -79,6 +79,7 @@ impl Redirection<'_> {
         let mut rewritten = text.clone();
         for name in find(text)?.into_iter().rev() {
             if self.schema.name_case().same_database(&name.database, self.from) {
+                quote_numeric_names(&mut rewritten, name.span.end);
                 rewritten.replace_range(name.span, &quote_name(self.to));
             }
         }
@@ -120,6 +121,20 @@ impl Redirection<'_> {
             exits.insert("dynamic SQL".to_owned());
         }
         exits
+    }
+}
+
+/// Quotes the names that begin with a digit among those that follow a qualifier, which ends at `at`. After a quoted
+/// name, MySQL takes a dot and a digit for the start of a number.
+fn quote_numeric_names(text: &mut String, mut at: usize) {
+    let is_in_name = |c: char| c.is_ascii_alphanumeric() || matches!(c, '_' | '$') || !c.is_ascii();
+    while let Some(rest) =
+        text[at..].strip_prefix('.').filter(|rest| rest.starts_with(|c: char| c.is_ascii_digit()))
+    {
+        let name = rest.split(|c| !is_in_name(c)).next().unwrap_or_default();
+        let (span, quoted) = (at + 1..at + 1 + name.len(), quote_name(name));
+        at += 1 + quoted.len();
+        text.replace_range(span, &quoted);
     }
 }
 
@@ -230,7 +245,10 @@ mod tests {
             ("UPDATE a.t SET a.t.x = 1", "UPDATE `b`.t SET `b`.t.x = 1"),
             ("DELETE a.t, a FROM a.t JOIN a", "DELETE `b`.t, a FROM `b`.t JOIN a"),
             ("BEGIN CALL a.q(); TRUNCATE a.t; END", "BEGIN CALL `b`.q(); TRUNCATE `b`.t; END"),
+            ("SELECT a.1t.2c, a.t.2c FROM a.1t, a.t", "SELECT `b`.`1t`.`2c`, `b`.t.2c FROM `b`.`1t`, `b`.t"),
             ("DROP DATABASE a", "DROP DATABASE `b`"),
+            ("BACKUP DATABASE a TO 'a'", "BACKUP DATABASE `b` TO 'a'"),
+            ("RESTORE DATABASE a AS a FROM 'a'", "RESTORE DATABASE `b` AS `b` FROM 'a'"),
             ("REVOKE SELECT ON a.* FROM a", "REVOKE SELECT ON `b`.* FROM a"),
         ] {
             assert_eq!(redirected(body), (expected.to_owned(), String::new()));

@@ -434,9 +434,15 @@ impl<'a> Parser<'a> {
 
     /// Parses the name of a database, as it is stored.
     pub fn stored_name(&mut self) -> Result<String> {
+        let name = self.written_database()?;
+        Ok(self.options.name_case.stored(name))
+    }
+
+    /// Parses the name of a database, as written.
+    pub fn written_database(&mut self) -> Result<Ident> {
         let name = self.ident()?;
         self.record_database(self.prev_end);
-        Ok(self.options.name_case.stored(name))
+        Ok(name)
     }
 
     /// `[schema.]name` of a table or view, as it is stored.

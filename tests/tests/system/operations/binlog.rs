@@ -19,7 +19,7 @@ use rutile_tests::process::Playground;
 use rutile_tests::tools::env_number;
 use rutile_tests::wait::{TIMEOUT, until_async, wait_until};
 
-use super::machines::{MariaDb, MySql, Shell, numbers, source, sql};
+use super::machines::{MariaDb, MySql, Shell, expect_failure, numbers, source, sql};
 
 const ACCOUNTS: i64 = 40;
 const OPENING_BALANCE: i64 = 100;
@@ -364,6 +364,31 @@ fn mysql_replica_applies_everything() -> Result<()> {
          INSERT INTO whole VALUES (1), (2); ALTER TABLE whole ADD b INT; ALTER TABLE half ADD b INT;
          ALTER TABLE whole EXCHANGE PARTITION p0 WITH TABLE half",
     )?;
+    // The definer has no privileges on the copies, and then does not exist.
+    sql(
+        port,
+        &format!(
+            "CREATE DATABASE owned; USE owned; CREATE USER tenant; GRANT ALL ON owned.* TO tenant;
+             CREATE TABLE 1st (a INT); CREATE PROCEDURE fill() INSERT INTO owned.1st VALUES (1); CALL fill;
+             CREATE DEFINER = tenant FUNCTION f() RETURNS INT NO SQL RETURN 1;
+             CREATE DEFINER = tenant VIEW low AS SELECT a FROM 1st; CREATE DEFINER = tenant VIEW called AS SELECT f() AS b;
+             CREATE DEFINER = tenant VIEW middle AS SELECT a FROM low WITH CHECK OPTION;
+             CREATE DEFINER = tenant VIEW high AS SELECT a, b FROM middle, called;
+             CREATE DATABASE outside; CREATE VIEW outside.v AS SELECT a FROM owned.low;
+             CREATE DATABASE ungranted CLONE owned;
+             BACKUP DATABASE owned TO 'file://{backup}2'; REVOKE ALL ON owned.* FROM tenant;
+             CREATE DATABASE outside_copy CLONE outside"
+        ),
+    )?;
+    expect_failure(sql(port, "CREATE VIEW owned.refused AS SELECT a FROM owned.low"), "1356")?;
+    expect_failure(sql(port, "CREATE VIEW owned.refused AS SELECT owned.f()"), "1370")?;
+    sql(
+        port,
+        &format!(
+            "DROP USER tenant; RESTORE DATABASE owned AS orphaned FROM 'file://{backup}2';
+             CREATE USER tenant; GRANT ALL ON orphaned.* TO tenant"
+        ),
+    )?;
     sql(port, super::recycle_bin::SHOP)?;
     sql(
         port,
@@ -391,6 +416,10 @@ fn mysql_replica_applies_everything() -> Result<()> {
         "SELECT COUNT(*), SUM(id * v) FROM loaded.t",
         "SELECT COUNT(*), SUM(id * v) FROM restored.t",
         "SELECT * FROM restored.valid, cloned.valid AS other",
+        "SELECT * FROM orphaned.high",
+        "SELECT table_schema, table_name, security_type, definer, check_option FROM information_schema.views
+           WHERE table_schema IN ('ungranted', 'orphaned', 'outside_copy') ORDER BY 1, 2",
+        "SELECT security_type FROM information_schema.routines WHERE routine_schema = 'orphaned'",
         "SHOW TABLES FROM back",
         "SELECT * FROM back.doubled, back.old_line, back.old_log ORDER BY 1, 2, 3, 4",
         "SELECT COUNT(*), SUM(t.v * twin.v) FROM cloned.t JOIN cloned.twin USING (id)",

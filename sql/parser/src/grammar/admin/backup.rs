@@ -23,10 +23,13 @@ impl Parser<'_> {
             // A backup may tell apart names that this cluster does not.
             Some("TABLE") => BackupObjects::Tables(self.comma_list(Self::written_name)?),
             Some(_) if self.eat(Tok::Star) => BackupObjects::AllDatabases,
-            Some(_) => BackupObjects::Databases(self.comma_list(Self::ident)?),
+            Some(_) => BackupObjects::Databases(self.comma_list(Self::written_database)?),
             None => return Err(self.error()),
         };
         let renamed = if is_restore && self.eat_kw("AS") { Some(self.object_name()?) } else { None };
+        if renamed.is_some() && matches!(objects, BackupObjects::Databases(_)) {
+            self.record_database(self.prev_end);
+        }
         self.expect_kw(if is_restore { "FROM" } else { "TO" })?;
         let (url, mut kind, mut as_of) = (self.string()?, BackupKind::Full, None);
         let action_options: &[_] = match verb {
