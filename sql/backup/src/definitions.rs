@@ -111,6 +111,16 @@ impl BackupScope {
         ranges
     }
 
+    /// Returns whether the scope names a system database or a built-in table or view, which have no stored rows.
+    pub fn names_system_object(&self, schema: &InfoSchema) -> bool {
+        self.0.iter().any(|(database, table)| match table {
+            Some(table) => schema.permanent(database, table).is_some_and(|table| table.id.0 < 0),
+            None => schema.database(database).is_some_and(|entry| {
+                entry.info.id.0 < 0 || entry.tables.values().any(|table| table.id.0 < 0)
+            }),
+        })
+    }
+
     /// Checks that everything in the scope exists.
     ///
     /// # Errors

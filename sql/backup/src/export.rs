@@ -78,6 +78,12 @@ pub fn back_up<'a>(
             BackupScope::from_objects(catalog.name_case(), &backup.objects, ctx)?,
         );
         scope.check(&ctx.schema)?;
+        if scope.names_system_object(&ctx.schema) {
+            return Err(backup_error(
+                "system databases and their built-in tables cannot be selected; a backup of all databases \
+                 (BACKUP DATABASE *) includes the accounts",
+            ));
+        }
         check_stores(client)?;
         let schedule = Schedule::of(kind, options)?;
         let (storage, mut metadata) =

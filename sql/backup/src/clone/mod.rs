@@ -70,17 +70,13 @@ impl ClonePlan {
         let case = schema.name_case();
         let scope = BackupScope::single(case, source.database, source.table);
         scope.check(schema)?;
-        let is_system = match source.table.and_then(|name| schema.permanent(source.database, name)) {
-            Some(table) if table.kind != TableKind::Base => {
-                let name = format!("{}.{}", source.database, table.name);
-                return Err(Error::WrongObject { name, expected: "BASE TABLE" });
-            }
-            Some(_) => false,
-            None => schema.database(source.database).is_some_and(|entry| {
-                entry.info.id.0 < 0 || entry.tables.values().any(|table| table.id.0 < 0)
-            }),
-        };
-        if is_system {
+        if let Some(table) = source.table.and_then(|name| schema.permanent(source.database, name))
+            && table.kind != TableKind::Base
+        {
+            let name = format!("{}.{}", source.database, table.name);
+            return Err(Error::WrongObject { name, expected: "BASE TABLE" });
+        }
+        if scope.names_system_object(schema) {
             return Err(Error::not_supported("CLONE of a system database"));
         }
         let renaming =

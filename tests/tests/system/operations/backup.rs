@@ -269,6 +269,17 @@ fn backup_includes_an_xa_transaction_once_it_has_committed() -> Result<()> {
     Ok(())
 }
 
+/// Such a backup would have no accounts, although it seems to.
+#[test]
+fn backup_of_system_tables_is_refused() -> Result<()> {
+    let (shell, db) = (Shell::new()?, Playground::start()?);
+    for objects in ["DATABASE mysql", "TABLE mysql.user", "DATABASE sys"] {
+        let backup = format!("BACKUP {objects} TO 'file://{}'", shell.path("system"));
+        expect_failure(sql(db.ports.sql, &backup), "BACKUP DATABASE *")?;
+    }
+    Ok(())
+}
+
 #[test]
 fn interrupted_backup_and_restore_resume() -> Result<()> {
     let (shell, mut db) = (Shell::new()?, Playground::start()?);
