@@ -37,6 +37,8 @@ pub struct ResolvedNames {
     collations: HashMap<usize, Collation>,
     /// Queries whose names were resolved on a copy of their tree.
     copies: HashMap<usize, Rc<Query>>,
+    /// The copies to which nothing refers, so that their names are not resolved.
+    unused: BTreeSet<usize>,
 }
 
 fn node_address<T>(node: &T) -> usize {
@@ -94,9 +96,20 @@ impl ResolvedNames {
         self.collations.get(&node_address(ty)).copied()
     }
 
-    /// Records that the names of `query` were resolved on `copy`.
+    /// Records that the names of a common table expression's `query` are resolved on `copy`, once it is used.
     pub fn record_copy(&mut self, query: &Query, copy: Rc<Query>) {
+        self.unused.insert(node_address(&*copy));
         self.copies.insert(node_address(query), copy);
+    }
+
+    /// Records a reference to the common table expression whose query has this `copy`.
+    pub fn record_use(&mut self, copy: &Query) {
+        self.unused.remove(&node_address(copy));
+    }
+
+    /// Returns whether nothing refers to the common table expression with this query.
+    pub fn is_unused(&self, query: &Query) -> bool {
+        self.unused.contains(&node_address(self.resolved(query)))
     }
 
     /// Returns the target of a column reference.

@@ -53,12 +53,18 @@ impl Printer<'_> {
         if let Some(with) = &query.with {
             let mut ctes = Vec::with_capacity(with.ctes.len());
             for cte in &with.ctes {
+                // MySQL omits it too, and its names may be invalid.
+                if matches!(self.names, NameStyle::Resolved(resolved) if resolved.is_unused(&cte.query)) {
+                    continue;
+                }
                 let columns = names_in_parens(&cte.columns);
                 let inner = self.query(&cte.query, ListStyle::Titled(None))?;
                 ctes.push(format!("{}{columns} as ({inner})", quote_name(&cte.name)));
             }
             let recursive = if with.recursive { "recursive " } else { "" };
-            let _ = write!(text, "with {recursive}{} ", ctes.join(", "));
+            if !ctes.is_empty() {
+                let _ = write!(text, "with {recursive}{} ", ctes.join(", "));
+            }
         }
         let order = match &query.body {
             SetExpr::Select(select) => {

@@ -121,6 +121,9 @@ impl Binder<'_> {
             Some(number) => (number, self.clone_cte_columns(number)),
             None if cte.is_open() => return self.bind_self_reference(cte),
             None => {
+                if let Some(resolved) = &mut self.resolved_names {
+                    resolved.record_use(&cte.query);
+                }
                 let visible = cte.visible + usize::from(cte.recursion.is_some());
                 let hidden = self.ctes.split_off(visible);
                 let purpose = std::mem::replace(&mut self.purpose, ScanPurpose::Read);
