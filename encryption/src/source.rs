@@ -17,7 +17,7 @@ use base64::Engine as _;
 use crate::cipher::{Secret, random};
 use crate::error::{Error, Result};
 
-const COMMAND_TIMEOUT: Duration = Duration::from_secs(20);
+const TIMEOUT: Duration = Duration::from_secs(20);
 /// Bounds what is read from a device or a command that never ends.
 const INPUT_BYTES_MAX: usize = 1 << 20;
 
@@ -48,18 +48,21 @@ impl KeySource {
     /// Returns at least one key.
     pub(crate) fn read(&self) -> Result<Vec<Secret>> {
         let bytes = match self {
-            KeySource::File(path) => read_file(path).map_err(|e| e.to_string()),
-            KeySource::Command(command) => run(command, COMMAND_TIMEOUT).map_err(|e| e.to_string()),
+            KeySource::File(path) => read_file(path, TIMEOUT).map_err(|e| e.to_string()),
+            KeySource::Command(command) => run(command, TIMEOUT).map_err(|e| e.to_string()),
         };
         let keys = bytes.and_then(|bytes| parse_keys(&String::from_utf8_lossy(&bytes)));
         keys.map_err(|reason| Error::Source { from: self.to_string(), reason })
     }
 }
 
-/// Omits the text of a command, which may hold credentials.
+/// Omits the text of a command, which may hold credentials, and a key that was mistaken for a path.
 impl fmt::Display for KeySource {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
+            KeySource::File(path) if parse_keys(&path.to_string_lossy()).is_ok() => {
+                f.write_str("--encryption-key, which must name a file with the key, and not the key itself")
+            }
             KeySource::File(path) => write!(f, "{}", path.display()),
             KeySource::Command(_) => f.write_str("the key command"),
         }
@@ -75,9 +78,17 @@ fn read_available(input: impl Read, bytes: &mut Vec<u8>) -> io::Result<()> {
     }
 }
 
-fn read_file(path: &Path) -> io::Result<Vec<u8>> {
-    let mut bytes = Vec::new();
-    read_available(File::open(path)?, &mut bytes).map(|()| bytes)
+/// Reads on another thread, which is left behind if the file system hangs.
+fn read_file(path: &Path, timeout: Duration) -> io::Result<Vec<u8>> {
+    let (path, (sender, receiver)) = (path.to_owned(), std::sync::mpsc::channel());
+    std::thread::Builder::new().name("key-file".to_owned()).spawn(move || {
+        let mut bytes = Vec::new();
+        let read = File::open(path).and_then(|file| read_available(file, &mut bytes));
+        let _ = sender.send(read.map(|()| bytes));
+    })?;
+    receiver
+        .recv_timeout(timeout)
+        .map_err(|_| io::Error::other(format!("it could not be read within {timeout:?}")))?
 }
 
 /// Returns a pipe whose reads do not block. Only sockets have a method for that, but it works on any descriptor.
@@ -144,6 +155,8 @@ fn parse_keys(text: &str) -> std::result::Result<Vec<Secret>, String> {
 
 #[cfg(test)]
 mod tests {
+    use std::os::fd::AsRawFd;
+
     use super::*;
 
     #[test]
@@ -169,9 +182,19 @@ mod tests {
     fn no_source_is_awaited_forever() {
         // The loop stands for an agent, and ends when its output is closed.
         let with_agent = "(while echo >&2; do sleep 1; done) & head -c 200000 /dev/zero >&2; echo key";
-        assert_eq!(run(with_agent, COMMAND_TIMEOUT).unwrap(), b"key\n");
+        assert_eq!(run(with_agent, TIMEOUT).unwrap(), b"key\n");
         let hung = run("exec sleep 600", Duration::from_millis(20));
         assert!(hung.unwrap_err().to_string().contains("did not finish"));
         assert!(KeySource::parse("/dev/zero").read().is_err());
+        let (reader, _writer) = io::pipe().unwrap();
+        let hung = read_file(format!("/dev/fd/{}", reader.as_raw_fd()).as_ref(), Duration::from_millis(20));
+        assert!(hung.unwrap_err().to_string().contains("could not be read"));
+    }
+
+    #[test]
+    fn key_in_place_of_a_path_is_not_repeated() {
+        let key = generate_key();
+        let message = KeySource::parse(&key).read().unwrap_err().to_string();
+        assert!(!message.contains(&key) && message.contains("must name a file"), "{message}");
     }
 }

@@ -14,6 +14,8 @@ use crate::playground::{store_dir, stores_on_disk};
 use crate::recover::{MEMBER_MARKER, file_error, lock, remove_copies};
 use crate::release;
 
+const SPILL_DIR: &str = "tmp";
+
 /// The directories of the servers in a data directory. Each has its own key file.
 struct Servers {
     pd: Option<PathBuf>,
@@ -35,6 +37,11 @@ impl Servers {
 
     fn dirs(&self) -> impl Iterator<Item = &PathBuf> {
         self.pd.iter().chain(&self.stores)
+    }
+
+    /// Fails if PD has lost its key file, and would pass for a server that has yet to be converted.
+    fn check_pd_key_file(&self) -> Result<()> {
+        Ok(self.pd.as_deref().map_or(Ok(()), rutile_pd::check_key_file)?)
     }
 
     /// Returns the states of the directories that have been used.
@@ -65,6 +72,7 @@ pub fn check_data_dir(dir: &Path, master: Option<&MasterKey>) -> Result<()> {
             store::check(store, None).map_err(store_error)?;
         }
     }
+    servers.check_pd_key_file()?;
     let states = servers.states()?;
     if states.contains(&DirectoryState::Converting) || states.iter().any(|state| *state != states[0]) {
         return Err(rutile_encryption::Error::Converting { dir: dir.to_owned() }.into());
@@ -89,7 +97,20 @@ pub fn run(args: &EncryptArgs) -> Result<()> {
         say!("Wrote {}. Keep a copy in a safe place: without the key, the data is lost.", path.display());
     }
     let Some(source) = &args.encryption_key else { return Ok(()) };
-    let master = MasterKey::load(KeySource::parse(source))?;
+    let source = KeySource::parse(source);
+    // The conversion would delete the key.
+    if let KeySource::File(path) = &source
+        && let Ok(key) = path.canonicalize()
+        && args
+            .data_dir
+            .iter()
+            .any(|dir| dir.join(SPILL_DIR).canonicalize().is_ok_and(|dir| key.starts_with(dir)))
+    {
+        return Err(Error::Config(format!(
+            "{source} is among the temporary files of the data directory; move the key elsewhere"
+        )));
+    }
+    let master = MasterKey::load(source)?;
     for dir in &args.data_dir {
         convert(dir, &master)?;
         say!(
@@ -123,6 +144,7 @@ fn convert(dir: &Path, master: &MasterKey) -> Result<()> {
     {
         rutile_encryption::check_directory(pd, Some(master), true)?;
     }
+    servers.check_pd_key_file()?;
     servers.stores.iter().try_for_each(|dir| store::check_convertible(dir, master)).map_err(store_error)?;
     // These go first, so that a directory which can start has none of them.
     if servers.states()?.iter().any(|state| *state != DirectoryState::Encrypted) {
@@ -148,7 +170,7 @@ fn remove_logs_and_spill_files(dir: &Path) -> io::Result<()> {
             say!("Deleted {}, which was not redacted.", entry.path().display());
         }
     }
-    match fs::remove_dir_all(dir.join("tmp")) {
+    match fs::remove_dir_all(dir.join(SPILL_DIR)) {
         // A mount point has been emptied.
         Err(e) if !matches!(e.kind(), ErrorKind::NotFound | ErrorKind::ResourceBusy) => Err(e),
         _ => File::open(dir)?.sync_all(),

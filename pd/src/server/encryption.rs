@@ -5,7 +5,7 @@ use std::path::Path;
 use rutile_encryption::{DataKey, DirectoryState, MasterKey};
 
 use crate::config::Config;
-use crate::error::Result;
+use crate::error::{Error, Result};
 use crate::members::Members;
 use crate::replicated::conversion;
 
@@ -15,6 +15,20 @@ pub(super) fn open_key(config: &Config) -> Result<Option<DataKey>> {
     // A recovery leaves a directory without a member, but with the files that it has set aside.
     let has_data = master.is_some() && (Members::is_claimed(dir) || !conversion::list_files(dir)?.is_empty());
     Ok(rutile_encryption::open_directory(dir, master, has_data)?)
+}
+
+/// Checks that a directory without a key file has no sealed files in use.
+///
+/// # Errors
+///
+/// Fails if the key file is missing. Other damage is left to the member, which can have itself replaced.
+pub fn check_key_file(dir: &Path) -> Result<()> {
+    if DirectoryState::of(dir)? == DirectoryState::Plain
+        && let Err(error @ Error::Encryption(_)) = conversion::check_plain(dir)
+    {
+        return Err(error);
+    }
+    Ok(())
 }
 
 /// Encrypts the data directory of a stopped member, which it locks meanwhile. After a crash, the member refuses to
@@ -45,8 +59,8 @@ mod tests {
     use rutile_encryption::{KEY_FILE, KeySource};
 
     use super::*;
+    use crate::Server;
     use crate::replicated::command::SystemBatch;
-    use crate::{Error, Server};
 
     const MARKER: &[u8] = b"the-marker";
 

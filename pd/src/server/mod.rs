@@ -53,7 +53,7 @@ use crate::metrics::Metrics;
 use crate::replicated::{GroupOptions, Inbox, ReplicatedStore};
 use crate::tso::Tso;
 
-pub use self::encryption::encrypt_directory;
+pub use self::encryption::{check_key_file, encrypt_directory};
 pub use self::http::render_metrics;
 pub use self::join::JoinOptions;
 use self::listener::Listener;

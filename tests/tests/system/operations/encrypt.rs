@@ -72,6 +72,11 @@ async fn killed_playground_is_converted_and_needs_its_key() -> Result<()> {
     std::fs::write(db.data_dir().join("slow.log"), MARKER)?;
     expect_refusal(&dir, &["--encryption-key", &key], "is not encrypted")?;
 
+    let inside = format!("{dir}/tmp/inside.key");
+    std::fs::create_dir_all(format!("{dir}/tmp"))?;
+    std::fs::copy(&key, &inside)?;
+    ensure!(encrypt(&inside)?.contains("move the key elsewhere"));
+
     // This is the state after a crash between two servers.
     ensure!(run(&["encrypt", "--data-dir", &format!("{dir}/pd"), "--encryption-key", &key])?.is_empty());
     expect_refusal(&dir, &["--encryption-key", &key], "only partly encrypted")?;
@@ -83,6 +88,10 @@ async fn killed_playground_is_converted_and_needs_its_key() -> Result<()> {
     expect_refusal(&dir, &[], "name its master key")?;
     expect_refusal(&dir, &["--encryption-key", &wrong], "wrong master key")?;
     expect_refusal(&dir, &["--encryption-key", "command:false"], "cannot get the master key")?;
+    let (pd_key, aside) = (format!("{dir}/pd/ENCRYPTION"), format!("{key}.pd"));
+    std::fs::rename(&pd_key, &aside)?;
+    expect_refusal(&dir, &["--encryption-key", &key], "is damaged, missing")?;
+    std::fs::rename(&aside, &pd_key)?;
 
     std::fs::write(config, format!("stores = 2\nencryption-key = 'command:cat {key}'"))?;
     db.spawn()?;
