@@ -89,7 +89,11 @@ impl SecurityContext {
             accounts.with_roles([&self.account]).iter().any(|reachable| reachable.name == *role)
         };
         // An active role that is not granted is a mandatory one.
-        let roles = self.roles.iter().filter(|role| is_granted(then, role) || !is_granted(now, role));
+        let had_mandatory = then.mandatory_roles == now.mandatory_roles && then.get(&self.account).is_some();
+        let roles = self
+            .roles
+            .iter()
+            .filter(|role| is_granted(then, role) || (had_mandatory && !is_granted(now, role)));
         Some(SecurityContext::new(then, &self.account, &roles.cloned().collect(), &self.client))
     }
 

@@ -24,6 +24,8 @@ pub struct AccountSet {
     name_case: NameCase,
     /// A copy of the variable `partial_revokes`, on which the meaning of database grants depends.
     partial_revokes: bool,
+    /// A copy of the value that SET has stored for `mandatory_roles`.
+    pub(super) mandatory_roles: Option<String>,
 }
 
 impl Default for AccountSet {
@@ -45,6 +47,7 @@ impl AccountSet {
             modified: BTreeSet::new(),
             name_case: NameCase::default(),
             partial_revokes: false,
+            mandatory_roles: None,
         }
     }
 
@@ -74,10 +77,12 @@ impl AccountSet {
         self.partial_revokes
     }
 
-    /// Sets the copy of `partial_revokes`. The set stays shared if that does not change it.
-    pub fn set_partial_revokes(set: &mut Arc<AccountSet>, is_on: bool) {
-        if set.partial_revokes != is_on {
-            Arc::make_mut(set).partial_revokes = is_on;
+    /// Sets the copies of `partial_revokes` and `mandatory_roles`. The set stays shared if that does not change it.
+    pub fn set_variables(set: &mut Arc<AccountSet>, partial_revokes: bool, mandatory_roles: Option<&str>) {
+        if (set.partial_revokes, set.mandatory_roles.as_deref()) != (partial_revokes, mandatory_roles) {
+            let set = Arc::make_mut(set);
+            (set.partial_revokes, set.mandatory_roles) =
+                (partial_revokes, mandatory_roles.map(str::to_owned));
         }
     }
 

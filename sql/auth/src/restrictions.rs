@@ -203,7 +203,7 @@ mod tests {
             assert_eq!(Restrictions::from_json(case, &dumped, select).as_ref(), Some(&restrictions));
 
             let mut accounts = Arc::new(AccountSet::new(1, vec![account.clone()]).with_name_case(case));
-            AccountSet::set_partial_revokes(&mut accounts, true);
+            AccountSet::set_variables(&mut accounts, true, None);
             let access = accounts.security_context(&account.name);
             assert!(!access.on_database("Hr").has(select) && access.on_database("Shop").has(insert));
             assert_eq!(access.on_database("HR").has(select), is_sensitive, "{case}");

@@ -27,6 +27,7 @@ errors! {
     KillDenied { id: u64 } => 1095u16, "HY000", "You are not owner of thread {id}";
     TableAccessDenied { privilege: Box<str>, user: Box<str>, host: Box<str>, table: Box<str> } => 1142u16, "42000", "{privilege} command denied to user '{user}'@'{host}' for table '{table}'";
     PastAccessDenied { denial: String } => 1142u16, "42000", "{denial} at that time; reading the past needs the privilege both now and then, or the global SELECT privilege";
+    PastRoutineChanged { kind: &'static str, name: String } => 1142u16, "42000", "{kind} {name} has changed since the time of this transaction, and cannot run in it with its definer's rights";
     ColumnAccessDenied { privilege: Box<str>, account: String, column: Box<str>, table: Box<str> } => 1143u16, "42000", "{privilege} command denied to user {account} for column '{column}' in table '{table}'";
     PacketTooLarge => 1153u16, "08S01", "Got a packet bigger than 'max_allowed_packet' bytes";
     PacketsOutOfOrder => 1156u16, "08S01", "Got packets out of order";

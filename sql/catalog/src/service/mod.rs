@@ -266,7 +266,8 @@ impl Catalog {
     pub async fn accounts_at(&self, ts: Timestamp) -> Result<Arc<AccountSet>> {
         let (snapshot, current) = (self.client.snapshot(ts), Arc::clone(self.snapshot().accounts()));
         let mut accounts = meta::accounts(&snapshot, &current, BTreeSet::new()).await?;
-        AccountSet::set_partial_revokes(&mut accounts, current.partial_revokes());
+        let variables = meta::variables(&snapshot).await?;
+        AccountSet::set_variables(&mut accounts, current.partial_revokes(), variables.mandatory_roles());
         Ok(accounts)
     }
 

@@ -304,7 +304,9 @@ fn describe(caller: &Caller<'_>, prepared: &mut Prepared) -> Result<()> {
     while past::assume_present(&ctx) {
         plan = build(&ctx).map(Arc::new);
     }
-    let plan = match plan.and_then(|plan| authorize::check_privileges(&plan, caller.frame).map(|()| plan)) {
+    let plan = match plan
+        .and_then(|plan| authorize::check_privileges_in(&plan, caller.frame, caller.txn).map(|()| plan))
+    {
         // The statement may still be valid for the definitions of that time.
         Err(_) if reads_past => return Ok(()),
         plan => plan?,

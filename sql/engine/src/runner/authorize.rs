@@ -3,7 +3,7 @@
 
 use rutile_auth::{AccountName, AccountSet, Privileges, SecurityContext, denied_in_the_past};
 use rutile_catalog::metadata_lock::LockKey;
-use rutile_catalog::model::TableKind;
+use rutile_catalog::model::{InfoSchema, StoredProgram, TableEntry, TableKind};
 use rutile_error::{Error, Result};
 use rutile_planner::plan::{Plan, PlanBody, RoutineUse, TableUse, privileges};
 
@@ -23,19 +23,7 @@ const DML_PRIVILEGES: Privileges =
 /// Fails as [`check_privileges`] does, or if the session's own LOCK TABLES or XA state does not allow the plan.
 pub fn authorize(plan: &Plan, frame: &Frame, txn: &TransactionState) -> Result<()> {
     frame.identity.check_plan_writable(plan)?;
-    check_privileges(plan, frame)?;
-    if let Some(accounts) = txn.open.as_ref().and_then(|open| open.historical_accounts.as_ref()) {
-        let (access, instance) = (frame.identity.security_context(), frame.instance());
-        plan.present_uses().try_for_each(|used| check_past(used, accounts, plan, &access, instance))?;
-        if let Some(then) = access.in_the_past(accounts, instance.catalog.snapshot().accounts()) {
-            let checked =
-                plan.routines.iter().try_for_each(|used| check_routine(used, plan, &then, instance));
-            checked.map_err(|error| denied_in_the_past(&error))?;
-        }
-        if plan.tables().any(|table| table.kind == TableKind::System) {
-            check_past_definitions(frame, txn)?;
-        }
-    }
+    check_privileges_in(plan, frame, txn)?;
     if let Some(branch) = txn.xa.as_ref().filter(|_| !plan.uses.is_empty()) {
         branch.check_table_access(plan.uses.iter().any(|used| used.table.id.is_temporary()))?;
     }
@@ -53,19 +41,87 @@ pub fn authorize(plan: &Plan, frame: &Frame, txn: &TransactionState) -> Result<(
     Ok(())
 }
 
-/// Checks that SHOW and the system tables may list definitions. In an `AS OF` transaction they filter those of that time by
-/// the current privileges, which must therefore be the ones that the account had then.
+/// Checks the privileges for a plan of this transaction, which may read the past.
 ///
 /// # Errors
 ///
-/// Fails with error 1142 if they are not.
+/// Fails as [`check_privileges`] does.
+pub(crate) fn check_privileges_in(plan: &Plan, frame: &Frame, txn: &TransactionState) -> Result<()> {
+    check_privileges(plan, frame)?;
+    if let Some(accounts) = txn.open.as_ref().and_then(|open| open.historical_accounts.as_ref()) {
+        let (access, instance) = (frame.identity.security_context(), frame.instance());
+        plan.present_uses().try_for_each(|used| check_past(used, accounts, plan, &access, instance))?;
+        if let Some(then) = access.in_the_past(accounts, instance.catalog.snapshot().accounts()) {
+            let checked =
+                plan.routines.iter().try_for_each(|used| check_routine(used, plan, &then, instance));
+            checked.map_err(|error| denied_in_the_past(&error))?;
+        }
+        if plan.tables().any(|table| table.kind == TableKind::System) {
+            check_past_definitions(frame, txn)?;
+        }
+    }
+    Ok(())
+}
+
+/// Checks that a routine may run with another account's rights in an `AS OF` transaction. It must be the present definition,
+/// or a withdrawn one could change the present. And the caller must have been able to run it then, since it reads that time.
+///
+/// # Errors
+///
+/// Fails with error 1142.
+pub(crate) fn check_past_routine(
+    database: &str,
+    routine: &StoredProgram,
+    frame: &Frame,
+    txn: &TransactionState,
+) -> Result<()> {
+    let Some(accounts) = txn.open.as_ref().and_then(|open| open.historical_accounts.as_ref()) else {
+        return Ok(());
+    };
+    let (access, kind, name) = (frame.identity.security_context(), routine.kind(), &routine.name);
+    if routine.routine().is_none_or(|info| info.by_invoker)
+        || definer_access(&routine.definer, frame.instance()).account == access.account
+    {
+        return Ok(());
+    }
+    let require_in = |schema: &InfoSchema| match schema.program(database, kind, name) {
+        Some((_, stored)) if **stored == *routine => Ok(()),
+        _ => Err(Error::PastRoutineChanged { kind: kind.name(), name: format!("{database}.{name}") }),
+    };
+    let schema = frame.instance().catalog.snapshot();
+    require_in(&schema)?;
+    let Some(then) = access.in_the_past(accounts, schema.accounts()) else { return Ok(()) };
+    then.check_routine(Privileges::EXECUTE, kind, database, name)
+        .map_err(|error| denied_in_the_past(&error))?;
+    require_in(&frame.schema(txn))
+}
+
+/// Checks that SHOW and the system tables may list definitions. In an `AS OF` transaction they filter those of that time by
+/// the current privileges, which must therefore be the ones that the account had then. They also show the present statistics
+/// and regions, so no table may have been renamed out of its reach.
+///
+/// # Errors
+///
+/// Fails with error 1142.
 pub(crate) fn check_past_definitions(frame: &Frame, txn: &TransactionState) -> Result<()> {
     let Some(accounts) = txn.open.as_ref().and_then(|open| open.historical_accounts.as_ref()) else {
         return Ok(());
     };
     let (access, schema) = (frame.identity.security_context(), frame.instance().catalog.snapshot());
-    if access.in_the_past(accounts, schema.accounts()).is_none_or(|then| then.grants == access.grants) {
-        return Ok(());
+    let Some(then) = access.in_the_past(accounts, schema.accounts()) else { return Ok(()) };
+    if then.grants == access.grants {
+        let past = frame.schema(txn);
+        let mut moved = past.all_tables().filter(|(database, table)| {
+            let is_elsewhere =
+                |(now_in, now): &TableEntry| (&now_in.name, &now.name) != (&database.name, &table.name);
+            table.id.0 > 0
+                && privileges::present_tables(table, &schema).any(is_elsewhere)
+                && access.can_see_table(&database.name, &table.name)
+        });
+        return moved.try_for_each(|(_, table)| {
+            let columns = table.public_columns().map(|(_, column)| column);
+            privileges::check_present_names(&access, table, columns, &schema)
+        });
     }
     let (user, host) = (&access.account.user, &access.client);
     let denial = format!("Definitions denied to user '{user}'@'{host}', who had other privileges");

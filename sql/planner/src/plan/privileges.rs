@@ -1,8 +1,10 @@
 //! Checks of the privileges on the tables that a plan uses.
 
+use std::collections::HashSet;
+
 use rutile_auth::{AccountName, AccountSet, Privileges, SecurityContext};
 use rutile_error::Result;
-use rutile_schema::model::{ColumnInfo, InfoSchema, TableInfo, TableKind};
+use rutile_schema::model::{ColumnInfo, InfoSchema, TableEntry, TableInfo, TableKind};
 
 use super::TableUse;
 
@@ -21,6 +23,15 @@ pub fn definer_access((user, host): &(String, String), accounts: &AccountSet) ->
     accounts.security_context(accounts.resolve_definer(&name).map_or(&name, |account| &account.name))
 }
 
+/// Returns the tables of `schema` that have the ID or any of the rows of an earlier definition. There can be several after
+/// EXCHANGE PARTITION, and they repeat.
+pub fn present_tables<'a>(
+    earlier: &TableInfo,
+    schema: &'a InfoSchema,
+) -> impl Iterator<Item = &'a TableEntry> + use<'a> {
+    std::iter::once(earlier.id).chain(earlier.physical_ids()).filter_map(|id| schema.owner_of(id))
+}
+
 /// Checks that `columns` of an earlier definition of a table may be read under the names that they and the table have in
 /// `schema`, if it is still there. Otherwise, its old rows would be readable after it was renamed out of the account's reach.
 ///
@@ -31,17 +42,28 @@ pub fn check_present_names<'a>(
     access: &SecurityContext,
     earlier: &TableInfo,
     columns: impl Iterator<Item = &'a ColumnInfo>,
-    schema: &'a InfoSchema,
+    schema: &InfoSchema,
 ) -> Result<()> {
-    let Some((database, current)) = schema.table_by_id(earlier.id) else { return Ok(()) };
-    let names = columns.map(|column| {
-        let kept = current.columns.iter().find(|kept| kept.id == column.id);
-        kept.filter(|_| current.kind == TableKind::Base).unwrap_or(column).name.as_str()
-    });
-    access
-        .check_table(Privileges::SELECT, &database.name, &current.name)
-        .and_then(|()| access.check_columns(Privileges::SELECT, &database.name, &current.name, names))
-        .map_err(|_| access.denied(Privileges::SELECT, &earlier.name))
+    let (columns, mut checked) = (Vec::from_iter(columns), HashSet::new());
+    for (database, current) in present_tables(earlier, schema).filter(|(_, table)| checked.insert(table.id)) {
+        let names: Vec<&str> = if current.id == earlier.id {
+            let name = |column: &&'a ColumnInfo| {
+                let kept = current.columns.iter().find(|kept| kept.id == column.id);
+                kept.filter(|_| current.kind == TableKind::Base).unwrap_or(column).name.as_str()
+            };
+            columns.iter().map(name).collect()
+        } else {
+            // The column IDs of two tables are unrelated.
+            current.public_columns().map(|(_, column)| column.name.as_str()).collect()
+        };
+        access
+            .check_table(Privileges::SELECT, &database.name, &current.name)
+            .and_then(|()| {
+                access.check_columns(Privileges::SELECT, &database.name, &current.name, names.into_iter())
+            })
+            .map_err(|_| access.denied(Privileges::SELECT, &earlier.name))?;
+    }
+    Ok(())
 }
 
 impl TableUse {

@@ -177,7 +177,11 @@ impl InfoSchema {
     /// Returns this snapshot with its accounts replaced.
     #[must_use]
     pub fn with_accounts(self, mut accounts: Arc<AccountSet>) -> Self {
-        AccountSet::set_partial_revokes(&mut accounts, self.variables.partial_revokes());
+        AccountSet::set_variables(
+            &mut accounts,
+            self.variables.partial_revokes(),
+            self.variables.mandatory_roles(),
+        );
         Self { accounts, ..self }
     }
 
@@ -222,7 +226,11 @@ impl InfoSchema {
     }
 
     fn set_variables(&mut self, variables: Arc<StoredVariables>) {
-        AccountSet::set_partial_revokes(&mut self.accounts, variables.partial_revokes());
+        AccountSet::set_variables(
+            &mut self.accounts,
+            variables.partial_revokes(),
+            variables.mandatory_roles(),
+        );
         self.variables = variables;
     }
 

@@ -58,6 +58,11 @@ impl StoredVariables {
             .any(|stored| stored.name == PARTIAL_REVOKES && stored.value.as_deref() == Some("ON"))
     }
 
+    /// Returns the value of `mandatory_roles`, if one is stored.
+    pub fn mandatory_roles(&self) -> Option<&str> {
+        self.active.iter().find(|stored| stored.name == "mandatory_roles")?.value.as_deref()
+    }
+
     /// Turns on `partial_revokes`.
     pub fn enable_partial_revokes(&mut self) {
         self.set(PARTIAL_REVOKES, Some("ON".to_owned()));

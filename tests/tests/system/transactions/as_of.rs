@@ -170,10 +170,45 @@ async fn past_reveals_nothing_new(db: &Playground, root: &mut Conn) -> Result<()
         ("SHOW CREATE TABLE late", "~other privileges"),
         ("SELECT column_name FROM information_schema.columns", "~other privileges"),
         ("SHOW VARIABLES LIKE 'autocommit'", "autocommit ON"),
+        ("PREPARE s FROM 'TABLE late'", "~1142"),
         ("COMMIT", ""),
     ];
     expect(&mut user, &cases).await?;
     run(&mut user, MARK).await?;
     let cases = [("START TRANSACTION READ ONLY THEN", ""), ("SHOW TABLES LIKE 'late'", "late")];
-    expect(&mut user, &cases).await
+    expect(&mut user, &cases).await?;
+
+    run(root, "CREATE PROCEDURE kept() TABLE revoked; CREATE PROCEDURE ungranted() TABLE revoked").await?;
+    run(root, "CREATE PROCEDURE replaced() DO 1; GRANT EXECUTE ON PROCEDURE kept TO u").await?;
+    run(root, "CREATE FUNCTION withdrawn() RETURNS INT READS SQL DATA RETURN (SELECT a FROM revoked)")
+        .await?;
+    run(root, "GRANT EXECUTE ON PROCEDURE replaced TO u; GRANT EXECUTE ON FUNCTION withdrawn TO u").await?;
+    run(root, "CREATE ROLE everyone; GRANT SELECT ON revoked TO everyone").await?;
+    run(root, "CREATE TABLE swapped (id INT); GRANT SELECT ON swapped TO u").await?;
+    run(root, "CREATE TABLE vault.whole (id INT) PARTITION BY HASH (id) PARTITIONS 1").await?;
+    run(&mut user, &format!("COMMIT; {MARK}; START TRANSACTION READ ONLY THEN")).await?;
+    run(root, "ALTER TABLE vault.whole EXCHANGE PARTITION p0 WITH TABLE swapped").await?;
+    expect(&mut user, &[("TABLE swapped", "~1142"), ("SHOW TABLE STATUS", "~for table 'swapped'")]).await?;
+    run(root, "DROP FUNCTION withdrawn; DROP PROCEDURE replaced; CREATE PROCEDURE replaced() TABLE revoked")
+        .await?;
+    run(root, "GRANT EXECUTE ON PROCEDURE ungranted TO u; GRANT EXECUTE ON PROCEDURE replaced TO u").await?;
+    run(
+        root,
+        "CREATE FUNCTION withdrawn() RETURNS INT NO SQL RETURN 0; GRANT EXECUTE ON FUNCTION withdrawn TO u",
+    )
+    .await?;
+    run(root, "SET GLOBAL mandatory_roles = 'everyone'").await?;
+    let cases = [
+        ("CALL kept", "1 2 3"),
+        ("CALL ungranted", "~at that time"),
+        ("CALL replaced", "~has changed since"),
+        ("SELECT withdrawn()", "~has changed since"),
+        ("COMMIT", ""),
+        ("SET ROLE everyone", ""),
+        ("TABLE revoked", "1 2 3"),
+        ("SELECT id FROM revoked THEN", "~1142"),
+    ];
+    expect(&mut user, &cases).await?;
+    run(&mut user, MARK).await?;
+    expect(&mut user, &[("SELECT id FROM revoked THEN", "1")]).await
 }

@@ -288,7 +288,7 @@ fn handler_table(
 ) -> Result<Arc<TableInfo>> {
     let qualified = ObjectName { schema: Some(database.to_owned()), name: name.to_owned() };
     let query = Statement::Query(Box::new(Query::plain(SetExpr::Table(qualified))));
-    authorize::check_privileges(&planning::plan(&query, 0, ctx)?, caller.frame)?;
+    authorize::check_privileges_in(&planning::plan(&query, 0, ctx)?, caller.frame, caller.txn)?;
     let missing = || Error::NoSuchTable { db: database.to_owned(), table: name.to_owned() };
     let table = ctx.schema.table(database, name).ok_or_else(missing)?;
     if table.kind != TableKind::Base {

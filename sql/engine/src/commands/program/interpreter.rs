@@ -23,7 +23,7 @@ use super::environment::ProgramFrame;
 use super::{ProcedureResult, ResultSink, diagnostics};
 use crate::commands::outcome::status_flags;
 use crate::commands::{Caller, QueryResult, dispatch, is_diagnostic};
-use crate::runner::{Outcome, ResultSet, StatementRequest, StatementState};
+use crate::runner::{Outcome, ResultSet, StatementRequest, StatementState, authorize};
 use crate::variables::SessionSettings;
 
 /// Number of instructions after which other tasks get a turn.
@@ -170,6 +170,8 @@ pub(super) fn run_program<'a>(
     invoker: Option<&'a (String, String)>,
 ) -> BoxFuture<'a, Result<Option<Datum>>> {
     Box::pin(async move {
+        let compiled = activation.compiled;
+        authorize::check_past_routine(&compiled.database, &compiled.definition, caller.frame, caller.txn)?;
         let mut program = ProgramFrame::push(caller.frame, activation.compiled, invoker)?;
         let stacked = caller.programs.diagnostics.depth();
         let result = interpret(&mut caller.in_frame(&mut program.frame), activation).await;
