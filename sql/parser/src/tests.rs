@@ -3,6 +3,7 @@
 
 use rutile_error::Error;
 use rutile_error::Result;
+use rutile_expr::types::Charset;
 
 use super::ast::*;
 use super::*;
@@ -291,7 +292,7 @@ fn prints_expressions_as_mysql_does() {
         let (source, expected) = line.split_once('\t').expect("two columns");
         for text in [source, expected] {
             let expr = parse_expr(text).unwrap_or_else(|error| panic!("{text}: {error}"));
-            let printed = expr.canonical("utf8mb4").unwrap_or_default();
+            let printed = expr.canonical(Charset::Utf8mb4, Charset::Utf8mb4).unwrap_or_default();
             if printed != expected {
                 mismatches.push(format!("{text}\n  ours  {printed}\n  MySQL {expected}"));
             }

@@ -74,8 +74,8 @@ pub fn add(table: &mut TableInfo, def: ast::CheckDef<'_>, ctx: &EvalContext) -> 
             return Err(Error::CheckConstraintAutoIncrement { name });
         }
     }
-    let charset = ctx.connection_collation.charset().name();
-    let expr = def.expr.canonical(charset).unwrap_or_else(|| def.text.to_owned());
+    let charset = ctx.connection_collation.charset();
+    let expr = def.expr.canonical(charset, ctx.client_charset).unwrap_or_else(|| def.text.to_owned());
     table.checks.push(CheckInfo { name, expr, enforced: def.enforced });
     table.checks.sort_by_key(|check| check.name.to_lowercase());
     Ok(())

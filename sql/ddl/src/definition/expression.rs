@@ -200,8 +200,8 @@ pub fn stored(owner: ExprOwner<'_>, expr: &ast::Expr, source: &str, ctx: &EvalCo
     if let Some(name) = first_stored_function(expr) {
         return Err(owner.disallowed_function(&name));
     }
-    let charset = ctx.connection_collation.charset().name();
-    Ok(expr.canonical(charset).unwrap_or_else(|| source.to_owned()))
+    let charset = ctx.connection_collation.charset();
+    Ok(expr.canonical(charset, ctx.client_charset).unwrap_or_else(|| source.to_owned()))
 }
 
 /// Returns the canonical lowercase names of the functions that an expression calls.

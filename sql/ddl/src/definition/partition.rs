@@ -216,8 +216,10 @@ fn function(
                     return Err(Error::bad_field(&column.name, "partition function"));
                 }
             }
-            let charset = ctx.eval.connection_collation.charset().name();
-            PartitionInput::Expr(expr.canonical(charset).unwrap_or_else(|| text.clone()))
+            let charset = ctx.eval.connection_collation.charset();
+            PartitionInput::Expr(
+                expr.canonical(charset, ctx.eval.client_charset).unwrap_or_else(|| text.clone()),
+            )
         }
         ast::PartitionKeyDef::Columns(columns) => {
             for (position, name) in columns.iter().enumerate() {

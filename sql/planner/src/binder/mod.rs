@@ -30,7 +30,7 @@ use std::ops::RangeInclusive;
 use std::rc::Rc;
 
 use rutile_expr::result_metadata::MetadataScope;
-use rutile_expr::types::{Collation, Datum, FieldType};
+use rutile_expr::types::{Charset, Collation, Datum, FieldType};
 use rutile_expr::{Expr, SqlMode};
 
 use crate::optimizer;
@@ -344,6 +344,8 @@ pub(crate) struct Binder<'a> {
     redefined_view: Option<TableId>,
     /// The collation of literals in a view's query.
     literal_collation: Option<Collation>,
+    /// The character set in which the text was sent: that of the session, or of the creator of a view or function.
+    client_charset: Charset,
     /// `default_collation_for_utf8mb4`, except in the expressions of a table definition.
     utf8mb4_collation: Collation,
     /// Records name resolution results, if the caller requested them.
@@ -424,6 +426,7 @@ impl<'a> Binder<'a> {
             views: Vec::new(),
             redefined_view: None,
             literal_collation: None,
+            client_charset: ctx.eval.client_charset,
             utf8mb4_collation: ctx.eval.utf8mb4_collation,
             resolved_names: None,
             view_targets: view::ViewTargets::default(),

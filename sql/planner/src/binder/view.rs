@@ -8,7 +8,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use rutile_expr::Expr;
-use rutile_expr::types::Collation;
+use rutile_expr::types::{Charset, Collation};
 
 use super::dml::update::{DmlSource, find_source_column};
 use super::dml::view_check::ViewCondition;
@@ -175,6 +175,7 @@ pub(super) struct TargetView {
 struct SavedState {
     ctes: Vec<Rc<super::query::CteScope>>,
     literal_collation: Option<Collation>,
+    client_charset: Charset,
     resolved_names: Option<ast::ResolvedNames>,
     purpose: ScanPurpose,
 }
@@ -207,10 +208,12 @@ impl Binder<'_> {
             return Err(Error::NoSuchDefiner { user: user.clone(), host: host.clone() });
         }
         let query = parse_view_query(view)?;
+        let client_charset = Charset::from_name(&view.client_charset).unwrap_or(Charset::Utf8mb4);
         self.views.push(table.id);
         let saved = SavedState {
             ctes: std::mem::take(&mut self.ctes),
             literal_collation: self.literal_collation.replace(view.collation),
+            client_charset: std::mem::replace(&mut self.client_charset, client_charset),
             resolved_names: self.resolved_names.take(),
             purpose: self.purpose,
         };
@@ -236,7 +239,7 @@ impl Binder<'_> {
         let merged_tables = std::mem::take(&mut self.block_tables).into_iter().filter(|_| is_merged);
         let references = merged_tables.flat_map(|table| table.references).collect();
         self.lockable.push(LockableTable { alias: alias.to_owned(), references });
-        (self.ctes, self.purpose) = (saved.ctes, saved.purpose);
+        (self.ctes, self.purpose, self.client_charset) = (saved.ctes, saved.purpose, saved.client_charset);
         (self.literal_collation, self.resolved_names) = (saved.literal_collation, saved.resolved_names);
         self.uses.leave_view();
         self.views.pop();

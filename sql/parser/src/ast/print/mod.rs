@@ -9,6 +9,8 @@ mod query;
 
 use std::fmt::Write;
 
+use rutile_expr::types::Charset;
+
 use super::{
     BinaryOp, ColumnName, Expr, Ident, Literal, Query, ResolvedColumn, ResolvedNames, TemporalKind, Truth,
     UnaryOp,
@@ -32,9 +34,15 @@ const BOOLEAN_FUNCTIONS: [&str; 12] = [
 
 impl Expr {
     /// Returns the canonical text of an expression over the columns of one table, or `None` if the expression
-    /// has no canonical form. `charset` applies to literals without an introducer.
-    pub fn canonical(&self, charset: &str) -> Option<String> {
-        Printer { charset, adds_introducer: true, names: NameStyle::Unqualified }.expr(self)
+    /// has no canonical form. Each string gets an introducer, and means the same in every session. `connection` is the
+    /// character set of those without one, and `client` is that in which the statement was sent.
+    pub fn canonical(&self, connection: Charset, client: Charset) -> Option<String> {
+        Printer {
+            charset: connection.name(),
+            session_charsets: Some((connection, client)),
+            names: NameStyle::Unqualified,
+        }
+        .expr(self)
     }
 
     /// Returns whether the expression is syntactically boolean.
@@ -69,14 +77,14 @@ impl Query {
     /// Returns the canonical text of a query whose names are resolved. `titles` are its column titles, and
     /// `charset` is the character set for casts to CHAR.
     pub fn resolved_text(&self, resolved: &ResolvedNames, titles: &[Ident], charset: &str) -> Option<String> {
-        Printer { charset, adds_introducer: false, names: NameStyle::Resolved(resolved) }
+        Printer { charset, session_charsets: None, names: NameStyle::Resolved(resolved) }
             .top_level_query(self, Some(titles))
     }
 
     /// Prints a query that is already in canonical form, omitting the database qualifier of objects in
     /// `database`.
     pub fn text_relative_to(&self, database: Option<&str>) -> Option<String> {
-        Printer { charset: "utf8mb4", adds_introducer: false, names: NameStyle::AsWritten { database } }
+        Printer { charset: "utf8mb4", session_charsets: None, names: NameStyle::AsWritten { database } }
             .top_level_query(self, None)
     }
 }
@@ -97,9 +105,19 @@ enum NameStyle<'a> {
 struct Printer<'a> {
     /// The character set of strings that do not specify one.
     charset: &'a str,
-    /// Whether string literals get `charset` as an introducer.
-    adds_introducer: bool,
+    /// The character sets of the connection and the client, if all string literals get an introducer.
+    session_charsets: Option<(Charset, Charset)>,
     names: NameStyle<'a>,
+}
+
+/// Prints bytes in a character set. They are quoted only if UTF-8 text has the same meaning.
+fn introduced(charset: &str, bytes: &[u8]) -> String {
+    match std::str::from_utf8(bytes) {
+        Ok(text) if text.is_ascii() || charset.starts_with("utf8") || charset == "binary" => {
+            format!("_{charset}{}", quoted(text))
+        }
+        _ => format!("_{charset} 0x{}", hex::encode(bytes)),
+    }
 }
 
 fn not(negated: bool) -> &'static str {
@@ -306,13 +324,15 @@ impl Printer<'_> {
             Literal::Decimal(text) if text.starts_with('.') => format!("0{text}"),
             Literal::Decimal(text) | Literal::Float(text) => text.clone(),
             Literal::Str { value, charset } => {
-                let introduced = charset.as_deref().or(self.adds_introducer.then_some(self.charset));
-                match (std::str::from_utf8(value), introduced) {
-                    (Ok(text), Some(charset)) => format!("_{charset}{}", quoted(text)),
+                let introducer = charset.as_deref().unwrap_or(self.charset);
+                match (std::str::from_utf8(value), self.session_charsets) {
+                    (Ok(text), Some((connection, client))) => introduced(
+                        introducer,
+                        &if charset.is_some() { client } else { connection }.encode(text),
+                    ),
+                    (Ok(text), None) if charset.is_some() => format!("_{introducer}{}", quoted(text)),
                     (Ok(text), None) => quoted(text),
-                    (Err(_), charset) => {
-                        format!("_{} 0x{}", charset.unwrap_or(self.charset), hex::encode(value))
-                    }
+                    (Err(_), _) => format!("_{introducer} 0x{}", hex::encode(value)),
                 }
             }
             Literal::Hex { value, charset: None } if value.is_empty() => "X''".to_owned(),

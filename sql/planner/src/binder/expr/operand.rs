@@ -2,7 +2,7 @@
 
 use rutile_expr::types::decimal::DecimalLiteral;
 use rutile_expr::types::field_type::DECIMAL_PRECISION_MAX;
-use rutile_expr::types::{Collation, Datum, Decimal, FieldType};
+use rutile_expr::types::{Charset, Collation, Datum, Decimal, FieldType};
 use rutile_expr::{Expr, convert};
 
 use super::hex_prefix;
@@ -35,8 +35,12 @@ impl Binder<'_> {
                 }
             }
             L::Str { value, charset: Some(charset) } => {
-                // Recover the bytes that the client sent.
-                let client = self.ctx.eval.client_charset;
+                // Recover the bytes that the client sent. A table definition holds the characters themselves.
+                let client = match self.in_table_definition {
+                    true if value.is_ascii() => Charset::Utf8mb4,
+                    true => Charset::from_name(charset)?,
+                    false => self.client_charset,
+                };
                 match std::str::from_utf8(value) {
                     Ok(text) => self.bind_introduced_string(&client.encode(text), charset)?,
                     Err(_) => self.bind_introduced_string(value, charset)?,
@@ -80,7 +84,7 @@ impl Binder<'_> {
 
     /// Binds `_charset'…'`, interpreting the bytes as text in that character set.
     fn bind_introduced_string(&self, value: &[u8], charset: &str) -> Result<Expr> {
-        let charset = rutile_expr::types::Charset::from_name(charset)?;
+        let charset = Charset::from_name(charset)?;
         let collation = charset.default_collation_with(self.utf8mb4_collation);
         if collation == Collation::Binary {
             return Ok(Expr::binary(value.to_vec()));

@@ -9,7 +9,7 @@ use rutile_expr::convert::assignment::{AssignTarget, assign};
 use rutile_expr::func::coercion::derivation;
 use rutile_expr::func::{inlined, subquery};
 use rutile_expr::types::field_type::Family;
-use rutile_expr::types::{FieldType, MysqlType};
+use rutile_expr::types::{Charset, FieldType, MysqlType};
 use rutile_expr::{Call, Expr, Volatility, registry};
 use rutile_parser::ast;
 use rutile_schema::model::lock::LockMode;
@@ -203,6 +203,7 @@ impl Binder<'_> {
         let mut binder = Binder::new(self.ctx, 0);
         binder.variable_operands = Some(operands);
         binder.literal_collation = Some(routine.connection_collation);
+        binder.client_charset = Charset::from_name(&routine.client_charset).ok()?;
         let chain = Rc::new(ScopeChain::default());
         let bound = binder.bind_expr(body, &mut ExprScope::new(&chain, Clause::FieldList)).ok()?;
         // Numbers become strings in the connection's collation.
