@@ -4,7 +4,7 @@
 use std::collections::{BTreeSet, HashSet};
 use std::sync::Arc;
 
-use rutile_auth::AccountName;
+use rutile_auth::{AccountName, Privileges};
 use rutile_catalog::Catalog;
 use rutile_catalog::metadata_lock::{LockMode, LockRequest, LockSet};
 use rutile_catalog::model::{
@@ -14,6 +14,7 @@ use rutile_catalog::table::foreign_key::ParentKey;
 use rutile_error::{Error, Result};
 use rutile_executor::context::StatementContext;
 use rutile_parser::IDENT_LENGTH_MAX;
+use rutile_parser::ast::Statement;
 use rutile_planner::binder;
 use rutile_planner::context::BindContext;
 
@@ -184,20 +185,36 @@ pub fn remove_invalid_views(
                 | Error::WrongArgumentCount { .. }
                 | Error::UnknownPartition { .. }
                 | Error::PartitionClauseOnNonpartitioned
+                | Error::FullTextIndexNotFound
+                | Error::RangeFrameOrder { .. }
+                | Error::WindowRangeFrameTemporalType { .. }
+                | Error::WrongArguments { .. }
                 | Error::IllegalMix { .. }
                 | Error::IllegalMix2 { .. }
                 | Error::IllegalMix3 { .. }
                 | Error::CollationCharsetMismatch { .. })
-        );
+        ) || (view.check.is_some() && !is_writable(&entry.info.name, table, bind_ctx));
         if is_invalid {
-            warnings.push(Error::ObjectLeftOut {
-                object: format!("View '{}'", table.name),
-                reason: format!("it is invalid, so that a replica could not create it: {}", view.query),
-            });
+            let mut reason = "it is invalid, so that a replica could not create it".to_owned();
+            let access = ctx.environment.security_context();
+            if access
+                .on_table(&entry.info.name, &table.name)
+                .has(Privileges::SELECT.or(Privileges::SHOW_VIEW))
+            {
+                reason = format!("{reason}: {}", view.query);
+            }
+            warnings.push(Error::ObjectLeftOut { object: format!("View '{}'", table.name), reason });
         }
         !is_invalid
     });
     warnings
+}
+
+/// Returns false if a view is known to have no column that can be written, so that it cannot have a CHECK OPTION.
+fn is_writable(database: &str, view: &Arc<TableInfo>, ctx: BindContext<'_>) -> bool {
+    let Some(Ok(Statement::Query(query))) = view.view.as_ref().map(|view| view.parse()) else { return true };
+    let resolved = binder::resolve_view(&query, None, BindContext { database: Some(database), ..ctx });
+    resolved.map_or(true, |resolved| super::view::has_table_column(&resolved.columns, ctx.schema))
 }
 
 /// Checks that the session may name the definers of these views, of the tables' triggers, and of these programs.

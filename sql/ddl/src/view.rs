@@ -220,6 +220,13 @@ fn build(create: &CreateView, replaced_id: Option<TableId>, ctx: &StatementConte
 /// Returns whether `information_schema` reports the view as updatable: its rows map to table rows, and at
 /// least one column is a table column.
 fn is_updatable(query: &Query, resolved: &ViewQuery, schema: &InfoSchema, algorithm: ViewAlgorithm) -> bool {
+    algorithm != ViewAlgorithm::TempTable
+        && binder::preserves_base_rows(query)
+        && has_table_column(&resolved.columns, schema)
+}
+
+/// Returns whether any column of a view's query is that of a base table or an updatable view.
+pub(super) fn has_table_column(columns: &[OutputColumn], schema: &InfoSchema) -> bool {
     let is_table_column = |column: &OutputColumn| {
         let table = schema.table(&column.db, &column.org_table);
         table.is_some_and(|table| match &table.view {
@@ -227,9 +234,7 @@ fn is_updatable(query: &Query, resolved: &ViewQuery, schema: &InfoSchema, algori
             None => table.kind == TableKind::Base,
         })
     };
-    algorithm != ViewAlgorithm::TempTable
-        && binder::preserves_base_rows(query)
-        && resolved.columns.iter().any(is_table_column)
+    columns.iter().any(is_table_column)
 }
 
 /// Returns the session's `character_set_client`.

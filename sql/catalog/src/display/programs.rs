@@ -21,8 +21,12 @@ pub fn create(program: &StoredProgram, table: &str, quoting: SqlMode) -> String 
         false => quote_name(name),
     };
     let clauses = match &program.detail {
-        ProgramDetail::Routine(routine) => routine_clauses(routine, &program.comment),
-        ProgramDetail::Event(event) => event_clauses(event, &program.comment),
+        ProgramDetail::Routine(routine) => {
+            routine_clauses(routine, &program.comment, SqlMode(program.sql_mode))
+        }
+        ProgramDetail::Event(event) => {
+            for_mode(event_clauses(event, &program.comment), SqlMode(program.sql_mode))
+        }
         ProgramDetail::Trigger(trigger) => {
             let (timing, event) = trigger_keywords(*trigger);
             format!(" {timing} {event} ON {} FOR EACH ROW ", name(table))
@@ -60,12 +64,12 @@ pub fn event_time(event: &EventInfo, unix_s: i64) -> Option<Time> {
 }
 
 /// Returns the text between a routine's name and its body.
-fn routine_clauses(routine: &RoutineInfo, comment: &str) -> String {
+fn routine_clauses(routine: &RoutineInfo, comment: &str, mode: SqlMode) -> String {
     let mut sql = format!("({})", routine.parameter_text);
     if let Some(ty) = &routine.returns {
-        let _ = write!(sql, " RETURNS {}", return_type(ty));
+        let _ = write!(sql, " RETURNS {}", for_mode(return_type(ty), mode));
     }
-    let comment_clause = format!("COMMENT {}", quote(comment));
+    let comment_clause = format!("COMMENT {}", for_mode(quote(comment), mode));
     let characteristics = [
         (routine.data_access != DataAccess::ContainsSql, routine.data_access.name()),
         (routine.deterministic, "DETERMINISTIC"),
@@ -76,6 +80,15 @@ fn routine_clauses(routine: &RoutineInfo, comment: &str) -> String {
         let _ = write!(sql, "\n    {text}");
     }
     sql + "\n"
+}
+
+/// Removes the escapes of [`quote`] from text that is parsed with `NO_BACKSLASH_ESCAPES`.
+fn for_mode(sql: String, mode: SqlMode) -> String {
+    if !mode.contains(SqlMode::NO_BACKSLASH_ESCAPES) {
+        return sql;
+    }
+    let unescape = |part: &str| part.replace(r"\0", "\0").replace(r"\n", "\n").replace(r"\r", "\r");
+    sql.split(r"\\").map(unescape).collect::<Vec<_>>().join(r"\")
 }
 
 fn return_type(ty: &FieldType) -> String {

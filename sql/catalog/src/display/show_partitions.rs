@@ -142,6 +142,7 @@ fn list(values: &[PartitionValue]) -> String {
         PartitionValue::MaxValue => "MAXVALUE".to_owned(),
         PartitionValue::Number(text) => text.clone(),
         PartitionValue::Text(text) => quote(text),
+        PartitionValue::Bytes(hex) if hex.is_empty() => quote(""),
         PartitionValue::Bytes(hex) => format!("_binary 0x{hex}"),
     };
     values.iter().map(value).collect::<Vec<_>>().join(",")

@@ -24,14 +24,17 @@ use super::text::StatementText;
 ///
 /// MySQL creates no view over a view or function whose definer is missing or lacks privileges, as is common in a copy. Those
 /// are therefore created with `SQL SECURITY INVOKER`, and get their definers' rights after everything that uses them.
-pub(super) fn statements(changes: &[CatalogChange], old: &InfoSchema) -> Vec<LoggedStatement> {
+///
+/// A logged index is explicit, so the implicit indexes of foreign keys become that in `changes` too, as after a dump. Otherwise
+/// later statements would rename or drop them here, but not on the replica.
+pub(super) fn statements(changes: &mut [CatalogChange], old: &InfoSchema) -> Vec<LoggedStatement> {
     let new = old.with_changes(old.version(), changes);
     let name_of = |id: DatabaseId| new.database_by_id(id).map_or("", |entry| entry.info.name.as_str());
     let is_accessible = |id: TableId| {
         old.table_by_id(id).is_some_and(|(_, table)| !table.change.is_some_and(|change| change.creates))
     };
     let (mut logged, mut later) = (Vec::new(), Vec::new());
-    let (mut views, mut accounts, mut secured) = (Vec::new(), Vec::new(), Vec::new());
+    let (mut views, mut accounts, mut secured) = (BTreeSet::new(), Vec::new(), Vec::new());
     let has_views = changes
         .iter()
         .any(|change| matches!(change, CatalogChange::PutTable(_, table) if table.view.is_some()));
@@ -41,8 +44,11 @@ pub(super) fn statements(changes: &[CatalogChange], old: &InfoSchema) -> Vec<Log
                 logged.push(generated(None, show_create::database(info, true)))
             }
             CatalogChange::PutTable(_, table) if is_accessible(table.id) => {}
-            CatalogChange::PutTable(_, table) if table.view.is_some() => views.push(table.id),
+            CatalogChange::PutTable(_, table) if table.view.is_some() => drop(views.insert(table.id)),
             CatalogChange::PutTable(database, table) => {
+                for index in Arc::make_mut(table).indexes.iter_mut().filter(|index| index.generated) {
+                    Arc::make_mut(index).generated = false;
+                }
                 let database = name_of(*database);
                 let mut replicated = TableInfo::clone(table);
                 replicated.indexes.retain(|index| show_create::is_portable(table, index));
@@ -76,13 +82,12 @@ pub(super) fn statements(changes: &[CatalogChange], old: &InfoSchema) -> Vec<Log
         }
     }
     logged.append(&mut later);
-    let mut pending: BTreeSet<TableId> = views.iter().copied().collect();
-    let mut ordered = Vec::new();
-    for view in views {
-        order_views(view, &new, &mut pending, &mut ordered);
+    let (mut ordered, mut visited, mut sources) = (Vec::new(), BTreeSet::new(), BTreeSet::new());
+    for view in &views {
+        order_views(*view, &new, &mut visited, &mut ordered);
     }
-    let sources = ordered.iter().flat_map(|(_, table)| view_sources(table, &new));
-    let sources: BTreeSet<TableId> = sources.collect();
+    sources.extend(ordered.iter().flat_map(|(_, table)| view_sources(table, &new)));
+    ordered.retain(|(_, table)| views.contains(&table.id));
     for (database, table) in ordered {
         let invoked = view_by_invoker(table).filter(|_| sources.contains(&table.id));
         logged.extend(create_view("CREATE", database, invoked.as_ref().unwrap_or(table)));
@@ -98,6 +103,7 @@ pub(super) fn generated(database: Option<&str>, sql: String) -> LoggedStatement 
     LoggedStatement {
         database: database.map(str::to_owned),
         sql,
+        sql_mode: SqlMode::ALLOW_INVALID_DATES.0,
         character_set_client: UTF8MB4_GENERAL_CI,
         collation_connection: Collation::DEFAULT.id(),
         collation_server: Collation::DEFAULT.id(),
@@ -163,25 +169,27 @@ fn view_sources(table: &TableInfo, schema: &InfoSchema) -> Vec<TableId> {
     names.filter_map(|(database, name)| Some(schema.permanent(database, name)?.id)).collect()
 }
 
-/// Appends a pending view and the name of its database, after the pending views that it reads.
+/// Appends a table or view and the name of its database, after everything that it reads.
 fn order_views<'a>(
     id: TableId,
     schema: &'a InfoSchema,
-    pending: &mut BTreeSet<TableId>,
+    visited: &mut BTreeSet<TableId>,
     ordered: &mut Vec<(&'a str, &'a TableInfo)>,
 ) {
-    let Some((database, table)) = schema.table_by_id(id).filter(|_| pending.remove(&id)) else { return };
+    let Some((database, table)) = schema.table_by_id(id).filter(|_| visited.insert(id)) else { return };
     for source in view_sources(table, schema) {
-        order_views(source, schema, pending, ordered);
+        order_views(source, schema, visited, ordered);
     }
     ordered.push((&database.name, table));
 }
 
 fn create_view(verb: &str, database: &str, table: &TableInfo) -> Option<LoggedStatement> {
-    let sql = show_create::view(database, table, table.view.as_ref()?, None, false).inspect_err(|error| {
+    let view = table.view.as_ref()?;
+    let sql = show_create::view(database, table, view, None, false).inspect_err(|error| {
         tracing::error!(%error, view = table.name, "an invalid view is missing from the binary log");
     });
-    Some(generated(Some(database), sql.ok()?.replacen("CREATE", verb, 1)))
+    let statement = generated(Some(database), sql.ok()?.replacen("CREATE", verb, 1));
+    Some(LoggedStatement { collation_connection: view.collation.id(), ..statement })
 }
 
 /// Returns the statements that create or overwrite accounts. Roles must exist before they are granted.

@@ -109,11 +109,11 @@ pub fn with_definitions(
 }
 
 /// Like [`with_definitions`], for changes that the server makes on its own.
-pub fn with_server_definitions(changes: Vec<CatalogChange>, schema: &InfoSchema) -> Vec<CatalogChange> {
+pub fn with_server_definitions(mut changes: Vec<CatalogChange>, schema: &InfoSchema) -> Vec<CatalogChange> {
     if !schema.binlog_enabled() {
         return changes;
     }
-    let statements = definitions::statements(&changes, schema);
+    let statements = definitions::statements(&mut changes, schema);
     append(changes, statements)
 }
 

@@ -389,6 +389,27 @@ fn mysql_replica_applies_everything() -> Result<()> {
              CREATE USER tenant; GRANT ALL ON orphaned.* TO tenant"
         ),
     )?;
+    // Generated definitions keep the meaning that the settings of other sessions gave them.
+    sql(
+        port,
+        r"CREATE DATABASE odd; USE odd; SET NAMES latin1;
+          CREATE TABLE l (s VARCHAR(9) CHECK (s IN ('é', 'a')), g VARCHAR(20) AS (CONCAT(s, 'é'))); INSERT INTO l (s) VALUES ('é');
+          SET NAMES utf8mb4 COLLATE utf8mb4_general_ci; CREATE DEFINER = tenant VIEW padded AS SELECT 'a' = 'a ' AS x;
+          SET sql_mode = 'ALLOW_INVALID_DATES'; CREATE TABLE d (d DATE DEFAULT '2021-02-31');
+          CREATE TABLE b (b VARBINARY(4)) PARTITION BY LIST COLUMNS (b) (PARTITION p VALUES IN (''));
+          CREATE TABLE p (id INT PRIMARY KEY, s TEXT, n INT, FULLTEXT KEY f (s));
+          CREATE TABLE c (p INT, x INT, CONSTRAINT k FOREIGN KEY (p) REFERENCES p (id));
+          CREATE VIEW searched AS SELECT id FROM p WHERE MATCH (s) AGAINST ('a'); ALTER TABLE p DROP KEY f;
+          CREATE VIEW framed AS SELECT SUM(id) OVER (ORDER BY n RANGE 1 PRECEDING) AS s FROM p; ALTER TABLE p MODIFY n TEXT;
+          GRANT ALL ON odd.* TO tenant; CREATE DEFINER = tenant VIEW plain AS SELECT id FROM p;
+          CREATE VIEW checked AS SELECT id FROM plain WITH CHECK OPTION; ALTER VIEW plain AS SELECT DISTINCT id FROM p;
+          CREATE DEFINER = tenant VIEW kept AS SELECT id FROM p WITH CHECK OPTION;
+          CREATE SQL SECURITY INVOKER VIEW a AS SELECT 1 AS id; CREATE DEFINER = tenant VIEW z AS SELECT id FROM p;
+          CREATE SQL SECURITY INVOKER VIEW outside.between AS TABLE z;
+          ALTER SQL SECURITY INVOKER VIEW a AS SELECT id FROM outside.between;
+          SET sql_mode = 'NO_BACKSLASH_ESCAPES'; CREATE PROCEDURE q() COMMENT 'a\\n' DO 1;
+          DROP DATABASE odd; FLASHBACK DATABASE odd; CREATE INDEX wider ON odd.c (p, x)",
+    )?;
     sql(port, super::recycle_bin::SHOP)?;
     sql(
         port,
@@ -417,6 +438,10 @@ fn mysql_replica_applies_everything() -> Result<()> {
         "SELECT COUNT(*), SUM(id * v) FROM restored.t",
         "SELECT * FROM restored.valid, cloned.valid AS other",
         "SELECT * FROM orphaned.high",
+        "SELECT * FROM odd.l, odd.padded",
+        "SELECT COUNT(*) FROM odd.kept, odd.a",
+        "SELECT DISTINCT index_name FROM information_schema.statistics WHERE table_schema = 'odd' AND table_name = 'c' ORDER BY 1",
+        "SELECT routine_comment FROM information_schema.routines WHERE routine_schema = 'odd'",
         "SELECT table_schema, table_name, security_type, definer, check_option FROM information_schema.views
            WHERE table_schema IN ('ungranted', 'orphaned', 'outside_copy') ORDER BY 1, 2",
         "SELECT security_type FROM information_schema.routines WHERE routine_schema = 'orphaned'",
