@@ -80,7 +80,7 @@ fn read_available(input: impl Read, bytes: &mut Vec<u8>) -> io::Result<()> {
 
 /// Reads on another thread, which is left behind if the file system hangs.
 fn read_file(path: &Path, timeout: Duration) -> io::Result<Vec<u8>> {
-    let (path, (sender, receiver)) = (path.to_owned(), std::sync::mpsc::channel());
+    let (path, (sender, receiver)) = (path.to_owned(), std::sync::mpsc::sync_channel(1));
     std::thread::Builder::new().name("key-file".to_owned()).spawn(move || {
         let mut bytes = Vec::new();
         let read = File::open(path).and_then(|file| read_available(file, &mut bytes));
