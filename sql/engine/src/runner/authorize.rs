@@ -65,6 +65,7 @@ pub(crate) fn check_privileges_in(plan: &Plan, frame: &Frame, txn: &TransactionS
 
 /// Checks that a routine may run with another account's rights in an `AS OF` transaction. It must be the present definition,
 /// or a withdrawn one could change the present. And the caller must have been able to run it then, since it reads that time.
+/// `invoker` is the definer of the view that calls it.
 ///
 /// # Errors
 ///
@@ -72,20 +73,26 @@ pub(crate) fn check_privileges_in(plan: &Plan, frame: &Frame, txn: &TransactionS
 pub(crate) fn check_past_routine(
     database: &str,
     routine: &StoredProgram,
+    invoker: Option<&(String, String)>,
     frame: &Frame,
     txn: &TransactionState,
 ) -> Result<()> {
     let Some(accounts) = txn.open.as_ref().and_then(|open| open.historical_accounts.as_ref()) else {
         return Ok(());
     };
-    let (access, kind, name) = (frame.identity.security_context(), routine.kind(), &routine.name);
+    let (session, kind, name) = (frame.identity.security_context(), routine.kind(), &routine.name);
+    let invoker = invoker.map(|invoker| definer_access(invoker, frame.instance()));
+    let access = invoker.as_ref().unwrap_or(&session);
     if routine.routine().is_none_or(|info| info.by_invoker)
-        || definer_access(&routine.definer, frame.instance()).account == access.account
+        || definer_access(&routine.definer, frame.instance()).account == session.account
     {
         return Ok(());
     }
+    let is_same = |other: &StoredProgram| {
+        (&other.definer, &other.body, &other.detail) == (&routine.definer, &routine.body, &routine.detail)
+    };
     let require_in = |schema: &InfoSchema| match schema.program(database, kind, name) {
-        Some((_, stored)) if **stored == *routine => Ok(()),
+        Some((_, stored)) if is_same(stored) => Ok(()),
         _ => Err(Error::PastRoutineChanged { kind: kind.name(), name: format!("{database}.{name}") }),
     };
     let schema = frame.instance().catalog.snapshot();

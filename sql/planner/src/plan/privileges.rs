@@ -58,9 +58,7 @@ pub fn check_present_names<'a>(
         };
         access
             .check_table(Privileges::SELECT, &database.name, &current.name)
-            .and_then(|()| {
-                access.check_columns(Privileges::SELECT, &database.name, &current.name, names.into_iter())
-            })
+            .and_then(|()| access.check_columns(Privileges::SELECT, &database.name, &current.name, names))
             .map_err(|_| access.denied(Privileges::SELECT, &earlier.name))?;
     }
     Ok(())
@@ -77,6 +75,10 @@ impl TableUse {
     }
 
     /// The part of [`TableUse::check`] that MySQL does for all tables first.
+    ///
+    /// # Errors
+    ///
+    /// Fails with error 1142.
     pub fn check_table(&self, access: &SecurityContext) -> Result<()> {
         let (db, table) = (&self.db, &self.table);
         if !needs_privileges(db, table) {
@@ -90,6 +92,10 @@ impl TableUse {
     }
 
     /// The part of [`TableUse::check`] that concerns single columns.
+    ///
+    /// # Errors
+    ///
+    /// Fails with error 1143, or with 1142 for a column that the statement does not name.
     pub fn check_columns(&self, access: &SecurityContext) -> Result<()> {
         let (db, table) = (&self.db, &self.table);
         if !needs_privileges(db, table) {

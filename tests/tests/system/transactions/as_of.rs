@@ -183,6 +183,8 @@ async fn past_reveals_nothing_new(db: &Playground, root: &mut Conn) -> Result<()
     run(root, "CREATE FUNCTION withdrawn() RETURNS INT READS SQL DATA RETURN (SELECT a FROM revoked)")
         .await?;
     run(root, "GRANT EXECUTE ON PROCEDURE replaced TO u; GRANT EXECUTE ON FUNCTION withdrawn TO u").await?;
+    run(root, "CREATE FUNCTION hidden() RETURNS INT READS SQL DATA RETURN (SELECT b FROM revoked)").await?;
+    run(root, "CREATE VIEW calling AS SELECT hidden(); GRANT SELECT ON calling TO u").await?;
     run(root, "CREATE ROLE everyone; GRANT SELECT ON revoked TO everyone").await?;
     run(root, "CREATE TABLE swapped (id INT); GRANT SELECT ON swapped TO u").await?;
     run(root, "CREATE TABLE vault.whole (id INT) PARTITION BY HASH (id) PARTITIONS 1").await?;
@@ -197,9 +199,10 @@ async fn past_reveals_nothing_new(db: &Playground, root: &mut Conn) -> Result<()
         "CREATE FUNCTION withdrawn() RETURNS INT NO SQL RETURN 0; GRANT EXECUTE ON FUNCTION withdrawn TO u",
     )
     .await?;
-    run(root, "SET GLOBAL mandatory_roles = 'everyone'").await?;
+    run(root, "SET GLOBAL mandatory_roles = 'everyone'; ALTER PROCEDURE kept COMMENT 'the same'").await?;
     let cases = [
         ("CALL kept", "1 2 3"),
+        ("TABLE calling", "3"),
         ("CALL ungranted", "~at that time"),
         ("CALL replaced", "~has changed since"),
         ("SELECT withdrawn()", "~has changed since"),

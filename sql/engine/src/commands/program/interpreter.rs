@@ -171,7 +171,13 @@ pub(super) fn run_program<'a>(
 ) -> BoxFuture<'a, Result<Option<Datum>>> {
     Box::pin(async move {
         let compiled = activation.compiled;
-        authorize::check_past_routine(&compiled.database, &compiled.definition, caller.frame, caller.txn)?;
+        authorize::check_past_routine(
+            &compiled.database,
+            &compiled.definition,
+            invoker,
+            caller.frame,
+            caller.txn,
+        )?;
         let mut program = ProgramFrame::push(caller.frame, activation.compiled, invoker)?;
         let stacked = caller.programs.diagnostics.depth();
         let result = interpret(&mut caller.in_frame(&mut program.frame), activation).await;
