@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use rutile_expr::SqlMode;
-use rutile_expr::types::{Datum, FieldType};
+use rutile_expr::types::{Charset, Datum, FieldType};
 
 use super::resolve_table;
 use super::result::ShowResult;
@@ -238,8 +238,12 @@ pub fn create_view(name: &ObjectName, ctx: &StatementContext) -> Result<ShowResu
         string(&view.client_charset),
         string(view.collation.name()),
     ];
-    Ok(ShowResult::empty("View:64 Create~View character_set_client:32 collation_connection:32")
-        .with_rows(vec![row]))
+    let mut result = ShowResult::empty("View:64 Create~View character_set_client:32 collation_connection:32");
+    // As for a program, a dump reads the statement without conversion, and declares the creator's character set.
+    if let Ok(charset) = Charset::from_name(&view.client_charset) {
+        result.columns[1].1.collation = charset.default_collation();
+    }
+    Ok(result.with_rows(vec![row]))
 }
 
 /// Builds the result of SHOW CREATE DATABASE.

@@ -269,6 +269,17 @@ fn backup_includes_an_xa_transaction_once_it_has_committed() -> Result<()> {
     Ok(())
 }
 
+#[test]
+fn dump_keeps_the_strings_of_a_view_in_another_character_set() -> Result<()> {
+    let (shell, db) = (Shell::new()?, Playground::start()?);
+    let (port, query) = (db.ports.sql, "SELECT HEX(a) FROM d.v");
+    sql(port, "CREATE DATABASE d; SET NAMES latin1; CREATE VIEW d.v AS SELECT 'é' AS a")?;
+    let (before, options) = (sql(port, query)?, format!("--no-defaults -h127.0.0.1 -P{port} -uroot"));
+    shell.run(&format!("mysqldump {options} --databases d > d.sql && mysql {options} < d.sql"))?;
+    ensure!(sql(port, query)? == before);
+    Ok(())
+}
+
 /// Such a backup would have no accounts, although it seems to.
 #[test]
 fn backup_of_system_tables_is_refused() -> Result<()> {
