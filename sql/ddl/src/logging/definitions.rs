@@ -82,11 +82,12 @@ pub(super) fn statements(changes: &mut [CatalogChange], old: &InfoSchema) -> Vec
         }
     }
     logged.append(&mut later);
-    let (mut ordered, mut visited, mut sources) = (Vec::new(), BTreeSet::new(), BTreeSet::new());
+    let (mut ordered, mut visited) = (Vec::new(), BTreeSet::new());
     for view in &views {
         order_views(*view, &new, &mut visited, &mut ordered);
     }
-    sources.extend(ordered.iter().flat_map(|(_, table)| view_sources(table, &new)));
+    let sources: BTreeSet<TableId> =
+        ordered.iter().flat_map(|(_, table)| view_sources(table, &new)).collect();
     ordered.retain(|(_, table)| views.contains(&table.id));
     for (database, table) in ordered {
         let invoked = view_by_invoker(table).filter(|_| sources.contains(&table.id));
