@@ -5,7 +5,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use rutile_expr::types::{Collation, FieldType, MysqlType};
-use rutile_expr::{Expr, registry};
+use rutile_expr::{EvalContext, Expr, registry};
 
 use super::scope::{Clause, Scope, ScopeChain};
 use super::{BindContext, Binder, ExprScope};
@@ -32,7 +32,8 @@ pub fn bind_defaults(db: &str, table: &TableInfo, ctx: BindContext<'_>) -> Resul
 ///
 /// Fails if a stored expression cannot be parsed or bound.
 pub fn bind_rules(table: &TableInfo, ctx: BindContext<'_>) -> Result<RowRules> {
-    let mut binder = Binder::new(ctx, 0);
+    let eval = with_default_collation(ctx.eval);
+    let mut binder = Binder::new(BindContext { eval: &eval, ..ctx }, 0);
     binder.definition_columns = &table.columns;
     binder.has_old_letter_case = table.has_old_letter_case;
     let row = row_scope(written_columns(&table.columns))?;
@@ -69,9 +70,20 @@ pub fn bind_all_rules<'t>(
 ///
 /// Fails if `text` is not a valid expression over these columns.
 pub fn bind_over_columns(text: &str, columns: &[ColumnInfo], ctx: BindContext<'_>) -> Result<Expr> {
-    let mut binder = Binder::new(ctx, 0);
+    let eval = with_default_collation(ctx.eval);
+    let mut binder = Binder::new(BindContext { eval: &eval, ..ctx }, 0);
     binder.definition_columns = columns;
     binder.bind_text(text, &row_scope(written_columns(columns))?)
+}
+
+/// Returns the context for a table's rules. Numbers and dates become strings in the connection's collation, which must not
+/// decide what is stored or accepted.
+fn with_default_collation(eval: &Arc<EvalContext>) -> Arc<EvalContext> {
+    if eval.connection_collation == Collation::DEFAULT {
+        return Arc::clone(eval);
+    }
+    let warnings = Arc::clone(&eval.warnings);
+    Arc::new(EvalContext { connection_collation: Collation::DEFAULT, warnings, ..eval.for_folding() })
 }
 
 /// Returns the row's columns by offset, including those that are being added or dropped, as they are still

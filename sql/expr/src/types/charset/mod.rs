@@ -196,6 +196,17 @@ impl Charset {
         }
     }
 
+    /// Returns the bytes that a client with this character set has sent for a string of a statement. A string that is invalid
+    /// in it has been kept as UTF-8.
+    #[must_use]
+    pub fn sent_bytes(self, text: &str) -> Cow<'_, [u8]> {
+        if text.chars().all(|c| self.can_encode(c)) {
+            self.encode(text)
+        } else {
+            Cow::Borrowed(text.as_bytes())
+        }
+    }
+
     /// Encodes `text` in this character set. Unrepresentable characters become `?`.
     #[must_use]
     pub fn encode(self, text: &str) -> Cow<'_, [u8]> {

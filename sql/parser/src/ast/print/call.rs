@@ -76,11 +76,8 @@ impl Printer<'_> {
                 format!("{} member of ({})", self.expr(expr)?, self.expr(array)?)
             }
             Expr::JsonValue(value) => {
-                let mut text = format!(
-                    "json_value({}, {}",
-                    self.expr(&value.document)?,
-                    self.string_literal(&value.path)
-                );
+                let mut text =
+                    format!("json_value({}, {}", self.expr(&value.document)?, self.json_path(&value.path));
                 let returning = match &value.returning {
                     Some(ty) => self.cast_type(ty, false)?,
                     None => "char(512)".to_owned(),
@@ -109,9 +106,14 @@ impl Printer<'_> {
         })
     }
 
-    /// Prints `text` as a string literal.
-    pub(super) fn string_literal(&self, text: &str) -> String {
-        self.literal(&Literal::str(text))
+    /// Prints a JSON path, which must be a quoted string, and is therefore in UTF-8 unless it looks the same.
+    pub(super) fn json_path(&self, text: &str) -> String {
+        match self.session_charsets {
+            Some((connection, _)) if connection.encode(text) != text.as_bytes() => {
+                super::introduced("utf8mb4", text.as_bytes())
+            }
+            _ => self.literal(&Literal::str(text)),
+        }
     }
 
     /// Prints an `ON EMPTY` or `ON ERROR` clause; the default, NULL, prints nothing.

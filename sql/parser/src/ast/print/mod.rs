@@ -326,10 +326,10 @@ impl Printer<'_> {
             Literal::Str { value, charset } => {
                 let introducer = charset.as_deref().unwrap_or(self.charset);
                 match (std::str::from_utf8(value), self.session_charsets) {
-                    (Ok(text), Some((connection, client))) => introduced(
-                        introducer,
-                        &if charset.is_some() { client } else { connection }.encode(text),
-                    ),
+                    (Ok(text), Some((_, client))) if charset.is_some() => {
+                        introduced(introducer, &client.sent_bytes(text))
+                    }
+                    (Ok(text), Some((connection, _))) => introduced(introducer, &connection.encode(text)),
                     (Ok(text), None) if charset.is_some() => format!("_{introducer}{}", quoted(text)),
                     (Ok(text), None) => quoted(text),
                     (Err(_), _) => format!("_{introducer} 0x{}", hex::encode(value)),

@@ -354,7 +354,7 @@ impl Printer<'_> {
 
     fn json_table(&self, table: &JsonTable) -> Option<String> {
         let columns = self.json_columns(&table.columns)?;
-        let (document, path) = (self.expr(&table.document)?, self.string_literal(&table.path));
+        let (document, path) = (self.expr(&table.document)?, self.json_path(&table.path));
         Some(format!("json_table({document}, {path} columns ({columns})) {}", quote_name(&table.alias)))
     }
 
@@ -364,21 +364,17 @@ impl Printer<'_> {
                 JsonColumn::Ordinality(name) => format!("{} for ordinality", quote_name(name)),
                 JsonColumn::Exists { name, ty, path } => {
                     let ty = self.column_type(ty)?;
-                    format!("{} {ty} exists path {}", quote_name(name), self.string_literal(path))
+                    format!("{} {ty} exists path {}", quote_name(name), self.json_path(path))
                 }
                 JsonColumn::Value { name, ty, path, on_empty, on_error } => {
                     let ty = self.column_type(ty)?;
-                    let mut text = format!("{} {ty} path {}", quote_name(name), self.string_literal(path));
+                    let mut text = format!("{} {ty} path {}", quote_name(name), self.json_path(path));
                     text.push_str(&self.json_fallback(on_empty, "empty")?);
                     text.push_str(&self.json_fallback(on_error, "error")?);
                     text
                 }
                 JsonColumn::Nested { path, columns } => {
-                    format!(
-                        "nested path {} columns ({})",
-                        self.string_literal(path),
-                        self.json_columns(columns)?
-                    )
+                    format!("nested path {} columns ({})", self.json_path(path), self.json_columns(columns)?)
                 }
             })
         };

@@ -42,7 +42,7 @@ impl Binder<'_> {
                     false => self.client_charset,
                 };
                 match std::str::from_utf8(value) {
-                    Ok(text) => self.bind_introduced_string(&client.encode(text), charset)?,
+                    Ok(text) => self.bind_introduced_string(&client.sent_bytes(text), charset)?,
                     Err(_) => self.bind_introduced_string(value, charset)?,
                 }
             }
