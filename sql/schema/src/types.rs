@@ -327,8 +327,13 @@ fn enum_or_set(
     let mut elems: Vec<String> = Vec::with_capacity(ty.elems.len());
     let mut positions = std::collections::HashMap::new();
     for elem in &ty.elems {
+        let Ok(text) = std::str::from_utf8(elem) else {
+            return Err(Error::not_supported(format!(
+                "a member of {name} that is not valid UTF-8; write it as a string, or use VARBINARY"
+            )));
+        };
         // Trailing spaces of members are ignored.
-        let elem = String::from_utf8_lossy(elem).trim_end_matches(' ').to_string();
+        let elem = text.trim_end_matches(' ').to_string();
         if let Some(first) = positions.insert(collation.sort_key(elem.as_bytes()), elems.len()) {
             return Err(Error::DuplicatedValueInType {
                 column: column.into(),

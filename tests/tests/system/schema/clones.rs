@@ -20,7 +20,7 @@ async fn number(conn: &mut Conn, query: &str) -> Result<i64> {
     conn.query_first(query).await?.context("no row")
 }
 
-async fn error_code(conn: &mut Conn, statement: &str) -> Option<u16> {
+pub(super) async fn error_code(conn: &mut Conn, statement: &str) -> Option<u16> {
     match conn.query_drop(statement).await {
         Err(mysql_async::Error::Server(error)) => Some(error.code),
         _ => None,

@@ -7,6 +7,7 @@ mod jobs;
 mod random_changes;
 mod soak;
 mod spatial_index;
+mod types;
 mod unique;
 mod waits;
 
