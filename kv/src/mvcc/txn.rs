@@ -153,6 +153,7 @@ impl MvccTxn {
     /// Persists a lock. An exclusive lock replaces any existing lock record.
     pub fn put_lock(&mut self, key: &Key, lock: &Lock) {
         if lock.shared {
+            test_assert!(lock.short_value.is_none(), "a shared lock has a value");
             let (start_ts, lock) = (lock.start_ts, Some(lock.clone()));
             self.changes.shared.push(SharedLockChange { key: key.clone(), start_ts, lock });
             return;
@@ -171,6 +172,7 @@ impl MvccTxn {
 
     /// Sets an in-memory pessimistic lock. The scheduler persists it instead if the memory limit is reached.
     pub fn put_memory_lock(&mut self, key: &Key, lock: Lock) {
+        assert!(lock.is_pessimistic(), "a prewritten lock is not replicated");
         self.changes.memory.push(MemoryLockChange::Put(key.clone(), lock));
     }
 
@@ -207,6 +209,11 @@ impl MvccTxn {
 
     /// Writes a commit or rollback record.
     pub fn put_write(&mut self, key: &Key, commit_ts: Timestamp, write: &Write) {
+        test_assert!(
+            commit_ts >= write.start_ts,
+            "a record at {commit_ts} precedes its transaction {}",
+            write.start_ts
+        );
         self.put(Cf::Write, key.with_ts(commit_ts), write.to_bytes());
     }
 

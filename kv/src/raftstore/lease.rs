@@ -310,6 +310,7 @@ impl LeaderLease {
         let expiry = leases.expiry(peer.store_id(), Some(epoch));
         let mut state = self.0.write();
         let voter = &mut state.voters[position];
+        assert!(voter.id == peer.id(), "another thread has changed the voters of a lease");
         (voter.epoch, voter.expiry) = (Some(epoch), Some(expiry));
     }
 }

@@ -223,7 +223,12 @@ impl RegionHandle {
 
     /// Called by the apply thread after the effects are visible.
     pub(crate) fn set_applied(&self, index: u64, term: u64) {
-        self.applied_index.store(index, Ordering::SeqCst);
+        let previous = self.applied_index.swap(index, Ordering::SeqCst);
+        assert!(
+            previous <= index,
+            "the applied index of region {} goes back from {previous} to {index}",
+            self.region_id
+        );
         self.applied_term.store(term, Ordering::Release);
         let watcher = self.watcher.lock().take();
         if let Some(applied) = watcher {
@@ -386,7 +391,19 @@ impl Registry {
 
     /// Publishes a peer's new state, and updates the range index if its range changed.
     pub(crate) fn publish(&self, handle: &RegionHandle, state: ReadDelegate) {
-        let (old_end, new_end) = (handle.delegate().region.end_key.clone(), state.region.end_key.clone());
+        let previous = handle.delegate();
+        let old_epoch = previous.region.region_epoch.unwrap_or_default();
+        let new_epoch = state.region.region_epoch.unwrap_or_default();
+        assert!(
+            previous.term <= state.term
+                && old_epoch.version <= new_epoch.version
+                && old_epoch.conf_ver <= new_epoch.conf_ver,
+            "region {} goes back from term {} and {old_epoch:?} to term {} and {new_epoch:?}",
+            handle.region_id,
+            previous.term,
+            state.term
+        );
+        let (old_end, new_end) = (previous.region.end_key.clone(), state.region.end_key.clone());
         if old_end == new_end {
             *handle.delegate.write() = Arc::new(state);
         } else {

@@ -125,6 +125,7 @@ impl Applier {
         index: u64,
         changes: ModifyIter<'_>,
     ) -> Result<(), MalformedEntry> {
+        delegate.assert_not_merging();
         let recorder = delegate.handle.changes.begin(index);
         let (mut deletes_data, mut written, mut version_cursor) = (false, 0, None);
         for change in changes {
@@ -197,6 +198,7 @@ impl Applier {
     }
 
     fn exec_split(&mut self, delegate: &mut ApplyDelegate, split: &SplitCommand, callback: Option<Callback>) {
+        delegate.assert_not_merging();
         let Some(regions) = split_region(&delegate.region, split) else {
             if let Some(callback) = callback {
                 callback.fail(region_error::other("the split keys are invalid for this region"));

@@ -50,6 +50,7 @@ impl Applier {
         ingest: &IngestCommand,
         callback: Option<Callback>,
     ) {
+        delegate.assert_not_merging();
         delegate.handle.changes.begin(index).record_ingestion();
         self.count_written(delegate, ingest.files.iter().map(|meta| meta.total_kvs.max(1)).sum());
         let result = self.ingest_files(delegate, index, ingest);

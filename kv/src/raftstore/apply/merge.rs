@@ -27,6 +27,14 @@ fn into_admin(callback: Option<Callback>) -> Option<AdminCallback> {
     }
 }
 
+impl ApplyDelegate {
+    /// Called before an entry changes the region's data or range. The target takes a source as it is at its prepare, and no
+    /// entry but the rollback is proposed at the epoch version that the prepare creates.
+    pub(super) fn assert_not_merging(&self) {
+        assert!(!self.merging, "region {} changes after its merge was prepared", self.region.id());
+    }
+}
+
 impl Applier {
     fn put_state(&mut self, kind: PeerState, region: &metapb::Region, merge_state: Option<MergeState>) {
         let state = RegionLocalState { state: kind.into(), region: Some(region.clone()), merge_state };
@@ -50,6 +58,12 @@ impl Applier {
             delegate.results.push(ExecResult::MergeAborted { region: None });
             return;
         }
+        delegate.assert_not_merging();
+        test_assert!(
+            prepare.min_index < index,
+            "all peers of region {} have its prepare already",
+            delegate.region.id()
+        );
         epoch.conf_ver += 1;
         epoch.version += 1;
         let state = MergeState { min_index: prepare.min_index, target: prepare.target, commit: index };
@@ -62,6 +76,11 @@ impl Applier {
 
     /// Applies `RollbackMerge`: the target has changed, so the source resumes service.
     pub(super) fn exec_rollback_merge(&mut self, delegate: &mut ApplyDelegate) {
+        test_assert!(
+            delegate.merging,
+            "region {} rolls back a merge that is not prepared",
+            delegate.region.id()
+        );
         if !delegate.merging {
             return;
         }
@@ -93,6 +112,7 @@ impl Applier {
             callback.into_iter().for_each(|callback| callback(Err(error.clone())));
             return;
         };
+        test_assert!(have_same_stores(&region, &source), "region {} is merged across stores", source.id());
         self.put_state(PeerState::Normal, &region, None);
         let tombstone = merged_tombstone(&source);
         // Recording the prepare index shows that this store applied the source's entire log.
@@ -195,6 +215,16 @@ enum MergeSourceState {
 fn target_matches(delegate: &ApplyDelegate, commit: &CommitMergeCommand) -> bool {
     let epoch = delegate.region.region_epoch.unwrap_or_default();
     (epoch.conf_ver, epoch.version) == (commit.conf_ver, commit.version) && !delegate.merging
+}
+
+/// Returns whether two regions have their peers on the same stores and in the same roles, as a merge requires.
+pub(crate) fn have_same_stores(first: &metapb::Region, second: &metapb::Region) -> bool {
+    let stores = |region: &metapb::Region| {
+        let mut stores: Vec<_> = region.peers.iter().map(|peer| (peer.store_id(), peer.role)).collect();
+        stores.sort_unstable();
+        stores
+    };
+    stores(first) == stores(second)
 }
 
 /// Returns the tombstone metadata of a merged source, which has no members.

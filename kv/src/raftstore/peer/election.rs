@@ -8,7 +8,7 @@
 use std::time::Duration;
 
 use raft::StateRole;
-use raft::eraftpb::Message;
+use raft::eraftpb::{Message, MessageType};
 use rutile_proto::metapb;
 
 use super::Peer;
@@ -73,6 +73,28 @@ impl Peer {
         let is_pledged = self.leader_watch.pledge.as_ref().is_some_and(|pledge| request.term > pledge.term);
         // A leader gives up its lease before it transfers the leadership.
         self.vote_suppression_ticks > 0 || (is_pledged && request.context != raft::CAMPAIGN_TRANSFER)
+    }
+
+    /// Checks an outgoing message against the two rules on which the proof of the lease rests.
+    pub(super) fn assert_lease_rules(&self, ctx: &StoreContext, message: &Message) {
+        let kind = message.get_msg_type();
+        let helps_successor = match kind {
+            MessageType::MsgRequestVote | MessageType::MsgTimeoutNow => true,
+            MessageType::MsgRequestVoteResponse => !message.reject,
+            _ => false,
+        };
+        test_assert!(
+            !(helps_successor && self.handle.lease.is_held(&ctx.clock)),
+            "region {} sends {kind:?} while it holds its lease",
+            self.region.id()
+        );
+        let is_campaign = kind == MessageType::MsgRequestVote && message.context != raft::CAMPAIGN_TRANSFER;
+        test_assert!(
+            !(is_campaign
+                && self.leader_watch.pledge.as_ref().is_some_and(|pledge| pledge.term < message.term)),
+            "region {} campaigns despite its pledge",
+            self.region.id()
+        );
     }
 
     /// Records that the connection to the leader has failed.

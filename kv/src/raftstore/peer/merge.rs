@@ -16,7 +16,7 @@ use super::Peer;
 use crate::engine::{self, Engine};
 use crate::raftstore::apply::ApplyMsg;
 use crate::raftstore::apply::conf_change::is_joint;
-use crate::raftstore::apply::merge::merge_regions;
+use crate::raftstore::apply::merge::{have_same_stores, merge_regions};
 use crate::raftstore::command::{self, CommitMergeCommand, PrepareMergeCommand};
 use crate::raftstore::context::StoreContext;
 use crate::raftstore::messages::{AdminCallback, Callback, StoreMsg};
@@ -27,14 +27,19 @@ use crate::raftstore::storage::epoch_history;
 const LAG_MAX: u64 = 1024;
 /// Ticks between offers of the merge to the target.
 const OFFER_TICKS: u32 = 5;
+/// Ticks after which a merge that no voter could decide is logged.
+const UNDECIDED_TICKS: u32 = 600;
 
 /// The state of a merge source.
+#[derive(Default)]
 pub(super) struct PendingMerge {
     /// `None` while the prepare is committed but not yet applied.
     state: Option<MergeState>,
     ticks: u32,
     /// ID of the local target region, if it is paused waiting for this source.
     waiting_target: Option<RegionId>,
+    /// Whether this peer has logged that the merge is undecided.
+    has_warned: bool,
 }
 
 /// Returns a region's version and `conf_ver`.
@@ -82,7 +87,7 @@ impl Peer {
 
     /// Restores the merge state loaded from disk.
     pub(crate) fn set_merging(&mut self, state: MergeState) {
-        self.merge = Some(PendingMerge { state: Some(state), ticks: 0, waiting_target: None });
+        self.merge = Some(PendingMerge { state: Some(state), ..PendingMerge::default() });
     }
 
     /// Proposes merging this region into an adjacent one.
@@ -120,17 +125,12 @@ impl Peer {
         let local_target = ctx.registry.get(target.id()).map(|h| h.delegate());
         let target_matches =
             local_target.is_some_and(|k| k.region.region_epoch == target.region_epoch && !k.merging);
-        let stores = |r: &metapb::Region| {
-            let mut stores: Vec<_> = r.peers.iter().map(|p| (p.store_id(), p.role)).collect();
-            stores.sort_unstable();
-            stores
-        };
         let raft = &self.raft.raft;
         let reason = if !target_matches {
             "the target is missing, merging or at a different epoch on this store"
         } else if merge_regions(target, region).is_none() {
             "the target is not adjacent"
-        } else if stores(target) != stores(region) {
+        } else if !have_same_stores(target, region) {
             "the peers of the regions are on different stores"
         } else if is_joint(region) || raft.has_pending_conf() {
             "the members are changing"
@@ -161,7 +161,7 @@ impl Peer {
             return;
         }
         self.pending_prepares += count;
-        self.merge.get_or_insert(PendingMerge { state: None, ticks: 0, waiting_target: None });
+        self.merge.get_or_insert_default();
         self.reads.fail_all(&region_error::merging(self.region.id()));
     }
 
@@ -197,9 +197,14 @@ impl Peer {
             store_id = %ctx.store_id,
             "merge prepared"
         );
+        test_assert!(
+            !self.handle.lease.is_held(&ctx.clock),
+            "region {} holds a lease while it is merging",
+            region.id()
+        );
         self.pending_prepares = self.pending_prepares.saturating_sub(1);
         let waiting_target = self.merge.take().and_then(|m| m.waiting_target);
-        self.merge = Some(PendingMerge { state: Some(state), ticks: 0, waiting_target: None });
+        self.merge = Some(PendingMerge { state: Some(state), ..PendingMerge::default() });
         self.region = region;
         ctx.registry.publish(&self.handle, self.read_delegate());
         if self.is_leader {
@@ -289,6 +294,17 @@ impl Peer {
             }
             return;
         }
+        if let Some(merge) =
+            self.merge.as_mut().filter(|merge| merge.ticks >= UNDECIDED_TICKS && !merge.has_warned)
+        {
+            merge.has_warned = true;
+            tracing::warn!(
+                region_id = %self.region.id(),
+                target = %expected.id(),
+                "the region is unavailable, because no reachable store knows whether it was merged; see \
+                 docs/operations/runbooks.md#undecided-merge"
+            );
+        }
         let is_candidate = |peer: &&metapb::Peer| peer.role() == PeerRole::Voter && peer.id != self.peer.id;
         if let Some(&next) = self.region.peers.iter().filter(is_candidate).cycle().nth(round) {
             self.transfer_leader(&next);
@@ -348,7 +364,7 @@ impl Peer {
             let _ = ctx.apply_sender(target_id).send(ApplyMsg::Resume { region_id: target_id });
             return;
         }
-        let merge = self.merge.get_or_insert(PendingMerge { state: None, ticks: 0, waiting_target: None });
+        let merge = self.merge.get_or_insert_default();
         merge.waiting_target = Some(target_id);
         self.update_lease();
         self.wake();
@@ -389,6 +405,11 @@ impl Peer {
         if self.is_applying_snapshot() {
             return;
         }
+        assert!(
+            region.start_key <= self.region.start_key && epoch(&region).0 > epoch(&self.region).0,
+            "a merge shrinks region {} or keeps its version",
+            region.id()
+        );
         self.region = region;
         ctx.registry.publish(&self.handle, self.read_delegate());
         if self.is_leader {

@@ -162,6 +162,7 @@ impl Peer {
     fn send(&mut self, ctx: &StoreContext, messages: Vec<Message>) {
         for mut message in join_appends(messages) {
             crash_point!("raftstore::send::before");
+            self.assert_lease_rules(ctx, &message);
             let (kind, to) = (message.get_msg_type(), message.to);
             // The leader resumes probing once a snapshot is delivered, and would answer a rejection with another one.
             // If Raft refuses the snapshot, the next heartbeat or append leads to a new rejection.

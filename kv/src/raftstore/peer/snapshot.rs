@@ -247,6 +247,11 @@ impl Peer {
         self.handle = Arc::new(RegionHandle::new(Arc::clone(&region), peer, (index, term)));
         self.last_applying_index = index;
         self.raft.advance_apply_to(index);
+        test_assert!(
+            !ctx.registry.overlaps(&region.start_key, &region.end_key, region.id()),
+            "the snapshot of region {} overlaps another local region",
+            region.id()
+        );
         ctx.registry.unreserve(region.id());
         self.register(ctx);
         ctx.registry.publish(&self.handle, self.read_delegate());

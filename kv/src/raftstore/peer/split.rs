@@ -23,6 +23,11 @@ impl Peer {
         if self.is_applying_snapshot() {
             return;
         }
+        assert!(
+            region.start_key >= self.region.start_key && region.end_key == self.region.end_key,
+            "region {} does not keep its rightmost range in a split",
+            region.id()
+        );
         self.region = region;
         ctx.registry.publish(&self.handle, self.read_delegate());
         // Assume an even split; the next split check measures the size.

@@ -37,6 +37,11 @@ impl ApplyBatches {
         (!self.delayed.is_empty()).then_some(self.next_release)
     }
 
+    /// Returns whether a region's peer is listed as holding entries back.
+    pub(super) fn is_delayed(&self, region_id: RegionId) -> bool {
+        self.delayed.contains(&region_id)
+    }
+
     /// Takes a peer's committed entries for the next [`ApplyBatches::send`], unless they may be delayed.
     pub(super) fn collect(&mut self, ctx: &StoreContext, peer: &mut Peer) {
         if !peer.has_committed() {

@@ -200,6 +200,10 @@ impl StoreLoop {
         let ctx = &self.ctx;
         self.awake.retain(|region_id| {
             let Some(peer) = peers.get(*region_id) else { return false };
+            test_assert!(
+                !peer.has_committed() || peer.is_pending || self.applies.is_delayed(*region_id),
+                "the committed entries of region {region_id} are forgotten"
+            );
             let cached = peer.on_applied();
             if peer.needs_ticks() {
                 peer.tick(ctx);

@@ -78,7 +78,7 @@ pub fn commit_lock(
 ///
 /// # Errors
 ///
-/// Fails if storage cannot be read.
+/// Fails if `commit_ts` does not exceed the start timestamp, or storage cannot be read.
 pub fn put_commit_record(
     txn: &mut MvccTxn,
     reader: &mut CommandReader,
@@ -87,7 +87,9 @@ pub fn put_commit_record(
     commit_ts: Timestamp,
 ) -> Result<bool> {
     let Some(write_type) = WriteType::from_lock(lock.lock_type) else { return Ok(true) };
-    assert!(commit_ts > lock.start_ts, "commit_ts {commit_ts} <= start_ts {}", lock.start_ts);
+    if commit_ts <= lock.start_ts {
+        return Err(Error::InvalidRequest(format!("commit_ts {commit_ts} <= start_ts {}", lock.start_ts)));
+    }
     let mut write = Write::new(write_type, lock.start_ts, lock.short_value.clone());
     if lock.shared {
         let previous = reader.seek_write(key, commit_ts)?;

@@ -499,6 +499,10 @@ pub fn commit_one_phase(
     commit_ts: Timestamp,
 ) -> Result<bool> {
     for OnePhaseLock { key, lock, replaced } in locks {
+        assert!(
+            commit_ts >= lock.min_commit_ts,
+            "a one-phase commit at {commit_ts} precedes a read of its key"
+        );
         if !put_commit_record(txn, reader, &key, &lock, commit_ts)? && lock.primary == key.raw() {
             return Ok(false);
         }

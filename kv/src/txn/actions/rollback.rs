@@ -68,7 +68,7 @@ pub fn rollback_lock(
         TxnRecord::Own { commit_ts, write } => {
             // See `find_undecided_lock`.
             let consistent = write.write_type == WriteType::Rollback || lock.is_pessimistic() || lock.shared;
-            assert!(consistent, "prewritten lock of a transaction committed at {commit_ts}");
+            test_assert!(consistent, "prewritten lock of a transaction committed at {commit_ts}");
             return Ok(());
         }
         TxnRecord::OverlappedRollback => return Ok(()),

@@ -91,6 +91,11 @@ impl Scheduler {
         let mut response = PrewriteResponse::default();
         match outcome {
             PrewriteOutcome::Prewritten(txn, in_flight, min_commit_ts) => {
+                test_assert!(
+                    in_flight.is_empty() || !self.has_resolved(&latched, min_commit_ts),
+                    "transaction {} may commit at the resolved timestamp {min_commit_ts}",
+                    props.start_ts
+                );
                 if props.kind == CommitKind::OnePhase {
                     latched.release_on_finish(ranges);
                 }
@@ -252,6 +257,9 @@ fn parse_request(ctx: &Context, mut req: PrewriteRequest) -> Result<(PrewritePro
         (false, true) => CommitKind::Async,
         (false, false) => CommitKind::TwoPhase,
     };
+    if kind != CommitKind::TwoPhase && req.start_version.max(req.for_update_ts) == Timestamp::MAX.0 {
+        return Err(Error::InvalidRequest("no commit timestamp can follow the largest timestamp".into()));
+    }
     let action = |i: usize| -> Result<PessimisticAction> {
         let action = req.pessimistic_actions.get(i).copied().unwrap_or_default();
         PessimisticAction::try_from(action).map_err(|e| Error::InvalidRequest(e.to_string()))

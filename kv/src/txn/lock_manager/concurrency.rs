@@ -269,7 +269,8 @@ impl InFlightLocks {
                 }
             }
             drop(locks);
-            shard.count.fetch_sub(1, Ordering::SeqCst);
+            let count = shard.count.fetch_sub(1, Ordering::SeqCst);
+            assert!(count > 0, "an in-flight lock was not counted, so readers may have skipped it");
             released.notify_waiters();
         }
     }

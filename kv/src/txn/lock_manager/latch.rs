@@ -74,7 +74,9 @@ impl Inner {
         loop {
             let next = {
                 let mut shard = self.shard(hash).lock();
-                let Entry::Occupied(mut waiters) = shard.entry(hash) else { return };
+                let Entry::Occupied(mut waiters) = shard.entry(hash) else {
+                    unreachable!("a latch is released twice")
+                };
                 let Some(next) = waiters.get_mut().pop_front() else {
                     waiters.remove();
                     return;
@@ -106,6 +108,15 @@ impl Latches {
             guard.hashes.push(hash);
         }
         guard
+    }
+}
+
+impl LatchGuard {
+    /// Returns whether the latch of `key` is among these.
+    #[cfg(test)]
+    #[must_use]
+    pub fn holds(&self, key: &[u8]) -> bool {
+        self.hashes.binary_search(&self.latches.hasher.hash_one(key)).is_ok()
     }
 }
 

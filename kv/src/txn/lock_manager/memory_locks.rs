@@ -169,7 +169,12 @@ impl MemoryLocks {
             if !moved.is_empty() || !ranges.is_empty() {
                 let state =
                     RegionLocks { term: FIRST_TERM, version, locks: moved, ranges, closed_until: None };
-                self.0.regions.insert(region.id(), Arc::new(Mutex::new(state)));
+                let replaced = self.0.regions.insert(region.id(), Arc::new(Mutex::new(state)));
+                test_assert!(
+                    replaced.is_none_or(|replaced| replaced.lock().locks.is_empty()),
+                    "region {} had locks before its split",
+                    region.id()
+                );
             }
         }
     }

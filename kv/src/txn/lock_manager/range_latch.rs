@@ -179,6 +179,7 @@ impl Drop for RangeLatchGuard {
     fn drop(&mut self) {
         for (index, id) in &self.entries {
             let removed = self.latches.0.get(*index).lock().remove(*id);
+            assert!(removed.is_some(), "a range latch is released twice");
             // Free the keys outside the mutex.
             drop(removed);
         }

@@ -257,6 +257,7 @@ impl RangeLockTable {
     /// Adds a lock, merging it with the holder's locks that have the same id and mode and touch it. All locks
     /// of a transaction share the largest TTL.
     pub fn insert(&mut self, holder: Holder, id: RangeLockId, span: KeySpan) {
+        test_assert!(span.end.is_empty() || span.start < span.end, "an empty range is locked");
         let txn = self.txns.entry(holder.start_ts).or_default();
         if is_endless(holder.ttl) {
             txn.prepared.insert(id, holder.ttl);
@@ -284,6 +285,10 @@ impl RangeLockTable {
         }
         self.bytes += txn.bytes;
         if txn.locks.is_empty() {
+            test_assert!(
+                txn.coverage.is_empty() && txn.bytes == 0,
+                "released range locks of {start_ts} are still counted"
+            );
             self.txns.remove(&start_ts);
         }
     }

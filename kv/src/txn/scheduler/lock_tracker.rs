@@ -93,6 +93,11 @@ impl Locks {
                 None => self.remove(&key),
             }
         }
+        test_assert!(
+            self.txns.values().map(|txn| txn.listed_keys).sum::<usize>() == self.keys.len()
+                && self.ranges.keys().all(|start_ts| self.txns.contains_key(start_ts)),
+            "a tracked lock does not hold back the resolved timestamp"
+        );
         if self.keys.capacity() > IDLE_CAPACITY_MAX.max(8 * self.keys.len()) {
             self.keys.shrink_to_fit();
         }

@@ -108,12 +108,40 @@ pub struct Scheduler(Arc<Inner>);
 /// A write command that holds its latches and snapshot but has not yet written.
 pub struct LatchedCommand {
     latches: (RangeLatchGuard, LatchGuard),
+    /// The encoded range that the command has latched besides its keys.
+    #[cfg(test)]
+    latched_range: Option<KeySpan>,
     view: RegionView,
     snapshot: RegionSnapshot,
     released_ranges: RangeLocks,
     predecessors: Predecessors,
     /// The command's reader.
     pub reader: CommandReader,
+}
+
+#[cfg(test)]
+impl LatchedCommand {
+    /// Checks that the command has latched every key that it changes.
+    fn assert_latched(&self, changes: &TxnChanges) {
+        let stored = changes.modifies.iter().filter_map(|modify| match modify {
+            Modify::Put(Cf::Lock, key, _) | Modify::Delete(Cf::Lock, key) => Some(&key[..]),
+            Modify::Put(_, version, _) | Modify::Delete(_, version) | Modify::DeleteVersions(version) => {
+                Some(&version[..version.len() - size_of::<Timestamp>()])
+            }
+            Modify::DeleteRange(..) => None,
+        });
+        let in_memory = changes.memory.iter().map(|change| match change {
+            MemoryLockChange::Put(key, _) | MemoryLockChange::Remove(key, _) => key.encoded(),
+        });
+        for key in stored.chain(in_memory).chain(changes.shared.iter().map(|change| change.key.encoded())) {
+            let is_in_range = self.latched_range.as_ref().is_some_and(|range| range.contains(key));
+            assert!(
+                self.latches.1.holds(key) || is_in_range,
+                "{} is changed without its latch",
+                key.escape_ascii()
+            );
+        }
+    }
 }
 
 /// Copies the routing fields of a context and sets its term.
@@ -414,6 +442,8 @@ impl Scheduler {
         extra_key: Option<bytes::Bytes>,
         is_pipelined: bool,
     ) -> Result<LatchedCommand> {
+        #[cfg(test)]
+        let latched_range = range.as_ref().map(KeySpan::encoded);
         let key_latches = self.0.latches.acquire(keys.clone().map(Key::encoded)).await;
         let raw_keys = keys.clone().map(Key::raw).cloned().chain(extra_key).collect();
         let latches = (self.0.range_latches.acquire(raw_keys, range).await, key_latches);
@@ -441,6 +471,8 @@ impl Scheduler {
         let reader = CommandReader::new(mvcc, view.clone(), self.0.lock_wait.clone());
         Ok(LatchedCommand {
             latches,
+            #[cfg(test)]
+            latched_range,
             view,
             snapshot,
             released_ranges: RangeLocks::default(),
@@ -491,6 +523,8 @@ impl Scheduler {
         txn: MvccTxn,
         in_flight: Option<InFlightLocks>,
     ) -> Result<()> {
+        #[cfg(test)]
+        latched.assert_latched(txn.changes());
         let LatchedCommand { latches, view, snapshot, released_ranges, reader, .. } = latched;
         let disk_level_max = txn.changes().disk_level_max(ctx.disk_full_opt());
         let TxnChanges { mut modifies, mut shared, memory, released, .. } = txn.into_changes();

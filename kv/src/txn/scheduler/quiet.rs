@@ -131,6 +131,10 @@ impl SubscribedRegions {
 
     /// Makes a region quiet, after the end of a round in which `witnesses` have acknowledged its leader.
     pub fn make_quiet(&mut self, region_id: RegionId, witnesses: impl Iterator<Item = (StoreId, u64)>) {
+        assert!(
+            self.regions.contains_key(&region_id),
+            "region {region_id} becomes quiet without a subscription"
+        );
         self.active.remove(&region_id);
         for (store_id, version) in witnesses {
             // If the store has changed since an earlier acknowledgement, the next round must notice.

@@ -39,10 +39,10 @@ use rutile_proto::metapb::{self, PeerRole};
 use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, sleep_until};
 
-use super::Scheduler;
 use super::blocking::run_blocking;
 use super::lock_tracker::{LockTracker, bound};
 use super::quiet::{IdleState, SubscribedRegions, WokenRegions};
+use super::{LatchedCommand, Scheduler};
 use crate::mvcc::lock::Lock;
 use crate::mvcc::reader::MvccReader;
 use crate::raftstore::region::leader_context;
@@ -306,6 +306,11 @@ impl Scheduler {
             self.end_quiet_round(upper_bound, is_witnessed, &confirmed, &acks);
         }
         for candidate in &confirmed {
+            assert!(
+                candidate.resolved <= self.concurrency().max_ts(),
+                "a commit timestamp could still be derived below the resolved timestamp {}",
+                candidate.resolved
+            );
             let read_state = SafeReadState {
                 version: epoch_version(&candidate.state.region),
                 applied_index: candidate.state.applied_index,
@@ -579,6 +584,14 @@ impl Scheduler {
             }
         }
         response
+    }
+
+    /// Returns whether the command's region is still in the command's term, and is resolved up to `ts`.
+    pub(in crate::txn) fn has_resolved(&self, latched: &LatchedCommand, ts: Timestamp) -> bool {
+        let state = self.raft().peer_status(latched.snapshot.region().id());
+        state.is_some_and(|state| {
+            state.term == latched.snapshot.term() && ts <= self.resolved_ts().safe_ts(&state)
+        })
     }
 
     /// Returns a local snapshot for a stale read at `ts`.

@@ -188,3 +188,17 @@ async fn readers_wait_for_writes_in_flight() {
     let response = tokio::time::timeout(Duration::from_secs(5), read).await.unwrap().unwrap().unwrap();
     assert_eq!(response.value, b("1"));
 }
+
+#[tokio::test]
+async fn no_commit_timestamp_is_derived_from_the_largest_timestamp() {
+    let s = TxnHarness::new();
+    for request in [
+        one_phase(u64::MAX, vec![put("a", "1")]),
+        async_commit(u64::MAX, vec![put("a", "1")]),
+        PrewriteRequest { for_update_ts: u64::MAX, ..one_phase(10, vec![put("a", "1")]) },
+    ] {
+        let error = s.scheduler.prewrite(request).await.unwrap_err();
+        assert!(matches!(error, crate::txn::error::Error::InvalidRequest(_)), "{error}");
+    }
+    s.expect("a", u64::MAX, None).await;
+}
