@@ -2,7 +2,7 @@
 //!
 //! Layout: `0x01` | region ID (8 bytes, big-endian) | kind (1 byte) | suffix of that kind, so all records of a region are adjacent.
 
-use rutile_proto::ids::RegionId;
+use rutile_proto::ids::{RegionId, Timestamp};
 
 /// First byte of local records.
 const LOCAL_PREFIX: u8 = 0x01;
@@ -22,6 +22,8 @@ pub(crate) const STORE_IDENT: &[u8] = &[LOCAL_PREFIX - 1, 0x01];
 pub(crate) const FIRST_REGION: &[u8] = &[LOCAL_PREFIX - 1, 0x02];
 /// Key of the cluster's IDs on a recovered store: the former ones and then the current one, each big-endian.
 pub(crate) const CLUSTER_IDS: &[u8] = &[LOCAL_PREFIX - 1, 0x10];
+/// Prefix of the records of [destroyed ranges](super::storage::destroyed_ranges). Release 0.5 never reads them.
+const DESTROYED_RANGE: &[u8] = &[LOCAL_PREFIX - 1, 0x11];
 
 fn local_key(region_id: RegionId, kind: u8) -> [u8; 10] {
     let mut key = [LOCAL_PREFIX; 10];
@@ -54,6 +56,16 @@ pub(crate) fn snapshot_epoch(region_id: RegionId) -> [u8; 10] {
 /// version and `conf_ver`. A region's keys are in the order of these epochs.
 pub(crate) fn ended_span(region_id: RegionId, version: u64, conf_ver: u64) -> Vec<u8> {
     [&local_key(region_id, ENDED_SPAN)[..], &version.to_be_bytes(), &conf_ver.to_be_bytes()].concat()
+}
+
+/// Returns the key under which the end of a destroyed range is stored. The keys are in the order of `destroyed_at`.
+pub(crate) fn destroyed_range(destroyed_at: Timestamp, start: &[u8]) -> Vec<u8> {
+    [DESTROYED_RANGE, &destroyed_at.0.to_be_bytes(), start].concat()
+}
+
+/// Returns the `start` in a key of [`destroyed_range`].
+pub(crate) fn start_of_destroyed_range(key: &[u8]) -> &[u8] {
+    &key[DESTROYED_RANGE.len() + size_of::<u64>()..]
 }
 
 /// Returns the region ID if `key` is the key of a `RegionLocalState`.

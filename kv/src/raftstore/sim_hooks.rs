@@ -1,5 +1,5 @@
-//! Test-only hooks for the deterministic simulation: crash points, injected bugs, and a check that replicas
-//! apply identical entries.
+//! Test-only hooks for the deterministic simulation: crash points, injected bugs, and checks that replicas
+//! apply identical entries and compute identical checksums.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
@@ -18,6 +18,8 @@ pub(crate) enum Bug {
     MergeUnapplied,
     /// A follower that misses its leader votes without withdrawing its store's support.
     VoteDespiteSupport,
+    /// A peer computes the checksum of an entry that it replays after a crash.
+    HashDuringReplay,
 }
 
 /// The panic payload that unwinds a step when its store crashes.
@@ -32,6 +34,7 @@ thread_local! {
     static CRASH_AT: Cell<Option<u64>> = const { Cell::new(None) };
     static INJECTED_BUG: Cell<Option<Bug>> = const { Cell::new(None) };
     static APPLIED: RefCell<Option<AppliedLog>> = const { RefCell::new(None) };
+    static CHECKSUMS: RefCell<BTreeMap<(RegionId, u64), u64>> = const { RefCell::new(BTreeMap::new()) };
 }
 
 /// A point between two steps at which the store may crash.
@@ -87,6 +90,15 @@ pub(crate) fn on_apply(region_id: RegionId, entry: &Entry) {
     });
 }
 
+/// Checks that all peers compute the same checksum at each index.
+pub(crate) fn on_checksum(region_id: RegionId, index: u64, hash: u64) {
+    if is_simulating() {
+        let first =
+            CHECKSUMS.with_borrow_mut(|checksums| *checksums.entry((region_id, index)).or_insert(hash));
+        assert!(first == hash, "two peers of region {region_id} compute different checksums at {index}");
+    }
+}
+
 /// Resets the thread-local state for a new simulation.
 pub(crate) fn begin(bug: Option<Bug>) {
     CRASH_POINTS_PASSED.set(0);
@@ -94,6 +106,7 @@ pub(crate) fn begin(bug: Option<Bug>) {
     CRASH_AT.set(None);
     INJECTED_BUG.set(bug);
     APPLIED.set(Some(AppliedLog::new()));
+    CHECKSUMS.set(BTreeMap::new());
 }
 
 /// Disables the hooks, because other tests may run on this thread.

@@ -335,7 +335,12 @@ impl World {
 
     fn check_consistency(&mut self) {
         let key = self.random_key();
-        let Some((i, region)) = self.leader(&key) else { return };
+        self.check_consistency_at(&key);
+    }
+
+    /// Starts a consistency check of the region that contains `key`.
+    pub(super) fn check_consistency_at(&self, key: &[u8]) {
+        let Some((i, region)) = self.leader(key) else { return };
         let store = self.store(i).expect("the store is running");
         let check = crate::raftstore::messages::StoreMsg::CheckConsistency { region_id: region.id() };
         let _ = store.ctx.store_sender(region.id()).send(check);

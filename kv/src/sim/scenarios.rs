@@ -15,6 +15,7 @@ use rutile_proto::raft_serverpb::RaftMessage;
 use super::clients::register_key;
 use super::world::{MS, World};
 use crate::engine::Cf;
+use crate::raftstore::sim_hooks::Bug;
 use crate::raftstore::{Modify, RaftKv, WriteData, sim_hooks};
 
 /// Registers in the left and right halves of the key space.
@@ -366,6 +367,35 @@ fn leader_does_not_miss_a_write_that_a_follower_has_served() {
     world.nodes[leader].is_apply_stalled = false;
     assert_eq!(read(&mut world, leader), Some(true));
     world.finish_and_check();
+}
+
+/// Crashes a follower that has ingested a file after a consistency check, and has flushed neither entry.
+fn replay_consistency_check(bug: Option<Bug>) {
+    let mut world = World::new(7, 4, bug);
+    world.run_until("the first region has a leader", |w| w.leader(b"").is_some());
+    world.run_for(60);
+    let (leader, _) = world.leader(b"").unwrap();
+    let followers = [(leader + 1) % 3, (leader + 2) % 3];
+    world.check_consistency_at(b"");
+    world.run_for(50);
+    world.ingest_at(middle(), &followers);
+    world.run_for(50);
+    world.crash(followers[0], 20 * MS);
+    world.run_for(200);
+    world.check_consistency_at(b"");
+    world.run_for(50);
+    world.finish_and_check();
+}
+
+#[test]
+fn replayed_consistency_check_is_skipped() {
+    replay_consistency_check(None);
+}
+
+#[test]
+#[should_panic(expected = "compute different checksums")]
+fn detects_checksum_during_replay() {
+    replay_consistency_check(Some(Bug::HashDuringReplay));
 }
 
 #[test]

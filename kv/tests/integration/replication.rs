@@ -651,7 +651,7 @@ async fn delete_versions_removes_older_versions_on_every_replica() {
 async fn replicas_that_differ_are_reported() {
     use rutile_kv::config::ReadableDuration;
     use rutile_kv::metrics::{CONSISTENCY_CHECKS, CONSISTENCY_ERRORS};
-    let cluster = TestCluster::start_with(3, |config| {
+    let mut cluster = TestCluster::start_with(3, |config| {
         config.raft.consistency_check_interval = ReadableDuration::ms(100)
     })
     .await;
@@ -662,6 +662,19 @@ async fn replicas_that_differ_are_reported() {
     wait_until("replicas were compared", || CONSISTENCY_CHECKS.get() > checked + 6).await;
     assert_eq!(CONSISTENCY_ERRORS.get(), 0, "identical replicas were reported as inconsistent");
     let (leader, _) = cluster.wait_leader(b"").await;
+    // One store has destroyed a range before the others, and remembers that after a crash.
+    let early = (leader + 2) % 3;
+    cluster.put(b"dropped", b"row").await;
+    cluster.wait_value(early, b"dropped", Some(b"row")).await;
+    cluster.store(early).store.unsafe_destroy_range(b"dropped", b"dropper").unwrap();
+    cluster.crash(early).await;
+    cluster.restart(early).await;
+    cluster.put(b"restarted", b"yes").await;
+    cluster.wait_value(early, b"restarted", Some(b"yes")).await;
+    cluster.transfer_leader(b"", leader).await;
+    let checked = CONSISTENCY_CHECKS.get();
+    wait_until("replicas were compared again", || CONSISTENCY_CHECKS.get() > checked + 12).await;
+    assert_eq!(CONSISTENCY_ERRORS.get(), 0, "a destroyed range was reported as an inconsistency");
     let engine = &cluster.store((leader + 1) % 3).engine;
     let mut batch = engine.batch();
     batch.put(rutile_kv::engine::Cf::Write, b"zflipped", b"bit");

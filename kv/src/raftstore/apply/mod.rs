@@ -64,6 +64,8 @@ pub(crate) enum ApplyMsg {
         handle: Arc<RegionHandle>,
         /// The region is waiting to be merged into another.
         merging: bool,
+        /// The last index in the peer's log. An earlier process may have applied the entries up to it.
+        replay_end: u64,
     },
     /// Applies entries of any of the thread's regions, in order.
     Apply(Vec<ApplyTask>),
@@ -84,6 +86,9 @@ struct ApplyDelegate {
     handle: Arc<RegionHandle>,
     applied_index: u64,
     applied_term: u64,
+    /// The entries up to this index may be replayed after a crash. Ingested files are durable before the apply state, so the
+    /// engine may already hold those of later entries.
+    replay_end: u64,
     bytes: u64,
     keys: u64,
     results: Vec<ExecResult>,
@@ -202,7 +207,9 @@ impl Applier {
             written.then(|| this.delegates.remove(&region_id).map(|delegate| destroy_delegate(*delegate)))
         };
         match msg {
-            ApplyMsg::Register { region, handle, merging } => self.register(region, handle, merging),
+            ApplyMsg::Register { region, handle, merging, replay_end } => {
+                self.register(region, handle, merging, replay_end);
+            }
             ApplyMsg::Resume { region_id } => self.resume(region_id),
             ApplyMsg::Apply(tasks) => {
                 for task in tasks {
@@ -230,7 +237,13 @@ impl Applier {
         true
     }
 
-    fn register(&mut self, region: Arc<metapb::Region>, handle: Arc<RegionHandle>, merging: bool) {
+    fn register(
+        &mut self,
+        region: Arc<metapb::Region>,
+        handle: Arc<RegionHandle>,
+        merging: bool,
+        replay_end: u64,
+    ) {
         handle.changes.invalidate_all(handle.applied_index());
         if let Some(observer) = &*handle.record_observer.read() {
             observer.on_changes_missed();
@@ -239,6 +252,7 @@ impl Applier {
             region,
             applied_index: handle.applied_index(),
             applied_term: handle.applied_term(),
+            replay_end,
             gc: gc_progress::load(&self.engine, handle.region_id).map(TrackedProgress::boxed),
             handle,
             bytes: 0,
@@ -295,6 +309,10 @@ impl Applier {
             #[cfg(test)]
             super::sim_hooks::on_apply(region_id, &entry);
             if entry.term != ready.applied_term {
+                test_assert!(
+                    entry.term > ready.applied_term,
+                    "region {region_id} applies an entry of an earlier term"
+                );
                 self.on_new_term(&ready, entry.term);
             }
             self.exec(&mut ready, &entry, callback);
@@ -305,6 +323,7 @@ impl Applier {
             }
             delegate = ready;
             if entry.data.first() == Some(&command::KIND_COMPUTE_HASH)
+                && (entry.index > delegate.replay_end || injected_bug!(HashDuringReplay))
                 && let Ok(command::RaftCommand::ComputeHash { safe_point }) = command::decode(&entry.data)
             {
                 let Some(written) = self.flush_with_delegate(delegate) else { return };

@@ -239,6 +239,7 @@ impl Peer {
             region: Arc::clone(&self.region),
             handle: Arc::clone(&self.handle),
             merging: self.is_merging(),
+            replay_end: self.raft.raft.raft_log.last_index(),
         };
         let _ = ctx.apply_sender(self.region.id()).send(register);
         ctx.registry.insert(Arc::clone(&self.handle));

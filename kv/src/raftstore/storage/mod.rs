@@ -1,6 +1,7 @@
 //! Durable state of a peer outside the key-value data: the Raft log, Raft snapshots, the history of its epoch,
-//! and SST files awaiting ingestion.
+//! SST files awaiting ingestion, and the ranges that were destroyed outside Raft.
 
+pub(crate) mod destroyed_ranges;
 pub(crate) mod epoch_history;
 pub(crate) mod ingest;
 pub(crate) mod peer_storage;

@@ -10,7 +10,7 @@ pub(crate) mod traffic;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::thread::JoinHandle;
-use std::time::Duration;
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use async_trait::async_trait;
 use bytes::Bytes;
@@ -18,7 +18,7 @@ use crossbeam_channel::{Receiver, Sender, unbounded};
 use parking_lot::Mutex;
 use raft::eraftpb::ConfChangeType;
 use rutile_base::supervisor;
-use rutile_proto::ids::{RegionId, StoreId};
+use rutile_proto::ids::{RegionId, StoreId, Timestamp};
 use rutile_proto::import_sstpb::SstMeta;
 use rutile_proto::liveness::STALL;
 use rutile_proto::raft_serverpb::{IngestCommand, RaftMessage};
@@ -43,6 +43,7 @@ use super::pacer::Pacer;
 use super::region::snapshot::FlowCounter;
 use super::registry::{ReadDelegate, RegionHandle, Registry, data_range};
 use super::repair::RepairState;
+use super::storage::destroyed_ranges;
 use super::storage::ingest::{self, IngestedFiles};
 use super::store_loop::StoreLoop;
 use super::worker::region::RegionWorker;
@@ -777,6 +778,14 @@ impl RaftKv for RaftStore {
 
     fn unsafe_destroy_range(&self, start: &[u8], end: &[u8]) -> std::result::Result<(), Error> {
         let (from, to) = (key::data_key(start), key::data_end_key(end));
+        // A wrong system clock only changes for how long the range is left out of the consistency checks.
+        let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+        destroyed_ranges::record(
+            &self.ctx.engine,
+            &from,
+            &to,
+            Timestamp::compose(now.as_millis() as u64, 0),
+        )?;
         self.ctx.engine.destroy_range(&from, &to)?;
         for handle in self.ctx.registry.all() {
             let (region_start, region_end) = data_range(&handle.delegate().region);

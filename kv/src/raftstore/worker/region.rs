@@ -13,8 +13,8 @@ use rutile_proto::raft_serverpb::{MergeState, PeerState, RaftApplyState, RegionL
 use crate::engine::{Cf, DataGap, Engine, Error, GcFilter, IterOptions, Result};
 use crate::raftstore::messages::{ClearTask, HashTask, RegionTask, SnapshotTask, StoreMsg};
 use crate::raftstore::registry::data_range;
-use crate::raftstore::storage::epoch_history;
 use crate::raftstore::storage::snapshot::SnapshotFiles;
+use crate::raftstore::storage::{destroyed_ranges, epoch_history};
 use crate::raftstore::{keys, repair, threads};
 
 /// Maximum number of checksums that wait to be computed. Each pins an engine snapshot, so further ones are skipped.
@@ -86,6 +86,11 @@ impl RegionWorker {
                 let Ok(hash) = hash(&task) else { return true };
                 if self.engine.gc_rule().safe_point > task.gc_rule.safe_point {
                     // Compaction may have dropped hashed versions. Skip this check.
+                    return true;
+                }
+                // This follows the scan, because a destruction also deletes files under existing snapshots.
+                let (start, end) = data_range(&task.region);
+                if destroyed_ranges::overlaps(&self.engine, &start, &end).unwrap_or(true) {
                     return true;
                 }
                 (region_id, Ok(()), StoreMsg::HashComputed { region_id, index, hash })
