@@ -80,6 +80,8 @@ const PD_SYNC_POLL_INTERVAL: Duration = Duration::from_millis(2);
 /// Interval at which a failed store gives away the leaderships that it has won again.
 const STEP_ASIDE_INTERVAL: Duration = Duration::from_secs(1);
 const HALT_POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// Delay before a starting store tries an unavailable PD again.
+const PD_RETRY_DELAY: Duration = Duration::from_millis(500);
 
 /// An error that prevents a store from starting or serving. Displays as one line for the user.
 #[derive(Debug, thiserror::Error)]
@@ -192,22 +194,39 @@ pub(super) fn lock_dir(dir: &Path) -> Result<File, engine::Error> {
     Ok(file)
 }
 
+/// Waits until a PD request of a starting store may be repeated. Returns its `error` if that would not help.
+async fn wait_if_unavailable(error: pd_client::Error) -> Result<(), Error> {
+    let pd_client::Error::Unavailable(reason) = error else { return Err(error.into()) };
+    tracing::warn!(reason, "the store is waiting for a leader of the placement driver");
+    tokio::time::sleep(PD_RETRY_DELAY).await;
+    Ok(())
+}
+
 impl StoreNode {
-    /// Starts a store on its data directory, without opening any listener.
+    /// Starts a store on its data directory, without opening any listener. It waits for as long as PD is unavailable.
     ///
     /// # Errors
     ///
-    /// Fails if the configuration is invalid, the directory is locked, corrupt or from another cluster, or a
-    /// PD request fails.
+    /// Fails if the configuration is invalid, the directory is locked, corrupt or from another cluster, or PD
+    /// rejects a request.
     pub fn start(config: Config, pd: Arc<dyn PdClient>) -> BoxFuture<'static, Result<Self, Error>> {
         Box::pin(async move {
             config.validate()?;
-            match Self::try_start(config.clone(), Arc::clone(&pd)).await {
-                // Some damage shows only when the replicas are loaded.
-                Err(Error::Engine(error)) if Failure::record(&config.data_dir, &error).is_repairable => {}
-                result => return result,
+            let mut has_found_damage = false;
+            loop {
+                match Self::try_start(config.clone(), Arc::clone(&pd)).await {
+                    // Some damage shows only when the replicas are loaded.
+                    Err(Error::Engine(error))
+                        if !has_found_damage && Failure::record(&config.data_dir, &error).is_repairable =>
+                    {
+                        has_found_damage = true;
+                    }
+                    Err(Error::Pd(error) | Error::Bootstrap(bootstrap::Error::Pd(error))) => {
+                        wait_if_unavailable(error).await?;
+                    }
+                    result => return result,
+                }
             }
-            Self::try_start(config, pd).await
         })
     }
 
@@ -247,8 +266,10 @@ impl StoreNode {
             let service =
                 Service::new(Arc::clone(&raft) as Arc<dyn RaftKv>, Arc::clone(&pd), ident.cluster_id);
             let scheduler = service.scheduler().clone();
-            // This sets the clock of raw TTLs.
-            scheduler.timestamp().await?;
+            // This sets the clock of raw TTLs. The threads are running, so the start cannot begin again.
+            while let Err(error) = scheduler.timestamp().await {
+                wait_if_unavailable(error).await?;
+            }
             scheduler.version_caches().set_bytes_max(config.version_cache_size.bytes() as usize);
             let version_caches = Arc::downgrade(scheduler.version_caches());
             rutile_base::memory::register_cache(version_caches);

@@ -137,3 +137,15 @@ async fn full_store_accepts_a_snapshot_that_shrinks_its_replica() {
     learner.shutdown().await;
     leader.shutdown().await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn starting_store_outlasts_a_pd_without_a_leader() {
+    let dir = tempfile::tempdir().unwrap();
+    let pd = MemoryPd::new(7);
+    *pd.unavailable_once.lock() =
+        vec!["cluster_id", "is_bootstrapped", "put_store", "gc_safe_point", "timestamps"];
+    let node = crate::support::nodes::start_node(dir.path(), &pd, |_| ()).await;
+    assert!(pd.unavailable_once.lock().is_empty());
+    assert_eq!(pd.get_all_stores().await.unwrap().len(), 1);
+    node.shutdown().await;
+}

@@ -42,6 +42,8 @@ pub struct MemoryPdState {
     /// The last heartbeat of each store.
     stats: Mutex<BTreeMap<u64, pdpb::StoreStats>>,
     ignores_heartbeats: AtomicBool,
+    /// The methods whose next call fails as if PD had no leader.
+    pub unavailable_once: Mutex<Vec<&'static str>>,
     response_streams: Mutex<Vec<mpsc::UnboundedSender<pdpb::RegionHeartbeatResponse>>>,
 }
 
@@ -59,6 +61,7 @@ impl MemoryPd {
             stores: Mutex::default(),
             stats: Mutex::default(),
             ignores_heartbeats: AtomicBool::new(false),
+            unavailable_once: Mutex::default(),
             response_streams: Mutex::default(),
         }))
     }
@@ -96,6 +99,13 @@ impl MemoryPd {
         self.ignores_heartbeats.store(true, Ordering::SeqCst);
     }
 
+    fn check_available(&self, method: &str) -> Result<()> {
+        let mut methods = self.unavailable_once.lock();
+        let Some(position) = methods.iter().position(|name| *name == method) else { return Ok(()) };
+        methods.remove(position);
+        Err(Error::Unavailable("the placement driver has no leader".to_owned()))
+    }
+
     fn on_heartbeat(&self, heartbeat: pdpb::RegionHeartbeatRequest) {
         if self.ignores_heartbeats.load(Ordering::SeqCst) {
             return;
@@ -130,9 +140,11 @@ impl std::ops::Deref for MemoryPd {
 #[async_trait]
 impl PdClient for MemoryPd {
     async fn cluster_id(&self) -> Result<ClusterId> {
+        self.check_available("cluster_id")?;
         Ok(ClusterId::new(self.cluster_id).unwrap())
     }
     async fn is_bootstrapped(&self) -> Result<bool> {
+        self.check_available("is_bootstrapped")?;
         Ok(self.bootstrapped.load(Ordering::SeqCst))
     }
     async fn bootstrap(&self, _store: metapb::Store, region: metapb::Region) -> Result<()> {
@@ -146,6 +158,7 @@ impl PdClient for MemoryPd {
         Ok(self.ids.fetch_add(u64::from(count), Ordering::SeqCst))
     }
     async fn put_store(&self, store: metapb::Store) -> Result<()> {
+        self.check_available("put_store")?;
         self.stores.lock().insert(store.id, store);
         Ok(())
     }
@@ -169,6 +182,7 @@ impl PdClient for MemoryPd {
         Ok(self.regions.lock().iter().find(|r| r.id == id).map(|r| (r.clone(), None)))
     }
     async fn timestamps(&self, count: u32) -> Result<Timestamp> {
+        self.check_available("timestamps")?;
         Ok(Timestamp(self.timestamps.fetch_add(u64::from(count), Ordering::SeqCst) + u64::from(count)))
     }
     async fn store_heartbeat(&self, stats: pdpb::StoreStats) -> Result<()> {
@@ -204,6 +218,7 @@ impl PdClient for MemoryPd {
         Ok(())
     }
     async fn gc_safe_point(&self) -> Result<Timestamp> {
+        self.check_available("gc_safe_point")?;
         Ok(*self.safe_point.lock())
     }
 }
