@@ -52,6 +52,7 @@ impl IdAllocator {
             range.reserved = reserved;
         }
         range.last += count;
+        assert!(range.last <= range.reserved, "id {} is not reserved", range.last);
         Ok(range.last)
     }
 

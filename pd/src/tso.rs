@@ -184,6 +184,7 @@ impl Tso {
         let (from_ms, step_ms) = (self.clock.now_ms(), error_us / 1000);
         let wall_ms = from_ms.saturating_sub(history.current().lead_ms).saturating_add_signed(step_ms);
         let start_ms = history.step(from_ms, wall_ms);
+        assert!(start_ms >= from_ms, "the clock of the timestamps goes back from {from_ms} to {start_ms}");
         let end_ms = self.write_history(term, &history, start_ms, wall_ms).await?;
         let mut current = self.history.write();
         if self.term.load(Ordering::Acquire) != term {
@@ -237,6 +238,10 @@ impl Tso {
         let mut last = self.last.load(Ordering::Relaxed);
         loop {
             let next = next_after(Timestamp(last), now_ms, count);
+            assert!(
+                next.0 >= last + count && next.logical() >= count,
+                "the {count} timestamps up to {next} overlap earlier ones or span two milliseconds"
+            );
             let window_end_ms = self.window_end_ms.load(Ordering::Acquire);
             if next.physical_ms() >= window_end_ms {
                 return Ok(Err(Blocked::Window(next.physical_ms())));

@@ -281,6 +281,11 @@ impl RegionTree {
             self.unlink(&other);
             self.free_slot(other.meta.id());
         }
+        // A malformed report may break this, so only the tests check it.
+        if cfg!(test) {
+            let remaining = self.scan(&region.meta.start_key, &region.meta.end_key).next();
+            assert!(remaining.is_none(), "region {} overlaps {remaining:?}", region.meta.id());
+        }
         self.link(Arc::new(region));
         if is_unchanged { RegionUpdate::Statistics } else { RegionUpdate::Changed { removed } }
     }

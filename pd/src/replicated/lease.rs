@@ -43,7 +43,9 @@ impl LeaderLease {
     }
 
     fn set(&self, term: u64, until_us: u64) {
-        if self.term.load(Ordering::Relaxed) != term {
+        let previous = self.term.load(Ordering::Relaxed);
+        assert!(previous <= term, "the lease goes back from term {previous} to term {term}");
+        if previous != term {
             self.until_us.store(0, Ordering::Release);
             self.term.store(term, Ordering::Release);
         }
