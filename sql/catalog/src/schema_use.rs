@@ -207,6 +207,11 @@ impl TouchedTables {
         self.0.tables.lock().iter().map(|used| (used.id, used.version)).collect()
     }
 
+    /// Returns the IDs under which the definitions in use store their rows.
+    pub fn physical_ids(&self) -> Vec<TableId> {
+        self.0.tables.lock().iter().flat_map(|used| used.physical_ids()).collect()
+    }
+
     /// Returns the changes that cannot take their next step in `current` until the transaction has ended.
     pub fn delayed_changes(&self, current: &InfoSchema) -> Vec<TableChange> {
         let mut changes = Vec::new();

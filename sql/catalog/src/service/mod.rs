@@ -570,10 +570,9 @@ impl Catalog {
     }
 
     /// Returns whether schema changes are certain to have waited for a read that has just ended. `lease` is the lease from
-    /// before the reader obtained its definitions. `snapshot_ts` is `None` if it has read current rows.
-    pub fn lease_covers_read(&self, lease: &SchemaLease, snapshot_ts: Option<Timestamp>) -> bool {
-        snapshot_ts.is_some_and(|ts| ts <= lease.until)
-            || (self.has_lease() && self.lease().expirations == lease.expirations)
+    /// before the reader obtained its definitions.
+    pub fn lease_covers_read(&self, lease: &SchemaLease) -> bool {
+        self.has_lease() && self.lease().expirations == lease.expirations
     }
 
     /// Waits until the schema lease covers a commit at `ts`.

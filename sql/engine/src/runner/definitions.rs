@@ -2,15 +2,20 @@
 //!
 //! Schema changes do not wait for a server whose lease has lapsed, so a statement that stalls may go on to read rows that
 //! its definitions no longer describe. Results are therefore checked after they are read and before they are returned.
-//! They are valid if the lease covers the read, or if the tables are still unchanged.
+//! They are valid in three cases:
+//!
+//! - The lease has not lapsed, so every schema change has waited for the read.
+//! - The tables are still unchanged.
+//! - The read's snapshot lies within the lease, and its data has not been destroyed, which would make rows disappear.
 
 use std::sync::Arc;
 
 use futures::{StreamExt, TryStreamExt, stream};
-use rutile_catalog::Catalog;
 use rutile_catalog::model::{TableInfo, TableKind};
 use rutile_catalog::schema_use::{SchemaPin, TouchedTables};
 use rutile_catalog::service::SchemaLease;
+use rutile_catalog::{Catalog, gc};
+use rutile_client::Timestamp;
 use rutile_error::{Error, Result};
 use rutile_executor::context::{Output, ResultRows, StatementContext};
 use rutile_planner::plan::{Plan, PlanProperties};
@@ -92,26 +97,42 @@ impl ReadCheck {
     ///
     /// # Errors
     ///
-    /// Fails with `LockLost` if the lease has lapsed and a table of the transaction has changed.
+    /// Fails with `LockLost` if the lease has lapsed, and a table of the transaction has changed in a way that affects them.
     pub async fn check(&self) -> Result<()> {
         let catalog = self.ctx.server_catalog()?;
-        if self.is_covered(catalog) {
+        if catalog.lease_covers_read(&self.lease) {
             return Ok(());
         }
-        let refresh = Box::pin(self.ctx.cancel.run_until_cancelled(catalog.refresh()));
-        refresh.await.ok_or(Error::QueryInterrupted)??;
-        if self.tables.are_current(&catalog.snapshot()) { Ok(()) } else { Err(Error::LockLost) }
+        let is_valid = Box::pin(self.ctx.cancel.run_until_cancelled(self.is_valid_without_lease(catalog)));
+        if is_valid.await.ok_or(Error::QueryInterrupted)?? { Ok(()) } else { Err(Error::LockLost) }
+    }
+
+    /// Returns whether the reads so far are valid although schema changes have not waited for them.
+    async fn is_valid_without_lease(&self, catalog: &Catalog) -> Result<bool> {
+        catalog.refresh().await?;
+        if self.tables.are_current(&catalog.snapshot()) {
+            return Ok(true);
+        }
+        let Some(ts) = self.snapshot_within_lease() else { return Ok(false) };
+        // The record of a purge lasts until the safe point has passed the drop, so the safe point is read last. The
+        // server's hold on it may have expired too.
+        Ok(gc::is_intact(catalog, &self.tables.physical_ids()).await?
+            && catalog.client().pd().gc_safe_point().await? <= ts)
     }
 
     /// Replaces an error that an outdated definition may have caused. It does not reload the catalog, because the error may
     /// be that the cluster is unavailable.
     fn explain(&self, error: Error) -> Error {
-        let is_outdated =
-            |catalog: &Catalog| !self.is_covered(catalog) && !self.tables.are_current(&catalog.snapshot());
+        let is_outdated = |catalog: &Catalog| {
+            self.snapshot_within_lease().is_none()
+                && !catalog.lease_covers_read(&self.lease)
+                && !self.tables.are_current(&catalog.snapshot())
+        };
         if self.ctx.server_catalog().is_ok_and(is_outdated) { Error::LockLost } else { error }
     }
 
-    fn is_covered(&self, catalog: &Catalog) -> bool {
-        catalog.lease_covers_read(&self.lease, self.ctx.txn.snapshot_ts().filter(|_| self.is_snapshot_read))
+    /// Returns the timestamp of the statement's snapshot, if it reads nothing else and the definitions describe that snapshot.
+    fn snapshot_within_lease(&self) -> Option<Timestamp> {
+        self.ctx.txn.snapshot_ts().filter(|ts| self.is_snapshot_read && *ts <= self.lease.until)
     }
 }

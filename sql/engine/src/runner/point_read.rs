@@ -38,7 +38,7 @@ pub fn try_read(
         return None;
     }
     let (view, lease) = match &txn.open {
-        None if settings.autocommit => {
+        None if settings.autocommit && !frame.holds_leased_locks() => {
             (ReadView::from(frame.client.snapshot(Timestamp::MAX)), instance.catalog.lease())
         }
         None => return None,
@@ -74,5 +74,5 @@ pub fn try_read(
         true => read.read(if params.is_empty() { &values } else { params }, &view)?,
         false => read.read(&[params, &values].concat(), &view)?,
     };
-    instance.catalog.lease_covers_read(&lease, Some(view.ts())).then_some((found, read, row))
+    instance.catalog.lease_covers_read(&lease).then_some((found, read, row))
 }

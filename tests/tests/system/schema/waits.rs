@@ -186,6 +186,58 @@ async fn stalled_transaction_reads_no_new_rows_with_an_old_definition() -> Resul
     db.stop()
 }
 
+/// A drop does not wait for a stalled server. Its queries continue in their snapshots, but purged rows would be missing there.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn stalled_query_fails_if_its_table_is_purged() -> Result<()> {
+    const ROWS: usize = 30_000;
+    let mut db = Playground::start()?;
+    let mut conn = db.connect("test").await?;
+    let rows: Vec<String> = (0..ROWS).map(|id| format!("({id})")).collect();
+    let cases = [
+        ("dropped", "", "SET autocommit = 1", false),
+        ("purged", "", "SET autocommit = 1", true),
+        ("truncated", "PARTITION BY HASH (id) PARTITIONS 2", "BEGIN", true),
+    ];
+    for (table, partitions, ..) in cases {
+        conn.query_drop(format!("CREATE TABLE {table} (id INT PRIMARY KEY) {partitions}")).await?;
+        conn.query_drop(format!("INSERT INTO {table} VALUES {}", rows.join(","))).await?;
+    }
+    let second = SqlServer::start(&db)?;
+    let mut readers = Vec::new();
+    for (_, _, setup, _) in cases {
+        let mut reader = rutile_tests::process::connect(second.port, "test").await?;
+        reader.query_drop(setup).await?;
+        readers.push(reader);
+    }
+    // Each result is far larger than the socket's buffers, so the query waits for its client.
+    let mut results = Vec::new();
+    for (reader, (table, ..)) in readers.iter_mut().zip(cases) {
+        let mut result = reader.query_iter(format!("SELECT id, REPEAT(id % 10, 2000) FROM {table}")).await?;
+        result.next().await?.context("the first row")?;
+        results.push(result);
+    }
+
+    let pid = Pid::from_raw(second.pid() as i32);
+    kill(pid, Signal::SIGSTOP)?;
+    conn.query_drop("DROP TABLE dropped; DROP TABLE purged; TRUNCATE truncated").await?;
+    kill(pid, Signal::SIGCONT)?;
+    conn.query_drop("PURGE TABLE purged; PURGE TABLE truncated").await?;
+
+    for (mut result, (table, _, _, fails)) in results.into_iter().zip(cases) {
+        let count = result.reduce(1, |count, _: mysql_async::Row| count + 1).await;
+        if fails {
+            ensure!(
+                matches!(&count, Err(mysql_async::Error::Server(e)) if e.code == 1213),
+                "{table}: {count:?}"
+            );
+        } else {
+            ensure!(count? == ROWS, "{table}");
+        }
+    }
+    drop(second);
+    db.stop()
+}
+
 /// The server stalls while its statements wait for a row lock, so they read `t` only after it has changed.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn stalled_statement_reads_no_new_rows_with_an_old_definition() -> Result<()> {
