@@ -230,6 +230,12 @@ impl Transport for LocalTransport {
         }
     }
 
+    fn set_waits_for_pd_leader(&self, waits: bool) {
+        if let Some(remote) = &self.remote {
+            remote.set_waits_for_pd_leader(waits);
+        }
+    }
+
     fn is_waiting_for_disks(&self) -> bool {
         // The only voter of a playground or a single node keeps its lease during a stall, and is never searched for.
         (self.pd.is_leader() && self.pd.stalled_for().max(self.stores_stalled_for()) >= STALL_SUSPECTED)

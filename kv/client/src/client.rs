@@ -186,6 +186,11 @@ impl Client {
         self.core.cluster.transport().wait_out_stalls();
     }
 
+    /// Sets whether this client and those derived from it wait for as long as PD has no leader, instead of giving up.
+    pub fn set_waits_for_pd_leader(&self, waits: bool) {
+        self.core.cluster.transport().set_waits_for_pd_leader(waits);
+    }
+
     /// Returns whether the cluster seems to be unavailable because of stalled disks.
     #[must_use]
     pub fn is_waiting_for_disks(&self) -> bool {

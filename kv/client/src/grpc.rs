@@ -58,6 +58,10 @@ const TSO_QUEUE_MAX: usize = 1024;
 /// Time for which a PD member's report of a stall counts. Members are asked only while no leader is known, so the reports
 /// of a single stalled member end with the election.
 const STALL_REPORT_AGE_MAX: Duration = Duration::from_secs(5);
+/// Delay between the searches of a transport that waits for a PD leader.
+const LEADER_SEARCH_DELAY: Duration = Duration::from_millis(100);
+/// Interval at which such a wait is logged.
+const LEADER_WAIT_LOG_INTERVAL: Duration = Duration::from_secs(10);
 
 type TsoWaiter = oneshot::Sender<Result<Timestamp, TransportError>>;
 
@@ -89,6 +93,8 @@ pub struct GrpcTransport {
     tso: Mutex<Option<mpsc::Sender<(u32, TsoWaiter)>>>,
     /// Shared with the dedicated transports.
     stalls: Arc<StallReports>,
+    /// See [`Transport::set_waits_for_pd_leader`]. Shared with the dedicated transports.
+    waits_for_leader: Arc<AtomicBool>,
 }
 
 impl GrpcTransport {
@@ -137,6 +143,7 @@ impl GrpcTransport {
             next_slot: AtomicUsize::new(0),
             tso: Mutex::new(None),
             stalls: Arc::default(),
+            waits_for_leader: Arc::default(),
         }
     }
 
@@ -146,9 +153,25 @@ impl GrpcTransport {
         if let Some(client) = leader.as_ref() {
             return Ok(client.clone());
         }
-        let client = Box::pin(self.find_leader()).await?;
+        let client = Box::pin(self.await_leader()).await?;
         *leader = Some(client.clone());
         Ok(client)
+    }
+
+    /// Searches for the leader once, or until there is one if the transport waits for it.
+    async fn await_leader(&self) -> Result<PdClient<Channel>, TransportError> {
+        let mut log_at = Instant::now() + LEADER_WAIT_LOG_INTERVAL;
+        loop {
+            let error = match self.find_leader().await {
+                Err(error) if self.waits_for_leader.load(Ordering::Relaxed) => error,
+                result => return result,
+            };
+            if Instant::now() >= log_at {
+                tracing::warn!(reason = error.message, "waiting for a leader of the placement driver");
+                log_at = Instant::now() + LEADER_WAIT_LOG_INTERVAL;
+            }
+            tokio::time::sleep(LEADER_SEARCH_DELAY).await;
+        }
     }
 
     /// Queries all members concurrently, so that an unresponsive one causes no delay, and connects to the
@@ -530,8 +553,11 @@ impl Transport for GrpcTransport {
 
     fn with_dedicated_connections(&self) -> Option<Arc<dyn Transport>> {
         let endpoints = self.endpoints.lock().clone();
-        let stalls = Arc::clone(&self.stalls);
-        Some(Arc::new(GrpcTransport { stalls, ..GrpcTransport::unconnected(self.cluster_id, endpoints) }))
+        Some(Arc::new(GrpcTransport {
+            stalls: Arc::clone(&self.stalls),
+            waits_for_leader: Arc::clone(&self.waits_for_leader),
+            ..GrpcTransport::unconnected(self.cluster_id, endpoints)
+        }))
     }
 
     fn invalidate_store(&self, store: StoreId) {
@@ -544,6 +570,10 @@ impl Transport for GrpcTransport {
 
     fn wait_out_stalls(&self) {
         self.stalls.is_enabled.store(true, Ordering::Relaxed);
+    }
+
+    fn set_waits_for_pd_leader(&self, waits: bool) {
+        self.waits_for_leader.store(waits, Ordering::Relaxed);
     }
 
     fn is_waiting_for_disks(&self) -> bool {

@@ -283,6 +283,9 @@ pub trait Transport: Send + Sync + 'static {
     /// they still give up.
     fn wait_out_stalls(&self) {}
 
+    /// Sets whether the PD requests of this transport and its dedicated ones wait until PD has a leader, instead of failing.
+    fn set_waits_for_pd_leader(&self, _waits: bool) {}
+
     /// Returns whether the cluster seems to be unavailable because of stalled disks. Its clients' time limits do not run
     /// meanwhile.
     fn is_waiting_for_disks(&self) -> bool {
