@@ -129,7 +129,11 @@ pub async fn kv(args: &KvArgs) -> Result<()> {
         return Ok(());
     }
     let data_dir = config.data_dir.clone();
-    let store = StoreNode::start(config, pd).await.map_err(|error| store_error(&error))?;
+    let start = async |_| StoreNode::start(config, pd).await;
+    let Some(store) = waiting::during("the store", status.as_ref(), &mut signals, start).await? else {
+        return Ok(());
+    };
+    let store = store.map_err(|error| store_error(&error))?;
     release::follow_endpoints(&data_dir, endpoints.clone());
     let address = store.serve_grpc(port.listen()?).map_err(|error| store_error(&error))?;
     if let Some(status) = status {
@@ -200,9 +204,9 @@ pub async fn sql(args: &SqlArgs) -> Result<()> {
     }
     let advertised = || advertised_status_addr(args.status_addr.as_deref(), status_addr, &endpoints);
     config.advertise_status_addr.get_or_insert_with(advertised);
-    let server =
-        SqlServer::start(config, client, port.listen()?, ports::register(status)?, Arc::new(String::new))
-            .await?;
+    let status = ports::register(status)?;
+    let start = SqlServer::start(config, client.clone(), port.listen()?, status, Arc::new(String::new));
+    let Some(server) = waiting::for_pd_leader(&client, start).await? else { return Ok(()) };
     if let Some(password) = server.sql.root_password() {
         println!("{}", root_password_notice(password));
     }

@@ -8,6 +8,7 @@ use axum::http::StatusCode;
 use axum::routing::get;
 use axum::{Json, Router};
 use parking_lot::Mutex;
+use rutile_client::Client;
 use tokio::net::TcpListener;
 
 use crate::error::{Error, Result};
@@ -17,6 +18,8 @@ use rutile_base::signals::StopSignals;
 const RETRY_INTERVAL: Duration = Duration::from_millis(200);
 /// Interval between log messages.
 const LOG_INTERVAL: Duration = Duration::from_secs(30);
+/// Time that a SQL server gets after a stop signal to finish its start, so that it can stop in an orderly way.
+const START_GRACE: Duration = Duration::from_secs(5);
 
 /// Publishes why a process is still waiting. Cheap to clone.
 #[derive(Clone)]
@@ -81,6 +84,27 @@ pub async fn until<T, E: std::fmt::Display>(
         tokio::time::sleep(RETRY_INTERVAL).await;
     };
     during(dependency, status, signals, retry).await
+}
+
+/// Runs the `start` of a SQL server, during which its `client` waits for a PD leader instead of failing. Returns `None` if the
+/// start is abandoned after a stop signal. Otherwise the caller's own [`StopSignals`] still reports that signal.
+///
+/// # Errors
+///
+/// Returns the error of `start`, and fails if the signal handlers cannot be installed.
+pub async fn for_pd_leader<T>(client: &Client, start: impl Future<Output = Result<T>>) -> Result<Option<T>> {
+    let mut signals = StopSignals::install()?;
+    let abandoned = async {
+        signals.wait().await;
+        tokio::time::sleep(START_GRACE).await;
+    };
+    client.set_waits_for_pd_leader(true);
+    let started = tokio::select! {
+        started = start => Some(started),
+        () = abandoned => None,
+    };
+    client.set_waits_for_pd_leader(false);
+    started.transpose()
 }
 
 /// Serves `/status` on a duplicate of the listener. Its owner takes over once the dependencies are up.

@@ -153,7 +153,11 @@ impl Node {
         let catch_up =
             catch_up::start(client.clone(), store.store_id(), addresses.advertised(config.pd_port));
         let metrics = playground::store_and_pd_metrics(&pd);
-        let sql = SqlServer::start(sql_config, client, sql_port, status, metrics).await?;
+        let start = SqlServer::start(sql_config, client.clone(), sql_port, status, metrics);
+        let Some(sql) = waiting::for_pd_leader(&client, start).await? else {
+            store.shutdown().await;
+            return Ok(None);
+        };
         sql_state.attach(sql.sql.instance(), pd.service(), store.store_id());
         print_banner(config, addresses, &pd.service(), &sql);
         Ok(Some(Node { pd, store, sql, sql_state, heartbeats, catch_up }))

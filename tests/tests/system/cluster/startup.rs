@@ -5,6 +5,7 @@ use std::net::{TcpListener, TcpStream};
 use std::path::Path;
 use std::process::{Command, Output};
 
+use rutile_tests::cluster::Cluster;
 use rutile_tests::limiter::{Permit, Weight};
 use rutile_tests::process::{Ports, ServerProcess, binary, localhost, words};
 use rutile_tests::wait::wait_until;
@@ -211,4 +212,50 @@ fn processes_start_in_any_order() {
     wait_for_page(sql_status, "/status", "ready");
     assert!(TcpStream::connect(("127.0.0.1", sql)).is_ok());
     wait_for_log("sql", "waiting for the first store");
+}
+
+/// The servers read their password from a pipe, which holds them after they have found the cluster.
+#[test]
+fn starting_sql_server_outlasts_a_pd_without_a_leader() -> anyhow::Result<()> {
+    let mut cluster = Cluster::with_stores(1)?;
+    let pd = cluster.pd_endpoints().join(",");
+    let mut servers = Vec::new();
+    let mut pipes = Vec::new();
+    for name in ["continued", "stopped"] {
+        let dir = cluster.dir().join(name);
+        std::fs::create_dir(&dir)?;
+        let pipe = dir.join("password");
+        nix::unistd::mkfifo(&pipe, nix::sys::stat::Mode::S_IRWXU)?;
+        let [port, status] = rutile_tests::ports::free()?;
+        let [addr, status_addr] = [port, status].map(|port| localhost(port).to_string());
+        let file = pipe.display().to_string();
+        let args = [
+            "sql",
+            "--addr",
+            &addr,
+            "--status-addr",
+            &status_addr,
+            "--pd",
+            &pd,
+            "--root-password-file",
+            &file,
+        ];
+        servers.push((spawn(&dir, port, &args), status));
+        // This returns when the server has opened the other end.
+        pipes.push(std::fs::File::options().write(true).open(&pipe)?);
+    }
+    cluster.pds[0].kill();
+    for mut pipe in pipes {
+        pipe.write_all(b"secret")?;
+    }
+    // The wait is logged later than a request to PD would give up.
+    for (server, _) in &servers {
+        let is_waiting = || server.log().contains("waiting for a leader of the placement driver");
+        wait_until("the server waits or exits", || Ok(is_waiting() || server.unexpected_exit().is_some()))?;
+        anyhow::ensure!(is_waiting(), "{}", server.log());
+    }
+    servers[1].0.stop()?;
+    cluster.pds[0].restart()?;
+    wait_for_page(servers[0].1, "/ready", "200 OK");
+    Ok(())
 }
