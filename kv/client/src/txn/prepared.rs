@@ -35,13 +35,13 @@ use crate::error::{Error, Result};
 use crate::spill::SpillMap;
 use crate::txn::active_ts::ActiveTsGuard;
 use crate::txn::heartbeat::{ENDLESS_TTL_MS, LOCK_TTL_MS, keep_alive};
-use crate::txn::locking::{LockOwner, LockSet};
+use crate::txn::locking::{Ending, LockOwner, LockSet};
 use crate::txn::membuffer::TakenWrites;
 use crate::txn::mutations::{LargeWrites, TxnMutation, build_mutations};
 use crate::txn::read_set::ReadValidator;
 use crate::txn::resolver::resolve_request;
 use crate::txn::transaction::TxnState;
-use crate::txn::{LockWait, PrivateKeys, Snapshot, Transaction, TxnCore, TxnMode, TxnPhase};
+use crate::txn::{PrivateKeys, Snapshot, Transaction, TxnCore, TxnMode, TxnPhase};
 
 /// Number of stored parts up to which they are read in one request and kept: one of mutations, and one of range locks.
 const CACHED_PARTS_MAX: usize = 2;
@@ -146,7 +146,8 @@ impl Transaction {
         primary_prefix: &'a [u8],
     ) -> BoxFuture<'a, Result<(Option<PreparedTransaction>, PrivateWrites)>> {
         Box::pin(async move {
-            self.lock_writes(LockWait::NoWait).await?;
+            self.spill_if_needed().await?;
+            self.settle(Ending::WithoutPrewrite).await?;
             self.settle_private_keys().await?;
             let writes = self.with_state(|state| self.take_private_writes(state));
             let private = PrivateWrites { keys: self.core().private.clone(), writes };

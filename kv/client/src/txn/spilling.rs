@@ -190,7 +190,7 @@ impl TxnState {
             log,
             self.buffer.overlay.entries.runs(),
             self.locks.runs(),
-            self.locks.postponed.keys.runs(),
+            self.owed.postponed.keys.runs(),
         ]
     }
 
@@ -198,7 +198,7 @@ impl TxnState {
         self.buffer.memtable_bytes()
             + self.buffer.overlay.entries.memtable_bytes()
             + self.locks.memtable_bytes()
-            + self.locks.postponed.keys.memtable_bytes()
+            + self.owed.postponed.keys.memtable_bytes()
     }
 
     fn memory_bytes(&self) -> usize {
@@ -207,7 +207,7 @@ impl TxnState {
     }
 
     pub(super) fn progress(&self) -> TxnProgress {
-        let keys_locked = self.locks.postponed.keys_locked;
+        let keys_locked = self.owed.postponed.keys_locked;
         match &self.spill.progress {
             Some(shared) => *shared.0.lock(),
             None => TxnProgress {
@@ -243,7 +243,7 @@ impl TxnState {
         self.buffer.flush(config);
         self.buffer.overlay.entries.flush(config);
         self.locks.flush(config);
-        self.locks.postponed.keys.flush(config);
+        self.owed.postponed.keys.flush(config);
     }
 
     fn next_job(&self, config: &SpillConfig) -> Option<Job> {
@@ -253,7 +253,7 @@ impl TxnState {
     fn install(&mut self, done: Merged, config: &SpillConfig) {
         self.buffer.install(&done, config);
         self.buffer.overlay.entries.runs_mut().install(&done, config);
-        self.locks.postponed.keys.runs_mut().install(&done, config);
+        self.owed.postponed.keys.runs_mut().install(&done, config);
         self.locks.install(done, config);
     }
 }

@@ -2,7 +2,6 @@
 //! the `locking` module.
 
 use std::collections::HashMap;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Instant;
 
@@ -19,7 +18,7 @@ use crate::spill::{MemoryCharge, SpillConfig};
 use crate::txn::active_ts::ActiveTsGuard;
 use crate::txn::committer::Committer;
 use crate::txn::gate::CommitGate;
-use crate::txn::locking::{HeldLocks, LastRequest, LockOwner, LockWait};
+use crate::txn::locking::{Deferral, Ending, HeldLocks, LastRequest, LockOwner, OwedLocks};
 use crate::txn::membuffer::MemBuffer;
 use crate::txn::mutations::build_mutations;
 use crate::txn::read_indexes::ReadIndexes;
@@ -47,6 +46,8 @@ pub struct TxnOptions {
     /// Whether to allocate the start timestamp only when it is first needed. An optimistic autocommit transaction then
     /// reads its first locked key meanwhile, and fails with `WriteConflict` later if that has changed in between.
     pub lazy: bool,
+    /// Whether a lazy transaction waits for its start timestamp before its first locking read, like any other.
+    pub disables_early_read: bool,
     /// Whether the start timestamp may come from a pool, which saves a request. It can then precede commits that
     /// finished before the transaction began, so it only identifies the transaction. This has no effect on TiKV, or in an
     /// optimistic or autocommit transaction, whose start timestamp is also its snapshot or the bound of its commit.
@@ -112,10 +113,6 @@ struct Inner {
     read_indexes: OnceLock<Option<Arc<ReadIndexes>>>,
     /// Whether the cluster had range locks when the transaction first needed to know.
     uses_range_locks: OnceLock<bool>,
-    /// Whether [`TxnOptions::defers_write_locks`] still applies.
-    defers_write_locks: AtomicBool,
-    /// Whether an attempt to take the deferred locks has begun and not succeeded.
-    lacks_deferred_locks: AtomicBool,
     state: Mutex<TxnState>,
     /// Protects the start timestamp from GC until the transaction ends.
     gc_guard: Mutex<Option<ActiveTsGuard>>,
@@ -125,6 +122,7 @@ struct Inner {
 pub(crate) struct TxnState {
     pub buffer: MemBuffer,
     pub locks: HeldLocks,
+    pub owed: OwedLocks,
     pub last_request: LastRequest,
     /// The newest timestamp that was allocated for a lock, or zero.
     pub for_update_ts: Timestamp,
@@ -142,11 +140,11 @@ impl Transaction {
         let start = OnceCell::new_with(options.start_ts.map(|ts| (ts, Instant::now())));
         let lazy = options.lazy;
         let gc_guard = Mutex::new(options.start_ts.and_then(|ts| core.active_ts.register(ts)));
-        let may_defer = options.defers_write_locks && options.mode == TxnMode::Pessimistic;
+        if options.defers_write_locks && options.mode == TxnMode::Pessimistic {
+            state.owed.deferral = Deferral::Active;
+        }
         let inner = Inner {
             core,
-            defers_write_locks: AtomicBool::new(may_defer),
-            lacks_deferred_locks: AtomicBool::new(false),
             options,
             start,
             read_ts: OnceCell::new(),
@@ -184,29 +182,6 @@ impl Transaction {
         self.options().pipelined && self.uses_range_locks()
     }
 
-    /// Returns whether a [pipelined](TxnOptions::pipelined) transaction has read a version that was not durable yet,
-    /// which shows that the key is hot.
-    #[must_use]
-    pub fn has_unconfirmed_reads(&self) -> bool {
-        self.with_state(|state| !state.locks.pending_versions.is_empty())
-    }
-
-    /// Waits until everything that a [pipelined](TxnOptions::pipelined) transaction has read is durable.
-    ///
-    /// # Errors
-    ///
-    /// Fails with `LockLost` if it has read a version whose commit failed, or if a region stays unavailable.
-    pub async fn confirm_reads(&self) -> Result<()> {
-        let pending = self.with_state(|state| state.locks.pending_versions.clone());
-        if !pending.is_empty() {
-            Box::pin(self.lock_owner().await?.confirm(&pending)).await?;
-            self.with_state(|state| {
-                state.locks.pending_versions.retain(|version| !pending.contains(version))
-            });
-        }
-        Ok(())
-    }
-
     /// Returns the newest timestamp that the transaction has from PD, if its commit need only follow that one.
     ///
     /// That is so for an autocommit statement that has neither waited nor seen a newer commit. Whoever has held a
@@ -215,7 +190,7 @@ impl Transaction {
         let newest_ts = state.for_update_ts.max(self.try_start_ts()?);
         let is_sufficient = self.options().autocommit
             && self.uses_range_locks()
-            && !(state.locks.has_waited || state.locks.has_blind_locks || self.defers_write_locks())
+            && !(state.locks.has_waited || state.locks.has_blind_locks || self.is_deferring(state))
             // A commit timestamp that it has seen may not have been issued by PD, so it cannot be a bound itself.
             && state.locks.newest_commit_ts <= newest_ts;
         is_sufficient.then_some(newest_ts)
@@ -225,50 +200,6 @@ impl Transaction {
     pub(crate) fn fails_on_locks(&self) -> bool {
         let options = self.options();
         options.mode == TxnMode::Optimistic && options.autocommit && !options.waits_for_locks
-    }
-
-    /// Returns whether written keys are still left unlocked. See [`TxnOptions::defers_write_locks`].
-    #[must_use]
-    pub fn defers_write_locks(&self) -> bool {
-        self.inner.defers_write_locks.load(Ordering::Relaxed) && self.uses_range_locks()
-    }
-
-    /// Takes the write locks that were deferred, without waiting, and defers no more.
-    ///
-    /// # Errors
-    ///
-    /// Fails with `WriteConflict` if a written key is locked or a duplicate, and otherwise as
-    /// [`Transaction::lock_keys`] does. After a failure or cancellation, it keeps failing with `WriteConflict`.
-    pub fn take_deferred_locks(&self) -> BoxFuture<'_, Result<()>> {
-        let conflict = |key| Error::would_wait(key, self.try_start_ts().unwrap_or_default(), Timestamp::ZERO);
-        Box::pin(async move {
-            let inner = &self.inner;
-            if inner.lacks_deferred_locks.load(Ordering::Relaxed) {
-                return Err(conflict(Bytes::new()));
-            }
-            if !(inner.defers_write_locks.swap(false, Ordering::Relaxed) && self.uses_range_locks()) {
-                return Ok(());
-            }
-            inner.lacks_deferred_locks.store(true, Ordering::Relaxed);
-            let mut next = self
-                .with_state(|state| state.locks.has_blind_locks.then_some(state.locks.writes_locked_until));
-            while let Some(start) = next {
-                let (keys, rest) = self.with_state(|state| state.unchecked_inserts(start))?;
-                if let Some(key) = keys.into_iter().next() {
-                    return Err(conflict(key));
-                }
-                next = rest;
-                if next.is_some() {
-                    tokio::task::yield_now().await;
-                }
-            }
-            self.lock_writes(LockWait::NoWait).await.map_err(|error| match error {
-                Error::LockNoWait { key, .. } | Error::AlreadyExists { key } => conflict(key),
-                error => error,
-            })?;
-            inner.lacks_deferred_locks.store(false, Ordering::Relaxed);
-            Ok(())
-        })
     }
 
     /// Returns the owner of the transaction's locks, allocating the start timestamp if necessary.
@@ -458,7 +389,7 @@ impl Transaction {
         let mut state = self.inner.state.lock();
         state.check_running()?;
         if state.buffer.is_spilled()
-            && !self.defers_write_locks()
+            && !self.is_deferring(&state)
             && state.locks.is_in_whole_range(&key)
             // Otherwise it may exist only in the buffer.
             && state.buffer.get(&key).is_none()
@@ -551,10 +482,12 @@ impl Transaction {
         self.with_state(|state| {
             state.buffer.rollback_to(savepoint.0);
             state.locks.on_rollback(savepoint.0, &state.buffer);
+            state.owed.on_rollback(savepoint.0);
         });
     }
 
-    /// Undoes all writes. Locks are retained.
+    /// Undoes all writes. Locks are retained. If the writes take effect by other means, use
+    /// [`Transaction::hand_over_writes`] instead.
     pub fn undo_writes(&self) {
         self.rollback_to(Savepoint(0));
     }
@@ -606,25 +539,12 @@ impl Transaction {
         gate: Option<Arc<dyn CommitGate>>,
     ) -> BoxFuture<'_, Result<Option<Timestamp>>> {
         Box::pin(async move {
-            // Only a caller that has skipped `lock_writes` leaves any.
-            if self.has_postponed_locks()
-                && let Err(error) = self.take_postponed_locks(LockWait::NoWait).await
-            {
-                drop(self.rollback().await);
-                return Err(error);
-            }
-            if let Err(error) = self.spill_before_commit().await {
-                drop(self.rollback().await);
-                return Err(error);
-            }
-            // The prewrite of a small transaction confirms the versions of the keys that it writes.
-            let needs_confirmation = |state: &mut TxnState| {
-                let is_written = |key: &Bytes| !state.is_large() && state.buffer.get(key).is_some();
-                !state.locks.pending_versions.iter().all(|version| is_written(&version.key))
+            // Spilling comes first, because the prewrite of a large transaction settles less.
+            let settled = async {
+                self.spill_before_commit().await?;
+                self.settle(Ending::Commit).await
             };
-            if self.with_state(needs_confirmation)
-                && let Err(error) = Box::pin(self.confirm_reads()).await
-            {
+            if let Err(error) = settled.await {
                 drop(self.rollback().await);
                 return Err(error);
             }
@@ -648,23 +568,20 @@ impl Transaction {
         let is_pessimistic = self.mode() == TxnMode::Pessimistic;
         let holds_locks = is_pessimistic && !(state.locks.is_empty() && state.locks.uncertain.is_empty());
         let has_writes = !state.buffer.is_empty();
-        // Only the prewrite of a small transaction checks an early read.
-        let unchecked = state.locks.early_read.clone().filter(|read| {
-            let has_mutation = state.buffer.get(&read.key).is_some() || state.locks.get(&read.key).is_some();
-            !(has_writes && has_mutation) || state.is_large()
-        });
-        if let Some(read) = unchecked {
-            Box::pin(self.check_early_read(&read)).await?;
-            state.locks.early_read = None;
-        }
+        // A debt remains only if a clone has used the transaction during its commit, or if the writes that were to settle
+        // it are all private.
+        let is_settled = match state.next_debt(self.mode(), Ending::Commit) {
+            None => Ok(()),
+            Some(_) => Err(self.lacks_lock(Bytes::new())),
+        };
         if !has_writes && !holds_locks {
-            return Ok(None);
+            return is_settled.map(|()| None);
         }
         let owner = self.lock_owner().await?;
         // Below the safe point, the stores may have removed the versions that the transaction conflicts with.
         let is_safe = owner.core.check_safe_point(owner.start_ts).await;
         let reads = ReadValidator::new(&owner.core, owner.start_ts, state.locks.unlocked_ranges());
-        if let Err(error) = is_safe.and(state.check_spill()) {
+        if let Err(error) = is_safe.and(state.check_spill()).and(is_settled) {
             if holds_locks {
                 drop(Box::pin(owner.release_all(state.locks)).await);
             }
@@ -692,7 +609,7 @@ impl Transaction {
             Committer::new(self, owner, &state, items, reads, gate).run().await
         };
         if let Err(Error::AlreadyExists { key }) = &result {
-            if !state.locks.pending_versions.is_empty() {
+            if !state.owed.pending_versions.is_empty() {
                 // The duplicate may have been computed from a version that was never committed.
                 return Err(Error::LockLost { key: key.clone() });
             }
@@ -774,16 +691,6 @@ impl Drop for Inner {
 }
 
 impl TxnState {
-    /// Examines a bounded number of writes from the savepoint `start` on. Returns the deferred inserts whose keys already
-    /// have blind locks, so that locking them would not find a duplicate, and the savepoint at which to continue.
-    fn unchecked_inserts(&self, start: usize) -> Result<(Vec<Bytes>, Option<usize>)> {
-        let is_unchecked = |key: &Bytes| {
-            self.locks.get(key).is_some_and(|lock| lock.blind) && self.buffer.must_not_exist(key)
-        };
-        let (keys, next) = self.buffer.written_from(start, is_unchecked)?;
-        Ok((keys, (next < self.buffer.savepoint()).then_some(next)))
-    }
-
     /// Checks that the transaction can go on.
     ///
     /// # Errors

@@ -139,7 +139,8 @@ impl BulkLoad {
     ///
     /// # Errors
     ///
-    /// Fails if a storage request or the creation of the staging table fails, or spilling does.
+    /// Returns `WriteConflict` if the statement must run again with locks. Also fails if a storage request or the creation
+    /// of the staging table fails, or spilling does.
     pub async fn begin(
         table: &Arc<TableInfo>,
         eval: &EvalContext,
@@ -156,6 +157,12 @@ impl BulkLoad {
         let gc_guard = ctx.client.snapshot(empty_at);
         if !is_being_created && !publish::is_empty(table, &gc_guard).await? {
             return Ok(None);
+        }
+        if publish::has_parents(table, ctx) && ctx.txn.is_first_attempt() {
+            // The transaction would refuse to hand over its writes or to commit, but only after work that is then in vain.
+            return Err(Error::WriteConflict {
+                detail: "a bulk load locks the parents of its rows".to_owned(),
+            });
         }
         let target = match is_being_created {
             true => Arc::clone(table),
@@ -198,8 +205,7 @@ impl BulkLoad {
                 chunks[position].push(&row::with_table_id(new, &key), &with_row_number(&value, 0))?;
             }
         }
-        txn.undo_writes();
-        txn.release_undone_locks().await?;
+        txn.hand_over_writes().await?;
         self.ctx.effects.discard_changes(self.table.id);
         self.add(chunks.into_iter().map(ChunkBuilder::sorted).collect()).await
     }

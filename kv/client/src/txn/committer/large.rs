@@ -11,7 +11,6 @@
 use std::collections::BTreeMap;
 use std::future::poll_fn;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 
 use bytes::Bytes;
 use futures::StreamExt;
@@ -25,6 +24,7 @@ use rutile_proto::kvrpcpb::Op;
 use tokio::runtime::{Handle, RuntimeFlavor};
 use tokio::task::JoinSet;
 
+use super::protocol::Spread;
 use super::{Committer, PrewriteResult, TTL_MS_MAX, rank};
 use crate::backoff::Backoff;
 use crate::error::{Error, Result};
@@ -121,8 +121,8 @@ impl Committer {
                 // A repeated prewrite of an unlocked key must not fail on a version that the transaction has read.
                 committer.for_update_ts = committer.for_update_ts.max(state.locks.newest_commit_ts);
             }
-            (committer.spans, committer.multi_batch) = (Some(Arc::default()), AtomicBool::new(true));
-            committer.async_commit = false;
+            committer.spans = Some(Arc::default());
+            committer.progress.get_mut().spread = Spread::SeveralRequests;
             committer.base_ttl_ms = TTL_MS_MAX;
             committer.chunks = Some(Arc::new(Chunks {
                 writes,
@@ -138,8 +138,13 @@ impl Committer {
     pub(super) async fn prewrite_chunks(&self, chunks: &Chunks) -> Result<PrewriteResult> {
         // It lets the readers with earlier snapshots pass the locks without a push.
         let floor = self.min_commit_ts_floor().await?;
-        self.prewrite(vec![0], false, floor, &mut Backoff::new(Backoff::WRITE_MS)).await?;
+        self.prewrite(vec![0], floor, &mut Backoff::new(Backoff::WRITE_MS)).await?;
         self.for_each_chunk(chunks, Step::Prewrite(floor), None).await?;
+        assert!(
+            chunks.unsent_from.lock().is_none(),
+            "a transaction commits only after all of its chunks were prewritten"
+        );
+        assert!(!self.progress().may_commit(), "only its primary key commits a large transaction");
         chunks.progress.enter(TxnPhase::Committing);
         Ok(PrewriteResult::default())
     }
@@ -248,9 +253,7 @@ impl Committer {
             early_read: None,
             reads: None,
             gate: self.gate.clone(),
-            multi_batch: AtomicBool::new(self.multi_batch.load(Ordering::Relaxed)),
-            prewrite_may_commit: AtomicBool::new(false),
-            has_met_lock: AtomicBool::new(false),
+            progress: Mutex::new(self.progress()),
             ..*self
         }
     }
@@ -263,7 +266,7 @@ impl Committer {
                 _ if count == 0 => {}
                 Step::Prewrite(floor) => {
                     let (all_items, mut backoff) = ((0..count).collect(), Backoff::new(Backoff::WRITE_MS));
-                    self.prewrite(all_items, false, floor, &mut backoff).await?;
+                    self.prewrite(all_items, floor, &mut backoff).await?;
                 }
                 Step::RollBack => {
                     let locked: Vec<usize> = self.locked_items().collect();

@@ -7,6 +7,8 @@
 //! | async commit | all prewrites succeed; commit_ts is the largest min_commit_ts | commit all keys, shared locks last |
 //! | 2PC | the primary key is committed | commit the secondary keys |
 //!
+//! [`CommitProtocol::choose`] decides which of them a transaction may use.
+//!
 //! Range locks are validated by 1PC if its store leads all of their regions. Otherwise they rule out both 1PC and
 //! async commit, and are validated at the commit timestamp, before the primary is committed.
 //!
@@ -15,12 +17,14 @@
 //! Heartbeats keep the primary lock alive until the commit is decided.
 
 mod large;
+mod protocol;
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 use rutile_proto::codec;
 use rutile_proto::ids::{GrantId, Timestamp};
 use rutile_proto::kvrpcpb::prewrite_request::{ForUpdateTsConstraint, PessimisticAction};
@@ -31,6 +35,10 @@ use rutile_proto::kvrpcpb::{
 use rutile_proto::lock::LARGE_TXN_SIZE_MIN;
 
 use self::large::{Chunks, PrewrittenSpans};
+use self::protocol::{
+    ASYNC_COMMIT_KEYS_MAX, CommitInputs, CommitProtocol, Floor, OnLock, OnePhase, Progress, Ranges, Recovery,
+    Size, Spread, Stage, WriteLocks,
+};
 use crate::backoff::{Backoff, BackoffKind};
 use crate::batch;
 use crate::error::{Error, Result};
@@ -45,8 +53,6 @@ use crate::txn::resolver::{ResolveScope, flatten_shared_locks, key_is_locked, re
 use crate::txn::transaction::TxnState;
 use crate::txn::{KeyRange, Transaction, TxnCore, TxnMode};
 
-const ASYNC_COMMIT_KEYS_MAX: usize = 256;
-const ASYNC_COMMIT_KEY_BYTES_MAX: usize = 4 << 10;
 /// Maximum size of the keys and values of a single-region transaction that is sent to Rutile's stores as one
 /// request, and so can use 1PC. The `INSERT` statements of a dump fit.
 const ONE_PHASE_BYTES_MAX: usize = 2 << 20;
@@ -94,20 +100,10 @@ pub(crate) struct Committer {
     uncertain_locks: LockSet,
     /// Time for which a lock stays valid without a heartbeat.
     base_ttl_ms: u64,
-    async_commit: bool,
-    /// Whether the timestamps that the transaction already has are a sufficient lower bound for its commit.
-    skips_commit_ts_floor: bool,
-    /// Whether the commit fails instead of waiting for a lock.
-    fails_on_locks: bool,
-    /// Whether a pessimistic transaction has not locked its writes. A duplicate then counts as a conflict.
-    has_deferred_locks: bool,
-    /// Whether only range locks protect some writes. The prewrite then meets another lock only if one of them was lost.
-    has_covered_writes: bool,
+    protocol: CommitProtocol,
     /// Maximum time to wait for other transactions' locks.
     lock_wait_ms: u64,
     disk_full_opt: DiskFullOpt,
-    /// Whether a one-phase commit may release its locks before it is durable.
-    is_pipelined: bool,
     /// Versions of written keys that were read before they were durable.
     pending_versions: Vec<PendingVersion>,
     /// The version that was read before there was a start timestamp, which the prewrite must check.
@@ -115,13 +111,8 @@ pub(crate) struct Committer {
     /// Validation of the ranges that were scanned without range locks.
     reads: Option<ReadValidator>,
     gate: Option<Arc<dyn CommitGate>>,
-    /// Whether prewrite used more than one request, so that a failed request may leave the locks of the
-    /// others.
-    multi_batch: AtomicBool,
-    /// Whether prewrite alone may have committed the transaction, because 1PC or async commit was requested.
-    prewrite_may_commit: AtomicBool,
-    /// Whether a prewrite request was refused because of a lock. A copy of it could succeed later.
-    has_met_lock: AtomicBool,
+    /// Shared by concurrent prewrite requests.
+    progress: Mutex<Progress>,
 }
 
 /// Result of the prewrite phase.
@@ -154,25 +145,25 @@ impl Committer {
         gate: Option<Arc<dyn CommitGate>>,
     ) -> Self {
         let is_pessimistic = txn.mode() == TxnMode::Pessimistic;
-        let (start_ts, range_locks) = (owner.start_ts, state.locks.range_locks());
-        let has_deferred_locks = txn.defers_write_locks();
-        let key_bytes: usize = items.iter().map(|i| i.key.len()).sum();
-        // Async commit is ruled out by existence checks, which recovery cannot verify, and by the validation of ranges,
-        // which must run after the commit timestamp is known but before the outcome is decided.
-        let async_commit = reads.is_none()
-            && range_locks.is_empty()
-            && items.len() <= ASYNC_COMMIT_KEYS_MAX
-            && key_bytes <= ASYNC_COMMIT_KEY_BYTES_MAX
-            && items.iter().all(TxnMutation::is_locked);
+        let start_ts = owner.start_ts;
+        let range_locks = state.locks.range_locks();
+        let ranges = if reads.is_some() {
+            Ranges::ReadAgain
+        } else if range_locks.is_empty() {
+            Ranges::None
+        } else {
+            Ranges::Locked
+        };
+        let protocol = CommitProtocol::choose(commit_inputs(txn, state, &items, ranges));
         // A shared primary cannot record an async commit if another holder has the same commit timestamp.
-        let may_be_primary = |i: &TxnMutation| i.is_locked() && !(async_commit && i.is_shared());
+        let may_be_primary = |i: &TxnMutation| i.is_locked() && !(protocol.is_async() && i.is_shared());
         let is_primary = |i: &&TxnMutation| may_be_primary(i) && state.locks.primary() == Some(&i.key);
         // The store looks up the primary key's records, which it need not do for a dependent key.
         let primary = items.iter().find(is_primary);
         let primary = primary.or_else(|| {
             items.iter().filter(|i| i.is_locked()).min_by_key(|i| (i.is_shared(), i.is_dependent))
         });
-        let primary = primary.or(items.first()).map(|i| i.key.clone()).unwrap_or_default();
+        let primary = primary.or(items.first()).expect("a commit has a mutation").key.clone();
         let size: usize = items.iter().map(TxnMutation::size_bytes).sum();
         let for_update_ts = if is_pessimistic { state.for_update_ts.max(start_ts) } else { Timestamp::ZERO };
         Committer {
@@ -181,11 +172,7 @@ impl Committer {
             for_update_ts,
             primary,
             base_ttl_ms: base_ttl_ms(size),
-            async_commit,
-            skips_commit_ts_floor: txn.sufficient_commit_bound(state).is_some(),
-            fails_on_locks: txn.fails_on_locks() || has_deferred_locks,
-            has_deferred_locks,
-            has_covered_writes: state.locks.has_covered_writes,
+            protocol,
             uncertain_locks: state.locks.uncertain.clone(),
             range_locks,
             owner,
@@ -195,14 +182,11 @@ impl Committer {
                 (true, false) => DiskFullOpt::AllowedOnAlmostFull,
                 (true, true) => DiskFullOpt::AllowedAboveHalfReserve,
             },
-            is_pipelined: txn.is_pipelined(),
-            pending_versions: state.locks.pending_versions.clone(),
-            early_read: state.locks.early_read.clone(),
+            pending_versions: state.owed.pending_versions.clone(),
+            early_read: state.owed.early_read.clone(),
             reads,
             gate,
-            multi_batch: AtomicBool::new(false),
-            prewrite_may_commit: AtomicBool::new(false),
-            has_met_lock: AtomicBool::new(false),
+            progress: Mutex::default(),
             spans: None,
             chunks: None,
             items,
@@ -239,13 +223,17 @@ impl Committer {
         let mut backoff = Backoff::new(Backoff::WRITE_MS);
         let all_items: Vec<usize> = (0..self.items.len()).collect();
         let prewritten = match &self.chunks {
-            None => self.prewrite(all_items, self.reads.is_none(), 0, &mut backoff).await,
+            None => self.prewrite(all_items, 0, &mut backoff).await,
             Some(chunks) => Box::pin(self.prewrite_chunks(chunks)).await,
         };
         let prewritten = match prewritten {
             Ok(prewritten) => prewritten,
             Err(error) => return Box::pin(self.on_prewrite_failure(error, backoff.maybe_executed())).await,
         };
+        assert!(
+            self.items.iter().all(|item| item.is_sent.load(Ordering::Relaxed)),
+            "a transaction commits only after all of its mutations were prewritten"
+        );
         if prewritten.one_pc_commit_ts > 0 {
             // The attempt that committed may have been interrupted before it released the range locks.
             if let Some(region) = prewritten.one_pc_region.filter(|_| !backoff.maybe_executed()) {
@@ -256,10 +244,11 @@ impl Committer {
         if !self.items.iter().any(TxnMutation::is_locked) {
             return Ok(self.start_ts);
         }
-        if self.async_commit && !prewritten.fell_back && prewritten.min_commit_ts > 0 {
+        if self.protocol.is_async() && !prewritten.fell_back && prewritten.min_commit_ts > 0 {
+            assert!(!self.validates_ranges(), "an async commit is decided before ranges can be validated");
             // Others may have committed the transaction after an earlier copy of a request. Only a grant would have kept
             // the later copy from taking a shared lock again, with a `min_commit_ts` that counts no more.
-            let is_repeated = backoff.maybe_executed() || self.has_met_lock.load(Ordering::Relaxed);
+            let is_repeated = backoff.maybe_executed() || self.progress().stage == Stage::MayCommitLate;
             if is_repeated && self.items.iter().any(|i| i.is_shared() && i.grant == GrantId::UNSET) {
                 let error = Error::LockLost { key: self.primary.clone() };
                 return Box::pin(self.decide(error, true)).await;
@@ -268,7 +257,7 @@ impl Committer {
             self.commit_in_background(commit_ts, None);
             return Ok(commit_ts);
         }
-        let is_in_doubt = backoff.maybe_executed() && self.prewrite_may_commit.load(Ordering::Relaxed);
+        let is_in_doubt = backoff.maybe_executed() && self.progress().may_commit();
         Box::pin(self.commit_in_two_phases(is_in_doubt)).await
     }
 
@@ -277,20 +266,19 @@ impl Committer {
         Ok(self.core.cluster.timestamp().await?.0 + 1)
     }
 
-    /// Prewrites the mutations with the given indexes. `try_one_pc` means that they are the entire
-    /// transaction, so 1PC may be used. `floor` is zero if no lower bound has been taken yet. Two-phase commit needs
-    /// none, because it takes its timestamp afterwards.
+    /// Prewrites the mutations with the given indexes. `floor` is zero if no lower bound has been taken yet. Two-phase
+    /// commit needs none, because it takes its timestamp afterwards.
     ///
     /// It loops instead of recursing, because an unavailable store may be retried hundreds of times.
     async fn prewrite(
         &self,
         items: Vec<usize>,
-        mut try_one_pc: bool,
         mut floor: u64,
         backoff: &mut Backoff,
     ) -> Result<PrewriteResult> {
         let mut total = PrewriteResult::default();
         let mut pending = items;
+        let mut try_one_pc = self.protocol.one_phase != OnePhase::Never;
         loop {
             let groups = self.group_by_region(std::mem::take(&mut pending), backoff).await?;
             let batches = if groups.len() == 1 && self.fits_one_phase() {
@@ -300,7 +288,7 @@ impl Committer {
             };
             try_one_pc =
                 try_one_pc && batches.len() == 1 && self.has_all_range_locks_at_leader_of(&batches[0].0);
-            if floor == 0 && (try_one_pc || self.async_commit) && !self.skips_commit_ts_floor {
+            if floor == 0 && (try_one_pc || self.protocol.is_async()) && self.protocol.floor == Floor::Fresh {
                 floor = self.min_commit_ts_floor().await?;
             }
             if let [(region, items)] = &batches[..] {
@@ -336,19 +324,20 @@ impl Committer {
         total: &mut PrewriteResult,
         backoff: &mut Backoff,
     ) -> Result<Vec<usize>> {
-        self.multi_batch.store(true, Ordering::Relaxed);
+        self.progress.lock().spread = Spread::SeveralRequests;
         let mut to_retry = Vec::new();
         let mut failure: Option<Error> = None;
         let mut maybe_executed = backoff.maybe_executed();
         for batches in
-            batches.chunks(if self.async_commit { ASYNC_COMMIT_KEYS_MAX } else { PARALLEL_BATCHES })
+            batches.chunks(if self.protocol.is_async() { ASYNC_COMMIT_KEYS_MAX } else { PARALLEL_BATCHES })
         {
             let calls = batches.iter().map(|(region, items)| {
                 let mut backoff = backoff.clone();
                 async move {
-                    let result = match self.may_cancel_prewrite() && self.is_cancelled() {
-                        true => Err(Error::Cancelled),
-                        false => self.prewrite_batch(region, items, false, floor, &mut backoff).await,
+                    let result = if self.may_cancel_prewrite() && self.is_cancelled() {
+                        Err(Error::Cancelled)
+                    } else {
+                        self.prewrite_batch(region, items, false, floor, &mut backoff).await
                     };
                     (result, items, backoff)
                 }
@@ -377,6 +366,10 @@ impl Committer {
         failure.map_or(Ok(to_retry), Err)
     }
 
+    fn progress(&self) -> Progress {
+        *self.progress.lock()
+    }
+
     fn is_large(&self) -> bool {
         self.spans.is_some()
     }
@@ -387,7 +380,7 @@ impl Committer {
 
     /// Returns whether only the commit of the primary key can commit the transaction.
     fn may_cancel_prewrite(&self) -> bool {
-        !self.async_commit && !self.prewrite_may_commit.load(Ordering::Relaxed)
+        !self.protocol.is_async() && !self.progress().may_commit()
     }
 
     async fn group_by_region(&self, items: Vec<usize>, backoff: &mut Backoff) -> Result<Vec<Batch>> {
@@ -434,9 +427,13 @@ impl Committer {
         mut floor: u64,
         backoff: &mut Backoff,
     ) -> Result<Option<PrewriteResult>> {
+        assert!(
+            !one_pc || (items.len() == self.items.len() && !self.is_large() && self.reads.is_none()),
+            "a one-phase commit carries the whole transaction"
+        );
         items.iter().for_each(|i| self.items[*i].is_sent.store(true, Ordering::Relaxed));
-        if one_pc || self.async_commit {
-            self.prewrite_may_commit.store(true, Ordering::Relaxed);
+        if one_pc || self.protocol.is_async() {
+            self.progress.lock().on_committing_request();
         }
         let mut is_retry = false;
         let mut lock_backoff = Backoff::new(self.lock_wait_ms);
@@ -459,10 +456,10 @@ impl Committer {
                 }
                 return Ok(Some(self.prewrite_result(&response, one_pc)));
             }
-            self.has_met_lock.store(true, Ordering::Relaxed);
+            self.progress.lock().on_refusal();
             lock_backoff.set_deadline(deadline);
             Box::pin(self.on_prewrite_errors(response.errors, start, backoff, &mut lock_backoff)).await?;
-            if one_pc || self.async_commit {
+            if one_pc || self.protocol.is_async() {
                 // The commit must follow the wait.
                 floor = floor.max(self.min_commit_ts_floor().await?);
             }
@@ -475,7 +472,7 @@ impl Committer {
     }
 
     fn prewrite_result(&self, response: &PrewriteResponse, one_pc: bool) -> PrewriteResult {
-        let fell_back = self.async_commit && response.min_commit_ts == 0;
+        let fell_back = self.protocol.is_async() && response.min_commit_ts == 0;
         let one_pc_commit_ts = if one_pc { response.one_pc_commit_ts } else { 0 };
         PrewriteResult {
             one_pc_commit_ts,
@@ -495,7 +492,7 @@ impl Committer {
         };
         let pessimistic = !self.for_update_ts.is_zero();
         let holds_primary = batch().any(|i| i.key == self.primary);
-        let secondaries = if self.async_commit && holds_primary && !one_pc {
+        let secondaries = if self.protocol.is_async() && holds_primary && !one_pc {
             let secondaries = self.items.iter().filter(|i| i.key != self.primary);
             secondaries.map(|i| i.key.clone()).collect()
         } else {
@@ -521,14 +518,14 @@ impl Committer {
             for_update_ts: self.for_update_ts.0,
             min_commit_ts: floor.max(self.start_ts.0 + 1).max(self.for_update_ts.0 + 1),
             // If 1PC falls back, it leaves ordinary locks that are committed with 2PC.
-            use_async_commit: self.async_commit && !one_pc,
+            use_async_commit: self.protocol.is_async() && !one_pc,
             // Above this timestamp, the stores fall back to 2PC.
             max_commit_ts: self.gate.as_ref().map_or(0, |gate| gate.max_commit_ts().0.max(1)),
             secondaries,
             try_one_pc: one_pc,
             for_update_ts_constraints: batch().enumerate().filter_map(constraint).collect(),
             range_locks: if one_pc { self.range_locks.clone() } else { Vec::new() },
-            pipelined: self.is_pipelined && one_pc,
+            pipelined: one_pc && self.protocol.one_phase == OnePhase::Pipelined,
             dependent: if one_pc && !pessimistic {
                 batch().map(|i| i.is_dependent).collect()
             } else {
@@ -553,17 +550,20 @@ impl Committer {
         backoff: &mut Backoff,
         lock_backoff: &mut Backoff,
     ) -> Result<()> {
-        let (mut locks, mut duplicate) = (Vec::new(), None);
+        let on_lock = self.protocol.on_lock;
+        let fails_on_locks = matches!(on_lock, OnLock::Conflict | OnLock::DeferredConflict);
+        let mut locks = Vec::new();
+        let mut duplicate = None;
         for error in errors {
             match error.locked {
-                Some(lock) if self.has_covered_writes => return Err(Error::LockLost { key: lock.key }),
+                Some(lock) if on_lock == OnLock::LockLost => return Err(Error::LockLost { key: lock.key }),
                 Some(lock) => locks.push(lock),
                 // The owner of a lock may yet change which key is the duplicate.
                 None if error.already_exist.is_some() => duplicate = duplicate.or(Some(error)),
                 None => return Err(self.key_error(error)),
             }
         }
-        if self.has_deferred_locks {
+        if on_lock == OnLock::DeferredConflict {
             // Stores report a TTL of zero to a pessimistic prewrite, which would roll back a live transaction.
             locks = flatten_shared_locks(locks);
             locks.iter_mut().for_each(|lock| lock.lock_ttl = u32::MAX.into());
@@ -575,7 +575,7 @@ impl Committer {
             Error::would_wait(lock.key.clone(), self.start_ts, Timestamp(lock.lock_version))
         };
         let now = self.owner.estimated_now();
-        if self.fails_on_locks
+        if fails_on_locks
             && let Some(lock) = locks.iter().find(|lock| self.core.resolver.is_surely_held(lock, now))
         {
             return Err(give_up(lock));
@@ -583,7 +583,8 @@ impl Committer {
         // Two commits that each hold some locks could wait for each other without the deadlock detector
         // knowing. The older one aborts, since it would conflict with the other's commit anyway. A
         // pessimistic transaction never aborts this way, so the wait for one is limited.
-        let may_hold_locks = self.for_update_ts.is_zero() && self.multi_batch.load(Ordering::Relaxed);
+        let may_hold_locks =
+            self.for_update_ts.is_zero() && self.progress().spread == Spread::SeveralRequests;
         let waited_too_long = start.elapsed() > WAIT_WHILE_LOCKED_MAX;
         let has_priority = |lock: &&LockInfo| {
             lock.lock_version > self.start_ts.0
@@ -594,7 +595,7 @@ impl Committer {
         let resolution =
             self.core.resolver.resolve(locks, Timestamp::ZERO, ResolveScope::Keys, backoff).await?;
         if resolution.wait {
-            if let Some(lock) = winner.as_ref().or(self.fails_on_locks.then_some(&first)) {
+            if let Some(lock) = winner.as_ref().or(fails_on_locks.then_some(&first)) {
                 return Err(give_up(lock));
             }
             if self.is_cancelled() {
@@ -607,7 +608,7 @@ impl Committer {
 
     fn key_error(&self, error: KeyError) -> Error {
         match Error::from_key_error(self.start_ts, error) {
-            Error::AlreadyExists { key } if self.has_deferred_locks => {
+            Error::AlreadyExists { key } if self.protocol.on_lock == OnLock::DeferredConflict => {
                 Error::would_wait(key, self.start_ts, Timestamp::ZERO)
             }
             error => error,
@@ -616,13 +617,13 @@ impl Committer {
 
     /// Ends the transaction after a failed prewrite. `has_lost_response` means that a request may have been executed.
     async fn on_prewrite_failure(self, error: Error, has_lost_response: bool) -> Result<Timestamp> {
-        let may_commit = self.prewrite_may_commit.load(Ordering::Relaxed);
-        let error = if self.is_cancelled() && !may_commit { Error::Cancelled } else { error };
-        let may_succeed_later = may_commit && self.has_met_lock.load(Ordering::Relaxed);
-        if has_lost_response || may_succeed_later || self.multi_batch.load(Ordering::Relaxed) {
-            return self.decide(error, has_lost_response && may_commit).await;
+        let progress = self.progress();
+        let error = if self.is_cancelled() && !progress.may_commit() { Error::Cancelled } else { error };
+        match progress.recovery(has_lost_response) {
+            Recovery::Decide => return self.decide(error, false).await,
+            Recovery::DecideInDoubt => return self.decide(error, true).await,
+            Recovery::ReleaseLocks => {}
         }
-        // The only request was rejected for good, so only earlier pessimistic locks remain.
         if let Err(failure) = self.release_locks(self.locked_items().collect()).await {
             tracing::warn!(error = %failure, start_ts = %self.start_ts, "locks of a failed commit are left to expire");
         }
@@ -718,6 +719,10 @@ impl Committer {
     /// committed the transaction.
     async fn commit_in_two_phases(self, mut is_in_doubt: bool) -> Result<Timestamp> {
         let mut backoff = Backoff::new(Backoff::WRITE_MS);
+        assert!(
+            self.locked_items().any(|i| self.items[i].key == self.primary),
+            "the primary key has a lock, whose commit decides the outcome"
+        );
         let mut attempts = 0;
         let commit_ts = loop {
             attempts += 1;
@@ -884,7 +889,7 @@ impl Committer {
             keys,
             commit_version: commit_ts.0,
             primary_key: self.primary.clone(),
-            use_async_commit: self.async_commit,
+            use_async_commit: self.protocol.is_async(),
             ..Default::default()
         }
     }
@@ -895,6 +900,35 @@ impl Committer {
 
     fn keys(&self, items: &[usize]) -> Vec<Bytes> {
         items.iter().map(|i| self.items[*i].key.clone()).collect()
+    }
+}
+
+/// Returns the properties of a transaction that determine its protocol.
+fn commit_inputs(txn: &Transaction, state: &TxnState, items: &[TxnMutation], ranges: Ranges) -> CommitInputs {
+    let size = if state.is_large() {
+        Size::Large
+    } else {
+        Size::InMemory { keys: items.len(), key_bytes: items.iter().map(|item| item.key.len()).sum() }
+    };
+    let write_locks = match txn.mode() {
+        TxnMode::Optimistic if txn.fails_on_locks() => WriteLocks::OptimisticNoWait,
+        TxnMode::Optimistic => WriteLocks::Optimistic,
+        TxnMode::Pessimistic if txn.is_deferring(state) => WriteLocks::Deferred,
+        TxnMode::Pessimistic if state.locks.has_covered_writes => WriteLocks::Covered,
+        TxnMode::Pessimistic => WriteLocks::Taken,
+    };
+    assert_eq!(
+        state.locks.has_covered_writes,
+        matches!(write_locks, WriteLocks::Covered),
+        "only a transaction that locks its writes leaves some of them to range locks"
+    );
+    CommitInputs {
+        size,
+        ranges,
+        write_locks,
+        has_existence_checks: !items.iter().all(TxnMutation::is_locked),
+        is_pipelined: txn.is_pipelined(),
+        has_commit_bound: txn.sufficient_commit_bound(state).is_some(),
     }
 }
 

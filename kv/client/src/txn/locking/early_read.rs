@@ -34,18 +34,17 @@ impl Transaction {
                 None => return Box::pin(self.read_early(key, start)).await.map(|value| vec![value]),
             }
         }
-        let Some(early) = self.with_state(|state| state.locks.early_read.clone()) else {
+        let Some(early) = self.with_state(|state| state.owed.early_read.clone()) else {
             return self.read_at_start(keys).await;
         };
         let ((), values) =
-            Box::pin(try_join(self.check_early_read(&early), self.read_at_start(keys))).await?;
-        // A concurrent early read may have replaced it, and is still unchecked.
-        self.with_state(|state| state.locks.early_read.take_if(|read| *read == early));
+            Box::pin(try_join(self.settle_early_read(&early), self.read_at_start(keys))).await?;
         Ok(values)
     }
 
     fn may_read_early(&self, key: &[u8]) -> bool {
         self.try_start_ts().is_none()
+            && !self.options().disables_early_read
             && self.fails_on_locks()
             && self.uses_range_locks()
             && self.core().private_keys_for(key).is_none()
@@ -62,26 +61,28 @@ impl Transaction {
             return Err(Error::would_wait(key.clone(), start_ts, Timestamp::ZERO));
         }
         let read = ReadVersion { key: key.clone(), commit_version };
-        let other = self.with_state(|state| state.locks.early_read.replace(read));
+        let other = self.with_state(|state| state.owed.early_read.replace(read));
         // Only one version is remembered, so a concurrent early read is checked now.
         if let Some(other) = other {
-            self.check_early_read(&other).await?;
+            self.settle_early_read(&other).await?;
         }
         Ok(value)
     }
 
-    /// Checks that an early read has returned the version at the start timestamp.
+    /// Checks that an early read has returned the version at the start timestamp, which is then no longer owed.
     ///
     /// # Errors
     ///
     /// Fails with `WriteConflict` if the key has changed or is locked, or if its region stays unavailable.
-    pub(crate) async fn check_early_read(&self, read: &ReadVersion) -> Result<()> {
+    pub(super) async fn settle_early_read(&self, read: &ReadVersion) -> Result<()> {
         let start_ts = self.start_ts().await?;
         let (_, commit_version) = read_newest(self.core(), &read.key, start_ts).await?;
-        match commit_version == read.commit_version {
-            true => Ok(()),
-            false => Err(Error::would_wait(read.key.clone(), start_ts, Timestamp::ZERO)),
+        if commit_version != read.commit_version {
+            return Err(self.lacks_lock(read.key.clone()));
         }
+        // A concurrent early read may have replaced it, and is still unchecked.
+        self.with_state(|state| state.owed.early_read.take_if(|owed| *owed == *read));
+        Ok(())
     }
 }
 

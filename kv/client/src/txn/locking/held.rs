@@ -12,11 +12,10 @@ use bytes::{Buf, BufMut, Bytes};
 use futures::future::{BoxFuture, Shared};
 use parking_lot::Mutex;
 use rutile_proto::ids::{GrantId, Timestamp};
-use rutile_proto::kvrpcpb::{PendingVersion, RangeLock, ReadVersion};
+use rutile_proto::kvrpcpb::RangeLock;
 use tokio::task::AbortHandle;
 
 use super::escalation::Escalations;
-use super::postponed::PostponedLocks;
 use super::update::{LockOwner, LockSet};
 use crate::error::Result;
 use crate::spill::{Merged, Record, RunSet, SpillConfig, SpillMap, range_after};
@@ -196,12 +195,9 @@ pub(crate) struct HeldLocks {
     /// The keys of implicit locks whose writes were rolled back.
     undone: Vec<Bytes>,
     undone_flushed: Vec<UndoneLocks>,
-    /// The savepoint before which all writes are locked, or their locks are postponed.
-    pub writes_locked_until: usize,
-    pub postponed: PostponedLocks,
     /// The ranges that were last locked exclusively as a whole, sorted. They stay locked until the transaction ends.
     whole_ranges: Vec<KeyRange>,
-    /// Stored keys in such ranges that were written since `writes_locked_until`, and need no key locks.
+    /// Stored keys in such ranges that were written since the writes were last locked, and need no key locks.
     covered_writes: BTreeSet<Bytes>,
     /// Whether a write was left without a key lock because a range lock covers it.
     pub has_covered_writes: bool,
@@ -210,10 +206,6 @@ pub(crate) struct HeldLocks {
     pub has_blind_locks: bool,
     /// Whether a lock request has met a lock of another transaction.
     pub has_waited: bool,
-    /// The versions that were read before they were durable, and have not been confirmed since.
-    pub pending_versions: Vec<PendingVersion>,
-    /// The version that was read before there was a start timestamp, unless it has been checked since.
-    pub early_read: Option<ReadVersion>,
     cached_value_bytes: usize,
 }
 
@@ -275,6 +267,7 @@ impl HeldLocks {
 
     /// Makes a locked key the primary, and starts its heartbeats.
     pub(super) fn set_primary(&mut self, key: Bytes, owner: &LockOwner) {
+        assert!(self.key_count > 0, "the primary is one of the key locks");
         let core = Arc::clone(&owner.core);
         let heartbeats = keep_alive(core, owner.start_ts, owner.started, key.clone(), LOCK_TTL_MS);
         self.primary_heartbeat = Some(Heartbeat(tokio::spawn(heartbeats).abort_handle()));
@@ -284,6 +277,7 @@ impl HeldLocks {
     /// Records a key lock and returns whether it is new. An existing lock is never downgraded, and keeps its
     /// timestamp.
     pub fn hold(&mut self, key: &[u8], mut lock: HeldLock) -> bool {
+        assert!(!(lock.blind && (lock.shared || lock.exists)), "a blind lock is exclusive and reads nothing");
         self.has_blind_locks |= lock.blind;
         let value_bytes = lock.value.as_ref().map_or(0, Bytes::len);
         if self.cached_value_bytes + value_bytes > CACHED_VALUES_BYTES_MAX {
@@ -341,7 +335,7 @@ impl HeldLocks {
         self.has_covered_writes = true;
     }
 
-    /// Returns whether there is such a write since `writes_locked_until`.
+    /// Returns whether there is such a write since the writes were last locked.
     pub(super) fn has_recent_covered_writes(&self) -> bool {
         !self.covered_writes.is_empty()
     }
@@ -352,17 +346,13 @@ impl HeldLocks {
         !self.covered_writes.contains(key) && self.keys.get_before_insert(key).is_none_or(|lock| lock.shared)
     }
 
-    /// Notes that the writes of `buffer` before `savepoint` are locked.
-    pub(super) fn on_writes_locked(&mut self, savepoint: usize, buffer: &MemBuffer) {
-        self.writes_locked_until = savepoint.min(buffer.savepoint());
-        if savepoint >= buffer.savepoint() {
-            self.covered_writes.clear();
-        }
+    /// Forgets the covered writes, because all writes so far have been examined for missing locks.
+    pub(super) fn forget_covered_writes(&mut self) {
+        self.covered_writes.clear();
     }
 
     /// Notes that `buffer` has been rolled back to `savepoint`.
     pub fn on_rollback(&mut self, savepoint: usize, buffer: &MemBuffer) {
-        self.writes_locked_until = self.writes_locked_until.min(self.postponed.on_rollback(savepoint));
         self.covered_writes.clear();
         let first = self.implicit.partition_point(|(taken_at, _)| *taken_at < savepoint);
         for (_, key) in self.implicit.split_off(first) {
@@ -414,6 +404,7 @@ impl HeldLocks {
     }
 
     fn remove(&mut self, key: &Bytes) -> bool {
+        assert!(self.primary.as_ref() != Some(key), "the primary stays locked while it is the primary");
         let Some(value_bytes) = self.keys.get(key).map(|lock| lock.value.memory_bytes()) else {
             return false;
         };
@@ -471,6 +462,7 @@ impl HeldLocks {
                 None => self.range_count -= 1,
             }
         }
+        assert_eq!(ranges.len(), self.range_count, "every range is counted");
         released
     }
 

@@ -568,7 +568,7 @@ impl<'a> KeyLocker<'a> {
             state.check_running()?;
             let (locks, savepoint) = (&mut state.locks, state.buffer.savepoint());
             locks.newest_commit_ts = locks.newest_commit_ts.max(Timestamp(response.newest_commit_ts));
-            locks.pending_versions.append(&mut response.pending_versions);
+            state.owed.pending_versions.append(&mut response.pending_versions);
             let gap = |lock: RangeLock| (lock.start_key.clone(), locks.hold_range_lock(lock, true, owner));
             let gaps: BTreeMap<Bytes, RangeSlot> = match response.range_locks.is_empty() {
                 true => BTreeMap::new(),

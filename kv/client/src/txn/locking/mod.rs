@@ -9,7 +9,8 @@
 //! A transaction chooses its row when it first locks something. Without range locks, all locks are exclusive.
 //!
 //! Every lock that a store may have granted is either recorded in [`HeldLocks`] or owned by a [`Tentative`]
-//! guard, so all methods are cancel-safe in the sense that they leak no lock.
+//! guard, so all methods are cancel-safe in the sense that they leak no lock. Every lock that a shortcut leaves out is
+//! recorded in [`OwedLocks`].
 
 mod diagnostics;
 mod early_read;
@@ -17,6 +18,7 @@ mod escalation;
 mod fallback;
 mod held;
 mod keys;
+mod owed;
 mod postponed;
 mod predicted;
 mod scanner;
@@ -38,6 +40,7 @@ pub use self::diagnostics::{GrantedLock, LockWaitStats};
 pub use self::held::RangeSlot;
 pub(crate) use self::held::{HeldLock, HeldLocks, LockPages};
 use self::keys::KeyLocker;
+pub(crate) use self::owed::{Deferral, Ending, OwedLocks};
 pub use self::scanner::{LockScanOptions, LockScanner, LockedPair, LockedRanges};
 use self::tentative::Tentative;
 pub(crate) use self::update::{LockOwner, LockSet};
@@ -286,7 +289,7 @@ impl Transaction {
     /// Rolls back an optimistic autocommit transaction that cannot continue without locks, and returns its error.
     fn require_pessimistic_retry(&self, key: Bytes) -> Error {
         drop(self.end(TxnPhase::RollingBack));
-        Error::would_wait(key, self.try_start_ts().unwrap_or_default(), Timestamp::ZERO)
+        self.lacks_lock(key)
     }
 
     /// Makes the commit of an optimistic transaction fail if another has written one of `keys` since the start
@@ -343,7 +346,7 @@ impl Transaction {
             let (keys, savepoint, is_last) = self.unlocked_writes(may_postpone)?;
             if !keys.is_empty() {
                 self.lock_written_keys(&keys, wait).await?;
-                self.with_state(|state| state.locks.on_writes_locked(savepoint, &state.buffer));
+                self.with_state(|state| state.on_writes_locked(savepoint));
             }
             if is_last {
                 return Ok(());
@@ -368,23 +371,23 @@ impl Transaction {
     /// order written, the savepoint after them, and whether that is the current one.
     fn unlocked_writes(&self, may_postpone: &dyn Fn(&[u8]) -> bool) -> Result<(Vec<Bytes>, usize, bool)> {
         self.with_state(|state| {
-            let (start, locks) = (state.locks.writes_locked_until, &mut state.locks);
+            let start = state.owed.writes_locked_until;
             let (statement_start, end) = (state.buffer.read_savepoint(true), state.buffer.savepoint());
             let postpones =
-                locks.has_recent_covered_writes() && state.buffer.has_spilled_since(statement_start);
+                state.locks.has_recent_covered_writes() && state.buffer.has_spilled_since(statement_start);
             let is_unlocked = |key: &Bytes| {
                 if self.core().private_keys_for(key).is_some() {
                     return false;
                 }
                 if postpones && may_postpone(key) {
-                    locks.postponed.add(key, start..end);
+                    state.owed.postponed.add(key, start..end);
                     return false;
                 }
-                locks.needs_write_lock(key)
+                state.locks.needs_write_lock(key)
             };
             let (keys, savepoint) = state.buffer.written_from(start, is_unlocked)?;
             if keys.is_empty() {
-                state.locks.on_writes_locked(savepoint, &state.buffer);
+                state.on_writes_locked(savepoint);
             }
             Ok((keys, savepoint, savepoint == state.buffer.savepoint()))
         })

@@ -3,7 +3,7 @@
 //! In the order of its rows, each entry would cost a random lookup in the spilled locks and in the store's `lock` column
 //! family, and each of their runs and files would overlap all others. In key order, both are only appended to.
 //!
-//! Invariant: a write before [`HeldLocks::writes_locked_until`](super::HeldLocks::writes_locked_until) has a key lock, is
+//! Invariant: a write before [`OwedLocks::writes_locked_until`](super::OwedLocks::writes_locked_until) has a key lock, is
 //! covered by a range lock, or has its key in [`PostponedLocks`]. That set is empty after [`Transaction::lock_writes`] has
 //! succeeded and before any key is prewritten, and has no key whose writes were all undone.
 //!
@@ -41,6 +41,7 @@ impl PostponedLocks {
 
     /// Adds a key that was written between two savepoints.
     pub(super) fn add(&mut self, key: &[u8], written: Range<usize>) {
+        assert!(!written.is_empty(), "a postponed lock belongs to a write");
         self.keys.put(Bytes::copy_from_slice(key), Bytes::new());
         let old = self.writes.take().unwrap_or_else(|| written.clone());
         self.writes = Some(old.start.min(written.start)..old.end.max(written.end));
@@ -59,7 +60,7 @@ impl Transaction {
     /// Returns whether [`Transaction::lock_writes_or_postpone`] has left locks to [`Transaction::lock_writes`].
     #[must_use]
     pub fn has_postponed_locks(&self) -> bool {
-        self.with_state(|state| !state.locks.postponed.is_empty())
+        self.with_state(|state| !state.owed.postponed.is_empty())
     }
 
     /// Takes the postponed locks in key order. After a failure, the next call skips those that were granted.
@@ -72,12 +73,12 @@ impl Transaction {
             let (mut rest, mut keys_locked) = (Some(KeyRange::default()), 0);
             while let Some(range) = rest {
                 let (keys, last) = self.with_state(|state| {
-                    state.locks.postponed.keys_locked = Some(keys_locked);
-                    let (page, last) = state.locks.postponed.keys.page(&range, false, STEP_KEYS_MAX);
+                    state.owed.postponed.keys_locked = Some(keys_locked);
+                    let (page, last) = state.owed.postponed.keys.page(&range, false, STEP_KEYS_MAX);
                     keys_locked += page.len() as u64;
                     let mut keys: Vec<Bytes> = page.into_iter().map(|(key, _)| key).collect();
                     keys.retain(|key| state.locks.needs_write_lock(key));
-                    state.locks.postponed.keys.check().map(|()| (keys, last))
+                    state.owed.postponed.keys.check().map(|()| (keys, last))
                 })?;
                 if !keys.is_empty() {
                     self.lock_written_keys(&keys, wait).await?;
@@ -86,7 +87,7 @@ impl Transaction {
                 tokio::task::yield_now().await;
                 self.spill_if_needed().await?;
             }
-            self.with_state(|state| state.locks.postponed = PostponedLocks::default());
+            self.with_state(|state| state.owed.postponed = PostponedLocks::default());
             Ok(())
         })
     }

@@ -1,0 +1,349 @@
+//! Owed locks: everything that a transaction relies on, but has neither locked nor checked yet.
+//!
+//! Every lock shortcut records what it leaves out in [`OwedLocks`], and every way to end a transaction successfully calls
+//! [`Transaction::settle`]. A prewrite locks and checks keys itself, so it settles some of these debts at no cost:
+//!
+//! | Debt | Settled by a prewrite | Otherwise settled by |
+//! |---|---|---|
+//! | The locks of written keys, whether deferred or not requested yet | Always | Lock requests |
+//! | [Postponed locks](super::postponed) | Never | Lock requests in key order |
+//! | Deferred locks that could not be taken | Never | Nothing: a write conflict |
+//! | The keys and ranges of an optimistic transaction's locking reads | Always | Nothing: a write conflict |
+//! | An [early read](super::early_read) | If it is small and includes the key | A read at the start timestamp |
+//! | A version that was read before it was durable | If it is small and writes the key | Waiting for that commit |
+//!
+//! Invariant: no commit or prepare begins while [`TxnState::next_debt`] returns a debt.
+//!
+//! An optimistic transaction without any effects owes nothing for its locking reads, because it is equivalent to a snapshot
+//! read at its start timestamp. Writes that were [handed over](Transaction::hand_over_writes) count as effects.
+
+use bytes::Bytes;
+use futures::future::BoxFuture;
+use rutile_proto::ids::Timestamp;
+use rutile_proto::kvrpcpb::{PendingVersion, ReadVersion};
+
+use super::postponed::PostponedLocks;
+use super::{LockPages, LockWait};
+use crate::error::{Error, Result};
+use crate::txn::transaction::TxnState;
+use crate::txn::{Transaction, TxnMode};
+
+/// The locks and checks that a transaction has left out so far.
+#[derive(Default)]
+pub(crate) struct OwedLocks {
+    /// The savepoint before which all writes are locked, or their locks are in `postponed`.
+    pub writes_locked_until: usize,
+    /// Whether the locks of the later writes are left to the commit.
+    pub deferral: Deferral,
+    pub postponed: PostponedLocks,
+    /// The version that was read before there was a start timestamp, unless it has been checked since.
+    pub early_read: Option<ReadVersion>,
+    /// The versions that were read before they were durable, and have not been confirmed since.
+    pub pending_versions: Vec<PendingVersion>,
+    /// Whether some writes take effect outside of the transaction, and depend on its locking reads.
+    has_handed_over_writes: bool,
+}
+
+/// The state of [`TxnOptions::defers_write_locks`](crate::TxnOptions::defers_write_locks).
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) enum Deferral {
+    /// [`Transaction::lock_writes`] locks the written keys.
+    #[default]
+    Off,
+    /// The written keys are left unlocked.
+    Active,
+    /// An attempt to take the deferred locks has begun, and has not succeeded.
+    Incomplete,
+}
+
+/// The step that needs the debts to be settled.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Ending {
+    /// A commit, which prewrites the buffered writes if there are any.
+    Commit,
+    /// An XA prepare or a hand-over of the writes, which no prewrite follows.
+    WithoutPrewrite,
+}
+
+/// One kind of owed locks. See the table in the module's documentation.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Debt {
+    IncompleteDeferral,
+    OptimisticReads,
+    PostponedLocks,
+    WriteLocks,
+    PendingVersions,
+    EarlyRead,
+}
+
+impl OwedLocks {
+    /// Notes that the writes from `savepoint` on were undone.
+    pub fn on_rollback(&mut self, savepoint: usize) {
+        self.writes_locked_until = self.writes_locked_until.min(self.postponed.on_rollback(savepoint));
+    }
+}
+
+impl TxnState {
+    /// Returns a debt that must be settled before `ending`, or `None` if nothing is owed that its prewrite does not settle.
+    pub fn next_debt(&self, mode: TxnMode, ending: Ending) -> Option<Debt> {
+        let owed = &self.owed;
+        let has_writes = !self.buffer.is_empty();
+        let prewrites = has_writes && ending == Ending::Commit;
+        // The chunks of a large prewrite carry no versions to check.
+        let checks_versions = prewrites && !self.is_large();
+        let is_written = |key: &Bytes| self.buffer.get(key).is_some();
+        let is_confirmed = |version: &PendingVersion| checks_versions && is_written(&version.key);
+        let is_checked = |read: &ReadVersion| {
+            checks_versions && (is_written(&read.key) || self.locks.get(&read.key).is_some())
+        };
+        let has_unchecked_reads = mode == TxnMode::Optimistic && !prewrites && !self.locks.is_empty();
+        let has_unlocked_writes =
+            mode == TxnMode::Pessimistic && has_writes && owed.writes_locked_until < self.buffer.savepoint();
+        if owed.deferral == Deferral::Incomplete {
+            Some(Debt::IncompleteDeferral)
+        } else if has_unchecked_reads && owed.has_handed_over_writes {
+            Some(Debt::OptimisticReads)
+        } else if !owed.postponed.is_empty() {
+            Some(Debt::PostponedLocks)
+        } else if has_unlocked_writes && !prewrites {
+            Some(Debt::WriteLocks)
+        } else if !owed.pending_versions.iter().all(is_confirmed) {
+            Some(Debt::PendingVersions)
+        } else if !owed.early_read.iter().all(is_checked) {
+            Some(Debt::EarlyRead)
+        } else {
+            None
+        }
+    }
+
+    /// Notes that the writes before `savepoint` are locked, or that their locks are postponed.
+    pub(super) fn on_writes_locked(&mut self, savepoint: usize) {
+        self.owed.writes_locked_until = savepoint.min(self.buffer.savepoint());
+        if savepoint >= self.buffer.savepoint() {
+            self.locks.forget_covered_writes();
+        }
+    }
+
+    /// Examines a bounded number of writes from the savepoint `start` on. Returns the deferred inserts whose keys already
+    /// have blind locks, so that locking them would not find a duplicate, and the savepoint at which to continue.
+    fn unchecked_inserts(&self, start: usize) -> Result<(Vec<Bytes>, Option<usize>)> {
+        let is_unchecked = |key: &Bytes| {
+            self.locks.get(key).is_some_and(|lock| lock.blind) && self.buffer.must_not_exist(key)
+        };
+        let (keys, next) = self.buffer.written_from(start, is_unchecked)?;
+        Ok((keys, (next < self.buffer.savepoint()).then_some(next)))
+    }
+
+    /// Removes the written keys from those that an optimistic transaction checks at commit.
+    fn forget_checks_of_writes(&mut self) -> Result<()> {
+        let mut pages = LockPages::new(Bytes::new());
+        while let Some(page) = pages.next(self.locks.keys())? {
+            let mut keys: Vec<Bytes> = page.into_iter().map(|(key, _)| key).collect();
+            keys.retain(|key| self.buffer.get(key).is_some());
+            self.locks.forget_keys(&mut keys, true);
+        }
+        self.check_spill()
+    }
+}
+
+impl Transaction {
+    /// Settles every debt that `ending` does not settle itself. It never waits for a lock.
+    ///
+    /// # Errors
+    ///
+    /// Fails with `WriteConflict` if a debt cannot be settled, and otherwise as [`Transaction::lock_writes`] and
+    /// [`Transaction::confirm_reads`] do.
+    pub(crate) async fn settle(&self, ending: Ending) -> Result<()> {
+        while let Some(debt) = self.with_state(|state| state.next_debt(self.mode(), ending)) {
+            Box::pin(self.settle_debt(debt)).await?;
+        }
+        Ok(())
+    }
+
+    async fn settle_debt(&self, debt: Debt) -> Result<()> {
+        match debt {
+            Debt::IncompleteDeferral | Debt::OptimisticReads => Err(self.lacks_lock(Bytes::new())),
+            Debt::PostponedLocks => self.take_postponed_locks(LockWait::NoWait).await,
+            Debt::WriteLocks => {
+                self.take_deferred_locks().await?;
+                self.lock_writes(LockWait::NoWait).await
+            }
+            Debt::PendingVersions => self.confirm_reads().await,
+            Debt::EarlyRead => match self.with_state(|state| state.owed.early_read.clone()) {
+                Some(read) => self.settle_early_read(&read).await,
+                None => Ok(()),
+            },
+        }
+    }
+
+    /// Returns the error of a transaction that relies on a lock which it cannot get without waiting. The caller should
+    /// run it again with all locks.
+    pub(crate) fn lacks_lock(&self, key: Bytes) -> Error {
+        Error::would_wait(key, self.try_start_ts().unwrap_or_default(), Timestamp::ZERO)
+    }
+
+    /// Undoes all writes and releases the locks that only protected them, because the caller will apply the writes by
+    /// other means, such as a bulk load. The caller must detect conflicts on the written keys itself. For everything else
+    /// that the writes depend on, it must still commit the transaction, which succeeds only if that was locked throughout.
+    ///
+    /// # Errors
+    ///
+    /// Fails with `WriteConflict` if an optimistic transaction has made a locking read of anything that it has not written,
+    /// because only a prewrite could check that. Otherwise fails as [`Transaction::release_undone_locks`] does.
+    pub async fn hand_over_writes(&self) -> Result<()> {
+        self.with_state(|state| {
+            state.owed.has_handed_over_writes = true;
+            if self.mode() == TxnMode::Optimistic { state.forget_checks_of_writes() } else { Ok(()) }
+        })?;
+        self.undo_writes();
+        self.release_undone_locks().await?;
+        self.settle(Ending::WithoutPrewrite).await
+    }
+
+    /// Returns whether written keys are still left unlocked. See
+    /// [`TxnOptions::defers_write_locks`](crate::TxnOptions::defers_write_locks).
+    #[must_use]
+    pub fn defers_write_locks(&self) -> bool {
+        self.options().defers_write_locks && self.with_state(|state| self.is_deferring(state))
+    }
+
+    /// Like [`Transaction::defers_write_locks`], for a caller that has the state.
+    pub(crate) fn is_deferring(&self, state: &TxnState) -> bool {
+        state.owed.deferral == Deferral::Active && self.uses_range_locks()
+    }
+
+    /// Takes the write locks that were deferred, without waiting, and defers no more.
+    ///
+    /// # Errors
+    ///
+    /// Fails with `WriteConflict` if a written key is locked or a duplicate, and otherwise as
+    /// [`Transaction::lock_keys`] does. After a failure or cancellation, it keeps failing with `WriteConflict`, and so does
+    /// the commit.
+    pub fn take_deferred_locks(&self) -> BoxFuture<'_, Result<()>> {
+        Box::pin(async move {
+            let begins = self.with_state(|state| match state.owed.deferral {
+                Deferral::Incomplete => Err(self.lacks_lock(Bytes::new())),
+                Deferral::Active if self.uses_range_locks() => {
+                    state.owed.deferral = Deferral::Incomplete;
+                    Ok(true)
+                }
+                Deferral::Active | Deferral::Off => Ok(false),
+            })?;
+            if !begins {
+                return Ok(());
+            }
+            let mut next = self
+                .with_state(|state| state.locks.has_blind_locks.then_some(state.owed.writes_locked_until));
+            while let Some(start) = next {
+                let (keys, rest) = self.with_state(|state| state.unchecked_inserts(start))?;
+                if let Some(key) = keys.into_iter().next() {
+                    return Err(self.lacks_lock(key));
+                }
+                next = rest;
+                if next.is_some() {
+                    tokio::task::yield_now().await;
+                }
+            }
+            self.lock_writes(LockWait::NoWait).await.map_err(|error| match error {
+                Error::LockNoWait { key, .. } | Error::AlreadyExists { key } => self.lacks_lock(key),
+                error => error,
+            })?;
+            self.with_state(|state| state.owed.deferral = Deferral::Off);
+            Ok(())
+        })
+    }
+
+    /// Returns whether a [pipelined](crate::TxnOptions::pipelined) transaction has read a version that was not durable
+    /// yet, which shows that the key is hot.
+    #[must_use]
+    pub fn has_unconfirmed_reads(&self) -> bool {
+        self.with_state(|state| !state.owed.pending_versions.is_empty())
+    }
+
+    /// Waits until everything that a [pipelined](crate::TxnOptions::pipelined) transaction has read is durable.
+    ///
+    /// # Errors
+    ///
+    /// Fails with `LockLost` if it has read a version whose commit failed, or if a region stays unavailable.
+    pub async fn confirm_reads(&self) -> Result<()> {
+        let pending = self.with_state(|state| state.owed.pending_versions.clone());
+        if !pending.is_empty() {
+            Box::pin(self.lock_owner().await?.confirm(&pending)).await?;
+            self.with_state(|state| state.owed.pending_versions.retain(|version| !pending.contains(version)));
+        }
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::spill::SpillConfig;
+    use crate::txn::locking::HeldLock;
+
+    const KEY: Bytes = Bytes::from_static(b"key");
+    const OTHER_KEY: Bytes = Bytes::from_static(b"other");
+
+    /// Returns the debt after `shortcut` at five endings: a commit that writes [`KEY`], one that writes another key, a large
+    /// one that writes [`KEY`], one without writes, and a prepare that writes [`KEY`].
+    fn debts(mode: TxnMode, shortcut: impl Fn(&mut TxnState)) -> [Option<Debt>; 5] {
+        let debt = |written: Option<Bytes>, is_large: bool, ending: Ending| {
+            let mut state = TxnState::default();
+            if let Some(key) = written {
+                state.buffer.put(key, Bytes::from_static(b"value"));
+            }
+            if is_large {
+                state.buffer.flush(&SpillConfig::tiny());
+            }
+            state.on_writes_locked(state.buffer.savepoint());
+            shortcut(&mut state);
+            state.next_debt(mode, ending)
+        };
+        [
+            debt(Some(KEY), false, Ending::Commit),
+            debt(Some(OTHER_KEY), false, Ending::Commit),
+            debt(Some(KEY), true, Ending::Commit),
+            debt(None, false, Ending::Commit),
+            debt(Some(KEY), false, Ending::WithoutPrewrite),
+        ]
+    }
+
+    #[test]
+    fn pessimistic_shortcuts_are_owed_unless_the_prewrite_settles_them() {
+        let debts = |shortcut: fn(&mut TxnState)| debts(TxnMode::Pessimistic, shortcut);
+        assert_eq!(debts(|_| ()), [None; 5]);
+        assert_eq!(
+            debts(|state| state.owed.writes_locked_until = 0),
+            [None, None, None, None, Some(Debt::WriteLocks)]
+        );
+        assert_eq!(
+            debts(|state| state.owed.deferral = Deferral::Incomplete),
+            [Some(Debt::IncompleteDeferral); 5]
+        );
+        assert_eq!(debts(|state| state.owed.postponed.add(&KEY, 0..1)), [Some(Debt::PostponedLocks); 5]);
+        let owed = Some(Debt::PendingVersions);
+        assert_eq!(
+            debts(
+                |state| state.owed.pending_versions = vec![PendingVersion { key: KEY, ..Default::default() }]
+            ),
+            [None, owed, owed, owed, owed]
+        );
+    }
+
+    #[test]
+    fn optimistic_reads_are_owed_unless_the_prewrite_checks_them() {
+        let debts = |shortcut: fn(&mut TxnState)| debts(TxnMode::Optimistic, shortcut);
+        let owed = Some(Debt::EarlyRead);
+        assert_eq!(
+            debts(|state| state.owed.early_read = Some(ReadVersion { key: KEY, commit_version: 1 })),
+            [None, owed, owed, owed, owed]
+        );
+        assert_eq!(debts(|state| assert!(state.locks.hold(b"parent", HeldLock::default()))), [None; 5]);
+        let after_hand_over = debts(|state| {
+            state.owed.has_handed_over_writes = true;
+            state.locks.hold(b"parent", HeldLock::default());
+        });
+        let owed = Some(Debt::OptimisticReads);
+        assert_eq!(after_hand_over, [None, None, None, owed, owed]);
+    }
+}
