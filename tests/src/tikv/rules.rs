@@ -8,7 +8,7 @@ use rutile_proto::kvrpcpb::{
 };
 use rutile_proto::tikvpb::batch_commands_request::request::Cmd;
 use rutile_proto::tikvpb::batch_commands_response::response::Cmd as Reply;
-use rutile_proto::{codec, errorpb, metapb};
+use rutile_proto::{codec, errorpb, metapb, reserved};
 use serde_json::Value;
 
 /// Methods that TiKV lacks, or that the SQL server could only call with Rutile's formats.
@@ -59,8 +59,12 @@ pub(super) fn apply(cmd: &mut Cmd, region: Option<&metapb::Region>) -> Result<Op
         Cmd::LockRead(_) | Cmd::UpdateLocks(_) => bail!("a range lock request"),
         Cmd::BatchReadIndex(_) => bail!("a request for read indexes"),
         Cmd::Coprocessor(plan) => ensure!(plan.tp < 1000, "unsupported tp {}", plan.tp),
-        Cmd::Get(get) => ignore_report_locks(&mut get.context),
+        Cmd::Get(get) => {
+            check_has_timestamp(get.version, std::slice::from_ref(&get.key))?;
+            ignore_report_locks(&mut get.context);
+        }
         Cmd::BatchGet(get) => {
+            check_has_timestamp(get.version, &get.keys)?;
             ignore_report_locks(&mut get.context);
             (get.max_bytes, get.follows_entries) = (0, false);
         }
@@ -105,6 +109,13 @@ pub(super) fn apply(cmd: &mut Cmd, region: Option<&metapb::Region>) -> Result<Op
         _ => {}
     }
     Ok(None)
+}
+
+/// At the largest timestamp, TiKV passes the primary lock of a two-phase commit without pushing it.
+fn check_has_timestamp(version: u64, keys: &[Bytes]) -> Result<()> {
+    let reads_table = keys.iter().any(|key| key.starts_with(reserved::TABLES));
+    ensure!(version != u64::MAX || !reads_table, "a read of a table without a timestamp");
+    Ok(())
 }
 
 /// Changes a response of the HTTP API to that of TiKV's PD, which reports no flow per second and does not sort regions.

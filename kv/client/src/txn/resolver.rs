@@ -353,6 +353,11 @@ impl LockResolver {
         loop {
             // At the largest timestamp, every lock but an endless one has expired.
             let now = if lock.lock_ttl == 0 { Timestamp::MAX } else { self.cluster.timestamp().await? };
+            if reader_ts == Timestamp::MAX {
+                // A store lets a reader at the largest timestamp pass without a push. The transaction could then still
+                // commit at a timestamp from before the read, such as one at which it held a named lock.
+                request.caller_start_ts = now.0;
+            }
             let is_abandoned =
                 self.is_orphaned(lock) || (!reader_ts.is_zero() && self.has_stalled(lock, now));
             let now = if is_abandoned { Timestamp::MAX } else { now };

@@ -15,6 +15,7 @@ use rutile_proto::kvrpcpb::{
     ResourceControlContext, SampleRowsRequest, SampleRowsResponse,
 };
 use rutile_proto::lock::is_of_large_txn;
+use rutile_proto::release::Release;
 
 use crate::backoff::{Backoff, BackoffKind};
 use crate::error::{Error, Result};
@@ -29,6 +30,8 @@ use crate::txn::{KeyRange, RESPONSE_BYTES_MAX, ScanOptions, TxnCore, TxnScanner}
 
 /// Maximum number of keys per `BatchGet` request.
 const BATCH_GET_KEYS_MAX: usize = 4096;
+/// The first release whose stores report a primary lock to a `Get` of the latest version, instead of passing it.
+const REPORTS_PRIMARY_LOCKS: Release = Release(0, 6, 0);
 
 /// Partial result of a batch get.
 #[derive(Default)]
@@ -76,7 +79,8 @@ pub(crate) enum ReadThrough {
 /// The committed data as of a timestamp. Cheap to clone.
 ///
 /// At `Timestamp::MAX`, each read sees the latest committed version, but several reads may see different
-/// states. Use it only for a single point get.
+/// states. Use it only for a single point get. Such a get never passes a lock as it is: like any other reader, it takes a
+/// timestamp, and makes the lock's transaction commit above that.
 #[derive(Clone)]
 pub struct Snapshot {
     core: Arc<TxnCore>,
@@ -214,8 +218,8 @@ impl Snapshot {
         served.then(|| (!response.not_found).then_some(response.value))
     }
 
-    /// Returns the value of `key`. At `Timestamp::MAX`, it is the latest committed value and needs no TSO
-    /// request.
+    /// Returns the value of `key`. At `Timestamp::MAX`, it is the latest committed value, which needs no TSO
+    /// request unless the key is locked or the stores are TiKV's.
     ///
     /// # Errors
     ///
@@ -232,6 +236,17 @@ impl Snapshot {
         Box::pin(async move {
             if let Some(private) = self.core.private_keys_for(key) {
                 return private.get(key);
+            }
+            if self.ts == Timestamp::MAX && self.core.is_on_tikv() {
+                // TiKV passes the primary lock of a two-phase commit in every kind of read at the largest timestamp.
+                let now = self.core.cluster.timestamp().await?;
+                let snapshot =
+                    Snapshot { background: self.background, ..Snapshot::open(Arc::clone(&self.core), now) };
+                return snapshot.read_from(self.from).request_value(key).await;
+            }
+            if self.ts == Timestamp::MAX && *self.core.release.read() < REPORTS_PRIMARY_LOCKS {
+                // The earlier stores pass it only in a `Get`.
+                return Ok(self.batch_get(vec![Bytes::copy_from_slice(key)]).await?.remove(key));
             }
             let mut backoff = Backoff::new(Backoff::READ_MS);
             let pd_key = txn_pd_key(key);

@@ -1,6 +1,5 @@
 //! Tests of prewrite, commit and rollback in optimistic transactions, and of concurrent reads.
 
-use futures::FutureExt;
 use rutile_proto::kvrpcpb::write_conflict::Reason;
 use rutile_proto::kvrpcpb::*;
 
@@ -32,8 +31,8 @@ async fn locks_block_readers_above_their_start() {
     let locked = s.get("b", 30).await.unwrap_err().locked.unwrap();
     assert_eq!((locked.lock_version, &locked.primary_lock, &locked.key), (30, &b("a"), &b("b")));
     assert_eq!((locked.lock_ttl, locked.txn_size, locked.lock_type()), (10, 1, Op::Put));
-    // A read of the latest version may ignore an uncommitted primary lock, but not a secondary.
-    s.expect("a", u64::MAX, Some("1")).await;
+    // A read of the latest version passes neither a primary lock nor a secondary one.
+    assert!(s.get("a", u64::MAX).await.is_err());
     assert!(s.get("b", u64::MAX).await.is_err());
     let ctx = |resolved, committed| {
         Some(Context { resolved_locks: resolved, committed_locks: committed, ..Default::default() })
@@ -312,18 +311,4 @@ async fn large_prewrite_finds_every_conflict() {
         s.write(50, 60, vec![mutation(Op::Del, &key(position), "")]).await;
         s.prewrite(inserts(70)).await.unwrap();
     }
-}
-
-/// A follower may apply the commit first, and show it to a snapshot read.
-#[tokio::test]
-async fn latest_read_does_not_pass_a_primary_lock_that_is_being_committed() {
-    let s = TxnHarness::new();
-    s.prewrite(prewrite_request(10, vec![put("a", "1")])).await.unwrap();
-    let commit =
-        CommitRequest { start_version: 10, commit_version: 20, keys: vec![b("a")], ..Default::default() };
-    let mut commit = Box::pin(s.scheduler.commit(&commit));
-    assert!((&mut commit).now_or_never().is_none(), "the commit is in flight");
-    let mut read = Box::pin(s.expect("a", u64::MAX, Some("1")));
-    assert!((&mut read).now_or_never().is_none());
-    tokio::join!(commit, read).0.unwrap();
 }

@@ -7,40 +7,18 @@ use crate::mvcc::ReadOptions;
 use crate::mvcc::key::Key;
 use crate::mvcc::point_getter::{PointGetter, VersionedValue};
 use crate::raftstore::region_error::key_not_in_region;
-use crate::txn::error::{Error, Result};
+use crate::txn::error::Result;
 use crate::txn::read::cached::{CachedRead, MissKind};
 use crate::txn::read::replica::ReadScope;
 use crate::txn::scheduler::Scheduler;
 
 impl Scheduler {
-    /// Reads one key at a timestamp.
+    /// Reads one key at a timestamp. Unlike on TiKV, a read of the latest version does not pass a primary lock.
     ///
     /// # Errors
     ///
     /// Fails with `KeyIsLocked` or `BelowSafePoint`, or on a region or storage error.
     pub async fn get(&self, req: &GetRequest) -> Result<GetResponse> {
-        match self.get_once(req).await {
-            Err(error) if req.version == Timestamp::MAX.0 => {
-                Box::pin(self.pass_primary_lock(req, error)).await
-            }
-            result => result,
-        }
-    }
-
-    /// Repeats a read of the latest version if `error` is the primary lock of a two-phase commit, before which the read can
-    /// be ordered. It first waits for the key's latch, because a follower may already show a commit that holds it.
-    async fn pass_primary_lock(&self, req: &GetRequest, error: Error) -> Result<GetResponse> {
-        let mut ctx = req.context.clone().unwrap_or_default();
-        let lock = error.lock_info().filter(|lock| lock.primary_lock == req.key && !lock.use_async_commit);
-        let Some(start_ts) = lock.map(|lock| lock.lock_version) else { return Err(error) };
-        if ctx.report_locks || self.start(&ctx, [Key::from_raw(&req.key)].iter()).await.is_err() {
-            return Err(error);
-        }
-        ctx.resolved_locks.push(start_ts);
-        self.get_once(&GetRequest { context: Some(ctx), ..req.clone() }).await
-    }
-
-    async fn get_once(&self, req: &GetRequest) -> Result<GetResponse> {
         let ctx = req.context.clone().unwrap_or_default();
         let options = ReadOptions::from_context(&ctx, Timestamp(req.version));
         let key = Key::from_raw(&req.key);
