@@ -243,6 +243,12 @@ impl Runner<'_> {
 }
 
 impl Frame {
+    /// Returns whether the session holds named locks or table locks. Its reads must then have a timestamp, which keeps a
+    /// delayed one-phase commit of the previous holder from taking effect after them.
+    pub(super) fn holds_leased_locks(&self) -> bool {
+        self.state.connection.leased_locks.generation().is_some()
+    }
+
     /// Takes the lock under which a transaction that has written is committed or prepared.
     ///
     /// # Errors

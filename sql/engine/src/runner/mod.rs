@@ -8,7 +8,7 @@
 //! 3. Authorize: check privileges (`authorize`), then take metadata locks (`locks`).
 //! 4. Execute, on a dedicated thread if the plan may block, and validate the definitions that were used (`definitions`).
 //! 5. Finish: commit an autocommit statement. After an error, roll back to the savepoint and, if the error was
-//!    a conflict of an autocommit statement, start again at step 1.
+//!    a conflict of an autocommit statement, start again at step 1 (`attempts`).
 //!
 //! An autocommit statement has the outcome of BEGIN, the statement, COMMIT. If it is addressed by key, its first
 //! attempt is optimistic, which saves the lock requests; that attempt never waits, and any conflict leads to a
@@ -20,6 +20,7 @@
 //! The runner works on a [`Frame`] and the session's [`TransactionState`], and knows nothing of sessions or the
 //! protocol.
 
+mod attempts;
 pub mod authorize;
 pub(crate) mod baseline;
 pub mod binlog;
@@ -46,7 +47,7 @@ use arrow::record_batch::RecordBatch;
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use rutile_base::{Reservation, cpu};
-use rutile_client::{Transaction, TxnMode};
+use rutile_client::Transaction;
 use rutile_expr::array::datum_at;
 use rutile_expr::context::Warning;
 use rutile_expr::types::{Datum, FieldType};
@@ -56,9 +57,6 @@ use tokio::task::JoinHandle;
 pub use self::frame::{Frame, ProgramHost, StatementState};
 pub use self::identity::Identity;
 use self::locks::StatementLocks;
-use self::planning::AnalysisLoads;
-use self::retry::{ATTEMPTS_MAX, Failure, History, Mode, Needs};
-use crate::instance::Counters;
 use crate::plan_cache::CachedStatement;
 use crate::plan_cache::program::FragmentPlans;
 use crate::transaction::{OpenTransaction, TransactionScope, TransactionState, commit_error};
@@ -68,15 +66,12 @@ use rutile_catalog::metadata_lock::LockSet;
 use rutile_catalog::schema_use::SchemaPin;
 use rutile_catalog::service::commit_gate::SchemaGate;
 use rutile_error::{Error, Result};
-use rutile_executor::context::{
-    IsolationLevel, LocalFiles, Output, PastTime, ResultRows, RowBuffer, StatementContext, StatementTxn,
-};
+use rutile_executor::context::{LocalFiles, Output, PastTime, ResultRows, RowBuffer, StatementContext};
 use rutile_executor::writer::reversal::Reversal;
 use rutile_parser::ast::{Expr, LoadConflict, SetExpr, SetVar, Statement};
 use rutile_planner::binder::{bind_all_rules, is_aggregate};
 use rutile_planner::plan::dml::ExpiredRows;
-use rutile_planner::plan::logical::LockClause;
-use rutile_planner::plan::{Plan, PlanBody, PlanProperties, SchemaRef};
+use rutile_planner::plan::{Plan, PlanBody, SchemaRef};
 
 /// The text, parameters and other inputs that accompany a parsed statement.
 #[derive(Default)]
@@ -301,221 +296,12 @@ impl Runner<'_> {
         Ok(rows)
     }
 
-    /// Runs the pipeline until an attempt succeeds or fails with an error that is not retried.
-    async fn run_source(&mut self, source: Source<'_>, request: &StatementRequest) -> Result<Outcome> {
-        let (cancel, mut autocommit) = (self.frame.cancel.clone(), (IsolationLevel::RepeatableRead, false));
-        if source.may_use_tables() {
-            let catalog = &self.frame.instance().catalog;
-            if !catalog.is_current() && !self.frame.statement.accepts_outdated_catalog {
-                let current = Box::pin(cancel.run_until_cancelled(catalog.await_current())).await;
-                current.ok_or(Error::QueryInterrupted)??;
-            }
-            if !matches!(source, Source::Reversal(_)) {
-                self.txn.open_implicitly(&self.frame.settings());
-            }
-            if self.txn.open.is_none() {
-                autocommit = self.take_autocommit_characteristics();
-            }
-        }
-        // The metadata locks last through all attempts.
-        let locks = Arc::new(self.frame.locks.new_set());
-        let (mut attempts, mut history, mut reserved_ids) = (1, History::None, None);
-        // Whether the statement is a snapshot read that has met a table which is newer than the snapshot.
-        let mut reads_before_bulk_loads = false;
-        let mut loads = AnalysisLoads::default();
-        loop {
-            // Pin the schema so that DDL can see that this statement may be using it.
-            let catalog = &self.frame.instance().catalog;
-            let pin = catalog.pin();
-            if let Some(open) = &mut self.txn.open {
-                open.pin(catalog, catalog.lease(), &pin.schema, &self.frame.locks);
-            }
-            let (ctx, mut plan, properties, mode) = {
-                let txn = self.txn.for_metadata(&self.frame.client);
-                let is_strict = source.is_strict() || request.is_assigned;
-                let mut ctx = self.frame.context(self.txn, txn, request, is_strict);
-                ctx.locks = Some(Arc::clone(&locks));
-                if let Some(open) = self.txn.open.as_ref().filter(|_| reads_before_bulk_loads)
-                    && let Some(schema) = open.before_bulk_loads(&ctx.schema)
-                {
-                    ctx.schema = schema;
-                }
-                loads.provide(&mut ctx);
-                let mut plan = self.plan(source, request, &mut ctx);
-                while ctx.past.is_missing() {
-                    self.reset_warnings(request);
-                    let opened = Box::pin(past::open_missing(self.frame.instance(), &ctx)).await;
-                    plan = opened.and_then(|()| self.plan(source, request, &mut ctx));
-                }
-                if plan.is_ok() && loads.take_missing(&mut ctx) {
-                    drop((plan, ctx, pin));
-                    Box::pin(loads.load(self.frame.instance(), &cancel)).await;
-                    self.frame.state.plan_from_cache.store(false, Ordering::Relaxed);
-                    self.reset_warnings(request);
-                    continue;
-                }
-                let properties =
-                    plan.as_ref().map_or_else(|_| PlanProperties::default(), |plan| plan.properties);
-                if properties.runs_programs {
-                    if self.txn.open.is_none() && !source.may_use_tables() && attempts == 1 {
-                        self.txn.open_implicitly(&self.frame.settings());
-                        autocommit = self.take_autocommit_characteristics();
-                    }
-                    let open =
-                        self.txn.open.get_or_insert_with(|| OpenTransaction::for_statement(autocommit));
-                    open.pin(&self.frame.instance().catalog, ctx.lease, &pin.schema, &self.frame.locks);
-                }
-                if let Some(open) = &mut self.txn.open {
-                    open.join_group(&self.frame.state.connection);
-                }
-                let mode = self.choose_mode(plan.as_deref().ok(), &ctx, history);
-                ctx.txn = self.statement_txn(properties, mode, autocommit);
-                if properties.runs_programs {
-                    // A query without tables is planned before it opens the session's transaction.
-                    let locks_reads =
-                        ctx.txn.locks_reads() && self.txn.scope() == Some(TransactionScope::Session);
-                    ctx.txn
-                        .share_reads(properties.implicit_lock.or(locks_reads.then_some(LockClause::SHARED)));
-                    let nest = |plan| Arc::clone(&self.frame.programs).nest(self.frame, self.txn, plan, &ctx);
-                    ctx.programs = plan.as_ref().ok().map(nest);
-                }
-                if let Some((table, ids)) = reserved_ids.take() {
-                    ctx.effects.reserve_ids(table, ids);
-                }
-                (Arc::new(ctx), plan, properties, mode)
-            };
-            if self.frame.state.gtid_executed.was_missing() {
-                match Box::pin(self.binlog_position()).await {
-                    Ok(position) => {
-                        self.frame.state.gtid_executed.provide(position);
-                        self.reset_warnings(request);
-                        continue;
-                    }
-                    Err(error) => plan = Err(error),
-                }
-            }
-            let mut variables = properties.assigns_variables.then(|| {
-                (self.frame.user_vars.list(), self.frame.state.last_insert_id.load(Ordering::Relaxed))
-            });
-            let named_locks = properties.may_change_named_locks().then(|| self.frame.named_locks.held());
-            let error = match self.attempt(source, plan, request, &ctx, &locks, pin).await {
-                Ok(outcome) => return Ok(outcome),
-                Err(error) => planning::with_slot_values(error, request.params.len(), &ctx),
-            };
-            let is_large = ctx.txn.active_transaction().is_some_and(Transaction::is_large);
-            // The error may stem from a version whose commit fails.
-            let unconfirmed = match ctx.txn.active_transaction().filter(|_| mode == Mode::Pipelined) {
-                Some(txn) => Box::pin(txn.confirm_reads()).await.err(),
-                None => None,
-            };
-            let error = unconfirmed.map_or(error, Error::from);
-            Box::pin(self.abort(&ctx, &error)).await;
-            let failure = Failure::of(&error);
-            // The rollback has not undone changes to named locks, so another attempt would repeat them.
-            let is_undone = named_locks.is_none_or(|before| before == self.frame.named_locks.held());
-            let retry = mode.retry(failure).filter(|_| is_undone);
-            let allocated_ids = ctx.effects.reserved_ids();
-            let is_snapshot_read = definitions::is_snapshot_read(properties, &ctx);
-            // Release the statement's definitions before waiting.
-            drop(ctx);
-            let mut restore_variables = |frame: &mut Frame| {
-                if let Some((user_vars, last_insert_id)) = variables.take() {
-                    frame.user_vars.restore(user_vars);
-                    frame.state.last_insert_id.store(last_insert_id, Ordering::Relaxed);
-                }
-            };
-            if mode == Mode::Pipelined {
-                // The attempt may have computed them from a version that never becomes durable.
-                restore_variables(self.frame);
-                self.reset_warnings(request);
-            }
-            let blocker = self.frame.statement.blocker.take();
-            let is_too_new = std::mem::take(&mut self.frame.statement.has_newer_table);
-            if cancel.is_cancelled() {
-                // A client would otherwise see a conflict that only asks for another attempt.
-                let is_conflict = matches!(failure, Failure::WriteConflict | Failure::LockLost);
-                let would_retry = retry.is_some() && is_conflict || blocker.is_some();
-                return Err(if would_retry { Error::QueryInterrupted } else { error });
-            } else if let Some(blocker) = blocker {
-                Box::pin(self.await_blocker(blocker, &locks)).await?;
-            } else if is_too_new && is_snapshot_read && !reads_before_bulk_loads {
-                reads_before_bulk_loads = true;
-            } else if let Some(next) = retry.filter(|_| attempts < ATTEMPTS_MAX) {
-                Counters::increment(&self.frame.instance().counters.retries);
-                if let Some(delay) = mode.backoff(attempts) {
-                    Box::pin(tokio::time::sleep(delay)).await;
-                }
-                (attempts, history) = (attempts + retry::cost(is_large), next);
-                reserved_ids = allocated_ids.filter(|_| error != Error::SchemaChanged);
-            } else {
-                return Err(error);
-            }
-            self.reset_warnings(request);
-            restore_variables(self.frame);
-        }
-    }
-
     /// Discards the warnings of a failed attempt.
     fn reset_warnings(&self, request: &StatementRequest) {
         self.frame.warnings.clear();
         for Warning { level, code, message } in &request.warnings {
             self.frame.warnings.push(*level, *code, message.clone());
         }
-    }
-
-    /// Returns the isolation level and READ ONLY mode of an autocommit statement. Consumes the settings that SET
-    /// TRANSACTION made for the next transaction.
-    fn take_autocommit_characteristics(&mut self) -> (IsolationLevel, bool) {
-        let (isolation, read_only) = std::mem::take(&mut self.txn.next);
-        let settings = self.frame.settings();
-        (isolation.unwrap_or(settings.isolation), read_only.unwrap_or(settings.read_only))
-    }
-
-    /// Returns the mode of the next attempt. `plan` is `None` if planning has failed.
-    fn choose_mode(&mut self, plan: Option<&Plan>, ctx: &StatementContext, history: History) -> Mode {
-        match &self.txn.open {
-            Some(_) if self.txn.scope() == Some(TransactionScope::Statement) => Mode::WithPrograms,
-            Some(open) if open.is_pessimistic() => Mode::InPessimistic,
-            Some(_) => Mode::InOptimistic,
-            None => {
-                let needs = plan.map_or(Needs::Snapshot, |plan| Needs::of(plan, ctx));
-                let is_hot = (needs, history) == (Needs::Keys, History::None)
-                    && std::mem::take(&mut self.frame.writes_hot_row);
-                Mode::choose(needs, if is_hot { History::HotRow } else { history }).if_allowed(ctx)
-            }
-        }
-    }
-
-    /// Returns the transaction for one attempt. The last argument applies to an autocommit statement.
-    fn statement_txn(
-        &self,
-        plan: PlanProperties,
-        mode: Mode,
-        (isolation, read_only): (IsolationLevel, bool),
-    ) -> StatementTxn {
-        let client = &self.frame.client;
-        let locks = plan.writes || plan.locks_rows;
-        if let Some(open) = &self.txn.open {
-            return open.statement(client, locks);
-        }
-        let txn_mode = if matches!(mode, Mode::Snapshot | Mode::Optimistic) {
-            TxnMode::Optimistic
-        } else {
-            TxnMode::Pessimistic
-        };
-        let settings = self.frame.settings();
-        // A stale read must not go back before the last schema change, because older data may not match the
-        // schema.
-        let schema_age_s = self.frame.instance().catalog.unchanged_for().as_secs();
-        let allows_stale_read = !locks && schema_age_s > settings.read_staleness_s;
-        StatementTxn::autocommit(client.clone(), txn_mode, read_only)
-            .starting_lazily(mode == Mode::Optimistic)
-            .deferring_write_locks(mode == Mode::Deferred)
-            .pipelined(mode == Mode::Pipelined)
-            .with_isolation(isolation)
-            .with_memory_budget(if locks { self.frame.state.connection.group_budget() } else { None })
-            .with_lock_wait(settings.lock_wait_timeout_ms)
-            .read_from(settings.read_from, if allows_stale_read { settings.read_staleness_s } else { 0 })
     }
 
     /// Authorizes and executes a plan once. A statement without a result set is also finished, and so is an autocommit
@@ -554,8 +340,12 @@ impl Runner<'_> {
                 self.frame.statement.savepoint = Some(open.begin_statement(&self.frame.client).await?);
             }
             if matches!(plan.body, PlanBody::Query(_)) {
-                open.check_readable(plan.tables())
-                    .inspect_err(|_| self.frame.statement.has_newer_table = true)?;
+                if let Err(error) = open.check_readable(plan.tables())
+                    && !Box::pin(open.can_read_despite_bulk_loads(&plan, &self.frame.client)).await?
+                {
+                    self.frame.statement.has_newer_table = true;
+                    return Err(error);
+                }
             } else if plan.properties.writes
                 && ctx.txn.effective_lock(plan.properties.implicit_lock).is_none()
             {

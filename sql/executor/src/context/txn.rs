@@ -68,6 +68,8 @@ pub struct StatementTxn {
     read_only: bool,
     /// Staleness allowed for an autocommit SELECT, in seconds.
     staleness_s: u64,
+    /// Whether even a read of a single key takes a timestamp.
+    requires_timestamp: bool,
     view: OnceCell<ReadView>,
     /// The reads to [announce](ReadView::expect_reads) when `view` is created.
     expected_reads: OnceLock<(Vec<KeyRange>, ExpectedReads)>,
@@ -98,6 +100,7 @@ impl StatementTxn {
             writes: true,
             read_only,
             staleness_s: 0,
+            requires_timestamp: false,
             view: OnceCell::new(),
             expected_reads: OnceLock::new(),
             shared: None,
@@ -122,6 +125,7 @@ impl StatementTxn {
             writes,
             read_only,
             staleness_s: 0,
+            requires_timestamp: false,
             view: OnceCell::new(),
             expected_reads: OnceLock::new(),
             shared: None,
@@ -233,6 +237,20 @@ impl StatementTxn {
     #[must_use]
     pub fn starting_lazily(mut self, is_lazy: bool) -> StatementTxn {
         self.options.lazy = is_lazy;
+        self
+    }
+
+    /// Sets whether a lazy autocommit statement may read its first key while it waits for its start timestamp.
+    #[must_use]
+    pub fn reading_early(mut self, is_allowed: bool) -> StatementTxn {
+        self.options.disables_early_read = !is_allowed;
+        self
+    }
+
+    /// Sets whether an autocommit statement must do without [`StatementTxn::latest_view`].
+    #[must_use]
+    pub fn requiring_timestamp(mut self, is_required: bool) -> StatementTxn {
+        self.requires_timestamp = is_required;
         self
     }
 
@@ -426,7 +444,8 @@ impl StatementTxn {
     /// [`StatementTxn::read_view`] only if the whole statement reads a single key. Returns `None` inside a
     /// transaction.
     pub fn latest_view(&self) -> Option<ReadView> {
-        let eligible = !self.explicit && self.txn.get().is_none() && self.staleness_s == 0;
+        let eligible =
+            !self.explicit && self.txn.get().is_none() && self.staleness_s == 0 && !self.requires_timestamp;
         eligible.then(|| self.client.snapshot(Timestamp::MAX).read_from(self.options.read_from).into())
     }
 

@@ -135,7 +135,8 @@ impl<'a> TableWriter<'a> {
     /// Lets a large statement postpone the locks of index entries, unless a search for child rows or a stored program could
     /// rely on them. The statement must end with [`StatementContext::take_postponed_locks`].
     pub fn postpone_entry_locks(&mut self) {
-        self.postpones_entry_locks = !self.has_children() && self.ctx.programs.is_none();
+        self.postpones_entry_locks =
+            !self.has_children() && self.ctx.programs.is_none() && self.ctx.allows(FastPath::PostponedLocks);
     }
 
     /// Returns the physical table of a row: its partition, or the table itself.
@@ -311,7 +312,7 @@ impl<'a> TableWriter<'a> {
         self.predicts_locks = changes.len() == 1
             && self.unique_mode == KeyMode::Insert
             && self.txn.predicts_locks()
-            && self.ctx.allows(FastPath::SpeculativeLocks);
+            && self.ctx.allows(FastPath::PredictedLocks);
         if changes.len() > 1 {
             let rows = changes.iter().map(|change| (change.new.as_slice(), Some(change.old.as_slice())));
             Box::pin(self.prefetch_parents(rows.collect())).await?;

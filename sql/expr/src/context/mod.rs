@@ -198,7 +198,7 @@ pub struct ConnectionInfo {
 const VARIABLE_BYTES: usize = 256;
 
 /// The value and type of each user variable, by its name in lower case. Snapshots share the values.
-type Values = HashMap<String, Arc<(Datum, FieldType)>>;
+pub type UserVarValues = HashMap<String, Arc<(Datum, FieldType)>>;
 
 fn variable_bytes(name: &str, value: &Datum) -> usize {
     VARIABLE_BYTES + name.len() + value.as_bytes().map_or(0, <[u8]>::len)
@@ -206,16 +206,16 @@ fn variable_bytes(name: &str, value: &Datum) -> usize {
 
 /// Session user variables (`@a`), whose names are case-insensitive. The default is not charged to any quota.
 #[derive(Debug, Default)]
-pub struct UserVars(Mutex<(Values, Option<Reservation>)>);
+pub struct UserVars(Mutex<(UserVarValues, Option<Reservation>)>);
 
 impl UserVars {
     /// Creates an empty set of variables that are charged to `memory`.
     #[must_use]
     pub fn new(memory: &Arc<MemoryTracker>) -> UserVars {
-        UserVars(Mutex::new((Values::new(), Some(memory.reserve()))))
+        UserVars(Mutex::new((UserVarValues::new(), Some(memory.reserve()))))
     }
 
-    fn lock(&self) -> MutexGuard<'_, (Values, Option<Reservation>)> {
+    fn lock(&self) -> MutexGuard<'_, (UserVarValues, Option<Reservation>)> {
         self.0.lock().unwrap_or_else(|e| e.into_inner())
     }
 
@@ -263,12 +263,12 @@ impl UserVars {
 
     /// Returns the name, value and type of each variable.
     #[must_use]
-    pub fn list(&self) -> Values {
+    pub fn list(&self) -> UserVarValues {
         self.lock().0.clone()
     }
 
     /// Replaces all variables with those that [`UserVars::list`] has returned.
-    pub fn restore(&self, list: Values) {
+    pub fn restore(&self, list: UserVarValues) {
         let mut guard = self.lock();
         if let Some(reservation) = &mut guard.1 {
             reservation.force_resize(list.iter().map(|(name, value)| variable_bytes(name, &value.0)).sum());

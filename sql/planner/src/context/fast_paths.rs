@@ -36,6 +36,12 @@ pub enum FastPath {
     RowLookups,
     /// A reader skips the rows of an OFFSET without decoding them, and an index join without looking them up.
     OffsetSkipping,
+    /// A statement requests locks that depend on each other in one round, by guessing what the earlier ones will read.
+    PredictedLocks,
+    /// A large statement locks the index entries that it has written at its end, in key order.
+    PostponedLocks,
+    /// An optimistic autocommit write reads its first key while it waits for its start timestamp.
+    EarlyReads,
 }
 
 /// The fast paths that a session uses; by default all.
@@ -50,7 +56,7 @@ impl FastPaths {
     pub const DEFAULT: &str = "plan_cache=on,plain_literals=on,point_read=on,optimistic_writes=on,\
         deferred_locks=on,pipelined_commits=on,tentative_writes=on,speculative_locks=on,batched_cascades=on,\
         bulk_load=on,inlined_functions=on,direct_expressions=on,small_inputs=on,adaptive_joins=on,\
-        row_lookups=on,offset_skipping=on";
+        row_lookups=on,offset_skipping=on,predicted_locks=on,postponed_locks=on,early_reads=on";
 
     /// Decodes a value of `rutile_fast_paths`, which lists all switches in order.
     pub fn parse(value: &str) -> FastPaths {
@@ -74,6 +80,7 @@ mod tests {
             ("plan_cache", FastPath::PlanCache),
             ("bulk_load", FastPath::BulkLoad),
             ("offset_skipping", FastPath::OffsetSkipping),
+            ("early_reads", FastPath::EarlyReads),
         ];
         for (name, off) in names {
             let paths =

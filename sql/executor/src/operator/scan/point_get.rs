@@ -198,7 +198,7 @@ impl<'c> Guess<'c> {
         let mut exprs = get.key.values.iter().chain(&get.filter).chain(get.project.iter().flatten());
         if !clause.exclusive
             || ctx.statement.txn.is_read_only()
-            || !ctx.statement.allows(FastPath::SpeculativeLocks)
+            || !ctx.statement.allows(FastPath::PredictedLocks)
             || !is_direct(get, ctx)
             // This includes triggers and stored functions.
             || ctx.properties.assigns_variables
@@ -284,7 +284,7 @@ async fn find_handle(
     // UPDATE and DELETE predict these locks together with those of their writes.
     if let ReadMode::Locked(txn, options) = mode
         && !ctx.properties.writes
-        && ctx.statement.allows(FastPath::SpeculativeLocks)
+        && ctx.statement.allows(FastPath::PredictedLocks)
         && let Some(guess) = txn.guess(&key)
         && let Ok(handle) = handle_of_entry(table, index, &key, &guess)
     {
