@@ -45,8 +45,8 @@ fn pd_leader(cluster: &Cluster) -> Result<(usize, u64)> {
     Ok((index.context("unknown node")?, line.split('\t').nth(3).context("no store")?.parse()?))
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn statements_take_few_round_trips() -> Result<()> {
+/// Starts three nodes, one of which leads PD and both tables. Returns a connection to that node and one to another.
+async fn start() -> Result<(Cluster, Conn, Conn)> {
     let cluster = Cluster::of_nodes(3, "")?;
     cluster.nodes.iter().try_for_each(ServerProcess::spawn)?;
     let addresses = cluster.sql_addresses();
@@ -72,7 +72,12 @@ async fn statements_take_few_round_trips() -> Result<()> {
     for conn in [&mut leader, &mut other] {
         conn.query_drop("SET rutile_local_monitoring = ON").await?;
     }
+    Ok((cluster, leader, other))
+}
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn statements_take_few_round_trips() -> Result<()> {
+    let (_cluster, mut leader, mut other) = start().await?;
     let reads: Vec<String> = (0..8).map(|id| format!("SELECT * FROM shop_account WHERE id = {id}")).collect();
     let reads = format!("BEGIN;{};COMMIT", reads.join(";"));
     let insert = "BEGIN;INSERT INTO shop_purchase VALUES (1, 1, 1);ROLLBACK";
@@ -105,4 +110,37 @@ async fn statements_take_few_round_trips() -> Result<()> {
         Ok(other.query_first::<u64, _>(logged).await? > Some(0))
     })
     .await
+}
+
+/// Prints the figures of "Gains of the lock shortcuts" in `docs/architecture/transactions.md`.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn each_lock_shortcut_saves_a_tenth_of_the_round_trips() -> Result<()> {
+    let (_cluster, _, mut conn) = start().await?;
+    let by_key = "UPDATE shop_account SET balance = balance + 1 WHERE id = 3";
+    let by_range = "UPDATE shop_account SET balance = balance + 1 WHERE id < 8";
+    let in_transaction = |statement: &str| format!("BEGIN;{statement};ROLLBACK");
+    let rows: Vec<String> = (0..8).map(|id| format!("({id}, {id}, {id})")).collect();
+    let work = [
+        ("optimistic_writes", by_key.to_owned()),
+        ("early_reads", by_key.to_owned()),
+        ("deferred_locks", by_range.to_owned()),
+        ("tentative_writes", in_transaction(by_range)),
+        (
+            "speculative_locks",
+            in_transaction(&format!("INSERT INTO shop_purchase VALUES {}", rows.join(","))),
+        ),
+        ("predicted_locks", in_transaction("UPDATE shop_account SET email = 30 WHERE email = 3")),
+    ];
+    for (switch, statements) in work {
+        conn.query_drop(format!("SET rutile_fast_paths = '{switch}=off'")).await?;
+        let without = fewest(&mut conn, &statements).await?;
+        conn.query_drop(format!("SET rutile_fast_paths = '{switch}=on'")).await?;
+        let with = fewest(&mut conn, &statements).await?;
+        println!("{switch}: {without} round trips without it, {with} with it");
+        ensure!(
+            with * 10 <= without * 9 && with > 0,
+            "{switch}: {without} round trips without it, {with} with it"
+        );
+    }
+    Ok(())
 }
