@@ -115,6 +115,9 @@ impl Findings {
             let message = format!("the upgrade from {enabled} to {} is not finalized", oldest.series());
             self.add(checks::UPGRADE_NOT_FINALIZED, Severity::Warning, message);
         }
+        if let Some(disagreement) = &survey.time_zone_disagreement {
+            self.add(checks::TIME_ZONE, Severity::Warning, disagreement.clone());
+        }
         if let Some(incident) = &survey.binlog_incident {
             self.add(
                 checks::BINLOG_STOPPED,

@@ -7,7 +7,7 @@ use rutile_backup::task::BackupTask;
 use rutile_base::clock::Reading;
 use rutile_catalog::meta;
 use rutile_catalog::peers::{PeerError, Peers};
-use rutile_catalog::service::upgrade;
+use rutile_catalog::service::{system_zone, upgrade};
 use rutile_client::Client;
 use rutile_client::clock::ClusterClock;
 use rutile_net::{Vitals, http, now_ms, strip_scheme};
@@ -219,6 +219,8 @@ pub struct Survey {
     pub backups: Vec<BackupTask>,
     /// The release that is enabled for the SQL servers, which is the last to be raised.
     pub enabled_release: Option<Release>,
+    /// How the SQL servers disagree on the `SYSTEM` time zone, which they can until an upgrade is finalized.
+    pub time_zone_disagreement: Option<String>,
     /// Why the binary log has stopped, if it has.
     pub binlog_incident: Option<String>,
     /// The error if the topology could not be read from PD.
@@ -251,11 +253,12 @@ impl Survey {
                 probes.push(ProcessStatus::probe(format!("store {}", store.id), &store.address));
             }
         }
-        let (mut processes, servers, backups, enabled_release, binlog_incident) = tokio::join!(
+        let (mut processes, servers, backups, enabled_release, time_zone_disagreement, binlog_incident) = tokio::join!(
             join_all(probes),
             tokio::time::timeout(2 * TIMEOUT, ProcessStatus::probe_sql_servers(client, peers)),
             with_timeout(BackupTask::list(client)),
             with_timeout(upgrade::enabled(client)),
+            with_timeout(system_zone::disagreement(client)),
             with_timeout(rutile_binlog::service::incident(client))
         );
         processes.extend(servers.into_iter().flatten().flatten());
@@ -272,6 +275,7 @@ impl Survey {
             catalog_error: backups.as_ref().err().or(binlog_incident.as_ref().err()).cloned(),
             backups: backups.unwrap_or_default(),
             enabled_release: enabled_release.ok(),
+            time_zone_disagreement: time_zone_disagreement.unwrap_or_default(),
             binlog_incident: binlog_incident.unwrap_or_default(),
         }
     }

@@ -19,6 +19,7 @@ pub const ALL: &[Check] = &[
     ZONES,
     CLOCK_OFFSET,
     CLOCK_STEPPED,
+    TIME_ZONE,
     DISK_STALLED,
     DISK_FULL,
     DISK_FILLING,
@@ -146,6 +147,13 @@ pub const CLOCK_OFFSET: Check =
 /// The cluster's time has been set back.
 pub const CLOCK_STEPPED: Check =
     Check::new("clock-stepped", "clocks", "Check what ran while the clocks were wrong.").cluster_wide();
+
+/// The time zone of a SQL server's process is not the cluster's, or not that of the other servers.
+pub const TIME_ZONE: Check = Check::new(
+    "time-zone",
+    "clocks",
+    "Start all nodes with the same TZ. If the cluster's zone is the wrong one, see the runbook.",
+);
 
 /// A disk does not complete writes.
 pub const DISK_STALLED: Check = Check::new(

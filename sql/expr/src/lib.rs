@@ -46,4 +46,6 @@ pub use expr::{Call, Coercibility, Expr, ScalarFunction, SideEffect, Volatility}
 pub use func::time::timestamp;
 pub use func::{agg, registry, vector, window};
 pub use stage::{ExecutionStage, IoTarget, StageGuard, TableIo};
-pub use types::{Charset, Collation, Datum, Decimal, Duration, FieldType, MysqlType, Time, TimeZone};
+pub use types::{
+    Charset, Collation, Datum, Decimal, Duration, FieldType, MysqlType, SystemZone, Time, TimeZone,
+};

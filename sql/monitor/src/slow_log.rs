@@ -45,8 +45,8 @@ pub struct SlowLogSettings {
     pub admin_statements: bool,
     /// `log_slow_extra`
     pub extra: bool,
-    /// Whether `log_timestamps` is SYSTEM.
-    pub local_time: bool,
+    /// The `SYSTEM` time zone, if `log_timestamps` is SYSTEM.
+    pub local_zone: Option<TimeZone>,
     /// The header written when the file is opened.
     pub header: String,
 }
@@ -378,13 +378,13 @@ impl SlowLogWriter {
 
 /// Formats a timestamp such as `2026-12-23T08:28:40.606946Z`.
 fn format_time(micros: i64, settings: &SlowLogSettings) -> String {
-    let zone = if settings.local_time { TimeZone::system() } else { TimeZone::utc() };
-    let offset_minutes = zone.offset_at(micros.div_euclid(1_000_000)) / 60;
+    let zone = settings.local_zone.as_ref();
+    let offset_minutes = zone.map_or(0, |zone| zone.offset_at(micros.div_euclid(1_000_000)) / 60);
     let local = chrono::DateTime::from_timestamp_micros(micros + i64::from(offset_minutes) * 60_000_000);
     let mut text = local.unwrap_or_default().format("%Y-%m-%dT%H:%M:%S%.6f").to_string();
-    match settings.local_time {
-        false => text.push('Z'),
-        true => {
+    match zone {
+        None => text.push('Z'),
+        Some(_) => {
             let (sign, minutes) = (if offset_minutes < 0 { '-' } else { '+' }, offset_minutes.abs());
             let _ = write!(text, "{sign}{:02}:{:02}", minutes / 60, minutes % 60);
         }

@@ -23,6 +23,7 @@ use rutile_engine::instance::gc_holds::HoldKind;
 use rutile_engine::instance::gc_report::GcReport;
 use rutile_engine::instance::{Instance, VERSION};
 use rutile_engine::replica;
+use rutile_expr::SystemZone;
 use rutile_monitor::statements::{BUCKET_ENDS, BUCKETS};
 use rutile_net::checks;
 use rutile_net::health::{self, Finding, Severity};
@@ -205,6 +206,13 @@ fn report_health(instance: &Instance, findings: &mut Vec<Finding>) {
     }
     if instance.config.skip_grant_tables {
         findings.push(checks::SKIP_GRANT_TABLES.finding(Severity::Warning, "skip-grant-tables is on"));
+    }
+    let own_zone = SystemZone::of_process();
+    let cluster_zone = instance.catalog.snapshot().variables().system_zone();
+    if !own_zone.agrees_with(&cluster_zone) {
+        let message =
+            format!("its time zone is {own_zone}, but the cluster's system_time_zone is {cluster_zone}");
+        findings.push(checks::TIME_ZONE.finding(Severity::Warning, message));
     }
     let binlog = instance.binlog.state();
     if binlog.incident.is_none() && binlog.lag > BINLOG_LAG_MAX {

@@ -3,7 +3,7 @@
 use std::fmt::Write;
 
 use rutile_expr::types::{FieldType, Time};
-use rutile_expr::{SqlMode, TimeZone};
+use rutile_expr::{SqlMode, SystemZone, TimeZone};
 
 use super::describe::{column_type, quote};
 use crate::model::StoredProgram;
@@ -15,7 +15,7 @@ use rutile_parser::ast::quote_name;
 
 /// Returns the CREATE statement of a stored program. `table` is the table of a trigger and is ignored for
 /// other programs. Names are quoted according to `quoting`.
-pub fn create(program: &StoredProgram, table: &str, quoting: SqlMode) -> String {
+pub fn create(program: &StoredProgram, table: &str, quoting: SqlMode, system_zone: &SystemZone) -> String {
     let name = |name: &str| match quoting.contains(SqlMode::ANSI_QUOTES) {
         true => format!("\"{}\"", name.replace('"', "\"\"")),
         false => quote_name(name),
@@ -25,7 +25,7 @@ pub fn create(program: &StoredProgram, table: &str, quoting: SqlMode) -> String 
             routine_clauses(routine, &program.comment, SqlMode(program.sql_mode))
         }
         ProgramDetail::Event(event) => {
-            for_mode(event_clauses(event, &program.comment), SqlMode(program.sql_mode))
+            for_mode(event_clauses(event, &program.comment, system_zone), SqlMode(program.sql_mode))
         }
         ProgramDetail::Trigger(trigger) => {
             let (timing, event) = trigger_keywords(*trigger);
@@ -58,8 +58,8 @@ pub fn trigger_keywords(trigger: TriggerInfo) -> (&'static str, &'static str) {
 }
 
 /// Converts Unix seconds to a datetime in the time zone of an event.
-pub fn event_time(event: &EventInfo, unix_s: i64) -> Option<Time> {
-    let zone = TimeZone::parse(&event.time_zone).unwrap_or_else(|_| TimeZone::utc());
+pub fn event_time(event: &EventInfo, unix_s: i64, system_zone: &SystemZone) -> Option<Time> {
+    let zone = TimeZone::resolve(&event.time_zone, system_zone).unwrap_or_else(|_| TimeZone::utc());
     zone.from_unix_micros(unix_s.saturating_mul(1_000_000))
 }
 
@@ -103,9 +103,10 @@ fn return_type(ty: &FieldType) -> String {
 }
 
 /// Returns the text between an event's name and its body.
-fn event_clauses(event: &EventInfo, comment: &str) -> String {
-    let time =
-        |unix_s: i64| event_time(event, unix_s).map(|time| time.format_datetime(0)).unwrap_or_default();
+fn event_clauses(event: &EventInfo, comment: &str, system_zone: &SystemZone) -> String {
+    let time = |unix_s: i64| {
+        event_time(event, unix_s, system_zone).map(|time| time.format_datetime(0)).unwrap_or_default()
+    };
     let schedule = match &event.schedule {
         Schedule::At { time_s } => format!("AT '{}'", time(*time_s)),
         Schedule::Every { value, unit, starts_s, ends_s, .. } => {

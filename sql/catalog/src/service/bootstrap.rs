@@ -1,6 +1,9 @@
-//! Catalog bootstrap: creates the `mysql` and `test` databases in a new cluster.
+//! Catalog bootstrap: creates the `mysql` and `test` databases in a new cluster, and records its time zone.
 
-use super::Catalog;
+use std::sync::Arc;
+
+use super::{Catalog, system_zone};
+use crate::model::variables::StoredVariables;
 use crate::model::{CatalogChange, DatabaseId, DatabaseInfo};
 use rutile_error::Result;
 use rutile_expr::types::Collation;
@@ -29,7 +32,13 @@ pub async fn create(catalog: &Catalog) -> Result<()> {
                     collation: Collation::DEFAULT,
                 })
             };
-            Ok(vec![database(MYSQL_DATABASE, "mysql"), database(TEST_DATABASE, "test")])
+            let mut variables = StoredVariables { revision: 1, ..StoredVariables::default() };
+            system_zone::initialize(&mut variables);
+            Ok(vec![
+                database(MYSQL_DATABASE, "mysql"),
+                database(TEST_DATABASE, "test"),
+                CatalogChange::PutVariables(Arc::new(variables)),
+            ])
         })
         .await?;
     Ok(())

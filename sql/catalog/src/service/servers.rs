@@ -25,7 +25,7 @@ use std::time::{Duration, Instant};
 use futures::future::BoxFuture;
 use rutile_base::clock;
 use rutile_client::{Client, LeaseId, Timestamp, TxnMode, TxnOptions};
-use rutile_expr::{ExecutionStage, StageGuard};
+use rutile_expr::{ExecutionStage, StageGuard, SystemZone};
 use rutile_proto::release::Release;
 use tokio::sync::watch;
 
@@ -241,6 +241,7 @@ impl Membership {
             locks,
             endpoint,
             has_wrong_clock,
+            time_zone: Some(SystemZone::of_process().to_string()),
         };
         // A deletion starts after the lease, so it conflicts with a renewal that starts within it.
         if previous.as_ref().is_some_and(|before| before.entry.until_ms < now.physical_ms())
@@ -528,6 +529,7 @@ mod tests {
             locks: ServerLocks::default(),
             endpoint: None,
             has_wrong_clock,
+            time_zone: None,
         };
         let servers = [(1, entry(3000, true)), (2, entry(0, false)), (3, entry(3000, false))];
         let at = |now_ms: u64, age_ms: u64| -> Vec<(u64, bool)> {

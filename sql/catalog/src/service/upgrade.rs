@@ -16,9 +16,11 @@ use rutile_net::http;
 use rutile_net::release::UpgradeState;
 use rutile_proto::release::Release;
 
+use super::system_zone;
 use crate::meta;
 
 const KEY: &[u8] = b"m/V";
+const FIRST_RELEASE_KEY: &[u8] = b"m/F";
 /// Time for which requests are repeated while PD has no leader.
 const PD_TIMEOUT: Duration = Duration::from_secs(20);
 const RETRY_INTERVAL: Duration = Duration::from_millis(200);
@@ -52,13 +54,35 @@ fn adopt(enabled: Release) -> Result<()> {
     Ok(())
 }
 
-/// Admits this server, which has just written its entry without holding a lease. The first server creates the record.
-pub(super) async fn admit(client: &Client) -> Result<()> {
+/// Returns the release that this server enables if it is the first in its cluster.
+fn initial_release(client: &Client) -> Release {
     let own = Release::current().series();
-    let initial = match client.is_on_tikv() {
-        true => own,
-        false => own.min(client.release()).max(Release::OLDEST_COMPATIBLE),
-    };
+    if client.is_on_tikv() { own } else { own.min(client.release()).max(Release::OLDEST_COMPATIBLE) }
+}
+
+/// Returns the release that was enabled first in this cluster, or that will be if no SQL server has started yet. Finalizing
+/// an upgrade does not change it.
+///
+/// # Errors
+///
+/// Fails if PD or the catalog is unavailable.
+pub async fn first_release(client: &Client) -> Result<Release> {
+    client.refresh_release().await?;
+    let snapshot = client.snapshot(client.timestamp().await?);
+    if let Some(record) = snapshot.get(FIRST_RELEASE_KEY).await? {
+        return meta::decode(FIRST_RELEASE_KEY, &record);
+    }
+    let is_new = snapshot.get(KEY).await?.is_none();
+    Ok(if is_new { initial_release(client) } else { Release::OLDEST_COMPATIBLE })
+}
+
+/// Admits this server, which has just written its entry without holding a lease. The first server creates the records.
+pub(super) async fn admit(client: &Client) -> Result<()> {
+    let initial = initial_release(client);
+    let is_new = client.snapshot(client.timestamp().await?).get(KEY).await?.is_none();
+    if is_new && initial > Release::OLDEST_COMPATIBLE {
+        meta::update(client, FIRST_RELEASE_KEY, |record: Option<Release>| record.or(Some(initial))).await?;
+    }
     let mut enabled = initial;
     meta::update(client, KEY, |record: Option<Release>| {
         enabled = record.unwrap_or(initial);
@@ -138,7 +162,8 @@ fn check_upgraded(state: &UpgradeState, target: Release) -> Result<()> {
 ///
 /// # Errors
 ///
-/// Returns `UpgradeRefused` if the processes run different releases, or fails if PD or the catalog is unavailable.
+/// Returns `UpgradeRefused` if the processes run different releases or the servers [disagree on the time zone](system_zone),
+/// or fails if PD or the catalog is unavailable.
 pub async fn finalize(client: &Client) -> Result<UpgradeState> {
     let state = status(client).await?;
     let target = state.target();
@@ -146,6 +171,7 @@ pub async fn finalize(client: &Client) -> Result<UpgradeState> {
         return Ok(state);
     }
     check_upgraded(&state, target)?;
+    system_zone::check_agreement(client).await?;
     if !client.is_on_tikv() {
         let result = call_pd(client, Some(target)).await?;
         if result.enabled < target {
@@ -166,8 +192,10 @@ async fn enable_for_servers(client: &Client, target: Release) -> Result<()> {
         let options =
             TxnOptions { mode: TxnMode::Optimistic, allow_on_almost_full: true, ..TxnOptions::default() };
         let txn = client.begin(options).await?;
-        let state = state_of_servers(&client.snapshot(txn.start_ts().await?)).await?;
+        let snapshot = client.snapshot(txn.start_ts().await?);
+        let state = state_of_servers(&snapshot).await?;
         check_upgraded(&state, target)?;
+        system_zone::record_agreement(&txn, &snapshot).await?;
         txn.put(KEY.to_vec(), meta::encode(&target.max(state.enabled))?)?;
         match txn.commit().await {
             Err(error) if error.is_retryable_transaction() && conflicts < CONFLICTS_MAX => conflicts += 1,

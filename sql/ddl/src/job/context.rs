@@ -7,7 +7,7 @@ use parking_lot::Mutex;
 use rutile_base::{MemoryBudget, MemoryTracker};
 use rutile_client::TxnMode;
 use rutile_expr::context::Warning;
-use rutile_expr::types::{Collation, Datum, FieldType, Locale, TimeZone};
+use rutile_expr::types::{Collation, Datum, FieldType, Locale, SystemZone, TimeZone};
 use rutile_expr::{EvalContext, SqlMode};
 
 use super::progress::ProgressTracker;
@@ -34,10 +34,13 @@ impl JobHost {
     /// Creates the statement context for a job's next stage.
     pub fn context(&self, settings: &JobSettings, progress: &ProgressTracker) -> StatementContext {
         let collation = Collation::from_id(settings.collation).unwrap_or(Collation::DEFAULT);
+        let system_zone = SystemZone::parse(&settings.system_time_zone)
+            .unwrap_or_else(|_| self.catalog.snapshot().variables().system_zone());
         let plan = PlanSettings {
             sql_mode: SqlMode(settings.sql_mode),
             collation,
-            time_zone: TimeZone::parse(&settings.time_zone).unwrap_or_else(|_| TimeZone::system()),
+            time_zone: TimeZone::resolve(&settings.time_zone, &system_zone)
+                .unwrap_or_else(|_| TimeZone::system(&system_zone)),
             div_precision_increment: settings.div_precision_increment,
             default_week_format: settings.default_week_format,
             time_names: Locale::find(&settings.time_names).unwrap_or_else(Locale::english),
@@ -48,6 +51,7 @@ impl JobHost {
         let eval = EvalContext {
             sql_mode: plan.sql_mode,
             time_zone: plan.time_zone.clone(),
+            system_zone,
             now_micros: settings.now_micros,
             connection_collation: collation,
             div_precision_increment: plan.div_precision_increment,
@@ -141,6 +145,7 @@ pub fn job_settings(ctx: &StatementContext) -> JobSettings {
     JobSettings {
         sql_mode: ctx.eval.sql_mode.0,
         time_zone: ctx.eval.time_zone.portable_name(),
+        system_time_zone: ctx.eval.system_zone.to_string(),
         now_micros: ctx.eval.now_micros,
         collation: plan.collation.id(),
         div_precision_increment: plan.div_precision_increment,

@@ -12,7 +12,7 @@ use rutile_catalog::model::{
 };
 use rutile_catalog::service::now_ms;
 use rutile_expr::types::Collation;
-use rutile_expr::{SqlMode, TimeZone};
+use rutile_expr::{SqlMode, SystemZone, TimeZone};
 use rutile_parser::ParseOptions;
 use rutile_parser::ast::quote_name;
 
@@ -29,6 +29,7 @@ use super::text::StatementText;
 /// later statements would rename or drop them here, but not on the replica.
 pub(super) fn statements(changes: &mut [CatalogChange], old: &InfoSchema) -> Vec<LoggedStatement> {
     let new = old.with_changes(old.version(), changes);
+    let system_zone = old.variables().system_zone();
     let name_of = |id: DatabaseId| new.database_by_id(id).map_or("", |entry| entry.info.name.as_str());
     let is_accessible = |id: TableId| {
         old.table_by_id(id).is_some_and(|(_, table)| !table.change.is_some_and(|change| change.creates))
@@ -55,7 +56,10 @@ pub(super) fn statements(changes: &mut [CatalogChange], old: &InfoSchema) -> Vec
                 let sql = show_create::table(database, &replicated, table.auto_increment, &TimeZone::utc());
                 logged.push(LoggedStatement { contents: vec![table.id], ..generated(Some(database), sql) });
                 later.extend(
-                    table.triggers.iter().map(|trigger| create_program(database, trigger, &table.name)),
+                    table
+                        .triggers
+                        .iter()
+                        .map(|trigger| create_program(database, trigger, &table.name, &system_zone)),
                 );
             }
             CatalogChange::PutProgram(database, program) => {
@@ -64,7 +68,7 @@ pub(super) fn statements(changes: &mut [CatalogChange], old: &InfoSchema) -> Vec
                     later.push(drop_program(database, kind, &program.name));
                 }
                 let invoked = function_by_invoker(program).filter(|_| has_views);
-                later.push(create_program(database, invoked.as_ref().unwrap_or(program), ""));
+                later.push(create_program(database, invoked.as_ref().unwrap_or(program), "", &system_zone));
                 let sql = format!("ALTER FUNCTION {} SQL SECURITY DEFINER", quote_name(&program.name));
                 secured.extend(invoked.map(|_| generated(Some(database), sql)));
             }
@@ -115,14 +119,19 @@ pub(super) fn generated(database: Option<&str>, sql: String) -> LoggedStatement 
     }
 }
 
-fn create_program(database: &str, program: &StoredProgram, table: &str) -> LoggedStatement {
+fn create_program(
+    database: &str,
+    program: &StoredProgram,
+    table: &str,
+    system_zone: &SystemZone,
+) -> LoggedStatement {
     let (mut statement, mut program) = (generated(Some(database), String::new()), program.clone());
     if let ProgramDetail::Event(event) = &mut program.detail {
         statement.time_zone.clone_from(&event.time_zone);
         // The replica would otherwise skip an expired event, and stop at a later statement on it.
         event.preserve |= event.schedule.end_s().is_some_and(|end_s| end_s < statement.time_us / 1_000_000);
     }
-    let sql = programs::create(&program, table, SqlMode(program.sql_mode));
+    let sql = programs::create(&program, table, SqlMode(program.sql_mode), system_zone);
     let mut text = StatementText::new(sql.as_bytes(), ParseOptions::from_sql_mode(SqlMode(program.sql_mode)));
     text.hide_extensions_in_program();
     statement.sql = text.finish();

@@ -2,7 +2,7 @@
 
 use rutile_auth::GlobalPrivilege as Global;
 use rutile_catalog::metadata_lock::LockRequest;
-use rutile_catalog::model::variables::PARTIAL_REVOKES;
+use rutile_catalog::model::variables::{PARTIAL_REVOKES, SYSTEM_TIME_ZONE};
 use rutile_error::{Error, Result};
 use rutile_executor::context::StatementContext;
 use rutile_expr::types::Datum;
@@ -54,6 +54,15 @@ pub(super) fn global_assignment(
         "super_read_only" if is_on == caller.frame.instance().modes().super_read_only => {}
         "read_only" | "super_read_only" if is_busy && !is_deferred => {
             return Err(Error::LockOrActiveTransaction);
+        }
+        SYSTEM_TIME_ZONE if is_deferred => {
+            return Err(Error::not_supported("SET PERSIST_ONLY system_time_zone"));
+        }
+        // A server of release 0.5 would ignore the value.
+        SYSTEM_TIME_ZONE
+            if caller.frame.instance().catalog.snapshot().variables().system_time_zone.is_none() =>
+        {
+            return Err(Error::not_supported("changing system_time_zone before the upgrade is finalized"));
         }
         BINLOG_SWITCH if is_deferred => {
             return Err(Error::not_supported("SET PERSIST_ONLY rutile_binlog"));

@@ -27,7 +27,7 @@ use tokio_util::task::TaskTracker;
 
 use crate::instance::Instance;
 use crate::session::Session;
-use crate::variables::{lookup, value_in};
+use crate::variables::{lookup, system_zone_in, value_in};
 use rutile_ddl::logging;
 
 /// Interval at which the server's copy of the catalog is checked for changed events.
@@ -134,7 +134,7 @@ impl Timer {
         {
             return Ok(Some(now_s + 1));
         }
-        let zone = TimeZone::parse(&self.info.time_zone)?;
+        let zone = TimeZone::resolve(&self.info.time_zone, &system_zone_in(&self.instance.globals()))?;
         let (last_s, next_s) = schedule::runs_around(&self.info.schedule, &zone, now_s);
         let earliest_s = match self.info.schedule {
             Schedule::At { time_s } => time_s,

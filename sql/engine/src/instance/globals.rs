@@ -10,13 +10,15 @@ use futures::future::BoxFuture;
 use parking_lot::{Mutex, RwLock};
 use rutile_catalog::Catalog;
 use rutile_catalog::model::variables::{PARTIAL_REVOKES, StoredVariables};
+use rutile_catalog::service::system_zone;
 use rutile_error::Result;
+use rutile_expr::TimeZone;
 use rutile_monitor::slow_log::SlowLogSettings;
 
 use super::{Instance, VERSION, VERSION_COMMENT};
 use crate::config::Config;
 use crate::variables::layers::{Assignment, Layers, activate_pending, configured_values};
-use crate::variables::{VariableValue, VariableValues, value_by_name};
+use crate::variables::{VariableValue, VariableValues, system_zone_in, value_by_name};
 use rutile_binlog::service as binlog;
 
 /// The global variables that restrict writes and logins.
@@ -89,7 +91,7 @@ impl Instance {
     }
 
     /// Makes the changes to the stored variables that await the start of a server: the values of SET PERSIST_ONLY,
-    /// a configured `partial_revokes`, and the settings that release 0.4 stored with the binary log.
+    /// a configured `partial_revokes`, a missing time zone, and the settings that release 0.4 stored with the binary log.
     ///
     /// # Errors
     ///
@@ -102,7 +104,8 @@ impl Instance {
                 _ => binlog::Settings::default(),
             };
             let activates = !self.config.ignore_stored_variables && !stored.pending.is_empty();
-            if !activates && !self.lacks_partial_revokes(&stored) && legacy == binlog::Settings::default() {
+            let is_complete = !self.lacks_partial_revokes(&stored) && !system_zone::is_missing(&stored);
+            if !activates && is_complete && legacy == binlog::Settings::default() {
                 return Ok(());
             }
             let changed = self.catalog.change_variables(|stored| {
@@ -120,6 +123,7 @@ impl Instance {
                 if self.lacks_partial_revokes(stored) {
                     stored.enable_partial_revokes();
                 }
+                system_zone::initialize(stored);
                 Ok(())
             });
             changed.await
@@ -214,7 +218,8 @@ fn slow_log_settings(globals: &VariableValues) -> SlowLogSettings {
         full_scans_per_minute_max: value("log_throttle_queries_not_using_indexes").as_u64(),
         admin_statements: value("log_slow_admin_statements").is_on(),
         extra: value("log_slow_extra").is_on(),
-        local_time: value("log_timestamps").as_str() == "SYSTEM",
+        local_zone: (value("log_timestamps").as_str() == "SYSTEM")
+            .then(|| TimeZone::system(&system_zone_in(globals))),
         header: header(globals),
     }
 }

@@ -287,6 +287,7 @@ impl Frame {
         let eval = EvalContext {
             sql_mode: settings.sql_mode,
             time_zone: settings.time_zone.clone(),
+            system_zone: settings.system_zone.clone(),
             now_micros: settings
                 .timestamp_micros
                 .or(self.invocation.as_ref().map(|outer| outer.now_micros))

@@ -73,6 +73,8 @@ pub struct Session {
     running: Option<monitoring::RunningStatement>,
     /// The admission of the running statement or the open transaction.
     permit: Option<Permit>,
+    /// The catalog version at which the session last compared its `system_time_zone` with the cluster's.
+    system_zone_version: i64,
 }
 
 /// The authenticated user and the connection options from the handshake.
@@ -203,6 +205,7 @@ impl Session {
             deprecate_eof: login.deprecate_eof,
             running: None,
             permit: None,
+            system_zone_version: 0,
         }
     }
 
@@ -363,6 +366,7 @@ impl Session {
         request: StatementRequest,
     ) -> BoxFuture<'_, Result<QueryResult>> {
         Box::pin(async move {
+            self.follow_system_zone();
             let command = if request.prepared.is_some() { "Execute" } else { "Query" };
             self.frame.cancel = self.connection.begin(command, Some(request.text.clone()));
             self.begin_record(&statement, &request);
@@ -426,6 +430,14 @@ impl Session {
                 }
             }
         })
+    }
+
+    /// Adopts a new `system_time_zone` before a statement, so that `SYSTEM` means the same in old and new sessions.
+    fn follow_system_zone(&mut self) {
+        let version = self.instance.catalog.version();
+        if std::mem::replace(&mut self.system_zone_version, version) != version {
+            self.frame.state.variables.write().follow_system_zone(&self.instance.globals());
+        }
     }
 
     fn has_resource_limits(&self) -> bool {

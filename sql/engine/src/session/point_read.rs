@@ -46,6 +46,7 @@ impl Session {
         if self.permit.is_none() && self.instance.admission.has_waiters() {
             return None;
         }
+        self.follow_system_zone();
         self.enter_group(None);
         let start = Instant::now();
         let (plan, read, row) = point_read::try_read(cached, text, params, &self.frame, &self.txn)?;

@@ -117,7 +117,7 @@ fn create_routine(
         .ok_or_else(|| Error::DoesNotExist { kind: kind.name(), name: name.into() })?;
     // A routine is quoted for its own `sql_mode`; a trigger or an event for that of the session.
     let text = programs::can_read_routine(&access, database, routine)
-        .then(|| create(routine, "", SqlMode(routine.sql_mode)));
+        .then(|| create(routine, "", SqlMode(routine.sql_mode), &ctx.eval.system_zone));
     let title = if kind == ProgramKind::Function { "Function" } else { "Procedure" };
     Ok(definition(routine, &format!("{title}:64 sql_mode Create~{title}"), None, text))
 }
@@ -134,10 +134,10 @@ fn create_trigger(database: &str, name: &str, ctx: &StatementContext) -> Result<
     if !ctx.environment.security_context().on_table(&entry.info.name, &table.name).has(Privileges::TRIGGER) {
         return Err(Error::SpecificAccessDenied { privilege: "TRIGGER".into() });
     }
-    let text = create(trigger, &table.name, ctx.eval.sql_mode);
+    let text = create(trigger, &table.name, ctx.eval.sql_mode, &ctx.eval.system_zone);
     let mut result = definition(trigger, "Trigger:192 sql_mode SQL~Original~Statement", None, Some(text));
     result.columns.push(("Created".into(), FieldType::datetime(2)));
-    result.rows[0].push(programs::trigger_created(trigger, &TimeZone::system()));
+    result.rows[0].push(programs::trigger_created(trigger, &TimeZone::system(&ctx.eval.system_zone)));
     Ok(result)
 }
 
@@ -148,7 +148,7 @@ fn create_event(database: &str, name: &str, ctx: &StatementContext) -> Result<Sh
         .program(database, ProgramKind::Event, name)
         .ok_or_else(|| Error::EventDoesNotExist { name: name.into() })?;
     let zone = program.event().map(|event| string(&event.time_zone));
-    let text = create(program, "", ctx.eval.sql_mode);
+    let text = create(program, "", ctx.eval.sql_mode, &ctx.eval.system_zone);
     Ok(definition(program, "Event:64 sql_mode time_zone:64 Create~Event", zone, Some(text)))
 }
 

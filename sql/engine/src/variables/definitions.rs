@@ -50,6 +50,8 @@ pub enum VariableKind {
     Locale,
     /// `time_zone`
     TimeZone,
+    /// `system_time_zone`
+    SystemZone,
     /// `transaction_isolation`
     Isolation,
     /// ON or OFF, and only the default is supported.
@@ -144,7 +146,7 @@ const fn fixed(name: &'static str, kind: VariableKind, default: &'static str) ->
 
 use VariableKind::{
     Bool, Charset, CharsetOrNull, Collation, Double, Engine, Enum, FixedBool, FixedText, Flags, Isolation,
-    Locale, Set, SqlMode, Text, TextOrNull, TimeZone, UInt,
+    Locale, Set, SqlMode, SystemZone, Text, TextOrNull, TimeZone, UInt,
 };
 
 const ANY: VariableKind = UInt(0, u64::MAX);
@@ -533,7 +535,7 @@ pub const VARIABLES: &[Variable] = &[
     global("stored_program_definition_cache", UInt(256, 524_288), "256"),
     global("super_read_only", Bool, "OFF"),
     fixed("sync_binlog", ANY, "1"),
-    fixed("system_time_zone", Text, "UTC"),
+    global("system_time_zone", SystemZone, "UTC"),
     global("table_definition_cache", ANY, "2000"),
     global("table_open_cache", ANY, "4000"),
     fixed("table_open_cache_instances", ANY, "16"),

@@ -8,9 +8,9 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use rutile_catalog::model::variables::{PARTIAL_REVOKES, StoredVariables};
+use rutile_catalog::model::variables::{PARTIAL_REVOKES, SYSTEM_TIME_ZONE, StoredVariables};
 use rutile_error::{Error, Result};
-use rutile_expr::types::Datum;
+use rutile_expr::types::{Datum, SystemZone};
 
 use super::definitions::{Scopes, Variable, VariableKind};
 use super::{VariableValue, VariableValues, coerce, default_of, lookup, value_by_name, with_dependents};
@@ -42,6 +42,7 @@ impl Layers {
             }
         }
         values.extend(self.local.clone());
+        values.insert(SYSTEM_TIME_ZONE, VariableValue::text(self.stored.system_zone().to_string()));
         values.remove(PARTIAL_REVOKES);
         values.extend(self.stored.partial_revokes().then_some((PARTIAL_REVOKES, VariableValue::Bool(true))));
         if value_by_name(&values, "super_read_only").is_on() {
@@ -68,6 +69,11 @@ impl Assignment {
         let text = |value: &VariableValue| (*value != VariableValue::Null).then(|| value.show());
         match &self.value {
             _ if self.variable.is_per_node() => {}
+            value if name == SYSTEM_TIME_ZONE => {
+                let zone =
+                    value.as_ref().map_or_else(|| SystemZone::of_process().to_string(), VariableValue::show);
+                stored.system_time_zone = Some(zone);
+            }
             Some(value) if self.is_deferred => stored.set_pending(name, text(value)),
             Some(value) => {
                 match (name, value.is_on()) {
@@ -126,6 +132,11 @@ pub fn configured_values(table: &BTreeMap<String, toml::Value>) -> Result<Variab
         let (variable, value) = parsed.map_err(|error| format!("variables.{key}: {error}"))?;
         if binlog::DERIVED_VARIABLES.contains(&variable.name) {
             return Err(format!("variables.{key} cannot be set: it follows rutile_binlog"));
+        }
+        if variable.name == SYSTEM_TIME_ZONE {
+            return Err(format!(
+                "variables.{key} cannot be set: a new cluster takes it from TZ, and SET GLOBAL changes it"
+            ));
         }
         values.extend(with_dependents(variable.name, value));
     }

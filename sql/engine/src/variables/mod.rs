@@ -12,10 +12,11 @@ use ahash::AHashMap;
 use rutile_client::ReadFrom;
 use rutile_expr::SqlMode;
 use rutile_expr::types::cipher::CipherMode;
-use rutile_expr::types::{Charset, Collation, Datum, FieldType, Locale, TimeZone};
+use rutile_expr::types::{Charset, Collation, Datum, FieldType, Locale, SystemZone, TimeZone};
 
 use self::definitions::{Scopes, VARIABLES, Variable, VariableKind, find};
 use rutile_catalog::model::engine;
+use rutile_catalog::model::variables::SYSTEM_TIME_ZONE;
 use rutile_error::{Error, Result};
 use rutile_executor::context::IsolationLevel;
 use rutile_parser::{NameCase, ParseOptions};
@@ -120,6 +121,15 @@ pub fn value_in(values: &VariableValues, variable: &'static Variable) -> Variabl
 /// Returns the value in `values`, or the default, of a variable that is known to exist.
 pub fn value_by_name(values: &VariableValues, name: &'static str) -> VariableValue {
     value_in(values, lookup(name).expect("variable is defined in the variable table"))
+}
+
+/// Returns the value of `system_time_zone` in `values`.
+pub fn system_zone_in(values: &VariableValues) -> SystemZone {
+    as_system_zone(&value_by_name(values, SYSTEM_TIME_ZONE))
+}
+
+fn as_system_zone(value: &VariableValue) -> SystemZone {
+    SystemZone::parse(value.as_str()).expect("the value is the name of a parsed zone")
 }
 
 fn format_datum(datum: &Datum) -> String {
@@ -250,9 +260,10 @@ pub fn coerce(
             locale.map(|locale| VariableValue::text(locale.name)).ok_or_else(unknown)
         }
         VariableKind::TimeZone => {
-            let text = format_datum(datum);
-            let zone = TimeZone::parse(&text).map_err(|_| Error::UnknownTimeZone { zone: text.clone() })?;
-            Ok(VariableValue::text(if text.eq_ignore_ascii_case("SYSTEM") { "SYSTEM" } else { zone.name() }))
+            Ok(VariableValue::text(TimeZone::resolve(&format_datum(datum), &SystemZone::UTC)?.name()))
+        }
+        VariableKind::SystemZone => {
+            Ok(VariableValue::text(SystemZone::parse(&format_datum(datum))?.to_string()))
         }
         VariableKind::Isolation => {
             const LEVELS: &[&str] =
@@ -405,6 +416,8 @@ pub struct SessionSettings {
     pub parse: ParseOptions,
     /// `time_zone`
     pub time_zone: TimeZone,
+    /// `system_time_zone`
+    pub system_zone: SystemZone,
     /// `timestamp` in microseconds, if it was set.
     pub timestamp_micros: Option<i64>,
     /// `autocommit`
@@ -532,6 +545,14 @@ impl SessionVariables {
         self.derived = Arc::new(derive_settings(&|name| self.get_by_name(name)));
     }
 
+    /// Adopts the `system_time_zone` of `globals`. Unlike other settings, it changes in open sessions too.
+    pub fn follow_system_zone(&mut self, globals: &VariableValues) {
+        let zone = value_by_name(globals, SYSTEM_TIME_ZONE);
+        if zone != self.get_by_name(SYSTEM_TIME_ZONE) {
+            self.set([(SYSTEM_TIME_ZONE, zone)]);
+        }
+    }
+
     /// Like [`SessionVariables::set`], with the settings that an earlier call derived from the same values.
     pub fn set_derived(
         &mut self,
@@ -615,7 +636,9 @@ fn derive_settings(get: &dyn Fn(&'static str) -> VariableValue) -> SessionSettin
     let completion = get("completion_type");
     let connection_collation =
         Collation::from_name(get("collation_connection").as_str()).unwrap_or(Collation::DEFAULT);
-    let time_zone = TimeZone::parse(get("time_zone").as_str()).unwrap_or_else(|_| TimeZone::system());
+    let system_zone = as_system_zone(&get("system_time_zone"));
+    let time_zone = TimeZone::resolve(get("time_zone").as_str(), &system_zone)
+        .unwrap_or_else(|_| TimeZone::system(&system_zone));
     let plan = PlanSettings {
         sql_mode,
         collation: connection_collation,
@@ -635,6 +658,7 @@ fn derive_settings(get: &dyn Fn(&'static str) -> VariableValue) -> SessionSettin
         sql_mode,
         parse: ParseOptions::from_sql_mode(sql_mode).with_name_case(name_case),
         time_zone,
+        system_zone,
         timestamp_micros: timestamp,
         autocommit: get("autocommit").is_on(),
         isolation: match get("transaction_isolation").as_str() {

@@ -205,7 +205,9 @@ pub async fn events(databases: &[Arc<DatabaseInfo>], ctx: &StatementContext) -> 
         if !access.on_database(&database.name).has(Privileges::EVENT) {
             continue;
         }
-        let time = |unix_s: Option<i64>| Datum::from(unix_s.and_then(|unix_s| event_time(event, unix_s)));
+        let time = |unix_s: Option<i64>| {
+            Datum::from(unix_s.and_then(|unix_s| event_time(event, unix_s, &ctx.eval.system_zone)))
+        };
         let (at_s, interval, starts_s, ends_s) = match &event.schedule {
             Schedule::At { time_s } => (Some(*time_s), None, None, None),
             Schedule::Every { value, unit, starts_s, ends_s, .. } => {

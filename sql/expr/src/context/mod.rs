@@ -16,7 +16,7 @@ use crate::stage::ExecutionStage;
 use crate::types::cipher::CipherMode;
 use crate::types::field_type::Family;
 use crate::types::geometry::SpatialSystems;
-use crate::types::{Charset, Collation, Datum, FieldType, Locale, MysqlType, TimeZone, format};
+use crate::types::{Charset, Collation, Datum, FieldType, Locale, MysqlType, SystemZone, TimeZone, format};
 use rutile_base::{MemoryTracker, Reservation};
 
 /// Severity of a condition, as shown by SHOW WARNINGS.
@@ -354,6 +354,8 @@ pub enum OnBadValue {
 pub struct EvalContext {
     pub sql_mode: SqlMode,
     pub time_zone: TimeZone,
+    /// `system_time_zone`
+    pub system_zone: SystemZone,
     /// Statement start time in microseconds since the Unix epoch. NOW() is constant within a statement.
     pub now_micros: i64,
     /// Values of the `?` parameters of a prepared or parameterized statement.
@@ -408,6 +410,7 @@ impl Default for EvalContext {
         EvalContext {
             sql_mode: SqlMode::DEFAULT,
             time_zone: TimeZone::utc(),
+            system_zone: SystemZone::UTC,
             now_micros: 0,
             params: Vec::new(),
             on_bad_value: OnBadValue::Warn,
@@ -524,6 +527,7 @@ impl EvalContext {
         EvalContext {
             sql_mode: self.sql_mode,
             time_zone: self.time_zone.clone(),
+            system_zone: self.system_zone.clone(),
             now_micros: self.now_micros,
             params: Vec::new(),
             on_bad_value: self.on_bad_value,

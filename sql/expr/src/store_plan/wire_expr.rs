@@ -12,7 +12,7 @@ use crate::expr::Expr;
 use crate::func::registry;
 use crate::sql_mode::SqlMode;
 use crate::types::geometry::GeometryType;
-use crate::types::{Collation, Datum, Decimal, Duration, FieldType, MysqlType, Time, TimeZone};
+use crate::types::{Collation, Datum, Decimal, Duration, FieldType, MysqlType, SystemZone, Time, TimeZone};
 
 const UNSIGNED: u32 = 1;
 const NOT_NULL: u32 = 2;
@@ -252,6 +252,7 @@ pub fn encode_context(ctx: &EvalContext) -> copr::Context {
     copr::Context {
         sql_mode: ctx.sql_mode.0,
         time_zone: ctx.time_zone.portable_name(),
+        system_time_zone: ctx.system_zone.to_string(),
         now_micros: ctx.now_micros,
         fail_on_bad_value: ctx.on_bad_value == OnBadValue::Fail,
         connection_collation: u32::from(ctx.connection_collation.id()),
@@ -270,9 +271,14 @@ pub fn encode_context(ctx: &EvalContext) -> copr::Context {
 /// Fails if the time zone, the collation or a parameter is invalid.
 pub fn decode_context(ctx: copr::Context) -> Result<EvalContext> {
     let params = ctx.params.into_iter().map(|datum| decode_datum(Some(datum)));
+    let system_zone = match ctx.system_time_zone.as_str() {
+        "" => SystemZone::of_process(),
+        name => SystemZone::parse(name)?,
+    };
     Ok(EvalContext {
         sql_mode: SqlMode(ctx.sql_mode),
-        time_zone: TimeZone::parse(&ctx.time_zone)?,
+        time_zone: TimeZone::resolve(&ctx.time_zone, &system_zone)?,
+        system_zone,
         now_micros: ctx.now_micros,
         on_bad_value: if ctx.fail_on_bad_value { OnBadValue::Fail } else { OnBadValue::Warn },
         connection_collation: decode_collation(ctx.connection_collation)?,

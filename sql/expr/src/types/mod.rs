@@ -16,6 +16,7 @@ pub mod number;
 pub mod time;
 
 pub use self::time::duration::Duration;
+pub use self::time::system_zone::SystemZone;
 pub use self::time::zone::TimeZone;
 pub use charset::Charset;
 pub use collation::Collation;

@@ -256,6 +256,9 @@ pub enum JobStage {
 pub struct JobSettings {
     pub sql_mode: u64,
     pub time_zone: String,
+    /// `system_time_zone`. Release 0.5 does not write it.
+    #[serde(default)]
+    pub system_time_zone: String,
     pub now_micros: i64,
     /// Collation ID.
     pub collation: u16,

@@ -1,5 +1,6 @@
 //! The stored values of global variables. The catalog treats them as text; the SQL server interprets them.
 
+use rutile_expr::SystemZone;
 use serde::{Deserialize, Serialize};
 
 use super::replica::ReplicaJob;
@@ -7,6 +8,9 @@ use super::replica::ReplicaJob;
 /// The variable that the catalog itself interprets, because it is part of the meaning of the accounts. Only its stored value
 /// counts, and that is on while any account has a partial revoke.
 pub const PARTIAL_REVOKES: &str = "partial_revokes";
+
+/// The variable that shows and changes [`StoredVariables::system_zone`].
+pub const SYSTEM_TIME_ZONE: &str = "system_time_zone";
 
 /// The value that SET has stored for one variable.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -30,6 +34,9 @@ pub struct StoredVariables {
     /// The replication job. Like the variables, it is a setting of this cluster, which no backup includes.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub replica: Option<ReplicaJob>,
+    /// The name of the cluster's [`SystemZone`]. It is recorded once release 0.6 is enabled, and never removed.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub system_time_zone: Option<String>,
 }
 
 impl StoredVariables {
@@ -49,6 +56,12 @@ impl StoredVariables {
     pub fn remove(&mut self, name: &str) {
         self.active.retain(|stored| stored.name != name);
         self.pending.retain(|stored| stored.name != name);
+    }
+
+    /// Returns the zone that `SYSTEM` stands for. Until the cluster has recorded one, each server has its own, as in release 0.5.
+    pub fn system_zone(&self) -> SystemZone {
+        let recorded = self.system_time_zone.as_deref().and_then(|name| SystemZone::parse(name).ok());
+        recorded.unwrap_or_else(SystemZone::of_process)
     }
 
     /// Returns whether `partial_revokes` is on.

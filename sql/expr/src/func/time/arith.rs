@@ -439,9 +439,10 @@ fn period_diff(scope: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {
     Ok(Datum::Int(period_months(scope, &args[0])? - period_months(scope, &args[1])?))
 }
 
-fn convert_tz(_: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {
+fn convert_tz(scope: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {
     let time = as_time(&args[0]);
-    let zone = |value: &Datum| TimeZone::parse(value.as_str().unwrap_or_default()).ok();
+    let zone =
+        |value: &Datum| TimeZone::resolve(value.as_str().unwrap_or_default(), &scope.ctx.system_zone).ok();
     let (Some(from), Some(to)) = (zone(&args[1]), zone(&args[2])) else { return Ok(Datum::Null) };
     if time.has_zero_in_date() {
         return Ok(Datum::Null);

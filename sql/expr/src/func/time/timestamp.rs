@@ -92,10 +92,11 @@ fn calls_any(expr: &Expr, names: &[&str]) -> bool {
     found
 }
 
-/// Returns true if a deterministic expression can have different values in different time zones.
+/// Returns true if a deterministic expression can have different values under different settings of `time_zone` or
+/// `system_time_zone`.
 #[must_use]
 pub fn depends_on_time_zone(expr: &Expr) -> bool {
-    calls_any(expr, &[TO_LOCAL.name, EARLIEST.name, LATEST.name, "from_unixtime"])
+    calls_any(expr, &[TO_LOCAL.name, EARLIEST.name, LATEST.name, "from_unixtime", "convert_tz"])
 }
 
 /// Converts a value to local time if it is a TIMESTAMP. Returns it with its new type.

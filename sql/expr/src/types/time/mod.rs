@@ -5,6 +5,8 @@
 
 pub mod duration;
 pub mod parse;
+mod posix_rule;
+pub mod system_zone;
 pub mod zone;
 
 use std::fmt::Write as _;

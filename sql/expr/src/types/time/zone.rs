@@ -1,11 +1,13 @@
 //! Time zones (`SYSTEM`, offsets such as `+05:30`, and tz database names) and conversion between UTC and
 //! local time.
 
-use std::sync::OnceLock;
+use std::sync::Arc;
 
-use chrono::{NaiveDateTime, Offset, TimeZone as _};
+use chrono::{Offset, TimeZone as _};
 
 use super::Time;
+use super::posix_rule::PosixRule;
+use super::system_zone::SystemZone;
 use crate::error::{Error, Result};
 
 /// Day number of 1970-01-01.
@@ -13,54 +15,112 @@ const EPOCH_DAY: i64 = 719_528;
 /// Largest Unix time supported by UNIX_TIMESTAMP and FROM_UNIXTIME: 3001-01-18 23:59:59 UTC.
 pub const UNIX_SECONDS_MAX: i64 = 32_536_771_199;
 
+const SYSTEM: &str = "SYSTEM";
+
 /// A time zone.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct TimeZone {
     name: String,
-    kind: ZoneKind,
+    pub(super) rules: Rules,
 }
 
+/// The source of a zone's offsets. None depends on the machine.
 #[derive(Debug, Clone, PartialEq, Eq)]
-enum ZoneKind {
+pub(super) enum Rules {
     /// Seconds east of UTC.
     Fixed(i32),
     Named(chrono_tz::Tz),
-    System,
+    /// Only `SYSTEM` can have such rules.
+    Posix(Arc<PosixRule>),
 }
 
-/// Returns the tz database name of the operating system's time zone, if it is recognized.
-fn system_zone_name() -> Option<String> {
-    static NAME: OnceLock<Option<String>> = OnceLock::new();
-    let find = || {
-        let name = iana_time_zone::get_timezone().ok()?;
-        TimeZone::parse(&name).ok().map(|zone| zone.name)
-    };
-    NAME.get_or_init(find).clone()
+impl Rules {
+    /// Returns the UTC offset in seconds at a Unix time.
+    pub(super) fn offset_at(&self, unix_seconds: i64) -> i32 {
+        match self {
+            Rules::Fixed(seconds) => *seconds,
+            Rules::Named(tz) => {
+                let utc = chrono::DateTime::from_timestamp(unix_seconds, 0).unwrap_or_default().naive_utc();
+                tz.offset_from_utc_datetime(&utc).fix().local_minus_utc()
+            }
+            Rules::Posix(rule) => rule.offset_at(unix_seconds),
+        }
+    }
+
+    /// Returns the UTC offset at the first occurrence of a local time, or `None` if the time is skipped. The first
+    /// occurrence is the one with the larger offset.
+    fn offset_of_local(&self, local_seconds: i64) -> Option<i32> {
+        match self {
+            Rules::Fixed(seconds) => Some(*seconds),
+            Rules::Named(tz) => {
+                let local =
+                    chrono::DateTime::from_timestamp(local_seconds, 0).unwrap_or_default().naive_utc();
+                let seconds = |offset: chrono_tz::TzOffset| offset.fix().local_minus_utc();
+                match tz.offset_from_local_datetime(&local) {
+                    chrono::LocalResult::Single(offset) => Some(seconds(offset)),
+                    chrono::LocalResult::Ambiguous(a, b) => Some(seconds(a).max(seconds(b))),
+                    chrono::LocalResult::None => None,
+                }
+            }
+            Rules::Posix(rule) => {
+                let nearby =
+                    [local_seconds - 86_400, local_seconds + 86_400].map(|time| rule.offset_at(time));
+                let applies = |offset: &i32| rule.offset_at(local_seconds - i64::from(*offset)) == *offset;
+                nearby.into_iter().filter(applies).max()
+            }
+        }
+    }
+
+    /// Returns the Unix time of the transition that skips a local time.
+    fn end_of_gap(&self, local_seconds: i64) -> i64 {
+        let after_gap = local_seconds - i64::from(self.offset_at(local_seconds - 86_400));
+        let mut low = after_gap - 86_400;
+        let mut high = after_gap + 1;
+        let old = self.offset_at(low);
+        while low + 1 < high {
+            let middle = low + (high - low) / 2;
+            if self.offset_at(middle) == old { low = middle } else { high = middle }
+        }
+        high
+    }
+}
+
+/// Formats an offset of whole minutes as `+05:30`.
+pub(super) fn offset_name(seconds: i32) -> String {
+    let sign = if seconds < 0 { '-' } else { '+' };
+    let minutes = seconds.abs() / 60;
+    format!("{sign}{:02}:{:02}", minutes / 60, minutes % 60)
 }
 
 impl TimeZone {
     /// UTC, named '+00:00'.
     #[must_use]
     pub fn utc() -> TimeZone {
-        TimeZone { name: "+00:00".into(), kind: ZoneKind::Fixed(0) }
+        TimeZone { name: "+00:00".into(), rules: Rules::Fixed(0) }
     }
 
-    /// Returns the operating system's time zone.
+    /// Returns the zone named `SYSTEM`.
     #[must_use]
-    pub fn system() -> TimeZone {
-        TimeZone { name: "SYSTEM".into(), kind: ZoneKind::System }
+    pub fn system(system: &SystemZone) -> TimeZone {
+        TimeZone { name: SYSTEM.into(), rules: system.0.clone() }
     }
 
-    /// Parses `SYSTEM`, an offset from `-13:59` to `+14:00`, or a tz database name.
+    /// Like [`TimeZone::parse`], but also accepts `SYSTEM`.
+    ///
+    /// # Errors
+    ///
+    /// Returns `UnknownTimeZone` for anything else.
+    pub fn resolve(name: &str, system: &SystemZone) -> Result<TimeZone> {
+        if name.eq_ignore_ascii_case(SYSTEM) { Ok(TimeZone::system(system)) } else { TimeZone::parse(name) }
+    }
+
+    /// Parses an offset from `-13:59` to `+14:00`, or a tz database name.
     ///
     /// # Errors
     ///
     /// Returns `UnknownTimeZone` for anything else.
     pub fn parse(name: &str) -> Result<TimeZone> {
         let unknown = || Error::UnknownTimeZone { zone: name.to_string() };
-        if name.eq_ignore_ascii_case("SYSTEM") {
-            return Ok(TimeZone::system());
-        }
         if let Some(sign) = name.chars().next().filter(|c| matches!(c, '+' | '-')) {
             let (hours, minutes) = name[1..].split_once(':').ok_or_else(unknown)?;
             let number = |text: &str| match text.len() {
@@ -73,13 +133,13 @@ impl TimeZone {
                 return Err(unknown());
             }
             let name = format!("{sign}{hours:02}:{minutes:02}");
-            return Ok(TimeZone { name, kind: ZoneKind::Fixed(seconds) });
+            return Ok(TimeZone { name, rules: Rules::Fixed(seconds) });
         }
         let tz = chrono_tz::TZ_VARIANTS
             .iter()
             .find(|tz| tz.name().eq_ignore_ascii_case(name))
             .ok_or_else(unknown)?;
-        Ok(TimeZone { name: tz.name().to_string(), kind: ZoneKind::Named(*tz) })
+        Ok(TimeZone { name: tz.name().to_string(), rules: Rules::Named(*tz) })
     }
 
     /// Returns the names in the tz database.
@@ -93,31 +153,27 @@ impl TimeZone {
         &self.name
     }
 
-    /// Returns a name that denotes the same zone on another machine. `SYSTEM` is resolved to its tz database
-    /// name.
+    /// Returns the name for a store or a job. A process of release 0.5 takes `SYSTEM` for its own zone, so that is replaced,
+    /// unless it is a POSIX rule, which such a process cannot parse.
     #[must_use]
     pub fn portable_name(&self) -> String {
-        match &self.kind {
-            ZoneKind::System => system_zone_name().unwrap_or_else(|| self.name.clone()),
-            _ => self.name.clone(),
+        match &self.rules {
+            Rules::Fixed(seconds) => offset_name(*seconds),
+            Rules::Named(tz) => tz.name().to_owned(),
+            Rules::Posix(_) => SYSTEM.to_owned(),
         }
     }
 
-    /// Returns true for the offset '+00:00'.
+    /// Returns true for the fixed offset '+00:00'.
     #[must_use]
     pub fn is_utc(&self) -> bool {
-        matches!(self.kind, ZoneKind::Fixed(0))
+        matches!(self.rules, Rules::Fixed(0))
     }
 
     /// Returns the UTC offset in seconds at a Unix time.
     #[must_use]
     pub fn offset_at(&self, unix_seconds: i64) -> i32 {
-        let utc = || chrono::DateTime::from_timestamp(unix_seconds, 0).unwrap_or_default().naive_utc();
-        match &self.kind {
-            ZoneKind::Fixed(seconds) => *seconds,
-            ZoneKind::Named(tz) => tz.offset_from_utc_datetime(&utc()).fix().local_minus_utc(),
-            ZoneKind::System => chrono::Local.offset_from_utc_datetime(&utc()).fix().local_minus_utc(),
-        }
+        self.rules.offset_at(unix_seconds)
     }
 
     /// Converts microseconds since the Unix epoch to local time. Returns `None` if out of range.
@@ -132,10 +188,10 @@ impl TimeZone {
     #[must_use]
     pub fn to_unix_micros(&self, time: Time) -> i64 {
         let local_micros = time.to_micros() - EPOCH_DAY * 86_400_000_000;
-        match &self.kind {
-            ZoneKind::Fixed(seconds) => local_micros - i64::from(*seconds) * 1_000_000,
-            ZoneKind::Named(tz) => local_to_utc(tz, local_micros),
-            ZoneKind::System => local_to_utc(&chrono::Local, local_micros),
+        let local_seconds = local_micros.div_euclid(1_000_000);
+        match self.rules.offset_of_local(local_seconds) {
+            Some(offset) => local_micros - i64::from(offset) * 1_000_000,
+            None => self.rules.end_of_gap(local_seconds) * 1_000_000,
         }
     }
 
@@ -170,36 +226,4 @@ impl TimeZone {
         let again = local.add_micros(-i64::from(offset) * 1_000_000);
         again.filter(|utc| self.utc_to_local(*utc) == local).unwrap_or(earliest)
     }
-}
-
-fn local_to_utc<Z: chrono::TimeZone>(zone: &Z, local_micros: i64) -> i64 {
-    let Some(local) = chrono::DateTime::from_timestamp_micros(local_micros).map(|t| t.naive_utc()) else {
-        return local_micros;
-    };
-    let local_offset = |datetime: &NaiveDateTime| match zone.offset_from_local_datetime(datetime) {
-        chrono::LocalResult::Single(o) => Some(o.fix().local_minus_utc()),
-        // The earlier instant is the one with the larger offset.
-        chrono::LocalResult::Ambiguous(a, b) => {
-            Some(a.fix().local_minus_utc().max(b.fix().local_minus_utc()))
-        }
-        chrono::LocalResult::None => None,
-    };
-    if let Some(offset) = local_offset(&local) {
-        return local_micros - i64::from(offset) * 1_000_000;
-    }
-    // The time is in a DST gap. Find the transition instant by binary search.
-    let mut seconds = local_micros.div_euclid(1_000_000);
-    let before = zone.offset_from_utc_datetime(&(local - chrono::Duration::days(1))).fix().local_minus_utc();
-    seconds -= i64::from(before);
-    let (mut low, mut high) = (seconds - 86_400, seconds + 1);
-    let offset_at = |unix: i64| {
-        let utc = chrono::DateTime::from_timestamp(unix, 0).unwrap_or_default().naive_utc();
-        zone.offset_from_utc_datetime(&utc).fix().local_minus_utc()
-    };
-    let old = offset_at(low);
-    while low + 1 < high {
-        let middle = low + (high - low) / 2;
-        if offset_at(middle) == old { low = middle } else { high = middle }
-    }
-    high * 1_000_000
 }
