@@ -134,9 +134,11 @@ async fn execute_create_table(create: &CreateTable, ctx: &StatementContext, cata
     let database = database_name(&create.name, ctx)?;
     table_options::check_engines(&create.options, Some(create), ctx)?;
     let mut existed = false;
+    let mut has_disabled_ttl = false;
     catalog
         .change(|schema, ids| {
             existed = false;
+            has_disabled_ttl = false;
             let entry = writable_database(schema, &database, ctx)?;
             // MySQL opens the source of LIKE before it checks the new name.
             let copy = create.like.as_ref().map(|like| table_like(like, create, schema, ctx)).transpose()?;
@@ -150,7 +152,11 @@ async fn execute_create_table(create: &CreateTable, ctx: &StatementContext, cata
             }
             let fk_context = ForeignKeyContext::new(schema, &database, ctx);
             let mut table = match copy {
-                Some(table) => table,
+                Some(mut table) => {
+                    // The copy is often an archive for the old rows.
+                    has_disabled_ttl = table.disable_ttl();
+                    table
+                }
                 None => {
                     let mut table = create_table::build(create, entry.info.collation, ctx)?;
                     ctx.eval
@@ -170,6 +176,9 @@ async fn execute_create_table(create: &CreateTable, ctx: &StatementContext, cata
         .await?;
     if existed {
         ctx.eval.note(&Error::TableExists { table: create.name.name.clone() });
+    }
+    if has_disabled_ttl {
+        ctx.eval.warnings.warn(&Error::TtlDisabled { table: create.name.name.clone() });
     }
     Ok(())
 }

@@ -24,8 +24,8 @@ use rutile_planner::plan::dml::ExpiredRows;
 use tokio_util::task::TaskTracker;
 
 use crate::instance::Instance;
-use crate::session::ttl::delete_expired;
-use crate::variables::value_by_name;
+use crate::session::ttl::{delete_expired, scan_expired};
+use crate::variables::{system_zone_in, value_by_name};
 
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// The number of rows that one transaction deletes at most.
@@ -170,7 +170,9 @@ impl Worker {
 
     /// Scans the next part of a table and deletes its expired rows. `name` is qualified and quoted.
     async fn step(&self, name: &str, table: &TableInfo, job: &mut TtlJob) -> Result<()> {
-        let zone = TimeZone::parse(value_by_name(&self.instance.globals(), "time_zone").as_str())?;
+        let globals = self.instance.globals();
+        let zone =
+            TimeZone::resolve(value_by_name(&globals, "time_zone").as_str(), &system_zone_in(&globals))?;
         // Deleted rows do not come back, so both clocks must agree that their time has passed.
         let now_us = clock::now_us().min(clock::system_us());
         let cutoff = table.ttl_column().and_then(|(_, column)| job.ttl.cutoff(column, now_us, &zone));
@@ -179,7 +181,7 @@ impl Worker {
             return Ok(());
         };
         let step_start = Instant::now();
-        let ExpiredKeys { keys, cursor } = expire::scan(&self.instance.client, table, cutoff, &from).await?;
+        let ExpiredKeys { keys, cursor } = scan_expired(&self.instance, table, cutoff, &from).await?;
         rest(step_start.elapsed(), Duration::ZERO).await;
         let (mut done, mut batch_rows) = (0, BATCH_ROWS_MAX);
         while done < keys.len() {
@@ -193,7 +195,13 @@ impl Worker {
             };
             let len = (keys.len() - done).min(batch_rows).min(rate as usize);
             let batch = keys[done..done + len].to_vec();
-            let rows = ExpiredRows { table: table.id, version: table.version, cutoff, keys: batch };
+            let rows = ExpiredRows {
+                table: table.id,
+                version: table.version,
+                cutoff,
+                time_zone: zone.clone(),
+                keys: batch,
+            };
             let (start, token) = (Instant::now(), self.connections.token());
             let result = delete_expired(&self.instance, name, rows).await;
             drop(token);

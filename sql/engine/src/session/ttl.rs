@@ -1,14 +1,20 @@
 //! The session in which expired rows are deleted. Its transaction takes the path of any other, with the same metadata
-//! locks, commit checks and binary logging.
+//! locks, commit checks and binary logging. It has the global settings, in which it computes virtual columns.
 
 use std::sync::Arc;
 
 use bytes::Bytes;
 use rutile_auth::AccountName;
 use rutile_base::cpu;
+use rutile_catalog::model::TableInfo;
+use rutile_client::TxnMode;
 use rutile_error::panic::catch_panic;
 use rutile_error::{Error, Result};
+use rutile_executor::context::StatementTxn;
+use rutile_executor::dml::expire::{self, ExpiredKeys, VirtualTime};
+use rutile_expr::Time;
 use rutile_parser::{ParseOptions, parse_one};
+use rutile_planner::binder::bind_rules;
 use rutile_planner::plan::dml::ExpiredRows;
 
 use super::{Login, QueryResult, Session, StatementRequest};
@@ -18,6 +24,34 @@ use crate::variables::VariableValue;
 
 /// MySQL's name for the user of the server's own threads.
 const USER: &str = "system user";
+
+/// Scans a part of a table; see [`expire::scan`].
+///
+/// # Errors
+///
+/// Fails if the stores cannot be read, or a virtual column needs a session and the server has no connection to spare.
+pub(crate) async fn scan_expired(
+    instance: &Arc<Instance>,
+    table: &TableInfo,
+    cutoff: Time,
+    cursor: &[u8],
+) -> Result<ExpiredKeys> {
+    if !table.ttl_column().is_some_and(|(_, column)| column.is_virtual()) {
+        return expire::scan(&instance.client, table, None, cutoff, cursor).await;
+    }
+    let session = open(instance)?;
+    let txn = StatementTxn::autocommit(instance.client.clone(), TxnMode::Optimistic, true);
+    let ctx = session.frame.context(&session.txn, txn, &StatementRequest::default(), false);
+    let keys = catch_panic("row expiry", async move {
+        let rules = bind_rules(table, ctx.bind_context(&[]))?;
+        let time = VirtualTime::new(&ctx.eval, table, &rules.generated);
+        drop(ctx);
+        expire::scan(&instance.client, table, time.as_ref(), cutoff, cursor).await
+    })
+    .await;
+    session.close().await;
+    keys
+}
 
 /// Deletes the rows that are still expired in one transaction of a new session, and returns their number. `table` is
 /// qualified and quoted.

@@ -2,6 +2,9 @@
 //!
 //! Invariant: a row is deleted only by a transaction that holds its exclusive lock and the table's current definition,
 //! and has found the locked value expired under that definition. The result of a scan is only a hint.
+//!
+//! Rows and indexes hold the value of a virtual column that the writing session computed, possibly in another time zone.
+//! That value is never used: the scan and the deletion both compute the column again ([`VirtualTime`]).
 
 use std::sync::Arc;
 
@@ -9,6 +12,7 @@ use bytes::Bytes;
 use prost::Message as _;
 use rutile_catalog::model::ttl::is_expired;
 use rutile_catalog::model::{ColumnInfo, TableInfo};
+use rutile_catalog::table::constraint::RowContext;
 use rutile_catalog::table::{constraint, row};
 use rutile_client::{
     AbsentKey, Client, CoprRequest, KeyRange, LockOptions, LockWait, ReadView, ScanOptions, Snapshot,
@@ -40,23 +44,66 @@ pub struct ExpiredKeys {
     pub cursor: Option<Vec<u8>>,
 }
 
+/// Computes a TTL column that is virtual.
+pub struct VirtualTime {
+    eval: Arc<EvalContext>,
+    offset: usize,
+    /// The column and the virtual columns that it depends on, in evaluation order.
+    columns: Vec<(usize, Expr)>,
+}
+
+impl VirtualTime {
+    /// Returns `None` unless the table's TTL column is virtual. `generated` are the table's generated columns.
+    pub fn new(
+        eval: &Arc<EvalContext>,
+        table: &TableInfo,
+        generated: &[(usize, Expr)],
+    ) -> Option<VirtualTime> {
+        let (offset, _) = table.ttl_column().filter(|(_, column)| column.is_virtual())?;
+        let mut needed = vec![offset];
+        let mut columns = Vec::new();
+        for (offset, expr) in generated.iter().rev() {
+            if needed.contains(offset) && table.columns[*offset].is_virtual() {
+                needed.extend(expr.columns());
+                columns.push((*offset, expr.clone()));
+            }
+        }
+        columns.reverse();
+        Some(VirtualTime { eval: constraint::dml_context(eval, true), offset, columns })
+    }
+
+    /// Returns the value for a stored row, or NULL, which never expires, if it cannot be computed.
+    fn compute(&self, table: &TableInfo, mut row: Vec<Datum>) -> Datum {
+        let generated =
+            constraint::generate(&self.eval, table, &self.columns, &mut row, RowContext::for_update(1, true));
+        if generated.is_ok() && !self.columns.is_empty() { row.swap_remove(self.offset) } else { Datum::Null }
+    }
+}
+
 /// Returns the smallest key that is greater than `key`.
 pub fn key_after(key: &[u8]) -> Vec<u8> {
     KeyRange::point(key).end.to_vec()
 }
 
 /// Scans a bounded part of a table from `cursor` on, with low priority, for the rows that are older than `cutoff`.
+/// `virtual_time` is required if the TTL column is virtual.
 ///
 /// # Errors
 ///
 /// Fails if the stores cannot be read.
-pub async fn scan(client: &Client, table: &TableInfo, cutoff: Time, cursor: &[u8]) -> Result<ExpiredKeys> {
+pub async fn scan(
+    client: &Client,
+    table: &TableInfo,
+    virtual_time: Option<&VirtualTime>,
+    cutoff: Time,
+    cursor: &[u8],
+) -> Result<ExpiredKeys> {
     let (Some((offset, column)), Some(mut range)) = (table.ttl_column(), next_range(table, cursor)) else {
         return Ok(ExpiredKeys::default());
     };
     let snapshot = client.snapshot(client.timestamp().await?).in_background();
-    let (rows, is_complete) = if client.is_on_tikv() {
-        let rows = read_page(&snapshot, range.clone(), table, offset).await?;
+    let (rows, is_complete) = if client.is_on_tikv() || virtual_time.is_some() {
+        let rows = read_page(&snapshot, range.clone(), table, offset, virtual_time).await?;
         let is_complete = rows.is_empty();
         (rows, is_complete)
     } else {
@@ -90,13 +137,17 @@ async fn read_page(
     range: KeyRange,
     table: &TableInfo,
     offset: usize,
+    virtual_time: Option<&VirtualTime>,
 ) -> Result<Vec<(Vec<u8>, Datum)>> {
     let mut scanner = snapshot.scan(range, ScanOptions::default()).with_first_page(SCAN_ROWS_MAX);
     let pairs = scanner.next_page().await?.unwrap_or_default();
     let (eval, mut rows) = (EvalContext::default(), Vec::with_capacity(pairs.len()));
     for pair in pairs {
         let handle = row::handle_of_row_key(table, &pair.key)?;
-        let value = row::decode_column(&eval, table, &handle, &RowView::new(&pair.value)?, offset)?;
+        let value = match virtual_time {
+            Some(time) => time.compute(table, row::decode_row(&time.eval, table, &handle, &pair.value)?),
+            None => row::decode_column(&eval, table, &handle, &RowView::new(&pair.value)?, offset)?,
+        };
         rows.push((pair.key.to_vec(), value));
     }
     Ok(rows)
@@ -176,16 +227,18 @@ fn decode_page(page: Bytes, ty: &FieldType, rows: &mut Vec<(Vec<u8>, Datum)>) ->
 ///
 /// # Errors
 ///
-/// Returns `SchemaChanged` if the table has changed since the scan, `TtlOnParentTable` if a foreign key refers to it,
+/// Returns `SchemaChanged` if the table or the time zone has changed since the scan, `TtlOnParentTable` if a foreign key refers to it,
 /// and `LockNowait` if an index entry is locked.
 pub(super) async fn delete(table: &TableInfo, rows: &ExpiredRows, ctx: &ExecContext) -> Result<()> {
-    let is_unchanged = (table.id, table.version) == (rows.table, rows.version);
+    let is_unchanged =
+        (table.id, table.version) == (rows.table, rows.version) && ctx.eval.time_zone == rows.time_zone;
     let (offset, _) = table.ttl_column().filter(|_| is_unchanged).ok_or(Error::SchemaChanged)?;
     // DDL refuses this, but RENAME TABLE can give a table the name of a missing parent.
     if !ctx.statement.schema.referrers(table.id).is_empty() {
         return Err(Error::TtlOnParentTable);
     }
     let eval = constraint::dml_context(&ctx.eval, false);
+    let virtual_time = VirtualTime::new(&eval, table, ctx.statement.generated_columns(table.id));
     let mut writer = TableWriter::new(&ctx.statement, &eval, table).await?;
     writer.set_lock_wait(LockWait::NoWait);
     let options = LockOptions {
@@ -205,7 +258,11 @@ pub(super) async fn delete(table: &TableInfo, rows: &ExpiredRows, ctx: &ExecCont
             // After EXCHANGE PARTITION … WITHOUT VALIDATION, the writer could take another row for this one.
             let is_in_place =
                 writer.physical(&values).is_ok_and(|physical| physical.id == row::table_of_key(key));
-            if is_in_place && is_expired(&values[offset], rows.cutoff) {
+            let time = match &virtual_time {
+                Some(time) => time.compute(table, values.clone()),
+                None => values[offset].clone(),
+            };
+            if is_in_place && is_expired(&time, rows.cutoff) {
                 expired.push((handle, values));
             }
         }

@@ -6,7 +6,7 @@
 
 use std::sync::Arc;
 
-use rutile_expr::{Expr, FieldType, Time};
+use rutile_expr::{Expr, FieldType, Time, TimeZone};
 
 use super::SubqueryKind;
 use super::physical::PhysicalPlan;
@@ -273,5 +273,7 @@ pub struct ExpiredRows {
     pub version: i64,
     /// The value of the TTL column below which a row has expired.
     pub cutoff: Time,
+    /// The global time zone in which `cutoff` was computed.
+    pub time_zone: TimeZone,
     pub keys: Vec<Vec<u8>>,
 }

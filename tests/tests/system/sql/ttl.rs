@@ -190,3 +190,57 @@ async fn next_server_finishes_the_job_on_tikv() -> Result<()> {
     await_expiry(&mut connect(second.port, "test").await?, "t", 300).await?;
     tikv.check_requests()
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn virtual_column_is_computed_in_the_global_time_zone() -> Result<()> {
+    const COLUMNS: &str = "id INT PRIMARY KEY, seconds BIGINT, base DATETIME AS (FROM_UNIXTIME(seconds)), \
+                           c DATETIME AS (base + INTERVAL 1 MINUTE)";
+    const RULE: &str = "TTL = c + INTERVAL 1 HOUR TTL_JOB_INTERVAL = '1s'";
+    let mut db = Playground::start()?;
+    let mut conn = db.connect("test").await?;
+    conn.query_drop("SET GLOBAL time_zone = '+02:00'").await?;
+    for (table, keys) in [("bare", ""), ("keyed", ", KEY (c)")] {
+        conn.query_drop(format!("CREATE TABLE {table} ({COLUMNS}{keys}) {RULE}")).await?;
+        for (id, zone) in [(10, "-08:00"), (20, "+02:00"), (30, "+12:00")] {
+            let rows =
+                format!("({id}, UNIX_TIMESTAMP()), ({id} + 1, UNIX_TIMESTAMP() - 7200), ({id} + 2, NULL)");
+            conn.query_drop(format!(
+                "SET time_zone = '{zone}'; INSERT INTO {table} (id, seconds) VALUES {rows}"
+            ))
+            .await?;
+        }
+        await_count(&mut conn, &format!("{table} WHERE id % 10 = 1"), 0).await?;
+        await_job(&mut conn, table).await?;
+        let ids: Vec<u32> = conn.query(format!("SELECT id FROM {table} ORDER BY id")).await?;
+        assert_eq!(ids, [10, 12, 20, 22, 30, 32], "{table}");
+    }
+    ensure!(count(&mut conn, "keyed FORCE INDEX (c) WHERE c > '2000-01-01'").await? == 3);
+    db.stop()
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn create_table_like_copies_the_rule_as_disabled() -> Result<()> {
+    let mut db = Playground::start()?;
+    let mut conn = db.connect("test").await?;
+    conn.query_drop(format!("SET GLOBAL rutile_binlog = ON; CREATE TABLE t (id INT, c DATE) {TTL}")).await?;
+    conn.query_drop("CREATE TABLE archive LIKE t").await?;
+    let warnings: Vec<(String, u16, String)> = conn.query("SHOW WARNINGS").await?;
+    ensure!(warnings.len() == 1 && warnings[0].2.contains("'archive' is disabled"), "{warnings:?}");
+    conn.query_drop("CREATE TABLE second LIKE archive").await?;
+    ensure!(conn.get_warnings() == 0);
+
+    fill(&mut conn, "archive", 10).await?;
+    fill(&mut conn, "t", 10).await?;
+    await_expiry(&mut conn, "t", 10).await?;
+    await_job(&mut conn, "t").await?;
+    ensure!(count(&mut conn, "archive").await? == 10);
+    until_async("the binary log has the disabled rule", async || {
+        let events: Vec<Row> = conn.query("SHOW BINLOG EVENTS").await?;
+        let mut texts = events.iter().filter_map(|event| event.get::<Option<String>, _>(5).flatten());
+        Ok(texts.any(|text| text.contains("CREATE TABLE `archive`") && text.contains("TTL_ENABLE='OFF'")))
+    })
+    .await?;
+    conn.query_drop("ALTER TABLE archive TTL_ENABLE = 'ON'").await?;
+    await_expiry(&mut conn, "archive", 10).await?;
+    db.stop()
+}
