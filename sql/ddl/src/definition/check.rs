@@ -74,8 +74,7 @@ pub fn add(table: &mut TableInfo, def: ast::CheckDef<'_>, ctx: &EvalContext) -> 
             return Err(Error::CheckConstraintAutoIncrement { name });
         }
     }
-    let charset = ctx.connection_collation.charset();
-    let expr = def.expr.canonical(charset, ctx.client_charset).unwrap_or_else(|| def.text.to_owned());
+    let expr = expression::stored_text(def.expr, def.text, ctx);
     table.checks.push(CheckInfo { name, expr, enforced: def.enforced });
     table.checks.sort_by_key(|check| check.name.to_lowercase());
     Ok(())

@@ -1,6 +1,7 @@
 //! Validation and stored text of the expressions in table definitions.
 
-use rutile_expr::EvalContext;
+use rutile_expr::types::time::parse::{DateRules, parse_datetime};
+use rutile_expr::{Collation, Datum, EvalContext, Expr, registry};
 
 use rutile_error::{Error, Result};
 use rutile_parser::ast;
@@ -200,8 +201,26 @@ pub fn stored(owner: ExprOwner<'_>, expr: &ast::Expr, source: &str, ctx: &EvalCo
     if let Some(name) = first_stored_function(expr) {
         return Err(owner.disallowed_function(&name));
     }
-    let charset = ctx.connection_collation.charset();
-    Ok(expr.canonical(charset, ctx.client_charset).unwrap_or_else(|| source.to_owned()))
+    Ok(stored_text(expr, source, ctx))
+}
+
+/// Returns the canonical form of an expression, or `source` if it has none. As in MySQL, a TIMESTAMP literal with an offset
+/// becomes the local time of the defining session, because each writer would otherwise convert it to its own.
+pub fn stored_text(expr: &ast::Expr, source: &str, ctx: &EvalContext) -> String {
+    let canonical = expr.canonical(ctx.connection_collation.charset(), ctx.client_charset);
+    let mut text = canonical.unwrap_or_else(|| source.to_owned());
+    expr.any(&mut |part| {
+        if let E::Literal(ast::Literal::Temporal { kind: ast::TemporalKind::Timestamp, value }, _) = part
+            && parse_datetime(value, DateRules::fuzzy()).is_some_and(|parsed| parsed.offset.is_some())
+            && let Ok(Expr::Literal { value: Datum::Time(time), field_type }) =
+                registry::resolve(ctx, "timestamp_literal", vec![Expr::string(value, Collation::DEFAULT)])
+        {
+            let local = time.format_datetime(field_type.fsp());
+            text = text.replace(&format!("TIMESTAMP'{value}'"), &format!("TIMESTAMP'{local}'"));
+        }
+        false
+    });
+    text
 }
 
 /// Returns the canonical lowercase names of the functions that an expression calls.

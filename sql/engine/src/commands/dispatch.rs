@@ -201,7 +201,8 @@ async fn authorize_and_run(
             Box::pin(create_select::create_table_select(caller, create, request)).await
         }
         _ => {
-            let (ctx, _fence) = Box::pin(table_locks::lock_for(caller, statement, &request)).await?;
+            let (mut ctx, _fence) = Box::pin(table_locks::lock_for(caller, statement, &request)).await?;
+            maintenance::prepare_check(statement, &mut ctx);
             if let Some(objects) = &mut caller.objects {
                 objects.handlers.flush_exclusively_locked(caller.frame.name_case(), &caller.frame.locks);
             }

@@ -10,6 +10,7 @@ use arrow::record_batch::RecordBatch;
 use rutile_expr::array::datum_at;
 use rutile_expr::context::WarningLevel;
 use rutile_expr::types::{Collation, Datum, FieldType, MysqlType};
+use rutile_expr::{Charset, EvalContext};
 
 use super::analyze::{TableMessages, output};
 use super::{Caller, QueryResult, analyze};
@@ -24,7 +25,9 @@ use rutile_client::ScanOptions;
 use rutile_error::{Error, Result};
 use rutile_executor::context::{Output, StatementContext};
 use rutile_executor::system_tables::string;
-use rutile_parser::ast::{AlterTable, MaintenanceOp, ObjectName, PartitionNames, Statement, quote_name};
+use rutile_parser::ast::{
+    Admin, AlterTable, MaintenanceOp, ObjectName, PartitionNames, Statement, quote_name,
+};
 use rutile_parser::{ParseOptions, parse_one};
 
 /// Runs a table maintenance statement other than CHECKSUM TABLE.
@@ -152,6 +155,28 @@ pub(crate) async fn checksums(
     }
     let columns = [("Table", FieldType::varchar(128, Collation::DEFAULT)), ("Checksum", FieldType::bigint())];
     Ok(caller.output_to_result(ShowResult::new(columns, rows).output()?, Arc::clone(ctx)))
+}
+
+/// Gives a statement that checks indexes the character sets and collations in which a table's expressions are bound. Its
+/// queries repeat those expressions. Other statements keep the session's.
+pub(crate) fn prepare_check(statement: &Statement, ctx: &mut Arc<StatementContext>) {
+    let is_check = match statement {
+        Statement::Admin(admin) => matches!(admin, Admin::Check { .. }),
+        Statement::TableMaintenance { verb, .. } => *verb == MaintenanceOp::Check,
+        Statement::AlterTable(alter) => {
+            matches!(alter.partition_maintenance(), Some((Some(MaintenanceOp::Check), _)))
+        }
+        _ => false,
+    };
+    if is_check && let Some(ctx) = Arc::get_mut(ctx) {
+        ctx.eval = Arc::new(EvalContext {
+            connection_collation: Collation::DEFAULT,
+            utf8mb4_collation: Collation::DEFAULT,
+            client_charset: Charset::Utf8mb4,
+            warnings: Arc::clone(&ctx.eval.warnings),
+            ..ctx.eval.for_folding()
+        });
+    }
 }
 
 /// Checks that all indexes are consistent with the rows, and reports the result in `messages`.

@@ -47,7 +47,24 @@ pub struct Pattern {
     /// Fast path for `%text%`, `text%`, `%text` and `text` in a binary collation: (leading `%`, text,
     /// trailing `%`).
     literal: Option<(bool, Vec<u8>, bool)>,
+    /// Whether the collation is one of [`IRREGULAR_COLLATIONS`].
+    has_irregular_letters: bool,
 }
+
+/// The ends of the names of the collations that equate different ASCII letters, as Latin does with I and J, or ignore case
+/// except in one letter, as Turkish does with I.
+const IRREGULAR_COLLATIONS: [&str; 10] = [
+    "_turkish_ci",
+    "_roman_ci",
+    "_lithuanian_ci",
+    "_tr_0900_ai_ci",
+    "_la_0900_ai_ci",
+    "_lt_0900_ai_ci",
+    "_lv_0900_ai_ci",
+    "cp866_general_ci",
+    "latin7_general_ci",
+    "macce_general_ci",
+];
 
 /// Splits a string into characters. Each byte of a binary string is one character.
 fn characters(text: &[u8], collation: Collation) -> Vec<char> {
@@ -75,7 +92,8 @@ impl Pattern {
             }
         }
         let literal = if collation.is_bin() { Pattern::extract_literal(&tokens, collation) } else { None };
-        Pattern { tokens, collation, literal }
+        let has_irregular_letters = IRREGULAR_COLLATIONS.iter().any(|end| collation.name().ends_with(end));
+        Pattern { tokens, collation, literal, has_irregular_letters }
     }
 
     fn extract_literal(tokens: &[Token], collation: Collation) -> Option<(bool, Vec<u8>, bool)> {
@@ -133,7 +151,10 @@ impl Pattern {
     /// Returns the alphanumeric runs of the pattern, in lower case and the longest first. An ASCII string that does not
     /// contain them all cannot match.
     fn required_words(&self) -> Vec<Vec<u8>> {
-        if self.literal.is_some() || self.tokens.first() != Some(&Token::AnySequence) {
+        if self.literal.is_some()
+            || self.has_irregular_letters
+            || self.tokens.first() != Some(&Token::AnySequence)
+        {
             return Vec::new();
         }
         let differs_from_symbols =
@@ -228,7 +249,7 @@ impl Pattern {
         if a == b {
             return true;
         }
-        if a.is_ascii_alphanumeric() && b.is_ascii_alphanumeric() {
+        if a.is_ascii_alphanumeric() && b.is_ascii_alphanumeric() && !self.has_irregular_letters {
             return a.eq_ignore_ascii_case(&b) && !self.collation.is_case_sensitive();
         }
         self.collation.chars_equal(a, b)

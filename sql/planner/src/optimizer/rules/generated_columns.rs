@@ -7,7 +7,7 @@
 //! computed in the time zone of the session that wrote the row.
 
 use rutile_expr::types::FieldType;
-use rutile_expr::{Datum, Expr};
+use rutile_expr::{Call, Datum, Expr};
 
 use crate::plan::exprs::{children_mut, for_each_expr_mut};
 use crate::plan::logical::{JoinKind, LogicalPlan};
@@ -23,6 +23,10 @@ struct IndexedGeneratedColumn {
 
 /// Functions that can use a multi-valued index.
 const MULTI_VALUED_FUNCTIONS: [&str; 3] = ["member_of", "json_contains", "json_overlaps"];
+
+/// Functions whose result depends on the collation of their strings, which may be that of the session.
+const COLLATION_FUNCTIONS: &str = "= <=> <> < <= > >= between in greatest least strcmp field find_in_set instr locate \
+    like regexp regexp_like regexp_instr regexp_substr regexp_replace upper lower weight_string extractvalue updatexml";
 
 /// Applies the rule to a whole tree.
 pub fn substitute_generated_columns(mut plan: LogicalPlan) -> LogicalPlan {
@@ -129,7 +133,17 @@ fn is_equivalent(a: &Expr, b: &Expr) -> bool {
                 && a.field_type.decimals == b.field_type.decimals
                 && a.args.len() == b.args.len()
                 && a.args.iter().zip(&b.args).all(|(a, b)| is_equivalent(a, b))
+                && treat_strings_alike(a, b)
         }
         _ => false,
     }
+}
+
+/// Returns whether two calls of a function compute their string arguments in the same character sets and, if that matters,
+/// use the same collation. `LENGTH(CONCAT(n, 'é'))` and `HEX(n) = 'a'` differ between sessions in these ways.
+fn treat_strings_alike(a: &Call, b: &Call) -> bool {
+    let charset = |arg: &Expr| arg.function_name().map(|_| arg.field_type().collation.charset());
+    let has_same_collation = a.collation == b.collation && a.field_type.collation == b.field_type.collation;
+    a.args.iter().map(charset).eq(b.args.iter().map(charset))
+        && (has_same_collation || !COLLATION_FUNCTIONS.split(' ').any(|name| name == a.func.name))
 }
