@@ -76,9 +76,10 @@ bench-tpch: setup-bench ## Run TPC-H beside MariaDB and check the results agains
 	cargo build --release --locked --workspace --bin rutile
 	bench/tpch.sh
 
-# Release 0.4.0, from which `make soak` upgrades.
-PREVIOUS_RELEASE := 7dc3f038
-$(CARGO_TARGET_DIR)/previous/rutile:
+# Release 0.5.0, from which `make soak` upgrades.
+PREVIOUS_RELEASE := 54dd3482
+PREVIOUS_BIN := $(CARGO_TARGET_DIR)/previous-$(PREVIOUS_RELEASE)/rutile
+$(PREVIOUS_BIN):
 	rm -rf $(@D) && mkdir -p $(@D)/source
 	git archive $(PREVIOUS_RELEASE) | tar -x -C $(@D)/source
 	$(@D)/source/scripts/rocksdb.sh
@@ -86,8 +87,8 @@ $(CARGO_TARGET_DIR)/previous/rutile:
 	mv $(@D)/source/target/release/rutile $@
 	rm -rf $(@D)/source
 
-soak: export RUTILE_OLD_BIN ?= $(CARGO_TARGET_DIR)/previous/rutile
-soak: setup-bench build $(if $(RUTILE_OLD_BIN),,$(CARGO_TARGET_DIR)/previous/rutile) ## Run the randomized tests for hours. docs/testing.md lists the options.
+soak: export RUTILE_PREVIOUS_BIN ?= $(PREVIOUS_BIN)
+soak: setup-bench build $(if $(RUTILE_PREVIOUS_BIN),,$(PREVIOUS_BIN)) ## Run the randomized tests for hours. docs/testing.md lists the options.
 	SIM_SEEDS=1-$${SIMULATIONS:-2000} SIM_EDGES=1 cargo test --release --locked --workspace --lib -- sim::tests --nocapture
 	SIM_SEEDS=1-$${SIMULATIONS:-2000} cargo test --release --locked --workspace --lib -- sim::txn::tests::histories --nocapture
 	cargo test --release --locked --workspace --lib -- sim::txn::enumeration::all_schedules --ignored --nocapture
@@ -96,10 +97,13 @@ soak: setup-bench build $(if $(RUTILE_OLD_BIN),,$(CARGO_TARGET_DIR)/previous/rut
 	FAULTS=$${ROUNDS:-200} FAULT_SECONDS=$${FAULT_SECONDS:-3600} KILLS=10 SCALE_OUT_REGIONS=150 PAUSE_SECONDS_MAX=10 STALL_SECONDS=70 \
 		cargo test --release --locked --workspace --test system -- fault:: --include-ignored --nocapture --test-threads 1
 	SCHEMA_SOAK_SECONDS=$${SCHEMA_SOAK_SECONDS:-3600} cargo test --release --locked --workspace --test system -- schema::soak:: --nocapture --test-threads 1
+	SCHEMA_ENUMERATION_SECONDS=$${SCHEMA_ENUMERATION_SECONDS:-3600} \
+		cargo test --release --locked --workspace --test system -- schema::enumeration:: --nocapture --test-threads 1
 	SCHEMA_CHANGE_SEEDS=1-$${SCHEMA_SEQUENCES:-2000} cargo test --release --locked --workspace --test system -- schema::random_changes::
+	SETTINGS_SEEDS=$${SETTINGS_SEEDS:-1-1000} cargo test --release --locked --workspace --test system -- sql::time_zones::generator::
 	PORT_FUZZ_SECONDS=$${PORT_FUZZ_SECONDS:-3600} cargo test --release --locked --workspace --test system -- operations::port_fuzz:: --nocapture
-	cargo test --release --locked --workspace --test system -- operations::stop_all_upgrade:: --include-ignored
-	cargo test --release --locked --workspace --test system -- operations::rolling_upgrade:: $${RUTILE_PREVIOUS_BIN:+--ignored}
+	cargo test --release --locked --workspace --test system -- operations::stop_all_upgrade:: $${RUTILE_OLD_BIN:+--include-ignored}
+	cargo test --release --locked --workspace --test system -- operations::rolling_upgrade::previous_release --ignored
 	XML_FUZZ_SECONDS=$${XML_FUZZ_SECONDS:-3600} cargo test --release --locked --workspace --lib -- load_xml::tests::fuzz
 	SPATIAL_FUZZ_SECONDS=$${SPATIAL_FUZZ_SECONDS:-3600} cargo test --release --locked -p rutile-spatial --lib -- fuzz::
 	FULLTEXT_FUZZ_SECONDS=$${FULLTEXT_FUZZ_SECONDS:-3600} cargo test --release --locked --workspace --lib -- fulltext::tests::fuzz

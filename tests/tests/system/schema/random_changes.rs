@@ -1,11 +1,10 @@
 //! Random sequences of schema changes and writes on a filled table. Each statement must succeed or fail as on MySQL, and
 //! leave the same columns, indexes and rows. `random_changes.txt` has the grammar of the statements.
 
-use std::collections::HashMap;
-
 use anyhow::{Context, Result, bail, ensure};
 use mysql_async::prelude::Queryable;
 use mysql_async::{Conn, Row, Value};
+use rutile_tests::grammar::{Grammar, expand};
 use rutile_tests::limiter::{Permit, Weight};
 use rutile_tests::process::{Playground, connect};
 
@@ -69,9 +68,7 @@ async fn attempt(conn: &mut Conn, sql: &str) -> Result<Option<(u16, String)>> {
 }
 
 struct Generator {
-    grammar: HashMap<&'static str, Vec<&'static str>>,
-    /// The state of SplitMix64.
-    random: u64,
+    grammar: Grammar,
     new_names: usize,
     /// The table after the last statement.
     table: Table,
@@ -79,28 +76,16 @@ struct Generator {
 
 impl Generator {
     fn new(seed: u64) -> Generator {
-        let (mut grammar, mut name) = (HashMap::<_, Vec<_>>::new(), "");
-        for line in include_str!("random_changes.txt")
-            .lines()
-            .filter(|line| !line.is_empty() && !line.starts_with('#'))
-        {
-            match line.strip_prefix("  ") {
-                Some(alternatives) => grammar.entry(name).or_default().extend(alternatives.split(" | ")),
-                None => name = line.trim_end_matches(':'),
-            }
-        }
-        Generator { grammar, random: seed, new_names: 0, table: Table::default() }
-    }
-
-    fn below(&mut self, end: usize) -> usize {
-        self.random = self.random.wrapping_add(0x9e37_79b9_7f4a_7c15);
-        let mixed = (self.random ^ (self.random >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-        let mixed = (mixed ^ (mixed >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-        ((mixed ^ (mixed >> 31)) % end as u64) as usize
+        let grammar = Grammar::new(include_str!("random_changes.txt"), seed);
+        Generator { grammar, new_names: 0, table: Table::default() }
     }
 
     fn pick(&mut self, mut names: Vec<String>) -> String {
-        if names.is_empty() { "missing".to_owned() } else { names.swap_remove(self.below(names.len())) }
+        if names.is_empty() {
+            "missing".to_owned()
+        } else {
+            names.swap_remove(self.grammar.below(names.len()))
+        }
     }
 
     /// Picks a column whose type contains one of the words.
@@ -129,16 +114,8 @@ impl Generator {
             "time_column" => self.column(&["date", "timestamp"]),
             "enum_column" => self.column(&["enum"]),
             _ => {
-                let choice = self.below(self.grammar[name].len());
-                let template: &'static str = self.grammar[name][choice];
-                let mut parts = template.split('$');
-                let mut text = parts.next().unwrap_or_default().to_owned();
-                for part in parts {
-                    let rest = part.trim_start_matches(|c: char| c.is_ascii_lowercase() || c == '_');
-                    text += &self.generate(&part[..part.len() - rest.len()]);
-                    text += rest;
-                }
-                text
+                let alternative = self.grammar.choose(name);
+                expand(&alternative, |name| self.generate(name))
             }
         }
     }

@@ -24,6 +24,7 @@ mod servers;
 mod sessions;
 mod statistics;
 mod system_tables;
+mod time_zones;
 mod timestamps;
 mod ttl;
 mod vector_index;
