@@ -305,12 +305,11 @@ impl RestoreTarget {
             }
             for program in programs.remove(database).unwrap_or_default() {
                 let (kind, name) = (program.kind(), &program.name);
-                match schema.program(database, kind, name) {
-                    Some(_) => warnings.push(Error::ProgramNotRestored {
-                        kind: kind.name(),
-                        name: format!("{database}.{name}"),
-                    }),
-                    None => changes.push(CatalogChange::PutProgram(id, Arc::clone(program))),
+                if schema.is_program_name_taken(database, kind, name) {
+                    let name = format!("{database}.{name}");
+                    warnings.push(Error::ProgramNotRestored { kind: kind.name(), name });
+                } else {
+                    changes.push(CatalogChange::PutProgram(id, Arc::clone(program)));
                 }
             }
         }

@@ -8,7 +8,7 @@ use rutile_auth::{AccountName, Privileges};
 use rutile_catalog::Catalog;
 use rutile_catalog::metadata_lock::{LockMode, LockRequest, LockSet};
 use rutile_catalog::model::{
-    CatalogChange, DatabaseId, ForeignKeyInfo, InfoSchema, NameCase, StoredProgram, TableInfo,
+    CatalogChange, DatabaseId, ForeignKeyInfo, InfoSchema, NameCase, StoredProgram, TableInfo, collated_name,
 };
 use rutile_catalog::table::foreign_key::ParentKey;
 use rutile_error::{Error, Result};
@@ -27,11 +27,11 @@ use super::{logging, program, spatial_system};
 /// Generated names follow the table, and any other name that is taken gets the table's as a prefix. Rutile accepts equal
 /// names of CHECK constraints, but a MySQL replica does not.
 pub fn make_names_unique(table: &mut TableInfo, old: &str, database: &str, schema: &InfoSchema) {
-    let [mut checks, mut keys, mut triggers] = [(); 3].map(|()| HashSet::<String>::new());
+    let [mut checks, mut keys, mut triggers] = [(); 3].map(|()| HashSet::<Vec<u8>>::new());
     for other in schema.database(database).iter().flat_map(|entry| entry.tables.values()) {
-        checks.extend(other.checks.iter().map(|check| check.name.to_lowercase()));
-        keys.extend(other.foreign_keys.iter().map(|key| key.name.to_lowercase()));
-        triggers.extend(other.triggers.iter().map(|trigger| trigger.name.to_lowercase()));
+        checks.extend(other.checks.iter().map(|check| collated_name(&check.name)));
+        keys.extend(other.foreign_keys.iter().map(|key| collated_name(&key.name)));
+        triggers.extend(other.triggers.iter().map(|trigger| collated_name(&trigger.name)));
     }
     let follow = |name: &str, infix: &str| match name.strip_prefix(&format!("{old}{infix}")) {
         Some(number) => format!("{}{infix}{number}", table.name),
@@ -51,15 +51,15 @@ pub fn make_names_unique(table: &mut TableInfo, old: &str, database: &str, schem
     }
 }
 
-/// Returns the first of `name`, `table_name`, `table_name_2`, … that is not `taken`, and adds it there in lower case.
-fn unique_name(name: &str, table: &str, taken: &mut HashSet<String>) -> String {
+/// Returns the first of `name`, `table_name`, `table_name_2`, … that is not `taken`, and adds its collated name there.
+fn unique_name(name: &str, table: &str, taken: &mut HashSet<Vec<u8>>) -> String {
     let mut attempt = 0;
     loop {
         let stem = if attempt == 0 { name.to_owned() } else { format!("{table}_{name}") };
         let suffix = if attempt < 2 { String::new() } else { format!("_{attempt}") };
         let candidate: String =
             stem.chars().take(IDENT_LENGTH_MAX - suffix.len()).chain(suffix.chars()).collect();
-        if taken.insert(candidate.to_lowercase()) {
+        if taken.insert(collated_name(&candidate)) {
             return candidate;
         }
         attempt += 1;
@@ -193,7 +193,8 @@ pub fn remove_invalid_views(
                 | Error::IllegalMix2 { .. }
                 | Error::IllegalMix3 { .. }
                 | Error::CollationCharsetMismatch { .. })
-        ) || (view.check.is_some() && !is_writable(&entry.info.name, table, bind_ctx));
+        ) || (view.check.is_some() && !is_writable(&entry.info.name, table, bind_ctx))
+            || super::view::check_replicable(&entry.info.name, table, &published).is_err();
         if is_invalid {
             let mut reason = "it is invalid, so that a replica could not create it".to_owned();
             let access = ctx.environment.security_context();

@@ -9,7 +9,7 @@ use rutile_executor::context::StatementContext;
 use rutile_expr::types::Collation;
 use rutile_parser::ast::{AlterDatabase, CreateDatabase, DatabaseOptions, DropDatabase};
 
-use super::definition::foreign_key;
+use super::definition::{create_table, foreign_key};
 use super::{access_denied, job, program, types, writable_database};
 
 fn reject_unsupported(options: &DatabaseOptions) -> Result<()> {
@@ -37,7 +37,7 @@ pub(super) fn check_name(name: &str, ctx: &StatementContext) -> Result<()> {
     if name.eq_ignore_ascii_case("performance_schema") && ctx.schema.database(name).is_none() {
         return Err(access_denied(name, ctx));
     }
-    Ok(())
+    create_table::check_name_characters(name)
 }
 
 /// Executes CREATE DATABASE.

@@ -158,10 +158,10 @@ fn find<'a>(
 }
 
 fn check_absent(schema: &InfoSchema, database: &str, name: &str) -> Result<()> {
-    match schema.program(database, ProgramKind::Event, name) {
-        Some(_) => Err(Error::EventExists { name: name.to_owned() }),
-        None => Ok(()),
+    if schema.is_program_name_taken(database, ProgramKind::Event, name) {
+        return Err(Error::EventExists { name: name.to_owned() });
     }
+    Ok(())
 }
 
 /// Returns the first time from `time_ms` on at which no event other than `own` was created. The creation time

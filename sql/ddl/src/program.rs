@@ -155,7 +155,7 @@ pub(super) async fn create(create: &CreateRoutine, ctx: &StatementContext, catal
         has_automatic_privileges(ctx) && (lacks(Privileges::EXECUTE) || lacks(Privileges::ALTER_ROUTINE));
     let created = catalog.change_and_sync(|schema| {
         let info = &writable_database(schema, &database, ctx)?.info;
-        if schema.program(&database, kind, name).is_some() {
+        if schema.is_program_name_taken(&database, kind, name) {
             return Err(Error::RoutineExists { kind: kind.name(), name: name.clone() });
         }
         let mut changes = vec![CatalogChange::PutProgram(info.id, Arc::clone(&routine))];

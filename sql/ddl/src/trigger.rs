@@ -6,6 +6,7 @@ use rutile_auth::Privileges;
 use rutile_catalog::model::program::{ProgramDetail, TriggerInfo};
 use rutile_catalog::model::{
     CatalogChange, DatabaseId, InfoSchema, NameHash, StoredProgram, TableInfo, TableKey, TableKind,
+    collated_name,
 };
 use rutile_catalog::service::Catalog;
 use rutile_error::{Error, Result};
@@ -27,10 +28,26 @@ fn has_name(trigger: &StoredProgram, name: &str) -> bool {
 
 /// Returns the table of the trigger with this name. Names are unique within a database.
 pub fn table_of<'a>(schema: &'a InfoSchema, database: &str, name: &str) -> Option<&'a Arc<TableInfo>> {
+    find_table_by_trigger(schema, database, name, |trigger| has_name(trigger, name))
+}
+
+/// Returns the table of a trigger whose name MySQL [cannot tell](collated_name) from `name`.
+fn table_with_conflict<'a>(schema: &'a InfoSchema, database: &str, name: &str) -> Option<&'a Arc<TableInfo>> {
+    let collated = collated_name(name);
+    find_table_by_trigger(schema, database, name, |trigger| collated_name(&trigger.name) == collated)
+}
+
+/// Searches the tables that may have a trigger with this collated name for one with a trigger that `matches`.
+fn find_table_by_trigger<'a>(
+    schema: &'a InfoSchema,
+    database: &str,
+    name: &str,
+    matches: impl Fn(&StoredProgram) -> bool,
+) -> Option<&'a Arc<TableInfo>> {
     let id = schema.database(database)?.info.id;
-    let candidates = schema.tables_with(TableKey::Trigger(NameHash::of(&[database, name])));
+    let candidates = schema.tables_with(TableKey::Trigger(NameHash::of_collated(database, name)));
     let mut tables = candidates.filter(|(info, _)| info.id == id).map(|(_, table)| table);
-    tables.find(|table| table.triggers.iter().any(|trigger| has_name(trigger, name)))
+    tables.find(|table| table.triggers.iter().any(|trigger| matches(trigger)))
 }
 
 /// Executes CREATE TRIGGER.
@@ -90,7 +107,7 @@ fn with_trigger(
     schema: &InfoSchema,
 ) -> Result<TriggerChange> {
     let table = base_table(schema, database, &create.table.name)?;
-    if let Some(owner) = table_of(schema, database, &trigger.name) {
+    if let Some(owner) = table_with_conflict(schema, database, &trigger.name) {
         let (db, name) = (database.to_owned(), trigger.name.clone());
         return Err(match (create.if_not_exists, owner.id == table.id) {
             (false, _) => Error::TriggerExists,
@@ -172,7 +189,9 @@ async fn change(
 /// Removes the triggers whose names are taken in `database` from a table that is being restored there. Returns
 /// a warning for each.
 pub fn remove_duplicates(table: &mut TableInfo, database: &str, schema: &InfoSchema) -> Vec<Error> {
-    let taken = table.triggers.extract_if(.., |trigger| table_of(schema, database, &trigger.name).is_some());
+    let taken = table
+        .triggers
+        .extract_if(.., |trigger| table_with_conflict(schema, database, &trigger.name).is_some());
     taken
         .map(|trigger| Error::ProgramNotRestored {
             kind: "TRIGGER",

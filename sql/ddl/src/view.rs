@@ -8,6 +8,8 @@ use futures::future::BoxFuture;
 use rutile_expr::types::Collation;
 
 use rutile_auth::AccountName;
+use rutile_catalog::metadata_lock::{LockMode, LockRequest};
+use rutile_catalog::model::implied_locks::RowChanges;
 use rutile_catalog::model::{
     CatalogChange, ColumnDefault, ColumnId, ColumnInfo, Columns, DatabaseId, InfoSchema, NameHash,
     TableEntry, TableId, TableInfo, TableKey, TableKind, ViewAlgorithm, ViewInfo,
@@ -17,7 +19,7 @@ use rutile_error::{Error, Result};
 use rutile_executor::context::StatementContext;
 use rutile_parser::ast::{
     CreateView, DropTable, Expr, Ident, ObjectName, ObjectReference, Query, Select, SelectItem, SetExpr,
-    TableFactor, TableRef, ViewAction,
+    Statement, TableFactor, TableRef, ViewAction,
 };
 use rutile_planner::binder;
 use rutile_planner::binder::ViewQuery;
@@ -59,6 +61,7 @@ pub async fn create(create: &CreateView, ctx: &StatementContext, catalog: &Catal
         return Ok(());
     }
     let definition = Arc::new(build(create, old.map(|old| old.id), ctx)?);
+    check_replicable(&database, &definition, &ctx.schema)?;
     // Such a view works once the definers have their privileges, but a replica would refuse it and stop.
     if logging::is_enabled(&ctx.schema, ctx) {
         binder::check_view_sources(&database, &definition, ctx.bind_context(&[]))?;
@@ -235,6 +238,96 @@ pub(super) fn has_table_column(columns: &[OutputColumn], schema: &InfoSchema) ->
         })
     };
     columns.iter().any(is_table_column)
+}
+
+/// Rejects the views that could be evaluated, but that MySQL does not create, so that a replica would stop at them.
+pub(super) fn check_replicable(database: &str, table: &TableInfo, schema: &InfoSchema) -> Result<()> {
+    let Some(view) = &table.view else { return Ok(()) };
+    if matches!(view.parse()?, Statement::Query(query) if selects_default(&query.body)) {
+        return Err(Error::not_supported("DEFAULT(column) as a column of a view"));
+    }
+    if view.check.is_none() {
+        return Ok(());
+    }
+    // A view over a single other view is updatable only if that one is.
+    let mut current = Some((database.to_owned(), view));
+    let mut visited = HashSet::new();
+    while let Some((view_database, view)) = current {
+        let statement = view.parse()?;
+        let Some(source) = single_source(&statement) else { break };
+        let source_database = source.schema.clone().unwrap_or_else(|| view_database.clone());
+        if uses_table_again(&statement, &view_database, (&source_database, &source.name), schema) {
+            return Err(Error::CheckOptionOnReadOnlyView { view: format!("{database}.{}", table.name) });
+        }
+        let inner = schema.permanent(&source_database, &source.name).filter(|inner| visited.insert(inner.id));
+        current = inner.and_then(|inner| inner.view.as_ref()).map(|inner| (source_database, inner));
+    }
+    Ok(())
+}
+
+/// Returns whether an item of the outermost select lists is `DEFAULT(column)`, with or without `COLLATE`.
+fn selects_default(body: &SetExpr) -> bool {
+    fn is_default(expr: &Expr) -> bool {
+        match expr {
+            Expr::Collate { expr, .. } => is_default(expr),
+            _ => matches!(expr, Expr::Default(_)),
+        }
+    }
+    match body {
+        SetExpr::Select(select) => {
+            select.items.iter().any(|item| matches!(item, SelectItem::Expr { expr, .. } if is_default(expr)))
+        }
+        SetExpr::Query(query) => selects_default(&query.body),
+        SetExpr::SetOp { left, right, .. } => selects_default(left) || selects_default(right),
+        SetExpr::Values(_) | SetExpr::Table(_) => false,
+    }
+}
+
+/// Returns the table or view in the FROM clause of a view's query, if there is exactly one.
+fn single_source(statement: &Statement) -> Option<&ObjectName> {
+    let Statement::Query(query) = statement else { return None };
+    let SetExpr::Select(select) = &query.body else { return None };
+    let mut from = &select.from[..];
+    loop {
+        match from {
+            [TableRef::Table(factor)] => return Some(&factor.name),
+            [TableRef::List(tables)] => from = tables,
+            _ => return None,
+        }
+    }
+}
+
+/// Returns whether the query of a view in `database` also reaches its `source` through a subquery, a view or a stored
+/// function. MySQL does not count such a view as updatable.
+fn uses_table_again(
+    statement: &Statement,
+    database: &str,
+    source: (&str, &str),
+    schema: &InfoSchema,
+) -> bool {
+    let case = schema.name_case();
+    let source_locks = [LockMode::SharedRead, LockMode::SharedWrite]
+        .map(|mode| LockRequest::table(case, source.0, source.1, mode));
+    let mut direct_uses = 0;
+    for reference in statement.references() {
+        let implied = match reference {
+            // The stored query qualifies all names but those of common table expressions.
+            ObjectReference::Table { name: ObjectName { schema: Some(db), name }, .. } => {
+                direct_uses += usize::from(case.same_table((&db, &name), source));
+                let table = schema.permanent(&db, &name);
+                table.and_then(|table| schema.locks_implied_by_table(&db, table, RowChanges::NONE, false))
+            }
+            ObjectReference::Routine(_, name) => {
+                let db = name.schema.as_deref().unwrap_or(database);
+                Some(schema.locks_implied_by_function(db, &name.name, false))
+            }
+            ObjectReference::Table { .. } | ObjectReference::PastTable => None,
+        };
+        if implied.is_some_and(|locks| locks.iter().any(|lock| source_locks.contains(lock))) {
+            return true;
+        }
+    }
+    direct_uses > 1
 }
 
 /// Returns the session's `character_set_client`.

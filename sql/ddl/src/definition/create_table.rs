@@ -176,10 +176,21 @@ pub fn add_foreign_keys(
 ///
 /// # Errors
 ///
-/// Returns `WrongTableName` for an invalid name.
+/// Returns `WrongTableName` for an invalid name, or fails if it has a character beyond U+FFFF.
 pub fn check_table_name(name: &str) -> Result<()> {
     if name.is_empty() || name.ends_with(' ') || name.contains('\0') {
         return Err(Error::WrongTableName { table: name.into() });
+    }
+    check_name_characters(name)
+}
+
+/// Checks that MySQL can store the name of a database, table or view. A replica would replace a character beyond U+FFFF
+/// with `?`, and stop at the first event that names the object.
+pub(crate) fn check_name_characters(name: &str) -> Result<()> {
+    if name.chars().any(|character| character > '\u{FFFF}') {
+        return Err(Error::not_supported(
+            "a character beyond U+FFFF in the name of a database, table or view",
+        ));
     }
     Ok(())
 }

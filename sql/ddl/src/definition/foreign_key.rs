@@ -11,7 +11,7 @@ use rutile_expr::types::FieldType;
 use super::index;
 use rutile_catalog::model::{
     CatalogChange, ColumnId, ColumnInfo, DatabaseId, ForeignKeyInfo, IndexInfo, InfoSchema, NameCase,
-    NameHash, ReferentialAction, SchemaState, TableId, TableInfo, TableKey,
+    NameHash, ReferentialAction, SchemaState, TableId, TableInfo, TableKey, collated_name,
 };
 use rutile_catalog::table::foreign_key::constraint_name;
 use rutile_error::{Error, Result};
@@ -332,10 +332,11 @@ fn check_name_unique<'n>(
 ) -> Result<()> {
     let database = context.schema.database(context.database).map(|entry| entry.info.id);
     let tables =
-        context.schema.tables_with(TableKey::ForeignKeyName(NameHash::of(&[context.database, name])));
+        context.schema.tables_with(TableKey::ForeignKeyName(NameHash::of_collated(context.database, name)));
     let others = tables.filter(|(info, other)| Some(info.id) == database && other.id != table);
     let mut other_keys = others.flat_map(|(_, other)| &other.foreign_keys);
-    let is_same = |other: &str| other.eq_ignore_ascii_case(name);
+    let collated = collated_name(name);
+    let is_same = |other: &str| collated_name(other) == collated;
     match other_keys.any(|key| is_same(&key.name)) || siblings.any(is_same) {
         true => Err(Error::DupForeignKeyName { name: name.to_owned() }),
         false => Ok(()),

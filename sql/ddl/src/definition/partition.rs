@@ -420,7 +420,7 @@ fn check_names(partitioning: &Partitioning) -> Result<()> {
     let mut names = std::collections::HashSet::new();
     for partition in &partitioning.partitions {
         for info in std::iter::once(partition).chain(&partition.subpartitions) {
-            if !names.insert(info.name.to_lowercase()) {
+            if !names.insert(rutile_catalog::model::collated_name(&info.name)) {
                 return Err(Error::SameNamePartition { partition: info.name.clone() });
             }
         }

@@ -247,12 +247,13 @@ impl NameFilter<'_> {
             // Both names may contain slashes.
             for (slash, _) in path.match_indices('/') {
                 let (database, name) = (&path[..slash], &path[slash + 1..]);
-                let hash = NameHash::of(&[database, name]);
                 match kind {
                     NameKind::ForeignKeyPath => {
+                        let hash = NameHash::of_collated(database, name);
                         tables.extend(schema.tables_with(TableKey::ForeignKeyName(hash)).cloned())
                     }
                     NameKind::ParentPath => {
+                        let hash = NameHash::of(&[database, name]);
                         tables.extend(schema.tables_with(TableKey::Parent(hash)).cloned())
                     }
                     _ => {

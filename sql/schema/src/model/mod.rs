@@ -44,7 +44,7 @@ pub use self::references::{ForeignKeyInfo, ReferentialAction, Referrer};
 use self::schema::prefer_public;
 pub use self::schema::{CatalogChange, InfoSchema};
 pub use self::shared::Columns;
-pub use self::table_index::{NameHash, TableKey, is_plain_name};
+pub use self::table_index::{NameHash, TableKey, collated_name, is_plain_name};
 pub use self::ttl::TtlInfo;
 pub use self::view::{CheckOption, ViewAlgorithm, ViewInfo};
 pub use rutile_parser::NameCase;
@@ -95,7 +95,8 @@ pub enum SchemaState {
     DeleteOnly,
     /// Writes maintain it; reads do not see it.
     WriteOnly,
-    /// Write-only while existing rows are being backfilled.
+    /// In a job record: existing rows are being backfilled. In a transaction's view of a table: the index is public, but
+    /// its entries are newer than the transaction's snapshot, so only reads of current rows may use it.
     WriteReorganization,
     /// Readable.
     #[default]
@@ -116,6 +117,23 @@ impl SchemaState {
     /// Whether reads may use it.
     pub fn is_public(self) -> bool {
         self == Self::Public
+    }
+
+    /// Returns whether a job is adding or dropping the object, so that it is not a part of the definition that clients see.
+    pub fn is_transitional(self) -> bool {
+        !matches!(self, Self::Public | Self::WriteReorganization)
+    }
+
+    /// Ranks the indexes that could serve a read of current rows: the lower the result, the more certain it is that the
+    /// index has all entries.
+    pub fn distance_from_public(self) -> u8 {
+        match self {
+            Self::Public => 0,
+            Self::WriteReorganization => 1,
+            Self::WriteOnly => 2,
+            Self::DeleteOnly => 3,
+            Self::Absent => 4,
+        }
     }
 }
 
@@ -379,7 +397,7 @@ impl TableInfo {
             return unique;
         }
         let leading = self.indexes.iter().filter(|index| index.supports_foreign_key(columns));
-        let oldest = leading.min_by_key(|index| (!index.state.is_public(), index.id));
+        let oldest = leading.min_by_key(|index| (index.state.distance_from_public(), index.id));
         prefer_public([unique, oldest, self.extended_key(columns)].into_iter().flatten(), |index| index.state)
     }
 
@@ -457,6 +475,11 @@ pub struct ColumnInfo {
 }
 
 impl ColumnInfo {
+    /// Returns whether every row that is inserted without a value for the column gets the same one.
+    pub fn has_constant_default(&self) -> bool {
+        matches!(self.default, ColumnDefault::Null | ColumnDefault::Value(_)) && !self.auto_increment
+    }
+
     /// Returns a public, visible column without a default value or other attributes.
     pub fn new(id: ColumnId, name: String, ty: FieldType) -> ColumnInfo {
         ColumnInfo {

@@ -29,6 +29,9 @@ pub enum CatalogChange {
     DropTable(DatabaseId, TableId),
     /// Removes a table from a database but retains its data, as for a RENAME to another database.
     DetachTable(DatabaseId, TableId),
+    /// Declares that a table is being put under IDs that it did not have. Its hidden row IDs continue above those that
+    /// the tables `row_ids_of` have allocated.
+    AssignIds { table: TableId, row_ids_of: Vec<TableId> },
     /// Schedules the entries of an index for deletion.
     DropIndexData(TableId, IndexId),
     /// Schedules the rows and index entries under a physical table ID for deletion.
@@ -151,6 +154,21 @@ impl InfoSchema {
     ) -> Option<(&Arc<DatabaseInfo>, &Arc<StoredProgram>)> {
         let database = &self.database(database)?.info;
         Some((database, self.objects.programs.get(&ProgramKey::new(database.id, kind, name))?))
+    }
+
+    /// Returns whether a procedure, function or event has a name that MySQL [cannot tell](super::collated_name) from `name`.
+    pub fn is_program_name_taken(&self, database: &str, kind: ProgramKind, name: &str) -> bool {
+        let collated = super::collated_name(name);
+        let is_same = |other: &str| {
+            if name.is_ascii() && other.is_ascii() {
+                other.eq_ignore_ascii_case(name)
+            } else {
+                super::collated_name(other) == collated
+            }
+        };
+        self.database(database).is_some_and(|entry| {
+            self.programs(entry.info.id).any(|program| program.kind() == kind && is_same(&program.name))
+        })
     }
 
     /// Returns the functions, procedures and events of a database, in this order and then by name.
@@ -301,7 +319,8 @@ impl InfoSchema {
             CatalogChange::PutSpatialSystems(systems) => self.spatial_systems = systems.clone(),
             CatalogChange::PutVariables(variables) => self.set_variables(Arc::clone(variables)),
             CatalogChange::SetBinlog(enabled) => self.binlog_enabled = *enabled,
-            CatalogChange::DropIndexData(..)
+            CatalogChange::AssignIds { .. }
+            | CatalogChange::DropIndexData(..)
             | CatalogChange::DropData(_)
             | CatalogChange::KeepData(_)
             | CatalogChange::DropPartitions { .. }
@@ -392,17 +411,10 @@ impl InfoSchema {
     }
 }
 
-/// Returns the first public item, or the first item if none is public.
+/// Returns the first of the items whose state is [closest to public](SchemaState::distance_from_public).
 pub(super) fn prefer_public<T>(
     items: impl Iterator<Item = T>,
     state: impl Fn(&T) -> SchemaState,
 ) -> Option<T> {
-    let mut first = None;
-    for item in items {
-        if state(&item).is_public() {
-            return Some(item);
-        }
-        first.get_or_insert(item);
-    }
-    first
+    items.min_by_key(|item| state(item).distance_from_public())
 }

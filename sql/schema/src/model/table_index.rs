@@ -2,6 +2,8 @@
 
 use std::hash::{DefaultHasher, Hash, Hasher};
 
+use rutile_expr::types::Collation;
+
 use super::{DatabaseInfo, TableId, TableInfo};
 
 /// The case-insensitive hash of a name. It is not stored, and different names may have the same one.
@@ -15,6 +17,14 @@ impl NameHash {
         for part in parts {
             part.to_lowercase().hash(&mut hasher);
         }
+        NameHash(hasher.finish())
+    }
+
+    /// Returns the hash of an object of a database whose name is compared by its [`collated_name`].
+    pub fn of_collated(database: &str, name: &str) -> NameHash {
+        let mut hasher = DefaultHasher::new();
+        database.to_lowercase().hash(&mut hasher);
+        collated_name(name).hash(&mut hasher);
         NameHash(hasher.finish())
     }
 
@@ -50,9 +60,9 @@ pub enum TableKey {
     Parent(NameHash),
     /// The database and name of a table that the view reads.
     ViewSource(NameHash),
-    /// The table's database, and the name of a foreign key.
+    /// The table's database, and the [collated](NameHash::of_collated) name of a foreign key.
     ForeignKeyName(NameHash),
-    /// The table's database, and the name of a trigger.
+    /// The table's database, and the [collated](NameHash::of_collated) name of a trigger.
     Trigger(NameHash),
     /// The user and host of the definer of the view or of a trigger.
     Definer(NameHash),
@@ -62,6 +72,12 @@ pub enum TableKey {
 /// collation of the system tables differ at most in case.
 pub fn is_plain_name(name: &str) -> bool {
     name.bytes().all(|byte| (b' '..=b'~').contains(&byte)) && !name.ends_with(' ')
+}
+
+/// Returns the sort key of a name in the collation of MySQL's data dictionary, which ignores letter case and accents. The
+/// names of stored programs, foreign keys and partitions must differ in it, or a MySQL replica refuses the second one.
+pub fn collated_name(name: &str) -> Vec<u8> {
+    Collation::Utf8mb3GeneralCi.sort_key(name.to_lowercase().as_bytes())
 }
 
 /// Returns the keys of a table, possibly with duplicates.
@@ -85,10 +101,10 @@ pub(super) fn keys_of(database: &DatabaseInfo, table: &TableInfo) -> Vec<TableKe
         let is_plain = is_plain_name(&key.parent_database) && is_plain_name(&key.parent);
         keys.extend((!is_plain).then_some(TableKey::UnusualParent));
         keys.extend((!is_plain_name(&key.name)).then_some(TableKey::UnusualName));
-        keys.push(TableKey::ForeignKeyName(NameHash::of(&[&database.name, &key.name])));
+        keys.push(TableKey::ForeignKeyName(NameHash::of_collated(&database.name, &key.name)));
     }
     for trigger in &table.triggers {
-        keys.push(TableKey::Trigger(NameHash::of(&[&database.name, &trigger.name])));
+        keys.push(TableKey::Trigger(NameHash::of_collated(&database.name, &trigger.name)));
         keys.push(TableKey::Definer(NameHash::of_pair(&trigger.definer)));
     }
     keys
