@@ -76,8 +76,8 @@ pub fn bind_over_columns(text: &str, columns: &[ColumnInfo], ctx: BindContext<'_
     binder.bind_text(text, &row_scope(written_columns(columns))?)
 }
 
-/// Returns the context for a table's rules. Numbers and dates become strings in the connection's collation, which must not
-/// decide what is stored or accepted.
+/// Returns the context for a table's expressions. Numbers and dates become strings in the connection's collation, which must
+/// not decide what is stored or accepted.
 fn with_default_collation(eval: &Arc<EvalContext>) -> Arc<EvalContext> {
     if eval.connection_collation == Collation::DEFAULT {
         return Arc::clone(eval);
@@ -126,7 +126,14 @@ impl Binder<'_> {
         text: &str,
         columns: impl IntoIterator<Item = OutputColumn>,
     ) -> Result<Expr> {
-        self.bind_text(text, &row_scope(columns)?)
+        let eval = with_default_collation(self.ctx.eval);
+        let mut binder = Binder::new(BindContext { eval: &eval, ..self.ctx }, 0);
+        binder.definition_columns = self.definition_columns;
+        binder.has_old_letter_case = self.has_old_letter_case;
+        binder.properties = self.properties;
+        let bound = binder.bind_text(text, &row_scope(columns)?)?;
+        self.properties = binder.properties;
+        Ok(bound)
     }
 
     fn bind_text(&mut self, text: &str, row: &Rc<ScopeChain>) -> Result<Expr> {
