@@ -24,7 +24,7 @@ USER rutile
 WORKDIR /var/lib/rutile
 VOLUME /var/lib/rutile
 # MySQL protocol, HTTP status, placement driver (clients, members), store (gRPC, HTTP status).
-EXPOSE 4000 10080 2379 2380 20160 20180
+EXPOSE 4000 10780 2379 2380 20160 20180
 STOPSIGNAL SIGTERM
 # The spill files of `rutile sql` and the playground of `rutile backup verify` go to the volume. A killed process can
 # leave files behind, so each start removes them.

@@ -12,7 +12,7 @@ x-node: &node
   stop_grace_period: 60s
   environment: { RUTILE_ROOT_PASSWORD: "${RUTILE_ROOT_PASSWORD:-}" }
   healthcheck:
-    test: ["CMD", "curl", "-fsS", "http://127.0.0.1:10080/ready"]
+    test: ["CMD", "curl", "-fsS", "http://127.0.0.1:10780/ready"]
     interval: 2s
     timeout: 5s
     retries: 30
@@ -21,17 +21,17 @@ services:
   node1:
     <<: *node
     command: start --insecure --host 0.0.0.0 --advertise-host node1 --join node1,node2,node3
-    ports: ["127.0.0.1:4000:4000", "127.0.0.1:10080:10080"]
+    ports: ["127.0.0.1:4000:4000", "127.0.0.1:10780:10780"]
     volumes: ["node1:/var/lib/rutile"]
   node2:
     <<: *node
     command: start --insecure --host 0.0.0.0 --advertise-host node2 --join node1,node2,node3
-    ports: ["127.0.0.1:4001:4000", "127.0.0.1:10081:10080"]
+    ports: ["127.0.0.1:4001:4000", "127.0.0.1:10781:10780"]
     volumes: ["node2:/var/lib/rutile"]
   node3:
     <<: *node
     command: start --insecure --host 0.0.0.0 --advertise-host node3 --join node1,node2,node3
-    ports: ["127.0.0.1:4002:4000", "127.0.0.1:10082:10080"]
+    ports: ["127.0.0.1:4002:4000", "127.0.0.1:10782:10780"]
     volumes: ["node3:/var/lib/rutile"]
 
 volumes:

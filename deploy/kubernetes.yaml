@@ -43,7 +43,7 @@ spec:
   selector: { app: rutile }
   ports:
     - { name: mysql, port: 4000 }
-    - { name: console, port: 10080 }
+    - { name: console, port: 10780 }
 ---
 apiVersion: policy/v1
 kind: PodDisruptionBudget
@@ -65,7 +65,7 @@ spec:
   template:
     metadata:
       labels: { app: rutile }
-      annotations: { prometheus.io/scrape: "true", prometheus.io/scheme: https, prometheus.io/port: "10080" }
+      annotations: { prometheus.io/scrape: "true", prometheus.io/scheme: https, prometheus.io/port: "10780" }
     spec:
       terminationGracePeriodSeconds: 60
       securityContext: { runAsNonRoot: true, runAsUser: 999, fsGroup: 999 }
@@ -84,7 +84,7 @@ spec:
         - { name: certs, secret: { secretName: node, defaultMode: 288 } }
       containers:
         - name: node
-          image: rutile:0.5.0
+          image: rutile:0.6.0
           args:
             - start
             - --host=0.0.0.0
@@ -94,7 +94,7 @@ spec:
             - --labels=zone=$(ZONE),host=$(HOST)
           ports:
             - { name: mysql, containerPort: 4000 }
-            - { name: status, containerPort: 10080 }
+            - { name: status, containerPort: 10780 }
             - { name: pd, containerPort: 2379 }
             - { name: store, containerPort: 20160 }
           env:
@@ -105,9 +105,9 @@ spec:
             - { name: RUTILE_ROOT_PASSWORD, valueFrom: { secretKeyRef: { name: root, key: password } } }
           resources: { requests: { cpu: "2", memory: 12Gi }, limits: { memory: 12Gi } }
           startupProbe: { tcpSocket: { port: 4000 }, periodSeconds: 5, failureThreshold: 360 }
-          readinessProbe: { httpGet: { scheme: HTTPS, port: 10080, path: /ready }, periodSeconds: 2, timeoutSeconds: 3 }
+          readinessProbe: { httpGet: { scheme: HTTPS, port: 10780, path: /ready }, periodSeconds: 2, timeoutSeconds: 3 }
           # Not /ready, or the loss of a quorum would restart every node.
-          livenessProbe: { httpGet: { scheme: HTTPS, port: 10080, path: /status }, timeoutSeconds: 10, failureThreshold: 6 }
+          livenessProbe: { httpGet: { scheme: HTTPS, port: 10780, path: /status }, timeoutSeconds: 10, failureThreshold: 6 }
           # The services stop sending new connections to the pod before it begins to drain.
           lifecycle: { preStop: { exec: { command: [sleep, "5"] } } }
           volumeMounts:

@@ -6,9 +6,9 @@ scrape_configs:
     scheme: https
     tls_config: { ca_file: ca.crt }
     static_configs:
-      # Port 10080 has all metrics of a node. With separate roles, add each store's --status-addr and each PD
+      # Port 10780 has all metrics of a node. With separate roles, add each store's --status-addr and each PD
       # member's --client-addr.
-      - targets: ["10.42.0.1:10080", "10.42.0.2:10080", "10.42.0.3:10080"]
+      - targets: ["10.42.0.1:10780", "10.42.0.2:10780", "10.42.0.3:10780"]
 
   # For kubernetes.yaml, use this job instead. It has the same name, which the alerts rely on. Prometheus needs
   # permission to list and watch the pods of the namespace.

@@ -24,6 +24,8 @@ scripts/mysql.sh is-installed || lacks+=(mysql)
 RUTILE_MYSQL_VERSION=5.7.20 scripts/mysql.sh is-installed || lacks+=(mysql57)
 unshare --net true 2>/dev/null || lacks+=(namespaces)
 unshare --mount mount -t tmpfs tmpfs /tmp 2>/dev/null || lacks+=(mounts)
+# Only the executable of the test build can imitate another release.
+[ -z "${RUTILE_BIN:-}" ] || [[ $(RUTILE_TEST_RELEASE=99.0.0 "$RUTILE_BIN" --version) = *99.0.0 ]] || lacks+=(imitation)
 export RUTILE_TEST_LACKS=${lacks[*]}
 
 # Unit tests and the crates' own integration tests do not start the executable.

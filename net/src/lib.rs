@@ -24,6 +24,6 @@ pub use channel::{Dial, endpoint};
 pub use dial::{root_cause, strip_scheme, url};
 pub use rotation::KeyRotation;
 pub use rutile_base::clock::{now_ms, now_us};
-pub use serve::{AccessPolicy, RemoteAddr, serve};
+pub use serve::{AccessPolicy, RemoteAddr, serve, serve_all};
 pub use tls::{CertRole, ClientAuth};
 pub use vitals::Vitals;

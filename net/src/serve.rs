@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::pin::pin;
 use std::sync::Arc;
+use std::task::Poll;
 use std::time::Duration;
 
 use axum::Router;
@@ -127,6 +128,17 @@ pub async fn serve(
     stop: impl Future<Output = ()>,
     on_connection_count: impl Fn(usize),
 ) {
+    serve_all(vec![listener], router, policy, stop, on_connection_count).await;
+}
+
+/// Like [`serve`], on several listeners, which share the file descriptors of one port.
+pub async fn serve_all(
+    mut listeners: Vec<TcpListener>,
+    router: Router,
+    policy: AccessPolicy,
+    stop: impl Future<Output = ()>,
+    on_connection_count: impl Fn(usize),
+) {
     let (mut connections, mut stop) = (JoinSet::new(), pin!(stop));
     let (running, stopped) = watch::channel(());
     let (evictable, mut number, connections_max) = (Evictable::default(), 0, descriptors::for_port());
@@ -134,7 +146,7 @@ pub async fn serve(
         tokio::select! {
             () = &mut stop => break,
             Some(_) = connections.join_next() => {}
-            accepted = listener.accept(), if connections.len() <= connections_max => match accepted {
+            accepted = accept(&mut listeners), if connections.len() <= connections_max => match accepted {
                 Ok((stream, from)) => {
                     if connections.len() == connections_max {
                         let Some(task) = take_victim(&mut evictable.lock(), number, connections_max) else {
@@ -158,9 +170,23 @@ pub async fn serve(
         }
         on_connection_count(connections.len());
     }
-    drop((listener, running));
+    drop((listeners, running));
     let _ = timeout(SHUTDOWN_GRACE_PERIOD, async { while connections.join_next().await.is_some() {} }).await;
     connections.shutdown().await;
+}
+
+/// Accepts a connection from any of the listeners. They take turns, so that a busy one cannot starve the others.
+async fn accept(listeners: &mut [TcpListener]) -> std::io::Result<(TcpStream, SocketAddr)> {
+    std::future::poll_fn(|context| {
+        for _ in 0..listeners.len() {
+            listeners.rotate_left(1);
+            if let Poll::Ready(accepted) = listeners[0].poll_accept(context) {
+                return Poll::Ready(accepted);
+            }
+        }
+        Poll::Pending
+    })
+    .await
 }
 
 async fn handshake(

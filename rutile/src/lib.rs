@@ -26,6 +26,7 @@ pub mod recover;
 pub mod release;
 pub mod runtime;
 pub mod security;
+pub mod status_port;
 pub mod waiting;
 
 use cli::{Cli, Command};

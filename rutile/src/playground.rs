@@ -20,8 +20,9 @@ use crate::config::PlaygroundConfig;
 use crate::error::{Error, Result};
 use crate::local_pd::LocalPd;
 use crate::local_transport::LocalTransport;
-use crate::ports::{self, Port};
+use crate::ports::{self, Port, join_host_port};
 use crate::release;
+use crate::status_port::{self, StatusListeners};
 use rutile_base::signals::StopMode;
 
 /// A running playground.
@@ -52,13 +53,13 @@ impl SqlServer {
         config: rutile_engine::config::Config,
         client: Client,
         port: TcpListener,
-        status: TcpListener,
+        status: StatusListeners,
         extra_metrics: ExtraMetrics,
     ) -> Result<SqlServer> {
-        let status_addr = dial_address(status.local_addr().unwrap_or(config.status_addr)).to_string();
-        let console_url = rutile_net::url(&status_addr);
-        let peers = Peers::new(client.clone(), config.advertise_status_addr.clone().unwrap_or(status_addr));
-        let status = StatusPort::open(status, &peers);
+        let console_url = rutile_net::url(&dial_address(status.console_address()?).to_string());
+        let peer_address = dial_address(status.peer_address()?).to_string();
+        let peers = Peers::new(client.clone(), config.advertise_status_addr.clone().unwrap_or(peer_address));
+        let status = StatusPort::open(status.register()?, &peers);
         let sql =
             rutile_server::Server::start(config, client, peers, port, rutile_import::migrate::replicate)
                 .await
@@ -107,13 +108,13 @@ pub struct Addresses {
 /// Ports that are bound but do not accept connections yet.
 struct Ports {
     sql: Port,
-    status: Port,
+    status: Vec<Port>,
     pd: Port,
     kv: Vec<Port>,
 }
 
 impl Ports {
-    fn claim(config: &PlaygroundConfig, stores: usize) -> Result<Self> {
+    fn claim(config: &PlaygroundConfig, stores: usize, is_old_directory: bool) -> Result<Self> {
         ports::check_host(&config.host)?;
         let claim =
             |port: u16, service, flag| Port::claim(&join_host_port(&config.host, port), service, flag);
@@ -124,7 +125,11 @@ impl Ports {
         };
         Ok(Ports {
             sql: Port::claim(&join_host_port(sql_host, config.sql_port), "MySQL protocol", sql_flag)?,
-            status: claim(config.status_port, "HTTP status", "--status-port")?,
+            status: status_port::claim(
+                &config.host,
+                config.status_port,
+                config.has_default_status_port && is_old_directory,
+            )?,
             pd: claim(config.pd_port, "placement driver", "--pd-port")?,
             kv: (0..stores).map(|i| claim(kv_port(i), "store", "--kv-port")).collect::<Result<_>>()?,
         })
@@ -133,7 +138,7 @@ impl Ports {
     fn addresses(&self) -> Result<Addresses> {
         Ok(Addresses {
             sql: self.sql.local_addr()?,
-            status: self.status.local_addr()?,
+            status: self.status[0].local_addr()?,
             pd: self.pd.local_addr()?,
             kv: self.kv.iter().map(Port::local_addr).collect::<Result<_>>()?,
         })
@@ -149,7 +154,7 @@ impl Playground {
     pub async fn start(config: PlaygroundConfig) -> Result<Self> {
         let (data_dir, temporary) = data_dir(&config)?;
         let stores = config.stores.max(stores_on_disk(&data_dir));
-        let ports = Ports::claim(&config, stores)?;
+        let ports = Ports::claim(&config, stores, status_port::is_old_directory(&data_dir)?)?;
         let addresses = ports.addresses()?;
 
         let pd_config = rutile_pd::Config {
@@ -167,10 +172,10 @@ impl Playground {
             backup_dir: config.sql.backup_dir.clone().or_else(|| Some("/".into())),
             ..sql_config(&config.sql, &data_dir, addresses.sql, addresses.status)
         };
-        let (sql_port, status_port) = (ports.sql.listen()?, ports.status.listen()?);
+        let sql_port = ports.sql.listen()?;
+        let status = StatusListeners::listen(ports.status)?;
         let sql =
-            SqlServer::start(sql_config, client.clone(), sql_port, status_port, store_and_pd_metrics(&pd))
-                .await?;
+            SqlServer::start(sql_config, client.clone(), sql_port, status, store_and_pd_metrics(&pd)).await?;
         Ok(Playground { pd, stores, sql, client, addresses, data_dir, _temporary: temporary })
     }
 
@@ -339,16 +344,6 @@ pub(crate) fn stores_on_disk(data_dir: &Path) -> usize {
 /// Returns the data directory of store `i`, counted from 1.
 pub(crate) fn store_dir(data_dir: &Path, i: usize) -> PathBuf {
     data_dir.join(format!("kv-{i}"))
-}
-
-/// Formats `host:port`, with brackets around an IPv6 host.
-#[must_use]
-pub fn join_host_port(host: &str, port: u16) -> String {
-    if host.contains(':') && !host.starts_with('[') {
-        format!("[{host}]:{port}")
-    } else {
-        format!("{host}:{port}")
-    }
 }
 
 /// Returns the address to dial for a listening address, replacing a wildcard with loopback.

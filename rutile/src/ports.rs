@@ -94,6 +94,16 @@ pub fn register(listener: std::net::TcpListener) -> Result<TcpListener> {
         .map_err(|error| Error::System(format!("cannot register a listener: {error}")))
 }
 
+/// Formats `host:port`, with brackets around an IPv6 host.
+#[must_use]
+pub fn join_host_port(host: &str, port: u16) -> String {
+    if host.contains(':') && !host.starts_with('[') {
+        format!("[{host}]:{port}")
+    } else {
+        format!("{host}:{port}")
+    }
+}
+
 /// Resolves `host:port` to its first address.
 ///
 /// # Errors

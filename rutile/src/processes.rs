@@ -12,9 +12,10 @@ use crate::cli::{KvArgs, PdArgs, PlaygroundArgs, SqlArgs};
 use crate::config::{self, PlaygroundConfig, Resources};
 use crate::error::Result;
 use crate::playground::{
-    Playground, SqlServer, join_host_port, prepare_dir, restart_or_exit, root_password_notice, store_error,
+    Playground, SqlServer, prepare_dir, restart_or_exit, root_password_notice, store_error,
 };
-use crate::ports::{self, Port};
+use crate::ports::{self, Port, join_host_port};
+use crate::status_port::StatusListeners;
 use crate::{encrypt, logging, release, security, waiting};
 use rutile_base::signals::StopSignals;
 
@@ -125,12 +126,12 @@ pub async fn kv(args: &KvArgs) -> Result<()> {
     let endpoints = endpoints(&args.pd);
     let pd = Arc::new(GrpcPdClient::new(endpoints.clone()));
     let connect = async || pd.cluster_id().await;
-    if wait_for_pd(&endpoints, status.as_ref(), &mut signals, connect).await?.is_none() {
+    if wait_for_pd(&endpoints, status.as_slice(), &mut signals, connect).await?.is_none() {
         return Ok(());
     }
     let data_dir = config.data_dir.clone();
     let start = async |_| StoreNode::start(config, pd).await;
-    let Some(store) = waiting::during("the store", status.as_ref(), &mut signals, start).await? else {
+    let Some(store) = waiting::during("the store", status.as_slice(), &mut signals, start).await? else {
         return Ok(());
     };
     let store = store.map_err(|error| store_error(&error))?;
@@ -158,7 +159,7 @@ pub async fn kv(args: &KvArgs) -> Result<()> {
 /// incompatible release.
 async fn wait_for_pd<T, E: std::fmt::Display>(
     endpoints: &[String],
-    status: Option<&std::net::TcpListener>,
+    status: &[std::net::TcpListener],
     signals: &mut StopSignals,
     mut connect: impl AsyncFnMut() -> std::result::Result<T, E>,
 ) -> Result<Option<T>> {
@@ -191,20 +192,24 @@ pub async fn sql(args: &SqlArgs) -> Result<()> {
     security::init_server_tls(&args.common, &[&config.addr.to_string(), &config.status_addr.to_string()])?;
     let port = Port::claim(&config.addr.to_string(), "MySQL protocol", "--addr")?;
     let status = Port::claim(&config.status_addr.to_string(), "HTTP status", "--status-addr")?;
-    let (status_addr, status) = (status.local_addr()?, status.listen_std()?);
+    let mut status = StatusListeners::listen(vec![status])?;
     let endpoints = endpoints(&args.pd);
     let connect = async || Client::connect(&endpoints).await;
-    let client = wait_for_pd(&endpoints, Some(&status), &mut signals, connect).await?;
+    let client = wait_for_pd(&endpoints, status.all(), &mut signals, connect).await?;
     let Some(client) = client else { return Ok(()) };
     // Any read succeeds once the first store has bootstrapped the first region.
     let read = async || client.snapshot(Timestamp::MAX).get(b"m").await;
     let store = "the first store: start one with `rutile kv`";
-    if waiting::until(store, Some(&status), &mut signals, read).await?.is_none() {
+    if waiting::until(store, status.all(), &mut signals, read).await?.is_none() {
         return Ok(());
     }
+    if config::has_default_status_addr(args) {
+        let Some(listeners) = status.follow_cluster(&client, &mut signals).await? else { return Ok(()) };
+        status = listeners;
+    }
+    let status_addr = status.peer_address()?;
     let advertised = || advertised_status_addr(args.status_addr.as_deref(), status_addr, &endpoints);
     config.advertise_status_addr.get_or_insert_with(advertised);
-    let status = ports::register(status)?;
     let start = SqlServer::start(config, client.clone(), port.listen()?, status, Arc::new(String::new));
     let Some(server) = waiting::for_pd_leader(&client, start).await? else { return Ok(()) };
     if let Some(password) = server.sql.root_password() {

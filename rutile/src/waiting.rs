@@ -48,20 +48,18 @@ impl WaitReporter {
 /// Fails with `System` if the status listener cannot be duplicated.
 pub async fn during<T>(
     dependency: &str,
-    status: Option<&std::net::TcpListener>,
+    status: &[std::net::TcpListener],
     signals: &mut StopSignals,
     work: impl AsyncFnOnce(WaitReporter) -> T,
 ) -> Result<Option<T>> {
     let reporter = WaitReporter { dependency: dependency.into(), state: Arc::default() };
-    let status_task = status.map(|listener| serve_status(listener, reporter.clone())).transpose()?;
+    let status_task = serve_status(status, reporter.clone())?;
     let result = tokio::select! {
         value = work(reporter) => Some(value),
         _ = signals.wait() => None,
     };
-    if let Some(server_task) = status_task {
-        server_task.abort();
-        let _ = server_task.await;
-    }
+    status_task.abort();
+    let _ = status_task.await;
     Ok(result)
 }
 
@@ -72,7 +70,7 @@ pub async fn during<T>(
 /// Fails with `System` if the status listener cannot be duplicated.
 pub async fn until<T, E: std::fmt::Display>(
     dependency: &str,
-    status: Option<&std::net::TcpListener>,
+    status: &[std::net::TcpListener],
     signals: &mut StopSignals,
     mut attempt: impl AsyncFnMut() -> std::result::Result<T, E>,
 ) -> Result<Option<T>> {
@@ -107,13 +105,14 @@ pub async fn for_pd_leader<T>(client: &Client, start: impl Future<Output = Resul
     started.transpose()
 }
 
-/// Serves `/status` on a duplicate of the listener. Its owner takes over once the dependencies are up.
+/// Serves `/status` on duplicates of the listeners. Their owner takes over once the dependencies are up.
 fn serve_status(
-    listener: &std::net::TcpListener,
+    listeners: &[std::net::TcpListener],
     reporter: WaitReporter,
 ) -> Result<tokio::task::JoinHandle<()>> {
-    let copy = listener.try_clone().and_then(TcpListener::from_std);
-    let copy = copy.map_err(|error| Error::System(format!("HTTP status: {error}")))?;
+    let copies: std::io::Result<Vec<TcpListener>> =
+        listeners.iter().map(|listener| listener.try_clone().and_then(TcpListener::from_std)).collect();
+    let copies = copies.map_err(|error| Error::System(format!("HTTP status: {error}")))?;
     let status = move || {
         let reason = reporter.state.lock().0.clone();
         let body = serde_json::json!({
@@ -130,8 +129,8 @@ fn serve_status(
         .route("/status", get(status))
         .route("/ready", get(ready))
         .route("/preferred", get(ready));
-    Ok(tokio::spawn(rutile_net::serve(
-        copy,
+    Ok(tokio::spawn(rutile_net::serve_all(
+        copies,
         router,
         rutile_net::AccessPolicy::OPEN,
         std::future::pending(),

@@ -137,7 +137,7 @@ pub struct PlaygroundArgs {
     /// MySQL protocol port [default: 4000].
     #[arg(long, value_name = "PORT")]
     pub sql_port: Option<u16>,
-    /// Console and HTTP status port [default: 10080].
+    /// Console and HTTP status port [default: 10780].
     #[arg(long, value_name = "PORT")]
     pub status_port: Option<u16>,
     /// Placement driver port, for gRPC and HTTP [default: 2379].
@@ -185,7 +185,7 @@ pub struct StartArgs {
     /// MySQL protocol port [default: 4000].
     #[arg(long, value_name = "PORT")]
     pub sql_port: Option<u16>,
-    /// Console and HTTP status port [default: 10080].
+    /// Console and HTTP status port [default: 10780].
     #[arg(long, value_name = "PORT")]
     pub status_port: Option<u16>,
     /// Placement driver port, for other nodes and key-value clients [default: 2379].

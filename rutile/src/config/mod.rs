@@ -33,6 +33,9 @@ pub struct PlaygroundConfig {
     pub sql_port: u16,
     /// Port for the console and HTTP status.
     pub status_port: u16,
+    /// Whether neither a flag nor the file has set `status_port`; see [`crate::status_port`].
+    #[serde(skip)]
+    pub has_default_status_port: bool,
     /// Port for PD.
     pub pd_port: u16,
     /// Port of the first store.
@@ -57,7 +60,8 @@ impl Default for PlaygroundConfig {
             host: "127.0.0.1".into(),
             sql_host: String::new(),
             sql_port: 4000,
-            status_port: 10080,
+            status_port: rutile_engine::config::DEFAULT_STATUS_PORT,
+            has_default_status_port: false,
             pd_port: 2379,
             kv_port: 20160,
             ephemeral: false,
@@ -89,6 +93,8 @@ impl PlaygroundConfig {
         set(&mut config.sql_host, &args.sql_host);
         set(&mut config.sql_port, &args.sql_port);
         set(&mut config.status_port, &args.status_port);
+        config.has_default_status_port =
+            args.status_port.is_none() && !file_sets(&args.common, &["status-port"]);
         set(&mut config.pd_port, &args.pd_port);
         set(&mut config.kv_port, &args.kv_port);
         set(&mut config.log_level, &args.common.log_level);
@@ -146,6 +152,9 @@ pub struct NodeConfig {
     pub sql_port: u16,
     /// Port for the console and HTTP status.
     pub status_port: u16,
+    /// Whether neither a flag nor the file has set `status_port`; see [`crate::status_port`].
+    #[serde(skip)]
+    pub has_default_status_port: bool,
     /// Port for PD.
     pub pd_port: u16,
     /// Port for the store.
@@ -173,6 +182,7 @@ impl Default for NodeConfig {
             advertise_host,
             sql_port,
             status_port,
+            has_default_status_port: false,
             pd_port,
             kv_port,
             log_level,
@@ -197,6 +207,8 @@ impl NodeConfig {
         set(&mut config.advertise_host, &args.advertise_host);
         set(&mut config.sql_port, &args.sql_port);
         set(&mut config.status_port, &args.status_port);
+        config.has_default_status_port =
+            args.status_port.is_none() && !file_sets(&args.common, &["status-port"]);
         set(&mut config.pd_port, &args.pd_port);
         set(&mut config.kv_port, &args.kv_port);
         set(&mut config.log_level, &args.common.log_level);
@@ -327,6 +339,19 @@ pub fn read<T: DeserializeOwned + Default>(path: Option<&Path>, root: &str) -> R
             e.span().map(|span| text.bytes().take(span.start).filter(|byte| *byte == b'\n').count() + 1);
         fail(line.map_or_else(|| e.message().to_string(), |line| format!("line {line}: {}", e.message())))
     })
+}
+
+/// Returns whether neither a flag nor the file sets the status address of a separate SQL server.
+#[must_use]
+pub fn has_default_status_addr(args: &SqlArgs) -> bool {
+    args.status_addr.is_none() && !file_sets(&args.common, &["status-addr", "status_addr"])
+}
+
+/// Returns whether the configuration file has one of these keys at its top level.
+fn file_sets(common: &CommonArgs, keys: &[&str]) -> bool {
+    let text = common.config.as_ref().and_then(|path| std::fs::read_to_string(path).ok());
+    let table = text.and_then(|text| text.parse::<toml::Table>().ok());
+    table.is_some_and(|table| keys.iter().any(|key| table.contains_key(*key)))
 }
 
 /// Prints a configuration, including defaults, as TOML that can be read back.

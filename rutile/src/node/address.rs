@@ -4,8 +4,7 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
 
 use crate::config::NodeConfig;
 use crate::error::{Error, Result};
-use crate::playground::join_host_port;
-use crate::ports::resolve;
+use crate::ports::{join_host_port, resolve};
 
 /// The port of a `--join` address that names none.
 const DEFAULT_PD_PORT: u16 = 2379;

@@ -29,8 +29,9 @@ use crate::cli::StartArgs;
 use crate::config::{self, NodeConfig, Resources};
 use crate::error::{Error, Result};
 use crate::local_transport::LocalTransport;
-use crate::playground::{self, SqlServer, join_host_port, root_password_notice, store_error};
-use crate::ports::{self, Port};
+use crate::playground::{self, SqlServer, root_password_notice, store_error};
+use crate::ports::{self, Port, join_host_port};
+use crate::status_port::{self, StatusListeners};
 use crate::waiting::{self, WaitReporter};
 use crate::{encrypt, logging, release, runtime, security};
 use rutile_base::signals::{StopMode, StopSignals};
@@ -84,20 +85,16 @@ impl Node {
         let sql_port = claim(config.sql_port, "MySQL protocol", "--sql-port")?;
         let store_port = claim(config.kv_port, "store", "--kv-port")?;
         let pd_port = claim(config.pd_port, "placement driver", "--pd-port")?.listen_std()?;
-        let status_port = claim(config.status_port, "HTTP status", "--status-port")?;
-        let mut sql_config = playground::sql_config(
-            &config.sql,
-            &config.data_dir,
-            sql_port.local_addr()?,
-            status_port.local_addr()?,
-        );
-        let advertised = addresses.advertised(sql_config.status_addr.port());
-        sql_config.advertise_status_addr.get_or_insert(advertised);
-        let status = status_port.listen_std()?;
+        let with_former = status_port::is_old_directory(&config.data_dir)? && config.has_default_status_port;
+        let mut status =
+            StatusListeners::listen(status_port::claim(&addresses.host, config.status_port, with_former)?)?;
+        let console_address = status.console_address()?;
+        let mut sql_config =
+            playground::sql_config(&config.sql, &config.data_dir, sql_port.local_addr()?, console_address);
         let runtime = runtime::spawn_background("rutile-store")?;
 
         let join = async |reporter| start_pd(&runtime, config, addresses, pd_port, reporter).await;
-        let Some(pd) = waiting::during("the other nodes", Some(&status), signals, join).await? else {
+        let Some(pd) = waiting::during("the other nodes", status.all(), signals, join).await? else {
             return Ok(None);
         };
         let pd = pd?;
@@ -115,7 +112,7 @@ impl Node {
         };
         let register = async || heartbeat.send(0, 0).await;
         let Some(admitted) =
-            waiting::until("a majority of the PD voters", Some(&status), signals, register).await?
+            waiting::until("a majority of the PD voters", status.all(), signals, register).await?
         else {
             return Ok(None);
         };
@@ -127,7 +124,7 @@ impl Node {
         // The salvage of damaged files can take long.
         let open =
             async |_: WaitReporter| start_store(&runtime, config, addresses, pd_client, store_port).await;
-        let Some(store) = waiting::during("the store", Some(&status), signals, open).await? else {
+        let Some(store) = waiting::during("the store", status.all(), signals, open).await? else {
             return Ok(None);
         };
         let store = store?;
@@ -143,13 +140,20 @@ impl Node {
             client.snapshot(Timestamp::MAX).get(b"m").await?;
             Ok(client)
         };
-        let Some(client) =
-            waiting::until("a majority of the stores", Some(&status), signals, connect).await?
+        let Some(client) = waiting::until("a majority of the stores", status.all(), signals, connect).await?
         else {
             store.shutdown().await;
             return Ok(None);
         };
-        let (sql_port, status) = (sql_port.listen()?, ports::register(status)?);
+        if config.has_default_status_port {
+            let Some(listeners) = status.follow_cluster(&client, signals).await? else {
+                store.shutdown().await;
+                return Ok(None);
+            };
+            status = listeners;
+        }
+        sql_config.advertise_status_addr.get_or_insert(addresses.advertised(status.peer_address()?.port()));
+        let sql_port = sql_port.listen()?;
         let catch_up =
             catch_up::start(client.clone(), store.store_id(), addresses.advertised(config.pd_port));
         let metrics = playground::store_and_pd_metrics(&pd);
@@ -288,7 +292,7 @@ fn print_banner(config: &NodeConfig, addresses: &NodeAddresses, pd: &PdService, 
         addresses.advertised_host,
         config.sql_port,
         password.unwrap_or_default(),
-        rutile_net::url(&addresses.advertised(config.status_port)),
+        rutile_net::url(&addresses.advertised(sql.sql.instance().config.status_addr.port())),
         nodes.join(","),
         config.data_dir.display(),
     );

@@ -9,6 +9,9 @@ use rutile_base::units::{ByteSize, ReadableDuration};
 use rutile_catalog::model::NameCase;
 use serde::{Deserialize, Serialize};
 
+/// The default port of the console and HTTP status. It must be on no browser's list of blocked ports.
+pub const DEFAULT_STATUS_PORT: u16 = 10780;
+
 /// Settings of a SQL server.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default, rename_all = "kebab-case")]
@@ -149,7 +152,7 @@ impl Default for Config {
     fn default() -> Self {
         Config {
             addr: SocketAddr::from(([127, 0, 0, 1], 4000)),
-            status_addr: SocketAddr::from(([127, 0, 0, 1], 10080)),
+            status_addr: SocketAddr::from(([127, 0, 0, 1], DEFAULT_STATUS_PORT)),
             advertise_status_addr: None,
             max_connections: 4096,
             memory_quota_query: ByteSize::mib(1024),

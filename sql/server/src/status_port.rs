@@ -20,8 +20,8 @@ pub struct StatusPort {
 }
 
 impl StatusPort {
-    /// Serves `listener` in the background until `peers` is closed.
-    pub fn open(listener: TcpListener, peers: &Arc<Peers>) -> StatusPort {
+    /// Serves `listeners` in the background until `peers` is closed.
+    pub fn open(listeners: Vec<TcpListener>, peers: &Arc<Peers>) -> StatusPort {
         let (pages, installed) = watch::channel(None::<Router>);
         let page = move |request: Request| {
             let mut installed = installed.clone();
@@ -38,7 +38,7 @@ impl StatusPort {
         };
         let (router, peers) = (peers.router().fallback(page), Arc::clone(peers));
         supervisor::spawn("status-listener", async move {
-            rutile_net::serve(listener, router, AccessPolicy::OPEN, peers.closed(), drop).await;
+            rutile_net::serve_all(listeners, router, AccessPolicy::OPEN, peers.closed(), drop).await;
         });
         StatusPort { pages }
     }

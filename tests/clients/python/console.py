@@ -1,6 +1,6 @@
 """Runs a workload on one SQL server and checks the console of another in Chromium.
 
-Usage: console.py work|afterwards SQL_PORT CONSOLE_PORT
+Usage: console.py first-visit|work|afterwards SQL_PORT CONSOLE_URL
 """
 
 import itertools
@@ -18,7 +18,7 @@ from playwright.sync_api import expect, sync_playwright
 
 PAGES = ["", "cluster", "heat", "statements", "sessions", "jobs", "undo"]
 PICTURES = os.environ.get("CONSOLE_PICTURES")
-PORT, SITE = int(sys.argv[2]), f"https://127.0.0.1:{sys.argv[3]}/"
+PORT, SITE = int(sys.argv[2]), sys.argv[3]
 
 
 def session(*statements):
@@ -140,6 +140,12 @@ def work(page):
     expect(page.get_by_label("User")).to_be_focused()
 
 
+def first_visit(page):
+    """Logs in to a new playground as the README says."""
+    log_in(page, "root", "")
+    shows(page, "cluster", "(?i)store")
+
+
 def afterwards(page):
     """Checks the console after all SQL servers were restarted and one store was stopped."""
     session()
@@ -154,5 +160,5 @@ with sync_playwright() as playwright:
     tab = browser.new_page(ignore_https_errors=True, viewport={"width": 1240, "height": 760})
     asked = []
     tab.on("request", lambda request: asked.append(request.url))
-    {"work": work, "afterwards": afterwards}[sys.argv[1]](tab)
+    {"first-visit": first_visit, "work": work, "afterwards": afterwards}[sys.argv[1]](tab)
     assert all(url.startswith(SITE) for url in asked), asked

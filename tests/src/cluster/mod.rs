@@ -25,7 +25,7 @@ pub use faults::{ClusterSpec, RegionStatus, TablePrefix};
 /// Short heartbeat intervals, so that tests run quickly.
 const KV_SETTINGS: &str = "[raft]\nstore-heartbeat-interval = '500ms'\nregion-heartbeat-interval = '1s'\n";
 /// A node's default ports: PD, store, SQL and status.
-const NODE_PORTS: [u16; 4] = [2379, 20160, 4000, 10080];
+const NODE_PORTS: [u16; 4] = [2379, 20160, 4000, 10780];
 
 /// The kind of server that a process runs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -340,7 +340,7 @@ impl Cluster {
     fn define_sql(&mut self, settings: &str) -> Result<NodeId> {
         let number = u8::try_from(self.sql.len() + 1)?;
         let (name, host) = (format!("sql-{number}"), 20 + number);
-        let [address, status] = self.allocate_addresses(host, [4000, 10080])?;
+        let [address, status] = self.allocate_addresses(host, [4000, 10780])?;
         let config = self.dir().join(format!("{name}.toml"));
         std::fs::write(&config, settings)?;
         let mut args = words(&["sql", "--config", &config.display().to_string()]);

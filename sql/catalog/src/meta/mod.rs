@@ -5,6 +5,7 @@
 //! ```text
 //! m/v                       schema version, decimal, in a JSON string; every change writes it, which serializes them
 //! m/V                       the enabled release as JSON; see `service::upgrade`
+//! m/F                       the release with which the cluster was created as JSON; missing if that was before 0.6
 //! m/n                       last allocated database or table ID, decimal
 //! m/L                       `lower_case_table_names`, decimal; see `name_case`
 //! m/d database_id           DatabaseInfo as JSON
@@ -176,6 +177,9 @@ pub struct ServerEntry {
     /// Whether the server's system clock is so far off that object stores may refuse its signatures.
     #[serde(default)]
     pub has_wrong_clock: bool,
+    /// The [time zone of the process](rutile_expr::SystemZone::of_process). Release 0.5 does not write it.
+    #[serde(default)]
+    pub time_zone: Option<String>,
 }
 
 /// A dropped table or index whose data has not been deleted yet.
@@ -587,6 +591,16 @@ impl<'a> Meta<'a> {
     /// Returns the transaction's start timestamp.
     pub fn ts(&self) -> Timestamp {
         self.ts
+    }
+
+    /// Makes `table` allocate hidden row IDs above all that `other` has allocated.
+    pub async fn continue_row_ids(&self, table: TableId, other: TableId) -> Result<()> {
+        let [key, other_key] = [table, other].map(|id| sequence::key(id, sequence::Sequence::RowId));
+        let other_bound = sequence::decode_bound(self.view.get(&other_key).await?.as_ref())?;
+        if other_bound > 0 && other_bound > sequence::decode_bound(self.txn.get(&key).await?.as_ref())? {
+            self.txn.put(key, sequence::encode_bound(other_bound))?;
+        }
+        Ok(())
     }
 
     /// Reads the schema version.

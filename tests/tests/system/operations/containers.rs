@@ -46,7 +46,7 @@ fn the_image_starts_the_playground() -> Result<()> {
         ensure!(printed.lines().any(|line| line == setting), "no {setting} in {printed}");
     }
     let ports = image.lines().find_map(|line| line.strip_prefix("EXPOSE ")).context("no EXPOSE")?;
-    for port in ["4000", "10080", "2379", "2380", "20160", "20180"] {
+    for port in ["4000", "10780", "2379", "2380", "20160", "20180"] {
         ensure!(ports.split(' ').any(|p| p == port), "{port} is not exposed");
     }
     Ok(())

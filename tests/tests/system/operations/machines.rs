@@ -1,6 +1,7 @@
 //! A TLS-enabled test cluster in which each machine runs PD, a store and a SQL server, and a shell to operate
 //! it.
 
+use std::net::Ipv4Addr;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 
@@ -156,6 +157,13 @@ pub fn numbers(count: u32) -> String {
     format!(
         "({hundreds} SELECT a.n * 500 + b.n + 1 AS id FROM r a, r b WHERE a.n <= {count} / 500 AND a.n * 500 + b.n < {count}) numbers"
     )
+}
+
+/// Returns `N` loopback addresses that no other test uses, so that servers can listen on their default ports there.
+pub fn private_hosts<const N: usize>() -> Result<[Ipv4Addr; N]> {
+    let [unique] = ports::free()?;
+    let [high, low] = unique.to_be_bytes();
+    Ok(std::array::from_fn(|index| Ipv4Addr::new(127, high, low, index as u8 + 1)))
 }
 
 /// Starts a `rutile` process with whitespace-separated arguments.

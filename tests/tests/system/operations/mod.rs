@@ -29,6 +29,7 @@ mod reserved_keys;
 mod rolling_upgrade;
 mod runbooks;
 mod security;
+mod status_port;
 mod stop_all_upgrade;
 mod tikv_compat;
 mod tikv_transactions;

@@ -69,7 +69,7 @@ pub(super) fn start_haproxy(
     for (number, node) in (1..).zip(&cluster.nodes) {
         let ports =
             format!("127.0.0.1:{} port {}", port_of(node, "--sql-port"), port_of(node, "--status-port"));
-        config = config.replace(&format!("10.42.0.{number}:4000 port 10080"), &ports);
+        config = config.replace(&format!("10.42.0.{number}:4000 port 10780"), &ports);
     }
     std::fs::write(
         shell.path("haproxy.cfg"),
@@ -80,7 +80,7 @@ pub(super) fn start_haproxy(
 }
 
 /// Waits until HAProxy has found all nodes ready.
-fn wait_for_haproxy(shell: &Shell) -> Result<()> {
+pub(super) fn wait_for_haproxy(shell: &Shell) -> Result<()> {
     shell.wait("test $(curl -sS --unix-socket admin 'http://haproxy/;csv' | grep -c '^rutile,node.*,UP,.*,L7OK,') = 3")
 }
 
