@@ -1,21 +1,28 @@
 //! Rolling upgrades under load, the way back, and the step that ends it.
 //!
 //! The test build imitates a later release if `RUTILE_TEST_RELEASE` names one. Once that is enabled, it writes rows that it
-//! cannot read without the variable. The ignored test starts from the executable that `RUTILE_PREVIOUS_BIN` names instead.
+//! cannot read without the variable. The tests named `previous_release_…` start from the executable that
+//! `RUTILE_PREVIOUS_BIN` names instead.
 
 use std::collections::BTreeSet;
-use std::path::PathBuf;
+use std::net::Ipv4Addr;
+use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, ensure};
 use nix::sys::signal::Signal;
 use rutile_client::{KeyRange, ScanOptions};
 use rutile_proto::release::Release;
 use rutile_tests::cluster::Cluster;
+use rutile_tests::limiter::{Permit, Weight};
+use rutile_tests::ports;
 use rutile_tests::process::{Playground, ServerProcess, binary};
 use rutile_tests::wait::wait_until;
 
 use super::bank::{self, Client, wait_for_progress};
-use super::machines::{Shell, TlsCluster, expect_contains, expect_failure, sql};
+use super::machines::{
+    BackgroundCommand, Shell, TlsCluster, expect_contains, expect_failure, private_hosts, source, sql,
+};
+use super::readiness::wait_for_haproxy;
 
 const VARIABLE: &str = "RUTILE_TEST_RELEASE";
 /// The first byte of a row in this release, and in the imitated one.
@@ -30,14 +37,6 @@ fn later() -> Release {
 fn set_release(process: &mut ServerProcess, release: Release) {
     process.environment.retain(|(name, _)| name != VARIABLE);
     process.environment.push((VARIABLE.to_owned(), release.to_string()));
-}
-
-/// Returns whether the executable can imitate a release. Only that of the test build must.
-fn can_imitate(shell: &Shell) -> Result<bool> {
-    let version = shell.run(&format!("{VARIABLE}={} '{}' --version", later(), binary()?.display()))?;
-    let can = version.ends_with(&later().to_string());
-    ensure!(can || !binary()?.ends_with("test/release/rutile"), "the test build reports {version}");
-    Ok(can)
 }
 
 /// Restarts a node with a release, unless it has that already, and waits until all clients make progress.
@@ -72,8 +71,8 @@ fn row_formats(cluster: &Cluster) -> Result<BTreeSet<u8>> {
     })
 }
 
-/// Starts a process, and checks that it exits with status 1 because its release is too old.
-fn expect_outdated(process: &ServerProcess) -> Result<()> {
+/// Starts a process, and checks that it exits with status 1 because its release is before the `enabled` one.
+fn expect_outdated(process: &ServerProcess, enabled: Release) -> Result<()> {
     let before = process.log().len();
     process.spawn()?;
     wait_until("the process exits", || Ok(process.unexpected_exit().is_some()))?;
@@ -82,15 +81,15 @@ fn expect_outdated(process: &ServerProcess) -> Result<()> {
     let printed = process.log().split_off(before);
     let line = printed.lines().last().unwrap_or_default();
     ensure!(line.starts_with("rutile: "), "{printed}");
-    expect_contains(line, &format!("start this process with {} or later", later()))
+    expect_contains(line, &format!("start this process with {enabled} or later"))
 }
 
 #[test]
+#[cfg_attr(any(not(test_build), lacks = "imitation"), ignore = "needs the executable of the test build")]
 fn nodes_can_go_back_until_the_upgrade_is_finalized() -> Result<()> {
     let (shell, own) = (Shell::new()?, Release::current());
-    if !can_imitate(&shell)? {
-        return Ok(());
-    }
+    let version = shell.run(&format!("{VARIABLE}={} '{}' --version", later(), binary()?.display()))?;
+    ensure!(version.ends_with(&later().to_string()), "the executable cannot imitate a release: {version}");
     let mut cluster = Cluster::of_nodes(3, "")?;
     let (ports, pd): (Vec<u16>, _) =
         (cluster.sql_addresses().iter().map(|address| address.port()).collect(), cluster.pd_endpoints());
@@ -150,23 +149,25 @@ fn nodes_can_go_back_until_the_upgrade_is_finalized() -> Result<()> {
         ensure!(!doctor()?.contains("rutile ctl upgrade finalize"));
 
         let dir = cluster.dir().join(&cluster.nodes[last].name);
-        wait_until("the directory has its stamp", || Ok(dir.join("RELEASE").exists()))?;
+        wait_until("the directory has its stamp", || {
+            Ok(std::fs::read_to_string(dir.join("RELEASE"))?.trim() == later().to_string())
+        })?;
         let node = &mut cluster.nodes[last];
         kill(node, clients);
         set_release(node, own);
         let files = || shell.run(&format!("find '{}' -printf '%p %s %T@\\n' | sort", dir.display()));
         let before = files()?;
-        expect_outdated(node)?;
+        expect_outdated(node, later())?;
         ensure!(files()? == before, "the refused release has changed the directory");
         // A node that was down during the step has no stamp, and is refused by the others.
         std::fs::remove_file(dir.join("RELEASE"))?;
-        expect_outdated(node)?;
+        expect_outdated(node, later())?;
         switch(node, later(), clients)
     })?;
 
     let line = format!("sql --addr 127.0.0.1:0 --status-addr 127.0.0.1:0 --pd {}", pd.join(","));
     let args = line.split_whitespace().map(str::to_owned).collect();
-    expect_outdated(&ServerProcess::new(shell.dir(), "sql", ([127, 0, 0, 1], 0).into(), args))
+    expect_outdated(&ServerProcess::new(shell.dir(), "sql", ([127, 0, 0, 1], 0).into(), args), later())
 }
 
 #[test]
@@ -177,6 +178,10 @@ fn without_an_upgrade_there_is_nothing_to_finalize() -> Result<()> {
     ensure!(rows.lines().count() == 3 && rows.lines().all(|row| row.ends_with(&releases)), "{rows}");
     ensure!(sql(db.ports.sql, "ADMIN SHOW UPGRADE")? == rows);
     Ok(())
+}
+
+fn previous_executable() -> Result<PathBuf> {
+    std::env::var_os("RUTILE_PREVIOUS_BIN").map(PathBuf::from).context("RUTILE_PREVIOUS_BIN is not set")
 }
 
 /// Replaces one process after the other, and changes the schema through old and new SQL servers in between.
@@ -206,10 +211,8 @@ fn replace(
 
 #[test]
 #[ignore = "needs RUTILE_PREVIOUS_BIN"]
-fn upgrade_under_load_loses_nothing() -> Result<()> {
-    let old = std::env::var_os("RUTILE_PREVIOUS_BIN")
-        .map(PathBuf::from)
-        .context("RUTILE_PREVIOUS_BIN is not set")?;
+fn previous_release_upgrades_with_separate_roles() -> Result<()> {
+    let old = previous_executable()?;
     let mut cluster = TlsCluster::start_release(3, Some(&old))?;
     let ports: Vec<u16> = cluster.sql.iter().map(|server| server.port).collect();
     bank::create(ports[0])?;
@@ -220,4 +223,94 @@ fn upgrade_under_load_loses_nothing() -> Result<()> {
         cluster.admin("ctl upgrade finalize")?;
         wait_for_progress(clients)
     })
+}
+
+/// Three nodes on their default ports, behind the `haproxy.cfg` that release 0.5.0 shipped.
+struct BalancedNodes {
+    nodes: Vec<ServerProcess>,
+    hosts: [Ipv4Addr; 3],
+    /// The port of the load balancer.
+    port: u16,
+    _haproxy: BackgroundCommand,
+    shell: Shell,
+}
+
+impl BalancedNodes {
+    fn start(executable: &Path) -> Result<BalancedNodes> {
+        let shell = Shell::new()?;
+        let hosts: [Ipv4Addr; 3] = private_hosts()?;
+        let [port] = ports::free()?;
+        let join = hosts.map(|host| host.to_string()).join(",");
+        let mut config = std::fs::read_to_string(source("tests/releases/0.5.0-haproxy.cfg"))?;
+        let mut nodes = Vec::new();
+        for (number, host) in (1..).zip(hosts) {
+            config = config.replace(&format!("10.42.0.{number}:"), &format!("{host}:"));
+            let name = format!("node{number}");
+            let line = format!("start --data-dir {} --host {host} --join {join}", shell.path(&name));
+            let args = line.split_whitespace().map(str::to_owned).collect();
+            let mut node = ServerProcess::new(shell.dir(), &name, (host, 4000).into(), args);
+            node.executable = Some(executable.to_owned());
+            node.spawn()?;
+            nodes.push(node);
+        }
+        let statistics = "listen admin\n  bind unix@admin\n  mode http\n  stats uri /\n";
+        std::fs::write(
+            shell.path("haproxy.cfg"),
+            config.replace(":3306", &format!("127.0.0.1:{port}")) + statistics,
+        )?;
+        let haproxy = shell.spawn("haproxy -db -f haproxy.cfg >haproxy.log 2>&1")?;
+        wait_for_haproxy(&shell)?;
+        Ok(BalancedNodes { nodes, hosts, port, _haproxy: haproxy, shell })
+    }
+
+    fn ctl(&self, command: &str) -> Result<String> {
+        let pd = self.hosts.map(|host| format!("{host}:2379")).join(",");
+        self.shell.run(&format!("rutile ctl --pd {pd} {command}"))
+    }
+
+    /// Restarts one node after the other as the manual says. After each, every node changes the schema.
+    fn roll(&mut self, executable: Option<&PathBuf>, clients: &[Client]) -> Result<()> {
+        for n in 0..self.nodes.len() {
+            let can_stop = format!("node can-stop {}", self.hosts[n]);
+            wait_until("the node can be stopped", || self.ctl(&can_stop).map(|_| true))?;
+            let node = &mut self.nodes[n];
+            node.stop()?;
+            node.executable = executable.cloned();
+            node.restart()?;
+            wait_for_haproxy(&self.shell).with_context(|| node.log())?;
+            let changes = ["ADD INDEX pair (payer, payee)", "ALTER INDEX pair INVISIBLE", "DROP INDEX pair"];
+            for (host, change) in self.hosts.iter().zip(changes) {
+                let statements =
+                    format!("ALTER TABLE bank.transfer {change}; ADMIN CHECK TABLE bank.transfer");
+                self.shell.run(&format!("mysql --no-defaults -h{host} -P4000 -uroot -e '{statements}'"))?;
+            }
+            wait_for_progress(clients)?;
+        }
+        Ok(())
+    }
+}
+
+/// The clients connect only through the load balancer, and none of them may see an error.
+#[test]
+#[ignore = "needs RUTILE_PREVIOUS_BIN"]
+fn previous_release_upgrades_behind_its_haproxy() -> Result<()> {
+    let _permit = Permit::acquire(Weight::CpuHeavy);
+    let old = previous_executable()?;
+    let mut cluster = BalancedNodes::start(&old)?;
+    bank::create(cluster.port)?;
+    bank::under_load(&[cluster.port; 3], |clients| {
+        for executable in [None, Some(&old), None] {
+            cluster.roll(executable, clients)?;
+            expect_contains(&cluster.ctl("upgrade status")?, "Release 0.5.0 is enabled")?;
+        }
+        let enabled = format!("Release {} is enabled", Release::current().series());
+        expect_contains(&cluster.ctl("upgrade finalize")?, &enabled)?;
+        // The load balancer must still find the nodes after their next restart.
+        cluster.roll(None, clients)
+    })?;
+
+    let node = &mut cluster.nodes[0];
+    node.stop()?;
+    node.executable = Some(old);
+    expect_outdated(node, Release::current().series())
 }
