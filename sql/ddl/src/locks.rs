@@ -4,7 +4,7 @@
 
 use std::collections::{BTreeMap, HashSet};
 
-use rutile_catalog::metadata_lock::{LockKey, LockMode, LockRequest, LockSet, LockWait};
+use rutile_catalog::metadata_lock::{LockKey, LockMode, LockRequest, LockSet, LockWait, Precedence};
 use rutile_catalog::model::{ColumnInfo, InfoSchema, NameCase, ProgramKind, TableInfo, TableKind};
 use rutile_catalog::service::Catalog;
 use rutile_error::{Error, Result};
@@ -72,8 +72,11 @@ pub async fn acquire<'a>(
             true => on_deadlock,
             false => OnDeadlock::Fail,
         };
-        let gives_way = on_deadlock == OnDeadlock::GiveWay;
-        match locks.acquire_with_optional(&requests, &optional, LockWait { gives_way, ..wait() }).await {
+        let mut this_wait = wait();
+        if on_deadlock == OnDeadlock::GiveWay {
+            this_wait.precedence = Precedence::GivesWay;
+        }
+        match locks.acquire_with_optional(&requests, &optional, this_wait).await {
             Err(Error::Deadlock) if on_deadlock != OnDeadlock::Fail => {
                 let LockWait { timeout, cancel, .. } = wait();
                 let deadline = *backs_off_until.get_or_insert_with(|| Instant::now() + timeout);

@@ -227,9 +227,21 @@ pub struct LockWait<'a> {
     pub uses: Option<TouchedTables>,
     /// The schema change on whose behalf the owner waits.
     pub runs: Option<TableChange>,
-    /// Whether the owner ranks with sessions that only read or write rows as a deadlock victim, because it can
+    pub precedence: Precedence,
+}
+
+/// How much a waiting request makes way for other sessions.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub enum Precedence {
+    /// MySQL's rules for the request's mode apply.
+    #[default]
+    Normal,
+    /// The owner ranks with sessions that only read or write rows as a deadlock victim, because it can
     /// [back off](LockSet::back_off).
-    pub gives_way: bool,
+    GivesWay,
+    /// The request makes no other session fail. Its owner is the victim of any deadlock, and an exclusive request does not
+    /// hold up the transactions that it waits for.
+    Lowest,
 }
 
 /// Locks of one owner that have the same duration, such as those of a statement. Dropping the set releases them.
@@ -302,7 +314,7 @@ impl LockSet {
             }
         }
 
-        let LockWait { timeout, cancel, stage, uses, runs, gives_way } = wait;
+        let LockWait { timeout, cancel, stage, uses, runs, precedence } = wait;
         let manager = &self.owner.manager;
         let waiting = async {
             let since = manager.client.timestamp().await?.0;
@@ -315,7 +327,7 @@ impl LockSet {
                 optional_count,
                 since,
                 advanced_at: 0,
-                gives_way,
+                precedence,
                 runs,
                 uses,
                 sequence: None,

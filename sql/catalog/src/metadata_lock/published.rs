@@ -99,6 +99,9 @@ pub(super) struct Wait {
     pub since: u64,
     /// Whether the owner is a preferred deadlock victim whatever it waits for.
     pub gives_way: bool,
+    /// Whether the owner waits with [`Precedence::Lowest`](super::Precedence::Lowest). Release 0.5.0 ignores this field.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub has_lowest_precedence: bool,
     /// The schema change that the owner waits for, if it does not wait for a lock.
     pub change: Option<ChangeId>,
     /// The schema change on whose behalf the owner waits.

@@ -12,7 +12,7 @@ use super::published::{
     ChangeId, ClusterView, RegisteredServer, ServerLocks, Ticket, TicketState, Turn, Wait,
 };
 use super::table::{Entry, LockTable, Party, blocking_changes};
-use super::{ListedLock, LockKey, LockMode, LockRequest};
+use super::{ListedLock, LockKey, LockMode, LockRequest, Precedence};
 use crate::model::InfoSchema;
 use crate::model::lock::TABLE_WAIT_STATE;
 use crate::schema_use::TouchedTables;
@@ -100,8 +100,7 @@ pub(super) struct Waiter {
     pub since: u64,
     /// A timestamp after the waits that had begun when the last of its locks was granted, or 0.
     pub advanced_at: u64,
-    /// See [`LockWait::gives_way`](super::LockWait::gives_way).
-    pub gives_way: bool,
+    pub precedence: Precedence,
     /// The schema change on whose behalf the owner waits.
     pub runs: Option<ChangeId>,
     /// The definitions that the owner's transaction holds.
@@ -154,8 +153,15 @@ impl Waiter {
             Goal::NextStep(change, _) => Some(change),
         };
         let delays = held.chain(self.runs).collect();
-        let (since, gives_way) = (self.turn().0, self.gives_way);
-        Wait { owner: self.holder.id, since, gives_way, change, runs: self.runs, delays }
+        Wait {
+            owner: self.holder.id,
+            since: self.turn().0,
+            gives_way: self.precedence != Precedence::Normal,
+            has_lowest_precedence: self.precedence == Precedence::Lowest,
+            change,
+            runs: self.runs,
+            delays,
+        }
     }
 }
 
@@ -289,8 +295,15 @@ impl Queue {
     pub fn try_grant(&self, holder: &Holder, set: u64, request: &LockRequest) -> bool {
         let mut locks = holder.locks.lock();
         let covers = |held: &HeldLock| held.covers(request);
+        // An exclusive request cannot be granted while the holder has any lock on the key, so one more is safe.
+        let may_pass = |blocker: &Entry| {
+            blocker.mode == LockMode::Exclusive
+                && blocker.state != TicketState::Granted
+                && locks.iter().any(|held| held.request.key == request.key)
+                && self.has_lowest_precedence(blocker.party)
+        };
         let is_blocked =
-            self.has_lone_peer || self.table.blockers(self.party(holder), request).next().is_some();
+            self.has_lone_peer || !self.table.blockers(self.party(holder), request).all(may_pass);
         if is_blocked && !locks.iter().any(covers) {
             return false;
         }
@@ -493,7 +506,7 @@ impl Queue {
         let weak = weak.iter().filter(|blocker| {
             !is_claimed
                 || blocker.state == TicketState::Granted
-                || self.waits_since(blocker.party).is_some_and(|since| since < waiter.since)
+                || self.remote_wait(blocker.party).is_some_and(|wait| wait.since < waiter.since)
         });
         let weak: Vec<(Party, u64)> = weak.map(|blocker| (blocker.party, blocker.serial)).collect();
         if !strong.iter().all(|other| will_withdraw(other))
@@ -519,11 +532,19 @@ impl Queue {
         }
     }
 
-    /// Returns the timestamp at which the wait of another server's owner began.
-    fn waits_since(&self, party: Party) -> Option<u64> {
+    /// Returns the wait of another server's owner.
+    fn remote_wait(&self, party: Party) -> Option<&Wait> {
         let Party::Owner { server, owner } = party else { return None };
         let waits = &self.other_servers().find(|other| other.id == server)?.locks.waits;
-        waits.iter().find(|wait| wait.owner == owner).map(|wait| wait.since)
+        waits.iter().find(|wait| wait.owner == owner)
+    }
+
+    /// Returns whether an owner on any server waits with [`Precedence::Lowest`].
+    fn has_lowest_precedence(&self, party: Party) -> bool {
+        let is_local_wait =
+            |waiter: &Waiter| self.party(&waiter.holder) == party && waiter.precedence == Precedence::Lowest;
+        self.waiters.iter().any(is_local_wait)
+            || self.remote_wait(party).is_some_and(|wait| wait.has_lowest_precedence)
     }
 
     /// Ends the waits of this server's deadlock victims. Returns whether there were any.

@@ -93,15 +93,17 @@ impl LockTable {
 
     /// Returns the owners that must give up so that no cycle of waits remains. `waits` has each wait with its server.
     ///
-    /// As in MySQL, the victim of a cycle is a session that only reads or writes rows if there is one, and among equals
-    /// the one that began to wait last. Servers with the same view find the same victims. A claim is about to be granted
+    /// The victim of a cycle is an owner of the lowest precedence if there is one. Otherwise, as in MySQL, it is a session
+    /// that only reads or writes rows, and among equals the one that began to wait last. Servers with the same view find the same victims. A claim is about to be granted
     /// or withdrawn, so it is not part of a cycle.
     pub fn victims(&self, waits: &[(u64, &Wait)], schema: &InfoSchema) -> Vec<Party> {
         let mut graph = WaitGraph::default();
         for (server, wait) in waits {
             let party = Party::Owner { server: *server, owner: wait.owner };
             let node = graph.0.entry(party).or_default();
-            (node.since, node.gives_way) = (wait.since, wait.gives_way);
+            node.since = wait.since;
+            node.gives_way = wait.gives_way;
+            node.has_lowest_precedence = wait.has_lowest_precedence;
             node.awaited.extend(wait.change.map(Party::Change));
             for change in &wait.delays {
                 graph.0.entry(Party::Change(*change)).or_default().awaited.push(party);
@@ -169,6 +171,7 @@ struct Node {
     awaited: Vec<Party>,
     is_costly: bool,
     gives_way: bool,
+    has_lowest_precedence: bool,
     since: u64,
 }
 
@@ -176,8 +179,10 @@ impl WaitGraph {
     /// Removes the victim of one cycle.
     fn remove_victim(&mut self) -> Option<Party> {
         let owners = self.cycle()?.into_iter().filter(|party| matches!(party, Party::Owner { .. }));
-        let victim =
-            owners.min_by_key(|party| (self.0[party].is_costly, std::cmp::Reverse(self.0[party].since)))?;
+        let victim = owners.min_by_key(|party| {
+            let node = &self.0[party];
+            (!node.has_lowest_precedence, node.is_costly, std::cmp::Reverse(node.since))
+        })?;
         self.0.remove(&victim);
         Some(victim)
     }

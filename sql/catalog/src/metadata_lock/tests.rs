@@ -10,7 +10,7 @@ use tokio::sync::watch;
 
 use super::LockMode::*;
 use super::queue::{CLAIM_PATIENCE, Goal, Holder, Progress, Queue, Step, Waiter};
-use super::{ClusterView, LockMode, LockRequest, RegisteredServer, ServerLocks};
+use super::{ClusterView, LockMode, LockRequest, Precedence, RegisteredServer, ServerLocks};
 
 const SERVERS: usize = 3;
 
@@ -28,6 +28,7 @@ struct Cluster {
 
 struct Session {
     holder: Arc<Holder>,
+    precedence: Precedence,
     progress: watch::Receiver<Progress>,
 }
 
@@ -42,7 +43,7 @@ impl Cluster {
         let session = |id| {
             let holder = Arc::new(Holder { id, connection: id, locks: Default::default() });
             queues[id as usize % SERVERS].register(Arc::clone(&holder));
-            Session { holder, progress: watch::channel(Progress::Granted).1 }
+            Session { holder, precedence: Precedence::Normal, progress: watch::channel(Progress::Granted).1 }
         };
         let sessions = (0..sessions).map(session).collect();
         let (registry, reads) = (vec![None; SERVERS], (0..SERVERS).map(|_| None).collect());
@@ -122,7 +123,7 @@ impl Cluster {
             optional_count,
             since: self.ts,
             advanced_at: 0,
-            gives_way: false,
+            precedence: session.precedence,
             runs: None,
             uses: None,
             sequence: None,
@@ -199,6 +200,35 @@ fn grant_concerns_no_other_server_but_release_does() {
     cluster.settle();
     assert_eq!(cluster.progress(1), Progress::Granted);
     assert!(!cluster.queues[1].published().audience(&waiting).is_empty());
+}
+
+#[test]
+fn request_of_the_lowest_precedence_makes_no_other_session_fail() {
+    // The transaction is on another server, or on the same one.
+    for transaction in [1, 3] {
+        let mut cluster = Cluster::new(4);
+        cluster.sessions[0].precedence = Precedence::Lowest;
+        let waiting = cluster.run(&[
+            (transaction, &[lock("t", SharedRead)]),
+            (0, &[lock("t", Exclusive)]),
+            (2, &[lock("t", SharedRead)]),
+            (transaction, &[lock("t", SharedWrite)]),
+        ]);
+        assert_eq!(waiting, [0, 2]);
+        assert_eq!(cluster.progress(transaction), Progress::Granted);
+        assert_eq!(cluster.run(&[(transaction, &[])]), [2]);
+        assert_eq!(cluster.progress(0), Progress::Granted);
+
+        let mut cluster = Cluster::new(4);
+        cluster.sessions[0].precedence = Precedence::Lowest;
+        cluster.run(&[
+            (transaction, &[lock("t", SharedRead)]),
+            (0, &[lock("u", Exclusive), lock("t", Exclusive)]),
+            (transaction, &[lock("u", SharedRead)]),
+        ]);
+        assert_eq!(cluster.progress(0), Progress::Deadlock);
+        assert!(cluster.is_waiting(transaction));
+    }
 }
 
 #[test]

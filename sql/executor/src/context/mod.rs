@@ -39,7 +39,7 @@ pub use self::sessions::{RowLockInfo, SessionInfo, ThreadInfo, TransactionInfo, 
 pub use self::txn::{IsolationLevel, SharedReads, StatementTxn};
 use rutile_catalog::Catalog;
 use rutile_catalog::history::History;
-use rutile_catalog::metadata_lock::{LockSet, LockWait};
+use rutile_catalog::metadata_lock::{LockSet, LockWait, Precedence};
 use rutile_catalog::model::{IndexInfo, InfoSchema, TableId, TableInfo};
 use rutile_catalog::schema_use::TransactionSchema;
 use rutile_catalog::service::SchemaLease;
@@ -392,7 +392,7 @@ impl StatementContext {
             stage: &self.eval.stage,
             uses: None,
             runs: None,
-            gives_way: false,
+            precedence: Precedence::Normal,
         }
     }
 
