@@ -22,7 +22,7 @@ use futures::future::BoxFuture;
 use rutile_client::{KeyRange, LockScanOptions, LockScanner, LockWait, LockedPair, ScanOptions, TxnMode};
 use rutile_expr::types::Datum;
 
-use super::{KeyMode, TableWriter, is_row_error};
+use super::{KeyMode, TableWriter, is_row_error, violation_of};
 use crate::context::StatementContext;
 use rutile_catalog::model::{HandleKind, ReferentialAction, Referrer, TableId, TableInfo};
 use rutile_catalog::table::constraint::{RowContext, generate};
@@ -207,11 +207,8 @@ impl<'a> TableWriter<'a> {
                 Parent::Candidates(range) => Box::pin(self.has_parent_among(parent, row, range)).await?,
             };
             if !exists {
-                return Err(missing_parent_error(
-                    &database_name(&self.ctx.schema, self.table),
-                    self.table,
-                    key,
-                ));
+                let database = database_name(&self.ctx.schema, self.table);
+                return Err(violation_of(key.state, missing_parent_error(&database, self.table, key)));
             }
         }
         Ok(())
@@ -416,18 +413,17 @@ impl<'a> TableWriter<'a> {
 
     /// Fails if a restricting foreign key has child rows for any of the changed parents.
     async fn check_restrict(&self, child: &ChildKey<'_>, changes: &[ParentChange]) -> Result<()> {
+        let violation =
+            || violation_of(child.referrer.foreign_key().state, referenced_parent_error(child.referrer));
         let mut ranges = Vec::new();
         for change in changes.iter().filter(|gone| child.action(gone).is_some_and(restricts)) {
             let Some(range) = child.range(self.eval, &change.old)? else { continue };
             if change.is_delete() && self.is_held_by_deleted_row(child, change, &range)? {
-                return Err(referenced_parent_error(child.referrer));
+                return Err(violation());
             }
             ranges.push(range);
         }
-        match self.has_any_key(ranges).await? {
-            true => Err(referenced_parent_error(child.referrer)),
-            false => Ok(()),
-        }
+        if self.has_any_key(ranges).await? { Err(violation()) } else { Ok(()) }
     }
 
     /// Returns whether a deleted row refers to itself, or is the parent of a row whose deletion has cascaded to it. InnoDB

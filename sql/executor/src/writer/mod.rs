@@ -15,6 +15,7 @@
 //! large UPDATE or DELETE may [postpone](TableWriter::postpone_entry_locks) those of index entries.
 //!
 //! Writes respect schema states: an index or column in the delete-only state has entries deleted but never added.
+//! A conflict in a unique index that is still being added fails the statement, even one with REPLACE or IGNORE.
 
 pub(crate) mod cascade;
 mod key_locks;
@@ -37,7 +38,9 @@ pub(crate) use self::key_locks::KeyMode;
 use crate::context::{Effects, StatementContext};
 use rutile_catalog::auto_id;
 use rutile_catalog::model::partition::router::Router;
-use rutile_catalog::model::{HandleKind, IndexInfo, InfoSchema, TableAccess, TableId, TableInfo};
+use rutile_catalog::model::{
+    HandleKind, IndexInfo, InfoSchema, SchemaState, TableAccess, TableId, TableInfo,
+};
 use rutile_catalog::table::index::IndexEntry;
 use rutile_catalog::table::row::Row;
 use rutile_catalog::table::row::{Handle, INDEX_PREFIX_SEP, PREFIX_LEN, RECORD_PREFIX_SEP, TABLE_PREFIX};
@@ -429,6 +432,9 @@ impl<'a> TableWriter<'a> {
                 {
                     let owner = index_kind::handle_of_entry(self.table, index, &entry.key, &value)?;
                     if owner != *handle {
+                        if index.state.is_transitional() {
+                            return Err(self.duplicate_error(index, row));
+                        }
                         let mut keys = Vec::new();
                         self.push_keys(row, handle, true, &mut keys)?;
                         keys.iter().for_each(|key| self.locks.abandon(key));
@@ -574,7 +580,11 @@ impl<'a> TableWriter<'a> {
             }
         }
         self.locks.prepare_to_reject().await?;
-        Err(index::duplicate_entry_error(self.eval, self.table, index, row))
+        Err(self.duplicate_error(index, row))
+    }
+
+    fn duplicate_error(&self, index: &IndexInfo, row: &[Datum]) -> Error {
+        violation_of(index.state, index::duplicate_entry_error(self.eval, self.table, index, row))
     }
 
     /// Writes or deletes an index entry that belongs to a row which is written too.
@@ -779,6 +789,17 @@ impl<'a> TableWriter<'a> {
     fn is_checked_at_commit(&self) -> bool {
         self.may_check_at_commit && (self.ctx.txn.is_first_attempt() || self.txn.defers_write_locks())
     }
+}
+
+/// Returns the error for a violation of a constraint that is in `state`.
+///
+/// A constraint that is still being added may be rolled back, so it may fail a statement but must not change what the
+/// statement writes. Its error has the usual number and text, but is of a kind that IGNORE does not handle.
+fn violation_of(state: SchemaState, error: Error) -> Error {
+    if !state.is_transitional() {
+        return error;
+    }
+    Error::Relayed { code: error.code(), state: error.sql_state().to_owned(), message: error.to_string() }
 }
 
 /// Returns whether an error is caused by the row that is being written, rather than by a lock or a resource.

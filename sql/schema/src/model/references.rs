@@ -53,7 +53,7 @@ impl TableInfo {
                 primary.columns.iter().map(|part| &part.column).filter(|id| !declared.contains(id));
             !rest.is_empty() && index.supports_foreign_key(declared) && appended.take(rest.len()).eq(rest)
         });
-        candidates.min_by_key(|index| (!index.state.is_public(), index.id))
+        candidates.min_by_key(|index| (index.state.distance_from_public(), index.id))
     }
 }
 

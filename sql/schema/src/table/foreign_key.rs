@@ -46,7 +46,7 @@ impl<'a> Referenced<'a> {
     fn new(table: &'a TableInfo, key: &ForeignKeyInfo) -> Option<Referenced<'a>> {
         let columns = key.referenced_columns(table)?;
         let offsets = column_offsets(table, &columns);
-        let index = table.referenced_key(&columns)?;
+        let index = table.referenced_key(&columns).filter(|index| index.state.is_writable())?;
         if index.starts_with(&columns) {
             return Some(Referenced { table, offsets, index, is_partial: false });
         }
@@ -234,10 +234,10 @@ impl<'a> ChildKey<'a> {
         let (child, key) = (&referrer.table, referrer.foreign_key());
         let parent_offsets = key.parent_columns.iter().filter_map(|name| parent.column_offset(name));
         let offsets = parent_offsets.zip(column_offsets(child, &key.columns)).collect();
-        // Indexes newer than the transaction are unreadable to it, so prefer the oldest, which has existed
-        // since the foreign key was created.
-        let candidates = child.indexes.iter().filter(|index| index.starts_with(&key.columns));
-        let index = candidates.min_by_key(|index| (!index.state.is_public(), index.id));
+        // A delete-only index lacks the entries of new children, so it must never be read.
+        let candidates =
+            child.indexes.iter().filter(|index| index.starts_with(&key.columns) && index.state.is_writable());
+        let index = candidates.min_by_key(|index| (index.state.distance_from_public(), index.id));
         let index =
             index.ok_or_else(|| Error::internal(format!("{} has no index", constraint_name(referrer))))?;
         Ok(ChildKey { referrer, index, parent, offsets })
@@ -266,7 +266,9 @@ impl<'a> ChildKey<'a> {
         let action = if change.is_delete() { key.on_delete } else { key.on_update };
         // Updates do not cascade within a self-referencing table.
         let is_self_update = !change.is_delete() && self.referrer.table.id == self.parent.id;
-        Some(if is_self_update { ReferentialAction::Restrict } else { action })
+        // A key that is still being added may be rolled back, so it must not change any row.
+        let is_restricted = is_self_update || key.state.is_transitional();
+        Some(if is_restricted { ReferentialAction::Restrict } else { action })
     }
 
     /// Returns the key range of the index entries (or rows) of a parent's children, or `None` if it cannot

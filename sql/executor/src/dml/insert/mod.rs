@@ -397,6 +397,9 @@ impl<'a> Inserter<'a> {
                 }
                 _ => constraint::default_value(self.eval, column)?,
             }
+        } else if column.has_constant_default() {
+            // Transactions that still see a column which is being dropped find the value that they expect.
+            constraint::default_value(self.eval, column)?
         } else {
             constraint::origin_default(self.eval, column)?
         };
