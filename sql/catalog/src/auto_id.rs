@@ -168,53 +168,31 @@ pub async fn next_row_id(client: &Client, table: TableId) -> Result<i64> {
     let shared = cached_range(client, table, Sequence::RowId);
     let mut range = shared.lock().await;
     if range.next == 0 || range.next > range.last {
-        reserve_row_ids(client, table, &mut range, 0).await?;
+        reserve_row_ids(client, table, &mut range).await?;
     }
     let value = i64::try_from(range.next).map_err(|_| Error::AutoIncrementFailed)?;
     range.next += 1;
     Ok(value)
 }
 
-/// Returns the highest hidden row id that any server may have allocated.
-///
-/// # Errors
-///
-/// Fails if the stored value cannot be read or is corrupt.
-pub async fn last_row_id(client: &Client, table: TableId) -> Result<u64> {
-    let snapshot = client.snapshot(client.timestamp().await?);
-    decode_bound(snapshot.get(&key(table, Sequence::RowId)).await?.as_ref())
-}
-
-/// Makes a table that is not in use yet allocate hidden row ids above `last`.
-///
-/// # Errors
-///
-/// Fails if a new range cannot be reserved.
-pub async fn rebase_row_id(client: &Client, table: TableId, last: u64) -> Result<()> {
-    let shared = cached_range(client, table, Sequence::RowId);
-    let mut range = shared.lock().await;
-    reserve_row_ids(client, table, &mut range, last).await
-}
-
-/// Replaces `range` with row ids above `above` and all reserved ones. This is rare, so the future is boxed to keep the
+/// Replaces `range` with row ids above all reserved ones. This is rare, so the future is boxed to keep the
 /// per-row callers' futures small.
 fn reserve_row_ids<'a>(
     client: &'a Client,
     table: TableId,
     range: &'a mut IdRange,
-    above: u64,
 ) -> BoxFuture<'a, Result<()>> {
     Box::pin(async move {
         if table.is_temporary() {
             // No other session allocates from a temporary table.
-            (range.next, range.last) = (range.next.max(above.saturating_add(1)), u64::MAX);
+            (range.next, range.last) = (range.next.max(1), u64::MAX);
             return Ok(());
         }
         let (key, size) = (key(table, Sequence::RowId), (range.size * 2).clamp(ROW_IDS_MIN, ROW_IDS_MAX));
         for _ in 0..ATTEMPTS_MAX {
             let options = TxnOptions { autocommit: true, waits_for_locks: true, ..TxnOptions::default() };
             let txn = client.begin(options).await?;
-            let base = decode_bound(txn.get(&key).await?.as_ref())?.max(above);
+            let base = decode_bound(txn.get(&key).await?.as_ref())?;
             let last = base.saturating_add(size);
             txn.put(key.clone(), encode_bound(last))?;
             if try_commit(&txn).await? {
@@ -279,6 +257,12 @@ fn max_value(ty: &FieldType) -> u64 {
         ty if ty.unsigned => ty.unsigned_max(),
         ty => ty.signed_range().1 as u64,
     }
+}
+
+/// Returns the table's minimum generated value after raising it to `next`, within the range of its column.
+pub fn raised_minimum(table: &TableInfo, next: u64) -> u64 {
+    let type_max = table.auto_column().map_or(0, |(_, column)| counter_max(column));
+    table.auto_increment.max(next.min(type_max))
 }
 
 /// Returns the next value that would be generated, for SHOW CREATE TABLE.

@@ -12,6 +12,7 @@ pub mod estimate;
 pub mod foreign_data;
 pub mod gc;
 pub mod history;
+pub mod identity;
 pub mod meta;
 pub mod metadata_lock;
 pub mod peers;

@@ -281,11 +281,6 @@ impl TransactionSchema {
         }
     }
 
-    /// Releases the definition of a table.
-    pub fn release(&self, table: TableId) {
-        self.touched.tables.lock().retain(|used| used.id != table);
-    }
-
     /// Returns the number of definitions held.
     pub fn count(&self) -> usize {
         self.touched.tables.lock().len()
@@ -297,9 +292,17 @@ impl TransactionSchema {
         *self.view.lock() = None;
     }
 
-    /// Returns the latest schema from before the transaction's snapshot.
-    pub fn snapshot_schema(&self) -> &Arc<InfoSchema> {
-        &self.snapshot_schema
+    /// Returns whether the transaction's snapshot may have rows of this table under other IDs, or none at all because the
+    /// table is newer. Partitions that were only added, or only dropped, do not count.
+    pub fn is_newer_than_snapshot(&self, table: &TableInfo) -> bool {
+        if table.kind != TableKind::Base || table.id.is_temporary() {
+            return false;
+        }
+        self.snapshot_schema.table_by_id(table.id).is_none_or(|(_, before)| {
+            before.version != table.version
+                && !table.physical_ids_not_in(before).is_empty()
+                && !before.physical_ids_not_in(table).is_empty()
+        })
     }
 
     /// Records that the snapshot has not been taken yet, so that it will include the tables and indexes of
@@ -349,20 +352,8 @@ impl TransactionSchema {
         let touched = self.touched.tables.lock();
         let mut changes = Vec::new();
         for (database, table) in view.tables_changed_since(self.snapshot_schema.version()) {
-            let Some(original_id) = table.original_id else { continue };
-            if self.snapshot_schema.table_by_id(table.id).is_some() || !needs_lock(table, &touched) {
-                continue;
-            }
-            let loaded = self.snapshot_schema.tables_with(TableKey::Original(original_id));
-            let mut earlier = self
-                .snapshot_schema
-                .table_by_id(original_id)
-                .into_iter()
-                .chain(loaded)
-                .map(|(_, earlier)| earlier);
-            if let Some(earlier) =
-                earlier.find(|earlier| earlier.original_id.unwrap_or(earlier.id) == original_id)
-                && earlier.columns == table.columns
+            if needs_lock(table, &touched)
+                && let Some(earlier) = self.before_bulk_load(table)
             {
                 let earlier =
                     TableInfo { name: table.name.clone(), change: None, ..TableInfo::clone(earlier) };
@@ -373,12 +364,36 @@ impl TransactionSchema {
         (!changes.is_empty()).then(|| Arc::new(view.with_changes(private_version(), &changes)))
     }
 
+    /// Returns the snapshot's version of a table that differs from it only because bulk loads have given it new IDs.
+    pub fn before_bulk_load(&self, table: &TableInfo) -> Option<&Arc<TableInfo>> {
+        let original_id =
+            table.original_id.filter(|_| self.snapshot_schema.table_by_id(table.id).is_none())?;
+        let loaded = self.snapshot_schema.tables_with(TableKey::Original(original_id));
+        let candidates = self.snapshot_schema.table_by_id(original_id).into_iter().chain(loaded);
+        let mut candidates = candidates.map(|(_, earlier)| earlier);
+        let earlier = candidates.find(|earlier| earlier.original_id.unwrap_or(earlier.id) == original_id);
+        earlier.filter(|earlier| earlier.columns == table.columns)
+    }
+
+    /// Returns whether the transaction has used a table of the same name that a rebuild has replaced in `current`.
+    pub fn has_used_predecessor(&self, table: &TableInfo, current: &InfoSchema) -> bool {
+        // A bulk load replaces a table whose earlier version the transaction may still read.
+        if table.version <= self.start_version || table.original_id.is_some() || table.id.is_temporary() {
+            return false;
+        }
+        let is_predecessor = |used: &Arc<TableInfo>| {
+            used.name == table.name && used.change.is_some() && current.table_by_id(used.id).is_none()
+        };
+        self.touched.tables.lock().iter().any(is_predecessor)
+    }
+
     fn overlay(&self, current: &Arc<InfoSchema>) -> Arc<InfoSchema> {
         let touched = self.touched.tables.lock();
         let mut changes = Vec::new();
         for (database, table) in current.tables_changed_since(self.snapshot_schema.version()) {
             if touched.iter().all(|used| used.id != table.id) {
-                let before = self.snapshot_schema.table_by_id(table.id).map(|(_, before)| &**before);
+                let before = self.snapshot_schema.table_by_id(table.id).map(|(_, before)| before);
+                let before = before.or_else(|| self.before_bulk_load(table)).map(|before| &**before);
                 changes.push(CatalogChange::PutTable(database.id, Arc::new(hide_new_indexes(table, before))));
             }
         }

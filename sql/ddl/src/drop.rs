@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use rutile_catalog::identity::{OldTable, Replacement, UsedValues};
 use rutile_catalog::model::{CatalogChange, InfoSchema, TableId, TableInfo, TableKind};
 use rutile_catalog::service::Catalog;
 use rutile_error::{Error, Result};
@@ -10,7 +11,7 @@ use rutile_executor::system_tables;
 use rutile_parser::ast::{DropTable, ObjectName};
 
 use super::definition::foreign_key;
-use super::{ResolvedTable, access_denied, database_name, find_table, job, mysql_tables, temporary};
+use super::{ResolvedTable, access_denied, database_name, find_table, job, locks, mysql_tables, temporary};
 
 /// Executes DROP TABLE atomically: if any table is missing, none is dropped.
 ///
@@ -152,10 +153,14 @@ pub async fn truncate(name: &ObjectName, ctx: &StatementContext, catalog: &Catal
         let mut fresh = TableInfo::clone(table);
         fresh.renumber(ids.allocate_for(&fresh));
         fresh.auto_increment = 0;
-        let changes = vec![
-            CatalogChange::DropTable(entry.info.id, table.id),
-            CatalogChange::PutTable(entry.info.id, Arc::new(fresh)),
-        ];
+        let replacement = Replacement {
+            old: table.id,
+            old_table: OldTable::Recycled,
+            database: entry.info.id,
+            new: fresh,
+            used: &UsedValues::default(),
+        };
+        let changes = replacement.changes(locks::new_set(ctx)?.owner(), schema)?;
         Ok(job::with_history(changes, "truncate table", (&database, &name.name), schema, ctx, catalog))
     });
     change.await.map(drop)

@@ -22,7 +22,7 @@ use rutile_parser::ast::{DroppedName, DroppedObject, ObjectName, RecycleBin};
 use rutile_planner::context::VariableScope;
 use rutile_planner::plan::privileges::check_present_names;
 
-use super::alter::{auto_increment, columns};
+use super::alter::columns;
 use super::definition::create_table;
 use super::redirect::{self, Redirection};
 use super::{copy, database, database_name, job, locks, logging, trigger, writable_database};
@@ -140,6 +140,8 @@ struct Flashback {
     database: Option<DatabaseInfo>,
     /// Base tables and views.
     tables: Vec<TableInfo>,
+    /// If the only table is made of a partition: the table whose counter has allocated its hidden row IDs.
+    partition_of: Option<TableId>,
     programs: Vec<StoredProgram>,
     warnings: Vec<Error>,
 }
@@ -218,6 +220,7 @@ impl Flashback {
     async fn load(entries: &[BinEntry], ctx: &StatementContext, catalog: &Catalog) -> Result<Flashback> {
         let snapshot = ctx.client.snapshot(ctx.client.timestamp().await?);
         let (mut database, mut tables, mut programs) = (None, Vec::new(), Vec::new());
+        let mut partition_of = None;
         for entry in entries {
             ctx.check_cancelled()?;
             for object in stored::objects(&snapshot, entry).await? {
@@ -228,14 +231,13 @@ impl Flashback {
                         let mut table = columns::public_definition(&old).shared();
                         // A replica learns the counter only from the definition.
                         let next = auto_id::next_unused(catalog, &table).await?;
-                        table.auto_increment = auto_increment::raised(&table, next);
+                        table.auto_increment = auto_id::raised_minimum(&table, next);
                         if entry.partition.is_some() {
                             let columns = old.public_columns().map(|(_, column)| column);
                             let access = ctx.environment.security_context();
                             check_present_names(&access, &old, columns, &catalog.snapshot())?;
-                            let last_row_id = auto_id::last_row_id(&ctx.client, table.id).await?;
+                            partition_of = Some(table.id);
                             table.id = TableId(entry.id);
-                            auto_id::rebase_row_id(&ctx.client, table.id, last_row_id).await?;
                         }
                         tables.push(table);
                     }
@@ -243,7 +245,15 @@ impl Flashback {
             }
         }
         let from = entries[0].database.clone();
-        Ok(Flashback { to: from.clone(), from, database, tables, programs, warnings: Vec::new() })
+        Ok(Flashback {
+            to: from.clone(),
+            from,
+            database,
+            tables,
+            partition_of,
+            programs,
+            warnings: Vec::new(),
+        })
     }
 
     fn moves(&self, schema: &InfoSchema) -> bool {
@@ -360,6 +370,9 @@ impl Flashback {
             }));
         }
         for table in &self.tables {
+            if let Some(partitioned) = self.partition_of {
+                changes.push(CatalogChange::AssignIds { table: table.id, row_ids_of: vec![partitioned] });
+            }
             changes.extend(copy::add_table(table.clone(), (id, &self.to), schema)?);
         }
         changes.extend(

@@ -3,6 +3,7 @@
 
 use std::sync::Arc;
 
+use rutile_catalog::auto_id;
 use rutile_catalog::model::{ColumnInfo, TableId, TableInfo};
 use rutile_catalog::service::now_ms;
 use rutile_catalog::temporary::TemporaryTable;
@@ -122,7 +123,7 @@ pub async fn alter(
             columns::check_zero_dates(&columns::added_zero_dates(old, &table), &table.name, ctx)?;
         }
         let next_auto_id = match requested {
-            Some(_) => auto_increment::raised(&table, copied.next_auto_id),
+            Some(_) => auto_id::raised_minimum(&table, copied.next_auto_id),
             None => {
                 auto_increment::after_rebuild(old, &table, copied.next_auto_id, ctx.server_catalog()?).await?
             }

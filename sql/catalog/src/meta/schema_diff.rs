@@ -71,7 +71,8 @@ impl SchemaDiff {
                 CatalogChange::DropAccount(name) => drop(diff.accounts.insert(name.clone())),
                 CatalogChange::PutBindings(_) => diff.bindings = true,
                 CatalogChange::PutResourceGroups(_) => diff.resource_groups = true,
-                CatalogChange::DropData(_)
+                CatalogChange::AssignIds { .. }
+                | CatalogChange::DropData(_)
                 | CatalogChange::KeepData(_)
                 | CatalogChange::DropPartitions { .. }
                 | CatalogChange::TakeFromBin { .. }

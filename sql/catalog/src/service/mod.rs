@@ -14,6 +14,7 @@ pub mod liveness;
 mod load;
 pub mod release;
 pub(crate) mod servers;
+pub mod system_zone;
 pub mod tasks;
 pub mod upgrade;
 pub(crate) mod write;
@@ -36,7 +37,7 @@ use self::job_counters::JobCounters;
 pub use self::servers::SchemaLease;
 use self::servers::{LEASE_MS, Membership, RENEWAL_WAIT};
 use self::tasks::{ClusterTask, TaskAssignment};
-use self::write::{stamp, take_from_bin, write};
+use self::write::{check_identities, continue_row_ids, stamp, take_from_bin, write};
 use super::foreign_data;
 use super::meta::{self, Meta};
 use super::model::{
@@ -493,7 +494,9 @@ impl Catalog {
                 }
                 let version = version + 1;
                 let changes = stamp(changes, version);
+                check_identities(&schema, &changes)?;
                 write(&meta, &schema, &changes)?;
+                continue_row_ids(&meta, &changes).await?;
                 take_from_bin(&meta, &changes).await?;
                 if ids.last != first_id {
                     Box::pin(foreign_data::check(&self.client)).await?;
@@ -702,34 +705,6 @@ impl Catalog {
         self.active_changes.register(change).expect("change IDs are unique")
     }
 
-    /// Ends a change that blocked access to tables without modifying them.
-    ///
-    /// # Errors
-    ///
-    /// Fails if the catalog change cannot be committed.
-    pub async fn unblock_tables(&self, table_change: TableChange) -> Result<()> {
-        self.change(|schema, _| Ok(unblocking_changes(schema, table_change))).await?;
-        Ok(())
-    }
-
-    /// Waits until no session on any server uses an outdated definition of `tables`. Reports the blocker in
-    /// `stage`.
-    ///
-    /// # Errors
-    ///
-    /// Returns `LockWaitTimeout` after `timeout`, or `SchemaChanged` if none of the tables exists.
-    pub async fn wait_for_older_users(
-        &self,
-        tables: &[TableId],
-        timeout: Duration,
-        stage: &ExecutionStage,
-    ) -> Result<()> {
-        let schema = self.snapshot();
-        let versions = tables.iter().filter_map(|id| Some(schema.table_by_id(*id)?.1.version));
-        let version = versions.max().ok_or(Error::SchemaChanged)?;
-        self.wait_for(OlderUsers::all(tables, version), timeout, stage).await
-    }
-
     /// Waits until no server has one of `users`.
     ///
     /// # Errors
@@ -828,20 +803,12 @@ pub fn account_changes(
 ///
 /// Returns `SchemaOutOfDate` if another server has dropped the table, because this server's lease had expired.
 pub fn publishing_changes(schema: &InfoSchema, table_change: TableChange) -> Result<Vec<CatalogChange>> {
-    let changes = unblocking_changes(schema, table_change);
-    if changes.is_empty() { Err(Error::SchemaOutOfDate) } else { Ok(changes) }
-}
-
-/// Returns the catalog changes that make the tables blocked by `table_change` accessible.
-fn unblocking_changes(schema: &InfoSchema, table_change: TableChange) -> Vec<CatalogChange> {
-    let is_blocked =
+    let is_created =
         |table: &TableInfo| table.change.is_some_and(|change| change.is_same_change(table_change));
-    let blocked = schema.tables_with(TableKey::Changing).filter(|(_, table)| is_blocked(table));
-    let unblocked = blocked.map(|(database, table)| {
-        let table = TableInfo { change: None, ..TableInfo::clone(table) };
-        CatalogChange::PutTable(database.id, Arc::new(table))
-    });
-    unblocked.collect()
+    let mut changing = schema.tables_with(TableKey::Changing);
+    let (database, table) = changing.find(|(_, table)| is_created(table)).ok_or(Error::SchemaOutOfDate)?;
+    let table = TableInfo { change: None, ..TableInfo::clone(table) };
+    Ok(vec![CatalogChange::PutTable(database.id, Arc::new(table))])
 }
 
 /// Returns the cluster time in milliseconds since the Unix epoch.

@@ -115,6 +115,44 @@ pub fn take_from_bin<'a>(meta: &'a Meta<'a>, changes: &[CatalogChange]) -> BoxFu
     })
 }
 
+/// Checks that `changes` give a table other IDs only through a `Replacement` of the `identity` module.
+///
+/// # Errors
+///
+/// Returns an internal error otherwise.
+pub fn check_identities(schema: &InfoSchema, changes: &[CatalogChange]) -> Result<()> {
+    for change in changes {
+        let CatalogChange::PutTable(database, new) = change else { continue };
+        let by_name = || schema.permanent(&schema.database_by_id(*database)?.info.name, &new.name);
+        let Some(old) = schema.table_by_id(new.id).map(|(_, old)| old).or_else(by_name) else { continue };
+        let keeps_ids = old.id == new.id && old.physical_ids() == new.physical_ids();
+        if keeps_ids || old.kind != TableKind::Base {
+            continue;
+        }
+        let announces = |change: &CatalogChange| matches!(change, CatalogChange::AssignIds { table, .. } if *table == new.id);
+        if !changes.iter().any(announces) {
+            return Err(Error::internal(format!("table {} would get new IDs without its lock", new.name)));
+        }
+    }
+    Ok(())
+}
+
+/// Writes the hidden row ID counters of the tables that `changes` put under new IDs.
+///
+/// # Errors
+///
+/// Fails if the catalog cannot be read or written.
+pub async fn continue_row_ids(meta: &Meta<'_>, changes: &[CatalogChange]) -> Result<()> {
+    for change in changes {
+        if let CatalogChange::AssignIds { table, row_ids_of } = change {
+            for other in row_ids_of {
+                meta.continue_row_ids(*table, *other).await?;
+            }
+        }
+    }
+    Ok(())
+}
+
 /// Writes `changes` into a transaction, and records the data that [`crate::gc`] must delete later.
 ///
 /// # Errors
@@ -152,8 +190,8 @@ pub fn write(meta: &Meta<'_>, schema: &InfoSchema, changes: &[CatalogChange]) ->
                     if *is_truncated { Operation::TruncatePartition } else { Operation::DropPartition };
                 recycle_partitions(meta, schema, *table, ids, operation)?;
             }
-            // See `take_from_bin`.
-            CatalogChange::TakeFromBin { .. } => {}
+            // See `take_from_bin` and `continue_row_ids`.
+            CatalogChange::TakeFromBin { .. } | CatalogChange::AssignIds { .. } => {}
             CatalogChange::DetachTable(database, table) => meta.delete_table(*database, *table)?,
             CatalogChange::PutProgram(database, program) => meta.put_program(*database, program)?,
             CatalogChange::DropProgram(key) => meta.delete_program(key)?,

@@ -211,6 +211,17 @@ impl StoredStats {
         dropped
     }
 
+    /// Keeps only what is known about `columns`, and about the indexes of `table` that have no other columns.
+    pub(super) fn retain_columns(&mut self, columns: &[ColumnId], table: &TableInfo) {
+        let is_retained = |id: IndexId| {
+            let index = table.indexes.iter().find(|index| index.id == id);
+            index.is_some_and(|index| index.columns.iter().all(|part| columns.contains(&part.column)))
+        };
+        self.columns.retain(|column| columns.contains(&column.id));
+        self.indexes.retain(|(id, _)| is_retained(*id));
+        self.quantiles.retain(|(id, _)| is_retained(*id));
+    }
+
     pub(super) fn summary(&self) -> AnalysisSummary {
         AnalysisSummary {
             version: self.version,

@@ -17,7 +17,9 @@ use super::model::PSEUDO_ROWS_MIN;
 use super::sample;
 use super::store::{StoredStats, TableCounts};
 use crate::metadata_lock::LockKey;
-use crate::model::{ColumnId, TableAccess, TableEntry, TableId, TableInfo, TableKind};
+use crate::model::{
+    ColumnId, ColumnInfo, TableAccess, TableDelta, TableEntry, TableId, TableInfo, TableKind,
+};
 use crate::peers::PeerRequest;
 use crate::service::Catalog;
 use crate::service::tasks::{ClusterTask, TaskAssignment};
@@ -112,6 +114,45 @@ pub async fn drop_histograms(
         statistics.put(client, table.id, stored, false).await?;
     }
     Ok(dropped)
+}
+
+/// Gives a table that has got a new ID the statistics of its `old` definition, with these counts. Columns that are new or
+/// have another type lose theirs, and make the table due for an analysis.
+///
+/// The change of the ID has been committed, so a failure is only logged.
+pub async fn carry_over(
+    catalog: &Catalog,
+    statistics: &Statistics,
+    old: &TableInfo,
+    new: &TableInfo,
+    counts: TableCounts,
+) {
+    let is_unchanged = |column: &&ColumnInfo| {
+        old.columns
+            .iter()
+            .any(|old| old.id == column.id && old.ty == column.ty && old.generated == column.generated)
+    };
+    let unchanged: Vec<ColumnId> = new.columns.iter().filter(is_unchanged).map(|column| column.id).collect();
+    let mut delta = TableDelta { table: new.id, rows: counts.rows, modified: counts.modified };
+    if unchanged.len() < new.columns.len() {
+        delta.modified = delta.modified.max(counts.rows.unsigned_abs());
+    }
+    if counts != TableCounts::default() {
+        statistics.record_changes(&[delta]);
+    }
+    let client = catalog.client();
+    let copied: Result<()> = async {
+        let Some(mut stored) = statistics.stored(client, old.id).await? else { return Ok(()) };
+        stored.retain_columns(&unchanged, new);
+        statistics.put(client, new.id, stored, false).await?;
+        statistics.flush(client).await?;
+        announce(catalog, new.id).await;
+        Ok(())
+    }
+    .await;
+    if let Err(error) = copied {
+        tracing::info!(table = new.name, %error, "failed to carry over statistics; they will be collected again");
+    }
 }
 
 /// Asks a server to load the changes of statistics, and the analysis of a table.

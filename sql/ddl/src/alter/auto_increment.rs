@@ -47,13 +47,7 @@ pub async fn after_rebuild(
     catalog: &Catalog,
 ) -> Result<u64> {
     let carried = if keeps_counter(old, new) { auto_id::next_unused(catalog, old).await? } else { 0 };
-    Ok(raised(new, carried.max(copied_next)))
-}
-
-/// Returns the table's minimum generated value after raising it to `next`, within the range of its column.
-pub fn raised(table: &TableInfo, next: u64) -> u64 {
-    let type_max = table.auto_column().map_or(0, |(_, column)| auto_id::counter_max(column));
-    table.auto_increment.max(next.min(type_max))
+    Ok(auto_id::raised_minimum(new, carried.max(copied_next)))
 }
 
 /// Restarts the counter at `next` on all servers.
@@ -87,7 +81,7 @@ pub async fn lower(
         let (database_id, current) = lookup_table(schema, database, &table.name, ctx)?;
         let mut lowered = TableInfo::clone(&current);
         restart(&mut lowered, requested);
-        lowered.auto_increment = raised(&lowered, largest.saturating_add(1));
+        lowered.auto_increment = auto_id::raised_minimum(&lowered, largest.saturating_add(1));
         Ok(vec![CatalogChange::PutTable(database_id, Arc::new(lowered))])
     });
     change.await.map(drop)

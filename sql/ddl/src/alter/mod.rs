@@ -218,9 +218,12 @@ async fn run(
     if let Some(layout) = planned.table.auto_random().filter(|layout| table.auto_random() != Some(*layout)) {
         auto_random::check_counter(layout, auto_id::next_unused(catalog, &table).await?)?;
     }
-    if let Some(requested) = auto_increment::requested(actions)
-        && auto_increment::keeps_counter(&table, &planned.table)
-    {
+    // A change that fails must leave the counter as it was. If it can still fail after its first step, the counter is
+    // therefore lowered last.
+    let requested =
+        auto_increment::requested(actions).filter(|_| auto_increment::keeps_counter(&table, &planned.table));
+    let only_sets_options = actions.iter().all(|action| matches!(action, AlterAction::Option(_)));
+    if let Some(requested) = requested.filter(|_| only_sets_options) {
         auto_increment::lower(&database, &table, requested, ctx, catalog).await?;
     }
     let queue = queue::QueueEntry::new(ctx, catalog);
@@ -233,6 +236,14 @@ async fn run(
             queue.leave(&error).await?;
             return Err(error);
         }
+    }
+    let (new_database, new_name) = planned.renamed.clone().unwrap_or((database.clone(), name.name.clone()));
+    if let Some(requested) = requested.filter(|_| !only_sets_options)
+        && let Some(altered) = catalog.snapshot().table(&new_database, &new_name).cloned()
+        && let Err(error) = auto_increment::lower(&new_database, &altered, requested, ctx, catalog).await
+    {
+        // The table has been changed, and a counter that is too high does no harm.
+        ctx.eval.warn(&error);
     }
     // A new or rebuilt vector index is correct already, but would be slow until its entries are clustered.
     let altered = catalog.snapshot().table(&database, &name.name).cloned();
@@ -290,7 +301,7 @@ async fn start_job(
         let change = catalog.change(|schema, ids| {
             started = None;
             let table = base_table(schema, database, name, ctx)?;
-            // A bulk load changes the table under a lock that does not exclude this one.
+            // Another change may have started before the lock was granted.
             if table.change.is_some() {
                 requests.clear();
                 return Ok(Vec::new());
@@ -313,7 +324,7 @@ async fn start_job(
             if !requests.iter().all(|request| lock.owner().holds(request)) {
                 return Ok(Vec::new());
             }
-            let (job, changes) = job::first_step(&job, schema)?;
+            let (job, changes) = job::first_step(&job, schema, lock.owner())?;
             started = Some((job, conditions));
             Ok(changes)
         });

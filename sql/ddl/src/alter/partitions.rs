@@ -10,8 +10,8 @@ use rutile_client::{Client, ScanOptions, TxnMode, TxnOptions};
 use rutile_expr::OnBadValue;
 use rutile_expr::row::{Cell, RowView};
 
-use rutile_catalog::auto_id;
 use rutile_catalog::display::describe;
+use rutile_catalog::identity::{OldTable, Replacement, UsedValues};
 use rutile_catalog::meta::binlog::mark_unlogged;
 use rutile_catalog::metadata_lock::{LockMode, LockRequest};
 use rutile_catalog::model::partition::router::{encode_all, value_context};
@@ -20,6 +20,8 @@ use rutile_catalog::model::partition::{
 };
 use rutile_catalog::model::{CatalogChange, ColumnInfo, InfoSchema, TableId, TableInfo, TableKind};
 use rutile_catalog::service::{Catalog, IdAllocator};
+use rutile_catalog::statistics::store::TableCounts;
+use rutile_catalog::statistics::worker::carry_over;
 use rutile_catalog::table::index::restored_parts;
 use rutile_catalog::table::row;
 use rutile_error::{Error, Result};
@@ -271,7 +273,16 @@ pub async fn execute(
         }
         let is_truncated = matches!(action, PartitionAction::Truncate(_));
         let recycled = CatalogChange::DropPartitions { table: table.id, ids: dropped, is_truncated };
-        let changes = vec![recycled, CatalogChange::PutTable(database, Arc::new(table))];
+        // The table keeps its own ID, and with it its counters.
+        let replacement = Replacement {
+            old: table.id,
+            old_table: OldTable::Forgotten,
+            database,
+            new: table,
+            used: &UsedValues::default(),
+        };
+        let mut changes = vec![recycled];
+        changes.extend(replacement.changes(lock.owner(), schema)?);
         let names = (names.0.as_str(), names.1);
         Ok(job::with_history(changes, "alter table partition", names, schema, ctx, catalog))
     });
@@ -380,7 +391,6 @@ async fn exchange(
         Ok(tables.to_vec())
     };
     let client = catalog.client();
-    let mut ids = (TableId(0), TableId(0));
     let mut requests =
         [(database, name), (other_database.as_str(), other.name.as_str())].map(|(database, table)| {
             LockRequest::table(ctx.schema.name_case(), database, table, LockMode::Exclusive)
@@ -391,51 +401,50 @@ async fn exchange(
     let tables = find(&catalog.snapshot())?;
     let (table, other) = (&tables[0].1, &tables[1].1);
     prepare_rows(table, partition, other, ctx, client).await?;
-    let (mut last_row_id, mut next_auto_id) = (0, 0);
-    for side in [table, other] {
-        last_row_id = last_row_id.max(auto_id::last_row_id(client, side.id).await?);
-        next_auto_id = next_auto_id.max(auto_id::next_unused(catalog, side).await?);
-    }
-    catalog
-        .change(|schema, allocator| {
-            let [(database, table), (other_database, other)] = &find(schema)?[..] else {
-                return Err(Error::SchemaChanged);
-            };
-            let (mut table, mut other) = (TableInfo::clone(table), TableInfo::clone(other));
-            let mut changes = vec![
-                CatalogChange::DetachTable(*database, table.id),
-                CatalogChange::DetachTable(*other_database, other.id),
-            ];
-            for side in [&mut table, &mut other] {
-                changes.extend(logging::rebuild_for_exchange(side, schema, ctx));
-            }
-            let partitioning = table.partitioning.as_mut().ok_or_else(not_partitioned)?;
-            let position = single_position(partitioning, partition).ok_or(Error::SchemaChanged)?;
-            std::mem::swap(&mut partitioning.at_mut(position).id, &mut other.id);
-            // Use new IDs, for which no server has cached row IDs.
-            table.id = TableId(allocator.next_id());
-            ids = (table.id, other.id);
-            // Rows may lack the columns that were added later, and hold the values of dropped ones.
-            for (column, source) in other.columns.iter_mut().zip(&table.columns) {
-                column.origin_default.clone_from(&source.origin_default);
-                column.utc_origin_default = source.utc_origin_default;
-            }
-            let next_column_id = table.next_column_id.max(other.next_column_id);
-            let next_index_id = table.next_index_id.max(other.next_index_id);
-            for side in [&mut table, &mut other] {
-                (side.next_column_id, side.next_index_id) = (next_column_id, next_index_id);
-                side.auto_increment = auto_increment::raised(side, next_auto_id);
-            }
-            let puts = [(*database, table), (*other_database, other)];
-            let changes = changes
-                .into_iter()
-                .chain(puts.map(|(id, table)| CatalogChange::PutTable(id, Arc::new(table))));
-            let kind = "exchange partition";
-            Ok(job::with_history(changes.collect(), kind, names, schema, ctx, catalog))
-        })
-        .await?;
-    for id in [ids.0, ids.1] {
-        auto_id::rebase_row_id(client, id, last_row_id).await?;
+    let used = UsedValues::of(&[table, other], catalog).await?;
+    let mut new_ids = [TableId(0); 2];
+    let change = catalog.change(|schema, allocator| {
+        let [(database, old_table), (other_database, old_other)] = &find(schema)?[..] else {
+            return Err(Error::SchemaChanged);
+        };
+        let mut table = TableInfo::clone(old_table);
+        let mut other = TableInfo::clone(old_other);
+        let mut changes = Vec::new();
+        for side in [&mut table, &mut other] {
+            changes.extend(logging::rebuild_for_exchange(side, schema, ctx));
+        }
+        let partitioning = table.partitioning.as_mut().ok_or_else(not_partitioned)?;
+        let position = single_position(partitioning, partition).ok_or(Error::SchemaChanged)?;
+        std::mem::swap(&mut partitioning.at_mut(position).id, &mut other.id);
+        // Use new IDs, for which no server has cached row IDs.
+        table.id = TableId(allocator.next_id());
+        new_ids = [table.id, other.id];
+        // Rows may lack the columns that were added later, and hold the values of dropped ones.
+        for (column, source) in other.columns.iter_mut().zip(&table.columns) {
+            column.origin_default.clone_from(&source.origin_default);
+            column.utc_origin_default = source.utc_origin_default;
+        }
+        let next_column_id = table.next_column_id.max(other.next_column_id);
+        let next_index_id = table.next_index_id.max(other.next_index_id);
+        for (database, old, mut new) in
+            [(*database, old_table.id, table), (*other_database, old_other.id, other)]
+        {
+            new.next_column_id = next_column_id;
+            new.next_index_id = next_index_id;
+            let replacement = Replacement { old, old_table: OldTable::Forgotten, database, new, used: &used };
+            changes.extend(replacement.changes(lock.owner(), schema)?);
+        }
+        Ok(job::with_history(changes, "exchange partition", names, schema, ctx, catalog))
+    });
+    let schema = change.await?;
+    drop(lock);
+    for (old, new_id) in [table, other].into_iter().zip(new_ids) {
+        // Any number of the rows may have been exchanged, so the table is due for an analysis.
+        let rows = ctx.statistics.counts(old.id).unwrap_or_default().rows;
+        let counts = TableCounts { rows, modified: rows.unsigned_abs() };
+        if let Some((_, new)) = schema.table_by_id(new_id) {
+            carry_over(catalog, &ctx.statistics, old, new, counts).await;
+        }
     }
     Ok(())
 }

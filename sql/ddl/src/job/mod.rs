@@ -19,6 +19,7 @@ mod step;
 #[cfg(test)]
 mod tests;
 pub(crate) mod validate;
+mod withdrawals;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -27,9 +28,9 @@ use rutile_client::{Client, ScanOptions, Timestamp};
 use rutile_expr::context::WarningLevel;
 use tokio::task::JoinHandle;
 
-use rutile_catalog::metadata_lock::{LockMode, LockRequest};
+use rutile_catalog::metadata_lock::{LockMode, LockOwner, LockRequest};
 use rutile_catalog::model::job::{DdlJob, Interruptions, JobId, JobStage, JobState, JobWork};
-use rutile_catalog::model::{CatalogChange, InfoSchema, SchemaState, TableId, TableInfo};
+use rutile_catalog::model::{CatalogChange, ColumnInfo, InfoSchema, SchemaState, TableId, TableInfo};
 use rutile_catalog::service::{IdAllocator, now_ms};
 use rutile_catalog::table::row;
 use rutile_catalog::{Catalog, meta};
@@ -43,6 +44,7 @@ use context::JobHost;
 use progress::{ProgressTracker, StopReason};
 pub use run::{INTERRUPTIONS_MAX, JobOutcome, is_transient};
 use run::{Runner, is_outage};
+use stages::Switch;
 
 /// Interval between updates of the client's state in the process list.
 const STATE_UPDATE_INTERVAL: Duration = Duration::from_millis(200);
@@ -144,27 +146,37 @@ pub fn create(
 /// # Errors
 ///
 /// Fails if the step is invalid.
-pub fn first_step(job: &DdlJob, schema: &InfoSchema) -> Result<(DdlJob, Vec<CatalogChange>)> {
-    step::step(job, stages::next(job.work.as_ref().ok_or(Error::SchemaChanged)?), schema)
+pub fn first_step(
+    job: &DdlJob,
+    schema: &InfoSchema,
+    locks: &LockOwner,
+) -> Result<(DdlJob, Vec<CatalogChange>)> {
+    step::step(job, stages::next(job.work.as_ref().ok_or(Error::SchemaChanged)?), schema, locks)
 }
 
 /// Returns the metadata locks under which a job takes its next step.
 pub fn locks_for_next_step(job: &DdlJob, schema: &InfoSchema) -> Vec<LockRequest> {
+    job.work.as_deref().map_or_else(Vec::new, |work| locks_for_step(job, stages::next(work), schema))
+}
+
+/// Returns the metadata locks under which a job moves to stage `to`. Only the step that shows the target has any.
+fn locks_for_step(job: &DdlJob, to: JobStage, schema: &InfoSchema) -> Vec<LockRequest> {
     let Some(work) = job.work.as_deref() else { return Vec::new() };
-    let is_renamed = job.database != work.database || work.old.name != work.target.name;
-    let switches = !stages::shows_target(work, work.stage) && stages::shows_target(work, stages::next(work));
-    if !switches {
+    if stages::shows_target(work, work.stage) == stages::shows_target(work, to) {
         return Vec::new();
     }
-    if !is_renamed && stages::definitions_coexist(work) {
-        return vec![LockRequest::table(
-            schema.name_case(),
-            &job.database,
-            &work.old.name,
-            LockMode::OnlineChange,
-        )];
-    }
-    locks::for_switch((&job.database, &work.old), (&work.database, &work.target), schema)
+    // Related tables refer to this one, and to its columns, by name.
+    let is_renamed =
+        |old: &ColumnInfo| work.target.columns.iter().any(|new| new.id == old.id && new.name != old.name);
+    let keeps_names = job.database == work.database
+        && work.old.name == work.target.name
+        && !work.old.columns.iter().any(is_renamed);
+    let mode = match stages::switch(work) {
+        Switch::Online if keeps_names => LockMode::OnlineChange,
+        Switch::WhenIdle | Switch::NewIds if keeps_names => LockMode::Exclusive,
+        _ => return locks::for_switch((&job.database, &work.old), (&work.database, &work.target), schema),
+    };
+    vec![LockRequest::table(schema.name_case(), &job.database, &work.old.name, mode)]
 }
 
 /// Appends a finished job record and the binary log entry to the changes of a single-step statement. A statement

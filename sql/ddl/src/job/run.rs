@@ -1,7 +1,8 @@
 //! The DDL job runner: drives a job from its current stage to completion, or rolls it back.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use rutile_client::{Timestamp, TxnOptions};
 use rutile_expr::ExecutionStage;
@@ -12,8 +13,9 @@ use tokio_util::sync::CancellationToken;
 use super::context::JobHost;
 use super::ownership::JobOwnership;
 use super::progress::{ProgressTracker, StopReason};
-use super::stages::{self, has_work};
-use super::{locks_for_next_step, report, step, validate};
+use super::stages::{self, Switch, has_work};
+use super::withdrawals::Withdrawals;
+use super::{locks_for_step, report, step, validate};
 use crate::alter::auto_increment;
 use crate::definition::foreign_key;
 use crate::rebuild::online::OnlineRebuild;
@@ -21,15 +23,16 @@ use crate::rebuild::{Copier, online};
 use crate::{backfill, locks, rebuild};
 use rutile_catalog::meta;
 use rutile_catalog::meta::replica::ReplicaAccess;
-use rutile_catalog::metadata_lock::{LockOwner, LockWait};
+use rutile_catalog::metadata_lock::{LockMode, LockOwner, LockRequest, LockSet, LockWait, Precedence};
 use rutile_catalog::model::job::{
     ControlRequest, DdlAlgorithm, DdlJob, JobError, JobStage, JobState, JobWork,
 };
-use rutile_catalog::model::{CatalogChange, InfoSchema, TableAccess};
+use rutile_catalog::model::{CatalogChange, ForeignKeyInfo, InfoSchema, TableAccess};
 use rutile_catalog::schema_use::OlderUsers;
 use rutile_catalog::service::IdAllocator;
 use rutile_catalog::service::active_changes::ChangeGuard;
 use rutile_catalog::service::liveness::LeasedLocks;
+use rutile_catalog::statistics::worker::carry_over;
 use rutile_error::panic::catch_panic;
 use rutile_error::{Error, Result};
 
@@ -69,13 +72,25 @@ pub struct Runner {
     has_copied: bool,
     /// The online rebuild in progress.
     online_rebuild: Option<OnlineRebuild>,
+    /// The number of rows in a rebuild's complete copy.
+    copied_rows: Option<u64>,
+    withdrawals: Withdrawals,
 }
 
 impl Runner {
     /// Creates the runner of a job that has just started on this server.
     pub fn new(job: DdlJob, host: JobHost, lock_owner: Arc<LockOwner>) -> Runner {
-        let (progress, outcome) = (Arc::default(), JobOutcome::default());
-        Runner { host, job, lock_owner, progress, outcome, has_copied: false, online_rebuild: None }
+        Runner {
+            host,
+            job,
+            lock_owner,
+            progress: Arc::default(),
+            outcome: JobOutcome::default(),
+            has_copied: false,
+            online_rebuild: None,
+            copied_rows: None,
+            withdrawals: Withdrawals::default(),
+        }
     }
 
     /// Creates the runner of a job taken over from another server.
@@ -212,50 +227,176 @@ impl Runner {
 
     /// Runs the remaining stages.
     async fn run_stages(&mut self) -> Result<()> {
+        self.withdrawals = Withdrawals::default();
         loop {
-            tokio::select! {
-                biased;
-                waited = self.wait() => waited?,
-                Some(error) = self.find_orphan() => return Err(error),
-            }
             let work = self.work()?;
+            if self.can_unblock_writers(&work) {
+                match self.wait_for(false, self.withdrawals.patience(&work), self.progress.stage()).await {
+                    Err(Error::LockWaitTimeout) => {
+                        self.withdraw().await?;
+                        continue;
+                    }
+                    waited => waited?,
+                }
+            } else {
+                tokio::select! {
+                    biased;
+                    waited = self.wait() => waited?,
+                    Some(error) = self.find_orphan() => return Err(error),
+                }
+            }
             if has_work(&work, work.stage) {
                 self.process_rows(&work).await?;
             }
-            let to = stages::next(&*self.work()?);
-            match locks_for_next_step(&self.job, &self.host.catalog.snapshot()).is_empty() {
-                true => self.step(to).await?,
-                false => Box::pin(self.step_exclusively(to)).await?,
-            }
-            if to == JobStage::Done {
+            if self.leave_stage().await? == JobStage::Done {
                 return Ok(());
             }
         }
     }
 
-    /// Takes a step under exclusive metadata locks.
-    async fn step_exclusively(&mut self, to: JobStage) -> Result<()> {
-        let (catalog, leased) = (Arc::clone(&self.host.catalog), Arc::new(LeasedLocks::default()));
+    /// Moves on from a stage whose rows have been processed, and returns the new stage. That is `Copying` again if an online
+    /// rebuild has had to make way for a transaction.
+    async fn leave_stage(&mut self) -> Result<JobStage> {
+        let work = self.work()?;
+        let to = stages::next(&work);
+        while !Box::pin(self.try_step(to)).await? {
+            self.withdraw().await?;
+            if self.work()?.stage != work.stage {
+                return Ok(JobStage::Copying);
+            }
+        }
+        if to == JobStage::Done && work.target.id != work.old.id {
+            let JobHost { catalog, statistics, .. } = &self.host;
+            let mut counts = statistics.counts(work.old.id).unwrap_or_default();
+            counts.rows = self.copied_rows.map_or(counts.rows, |rows| rows as i64);
+            Box::pin(carry_over(catalog, statistics, &work.old, &work.target, counts)).await;
+        }
+        Ok(to)
+    }
+
+    /// Returns whether the job blocks writers, and could let them continue without having to copy the table again.
+    fn can_unblock_writers(&self, work: &JobWork) -> bool {
+        work.stage == JobStage::Frozen && self.online_rebuild.is_some()
+    }
+
+    /// Gives up an attempt to get the table for itself, and waits until the transactions that use it now have ended.
+    async fn withdraw(&mut self) -> Result<()> {
+        let work = self.work()?;
+        let pause = self.withdrawals.patience(&work);
+        self.withdrawals.add_attempt(&work);
+        if self.withdrawals.time_left(&work).is_zero() {
+            return Err(Error::LockWaitTimeout);
+        }
+        // Even a repeated stage is a new version, which tells those transactions from later ones.
+        self.step(if self.can_unblock_writers(&work) { JobStage::Copying } else { work.stage }).await?;
+        let started = Instant::now();
+        self.wait().await?;
+        // The lock may be held without a transaction, by HANDLER for example.
+        tokio::time::sleep(pause.saturating_sub(started.elapsed())).await;
+        self.withdrawals.add_pause(started.elapsed());
+        Ok(())
+    }
+
+    /// Takes a step under the metadata locks that it needs. Returns `false` if it has given up waiting for them, and must be
+    /// tried again.
+    async fn try_step(&mut self, to: JobStage) -> Result<bool> {
+        let catalog = Arc::clone(&self.host.catalog);
+        if locks_for_step(&self.job, to, &catalog.snapshot()).is_empty() {
+            return self.step(to).await.map(|()| true);
+        }
+        let leased = Arc::new(LeasedLocks::default());
         leased.set_replica_access(ReplicaAccess::Admitted);
-        let (_fence, set) = (leased.fence_statement(&catalog), self.lock_owner.new_set());
-        let (timeout, cancel) =
-            (Duration::from_millis(self.work()?.settings.wait_ms), CancellationToken::new());
-        let runs = Some(step::table_change(&self.job, TableAccess::All));
-        let wait = || LockWait {
-            timeout,
-            cancel: &cancel,
-            stage: self.progress.stage(),
-            uses: None,
-            runs,
-            gives_way: false,
+        let _fence = leased.fence_statement(&catalog);
+        let set = self.lock_owner.new_set();
+        let work = self.work()?;
+        let time_left = self.withdrawals.time_left(&work);
+        let patience = self.withdrawals.patience(&work);
+        let switch = stages::switch(&work);
+        let step_locks = |schema: &InfoSchema| locks_for_step(&self.job, to, schema);
+        if matches!(switch, Switch::WhenIdle | Switch::NewIds) {
+            // This waits for LOCK TABLES … READ without holding up other statements.
+            let online = |schema: &InfoSchema| {
+                vec![LockRequest::table(
+                    schema.name_case(),
+                    &self.job.database,
+                    &work.old.name,
+                    LockMode::OnlineChange,
+                )]
+            };
+            self.lock(&set, online, time_left, Precedence::Normal).await?;
+        }
+        let mut validated_rows = 0;
+        let locked = match switch {
+            Switch::Online | Switch::Queued => {
+                self.lock(&set, step_locks, time_left, Precedence::Normal).await
+            }
+            Switch::WhenIdle => self.lock(&set, step_locks, patience, Precedence::Lowest).await,
+            Switch::NewIds => {
+                let attempt = async {
+                    if to == JobStage::Done {
+                        validated_rows = self.validate_copy(&work, &set, patience).await?;
+                    }
+                    self.lock(&set, step_locks, patience, Precedence::Normal).await
+                };
+                attempt.await
+            }
         };
-        let batches = |schema: &_| vec![locks::Batch::new(locks_for_next_step(&self.job, schema))];
+        match (locked, switch) {
+            (Err(Error::LockWaitTimeout), Switch::WhenIdle | Switch::NewIds) => return Ok(false),
+            (Err(Error::Deadlock), Switch::WhenIdle) => return Ok(false),
+            (locked, _) => locked?,
+        }
+        // MySQL copies the table to validate a key, and counts each row once.
+        self.outcome.affected_rows = self.outcome.affected_rows.max(validated_rows);
+        leased.fence(&catalog, self.step(to)).await.map(|()| true)
+    }
+
+    /// Adds the metadata locks that `requests` derives from the schema to `set`.
+    async fn lock(
+        &self,
+        set: &LockSet,
+        requests: impl Fn(&InfoSchema) -> Vec<LockRequest>,
+        timeout: Duration,
+        precedence: Precedence,
+    ) -> Result<()> {
+        let cancel = CancellationToken::new();
+        let runs = Some(step::table_change(&self.job, TableAccess::All));
+        let stage = self.progress.stage();
+        let wait = || LockWait { timeout, cancel: &cancel, stage, uses: None, runs, precedence };
+        let batches = |schema: &InfoSchema| vec![locks::Batch::new(requests(schema))];
         tokio::select! {
             biased;
-            () = self.progress.wait_until(|reason| reason.is_some()) => return Err(Error::QueryInterrupted),
-            locked = locks::acquire(&set, &catalog, wait, batches) => locked?,
+            () = self.progress.wait_until(|reason| reason.is_some()) => Err(Error::QueryInterrupted),
+            locked = locks::acquire(set, &self.host.catalog, wait, batches) => locked,
         }
-        leased.fence(&catalog, self.step(to)).await
+    }
+
+    /// Checks a rebuild's copy against the foreign keys that it adds, and returns the number of checked rows. The keys are
+    /// not enforced before the copy replaces the table, so their parents stay locked against writes in `set`.
+    async fn validate_copy(&self, work: &JobWork, set: &LockSet, patience: Duration) -> Result<u64> {
+        let keys = stages::added_keys(work);
+        if keys.is_empty() || !work.settings.foreign_key_checks {
+            return Ok(0);
+        }
+        let parent_locks = |schema: &InfoSchema| {
+            // The published definition has the parents' present names.
+            let table = schema.table_by_id(work.old.id).map(|(_, table)| table);
+            let added =
+                table.iter().flat_map(|table| &table.foreign_keys).filter(|key| !key.state.is_public());
+            let lock = |key: &ForeignKeyInfo| {
+                LockRequest::table(
+                    schema.name_case(),
+                    &key.parent_database,
+                    &key.parent,
+                    LockMode::SharedNoWrite,
+                )
+            };
+            Vec::from_iter(added.map(lock).collect::<BTreeSet<_>>())
+        };
+        self.lock(set, parent_locks, patience, Precedence::Normal).await?;
+        let schema = step::with_copy(&self.job, &self.host.catalog.snapshot())?;
+        let ctx = self.host.context(&work.settings, &self.progress);
+        validate::validate_foreign_keys(work.target.id, &schema, &ProgressTracker::default(), &ctx).await
     }
 
     /// Returns the error for a row that violates an added foreign key, as soon as the older writers have ended. The
@@ -263,7 +404,7 @@ impl Runner {
     async fn find_orphan(&self) -> Option<Error> {
         let work = self.work().ok().filter(|work| stages::can_validate_early(work))?;
         let scratch = ProgressTracker::default();
-        self.wait_for(true, scratch.stage()).await.ok()?;
+        self.wait_for(true, self.withdrawals.time_left(&work), scratch.stage()).await.ok()?;
         let (schema, ctx) = (self.host.catalog.snapshot(), self.host.context(&work.settings, &scratch));
         let validated = validate::validate_foreign_keys(work.old.id, &schema, &scratch, &ctx).await;
         validated.err().filter(|error| matches!(error, Error::NoReferencedRow { .. }))
@@ -271,10 +412,16 @@ impl Runner {
 
     /// Waits until no session uses a definition from before the current stage.
     async fn wait(&self) -> Result<()> {
-        self.wait_for(false, self.progress.stage()).await
+        let work = self.work()?;
+        let timeout = if stages::is_irrevocable(&work) {
+            IRREVOCABLE_WAIT_TIMEOUT
+        } else {
+            self.withdrawals.time_left(&work)
+        };
+        self.wait_for(false, timeout, self.progress.stage()).await
     }
 
-    async fn wait_for(&self, only_writers: bool, stage: &ExecutionStage) -> Result<()> {
+    async fn wait_for(&self, only_writers: bool, timeout: Duration, stage: &ExecutionStage) -> Result<()> {
         let work = self.work()?;
         let table = step::table_id(&work);
         let mut tables = vec![table];
@@ -287,11 +434,6 @@ impl Runner {
             ));
         }
         let is_irrevocable = stages::is_irrevocable(&work);
-        let timeout = if is_irrevocable {
-            IRREVOCABLE_WAIT_TIMEOUT
-        } else {
-            Duration::from_millis(work.settings.wait_ms)
-        };
         // A request that arrived after the point of no return is ignored.
         let stops = |reason: Option<StopReason>| {
             reason.is_some_and(|reason| reason == StopReason::OwnershipLost || !is_irrevocable)
@@ -335,6 +477,11 @@ impl Runner {
                     backfill::check::verify_unique(pending, &table, &ctx).await?;
                 }
             }
+            JobStage::Copying if self.online_rebuild.is_some() => {
+                if let Some(rebuild) = &mut self.online_rebuild {
+                    rebuild.converge(&ctx, &self.progress).await?;
+                }
+            }
             JobStage::Copying => {
                 let checkpoint_target = self.progress.checkpoint().map(|checkpoint| checkpoint.target_id);
                 if checkpoint_target != Some(online::first_id(&work.old, &work.target)) {
@@ -346,10 +493,10 @@ impl Runner {
                     OnlineRebuild::begin(copy, self.ownership(), &ctx, &self.progress).await?;
             }
             JobStage::Frozen => {
-                let copied = match self.online_rebuild.take() {
-                    Some(mut rebuild) => {
+                let copied = match &mut self.online_rebuild {
+                    Some(rebuild) => {
                         rebuild.catch_up(&ctx, &self.progress).await?;
-                        rebuild.finish(catalog.client()).await?
+                        rebuild.result()
                     }
                     None => {
                         self.reset_rebuild_target().await?;
@@ -361,6 +508,7 @@ impl Runner {
                 let (old, target) = (&work.old, &work.target);
                 let next = auto_increment::after_rebuild(old, target, copied.next_auto_id, &catalog).await?;
                 self.edit(|work| Arc::make_mut(&mut work.target).auto_increment = next);
+                self.copied_rows = Some(copied.rows);
                 if work.algorithm == DdlAlgorithm::Copy {
                     self.outcome.affected_rows = copied.rows;
                 }
@@ -416,7 +564,7 @@ impl Runner {
     async fn step(&mut self, to: JobStage) -> Result<()> {
         let (rows, _) = self.progress.rows();
         let job = DdlJob { rows_done: rows.max(self.job.rows_done), ..self.job.clone() };
-        self.job = self.change(|schema, _| step::step(&job, to, schema)).await?;
+        self.job = self.change(|schema, _| step::step(&job, to, schema, &self.lock_owner)).await?;
         Ok(())
     }
 
@@ -515,6 +663,7 @@ impl Runner {
     /// Restores the table's old definition. `cancelled_by_user` selects the job's final state.
     async fn roll_back(&mut self, cancelled_by_user: bool) {
         self.progress.resume();
+        self.withdrawals = Withdrawals::default();
         loop {
             let Ok(work) = self.work() else { return };
             let to = stages::previous(&work);
@@ -523,11 +672,12 @@ impl Runner {
                 JobStage::Initial => JobState::RolledBack,
                 _ => JobState::RollingBack,
             };
-            match self.step(to).await {
-                Ok(()) if to == JobStage::Initial => return,
+            match Box::pin(self.try_step(to)).await {
+                Ok(false) => tokio::time::sleep(RETRY_BACKOFF).await,
+                Ok(true) if to == JobStage::Initial => return,
                 // Ignore a timeout: a longer-running transaction may see a spurious duplicate, which is
                 // harmless.
-                Ok(()) => drop(self.wait().await),
+                Ok(true) => drop(self.wait().await),
                 Err(error) => {
                     tracing::warn!(job = self.job.id.0, %error, "failed to roll back DDL job; will retry");
                     match self.read_record().await {

@@ -1,6 +1,10 @@
 //! The stages of an online schema change, following F1 (Rae et al., VLDB 2013). Each stage has a table
 //! definition that is compatible with those of its adjacent stages.
 //!
+//! **Invariant:** a job has one point of no return, the step that [shows the target](shows_target). Before it, clients
+//! see the old definition, write complete rows under it, and the job can be rolled back without a trace. After it, the job
+//! only moves forward.
+//!
 //! All functions are pure, so every server derives the same stages from a job record.
 
 use std::sync::Arc;
@@ -18,24 +22,91 @@ const IN_PLACE: [JobStage; 7] = [
     JobStage::DropDeleteOnly,
     JobStage::Done,
 ];
-/// The stages of a table rebuild.
-const REBUILD: [JobStage; 5] =
-    [JobStage::Initial, JobStage::Copying, JobStage::Frozen, JobStage::Validating, JobStage::Done];
 
-fn stages(work: &JobWork) -> &'static [JobStage] {
-    if work.rebuild { &REBUILD } else { &IN_PLACE }
+/// How the step that shows the target treats the transactions that use the old definition.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Switch {
+    /// They continue, because they can neither misread nor damage the rows that others write with the target.
+    Online,
+    /// They must end first, and new ones queue behind the step as in MySQL. They could misread a column that gets a wider
+    /// type, for example, or cascade along a dropped foreign key. They would also generate values below a raised
+    /// `AUTO_INCREMENT`, and delete rows that no longer expire.
+    Queued,
+    /// They must end first, because rows that are written with the target would be incomplete to them: a dropped column
+    /// would have no value, or a dropped unique key would have duplicates. The step makes way for all other statements.
+    WhenIdle,
+    /// They must end first, because their row locks are on the keys of the old table IDs.
+    NewIds,
+}
+
+/// Returns how a job shows its target.
+pub fn switch(work: &JobWork) -> Switch {
+    let (old, target) = (&work.old, &work.target);
+    let is_compatible = |old: &ColumnInfo| {
+        target.columns.iter().find(|new| new.id == old.id).is_none_or(|new| {
+            let (default, comment) = (old.default.clone(), old.comment.clone());
+            *old == ColumnInfo {
+                default,
+                utc_default: old.utc_default,
+                comment,
+                invisible: old.invisible,
+                ..new.clone()
+            }
+        })
+    };
+    let is_readable = old.columns.iter().all(is_compatible)
+        && old.foreign_keys.iter().all(|key| target.foreign_keys.contains(key))
+        && old.checks == target.checks
+        && old.auto_increment == target.auto_increment
+        && old.ttl == target.ttl;
+    let keeps_its_value = |column: &ColumnInfo| {
+        column.generated.is_some() || column.has_constant_default() && !column.on_update_now
+    };
+    if work.rebuild {
+        Switch::NewIds
+    } else if !is_readable {
+        Switch::Queued
+    } else if missing_columns(old, target).all(keeps_its_value)
+        && !dropped_indexes(work).any(|index| index.unique)
+    {
+        Switch::Online
+    } else {
+        Switch::WhenIdle
+    }
+}
+
+/// Returns the stage that follows the current one.
+pub fn next(work: &JobWork) -> JobStage {
+    if work.rebuild {
+        return match work.stage {
+            JobStage::Initial if work.online => JobStage::Copying,
+            JobStage::Initial | JobStage::Copying => JobStage::Frozen,
+            _ => JobStage::Done,
+        };
+    }
+    let next = next_in_place(work);
+    if shows_target(work, work.stage) || !shows_target(work, next) {
+        return next;
+    }
+    match switch(work) {
+        // No transaction is left that needs the dropped objects.
+        Switch::Queued | Switch::NewIds => JobStage::Done,
+        Switch::Online if next == JobStage::Done => next,
+        // The job waits for the open transactions while it can still time out. This stage has the old definition.
+        Switch::Online | Switch::WhenIdle if work.stage == JobStage::Initial => JobStage::DeleteOnly,
+        Switch::Online => next,
+        Switch::WhenIdle => JobStage::Done,
+    }
 }
 
 /// Returns the next stage that changes the definition or processes rows.
-pub fn next(work: &JobWork) -> JobStage {
+fn next_in_place(work: &JobWork) -> JobStage {
     let current = definition(work, work.stage);
-    let mut later = stages(work).iter().copied().filter(|stage| *stage > work.stage).peekable();
+    let mut later = IN_PLACE.iter().copied().filter(|stage| *stage > work.stage).peekable();
     while let Some(stage) = later.next() {
         let Some(after) = later.peek() else { break };
         let candidate = definition(work, stage);
-        // The new table must not be written while any server still reads the old one.
-        let swaps = work.rebuild && stage == JobStage::Validating;
-        if swaps || has_work(work, stage) || candidate != current && candidate != definition(work, *after) {
+        if has_work(work, stage) || candidate != current && candidate != definition(work, *after) {
             return stage;
         }
     }
@@ -59,10 +130,9 @@ pub fn previous(work: &JobWork) -> JobStage {
     JobStage::Initial
 }
 
-/// Returns whether the job can no longer be rolled back, because dropped indexes have lost entries, clients
-/// may have used what was added, or the statement is in the binary log.
+/// Returns whether the job has passed its point of no return.
 pub fn is_irrevocable(work: &JobWork) -> bool {
-    work.is_logged || work.stage >= JobStage::Public && previous(work) != JobStage::Initial
+    work.is_logged || work.stage >= JobStage::Public
 }
 
 /// Returns whether the stage processes existing rows.
@@ -80,35 +150,10 @@ pub fn has_work(work: &JobWork, stage: JobStage) -> bool {
     }
 }
 
-/// Returns whether statements see the target definition in this stage.
+/// Returns whether the target is published in this stage. Only a rebuild that release 0.5.0 has started can be in the
+/// stage `Validating`, in which the target is not writable yet.
 pub fn shows_target(work: &JobWork, stage: JobStage) -> bool {
     stage >= if work.rebuild { JobStage::Validating } else { JobStage::Public }
-}
-
-/// Returns whether a transaction with the old definition can neither misread nor damage the rows that others write with the
-/// target. It could if a column gets a wider type, for example, or a cascading foreign key is dropped. It would also
-/// generate values below a raised `AUTO_INCREMENT`, and delete rows that no longer expire.
-pub fn definitions_coexist(work: &JobWork) -> bool {
-    let (old, target) = (&work.old, &work.target);
-    let is_compatible = |old: &ColumnInfo| {
-        target.columns.iter().find(|new| new.id == old.id).is_none_or(|new| {
-            let (default, comment) = (old.default.clone(), old.comment.clone());
-            *old == ColumnInfo {
-                default,
-                utc_default: old.utc_default,
-                comment,
-                invisible: old.invisible,
-                ..new.clone()
-            }
-        })
-    };
-    // A rebuilt table is not written until the old one is out of use.
-    work.rebuild
-        || old.columns.iter().all(is_compatible)
-            && old.foreign_keys.iter().all(|key| target.foreign_keys.contains(key))
-            && old.checks == target.checks
-            && old.auto_increment == target.auto_increment
-            && old.ttl == target.ttl
 }
 
 /// Returns the foreign keys that only the target has.

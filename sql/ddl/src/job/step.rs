@@ -3,11 +3,14 @@
 
 use std::sync::Arc;
 
+use rutile_catalog::identity::{OldTable, Replacement, UsedValues};
+use rutile_catalog::metadata_lock::LockOwner;
 use rutile_catalog::model::job::{DdlJob, JobStage, JobState, JobWork};
 use rutile_catalog::model::{
-    CatalogChange, DatabaseInfo, ForeignKeyInfo, InfoSchema, SchemaState, TableAccess, TableChange, TableId,
-    TableInfo,
+    CatalogChange, DatabaseId, DatabaseInfo, ForeignKeyInfo, InfoSchema, SchemaState, TableAccess,
+    TableChange, TableId, TableInfo,
 };
+use rutile_catalog::schema_use::private_version;
 use rutile_catalog::service::now_ms;
 use rutile_error::{Error, Result};
 
@@ -42,18 +45,23 @@ pub fn owned_table<'a>(
     entry.filter(|(_, table)| work.stage == JobStage::Initial || is_owned(table)).ok_or(Error::SchemaChanged)
 }
 
-/// Computes the job record and catalog changes that move a job forward or back to stage `to`.
-///
-/// # Errors
-///
-/// Returns `SchemaChanged` if ownership was lost or `TableExists` if the new name is taken, or fails if a
-/// foreign key becomes invalid.
-pub fn step(job: &DdlJob, to: JobStage, schema: &InfoSchema) -> Result<(DdlJob, Vec<CatalogChange>)> {
+/// The definitions that a step publishes.
+struct Definitions {
+    /// The job's work, adapted to the related tables as they are now.
+    work: JobWork,
+    database: DatabaseId,
+    table: TableInfo,
+    /// The changes to the tables that foreign keys relate to this one.
+    related: Vec<CatalogChange>,
+}
+
+/// Computes the definitions of stage `to`.
+fn definitions(job: &DdlJob, to: JobStage, schema: &InfoSchema) -> Result<Definitions> {
     let (database, current) = owned_table(job, schema)?;
     let mut work = JobWork::clone(job.work.as_ref().ok_or(Error::SchemaChanged)?);
     sync_parent_names(&mut work.old, current, work.stage);
     sync_parent_names(&mut work.target, current, work.stage);
-    let mut changes = Vec::new();
+    let mut related = Vec::new();
     let (was_visible, is_visible) = (shows_target(&work, work.stage), shows_target(&work, to));
     let checks = work.settings.foreign_key_checks;
     let find_database = |name: &str| schema.database(name).ok_or_else(|| Error::BadDb { db: name.into() });
@@ -80,29 +88,79 @@ pub fn step(job: &DdlJob, to: JobStage, schema: &InfoSchema) -> Result<(DdlJob, 
         if is_visible {
             foreign_key::check(Some(from), into, &entry.info.name, fk_context)?;
         }
-        changes.extend(foreign_key::propagate(Some(from), into, &entry.info.name, fk_context)?);
+        related.extend(foreign_key::propagate(Some(from), into, &entry.info.name, fk_context)?);
     }
+    // A rebuild starts to enforce its new keys only with its last step.
+    if stages::involves_parents(to) || work.rebuild && to == JobStage::Done {
+        let parents = foreign_key::parents(&stages::added_keys(&work), current.id, schema);
+        related.extend(foreign_key::bump_versions(&parents, schema));
+    }
+    let table = definition(&work, to);
+    Ok(Definitions { work, database: entry.info.id, table, related })
+}
+
+/// Returns a private schema in which a rebuild's copy has replaced the table, and its new foreign keys await validation.
+///
+/// # Errors
+///
+/// Fails as [`step`] does.
+pub fn with_copy(job: &DdlJob, schema: &InfoSchema) -> Result<InfoSchema> {
+    let (old_database, old) = owned_table(job, schema)?;
+    let Definitions { database, table, related: mut changes, .. } =
+        definitions(job, JobStage::Validating, schema)?;
+    changes.push(CatalogChange::DetachTable(old_database.id, old.id));
+    changes.push(CatalogChange::PutTable(database, Arc::new(table)));
+    Ok(schema.with_changes(private_version(), &changes))
+}
+
+/// Computes the job record and catalog changes that move a job forward or back to stage `to`. `locks` must hold the
+/// [locks of that step](super::locks_for_step).
+///
+/// # Errors
+///
+/// Returns `SchemaChanged` if ownership was lost or `TableExists` if the new name is taken, or fails if a
+/// foreign key becomes invalid.
+///
+/// # Panics
+///
+/// Panics if the step would take the job back from its point of no return.
+pub fn step(
+    job: &DdlJob,
+    to: JobStage,
+    schema: &InfoSchema,
+    locks: &LockOwner,
+) -> Result<(DdlJob, Vec<CatalogChange>)> {
+    let (old_database, current) = owned_table(job, schema)?;
+    let Definitions { mut work, database, mut table, related: mut changes } = definitions(job, to, schema)?;
+    assert!(to >= work.stage || !stages::is_irrevocable(&work), "an irrevocable job only moves forward");
     let is_end = matches!(to, JobStage::Initial | JobStage::Done);
-    let mut table = definition(&work, to);
-    table.change = (!is_end).then(|| table_change(job, access(&work, to)));
+    table.change = (!is_end).then(|| table_change(job, access(to)));
     if to == JobStage::Initial {
         // Never reuse IDs, because data may remain under them.
         table.next_column_id = table.next_column_id.max(work.target.next_column_id);
         table.next_index_id = table.next_index_id.max(work.target.next_index_id);
     }
-    if stages::involves_parents(to) {
-        let parents = foreign_key::parents(&stages::added_keys(&work), current.id, schema);
-        changes.extend(foreign_key::bump_versions(&parents, schema));
+    if work.rebuild && shows_target(&work, work.stage) != shows_target(&work, to) {
+        // The copy has set the target's AUTO_INCREMENT, and may have kept the hidden row IDs.
+        let used = UsedValues { next_auto_id: 0, row_ids_of: vec![current.id] };
+        let replacement = Replacement {
+            old: current.id,
+            old_table: OldTable::Forgotten,
+            database,
+            new: table,
+            used: &used,
+        };
+        changes.extend(replacement.changes(locks, schema)?);
+    } else {
+        if database != old_database.id {
+            changes.push(CatalogChange::DetachTable(old_database.id, current.id));
+        }
+        changes.push(CatalogChange::PutTable(database, Arc::new(table)));
     }
-    if table.id != current.id || entry.info.id != database.id {
-        changes.push(CatalogChange::DetachTable(database.id, current.id));
-    }
-    changes.push(CatalogChange::PutTable(entry.info.id, Arc::new(table)));
     if is_end {
         changes.extend(garbage(&work, to));
     }
-    // A rebuilt table is inaccessible while its foreign keys are validated, which may still fail.
-    let is_public = is_visible && access(&work, to) != TableAccess::None;
+    let is_public = to >= JobStage::Public;
     if let Some(statement) = work.statement.take_if(|_| is_public).filter(|_| schema.binlog_enabled()) {
         work.is_logged = true;
         changes.push(CatalogChange::Log(statement));
@@ -134,14 +192,8 @@ fn garbage(work: &JobWork, end: JobStage) -> Vec<CatalogChange> {
 }
 
 /// Returns the access that other statements have to the table in a stage.
-pub fn access(work: &JobWork, stage: JobStage) -> TableAccess {
-    match stage {
-        JobStage::Frozen => TableAccess::Read,
-        // The target has replaced the old table, but validation may still roll that back.
-        JobStage::Validating if work.rebuild && stages::has_work(work, stage) => TableAccess::None,
-        JobStage::Validating if work.rebuild => TableAccess::Read,
-        _ => TableAccess::All,
-    }
+fn access(stage: JobStage) -> TableAccess {
+    if stage == JobStage::Frozen { TableAccess::Read } else { TableAccess::All }
 }
 
 /// Returns the schema state of the added objects or, if there are none, of the dropped ones.
@@ -151,6 +203,7 @@ fn schema_state(work: &JobWork, stage: JobStage) -> SchemaState {
             < work.old.indexes.len() + work.old.columns.len();
     match stage {
         JobStage::Initial => SchemaState::Absent,
+        JobStage::DeleteOnly if only_drops => SchemaState::Public,
         JobStage::DeleteOnly => SchemaState::DeleteOnly,
         JobStage::WriteOnly | JobStage::Copying | JobStage::Frozen => SchemaState::WriteReorganization,
         JobStage::Validating => SchemaState::WriteOnly,

@@ -101,16 +101,6 @@ fn transaction_reports_oldest_definition_in_use() {
     assert!(usage.in_use(&schema(9)).outdated.is_empty());
 }
 
-/// A server that is one version behind reads the old table and would miss writes to the new one.
-#[test]
-fn rebuilt_table_is_read_only_until_all_servers_see_it() {
-    let work = JobWork {
-        stage: JobStage::Frozen,
-        ..work("CREATE TABLE t (a BIGINT)", "ALTER TABLE t MODIFY a INT")
-    };
-    assert_eq!(super::step::access(&work, stages::next(&work)), rutile_catalog::model::TableAccess::Read);
-}
-
 /// Returns all stages with their definitions, starting with the old table.
 fn stage_sequence(mut work: JobWork) -> Vec<(JobStage, TableInfo)> {
     let mut sequence = vec![(work.stage, definition(&work, work.stage))];
@@ -152,7 +142,8 @@ fn stages_match_golden_file() {
             let rows = if has_work(&work, stage) { " rows" } else { "" };
             back.stage = stage;
             let returns = match stage {
-                JobStage::Initial | JobStage::DropDeleteOnly | JobStage::Done => String::new(),
+                JobStage::Initial => format!(" ({:?})", stages::switch(&work)),
+                _ if stages::is_irrevocable(&back) => String::new(),
                 _ => format!(" back to {:?}", stages::previous(&back)),
             };
             let _ = writeln!(out, "{stage:?}{rows}{returns}: {}", describe(&table));
@@ -283,6 +274,7 @@ fn adjacent_stages_keep_indexes_consistent() {
         "ALTER TABLE t ADD INDEX b (b)",
         "ALTER TABLE t ADD COLUMN c INT DEFAULT 7, ADD INDEX c (c, a), ADD INDEX b (b)",
         "ALTER TABLE t DROP INDEX a",
+        "ALTER TABLE t DROP INDEX ab, DROP COLUMN b",
         "ALTER TABLE t DROP INDEX a, ADD INDEX a (b)",
         "ALTER TABLE t DROP INDEX ab, DROP COLUMN b, ADD COLUMN b INT NOT NULL DEFAULT 8, ADD INDEX ab (b)",
     ] {

@@ -21,9 +21,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::stream::FuturesUnordered;
 use futures::{StreamExt, TryStreamExt};
-use rutile_client::{Client, KeyRange, KvPair, ScanOptions, Snapshot, Timestamp, TxnMode, TxnOptions};
+use rutile_client::{KeyRange, KvPair, ScanOptions, Snapshot, Timestamp, TxnMode, TxnOptions};
 
-use rutile_catalog::auto_id;
 use rutile_catalog::model::{HandleKind, TableId, TableInfo};
 use rutile_catalog::table::{index, row};
 use rutile_error::{Error, Result};
@@ -145,14 +144,24 @@ impl OnlineRebuild {
         }
         // Catch-up runs at normal priority, because it races with writers and finally blocks them.
         rebuild.snapshot = client.snapshot(rebuild.snapshot.ts());
+        rebuild.converge(ctx, progress).await?;
+        Ok(Some(rebuild))
+    }
+
+    /// Catches up until few changes remain, or more rounds do not help.
+    ///
+    /// # Errors
+    ///
+    /// Fails as [`Self::catch_up`] does.
+    pub async fn converge(&mut self, ctx: &StatementContext, progress: &ProgressTracker) -> Result<()> {
         for _ in 0..ROUNDS_MAX {
-            let is_small = rebuild.catch_up(ctx, progress).await? < FINAL_ROUND_ROWS_MAX;
+            let is_small = self.catch_up(ctx, progress).await? < FINAL_ROUND_ROWS_MAX;
             // The last round should find the feed running.
-            if is_small && (rebuild.changes.is_some() || client.is_on_tikv()) {
+            if is_small && (self.changes.is_some() || ctx.client.is_on_tikv()) {
                 break;
             }
         }
-        Ok(Some(rebuild))
+        Ok(())
     }
 
     async fn fill_indexes(&self, ctx: &StatementContext, progress: &ProgressTracker) -> Result<()> {
@@ -441,22 +450,11 @@ impl OnlineRebuild {
         Ok(encoded)
     }
 
-    /// Completes the rebuild. There must have been no writes since the last [`Self::catch_up`].
-    ///
-    /// # Errors
-    ///
-    /// Fails if the row ID counter cannot be carried over.
-    pub async fn finish(self, client: &Client) -> Result<CopyResult> {
-        let Copier { old, new, .. } = &self.copy;
-        if new.handle == HandleKind::Hidden {
-            let last = auto_id::last_row_id(client, old.id).await?;
-            auto_id::rebase_row_id(client, new.id, last).await?;
-        }
-        let next_auto_id = new
-            .auto_column()
-            .filter(|_| self.last_auto_id > 0)
-            .map_or(0, |_| self.last_auto_id.saturating_add(1));
-        Ok(CopyResult { rows: self.rows.max(0) as u64, next_auto_id })
+    /// Returns the totals of the copy as of the last [`Self::catch_up`].
+    pub fn result(&self) -> CopyResult {
+        let has_auto_ids = self.copy.new.auto_column().is_some() && self.last_auto_id > 0;
+        let next_auto_id = if has_auto_ids { self.last_auto_id.saturating_add(1) } else { 0 };
+        CopyResult { rows: self.rows.max(0) as u64, next_auto_id }
     }
 }
 

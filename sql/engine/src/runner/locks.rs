@@ -6,7 +6,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use rutile_catalog::metadata_lock::{LockMode, LockRequest, LockSet, LockWait, RowChanges};
+use rutile_catalog::metadata_lock::{LockMode, LockRequest, LockSet, LockWait, Precedence, RowChanges};
 use rutile_catalog::model::{InfoSchema, TableAccess, TableChange, TableInfo};
 use rutile_catalog::schema_use::TouchedTables;
 use rutile_error::{Error, Result};
@@ -54,7 +54,8 @@ impl StatementLocks<'_> {
             return Err(Blocker::Locks(requests));
         }
         for used in plan.present_uses() {
-            self.check_access(&used.table, used.writes && plan.properties.writes)?;
+            self.check_access(&used.table, used.writes && plan.properties.writes || used.locks_exclusively)?;
+            self.check_identity(&used.table)?;
         }
         let mut implied = Vec::new();
         for request in &requests[named..] {
@@ -126,6 +127,17 @@ impl StatementLocks<'_> {
         let mut names = requests.iter().filter_map(|request| request.key.table_name());
         current.version() == self.pinned.version()
             || names.all(|name| version(&current, name) == version(self.pinned, name))
+    }
+
+    /// Fails if the open transaction has used this table under other IDs, so that its row locks no longer protect the rows.
+    /// Its metadata lock prevents that, unless the table was rebuilt by a server of release 0.5.0.
+    fn check_identity(&self, table: &TableInfo) -> Result<(), Blocker> {
+        match &self.txn.open {
+            Some(open) if open.has_used_predecessor(table, self.pinned) => {
+                Err(Blocker::Failed(Error::Deadlock))
+            }
+            _ => Ok(()),
+        }
     }
 
     fn check_access(&self, table: &TableInfo, writes: bool) -> Result<(), Blocker> {
@@ -270,7 +282,7 @@ impl Frame {
             stage: &self.state.connection.stage,
             uses,
             runs: None,
-            gives_way: false,
+            precedence: Precedence::Normal,
         }
     }
 }

@@ -21,13 +21,14 @@ use rutile_auth::AccountSet;
 use rutile_catalog::Catalog;
 use rutile_catalog::history::History;
 use rutile_catalog::metadata_lock::{LockMode, LockOwner, LockSet};
-use rutile_catalog::model::{InfoSchema, TableInfo, TableKind};
+use rutile_catalog::model::{InfoSchema, TableInfo};
 use rutile_catalog::schema_use::{TouchedTables, TransactionSchema};
 use rutile_catalog::service::SchemaLease;
 use rutile_catalog::service::commit_gate::SchemaGate;
 use rutile_catalog::service::liveness::LeasedLocks;
 use rutile_catalog::statistics::TableDelta;
 use rutile_error::{Error, Result};
+use rutile_executor::bulk;
 use rutile_executor::context::{IsolationLevel, SharedReads, StatementTxn};
 use rutile_executor::writer::duplicate_key_error;
 use rutile_planner::plan::Plan;
@@ -353,8 +354,8 @@ impl OpenTransaction {
         ts.filter(|_| self.isolation == IsolationLevel::RepeatableRead)
     }
 
-    /// Rejects tables that were created or rebuilt after the transaction's snapshot, in which they would
-    /// appear empty. Under READ COMMITTED, a stored function or trigger reads them from a new snapshot instead.
+    /// Rejects tables that were created, rebuilt or repartitioned after the transaction's snapshot, in which they would
+    /// lack rows. Under READ COMMITTED, a stored function or trigger reads them from a new snapshot instead.
     ///
     /// # Errors
     ///
@@ -365,14 +366,39 @@ impl OpenTransaction {
         if (renewable.is_none() && !self.has_snapshot()) || self.history.is_some() {
             return Ok(());
         }
-        let Some(schema) = self.schema.as_deref().map(TransactionSchema::snapshot_schema) else {
-            return Ok(());
-        };
-        let is_base_table = |table: &TableInfo| table.kind == TableKind::Base && !table.id.is_temporary();
-        if tables.any(|table| is_base_table(table) && schema.table_by_id(table.id).is_none()) {
+        let Some(schema) = &self.schema else { return Ok(()) };
+        if tables.any(|table| schema.is_newer_than_snapshot(table)) {
             renewable.ok_or(Error::TableDefinitionChanged)?.discard_snapshot();
         }
         Ok(())
+    }
+
+    /// Returns whether a query that [`OpenTransaction::check_readable`] has rejected may run nevertheless. To clients a
+    /// bulk load is an ordinary write, so a table that it has given a new ID is readable if the query locks its rows, or if
+    /// the snapshot has no rows under either ID.
+    ///
+    /// # Errors
+    ///
+    /// Fails if a table cannot be scanned.
+    pub async fn can_read_despite_bulk_loads(&self, plan: &Plan, client: &Client) -> Result<bool> {
+        let snapshot_ts = self.started_transaction().and_then(Transaction::try_read_ts);
+        let Some((schema, snapshot_ts)) = self.schema.as_ref().zip(snapshot_ts) else { return Ok(false) };
+        let snapshot = client.snapshot(snapshot_ts);
+        let locks_only_table = plan.properties.locks_rows && plan.uses.len() == 1;
+        let newer: Vec<_> =
+            plan.present_uses().filter(|used| schema.is_newer_than_snapshot(&used.table)).collect();
+        for used in &newer {
+            let Some(earlier) = schema.before_bulk_load(&used.table) else { return Ok(false) };
+            if used.locks_exclusively || locks_only_table {
+                continue;
+            }
+            for table in [earlier, &used.table] {
+                if !bulk::is_empty(table, &snapshot).await? {
+                    return Ok(false);
+                }
+            }
+        }
+        Ok(!newer.is_empty())
     }
 
     /// Returns whether this is an `AS OF` transaction, which takes no metadata locks.
@@ -467,6 +493,11 @@ impl OpenTransaction {
     /// See [`TransactionSchema::before_bulk_loads`].
     pub fn before_bulk_loads(&self, view: &InfoSchema) -> Option<Arc<InfoSchema>> {
         self.schema.as_ref()?.before_bulk_loads(view)
+    }
+
+    /// See [`TransactionSchema::has_used_predecessor`].
+    pub fn has_used_predecessor(&self, table: &TableInfo, current: &InfoSchema) -> bool {
+        self.schema.as_ref().is_some_and(|schema| schema.has_used_predecessor(table, current))
     }
 
     /// See [`TransactionSchema::touch`].

@@ -40,8 +40,7 @@ const BATCH_ROWS: usize = 4096;
 const BATCH_BYTES: usize = 8 << 20;
 /// Number of key spaces that are ingested concurrently. A key space with a single file uses only one CPU.
 const PARALLEL_KEY_SPACES: usize = 2;
-/// Minimum time to wait for the table's metadata lock holders. Other statements queue behind the load during
-/// this wait.
+/// Minimum time for which a load tries to get the table's exclusive lock, before it falls back to a transaction.
 const PUBLISH_TIMEOUT_MIN: Duration = Duration::from_secs(2);
 /// Length of the row number suffix of a value.
 pub(super) const ROW_NUMBER_LEN: usize = 8;

@@ -10,6 +10,7 @@ pub mod sort;
 use rutile_base::{MemoryTracker, Reservation, background, cpu};
 use rutile_expr::operator::may_buffer;
 
+pub use self::publish::is_empty;
 use self::sort::SortedSource;
 use rutile_error::{Error, Result};
 

@@ -4,16 +4,23 @@
 //! Until then, the staging data is registered as garbage, because the loader may fail or crash at any time.
 //! GC does not delete it while a snapshot older than the registration is held.
 
-use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use rutile_client::{ScanOptions, Snapshot};
 
 use crate::context::StatementContext;
-use rutile_catalog::model::{CatalogChange, LoggedStatement, TableAccess, TableChange, TableInfo};
+use rutile_catalog::Catalog;
+use rutile_catalog::identity::{OldTable, Replacement, UsedValues};
+use rutile_catalog::metadata_lock::{LockMode, LockRequest, LockSet, LockWait, Precedence};
+use rutile_catalog::model::{CatalogChange, DatabaseInfo, InfoSchema, LoggedStatement, TableInfo};
 use rutile_catalog::table::row;
-use rutile_catalog::{Catalog, auto_id};
 use rutile_error::{Error, Result};
+
+/// Time for which one request for the exclusive lock holds up other statements. It is below the smallest
+/// `lock_wait_timeout`, so none of them times out.
+const LOCK_WAIT_MAX: Duration = Duration::from_millis(600);
+/// Time for which other statements run freely before the next request.
+const LOCK_PAUSE: Duration = Duration::from_millis(400);
 
 /// Creates a staging table: a copy of the definition with new, unpublished IDs.
 ///
@@ -56,93 +63,76 @@ pub(super) fn has_parents(table: &TableInfo, ctx: &StatementContext) -> bool {
 ///
 /// # Errors
 ///
-/// Returns `QueryInterrupted` if cancelled, `SchemaChanged` if the exclusive access was lost, or an error of
+/// Returns `QueryInterrupted` if cancelled, `LockLost` or `SchemaChanged` if the exclusive lock was lost, or an error of
 /// [`end_transaction`].
 pub async fn replace(
-    table: &Arc<TableInfo>,
-    staging: &TableInfo,
-    timeout: Duration,
-    ctx: &StatementContext,
-    catalog: &Catalog,
-) -> Result<bool> {
-    let table_change = catalog.new_change(TableAccess::None);
-    if !block_access(table, *table_change, catalog).await? {
-        return Ok(false);
-    }
-    let replaced = replace_blocked(table, staging, *table_change, timeout, ctx, catalog).await;
-    if !matches!(replaced, Ok(true)) {
-        // The table is unchanged. Hold its definition again before other sessions can alter it.
-        if let Some(locks) = ctx.definitions.get() {
-            locks.touch([(table, true)]);
-        }
-        catalog.unblock_tables(*table_change).await?;
-    }
-    replaced
-}
-
-async fn block_access(table: &TableInfo, table_change: TableChange, catalog: &Catalog) -> Result<bool> {
-    let mut is_blocked = false;
-    catalog
-        .change(|schema, _| {
-            is_blocked = false;
-            let Some((database, current)) = schema.table_by_id(table.id) else { return Ok(Vec::new()) };
-            if current.version != table.version || current.change.is_some() {
-                return Ok(Vec::new());
-            }
-            is_blocked = true;
-            let blocked = TableInfo { change: Some(table_change), ..TableInfo::clone(current) };
-            Ok(vec![CatalogChange::PutTable(database.id, Arc::new(blocked))])
-        })
-        .await?;
-    Ok(is_blocked)
-}
-
-async fn replace_blocked(
     table: &TableInfo,
     staging: &TableInfo,
-    table_change: TableChange,
     timeout: Duration,
     ctx: &StatementContext,
     catalog: &Catalog,
 ) -> Result<bool> {
-    if let Some(locks) = ctx.definitions.get() {
-        locks.release(table.id);
-    }
-    let tables = [table.id];
-    let waited = tokio::select! {
-        waited = catalog.wait_for_older_users(&tables, timeout, &ctx.eval.stage) => waited,
-        () = ctx.cancel.cancelled() => return Err(Error::QueryInterrupted),
-    };
-    match waited {
-        Err(Error::LockWaitTimeout) => return Ok(false),
-        waited => waited?,
-    }
+    let Some(lock) = lock_exclusively(table, timeout, ctx, catalog).await? else { return Ok(false) };
     if !is_empty(table, &ctx.client.snapshot(ctx.client.timestamp().await?)).await? {
         return Ok(false);
     }
-    rebase_auto_ids(table, staging, ctx).await?;
+    let used = UsedValues::of(&[table], catalog).await?;
     end_transaction(ctx).await?;
-    catalog
-        .change(|schema, _| {
-            let (database, current) = schema.table_by_id(table.id).ok_or(Error::SchemaChanged)?;
-            if !current.change.is_some_and(|change| change.is_same_change(table_change)) {
-                return Err(Error::SchemaChanged);
-            }
-            let mut changes = vec![CatalogChange::DetachTable(database.id, table.id)];
-            changes.extend(table.physical_ids().into_iter().map(CatalogChange::DropData));
-            changes.extend(staging.physical_ids().into_iter().map(CatalogChange::KeepData));
-            // The binary log has not seen the ingested rows. The catalog drops this request if the log is off.
-            if ctx.settings.log_bin {
-                let rows = LoggedStatement { contents: vec![staging.id], ..LoggedStatement::default() };
-                changes.push(CatalogChange::Log(Box::new(rows)));
-            }
-            let original_id = table.original_id.or(Some(table.id));
-            let staging = TableInfo { change: None, original_id, ..staging.clone() };
-            changes.push(CatalogChange::PutTable(database.id, Arc::new(staging)));
-            Ok(changes)
-        })
-        .await?;
+    let change = catalog.change(|schema, _| {
+        let database = database_if_unchanged(table, schema).ok_or(Error::SchemaChanged)?;
+        let new = TableInfo { original_id: table.original_id.or(Some(table.id)), ..staging.clone() };
+        let replacement = Replacement {
+            old: table.id,
+            old_table: OldTable::Forgotten,
+            database: database.id,
+            new,
+            used: &used,
+        };
+        let mut changes = replacement.changes(lock.owner(), schema)?;
+        changes.extend(table.physical_ids().into_iter().map(CatalogChange::DropData));
+        changes.extend(staging.physical_ids().into_iter().map(CatalogChange::KeepData));
+        // The binary log has not seen the ingested rows. The catalog drops this request if the log is off.
+        if ctx.settings.log_bin {
+            let rows = LoggedStatement { contents: vec![staging.id], ..LoggedStatement::default() };
+            changes.push(CatalogChange::Log(Box::new(rows)));
+        }
+        Ok(changes)
+    });
+    change.await?;
     Ok(true)
+}
+
+/// Returns the database of a table, if `schema` still has this version of the table.
+fn database_if_unchanged<'a>(table: &TableInfo, schema: &'a InfoSchema) -> Option<&'a DatabaseInfo> {
+    let (database, current) = schema.table_by_id(table.id)?;
+    (current.version == table.version).then_some(&**database)
+}
+
+/// Takes the table's exclusive lock with short requests that make no other statement fail. Returns `None` if the table
+/// changes, or stays in use for longer than `timeout`.
+async fn lock_exclusively(
+    table: &TableInfo,
+    timeout: Duration,
+    ctx: &StatementContext,
+    catalog: &Catalog,
+) -> Result<Option<LockSet>> {
+    let Some(statement_locks) = &ctx.locks else { return Ok(None) };
+    let deadline = Instant::now() + timeout;
+    loop {
+        let schema = catalog.snapshot();
+        let Some(database) = database_if_unchanged(table, &schema) else { return Ok(None) };
+        let request =
+            LockRequest::table(schema.name_case(), &database.name, &table.name, LockMode::Exclusive);
+        let wait = LockWait { timeout: LOCK_WAIT_MAX, precedence: Precedence::Lowest, ..ctx.lock_wait() };
+        let lock = statement_locks.owner().new_set();
+        match lock.acquire(&[request], wait).await {
+            Ok(()) => return Ok(database_if_unchanged(table, &catalog.snapshot()).map(|_| lock)),
+            Err(Error::LockWaitTimeout) if Instant::now() < deadline => drop(lock),
+            Err(Error::LockWaitTimeout | Error::Deadlock) => return Ok(None),
+            Err(error) => return Err(error),
+        }
+        tokio::time::sleep(LOCK_PAUSE).await;
+    }
 }
 
 /// Validates and releases the statement's locks on the source of its rows and on their parents. No session can use
@@ -154,20 +144,6 @@ async fn replace_blocked(
 pub async fn end_transaction(ctx: &StatementContext) -> Result<()> {
     if let Some(txn) = ctx.txn.active_transaction() {
         Box::pin(txn.commit()).await?;
-    }
-    Ok(())
-}
-
-/// Carries the AUTO_INCREMENT and row ID counters over to the staging table, so that values in use are not
-/// allocated again.
-async fn rebase_auto_ids(table: &TableInfo, staging: &TableInfo, ctx: &StatementContext) -> Result<()> {
-    let next = auto_id::next_unused(ctx.server_catalog()?, table).await?;
-    if table.auto_column().is_some() && next > 1 {
-        auto_id::rebase(ctx.server_catalog()?, None, staging, next - 1).await?;
-    }
-    let last = auto_id::last_row_id(&ctx.client, table.id).await?;
-    if last > 0 {
-        auto_id::rebase_row_id(&ctx.client, staging.id, last).await?;
     }
     Ok(())
 }

@@ -1,0 +1,47 @@
+//! The time limits of a job's attempts to get a table for itself.
+//!
+//! A request for an exclusive lock holds up every new statement on the table. A job therefore withdraws its request
+//! after a short time, and repeats it when the transactions that were in its way have ended. One long transaction thus
+//! causes one short pause. Each further attempt waits a little longer, so that the job also finishes beside an endless
+//! series of overlapping transactions.
+
+use std::time::Duration;
+
+use rutile_catalog::model::job::JobWork;
+
+/// The length of a rebuild's first attempt, and the amount by which each further one is longer.
+const REBUILD_PATIENCE: Duration = Duration::from_secs(1);
+/// The same for a change in place, which loses less by starting over.
+const IN_PLACE_PATIENCE: Duration = Duration::from_millis(250);
+
+/// The attempts that a job has given up.
+#[derive(Debug, Default)]
+pub struct Withdrawals {
+    count: u32,
+    /// The time spent in them and between them.
+    waited: Duration,
+}
+
+impl Withdrawals {
+    /// Returns the part of the job's `lock_wait_timeout` that is left.
+    pub fn time_left(&self, work: &JobWork) -> Duration {
+        Duration::from_millis(work.settings.wait_ms).saturating_sub(self.waited)
+    }
+
+    /// Returns the time after which the current attempt is given up.
+    pub fn patience(&self, work: &JobWork) -> Duration {
+        let first = if work.rebuild { REBUILD_PATIENCE } else { IN_PLACE_PATIENCE };
+        (first * (self.count + 1)).min(self.time_left(work))
+    }
+
+    /// Records that the current attempt has been given up.
+    pub fn add_attempt(&mut self, work: &JobWork) {
+        self.waited += self.patience(work);
+        self.count += 1;
+    }
+
+    /// Records the pause after an attempt.
+    pub fn add_pause(&mut self, pause: Duration) {
+        self.waited += pause;
+    }
+}
