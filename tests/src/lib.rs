@@ -1,8 +1,11 @@
 //! Shared support for end-to-end tests: Rutile processes and the client programs that drive them.
 
 pub mod cluster;
+pub mod commit_gate;
 pub mod deployment;
 pub mod devices;
+pub mod grammar;
+mod grpc;
 pub mod limiter;
 pub mod network;
 pub mod ports;

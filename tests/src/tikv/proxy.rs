@@ -8,14 +8,14 @@ use anyhow::{Result, bail, ensure};
 use axum::body::Body;
 use axum::extract::Request;
 use axum::response::Response;
-use bytes::{Buf, Bytes, BytesMut};
+use bytes::Bytes;
 use futures::channel::mpsc;
-use futures::{Stream, StreamExt, TryStreamExt, stream};
+use futures::{StreamExt, TryStreamExt, stream};
 use http_body_util::{BodyStream, StreamBody};
 use parking_lot::Mutex;
 use prost::Message;
 use rutile_client::Client;
-use rutile_net::{AccessPolicy, Dial};
+use rutile_net::Dial;
 use rutile_proto::kvrpcpb::{Context, Mutation};
 use rutile_proto::release::Release;
 use rutile_proto::tikvpb::batch_commands_request::request::Cmd;
@@ -27,9 +27,8 @@ use tonic::transport::Channel;
 use tower::ServiceExt;
 
 use super::{Options, RequestMatcher, collected, rules};
+use crate::grpc::{self, frame, messages};
 
-/// Size of the header of a gRPC message: a compression flag and the length.
-const HEADER_BYTES: usize = 5;
 /// Length of the prefix that a table's rows and index entries share.
 const TABLE_PREFIX_BYTES: usize = 9;
 /// Maximum number of splits per table.
@@ -104,11 +103,7 @@ impl Proxy {
             let response = this.forward(backend, request).await;
             response.unwrap_or_else(|error| Status::unavailable(error.to_string()).into_http())
         });
-        let listener = std::net::TcpListener::bind(("127.0.0.1", port))?;
-        listener.set_nonblocking(true)?;
-        let listener = tokio::net::TcpListener::from_std(listener)?;
-        tokio::spawn(rutile_net::serve(listener, router, AccessPolicy::OPEN, std::future::pending(), drop));
-        Ok(())
+        grpc::spawn(port, router)
     }
 
     async fn forward(self: Arc<Self>, backend: Channel, request: Request) -> Result<Response> {
@@ -273,20 +268,4 @@ impl Proxy {
         };
         candidates.filter(|key| key.starts_with(reserved::TABLES) && is_chosen(key)).collect()
     }
-}
-
-/// Splits a gRPC body into its messages.
-fn messages(body: Body) -> impl Stream<Item = Result<Bytes>> + Send {
-    stream::try_unfold((body.into_data_stream(), BytesMut::new()), |(mut body, mut read)| async move {
-        while read.len() < HEADER_BYTES || read.len() < HEADER_BYTES + (&read[1..]).get_u32() as usize {
-            let Some(more) = body.next().await else { return anyhow::Ok(None) };
-            read.extend_from_slice(&more?);
-        }
-        let len = read.split_to(HEADER_BYTES).split_off(1).get_u32() as usize;
-        Ok(Some((read.split_to(len).freeze(), (body, read))))
-    })
-}
-
-fn frame(message: &[u8]) -> Vec<u8> {
-    [&[0][..], &(message.len() as u32).to_be_bytes(), message].concat()
 }

@@ -45,13 +45,29 @@ async fn clients_see_no_fault_on_nodes() {
     run_with_faults(ClusterSpec { nodes: 3, ..cluster_spec() }).await;
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn clients_see_no_fault_beside_schema_changes() {
+    let cluster = Cluster::launch(ClusterSpec {
+        nodes: 3,
+        raft_config: SMALL_REGIONS_CONFIG,
+        ..ClusterSpec::default()
+    })
+    .await;
+    let workload = Workloads::start_with_schema_changes(&cluster).await;
+    inject_faults_and_check(&cluster, workload).await;
+}
+
 async fn run_with_faults(spec: ClusterSpec) {
-    let (faults_min, seed) = (env_number("FAULTS", 5), seed());
-    let duration_min = Duration::from_secs(env_number("FAULT_SECONDS", 0));
     let cluster = Cluster::launch(spec).await;
     let workload = Workloads::start(&cluster).await;
+    inject_faults_and_check(&cluster, workload).await;
+}
+
+async fn inject_faults_and_check(cluster: &Cluster, workload: Workloads) {
+    let (faults_min, seed) = (env_number("FAULTS", 5), seed());
+    let duration_min = Duration::from_secs(env_number("FAULT_SECONDS", 0));
     println!("FAULT_SEED={seed}");
-    let mut nemesis = Nemesis::new(&cluster, seed);
+    let mut nemesis = Nemesis::new(cluster, seed);
     let region_changes = RegionChanges::new(&workload.split_keys);
     let inject_faults = async {
         workload.wait_for_progress().await;
@@ -59,7 +75,7 @@ async fn run_with_faults(spec: ClusterSpec) {
         while faults < faults_min || start.elapsed() < duration_min {
             faults += 1;
             workload.announce_fault();
-            nemesis.inject_and_heal(&cluster).await;
+            nemesis.inject_and_heal(cluster).await;
             let healed = Instant::now();
             workload.wait_for_progress().await;
             println!("    all clients made progress after {} ms", healed.elapsed().as_millis());
@@ -69,7 +85,7 @@ async fn run_with_faults(spec: ClusterSpec) {
     };
     tokio::select! {
         () = inject_faults => {}
-        () = region_changes.run(&cluster, seed) => {}
+        () = region_changes.run(cluster, seed) => {}
     }
     cluster.wait_for_recovery(3).await;
     let violations = workload.check().await;

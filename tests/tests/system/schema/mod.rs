@@ -3,10 +3,12 @@
 mod backfill;
 mod changed_keys;
 mod clones;
+mod enumeration;
 mod jobs;
 mod random_changes;
 mod soak;
 mod spatial_index;
+mod switch;
 mod types;
 mod unique;
 mod waits;

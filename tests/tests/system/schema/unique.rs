@@ -33,7 +33,7 @@ async fn wait_for_job(conn: &mut Conn, filter: &str) -> Result<()> {
 
 /// Waits until the job waits for the transaction of `holder`. The job's server has then loaded the schema of
 /// the current stage, which the job record alone does not imply.
-async fn wait_until_blocked_by(conn: &mut Conn, holder: &Conn) -> Result<()> {
+pub async fn wait_until_blocked_by(conn: &mut Conn, holder: &Conn) -> Result<()> {
     let blocked = format!("state LIKE '%the transaction of connection {}%'", holder.id());
     wait_until(conn, &format!("SELECT COUNT(*) FROM information_schema.processlist WHERE {blocked}"), 1).await
 }

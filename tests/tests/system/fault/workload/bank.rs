@@ -148,7 +148,15 @@ async fn transfer(client: &mut WorkloadClient, id: i64) -> Result<(), StatementF
     let (source, amount) = (rng.random_range(0..ACCOUNTS), rng.random_range(1..50));
     let target = (source + rng.random_range(1..ACCOUNTS)) % ACCOUNTS;
     session.change("BEGIN", ()).await?;
-    session.change("UPDATE accounts SET balance = balance - ? WHERE id = ?", (amount, source)).await?;
+    // The first form relies on the lock of its read.
+    if rng.random_bool(0.5) {
+        let (read, _) =
+            session.run::<i64>("SELECT balance FROM accounts WHERE id = ? FOR UPDATE", (source,)).await?;
+        let balance = read.iter().sum::<i64>() - amount;
+        session.change("UPDATE accounts SET balance = ? WHERE id = ?", (balance, source)).await?;
+    } else {
+        session.change("UPDATE accounts SET balance = balance - ? WHERE id = ?", (amount, source)).await?;
+    }
     if context.is_weakened {
         session.change("COMMIT", ()).await?;
         session.change("BEGIN", ()).await?;

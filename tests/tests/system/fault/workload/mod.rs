@@ -6,12 +6,14 @@
 
 mod bank;
 mod counters;
+mod families;
 mod inserts;
 mod list_append;
 mod list_history;
 mod mutexes;
 mod queue;
 mod registers;
+mod schema_changes;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
@@ -52,9 +54,10 @@ impl Table {
     }
 }
 
-const TABLES: [&[Table]; 7] = [
+const TABLES: [&[Table]; 8] = [
     &bank::TABLES,
     &counters::TABLES,
+    &families::TABLES,
     &inserts::TABLES,
     &list_append::TABLES,
     &mutexes::TABLES,
@@ -179,6 +182,8 @@ pub struct Workloads {
     clients: Vec<ClientTask>,
     /// The names of the clients to start, if not all.
     only: Option<&'static [&'static str]>,
+    /// Whether clients change the tables of the other workloads.
+    changes_schemas: bool,
     /// The keys that separate the tables, and the rows that one transaction uses.
     pub split_keys: Vec<Vec<u8>>,
     bank: Arc<Bank>,
@@ -201,6 +206,20 @@ impl Workloads {
         Self::start_with(cluster, false, Some(names)).await
     }
 
+    /// Starts the bank, counter and foreign key workloads, and clients that change their tables at random.
+    pub async fn start_with_schema_changes(cluster: &Cluster) -> Self {
+        let mut workloads = Self::start_only(cluster, &["transfers", "totals", "counters", "parents"]).await;
+        workloads.only = None;
+        for server in 0..workloads.context.servers.len() {
+            for _ in 0..2 {
+                workloads.spawn("families", server, |_, client| families::change(client));
+            }
+            workloads.spawn(SCHEMA_CHANGES, server, |_, client| schema_changes::change(client));
+        }
+        workloads.changes_schemas = true;
+        workloads
+    }
+
     /// Starts the weakened form of every workload.
     pub async fn start_weakened(cluster: &Cluster) -> Self {
         Self::start_with(cluster, true, None).await
@@ -221,6 +240,7 @@ impl Workloads {
             context: Arc::new(context),
             clients: vec![],
             only,
+            changes_schemas: false,
             split_keys,
             bank: Arc::default(),
             counters: Arc::default(),
@@ -359,6 +379,10 @@ impl Workloads {
         }
         let mut violations = self.bank.check(context).await;
         violations.extend(self.counters.check(context).await);
+        if self.changes_schemas {
+            violations.extend(families::check(context).await);
+            violations.extend(schema_changes::check(context).await);
+        }
         violations.extend(self.inserts.check(context).await);
         violations.extend(self.lists.check(context).await);
         violations.extend(self.mutexes.check(context).await);

@@ -1,0 +1,156 @@
+//! The step that shows a new definition or gives a table new IDs, beside the transactions that it must wait for.
+
+use mysql_async::Error::Server;
+use tokio::task::JoinHandle;
+
+use super::jobs::wait_for_running_job;
+use super::unique::{begin, wait_until_blocked_by};
+use super::*;
+
+const PENDING: &str = "SELECT COUNT(*) FROM performance_schema.metadata_locks WHERE lock_status = 'PENDING'";
+
+/// Returns a query for the numbers from 1 to `count`, which is at most 20,000.
+fn numbers(count: u64) -> String {
+    format!(
+        "WITH RECURSIVE r (n) AS (SELECT 0 UNION ALL SELECT n + 1 FROM r WHERE n < 199)
+         SELECT a.n * 200 + b.n + 1 AS id FROM r a, r b WHERE a.n * 200 + b.n < {count}"
+    )
+}
+
+async fn create_table(db: &Playground, rows: u64) -> Result<Conn> {
+    let mut conn = db.connect("test").await?;
+    conn.query_drop("CREATE TABLE t (id INT PRIMARY KEY, v INT NOT NULL, note INT, KEY v (v))").await?;
+    conn.query_drop(format!("INSERT INTO t (id, v) SELECT id, id % 10 FROM ({}) ids", numbers(rows))).await?;
+    Ok(conn)
+}
+
+async fn spawn(db: &Playground, statement: String) -> Result<JoinHandle<mysql_async::Result<()>>> {
+    let mut conn = db.connect("test").await?;
+    Ok(tokio::spawn(async move { conn.query_drop(statement).await }))
+}
+
+/// Starts a change, and returns it with a reader that has begun after it and now holds it up.
+async fn start_behind_reader(
+    db: &Playground,
+    conn: &mut Conn,
+    change: &str,
+) -> Result<(JoinHandle<mysql_async::Result<()>>, Conn)> {
+    let mut earlier = begin(db, "SELECT * FROM test.t LIMIT 1").await?;
+    let change = spawn(db, change.to_owned()).await?;
+    wait_for_running_job(conn).await?;
+    wait_until_blocked_by(conn, &earlier).await?;
+    let reader = begin(db, "SELECT * FROM test.t LIMIT 1").await?;
+    earlier.query_drop("COMMIT").await?;
+    wait_until_blocked_by(conn, &reader).await?;
+    Ok((change, reader))
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn long_transaction_holds_up_a_rebuild_but_no_reader() -> Result<()> {
+    let mut db = Playground::start()?;
+    let mut conn = create_table(&db, 10).await?;
+    let (change, mut reader) =
+        start_behind_reader(&db, &mut conn, "ALTER TABLE t MODIFY note CHAR(9)").await?;
+    wait_until(&mut conn, PENDING, 0).await?;
+    wait_until(&mut conn, "SELECT COUNT(*) FROM t", 10).await?;
+    ensure!(!change.is_finished());
+    reader.query_drop("COMMIT").await?;
+    change.await??;
+    db.stop()
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn long_transaction_holds_up_an_online_change_but_no_writer() -> Result<()> {
+    let mut db = Playground::start()?;
+    for (clause, rows) in [("MODIFY note CHAR(9)", 3000), ("DROP COLUMN v", 10)] {
+        let mut conn = create_table(&db, rows).await?;
+        let (change, mut reader) =
+            start_behind_reader(&db, &mut conn, &format!("ALTER TABLE t {clause}")).await?;
+        conn.query_drop("INSERT INTO t (id, v) VALUES (0, 5); DELETE FROM t WHERE id IN (1, 2)").await?;
+        ensure!(!change.is_finished(), "{clause}");
+        reader.query_drop("COMMIT").await?;
+        change.await??;
+        wait_until(&mut conn, "SELECT COUNT(*) FROM t", rows as i64 - 1).await?;
+        conn.query_drop("ADMIN CHECK TABLE t; DROP TABLE t").await?;
+    }
+    db.stop()
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn rebuild_keeps_the_statistics() -> Result<()> {
+    let mut db = Playground::start()?;
+    let mut conn = create_table(&db, 500).await?;
+    conn.query_drop("SET GLOBAL rutile_auto_analyze = OFF; ANALYZE TABLE t").await?;
+    conn.query_drop("ALTER TABLE t MODIFY note CHAR(9)").await?;
+    let cardinality =
+        "SELECT cardinality FROM information_schema.statistics WHERE table_name = 't' AND index_name = 'v'";
+    ensure!(conn.query_first(cardinality).await? == Some(10));
+    db.stop()
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn failed_change_does_not_lower_the_counter() -> Result<()> {
+    let mut db = Playground::start()?;
+    let mut conn = db.connect("test").await?;
+    conn.query_drop("CREATE TABLE t (id SERIAL, v INT); INSERT INTO t VALUES (1, 1), (2, 1), (50, 1)")
+        .await?;
+    conn.query_drop("DELETE FROM t WHERE id = 50").await?;
+    let failed = conn.query_drop("ALTER TABLE t AUTO_INCREMENT = 1, ADD UNIQUE (v)").await;
+    ensure!(matches!(&failed, Err(Server(error)) if error.code == 1062), "{failed:?}");
+    conn.query_drop("INSERT INTO t (v) VALUES (2)").await?;
+    ensure!(conn.last_insert_id() == Some(51), "{:?}", conn.last_insert_id());
+    db.stop()
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn snapshot_from_before_a_reorganization_is_refused() -> Result<()> {
+    let mut db = Playground::start()?;
+    let mut conn = db.connect("test").await?;
+    conn.query_drop(
+        "CREATE TABLE t (id INT) PARTITION BY RANGE (id) (PARTITION a VALUES LESS THAN (10)); INSERT INTO t VALUES (1)",
+    )
+    .await?;
+    let mut reader = db.connect("test").await?;
+    reader.query_drop("START TRANSACTION WITH CONSISTENT SNAPSHOT").await?;
+    conn.query_drop("ALTER TABLE t ADD PARTITION (PARTITION b VALUES LESS THAN (20))").await?;
+    wait_until(&mut reader, "SELECT COUNT(*) FROM t", 1).await?;
+    reader.query_drop("START TRANSACTION WITH CONSISTENT SNAPSHOT").await?;
+    conn.query_drop("ALTER TABLE t REORGANIZE PARTITION a, b INTO (PARTITION c VALUES LESS THAN (20))")
+        .await?;
+    let read = reader.query_drop("SELECT * FROM t").await;
+    ensure!(matches!(&read, Err(Server(error)) if error.code == 1412), "{read:?}");
+    db.stop()
+}
+
+/// The transaction reads before the load asks for its lock, and writes while the load waits for it.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn bulk_load_makes_way_for_a_transaction() -> Result<()> {
+    let mut db = Playground::start()?;
+    let mut conn = create_table(&db, 0).await?;
+    let mut transaction = begin(&db, "SELECT * FROM test.t").await?;
+    let load =
+        spawn(&db, format!("INSERT INTO t (id, v) SELECT id, 0 FROM ({}) ids", numbers(17_000))).await?;
+    until_async("the load waits", async || {
+        Ok(load.is_finished() || conn.query_first(PENDING).await? == Some(1))
+    })
+    .await?;
+    transaction.query_drop("SET lock_wait_timeout = 1").await?;
+    transaction.query_drop("INSERT INTO test.t (id, v) VALUES (0, 0)").await?;
+    transaction.query_drop("COMMIT").await?;
+    load.await??;
+    wait_until(&mut conn, "SELECT COUNT(*) FROM t", 17_001).await?;
+    db.stop()
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn bulk_load_is_an_ordinary_write_to_older_snapshots() -> Result<()> {
+    let mut db = Playground::start()?;
+    let mut conn = create_table(&db, 0).await?;
+    let mut transaction = db.connect("test").await?;
+    transaction.query_drop("START TRANSACTION WITH CONSISTENT SNAPSHOT").await?;
+    conn.query_drop(format!("INSERT INTO t (id, v) SELECT id, 0 FROM ({}) ids", numbers(17_000))).await?;
+    wait_until(&mut transaction, "SELECT COUNT(*) FROM t WHERE id <= 5 FOR UPDATE", 5).await?;
+    transaction.query_drop("INSERT INTO t (id, v) VALUES (0, 0)").await?;
+    wait_until(&mut transaction, "SELECT COUNT(*) FROM t FORCE INDEX (v)", 1).await?;
+    db.stop()
+}
