@@ -364,9 +364,14 @@ impl Runner {
         let stage = self.progress.stage();
         let wait = || LockWait { timeout, cancel: &cancel, stage, uses: None, runs, precedence };
         let batches = |schema: &InfoSchema| vec![locks::Batch::new(requests(schema))];
+        // A rollback continues although the request to cancel the job is still there.
+        let moves_forward = matches!(self.job.state, JobState::Running | JobState::Paused);
+        let stops = |reason: Option<StopReason>| {
+            reason.is_some_and(|reason| moves_forward || reason == StopReason::OwnershipLost)
+        };
         tokio::select! {
             biased;
-            () = self.progress.wait_until(|reason| reason.is_some()) => Err(Error::QueryInterrupted),
+            () = self.progress.wait_until(stops) => Err(Error::QueryInterrupted),
             locked = locks::acquire(set, &self.host.catalog, wait, batches) => locked,
         }
     }
