@@ -14,8 +14,8 @@ use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
 use super::model::{
-    CatalogChange, IndexId, IndexInfo, InfoSchema, SchemaState, TableChange, TableId, TableInfo, TableKey,
-    TableKind,
+    CatalogChange, IndexId, IndexInfo, InfoSchema, PartitionInfo, SchemaState, TableAccess, TableChange,
+    TableId, TableInfo, TableKey, TableKind,
 };
 
 /// Version counter for private snapshots. Versions are negative, so plans built on them are never reused
@@ -293,16 +293,13 @@ impl TransactionSchema {
     }
 
     /// Returns whether the transaction's snapshot may have rows of this table under other IDs, or none at all because the
-    /// table is newer. Partitions that were only added, or only dropped, do not count.
+    /// table is newer.
     pub fn is_newer_than_snapshot(&self, table: &TableInfo) -> bool {
         if table.kind != TableKind::Base || table.id.is_temporary() {
             return false;
         }
-        self.snapshot_schema.table_by_id(table.id).is_none_or(|(_, before)| {
-            before.version != table.version
-                && !table.physical_ids_not_in(before).is_empty()
-                && !before.physical_ids_not_in(table).is_empty()
-        })
+        let before = self.snapshot_schema.table_by_id(table.id);
+        before.is_none_or(|(_, before)| before.version != table.version && is_reorganized(before, table))
     }
 
     /// Records that the snapshot has not been taken yet, so that it will include the tables and indexes of
@@ -401,7 +398,17 @@ impl TransactionSchema {
             if let Some((database, table)) = current.table_by_id(used.id)
                 && used.version != table.version
             {
-                changes.push(CatalogChange::PutTable(database.id, Arc::clone(used)));
+                let mut used = Arc::clone(used);
+                // A rebuild that has let writers continue waits for this transaction before it copies any more rows.
+                if used.access() == TableAccess::Read
+                    && let Some((frozen, latest)) = used.change.zip(table.change)
+                    && latest.recorded
+                    && latest.job == frozen.job
+                    && latest.access == TableAccess::All
+                {
+                    Arc::make_mut(&mut used).change = Some(latest);
+                }
+                changes.push(CatalogChange::PutTable(database.id, used));
             }
         }
         // Even an unchanged view gets a private version, so that this transaction's plans are not reused by
@@ -415,6 +422,19 @@ impl Drop for TransactionSchema {
     fn drop(&mut self) {
         self.users.transactions.remove(&self.id);
     }
+}
+
+/// Returns whether rows of `before` may have moved to new partitions. Those that were truncated, or added after the last
+/// one, have taken over no rows.
+fn is_reorganized(before: &TableInfo, table: &TableInfo) -> bool {
+    let Some((old, new)) = before.partitioning.as_ref().zip(table.partitioning.as_ref()) else {
+        return false;
+    };
+    let is_same = |a: &PartitionInfo, b: &PartitionInfo| a.name == b.name && a.values == b.values;
+    let last = old.physical().last();
+    let mut not_appended = new.physical().take_while(|part| !last.is_some_and(|last| is_same(last, part)));
+    !before.physical_ids_not_in(table).is_empty()
+        && not_appended.any(|part| !old.physical().any(|old| is_same(old, part)))
 }
 
 /// Returns the table with every secondary index that was not public in `before` made write-only.

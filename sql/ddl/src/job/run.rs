@@ -15,7 +15,7 @@ use super::ownership::JobOwnership;
 use super::progress::{ProgressTracker, StopReason};
 use super::stages::{self, Switch, has_work};
 use super::withdrawals::Withdrawals;
-use super::{locks_for_step, report, step, validate};
+use super::{ONLINE_REBUILD_ROWS_MIN, locks_for_step, report, step, validate};
 use crate::alter::auto_increment;
 use crate::definition::foreign_key;
 use crate::rebuild::online::OnlineRebuild;
@@ -254,7 +254,7 @@ impl Runner {
         }
     }
 
-    /// Moves on from a stage whose rows have been processed, and returns the new stage. That is `Copying` again if an online
+    /// Moves on from a stage whose rows have been processed, and returns the new stage. That is `Copying` again if a
     /// rebuild has had to make way for a transaction.
     async fn leave_stage(&mut self) -> Result<JobStage> {
         let work = self.work()?;
@@ -274,9 +274,10 @@ impl Runner {
         Ok(to)
     }
 
-    /// Returns whether the job blocks writers, and could let them continue without having to copy the table again.
+    /// Returns whether the job blocks writers, and could let them continue without having to copy many rows again.
     fn can_unblock_writers(&self, work: &JobWork) -> bool {
-        work.stage == JobStage::Frozen && self.online_rebuild.is_some()
+        let is_small = self.copied_rows.is_some_and(|rows| rows < ONLINE_REBUILD_ROWS_MIN as u64);
+        work.stage == JobStage::Frozen && (self.online_rebuild.is_some() || is_small)
     }
 
     /// Gives up an attempt to get the table for itself, and waits until the transactions that use it now have ended.
@@ -291,9 +292,11 @@ impl Runner {
         self.step(if self.can_unblock_writers(&work) { JobStage::Copying } else { work.stage }).await?;
         let started = Instant::now();
         self.wait().await?;
-        // The lock may be held without a transaction, by HANDLER for example.
-        tokio::time::sleep(pause.saturating_sub(started.elapsed())).await;
-        self.withdrawals.add_pause(started.elapsed());
+        let for_transactions = started.elapsed();
+        // The lock may be held without a transaction, by HANDLER for example. The next attempt notices a request to stop.
+        let stopped = self.progress.wait_until(|reason| reason.is_some());
+        tokio::time::timeout(pause.saturating_sub(for_transactions), stopped).await.ok();
+        self.withdrawals.add_pause(started.elapsed(), for_transactions);
         Ok(())
     }
 
@@ -504,6 +507,8 @@ impl Runner {
                         rebuild.result()
                     }
                     None => {
+                        // An earlier copy may have reported the same rows.
+                        self.outcome.warnings.clear();
                         self.reset_rebuild_target().await?;
                         let work = self.work()?;
                         let copy = Copier::new(&work.old, &work.target, work.algorithm, &ctx)?;

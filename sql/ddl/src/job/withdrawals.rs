@@ -13,12 +13,15 @@ use rutile_catalog::model::job::JobWork;
 const REBUILD_PATIENCE: Duration = Duration::from_secs(1);
 /// The same for a change in place, which loses less by starting over.
 const IN_PLACE_PATIENCE: Duration = Duration::from_millis(250);
+/// A wait for open transactions that ends sooner has met none that a longer attempt would need to outlast.
+const IDLE_WAIT_MAX: Duration = Duration::from_millis(200);
 
 /// The attempts that a job has given up.
 #[derive(Debug, Default)]
 pub struct Withdrawals {
-    count: u32,
-    /// The time spent in them and between them.
+    /// The number of those after which a transaction was still open.
+    extensions: u32,
+    /// The time spent in all attempts and between them.
     waited: Duration,
 }
 
@@ -31,17 +34,20 @@ impl Withdrawals {
     /// Returns the time after which the current attempt is given up.
     pub fn patience(&self, work: &JobWork) -> Duration {
         let first = if work.rebuild { REBUILD_PATIENCE } else { IN_PLACE_PATIENCE };
-        (first * (self.count + 1)).min(self.time_left(work))
+        (first * (self.extensions + 1)).min(self.time_left(work))
     }
 
     /// Records that the current attempt has been given up.
     pub fn add_attempt(&mut self, work: &JobWork) {
         self.waited += self.patience(work);
-        self.count += 1;
     }
 
-    /// Records the pause after an attempt.
-    pub fn add_pause(&mut self, pause: Duration) {
+    /// Records the pause after an attempt, of which `for_transactions` was spent waiting for open transactions.
+    pub fn add_pause(&mut self, pause: Duration, for_transactions: Duration) {
         self.waited += pause;
+        // A lock that outlasts transactions, such as that of an idle HANDLER, would not yield to a longer attempt either.
+        if for_transactions >= IDLE_WAIT_MAX {
+            self.extensions += 1;
+        }
     }
 }

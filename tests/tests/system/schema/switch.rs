@@ -45,24 +45,26 @@ async fn start_behind_reader(
     Ok((change, reader))
 }
 
+/// The transaction begins while the rebuild blocks writers, and writes after the rebuild has made way for it.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn long_transaction_holds_up_a_rebuild_but_no_reader() -> Result<()> {
+async fn transaction_that_holds_up_a_rebuild_may_write() -> Result<()> {
     let mut db = Playground::start()?;
     let mut conn = create_table(&db, 10).await?;
     let (change, mut reader) =
         start_behind_reader(&db, &mut conn, "ALTER TABLE t MODIFY note CHAR(9)").await?;
-    wait_until(&mut conn, PENDING, 0).await?;
-    wait_until(&mut conn, "SELECT COUNT(*) FROM t", 10).await?;
+    reader.query_drop("DELETE FROM test.t WHERE id = 1").await?;
     ensure!(!change.is_finished());
     reader.query_drop("COMMIT").await?;
     change.await??;
+    wait_until(&mut conn, "SELECT COUNT(*) FROM t", 9).await?;
     db.stop()
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn long_transaction_holds_up_an_online_change_but_no_writer() -> Result<()> {
+async fn long_transaction_holds_up_a_change_but_no_other_statement() -> Result<()> {
     let mut db = Playground::start()?;
-    for (clause, rows) in [("MODIFY note CHAR(9)", 3000), ("DROP COLUMN v", 10)] {
+    for (clause, rows) in [("MODIFY note CHAR(9)", 3000), ("MODIFY note CHAR(9)", 10), ("DROP COLUMN v", 10)]
+    {
         let mut conn = create_table(&db, rows).await?;
         let (change, mut reader) =
             start_behind_reader(&db, &mut conn, &format!("ALTER TABLE t {clause}")).await?;
@@ -107,12 +109,13 @@ async fn snapshot_from_before_a_reorganization_is_refused() -> Result<()> {
     let mut db = Playground::start()?;
     let mut conn = db.connect("test").await?;
     conn.query_drop(
-        "CREATE TABLE t (id INT) PARTITION BY RANGE (id) (PARTITION a VALUES LESS THAN (10)); INSERT INTO t VALUES (1)",
+        "CREATE TABLE t (id INT) PARTITION BY RANGE (id) (PARTITION z VALUES LESS THAN (0), PARTITION a VALUES LESS THAN (10)); INSERT INTO t VALUES (1)",
     )
     .await?;
     let mut reader = db.connect("test").await?;
     reader.query_drop("START TRANSACTION WITH CONSISTENT SNAPSHOT").await?;
     conn.query_drop("ALTER TABLE t ADD PARTITION (PARTITION b VALUES LESS THAN (20))").await?;
+    conn.query_drop("ALTER TABLE t DROP PARTITION z").await?;
     wait_until(&mut reader, "SELECT COUNT(*) FROM t", 1).await?;
     reader.query_drop("START TRANSACTION WITH CONSISTENT SNAPSHOT").await?;
     conn.query_drop("ALTER TABLE t REORGANIZE PARTITION a, b INTO (PARTITION c VALUES LESS THAN (20))")
