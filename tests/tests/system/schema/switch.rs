@@ -78,6 +78,37 @@ async fn long_transaction_holds_up_a_change_but_no_other_statement() -> Result<(
     db.stop()
 }
 
+/// The constraint is enforced by then, but the change could still be rolled back.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn constraint_that_is_being_added_changes_no_row() -> Result<()> {
+    let duplicates = [
+        "REPLACE INTO t VALUES (21, 1, 7)",
+        "INSERT IGNORE INTO t VALUES (21, 1, 7)",
+        "INSERT INTO t VALUES (21, 1, 7) ON DUPLICATE KEY UPDATE v = 2",
+    ];
+    let cascades = ["DELETE FROM p WHERE id = 1", "DELETE IGNORE FROM p WHERE id = 1"];
+    let mut db = Playground::start()?;
+    for (constraint, writes, code) in [
+        ("UNIQUE (note)", &duplicates[..], 1062),
+        ("FOREIGN KEY (v) REFERENCES p (id) ON DELETE CASCADE", &cascades[..], 1451),
+    ] {
+        let mut conn = create_table(&db, 10).await?;
+        conn.query_drop("CREATE TABLE p (id INT PRIMARY KEY); INSERT INTO p SELECT v FROM t").await?;
+        let change = format!("ALTER TABLE t ADD {constraint}");
+        let (change, mut reader) = start_behind_reader(&db, &mut conn, &change).await?;
+        conn.query_drop("INSERT INTO t VALUES (20, 1, 7)").await?;
+        for write in writes {
+            let result = conn.query_drop(*write).await;
+            ensure!(matches!(&result, Err(Server(error)) if error.code == code), "{write}: {result:?}");
+        }
+        reader.query_drop("COMMIT").await?;
+        change.await??;
+        wait_until(&mut conn, "SELECT COUNT(*) FROM t", 11).await?;
+        conn.query_drop("DROP TABLE t, p").await?;
+    }
+    db.stop()
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn rebuild_keeps_the_statistics() -> Result<()> {
     let mut db = Playground::start()?;

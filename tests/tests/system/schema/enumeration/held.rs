@@ -161,9 +161,3 @@ async fn bulk_load_leaves_no_orphans() -> Result<()> {
 async fn foreign_key_check_reads_no_index_that_is_being_dropped() -> Result<()> {
     replay_stages("ADD INDEX wide (p, n)", Open::Snapshot, false, Ending::FinishLater).await
 }
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn constraint_that_is_cancelled_has_changed_no_row() -> Result<()> {
-    replay_stages("Related: ALTER TABLE t ADD UNIQUE tag", Open::Reader, true, Ending::Cancel).await?;
-    replay_stages("ALTER TABLE t ADD CONSTRAINT by_q", Open::Reader, false, Ending::Cancel).await
-}
