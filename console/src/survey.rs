@@ -219,7 +219,7 @@ pub struct Survey {
     pub backups: Vec<BackupTask>,
     /// The release that is enabled for the SQL servers, which is the last to be raised.
     pub enabled_release: Option<Release>,
-    /// How the SQL servers disagree on the `SYSTEM` time zone, which they can until an upgrade is finalized.
+    /// The differences between the `SYSTEM` time zones of the SQL servers, which can exist until an upgrade is finalized.
     pub time_zone_disagreement: Option<String>,
     /// Why the binary log has stopped, if it has.
     pub binlog_incident: Option<String>,

@@ -43,7 +43,7 @@ impl UsedValues {
     }
 }
 
-/// What happens to the definition that is replaced.
+/// The disposal of the definition that is replaced.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum OldTable {
     /// It moves into the recycle bin with all its rows.

@@ -230,7 +230,7 @@ pub struct LockWait<'a> {
     pub precedence: Precedence,
 }
 
-/// How much a waiting request makes way for other sessions.
+/// The priority of a waiting request in deadlocks and in the lock queue.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub enum Precedence {
     /// MySQL's rules for the request's mode apply.

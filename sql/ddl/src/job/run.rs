@@ -231,7 +231,10 @@ impl Runner {
         loop {
             let work = self.work()?;
             if self.can_unblock_writers(&work) {
-                match self.wait_for(false, self.withdrawals.patience(&work), self.progress.stage()).await {
+                match self
+                    .wait_for(false, self.withdrawals.attempt_timeout(&work), self.progress.stage())
+                    .await
+                {
                     Err(Error::LockWaitTimeout) => {
                         self.withdraw().await?;
                         continue;
@@ -283,7 +286,7 @@ impl Runner {
     /// Gives up an attempt to get the table for itself, and waits until the transactions that use it now have ended.
     async fn withdraw(&mut self) -> Result<()> {
         let work = self.work()?;
-        let pause = self.withdrawals.patience(&work);
+        let pause = self.withdrawals.attempt_timeout(&work);
         self.withdrawals.add_attempt(&work);
         if self.withdrawals.time_left(&work).is_zero() {
             return Err(Error::LockWaitTimeout);
@@ -313,7 +316,7 @@ impl Runner {
         let set = self.lock_owner.new_set();
         let work = self.work()?;
         let time_left = self.withdrawals.time_left(&work);
-        let patience = self.withdrawals.patience(&work);
+        let attempt_timeout = self.withdrawals.attempt_timeout(&work);
         let switch = stages::switch(&work);
         let step_locks = |schema: &InfoSchema| locks_for_step(&self.job, to, schema);
         if matches!(switch, Switch::WhenIdle | Switch::NewIds) {
@@ -333,13 +336,13 @@ impl Runner {
             Switch::Online | Switch::Queued => {
                 self.lock(&set, step_locks, time_left, Precedence::Normal).await
             }
-            Switch::WhenIdle => self.lock(&set, step_locks, patience, Precedence::Lowest).await,
+            Switch::WhenIdle => self.lock(&set, step_locks, attempt_timeout, Precedence::Lowest).await,
             Switch::NewIds => {
                 let attempt = async {
                     if to == JobStage::Done {
-                        validated_rows = self.validate_copy(&work, &set, patience).await?;
+                        validated_rows = self.validate_copy(&work, &set, attempt_timeout).await?;
                     }
-                    self.lock(&set, step_locks, patience, Precedence::Normal).await
+                    self.lock(&set, step_locks, attempt_timeout, Precedence::Normal).await
                 };
                 attempt.await
             }
@@ -381,7 +384,7 @@ impl Runner {
 
     /// Checks a rebuild's copy against the foreign keys that it adds, and returns the number of checked rows. The keys are
     /// not enforced before the copy replaces the table, so their parents stay locked against writes in `set`.
-    async fn validate_copy(&self, work: &JobWork, set: &LockSet, patience: Duration) -> Result<u64> {
+    async fn validate_copy(&self, work: &JobWork, set: &LockSet, attempt_timeout: Duration) -> Result<u64> {
         let keys = stages::added_keys(work);
         if keys.is_empty() || !work.settings.foreign_key_checks {
             return Ok(0);
@@ -401,7 +404,7 @@ impl Runner {
             };
             Vec::from_iter(added.map(lock).collect::<BTreeSet<_>>())
         };
-        self.lock(set, parent_locks, patience, Precedence::Normal).await?;
+        self.lock(set, parent_locks, attempt_timeout, Precedence::Normal).await?;
         let schema = step::with_copy(&self.job, &self.host.catalog.snapshot())?;
         let ctx = self.host.context(&work.settings, &self.progress);
         validate::validate_foreign_keys(work.target.id, &schema, &ProgressTracker::default(), &ctx).await

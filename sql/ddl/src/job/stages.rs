@@ -23,7 +23,7 @@ const IN_PLACE: [JobStage; 7] = [
     JobStage::Done,
 ];
 
-/// How the step that shows the target treats the transactions that use the old definition.
+/// The treatment of the transactions that use the old definition, in the step that shows the target.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Switch {
     /// They continue, because they can neither misread nor damage the rows that others write with the target.
@@ -41,14 +41,14 @@ pub enum Switch {
 
 /// Returns how a job shows its target.
 pub fn switch(work: &JobWork) -> Switch {
-    let (old, target) = (&work.old, &work.target);
+    let old = &work.old;
+    let target = &work.target;
     let is_compatible = |old: &ColumnInfo| {
         target.columns.iter().find(|new| new.id == old.id).is_none_or(|new| {
-            let (default, comment) = (old.default.clone(), old.comment.clone());
             *old == ColumnInfo {
-                default,
+                default: old.default.clone(),
                 utc_default: old.utc_default,
-                comment,
+                comment: old.comment.clone(),
                 invisible: old.invisible,
                 ..new.clone()
             }

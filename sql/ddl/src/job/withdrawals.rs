@@ -10,9 +10,9 @@ use std::time::Duration;
 use rutile_catalog::model::job::JobWork;
 
 /// The length of a rebuild's first attempt, and the amount by which each further one is longer.
-const REBUILD_PATIENCE: Duration = Duration::from_secs(1);
-/// The same for a change in place, which loses less by starting over.
-const IN_PLACE_PATIENCE: Duration = Duration::from_millis(250);
+const REBUILD_ATTEMPT_TIMEOUT: Duration = Duration::from_secs(1);
+/// The length of the first attempt of a change in place. It is shorter, because repeating it costs no work.
+const IN_PLACE_ATTEMPT_TIMEOUT: Duration = Duration::from_millis(250);
 /// A wait for open transactions that ends sooner has met none that a longer attempt would need to outlast.
 const IDLE_WAIT_MAX: Duration = Duration::from_millis(200);
 
@@ -32,14 +32,14 @@ impl Withdrawals {
     }
 
     /// Returns the time after which the current attempt is given up.
-    pub fn patience(&self, work: &JobWork) -> Duration {
-        let first = if work.rebuild { REBUILD_PATIENCE } else { IN_PLACE_PATIENCE };
+    pub fn attempt_timeout(&self, work: &JobWork) -> Duration {
+        let first = if work.rebuild { REBUILD_ATTEMPT_TIMEOUT } else { IN_PLACE_ATTEMPT_TIMEOUT };
         (first * (self.extensions + 1)).min(self.time_left(work))
     }
 
     /// Records that the current attempt has been given up.
     pub fn add_attempt(&mut self, work: &JobWork) {
-        self.waited += self.patience(work);
+        self.waited += self.attempt_timeout(work);
     }
 
     /// Records the pause after an attempt, of which `for_transactions` was spent waiting for open transactions.

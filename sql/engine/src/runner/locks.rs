@@ -130,7 +130,7 @@ impl StatementLocks<'_> {
     }
 
     /// Fails if the open transaction has used this table under other IDs, so that its row locks no longer protect the rows.
-    /// Its metadata lock prevents that, unless the table was rebuilt by a server of release 0.5.0.
+    /// The transaction's metadata lock prevents that, unless a server of release 0.5.0 has rebuilt the table.
     fn check_identity(&self, table: &TableInfo) -> Result<(), Blocker> {
         match &self.txn.open {
             Some(open) if open.has_used_predecessor(table, self.pinned) => {

@@ -54,7 +54,7 @@ pub(super) enum WriteLocks {
     OptimisticNoWait,
 }
 
-/// How a transaction commits. The regions of its keys decide whether `one_phase` or `phases` applies.
+/// The commit protocol of a transaction. The regions of its keys decide whether `one_phase` or `phases` applies.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct CommitProtocol {
     /// The protocol if one request can carry the whole transaction.
@@ -138,7 +138,7 @@ impl CommitProtocol {
     }
 }
 
-/// What the prewrite requests so far may have done. Both parts only advance.
+/// The possible effects of the prewrite requests so far. Both parts only advance.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Progress {
     pub stage: Stage,

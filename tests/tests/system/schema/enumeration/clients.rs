@@ -311,7 +311,7 @@ impl Client {
     }
 }
 
-/// What one client does.
+/// The statements of one client.
 enum Script {
     Write(Write, i64),
     Transaction { open: Open, paused: oneshot::Sender<()>, resumed: oneshot::Receiver<()> },

@@ -18,7 +18,7 @@ const SHORT_TIMEOUT: Duration = Duration::from_secs(1);
 /// Time in which a job notices a request to cancel it.
 const CANCEL_DELAY: Duration = Duration::from_millis(400);
 
-/// What the change does while the transaction stays open.
+/// The course of the change while the transaction stays open.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Ending {
     /// It runs up to its last commit, or until it is blocked.

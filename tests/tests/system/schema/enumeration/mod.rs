@@ -4,7 +4,7 @@
 //!   then finishes, times out or is cancelled.
 //! - [`interrupted`]: the server of each change is killed or stalled after each of its commits.
 //!
-//! A [model](model) of the rows judges every case. By default a fixed sample of the cases runs:
+//! A [model](model) of the rows checks every case. By default a fixed sample of the cases runs:
 //!
 //! ```sh
 //! SCHEMA_ENUMERATION_SECONDS=3600 SCHEMA_ENUMERATION_FILTER='DROP COLUMN' SCHEMA_ENUMERATION_SEED=7 \

@@ -39,7 +39,7 @@ pub enum Event {
     Missed(i64),
     /// This new row was taken for a duplicate of another.
     MetDuplicate(i64),
-    /// A column of this row had a value that nobody has written.
+    /// A column of this row had a value that no client has written.
     SawIncompleteRow(i64),
     SawDefinition(String),
     Failed {
@@ -162,7 +162,7 @@ impl Model {
         }
         let took_effect = outline != self.outline;
         for event in events {
-            violations.extend(self.judge(event, change, took_effect, &outline));
+            violations.extend(self.check_event(event, change, took_effect, &outline));
         }
         if let Some(recovery) = change.recovery.filter(|_| took_effect) {
             if !outline.tables.is_empty() {
@@ -180,7 +180,13 @@ impl Model {
     }
 
     /// Returns a violation if a client has seen something that it should not have.
-    fn judge(&self, event: &Event, change: &Change, took_effect: bool, outline: &Outline) -> Option<String> {
+    fn check_event(
+        &self,
+        event: &Event,
+        change: &Change,
+        took_effect: bool,
+        outline: &Outline,
+    ) -> Option<String> {
         let is_allowed = match event {
             Event::Inserted { .. }
             | Event::Increased { .. }

@@ -35,7 +35,7 @@ impl Server {
     }
 }
 
-/// What a change does when nothing disturbs it.
+/// The number of commits and the result of a change that runs alone.
 pub struct Rehearsal {
     pub commits: usize,
     pub outline: Outline,

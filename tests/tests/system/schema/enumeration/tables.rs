@@ -62,7 +62,8 @@ pub fn script(shape: Shape) -> String {
         Hash => "PARTITION BY HASH (id) PARTITIONS 3",
         Related | Large | Empty | Plain => "",
     };
-    let (mut parent_key, mut child_key) = ("", "");
+    let mut parent_key = "";
+    let mut child_key = "";
     if matches!(shape, Related | Large | Empty) {
         parent_key = ", CONSTRAINT by_p FOREIGN KEY (p) REFERENCES p (id) ON DELETE CASCADE";
         child_key = ", FOREIGN KEY (t) REFERENCES t (id) ON DELETE CASCADE";
