@@ -541,7 +541,8 @@ impl<'a> TableWriter<'a> {
         let value = row::encode_row(self.table, row)?;
         match self.table.primary().filter(|primary| table.is_clustered(primary)) {
             Some(primary) => self.put_entry(primary, IndexEntry { key, value, distinct: true }, row).await?,
-            None => self.txn.put(key, value)?,
+            // A hidden row ID is new. It is checked all the same, so that a wrong counter cannot overwrite a row.
+            None => self.txn.insert(key, value)?,
         }
         for index in &self.table.indexes {
             if table.is_clustered(index) || !index.state.is_writable() {
@@ -876,6 +877,12 @@ async fn decode_duplicate_error(
         },
     };
     let (index, row) = if key.get(PREFIX_LEN - 2..PREFIX_LEN) == Some(&RECORD_PREFIX_SEP[..]) {
+        if table.handle == HandleKind::Hidden {
+            return Ok(Some(Error::internal(format!(
+                "a new row ID of table {} is already in use",
+                table.name
+            ))));
+        }
         let handle = row::handle_of_row_key(table, key)?;
         (table.primary(), row::decode_row(eval, table, &handle, &value)?)
     } else {
