@@ -150,6 +150,10 @@ fn parse_request(req: PessimisticLockRequest) -> Result<LockCommand> {
     if force && req.mutations.len() > 1 {
         return Err(Error::InvalidRequest("force lock requires exactly one key".into()));
     }
+    // A later prewrite would derive its commit timestamp from the lock.
+    if req.for_update_ts == Timestamp::MAX.0 {
+        return Err(Error::InvalidRequest("no commit timestamp can follow the largest timestamp".into()));
+    }
     let is_lock = |m: &&Mutation| matches!(m.op(), Op::PessimisticLock | Op::SharedPessimisticLock);
     if let Some(m) = req.mutations.iter().find(|m| !is_lock(m)) {
         return Err(Error::InvalidRequest(format!("{:?} in a pessimistic lock request", m.op())));

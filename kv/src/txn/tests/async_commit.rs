@@ -200,5 +200,12 @@ async fn no_commit_timestamp_is_derived_from_the_largest_timestamp() {
         let error = s.scheduler.prewrite(request).await.unwrap_err();
         assert!(matches!(error, crate::txn::error::Error::InvalidRequest(_)), "{error}");
     }
+    let lock = rutile_proto::kvrpcpb::PessimisticLockRequest {
+        start_version: 10,
+        for_update_ts: u64::MAX,
+        ..Default::default()
+    };
+    let error = s.scheduler.pessimistic_lock(lock).await.unwrap_err();
+    assert!(matches!(error, crate::txn::error::Error::InvalidRequest(_)), "{error}");
     s.expect("a", u64::MAX, None).await;
 }

@@ -10,7 +10,7 @@
 //!
 //! Every lock that a store may have granted is either recorded in [`HeldLocks`] or owned by a [`Tentative`]
 //! guard, so all methods are cancel-safe in the sense that they leak no lock. Every lock that a shortcut leaves out is
-//! recorded in [`OwedLocks`].
+//! recorded in [`OwedLocks`]. A write that a range lock covers owes nothing, because that lock is held.
 
 mod diagnostics;
 mod early_read;
