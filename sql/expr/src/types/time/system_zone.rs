@@ -91,23 +91,42 @@ fn detect() -> SystemZone {
     identify(&[variable, &target.to_string_lossy(), &machine], local_offset)
 }
 
-/// Returns the zone whose offsets are closest to `offset_at`. Among equals, it prefers those that `hints` name. A hint may
-/// be a path that ends with a name.
+/// Returns the zone whose offsets are closest to `offset_at`. A zone that `hints` name need only be as close as any other in
+/// the settled years. A hint may be a path that ends with a name.
 fn identify(hints: &[&str], offset_at: impl Fn(i64) -> i32) -> SystemZone {
-    let offsets: Vec<(i64, i32)> = samples(SETTLED_END).map(|time| (time, offset_at(time))).collect();
+    let offsets: Vec<(i64, i32)> = samples(TIMESTAMP_END).map(|time| (time, offset_at(time))).collect();
+    let (settled, later) = offsets.split_at(offsets.partition_point(|(time, _)| *time < SETTLED_END));
     let suffixes = hints.iter().flat_map(|hint| {
         std::iter::once(*hint).chain(hint.match_indices('/').map(move |(at, _)| &hint[at + 1..]))
     });
-    let hinted = suffixes.filter_map(|name| SystemZone::parse(name).ok());
+    let hinted: Vec<SystemZone> = suffixes.filter_map(|name| SystemZone::parse(name).ok()).collect();
+    let is_exact =
+        |zone: &&SystemZone| settled.iter().all(|(time, offset)| zone.0.offset_at(*time) == *offset);
+    if let Some(zone) = hinted.iter().find(is_exact) {
+        return zone.clone();
+    }
     let known = chrono_tz::TZ_VARIANTS.iter().map(|tz| SystemZone(Rules::Named(*tz)));
-    let mut closest = SystemZone::UTC;
-    let mut fewest_differences = usize::MAX;
-    for zone in hinted.chain([SystemZone::UTC]).chain(known) {
+    let candidates = closest(hinted.iter().cloned().chain([SystemZone::UTC]).chain(known), settled);
+    if let Some(zone) = candidates.iter().find(|zone| hinted.contains(zone)) {
+        return zone.clone();
+    }
+    // Some zones have split off from others since, such as America/Coyhaique from America/Santiago.
+    closest(candidates.into_iter(), later).into_iter().next().unwrap_or(SystemZone::UTC)
+}
+
+/// Returns the zones that differ from the fewest of `offsets`, which are pairs of a Unix time and the offset at that time.
+fn closest(zones: impl Iterator<Item = SystemZone>, offsets: &[(i64, i32)]) -> Vec<SystemZone> {
+    let mut closest = Vec::new();
+    let mut fewest_differences = offsets.len();
+    for zone in zones {
         let differences = offsets.iter().filter(|(time, offset)| zone.0.offset_at(*time) != *offset);
-        let count = differences.take(fewest_differences).count();
+        let count = differences.take(fewest_differences + 1).count();
         if count < fewest_differences {
-            closest = zone;
+            closest.clear();
             fewest_differences = count;
+        }
+        if count == fewest_differences {
+            closest.push(zone);
         }
     }
     closest
@@ -160,6 +179,14 @@ mod tests {
         let leap_day = TimeZone::utc().to_unix_micros(Time::datetime(2020, 2, 29, 12, 0, 0, 0)) / 1_000_000;
         assert_eq!(zone("AAA0BBB,59,300").0.offset_at(leap_day), 3600);
         assert_eq!(zone("AAA0BBB,J60,300").0.offset_at(leap_day), 0);
+    }
+
+    #[test]
+    fn zone_without_a_hint_is_told_from_those_that_split_off_recently() {
+        for name in ["America/Santiago", "America/Coyhaique", "America/Ojinaga", "America/Ciudad_Juarez"] {
+            let actual = zone(name);
+            assert!(identify(&[], |time| actual.0.offset_at(time)).agrees_with(&actual), "{name}");
+        }
     }
 
     #[test]
