@@ -44,11 +44,13 @@ impl TtlInfo {
     /// Returns the value of `column` below which rows have expired, or `None` if that precedes all dates. TIMESTAMP
     /// values are in UTC, and the others are taken to be in `zone`.
     pub fn cutoff(&self, column: &ColumnInfo, now_us: i64, zone: &TimeZone) -> Option<Time> {
-        let now = match column.ty.is_timestamp() {
-            true => TimeZone::utc().from_unix_micros(now_us)?,
-            false => zone.from_unix_micros(now_us)?,
-        };
-        Interval::new(-i64::from(self.value), IntervalUnit::parse(&self.unit)?).add_to(now)
+        let age = Interval::new(-i64::from(self.value), IntervalUnit::parse(&self.unit)?);
+        let in_utc = age.add_to(TimeZone::utc().from_unix_micros(now_us)?)?;
+        if column.ty.is_timestamp() {
+            return Some(in_utc);
+        }
+        // When daylight saving time begins, an hour on the clock passes in no time.
+        Some(age.add_to(zone.from_unix_micros(now_us)?)?.min(zone.utc_to_local(in_utc)))
     }
 }
 
@@ -104,6 +106,27 @@ mod tests {
         assert_eq!(cutoff(2, "HOUR", MysqlType::Date), Some(Time::datetime(2024, 3, 31, 23, 0, 0, 0)));
         assert_eq!(cutoff(3000, "YEAR", MysqlType::Date), None);
         assert_eq!(cutoff(u32::MAX, "WEEK", MysqlType::Date), None);
+    }
+
+    #[test]
+    fn ttl_expires_no_row_early_when_the_clocks_change() {
+        let zone = TimeZone::parse("Europe/Berlin").expect("a zone");
+        let column = ColumnInfo::new(ColumnId(1), "c".to_owned(), FieldType::new(MysqlType::DateTime));
+        let local = |time_us: i64| zone.from_unix_micros(time_us).expect("a time");
+        const MINUTE_US: i64 = 60_000_000;
+        for transition in [Time::datetime(2024, 3, 31, 1, 0, 0, 0), Time::datetime(2024, 10, 27, 1, 0, 0, 0)]
+        {
+            for (minute, ttl_minutes) in
+                (-5..150).flat_map(|minute| [(minute, 5), (minute, 60), (minute, 90)])
+            {
+                let now_us = TimeZone::utc().to_unix_micros(transition) + minute * MINUTE_US;
+                let cutoff =
+                    ttl(ttl_minutes, "MINUTE", "1h").cutoff(&column, now_us, &zone).expect("a cutoff");
+                for age in 0..=i64::from(ttl_minutes) {
+                    assert!(local(now_us - age * MINUTE_US) >= cutoff, "{minute}, {ttl_minutes}, {age}");
+                }
+            }
+        }
     }
 
     #[test]
