@@ -171,8 +171,8 @@ pub struct LogicalScan {
     pub schema: SchemaRef,
     /// Indexed generated columns, each with its expression.
     pub computed: Vec<(ColumnId, Expr)>,
-    /// Virtual columns whose value depends on the time zone, so that the stored value cannot be used.
-    pub zoned_columns: Vec<ZonedColumn>,
+    /// Virtual columns whose value depends on the session, so that the stored value cannot be used.
+    pub session_columns: Vec<SessionColumn>,
     /// Conditions pushed down to the table, ANDed.
     pub filters: Vec<Expr>,
     /// The full-text search to whose rows the scan is restricted, before its filters.
@@ -210,14 +210,14 @@ pub struct SearchAccess {
 /// Assumed fraction of rows that a full-text search finds.
 const SEARCH_SELECTIVITY: f64 = 0.001;
 
-/// A virtual column that is computed when it is read, in the time zone of the reading session.
+/// A virtual column that is computed when it is read, with the settings of the reading session.
 #[derive(Debug, Clone)]
-pub struct ZonedColumn {
+pub struct SessionColumn {
     pub id: ColumnId,
     /// The column's value, over the other columns of the scan.
     pub expr: Expr,
-    /// Whether an index holds the column's stored value.
-    pub indexed: bool,
+    /// Whether an index holds the column's stored value, or the row's partition depends on it.
+    pub is_key: bool,
 }
 
 impl LogicalScan {

@@ -17,7 +17,7 @@ use crate::plan::exprs::{
 };
 use crate::plan::logical::{
     IndexHint, JoinKind, LogicalApply, LogicalJoin, LogicalPlan, LogicalScan, LogicalSubquery,
-    ROW_KEY_OFFSET, ZonedColumn, row_key_type,
+    ROW_KEY_OFFSET, SessionColumn, row_key_type,
 };
 use crate::plan::physical::PartitionPruning;
 use crate::plan::privileges::needs_privileges;
@@ -26,7 +26,7 @@ use crate::plan::{ApplyKind, AsOf, SubqueryKind, SubqueryTiming};
 use rutile_auth::Privileges;
 use rutile_error::{Error, Result};
 use rutile_parser::{NameCase, ast};
-use rutile_schema::model::{ColumnDefault, TableInfo, TableKind};
+use rutile_schema::model::{ColumnDefault, SchemaState, TableInfo, TableKind};
 
 /// Maximum number of tables in one FROM clause.
 const TABLES_MAX: usize = 61;
@@ -260,13 +260,13 @@ impl Binder<'_> {
         let had_old_letter_case = std::mem::replace(&mut self.has_old_letter_case, table.has_old_letter_case);
         let computed = self.indexed_generated_columns(table, &offsets, &columns);
         let may_write = self.purpose == ScanPurpose::Modify && as_of.is_none();
-        let zoned_columns = self.zoned_columns(table, &offsets, &columns, may_write);
+        let session_columns = self.session_columns(table, &offsets, &columns, may_write);
         self.has_old_letter_case |= had_old_letter_case;
         let reference = self.uses.add(db, table);
         self.uses.set_as_of(reference, as_of.clone());
         LogicalScan {
             computed,
-            zoned_columns,
+            session_columns,
             db: db.to_owned(),
             alias: alias.to_owned(),
             table: Arc::clone(table),
@@ -311,37 +311,39 @@ impl Binder<'_> {
         computed
     }
 
-    /// Binds the virtual columns that depend on the time zone over the columns of a scan.
-    fn zoned_columns(
+    /// Binds the virtual columns that depend on the session over the columns of a scan.
+    fn session_columns(
         &mut self,
         table: &TableInfo,
         offsets: &[usize],
         columns: &[OutputColumn],
         may_write: bool,
-    ) -> Vec<ZonedColumn> {
-        let mut zoned: Vec<ZonedColumn> = Vec::new();
+    ) -> Vec<SessionColumn> {
+        let mut dependent: Vec<SessionColumn> = Vec::new();
         for (offset, column) in offsets.iter().zip(columns) {
             let info = &table.columns[*offset];
             let Some(generated) = info.generated.as_ref().filter(|_| info.is_virtual() && !info.hidden)
             else {
                 continue;
             };
-            let indexed =
-                table.indexes.iter().any(|index| index.columns.iter().any(|part| part.offset == *offset));
-            // A write needs the stored value to find the row's index entries.
-            if indexed && may_write {
+            let is_key =
+                table.indexes.iter().any(|index| index.columns.iter().any(|part| part.offset == *offset))
+                    || crate::binder::bind_router(table, self.ctx)
+                        .is_ok_and(|router| router.is_some_and(|router| router.offsets().contains(offset)));
+            // A write needs the stored value to find the row's partition and index entries.
+            if is_key && may_write {
                 continue;
             }
             let Ok(mut expr) = self.bind_default(&generated.expr, columns.iter().cloned()) else { continue };
-            for earlier in &zoned {
+            for earlier in &dependent {
                 crate::plan::exprs::substitute_column(&mut expr, earlier.id, &earlier.expr);
             }
             let expr = rutile_expr::registry::cast(expr, info.ty.clone());
-            if rutile_expr::timestamp::depends_on_time_zone(&expr) {
-                zoned.push(ZonedColumn { id: column.id, expr, indexed });
+            if crate::binder::depends_on_session(&expr) {
+                dependent.push(SessionColumn { id: column.id, expr, is_key });
             }
         }
-        zoned
+        dependent
     }
 
     /// Adds the row key and the non-public columns to a scan, so that it returns complete rows.
@@ -686,9 +688,11 @@ fn join(
 
 fn index_hints(factor: &ast::TableFactor, table: &TableInfo) -> Result<Vec<IndexHint>> {
     let mut hints = Vec::new();
+    // An index that is newer than the transaction's snapshot cannot be read, but clients know it.
+    let is_known = |state| matches!(state, SchemaState::Public | SchemaState::WriteReorganization);
     for hint in &factor.index_hints {
         for name in &hint.indexes {
-            if table.index(name).is_none_or(|index| index.invisible) {
+            if table.index(name).is_none_or(|index| index.invisible || !is_known(index.state)) {
                 return Err(Error::KeyDoesNotExist { key: name.clone(), table: table.name.clone() });
             }
         }

@@ -184,7 +184,7 @@ fn renumber(plan: &mut LogicalPlan, ids: &HashMap<ColumnId, ColumnId>) {
     match plan {
         LogicalPlan::Scan(scan) => {
             scan.schema = renumbered(&scan.schema);
-            for column in &mut scan.zoned_columns {
+            for column in &mut scan.session_columns {
                 (column.id, column.expr) = (new(column.id), column.expr.clone().map_columns(&new));
             }
         }

@@ -58,7 +58,7 @@ fn prune_node(plan: LogicalPlan, needed: &ColumnSet, is_set: bool) -> LogicalPla
     for_each_expr(&plan, &mut |expr| is_stable = is_stable && !varies(expr));
     let is_set = is_set && is_stable;
     match plan {
-        LogicalPlan::Scan(scan) if !scan.zoned_columns.is_empty() => compute_zoned_columns(scan, needed),
+        LogicalPlan::Scan(scan) if !scan.session_columns.is_empty() => compute_session_columns(scan, needed),
         LogicalPlan::Scan(scan) => LogicalPlan::Scan(prune_scan(scan, needed)),
         LogicalPlan::Values { rows, schema } => LogicalPlan::Values { rows, schema },
         LogicalPlan::CteRead(mut read) => {
@@ -177,22 +177,22 @@ fn prune_scan(mut scan: LogicalScan, needed: &ColumnSet) -> LogicalScan {
     scan
 }
 
-/// Prunes a scan, and computes its needed virtual columns that depend on the time zone in a projection above
-/// it. An indexed column that a filter tests keeps its stored value, so that the index can be used.
-fn compute_zoned_columns(mut scan: LogicalScan, needed: &ColumnSet) -> LogicalPlan {
+/// Prunes a scan, and computes its needed virtual columns that depend on the session in a projection above it. A column of an
+/// index or of the partitioning key keeps its stored value if a filter tests it, so that ranges and pruning can be used.
+fn compute_session_columns(mut scan: LogicalScan, needed: &ColumnSet) -> LogicalPlan {
     let filtered = with_columns(&ColumnSet::new(), &scan.filters);
-    let mut zoned = std::mem::take(&mut scan.zoned_columns);
-    zoned.retain(|column| !(column.indexed && filtered.contains(&column.id)));
+    let mut dependent = std::mem::take(&mut scan.session_columns);
+    dependent.retain(|column| !(column.is_key && filtered.contains(&column.id)));
     let columns: Vec<_> =
         scan.schema.columns.iter().filter(|column| needed.contains(&column.id)).cloned().collect();
     let mut exprs: Vec<Expr> = columns.iter().map(column_expr).collect();
-    for column in &zoned {
+    for column in &dependent {
         for expr in scan.filters.iter_mut().chain(&mut exprs) {
             substitute_column(expr, column.id, &column.expr);
         }
     }
     let input = LogicalPlan::Scan(prune_scan(scan, &with_columns(&ColumnSet::new(), &exprs)));
-    match zoned.iter().any(|column| needed.contains(&column.id)) {
+    match dependent.iter().any(|column| needed.contains(&column.id)) {
         true => LogicalPlan::Project { input: Box::new(input), exprs, schema: Schema::new(columns) },
         false => input,
     }
