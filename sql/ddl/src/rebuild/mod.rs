@@ -100,6 +100,31 @@ impl UnvalidatedColumns {
     }
 }
 
+/// Returns the offsets of the stored generated columns that keep their values, because neither their definitions nor their
+/// inputs change. Computing them again could give other values, in another time zone for example. As in MySQL, only a copy
+/// does that.
+fn kept_columns(old: &TableInfo, new: &TableInfo, rules: &RowRules, algorithm: DdlAlgorithm) -> Vec<usize> {
+    if algorithm == DdlAlgorithm::Copy {
+        return Vec::new();
+    }
+    let nullable_type = |column: &ColumnInfo| column.ty.clone().with_not_null(false);
+    let has_old_definition = |column: &ColumnInfo| {
+        old.columns.iter().find(|before| before.id == column.id).is_some_and(|before| {
+            before.generated == column.generated && nullable_type(before) == nullable_type(column)
+        })
+    };
+    let mut is_unchanged: Vec<bool> = new.columns.iter().map(has_old_definition).collect();
+    let mut kept = Vec::new();
+    for (offset, expr) in &rules.generated {
+        let has_old_inputs = expr.columns().into_iter().all(|input| is_unchanged[input]);
+        is_unchanged[*offset] &= has_old_inputs;
+        if is_unchanged[*offset] && !new.columns[*offset].is_virtual() {
+            kept.push(*offset);
+        }
+    }
+    kept
+}
+
 /// Converts rows from the old table definition to the new one.
 #[derive(Clone)]
 pub struct Copier {
@@ -110,6 +135,8 @@ pub struct Copier {
     /// Default expressions of the added columns, evaluated per row.
     defaults: Vec<(usize, Expr)>,
     rules: Arc<RowRules>,
+    /// The offsets of the generated columns that are not computed again.
+    kept: Vec<usize>,
     unvalidated: UnvalidatedColumns,
     pub eval: Arc<EvalContext>,
     /// Number of the last converted row, for error messages.
@@ -138,12 +165,14 @@ impl Copier {
         let mut defaults = bind_defaults("", new, bind_ctx)?;
         defaults.retain(is_new);
         let eval = constraint::dml_context(&ctx.eval, false);
+        let rules = bind_rules(new, bind_ctx)?;
         Ok(Copier {
             old: Arc::clone(old),
             new: Arc::clone(new),
             algorithm,
             defaults,
-            rules: Arc::new(bind_rules(new, bind_ctx)?),
+            kept: kept_columns(old, new, &rules, algorithm),
+            rules: Arc::new(rules),
             unvalidated: UnvalidatedColumns::new(new, algorithm, &eval),
             eval,
             row: 0,
@@ -281,8 +310,9 @@ impl Copier {
         self.row += 1;
         let mut row = Vec::with_capacity(self.new.columns.len());
         let new = Arc::clone(&self.new);
-        for column in &new.columns {
+        for (new_offset, column) in new.columns.iter().enumerate() {
             let value = match self.old.columns.iter().position(|old| old.id == column.id) {
+                Some(offset) if self.kept.contains(&new_offset) => stored[offset].clone(),
                 _ if column.generated.is_some() => Datum::Null,
                 Some(offset) => self.value(stored[offset].clone(), &self.old.columns[offset], column)?,
                 None if column.ty.is_geometry() && column.default == ColumnDefault::None => {
@@ -298,7 +328,7 @@ impl Copier {
                 ColumnSlot { table: &self.new.name, column: &self.new.columns[*offset], row: self.row };
             row[*offset] = constraint::convert(&self.eval, value, expr.field_type(), slot)?;
         }
-        for generated in &self.rules.generated {
+        for generated in self.rules.generated.iter().filter(|(offset, _)| !self.kept.contains(offset)) {
             let is_unvalidated = self.unvalidated.offsets.contains(&generated.0);
             let eval = if is_unvalidated { &self.unvalidated.eval } else { &self.eval };
             let row_ctx = RowContext::for_update(self.row, is_unvalidated);
