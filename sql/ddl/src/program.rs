@@ -115,16 +115,17 @@ pub(super) fn check_name(name: &str) -> Result<()> {
     Ok(())
 }
 
-/// Checks the declared types of a body's variables.
+/// Checks the names and the declared types of a body's variables.
 ///
 /// # Errors
 ///
-/// Fails if a type is invalid or unsupported, or SET names neither a declared variable nor a system variable.
+/// Fails if a name or a type is invalid or unsupported, or SET names neither a declared variable nor a system variable.
 pub(super) fn check_variable_types(
     body: &Program,
     database: &DatabaseInfo,
     ctx: &StatementContext,
 ) -> Result<()> {
+    crate::definition::names::check_program(body)?;
     for fragment in &body.fragments {
         if let Statement::Set(items) = &*fragment.statement
             && let [SetItem::System { name, .. }] = &items[..]

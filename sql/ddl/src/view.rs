@@ -12,7 +12,7 @@ use rutile_catalog::metadata_lock::{LockMode, LockRequest};
 use rutile_catalog::model::implied_locks::RowChanges;
 use rutile_catalog::model::{
     CatalogChange, ColumnDefault, ColumnId, ColumnInfo, Columns, DatabaseId, InfoSchema, NameHash,
-    TableEntry, TableId, TableInfo, TableKey, TableKind, ViewAlgorithm, ViewInfo,
+    TableEntry, TableId, TableInfo, TableKey, TableKind, ViewAlgorithm, ViewInfo, folded_name,
 };
 use rutile_catalog::service::{Catalog, now_ms};
 use rutile_error::{Error, Result};
@@ -25,7 +25,7 @@ use rutile_planner::binder;
 use rutile_planner::binder::ViewQuery;
 use rutile_planner::plan::schema::OutputColumn;
 
-use super::definition::create_table;
+use super::definition::{create_table, expression};
 use super::drop::report_missing;
 use super::{access_denied, database_name, job, logging, writable_database};
 
@@ -175,12 +175,16 @@ fn build(create: &CreateView, replaced_id: Option<TableId>, ctx: &StatementConte
         return Err(Error::WrongColumnName { column: name.clone() });
     }
     let mut seen = HashSet::new();
-    if let Some(name) = names.iter().find(|name| !seen.insert(name.to_lowercase())) {
+    if let Some(name) = names.iter().find(|name| !seen.insert(folded_name(name))) {
         return Err(Error::DupFieldName { column: name.clone() });
     }
-    let text = query
+    let mut text = query
         .resolved_text(&resolved.resolved_names, &query_names, collation.charset().name())
         .ok_or_else(|| Error::not_supported("such an expression in a view"))?;
+    query.any_expr(&mut |part| {
+        expression::localize_literal(&mut text, part, &ctx.eval);
+        false
+    });
     let (definer, old) = (definer(create, ctx), altered_view(create, ctx));
     let definer_name = AccountName::new(&definer.0, &definer.1);
     if ctx.schema.accounts().resolve_definer(&definer_name).is_none() {

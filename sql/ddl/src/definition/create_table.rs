@@ -126,6 +126,7 @@ pub fn build_with(
     ttl::apply(&mut table, None, create.options.iter())?;
     auto_random::check(&table, None, create.options.iter())?;
     check_table(&table)?;
+    super::names::check_table(&table, None)?;
     if let Some(clause) = &create.partition {
         if create.temporary {
             return Err(partition::no_temporary());

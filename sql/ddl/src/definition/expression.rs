@@ -204,23 +204,28 @@ pub fn stored(owner: ExprOwner<'_>, expr: &ast::Expr, source: &str, ctx: &EvalCo
     Ok(stored_text(expr, source, ctx))
 }
 
-/// Returns the canonical form of an expression, or `source` if it has none. As in MySQL, a TIMESTAMP literal with an offset
-/// becomes the local time of the defining session, because each writer would otherwise convert it to its own.
+/// Returns the canonical form of an expression, or `source` if it has none.
 pub fn stored_text(expr: &ast::Expr, source: &str, ctx: &EvalContext) -> String {
     let canonical = expr.canonical(ctx.connection_collation.charset(), ctx.client_charset);
     let mut text = canonical.unwrap_or_else(|| source.to_owned());
     expr.any(&mut |part| {
-        if let E::Literal(ast::Literal::Temporal { kind: ast::TemporalKind::Timestamp, value }, _) = part
-            && parse_datetime(value, DateRules::fuzzy()).is_some_and(|parsed| parsed.offset.is_some())
-            && let Ok(Expr::Literal { value: Datum::Time(time), field_type }) =
-                registry::resolve(ctx, "timestamp_literal", vec![Expr::string(value, Collation::DEFAULT)])
-        {
-            let local = time.format_datetime(field_type.fsp());
-            text = text.replace(&format!("TIMESTAMP'{value}'"), &format!("TIMESTAMP'{local}'"));
-        }
+        localize_literal(&mut text, part, ctx);
         false
     });
     text
+}
+
+/// If `part` is a TIMESTAMP literal with an offset, replaces it in the canonical `text` of a definition with the local time of
+/// the defining session, as MySQL does. Each session that uses the definition would otherwise convert it to its own.
+pub fn localize_literal(text: &mut String, part: &ast::Expr, ctx: &EvalContext) {
+    if let E::Literal(ast::Literal::Temporal { kind: ast::TemporalKind::Timestamp, value }, _) = part
+        && parse_datetime(value, DateRules::fuzzy()).is_some_and(|parsed| parsed.offset.is_some())
+        && let Ok(Expr::Literal { value: Datum::Time(time), field_type }) =
+            registry::resolve(ctx, "timestamp_literal", vec![Expr::string(value, Collation::DEFAULT)])
+    {
+        let local = time.format_datetime(field_type.fsp());
+        *text = text.replace(&format!("TIMESTAMP'{value}'"), &format!("TIMESTAMP'{local}'"));
+    }
 }
 
 /// Returns the canonical lowercase names of the functions that an expression calls.

@@ -13,6 +13,7 @@ pub(crate) mod generated_key;
 pub(crate) mod index;
 pub(crate) mod index_kind;
 pub(crate) mod key_expr;
+pub(crate) mod names;
 pub(crate) mod partition;
 pub(crate) mod partition_expr;
 pub(crate) mod table_options;

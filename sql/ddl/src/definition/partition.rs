@@ -389,6 +389,7 @@ pub fn check(table: &TableInfo, ctx: &StatementContext) -> Result<()> {
     }
     let bind_ctx = ctx.bind_context(&[]);
     check_partitions(partitioning, &partition_key(table, &partitioning.function, bind_ctx)?.types())?;
+    super::names::check_partitions(table, ctx.schema.table_by_id(table.id).map(|(_, old)| &**old))?;
     let router = bind_router(table, bind_ctx)?.ok_or_else(|| Error::internal("no partitioning"))?;
     let columns = router.offsets();
     for index in table.indexes.iter().filter(|index| index.unique) {
@@ -420,7 +421,7 @@ fn check_names(partitioning: &Partitioning) -> Result<()> {
     let mut names = std::collections::HashSet::new();
     for partition in &partitioning.partitions {
         for info in std::iter::once(partition).chain(&partition.subpartitions) {
-            if !names.insert(rutile_catalog::model::collated_name(&info.name)) {
+            if !names.insert(info.name.to_lowercase()) {
                 return Err(Error::SameNamePartition { partition: info.name.clone() });
             }
         }

@@ -155,6 +155,8 @@ pub struct Program {
     pub fragments: Vec<Fragment>,
     /// The query of each cursor, as an index into `fragments`.
     pub cursors: Vec<usize>,
+    /// The declared names of all blocks, other than those of variables.
+    pub cursor_and_condition_names: Vec<Ident>,
     /// The scopes of condition handlers. The first is the whole program.
     pub scopes: Vec<HandlerScope>,
 }

@@ -44,7 +44,7 @@ pub use self::references::{ForeignKeyInfo, ReferentialAction, Referrer};
 use self::schema::prefer_public;
 pub use self::schema::{CatalogChange, InfoSchema};
 pub use self::shared::Columns;
-pub use self::table_index::{NameHash, TableKey, collated_name, is_plain_name};
+pub use self::table_index::{NameHash, TableKey, collated_name, folded_name, is_plain_name};
 pub use self::ttl::TtlInfo;
 pub use self::view::{CheckOption, ViewAlgorithm, ViewInfo};
 pub use rutile_parser::NameCase;

@@ -31,7 +31,7 @@ impl AccountCommand<'_> {
     /// `CREATE ROLE`
     pub(super) async fn create_roles(&self, if_not_exists: bool, roles: &[ast::AccountRef]) -> Result<()> {
         let names = self.resolve_accounts(roles);
-        self.check_new_definers("CREATE ROLE", &names)?;
+        self.check_new_accounts("CREATE ROLE", &names)?;
         let mut existing = Vec::new();
         let change = |accounts: &mut AccountSet| {
             existing.clear();

@@ -61,7 +61,7 @@ impl AccountCommand<'_> {
         };
         self.check_role_admin(&roles)?;
         self.check_resource_group(create)?;
-        self.check_new_definers("CREATE USER", &names)?;
+        self.check_new_accounts("CREATE USER", &names)?;
         let (mut existing, mut generated) = (Vec::new(), Vec::new());
         let policy = self.password_policy();
         let change = |accounts: &mut AccountSet| {
@@ -254,11 +254,15 @@ impl AccountCommand<'_> {
         Ok(())
     }
 
-    /// Checks that no new account would adopt a view or stored program whose definer does not exist.
-    pub(super) fn check_new_definers(&self, operation: &'static str, names: &[AccountName]) -> Result<()> {
+    /// Checks that a MySQL replica can store the names of new accounts, and that none would adopt a view or stored program
+    /// whose definer does not exist.
+    pub(super) fn check_new_accounts(&self, operation: &'static str, names: &[AccountName]) -> Result<()> {
         let schema = self.frame.instance().catalog.snapshot();
         let new: Vec<_> =
             names.iter().filter(|name| schema.accounts().get(name).is_none()).cloned().collect();
+        if new.iter().flat_map(|name| name.user.chars()).any(|character| character > '\u{FFFF}') {
+            return Err(Error::not_supported("a character beyond U+FFFF in the name of an account"));
+        }
         self.check_definers(operation, &new)
     }
 
@@ -269,7 +273,7 @@ impl AccountCommand<'_> {
         let (old_names, new_names): (Vec<_>, Vec<_>) = pairs.iter().cloned().unzip();
         self.frame.identity.check_system_users(&old_names)?;
         self.check_definers("RENAME USER", &old_names)?;
-        self.check_new_definers("RENAME USER", &new_names)?;
+        self.check_new_accounts("RENAME USER", &new_names)?;
         let change = |accounts: &mut AccountSet| {
             for (from, to) in &pairs {
                 if accounts.iter().any(|other| other.roles.contains_key(from)) {

@@ -294,6 +294,7 @@ impl Parser<'_> {
             if self.builder().block().conditions.insert(name.to_lowercase(), value).is_some() {
                 return Err(Error::DuplicateCondition { name });
             }
+            self.builder().program.cursor_and_condition_names.push(name);
         } else {
             self.variable_declaration()?;
         }
@@ -333,6 +334,7 @@ impl Parser<'_> {
             return Err(Error::DuplicateCursor { name });
         }
         builder.program.cursors.push(fragment);
+        builder.program.cursor_and_condition_names.push(name);
         builder.emit(Operation::DeclareCursor { cursor });
         Ok(())
     }
