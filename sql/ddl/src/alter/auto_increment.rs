@@ -1,24 +1,19 @@
 //! The AUTO_INCREMENT counter in ALTER TABLE.
 //!
-//! A table's generated values are at least [`TableInfo::auto_increment`] and above its stored counter. A DDL job
-//! only raises that minimum. Lowering it needs the largest stored value, so it is a separate step.
-
-use std::sync::Arc;
+//! A table's generated values are at least [`TableInfo::auto_increment`] and above its stored counter. A job's target
+//! only raises that minimum. Lowering it needs the largest stored value, so the job does that under the exclusive lock, in the step
+//! that shows the target.
 
 use bytes::Bytes;
 use rutile_client::{KeyRange, ScanOptions};
 
 use rutile_catalog::auto_id;
-use rutile_catalog::metadata_lock::{LockMode, LockRequest};
-use rutile_catalog::model::{AutoRandom, CatalogChange, ColumnInfo, TableInfo};
+use rutile_catalog::model::{AutoRandom, ColumnInfo, TableInfo};
 use rutile_catalog::service::Catalog;
 use rutile_catalog::table::{index, row};
 use rutile_error::{Error, Result};
 use rutile_executor::context::StatementContext;
 use rutile_parser::ast::AlterAction;
-
-use super::partitions::lookup_table;
-use crate::locks;
 
 /// Returns the value of the statement's last `AUTO_INCREMENT = n` or `AUTO_RANDOM_BASE = n` option.
 pub fn requested(actions: &[AlterAction]) -> Option<u64> {
@@ -56,35 +51,33 @@ pub fn restart(table: &mut TableInfo, next: u64) {
     table.auto_increment_epoch += 1;
 }
 
-/// Lowers a table's counter to `requested`, or to just above its largest value. Does nothing if the counter is
-/// not above `requested`.
+/// Returns the value that the statement requests for the counter, if the counter is above it.
 ///
 /// # Errors
 ///
-/// Fails on a metadata lock timeout, cancellation or a storage error.
-pub async fn lower(
-    database: &str,
-    table: &TableInfo,
-    requested: u64,
-    ctx: &StatementContext,
+/// Fails if the counter cannot be read.
+pub async fn requested_lowering(
+    actions: &[AlterAction],
+    old: &TableInfo,
+    new: &TableInfo,
     catalog: &Catalog,
-) -> Result<()> {
-    if auto_id::next_unused(catalog, table).await? <= requested.max(1) {
-        return Ok(());
-    }
-    let lock = locks::new_set(ctx)?;
-    let request = LockRequest::table(ctx.schema.name_case(), database, &table.name, LockMode::Exclusive);
-    lock.acquire(&[request], ctx.lock_wait()).await?;
-    let (_, current) = lookup_table(&catalog.snapshot(), database, &table.name, ctx)?;
-    let largest = largest_value(&current, ctx).await?;
-    let change = catalog.change(|schema, _| {
-        let (database_id, current) = lookup_table(schema, database, &table.name, ctx)?;
-        let mut lowered = TableInfo::clone(&current);
-        restart(&mut lowered, requested);
-        lowered.auto_increment = auto_id::raised_minimum(&lowered, largest.saturating_add(1));
-        Ok(vec![CatalogChange::PutTable(database_id, Arc::new(lowered))])
-    });
-    change.await.map(drop)
+) -> Result<Option<u64>> {
+    let Some(requested) = requested(actions).filter(|_| keeps_counter(old, new)) else { return Ok(None) };
+    Ok((auto_id::next_unused(catalog, old).await? > requested.max(1)).then_some(requested))
+}
+
+/// Returns a table with its counter restarted at `requested`, or just above its largest value. The table must stay locked
+/// against writes until that definition is committed.
+///
+/// # Errors
+///
+/// Fails on cancellation or a storage error.
+pub async fn lowered(table: &TableInfo, requested: u64, ctx: &StatementContext) -> Result<TableInfo> {
+    let largest = largest_value(table, ctx).await?;
+    let mut lowered = table.clone();
+    restart(&mut lowered, requested);
+    lowered.auto_increment = auto_id::raised_minimum(&lowered, largest.saturating_add(1));
+    Ok(lowered)
 }
 
 /// Returns the largest value of the counter that is stored, or 0 if none is positive. It is at one end of an index

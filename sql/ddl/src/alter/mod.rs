@@ -27,6 +27,7 @@ use rutile_parser::ast::{
     AlterAction, AlterTable, CheckDef, ColumnPosition, CreateIndex, DropIndex, IndexDef, KeyKind, ObjectName,
     TableConstraint, TableOption,
 };
+use rutile_planner::binder::session_dependent_columns;
 
 use self::algorithm::DdlAlgorithm;
 use self::conditions::Conditions;
@@ -36,7 +37,7 @@ use self::indexes::{
 use super::definition::foreign_key;
 use super::definition::foreign_key::{ForeignKeyContext, ForeignKeyDef};
 use super::definition::{
-    auto_random, check, comment, create_table, generated_key, index, index_kind, key_expr, partition,
+    auto_random, check, comment, create_table, generated_key, index, index_kind, key_expr, names, partition,
     table_options, ttl,
 };
 use super::job::{TableSize, queue};
@@ -218,32 +219,19 @@ async fn run(
     if let Some(layout) = planned.table.auto_random().filter(|layout| table.auto_random() != Some(*layout)) {
         auto_random::check_counter(layout, auto_id::next_unused(catalog, &table).await?)?;
     }
-    // A change that fails must leave the counter as it was. If it can still fail after its first step, the counter is
-    // therefore lowered last.
-    let requested =
-        auto_increment::requested(actions).filter(|_| auto_increment::keeps_counter(&table, &planned.table));
-    let only_sets_options = actions.iter().all(|action| matches!(action, AlterAction::Option(_)));
-    if let Some(requested) = requested.filter(|_| only_sets_options) {
-        auto_increment::lower(&database, &table, requested, ctx, catalog).await?;
-    }
+    let lowered_counter =
+        auto_increment::requested_lowering(actions, &table, &planned.table, catalog).await?;
     let queue = queue::QueueEntry::new(ctx, catalog);
-    match start_job((&database, &name.name), &planned, actions, rows, &queue, ctx, catalog).await {
+    let plan = JobPlan { altered: &planned, rows, lowers_counter: lowered_counter.is_some() };
+    match start_job((&database, &name.name), plan, actions, &queue, ctx, catalog).await {
         Ok((job, conditions)) => {
             conditions.report(ctx);
-            job::finish(job, ctx, catalog).await?;
+            job::finish(job, lowered_counter, ctx, catalog).await?;
         }
         Err(error) => {
             queue.leave(&error).await?;
             return Err(error);
         }
-    }
-    let (new_database, new_name) = planned.renamed.clone().unwrap_or((database.clone(), name.name.clone()));
-    if let Some(requested) = requested.filter(|_| !only_sets_options)
-        && let Some(altered) = catalog.snapshot().table(&new_database, &new_name).cloned()
-        && let Err(error) = auto_increment::lower(&new_database, &altered, requested, ctx, catalog).await
-    {
-        // The table has been changed, and a counter that is too high does no harm.
-        ctx.eval.warn(&error);
     }
     // A new or rebuilt vector index is correct already, but would be slow until its entries are clustered.
     let altered = catalog.snapshot().table(&database, &name.name).cloned();
@@ -262,12 +250,19 @@ fn options_of(actions: &[AlterAction]) -> impl Iterator<Item = &TableOption> {
     })
 }
 
+/// The findings about a statement and its table from before it waits for its turn.
+#[derive(Clone, Copy)]
+struct JobPlan<'a> {
+    altered: &'a AlteredTable,
+    rows: TableSize,
+    lowers_counter: bool,
+}
+
 /// Commits the first step of a job under a metadata lock. From then on, the job's marker in the table is its lock.
 async fn start_job(
     (database, name): (&str, &str),
-    planned: &AlteredTable,
+    JobPlan { altered: planned, rows, lowers_counter }: JobPlan<'_>,
     actions: &[AlterAction],
-    rows: TableSize,
     queue: &queue::QueueEntry<'_>,
     ctx: &StatementContext,
     catalog: &Catalog,
@@ -319,12 +314,13 @@ async fn start_job(
                 (altered.needs_rebuild || altered.adds_indexes() && rows == TableSize::Empty).then_some(rows);
             let conditions = altered.conditions.clone();
             let job = job::create(altered, queue.job(), rebuild, actions, schema, ids, ctx, catalog)?;
-            requests = job::locks_for_next_step(&job, schema);
+            let stage = job::first_stage(&job, lowers_counter)?;
+            requests = job::locks_for_step(&job, stage, schema);
             requests.extend(online.clone());
             if !requests.iter().all(|request| lock.owner().holds(request)) {
                 return Ok(Vec::new());
             }
-            let (job, changes) = job::first_step(&job, schema, lock.owner())?;
+            let (job, changes) = job::step::step(&job, stage, schema, lock.owner())?;
             started = Some((job, conditions));
             Ok(changes)
         });
@@ -460,6 +456,10 @@ pub fn alter_table(
     }
     index_kind::prepare_new(&mut altered.table, Some(table), ctx)?;
     index_kind::warn_of_duplicates(&altered.table, Some(table), fk_context.database, ctx);
+    if indexes_session_dependent_column(&altered, ctx) {
+        // The entries must not get the values that the writers of the rows have computed.
+        altered.require_rebuild(DdlAlgorithm::Inplace);
+    }
     if altered.needs_rebuild {
         let primary = altered.table.primary().cloned();
         altered.table.handle = index::handle_kind(primary.as_deref(), &altered.table.columns);
@@ -471,9 +471,22 @@ pub fn alter_table(
     comment::enforce_limits(&mut altered.table, &ctx.eval)?;
     auto_random::check(&altered.table, Some(table), options_of(actions))?;
     create_table::check_table(&altered.table)?;
+    names::check_table(&altered.table, Some(table))?;
     partition::check_altered(table, &mut altered, actions, ctx)?;
     algorithm::classify_conversions(&mut altered);
     Ok(altered)
+}
+
+/// Returns whether an added index has a virtual column whose value depends on the session.
+fn indexes_session_dependent_column(altered: &AlteredTable, ctx: &StatementContext) -> bool {
+    let table = &altered.table;
+    let is_added = |id: IndexId| altered.old.indexes.iter().all(|old| old.id != id);
+    let parts = table.indexes.iter().filter(|index| is_added(index.id)).flat_map(|index| &index.columns);
+    let mut virtual_parts = parts.filter(|part| table.columns[part.offset].is_virtual()).peekable();
+    // An invalid expression is reported when the table is checked.
+    virtual_parts.peek().is_some()
+        && session_dependent_columns(table, ctx.bind_context(&[]))
+            .is_ok_and(|offsets| virtual_parts.any(|part| offsets.contains(&part.offset)))
 }
 
 /// Validates the target against foreign keys, under its new name unless that is taken.

@@ -15,7 +15,7 @@ pub mod queue;
 pub mod report;
 mod run;
 mod stages;
-mod step;
+pub(crate) mod step;
 #[cfg(test)]
 mod tests;
 pub(crate) mod validate;
@@ -28,7 +28,7 @@ use rutile_client::{Client, ScanOptions, Timestamp};
 use rutile_expr::context::WarningLevel;
 use tokio::task::JoinHandle;
 
-use rutile_catalog::metadata_lock::{LockMode, LockOwner, LockRequest};
+use rutile_catalog::metadata_lock::{LockMode, LockRequest};
 use rutile_catalog::model::job::{DdlJob, Interruptions, JobId, JobStage, JobState, JobWork};
 use rutile_catalog::model::{CatalogChange, ColumnInfo, InfoSchema, SchemaState, TableId, TableInfo};
 use rutile_catalog::service::{IdAllocator, now_ms};
@@ -141,26 +141,25 @@ pub fn create(
     Ok(job)
 }
 
-/// Computes the first step of a new job, which completes a metadata-only change.
+/// Returns the stage to which the first step of a new job leads. That step completes a metadata-only change, unless the job
+/// lowers the AUTO_INCREMENT counter, which only its runner can do.
 ///
 /// # Errors
 ///
-/// Fails if the step is invalid.
-pub fn first_step(
-    job: &DdlJob,
-    schema: &InfoSchema,
-    locks: &LockOwner,
-) -> Result<(DdlJob, Vec<CatalogChange>)> {
-    step::step(job, stages::next(job.work.as_ref().ok_or(Error::SchemaChanged)?), schema, locks)
+/// Returns `SchemaChanged` if the job has ended.
+pub fn first_stage(job: &DdlJob, lowers_counter: bool) -> Result<JobStage> {
+    let work = job.work.as_ref().ok_or(Error::SchemaChanged)?;
+    let stage = stages::next(work);
+    Ok(if lowers_counter && stages::shows_target(work, stage) { JobStage::DeleteOnly } else { stage })
 }
 
 /// Returns the metadata locks under which a job takes its next step.
-pub fn locks_for_next_step(job: &DdlJob, schema: &InfoSchema) -> Vec<LockRequest> {
+fn locks_for_next_step(job: &DdlJob, schema: &InfoSchema) -> Vec<LockRequest> {
     job.work.as_deref().map_or_else(Vec::new, |work| locks_for_step(job, stages::next(work), schema))
 }
 
 /// Returns the metadata locks under which a job moves to stage `to`. Only the step that shows the target has any.
-fn locks_for_step(job: &DdlJob, to: JobStage, schema: &InfoSchema) -> Vec<LockRequest> {
+pub fn locks_for_step(job: &DdlJob, to: JobStage, schema: &InfoSchema) -> Vec<LockRequest> {
     let Some(work) = job.work.as_deref() else { return Vec::new() };
     if stages::shows_target(work, work.stage) == stages::shows_target(work, to) {
         return Vec::new();
@@ -239,12 +238,17 @@ pub fn record(kind: &str, schema: &InfoSchema, ctx: &StatementContext, catalog: 
 }
 
 /// Runs the remaining steps of a job and waits for it to end. The job continues if the client disconnects and
-/// is rolled back by KILL.
+/// is rolled back by KILL. `lowered_counter` is the value to which it lowers the AUTO_INCREMENT counter.
 ///
 /// # Errors
 ///
 /// Returns the error that made the job roll back, or `QueryInterrupted`.
-pub async fn finish(job: DdlJob, ctx: &StatementContext, catalog: &Arc<Catalog>) -> Result<()> {
+pub async fn finish(
+    job: DdlJob,
+    lowered_counter: Option<u64>,
+    ctx: &StatementContext,
+    catalog: &Arc<Catalog>,
+) -> Result<()> {
     if job.state.is_finished() {
         return Ok(());
     }
@@ -256,7 +260,8 @@ pub async fn finish(job: DdlJob, ctx: &StatementContext, catalog: &Arc<Catalog>)
     let (id, kind) = (job.id, job.kind.clone());
     // If this server stalled after the first step, its failover task may already have resumed the job.
     let Some(guard) = catalog.register_job(id) else { return wait_for_remote(id, ctx, catalog).await };
-    let (progress, running) = Runner::new(job, host, Arc::clone(locks::new_set(ctx)?.owner())).start(guard);
+    let (progress, running) =
+        Runner::new(job, lowered_counter, host, Arc::clone(locks::new_set(ctx)?.owner())).start(guard);
     wait(id, &kind, &progress, running, ctx, catalog).await
 }
 

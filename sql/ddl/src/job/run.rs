@@ -74,12 +74,20 @@ pub struct Runner {
     online_rebuild: Option<OnlineRebuild>,
     /// The number of rows in a rebuild's complete copy.
     copied_rows: Option<u64>,
+    /// The value to which the AUTO_INCREMENT counter is lowered when the target is shown. It is not in the job record, so a job
+    /// that is taken over leaves the counter higher, which does no harm.
+    lowered_counter: Option<u64>,
     withdrawals: Withdrawals,
 }
 
 impl Runner {
     /// Creates the runner of a job that has just started on this server.
-    pub fn new(job: DdlJob, host: JobHost, lock_owner: Arc<LockOwner>) -> Runner {
+    pub fn new(
+        job: DdlJob,
+        lowered_counter: Option<u64>,
+        host: JobHost,
+        lock_owner: Arc<LockOwner>,
+    ) -> Runner {
         Runner {
             host,
             job,
@@ -89,6 +97,7 @@ impl Runner {
             has_copied: false,
             online_rebuild: None,
             copied_rows: None,
+            lowered_counter,
             withdrawals: Withdrawals::default(),
         }
     }
@@ -99,7 +108,7 @@ impl Runner {
             progress.stop(StopReason::Paused);
         }
         let lock_owner = host.catalog.metadata_locks().new_owner(0);
-        Runner { progress: Arc::new(progress), has_copied: true, ..Runner::new(job, host, lock_owner) }
+        Runner { progress: Arc::new(progress), has_copied: true, ..Runner::new(job, None, host, lock_owner) }
     }
 
     /// Spawns the runner as a task.
@@ -279,8 +288,8 @@ impl Runner {
 
     /// Returns whether the job blocks writers, and could let them continue without having to copy many rows again.
     fn can_unblock_writers(&self, work: &JobWork) -> bool {
-        let is_small = self.copied_rows.is_some_and(|rows| rows < ONLINE_REBUILD_ROWS_MIN as u64);
-        work.stage == JobStage::Frozen && (self.online_rebuild.is_some() || is_small)
+        let has_copied_few = self.copied_rows.is_none_or(|rows| rows < ONLINE_REBUILD_ROWS_MIN as u64);
+        work.stage == JobStage::Frozen && (self.online_rebuild.is_some() || has_copied_few)
     }
 
     /// Gives up an attempt to get the table for itself, and waits until the transactions that use it now have ended.
@@ -354,7 +363,22 @@ impl Runner {
         }
         // MySQL copies the table to validate a key, and counts each row once.
         self.outcome.affected_rows = self.outcome.affected_rows.max(validated_rows);
-        leased.fence(&catalog, self.step(to)).await.map(|()| true)
+        let mut job = self.job.clone();
+        if let Some(requested) = self.lowered_counter {
+            let exclusive = |schema: &InfoSchema| {
+                vec![LockRequest::table(
+                    schema.name_case(),
+                    &self.job.database,
+                    &work.old.name,
+                    LockMode::Exclusive,
+                )]
+            };
+            self.lock(&set, exclusive, time_left, Precedence::Normal).await?;
+            let ctx = self.host.context(&work.settings, &self.progress);
+            let target = Arc::new(auto_increment::lowered(&work.target, requested, &ctx).await?);
+            job.work = Some(Arc::new(JobWork { target, ..JobWork::clone(&work) }));
+        }
+        leased.fence(&catalog, self.step_with(job, to)).await.map(|()| true)
     }
 
     /// Adds the metadata locks that `requests` derives from the schema to `set`.
@@ -575,8 +599,13 @@ impl Runner {
     }
 
     async fn step(&mut self, to: JobStage) -> Result<()> {
+        self.step_with(self.job.clone(), to).await
+    }
+
+    /// Takes a step with `job`, an edited copy of the runner's that is kept only if the step commits.
+    async fn step_with(&mut self, job: DdlJob, to: JobStage) -> Result<()> {
         let (rows, _) = self.progress.rows();
-        let job = DdlJob { rows_done: rows.max(self.job.rows_done), ..self.job.clone() };
+        let job = DdlJob { rows_done: rows.max(job.rows_done), ..job };
         self.job = self.change(|schema, _| step::step(&job, to, schema, &self.lock_owner)).await?;
         Ok(())
     }

@@ -59,8 +59,9 @@ pub fn switch(work: &JobWork) -> Switch {
         && old.checks == target.checks
         && old.auto_increment == target.auto_increment
         && old.ttl == target.ttl;
+    // Computing a dropped generated column could make a write fail.
     let keeps_its_value = |column: &ColumnInfo| {
-        column.generated.is_some() || column.has_constant_default() && !column.on_update_now
+        column.generated.is_none() && column.has_constant_default() && !column.on_update_now
     };
     if work.rebuild {
         Switch::NewIds

@@ -1,6 +1,8 @@
 //! The step that shows a new definition or gives a table new IDs, beside the transactions that it must wait for.
 
 use mysql_async::Error::Server;
+use rutile_client::{Client, KeyRange, ScanOptions, TxnOptions};
+use rutile_tests::process::connect;
 use tokio::task::JoinHandle;
 
 use super::jobs::wait_for_running_job;
@@ -186,5 +188,110 @@ async fn bulk_load_is_an_ordinary_write_to_older_snapshots() -> Result<()> {
     wait_until(&mut transaction, "SELECT COUNT(*) FROM t WHERE id <= 5 FOR UPDATE", 5).await?;
     transaction.query_drop("INSERT INTO t (id, v) VALUES (0, 0)").await?;
     wait_until(&mut transaction, "SELECT COUNT(*) FROM t FORCE INDEX (v)", 1).await?;
+    db.stop()
+}
+
+/// The second defence of a table without a primary key, after the counters that are committed with its IDs.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn wrong_row_id_counter_overwrites_no_row() -> Result<()> {
+    let mut db = Playground::start()?;
+    let mut conn = db.connect("test").await?;
+    conn.query_drop("CREATE TABLE t (v INT); INSERT INTO t VALUES (1), (2), (3)").await?;
+    let client = Client::connect(&[format!("127.0.0.1:{}", db.ports.pd)]).await?;
+    let txn = client.begin(TxnOptions::default()).await?;
+    let counters = txn.scan(KeyRange::prefix(b"mauto"), ScanOptions::default()).await?.collect().await?;
+    for counter in counters {
+        txn.delete(counter.key)?;
+    }
+    txn.commit().await?;
+
+    // A new server has no range of row IDs yet.
+    let server = SqlServer::start(&db)?;
+    let mut other = connect(server.port, "test").await?;
+    for (autocommit, verb) in [(1, "INSERT"), (1, "REPLACE"), (0, "INSERT")] {
+        other.query_drop(format!("SET autocommit = {autocommit}")).await?;
+        let inserted = other.query_drop(format!("{verb} INTO t VALUES (100)")).await;
+        ensure!(matches!(inserted, Err(Server(_))), "{verb} with autocommit = {autocommit}: {inserted:?}");
+    }
+    other.query_drop("COMMIT").await?;
+    ensure!(conn.query::<i64, _>("SELECT v FROM t ORDER BY v").await? == [1, 2, 3]);
+    drop(server);
+    db.stop()
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn earlier_transaction_does_not_make_a_rebuild_block_writes() -> Result<()> {
+    let mut db = Playground::start()?;
+    for (clause, rows) in [("MODIFY note CHAR(9)", 10), ("ADD KEY (note)", 0)] {
+        let mut conn = create_table(&db, rows).await?;
+        let mut earlier = begin(&db, "SELECT * FROM test.t LIMIT 1").await?;
+        let change = spawn(&db, format!("ALTER TABLE t {clause}")).await?;
+        wait_for_running_job(&mut conn).await?;
+        tokio::time::timeout(TIMEOUT, conn.query_drop("INSERT INTO t (id, v) VALUES (100, 1)")).await??;
+        ensure!(!change.is_finished());
+        earlier.query_drop("COMMIT").await?;
+        change.await??;
+        wait_until(&mut conn, "SELECT COUNT(*) FROM t", rows as i64 + 1).await?;
+        conn.query_drop("ADMIN CHECK TABLE t; DROP TABLE t").await?;
+    }
+    db.stop()
+}
+
+/// A writer adds a larger value while the change waits for an earlier transaction.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn counter_is_lowered_at_the_point_of_no_return() -> Result<()> {
+    let mut db = Playground::start()?;
+    let mut conn = db.connect("test").await?;
+    for clause in ["COMMENT 'c'", "ADD w INT", "ADD KEY (v)", "MODIFY v CHAR(9)", "DROP v"] {
+        conn.query_drop("CREATE TABLE t (id SERIAL, v INT); INSERT INTO t (id) VALUES (1), (50)").await?;
+        conn.query_drop("DELETE FROM t WHERE id = 50").await?;
+        let mut earlier = begin(&db, "SELECT * FROM test.t LIMIT 1").await?;
+        let statement = format!("ALTER TABLE t {clause}, AUTO_INCREMENT = 1");
+        conn.query_drop("SET lock_wait_timeout = 1").await?;
+        let failed = conn.query_drop(&statement).await;
+        ensure!(matches!(&failed, Err(Server(error)) if error.code == 1205), "{clause}: {failed:?}");
+        conn.query_drop("SET lock_wait_timeout = DEFAULT").await?;
+        conn.query_drop("INSERT INTO t () VALUES ()").await?;
+        ensure!(conn.last_insert_id() == Some(51), "{clause}: {:?}", conn.last_insert_id());
+
+        let change = spawn(&db, statement).await?;
+        wait_for_running_job(&mut conn).await?;
+        conn.query_drop("UPDATE t SET id = 20 WHERE id = 51").await?;
+        earlier.query_drop("COMMIT").await?;
+        change.await??;
+        conn.query_drop("INSERT INTO t () VALUES ()").await?;
+        ensure!(conn.last_insert_id() == Some(21), "{clause}: {:?}", conn.last_insert_id());
+        conn.query_drop("DROP TABLE t").await?;
+    }
+    db.stop()
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn hint_cannot_name_an_index_that_is_being_added() -> Result<()> {
+    let mut db = Playground::start()?;
+    let mut conn = create_table(&db, 10).await?;
+    let (change, mut reader) =
+        start_behind_reader(&db, &mut conn, "ALTER TABLE t ADD KEY new (note)").await?;
+    for statement in ["SELECT * FROM t FORCE INDEX (new)", "CREATE VIEW w AS SELECT * FROM t USE INDEX (new)"]
+    {
+        let result = conn.query_drop(statement).await;
+        ensure!(matches!(&result, Err(Server(error)) if error.code == 1176), "{statement}: {result:?}");
+    }
+    reader.query_drop("COMMIT").await?;
+    change.await??;
+    db.stop()
+}
+
+/// A write fails for the sake of a generated column exactly as long as clients see that column.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn dropped_generated_column_makes_no_write_fail() -> Result<()> {
+    let mut db = Playground::start()?;
+    let mut conn = create_table(&db, 10).await?;
+    conn.query_drop("ALTER TABLE t ADD g TINYINT AS (v), ADD KEY (g)").await?;
+    let (change, mut reader) = start_behind_reader(&db, &mut conn, "ALTER TABLE t DROP g").await?;
+    conn.query_drop("SELECT g FROM t").await?;
+    reader.query_drop("COMMIT").await?;
+    change.await??;
+    conn.query_drop("UPDATE t SET v = 1000").await?;
     db.stop()
 }
