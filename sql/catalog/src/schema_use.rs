@@ -399,14 +399,16 @@ impl TransactionSchema {
                 && used.version != table.version
             {
                 let mut used = Arc::clone(used);
-                // A rebuild that has let writers continue waits for this transaction before it copies any more rows.
-                if used.access() == TableAccess::Read
-                    && let Some((frozen, latest)) = used.change.zip(table.change)
-                    && latest.recorded
-                    && latest.job == frozen.job
-                    && latest.access == TableAccess::All
+                // A rebuild may have let writers continue, or have been rolled back. It or any later one waits for this
+                // transaction before it copies any more rows.
+                if let Some(frozen) =
+                    used.change.filter(|change| change.recorded && change.access == TableAccess::Read)
+                    && table
+                        .change
+                        .is_none_or(|latest| latest.job != frozen.job || latest.access == TableAccess::All)
                 {
-                    Arc::make_mut(&mut used).change = Some(latest);
+                    Arc::make_mut(&mut used).change =
+                        Some(TableChange { access: TableAccess::All, ..frozen });
                 }
                 changes.push(CatalogChange::PutTable(database.id, used));
             }

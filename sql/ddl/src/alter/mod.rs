@@ -102,6 +102,12 @@ impl AlteredTable {
         has_indexes_not_in(&self.table, &self.old)
     }
 
+    /// Returns whether an empty table is replaced by a new one. That avoids a backfill, and finds out under the exclusive lock
+    /// whether any row would get a zero date.
+    fn replaces_empty_table(&self) -> bool {
+        self.adds_indexes() || !columns::added_zero_dates(&self.old, &self.table).is_empty()
+    }
+
     /// Whether indexes are added or dropped.
     pub fn changes_indexes(&self) -> bool {
         self.adds_indexes() || has_indexes_not_in(&self.old, &self.table)
@@ -200,13 +206,13 @@ async fn run(
         return Ok(());
     }
     let zero_dates = columns::added_zero_dates(&table, &planned.table);
-    if !zero_dates.is_empty() && TableSize::classify(catalog.client(), &table).await? != TableSize::Empty {
-        columns::check_zero_dates(&zero_dates, &table.name, ctx)?;
-    }
-    // An empty table is replaced by a new one, which avoids a backfill.
-    let touches_rows = planned.needs_rebuild || planned.adds_indexes();
+    let touches_rows = planned.needs_rebuild || planned.replaces_empty_table();
     let rows =
         if touches_rows { TableSize::classify(catalog.client(), &table).await? } else { TableSize::Small };
+    // The job repeats these checks if an empty table gets rows meanwhile.
+    if !zero_dates.is_empty() && rows != TableSize::Empty {
+        columns::check_zero_dates(&zero_dates, &table.name, ctx)?;
+    }
     // A replica would compute other values for the existing rows.
     if planned.needs_rebuild
         && rows != TableSize::Empty
@@ -310,8 +316,9 @@ async fn start_job(
             if let Some((database, name)) = new_name {
                 super::definition::ttl::check_new_name(&altered.table, database, name, schema)?;
             }
-            let rebuild =
-                (altered.needs_rebuild || altered.adds_indexes() && rows == TableSize::Empty).then_some(rows);
+            let rebuild = (altered.needs_rebuild
+                || altered.replaces_empty_table() && rows == TableSize::Empty)
+                .then_some(rows);
             let conditions = altered.conditions.clone();
             let job = job::create(altered, queue.job(), rebuild, actions, schema, ids, ctx, catalog)?;
             let stage = job::first_stage(&job, lowers_counter)?;

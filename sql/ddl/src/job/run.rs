@@ -16,7 +16,7 @@ use super::progress::{ProgressTracker, StopReason};
 use super::stages::{self, Switch, has_work};
 use super::withdrawals::Withdrawals;
 use super::{ONLINE_REBUILD_ROWS_MIN, locks_for_step, report, step, validate};
-use crate::alter::auto_increment;
+use crate::alter::{auto_increment, columns};
 use crate::definition::foreign_key;
 use crate::rebuild::online::OnlineRebuild;
 use crate::rebuild::{Copier, online};
@@ -35,6 +35,7 @@ use rutile_catalog::service::liveness::LeasedLocks;
 use rutile_catalog::statistics::worker::carry_over;
 use rutile_error::panic::catch_panic;
 use rutile_error::{Error, Result};
+use rutile_executor::context::StatementContext;
 
 /// Number of server failures without progress after which a job is rolled back, or paused if it no longer can be.
 pub const INTERRUPTIONS_MAX: u32 = 5;
@@ -542,6 +543,9 @@ impl Runner {
                         rebuild::rows(copy, &ctx, &self.progress).await?
                     }
                 };
+                if copied.rows > 0 {
+                    check_added_columns(work, &ctx)?;
+                }
                 let (old, target) = (&work.old, &work.target);
                 let next = auto_increment::after_rebuild(old, target, copied.next_auto_id, &catalog).await?;
                 self.edit(|work| Arc::make_mut(&mut work.target).auto_increment = next);
@@ -732,6 +736,22 @@ impl Runner {
             }
         }
     }
+}
+
+/// Checks that the rows of a rebuilt table can get the values of its added columns. The statement has checked that too, unless
+/// the table was still empty.
+fn check_added_columns(work: &JobWork, ctx: &StatementContext) -> Result<()> {
+    // In other modes, this would only repeat the statement's warnings.
+    if ctx.eval.sql_mode.is_strict() {
+        columns::check_zero_dates(&columns::added_zero_dates(&work.old, &work.target), &work.old.name, ctx)?;
+    }
+    if work.statement.is_some()
+        && ctx.schema.binlog_enabled()
+        && !Copier::new(&work.old, &work.target, work.algorithm, ctx)?.is_deterministic()
+    {
+        return Err(Error::BinlogUnsafeSystemFunction);
+    }
+    Ok(())
 }
 
 /// Returns whether the error means that the cluster is unreachable, which does not fail a job.

@@ -295,3 +295,36 @@ async fn dropped_generated_column_makes_no_write_fail() -> Result<()> {
     conn.query_drop("UPDATE t SET v = 1000").await?;
     db.stop()
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn failed_rebuild_aborts_no_transaction() -> Result<()> {
+    let mut db = Playground::start()?;
+    let mut conn = create_table(&db, 10).await?;
+    let mut earlier = begin(&db, "SELECT * FROM test.t LIMIT 1").await?;
+    let change = spawn(&db, "ALTER TABLE t MODIFY note CHAR(9)".to_owned()).await?;
+    let job = wait_for_running_job(&mut conn).await?;
+    let mut reader = begin(&db, "SELECT * FROM test.t LIMIT 1").await?;
+    conn.query_drop(format!("ADMIN CANCEL DDL JOBS {}", job.id)).await?;
+    ensure!(change.await?.is_err());
+    reader.query_drop("UPDATE test.t SET v = 100 WHERE id = 1; COMMIT").await?;
+    earlier.query_drop("COMMIT").await?;
+    wait_until(&mut conn, "SELECT v FROM t WHERE id = 1", 100).await?;
+    db.stop()
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn first_rows_of_a_table_are_checked_against_its_added_columns() -> Result<()> {
+    let mut db = Playground::start()?;
+    db.connect("test").await?.query_drop("SET GLOBAL rutile_binlog = ON").await?;
+    for (column, code) in [("d DATE NOT NULL", 1292), ("u CHAR(36) DEFAULT (UUID())", 1674)] {
+        let mut conn = create_table(&db, 0).await?;
+        let mut writer = begin(&db, "INSERT INTO test.t (id, v) VALUES (1, 1)").await?;
+        let change = spawn(&db, format!("ALTER TABLE t ADD {column}")).await?;
+        wait_for_running_job(&mut conn).await?;
+        writer.query_drop("COMMIT").await?;
+        let result = change.await?;
+        ensure!(matches!(&result, Err(Server(error)) if error.code == code), "{column}: {result:?}");
+        conn.query_drop("DROP TABLE t").await?;
+    }
+    db.stop()
+}
