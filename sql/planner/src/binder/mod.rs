@@ -56,7 +56,6 @@ pub use expr::stored_function::bind_scalar;
 pub use partition::{bind_router, partition_key};
 pub use query::as_of::evaluate_time;
 pub use rutile_expr::agg::is_aggregate;
-pub(crate) use session_dependence::depends_on_session;
 pub use session_dependence::session_dependent_columns;
 pub use view::{
     ViewQuery, check_view_sources, is_mergeable, preserves_base_rows, resolve_view, view_columns,

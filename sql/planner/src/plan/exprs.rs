@@ -320,3 +320,25 @@ pub fn for_all_exprs_mut(plan: &mut LogicalPlan, visit: &mut dyn FnMut(&mut Expr
     for_each_expr_mut(plan, visit);
     children_mut(plan).into_iter().for_each(|child| for_all_exprs_mut(child, visit));
 }
+
+/// The specifiers of `DATE_FORMAT()` that print the name of a month or of a weekday.
+const NAME_SPECIFIERS: [&str; 4] = ["%M", "%b", "%W", "%a"];
+
+/// Returns whether a deterministic expression depends on the time zone or on `lc_time_names`.
+pub(crate) fn depends_on_session(expr: &Expr) -> bool {
+    let mut depends = rutile_expr::timestamp::depends_on_time_zone(expr);
+    expr.visit(&mut |part| {
+        depends |= match (part.function_name(), part.args()) {
+            (Some("dayname" | "monthname"), _) => true,
+            (Some("date_format"), [_, pattern, ..]) => may_print_names(pattern),
+            _ => false,
+        };
+        !depends
+    });
+    depends
+}
+
+fn may_print_names(pattern: &Expr) -> bool {
+    let Expr::Literal { value: rutile_expr::Datum::String(text), .. } = pattern else { return true };
+    NAME_SPECIFIERS.iter().any(|specifier| text.contains(specifier))
+}

@@ -339,7 +339,7 @@ impl Binder<'_> {
                 crate::plan::exprs::substitute_column(&mut expr, earlier.id, &earlier.expr);
             }
             let expr = rutile_expr::registry::cast(expr, info.ty.clone());
-            if crate::binder::depends_on_session(&expr) {
+            if crate::plan::exprs::depends_on_session(&expr) {
                 dependent.push(SessionColumn { id: column.id, expr, is_key });
             }
         }

@@ -86,7 +86,7 @@ fn replace(expr: &mut Expr, available: &[&IndexedGeneratedColumn], is_condition:
     let is_multi_valued_call = is_condition && MULTI_VALUED_FUNCTIONS.contains(&call.func.name);
     let is_match = |generated: &&&IndexedGeneratedColumn| {
         !generated.is_multi_valued
-            && (is_condition || !crate::binder::depends_on_session(&generated.expr))
+            && (is_condition || !crate::plan::exprs::depends_on_session(&generated.expr))
             && is_type_compatible(&generated.column.ty, &call.field_type, is_condition)
             && is_equivalent(&generated.expr, expr)
     };
