@@ -103,14 +103,22 @@ impl UnvalidatedColumns {
 /// Returns the offsets of the stored generated columns that keep their values, because neither their definitions nor their
 /// inputs change. Computing them again could give other values, in another time zone for example. As in MySQL, only a copy
 /// does that.
-fn kept_columns(old: &TableInfo, new: &TableInfo, rules: &RowRules, algorithm: DdlAlgorithm) -> Vec<usize> {
+fn kept_columns(
+    old: &TableInfo,
+    new: &TableInfo,
+    rules: &RowRules,
+    algorithm: DdlAlgorithm,
+    is_strict: bool,
+) -> Vec<usize> {
     if algorithm == DdlAlgorithm::Copy {
         return Vec::new();
     }
-    let nullable_type = |column: &ColumnInfo| column.ty.clone().with_not_null(false);
+    // A column that becomes NOT NULL keeps its values in strict mode. Otherwise its NULLs are replaced.
+    let compared_type =
+        |column: &ColumnInfo| column.ty.clone().with_not_null(column.ty.not_null && !is_strict);
     let has_old_definition = |column: &ColumnInfo| {
         old.columns.iter().find(|before| before.id == column.id).is_some_and(|before| {
-            before.generated == column.generated && nullable_type(before) == nullable_type(column)
+            before.generated == column.generated && compared_type(before) == compared_type(column)
         })
     };
     let mut is_unchanged: Vec<bool> = new.columns.iter().map(has_old_definition).collect();
@@ -171,7 +179,7 @@ impl Copier {
             new: Arc::clone(new),
             algorithm,
             defaults,
-            kept: kept_columns(old, new, &rules, algorithm),
+            kept: kept_columns(old, new, &rules, algorithm, ctx.eval.sql_mode.is_strict()),
             rules: Arc::new(rules),
             unvalidated: UnvalidatedColumns::new(new, algorithm, &eval),
             eval,
