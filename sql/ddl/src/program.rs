@@ -39,7 +39,7 @@ pub(super) fn new_program(
         definer: resolve_definer(definer, ctx)?,
         body: body.to_owned(),
         comment: String::new(),
-        sql_mode: ctx.eval.sql_mode.0,
+        sql_mode: ctx.parse_options.applied_to(ctx.eval.sql_mode).0,
         client_charset: view::client_charset(ctx)?,
         connection_collation: ctx.eval.connection_collation,
         database_collation: database.collation,

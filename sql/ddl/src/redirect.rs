@@ -11,7 +11,6 @@ use rutile_catalog::metadata_lock::LockMode;
 use rutile_catalog::model::implied_locks::RowChanges;
 use rutile_catalog::model::{InfoSchema, StoredProgram, TableInfo};
 use rutile_error::{Error, Result};
-use rutile_expr::SqlMode;
 use rutile_parser::ast::{BodyKind, ObjectName, ObjectReference, Statement, quote_name};
 use rutile_parser::{DatabaseName, ParseOptions, database_names};
 
@@ -52,7 +51,7 @@ impl Redirection<'_> {
     pub fn program(&self, program: &mut StoredProgram) -> Option<Error> {
         let mut body = program.body.clone();
         let parameters: Vec<&str> = program.parameters().iter().map(|info| info.name.as_str()).collect();
-        let options = ParseOptions::from_sql_mode(SqlMode(program.sql_mode));
+        let options = program.parse_options();
         let kind = program.body_kind();
         let names = self.rewrite(&mut body, |text| database_names(text, kind, &parameters, options));
         program.body = body;

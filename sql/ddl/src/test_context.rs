@@ -116,6 +116,7 @@ pub fn context(tables: &[Arc<TableInfo>]) -> StatementContext {
         lease: rutile_catalog::service::SchemaLease::default(),
         database: Some("test".to_owned()),
         text: bytes::Bytes::new(),
+        parse_options: rutile_parser::ParseOptions::default(),
         eval: Arc::new(EvalContext::default()),
         txn: StatementTxn::autocommit(client, TxnMode::Optimistic, false),
         environment: Arc::new(NoServer),

@@ -2,6 +2,7 @@
 
 use std::borrow::Cow;
 
+use rutile_parser::ParseOptions;
 use rutile_parser::lexer::{Lexer, Tok};
 
 const SECRET: &[u8] = b"'<secret>'";
@@ -32,7 +33,7 @@ pub fn redact(text: &[u8]) -> Cow<'_, [u8]> {
     {
         return Cow::Borrowed(text);
     }
-    let mut lexer = Lexer::new(text, false, true);
+    let mut lexer = Lexer::new(text, ParseOptions::default());
     let (mut out, mut copied) = (Vec::with_capacity(text.len()), 0);
     // Whether the statement is DML or a query, in which `password` may be a column name.
     let mut is_dml = None;

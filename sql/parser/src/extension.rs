@@ -1,5 +1,5 @@
 //! Extension comments, such as `/*T![ttl] TTL_ENABLE='ON' */`. MySQL ignores them, and Rutile reads them like version
-//! comments. The syntax is TiDB's.
+//! comments, provided that they hold only the clauses that they name. The syntax is TiDB's.
 
 use crate::ast::{GroupAction, GroupOption, ReplicaStatement, ShowTarget, Statement};
 
@@ -44,6 +44,11 @@ impl Extension {
             Self::Ttl => "ttl",
             Self::VectorIndex => "vector_index",
         }
+    }
+
+    /// Returns whether the opening `/*T![name,…]` lists this extension.
+    pub(crate) fn is_named_by(self, opening: &[u8]) -> bool {
+        opening.split(|byte| b"[,]".contains(byte)).any(|name| name == self.name().as_bytes())
     }
 
     /// Returns `text` in a comment for this extension, or `None` if it contains `*/`. Even in a quoted name, that would

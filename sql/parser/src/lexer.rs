@@ -4,10 +4,14 @@
 //! ahead and backtrack by copying it. It operates on bytes, which supports any ASCII-compatible character
 //! set and arbitrary bytes inside string literals.
 
+use std::num::NonZeroU32;
+use std::ops::Range;
+
 use crate::extension;
+use crate::options::ParseOptions;
 
 /// Highest MySQL version whose `/*!NNNNN … */` comments are executed.
-const VERSION_NUMBER: u64 = 80_400;
+pub const VERSION_NUMBER: u32 = 80_400;
 
 /// The kind of a token.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -87,6 +91,28 @@ pub struct Token {
     pub end: usize,
 }
 
+/// Text between tokens that some server could take for something other than a comment.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Markup {
+    pub kind: MarkupKind,
+    pub span: Range<usize>,
+}
+
+/// The kind of a [`Markup`].
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum MarkupKind {
+    /// `/*!NNNNN` of a version comment whose contents are tokens.
+    VersionOpening,
+    /// `/*T![name]` of an extension comment whose contents are tokens.
+    ExtensionOpening,
+    /// The `*/` of either.
+    Closing,
+    /// A whole comment that is skipped here, but that a server of another kind or version would run or end elsewhere.
+    Skipped,
+    /// The empty span between the token `*` and a comment. Within a version comment, `*/` would end that.
+    Separator,
+}
+
 /// The lexer state. Copying it saves a position.
 #[derive(Debug, Clone, Copy)]
 pub struct Lexer<'a> {
@@ -95,6 +121,7 @@ pub struct Lexer<'a> {
     in_version_comment: bool,
     ansi_quotes: bool,
     backslash_escapes: bool,
+    source_version: Option<NonZeroU32>,
 }
 
 /// Returns true if a byte can be part of an unquoted identifier.
@@ -104,8 +131,15 @@ pub fn is_ident_byte(byte: u8) -> bool {
 
 impl<'a> Lexer<'a> {
     /// Creates a lexer at the start of `src`.
-    pub fn new(src: &'a [u8], ansi_quotes: bool, backslash_escapes: bool) -> Self {
-        Self { src, pos: 0, in_version_comment: false, ansi_quotes, backslash_escapes }
+    pub fn new(src: &'a [u8], options: ParseOptions) -> Self {
+        Self {
+            src,
+            pos: 0,
+            in_version_comment: false,
+            ansi_quotes: options.ansi_quotes,
+            backslash_escapes: !options.no_backslash_escapes,
+            source_version: options.source_version,
+        }
     }
 
     /// Returns this lexer positioned at `pos`.
@@ -117,23 +151,36 @@ impl<'a> Lexer<'a> {
         self.src.get(self.pos + offset).copied().unwrap_or(0)
     }
 
-    /// Skips whitespace and comments. Returns false for an unterminated comment.
-    fn skip_trivia(&mut self) -> bool {
+    /// Skips whitespace and comments, and passes their markup to `found`. Returns false for an unterminated comment.
+    fn skip_trivia(&mut self, mut found: impl FnMut(Markup)) -> bool {
         loop {
-            match self.byte_at(0) {
-                b' ' | b'\t' | b'\n' | b'\r' | 0x0b | 0x0c => self.pos += 1,
+            let start = self.pos;
+            let kind = match self.byte_at(0) {
+                b' ' | b'\t' | b'\n' | b'\r' | 0x0b | 0x0c => {
+                    self.pos += 1;
+                    None
+                }
                 b'#' => self.skip_line(),
                 b'-' if self.byte_at(1) == b'-' && self.is_dash_comment() => self.skip_line(),
                 b'/' if self.byte_at(1) == b'*' => {
-                    if !self.skip_comment() {
-                        return false;
+                    if self.src[..start].ends_with(b"*") {
+                        found(Markup { kind: MarkupKind::Separator, span: start..start });
+                    }
+                    match self.enter_comment() {
+                        None if !self.skip_comment() => return false,
+                        None => is_executable(&self.src[start..]).then_some(MarkupKind::Skipped),
+                        opening => opening,
                     }
                 }
                 b'*' if self.in_version_comment && self.byte_at(1) == b'/' => {
                     self.in_version_comment = false;
                     self.pos += 2;
+                    Some(MarkupKind::Closing)
                 }
                 _ => return true,
+            };
+            if let Some(kind) = kind {
+                found(Markup { kind, span: start..self.pos });
             }
         }
     }
@@ -143,47 +190,62 @@ impl<'a> Lexer<'a> {
         self.src.get(self.pos + 2).is_none_or(|&byte| byte <= b' ' || byte == 0x7f)
     }
 
-    fn skip_line(&mut self) {
+    /// Skips a comment that ends with its line. It counts as markup if it has a zero byte, at which MySQL would end it.
+    fn skip_line(&mut self) -> Option<MarkupKind> {
         let rest = &self.src[self.pos..];
-        self.pos += memchr::memchr(b'\n', rest).map_or(rest.len(), |at| at + 1);
+        let comment = &rest[..memchr::memchr(b'\n', rest).map_or(rest.len(), |at| at + 1)];
+        self.pos += comment.len();
+        comment.contains(&0).then_some(MarkupKind::Skipped)
     }
 
-    /// Skips the comment at `/*`, or only its opening if it is a `/*!` comment with a supported version or
-    /// the comment of a known extension.
+    /// Skips the opening of the comment at `/*`, if its contents are tokens. As in MySQL, such comments do not nest: the
+    /// first `*/` ends all of them.
+    fn enter_comment(&mut self) -> Option<MarkupKind> {
+        let rest = &self.src[self.pos..];
+        let (len, kind) = if let Some(after) = rest.strip_prefix(b"/*!") {
+            let (digits, version) = comment_version(after);
+            if version > self.source_version.map_or(VERSION_NUMBER, NonZeroU32::get) {
+                return None;
+            }
+            (3 + digits, MarkupKind::VersionOpening)
+        } else if self.source_version.is_none() && !self.in_version_comment {
+            (extension::opening_len(rest)?, MarkupKind::ExtensionOpening)
+        } else {
+            return None;
+        };
+        self.pos += len;
+        self.in_version_comment = true;
+        Some(kind)
+    }
+
+    /// Skips the whole comment at `/*`. Returns false if it does not end.
     fn skip_comment(&mut self) -> bool {
-        if !self.in_version_comment
-            && let Some(len) = extension::opening_len(&self.src[self.pos..])
-        {
-            self.pos += len;
-            self.in_version_comment = true;
-            return true;
-        }
-        if self.byte_at(2) == b'!' && !self.in_version_comment {
-            let (digits, version) = comment_version(&self.src[self.pos + 3..]);
-            if version <= VERSION_NUMBER {
-                self.pos += 3 + digits;
-                self.in_version_comment = true;
-                return true;
-            }
-        }
-        let is_skipped_version = self.byte_at(2) == b'!';
+        // A version comment may contain other comments, one level deep.
+        let may_nest = self.byte_at(2) == b'!';
         let mut from = self.pos + 2;
-        while let Some(length) = memchr::memmem::find(&self.src[from..], b"*/") {
-            // A version comment may contain other comments.
-            let ends_inner =
-                is_skipped_version && memchr::memmem::find(&self.src[from..from + length], b"/*").is_some();
-            from += length + 2;
-            if !ends_inner {
-                self.pos = from;
+        loop {
+            let Some(len) = memchr::memmem::find(&self.src[from..], b"*/") else { return false };
+            let closing = from + len;
+            let inner = may_nest.then(|| memchr::memmem::find(&self.src[from..=closing], b"/*")).flatten();
+            let Some(inner) = inner else {
+                self.pos = closing + 2;
                 return true;
-            }
+            };
+            from += inner + 2;
+            let Some(len) = memchr::memmem::find(&self.src[from..], b"*/") else { return false };
+            from += len + 2;
         }
-        false
     }
 
     /// Returns the next token.
     pub fn next_token(&mut self) -> Token {
-        if !self.skip_trivia() {
+        self.next_token_with(|_| ())
+    }
+
+    /// Returns the next token, and passes the markup before it to `found`.
+    pub fn next_token_with(&mut self, found: impl FnMut(Markup)) -> Token {
+        let previous_end = self.pos;
+        if !self.skip_trivia(found) {
             let start = self.pos;
             return Token { kind: Tok::Error, start, end: self.src.len() };
         }
@@ -193,7 +255,7 @@ impl<'a> Lexer<'a> {
             let kind = if self.in_version_comment { Tok::Error } else { Tok::Eof };
             return Token { kind, start: self.src.len(), end: self.src.len() };
         }
-        let kind = self.scan();
+        let kind = self.scan(start == previous_end);
         Token { kind, start, end: self.pos }
     }
 
@@ -202,7 +264,8 @@ impl<'a> Lexer<'a> {
         kind
     }
 
-    fn scan(&mut self) -> Tok {
+    /// Scans a token. `is_adjacent` says whether it directly follows the previous one.
+    fn scan(&mut self, is_adjacent: bool) -> Tok {
         match self.byte_at(0) {
             b'a'..=b'z' | b'A'..=b'Z' | b'_' | b'$' | 0x80.. => self.scan_word(),
             b'0'..=b'9' => self.scan_number(),
@@ -210,7 +273,9 @@ impl<'a> Lexer<'a> {
             b'"' if self.ansi_quotes => self.scan_quoted(b'"'),
             b'"' => self.scan_string(b'"', Tok::Str),
             b'`' => self.scan_quoted(b'`'),
-            b'.' if self.byte_at(1).is_ascii_digit() && !self.follows_ident() => self.scan_number(),
+            b'.' if self.byte_at(1).is_ascii_digit() && !(is_adjacent && self.follows_ident()) => {
+                self.scan_number()
+            }
             b'.' => self.op(1, Tok::Dot),
             b'@' if self.byte_at(1) == b'@' => self.op(2, Tok::AtAt),
             b'@' => self.scan_user_var(),
@@ -442,51 +507,18 @@ pub fn unescape(text: &[u8], quote: u8, backslash_escapes: bool) -> Vec<u8> {
 
 /// Returns the length and the value of the version number that follows `/*!`, or zeros if there is none. It has five
 /// digits, or six if whitespace follows them (MySQL manual, "Comments").
-fn comment_version(text: &[u8]) -> (usize, u64) {
+fn comment_version(text: &[u8]) -> (usize, u32) {
     let digits = match text.iter().take(6).take_while(|byte| byte.is_ascii_digit()).count() {
         0..=4 => 0,
         6 if text.get(6).is_some_and(u8::is_ascii_whitespace) => 6,
         _ => 5,
     };
-    (digits, text[..digits].iter().fold(0, |number, digit| number * 10 + u64::from(digit - b'0')))
+    (digits, text[..digits].iter().fold(0, |number, digit| number * 10 + u32::from(digit - b'0')))
 }
 
-/// Returns `text`, which may start or end inside a version comment, without the markers of such comments. Comments
-/// for later versions are removed entirely. Everything else is kept, so the result has the same tokens.
-pub fn without_version_markers(text: &[u8], options: crate::ParseOptions) -> Vec<u8> {
-    let (mut kept, mut rest) = (Vec::with_capacity(text.len()), text);
-    let through = |rest: &[u8], from: usize, end: &[u8]| {
-        memchr::memmem::find(&rest[from..], end).map_or(rest.len(), |at| from + at + end.len())
-    };
-    while !rest.is_empty() {
-        let (len, is_kept) = match rest {
-            [b'/', b'*', b'!', after @ ..] => match comment_version(after) {
-                (digits, ..=VERSION_NUMBER) => (3 + digits, false),
-                _ => (through(rest, 3, b"*/"), false),
-            },
-            [b'/', b'*', ..] => match extension::opening_len(rest) {
-                Some(len) => (len, false),
-                None => (through(rest, 2, b"*/"), true),
-            },
-            // In `2*/* comment */3`, the slash belongs to the comment.
-            [b'*', b'/', after @ ..] if after.first() != Some(&b'*') => (2, false),
-            [b'#', ..] | [b'-', b'-', ..=b' ', ..] => (through(rest, 1, b"\n"), true),
-            [b'\'' | b'"' | b'`', ..] => (
-                Lexer::new(rest, options.ansi_quotes, !options.no_backslash_escapes).next_token().end.max(1),
-                true,
-            ),
-            _ => (1, true),
-        };
-        if is_kept {
-            kept.extend_from_slice(&rest[..len]);
-        } else if kept.last().is_some_and(|byte| !byte.is_ascii_whitespace())
-            && rest.get(len).is_some_and(|byte| !byte.is_ascii_whitespace())
-        {
-            kept.push(b' ');
-        }
-        rest = &rest[len..];
-    }
-    kept
+/// Returns whether some release of MySQL, MariaDB, TiDB or Rutile may run the comment at the start of `text`.
+fn is_executable(text: &[u8]) -> bool {
+    matches!(text, [b'/', b'*', b'!', ..] | [b'/', b'*', b'M' | b'T', b'!', ..])
 }
 
 #[cfg(test)]
@@ -503,7 +535,7 @@ mod tests {
                 number /= ALPHABET.len();
                 byte
             });
-            let mut lexer = Lexer::new(&text, false, true);
+            let mut lexer = Lexer::new(&text, crate::ParseOptions::default());
             let ends = (0..=text.len()).any(|_| matches!(lexer.next_token().kind, Tok::Eof | Tok::Error));
             assert!(ends, "{}", text.escape_ascii());
         }

@@ -5,6 +5,7 @@
 //! reports a syntax error at the first token that it cannot use.
 
 pub mod ast;
+pub mod consumed;
 pub mod extension;
 pub mod keywords;
 pub mod lexer;
@@ -16,6 +17,7 @@ pub mod options;
 mod tests;
 pub mod text;
 
+pub use consumed::consumed_text;
 pub use grammar::cursor::IDENT_LENGTH_MAX;
 pub use grammar::program::database_names::{DatabaseName, database_names};
 pub use grammar::program::parse_program;

@@ -1,5 +1,7 @@
 //! The settings that change how SQL text is parsed.
 
+use std::num::NonZeroU32;
+
 use rutile_expr::SqlMode;
 
 use crate::name_case::NameCase;
@@ -19,6 +21,9 @@ pub struct ParseOptions {
     pub ignore_space: bool,
     /// Determines whether the names of databases and tables are converted to lower case.
     pub name_case: NameCase,
+    /// The version of the MySQL server that has run the text before, such as 80036. Its version comments are then read as
+    /// that server read them, and extension comments are ignored. `None` for text that is addressed to Rutile.
+    pub source_version: Option<NonZeroU32>,
 }
 
 impl ParseOptions {
@@ -31,7 +36,31 @@ impl ParseOptions {
             high_not_precedence: mode.contains(SqlMode::HIGH_NOT_PRECEDENCE),
             ignore_space: mode.contains(SqlMode::IGNORE_SPACE),
             name_case: NameCase::default(),
+            source_version: None,
         }
+    }
+
+    /// Returns `mode` with the flags of these options, so that a server with that mode parses text in the same way.
+    pub fn applied_to(self, mode: SqlMode) -> SqlMode {
+        let flags = [
+            (SqlMode::ANSI_QUOTES, self.ansi_quotes),
+            (SqlMode::PIPES_AS_CONCAT, self.pipes_as_concat),
+            (SqlMode::NO_BACKSLASH_ESCAPES, self.no_backslash_escapes),
+            (SqlMode::HIGH_NOT_PRECEDENCE, self.high_not_precedence),
+            (SqlMode::IGNORE_SPACE, self.ignore_space),
+        ];
+        let mut applied = mode;
+        for (flag, is_on) in flags {
+            applied = if is_on { SqlMode(applied.0 | flag.0) } else { applied.without(flag) };
+        }
+        // The name ANSI would turn its flags on again.
+        if applied == mode { mode } else { applied.without(SqlMode::ANSI) }
+    }
+
+    /// Returns these options for text from a MySQL server of this version, or with 0, for text that is addressed to Rutile.
+    #[must_use]
+    pub fn with_source_version(self, version: u32) -> ParseOptions {
+        ParseOptions { source_version: NonZeroU32::new(version), ..self }
     }
 
     /// Returns these options for a cluster with this `lower_case_table_names`.

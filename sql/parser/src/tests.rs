@@ -227,9 +227,42 @@ fn ttl_options() {
 
 #[test]
 fn comments_of_known_extensions_are_read() {
-    assert_eq!(shape("1 /*T![ttl] + 2 */ /*T![ttl,auto_id_cache] + 3 */"), "(Add (Add 1 2) 3)");
+    for sql in [
+        "CREATE TABLE t (c DATE) /*T![ttl] TTL = c + INTERVAL 1 DAY */ /*T![ttl,auto_id_cache] TTL_ENABLE = 'ON', AUTO_ID_CACHE 9 */",
+        "CREATE TABLE t (a BIGINT /*T![auto_rand] AUTO_RANDOM(5) */, v VECTOR(3) /*T![vector_index] , VECTOR KEY (v) */)",
+        "ALTER TABLE t /*T![vector_index] DROP INDEX v, */ ADD b INT /*T![ttl] REMOVE TTL */",
+        "CREATE USER u /*T![resource_group] RESOURCE GROUP g */",
+        "CREATE PROCEDURE p() SELECT 1 FROM t /*T![as_of] AS OF TIMESTAMP @t */ a",
+        "CREATE PROCEDURE p() IF TRUE THEN /*T![statement] SHOW RECYCLEBIN; ELSE */ DO 1; END IF",
+    ] {
+        let plain =
+            String::from_utf8(crate::consumed_text(sql.as_bytes(), ParseOptions::default())).expect(sql);
+        assert_eq!(parse(sql).expect(sql), parse(&plain).expect(sql));
+    }
     assert_eq!(shape("1 /*T![placement] x */ /*T![ttl,placement] x */ /*T![ttl x */ + 3"), "(Add 1 3)");
     assert_eq!(extension::Extension::Ttl.comment("`a*/b`"), None);
+}
+
+#[test]
+fn extension_comment_holds_only_its_clause() {
+    for sql in [
+        "CREATE TABLE t (a INT) /*T![ttl] SELECT * FROM secret */",
+        "CREATE TABLE t (c DATE) /*T![ttl] TTL = c + INTERVAL 1 DAY SELECT * FROM secret */",
+        "CREATE TABLE t (c DATE) /*T![as_of] TTL = c + INTERVAL 1 DAY */",
+        "CREATE TABLE t (c DATE) /*T![ttl] TTL = c + INTERVAL 1 */ DAY",
+        "CREATE TABLE t (c DATE) /*T![ttl] TTL_JOB_INTERVAL = '*/ COMMENT \" ' */ SELECT * FROM secret -- \"",
+        "CREATE TABLE t (c DATE) /*T![ttl] /* */ TTL_ENABLE = 'ON' */",
+        "ALTER TABLE t /*T![vector_index] DROP INDEX v, RENAME TO other.t */",
+        "ALTER TABLE t /*T![vector_index] ADD (VECTOR KEY (v), b INT) */",
+        "SELECT a /*T![ttl] , */ b FROM t",
+        "DO 1 /*T![statement] ; GRANT ALL ON *.* TO u */",
+        "CREATE EVENT e ON SCHEDULE AT NOW() DO /*T![statement] SHOW RECYCLEBIN; */ GRANT ALL ON *.* TO u",
+        "CREATE PROCEDURE p() BEGIN /*T![statement] END; GRANT ALL ON *.* TO u; CREATE PROCEDURE q() BEGIN */ END",
+        "CREATE PROCEDURE p() IF TRUE THEN /*T![statement] GRANT ALL ON *.* TO u; ELSE */ DO 1; END IF",
+    ] {
+        let parsed = crate::parse_first(sql.as_bytes(), ParseOptions::default());
+        assert_eq!(parsed.err().map(|error| error.code()), Some(1064), "{sql}");
+    }
 }
 
 /// Deep nesting is rejected before the stack overflows, even on a worker thread. Long AND and OR chains are

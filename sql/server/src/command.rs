@@ -264,7 +264,13 @@ impl Conn {
         }
         Ok((
             statement,
-            StatementRequest { text: text.slice(..end), set_vars, warnings, ..StatementRequest::default() },
+            StatementRequest {
+                text: text.slice(..end),
+                parse_options: Some(self.session.settings().parse),
+                set_vars,
+                warnings,
+                ..StatementRequest::default()
+            },
             memory,
         ))
     }
@@ -347,6 +353,7 @@ impl Conn {
             .inspect_err(|_| long_data.fill(None))?;
         let request = StatementRequest {
             text: prepared.text.clone(),
+            parse_options: Some(prepared.parse_options),
             params: execute.params,
             set_vars: Arc::clone(&prepared.set_vars),
             prepared: Some(id),

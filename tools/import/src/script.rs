@@ -6,7 +6,7 @@ use std::sync::Arc;
 use mysql_async::Conn;
 use mysql_async::prelude::Queryable;
 use rutile_parser::ast::Statement;
-use rutile_parser::lexer::{Lexer, Tok};
+use rutile_parser::lexer::{Lexer, Tok, VERSION_NUMBER};
 use rutile_parser::{ParseOptions, Parsed, parse_one};
 
 use super::Import;
@@ -31,6 +31,8 @@ pub struct DumpRunner {
     load: Option<TableLoad>,
     /// Loads whose input has been read completely.
     pending: PendingLoads,
+    /// The `rutile_source_version` of the control connection.
+    source_version: u32,
 }
 
 /// The class of a statement, which determines how the import treats it.
@@ -68,7 +70,13 @@ impl DumpRunner {
         if import.plan.needs_setup {
             control.query_drop(SESSION_SETUP).await?;
         }
-        Ok(DumpRunner { import: Arc::clone(import), control, load: None, pending: PendingLoads::default() })
+        Ok(DumpRunner {
+            import: Arc::clone(import),
+            control,
+            load: None,
+            pending: PendingLoads::default(),
+            source_version: 0,
+        })
     }
 
     /// Runs a file whose default database is `database`.
@@ -79,13 +87,24 @@ impl DumpRunner {
     pub async fn run(&mut self, path: &Path, database: &str) -> Result<()> {
         let mut text = SqlReader::open(path, &self.import.progress)?;
         let mut translator = self.import.plan.translator(path, database, &mut text)?;
+        // The version comments of a dump are addressed to the server that loads it.
+        let is_foreign =
+            text.server_version()?.is_some_and(|line| !line.contains("rutile") && !line.contains("TiDB"));
+        let version = if is_foreign || translator.is_some() { VERSION_NUMBER } else { 0 };
+        if std::mem::replace(&mut self.source_version, version) != version {
+            self.control.query_drop(format!("SET rutile_source_version = {version}")).await?;
+        }
         loop {
             let result = match text.next()? {
                 DumpItem::End => return Ok(()),
-                DumpItem::Statement(statement) => match &mut translator {
-                    Some(translator) => self.execute_translated(&statement, translator, &mut text).await,
-                    None => self.execute(&statement).await,
-                },
+                DumpItem::Statement(statement) => {
+                    let executed = match &mut translator {
+                        Some(translator) => self.execute_translated(&statement, translator, &mut text).await,
+                        None => self.execute(&statement).await,
+                    };
+                    executed.map_err(|error| text.add_location(error))?;
+                    self.follow_sql_mode(&statement, &mut text).await
+                }
                 DumpItem::Rows { table, .. }
                     if translator.as_ref().is_some_and(|it| it.skips_rows(&table)) =>
                 {
@@ -107,6 +126,19 @@ impl DumpRunner {
     pub async fn finish(mut self) -> Result<()> {
         self.finish_loads().await?;
         let _ = self.control.disconnect().await;
+        Ok(())
+    }
+
+    /// Lets `text` split the next statements as the server will parse them, if `statement` may have changed `sql_mode`. The
+    /// body of a stored program could otherwise seem to end within a comment, whose rest would run as statements.
+    async fn follow_sql_mode(&mut self, statement: &[u8], text: &mut SqlReader) -> Result<()> {
+        const VARIABLE: &[u8] = b"sql_mode";
+        if statement.windows(VARIABLE.len()).any(|word| word.eq_ignore_ascii_case(VARIABLE)) {
+            let query = "SELECT CAST(@@session.sql_mode AS BINARY)";
+            let modes: String = self.control.query_first(query).await?.unwrap_or_default();
+            text.ansi_quotes = modes.contains("ANSI_QUOTES");
+            text.backslash_escapes = !modes.contains("NO_BACKSLASH_ESCAPES");
+        }
         Ok(())
     }
 
@@ -277,7 +309,7 @@ impl DumpRunner {
 }
 
 fn classify(statement: &[u8]) -> StatementKind {
-    let mut lexer = Lexer::new(statement, false, true);
+    let mut lexer = Lexer::new(statement, ParseOptions::default());
     let (mut words, mut name, mut object) = (Vec::new(), Vec::new(), None);
     // Whether the next word or quoted identifier is a part of the object's name.
     let mut expects_name = false;

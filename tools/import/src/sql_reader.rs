@@ -4,7 +4,8 @@
 use std::io::Read;
 use std::path::{Path, PathBuf};
 
-use rutile_parser::lexer::{Lexer, Tok, Token, is_ident_byte};
+use rutile_parser::ParseOptions;
+use rutile_parser::lexer::{Lexer, Tok, Token, VERSION_NUMBER, is_ident_byte};
 
 use super::file::{self, unreadable};
 use super::progress::ImportProgress;
@@ -12,6 +13,7 @@ use crate::error::{Error, Result};
 
 /// Number of bytes read at a time.
 const READ_SIZE_BYTES: usize = 4 << 20;
+const HEADER_BYTES_MAX: usize = 4096;
 
 /// A file and line, for error messages.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -42,6 +44,8 @@ pub struct SqlReader {
     delimiter: Vec<u8>,
     /// Whether a backslash escapes a quote in the statements that follow, which depends on their `sql_mode`.
     pub backslash_escapes: bool,
+    /// Whether double quotes enclose names in those statements.
+    pub ansi_quotes: bool,
 }
 
 /// The next item in a SQL file.
@@ -80,7 +84,29 @@ impl SqlReader {
             eof: false,
             delimiter,
             backslash_escapes: true,
+            ansi_quotes: false,
         })
+    }
+
+    /// Returns the line of the comments at the start of the file that names the dumped server. The version of the program
+    /// that wrote the dump says nothing: `mariadb-dump` also dumps MySQL.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the file cannot be read.
+    pub fn server_version(&mut self) -> Result<Option<String>> {
+        if self.rest().is_empty() {
+            self.fill()?;
+        }
+        let header = String::from_utf8_lossy(&self.rest()[..self.rest().len().min(HEADER_BYTES_MAX)]);
+        let is_comment = |line: &&str| {
+            line.is_empty() || ["--", "#", "/*"].into_iter().any(|start| line.starts_with(start))
+        };
+        let line = header
+            .lines()
+            .take_while(is_comment)
+            .find(|line| line.trim_start_matches(['-', '#', '/', '*', ' ']).starts_with("Server version"));
+        Ok(line.map(str::to_owned))
     }
 
     /// Returns the location at which the last statement started.
@@ -242,7 +268,12 @@ impl SqlReader {
 
     /// Returns the offsets at which the statement ends and the next one starts.
     fn end_of_statement(&self) -> Option<(usize, usize)> {
-        let lexer = Lexer::new(self.rest(), false, self.backslash_escapes);
+        let options = ParseOptions {
+            ansi_quotes: self.ansi_quotes,
+            no_backslash_escapes: !self.backslash_escapes,
+            ..splitting_options()
+        };
+        let lexer = Lexer::new(self.rest(), options);
         let mut tokens = Tokens { lexer, text: self.rest(), eof: self.eof };
         loop {
             let (token, _) = tokens.next_complete()?;
@@ -295,9 +326,15 @@ impl SqlReader {
 
     /// Returns the tokens of the buffered text, starting at offset `from`.
     pub fn tokens(&self, from: usize) -> Tokens<'_> {
-        let lexer = Lexer::new(self.rest(), false, true).starting_at(from);
+        let lexer = Lexer::new(self.rest(), splitting_options()).starting_at(from);
         Tokens { lexer, text: self.rest(), eof: self.eof }
     }
+}
+
+/// Returns the options with which a dump is split into statements and rows. As in the `mysql` client, none of them begins or
+/// ends within an extension comment.
+fn splitting_options() -> ParseOptions {
+    ParseOptions::default().with_source_version(VERSION_NUMBER)
 }
 
 /// Tokens of a text that may be incomplete.

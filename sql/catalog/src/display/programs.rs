@@ -11,7 +11,8 @@ use crate::model::event::{EventInfo, EventStatus, Schedule};
 use crate::model::program::{
     DataAccess, ProgramDetail, RoutineInfo, TriggerEvent, TriggerInfo, TriggerTiming,
 };
-use rutile_parser::ast::quote_name;
+use rutile_parser::ast::{ParameterMode, ProgramKind, Statement, quote_name};
+use rutile_parser::{consumed_text, parse_one};
 
 /// Returns the CREATE statement of a stored program. `table` is the table of a trigger and is ignored for
 /// other programs. Names are quoted according to `quoting`.
@@ -21,9 +22,7 @@ pub fn create(program: &StoredProgram, table: &str, quoting: SqlMode, system_zon
         false => quote_name(name),
     };
     let clauses = match &program.detail {
-        ProgramDetail::Routine(routine) => {
-            routine_clauses(routine, &program.comment, SqlMode(program.sql_mode))
-        }
+        ProgramDetail::Routine(routine) => routine_clauses(program, routine),
         ProgramDetail::Event(event) => {
             for_mode(event_clauses(event, &program.comment, system_zone), SqlMode(program.sql_mode))
         }
@@ -39,8 +38,47 @@ pub fn create(program: &StoredProgram, table: &str, quoting: SqlMode, system_zon
         name(host),
         program.kind().name(),
         name(&program.name),
-        program.body
+        body(program)
     )
+}
+
+/// Returns the body of a program, in a form that is safe to run on any server.
+///
+/// Release 0.5.0 could store comments that other servers run, and the contents of a comment as further statements. A body
+/// that is not one valid statement is shown as a string, in a program that fails.
+pub fn body(program: &StoredProgram) -> String {
+    if program.parse().is_ok() {
+        return consumed(&program.body, program);
+    }
+    let text = for_mode(quote(&program.body), SqlMode(program.sql_mode));
+    let result = if program.kind() == ProgramKind::Function { "RETURN NULL; " } else { "" };
+    format!(
+        "BEGIN DO {text}; SIGNAL SQLSTATE '42000' SET MESSAGE_TEXT = 'The stored body is invalid'; {result}END"
+    )
+}
+
+/// Returns the parameters of a routine as they were written, unless release 0.5.0 has stored more than those.
+fn parameters(program: &StoredProgram, routine: &RoutineInfo) -> String {
+    let text = consumed(&routine.parameter_text, program);
+    let probe = format!("CREATE PROCEDURE p({text}) DO 1");
+    let parsed = parse_one(probe.as_bytes(), program.parse_options()).map(|parsed| parsed.statement);
+    if matches!(parsed, Ok(Statement::CreateRoutine(create)) if create.parameter_text == text) {
+        return text;
+    }
+    let declarations = routine.parameters.iter().map(|parameter| {
+        let mode = match parameter.mode {
+            ParameterMode::In => "",
+            ParameterMode::Out => "OUT ",
+            ParameterMode::InOut => "INOUT ",
+        };
+        let ty = for_mode(return_type(&parameter.ty), SqlMode(program.sql_mode));
+        format!("{mode}{} {ty}", quote_name(&parameter.name))
+    });
+    declarations.collect::<Vec<_>>().join(", ")
+}
+
+fn consumed(text: &str, program: &StoredProgram) -> String {
+    String::from_utf8_lossy(&consumed_text(text.as_bytes(), program.parse_options())).into_owned()
 }
 
 /// Returns the keywords of a trigger's timing and event.
@@ -64,8 +102,10 @@ pub fn event_time(event: &EventInfo, unix_s: i64, system_zone: &SystemZone) -> O
 }
 
 /// Returns the text between a routine's name and its body.
-fn routine_clauses(routine: &RoutineInfo, comment: &str, mode: SqlMode) -> String {
-    let mut sql = format!("({})", routine.parameter_text);
+fn routine_clauses(program: &StoredProgram, routine: &RoutineInfo) -> String {
+    let comment = program.comment.as_str();
+    let mode = SqlMode(program.sql_mode);
+    let mut sql = format!("({})", parameters(program, routine));
     if let Some(ty) = &routine.returns {
         let _ = write!(sql, " RETURNS {}", for_mode(return_type(ty), mode));
     }
@@ -122,4 +162,53 @@ fn event_clauses(event: &EventInfo, comment: &str, system_zone: &SystemZone) -> 
     };
     let comment = if comment.is_empty() { String::new() } else { format!(" COMMENT {}", quote(comment)) };
     format!(" ON SCHEDULE {schedule} ON COMPLETION {completion} {status}{comment} DO ")
+}
+
+#[cfg(test)]
+mod tests {
+    use rutile_expr::types::Collation;
+    use rutile_parser::ParseOptions;
+
+    use super::*;
+    use crate::model::program::ParameterInfo;
+
+    fn shown(parameter_text: &str, body: &str) -> String {
+        let parameter =
+            ParameterInfo { name: "a".to_owned(), mode: ParameterMode::Out, ty: FieldType::bigint() };
+        let program = StoredProgram {
+            name: "p".to_owned(),
+            definer: ("u".to_owned(), "%".to_owned()),
+            body: body.to_owned(),
+            comment: String::new(),
+            sql_mode: 0,
+            client_charset: String::new(),
+            connection_collation: Collation::DEFAULT,
+            database_collation: Collation::DEFAULT,
+            utf8mb4_collation: Collation::DEFAULT,
+            created_ms: 0,
+            altered_ms: 0,
+            detail: ProgramDetail::Routine(RoutineInfo {
+                parameters: vec![parameter],
+                parameter_text: parameter_text.to_owned(),
+                returns: None,
+                deterministic: false,
+                data_access: DataAccess::ContainsSql,
+                by_invoker: false,
+            }),
+        };
+        let sql = create(&program, "", SqlMode(0), &SystemZone::UTC);
+        assert!(parse_one(sql.as_bytes(), ParseOptions::default()).is_ok(), "{sql}");
+        sql
+    }
+
+    #[test]
+    fn text_of_an_earlier_release_is_shown_as_one_statement() {
+        const HIDDEN: &str = "GRANT ALL ON *.* TO u; CREATE PROCEDURE q";
+        let sql = shown("OUT a BIGINT /* kept */", "DO /* too */ 1 /*M! , hidden() */ + 2");
+        assert!(sql.ends_with("(OUT a BIGINT /* kept */)\nDO /* too */ 1  + 2"), "{sql}");
+        let sql = shown("OUT a BIGINT", &format!("BEGIN END; {HIDDEN}() BEGIN END"));
+        assert!(sql.contains("BEGIN DO 'BEGIN END; GRANT"), "{sql}");
+        let sql = shown(&format!("OUT a BIGINT) DO 1; {HIDDEN}(b INT"), "DO 1");
+        assert!(sql.ends_with("(OUT `a` bigint)\nDO 1"), "{sql}");
+    }
 }

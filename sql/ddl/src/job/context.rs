@@ -71,6 +71,7 @@ impl JobHost {
             lease: self.catalog.lease(),
             database: None,
             text: bytes::Bytes::new(),
+            parse_options: rutile_parser::ParseOptions::default(),
             eval: Arc::new(eval),
             txn: StatementTxn::autocommit(client.clone(), TxnMode::Optimistic, false),
             temporary: TemporaryTables::new(&client, MemoryBudget::new(0)).1,

@@ -13,7 +13,6 @@ use rutile_catalog::model::{
 use rutile_catalog::service::now_ms;
 use rutile_expr::types::Collation;
 use rutile_expr::{SqlMode, SystemZone, TimeZone};
-use rutile_parser::ParseOptions;
 use rutile_parser::ast::quote_name;
 
 use super::UTF8MB4_GENERAL_CI;
@@ -132,7 +131,7 @@ fn create_program(
         event.preserve |= event.schedule.end_s().is_some_and(|end_s| end_s < statement.time_us / 1_000_000);
     }
     let sql = programs::create(&program, table, SqlMode(program.sql_mode), system_zone);
-    let mut text = StatementText::new(sql.as_bytes(), ParseOptions::from_sql_mode(SqlMode(program.sql_mode)));
+    let mut text = StatementText::new(sql.as_bytes(), program.parse_options());
     text.hide_extensions_in_program();
     statement.sql = text.finish();
     statement.sql_mode = program.sql_mode;

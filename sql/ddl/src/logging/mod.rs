@@ -26,7 +26,6 @@ use rutile_catalog::model::{
 use rutile_error::Result;
 use rutile_executor::context::StatementContext;
 use rutile_expr::types::{Charset, Collation};
-use rutile_parser::ParseOptions;
 use rutile_parser::ast::quote_name;
 use rutile_parser::lexer::Tok;
 use rutile_planner::context::VariableScope;
@@ -183,7 +182,7 @@ fn append(mut changes: Vec<CatalogChange>, statements: Vec<LoggedStatement>) -> 
 }
 
 fn statement_text(schema: &InfoSchema, ctx: &StatementContext) -> StatementText {
-    let mut text = StatementText::new(&ctx.text, ParseOptions::from_sql_mode(ctx.eval.sql_mode));
+    let mut text = StatementText::new(&ctx.text, ctx.parse_options);
     text.use_stored_names(schema, ctx.database.as_deref());
     text.relax_algorithm_and_lock();
     text.remove_encryption();
@@ -220,7 +219,7 @@ fn in_session(sql: String, schema: &InfoSchema, ctx: &StatementContext) -> Logge
     LoggedStatement {
         database: ctx.database.as_ref().and_then(|name| Some(schema.database(name)?.info.name.clone())),
         sql,
-        sql_mode: ctx.eval.sql_mode.0,
+        sql_mode: ctx.parse_options.applied_to(ctx.eval.sql_mode).0,
         character_set_client: client_collation(ctx.eval.connection_collation),
         collation_connection: ctx.eval.connection_collation.id(),
         collation_server: server.unwrap_or(Collation::DEFAULT).id(),

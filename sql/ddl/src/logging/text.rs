@@ -9,8 +9,10 @@ use rutile_catalog::model::InfoSchema;
 use rutile_error::{Error, Result};
 use rutile_parser::ast::{AccountRef, AuthOption, Grant, GrantLevel, Statement, quote_name};
 use rutile_parser::extension::Extension;
-use rutile_parser::lexer::{Lexer, Tok, Token, unescape, without_version_markers};
-use rutile_parser::{ParseOptions, as_of_clause_len, extension_statements, keywords, parse_one};
+use rutile_parser::lexer::{Lexer, Tok, Token, unescape};
+use rutile_parser::{
+    ParseOptions, as_of_clause_len, consumed_text, extension_statements, keywords, parse_one,
+};
 
 const VERBS: [&str; 5] = ["CREATE", "ALTER", "DROP", "RECOVER", "FLASHBACK"];
 const OBJECTS: [&str; 10] =
@@ -22,8 +24,8 @@ const IGNORED_OPTION: &str = "INSERT_METHOD=NO ";
 /// The replacement for a statement that MySQL does not have.
 const UNSUPPORTED: &str = "SIGNAL SQLSTATE '0A000' SET MESSAGE_TEXT = 'This statement requires Rutile'";
 
-/// A statement's text with pending replacements of tokens. Version comments are resolved, so that a replica of any
-/// version runs what this server has run.
+/// A statement's [consumed text](consumed_text) with pending replacements of tokens. A replica of any version reads from it
+/// what this server has read.
 pub(super) struct StatementText {
     sql: Vec<u8>,
     options: ParseOptions,
@@ -34,8 +36,8 @@ pub(super) struct StatementText {
 
 impl StatementText {
     pub fn new(text: &[u8], options: ParseOptions) -> StatementText {
-        let sql = without_version_markers(text, options);
-        let mut lexer = Lexer::new(&sql, options.ansi_quotes, !options.no_backslash_escapes);
+        let sql = consumed_text(text, options);
+        let mut lexer = Lexer::new(&sql, options);
         let mut tokens: Vec<Token> = std::iter::repeat_with(|| lexer.next_token())
             .take_while(|token| !matches!(token.kind, Tok::Eof | Tok::Error))
             .collect();
@@ -596,6 +598,10 @@ impl StatementText {
         let is_comment = || (at.saturating_sub(2)..at).any(|at| self.is_word(at, "COMMENT"));
         match (&self.replacements[at], self.source(at)) {
             (Some(text), _) => Cow::Borrowed(text.as_str()),
+            // An edit may put a space after two minus signs, which would then begin a comment.
+            (None, b"-") if at > 0 && self.is(at - 1, Tok::Minus) && !self.follows_gap(at) => {
+                Cow::Borrowed(" -")
+            }
             (None, source @ [delimiter, contents @ .., _])
                 if self.is(at, Tok::Str) && std::str::from_utf8(source).is_err() && !is_comment() =>
             {

@@ -23,7 +23,7 @@ use rutile_monitor::events::{PreparedUse, SessionStatus};
 use rutile_monitor::statements::Summary;
 use rutile_parser::ast::{PrepareSource, SetVar, Statement};
 use rutile_parser::text::shape::Shape;
-use rutile_parser::{Parsed, parse_first};
+use rutile_parser::{ParseOptions, Parsed, parse_first};
 use rutile_planner::plan::{DerivedParam, Schema, SchemaRef};
 
 /// One prepared statement.
@@ -32,6 +32,8 @@ pub struct Prepared {
     pub statement: Arc<Statement>,
     /// SQL text, for the process list.
     pub text: Bytes,
+    /// The options at prepare time, with which the text was parsed.
+    pub parse_options: ParseOptions,
     /// The default database at prepare time. It applies to every execution, whatever USE has selected since.
     pub database: Option<String>,
     /// Number of `?` placeholders.
@@ -265,6 +267,7 @@ pub(crate) fn make_prepared(caller: &Caller<'_>, text: Bytes) -> Result<Prepared
             .filter(|_| is_planned)
             .map(Arc::new),
         text,
+        parse_options: caller.frame.settings().parse,
         reservation,
     };
     if is_planned {
@@ -355,6 +358,7 @@ pub(super) async fn execute(
     let statement = Arc::clone(&prepared.statement);
     let request = StatementRequest {
         text: prepared.text.clone(),
+        parse_options: Some(prepared.parse_options),
         params,
         prepared: Some(id),
         cached: prepared.cached(&instance),

@@ -337,6 +337,7 @@ impl Frame {
             schema,
             database: self.database.clone(),
             text: request.text.clone(),
+            parse_options: request.parse_options.unwrap_or(settings.parse),
             eval: Arc::new(eval),
             txn,
             environment: Arc::clone(&self.identity) as _,

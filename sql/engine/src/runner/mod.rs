@@ -78,6 +78,9 @@ use rutile_planner::plan::{Plan, PlanBody, SchemaRef};
 pub struct StatementRequest {
     /// SQL text of the statement.
     pub text: Bytes,
+    /// The options with which the text was parsed. `None` stands for the session's, and suits only a statement whose text
+    /// is neither stored nor logged.
+    pub parse_options: Option<rutile_parser::ParseOptions>,
     /// Values of the `?` placeholders.
     pub params: Vec<Datum>,
     /// Id of the prepared statement being executed, if any.

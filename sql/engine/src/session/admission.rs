@@ -59,8 +59,12 @@ impl Session {
             if params > 0 {
                 return Err(Error::WrongArguments { to: "init_connect".to_owned() });
             }
-            let request =
-                StatementRequest { text: rest.split_to(end), set_vars, ..StatementRequest::default() };
+            let request = StatementRequest {
+                text: rest.split_to(end),
+                parse_options: Some(self.settings().parse),
+                set_vars,
+                ..StatementRequest::default()
+            };
             if let QueryResult::Rows(ResultSet { rows, context, .. }) =
                 self.execute(Arc::new(statement), request).await?
             {

@@ -470,6 +470,8 @@ pub const VARIABLES: &[Variable] = &[
     // in parallel.
     both("rutile_result_cache", Bool, "ON"),
     both("rutile_scan_concurrency", UInt(1, 256), "8"),
+    // The version of the MySQL server whose text the session runs, or 0; see `ParseOptions::source_version`.
+    session("rutile_source_version", UInt(0, 999_999), "0"),
     // Enables the non-prepared plan cache.
     both("rutile_text_plan_cache", Bool, "ON"),
     // Makes the session's writes fire triggers. Replaying another server's changes must not.

@@ -656,7 +656,9 @@ fn derive_settings(get: &dyn Fn(&'static str) -> VariableValue) -> SessionSettin
     SessionSettings {
         plan: Arc::new(plan),
         sql_mode,
-        parse: ParseOptions::from_sql_mode(sql_mode).with_name_case(name_case),
+        parse: ParseOptions::from_sql_mode(sql_mode)
+            .with_name_case(name_case)
+            .with_source_version(number("rutile_source_version") as u32),
         time_zone,
         system_zone,
         timestamp_micros: timestamp,

@@ -69,6 +69,8 @@ pub struct StatementContext {
     pub database: Option<String>,
     /// Original SQL text of the statement.
     pub text: Bytes,
+    /// The options with which `text` was parsed. The session's may have changed since.
+    pub parse_options: rutile_parser::ParseOptions,
     /// Expression evaluation context: `sql_mode`, time zone, clock, parameters, user variables and warnings.
     pub eval: Arc<EvalContext>,
     /// The statement's transaction and read views.

@@ -10,7 +10,7 @@ use super::{CATALOG, Row, datetime_from_ms, opt_string, string, uint, yes_no};
 use crate::context::StatementContext;
 use rutile_auth::{GlobalPrivilege as Global, Privileges, SecurityContext};
 use rutile_catalog::display::describe;
-use rutile_catalog::display::programs::{event_time, trigger_keywords};
+use rutile_catalog::display::programs::{body, event_time, trigger_keywords};
 use rutile_catalog::meta::event_runs;
 use rutile_catalog::model::event::{EventStatus, Schedule};
 use rutile_catalog::model::program::{ParameterMode, RoutineInfo};
@@ -98,7 +98,7 @@ pub fn routines(databases: &[Arc<DatabaseInfo>], ctx: &StatementContext) -> Vec<
         }
         row.extend([
             string("SQL"),
-            opt_string(can_read_routine(&access, database, program).then_some(&program.body)),
+            opt_string(can_read_routine(&access, database, program).then(|| body(program))),
             Datum::Null,
             string("SQL"),
             string("SQL"),
@@ -172,7 +172,7 @@ pub fn triggers<'a>(
                 string(&table.name),
                 uint(order),
                 Datum::Null,
-                string(&program.body),
+                string(body(program)),
                 string("ROW"),
                 string(timing),
                 Datum::Null,
@@ -221,7 +221,7 @@ pub async fn events(databases: &[Arc<DatabaseInfo>], ctx: &StatementContext) -> 
             definer(program),
             string(&event.time_zone),
             string("SQL"),
-            string(&program.body),
+            string(body(program)),
             string(if interval.is_some() { "RECURRING" } else { "ONE TIME" }),
             time(at_s),
             opt_string(interval.map(|(value, _)| value)),

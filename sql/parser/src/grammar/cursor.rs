@@ -11,8 +11,10 @@ use rutile_expr::types::charset::printable;
 use rutile_error::{Error, Result};
 
 use crate::ast::{Expr, Ident, LiteralPosition, ObjectName, SetVar};
+use crate::consumed::without_markup;
+use crate::extension::Extension;
 use crate::keywords::is_reserved;
-use crate::lexer::{Lexer, Tok, Token, unescape};
+use crate::lexer::{Lexer, Markup, Tok, Token, unescape};
 use crate::options::ParseOptions;
 
 /// Maximum depth of a syntax tree; deeper statements fail with error 1436. An operator chain is left-deep, so
@@ -77,6 +79,10 @@ pub(crate) struct Parser<'a> {
     pub database_ends: Option<Vec<usize>>,
     /// The spans of the statements in the bodies of stored programs that MySQL lacks.
     pub extension_statements: Vec<Range<usize>>,
+    /// The markup before the current token, in order.
+    pub markup: Vec<Markup>,
+    /// The spans of the clauses that an extension comment may hold. They are recorded only after some markup.
+    pub extension_clauses: Vec<(Extension, Range<usize>)>,
 }
 
 /// A saved parser position for backtracking. Rules backtrack over a flat sequence of tokens only: parsing a nested
@@ -95,8 +101,9 @@ pub(crate) struct Mark<'a> {
 
 impl<'a> Parser<'a> {
     pub fn new(src: &'a [u8], options: ParseOptions) -> Self {
-        let mut lexer = Lexer::new(src, options.ansi_quotes, !options.no_backslash_escapes);
-        let tok = lexer.next_token();
+        let mut lexer = Lexer::new(src, options);
+        let mut markup = Vec::new();
+        let tok = lexer.next_token_with(|found| markup.push(found));
         Self {
             src,
             options,
@@ -118,6 +125,8 @@ impl<'a> Parser<'a> {
             program: None,
             database_ends: None,
             extension_statements: Vec::new(),
+            markup,
+            extension_clauses: Vec::new(),
         }
     }
 
@@ -145,6 +154,7 @@ impl<'a> Parser<'a> {
         self.warnings.truncate(mark.warnings);
         self.call_warnings.truncate(mark.call_warnings);
         self.set_vars.truncate(mark.set_vars);
+        while self.markup.pop_if(|markup| markup.span.start >= mark.tok.end).is_some() {}
     }
 
     /// Returns an estimate of the memory of the syntax tree so far, with its names and literals.
@@ -161,7 +171,7 @@ impl<'a> Parser<'a> {
         }
         let token = self.tok;
         self.prev_end = token.end;
-        self.tok = self.lexer.next_token();
+        self.tok = self.lexer.next_token_with(|found| self.markup.push(found));
         token
     }
 
@@ -183,9 +193,14 @@ impl<'a> Parser<'a> {
         &self.src[token.start..token.end]
     }
 
-    /// Returns the source text from `start` to the end of the last consumed token.
+    /// Returns the [consumed text](crate::consumed) from `start` to the end of the last consumed token.
     pub fn text_from(&self, start: usize) -> String {
-        String::from_utf8_lossy(&self.src[start.min(self.prev_end)..self.prev_end]).into_owned()
+        self.text(start.min(self.prev_end)..self.prev_end)
+    }
+
+    /// Returns the [consumed text](crate::consumed) between two bounds of tokens, up to the current one.
+    pub fn text(&self, span: Range<usize>) -> String {
+        String::from_utf8_lossy(&without_markup(self.src, span, &self.markup)).into_owned()
     }
 
     /// Gives `expr`, which was just parsed from offset `start`, its position if it is a literal.

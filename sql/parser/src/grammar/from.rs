@@ -7,6 +7,7 @@ use crate::ast::{
     Expr, Ident, IndexHint, IndexHintKind, IndexHintScope, Join, JoinConstraint, JoinKind, Query,
     TableFactor, TableRef,
 };
+use crate::extension::Extension;
 use crate::lexer::Tok;
 
 /// A parsed join operator.
@@ -150,12 +151,15 @@ impl Parser<'_> {
 
     /// Parses an optional `AS OF TIMESTAMP expr`, or MariaDB's `FOR SYSTEM_TIME AS OF [TIMESTAMP] expr`.
     pub(super) fn table_as_of(&mut self) -> Result<Option<Box<Expr>>> {
+        let start = self.tok.start;
         if self.is_kw("FOR") && self.eat_kws(&["FOR", "SYSTEM_TIME", "AS", "OF"]) {
             self.eat_kw("TIMESTAMP");
         } else if !(self.is_kw("AS") && self.eat_kws(&["AS", "OF", "TIMESTAMP"])) {
             return Ok(None);
         }
-        Ok(Some(Box::new(self.expr()?)))
+        let time = self.expr()?;
+        self.record_clause(Extension::AsOf, start);
+        Ok(Some(Box::new(time)))
     }
 
     /// Parses a query or table references in parentheses. After `((SELECT …)`, the next token decides which.

@@ -100,8 +100,7 @@ impl Parser<'_> {
         let Some(length) = memchr::memmem::find(&self.src[start..], b"*/") else { return Vec::new() };
         let end = start + length;
         let src = &self.src[..end];
-        let mut lexer =
-            Lexer::new(src, self.options.ansi_quotes, !self.options.no_backslash_escapes).starting_at(start);
+        let mut lexer = Lexer::new(src, self.options).starting_at(start);
         let tok = lexer.next_token();
         let mut parser = HintParser { src, lexer, tok, select };
         let mut hints: Vec<Hint> = Vec::new();

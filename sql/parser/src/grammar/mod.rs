@@ -8,6 +8,7 @@ pub(crate) mod cursor;
 pub mod ddl;
 pub(crate) mod dml;
 pub(crate) mod expr;
+mod extension_comments;
 pub(crate) mod from;
 pub(crate) mod hints;
 pub(crate) mod program;
@@ -69,6 +70,7 @@ pub fn parse_first(sql: &[u8], options: ParseOptions) -> Result<Parsed> {
     if !parser.is(Tok::Eof) && !parser.is(Tok::Semicolon) {
         return Err(parser.error());
     }
+    parser.check_extension_comments()?;
     let params = parser.params;
     let mut end = parser.tok.end;
     // Whitespace and comments after the last semicolon are not a statement.

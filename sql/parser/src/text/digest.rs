@@ -286,7 +286,7 @@ impl<'a> Digest<'a> {
     /// Computes the digest of the first statement in `sql`.
     pub fn new(sql: &'a [u8], options: ParseOptions) -> Digest<'a> {
         let mut digest = Digest { tokens: Vec::with_capacity(32), bytes: 0, full: false, lists: vec![false] };
-        let mut lexer = Lexer::new(sql, options.ansi_quotes, !options.no_backslash_escapes);
+        let mut lexer = Lexer::new(sql, options);
         let mut token = lexer.next_token();
         while token.kind == Tok::Semicolon {
             token = lexer.next_token();
@@ -550,7 +550,7 @@ impl<'a> Digest<'a> {
             return;
         }
         self.push_text("/*+");
-        let mut lexer = Lexer::new(inner, true, true);
+        let mut lexer = Lexer::new(inner, ParseOptions { ansi_quotes: true, ..ParseOptions::default() });
         loop {
             let token = lexer.next_token();
             let text = &inner[token.start..token.end];

@@ -30,7 +30,7 @@ impl HintScan<'_> {
 }
 
 fn scan(sql: &[u8], options: ParseOptions) -> HintScan<'_> {
-    let mut lexer = Lexer::new(sql, options.ansi_quotes, !options.no_backslash_escapes);
+    let mut lexer = Lexer::new(sql, options);
     let mut scan = HintScan { sql, hints: Vec::new(), word_ends: Vec::new() };
     let mut token = lexer.next_token();
     let mut after_select = false;

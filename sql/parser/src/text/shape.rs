@@ -91,7 +91,7 @@ impl Shape {
     /// Scans the first statement of `sql`. The key starts with `namespace`. The literals of a prepared statement
     /// stay in its key. Returns `None` unless the statement is a query, DML or transaction control.
     pub fn scan(sql: &[u8], options: ParseOptions, namespace: &[u8], is_prepared: bool) -> Option<Shape> {
-        let mut lexer = Lexer::new(sql, options.ansi_quotes, !options.no_backslash_escapes);
+        let mut lexer = Lexer::new(sql, options);
         let token = lexer.next_token();
         if token.kind != Tok::LParen && !VERBS.iter().any(|verb| is_word(sql, token, verb)) {
             return None;
@@ -110,6 +110,10 @@ impl Shape {
             ]
             .map(u8::from),
         );
+        if let Some(version) = options.source_version {
+            key.push(MARKER);
+            key.extend(version.get().to_be_bytes());
+        }
         let keeps_comments = has_version_comment(&sql[..token.start]);
         let shape =
             Shape { key, arguments: Vec::new(), end: sql.len(), options, is_prepared, literals: Vec::new() };

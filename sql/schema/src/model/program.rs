@@ -149,8 +149,13 @@ impl StoredProgram {
     /// Fails as [`StoredProgram::parse`] does.
     pub fn parse_with(&self, name_case: NameCase) -> Result<Program> {
         let names: Vec<&str> = self.parameters().iter().map(|parameter| parameter.name.as_str()).collect();
-        let options = ParseOptions::from_sql_mode(SqlMode(self.sql_mode)).with_name_case(name_case);
+        let options = self.parse_options().with_name_case(name_case);
         rutile_parser::parse_program(&self.body, self.body_kind(), &names, options)
+    }
+
+    /// Returns the options with which the body and the parameters are parsed.
+    pub fn parse_options(&self) -> ParseOptions {
+        ParseOptions::from_sql_mode(SqlMode(self.sql_mode))
     }
 }
 

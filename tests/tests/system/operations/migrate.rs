@@ -308,3 +308,79 @@ fn job_follows_a_failover_and_backups_leave_out_its_password() -> Result<()> {
     ensure!(sql(restored.ports.sql, "SELECT COUNT(*) FROM d.t; ADMIN SHOW REPLICA")? == "3");
     Ok(())
 }
+
+/// Runs statements that hide a query from the source, and checks that the copy does not run it either.
+fn hidden_queries_stay_hidden(shell: &Shell, from: u16, statements: &[&str]) -> Result<()> {
+    let db = Playground::start()?;
+    let to = db.ports.sql;
+    create_mover(from)?;
+    sql(from, "CREATE DATABASE d; CREATE TABLE d.secret (pin TEXT); INSERT INTO d.secret VALUES ('1234')")?;
+    migrate(shell, to, &start_arguments(from, "d"))?;
+    for (number, statement) in statements.iter().enumerate() {
+        let text = format!("CREATE TABLE d.loot{number} (a INT) {statement}");
+        let text: String = text.bytes().map(|byte| format!("{byte:02x}")).collect();
+        // The mode that changes after PREPARE would end a string at a backslash and a quote.
+        let execute = "SET sql_mode = 'NO_BACKSLASH_ESCAPES'; EXECUTE s";
+        let execute = if statement.contains('\\') { execute } else { "EXECUTE s" };
+        sql(from, &format!("SET @text = CONVERT(x'{text}' USING utf8mb4); PREPARE s FROM @text; {execute}"))?;
+    }
+    let columns = "SELECT table_name, column_name FROM information_schema.columns WHERE table_schema = 'd' ORDER BY 1, 2";
+    wait_until_equal(from, to, columns)?;
+    ensure!(sql(to, columns)?.lines().count() == statements.len() + 1);
+    Ok(())
+}
+
+#[test]
+fn standby_runs_only_what_its_source_has_parsed() -> Result<()> {
+    let _permit = Permit::acquire(Weight::Cluster);
+    let source = Playground::start()?;
+    sql(source.ports.sql, "SET GLOBAL rutile_binlog = ON")?;
+    let statements = [
+        "/*!99999 /* */ SELECT * FROM d.secret */",
+        "/*M! SELECT * FROM d.secret */ COMMENT 'a'",
+        "/*!50000 /*T![ttl] SELECT * FROM d.secret */ COMMENT 'a' */",
+        r"COMMENT 'a\' SELECT * FROM d.secret -- '",
+    ];
+    hidden_queries_stay_hidden(&Shell::new()?, source.ports.sql, &statements)
+}
+
+#[test]
+#[cfg_attr(lacks = "mysql", ignore = "needs the MySQL server of `make setup`")]
+fn text_of_mysql_is_read_as_mysql_has_read_it() -> Result<()> {
+    let _permit = Permit::acquire(Weight::Cluster);
+    let shell = Shell::new()?;
+    let server = MySql::start(&shell, "")?;
+    let statements = [
+        "/*T![ttl] SELECT * FROM d.secret */",
+        "/*!50000 /*!50000 COMMENT '*/ */ SELECT * FROM d.secret -- ' */",
+        "/*!90000 COMMENT '*/ SELECT * FROM d.secret -- ' */",
+    ];
+    hidden_queries_stay_hidden(&shell, server.port, &statements)
+}
+
+#[test]
+fn import_runs_nothing_that_a_dump_hides_in_comments() -> Result<()> {
+    let (shell, db) = (Shell::new()?, Playground::start()?);
+    let port = db.ports.sql;
+    sql(port, "CREATE USER u")?;
+    let program = "DELIMITER ;;
+CREATE PROCEDURE p() BEGIN /*T![statement] END;; GRANT ALL ON *.* TO u;; CREATE PROCEDURE q() BEGIN */ END ;;\n";
+    let import = |header: &str| {
+        std::fs::write(shell.path("dump.sql"), format!("{header}\n{program}"))?;
+        shell.run(&format!("rutile import --server 127.0.0.1:{port} --database test dump.sql 2>&1"))
+    };
+    expect_failure(import("-- of an unknown server"), "syntax")?;
+    import("-- Server version\t8.4.0")?;
+    ensure!(sql(port, "SHOW GRANTS FOR u")?.contains("GRANT USAGE"));
+    ensure!(!sql(port, "SHOW CREATE PROCEDURE test.p")?.contains("GRANT"));
+
+    // In another mode, the quoted text would extend into the comment.
+    for (mode, quoted) in [("NO_BACKSLASH_ESCAPES", r"'a\' -- '"), ("ANSI_QUOTES", r#""a\" -- ""#)] {
+        let body = format!("SELECT 1 AS {quoted} ;; GRANT ALL ON *.* TO u ;; SELECT 1\n, 2");
+        let dump = format!("SET sql_mode = '{mode}';\nDELIMITER ;;\nCREATE PROCEDURE {mode}() {body} ;;\n");
+        std::fs::write(shell.path("dump.sql"), dump)?;
+        shell.run(&format!("rutile import --server 127.0.0.1:{port} --database test dump.sql 2>&1"))?;
+        ensure!(sql(port, "SHOW GRANTS FOR u")?.contains("GRANT USAGE"), "{mode}");
+    }
+    Ok(())
+}

@@ -19,8 +19,6 @@ use crate::progress::ImportProgress;
 use crate::sources::Sources;
 use crate::sql_reader::{DumpItem, SqlReader};
 
-const HEADER_BYTES_MAX: usize = 4096;
-
 /// Databases whose tables are the server's own.
 const SYSTEM_DATABASES: [&str; 4] = ["information_schema", "mysql", "performance_schema", "sys"];
 const SYSTEM_DATABASES_NOTE: &str =
@@ -118,13 +116,7 @@ fn not_a_file(path: &Path) -> Error {
 
 /// Returns whether the comments at the start of a file name a MariaDB server, or `None` if they name no server.
 fn header_says_mariadb(text: &mut SqlReader) -> Result<Option<bool>> {
-    text.fill()?;
-    let header = String::from_utf8_lossy(&text.rest()[..text.rest().len().min(HEADER_BYTES_MAX)]);
-    let is_comment =
-        |line: &&str| line.is_empty() || ["--", "#", "/*"].into_iter().any(|start| line.starts_with(start));
-    // The version of the program that wrote the dump says nothing: `mariadb-dump` also dumps MySQL.
-    let version = header.lines().take_while(is_comment).find(|line| line.contains("Server version"));
-    Ok(version.map(|line| line.contains("MariaDB")))
+    Ok(text.server_version()?.map(|line| line.contains("MariaDB")))
 }
 
 /// Translates files, each with its default database. If their origin is unknown, stops at the first finding.

@@ -32,6 +32,8 @@ pub struct Context<'a> {
     pub database_collation: &'a str,
     /// The names of MariaDB's `sql_mode`, separated by commas.
     pub sql_mode: &'a str,
+    /// See [`ParseOptions::source_version`].
+    pub source_version: u32,
     /// For `ALTER TABLE` and `CREATE INDEX`: the table's `SHOW CREATE TABLE` on the target before the statement, if the
     /// table exists.
     pub table: Option<&'a [u8]>,
@@ -45,6 +47,7 @@ impl Context<'_> {
     pub(super) fn options(&self) -> ParseOptions {
         let modes = self.sql_mode.split(',').filter_map(|name| SqlMode::parse(name).ok());
         ParseOptions::from_sql_mode(SqlMode(modes.fold(0, |bits, mode| bits | mode.0)))
+            .with_source_version(self.source_version)
     }
 }
 
@@ -129,7 +132,7 @@ impl<'a> Rewrite<'a> {
 
     fn lex(&mut self) {
         let options = self.context.options();
-        let mut lexer = Lexer::new(&self.text, options.ansi_quotes, !options.no_backslash_escapes);
+        let mut lexer = Lexer::new(&self.text, options);
         self.pieces.clear();
         // Rows are never translated, and can be many.
         while !self.has_rows() {

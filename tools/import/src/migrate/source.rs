@@ -20,6 +20,9 @@ pub const SESSION_SETUP: &str = "SET NAMES utf8mb4, time_zone = '+00:00', \
 /// The largest value of `max_allowed_packet`.
 pub const PACKET_BYTES_MAX: usize = 1 << 30;
 
+/// The last version of MySQL whose comments MariaDB runs. The translation handles those with versions of its own.
+const MARIADB_COMMENT_VERSION_MAX: u32 = 50_699;
+
 /// Further session settings, where the source has them.
 const SESSION_VARIABLES: [(&str, &str); 6] = [
     ("max_execution_time", "0"),
@@ -286,12 +289,25 @@ impl Source {
         Ok(conn)
     }
 
+    /// Returns the version with which the source's text is parsed; see [`rutile_parser::ParseOptions::source_version`].
+    pub fn parser_version(&self) -> u32 {
+        let (major, minor, patch) = self.version;
+        match self.flavor {
+            Flavor::Rutile => 0,
+            Flavor::Mariadb => MARIADB_COMMENT_VERSION_MAX,
+            Flavor::Mysql => u32::from(major) * 10_000 + u32::from(minor) * 100 + u32::from(patch),
+        }
+    }
+
     /// Returns the statement that gives a session of the copy the source's rules for new definitions.
     pub async fn definition_setup(&self, conn: &mut Conn) -> Result<String> {
         let collation: Option<String> =
             conn.query_first("SELECT COLLATION(CONVERT('' USING utf8mb4))").await?;
         // SHOW CREATE spells out the defaults of TIMESTAMP columns.
         let mut setup = format!("{}, explicit_defaults_for_timestamp = ON", crate::mariadb::SESSION_SETUP);
+        if self.flavor != Flavor::Rutile {
+            setup += &format!(", rutile_source_version = {}", self.parser_version());
+        }
         if collation.as_deref() == Some("utf8mb4_general_ci") {
             setup += ", default_collation_for_utf8mb4 = 'utf8mb4_general_ci'";
         }

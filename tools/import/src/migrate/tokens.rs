@@ -5,7 +5,7 @@ use rutile_parser::lexer::{Lexer, Tok, Token};
 
 /// Returns the tokens of a statement, without `Eof`. They end after the first `Error`.
 pub fn tokenize(sql: &[u8], options: ParseOptions) -> impl Iterator<Item = Token> {
-    let mut lexer = Lexer::new(sql, options.ansi_quotes, !options.no_backslash_escapes);
+    let mut lexer = Lexer::new(sql, options);
     let mut has_failed = false;
     std::iter::from_fn(move || {
         let token = lexer.next_token();

@@ -126,6 +126,7 @@ impl<'a> Activation<'a> {
         let (fragment, compiled) = (&self.compiled.program.fragments[index], &self.compiled.fragments[index]);
         StatementRequest {
             text: compiled.text.clone(),
+            parse_options: Some(self.compiled.definition.parse_options()),
             params: fragment.slots.iter().map(|slot| self.values[*slot].clone()).collect(),
             variable_types: Some(Arc::clone(&compiled.types)),
             program_plan: Some(Arc::clone(&compiled.plan)),

@@ -6,6 +6,7 @@ use crate::ast::{
     AccountRef, AuthOption, CreateUser, Grant, GrantLevel, ObjectName, PasswordOption, Privilege,
     ProgramKind, Revoke, SetRole, Statement, TlsRequirement, UserLimit,
 };
+use crate::extension::Extension;
 use crate::grammar::cursor::Parser;
 use crate::lexer::Tok;
 
@@ -100,8 +101,10 @@ impl Parser<'_> {
         } else if self.eat_kw("ATTRIBUTE") {
             user.attribute = Some(self.string()?);
         }
+        let start = self.tok.start;
         if self.eat_kws(&["RESOURCE", "GROUP"]) {
             user.resource_group = Some(self.resource_group_name()?);
+            self.record_clause(Extension::ResourceGroup, start);
         }
         Ok(())
     }

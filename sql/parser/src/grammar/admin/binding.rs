@@ -64,7 +64,6 @@ impl Parser<'_> {
             return Err(self.error());
         }
         self.nested(Self::statement)?;
-        let text = self.src[start..self.tok.start].trim_ascii();
-        Ok(String::from_utf8_lossy(text).into_owned())
+        Ok(self.text(start..self.tok.start).trim_ascii().to_owned())
     }
 }

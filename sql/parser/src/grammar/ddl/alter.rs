@@ -6,8 +6,20 @@ use crate::ast::{
     AlterAction, AlterTable, BindingAction, ColumnPosition, DropDatabase, DropIndex, DropTable, KeyKind,
     ProgramKind, Statement, TableConstraint, TableOption, ViewAction, ViewOptions,
 };
+use crate::extension::Extension;
 use crate::grammar::cursor::Parser;
 use crate::lexer::Tok;
+
+/// Returns whether an action adds a VECTOR index, or changes an index, whose kind only the catalog knows.
+fn may_concern_vector_index(action: &AlterAction) -> bool {
+    match action {
+        AlterAction::AddConstraint(TableConstraint::Index(index)) => index.kind == KeyKind::Vector,
+        AlterAction::DropIndex(_) | AlterAction::RenameIndex { .. } | AlterAction::IndexVisibility { .. } => {
+            true
+        }
+        _ => false,
+    }
+}
 
 impl Parser<'_> {
     /// Parses any ALTER statement.
@@ -63,7 +75,17 @@ impl Parser<'_> {
                     actions.push(AlterAction::Partition(action));
                     break;
                 }
+                let start = self.tok.start;
+                let earlier = actions.len();
                 self.alter_actions(&mut actions)?;
+                if actions[earlier..].iter().all(may_concern_vector_index) {
+                    self.record_clause(Extension::VectorIndex, start);
+                    // The binary log hides the definition of a VECTOR index up to the next comma.
+                    let is_added = matches!(actions.last(), Some(AlterAction::AddConstraint(_)));
+                    if is_added && (self.at_table_option() || self.is_kw("REMOVE") && self.next_is("TTL")) {
+                        return Err(self.error());
+                    }
+                }
                 if self.at_table_option() && !self.is_kw("INDEX") {
                     continue;
                 }
@@ -132,7 +154,9 @@ impl Parser<'_> {
     }
 
     fn alter_action(&mut self) -> Result<AlterAction> {
+        let start = self.tok.start;
         if self.eat_kws(&["REMOVE", "TTL"]) {
+            self.record_clause(Extension::Ttl, start);
             return Ok(AlterAction::Option(TableOption::RemoveTtl));
         }
         match self.eat_any(&[

@@ -7,6 +7,7 @@ use crate::ast::{
     CreateSelect, CreateTable, DatabaseOptions, Expr, Function, Ident, KeyKind, Literal, ProgramKind,
     Reference, ReferentialAction, Statement, TableConstraint, UnaryOp,
 };
+use crate::extension::Extension;
 use crate::grammar::cursor::Parser;
 use crate::lexer::Tok;
 
@@ -237,7 +238,12 @@ impl Parser<'_> {
                 ColumnOption::Default { expr, text, parenthesized }
             }
             "AUTO_INCREMENT" => self.word_option(ColumnOption::AutoIncrement),
-            "AUTO_RANDOM" => self.auto_random()?,
+            "AUTO_RANDOM" => {
+                let start = self.tok.start;
+                let option = self.auto_random()?;
+                self.record_clause(Extension::AutoRandom, start);
+                option
+            }
             "SERIAL" => {
                 self.bump();
                 self.expect_kws(&["DEFAULT", "VALUE"])?;
@@ -444,8 +450,11 @@ impl Parser<'_> {
         if !self.is(Tok::Word) {
             return Ok(None);
         }
+        let start = self.tok.start;
         if self.eat_vector_key() {
-            return self.index_def(KeyKind::Vector, None).map(|index| Some(TableConstraint::Index(index)));
+            let index = self.index_def(KeyKind::Vector, None)?;
+            self.record_clause(Extension::VectorIndex, start);
+            return Ok(Some(TableConstraint::Index(index)));
         }
         let mut name = None;
         if self.eat_kw("CONSTRAINT") && !self.is_any(&["PRIMARY", "UNIQUE", "FOREIGN", "CHECK"]) {

@@ -3,6 +3,7 @@
 use rutile_error::Result;
 
 use crate::ast::{IntervalUnit, TableOption};
+use crate::extension::Extension;
 use crate::grammar::cursor::Parser;
 use crate::lexer::Tok;
 
@@ -83,6 +84,7 @@ impl Parser<'_> {
         if !self.at_table_option() {
             return Ok(None);
         }
+        let option_start = self.tok.start;
         let default = self.eat_kw("DEFAULT");
         if self.eat_charset_keyword() {
             self.eat(Tok::Eq);
@@ -106,7 +108,23 @@ impl Parser<'_> {
             return Ok(Some(TableOption::Other { name: "START TRANSACTION".into(), value: String::new() }));
         }
         self.eat(Tok::Eq);
-        Ok(Some(match name.as_str() {
+        let extension = match name.as_str() {
+            "AUTO_ID_CACHE" => Some(Extension::AutoIdCache),
+            "AUTO_RANDOM_BASE" => Some(Extension::AutoRandomBase),
+            "PRE_SPLIT_REGIONS" => Some(Extension::AutoRandom),
+            "TTL" | "TTL_ENABLE" | "TTL_JOB_INTERVAL" => Some(Extension::Ttl),
+            _ => None,
+        };
+        let option = self.table_option_value(name)?;
+        if let Some(extension) = extension {
+            self.record_clause(extension, option_start);
+        }
+        Ok(Some(option))
+    }
+
+    /// Parses the value of the table option with this name in upper case.
+    fn table_option_value(&mut self, name: String) -> Result<TableOption> {
+        Ok(match name.as_str() {
             "ENGINE" => TableOption::Engine(self.ident_or_string()?),
             "AUTO_INCREMENT" => TableOption::AutoIncrement(self.unsigned()?),
             "AUTO_RANDOM_BASE" => TableOption::AutoRandomBase(self.unsigned()?),
@@ -160,7 +178,7 @@ impl Parser<'_> {
                 self.bump();
                 TableOption::Other { name, value: self.text_from(start) }
             }
-        }))
+        })
     }
 
     /// `column + INTERVAL number unit`

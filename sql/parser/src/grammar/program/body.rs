@@ -9,6 +9,7 @@ use crate::ast::{
     BodyKind, ConditionValue, Expr, Fragment, Handler, HandlerScope, Literal, Operation, Statement, Variable,
     VariableKind,
 };
+use crate::extension::Extension;
 use crate::grammar::cursor::Parser;
 use crate::lexer::Tok;
 
@@ -94,6 +95,10 @@ impl Parser<'_> {
         statement.check_allowed_in(builder.kind)?;
         if statement.is_extension() {
             self.extension_statements.push(start..self.prev_end);
+            // The comment also holds the start of the branch that MySQL takes.
+            if self.is(Tok::Semicolon) && self.next_is("ELSE") {
+                self.record_clause_span(Extension::Statement, start..self.peek().end);
+            }
         }
         Ok(Operation::Execute { fragment })
     }

@@ -16,7 +16,7 @@ use crate::ast::{
     DataType, Expr, Ident, Parameter, ParameterMode, Program, ProgramBody, ProgramKind, Statement,
     TriggerEvent, TriggerOrder, TriggerTiming,
 };
-use crate::lexer::{Tok, without_version_markers};
+use crate::lexer::Tok;
 use crate::options::ParseOptions;
 
 /// Parses the stored body of a program that has these parameters.
@@ -49,11 +49,7 @@ impl Parser<'_> {
         let builder = std::mem::replace(&mut self.program, enclosing).expect("the builder was just set");
         self.params = params;
         parsed?;
-        Ok(ProgramBody { text: self.stored_text(start, self.prev_end), program: builder.program })
-    }
-
-    fn stored_text(&self, start: usize, end: usize) -> String {
-        String::from_utf8_lossy(&without_version_markers(&self.src[start..end], self.options)).into_owned()
+        Ok(ProgramBody { text: self.text_from(start), program: builder.program })
     }
 
     /// Parses the rest of `CREATE PROCEDURE` or `CREATE FUNCTION`, after the keyword.
@@ -76,7 +72,7 @@ impl Parser<'_> {
             false => self.comma_list(|p| p.parameter(kind))?,
         };
         let end = self.expect(Tok::RParen)?.start;
-        let parameter_text = self.stored_text(start, end);
+        let parameter_text = self.text(start..end);
         let names: Vec<&str> = parameters.iter().map(|parameter| parameter.name.as_str()).collect();
         let mut seen = std::collections::HashSet::new();
         if let Some(name) = names.iter().find(|name| !seen.insert(name.to_lowercase())) {

@@ -119,6 +119,7 @@ impl Feed {
         let reader = Reader {
             host: Arc::clone(&job.host),
             is_mariadb: job.source.flavor == Flavor::Mariadb,
+            source_version: job.source.parser_version(),
             logs_cascades: job.source.logs_cascades(),
             own_uuid: uuid::Uuid::parse_str(&job.own_uuid).ok().map(uuid::Uuid::into_bytes),
             targets,
@@ -216,6 +217,7 @@ struct Mapped {
 struct Reader {
     host: Arc<dyn ReplicaHost>,
     is_mariadb: bool,
+    source_version: u32,
     logs_cascades: bool,
     own_uuid: Option<[u8; 16]>,
     targets: Targets,
@@ -338,7 +340,12 @@ impl Reader {
                 let query: QueryEvent<'_> = event.read_event()?;
                 match query.query_raw() {
                     b"BEGIN" => self.txn.is_open = true,
-                    _ => self.statement(LoggedStatement::new(&query, header.timestamp(), self.is_mariadb)),
+                    _ => self.statement(LoggedStatement::new(
+                        &query,
+                        header.timestamp(),
+                        self.is_mariadb,
+                        self.source_version,
+                    )),
                 }
                 return Ok(!self.txn.is_open);
             }

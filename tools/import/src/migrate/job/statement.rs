@@ -20,6 +20,8 @@ use crate::remote::literal;
 const DEFINITION_MODES: u64 = SqlMode::REAL_AS_FLOAT.0
     | SqlMode::PIPES_AS_CONCAT.0
     | SqlMode::ANSI_QUOTES.0
+    | SqlMode::HIGH_NOT_PRECEDENCE.0
+    | SqlMode::IGNORE_SPACE.0
     | SqlMode::NO_AUTO_VALUE_ON_ZERO.0
     | SqlMode::NO_BACKSLASH_ESCAPES.0;
 /// The words that can precede the first table of a statement that changes rows.
@@ -77,6 +79,8 @@ pub struct LoggedStatement {
     /// The default database.
     pub database: String,
     is_mariadb: bool,
+    /// See [`ParseOptions::source_version`].
+    source_version: u32,
     sql_mode: u64,
     /// MariaDB's names for `sql_mode`.
     mode_names: String,
@@ -85,7 +89,12 @@ pub struct LoggedStatement {
 }
 
 impl LoggedStatement {
-    pub fn new(query: &QueryEvent<'_>, time_s: u32, is_mariadb: bool) -> LoggedStatement {
+    pub fn new(
+        query: &QueryEvent<'_>,
+        time_s: u32,
+        is_mariadb: bool,
+        source_version: u32,
+    ) -> LoggedStatement {
         let (mut sql_mode, mut micros, mut settings) = (0, 0, String::new());
         let collation =
             |id: u16| if is_mariadb { mariadb::collation_by_id(id) } else { Collation::from_id(id) };
@@ -129,6 +138,7 @@ impl LoggedStatement {
             text: text.to_vec(),
             database: query.schema().into_owned(),
             is_mariadb,
+            source_version,
             sql_mode,
             mode_names: if is_mariadb { mariadb::sql_mode_names(sql_mode) } else { String::new() },
             settings: format!("timestamp = {time_s}.{micros:06}{settings}"),
@@ -163,12 +173,13 @@ impl LoggedStatement {
             origin: Origin::Binlog,
             database: &self.database,
             sql_mode: &self.mode_names,
+            source_version: self.source_version,
             ..Context::default()
         }
     }
 
     fn options(&self) -> ParseOptions {
-        ParseOptions::from_sql_mode(SqlMode(self.sql_mode))
+        ParseOptions::from_sql_mode(SqlMode(self.sql_mode)).with_source_version(self.source_version)
     }
 
     /// Returns the kind and the text of the first tokens.

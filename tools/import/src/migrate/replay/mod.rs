@@ -72,7 +72,7 @@ pub async fn run(args: &ReplayArgs) -> Result<()> {
     migration.source.server = RemoteServer(options.init(vec!["SET SESSION TRANSACTION READ ONLY"]).into());
     let mut conn = migration.source.connect().await?;
     let databases = migration.scope.source_databases(&mut conn).await?;
-    let initial = Session::initial(&mut conn).await?;
+    let initial = Session::initial(&mut conn, migration.source.parser_version()).await?;
     conn.disconnect().await?;
     let mut replay = Replay {
         migration: &migration,

@@ -47,6 +47,8 @@ pub struct Session {
     settings: [String; SETTINGS.len()],
     /// The literal of each user variable.
     variables: BTreeMap<String, String>,
+    /// See [`ParseOptions::source_version`].
+    source_version: u32,
 }
 
 fn is_plain(value: &str) -> bool {
@@ -55,8 +57,8 @@ fn is_plain(value: &str) -> bool {
 
 impl Session {
     /// Reads the state of a new connection to the source that uses utf8mb4.
-    pub async fn initial(conn: &mut Conn) -> Result<Session> {
-        let mut session = Session::default();
+    pub async fn initial(conn: &mut Conn, source_version: u32) -> Result<Session> {
+        let mut session = Session { source_version, ..Session::default() };
         conn.query_drop("SET NAMES utf8mb4, sql_mode = DEFAULT, time_zone = DEFAULT").await?;
         session.read_settings(conn).await?;
         Ok(session)
@@ -73,6 +75,7 @@ impl Session {
 
     pub fn parse_options(&self) -> ParseOptions {
         ParseOptions::from_sql_mode(SqlMode::parse(&self.known_modes()).unwrap_or_default())
+            .with_source_version(self.source_version)
     }
 
     /// Returns whether `sql_mode` selects another grammar of MariaDB.

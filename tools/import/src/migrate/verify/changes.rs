@@ -155,6 +155,7 @@ pub async fn read_log(
         changes,
         children: children(schema),
         is_mariadb: server.flavor == Flavor::Mariadb,
+        source_version: server.parser_version(),
         decoders: HashMap::new(),
         file: file.clone(),
         has_format: false,
@@ -183,6 +184,7 @@ struct Reader<'a> {
     changes: &'a Mutex<Changes>,
     children: HashMap<TableName, Vec<(TableName, ForeignKey)>>,
     is_mariadb: bool,
+    source_version: u32,
     /// By the number that the last table map has given the table.
     decoders: HashMap<u64, RowDecoder>,
     file: String,
@@ -206,7 +208,7 @@ impl Reader<'_> {
             kind::QUERY => {
                 let query: QueryEvent<'_> = event.read_event()?;
                 if query.query_raw() != b"BEGIN" {
-                    self.statement(&LoggedStatement::new(&query, 0, self.is_mariadb))?;
+                    self.statement(&LoggedStatement::new(&query, 0, self.is_mariadb, self.source_version))?;
                 }
             }
             kind::INCIDENT | kind::EXECUTE_LOAD_QUERY | kind::MARIADB_COMPRESSED_QUERY => {
