@@ -31,6 +31,8 @@ pub struct SecurityContext {
     everywhere: Privileges,
     /// Whether `partial_revokes` is on, so that database grants have no wildcards.
     partial_revokes: bool,
+    /// The earliest schema version whose [past](crate::past) the account may read.
+    pub(super) horizon: i64,
 }
 
 /// The tables of `performance_schema` that every account may read.
@@ -44,12 +46,6 @@ const PUBLIC_PERFORMANCE_TABLES: [&str; 8] = [
     "session_variables",
     "variables_info",
 ];
-
-/// Explains an error of the privileges [of a past time](SecurityContext::in_the_past), since the account has the privilege
-/// now.
-pub fn denied_in_the_past(denial: &Error) -> Error {
-    Error::PastAccessDenied { denial: denial.to_string() }
-}
 
 impl SecurityContext {
     /// Computes the privileges of an account with the given roles. A dropped account or role contributes
@@ -72,29 +68,11 @@ impl SecurityContext {
             version: accounts.privileges_version(),
             everywhere: grants.global.without(grants.restrictions.total()),
             partial_revokes: accounts.partial_revokes(),
+            horizon: accounts.horizon(account, roles),
             grants,
             databases,
             name_case,
         }
-    }
-
-    /// Returns the privileges that the account had when the accounts were `then`, without the roles that it was granted
-    /// since. It needs them too in order to read that time, so that a grant does not reveal what preceded it. Returns `None`
-    /// if it has the global SELECT privilege, which covers the past.
-    pub fn in_the_past(&self, then: &AccountSet, now: &AccountSet) -> Option<SecurityContext> {
-        if self.has_global(Privileges::SELECT) {
-            return None;
-        }
-        let is_granted = |accounts: &AccountSet, role: &AccountName| {
-            accounts.with_roles([&self.account]).iter().any(|reachable| reachable.name == *role)
-        };
-        // An active role that is not granted is a mandatory one.
-        let had_mandatory = then.mandatory_roles == now.mandatory_roles && then.get(&self.account).is_some();
-        let roles = self
-            .roles
-            .iter()
-            .filter(|role| is_granted(then, role) || (had_mandatory && !is_granted(now, role)));
-        Some(SecurityContext::new(then, &self.account, &roles.cloned().collect(), &self.client))
     }
 
     /// Returns a context with all privileges, for internal work and `skip_grant_tables`.
@@ -299,6 +277,25 @@ impl SecurityContext {
             true => self.check_global(&[Global::SYSTEM_USER]),
             false => Ok(()),
         }
+    }
+
+    /// Checks that this account may create an object whose definer is `name`, and so act as that account.
+    ///
+    /// # Errors
+    ///
+    /// Returns `SpecificAccessDenied` (1227) otherwise.
+    pub fn check_definer(&self, name: &AccountName, accounts: &AccountSet) -> Result<()> {
+        if *name == self.account {
+            return Ok(());
+        }
+        self.check_global(&[Global::SUPER, Global::SET_ANY_DEFINER])?;
+        let Some(account) = accounts.resolve_definer(name) else {
+            return self.check_global(&[Global::SUPER, Global::ALLOW_NONEXISTENT_DEFINER]);
+        };
+        for other in accounts.with_roles([&account.name]) {
+            self.check_system_user(other)?;
+        }
+        Ok(())
     }
 
     /// Returns whether the account has a privilege on the database or on something in it.

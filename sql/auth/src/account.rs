@@ -107,6 +107,9 @@ pub struct Account {
     /// The roles activated at login.
     #[serde(default)]
     pub default_roles: BTreeSet<AccountName>,
+    /// The last schema version that let the account read more than before. `None` if that preceded release 0.6.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub horizon: Option<i64>,
     /// The legacy grant format of early releases: lowercase databases with all privileges (`*` is global),
     /// each with its GRANT OPTION.
     #[serde(default, skip_serializing)]
@@ -315,6 +318,7 @@ impl Account {
             grants: Grants::default(),
             roles: BTreeMap::new(),
             default_roles: BTreeSet::new(),
+            horizon: None,
             all_on: BTreeMap::new(),
         }
     }

@@ -24,8 +24,8 @@ pub struct AccountSet {
     name_case: NameCase,
     /// A copy of the variable `partial_revokes`, on which the meaning of database grants depends.
     partial_revokes: bool,
-    /// A copy of the value that SET has stored for `mandatory_roles`.
-    pub(super) mandatory_roles: Option<String>,
+    /// A copy of the [horizon](crate::past) that applies to all accounts, which is stored with the variables.
+    pub(super) common_horizon: Option<i64>,
 }
 
 impl Default for AccountSet {
@@ -47,7 +47,7 @@ impl AccountSet {
             modified: BTreeSet::new(),
             name_case: NameCase::default(),
             partial_revokes: false,
-            mandatory_roles: None,
+            common_horizon: None,
         }
     }
 
@@ -69,7 +69,8 @@ impl AccountSet {
 
     /// Returns a number that differs between two sets of a cluster if their privileges may differ.
     pub fn privileges_version(&self) -> i64 {
-        (self.version << 1) | i64::from(self.partial_revokes)
+        let version = self.version.max(self.common_horizon.unwrap_or(0));
+        (version << 1) | i64::from(self.partial_revokes)
     }
 
     /// Returns whether `partial_revokes` is on.
@@ -77,12 +78,12 @@ impl AccountSet {
         self.partial_revokes
     }
 
-    /// Sets the copies of `partial_revokes` and `mandatory_roles`. The set stays shared if that does not change it.
-    pub fn set_variables(set: &mut Arc<AccountSet>, partial_revokes: bool, mandatory_roles: Option<&str>) {
-        if (set.partial_revokes, set.mandatory_roles.as_deref()) != (partial_revokes, mandatory_roles) {
+    /// Sets the copies of `partial_revokes` and the common horizon. The set stays shared if that does not change it.
+    pub fn set_variables(set: &mut Arc<AccountSet>, partial_revokes: bool, common_horizon: Option<i64>) {
+        if set.partial_revokes != partial_revokes || set.common_horizon != common_horizon {
             let set = Arc::make_mut(set);
-            (set.partial_revokes, set.mandatory_roles) =
-                (partial_revokes, mandatory_roles.map(str::to_owned));
+            set.partial_revokes = partial_revokes;
+            set.common_horizon = common_horizon;
         }
     }
 

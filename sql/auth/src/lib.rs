@@ -11,6 +11,7 @@ mod account_set;
 mod dynamic;
 mod options;
 pub mod password;
+mod past;
 pub mod pattern;
 mod privileges;
 mod restrictions;
@@ -18,7 +19,7 @@ mod routine;
 mod show;
 
 pub use self::options::{AccountOptions, PastPassword, Tls};
-pub use access::{SecurityContext, denied_in_the_past};
+pub use access::SecurityContext;
 pub use account::{Account, AccountName, AuthPlugin, Grants, TableGrant};
 pub use account_set::{AccountSet, host_matches};
 pub use dynamic::{DYNAMIC, dynamic};

@@ -1,5 +1,6 @@
 //! History: the one gate through which statements read the past.
 //!
+//! - A time is admitted only for an account that [reaches it](SecurityContext::reaches_past).
 //! - A time is admitted only within the history retention, and only if this server's service safe point protects it. The
 //!   snapshot is opened before that check, so the GC safe point cannot pass it until the last [`History`] is dropped.
 //! - The data of a table that was dropped, truncated or rebuilt is kept until the GC safe point has passed that, unless it
@@ -9,12 +10,13 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use rutile_auth::SecurityContext;
 use rutile_client::{Snapshot, Timestamp};
 use rutile_error::{Error, Result};
 use rutile_expr::types::TimeZone;
 
 use crate::model::{InfoSchema, TableInfo};
-use crate::{Catalog, gc};
+use crate::{Catalog, gc, meta};
 
 /// The data and definitions of a past time. Garbage collection retains them while a clone of this value exists.
 #[derive(Clone)]
@@ -22,8 +24,10 @@ pub struct History {
     /// Reads the data of that time.
     pub snapshot: Snapshot,
     /// The definitions of that time, including tables that have since been dropped, truncated or rebuilt. Its accounts
-    /// and variables are the current ones; see [`Catalog::accounts_at`].
+    /// and variables are the current ones.
     pub schema: Arc<InfoSchema>,
+    /// The version of the catalog at that time.
+    pub schema_version: i64,
 }
 
 impl History {
@@ -32,9 +36,10 @@ impl History {
     /// # Errors
     ///
     /// Returns `InvalidAsOfTimestamp`, which names the earliest time, if `ts` is in the future or outside `retention`.
-    /// Also fails if PD or the catalog cannot be read.
+    /// Returns `BeforePrivileges` if `access` does not reach it. Also fails if PD or the catalog cannot be read.
     pub async fn open(
         catalog: &Catalog,
+        access: &SecurityContext,
         ts: Timestamp,
         retention: Duration,
         zone: &TimeZone,
@@ -54,8 +59,10 @@ impl History {
             let reason = format!("'{time}' {problem}; the earliest time that can be read is '{earliest}'");
             return Err(Error::InvalidAsOfTimestamp { reason });
         }
+        let schema_version = meta::latest_version(&snapshot).await?;
+        access.check_past(schema_version)?;
         let schema = catalog.settled_schema_at(&snapshot).await?;
-        Ok(History { snapshot, schema })
+        Ok(History { snapshot, schema_version, schema })
     }
 
     /// Returns the timestamp at which the past is read.

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use rutile_auth::{AccountName, AccountSet, GlobalPrivilege as Global, Privileges};
+use rutile_auth::{AccountName, AccountSet, Privileges};
 use rutile_catalog::model::program::{DataAccess, ParameterInfo, ProgramDetail, RoutineInfo};
 use rutile_catalog::model::{
     CatalogChange, DatabaseInfo, InfoSchema, ProgramKey, ProgramKind, StoredProgram,
@@ -76,18 +76,7 @@ pub(super) fn resolve_definer(
 ///
 /// Fails if the session lacks a privilege for that.
 pub(super) fn check_definer(name: &AccountName, ctx: &StatementContext) -> Result<()> {
-    let (access, accounts) = (ctx.environment.security_context(), ctx.schema.accounts());
-    if *name == access.account {
-        return Ok(());
-    }
-    access.check_global(&[Global::SUPER, Global::SET_ANY_DEFINER])?;
-    let Some(account) = accounts.resolve_definer(name) else {
-        return access.check_global(&[Global::SUPER, Global::ALLOW_NONEXISTENT_DEFINER]);
-    };
-    for other in accounts.with_roles([&account.name]) {
-        access.check_system_user(other)?;
-    }
-    Ok(())
+    ctx.environment.security_context().check_definer(name, ctx.schema.accounts())
 }
 
 /// Checks that the session may alter or drop a program of its definer.

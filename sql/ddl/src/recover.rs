@@ -27,7 +27,7 @@ use super::definition::create_table;
 use super::redirect::{self, Redirection};
 use super::{copy, database, database_name, job, locks, logging, trigger, writable_database};
 
-/// Returns the entries that can be brought back, newest first, and the bounds of the bin. Entries beyond the bounds are
+/// Returns the entries that the account can see, newest first, and the bounds of the bin. Entries beyond the bounds are
 /// left out, although only the next round of garbage collection removes them.
 ///
 /// # Errors
@@ -41,7 +41,21 @@ pub async fn list(ctx: &StatementContext) -> Result<(Vec<BinEntry>, Limits)> {
     let snapshot = ctx.client.snapshot(ctx.client.timestamp().await?);
     let mut entries = stored::entries(&snapshot).await?;
     entries.truncate(limits.kept(&entries, snapshot.ts()));
+    retain_visible(&mut entries, ctx);
     Ok((entries, limits))
+}
+
+/// Removes the entries on which the account has no privilege, and those of a past that it does not reach.
+fn retain_visible(entries: &mut Vec<BinEntry>, ctx: &StatementContext) {
+    let access = ctx.environment.security_context();
+    entries.retain(|entry| {
+        let has_privilege = match &entry.table {
+            Some(table) => access.can_see_table(&entry.database, table),
+            None => access.can_access_database(&entry.database),
+        };
+        // The object last existed in the version before the one that dropped it.
+        has_privilege && access.reaches_past(entry.version - 1)
+    });
 }
 
 /// Executes FLASHBACK, RECOVER TABLE or PURGE.
@@ -113,6 +127,9 @@ fn not_found(object: &DroppedObject) -> Error {
 /// Purges the entry with the ID, or else everything under the name, or else the whole bin.
 async fn purge(object: Option<&DroppedObject>, ctx: &StatementContext) -> Result<()> {
     let mut entries = stored::entries(&ctx.client.snapshot(ctx.client.timestamp().await?)).await?;
+    if object.is_some() {
+        retain_visible(&mut entries, ctx);
+    }
     match object {
         Some(object) if object.id.is_some() => entries = newest(entries, object, ctx)?,
         Some(object) => {
@@ -260,8 +277,8 @@ impl Flashback {
         !schema.name_case().same_database(&self.from, &self.to)
     }
 
-    /// Checks that the account may create such views and programs. In another database they run on other objects, so
-    /// it must also be allowed to name their definers. `name` is that of a single table.
+    /// Checks that the account may create such views and programs, with their definers. Otherwise it could bring back
+    /// privileges that were withdrawn by dropping them. `name` is that of a single table.
     fn check_privileges(&self, name: Option<&str>, ctx: &StatementContext) -> Result<()> {
         let has_views = self.tables.iter().any(|table| table.view.is_some());
         let mut required = if has_views { Privileges::CREATE_VIEW } else { Privileges::NONE };
@@ -278,10 +295,7 @@ impl Flashback {
             Some(name) => access.check_table(required, &self.to, name)?,
             None => access.check_database(required, &self.to)?,
         }
-        if self.moves(&ctx.schema) {
-            copy::check_definers(self.tables.iter(), self.programs.iter(), ctx)?;
-        }
-        Ok(())
+        copy::check_definers(self.tables.iter(), self.programs.iter(), ctx)
     }
 
     /// Removes the foreign keys to other tables that no longer hold. Keys among the returning tables do, because those

@@ -26,8 +26,10 @@ errors! {
     NoSuchThread { id: u64 } => 1094u16, "HY000", "Unknown thread id: {id}";
     KillDenied { id: u64 } => 1095u16, "HY000", "You are not owner of thread {id}";
     TableAccessDenied { privilege: Box<str>, user: Box<str>, host: Box<str>, table: Box<str> } => 1142u16, "42000", "{privilege} command denied to user '{user}'@'{host}' for table '{table}'";
-    PastAccessDenied { denial: String } => 1142u16, "42000", "{denial} at that time; reading the past needs the privilege both now and then, or the global SELECT privilege";
-    PastRoutineChanged { kind: &'static str, name: String } => 1142u16, "42000", "{kind} {name} has changed since the time of this transaction, and cannot run in it with its definer's rights";
+    BeforePrivileges { account: String } => 1142u16, "42000", "Access to that time denied to user {account}, who was granted access to further objects since; use a later time, or an account with the global SELECT privilege";
+    PastDefinitionsDenied => 1142u16, "42000", "SHOW and the system tables need the global SELECT privilege in an AS OF transaction; end the transaction first";
+    DefinerInPast { kind: &'static str, name: String } => 1142u16, "42000", "{kind} {name} cannot use its definer's privileges in an AS OF transaction; end the transaction first";
+    SkipTriggersDenied { account: String, table: String } => 1142u16, "42000", "TRIGGER command denied to user {account} for table '{table}', whose rows would change without firing its triggers";
     ColumnAccessDenied { privilege: Box<str>, account: String, column: Box<str>, table: Box<str> } => 1143u16, "42000", "{privilege} command denied to user {account} for column '{column}' in table '{table}'";
     PacketTooLarge => 1153u16, "08S01", "Got a packet bigger than 'max_allowed_packet' bytes";
     PacketsOutOfOrder => 1156u16, "08S01", "Got packets out of order";
@@ -81,6 +83,7 @@ errors! {
     RoleNotGranted { role: String, user: String } => 3530u16, "HY000", "{role} is not granted to {user}";
     RenameRole => 3532u16, "HY000", "Renaming of a role identifier is forbidden";
     IllegalPrivilegeLevel { privilege: String } => 3619u16, "HY000", "Illegal privilege level specified for {privilege}";
+    SystemUserInMandatoryRoles { role: String } => 3939u16, "HY000", "Cannot set mandatory_roles: AuthId {role} has 'SYSTEM_USER' privilege.";
     MandatoryRole { role: String } => 3628u16, "HY000", "The role {role} is a mandatory role and can't be revoked or dropped. The restriction can be lifted by excluding the role identifier from the global variable mandatory_roles.";
     CredentialsContradictToHistory { user: String, host: String } => 3638u16, "HY000", "Cannot use these credentials for '{user}@{host}' because they contradict the password history policy";
     UnsupportedUseOfGrantAs => 3835u16, "HY000", "GRANT ... AS is currently supported only for global privileges.";
@@ -588,7 +591,7 @@ errors! {
     BindingStatementsDiffer => 1105u16, "HY000", "A binding's two statements must be the same but for their hints";
     ExplainsBaseline => 1105u16, "HY000", "This is the plan of the statement's baseline. The latest statistics give another plan, which replaces it once it proves faster; see rutile_keep_plans";
     ExplainsCachedPlan => 1105u16, "HY000", "This is the statement's cached plan, which was chosen for similar values";
-    NotInRecycleBin { object: String } => 1105u16, "HY000", "Can't find {object} in the recycle bin: see SHOW RECYCLEBIN";
+    NotInRecycleBin { object: String } => 1105u16, "HY000", "Can't find {object} in the recycle bin: see SHOW RECYCLEBIN, which lists all entries only with the global SELECT privilege";
     InvalidBindingDigest { digest: String } => 1105u16, "HY000", "'{digest}' is not a valid digest: see SHOW BINDINGS";
     BackupFailed { operation: &'static str, reason: String } => 8124u16, "HY000", "{operation}: {reason}";
     TtlColumnType { column: String } => 8148u16, "HY000", "Field '{column}' is of a not supported type for TTL config, expect DATETIME, DATE or TIMESTAMP";

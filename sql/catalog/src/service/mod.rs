@@ -19,7 +19,6 @@ pub mod tasks;
 pub mod upgrade;
 pub(crate) mod write;
 
-use std::collections::BTreeSet;
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
@@ -259,19 +258,6 @@ impl Catalog {
         Ok(())
     }
 
-    /// Returns the accounts as of `ts`, with the current value of `partial_revokes`.
-    ///
-    /// # Errors
-    ///
-    /// Fails if the catalog cannot be read at `ts` or decoded.
-    pub async fn accounts_at(&self, ts: Timestamp) -> Result<Arc<AccountSet>> {
-        let (snapshot, current) = (self.client.snapshot(ts), Arc::clone(self.snapshot().accounts()));
-        let mut accounts = meta::accounts(&snapshot, &current, BTreeSet::new()).await?;
-        let variables = meta::variables(&snapshot).await?;
-        AccountSet::set_variables(&mut accounts, current.partial_revokes(), variables.mandatory_roles());
-        Ok(accounts)
-    }
-
     /// Returns the time since this server installed the current schema version.
     pub fn unchanged_for(&self) -> Duration {
         self.installed_at.lock().elapsed()
@@ -493,7 +479,7 @@ impl Catalog {
                     return Err(error);
                 }
                 let version = version + 1;
-                let changes = stamp(changes, version);
+                let changes = stamp(changes, &schema, version);
                 check_identities(&schema, &changes)?;
                 write(&meta, &schema, &changes)?;
                 continue_row_ids(&meta, &changes).await?;

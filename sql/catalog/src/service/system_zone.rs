@@ -88,6 +88,7 @@ pub(super) async fn record_agreement(txn: &Transaction, snapshot: &Snapshot) -> 
     variables.system_time_zone = Some(zone.to_string());
     let meta = Meta::new(txn).await?;
     let version = meta.version().await? + 1;
+    variables.common_horizon = Some(version);
     meta.put_variables(&variables)?;
     let diff = SchemaDiff::from_changes(&[CatalogChange::PutVariables(Arc::new(variables))]);
     meta.put_schema_diff(version, &diff)?;

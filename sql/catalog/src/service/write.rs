@@ -9,8 +9,9 @@ use crate::meta::{DroppedTable, Meta};
 use crate::model::{CatalogChange, DatabaseEntry, InfoSchema, ProgramKey, TableId, TableInfo, TableKind};
 use rutile_error::{Error, Result};
 
-/// Sets the version of every changed table to `version`.
-pub fn stamp(changes: Vec<CatalogChange>, version: i64) -> Vec<CatalogChange> {
+/// Sets the version of every changed table to `version`, which follows `schema`. Also moves the horizons that bound the
+/// past which accounts can read. Every change passes here, so no way of giving a privilege can omit that.
+pub fn stamp(changes: Vec<CatalogChange>, schema: &InfoSchema, version: i64) -> Vec<CatalogChange> {
     changes
         .into_iter()
         .map(|change| match change {
@@ -18,6 +19,15 @@ pub fn stamp(changes: Vec<CatalogChange>, version: i64) -> Vec<CatalogChange> {
                 let mut table = Arc::unwrap_or_clone(table);
                 table.version = version;
                 CatalogChange::PutTable(database, Arc::new(table.shared()))
+            }
+            CatalogChange::PutAccount(mut account) if schema.variables().common_horizon.is_some() => {
+                let old = schema.accounts().get(&account.name).map(Arc::as_ref);
+                Arc::make_mut(&mut account).update_horizon(old, version);
+                CatalogChange::PutAccount(account)
+            }
+            CatalogChange::PutVariables(mut variables) => {
+                Arc::make_mut(&mut variables).update_horizon(schema.variables(), version);
+                CatalogChange::PutVariables(variables)
             }
             other => other,
         })

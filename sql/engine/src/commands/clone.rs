@@ -6,7 +6,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use rutile_auth::{GlobalPrivilege as Global, Privileges as P, SecurityContext, denied_in_the_past};
+use rutile_auth::{GlobalPrivilege as Global, Privileges as P, SecurityContext};
 use rutile_backup::clone::{self, CloneName, ClonePlan, CloneRequest};
 use rutile_catalog::history::History;
 use rutile_error::{Error, Result};
@@ -56,30 +56,28 @@ async fn run(caller: &mut Caller<'_>, create: &CreateClone, ctx: &StatementConte
     let current = catalog.snapshot();
     caller.frame.state.connection.leased_locks.replica_access().check(&current, target.database)?;
     target.check_available(&current)?;
+    // The privileges precede the opening of the time, so they include no grant that has arrived since.
+    let access = caller.frame.identity.security_context();
     let history = match &create.as_of {
         Some(time) => history::open(caller, time, ctx).await?,
         None => {
             let now = ctx.client.timestamp().await?;
-            History::open(&catalog, now, PRESENT_RETENTION, &ctx.eval.time_zone).await?
+            // Every account reaches the present.
+            History::open(
+                &catalog,
+                &SecurityContext::unrestricted(),
+                now,
+                PRESENT_RETENTION,
+                &ctx.eval.time_zone,
+            )
+            .await?
         }
     };
     let plan = ClonePlan::new(&history.schema, source, target)?;
-    let access = caller.frame.identity.security_context();
     check_source(&access, &plan, source)?;
-    if create.as_of.is_some() {
-        // The rules are those of a query: a later grant must not reveal what the account could not read at that time.
-        let (accounts, schema) = (catalog.accounts_at(history.ts()).await?, catalog.snapshot());
-        if let Some(then) = access.in_the_past(&accounts, schema.accounts()) {
-            check_source(&then, &plan, source).map_err(|error| denied_in_the_past(&error))?;
-            for (table, _) in plan.tables() {
-                check_present_names(
-                    &access,
-                    table,
-                    table.public_columns().map(|(_, column)| column),
-                    &schema,
-                )?;
-            }
-        }
+    let present = catalog.snapshot();
+    for (table, _) in plan.tables() {
+        check_present_names(&access, table, table.public_columns().map(|(_, column)| column), &present)?;
     }
     check_target(&access, &plan, target, ctx)?;
     let request = CloneRequest { source, target, plan, history: &history, is_past: create.as_of.is_some() };

@@ -16,7 +16,7 @@ use super::{
     encryption, explain_connection, globals, handler, maintenance, prepared, privileges, replica,
     resource_groups, set, split, table_locks, tracking, transaction, undo, xa,
 };
-use crate::runner::{StatementRequest, authorize};
+use crate::runner::{StatementRequest, past_access};
 use crate::transaction::no_savepoint;
 
 /// The kind of a statement, which decides how it is authorized, run and audited.
@@ -148,6 +148,9 @@ async fn authorize_and_run(
     let keeps_transaction = matches!(statement, S::UnlockTables) && caller.txn.locked_tables.is_none();
     if statement.commits_implicitly() && !keeps_transaction {
         Box::pin(transaction::commit_open_txn(caller)).await?;
+    }
+    if !matches!(statement, S::Commit(_) | S::Rollback(_)) {
+        past_access::check_transaction(caller.frame, caller.txn)?;
     }
     if let Some(branch) = &caller.txn.xa {
         match statement {
@@ -292,7 +295,7 @@ async fn show(
     request: &StatementRequest,
 ) -> Result<QueryResult> {
     if !crate::show::describes_server(statement) {
-        authorize::check_past_definitions(caller.frame, caller.txn)?;
+        past_access::check_definitions(caller.frame, caller.txn)?;
     }
     let ctx = caller.statement_context(request, false);
     let mut result = crate::show::execute(statement, &ctx).await?;

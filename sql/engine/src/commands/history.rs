@@ -22,5 +22,7 @@ pub(crate) async fn open(caller: &mut Caller<'_>, expr: &Expr, ctx: &StatementCo
     let wall_ms = wall_ms_of(caller, expr, ctx).await?;
     let ts = timestamp_at(&caller.frame.client, wall_ms).await?;
     let instance = caller.frame.instance();
-    Box::pin(History::open(&instance.catalog, ts, instance.history_retention(), &ctx.eval.time_zone)).await
+    let access = caller.frame.identity.security_context();
+    Box::pin(History::open(&instance.catalog, &access, ts, instance.history_retention(), &ctx.eval.time_zone))
+        .await
 }

@@ -352,7 +352,7 @@ impl PrivilegeChecker<'_> {
         }
     }
 
-    /// FLASHBACK needs the privileges to drop and create the object. Under another name it also reveals the rows. What the
+    /// FLASHBACK needs the privileges to drop and create the object, and to read and insert all its rows. What the
     /// object's programs and foreign keys need is checked once they are known.
     fn recycle_bin(&self, statement: &RecycleBin) -> Result<()> {
         use Privileges as P;
@@ -368,20 +368,23 @@ impl PrivilegeChecker<'_> {
                 };
             }
             RecycleBin::Purge(Some(object)) => (object, P::DROP, None),
-            RecycleBin::Flashback { object, to } => (object, P::CREATE.or(P::DROP), to.as_ref()),
+            RecycleBin::Flashback { object, to } => {
+                (object, P::CREATE.or(P::DROP).or(P::SELECT).or(P::INSERT), to.as_ref())
+            }
         };
         match (&object.name, to) {
             (DroppedName::Database(name), None) => self.access.check_database(required, name),
             (DroppedName::Database(name), Some(to)) => {
-                self.access.check_database(required.or(P::SELECT), name)?;
+                self.access.check_database(required, name)?;
                 self.access.check_database(P::CREATE.or(P::INSERT), &to.name)
             }
-            (DroppedName::Table { table, .. }, None) => self.permanent(required, table),
-            (DroppedName::Table { table, .. }, Some(to)) => {
-                self.permanent(required, table)?;
-                if !self.access.on_table(self.database_of(table)?, &table.name).has(P::SELECT) {
-                    return Err(self.access.denied(P::SELECT, &table.name));
+            (DroppedName::Table { table, .. }, to) => {
+                // Privileges on single columns are not enough.
+                let missing = required.without(self.access.on_table(self.database_of(table)?, &table.name));
+                if !missing.is_none() {
+                    return Err(self.access.denied(missing, &table.name));
                 }
+                let Some(to) = to else { return Ok(()) };
                 self.rename(table, &ObjectName { name: to.name.clone(), ..table.clone() })
             }
         }

@@ -16,8 +16,7 @@ pub(super) async fn begin(caller: &mut Caller<'_>, begin: &Begin, ctx: &Statemen
     if let Some(expr) = &begin.as_of {
         caller.txn.next = (None, None);
         let past = history::open(caller, expr, ctx).await?;
-        let accounts = caller.frame.instance().catalog.accounts_at(past.ts()).await?;
-        caller.txn.open = Some(OpenTransaction::as_of(past, accounts));
+        caller.txn.open = Some(OpenTransaction::as_of(past));
         return Ok(());
     }
     let settings = caller.frame.settings();

@@ -20,7 +20,7 @@ use tokio_util::sync::CancellationToken;
 use super::locks::Blocker;
 use super::planning::{self, AnalysisLoads};
 use super::retry::{self, ATTEMPTS_MAX, Failure, History, Mode, Needs};
-use super::{Outcome, Runner, Source, StatementRequest, definitions, past};
+use super::{Outcome, Runner, Source, StatementRequest, definitions, past, past_access};
 use crate::instance::Counters;
 use crate::transaction::{OpenTransaction, TransactionScope};
 
@@ -177,7 +177,7 @@ impl Runner<'_> {
                 open.join_group(&self.frame.state.connection);
             }
             let mode = self.choose_mode(plan.as_deref().ok(), &ctx, attempts.history);
-            ctx.txn = self.statement_txn(properties, mode, attempts);
+            ctx.txn = self.statement_txn(plan.as_deref().ok(), mode, attempts);
             if properties.runs_programs {
                 // A query without tables is planned before it opens the session's transaction.
                 let locks_reads =
@@ -316,10 +316,10 @@ impl Runner<'_> {
         }
     }
 
-    /// Returns the transaction for one attempt.
-    fn statement_txn(&self, plan: PlanProperties, mode: Mode, attempts: &Attempts) -> StatementTxn {
+    /// Returns the transaction for one attempt. `plan` is `None` if planning has failed.
+    fn statement_txn(&self, plan: Option<&Plan>, mode: Mode, attempts: &Attempts) -> StatementTxn {
         let client = &self.frame.client;
-        let locks = plan.writes || plan.locks_rows;
+        let locks = plan.is_some_and(|plan| plan.properties.writes || plan.properties.locks_rows);
         if let Some(open) = &self.txn.open {
             return open.statement(client, locks);
         }
@@ -329,10 +329,11 @@ impl Runner<'_> {
             TxnMode::Pessimistic
         };
         let settings = self.frame.settings();
-        // A stale read must not go back before the last schema change, because older data may not match the
-        // schema.
-        let schema_age_s = self.frame.instance().catalog.unchanged_for().as_secs();
-        let allows_stale_read = !locks && schema_age_s > settings.read_staleness_s;
+        let allows_stale_read = settings.read_staleness_s > 0
+            && !locks
+            && plan.is_some_and(|plan| {
+                past_access::allows_stale_read(plan, settings.read_staleness_s, self.frame)
+            });
         let (isolation, read_only) = attempts.autocommit;
         StatementTxn::autocommit(client.clone(), txn_mode, read_only)
             .starting_lazily(mode == Mode::Optimistic)

@@ -1,13 +1,13 @@
 //! The authorization step: checks a plan's privileges and table locks. It runs before every execution, wherever
 //! the plan came from, because cached plans are shared between accounts and outlive changes of roles and locks.
 
-use rutile_auth::{AccountName, AccountSet, Privileges, SecurityContext, denied_in_the_past};
+use rutile_auth::{AccountName, Privileges, SecurityContext};
 use rutile_catalog::metadata_lock::LockKey;
-use rutile_catalog::model::{InfoSchema, StoredProgram, TableEntry, TableKind};
+use rutile_catalog::model::TableKind;
 use rutile_error::{Error, Result};
-use rutile_planner::plan::{Plan, PlanBody, RoutineUse, TableUse, privileges};
+use rutile_planner::plan::{Plan, PlanBody, RoutineUse, privileges};
 
-use super::Frame;
+use super::{Frame, past_access};
 use crate::instance::Instance;
 use crate::transaction::TransactionState;
 use crate::transaction::explicit_locks::check_locked;
@@ -48,91 +48,7 @@ pub fn authorize(plan: &Plan, frame: &Frame, txn: &TransactionState) -> Result<(
 /// Fails as [`check_privileges`] does.
 pub(crate) fn check_privileges_in(plan: &Plan, frame: &Frame, txn: &TransactionState) -> Result<()> {
     check_privileges(plan, frame)?;
-    if let Some(accounts) = txn.open.as_ref().and_then(|open| open.historical_accounts.as_ref()) {
-        let (access, instance) = (frame.identity.security_context(), frame.instance());
-        plan.present_uses().try_for_each(|used| check_past(used, accounts, plan, &access, instance))?;
-        if let Some(then) = access.in_the_past(accounts, instance.catalog.snapshot().accounts()) {
-            let checked =
-                plan.routines.iter().try_for_each(|used| check_routine(used, plan, &then, instance));
-            checked.map_err(|error| denied_in_the_past(&error))?;
-        }
-        if plan.tables().any(|table| table.kind == TableKind::System) {
-            check_past_definitions(frame, txn)?;
-        }
-    }
-    Ok(())
-}
-
-/// Checks that a routine may run with another account's rights in an `AS OF` transaction. It must be the present definition,
-/// or a withdrawn one could change the present. And the caller must have been able to run it then, since it reads that time.
-/// `invoker` is the definer of the view that calls it.
-///
-/// # Errors
-///
-/// Fails with error 1142.
-pub(crate) fn check_past_routine(
-    database: &str,
-    routine: &StoredProgram,
-    invoker: Option<&(String, String)>,
-    frame: &Frame,
-    txn: &TransactionState,
-) -> Result<()> {
-    let Some(accounts) = txn.open.as_ref().and_then(|open| open.historical_accounts.as_ref()) else {
-        return Ok(());
-    };
-    let (session, kind, name) = (frame.identity.security_context(), routine.kind(), &routine.name);
-    let invoker = invoker.map(|invoker| definer_access(invoker, frame.instance()));
-    let access = invoker.as_ref().unwrap_or(&session);
-    if routine.routine().is_none_or(|info| info.by_invoker)
-        || definer_access(&routine.definer, frame.instance()).account == session.account
-    {
-        return Ok(());
-    }
-    let is_same = |other: &StoredProgram| {
-        (&other.definer, &other.body, &other.detail) == (&routine.definer, &routine.body, &routine.detail)
-    };
-    let require_in = |schema: &InfoSchema| match schema.program(database, kind, name) {
-        Some((_, stored)) if is_same(stored) => Ok(()),
-        _ => Err(Error::PastRoutineChanged { kind: kind.name(), name: format!("{database}.{name}") }),
-    };
-    let schema = frame.instance().catalog.snapshot();
-    require_in(&schema)?;
-    let Some(then) = access.in_the_past(accounts, schema.accounts()) else { return Ok(()) };
-    then.check_routine(Privileges::EXECUTE, kind, database, name)
-        .map_err(|error| denied_in_the_past(&error))?;
-    require_in(&frame.schema(txn))
-}
-
-/// Checks that SHOW and the system tables may list definitions. In an `AS OF` transaction they filter those of that time by
-/// the current privileges, which must therefore be the ones that the account had then. They also show the present statistics
-/// and regions, so no table may have been renamed out of its reach.
-///
-/// # Errors
-///
-/// Fails with error 1142.
-pub(crate) fn check_past_definitions(frame: &Frame, txn: &TransactionState) -> Result<()> {
-    let Some(accounts) = txn.open.as_ref().and_then(|open| open.historical_accounts.as_ref()) else {
-        return Ok(());
-    };
-    let (access, schema) = (frame.identity.security_context(), frame.instance().catalog.snapshot());
-    let Some(then) = access.in_the_past(accounts, schema.accounts()) else { return Ok(()) };
-    if then.grants == access.grants {
-        let past = frame.schema(txn);
-        let mut moved = past.all_tables().filter(|(database, table)| {
-            let is_elsewhere =
-                |(now_in, now): &TableEntry| (&now_in.name, &now.name) != (&database.name, &table.name);
-            table.id.0 > 0
-                && privileges::present_tables(table, &schema).any(is_elsewhere)
-                && access.can_see_table(&database.name, &table.name)
-        });
-        return moved.try_for_each(|(_, table)| {
-            let columns = table.public_columns().map(|(_, column)| column);
-            privileges::check_present_names(&access, table, columns, &schema)
-        });
-    }
-    let (user, host) = (&access.account.user, &access.client);
-    let denial = format!("Definitions denied to user '{user}'@'{host}', who had other privileges");
-    Err(Error::PastAccessDenied { denial })
+    past_access::check_plan(plan, frame, txn)
 }
 
 /// Checks that the locks of LOCK TABLES cover the plan.
@@ -211,33 +127,11 @@ pub(crate) fn check_objects(
     }
     for used in &plan.uses {
         if let Some(as_of) = &used.as_of {
-            check_past(used, &as_of.accounts, plan, access, instance)?;
+            access.check_past(as_of.schema_version)?;
+            past_access::check_table(used, access, &instance.catalog.snapshot())?;
         }
     }
     plan.routines.iter().try_for_each(|used| check_routine(used, plan, access, instance))
-}
-
-/// Checks what a read of the past needs in addition to the current privileges on the names of that time: the privileges of
-/// that time, when the accounts were `accounts`, and the current ones on the names that the table and its columns have now.
-fn check_past(
-    used: &TableUse,
-    accounts: &AccountSet,
-    plan: &Plan,
-    access: &SecurityContext,
-    instance: &Instance,
-) -> Result<()> {
-    let definer = used.definer.as_deref().map(|definer| definer_access(definer, instance));
-    let (now, schema) = (definer.as_ref().unwrap_or(access), instance.catalog.snapshot());
-    let Some(then) = now.in_the_past(accounts, schema.accounts()) else { return Ok(()) };
-    let checked = used.check(&then).map_err(|error| denied_in_the_past(&error)).and_then(|()| {
-        let columns = used.table.columns.iter().zip(&used.column_privileges);
-        let read = columns.filter(|(_, needed)| needed.has(Privileges::SELECT)).map(|(column, _)| column);
-        privileges::check_present_names(now, &used.table, read, &schema)
-    });
-    checked.map_err(|error| match used.view.map(|index| &plan.uses[index]) {
-        Some(view) => Error::ViewInvalid { view: format!("{}.{}", view.db, view.table.name) },
-        None => error,
-    })
 }
 
 fn definer_access(definer: &(String, String), instance: &Instance) -> SecurityContext {

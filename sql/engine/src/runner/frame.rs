@@ -362,9 +362,15 @@ impl Frame {
     pub fn schema(&self, txn: &TransactionState) -> Arc<InfoSchema> {
         let current = self.instance().catalog.snapshot();
         self.temporary.overlay(match &txn.open {
-            Some(open) => open.schema(current),
-            None => current,
+            // An account that no longer reaches the time of its transaction must not learn of it from binding errors.
+            Some(open) if self.reaches_time_of(txn) => open.schema(current),
+            _ => current,
         })
+    }
+
+    fn reaches_time_of(&self, txn: &TransactionState) -> bool {
+        txn.history()
+            .is_none_or(|history| self.identity.security_context().reaches_past(history.schema_version))
     }
 
     fn executor_settings(&self, settings: &SessionSettings) -> ExecutionSettings {

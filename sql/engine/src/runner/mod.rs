@@ -29,6 +29,7 @@ mod frame;
 mod identity;
 mod locks;
 pub(crate) mod past;
+pub(crate) mod past_access;
 mod plan_counters;
 pub mod planning;
 pub mod point_read;

@@ -57,9 +57,10 @@ pub(crate) async fn open_missing(instance: &Instance, ctx: &StatementContext) ->
     let (catalog, zone) = (&instance.catalog, &ctx.eval.time_zone);
     let open = async {
         let ts = timestamp_at(&ctx.client, time_ms).await?;
-        let history = History::open(catalog, ts, instance.history_retention(), zone).await?;
-        let accounts = catalog.accounts_at(ts).await?;
-        Ok::<_, Error>((history, AsOf { ts: ts.0, time: format_timestamp(ts, zone), accounts }))
+        let access = ctx.environment.security_context();
+        let history = History::open(catalog, &access, ts, instance.history_retention(), zone).await?;
+        let schema_version = history.schema_version;
+        Ok::<_, Error>((history, AsOf { ts: ts.0, time: format_timestamp(ts, zone), schema_version }))
     };
     let (history, as_of) = ctx.cancel.run_until_cancelled(open).await.ok_or(Error::QueryInterrupted)??;
     ctx.past.times.lock().push(Arc::new(PastTime { expr: *expr, history, as_of: Arc::new(as_of) }));
@@ -72,8 +73,13 @@ pub(crate) fn assume_present(ctx: &StatementContext) -> bool {
     let missing = ctx.past.missing.lock().take();
     let mut times = ctx.past.times.lock();
     let Some(expr) = missing.filter(|_| times.len() < TIMES_MAX) else { return false };
-    let history = History { snapshot: ctx.client.snapshot(Timestamp::MAX), schema: Arc::clone(&ctx.schema) };
-    let as_of = AsOf { ts: history.ts().0, time: String::new(), accounts: Arc::clone(ctx.schema.accounts()) };
+    let schema_version = i64::MAX;
+    let history = History {
+        schema_version,
+        snapshot: ctx.client.snapshot(Timestamp::MAX),
+        schema: Arc::clone(&ctx.schema),
+    };
+    let as_of = AsOf { ts: history.ts().0, time: String::new(), schema_version };
     times.push(Arc::new(PastTime { expr: *expr, history, as_of: Arc::new(as_of) }));
     true
 }

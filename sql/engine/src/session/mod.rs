@@ -50,7 +50,7 @@ use crate::instance::admission_queue::Permit;
 use crate::instance::connection::{ConnectionHandle, InspectedSession};
 use crate::instance::{Counters, Instance};
 use crate::runner::state::SessionState;
-use crate::runner::{Frame, Identity, StatementState, authorize};
+use crate::runner::{Frame, Identity, StatementState, past_access};
 pub use crate::runner::{ResultSet, StatementRequest};
 use crate::transaction::{OpenTransaction, TransactionState};
 use crate::variables::{SessionSettings, SessionVariables};
@@ -556,7 +556,7 @@ impl Session {
             &self.frame,
             &Statement::Describe { table: ObjectName::bare(name.as_str()), column: None },
         )?;
-        authorize::check_past_definitions(&self.frame, &self.txn)?;
+        past_access::check_definitions(&self.frame, &self.txn)?;
         let table = self.frame.schema(&self.txn).table(db, &name).cloned();
         table.ok_or_else(|| Error::NoSuchTable { db: db.to_owned(), table: name })
     }

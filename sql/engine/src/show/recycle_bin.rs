@@ -12,18 +12,13 @@ use rutile_executor::system_tables::{datetime_from_ms, opt_string, string, uint}
 
 const TITLES: &str = "Id:n Db:64 Name:64 Partition_name:64 Kind:16 Operation:32 Dropped Expires Bytes:n";
 
-/// Lists the entries on which the account has a privilege, newest first.
+/// Lists the entries that the account can see, newest first.
 ///
 /// # Errors
 ///
 /// Fails if the recycle bin cannot be read.
 pub async fn entries(ctx: &StatementContext) -> Result<ShowResult> {
     let (entries, limits) = rutile_ddl::recover::list(ctx).await?;
-    let access = ctx.environment.security_context();
-    let is_visible = |entry: &&BinEntry| match &entry.table {
-        Some(table) => access.can_see_table(&entry.database, table),
-        None => access.can_access_database(&entry.database),
-    };
     let row = |entry: &BinEntry| {
         let kind = match (&entry.table, &entry.partition) {
             (None, _) => "DATABASE",
@@ -43,8 +38,7 @@ pub async fn entries(ctx: &StatementContext) -> Result<ShowResult> {
             entry.bytes.filter(|_| entry.table.is_some()).map_or(Datum::Null, uint),
         ]
     };
-    let mut result =
-        ShowResult::empty(TITLES).with_rows(entries.iter().filter(is_visible).map(row).collect());
+    let mut result = ShowResult::empty(TITLES).with_rows(entries.iter().map(row).collect());
     for (_, ty) in &mut result.columns[6..8] {
         *ty = FieldType { not_null: ty.not_null, ..FieldType::datetime(0) };
     }

@@ -17,7 +17,6 @@ use self::xa::{XaBranch, XaState};
 use crate::instance::connection::ConnectionHandle;
 use crate::variables::SessionSettings;
 use crate::xa::BranchWork;
-use rutile_auth::AccountSet;
 use rutile_catalog::Catalog;
 use rutile_catalog::history::History;
 use rutile_catalog::metadata_lock::{LockMode, LockOwner, LockSet};
@@ -71,13 +70,17 @@ impl TransactionState {
             locks: outer.locks.clone(),
             lease: outer.lease,
             history: outer.history.clone(),
-            historical_accounts: outer.historical_accounts.clone(),
             // No savepoint of a program may release the locks of the whole transaction.
             activity: TransactionActivity { uses_storage: true, ..outer.activity },
             ..OpenTransaction::new(false, outer.isolation, outer.read_only, true)
         });
         let inherits_table_locks = self.inherits_table_locks || self.locked_tables.is_some();
         TransactionState { open, inherits_table_locks, ..TransactionState::default() }
+    }
+
+    /// Returns the past that the open transaction reads, if it is an `AS OF` transaction.
+    pub fn history(&self) -> Option<&History> {
+        self.open.as_ref()?.history.as_deref()
     }
 
     /// Returns the scope of the open transaction.
@@ -219,8 +222,6 @@ pub struct OpenTransaction {
     pub(crate) lease: SchemaLease,
     /// The past that an `AS OF` transaction reads.
     history: Option<Arc<History>>,
-    /// The accounts at the same time.
-    pub historical_accounts: Option<Arc<AccountSet>>,
     /// Row count changes per table, for statistics.
     changes: Vec<TableDelta>,
     /// Savepoints with lowercase names, oldest first. `None` marks one that precedes every use of a table.
@@ -262,7 +263,6 @@ impl OpenTransaction {
             locks: None,
             lease: SchemaLease::default(),
             history: None,
-            historical_accounts: None,
             changes: Vec::new(),
             savepoints: Vec::new(),
             activity: TransactionActivity::default(),
@@ -314,10 +314,10 @@ impl OpenTransaction {
 
     /// Creates a READ ONLY transaction that sees the data and schema of `history`, using stale reads from any
     /// replica.
-    pub fn as_of(history: History, accounts: Arc<AccountSet>) -> OpenTransaction {
+    pub fn as_of(history: History) -> OpenTransaction {
         let mut open = OpenTransaction::new(true, IsolationLevel::RepeatableRead, true, true);
         open.options.start_ts = Some(history.ts());
-        (open.history, open.historical_accounts) = (Some(Arc::new(history)), Some(accounts));
+        open.history = Some(Arc::new(history));
         open.read_from(ReadFrom::Stale)
     }
 

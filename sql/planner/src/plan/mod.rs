@@ -31,7 +31,7 @@ use rutile_expr::types::field_type::Family;
 use rutile_expr::types::{Collation, Datum, FieldType};
 use rutile_expr::{Expr, SideEffect};
 
-use rutile_auth::{AccountSet, Privileges};
+use rutile_auth::Privileges;
 use rutile_schema::model::{IndexInfo, StoredProgram, TableInfo};
 
 /// A bound and optimized statement: immutable, and shared between executions by the plan cache.
@@ -136,8 +136,8 @@ pub struct AsOf {
     pub ts: u64,
     /// The date and time in the session's time zone.
     pub time: String,
-    /// The accounts of that time.
-    pub accounts: Arc<AccountSet>,
+    /// The version of the catalog at that time.
+    pub schema_version: i64,
 }
 
 /// One reference to a table or view, and the privileges that the statement needs on it.

@@ -25,7 +25,7 @@ pub fn definer_access((user, host): &(String, String), accounts: &AccountSet) ->
 
 /// Returns the tables of `schema` that have the ID or any of the rows of an earlier definition. There can be several after
 /// EXCHANGE PARTITION, and they repeat.
-pub fn present_tables<'a>(
+fn present_tables<'a>(
     earlier: &TableInfo,
     schema: &'a InfoSchema,
 ) -> impl Iterator<Item = &'a TableEntry> + use<'a> {
@@ -44,7 +44,11 @@ pub fn check_present_names<'a>(
     columns: impl Iterator<Item = &'a ColumnInfo>,
     schema: &InfoSchema,
 ) -> Result<()> {
-    let (columns, mut checked) = (Vec::from_iter(columns), HashSet::new());
+    if access.reads_all_history() {
+        return Ok(());
+    }
+    let columns = Vec::from_iter(columns);
+    let mut checked = HashSet::new();
     for (database, current) in present_tables(earlier, schema).filter(|(_, table)| checked.insert(table.id)) {
         let names: Vec<&str> = if current.id == earlier.id {
             let name = |column: &&'a ColumnInfo| {

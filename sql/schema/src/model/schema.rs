@@ -198,7 +198,7 @@ impl InfoSchema {
         AccountSet::set_variables(
             &mut accounts,
             self.variables.partial_revokes(),
-            self.variables.mandatory_roles(),
+            self.variables.common_horizon,
         );
         Self { accounts, ..self }
     }
@@ -244,11 +244,7 @@ impl InfoSchema {
     }
 
     fn set_variables(&mut self, variables: Arc<StoredVariables>) {
-        AccountSet::set_variables(
-            &mut self.accounts,
-            variables.partial_revokes(),
-            variables.mandatory_roles(),
-        );
+        AccountSet::set_variables(&mut self.accounts, variables.partial_revokes(), variables.common_horizon);
         self.variables = variables;
     }
 

@@ -37,6 +37,11 @@ pub struct StoredVariables {
     /// The name of the cluster's [`SystemZone`]. It is recorded once release 0.6 is enabled, and never removed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub system_time_zone: Option<String>,
+    /// The last schema version in which a variable may have let any account read more than before. Only the global SELECT
+    /// privilege reaches an earlier past. It is first recorded together with the time zone, when release 0.6 is enabled.
+    /// From then on, each account has a horizon of its own too.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub common_horizon: Option<i64>,
 }
 
 impl StoredVariables {
@@ -74,6 +79,19 @@ impl StoredVariables {
     /// Returns the value of `mandatory_roles`, if one is stored.
     pub fn mandatory_roles(&self) -> Option<&str> {
         self.active.iter().find(|stored| stored.name == "mandatory_roles")?.value.as_deref()
+    }
+
+    /// Sets the common horizon of the variables that schema version `version` stores in place of `old`.
+    pub fn update_horizon(&mut self, old: &StoredVariables, version: i64) {
+        if self.system_time_zone.is_none() {
+            return;
+        }
+        let changes_privileges = self.mandatory_roles() != old.mandatory_roles()
+            || self.partial_revokes() != old.partial_revokes();
+        self.common_horizon = match old.common_horizon {
+            Some(horizon) if !changes_privileges => Some(horizon),
+            _ => Some(version),
+        };
     }
 
     /// Turns on `partial_revokes`.

@@ -31,7 +31,7 @@ fn flashback_brings_back_every_kind_of_object() -> Result<()> {
         shell.run(&format!("mysql --no-defaults -h127.0.0.1 -P{} -uclerk -N -e '{statements}'", db.ports.sql))
     };
     run(SHOP)?;
-    run("DROP DATABASE shop; CREATE USER clerk; GRANT CREATE, DROP ON shop.item TO clerk")?;
+    run("CREATE USER clerk; GRANT CREATE, DROP ON shop.item TO clerk; DROP DATABASE shop")?;
 
     let listed = as_clerk("SHOW RECYCLEBIN")?;
     ensure!(listed.contains("item") && !listed.contains("line"), "{listed}");

@@ -97,8 +97,9 @@ async fn clone_is_complete_and_independent() -> Result<()> {
     // The old names give no access to what has been renamed since.
     conn.query_drop(
         "CREATE DATABASE d; GRANT ALL ON d.* TO u; GRANT ALL ON e.* TO u;
+         CREATE TABLE narrowed (id INT); GRANT SELECT (id) ON narrowed TO u;
          CREATE TABLE d.moved (id INT) PARTITION BY HASH (id) PARTITIONS 2; ALTER TABLE d.moved TRUNCATE PARTITION p0;
-         CREATE TABLE narrowed (id INT); GRANT SELECT (id) ON narrowed TO u; DO SLEEP(0.01)",
+         DO SLEEP(0.01)",
     )
     .await?;
     let before: String = conn.query_first("SELECT CAST(NOW(3) AS CHAR)").await?.context("no time")?;
@@ -115,7 +116,8 @@ async fn clone_is_complete_and_independent() -> Result<()> {
     for statement in &statements {
         ensure!(error_code(&mut user, statement).await == Some(1142), "{statement}");
     }
-    conn.query_drop("GRANT SELECT ON a.moved TO u; GRANT SELECT (secret) ON narrowed TO u").await?;
+    conn.query_drop("RENAME TABLE a.moved TO d.moved; ALTER TABLE narrowed RENAME COLUMN secret TO id")
+        .await?;
     for statement in &statements {
         user.query_drop(statement).await?;
     }

@@ -172,7 +172,7 @@ async fn secrets_of_other_accounts_stay_hidden() -> Result<()> {
             "SHOW CREATE USER CURRENT_USER",
             "<secret>",
         ),
-        ("START TRANSACTION READ ONLY AS OF TIMESTAMP @before", "TABLE s.narrowed", "1142"),
+        ("DO 0", "START TRANSACTION READ ONLY AS OF TIMESTAMP @before", "1142"),
     ] {
         user.query_drop(prelude).await?;
         let answer = answer(&mut user, query).await;

@@ -1,10 +1,13 @@
 //! `FROM t AS OF TIMESTAMP e`.
 
-use anyhow::{Result, ensure};
+use anyhow::{Context, Result, ensure};
 use mysql_async::prelude::Queryable;
 use mysql_async::{Conn, Opts, Row};
 use rutile_tests::process::Playground;
+use rutile_tests::wait::until_async;
 
+/// The answer for a time that precedes the account's privileges.
+const BEFORE_GRANT: &str = "~Access to that time denied";
 /// Sets `@then` to a time between the preceding and the following statements.
 const MARK: &str = "DO SLEEP(0.05); SET @then = NOW(6); DO SLEEP(0.05)";
 
@@ -45,7 +48,9 @@ async fn tables_are_read_as_of_a_past_time() -> Result<()> {
     run(&mut root, "CREATE DATABASE s; USE s").await?;
     past_joins_and_repairs_the_present(&mut root).await?;
     definitions_are_those_of_the_time(&mut root).await?;
-    past_reveals_nothing_new(&db, &mut root).await
+    present_privileges_apply(&db, &mut root).await?;
+    no_grant_reveals_what_preceded_it(&db, &mut root).await?;
+    definers_lend_nothing_to_the_past(&db, &mut root).await
 }
 
 async fn past_joins_and_repairs_the_present(conn: &mut Conn) -> Result<()> {
@@ -140,78 +145,158 @@ async fn definitions_are_those_of_the_time(conn: &mut Conn) -> Result<()> {
     expect(conn, &cases).await
 }
 
-async fn past_reveals_nothing_new(db: &Playground, root: &mut Conn) -> Result<()> {
-    run(root, "CREATE USER u; CREATE ROLE r; CREATE DATABASE vault").await?;
-    for table in ["open", "late", "by_role", "moved", "revoked", "narrow"] {
+async fn connect_as(db: &Playground, user: &str) -> Result<Conn> {
+    let url = format!("mysql://{user}@127.0.0.1:{}/?prefer_socket=false", db.ports.sql);
+    Ok(Conn::new(Opts::from_url(&url)?).await?)
+}
+
+async fn present_privileges_apply(db: &Playground, root: &mut Conn) -> Result<()> {
+    run(root, "CREATE USER u; CREATE DATABASE vault").await?;
+    for table in ["open", "late", "moved", "revoked", "narrow", "outside"] {
         run(root, &format!("CREATE TABLE s.{table} SELECT 1 AS id, 2 AS a, 3 AS b")).await?;
     }
-    run(root, "GRANT SELECT ON s.open TO u; GRANT SELECT ON moved TO u; GRANT SELECT ON revoked TO u")
+    run(root, "CREATE TABLE swapped (id INT); CREATE TABLE inside (id INT)").await?;
+    run(root, "CREATE TABLE vault.whole (id INT) PARTITION BY HASH (id) PARTITIONS 1").await?;
+    for table in ["open", "moved", "revoked", "swapped", "inside"] {
+        run(root, &format!("GRANT SELECT ON s.{table} TO u")).await?;
+    }
+    run(root, "GRANT SELECT (id, a) ON narrow TO u").await?;
+    let mut user = connect_as(db, "u").await?;
+    run(&mut user, &format!("USE s; {MARK}")).await?;
+    // None of these lets the account read more.
+    run(root, "REVOKE SELECT ON revoked FROM u; GRANT SELECT, INSERT ON s.open TO u; CREATE USER other")
         .await?;
-    run(root, "GRANT SELECT (id, a) ON narrow TO u; GRANT SELECT ON by_role TO r").await?;
-    let url = format!("mysql://u@127.0.0.1:{}/s?prefer_socket=false", db.ports.sql);
-    let mut user = Conn::new(Opts::from_url(&url)?).await?;
-    run(&mut user, MARK).await?;
-    run(root, "GRANT SELECT ON late TO u; GRANT r TO u; REVOKE SELECT ON revoked FROM u").await?;
     run(root, "RENAME TABLE moved TO vault.hidden; ALTER TABLE narrow RENAME COLUMN a TO secret").await?;
+    run(root, "ALTER TABLE vault.whole EXCHANGE PARTITION p0 WITH TABLE swapped").await?;
+    run(root, "DELETE FROM outside; DROP TABLE inside; RENAME TABLE outside TO inside").await?;
     let cases = [
-        ("SET ROLE r", ""),
         ("SELECT * FROM s.open THEN", "1 2 3"),
-        ("SELECT missing FROM late THEN", "~for table 'late' at that time"),
-        ("SELECT id FROM by_role", "1"),
-        ("SELECT id FROM by_role THEN", "~1142"),
         ("SELECT id FROM revoked THEN", "~1142"),
         ("SELECT id FROM moved THEN", "~for table 'moved'"),
         ("SELECT id FROM narrow THEN", "1"),
         ("SELECT a FROM narrow THEN", "~denied"),
         ("SELECT b FROM narrow THEN", "~1143"),
+        ("SHOW TRANSACTIONS FOR TABLE inside", ""),
         ("START TRANSACTION READ ONLY THEN", ""),
+        ("TABLE s.open", "1 2 3"),
         ("SELECT id FROM moved", "~1142"),
-        ("SELECT id FROM late", "~both now and then"),
-        ("SHOW CREATE TABLE late", "~other privileges"),
-        ("SELECT column_name FROM information_schema.columns", "~other privileges"),
+        ("TABLE swapped", "~1142"),
+        ("SHOW TABLE STATUS", "~global SELECT"),
+        ("SELECT column_name FROM information_schema.columns", "~global SELECT"),
         ("SHOW VARIABLES LIKE 'autocommit'", "autocommit ON"),
-        ("PREPARE s FROM 'TABLE late'", "~1142"),
-        ("COMMIT", ""),
     ];
-    expect(&mut user, &cases).await?;
-    run(&mut user, MARK).await?;
-    let cases = [("START TRANSACTION READ ONLY THEN", ""), ("SHOW TABLES LIKE 'late'", "late")];
     expect(&mut user, &cases).await?;
 
-    run(root, "CREATE PROCEDURE kept() TABLE revoked; CREATE PROCEDURE ungranted() TABLE revoked").await?;
-    run(root, "CREATE PROCEDURE replaced() DO 1; GRANT EXECUTE ON PROCEDURE kept TO u").await?;
-    run(root, "CREATE FUNCTION withdrawn() RETURNS INT READS SQL DATA RETURN (SELECT a FROM revoked)")
-        .await?;
-    run(root, "GRANT EXECUTE ON PROCEDURE replaced TO u; GRANT EXECUTE ON FUNCTION withdrawn TO u").await?;
-    run(root, "CREATE FUNCTION hidden() RETURNS INT READS SQL DATA RETURN (SELECT b FROM revoked)").await?;
-    run(root, "CREATE VIEW calling AS SELECT hidden(); GRANT SELECT ON calling TO u").await?;
-    run(root, "CREATE ROLE everyone; GRANT SELECT ON revoked TO everyone").await?;
-    run(root, "CREATE TABLE swapped (id INT); GRANT SELECT ON swapped TO u").await?;
-    run(root, "CREATE TABLE vault.whole (id INT) PARTITION BY HASH (id) PARTITIONS 1").await?;
-    run(&mut user, &format!("COMMIT; {MARK}; START TRANSACTION READ ONLY THEN")).await?;
-    run(root, "ALTER TABLE vault.whole EXCHANGE PARTITION p0 WITH TABLE swapped").await?;
-    expect(&mut user, &[("TABLE swapped", "~1142"), ("SHOW TABLE STATUS", "~for table 'swapped'")]).await?;
-    run(root, "DROP FUNCTION withdrawn; DROP PROCEDURE replaced; CREATE PROCEDURE replaced() TABLE revoked")
-        .await?;
-    run(root, "GRANT EXECUTE ON PROCEDURE ungranted TO u; GRANT EXECUTE ON PROCEDURE replaced TO u").await?;
-    run(
-        root,
-        "CREATE FUNCTION withdrawn() RETURNS INT NO SQL RETURN 0; GRANT EXECUTE ON FUNCTION withdrawn TO u",
-    )
-    .await?;
-    run(root, "SET GLOBAL mandatory_roles = 'everyone'; ALTER PROCEDURE kept COMMENT 'the same'").await?;
+    // A grant arrives while the transaction is open.
+    run(root, "ALTER TABLE late DROP b; GRANT SELECT ON late TO u").await?;
+    ensure!(user.prep("TABLE late").await.is_err(), "the earlier columns are described");
     let cases = [
-        ("CALL kept", "1 2 3"),
-        ("TABLE calling", "3"),
-        ("CALL ungranted", "~at that time"),
-        ("CALL replaced", "~has changed since"),
-        ("SELECT withdrawn()", "~has changed since"),
+        ("SELECT b FROM late", BEFORE_GRANT),
+        ("SELECT missing FROM late", BEFORE_GRANT),
         ("COMMIT", ""),
-        ("SET ROLE everyone", ""),
-        ("TABLE revoked", "1 2 3"),
-        ("SELECT id FROM revoked THEN", "~1142"),
+        ("TABLE late", "1 2"),
+    ];
+    expect(&mut user, &cases).await
+}
+
+/// Tries each way into the past after each way of getting a privilege.
+async fn no_grant_reveals_what_preceded_it(db: &Playground, root: &mut Conn) -> Result<()> {
+    // The statements that run before and after the secret is removed.
+    let grants = [
+        ("DO 0", "GRANT ALL ON g.* TO grantee"),
+        ("GRANT CREATE, DROP, INSERT ON g.* TO grantee", "GRANT SELECT ON g.* TO grantee"),
+        ("GRANT ALL ON g.* TO reader", "GRANT reader TO grantee"),
+        ("GRANT reader TO grantee", "GRANT ALL ON g.* TO reader"),
+        ("GRANT ALL ON g.* TO reader", "SET GLOBAL mandatory_roles = 'reader'"),
+        (
+            "GRANT ALL ON g.* TO grantee",
+            "DROP USER grantee; CREATE USER grantee; GRANT ALL ON g.* TO grantee",
+        ),
+        (
+            "GRANT ALL ON g.* TO grantee",
+            "CREATE USER heir; GRANT ALL ON g.* TO heir; RENAME USER grantee TO former, heir TO grantee",
+        ),
+        (
+            "GRANT ALL ON `g%`.* TO grantee; GRANT INSERT ON g.* TO grantee",
+            "REVOKE INSERT ON g.* FROM grantee",
+        ),
+        (
+            "SET GLOBAL partial_revokes = ON; GRANT ALL ON `g%`.* TO grantee",
+            "SET GLOBAL partial_revokes = OFF",
+        ),
+    ];
+    for (before, after) in grants {
+        run(root, &format!("CREATE USER grantee; CREATE ROLE reader; CREATE DATABASE g; {before}")).await?;
+        run(root, "CREATE TABLE g.t SELECT 'secret' AS v; CREATE TABLE g.gone TABLE g.t").await?;
+        run(root, &format!("{MARK}; DELETE FROM g.t; DROP TABLE g.gone; {after}")).await?;
+        let then = answer(root, "SELECT CAST(@then AS CHAR)").await;
+        let listed = answer(root, "SHOW TRANSACTIONS FOR TABLE g.t LIMIT 1").await;
+        let preview =
+            format!("FLASHBACK TRANSACTION {} DRY RUN", listed.split(' ').next().unwrap_or_default());
+        expect(root, &[(preview.as_str(), "~secret")]).await?;
+
+        let mut user = connect_as(db, "grantee").await?;
+        run(&mut user, &format!("SET ROLE ALL; USE g; SET @then = '{then}'")).await?;
+        let cases = [
+            ("SELECT v FROM t THEN", BEFORE_GRANT),
+            ("SELECT v FROM missing THEN", BEFORE_GRANT),
+            ("START TRANSACTION READ ONLY THEN", BEFORE_GRANT),
+            ("CREATE TABLE copy CLONE t THEN", BEFORE_GRANT),
+            ("CREATE TABLE copy CLONE missing THEN", BEFORE_GRANT),
+            ("SELECT /*+ SET_VAR(rutile_read_staleness = 1) */ v FROM t", ""),
+            ("SHOW TRANSACTIONS FOR TABLE t", ""),
+            (preview.as_str(), "~no transaction with this ID"),
+            ("SHOW RECYCLEBIN", ""),
+            ("FLASHBACK TABLE gone", "~recycle bin"),
+            ("PURGE TABLE gone", "~recycle bin"),
+        ];
+        expect(&mut user, &cases).await.context(after)?;
+
+        // The time since the grant is readable.
+        run(&mut user, &format!("INSERT INTO t VALUES ('own'); {MARK}; DROP TABLE t")).await?;
+        expect(&mut user, &[("SELECT v FROM t THEN", "own"), ("FLASHBACK TABLE t", "")])
+            .await
+            .context(after)?;
+        run(root, "SET GLOBAL mandatory_roles = ''; DROP USER grantee, reader; DROP DATABASE g").await?;
+    }
+    Ok(())
+}
+
+async fn definers_lend_nothing_to_the_past(db: &Playground, root: &mut Conn) -> Result<()> {
+    let setup = [
+        "CREATE DATABASE api; USE api; CREATE USER caller; GRANT ALL ON api.* TO caller",
+        "CREATE TABLE vault.balance SELECT 100 AS amount; CREATE TABLE own SELECT 1 AS id",
+        "CREATE VIEW lent AS TABLE vault.balance; CREATE VIEW withdrawn AS TABLE vault.balance",
+        "CREATE VIEW plain AS TABLE own; CREATE PROCEDURE balance() TABLE vault.balance",
+        "CREATE FUNCTION amount() RETURNS INT READS SQL DATA SQL SECURITY INVOKER RETURN (TABLE vault.balance)",
+        "CREATE VIEW calling AS SELECT amount()",
+    ];
+    run(root, &setup.join("; ")).await?;
+    let mut user = connect_as(db, "caller").await?;
+    run(&mut user, &format!("USE api; CREATE PROCEDURE mine() TABLE own; {MARK}")).await?;
+    run(root, "DROP VIEW withdrawn").await?;
+    let refused = "~cannot use its definer's privileges";
+    let cases = [
+        ("START TRANSACTION READ ONLY THEN", ""),
+        ("TABLE plain", "1"),
+        ("CALL mine", "1"),
+        ("TABLE lent", refused),
+        ("TABLE withdrawn", refused),
+        ("TABLE calling", "~1356"),
+        ("CALL balance", refused),
+        ("COMMIT", ""),
     ];
     expect(&mut user, &cases).await?;
-    run(&mut user, MARK).await?;
-    expect(&mut user, &[("SELECT id FROM revoked THEN", "1")]).await
+
+    run(&mut user, "SET rutile_read_staleness = 1").await?;
+    until_async("the account's own reads are stale", async || {
+        run(root, "UPDATE own SET id = id + 1").await?;
+        Ok(answer(&mut user, "TABLE own").await != answer(root, "TABLE own").await)
+    })
+    .await?;
+    run(root, "UPDATE vault.balance SET amount = 0").await?;
+    expect(&mut user, &[("CALL balance", "0"), ("TABLE lent", "0"), ("TABLE calling", "0")]).await?;
+
+    run(root, "DROP DATABASE api").await?;
+    expect(&mut user, &[("FLASHBACK DATABASE api", "~SET_ANY_DEFINER")]).await
 }

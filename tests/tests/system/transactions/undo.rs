@@ -224,8 +224,8 @@ async fn privileges_are_checked(db: &Playground) -> Result<()> {
     ensure!(!message.contains("secret"), "{message}");
 
     run(root, &["GRANT SELECT ON secret TO undoer", "GRANT DELETE ON shown TO undoer"]).await?;
-    is_refused(user, id, &[], "SELECT was granted after the commit").await?;
-    ensure!(!preview(user, id).await?.contains("4711"), "the preview shows a row from before the grant");
+    fails(user, &statement, 9130).await?;
+    fails(user, &format!("{statement} DRY RUN"), 9130).await?;
 
     run(root, &["BEGIN", "INSERT INTO shown VALUES (2, 2)", "DELETE FROM secret", "COMMIT"]).await?;
     let id = last(user, "shown").await?;

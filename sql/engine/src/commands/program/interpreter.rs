@@ -23,7 +23,7 @@ use super::environment::ProgramFrame;
 use super::{ProcedureResult, ResultSink, diagnostics};
 use crate::commands::outcome::status_flags;
 use crate::commands::{Caller, QueryResult, dispatch, is_diagnostic};
-use crate::runner::{Outcome, ResultSet, StatementRequest, StatementState, authorize};
+use crate::runner::{Outcome, ResultSet, StatementRequest, StatementState, past_access};
 use crate::variables::SessionSettings;
 
 /// Number of instructions after which other tasks get a turn.
@@ -172,14 +172,9 @@ pub(super) fn run_program<'a>(
 ) -> BoxFuture<'a, Result<Option<Datum>>> {
     Box::pin(async move {
         let compiled = activation.compiled;
-        authorize::check_past_routine(
-            &compiled.database,
-            &compiled.definition,
-            invoker,
-            caller.frame,
-            caller.txn,
-        )?;
-        let mut program = ProgramFrame::push(caller.frame, activation.compiled, invoker)?;
+        let mut program = ProgramFrame::push(caller.frame, compiled, invoker)?;
+        let runs_as = &program.frame.identity.account;
+        past_access::check_program(&compiled.definition, runs_as, caller.frame, caller.txn)?;
         let stacked = caller.programs.diagnostics.depth();
         let result = interpret(&mut caller.in_frame(&mut program.frame), activation).await;
         caller.programs.diagnostics.truncate(stacked);

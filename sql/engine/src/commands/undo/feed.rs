@@ -12,7 +12,7 @@ use rutile_auth::{Privileges, SecurityContext};
 use rutile_catalog::history::{earliest_timestamp, format_timestamp};
 use rutile_catalog::meta::binlog::{UNLOGGED_PREFIX, is_logged};
 use rutile_catalog::meta::replica::PROGRESS_KEY;
-use rutile_catalog::model::{CatalogChange, DatabaseId, InfoSchema, TableEntry, TableId, TableInfo};
+use rutile_catalog::model::{CatalogChange, DatabaseInfo, InfoSchema, TableEntry, TableId, TableInfo};
 use rutile_catalog::table::row;
 use rutile_catalog::{gc, meta};
 use rutile_client::{ChangeFeed, FeedEvent, FeedOptions, KeyChange, KeyRange, Snapshot, Timestamp};
@@ -82,15 +82,17 @@ fn row_feed(until: Timestamp) -> FeedOptions {
 /// Returns the last `limit` transactions that changed a table in `(since, until]`, newest first.
 pub(super) async fn recent(
     instance: &Instance,
-    table: (DatabaseId, &TableInfo),
+    table: (&DatabaseInfo, &TableInfo),
     (since, mut until): (Timestamp, Timestamp),
     limit: usize,
+    access: &SecurityContext,
     ctx: &StatementContext,
 ) -> Result<Vec<Commit>> {
     let (mut commits, mut period_ms) = (Vec::new(), FIRST_PERIOD_MS);
     while until > since && commits.len() < limit {
         let start = since.max(Timestamp::compose(until.physical_ms().saturating_sub(period_ms), 0));
-        let found = last_in_period(instance, table, (start, until), limit - commits.len(), ctx).await?;
+        let found =
+            last_in_period(instance, table, (start, until), limit - commits.len(), access, ctx).await?;
         commits.extend(found.into_iter().rev());
         (until, period_ms) = (start, period_ms.saturating_mul(PERIOD_GROWTH));
     }
@@ -101,14 +103,16 @@ pub(super) async fn recent(
 /// that a bulk load, a copy or a restore wrote before the table showed them.
 async fn last_in_period(
     instance: &Instance,
-    (database, table): (DatabaseId, &TableInfo),
+    (database, table): (&DatabaseInfo, &TableInfo),
     (since, until): (Timestamp, Timestamp),
     limit: usize,
+    access: &SecurityContext,
     ctx: &StatementContext,
 ) -> Result<VecDeque<Commit>> {
-    let key = meta::table_key(database, table.id);
+    let may_read = |name: &str| access.on_table(&database.name, name).has(Privileges::SELECT);
+    let key = meta::table_key(database.id, table.id);
     let definition = instance.client.snapshot(since).get(&key).await?;
-    let mut visible = visible_ids(&key, definition.as_deref())?;
+    let mut visible = visible_ids(&key, definition.as_deref(), may_read)?;
     let mut ranges = vec![KeyRange::point(&key)];
     ranges.extend(table.physical_ids().into_iter().map(row::row_range));
     let options = FeedOptions { omit_row_values: true, ..row_feed(until) };
@@ -117,7 +121,7 @@ async fn last_in_period(
     while let Some(changes) = next_changes(&mut feed, until, ctx).await? {
         for change in changes {
             if change.key[..] == key[..] {
-                visible = visible_ids(&key, change.value.as_deref())?;
+                visible = visible_ids(&key, change.value.as_deref(), may_read)?;
             } else if visible.contains(&row::table_of_key(&change.key)) {
                 let KeyChange { start_ts, commit_ts, .. } = change;
                 if commits.back().is_none_or(|last| last.start_ts != start_ts) {
@@ -134,10 +138,17 @@ async fn last_in_period(
     Ok(commits)
 }
 
-/// Returns the physical IDs whose rows a table shows, given its catalog record.
-fn visible_ids(key: &[u8], record: Option<&[u8]>) -> Result<AHashSet<TableId>> {
+/// Returns the physical IDs whose rows a table shows, given its catalog record. There are none while the table has a name
+/// that `may_read` rejects.
+fn visible_ids(
+    key: &[u8],
+    record: Option<&[u8]>,
+    may_read: impl Fn(&str) -> bool,
+) -> Result<AHashSet<TableId>> {
     Ok(match record.map(|record| meta::change_from_record(key, record)).transpose()?.flatten() {
-        Some(CatalogChange::PutTable(_, table)) if !table.change.is_some_and(|change| change.creates) => {
+        Some(CatalogChange::PutTable(_, table))
+            if may_read(&table.name) && !table.change.is_some_and(|change| change.creates) =>
+        {
             table.physical_ids().into_iter().collect()
         }
         _ => AHashSet::new(),
@@ -208,17 +219,28 @@ pub(super) async fn find(
     // A transaction may have started before the retained history, and committed within it.
     let held = hold(instance, Timestamp(id.saturating_sub(1)).min(now), now).await?;
     let writes = read_writes(instance, Timestamp(id), (held.ts(), now), ctx).await?;
-    let Some(commit_ts) = writes.commit_ts else {
-        let earliest = earliest_timestamp(&instance.catalog, now, instance.history_retention()).await?;
+    let earliest = earliest_timestamp(&instance.catalog, now, instance.history_retention()).await?;
+    let not_found = || {
         let earliest = format_timestamp(earliest, &ctx.eval.time_zone);
         let reason = format!(
-            "no transaction with this ID has committed changes within the history retention, which begins at '{earliest}'"
+            "no transaction with this ID has committed changes within the history retention, which begins at '{earliest}', \
+             or this account could not read them at the time"
         );
-        return Err(Error::CannotUndo { id, reason });
+        Error::CannotUndo { id, reason }
     };
+    let commit_ts = writes.commit_ts.ok_or_else(not_found)?;
+    let access = frame.identity.security_context();
+    if !reaches(&access, commit_ts, instance).await? {
+        return Err(not_found());
+    }
     let then = instance.catalog.schema_at(&instance.client.snapshot(commit_ts)).await?;
     let (tables, is_unpublished) = changed_tables(&writes.rows, &then);
-    let mut obstacles = authorize(frame, &tables, commit_ts).await?;
+    let is_visible =
+        |changed: &ChangedTable| access.can_see_table(&changed.database.name, &changed.table.name);
+    if !access.reads_all_history() && !tables.iter().any(is_visible) {
+        return Err(not_found());
+    }
+    authorize(&access, &tables)?;
 
     let fresh = instance.client.timestamp().await?;
     let current = instance.catalog.schema_at(&instance.client.snapshot(fresh)).await?;
@@ -243,7 +265,8 @@ pub(super) async fn find(
             "it was left out of the binary log, so its reversal must be too; SET sql_log_bin = 0 first",
         );
     }
-    obstacles.extend(tables.iter().filter_map(|changed| changed_definition(changed, &current)));
+    let mut obstacles: Vec<Obstacle> =
+        tables.iter().filter_map(|changed| changed_definition(changed, &current)).collect();
     obstacles.extend(reasons.into_iter().map(|reason| Obstacle {
         table: None,
         key: None,
@@ -278,24 +301,42 @@ fn removed_ids(then: &InfoSchema, current: &InfoSchema) -> Vec<TableId> {
     tables.flat_map(|(_, table)| table.physical_ids()).filter(|id| owner(current, *id).is_none()).collect()
 }
 
-/// Checks that the account may read all tables. As with AS OF TIMESTAMP, it must also have been able to at the time, or a
-/// reversal would show it rows that were removed before its grant. Returns an obstacle for each table that it could not read.
-async fn authorize(frame: &Frame, tables: &[ChangedTable], commit_ts: Timestamp) -> Result<Vec<Obstacle>> {
-    let (access, catalog) = (frame.identity.security_context(), &frame.instance().catalog);
-    if access.has_global(Privileges::SELECT) {
-        return Ok(Vec::new());
+/// Checks that the account may read all columns of the tables.
+fn authorize(access: &SecurityContext, tables: &[ChangedTable]) -> Result<()> {
+    for ChangedTable { database, table } in tables {
+        if !access.on_table(&database.name, &table.name).has(Privileges::SELECT) {
+            let is_visible = access.can_see_table(&database.name, &table.name);
+            let name = if is_visible { table.name.as_str() } else { "(a table of the transaction)" };
+            return Err(access.denied(Privileges::SELECT, name));
+        }
     }
-    let may_read = |access: &SecurityContext, changed: &ChangedTable| {
-        access.on_table(&changed.database.name, &changed.table.name).has(Privileges::SELECT)
-    };
-    if let Some(denied) = tables.iter().find(|changed| !may_read(&access, changed)) {
-        let is_visible = access.can_see_table(&denied.database.name, &denied.table.name);
-        let name = if is_visible { denied.table.name.as_str() } else { "(a table of the transaction)" };
-        return Err(access.denied(Privileges::SELECT, name));
+    Ok(())
+}
+
+/// Returns whether the account may read the past at `ts`.
+async fn reaches(access: &SecurityContext, ts: Timestamp, instance: &Instance) -> Result<bool> {
+    Ok(access.reaches_past(meta::latest_version(&instance.client.snapshot(ts)).await?))
+}
+
+/// Returns the timestamp in `since..=until` after which the account may read the past. It is found by bisection.
+pub(super) async fn horizon(
+    access: &SecurityContext,
+    since: Timestamp,
+    until: Timestamp,
+    instance: &Instance,
+) -> Result<Timestamp> {
+    if since >= until || reaches(access, since, instance).await? {
+        return Ok(since);
     }
-    let accounts = catalog.accounts_at(commit_ts).await?;
-    let then = access.in_the_past(&accounts, catalog.snapshot().accounts());
-    let hidden = tables.iter().filter(|changed| then.as_ref().is_some_and(|then| !may_read(then, changed)));
-    let reason = "SELECT was granted after the commit; use an account that had it then, or has it globally";
-    Ok(hidden.map(|changed| changed.obstacle(reason)).collect())
+    let mut refused = since.0;
+    let mut admitted = until.0;
+    while refused + 1 < admitted {
+        let middle = refused.midpoint(admitted);
+        if reaches(access, Timestamp(middle), instance).await? {
+            admitted = middle;
+        } else {
+            refused = middle;
+        }
+    }
+    Ok(Timestamp(admitted))
 }

@@ -100,7 +100,13 @@ async fn list(
         ctx.eval.warn(&Error::InvalidAsOfTimestamp { reason });
     }
     let limit = usize::try_from(limit).unwrap_or(usize::MAX);
-    let commits = feed::recent(&instance, (database.id, &**table), (held.ts(), now), limit, ctx).await?;
+    let access = caller.frame.identity.security_context();
+    let horizon = feed::horizon(&access, held.ts(), now, &instance).await?;
+    if since.is_some() && horizon > held.ts() {
+        ctx.eval.warn(&Error::BeforePrivileges { account: access.account.to_string() });
+    }
+    let commits =
+        feed::recent(&instance, (&**database, &**table), (horizon, now), limit, &access, ctx).await?;
     let row = |commit: &feed::Commit| {
         let counts = commit.counts;
         let time = string(format_timestamp(commit.commit_ts, &ctx.eval.time_zone));

@@ -6,7 +6,7 @@
 use std::rc::Rc;
 use std::sync::Arc;
 
-use rutile_auth::{Privileges, denied_in_the_past};
+use rutile_auth::Privileges;
 use rutile_error::{Error, Result};
 use rutile_expr::types::Datum;
 use rutile_parser::ast;
@@ -57,11 +57,8 @@ impl Binder<'_> {
         let opened = self.ctx.history.find(time);
         let (as_of, schema) = opened
             .ok_or_else(|| Error::not_supported("AS OF TIMESTAMP in the definition of a view or table"))?;
-        // Otherwise later errors would tell which tables and columns existed.
-        if let Some(then) = access.in_the_past(&as_of.accounts, self.ctx.schema.accounts()) {
-            then.check_table(Privileges::SELECT, db, &table_name)
-                .map_err(|error| denied_in_the_past(&error))?;
-        }
+        // A grant may have arrived since the time was opened, and later errors would tell which tables and columns existed.
+        access.check_past(as_of.schema_version)?;
         let Some((entry, table)) = schema.database(db).zip(schema.permanent(db, &name.name)) else {
             return Err(Error::NoSuchTable { db: case.stored(db), table: table_name });
         };
