@@ -9,6 +9,7 @@ mod access;
 mod account;
 mod account_set;
 mod dynamic;
+mod effects;
 mod options;
 pub mod password;
 mod past;

@@ -107,6 +107,12 @@ pub fn begin<'a>(
                 super::definition::index::cover_primary_key(&mut table.indexes, &[]);
                 partition::check(&table, ctx)?;
                 super::spatial_system::check_references(&table, schema)?;
+                super::definition::ttl::authorize(
+                    &ctx.environment.security_context(),
+                    &database,
+                    None,
+                    &table,
+                )?;
                 super::definition::ttl::check_new_name(&table, &database, &table.name, schema)?;
                 id = ids.allocate_for(&table);
                 table.renumber(id);

@@ -167,6 +167,7 @@ async fn execute_create_table(create: &CreateTable, ctx: &StatementContext, cata
                 }
             };
             spatial_system::check_references(&table, schema)?;
+            ttl::authorize(&ctx.environment.security_context(), &database, None, &table)?;
             ttl::check_new_name(&table, &database, &table.name, schema)?;
             table.renumber(ids.allocate_for(&table));
             let changes = foreign_key::for_new_table(table, entry.info.id, fk_context)?;

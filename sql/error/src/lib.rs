@@ -83,7 +83,7 @@ errors! {
     RoleNotGranted { role: String, user: String } => 3530u16, "HY000", "{role} is not granted to {user}";
     RenameRole => 3532u16, "HY000", "Renaming of a role identifier is forbidden";
     IllegalPrivilegeLevel { privilege: String } => 3619u16, "HY000", "Illegal privilege level specified for {privilege}";
-    SystemUserInMandatoryRoles { role: String } => 3939u16, "HY000", "Cannot set mandatory_roles: AuthId {role} has 'SYSTEM_USER' privilege.";
+    SystemUserInMandatoryRoles { role: String } => 3880u16, "HY000", "Cannot set mandatory_roles: AuthId {role} has 'SYSTEM_USER' privilege.";
     MandatoryRole { role: String } => 3628u16, "HY000", "The role {role} is a mandatory role and can't be revoked or dropped. The restriction can be lifted by excluding the role identifier from the global variable mandatory_roles.";
     CredentialsContradictToHistory { user: String, host: String } => 3638u16, "HY000", "Cannot use these credentials for '{user}@{host}' because they contradict the password history policy";
     UnsupportedUseOfGrantAs => 3835u16, "HY000", "GRANT ... AS is currently supported only for global privileges.";

@@ -53,7 +53,8 @@ impl BackgroundTask {
         })
     }
 
-    /// Saves the task's progress. Saving a new task also prunes the oldest records.
+    /// Saves the task's progress. Saving a new task also prunes the oldest records of its kind. Clients choose the IDs of
+    /// imports, so a task never replaces or prunes one of another kind.
     ///
     /// # Errors
     ///
@@ -62,12 +63,17 @@ impl BackgroundTask {
         Box::pin(async move {
             self.updated_ms = now_ms();
             meta::update(client, &key(self.id), |existing: Option<BackgroundTask>| {
+                if existing.as_ref().is_some_and(|task| task.kind != self.kind) {
+                    return existing;
+                }
                 self.started_ms = existing.map_or(self.updated_ms, |task| task.started_ms);
                 Some(self.clone())
             })
             .await?;
             if self.started_ms == self.updated_ms {
-                for old in BackgroundTask::list(client).await?.iter().skip(HISTORY_SIZE_MAX) {
+                let mut tasks = BackgroundTask::list(client).await?;
+                tasks.retain(|task| task.kind == self.kind);
+                for old in tasks.iter().skip(HISTORY_SIZE_MAX) {
                     meta::update(client, &key(old.id), |_| None::<BackgroundTask>).await?;
                 }
             }

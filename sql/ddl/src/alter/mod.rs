@@ -313,6 +313,7 @@ async fn start_job(
                 return Err(Error::TableExists { table: name.clone() });
             }
             let altered = alter_table(&table, actions, ForeignKeyContext::new(schema, database, ctx), ctx)?;
+            ttl::authorize(&ctx.environment.security_context(), database, Some(&table), &altered.table)?;
             if let Some((database, name)) = new_name {
                 super::definition::ttl::check_new_name(&altered.table, database, name, schema)?;
             }

@@ -1,6 +1,7 @@
 //! The table options for row expiry: `TTL`, `TTL_ENABLE`, `TTL_JOB_INTERVAL` and `REMOVE TTL`.
 
-use rutile_catalog::model::{InfoSchema, TableInfo, TtlInfo};
+use rutile_auth::{Privileges, SecurityContext};
+use rutile_catalog::model::{ColumnDefault, ColumnInfo, InfoSchema, TableInfo, TtlInfo};
 use rutile_error::{Error, Result};
 use rutile_parser::ast::TableOption;
 use rutile_parser::extension::Extension;
@@ -75,4 +76,53 @@ pub fn check_new_name(table: &TableInfo, database: &str, name: &str, schema: &In
         return Err(Error::TtlOnParentTable);
     }
     Ok(())
+}
+
+/// Checks that the account may make rows expire, if the definition `new` does so. `old` is the table before ALTER TABLE.
+///
+/// The expiry job runs without an account and fires no triggers, so the privileges for its deletions are checked here.
+///
+/// # Errors
+///
+/// Fails with error 1142.
+pub fn authorize(
+    access: &SecurityContext,
+    database: &str,
+    old: Option<&TableInfo>,
+    new: &TableInfo,
+) -> Result<()> {
+    let Some(rule) = &new.ttl else { return Ok(()) };
+    let Some(old) = old else {
+        // An account that loads a dump may lack DELETE, but can remove the rows with DROP.
+        if access.on_table(database, &new.name).has(Privileges::DROP) || !rule.enabled {
+            return Ok(());
+        }
+        return access.check_table(Privileges::DELETE, database, &new.name);
+    };
+    let keeps_rule = old.ttl.as_ref().is_some_and(|before| {
+        let is_turned_on = rule.enabled && !before.enabled;
+        before.column == rule.column
+            && before.value == rule.value
+            && before.unit == rule.unit
+            && !is_turned_on
+    });
+    if keeps_rule && keeps_times(old, new) {
+        return Ok(());
+    }
+    access.check_table(Privileges::DELETE, database, &old.name)?;
+    if !old.triggers.is_empty() {
+        access.check_skip_triggers(database, &old.name)?;
+    }
+    Ok(())
+}
+
+/// Returns whether the TTL column of `old` certainly has the same values in `new`, for existing and for future rows.
+fn keeps_times(old: &TableInfo, new: &TableInfo) -> bool {
+    let Some((_, column)) = old.ttl_column() else { return false };
+    let is_kept = |before: &ColumnInfo| new.columns.iter().any(|after| after == before);
+    if column.generated.is_some() || matches!(column.default, ColumnDefault::Expr(..)) {
+        // The expression may use any other column.
+        return old.columns.iter().all(is_kept);
+    }
+    is_kept(column)
 }

@@ -1,6 +1,6 @@
 //! SET GLOBAL, SET PERSIST, SET PERSIST_ONLY and RESET PERSIST.
 
-use rutile_auth::GlobalPrivilege as Global;
+use rutile_auth::{AccountName, GlobalPrivilege as Global};
 use rutile_catalog::metadata_lock::LockRequest;
 use rutile_catalog::model::variables::{PARTIAL_REVOKES, SYSTEM_TIME_ZONE};
 use rutile_error::{Error, Result};
@@ -47,10 +47,6 @@ pub(super) fn global_assignment(
         || caller.frame.invocation.is_some();
     let is_on = value.as_ref().is_some_and(VariableValue::is_on);
     match name {
-        "offline_mode" if !access.is_connection_admin() => {
-            let privilege = "SYSTEM_VARIABLES_ADMIN plus CONNECTION_ADMIN or SUPER".to_owned();
-            return Err(Error::SpecificAccessDenied { privilege });
-        }
         "super_read_only" if is_on == caller.frame.instance().modes().super_read_only => {}
         "read_only" | "super_read_only" if is_busy && !is_deferred => {
             return Err(Error::LockOrActiveTransaction);
@@ -80,12 +76,45 @@ pub(super) fn global_assignment(
     Ok(Assignment { variable: lookup(name)?, value, is_deferred })
 }
 
+/// Checks the further privileges for a variable that disconnects clients or gives roles, whether SET or RESET PERSIST
+/// changes it.
+fn authorize_effect(caller: &Caller<'_>, assignment: &Assignment) -> Result<()> {
+    let access = caller.frame.identity.security_context();
+    match assignment.variable.name {
+        "offline_mode" => access.check_global_as(
+            &[Global::SUPER, Global::CONNECTION_ADMIN],
+            "SYSTEM_VARIABLES_ADMIN plus CONNECTION_ADMIN or SUPER",
+        ),
+        "mandatory_roles" => {
+            access.check_global_as(
+                &[Global::SUPER, Global::ROLE_ADMIN],
+                "SYSTEM_VARIABLES_ADMIN or SUPER privileges, as well as the ROLE_ADMIN",
+            )?;
+            let text = assignment.value.as_ref().map_or("", VariableValue::as_str);
+            let schema = caller.frame.instance().catalog.snapshot();
+            for role in rutile_parser::parse_accounts(text).unwrap_or_default() {
+                let role = AccountName::new(role.user, role.host);
+                let holders = schema.accounts().with_roles([&role]);
+                if holders.iter().any(|holder| holder.grants.dynamic.contains_key(Global::SYSTEM_USER.name()))
+                {
+                    return Err(Error::SystemUserInMandatoryRoles { role: role.quoted() });
+                }
+            }
+            Ok(())
+        }
+        _ => Ok(()),
+    }
+}
+
 /// Applies the global assignments of one statement. Those that are stored take effect together.
 pub(super) async fn set_globals(
     caller: &mut Caller<'_>,
     mut assignments: Vec<Assignment>,
     ctx: &StatementContext,
 ) -> Result<()> {
+    for assignment in &assignments {
+        authorize_effect(caller, assignment)?;
+    }
     let binlog_switch = assignments.iter().rfind(|assignment| assignment.variable.name == BINLOG_SWITCH);
     let enables_binlog = binlog_switch.map(|switch| switch.value.as_ref().is_some_and(VariableValue::is_on));
     assignments.retain(|Assignment { variable, .. }| {

@@ -34,14 +34,10 @@ const RESTRICTED_VARIABLES: &[&str] = &[
 
 /// Checks that the account may set the session value of a system variable.
 pub(super) fn check_session_variable(frame: &Frame, name: &str) -> Result<()> {
-    match RESTRICTED_VARIABLES.contains(&name) {
-        true => frame.identity.security_context().check_global(&[
-            Global::SUPER,
-            Global::SYSTEM_VARIABLES_ADMIN,
-            Global::SESSION_VARIABLES_ADMIN,
-        ]),
-        false => Ok(()),
+    if RESTRICTED_VARIABLES.contains(&name) {
+        frame.identity.security_context().check_restricted_variables()?;
     }
+    Ok(())
 }
 
 /// Checks the privileges for a command, and that `read_only` allows it.
@@ -97,6 +93,7 @@ impl PrivilegeChecker<'_> {
             S::Begin(begin) => begin.read_only == Some(false),
             S::Backup(backup) => matches!(backup.action, BackupAction::Restore { .. }),
             S::Bind(bind) => bind.global,
+            S::Admin(Admin::Import { .. }) => true,
             S::UnlockTables | S::Flush { .. } | S::Binlog(_) | S::SplitTable(_) | S::Admin(_) => false,
             S::Replica(_) | S::RotateMasterKey => false,
             // The remaining statements that commit implicitly change definitions or accounts.
@@ -154,8 +151,6 @@ impl PrivilegeChecker<'_> {
                 AlterAction::Partition(PartitionAction::Maintain(..) | PartitionAction::Analyze(_)) => {
                     P::SELECT.or(P::INSERT)
                 }
-                // Rows expire without an account whose privileges could be checked.
-                AlterAction::Option(option) if option.expires_rows() => P::ALTER.or(P::DELETE),
                 _ => P::ALTER,
             };
             self.permanent(required, table)?;
@@ -263,7 +258,10 @@ impl PrivilegeChecker<'_> {
             },
             Statement::SplitTable(split) => self.table(P::ALTER, &split.scope.table),
             Statement::Admin(Admin::Check { tables, .. }) => self.tables(P::SELECT, tables),
-            Statement::Admin(Admin::Import { .. } | Admin::Upgrade { finalize: false }) => {
+            Statement::Admin(Admin::Import { .. }) => {
+                self.access.check_global(&[Global::SUPER, Global::BACKUP_ADMIN])
+            }
+            Statement::Admin(Admin::Upgrade { finalize: false }) => {
                 self.access.check_global(&[Global::PROCESS])
             }
             Statement::Backup(backup) => self.backup(backup),

@@ -24,7 +24,8 @@ pub(crate) fn changed_definition(changed: &ChangedTable, schema: &InfoSchema) ->
     Some(changed.obstacle(reason))
 }
 
-/// Plans a reversal. Fails with `CannotUndo` if a definition has changed.
+/// Plans a reversal. Fails with `CannotUndo` if a definition has changed, and with error 1142 if the account may not
+/// skip the triggers.
 pub(super) fn plan(reversal: &Reversal, ctx: &StatementContext) -> Result<Plan> {
     let nothing = Statement::Do(vec![Expr::literal(Literal::Null)]);
     let mut plan = binder::plan(&nothing, 0, ctx.bind_context(&[]))?;
@@ -32,6 +33,11 @@ pub(super) fn plan(reversal: &Reversal, ctx: &StatementContext) -> Result<Plan> 
     for changed in &reversal.tables {
         if let Some(obstacle) = changed_definition(changed, &ctx.schema) {
             return Err(obstacle.into_error(reversal.id));
+        }
+        if !changed.table.triggers.is_empty() {
+            ctx.environment
+                .security_context()
+                .check_skip_triggers(&changed.database.name, &changed.table.name)?;
         }
         let counts = reversal.changes.counts(&changed.table);
         let needed = [

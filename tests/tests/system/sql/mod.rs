@@ -6,6 +6,7 @@ mod auto_random;
 mod bindings;
 mod bulk_load;
 mod coprocessor;
+mod effects;
 mod fairness;
 mod full_text;
 mod globals;
