@@ -19,6 +19,12 @@ const LARGE_BYTES_MIN: usize = 1 << 20;
 #[derive(Debug)]
 pub struct MemoryBudget {
     parent: Option<Arc<MemoryBudget>>,
+    counters: Arc<BudgetCounters>,
+}
+
+/// The limit and the usage of a budget.
+#[derive(Debug)]
+struct BudgetCounters {
     limit_bytes: AtomicUsize,
     used_bytes: AtomicUsize,
     /// The number of large trackers, here and in the children, that have asked for their share.
@@ -39,12 +45,19 @@ impl MemoryBudget {
     }
 
     fn with_parent(parent: Option<Arc<MemoryBudget>>, limit_bytes: usize) -> Arc<MemoryBudget> {
-        Arc::new(MemoryBudget {
-            parent,
+        let counters = Arc::new(BudgetCounters {
             limit_bytes: AtomicUsize::new(limit_bytes),
             used_bytes: AtomicUsize::new(0),
             sharers: AtomicUsize::new(0),
-        })
+        });
+        Arc::new(MemoryBudget { parent, counters })
+    }
+
+    /// Returns a budget that shares this one's limit and usage, but has another parent. A tracker can thus be charged to two
+    /// budgets of which neither contains the other.
+    #[must_use]
+    pub fn under(&self, parent: &Arc<MemoryBudget>) -> Arc<MemoryBudget> {
+        Arc::new(MemoryBudget { parent: Some(Arc::clone(parent)), counters: Arc::clone(&self.counters) })
     }
 
     /// Returns the budget for all work of this process, which is half of its memory limit.
@@ -58,18 +71,18 @@ impl MemoryBudget {
     /// Returns the limit.
     #[must_use]
     pub fn limit_bytes(&self) -> usize {
-        self.limit_bytes.load(Ordering::Relaxed)
+        self.counters.limit_bytes.load(Ordering::Relaxed)
     }
 
     /// Changes the limit for future charges.
     pub fn set_limit_bytes(&self, bytes: usize) {
-        self.limit_bytes.store(bytes, Ordering::Relaxed);
+        self.counters.limit_bytes.store(bytes, Ordering::Relaxed);
     }
 
     /// Returns the bytes currently charged, including those of the children.
     #[must_use]
     pub fn used_bytes(&self) -> usize {
-        self.used_bytes.load(Ordering::Relaxed)
+        self.counters.used_bytes.load(Ordering::Relaxed)
     }
 
     /// Returns the part of the limit for what can spill or shrink. The last quarter is for what cannot.
@@ -84,12 +97,12 @@ impl MemoryBudget {
         let limit = self.limit_bytes();
         let is_small = tracker_bytes <= (limit / 1024).min(LARGE_BYTES_MIN);
         let bound = if is_small { limit.saturating_add(limit / 8) } else { limit };
-        if try_add(&self.used_bytes, bytes, bound).is_none() {
+        if try_add(&self.counters.used_bytes, bytes, bound).is_none() {
             return false;
         }
         let is_charged = self.parent.as_ref().is_none_or(|parent| parent.try_charge(bytes, tracker_bytes));
         if !is_charged {
-            self.used_bytes.fetch_sub(bytes, Ordering::Relaxed);
+            self.counters.used_bytes.fetch_sub(bytes, Ordering::Relaxed);
         }
         is_charged
     }
@@ -176,7 +189,7 @@ impl MemoryTracker {
         }
         self.used_bytes.fetch_add(bytes, Ordering::Relaxed);
         for budget in self.budgets() {
-            budget.used_bytes.fetch_add(bytes, Ordering::Relaxed);
+            budget.counters.used_bytes.fetch_add(bytes, Ordering::Relaxed);
         }
     }
 
@@ -187,7 +200,7 @@ impl MemoryTracker {
         }
         let before = self.used_bytes.fetch_sub(bytes, Ordering::Relaxed);
         for budget in self.budgets() {
-            budget.used_bytes.fetch_sub(bytes, Ordering::Relaxed);
+            budget.counters.used_bytes.fetch_sub(bytes, Ordering::Relaxed);
         }
         if before == bytes {
             self.stop_sharing();
@@ -197,7 +210,7 @@ impl MemoryTracker {
     fn stop_sharing(&self) {
         if self.is_sharer.load(Ordering::Relaxed) && self.is_sharer.swap(false, Ordering::Relaxed) {
             for budget in self.budgets() {
-                budget.sharers.fetch_sub(1, Ordering::Relaxed);
+                budget.counters.sharers.fetch_sub(1, Ordering::Relaxed);
             }
         }
     }
@@ -234,13 +247,13 @@ impl MemoryTracker {
         let used = self.used_bytes();
         if used >= LARGE_BYTES_MIN && !self.is_sharer.swap(true, Ordering::Relaxed) {
             for budget in self.budgets() {
-                budget.sharers.fetch_add(1, Ordering::Relaxed);
+                budget.counters.sharers.fetch_add(1, Ordering::Relaxed);
             }
         }
         let share = |budget: &MemoryBudget| {
             let shared = budget.shared_bytes();
             let left = shared.saturating_sub(budget.used_bytes().saturating_sub(used));
-            left.min(shared / budget.sharers.load(Ordering::Relaxed).max(1))
+            left.min(shared / budget.counters.sharers.load(Ordering::Relaxed).max(1))
         };
         self.budgets().map(share).fold(self.quota_bytes, usize::min).max(self.share_bytes_min())
     }
