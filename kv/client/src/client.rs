@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::future::BoxFuture;
+use rutile_base::MemoryBudget;
 use rutile_proto::ids::{ClusterId, LeaseId, StoreId, Timestamp};
 use rutile_proto::key::txn_pd_key;
 use rutile_proto::kvrpcpb::{
@@ -75,10 +76,14 @@ impl Client {
         Client { core: Arc::new(core) }
     }
 
-    /// Returns a client for the same cluster that stores the keys of `range` locally. See [`PrivateKeys`].
+    /// Returns a client for the same cluster that stores the keys of `range` locally, charged to `budget`. See [`PrivateKeys`].
     #[must_use]
-    pub fn with_private_range(&self, range: KeyRange) -> (Client, Arc<PrivateKeys>) {
-        let private = Arc::new(PrivateKeys::new(range));
+    pub fn with_private_range(
+        &self,
+        range: KeyRange,
+        budget: Arc<MemoryBudget>,
+    ) -> (Client, Arc<PrivateKeys>) {
+        let private = Arc::new(PrivateKeys::new(range, budget));
         let core = TxnCore {
             copr_cache: Arc::clone(&self.core.copr_cache),
             cluster: Arc::clone(&self.core.cluster),

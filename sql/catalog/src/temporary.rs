@@ -59,7 +59,7 @@ struct TemporaryState {
 impl TemporaryTables {
     /// Creates an empty set of temporary tables, and the client that the session must use from now on.
     pub fn new(client: &Client, budget: Arc<MemoryBudget>) -> (Client, Arc<TemporaryTables>) {
-        let (client, keys) = client.with_private_range(KEYS.clone());
+        let (client, keys) = client.with_private_range(KEYS.clone(), Arc::clone(&budget));
         let cluster = client.cluster_id();
         let memory = Arc::new(MemoryTracker::with_budget(&budget, usize::MAX));
         (client, Arc::new(TemporaryTables { cluster, keys, state: Mutex::default(), memory }))

@@ -3,8 +3,10 @@
 use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
+use std::sync::Arc;
 
 use bytes::Bytes;
+use rutile_base::MemoryBudget;
 use rutile_proto::key::KeyRange;
 
 use super::run::RunWriter;
@@ -39,6 +41,11 @@ impl<V> Default for SpillMap<V> {
 impl<V: Record> SpillMap<V> {
     /// Memory usage of an entry beyond its key and value: its part of a tree node, and allocator overhead.
     const ENTRY_OVERHEAD_BYTES: usize = size_of::<(Bytes, Option<V>)>() * 3 / 2 + 32;
+
+    /// Creates a map that is charged to `budget` instead of that of the process.
+    pub(crate) fn in_budget(budget: &Arc<MemoryBudget>) -> Self {
+        SpillMap { charge: MemoryCharge::in_budget(budget), ..SpillMap::default() }
+    }
 
     /// Returns the value of `key`.
     #[must_use]

@@ -10,9 +10,11 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::Bound;
+use std::sync::Arc;
 
 use bytes::Bytes;
 use parking_lot::RwLock;
+use rutile_base::MemoryBudget;
 
 use crate::error::Result;
 use crate::spill::{Page, SpillConfig, SpillMap, entries_in, merge_pages, range_after};
@@ -24,6 +26,7 @@ use crate::txn::{KeyRange, Transaction};
 pub struct PrivateKeys {
     range: KeyRange,
     config: SpillConfig,
+    budget: Arc<MemoryBudget>,
     state: RwLock<PrivateState>,
 }
 
@@ -84,8 +87,8 @@ impl PrivateState {
 }
 
 impl PrivateKeys {
-    pub(crate) fn new(range: KeyRange) -> Self {
-        PrivateKeys { range, config: SpillConfig::default(), state: RwLock::default() }
+    pub(crate) fn new(range: KeyRange, budget: Arc<MemoryBudget>) -> Self {
+        PrivateKeys { range, config: SpillConfig::default(), budget, state: RwLock::default() }
     }
 
     pub(crate) fn range(&self) -> &KeyRange {
@@ -99,7 +102,7 @@ impl PrivateKeys {
 
     /// Starts storing keys with this prefix, until [`PrivateKeys::close`].
     pub fn open(&self, prefix: impl Into<Bytes>) {
-        self.state.write().tables.entry(prefix.into()).or_default();
+        self.state.write().tables.entry(prefix.into()).or_insert_with(|| SpillMap::in_budget(&self.budget));
     }
 
     /// Deletes all keys with this prefix, and discards any that a running transaction commits later.
@@ -243,7 +246,7 @@ mod tests {
         ) {
             let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
             let config = SpillConfig::tiny();
-            let keys = PrivateKeys { config, ..PrivateKeys::new(KeyRange::prefix(b"p")) };
+            let keys = PrivateKeys { config, ..PrivateKeys::new(KeyRange::prefix(b"p"), MemoryBudget::new(usize::MAX)) };
             let mut model = BTreeMap::<Bytes, Bytes>::new();
             keys.open(vec![b'p', 0]);
             keys.open(vec![b'p', 2]);
