@@ -513,6 +513,7 @@ errors! {
     // Variables.
     UnknownVariable { name: String } => 1193u16, "HY000", "Unknown system variable '{name}'";
     SessionVariable { name: String } => 1228u16, "HY000", "Variable '{name}' is a SESSION variable and can't be used with SET GLOBAL";
+    ReadOnlySessionVariable { name: &'static str } => 1621u16, "HY000", "SESSION variable '{name}' is read-only. Use SET GLOBAL to assign the value";
     GlobalVariable { name: String } => 1229u16, "HY000", "Variable '{name}' is a GLOBAL variable and should be set with SET GLOBAL";
     WrongValueForVariable { name: String, value: String } => 1231u16, "42000", "Variable '{name}' can't be set to the value of '{value}'";
     WrongTypeForVariable { name: String } => 1232u16, "42000", "Incorrect argument type to variable '{name}'";
@@ -671,6 +672,7 @@ errors! {
     ResourceGroupExists { name: String } => 3650u16, "HY000", "Resource Group '{name}' exists";
     InvalidThreadPriority { priority: i64, kind: &'static str, name: String, min: i64, max: i64 } => 3654u16, "HY000", "Invalid thread priority value {priority} for {kind} resource group {name}. Allowed range is [{min}, {max}].";
     DefaultResourceGroup { operation: &'static str } => 3655u16, "HY000", "{operation} operation is disallowed on default resource groups.";
+    AccountLimitReached { limit: &'static str, max: u64 } => 1226u16, "42000", "The account has exceeded the '{limit}' resource (current value: {max}). An administrator can raise it in the ACCOUNT_LIMIT of the account's resource group";
     ResourceGroupBusy { name: String } => 3656u16, "HY000", "Resource group {name} is busy.";
     ResourceGroupDisabled { name: String } => 3657u16, "HY000", "Resource group {name} is disabled.";
     SystemResourceGroup { name: String, id: u64 } => 3661u16, "HY000", "Unable to bind resource group {name} with thread id ({id}).(System resource group can't be applied to user thread.).";

@@ -4,6 +4,7 @@
 //! at which to split, so the same points serve all partitions. A split changes neither data nor the catalog.
 
 use std::collections::BTreeSet;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use bytes::Bytes;
 use futures::future::BoxFuture;
@@ -13,13 +14,56 @@ use rutile_catalog::table::{index, row};
 use rutile_client::pd_client::RegionAndLeader;
 use rutile_client::{Client, KeyRange};
 use rutile_error::{Error, Result};
-use rutile_parser::ast::RegionScope;
+use rutile_parser::ast::{AccountLimit, RegionScope};
 use rutile_proto::key::txn_pd_key;
 
 use crate::context::StatementContext;
 
 /// Maximum number of regions that one statement may ask for, in all partitions together.
 pub const REGIONS_MAX: usize = 4096;
+
+/// The default of the account limit `SPLIT_REGIONS`.
+pub const DEFAULT_SPLIT_REGIONS: u64 = 10_000;
+/// Number of regions that one request to PD counts.
+const COUNTED_REGIONS_MAX: i32 = 4096;
+
+/// The total of this process's [`RegionReservation`]s.
+static RESERVED_REGIONS: AtomicU64 = AtomicU64::new(0);
+
+/// Counts regions that are being created, so that concurrent statements cannot exceed a limit together.
+pub struct RegionReservation {
+    count: u64,
+}
+
+impl RegionReservation {
+    /// Reserves `count` new regions. Returns `None` if the cluster would then have more than `total_max`.
+    ///
+    /// # Errors
+    ///
+    /// Fails if PD is unreachable.
+    pub async fn new(count: u64, total_max: u64, client: &Client) -> Result<Option<RegionReservation>> {
+        let mut total = RESERVED_REGIONS.fetch_add(count, Ordering::Relaxed) + count;
+        let reservation = RegionReservation { count };
+        let mut start = Bytes::new();
+        loop {
+            let mut page = client.pd().scan_regions(start, Bytes::new(), COUNTED_REGIONS_MAX).await?;
+            total += page.len() as u64;
+            if total > total_max {
+                return Ok(None);
+            }
+            start = page.pop().map(|last| last.region.end_key).unwrap_or_default();
+            if start.is_empty() {
+                return Ok(Some(reservation));
+            }
+        }
+    }
+}
+
+impl Drop for RegionReservation {
+    fn drop(&mut self) {
+        RESERVED_REGIONS.fetch_sub(self.count, Ordering::Relaxed);
+    }
+}
 
 /// The points at which to split, in key order.
 pub type Points = BTreeSet<Vec<u8>>;
@@ -97,8 +141,8 @@ pub struct SplitOutcome {
 ///
 /// # Errors
 ///
-/// Returns `InvalidSplit` for too many regions, or fails if the statement is interrupted or PD or a region is unavailable.
-/// Some splits may have been made.
+/// Returns `InvalidSplit` or `AccountLimitReached` for too many regions, or fails if the statement is interrupted or PD or a
+/// region is unavailable. Some splits may have been made.
 pub fn split<'a>(
     prefixes: &'a [Vec<u8>],
     points: &'a Points,
@@ -111,11 +155,25 @@ pub fn split<'a>(
                 reason: format!("{count} regions exceed the limit of {REGIONS_MAX}"),
             });
         }
+        let _reservation = reserve_for_account(count as u64, ctx).await?;
         tokio::select! {
             outcome = split_and_scatter(prefixes, points, &ctx.client) => outcome,
             () = ctx.cancel.cancelled() => Err(Error::QueryInterrupted),
         }
     })
+}
+
+/// Reserves new regions within the account's `SPLIT_REGIONS`. Returns `None` if the account has no limits.
+async fn reserve_for_account(count: u64, ctx: &StatementContext) -> Result<Option<RegionReservation>> {
+    let access = ctx.environment.security_context();
+    let Some(limits) = ctx.schema.resource_groups().account_limits(&access.account, ctx.schema.accounts())
+    else {
+        return Ok(None);
+    };
+    let limit = AccountLimit::SplitRegions;
+    let max = limits.get(&limit).copied().unwrap_or(DEFAULT_SPLIT_REGIONS);
+    let reservation = RegionReservation::new(count, max, &ctx.client).await?;
+    reservation.map(Some).ok_or(Error::AccountLimitReached { limit: limit.name(), max })
 }
 
 async fn split_and_scatter(prefixes: &[Vec<u8>], points: &Points, client: &Client) -> Result<SplitOutcome> {

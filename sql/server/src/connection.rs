@@ -19,6 +19,7 @@ use tokio_util::sync::CancellationToken;
 use super::Shared;
 use super::command::{COM_PING, is_validation};
 use super::compression::Algorithm;
+use super::input_memory::InputMemory;
 use super::login::{LOGIN_PAYLOAD_BYTES_MAX, connect_timeout, host_name, log_in, log_in_applier, reject};
 use super::packet::{PacketError, PacketIo, WaitLimits};
 use super::params::BoundTypes;
@@ -210,16 +211,18 @@ impl Conn {
         let (mut active_at, mut was_ping) = (Instant::now(), false);
         loop {
             let settings = self.session.settings();
-            self.io.begin_command(!self.session.may_hold_locks());
+            let timeouts = self.session.begin_idle();
+            let may_queue = !self.session.may_hold_locks();
+            self.io.begin_command(InputMemory::new(Arc::clone(self.session.connection()), may_queue));
             self.io.set_payload_bytes_max(settings.max_allowed_packet as usize);
-            self.io.limits.read_timeout = Duration::from_secs(settings.read_timeout_s);
-            self.io.limits.write_timeout = Duration::from_secs(settings.write_timeout_s);
+            self.io.limits.read_timeout = timeouts.read;
+            self.io.limits.write_timeout = timeouts.write;
             let now = Instant::now();
             if !was_ping {
                 active_at = now;
             }
-            let closes_at = now + Duration::from_secs(settings.wait_timeout_s);
-            let txn_limit = self.session.begin_idle().filter(|limit| active_at + *limit < closes_at);
+            let closes_at = now + timeouts.wait;
+            let txn_limit = timeouts.idle_transaction.filter(|limit| active_at + *limit < closes_at);
             idle.as_mut().reset(txn_limit.map_or(closes_at, |limit| active_at + limit));
             let (session, statements) = (&self.session, &self.statements);
             let has_unfinished_work =

@@ -119,6 +119,8 @@ impl Conn {
     /// Sends events until a non-blocking dump reaches the end of the log.
     async fn send_binlog(&mut self, body: &[u8], has_gtids: bool) -> Result<(), ExchangeError> {
         self.session.check_replication()?;
+        // The account's `NET_TIMEOUT` does not apply to a replica.
+        self.io.limits.write_timeout = Duration::from_secs(self.session.settings().write_timeout_s);
         let request = DumpRequest::decode(body, has_gtids)?;
         let (instance, connection) =
             (Arc::clone(&self.shared.instance), Arc::clone(self.session.connection()));

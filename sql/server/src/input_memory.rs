@@ -3,13 +3,19 @@
 //! A statement needs many times the size of its text, and is parsed before it can be admitted. Large commands therefore also
 //! pass a *window*, in order, which limits the total size of those in progress. A command that has waited for the window for
 //! `net_read_timeout` continues without it, so slow commands cannot shut the others out.
+//!
+//! An account with limits has a window and a budget of its own. Its commands pass that window first, and soon give up their places
+//! in the server's. Stalled commands therefore keep only their own account waiting.
 
 use std::io;
-use std::sync::{Arc, LazyLock};
+use std::sync::Arc;
 use std::time::Duration;
 
-use rutile_base::{Reservation, memory};
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use rutile_base::{MemoryBudget, MemoryTracker, Reservation};
+use rutile_engine::instance::connection::ConnectionHandle;
+use rutile_engine::instance::input_window::InputWindow;
+use tokio::sync::OwnedSemaphorePermit;
+use tokio_util::sync::{CancellationToken, DropGuard};
 
 use super::login::LOGIN_PAYLOAD_BYTES_MAX;
 use super::packet::{PacketError, WaitLimits};
@@ -18,43 +24,53 @@ use super::packet::{PacketError, WaitLimits};
 const UNCHARGED_BYTES_MAX: usize = LOGIN_PAYLOAD_BYTES_MAX;
 /// Interval at which a payload asks again for the memory that it was refused.
 const CHARGE_RETRY_INTERVAL: Duration = Duration::from_millis(50);
-
-/// A limit on the total size of the large commands in progress.
-struct Window {
-    /// One permit for each KiB.
-    permits: Arc<Semaphore>,
-    size_kib: usize,
-}
-
-impl Window {
-    fn new(size_bytes: usize) -> Window {
-        let size_kib = size_bytes >> 10;
-        Window { permits: Arc::new(Semaphore::new(size_kib)), size_kib }
-    }
-
-    /// Waits for room. One command takes at most half of the window.
-    async fn enter(&self, bytes: usize) -> io::Result<OwnedSemaphorePermit> {
-        let kib = (bytes >> 10).min(self.size_kib / 2);
-        Arc::clone(&self.permits).acquire_many_owned(kib as u32).await.map_err(io::Error::other)
-    }
-}
-
-/// A statement is charged up to 66 times the size of its text, so a full window takes at most about half of the budget.
-static WINDOW: LazyLock<Window> = LazyLock::new(|| Window::new(memory::limit_bytes() / 256));
+/// Time for which a command of an account with limits keeps its place in the server's window.
+const PLACE_TIME_MAX: Duration = Duration::from_secs(5);
 
 /// The memory of one command's packets.
 #[derive(Default)]
 pub(super) struct InputMemory {
-    /// The window that the command has yet to pass if it is large.
-    window: Option<&'static Window>,
+    connection: Option<Arc<ConnectionHandle>>,
+    /// The server's window, if the command has yet to pass it.
+    window: Option<&'static InputWindow>,
+    /// The place in the account's window, or in the server's if the account has no limits.
     place: Option<OwnedSemaphorePermit>,
+    /// Gives up the place in the server's window before [`PLACE_TIME_MAX`].
+    timed_place: Option<DropGuard>,
     reservation: Option<Reservation>,
+}
+
+/// Waits for a place in a window. Returns `None` after the read timeout.
+async fn enter(
+    window: &InputWindow,
+    bytes: usize,
+    limits: &WaitLimits,
+) -> io::Result<Option<OwnedSemaphorePermit>> {
+    match limits.run(limits.read_timeout, window.enter(bytes)).await {
+        Err(error) if error.kind() == io::ErrorKind::TimedOut => Ok(None),
+        result => result.map(Some),
+    }
+}
+
+/// Keeps a place until the guard is dropped, but for at most [`PLACE_TIME_MAX`].
+fn keep_briefly(place: OwnedSemaphorePermit) -> DropGuard {
+    let ended = CancellationToken::new();
+    let guard = ended.clone().drop_guard();
+    tokio::spawn(async move {
+        ended.run_until_cancelled(tokio::time::sleep(PLACE_TIME_MAX)).await;
+        drop(place);
+    });
+    guard
 }
 
 impl InputMemory {
     /// Starts a command. That of a session which holds locks must not queue.
-    pub(super) fn new(may_queue: bool) -> InputMemory {
-        InputMemory { window: may_queue.then(|| &*WINDOW), ..InputMemory::default() }
+    pub(super) fn new(connection: Arc<ConnectionHandle>, may_queue: bool) -> InputMemory {
+        InputMemory {
+            connection: Some(connection),
+            window: may_queue.then(InputWindow::of_process),
+            ..InputMemory::default()
+        }
     }
 
     /// Notes that the command's own payload has been read. A file that follows is sent while the statement holds locks.
@@ -72,20 +88,28 @@ impl InputMemory {
             return Ok(());
         }
         Box::pin(self.charge_large(bytes, limits)).await.map_err(|error| match error.kind() {
-            io::ErrorKind::TimedOut => PacketError::OutOfMemory,
+            io::ErrorKind::TimedOut | io::ErrorKind::OutOfMemory => PacketError::OutOfMemory,
             _ => PacketError::Io(error),
         })
     }
 
     async fn charge_large(&mut self, bytes: usize, limits: &WaitLimits) -> io::Result<()> {
+        let share = self.connection.as_ref().and_then(|connection| connection.share());
+        let share = share.filter(|share| share.is_limited());
+        if share.as_ref().is_some_and(|share| bytes > share.input_memory.limit_bytes()) {
+            return Err(io::ErrorKind::OutOfMemory.into());
+        }
         if let Some(window) = self.window.take() {
-            match limits.run(limits.read_timeout, window.enter(bytes)).await {
-                Ok(place) => drop(self.place.replace(place)),
-                Err(error) if error.kind() == io::ErrorKind::TimedOut => {}
-                Err(error) => return Err(error),
+            let first = share.as_ref().map_or(window, |share| &share.input_window);
+            self.place = enter(first, bytes, limits).await?;
+            if share.is_some() && self.place.is_some() {
+                self.timed_place = enter(window, bytes, limits).await?.map(keep_briefly);
             }
         }
-        let memory = self.reservation.get_or_insert_with(Reservation::in_process);
+        let budget = share.as_ref().map_or(MemoryBudget::process(), |share| &share.input_memory);
+        let memory = self
+            .reservation
+            .get_or_insert_with(|| Arc::new(MemoryTracker::with_budget(budget, usize::MAX)).reserve());
         let bytes = bytes.max(memory.bytes());
         let charged = async {
             while memory.resize(bytes).is_err() {
@@ -99,14 +123,15 @@ impl InputMemory {
 
 #[cfg(test)]
 mod tests {
+    use std::sync::LazyLock;
+
     use futures::FutureExt;
-    use tokio_util::sync::CancellationToken;
 
     use super::*;
 
     #[tokio::test]
     async fn large_commands_queue_unless_they_hold_locks_or_have_waited_too_long() {
-        static SMALL_WINDOW: LazyLock<Window> = LazyLock::new(|| Window::new(2 << 20));
+        static SMALL_WINDOW: LazyLock<InputWindow> = LazyLock::new(|| InputWindow::new(2 << 20));
         let command = || InputMemory { window: Some(&*SMALL_WINDOW), ..InputMemory::default() };
         let timeout = Duration::from_secs(600);
         let limits =
@@ -118,7 +143,7 @@ mod tests {
         assert!(waiting.as_mut().now_or_never().is_none());
 
         command().charge(1000, &limits).await.unwrap();
-        InputMemory::new(false).charge(1 << 20, &limits).await.unwrap();
+        InputMemory::default().charge(1 << 20, &limits).await.unwrap();
         let impatient = WaitLimits { read_timeout: Duration::from_millis(1), ..limits.clone() };
         command().charge(1 << 20, &impatient).await.unwrap();
 

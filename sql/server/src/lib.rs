@@ -203,6 +203,7 @@ impl Server {
                 supervisor::spawn("memory-watch", Arc::clone(&shared.instance).watch_memory()),
                 supervisor::spawn("lock-waits", Arc::clone(&shared.instance).expedite_lock_holders()),
                 supervisor::spawn("runaways", Arc::clone(&shared.instance).watch_runaways()),
+                supervisor::spawn("account-shares", Arc::clone(&shared.instance).watch_shares()),
                 supervisor::spawn("admission", Arc::clone(&shared.instance.admission).run()),
                 supervisor::spawn("cluster-version", poll_cluster_version(shared.instance.client.clone())),
                 tokio::spawn(Arc::clone(&shared.instance.rsa_key).preload()),

@@ -296,10 +296,10 @@ impl PacketIo {
     }
 
     /// Starts a new command: resets the sequence number, and frees the output buffer and an oversized input buffer.
-    /// `may_queue` says whether a large command may be kept waiting behind others.
-    pub fn begin_command(&mut self, may_queue: bool) {
+    /// A large command is charged to `memory`.
+    pub(super) fn begin_command(&mut self, memory: InputMemory) {
         (self.sequence, self.is_idle) = (0, true);
-        self.input_memory = InputMemory::new(may_queue);
+        self.input_memory = memory;
         if self.out.is_empty() {
             self.out = Vec::new();
         }
@@ -594,7 +594,7 @@ mod tests {
         let (mut io, _client) = pair().await;
         io.write(b"response");
         io.flush().await.unwrap();
-        io.begin_command(false);
+        io.begin_command(InputMemory::default());
         assert_eq!(io.out.capacity(), 0);
     }
 
@@ -605,7 +605,7 @@ mod tests {
         client.write(&vec![0; IDLE_BUFFER_BYTES_MAX + 1]);
         client.flush().await.unwrap();
         drop(io.read().await.unwrap());
-        io.begin_command(false);
+        io.begin_command(InputMemory::default());
         assert!(!io.input.try_reclaim(IDLE_BUFFER_BYTES_MAX + 1));
     }
 
@@ -614,7 +614,7 @@ mod tests {
         let (mut io, mut client) = pair().await;
         client.write_all(b"\x08\0\0\0\x03DO 1234\x01\0\0\0\x01").await.unwrap();
         drop(client);
-        io.begin_command(false);
+        io.begin_command(InputMemory::default());
         assert_eq!(&io.read().await.unwrap()[..], b"\x03DO 1234");
         assert_eq!(io.stream.read_buf(&mut BytesMut::new()).await.unwrap(), 0, "one read takes both");
         assert!(io.closed().now_or_never().is_none());
@@ -624,7 +624,7 @@ mod tests {
     async fn waits_for_a_stalled_client_end() {
         let (mut io, mut client) = pair().await;
         io.limits.read_timeout = Duration::from_millis(20);
-        io.begin_command(false);
+        io.begin_command(InputMemory::default());
         client.write_all(b"\x09\0\0\0half").await.unwrap();
         assert!(
             matches!(io.read().await, Err(PacketError::Io(error)) if error.kind() == io::ErrorKind::TimedOut)

@@ -18,7 +18,7 @@ use rutile_ddl::job::progress::ProgressTracker;
 use rutile_error::{Error, Result};
 use rutile_executor::bulk::run_in_background;
 use rutile_executor::context::StatementContext;
-use rutile_executor::regions;
+use rutile_executor::regions::{self, DEFAULT_SPLIT_REGIONS, RegionReservation};
 use rutile_proto::kvrpcpb::{CommandPri, ExportRequest, SampleRowsRequest};
 use rutile_proto::{codec, export, metapb};
 
@@ -29,6 +29,8 @@ use crate::restore::{CHECKPOINT_BYTES, FILE_BYTES_MIN};
 use crate::segment::Segment;
 use crate::target::RestoreTarget;
 
+/// Average size below which the regions of a source count as nearly empty.
+const SPARSE_REGION_BYTES_MAX: u64 = 1 << 20;
 /// Number of concurrent requests for the regions and sizes of the source.
 const SURVEYS_MAX: usize = 16;
 /// Size of the buffers that the new keys share.
@@ -180,10 +182,20 @@ impl DataCopier<'_> {
         let available = self.available_bytes().await?;
         check_space(bytes, replicas as u64, &available)?;
         if is_first_attempt && !splits.is_empty() {
-            splits.sort_unstable();
-            self.ctx.client.split_regions(&splits).await?;
-            if available.len() > replicas {
-                self.ctx.client.scatter_regions(&splits).await?;
+            // Clones must not multiply the empty regions of SPLIT TABLE without a bound.
+            let count = splits.len() as u64;
+            let is_sparse = bytes / count < SPARSE_REGION_BYTES_MAX;
+            let reservation = if is_sparse {
+                RegionReservation::new(count, DEFAULT_SPLIT_REGIONS, &self.ctx.client).await?
+            } else {
+                None
+            };
+            if !is_sparse || reservation.is_some() {
+                splits.sort_unstable();
+                self.ctx.client.split_regions(&splits).await?;
+                if available.len() > replicas {
+                    self.ctx.client.scatter_regions(&splits).await?;
+                }
             }
         }
         parts.sort_unstable_by(|a, b| b.keys.start.cmp(&a.keys.start));

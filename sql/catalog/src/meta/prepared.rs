@@ -50,6 +50,9 @@ pub struct PreparedBranch {
     pub tables: Vec<(TableId, i64)>,
     /// Row count changes, for statistics.
     pub changes: Vec<TableDelta>,
+    /// The `PREPARED_XA_TIMEOUT` of the account that prepared the branch.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub timeout_ms: Option<u64>,
 }
 
 /// Returns the key of a branch's record. As in MySQL, XIDs that differ only in their format are duplicates.

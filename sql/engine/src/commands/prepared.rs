@@ -14,6 +14,7 @@ use rutile_expr::context::Warning;
 use super::program::call;
 use super::{Caller, QueryResult, dispatch, privileges};
 use crate::instance::Instance;
+use crate::instance::account_share::UsageGuard;
 use crate::instance::connection::ConnectionHandle;
 use crate::plan_cache::{self, CachedStatement};
 use crate::runner::{Frame, StatementRequest, authorize, past, planning};
@@ -49,6 +50,8 @@ pub struct Prepared {
     /// The key of the statement in the plan cache, if its plans can be cached.
     pub shape: Option<Arc<Shape>>,
     reservation: Reservation,
+    /// Counts the statement in the share of the account.
+    usage: Option<UsageGuard>,
 }
 
 impl Prepared {
@@ -225,8 +228,9 @@ fn parse_one(frame: &Frame, text: &[u8]) -> Result<Parsed> {
     Ok(parsed)
 }
 
-/// Counts a new statement against `max_prepared_stmt_count`.
-pub(crate) fn count_prepared(instance: &Instance) -> Result<()> {
+/// Counts a new statement against `max_prepared_stmt_count` and the account's share of that.
+pub(crate) fn count_prepared(frame: &Frame, prepared: &mut Prepared) -> Result<()> {
+    let instance = frame.instance();
     let max = match instance.globals().get("max_prepared_stmt_count") {
         Some(value) => value.as_u64(),
         None => 16_382,
@@ -235,6 +239,11 @@ pub(crate) fn count_prepared(instance: &Instance) -> Result<()> {
         instance.counters.prepared.fetch_sub(1, Ordering::Relaxed);
         return Err(Error::TooManyPrepared { max });
     }
+    let usage = frame.state.connection.share().map(|share| share.count_prepared(max)).transpose();
+    if usage.is_err() {
+        instance.counters.prepared.fetch_sub(1, Ordering::Relaxed);
+    }
+    prepared.usage = usage?;
     Ok(())
 }
 
@@ -269,6 +278,7 @@ pub(crate) fn make_prepared(caller: &Caller<'_>, text: Bytes) -> Result<Prepared
         text,
         parse_options: caller.frame.settings().parse,
         reservation,
+        usage: None,
     };
     if is_planned {
         describe(caller, &mut prepared)?;
@@ -331,8 +341,8 @@ pub(super) fn prepare_named(caller: &mut Caller<'_>, name: &str, source: &Prepar
             None => Bytes::from_static(b"NULL"),
         },
     };
-    let prepared = make_prepared(caller, text)?;
-    count_prepared(caller.frame.instance())?;
+    let mut prepared = make_prepared(caller, text)?;
+    count_prepared(caller.frame, &mut prepared)?;
     if caller.objects()?.prepared.add_named(name, prepared) {
         caller.frame.instance().counters.prepared.fetch_sub(1, Ordering::Relaxed);
     }

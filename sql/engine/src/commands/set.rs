@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use rutile_base::checkpoint::checkpoint;
+use rutile_catalog::model::resource_group::are_account_limits_enabled;
 use rutile_expr::SqlMode;
 use rutile_expr::context::{Warning, WarningLevel};
 use rutile_expr::types::{Charset, Collation, Datum, Decimal, FieldType};
@@ -153,6 +154,9 @@ fn system_change(
     if let Some(scope) = scope.filter(|_| global) {
         return globals::global_assignment(caller, scope, variable, value).map(VariableChange::Global);
     }
+    if variable.name == "max_allowed_packet" && are_account_limits_enabled() {
+        return Err(Error::ReadOnlySessionVariable { name: variable.name });
+    }
     privileges::check_session_variable(caller.frame, variable.name)?;
     let value = match value {
         Some(datum) => {
@@ -229,7 +233,16 @@ pub(crate) fn variable_value(
         false => caller.frame.state.variables.read().get(variable),
     };
     let mut truncated = false;
-    let value = coerce(variable, &current, datum, &mut truncated)?;
+    let mut value = coerce(variable, &current, datum, &mut truncated)?;
+    // In a variable that has a ceiling, 0 stands for no limit.
+    if !global
+        && let Some(share) = caller.frame.state.connection.share()
+        && let Some(ceiling) = share.ceiling(variable.name, caller.frame.instance())
+        && !(1..=ceiling).contains(&value.as_u64())
+    {
+        value = coerce(variable, &current, &Datum::UInt(ceiling), &mut truncated)?;
+        truncated = true;
+    }
     if truncated {
         let value_text = match datum {
             Datum::Int(number) => number.to_string(),

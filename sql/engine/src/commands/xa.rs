@@ -16,7 +16,7 @@ use rutile_catalog::service::commit_gate::SchemaGate;
 use rutile_catalog::system_schema::text;
 use rutile_error::{Error, Result};
 use rutile_executor::context::StatementContext;
-use rutile_parser::ast::{Xa, XaStartOption, Xid};
+use rutile_parser::ast::{AccountLimit, Xa, XaStartOption, Xid};
 
 /// The error for a statement that needs a branch when the session has none.
 const NO_BRANCH: Error = Error::XaWrongState { state: "NON-EXISTING" };
@@ -104,6 +104,8 @@ async fn xa_prepare(caller: &mut Caller<'_>, xid: &Xid) -> Result<()> {
         mark_unlogged(txn).await?;
     }
     let (branch, open) = caller.txn.xa.take().zip(caller.txn.open.take()).ok_or(NO_BRANCH)?;
+    let timeout_ms =
+        caller.frame.state.connection.share().and_then(|share| share.limit(AccountLimit::PreparedXaTimeout));
     // `open` keeps the metadata locks until the stored branch has taken them over.
     let result = caller
         .frame
@@ -112,6 +114,7 @@ async fn xa_prepare(caller: &mut Caller<'_>, xid: &Xid) -> Result<()> {
         .prepare(
             xid,
             open.branch_work(&caller.frame.instance().catalog, &caller.frame.state.connection.leased_locks),
+            timeout_ms,
         )
         .await;
     match result {

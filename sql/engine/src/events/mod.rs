@@ -4,6 +4,7 @@
 //! `super_read_only` is OFF, the servers try to claim it (see [`event_runs`]), and the one that succeeds starts it in
 //! a session of its own. A run is not repeated if its server fails. Of the runs that were missed, only the last can
 //! still start. A server with `skip-grant-tables` claims no runs, because they would have all privileges there.
+//! Nor does a server claim a run while the definer has used up its [share](crate::instance::account_share) there.
 
 mod schedule;
 
@@ -12,6 +13,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::BoxFuture;
+use rutile_auth::AccountName;
 use rutile_base::cpu;
 use rutile_base::redact::UserData;
 use rutile_catalog::meta::event_runs;
@@ -26,6 +28,7 @@ use tokio_util::sync::{CancellationToken, DropGuard};
 use tokio_util::task::TaskTracker;
 
 use crate::instance::Instance;
+use crate::instance::account_share::UsageGuard;
 use crate::session::Session;
 use crate::variables::{lookup, system_zone_in, value_in};
 use rutile_ddl::logging;
@@ -150,8 +153,16 @@ impl Timer {
             return Ok(Some(next_s.unwrap_or(now_s + EXPIRATION_DELAY_S)));
         }
         if let Some(due_s) = due_s {
+            let (user, host) = &self.event.definer;
+            let share = self.instance.share_of(&AccountName::new(user, host));
+            let Some(usage) = share.count_event(&self.instance) else { return Ok(Some(now_s + 1)) };
             if event_runs::claim(&self.instance.client, &self.key, &self.event, due_s).await? {
-                let run = execute(Arc::clone(&self.instance), self.database.clone(), Arc::clone(&self.event));
+                let run = execute(
+                    Arc::clone(&self.instance),
+                    self.database.clone(),
+                    Arc::clone(&self.event),
+                    usage,
+                );
                 let run = self.connections.spawn(cpu::scheduled(cpu::Task::new(), Box::pin(run)));
                 if next_s.is_none() {
                     let _ = run.await;
@@ -200,12 +211,8 @@ impl Timer {
 }
 
 /// Runs the body of an event in a new session, and logs a failure.
-async fn execute(instance: Arc<Instance>, database: String, event: Arc<StoredProgram>) {
-    let connection = match instance.connection_count() < instance.clients_max() {
-        true => instance.connect(event.definer.1.clone()),
-        false => Err(rutile_error::Error::TooManyConnections),
-    };
-    let result = match connection {
+async fn execute(instance: Arc<Instance>, database: String, event: Arc<StoredProgram>, _usage: UsageGuard) {
+    let result = match instance.connect(event.definer.1.clone()) {
         Ok(connection) => {
             let mut session = Session::for_event(Arc::clone(&instance), Arc::clone(&connection), &event);
             connection.set_database(Some(&database));

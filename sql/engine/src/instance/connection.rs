@@ -2,7 +2,7 @@
 //! `performance_schema`.
 
 use std::borrow::Cow;
-use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::{Duration, Instant};
 
@@ -83,6 +83,8 @@ pub struct ConnectionHandle {
     pub(crate) disconnected: AtomicBool,
     /// The session had the transaction of a dump when its last command ended.
     pub(crate) is_dump: AtomicBool,
+    /// The timestamp of the transaction that was open when the last statement ended, or 0.
+    pub(crate) snapshot_ts: AtomicU64,
     pub(crate) activity: Mutex<ConnectionActivity>,
     /// The named locks and table locks of the session.
     pub leased_locks: Arc<LeasedLocks>,

@@ -5,8 +5,8 @@
 use std::sync::atomic::Ordering;
 
 use rutile_catalog::peers::PeerRequest;
-use rutile_client::Timestamp;
 use rutile_client::pd_client::ServiceHold;
+use rutile_client::{Timestamp, clock};
 use serde::{Deserialize, Serialize};
 
 use super::Instance;
@@ -165,6 +165,21 @@ pub(super) fn before(now: Timestamp, ms: u64) -> Timestamp {
 }
 
 impl ConnectionHandle {
+    /// Returns the age of the session's transaction or of its running statement or event, whichever is older. The dump of the
+    /// binary log does not count.
+    pub(super) fn hold_age_ms(&self) -> u64 {
+        let transaction_ms = match self.snapshot_ts.load(Ordering::Relaxed) {
+            0 => 0,
+            ts => clock::age_ms(Timestamp(ts)),
+        };
+        let activity = self.activity.lock();
+        if matches!(activity.command, "Query" | "Execute" | "Connect") && activity.statement.is_some() {
+            transaction_ms.max(activity.since.elapsed().as_millis() as u64)
+        } else {
+            transaction_ms
+        }
+    }
+
     /// Returns the session's hold. `oldest` is the server's oldest open timestamp.
     fn gc_hold(&self, now: Timestamp, oldest: Timestamp) -> Option<GcHold> {
         let start_ts = self.transaction().and_then(|txn| txn.try_start_ts());

@@ -1,6 +1,7 @@
 //! State shared by all sessions of one SQL server: the KV client, the catalog, global variables, account
 //! limits, and the connection registry for SHOW PROCESSLIST and KILL.
 
+pub mod account_share;
 pub mod account_usage;
 pub mod admission_queue;
 pub mod connection;
@@ -12,6 +13,7 @@ pub mod gc_holds;
 pub mod gc_report;
 mod globals;
 mod handlers;
+pub mod input_window;
 mod inspection;
 pub mod kill;
 mod lock_holders;
@@ -35,6 +37,7 @@ use rutile_base::{MemoryBudget, cpu, memory, spill, system_memory};
 use rutile_client::Client;
 use tokio_util::sync::CancellationToken;
 
+use self::account_share::AccountShare;
 use self::account_usage::AccountLimiter;
 use self::admission_queue::AdmissionQueue;
 use self::connection::{ConnectionActivity, ConnectionHandle};
@@ -52,7 +55,7 @@ use crate::config::Config;
 use crate::plan_cache::PlanCache;
 use crate::plan_cache::baseline::PlanBaselines;
 use crate::xa::XaManager;
-use rutile_auth::{GlobalPrivilege as Global, SecurityContext};
+use rutile_auth::{AccountName, GlobalPrivilege as Global, SecurityContext};
 use rutile_binlog::service::Binlog;
 use rutile_catalog::Catalog;
 use rutile_catalog::model::job::JobState;
@@ -123,6 +126,8 @@ pub struct Instance {
     retired: Mutex<RetiredStatus>,
     globals: Globals,
     groups: Mutex<GroupStates>,
+    /// The shares of the accounts that have sessions or running events.
+    shares: DashMap<AccountName, Arc<AccountShare>>,
     connections: DashMap<u64, Arc<ConnectionHandle>>,
     /// The number of connections whose client has logged in.
     clients: AtomicUsize,
@@ -198,6 +203,7 @@ impl Instance {
             last_gc_round: Mutex::default(),
             retired: Mutex::default(),
             groups: Mutex::default(),
+            shares: DashMap::new(),
             globals,
             connections: DashMap::new(),
             clients: AtomicUsize::new(0),
@@ -329,6 +335,7 @@ impl Instance {
             is_client: AtomicBool::new(false),
             disconnected: AtomicBool::new(false),
             is_dump: AtomicBool::new(false),
+            snapshot_ts: AtomicU64::new(0),
             activity: Mutex::new(activity),
             leased_locks: Arc::default(),
             replica: Mutex::default(),

@@ -9,10 +9,12 @@ use rutile_auth::AccountName;
 use rutile_base::{MemoryBudget, cpu};
 use rutile_catalog::model::resource_group::{BACKGROUND_KEY, DEFAULT_KEY, ResourceGroup, group_key};
 use rutile_error::{Error, Result};
-use rutile_parser::ast::{QueryLimit, RunawayAction};
+use rutile_executor::context::MemoryQueue;
+use rutile_parser::ast::{AccountLimit, QueryLimit, RunawayAction};
 use serde::{Deserialize, Serialize};
 
 use super::Instance;
+use super::account_share::AccountShare;
 use super::connection::ConnectionHandle;
 
 /// Interval between the checks for runaway statements.
@@ -41,13 +43,27 @@ pub(crate) struct Membership {
     pub(crate) is_background: bool,
     state: Option<Arc<GroupState>>,
     query_limit: Option<QueryLimit>,
+    has_memory_limit: bool,
+    share: Option<Arc<AccountShare>>,
+    /// The account's `STATEMENT_TIMEOUT`, which applies in every group.
+    account_query_limit: Option<QueryLimit>,
+    /// The budget that charges both the account and, if it has a limit, the group.
     pub(super) memory: Arc<MemoryBudget>,
 }
 
 impl Membership {
     pub(super) fn new(memory: &Arc<MemoryBudget>) -> Membership {
         let memory = Arc::clone(memory);
-        Membership { chosen: None, is_background: false, state: None, query_limit: None, memory }
+        Membership {
+            chosen: None,
+            is_background: false,
+            state: None,
+            query_limit: None,
+            has_memory_limit: false,
+            share: None,
+            account_query_limit: None,
+            memory,
+        }
     }
 
     /// Returns the name of the group in which the last statement has started.
@@ -57,17 +73,26 @@ impl Membership {
 }
 
 impl ConnectionHandle {
-    /// Returns the budget of the running statement's group, if that has a memory limit.
+    /// Returns the budget of the running statement, if its group or its account has a memory limit.
     pub(crate) fn group_budget(&self) -> Option<Arc<MemoryBudget>> {
         let member = self.group.lock();
-        let state = member.state.as_ref()?;
-        Arc::ptr_eq(&state.memory, &member.memory).then(|| Arc::clone(&state.memory))
+        let is_limited =
+            member.has_memory_limit || member.share.as_ref().is_some_and(|share| share.is_limited());
+        is_limited.then(|| Arc::clone(&member.memory))
+    }
+
+    /// Returns the share of the session's account, unless the session does the server's own work.
+    pub fn share(&self) -> Option<Arc<AccountShare>> {
+        self.group.lock().share.clone()
     }
 
     /// Applies the group's `QUERY_LIMIT` between two instructions of a stored program. The periodic check skips a program that
     /// has had no plan, because it may be running a command that has no limit, such as DDL or COMMIT.
     pub(crate) fn check_program_runaway(&self) {
-        let has_limit = self.group.lock().query_limit.is_some();
+        let has_limit = {
+            let member = self.group.lock();
+            member.query_limit.is_some() || member.account_query_limit.is_some()
+        };
         if has_limit {
             check_runaway(self, true);
         }
@@ -95,6 +120,22 @@ pub struct GroupUsage {
 }
 
 impl Instance {
+    /// Gives a connection the share of an account, or none if it does the server's own work.
+    pub(crate) fn assign_share(&self, connection: &ConnectionHandle, share: Option<Arc<AccountShare>>) {
+        let mut member = connection.group.lock();
+        *member = Membership::new(share.as_ref().map_or(&self.memory, |share| &share.memory));
+        member.share = share;
+        connection.group_version.store(STALE_VERSION, Ordering::Relaxed);
+    }
+
+    /// Returns the queue in which a connection's statements wait for working memory.
+    pub(crate) fn memory_queue_of(&self, connection: &ConnectionHandle) -> MemoryQueue {
+        match &connection.group.lock().share {
+            Some(share) if share.is_limited() => share.memory_queue.clone(),
+            _ => self.memory_queue.clone(),
+        }
+    }
+
     /// Puts the statement that is starting into its group: that of its hint, the chosen one, that of the account, or the
     /// default. Returns whether the group may have changed.
     pub(crate) fn enter_group(
@@ -120,8 +161,16 @@ impl Instance {
         let group = schema.resource_groups().resolve([hint.or(member.chosen.as_deref()), of_account]);
         let state = self.group_state(&mut states, group);
         connection.cpu.set_group(Arc::clone(&state.cpu));
-        member.memory =
-            Arc::clone(if group.memory_limit_bytes.is_some() { &state.memory } else { &self.memory });
+        let mut memory = Arc::clone(&self.memory);
+        if let Some(share) = member.share.clone() {
+            share.refresh(self);
+            memory = Arc::clone(&share.memory);
+            let timeout_ms = share.limit(AccountLimit::StatementTimeout);
+            member.account_query_limit =
+                timeout_ms.map(|elapsed_ms| QueryLimit { elapsed_ms, action: RunawayAction::Kill });
+        }
+        member.has_memory_limit = group.memory_limit_bytes.is_some();
+        member.memory = if member.has_memory_limit { state.memory.under(&memory) } else { memory };
         (member.state, member.query_limit) = (Some(state), group.query_limit);
         let version = if hint.is_none() { schema.version() } else { STALE_VERSION };
         connection.group_version.store(version, Ordering::Relaxed);
@@ -186,12 +235,14 @@ impl Instance {
         usage
     }
 
-    /// Applies the `QUERY_LIMIT` of each group, until the task is aborted.
+    /// Applies the `QUERY_LIMIT` of each group and the `STATEMENT_TIMEOUT` of each account, until the task is aborted.
     pub async fn watch_runaways(self: Arc<Self>) {
         loop {
             tokio::time::sleep(TICK).await;
-            let has_limits =
-                self.catalog.snapshot().resource_groups().iter().any(|group| group.query_limit.is_some());
+            let has_limits = self.catalog.snapshot().resource_groups().iter().any(|group| {
+                group.query_limit.is_some()
+                    || group.account_limits.contains_key(&AccountLimit::StatementTimeout)
+            });
             if has_limits {
                 for connection in &self.connections {
                     check_runaway(&connection, false);
@@ -206,16 +257,16 @@ impl Instance {
 fn check_runaway(connection: &ConnectionHandle, is_between_instructions: bool) {
     let mut activity = connection.activity.lock();
     let is_limited = is_between_instructions || activity.plan.is_some();
-    if !is_limited || activity.command == "Sleep" || activity.runaway.is_some() {
+    if !is_limited || activity.command == "Sleep" || activity.runaway == Some(RunawayAction::Kill) {
         return;
     }
     let member = connection.group.lock();
-    let (Some(limit), Some(state)) = (member.query_limit, member.state.clone()) else { return };
-    if activity.since.elapsed().saturating_sub(activity.admission_wait)
-        < Duration::from_millis(limit.elapsed_ms)
-    {
-        return;
-    }
+    let elapsed = activity.since.elapsed().saturating_sub(activity.admission_wait);
+    let limits = [member.account_query_limit, member.query_limit.filter(|_| activity.runaway.is_none())];
+    let exceeded =
+        limits.into_iter().flatten().find(|limit| elapsed >= Duration::from_millis(limit.elapsed_ms));
+    let Some(limit) = exceeded else { return };
+    let Some(state) = member.state.clone() else { return };
     activity.runaway = Some(limit.action);
     state.runaways.fetch_add(1, Ordering::Relaxed);
     match limit.action {

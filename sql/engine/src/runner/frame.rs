@@ -342,7 +342,7 @@ impl Frame {
             txn,
             environment: Arc::clone(&self.identity) as _,
             memory,
-            memory_queue: (!may_hold_locks).then(|| self.instance().memory_queue.clone()),
+            memory_queue: (!may_hold_locks).then(|| self.instance().memory_queue_of(&self.state.connection)),
             settings: self.executor_settings(&settings),
             effects: Effects::default(),
             cancel: self.cancel.clone(),

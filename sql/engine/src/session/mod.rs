@@ -23,7 +23,7 @@ use std::time::{Duration, Instant};
 use futures::future::BoxFuture;
 use mysql_common::constants::StatusFlags;
 use parking_lot::{Mutex, RwLock};
-use rutile_auth::AccountName;
+use rutile_auth::{AccountName, Grants};
 use rutile_base::{MemoryTracker, Reservation};
 use rutile_catalog::model::TableInfo;
 use rutile_catalog::short_uuid::TimestampUuids;
@@ -45,6 +45,7 @@ pub use crate::commands::program::{ProcedureResult, ResultSink};
 use crate::commands::program::{ProgramCache, ProgramState, diagnostics};
 use crate::commands::tracking::SessionTracker;
 use crate::commands::{Caller, SessionObjects, admin, dispatch, is_diagnostic, privileges, set, table_locks};
+use crate::instance::account_share::ClientTimeouts;
 use crate::instance::account_usage::ConnectionGuard;
 use crate::instance::admission_queue::Permit;
 use crate::instance::connection::{ConnectionHandle, InspectedSession};
@@ -130,8 +131,9 @@ impl Session {
             variables.set([("wait_timeout", timeout)]);
         }
         connection.set_user(&login.account.user);
-        let memory =
-            Arc::new(MemoryTracker::with_budget(&instance.memory, instance.config.query_quota_bytes()));
+        let share = instance.share_of(&login.account);
+        instance.assign_share(&connection, Some(Arc::clone(&share)));
+        let memory = Arc::new(MemoryTracker::with_budget(&share.memory, instance.config.query_quota_bytes()));
         let state = Arc::new(SessionState {
             instance: Arc::clone(&instance),
             connection: Arc::clone(&connection),
@@ -159,7 +161,7 @@ impl Session {
         let identity = Identity::at_login(&state, login.account);
         let named_locks =
             Arc::new(SessionLocks::new(&instance, Arc::clone(&connection), Arc::clone(&memory)));
-        let (client, temporary) = TemporaryTables::new(&instance.client, Arc::clone(&instance.memory));
+        let (client, temporary) = TemporaryTables::new(&instance.client, Arc::clone(&share.memory));
         let programs = Arc::new(ProgramCache::default());
         let mut frame = Frame {
             state,
@@ -293,14 +295,37 @@ impl Session {
             || self.connection.leased_locks.generation().is_some()
     }
 
-    /// Begins the wait for the next command. Returns the time for which the session may stay idle before its transaction is
-    /// rolled back, if that holds back garbage collection and is not a dump.
-    pub fn begin_idle(&self) -> Option<Duration> {
-        let is_dump = self.txn.is_dump();
+    /// Begins the wait for the next command, and returns the timeouts for it. That for an idle transaction applies if the
+    /// transaction holds back garbage collection and is not a dump.
+    pub fn begin_idle(&self) -> ClientTimeouts {
+        let settings = self.settings();
+        let idle_s = settings.idle_transaction_timeout_s;
+        let mut timeouts = ClientTimeouts {
+            wait: Duration::from_secs(settings.wait_timeout_s),
+            idle_transaction: (idle_s > 0).then(|| Duration::from_secs(idle_s)),
+            read: Duration::from_secs(settings.read_timeout_s),
+            write: Duration::from_secs(settings.write_timeout_s),
+        };
+        let mut is_dump = self.txn.is_dump();
+        if let Some(share) = self.connection.share() {
+            share.limit_timeouts(&mut timeouts);
+            if is_dump && share.is_limited() {
+                // An account without privileges has nothing to dump.
+                is_dump = self.frame.identity.security_context().grants != Grants::default();
+            }
+        }
         self.connection.is_dump.store(is_dump, Ordering::Relaxed);
-        self.txn.open.as_ref()?.started_transaction()?.try_start_ts()?;
-        let seconds = self.settings().idle_transaction_timeout_s;
-        (seconds > 0 && !is_dump).then(|| Duration::from_secs(seconds))
+        if !self.publish_snapshot() || is_dump {
+            timeouts.idle_transaction = None;
+        }
+        timeouts
+    }
+
+    /// Records the timestamp of the open transaction for the check of `GC_HOLD_TIMEOUT`. Returns whether there is one.
+    fn publish_snapshot(&self) -> bool {
+        let ts = self.txn.open.as_ref().and_then(OpenTransaction::held_timestamp);
+        self.connection.snapshot_ts.store(ts.map_or(0, |ts| ts.0), Ordering::Relaxed);
+        ts.is_some()
     }
 
     /// Rolls back a transaction that has been idle for `limit`, and returns the error for the client. The session must not
@@ -320,6 +345,7 @@ impl Session {
         }
         self.record_rollback();
         self.release_permit();
+        self.publish_snapshot();
         Error::IdleTransaction { seconds }
     }
 
@@ -607,13 +633,10 @@ impl Session {
     /// Fails if the session cannot be reset.
     pub async fn change_user(&mut self, login: Login) -> Result<()> {
         self.reset().await?;
-        *self.frame.state.user.write() = login.user;
-        self.frame.state.password_expired.store(login.password_expired, Ordering::Relaxed);
-        self.connection_guard = login.connection_guard;
-        self.connection.set_user(&login.account.user);
-        self.frame.set_identity(Identity::at_login(&self.frame.state, login.account));
-        let collation = Collation::from_id(login.collation_id).unwrap_or(Collation::DEFAULT);
-        set::set_names(&mut self.frame.state.variables.write(), collation);
+        // A session's memory belongs to the share of one account, so the new account gets a new session.
+        let exemption = std::mem::take(&mut self.exemption);
+        *self = Session::new(Arc::clone(&self.instance), Arc::clone(&self.connection), login);
+        self.exemption = exemption;
         self.frame.set_database(None);
         Ok(())
     }

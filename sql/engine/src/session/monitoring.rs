@@ -71,6 +71,7 @@ impl Session {
     /// Ends the statement and records it. `execution` holds the values known only from its result.
     pub(super) fn end_statement(&mut self, execution: Execution) {
         self.release_permit();
+        self.publish_snapshot();
         let mut statement = std::mem::take(&mut self.frame.statement);
         let now = Instant::now();
         let (elapsed, plan) = self.connection.end(now);

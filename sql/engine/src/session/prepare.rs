@@ -57,8 +57,8 @@ impl Session {
         self.frame.cancel = self.connection.begin("Prepare", Some(text.clone()));
         let prepared = prepared::make_prepared(&self.caller(), text);
         self.connection.end(Instant::now());
-        let prepared = prepared?;
-        prepared::count_prepared(&self.instance)?;
+        let mut prepared = prepared?;
+        prepared::count_prepared(&self.frame, &mut prepared)?;
         Ok(self.objects.prepared.add(prepared))
     }
 

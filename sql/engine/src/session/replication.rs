@@ -35,6 +35,7 @@ impl Session {
     /// the session variables whatever SET GLOBAL has stored, except for the memory quota.
     pub fn become_applier(&mut self, applier: &Applier) {
         applier.add_connection(&self.connection);
+        self.instance.assign_share(&self.connection, None);
         self.connection.leased_locks.set_replica_access(ReplicaAccess::Apply(Arc::clone(&applier.fence)));
         let mut globals = VariableValues::clone(&self.instance.globals());
         globals.retain(|name, _| {

@@ -81,12 +81,10 @@ async fn delete(instance: &Arc<Instance>, table: &str, rows: ExpiredRows) -> Res
 }
 
 fn open(instance: &Arc<Instance>) -> Result<Session> {
-    if instance.connection_count() >= instance.clients_max() {
-        return Err(Error::TooManyConnections);
-    }
     let account = AccountName::new(USER, "");
     let login = Login::internal(account.clone(), String::new());
     let mut session = Session::new(Arc::clone(instance), instance.connect(String::new())?, login);
+    instance.assign_share(&session.connection, None);
     session.connection.group.lock().is_background = true;
     let identity = Identity::system(&session.frame.state, account);
     session.frame.set_identity(identity);

@@ -11,7 +11,7 @@ use rutile_catalog::system_schema::text;
 use rutile_error::{Error, Result};
 use rutile_executor::context::StatementContext;
 use rutile_executor::system_tables::{self, cluster, opt_string, server, string, uint};
-use rutile_parser::ast::{AccountRef, RunawayAction, ShowTarget, quote_name};
+use rutile_parser::ast::{AccountRef, LimitUnit, RunawayAction, ShowTarget, quote_name};
 
 /// Maximum statement length in SHOW PROCESSLIST without FULL, in characters.
 const INFO_LENGTH_MAX: usize = 100;
@@ -149,6 +149,18 @@ pub fn create_resource_group(name: &str, ctx: &StatementContext) -> Result<ShowR
         };
         let elapsed = ReadableDuration::ms(limit.elapsed_ms);
         words.push(format!("QUERY_LIMIT = (EXEC_ELAPSED = '{elapsed}', ACTION = {action})"));
+    }
+    if !group.account_limits.is_empty() {
+        let mut items = Vec::new();
+        for (limit, &value) in &group.account_limits {
+            let name = limit.name();
+            items.push(match limit.unit() {
+                LimitUnit::Bytes => format!("{name} = '{}'", ByteSize(value)),
+                LimitUnit::Milliseconds => format!("{name} = '{}'", ReadableDuration::ms(value)),
+                LimitUnit::Count => format!("{name} = {value}"),
+            });
+        }
+        words.push(format!("ACCOUNT_LIMIT = ({})", items.join(", ")));
     }
     if !group.is_enabled {
         words.push("DISABLE".to_owned());

@@ -287,7 +287,12 @@ impl OpenTransaction {
         }
     }
 
-    /// Charges the writes and locks to the resource group of the connection's statement, unless the transaction has begun.
+    /// Returns the timestamp at which the transaction holds back garbage collection, once it has one.
+    pub(crate) fn held_timestamp(&self) -> Option<Timestamp> {
+        self.options.start_ts.or_else(|| self.started_transaction()?.try_start_ts())
+    }
+
+    /// Charges the writes and locks to the account and the group of the connection's statement, unless the transaction has begun.
     pub(crate) fn join_group(&mut self, connection: &ConnectionHandle) {
         if self.cell.get().is_none() {
             self.options.memory_budget = connection.group_budget();

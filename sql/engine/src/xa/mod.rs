@@ -159,13 +159,18 @@ impl XaManager {
         }
     }
 
-    /// Prepares a branch and ends its KV transaction.
+    /// Prepares a branch and ends its KV transaction. The branch is rolled back if it is undecided after `timeout_ms`.
     ///
     /// # Errors
     ///
     /// Fails if a lock was lost, a table has changed, the XID is a duplicate or the cluster is unavailable. The
     /// branch is then rolled back, unless the error is `ResultUndetermined`.
-    pub async fn prepare(&self, xid: &Xid, work: BranchWork<'_>) -> Result<AttachedBranch> {
+    pub async fn prepare(
+        &self,
+        xid: &Xid,
+        work: BranchWork<'_>,
+        timeout_ms: Option<u64>,
+    ) -> Result<AttachedBranch> {
         if let Some(gate) = &work.gate {
             gate.wait().await?;
         }
@@ -186,6 +191,7 @@ impl XaManager {
             parts: txn.as_ref().map_or(0, PreparedTransaction::part_count) as u32,
             tables: work.tables,
             changes: work.changes.to_vec(),
+            timeout_ms,
         };
         let stored = async {
             self.insert(&record, txn.as_ref()).await?;
@@ -389,7 +395,7 @@ impl XaManager {
         Err(Error::XaRetry)
     }
 
-    /// Rolls back a branch if it is still `Preparing`.
+    /// Rolls back a branch unless its record has changed.
     async fn abandon(&self, record: &PreparedBranch) -> Result<()> {
         match self.advance(record, BranchState::RollingBack, None).await? {
             Some(record) => self.finish(&record).await,

@@ -1,5 +1,6 @@
-//! The background task that finishes interrupted XA statements and watches for old prepared branches. It never
-//! decides a prepared branch: only the transaction manager knows the outcome.
+//! The background task that finishes interrupted XA statements and watches for old prepared branches. Only the
+//! transaction manager knows the outcome of a prepared branch, so the task decides none unless an administrator has set
+//! `PREPARED_XA_TIMEOUT`.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -65,12 +66,20 @@ impl XaManager {
         let oldest = waiting.iter().map(|record| Timestamp(record.id)).min();
         let oldest_seconds = oldest.map_or(0, rutile_client::clock::age_ms) / 1000;
         *self.backlog.lock() = Backlog { count: waiting.len() as u64, oldest_seconds };
+        let mut result = Ok(());
+        for record in &waiting {
+            let age_ms = rutile_client::clock::age_ms(Timestamp(record.id));
+            if record.timeout_ms.is_some_and(|timeout_ms| age_ms > timeout_ms) {
+                let gtrid = hex::encode(&record.gtrid);
+                tracing::error!(gtrid, "rolling back an XA transaction after PREPARED_XA_TIMEOUT");
+                result = result.and(self.abandon(record).await);
+            }
+        }
         if unfinished.is_empty() {
-            return Ok(());
+            return result;
         }
         // The servers are read after the records, so a server that is missing has not joined since.
         let live = self.catalog.live_servers().await?;
-        let mut result = Ok(());
         for record in unfinished {
             let is_running = match record.server == self.catalog.server_id() {
                 true => self.attached.contains(&record.id),

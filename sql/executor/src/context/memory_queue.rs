@@ -30,6 +30,9 @@ pub struct MemoryQueue(Arc<Slots>);
 struct Slots {
     free: Arc<Semaphore>,
     budget: Arc<MemoryBudget>,
+    /// The server's queue, if this is the part of one account.
+    parent: Option<MemoryQueue>,
+    count: usize,
     /// When a waiting statement last went on without a slot.
     last_bypass: Mutex<Instant>,
 }
@@ -39,8 +42,20 @@ impl MemoryQueue {
     pub fn new(budget: &Arc<MemoryBudget>) -> MemoryQueue {
         let share_bytes = MemoryTracker::with_budget(budget, usize::MAX).share_bytes_min();
         let slots = budget.limit_bytes() / (SHARES_PER_SLOT * share_bytes);
+        MemoryQueue::with_slots(slots, budget, None)
+    }
+
+    /// Creates the queue of an account with this budget. Its statements can take three quarters of this queue's slots.
+    #[must_use]
+    pub fn for_account(&self, budget: &Arc<MemoryBudget>) -> MemoryQueue {
+        MemoryQueue::with_slots(self.0.count * 3 / 4, budget, Some(self.clone()))
+    }
+
+    fn with_slots(count: usize, budget: &Arc<MemoryBudget>, parent: Option<MemoryQueue>) -> MemoryQueue {
         MemoryQueue(Arc::new(Slots {
-            free: Arc::new(Semaphore::new(slots.max(1))),
+            free: Arc::new(Semaphore::new(count.max(1))),
+            parent,
+            count,
             budget: Arc::clone(budget),
             last_bypass: Mutex::new(Instant::now()),
         }))
@@ -48,16 +63,28 @@ impl MemoryQueue {
 
     /// Returns whether all slots are taken.
     pub(crate) fn is_full(&self) -> bool {
-        self.0.free.available_permits() == 0
+        self.0.free.available_permits() == 0 || self.0.parent.as_ref().is_some_and(MemoryQueue::is_full)
+    }
+
+    /// Waits for a slot of this queue and then of its parent. A statement that bypasses the first takes neither.
+    async fn wait(self, stage: Arc<ExecutionStage>) -> Arc<[OwnedSemaphorePermit]> {
+        let _stage = stage.enter("waiting for memory");
+        let mut permits = Vec::new();
+        if let Some(permit) = self.take_slot().await {
+            permits.push(permit);
+            if let Some(parent) = &self.0.parent {
+                permits.extend(parent.take_slot().await);
+            }
+        }
+        permits.into()
     }
 
     /// Waits for a slot. Returns `None` if the statement may go on without one.
-    async fn wait(self, stage: Arc<ExecutionStage>) -> Option<Arc<OwnedSemaphorePermit>> {
-        let _stage = stage.enter("waiting for memory");
+    async fn take_slot(&self) -> Option<OwnedSemaphorePermit> {
         let mut permit = pin!(Arc::clone(&self.0.free).acquire_owned());
         loop {
             match tokio::time::timeout(BYPASS_INTERVAL, permit.as_mut()).await {
-                Ok(permit) => return permit.ok().map(Arc::new),
+                Ok(permit) => return permit.ok(),
                 Err(_) if self.try_bypass() => return None,
                 Err(_) => {}
             }
@@ -82,7 +109,7 @@ impl MemoryQueue {
 /// A statement's slot, or its place in the queue. Dropping it gives up either. The request is shared, so that an operator
 /// that is no longer polled cannot block the statement's other operators.
 #[derive(Default)]
-pub(crate) struct MemorySlot(OnceLock<Shared<BoxFuture<'static, Option<Arc<OwnedSemaphorePermit>>>>>);
+pub(crate) struct MemorySlot(OnceLock<Shared<BoxFuture<'static, Arc<[OwnedSemaphorePermit]>>>>);
 
 impl MemorySlot {
     pub(crate) async fn acquire(
@@ -99,6 +126,18 @@ impl MemorySlot {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[tokio::test]
+    async fn account_leaves_slots_for_others() {
+        let budget = MemoryBudget::new(512 << 20);
+        let server = MemoryQueue::new(&budget);
+        let take = |queue: &MemoryQueue| queue.clone().wait(Arc::default()).now_or_never();
+        let first = server.for_account(&budget);
+        let held: Vec<_> = std::iter::from_fn(|| take(&first)).collect();
+        let second = server.for_account(&budget);
+        let rest: Vec<_> = std::iter::from_fn(|| take(&second)).collect();
+        assert_eq!([held.len(), rest.len()], [6, 2]);
+    }
 
     #[tokio::test]
     async fn statements_get_slots_in_order_until_cancelled() {

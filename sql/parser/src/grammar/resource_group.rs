@@ -1,9 +1,14 @@
 //! Parses the statements on resource groups, with the options of both MySQL and TiDB.
 
+use std::collections::BTreeMap;
+
 use rutile_base::units::{ByteSize, ReadableDuration};
 use rutile_error::{Error, Result};
 
-use crate::ast::{GroupAction, GroupOption, QueryLimit, ResourceGroupStatement, RunawayAction, Statement};
+use crate::ast::{
+    AccountLimit, GroupAction, GroupOption, LimitUnit, QueryLimit, ResourceGroupStatement, RunawayAction,
+    Statement,
+};
 use crate::grammar::cursor::Parser;
 use crate::lexer::Tok;
 
@@ -18,6 +23,7 @@ const OPTIONS: &[&str] = &[
     "WEIGHT",
     "MEMORY_LIMIT",
     "QUERY_LIMIT",
+    "ACCOUNT_LIMIT",
     "RU_PER_SEC",
     "BURSTABLE",
     "VCPU",
@@ -118,8 +124,9 @@ impl Parser<'_> {
                 weight @ 1..=WEIGHT_MAX => GroupOption::Weight(weight as u32),
                 weight => return Err(incorrect(word, weight.to_string())),
             },
-            "MEMORY_LIMIT" => GroupOption::MemoryLimitBytes(self.group_memory_limit()?),
+            "MEMORY_LIMIT" => GroupOption::MemoryLimitBytes(self.group_memory_limit(word)?),
             "QUERY_LIMIT" => GroupOption::QueryLimit(self.group_query_limit()?),
+            "ACCOUNT_LIMIT" => GroupOption::AccountLimits(self.group_account_limits()?),
             "RU_PER_SEC" if self.eat_kw("UNLIMITED") => return Ok(None),
             "BURSTABLE" => {
                 self.eat_any(&["TRUE", "UNLIMITED", "MODERATED"]);
@@ -133,7 +140,7 @@ impl Parser<'_> {
     }
 
     /// `NULL | bytes | 'size'`, where 0 is no limit.
-    fn group_memory_limit(&mut self) -> Result<Option<u64>> {
+    fn group_memory_limit(&mut self, option: &str) -> Result<Option<u64>> {
         if self.eat_kw("NULL") {
             return Ok(None);
         }
@@ -141,10 +148,37 @@ impl Parser<'_> {
             Ok(bytes) => bytes,
             Err(_) => {
                 let text = self.string()?;
-                text.parse::<ByteSize>().map_err(|_| incorrect("MEMORY_LIMIT", text.clone()))?.bytes()
+                text.parse::<ByteSize>().map_err(|_| incorrect(option, text.clone()))?.bytes()
             }
         };
         Ok((bytes > 0).then_some(bytes))
+    }
+
+    /// `NULL | (name = value, …)`, where only a count may be 0.
+    fn group_account_limits(&mut self) -> Result<BTreeMap<AccountLimit, u64>> {
+        let mut limits = BTreeMap::new();
+        if self.eat_kw("NULL") {
+            return Ok(limits);
+        }
+        self.expect(Tok::LParen)?;
+        while let Some(limit) = AccountLimit::ALL.into_iter().find(|limit| self.eat_kw(limit.name())) {
+            self.eat(Tok::Eq);
+            let name = limit.name();
+            let value = match limit.unit() {
+                LimitUnit::Bytes => {
+                    self.group_memory_limit(name)?.ok_or_else(|| incorrect(name, "0".to_owned()))?
+                }
+                LimitUnit::Milliseconds => {
+                    let text = self.string()?;
+                    duration_ms(&text).filter(|ms| *ms > 0).ok_or_else(|| incorrect(name, text))?
+                }
+                LimitUnit::Count => self.unsigned()?,
+            };
+            limits.insert(limit, value);
+            self.eat(Tok::Comma);
+        }
+        self.expect(Tok::RParen)?;
+        Ok(limits)
     }
 
     /// `NULL | () | (EXEC_ELAPSED = 'duration', ACTION = action)`

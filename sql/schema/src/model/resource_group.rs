@@ -1,9 +1,12 @@
-//! Resource groups: a weight in the sharing of the CPU, a memory limit and a limit for runaway statements.
+//! Resource groups: a weight in the sharing of the CPU, a memory limit, a limit for runaway statements, and the limits
+//! of each account.
 
 use std::collections::BTreeMap;
 
+use rutile_auth::{AccountName, AccountSet, GlobalPrivilege as Global};
 use rutile_error::{Error, Result};
-use rutile_parser::ast::{GroupAction, GroupOption, QueryLimit, ResourceGroupStatement};
+use rutile_parser::ast::{AccountLimit, GroupAction, GroupOption, QueryLimit, ResourceGroupStatement};
+use rutile_proto::release::Release;
 use serde::{Deserialize, Serialize};
 
 /// The key of the group of sessions that have no other.
@@ -12,6 +15,14 @@ pub const DEFAULT_KEY: &str = "usr_default";
 pub const BACKGROUND_KEY: &str = "sys_default";
 const GROUPS_MAX: usize = 1024;
 const DEFAULT_WEIGHT: u32 = 100;
+
+/// The limits that an administrator has set. A missing one has its built-in default.
+pub type AccountLimits = BTreeMap<AccountLimit, u64>;
+
+/// Returns whether accounts have limits, which they do once the upgrade from release 0.5 is finalized.
+pub fn are_account_limits_enabled() -> bool {
+    Release::enabled() >= Release(0, 6, 0)
+}
 
 /// Returns the key that identifies a group. Names ignore case, and `default` is TiDB's name for `USR_default`.
 pub fn group_key(name: &str) -> String {
@@ -29,6 +40,8 @@ pub struct ResourceGroup {
     /// The limit on each SQL server.
     pub memory_limit_bytes: Option<u64>,
     pub query_limit: Option<QueryLimit>,
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub account_limits: AccountLimits,
 }
 
 impl ResourceGroup {
@@ -41,6 +54,7 @@ impl ResourceGroup {
             weight: DEFAULT_WEIGHT,
             memory_limit_bytes: None,
             query_limit: None,
+            account_limits: AccountLimits::new(),
         }
     }
 
@@ -62,6 +76,12 @@ impl ResourceGroup {
                 GroupOption::Weight(weight) => self.weight = weight,
                 GroupOption::MemoryLimitBytes(bytes) => self.memory_limit_bytes = bytes,
                 GroupOption::QueryLimit(limit) => self.query_limit = limit,
+                GroupOption::AccountLimits(ref limits) => {
+                    if !are_account_limits_enabled() {
+                        return Err(Error::not_supported("ACCOUNT_LIMIT before the upgrade is finalized"));
+                    }
+                    self.account_limits.clone_from(limits);
+                }
             }
         }
         let (kind, min, max) = if self.is_system { ("System", -20, 0) } else { ("User", 0, 19) };
@@ -101,6 +121,25 @@ impl ResourceGroups {
         named.find(|group| group.is_usable()).unwrap_or_else(|| &self.groups[DEFAULT_KEY])
     }
 
+    /// Returns the limits of an account: those of the group that is assigned to it, completed by those of the default group.
+    /// Returns `None` if not even the built-in defaults apply. That is so for an administrator, unless its own group sets limits.
+    pub fn account_limits(&self, name: &AccountName, accounts: &AccountSet) -> Option<AccountLimits> {
+        if !are_account_limits_enabled() {
+            return None;
+        }
+        let assigned = accounts.get(name).and_then(|account| account.options.resource_group.as_deref());
+        let group = assigned.and_then(|name| self.get(name)).filter(|group| group.is_usable());
+        let own = group.map(|group| group.account_limits.clone()).unwrap_or_default();
+        if own.is_empty()
+            && accounts.security_context(name).has_any_global(&[Global::SUPER, Global::RESOURCE_GROUP_ADMIN])
+        {
+            return None;
+        }
+        let mut limits = self.groups[DEFAULT_KEY].account_limits.clone();
+        limits.extend(own);
+        Some(limits)
+    }
+
     /// Returns the groups after a statement, without regard to its IF EXISTS or IF NOT EXISTS.
     ///
     /// # Errors
@@ -112,7 +151,10 @@ impl ResourceGroups {
         let is_limit = |option: &GroupOption| {
             matches!(
                 option,
-                GroupOption::Weight(_) | GroupOption::MemoryLimitBytes(_) | GroupOption::QueryLimit(_)
+                GroupOption::Weight(_)
+                    | GroupOption::MemoryLimitBytes(_)
+                    | GroupOption::QueryLimit(_)
+                    | GroupOption::AccountLimits(_)
             )
         };
         let mut groups = self.groups.clone();

@@ -1,5 +1,6 @@
 //! SQL features that need a running server, several sessions or several servers.
 
+mod account_limits;
 mod accounts;
 mod auto_increment;
 mod auto_random;
