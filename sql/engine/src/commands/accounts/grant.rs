@@ -357,7 +357,6 @@ impl AccountCommand<'_> {
         let target = match &revoke.level {
             None => {
                 access.check_global(&[Global::CREATE_USER])?;
-                check_unrestricted(&access, Privileges::GLOBAL_LEVEL.or(Privileges::GRANT))?;
                 None
             }
             Some(level) => {
@@ -370,12 +369,14 @@ impl AccountCommand<'_> {
                         false => return Err(error),
                     }
                 }
-                if matches!(scope, GrantScope::Server) {
-                    check_unrestricted(&access, privileges.with_option(privileges.all))?;
-                }
                 self.check_grantor(&access, &privileges, &scope)?;
                 Some((privileges, scope))
             }
+        };
+        let revoked_globally = match &target {
+            None => Privileges::GLOBAL_LEVEL.or(Privileges::GRANT),
+            Some((privileges, GrantScope::Server)) => privileges.with_option(privileges.all),
+            Some(_) => Privileges::NONE,
         };
         let from = self.resolve_accounts(&revoke.from);
         self.frame.identity.check_system_users(&from)?;
@@ -399,6 +400,7 @@ impl AccountCommand<'_> {
                     warnings.push(unknown_user_warning(name));
                     continue;
                 };
+                check_restrictions(case, &access, revoked_globally, &account.grants.restrictions)?;
                 let Some((privileges, scope)) = &target else {
                     account.grants = Grants::default();
                     continue;
@@ -423,9 +425,16 @@ impl AccountCommand<'_> {
     }
 }
 
-/// Checks that an account is not restricted in these privileges on any database. Revoking them globally requires that.
-pub(super) fn check_unrestricted(access: &SecurityContext, privileges: Privileges) -> Result<()> {
-    match access.grants.restrictions.iter().find(|(_, withheld)| withheld.has_any(privileges)) {
+/// Checks that the current account may take global privileges from a holder. Wherever they are withheld from the current
+/// account, they must be withheld from the holder too, as they are after a GRANT by the current account.
+pub(super) fn check_restrictions(
+    case: NameCase,
+    access: &SecurityContext,
+    privileges: Privileges,
+    of_holder: &Restrictions,
+) -> Result<()> {
+    let mut restrictions = access.grants.restrictions.iter();
+    match restrictions.find(|(db, withheld)| !of_holder.on(case, db).has(withheld.and(privileges))) {
         Some((db, _)) => {
             Err(Error::RestrictedOnDatabase { account: access.account.quoted(), db: db.to_owned() })
         }

@@ -11,7 +11,7 @@ use rutile_expr::array::datum_at;
 use rutile_expr::types::format;
 use serde_json::{Map, Value};
 
-use super::grant::check_unrestricted;
+use super::grant::check_restrictions;
 use crate::commands::{Caller, QueryResult};
 use crate::instance::now_micros;
 use crate::runner::StatementRequest;
@@ -68,7 +68,8 @@ pub(crate) async fn import_accounts(caller: &mut Caller<'_>) -> Result<()> {
     access.check_global(&[Global::SUPER])?;
     access.check_global(&[Global::CREATE_USER])?;
     // The rows could lift the account's own restrictions.
-    check_unrestricted(&access, Privileges::GLOBAL_LEVEL.or(Privileges::GRANT))?;
+    let all = Privileges::GLOBAL_LEVEL.or(Privileges::GRANT);
+    check_restrictions(caller.frame.name_case(), &access, all, &Restrictions::default())?;
     let mut imported: BTreeMap<AccountName, Account> = BTreeMap::new();
     for row in shadow_rows(caller, "user").await? {
         match account_from_row(caller.frame.name_case(), &row) {
