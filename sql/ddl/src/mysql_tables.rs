@@ -12,7 +12,8 @@ use rutile_parser::ast::{CreateTable, ObjectName, Statement, TableLockType, Tabl
 
 pub const DATABASE: &str = "mysql";
 
-fn is_in_mysql_database(case: NameCase, name: &ObjectName, current: Option<&str>) -> bool {
+/// Returns whether a name is in the `mysql` database. `current` is the current database.
+pub fn is_in_mysql_database(case: NameCase, name: &ObjectName, current: Option<&str>) -> bool {
     name.schema.as_deref().or(current).is_some_and(|database| case.same_database(database, DATABASE))
 }
 

@@ -616,6 +616,10 @@ errors! {
 
     // Conditions reported only as warnings or notes.
     OptimizerHintSyntax { near: String, line: usize } => 1064u16, "42000", "Optimizer hint syntax error near '{near}' at line {line}";
+    LastAdministrator { account: String } => 1396u16, "HY000", "Cannot remove {account}, the last administrator. First create another account, such as 'root'@'localhost', and GRANT ALL ON *.* to it WITH GRANT OPTION";
+    GrantTableInTransaction => 1179u16, "25000", "A deletion from a grant table cannot be rolled back, so it is not allowed in a transaction, stored function or trigger. Run it with autocommit on, or use REVOKE or DROP USER";
+    GrantTableIsCopy { table: &'static str } => 1105u16, "HY000", "No account was changed, because this session has a private copy of mysql.{table}. Use REVOKE or DROP USER";
+    TimeZonesBuiltIn => 1105u16, "HY000", "Time zones are built in and need not be loaded; the time zone tables were not changed";
     AccountSkipped { account: String, reason: String } => 1105u16, "HY000", "Account {account} was skipped: {reason}";
     PartialRevokesEnabled => 1105u16, "HY000", "partial_revokes was turned on, because the new accounts depend on it; '%' and '_' in database grants are no longer wildcards";
     EarlierBackupRestored { time: String } => 1105u16, "HY000", "No log backup covers the requested time; restoring the backup taken at {time}";

@@ -107,6 +107,19 @@ pub fn with_definitions(
     if ctx.settings.log_bin { with_server_definitions(changes, schema) } else { changes }
 }
 
+/// Appends statements that the server has generated in place of the running one, with the same effect as `changes`.
+pub fn with_generated_statements(
+    changes: Vec<CatalogChange>,
+    statements: &[String],
+    schema: &InfoSchema,
+    ctx: &StatementContext,
+) -> Vec<CatalogChange> {
+    if !is_enabled(schema, ctx) {
+        return changes;
+    }
+    append(changes, statements.iter().map(|sql| definitions::generated(None, sql.clone())).collect())
+}
+
 /// Like [`with_definitions`], for changes that the server makes on its own.
 pub fn with_server_definitions(mut changes: Vec<CatalogChange>, schema: &InfoSchema) -> Vec<CatalogChange> {
     if !schema.binlog_enabled() {

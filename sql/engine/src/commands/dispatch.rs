@@ -10,6 +10,7 @@ use rutile_monitor::status::command_counter;
 use rutile_monitor::{audit, secrets};
 use rutile_parser::ast::{self, Statement};
 
+use super::accounts::grant_tables::{self, GrantDeletion};
 use super::program::{call, diagnostics};
 use super::{
     Caller, QueryResult, accounts, admin, analyze, bindings, binlog, clone, create_select, definition,
@@ -188,6 +189,9 @@ async fn authorize_and_run(
         S::Explain(explain) if let Some(id) = explain_connection::remote_connection(caller, explain) => {
             let ctx = caller.statement_context(&request, false);
             Box::pin(explain_connection::explain_remote(caller, id, explain, ctx)).await
+        }
+        S::Delete(_) if GrantDeletion::of(statement, caller.frame).is_some() => {
+            Box::pin(grant_tables::delete(caller, statement, &request)).await
         }
         _ if class == Class::Plan => caller.run(statement, &request).await,
         // These run other statements, which take their own locks.

@@ -11,6 +11,7 @@ use rutile_base::{MemoryTracker, Reservation};
 use rutile_client::TxnMode;
 use rutile_expr::context::Warning;
 
+use super::accounts::grant_tables::GrantDeletion;
 use super::program::call;
 use super::{Caller, QueryResult, dispatch, privileges};
 use crate::instance::Instance;
@@ -260,10 +261,12 @@ pub(crate) fn make_prepared(caller: &Caller<'_>, text: Bytes) -> Result<Prepared
     let mut reservation = caller.frame.state.memory.reserve();
     // The shape is a second copy of the text.
     reservation.grow(tree_bytes + 2 * text.len())?;
-    let is_planned = matches!(
-        statement,
-        Statement::Query(_) | Statement::Insert(_) | Statement::Update(_) | Statement::Delete(_)
-    );
+    let is_command = GrantDeletion::of(&statement, caller.frame).is_some();
+    let is_planned = !is_command
+        && matches!(
+            statement,
+            Statement::Query(_) | Statement::Insert(_) | Statement::Update(_) | Statement::Delete(_)
+        );
     let mut prepared = Prepared {
         statement: Arc::new(statement),
         database: caller.frame.database.clone(),

@@ -11,6 +11,7 @@ mod effects;
 mod fairness;
 mod full_text;
 mod globals;
+mod hardening;
 mod hostile_clients;
 mod limits;
 mod monitoring;

@@ -10,7 +10,7 @@ use rutile_tests::process::{Playground, SqlServer};
 use super::accounts::{connect_as, error_code};
 
 /// Runs a script in the format of `partial_revokes.txt`. `root` uses the first port, and all other users the second.
-async fn run_script(ports: [u16; 2], script: &str) -> Result<()> {
+pub(super) async fn run_script(ports: [u16; 2], script: &str) -> Result<()> {
     let mut sessions: BTreeMap<&str, Conn> = BTreeMap::new();
     let mut lines =
         script.lines().map(str::trim).filter(|line| !line.is_empty() && !line.starts_with('#')).peekable();

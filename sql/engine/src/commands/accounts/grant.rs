@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::AccountCommand;
+use super::{AccountChange, AccountCommand};
 use crate::instance::now_micros;
 use rutile_auth::{
     AccountName, AccountSet, DYNAMIC, GlobalPrivilege as Global, Grants, Privileges, Restrictions,
@@ -10,6 +10,7 @@ use rutile_auth::{
 };
 use rutile_catalog::model::{InfoSchema, NameCase, ProgramKind};
 use rutile_error::{Error, Result};
+use rutile_expr::context::WarningLevel;
 use rutile_parser::ast;
 use rutile_parser::ast::{Grant, GrantLevel, Revoke, SetRole};
 
@@ -353,7 +354,14 @@ impl AccountCommand<'_> {
 
     /// `REVOKE privileges ON level FROM users`, `REVOKE ALL, GRANT OPTION FROM users`
     pub(super) async fn revoke(&self, revoke: &Revoke) -> Result<()> {
-        let (mut warnings, access) = (Vec::new(), self.frame.identity.security_context());
+        self.commit_change(self.prepare_revoke(revoke)?, WarningLevel::Warning).await?;
+        self.warn_super_deprecated(&revoke.privileges);
+        Ok(())
+    }
+
+    /// Authorizes a REVOKE of privileges, and returns its change.
+    pub(super) fn prepare_revoke<'s>(&'s self, revoke: &'s Revoke) -> Result<AccountChange<'s>> {
+        let access = self.frame.identity.security_context();
         let target = match &revoke.level {
             None => {
                 access.check_global(&[Global::CREATE_USER])?;
@@ -381,8 +389,8 @@ impl AccountCommand<'_> {
         let from = self.resolve_accounts(&revoke.from);
         self.frame.identity.check_system_users(&from)?;
         let case = self.frame.name_case();
-        let change = |accounts: &mut AccountSet| {
-            warnings.clear();
+        let change = move |accounts: &mut AccountSet| {
+            let mut warnings = Vec::new();
             let partial_revokes = accounts.partial_revokes();
             // Every account may read it, so a restriction would have no effect.
             if let Some((_, GrantScope::Database(name))) = &target
@@ -416,12 +424,9 @@ impl AccountCommand<'_> {
                     warnings.push(error);
                 }
             }
-            Ok(())
+            Ok(warnings)
         };
-        self.commit_accounts(change).await?;
-        self.warn_super_deprecated(&revoke.privileges);
-        warnings.iter().for_each(|warning| self.frame.warnings.warn(warning));
-        Ok(())
+        Ok(Box::new(change))
     }
 }
 

@@ -1,7 +1,9 @@
 //! Account management statements. Each account statement changes the `AccountSet` in one
 //! transaction.
 
+mod administrators;
 mod grant;
+pub(super) mod grant_tables;
 pub(super) mod import;
 mod roles;
 mod root;
@@ -17,11 +19,15 @@ use rutile_catalog::service::account_changes;
 use rutile_ddl::logging;
 use rutile_error::{Error, Result};
 use rutile_executor::context::{Output, StatementContext};
+use rutile_expr::context::WarningLevel;
 use rutile_parser::ast;
 use rutile_parser::ast::Statement;
 
 /// The work of changing one account, which may hash a password, in the units of [`checkpoint`].
 const ACCOUNT_STEPS: usize = 10_000;
+
+/// The change of an authorized statement. It returns its warnings, and is applied again if the commit is retried.
+type AccountChange<'a> = Box<dyn Fn(&mut AccountSet) -> Result<Vec<Error>> + Send + Sync + 'a>;
 
 /// An account management statement that is running.
 struct AccountCommand<'a> {
@@ -73,6 +79,20 @@ impl AccountCommand<'_> {
         committed.await
     }
 
+    /// Commits the change of the running account statement, and reports its warnings at `level`.
+    async fn commit_change(&self, change: AccountChange<'_>, level: WarningLevel) -> Result<()> {
+        let mut warnings = Vec::new();
+        let apply = |accounts: &mut AccountSet| {
+            warnings = change(accounts)?;
+            Ok(())
+        };
+        self.commit_accounts(apply).await?;
+        for warning in &warnings {
+            self.frame.warnings.add(level, warning);
+        }
+        Ok(())
+    }
+
     async fn run(&mut self, statement: &Statement) -> Result<Output> {
         match statement {
             Statement::CreateUser(create) => return self.create_users(create).await,
@@ -90,7 +110,8 @@ impl AccountCommand<'_> {
                 self.grant_roles(roles, to, *with_admin).await?;
             }
             Statement::RevokeRoles { roles, from, if_exists, ignore_unknown } => {
-                self.revoke_roles(roles, from, *if_exists, *ignore_unknown).await?;
+                let change = self.prepare_revoke_roles(roles, from, *if_exists, *ignore_unknown)?;
+                self.commit_change(change, WarningLevel::Warning).await?;
             }
             Statement::SetRole(roles) => self.set_role(roles)?,
             Statement::SetDefaultRole { roles, users } => self.set_default_roles(roles, users).await?,

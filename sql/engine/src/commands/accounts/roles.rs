@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use rutile_expr::context::WarningLevel;
 
-use super::AccountCommand;
+use super::{AccountChange, AccountCommand};
 use crate::runner::Identity;
 use rutile_auth::{Account, AccountName, AccountSet, GlobalPrivilege as Global};
 use rutile_error::{Error, Result};
@@ -110,14 +110,14 @@ impl AccountCommand<'_> {
         self.commit_accounts(change).await
     }
 
-    /// `REVOKE role FROM user`
-    pub(super) async fn revoke_roles(
+    /// Authorizes `REVOKE role FROM user`, and returns its change.
+    pub(super) fn prepare_revoke_roles(
         &self,
         roles: &[ast::AccountRef],
         from: &[ast::AccountRef],
         if_exists: bool,
         ignore_unknown: bool,
-    ) -> Result<()> {
+    ) -> Result<AccountChange<'_>> {
         let (roles, from) = (self.resolve_accounts(roles), self.resolve_accounts(from));
         self.check_role_admin(&roles)?;
         self.frame.identity.check_system_users(&from)?;
@@ -125,9 +125,8 @@ impl AccountCommand<'_> {
         if let Some(role) = roles.iter().find(|role| mandatory.contains(role)) {
             return Err(mandatory_role_error(role));
         }
-        let mut warnings = Vec::new();
-        let change = |accounts: &mut AccountSet| {
-            warnings.clear();
+        let change = move |accounts: &mut AccountSet| {
+            let mut warnings = Vec::new();
             for role in roles.iter().filter(|role| accounts.get(role).is_none()) {
                 if !if_exists {
                     return Err(unknown_role_error(role));
@@ -146,11 +145,9 @@ impl AccountCommand<'_> {
                 account.roles.retain(|role, _| !roles.contains(role));
                 account.default_roles.retain(|role| !roles.contains(role));
             }
-            Ok(())
+            Ok(warnings)
         };
-        self.commit_accounts(change).await?;
-        warnings.iter().for_each(|warning| self.frame.warnings.warn(warning));
-        Ok(())
+        Ok(Box::new(change))
     }
 
     /// `SET ROLE`
@@ -204,20 +201,29 @@ impl AccountCommand<'_> {
 
     /// Sets default roles, also for ALTER USER. Changing one's own default roles needs no privilege.
     pub(super) async fn change_default_roles(&self, roles: &SetRole, users: Vec<AccountName>) -> Result<()> {
+        self.commit_change(self.prepare_default_roles(roles, users)?, WarningLevel::Warning).await
+    }
+
+    /// Authorizes a change of default roles, and returns it.
+    pub(super) fn prepare_default_roles<'s>(
+        &'s self,
+        roles: &'s SetRole,
+        users: Vec<AccountName>,
+    ) -> Result<AccountChange<'s>> {
         let current_user = self.frame.identity.account.clone();
         if users.iter().any(|user| *user != current_user) {
             self.frame.identity.security_context().check_global(&[Global::CREATE_USER])?;
         }
         self.frame.identity.check_system_users(&users)?;
-        let change = |accounts: &mut AccountSet| {
+        let change = move |accounts: &mut AccountSet| {
             for name in &users {
                 self.check_killed()?;
                 let account = accounts.get(name);
                 let chosen = self.select_roles(roles, name, account, BTreeSet::new())?;
                 accounts.get_mut(name).ok_or_else(|| unknown_role_error(name))?.default_roles = chosen;
             }
-            Ok(())
+            Ok(Vec::new())
         };
-        self.commit_accounts(change).await
+        Ok(Box::new(change))
     }
 }

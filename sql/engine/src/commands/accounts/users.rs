@@ -7,7 +7,7 @@ use rutile_expr::context::WarningLevel;
 use rutile_expr::types::json::{self, JsonParseError};
 use rutile_expr::types::{Collation, Datum, FieldType};
 
-use super::AccountCommand;
+use super::{AccountChange, AccountCommand};
 use crate::instance::now_micros;
 use crate::show::ShowResult;
 use rutile_auth::{Account, AccountName, AccountOptions, AccountSet, AuthPlugin, PastPassword, Tls};
@@ -186,15 +186,25 @@ impl AccountCommand<'_> {
         if_exists: bool,
         names: Vec<AccountName>,
     ) -> Result<()> {
+        self.commit_change(self.prepare_drop(operation, if_exists, names)?, WarningLevel::Note).await
+    }
+
+    /// Authorizes DROP USER or DROP ROLE, and returns its change.
+    pub(super) fn prepare_drop(
+        &self,
+        operation: &'static str,
+        if_exists: bool,
+        names: Vec<AccountName>,
+    ) -> Result<AccountChange<'_>> {
         let mandatory = self.frame.state.mandatory_roles();
         if let Some(role) = names.iter().find(|name| mandatory.contains(name)) {
             return Err(super::roles::mandatory_role_error(role));
         }
         self.frame.identity.check_system_users(&names)?;
         self.check_definers(operation, &names)?;
-        let mut missing = Vec::new();
-        let change = |accounts: &mut AccountSet| {
-            missing.clear();
+        let change = move |accounts: &mut AccountSet| {
+            let before = accounts.clone();
+            let mut missing = Vec::new();
             for name in &names {
                 if accounts.remove(name).is_none() {
                     missing.push(name.clone());
@@ -207,16 +217,13 @@ impl AccountCommand<'_> {
                     account.default_roles.retain(|role| !names.contains(role));
                 },
             );
-            match missing.is_empty() || if_exists {
-                true => Ok(()),
-                false => Err(operation_failed(operation, &missing, MISSING)),
+            if !missing.is_empty() && !if_exists {
+                return Err(operation_failed(operation, &missing, MISSING));
             }
+            self.check_administrator_remains(&before, accounts)?;
+            Ok(missing.iter().map(|name| Error::UserDoesNotExist { user: name.to_string() }).collect())
         };
-        self.commit_accounts(change).await?;
-        for name in missing {
-            self.frame.warnings.add(WarningLevel::Note, &Error::UserDoesNotExist { user: name.to_string() });
-        }
-        Ok(())
+        Ok(Box::new(change))
     }
 
     /// Checks that no account is the definer of a view or stored program, which would become unusable. With
