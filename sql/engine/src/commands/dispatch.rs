@@ -12,6 +12,7 @@ use rutile_parser::ast::{self, Statement};
 
 use super::accounts::grant_tables::{self, GrantDeletion};
 use super::program::{call, diagnostics};
+use super::time_zone_tables::TimeZoneLoad;
 use super::{
     Caller, QueryResult, accounts, admin, analyze, bindings, binlog, clone, create_select, definition,
     encryption, explain_connection, globals, handler, maintenance, prepared, privileges, replica,
@@ -164,6 +165,10 @@ async fn authorize_and_run(
             }
             _ => {}
         }
+    }
+    if let Some(load) = TimeZoneLoad::of(statement, caller.frame) {
+        load.skip(caller.frame)?;
+        return Ok(QueryResult::Ok(caller.ok()));
     }
     if mysql_tables::writes_mysql_tables(
         caller.frame.name_case(),

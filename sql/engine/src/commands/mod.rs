@@ -26,6 +26,7 @@ mod resource_groups;
 pub(crate) mod set;
 mod split;
 pub(crate) mod table_locks;
+mod time_zone_tables;
 pub(crate) mod tracking;
 mod transaction;
 mod undo;

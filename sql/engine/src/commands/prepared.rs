@@ -13,6 +13,7 @@ use rutile_expr::context::Warning;
 
 use super::accounts::grant_tables::GrantDeletion;
 use super::program::call;
+use super::time_zone_tables::TimeZoneLoad;
 use super::{Caller, QueryResult, dispatch, privileges};
 use crate::instance::Instance;
 use crate::instance::account_share::UsageGuard;
@@ -261,7 +262,8 @@ pub(crate) fn make_prepared(caller: &Caller<'_>, text: Bytes) -> Result<Prepared
     let mut reservation = caller.frame.state.memory.reserve();
     // The shape is a second copy of the text.
     reservation.grow(tree_bytes + 2 * text.len())?;
-    let is_command = GrantDeletion::of(&statement, caller.frame).is_some();
+    let is_command = GrantDeletion::of(&statement, caller.frame).is_some()
+        || TimeZoneLoad::of(&statement, caller.frame).is_some();
     let is_planned = !is_command
         && matches!(
             statement,
