@@ -208,12 +208,13 @@ pub async fn log_in(
     }
     .await;
     let error = session.as_ref().map_or_else(Error::code, |_| 0);
-    let written = console.instance.audit.add(Event {
+    let written = console.instance.add_audit_event(&Event {
         event: "console login",
         user,
         host: &host,
         error,
         statement: None,
+        is_change: false,
     });
     written.await;
     session

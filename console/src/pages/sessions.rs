@@ -132,12 +132,13 @@ pub async fn kill(request: PageRequest, Form(kill): Form<KillForm>) -> Response 
     .await;
     let (error, statement) =
         (result.as_ref().map_or_else(Error::code, |()| 0), format!("KILL {}", kill.connection));
-    let written = instance.audit.add(Event {
+    let written = instance.add_audit_event(&Event {
         event: "console",
         user: &user.user,
         host: &user.host,
         error,
         statement: Some(&statement),
+        is_change: true,
     });
     written.await;
     match result {

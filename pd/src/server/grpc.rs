@@ -21,7 +21,7 @@ use rutile_proto::pdpb::*;
 use rutile_proto::resource_manager::resource_manager_server::ResourceManagerServer;
 use tonic::{Request, Response, Status, Streaming};
 
-use super::{PdService, completion, forward, http, meta_storage, watch};
+use super::{PdService, audit, completion, forward, http, meta_storage, watch};
 
 /// Maximum request size, large enough for an etcd transaction or a long split report.
 const MESSAGE_SIZE_BYTES_MAX: usize = 32 << 20;
@@ -45,6 +45,7 @@ pub fn router(service: Arc<PdService>) -> axum::Router {
         .into_axum_router()
         .merge(http::router(service.clone()))
         .merge(rutile_net::Vitals::router())
+        .layer(axum::middleware::from_fn(audit::log_change))
         .layer(axum::middleware::from_fn(completion::run_to_completion))
         .layer(axum::middleware::from_fn_with_state(service, forward::forward_to_leader))
 }

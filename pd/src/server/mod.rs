@@ -1,5 +1,6 @@
 //! The PD server: starts its components, serves gRPC and HTTP on one port, and shuts down in reverse order.
 
+mod audit;
 mod clock;
 mod completion;
 mod encryption;

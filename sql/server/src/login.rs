@@ -238,12 +238,13 @@ async fn authenticate(
         Err(ExchangeError::Sql(error)) => error.code(),
         Err(ExchangeError::Disconnected) => Error::BadHandshake.code(),
     };
-    let written = shared.instance.audit.add(Event {
+    let written = shared.instance.add_audit_event(&Event {
         event: "login",
         user: &response.user,
         host,
         error,
         statement: None,
+        is_change: false,
     });
     written.await;
     result

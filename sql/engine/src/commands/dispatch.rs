@@ -7,10 +7,10 @@ use rutile_ddl::mysql_tables;
 use rutile_error::{Error, Result};
 use rutile_executor::context::StatementContext;
 use rutile_monitor::status::command_counter;
-use rutile_monitor::{audit, secrets};
 use rutile_parser::ast::{self, Statement};
 
 use super::accounts::grant_tables::{self, GrantDeletion};
+use super::audit::Audit;
 use super::program::{call, diagnostics};
 use super::time_zone_tables::TimeZoneLoad;
 use super::{
@@ -21,17 +21,15 @@ use super::{
 use crate::runner::{StatementRequest, past_access};
 use crate::transaction::no_savepoint;
 
-/// The kind of a statement, which decides how it is authorized, run and audited.
+/// The kind of a statement, which decides how it is authorized and run.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Class {
     /// The statement has a plan, which lists the privileges that it needs. Those of all others are in [`privileges`].
     Plan,
     /// It changes definitions.
     Definition,
-    /// It changes accounts, and is audited.
+    /// It changes accounts.
     Account,
-    /// It concerns the server's logs, files or caches, or undoes a transaction, and is audited.
-    Administration,
     Other,
 }
 
@@ -64,10 +62,8 @@ impl Class {
             S::Grant(_) | S::Revoke(_) | S::GrantRoles { .. } | S::RevokeRoles { .. } => Class::Account,
             S::SetPassword(_) | S::ResourceGroup(_) => Class::Account,
             S::SetResourceGroup { .. } => Class::Other,
-            S::Flush { .. } | S::Binlog(_) | S::Backup(_) | S::Shutdown => Class::Administration,
-            S::Replica(_) | S::RotateMasterKey => Class::Administration,
-            S::Undo(undo) if matches!(**undo, ast::Undo::Apply { .. }) => Class::Administration,
-            S::Undo(_) => Class::Other,
+            S::Flush { .. } | S::Binlog(_) | S::Backup(_) | S::Shutdown => Class::Other,
+            S::Replica(_) | S::RotateMasterKey | S::Undo(_) => Class::Other,
             S::Begin(_) | S::Commit(_) | S::Rollback(_) | S::Xa(_) => Class::Other,
             S::Savepoint(_) | S::RollbackTo(_) | S::ReleaseSavepoint(_) => Class::Other,
             S::LockTables(_) | S::UnlockTables | S::LockInstance { .. } | S::Handler(_) => Class::Other,
@@ -89,7 +85,6 @@ pub(crate) async fn execute(
     request: StatementRequest,
 ) -> Result<QueryResult> {
     let class = Class::of(&statement);
-    let audited = matches!(class, Class::Account | Class::Administration).then(|| request.text.clone());
     // A prepared statement keeps the default database with which it was prepared.
     let prepared = caller
         .objects
@@ -102,21 +97,18 @@ pub(crate) async fn execute(
     if selected.is_some() {
         caller.frame.refresh_info();
     }
+    let audited = Audit::of(&statement, caller.frame).map(|audit| {
+        let options = request.parse_options.unwrap_or_else(|| caller.frame.settings().parse);
+        (audit, request.text.clone(), options)
+    });
     let result = authorize_and_run(caller, &statement, class, request).await;
     if let Some(selected) = selected {
         caller.frame.database = selected;
         caller.frame.refresh_info();
     }
-    if let Some(text) = audited {
-        let state = &caller.frame.state;
-        let written = state.instance.audit.add(audit::Event {
-            event: "statement",
-            user: &state.user.read(),
-            host: &state.host,
-            error: result.as_ref().map_or_else(Error::code, |_| 0),
-            statement: Some(&String::from_utf8_lossy(&secrets::redact(&text))),
-        });
-        written.await;
+    if let Some((audit, text, options)) = audited {
+        let error = result.as_ref().err();
+        Box::pin(audit.record(caller.frame, &text, options, error)).await;
     }
     result
 }

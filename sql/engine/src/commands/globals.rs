@@ -1,5 +1,7 @@
 //! SET GLOBAL, SET PERSIST, SET PERSIST_ONLY and RESET PERSIST.
 
+use std::collections::BTreeMap;
+
 use rutile_auth::{AccountName, GlobalPrivilege as Global};
 use rutile_catalog::metadata_lock::LockRequest;
 use rutile_catalog::model::variables::{PARTIAL_REVOKES, SYSTEM_TIME_ZONE};
@@ -8,7 +10,7 @@ use rutile_executor::context::StatementContext;
 use rutile_expr::types::Datum;
 use rutile_parser::ast::VarScope;
 
-use super::{Caller, set, table_locks};
+use super::{Caller, audit, set, table_locks};
 use crate::instance::Modes;
 use crate::variables::definitions::{Variable, find};
 use crate::variables::layers::Assignment;
@@ -108,6 +110,35 @@ fn authorize_effect(caller: &Caller<'_>, assignment: &Assignment) -> Result<()> 
 
 /// Applies the global assignments of one statement. Those that are stored take effect together.
 pub(super) async fn set_globals(
+    caller: &mut Caller<'_>,
+    assignments: Vec<Assignment>,
+    ctx: &StatementContext,
+) -> Result<()> {
+    // Only the last assignment to a variable has an effect.
+    let mut effects = BTreeMap::new();
+    for assignment in &assignments {
+        effects.insert((assignment.variable.name, assignment.is_deferred), assignment_text(assignment));
+    }
+    apply_assignments(caller, assignments, ctx).await?;
+    for effect in effects.values() {
+        audit::record_effect(caller.frame, effect).await;
+    }
+    Ok(())
+}
+
+/// Formats an assignment as a statement with a literal value.
+fn assignment_text(assignment: &Assignment) -> String {
+    let scope = if assignment.is_deferred { "PERSIST_ONLY" } else { "GLOBAL" };
+    let value = match &assignment.value {
+        None => "DEFAULT".to_owned(),
+        Some(VariableValue::Null) => "NULL".to_owned(),
+        Some(VariableValue::Text(text)) => format!("'{}'", text.replace('\\', r"\\").replace('\'', "''")),
+        Some(value) => value.show(),
+    };
+    format!("SET {scope} {} = {value}", assignment.variable.name)
+}
+
+async fn apply_assignments(
     caller: &mut Caller<'_>,
     mut assignments: Vec<Assignment>,
     ctx: &StatementContext,

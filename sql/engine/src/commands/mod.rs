@@ -4,6 +4,7 @@
 mod accounts;
 pub(crate) mod admin;
 mod analyze;
+pub(crate) mod audit;
 mod bindings;
 mod binlog;
 mod clone;

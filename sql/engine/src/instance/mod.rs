@@ -4,6 +4,7 @@
 pub mod account_share;
 pub mod account_usage;
 pub mod admission_queue;
+mod audit;
 pub mod connection;
 mod connection_ids;
 pub mod drain;
@@ -116,7 +117,7 @@ pub struct Instance {
     pub baselines: PlanBaselines,
     /// The slow-query log.
     pub slow_log: Arc<SlowLog>,
-    /// Audit log of logins and privilege changes.
+    /// Audit log of logins and administrative changes.
     pub audit: AuditLog,
     /// Memory quota shared by all statements.
     pub memory: Arc<MemoryBudget>,

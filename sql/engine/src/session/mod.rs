@@ -37,6 +37,7 @@ use rutile_monitor::status::Counter;
 use rutile_parser::ast::{ObjectName, Statement};
 
 use self::named_locks::SessionLocks;
+use crate::commands::audit::Audit;
 pub use crate::commands::explain_connection::serve_explain_requests;
 use crate::commands::outcome::status_flags;
 pub use crate::commands::outcome::{OkInfo, QueryResult, StateChange};
@@ -265,7 +266,13 @@ impl Session {
     ///
     /// Fails as KILL does.
     pub async fn kill_connection(&mut self, id: u64) -> Result<()> {
-        admin::kill_connection(&self.frame, id, false).await
+        let result = admin::kill_connection(&self.frame, id, false).await;
+        let text = format!("KILL {id}");
+        let options = self.settings().parse;
+        Audit::of_kill(&self.frame)
+            .record(&self.frame, text.as_bytes(), options, result.as_ref().err())
+            .await;
+        result
     }
 
     /// Returns the settings derived from the session variables.

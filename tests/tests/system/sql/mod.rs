@@ -2,6 +2,7 @@
 
 mod account_limits;
 mod accounts;
+mod audit_log;
 mod auto_increment;
 mod auto_random;
 mod bindings;

@@ -20,7 +20,7 @@ use rutile_parser::ast::{self, Delete, Expr, ObjectName, Statement, TableFactor,
 use rutile_parser::{ParseOptions, parse_first, parse_one};
 
 use super::{AccountChange, AccountCommand};
-use crate::commands::{Caller, OkInfo, QueryResult, privileges, table_locks};
+use crate::commands::{Caller, OkInfo, QueryResult, audit, privileges, table_locks};
 use crate::runner::{Frame, StatementRequest};
 
 /// Number of times that a deletion is tried while other sessions change the same accounts.
@@ -214,6 +214,9 @@ impl<'a> GrantDeletion<'a> {
         committed.await?;
         if is_outdated {
             return Ok(None);
+        }
+        for text in &texts {
+            audit::record_effect(command.frame, text).await;
         }
         Ok(Some(keys.len()))
     }
