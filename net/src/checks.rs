@@ -25,6 +25,7 @@ pub const ALL: &[Check] = &[
     DISK_FILLING,
     DISK_SLOW,
     ENCRYPTION,
+    FILE_PERMISSIONS,
     GC_HELD,
     GC_STALLED,
     XA_PREPARED,
@@ -180,6 +181,10 @@ pub const ENCRYPTION: Check = Check::new(
     "disks",
     "Convert the other nodes, and start every process with --encryption-key.",
 );
+
+/// Data, logs, a key or backups are open to every user of a machine.
+pub const FILE_PERMISSIONS: Check =
+    Check::new("file-permissions", "disks", "Make it private with chmod go-rwx. No restart is needed.");
 
 /// Something holds back garbage collection.
 pub const GC_HELD: Check =

@@ -19,6 +19,7 @@ pub mod logging;
 pub mod memory;
 pub mod migrate;
 pub mod node;
+pub mod permissions;
 pub mod playground;
 pub mod ports;
 pub mod processes;

@@ -6,7 +6,7 @@ use std::process::ExitCode;
 
 use clap::Parser;
 use rutile::cli::Cli;
-use rutile::{error, memory, runtime};
+use rutile::{error, memory, permissions, runtime};
 use rutile_base::{cpu, exit, supervisor};
 
 #[global_allocator]
@@ -21,6 +21,7 @@ fn raise_open_files_limit() {
 }
 
 fn main() -> ExitCode {
+    permissions::create_files_privately();
     let cli = Cli::parse();
     raise_open_files_limit();
     let runtime = match runtime::build("rutile-worker") {

@@ -36,7 +36,9 @@ pub async fn playground(args: &PlaygroundArgs) -> Result<()> {
         encrypt::check_data_dir(&config.data_dir, config.kv.master_key.as_ref())?;
     }
     logging::init(&config.log_level)?;
-    resources.apply((!config.ephemeral).then_some(config.data_dir.as_path()));
+    let data_dir = (!config.ephemeral).then_some(config.data_dir.as_path());
+    resources.protect_files(data_dir, Some(&config.sql));
+    resources.apply(data_dir);
     // `sql_host` needs no certificate, because the MySQL port has its own accounts and TLS.
     security::init_server_tls(&args.common, &[&join_host_port(&config.host, config.sql_port)])?;
     let mut signals = StopSignals::install()?;
@@ -68,6 +70,7 @@ pub async fn pd(args: &PdArgs) -> Result<()> {
     config.master_key = resources.install_master_key()?;
     encrypt::check_data_dir(&config.data_dir, config.master_key.as_ref())?;
     logging::init(config::log_level(&args.common))?;
+    resources.protect_files(Some(&config.data_dir), None);
     resources.apply(Some(&config.data_dir));
     let mut signals = StopSignals::install()?;
     security::init_server_tls(
@@ -113,6 +116,7 @@ pub async fn kv(args: &KvArgs) -> Result<()> {
     config.master_key = resources.install_master_key()?;
     encrypt::check_data_dir(&config.data_dir, config.master_key.as_ref())?;
     logging::init(config::log_level(&args.common))?;
+    resources.protect_files(Some(&config.data_dir), None);
     resources.apply(Some(&config.data_dir));
     let mut signals = StopSignals::install()?;
     security::init_server_tls(&args.common, &[&config.addr, &config.status_addr])?;
@@ -187,6 +191,7 @@ pub async fn sql(args: &SqlArgs) -> Result<()> {
     }
     resources.install_master_key()?;
     logging::init(config::log_level(&args.common))?;
+    resources.protect_files(None, Some(&config));
     resources.apply(None);
     let mut signals = StopSignals::install()?;
     security::init_server_tls(&args.common, &[&config.addr.to_string(), &config.status_addr.to_string()])?;

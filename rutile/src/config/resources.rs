@@ -13,6 +13,7 @@ use serde::{Deserialize, Serialize};
 use super::set_option;
 use crate::cli::CommonArgs;
 use crate::error::{Error, Result};
+use crate::permissions;
 
 /// The keys of [`Resources`], at the top level of every kind of file.
 pub(super) const KEYS: [&str; 4] = ["memory-limit", "spill-limit", "spill-dir", "encryption-key"];
@@ -77,6 +78,27 @@ impl Resources {
     /// Fails if the key cannot be read.
     pub fn install_master_key(&self) -> Result<Option<MasterKey>> {
         install_master_key(self.encryption_key.as_deref())
+    }
+
+    /// Closes an empty data directory to other users, and starts to report the configured paths that are open to them.
+    pub fn protect_files(&self, data_dir: Option<&Path>, sql: Option<&rutile_engine::config::Config>) {
+        let mut paths = Vec::new();
+        if let Some(dir) = data_dir {
+            permissions::close_if_empty(dir);
+            paths.push(dir.to_owned());
+        }
+        if let Some(KeySource::File(path)) = self.encryption_key.as_deref().map(KeySource::parse) {
+            paths.push(path);
+        }
+        if let Some(sql) = sql {
+            paths.extend(
+                [&sql.backup_dir, &sql.audit_log_file, &sql.slow_query_log_file]
+                    .into_iter()
+                    .flatten()
+                    .cloned(),
+            );
+        }
+        permissions::watch(paths);
     }
 
     /// Places the spill files, and starts to enforce the memory limit.

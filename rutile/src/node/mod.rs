@@ -51,6 +51,7 @@ pub async fn run(args: &StartArgs) -> Result<()> {
     config.pd.master_key = config.kv.master_key.clone();
     encrypt::check_data_dir(&config.data_dir, config.kv.master_key.as_ref())?;
     logging::init(&config.log_level)?;
+    resources.protect_files(Some(&config.data_dir), Some(&config.sql));
     resources.apply(Some(&config.data_dir));
     let addresses = NodeAddresses::resolve(&config)?;
     security::init_server_tls(&args.common, &[&join_host_port(&addresses.host, config.pd_port)])?;

@@ -1,6 +1,8 @@
 //! `SELECT … INTO OUTFILE` and `INTO DUMPFILE`: writes rows to a file on the server, in the format that LOAD
 //! DATA reads.
 
+use std::fs::Permissions;
+use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 
 use arrow::record_batch::RecordBatch;
@@ -59,6 +61,8 @@ pub async fn write(
         std::io::ErrorKind::AlreadyExists => Error::FileExists { path: path.to_owned() },
         _ => cannot_write(path, &error),
     })?;
+    // As in MySQL, the server's group can fetch the file. Some file systems have no permissions.
+    let _ = file.set_permissions(Permissions::from_mode(0o640)).await;
     let written = write_rows(BufWriter::new(file), path, format.as_ref(), &types, rows, ctx).await;
     if written.is_err() {
         let _ = tokio::fs::remove_file(&file_path).await;

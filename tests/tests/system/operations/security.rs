@@ -233,6 +233,25 @@ fn accounts_require_client_certificates() -> Result<()> {
 }
 
 #[test]
+fn files_are_private_and_doctor_reports_an_open_directory() -> Result<()> {
+    let db = Playground::start_configured("[sql]\nslow-query-log = true\nlong-query-time = '0s'")?;
+    let shell = Shell::new()?;
+    let data = db.data_dir().display().to_string();
+    let backup = format!("BACKUP DATABASE * TO 'file://{}/backup'", shell.dir().display());
+    sql(db.ports.sql, &format!("CREATE TABLE test.t SELECT 1 AS a; {backup}"))?;
+    let open = shell.run(&format!("find {data} {data}/slow.log backup -ignore_readdir_race -perm /077"))?;
+    ensure!(open.trim().is_empty(), "{open}");
+    for (mode, is_reported) in [("755", true), ("700", false)] {
+        shell.run(&format!("chmod {mode} {data}"))?;
+        wait_until("doctor follows the permissions", || {
+            let report = shell.run(&format!("rutile doctor --pd 127.0.0.1:{} || true", db.ports.pd))?;
+            Ok(report.contains("#file-permissions") == is_reported)
+        })?;
+    }
+    Ok(())
+}
+
+#[test]
 fn audit_log_records_logins_and_grants_without_secrets() -> Result<()> {
     let cluster = TlsCluster::start(1)?;
     let port = cluster.sql[0].port;
