@@ -18,8 +18,13 @@ fn printable(reason: &str) -> String {
 
 /// Prints the reason as the last line of the process, and exits with status 1.
 pub fn with_error(reason: &str) -> ! {
+    with_status(1, reason)
+}
+
+/// Prints the reason as the last line of the process, and exits with this status.
+pub fn with_status(status: u8, reason: &str) -> ! {
     stderr::close(format!("rutile: {}\n", printable(reason)).as_bytes());
-    now(1)
+    now(status)
 }
 
 /// Exits without running the static destructors of the C++ storage library. A thread that is still releasing

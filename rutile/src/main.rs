@@ -42,6 +42,9 @@ fn main() -> ExitCode {
     write_profile();
     match result {
         Ok(()) => exit::now(0),
+        Err(rutile::Error::Pd(refusal)) if refusal.is_removal() => {
+            exit::with_status(error::REMOVED_EXIT_STATUS, &refusal.to_string())
+        }
         Err(failure) => exit::with_error(&error::one_line(&failure)),
     }
 }

@@ -108,8 +108,19 @@ pub(super) fn version() -> String {
     format!("v{}", Release::current())
 }
 
+/// The end of the reason with which a removed node is refused.
+const REMOVED: &str = "was removed from the cluster; to add this machine again, use an empty data directory";
+
 fn removed_message(id: u64) -> String {
-    format!("node {id} was removed from the cluster; to add this machine again, use an empty data directory")
+    format!("node {id} {REMOVED}")
+}
+
+impl Error {
+    /// Returns whether the cluster has refused this node because it is no longer a member. Members send a refusal as text.
+    #[must_use]
+    pub fn is_removal(&self) -> bool {
+        matches!(self, Error::Rejected(reason) if reason.ends_with(REMOVED) || reason == RECOVERED_WITHOUT_NODE)
+    }
 }
 
 impl LeaderState {

@@ -95,8 +95,11 @@ fn cluster_id(cluster: &Cluster) -> Result<String> {
 fn refusal(args: &[String]) -> Result<String> {
     let output = Command::new("timeout").arg("60").arg(binary()?).args(args).output()?;
     let text = String::from_utf8_lossy(&output.stderr);
-    ensure!(output.status.code() == Some(1), "{}: {text}", output.status);
-    Ok(text.lines().last().unwrap_or_default().to_owned())
+    let line = text.lines().last().unwrap_or_default();
+    // The systemd unit does not restart a node after status 78.
+    let status = if line.contains("was removed") || line.contains("was recovered") { 78 } else { 1 };
+    ensure!(output.status.code() == Some(status), "{}: {text}", output.status);
+    Ok(line.to_owned())
 }
 
 fn expect_refusal(args: &[String], words: &str) -> Result<()> {
