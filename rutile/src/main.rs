@@ -7,10 +7,11 @@ use std::process::ExitCode;
 use clap::Parser;
 use rutile::cli::Cli;
 use rutile::{error, memory, permissions, runtime};
+use rutile_base::memory::CountingAllocator;
 use rutile_base::{cpu, exit, supervisor};
 
 #[global_allocator]
-static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+static ALLOCATOR: CountingAllocator<mimalloc::MiMalloc> = CountingAllocator(mimalloc::MiMalloc);
 
 /// Raises the soft limit on open files, which is often 1,024, to the hard limit. `rutile doctor` reports a low one.
 fn raise_open_files_limit() {

@@ -14,12 +14,15 @@
 //! A monitor thread of the server publishes the pressure. Without it (in tools, unit tests and simulations) the
 //! pressure is `None` and caches have their full size.
 
+mod allocator;
 mod budget;
 mod pressure;
 
 use std::sync::LazyLock;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
+pub(crate) use self::allocator::AllocationMeter;
+pub use self::allocator::{CountingAllocator, measure};
 pub use self::budget::{MemoryBudget, MemoryTracker, Reservation};
 pub use self::pressure::{
     Cache, Pressure, PressureState, cache_bytes, pressure, register_cache, trim_caches,

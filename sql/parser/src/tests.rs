@@ -1,12 +1,16 @@
 //! Parser tests: statement lists whose results were recorded from a real MySQL server, and checks of the AST
 //! shape.
 
+use rutile_base::memory::CountingAllocator;
 use rutile_error::Error;
 use rutile_error::Result;
 use rutile_expr::types::Charset;
 
 use super::ast::*;
 use super::*;
+
+#[global_allocator]
+static ALLOCATOR: CountingAllocator<std::alloc::System> = CountingAllocator(std::alloc::System);
 
 fn parse(sql: &str) -> Result<Statement> {
     parse_one(sql.as_bytes(), ParseOptions::default()).map(|parsed| parsed.statement)

@@ -18,11 +18,6 @@ use rutile_planner::plan::Plan;
 use rutile_planner::plan::estimate::are_similar;
 use rutile_planner::plan::explain::{ExplainNode, describe};
 
-/// Estimated memory of a plan node, of a column of a table that a plan uses, and of a constant.
-const NODE_BYTES: usize = 2048;
-const COLUMN_BYTES: usize = 768;
-const CONSTANT_BYTES: usize = 512;
-
 /// A plan and the executions that it applies to.
 pub struct CachedPlan {
     pub plan: Arc<Plan>,
@@ -95,26 +90,15 @@ impl CachedPlan {
             }
             None => return None,
         };
-        let Recording { substitution, values, is_pinned, lookups, .. } = recording;
+        let Recording { substitution, is_pinned, lookups, .. } = recording;
         let pinned = (0..is_pinned.len()).filter(|argument| is_pinned[*argument]);
         let pinned: Vec<(usize, Box<[u8]>)> =
             pinned.map(|argument| (argument, original.argument(argument).into())).collect();
-        let pinned_bytes = |(argument, text): &(usize, Box<[u8]>)| {
-            3 * text.len() + CONSTANT_BYTES * shape.arguments[*argument].literal_count()
-        };
         let dependencies = Dependencies::new(&plan, binding, lookups, &Conditions::new(settings, ctx));
         let rules = reusable_rules(&plan, &dependencies, ctx);
-        let columns: usize =
-            plan.tables().chain(&dependencies.related).map(|table| table.columns.len()).sum();
-        let bytes = 2 * super::syntax_bytes(shape)
-            + describe(&plan, &|_| None, &|_| None).iter().map(tree_bytes).sum::<usize>()
-            + COLUMN_BYTES * columns
-            + CONSTANT_BYTES * (params + values.len())
-            + values.iter().filter_map(Datum::as_bytes).map(|bytes| 2 * bytes.len()).sum::<usize>()
-            + pinned.iter().map(pinned_bytes).sum::<usize>();
         Some(CachedPlan {
             summary: SummaryCache::default(),
-            bytes,
+            bytes: 0,
             substitution,
             pinned,
             varying,
@@ -124,6 +108,11 @@ impl CachedPlan {
             is_used: AtomicBool::new(false),
             plan,
         })
+    }
+
+    /// Returns whether this caches `plan` itself, and not a generic form of it.
+    pub(super) fn holds(&self, plan: &Arc<Plan>) -> bool {
+        Arc::ptr_eq(&self.plan, plan)
     }
 
     /// Returns the arguments that are known to vary, including the pinned ones that differ in `text`.
@@ -267,9 +256,4 @@ pub fn is_same_plan(a: &Plan, b: &Plan, is_close: &dyn Fn(f64, f64) -> bool) -> 
             })
     }
     are_same(&describe(a, &|_| None, &|_| None), &describe(b, &|_| None, &|_| None), is_close)
-}
-
-/// Estimates the memory of the nodes and expressions that EXPLAIN describes as `node`.
-fn tree_bytes(node: &ExplainNode) -> usize {
-    NODE_BYTES + 16 * node.info.len() + node.inputs.iter().map(tree_bytes).sum::<usize>()
 }

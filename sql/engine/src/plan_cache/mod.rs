@@ -294,7 +294,8 @@ impl PlanCache {
         let CachedStatement { shape, entry } = cached;
         let (generation, warnings) = (ctx.statistics.generation(), ctx.eval.warnings.count());
         ctx.eval.state.replace_execution_dependent(false);
-        let (plan, may_cache) = build(ctx)?;
+        let (built, plan_bytes) = memory::measure(|| build(ctx));
+        let (plan, may_cache) = built?;
         let plan = Arc::new(plan);
         if !may_cache || plan.reads_past() || ctx.lacks_statistics() || ctx.eval.warnings.count() > warnings {
             return Ok((None, plan));
@@ -304,7 +305,12 @@ impl PlanCache {
             return Ok((None, plan));
         }
         let older = Arc::clone(&entry.plans.read());
-        let added = CachedPlan::build(&plan, shape, entry.params, &older, settings, ctx);
+        let (mut added, added_bytes) =
+            memory::measure(|| CachedPlan::build(&plan, shape, entry.params, &older, settings, ctx));
+        if let Some(added) = &mut added {
+            added.bytes =
+                size_of::<CachedPlan>() + added_bytes + if added.holds(&plan) { plan_bytes } else { 0 };
+        }
         ctx.eval.warnings.truncate(warnings);
         let added =
             added.filter(|added| added.bytes <= ENTRY_BYTES_MAX && ctx.statistics.generation() == generation);

@@ -62,6 +62,7 @@ use crate::plan_cache::CachedStatement;
 use crate::plan_cache::program::FragmentPlans;
 use crate::transaction::{OpenTransaction, TransactionScope, TransactionState, commit_error};
 use rutile_base::checkpoint::THREAD_STACK_BYTES;
+use rutile_base::memory::measure;
 use rutile_catalog::meta::binlog::mark_unlogged;
 use rutile_catalog::metadata_lock::LockSet;
 use rutile_catalog::schema_use::SchemaPin;
@@ -371,8 +372,10 @@ impl Runner<'_> {
         if plan.properties.writes && ctx.rules.get().is_none() {
             let related: Vec<_> =
                 plan.changed_tables().flat_map(|table| ctx.schema.related_tables(table)).collect();
-            let _ =
-                ctx.rules.set(bind_all_rules(plan.changed_tables().chain(&related), ctx.bind_context(&[]))?);
+            let (rules, bytes) =
+                measure(|| bind_all_rules(plan.changed_tables().chain(&related), ctx.bind_context(&[])));
+            let _ = ctx.rules.set(rules?);
+            planning::keep_charged(bytes, ctx)?;
         }
         if self.frame.settings().traces_plans && matches!(source, Source::Statement(_)) {
             self.trace_plan(request, &plan);

@@ -11,6 +11,8 @@ use super::{Runner, Source, StatementRequest};
 use crate::instance::Instance;
 use crate::plan_cache;
 use crate::plan_cache::cached_plan::is_same_plan;
+use rutile_base::checkpoint::UNCHARGED_BYTES_MAX;
+use rutile_base::memory::measure;
 use rutile_catalog::model::{TableId, TableInfo};
 use rutile_catalog::statistics::Analysis;
 use rutile_error::{Error, Result};
@@ -79,6 +81,18 @@ impl Runner<'_> {
         request: &StatementRequest,
         ctx: &mut StatementContext,
     ) -> Result<Arc<Plan>> {
+        let (plan, bytes) = measure(|| self.find_or_build_plan(source, request, ctx));
+        let plan = plan?;
+        keep_charged(bytes, ctx)?;
+        Ok(plan)
+    }
+
+    fn find_or_build_plan(
+        &mut self,
+        source: Source<'_>,
+        request: &StatementRequest,
+        ctx: &mut StatementContext,
+    ) -> Result<Arc<Plan>> {
         let statement = match source {
             Source::Statement(statement) => statement,
             Source::Reversal(reversal) => return super::reversal::plan(reversal, ctx).map(Arc::new),
@@ -89,10 +103,13 @@ impl Runner<'_> {
             }
         };
         if let Some(cached) = &request.program_plan {
-            return cached
-                .get_or_build(&self.frame.settings(), ctx, |ctx| plan(statement, request.params.len(), ctx));
+            return cached.get_or_build(&self.frame.settings(), ctx, |ctx| {
+                self.expose_memory(ctx);
+                plan(statement, request.params.len(), ctx)
+            });
         }
         let Some(cached) = &request.cached else {
+            self.expose_memory(ctx);
             let (mut plan, is_latest) = self.plan_with_baseline(statement, request, ctx)?;
             if let (Statement::Explain(explain), PlanBody::Explain(body)) = (statement, &mut plan.body)
                 && is_latest
@@ -112,6 +129,7 @@ impl Runner<'_> {
                 (Some(found), plan)
             }
             None => {
+                self.expose_memory(ctx);
                 let parsed = match is_text && !cached.shape.arguments.is_empty() {
                     true => {
                         Some(ctx.eval.interruptible(|| parse_first(&request.text, cached.shape.options))?)
@@ -139,6 +157,11 @@ impl Runner<'_> {
             self.frame.statement.summary = Some(found.summary.get(|| self.frame.summary(&request.text)));
         }
         Ok(plan)
+    }
+
+    /// Lets the memory backstop see the charges of a statement that has no plan yet.
+    fn expose_memory(&self, ctx: &StatementContext) {
+        self.frame.state.connection.activity.lock().add_memory(&ctx.memory);
     }
 
     /// Replaces the target of EXPLAIN by the cached plan that the statement would run with, if that is another one.
@@ -182,6 +205,11 @@ impl Runner<'_> {
         let text = String::from_utf8_lossy(&request.text).trim_end_matches([';', ' ', '\n']).to_owned();
         *self.frame.state.optimizer_trace.lock() = Some((text, trace));
     }
+}
+
+/// Charges the `bytes` that planning has left allocated until the statement ends.
+pub(super) fn keep_charged(bytes: usize, ctx: &StatementContext) -> Result<()> {
+    Ok(ctx.memory.grow(bytes.saturating_sub(UNCHARGED_BYTES_MAX))?)
 }
 
 /// Replaces the slots of a cached plan, which start at `first_slot`, by their values in the expression that an

@@ -28,8 +28,8 @@ impl Session {
         prepared::parse(&self.frame, text)
     }
 
-    /// Charges the syntax tree of a long statement, and as much again for its plan. The charge must last until the
-    /// statement ends. Each was checked against the statement's quota while it was built, so only the budget applies.
+    /// Charges the syntax tree of a long statement. The charge must last until the statement ends. The tree
+    /// was checked against the statement's quota while it was built, so only the budget applies.
     ///
     /// # Errors
     ///
@@ -40,7 +40,7 @@ impl Session {
         }
         let memory = Arc::new(MemoryTracker::with_budget(&self.connection.memory_budget(), usize::MAX));
         let mut reservation = memory.reserve();
-        reservation.grow(2 * parsed.tree_bytes)?;
+        reservation.grow(parsed.tree_bytes)?;
         self.connection.activity.lock().add_memory(&memory);
         Ok(Some(reservation))
     }

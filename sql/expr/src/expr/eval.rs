@@ -279,7 +279,6 @@ impl Call {
         }
         checkpoint(values.len() + values.iter().map(heap_size).sum::<usize>() / STEP_BYTES);
         let value = scalar(scope, values)?;
-        rutile_base::checkpoint::end_call();
         if heap_size(&value) > LARGE_VALUE_BYTES {
             // Functions whose result is at most twice the size of their arguments do not check the quota in
             // advance.
@@ -309,7 +308,6 @@ impl Call {
             .map(|reader| if let ArgReader::Scalar(value) = reader { (*value).clone() } else { Datum::Null })
             .collect();
         let mut builder = ColumnBuilder::new(&self.field_type, rows);
-        let mut reservation = scope.ctx.memory.reserve();
         for row in 0..rows {
             if row % KILL_CHECK_INTERVAL_ROWS == 0 {
                 scope.ctx.check_killed()?;
@@ -320,9 +318,6 @@ impl Call {
                 }
             }
             let value = self.call_scalar(scope, &values, &scalar)?;
-            if heap_size(&value) > LARGE_VALUE_BYTES {
-                reservation.grow(heap_size(&value))?;
-            }
             builder.push(&value)?;
         }
         Ok(EvalValue::Array(builder.finish()))

@@ -17,7 +17,7 @@ use crate::context::EvalContext;
 use crate::error::{Error, Result};
 use crate::types::decimal::DecimalLiteral;
 use crate::types::{Collation, Datum, Decimal, FieldType, MysqlType};
-use rutile_base::checkpoint::{Charge, checkpoint, interrupt};
+use rutile_base::checkpoint::{checkpoint, interrupt};
 
 /// Maximum depth of an expression. Implicit casts, views and rewrites make it deeper than its syntax tree.
 const DEPTH_MAX: usize = 8000;
@@ -49,32 +49,37 @@ pub struct Call {
     /// For a call of a subquery or stored function, whether it belongs to a view or derived table that MySQL merges
     /// into its parent. Such a call is made only where its value is needed, whatever its effects.
     pub is_merged: bool,
-    footprint: Footprint,
+    depth: Depth,
 }
 
-/// The stack and heap usage of a call. Every call has one, which bounds the expressions that planning can build.
-#[derive(Clone)]
-struct Footprint {
-    depth: usize,
-    _memory: Charge,
-}
+/// The height of a call's tree. Creating or cloning it is a checkpoint, which bounds the expressions that planning can build.
+struct Depth(usize);
 
-impl Footprint {
-    fn new(args: &[Expr]) -> Footprint {
-        let (mut depth, mut bytes) = (1, size_of::<Call>() + size_of_val(args));
+impl Depth {
+    fn new(args: &[Expr]) -> Depth {
+        checkpoint(CALL_STEPS + args.len());
+        let mut depth = 1;
         for arg in args {
-            match arg {
-                Expr::Call(call) => depth = depth.max(call.footprint.depth + 1),
-                Expr::Literal { value, .. } => bytes += value.as_bytes().map_or(0, <[u8]>::len),
-                _ => {}
+            if let Expr::Call(call) = arg {
+                depth = depth.max(call.depth.0 + 1);
             }
         }
         if depth > DEPTH_MAX {
             interrupt(rutile_base::Error::TooDeep);
         }
-        Footprint { depth, _memory: Charge::new(bytes) }
+        Depth(depth)
     }
 }
+
+impl Clone for Depth {
+    fn clone(&self) -> Depth {
+        checkpoint(CALL_STEPS);
+        Depth(self.0)
+    }
+}
+
+/// The work of allocating one call, in the steps of a checkpoint.
+const CALL_STEPS: usize = 8;
 
 impl PartialEq for Call {
     fn eq(&self, other: &Call) -> bool {
@@ -268,7 +273,7 @@ impl Expr {
         field_type: FieldType,
         collation: Collation,
     ) -> Expr {
-        let footprint = Footprint::new(&args);
+        let depth = Depth::new(&args);
         Expr::Call(Box::new(Call {
             func,
             args,
@@ -276,7 +281,7 @@ impl Expr {
             collation,
             selected: Coercibility::Implicit,
             is_merged: false,
-            footprint,
+            depth,
         }))
     }
 
@@ -437,7 +442,7 @@ impl Expr {
         let rebuilt = match self {
             Expr::Call(mut call) => {
                 call.args = call.args.into_iter().map(|arg| arg.transform(rewrite)).collect();
-                call.footprint = Footprint::new(&call.args);
+                call.depth = Depth::new(&call.args);
                 Expr::Call(call)
             }
             leaf => leaf,

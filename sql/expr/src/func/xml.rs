@@ -9,7 +9,7 @@ use crate::expr::{CallContext, Expr as Sql, ScalarFunction};
 use crate::types::number::{self, Consumed, format_f64};
 use crate::types::{Datum, FieldType, format};
 use crate::xml::{Arithmetic, Axis, Document, NodeSetExpr, XPathExpr, XmlError, XmlNodeKind, parse};
-use rutile_base::checkpoint::{Charge, checkpoint};
+use rutile_base::checkpoint::checkpoint;
 
 pub(super) const ENTRIES: &[FunctionEntry] = &[
     FunctionEntry::custom(ScalarFunction::strict("extractvalue", extract), 2, 2, resolve),
@@ -148,13 +148,12 @@ impl XPathEvaluator<'_> {
         let is_match = |node: usize, kind: XmlNodeKind| nodes[node].kind == kind && self.is_named(node, name);
         let for_each_source = |find: &dyn Fn(usize) -> Vec<usize>| {
             // Matches keep their duplicates, so each step can multiply them.
-            let (mut matches, mut charges) = (Vec::new(), Vec::new());
+            let mut matches = Vec::new();
             for source in from {
                 let found = Self::numbered(find(source.node));
-                charges.push(Charge::new(size_of_val(found.as_slice())));
+                checkpoint(found.len());
                 matches.extend(found);
             }
-            drop(charges);
             matches
         };
         match axis {

@@ -7,6 +7,10 @@ use crate::types::{Collation, Datum, FieldType};
 use crate::{Error, EvalContext, Expr, Result, registry};
 use rutile_base::MemoryTracker;
 use rutile_base::checkpoint::checkpoint;
+use rutile_base::memory::CountingAllocator;
+
+#[global_allocator]
+static ALLOCATOR: CountingAllocator<std::alloc::System> = CountingAllocator(std::alloc::System);
 
 #[test]
 fn kill_stops_a_computation() {

@@ -3,7 +3,7 @@
 
 use std::ops::Range;
 
-use rutile_base::checkpoint::{Charge, THREAD_STACK_BYTES, checkpoint};
+use rutile_base::checkpoint::{THREAD_STACK_BYTES, checkpoint};
 use rutile_expr::context::Warning;
 use rutile_expr::types::Charset;
 use rutile_expr::types::charset::printable;
@@ -22,10 +22,6 @@ use crate::options::ParseOptions;
 pub(crate) const DEPTH_MAX: usize = 2500;
 /// A thread with a small stack continues on a new one when less than this remains.
 const RED_ZONE_BYTES: usize = 512 << 10;
-/// Estimated size of the syntax tree per token.
-const TOKEN_BYTES: usize = 32;
-/// Number of tokens whose memory is charged at once.
-const CHARGE_TOKENS: usize = 4096;
 /// Maximum length of a join chain.
 pub(crate) const JOINS_MAX: usize = 500;
 /// Number of characters quoted after `near` in a syntax error.
@@ -65,10 +61,6 @@ pub(crate) struct Parser<'a> {
     pub set_vars: Vec<SetVar>,
     /// True while parsing `ON DUPLICATE KEY UPDATE`.
     pub on_duplicate: bool,
-    /// Number of tokens consumed so far.
-    tokens: usize,
-    /// The memory of the syntax tree that is being built.
-    charges: Vec<Charge>,
     /// Returns the position of the literal with a given span, if literals are to carry their positions.
     pub positions: Option<&'a dyn Fn(Range<usize>) -> Option<LiteralPosition>>,
     /// The text of each select list item that serves as its column's name. Recorded only with `positions`.
@@ -118,8 +110,6 @@ impl<'a> Parser<'a> {
             call_warnings: Vec::new(),
             set_vars: Vec::new(),
             on_duplicate: false,
-            tokens: 0,
-            charges: Vec::new(),
             positions: None,
             titles: Vec::new(),
             program: None,
@@ -157,18 +147,9 @@ impl<'a> Parser<'a> {
         while self.markup.pop_if(|markup| markup.span.start >= mark.tok.end).is_some() {}
     }
 
-    /// Returns an estimate of the memory of the syntax tree so far, with its names and literals.
-    pub fn tree_bytes(&self) -> usize {
-        self.tokens * TOKEN_BYTES + self.prev_end
-    }
-
     /// Consumes the current token.
     pub fn bump(&mut self) -> Token {
         checkpoint(1);
-        self.tokens += 1;
-        if self.tokens.is_multiple_of(CHARGE_TOKENS) {
-            self.charges.push(Charge::new(CHARGE_TOKENS * TOKEN_BYTES));
-        }
         let token = self.tok;
         self.prev_end = token.end;
         self.tok = self.lexer.next_token_with(|found| self.markup.push(found));

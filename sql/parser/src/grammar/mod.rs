@@ -66,7 +66,10 @@ pub fn parse_first(sql: &[u8], options: ParseOptions) -> Result<Parsed> {
             return Err(Error::EmptyQuery);
         }
     }
-    let statement = if parser.is(Tok::Eof) { Statement::Empty } else { parser.statement()? };
+    let (statement, tree_bytes) = rutile_base::memory::measure(|| {
+        if parser.is(Tok::Eof) { Ok(Statement::Empty) } else { parser.statement() }
+    });
+    let statement = statement?;
     if !parser.is(Tok::Eof) && !parser.is(Tok::Semicolon) {
         return Err(parser.error());
     }
@@ -81,7 +84,6 @@ pub fn parse_first(sql: &[u8], options: ParseOptions) -> Result<Parsed> {
     }
     let mut warnings = std::mem::take(&mut parser.warnings);
     warnings.append(&mut parser.call_warnings);
-    let tree_bytes = parser.tree_bytes();
     Ok(Parsed { statement, params, warnings, set_vars: parser.set_vars.into(), end, tree_bytes })
 }
 

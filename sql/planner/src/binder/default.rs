@@ -23,7 +23,7 @@ use rutile_schema::model::{ColumnDefault, ColumnInfo, TableInfo};
 ///
 /// Fails if a stored default expression cannot be parsed or bound.
 pub fn bind_defaults(db: &str, table: &TableInfo, ctx: BindContext<'_>) -> Result<Vec<(usize, Expr)>> {
-    Binder::new(ctx, 0).defaults_over_row(db, table)
+    ctx.eval.interruptible(|| Binder::new(ctx, 0).defaults_over_row(db, table))
 }
 
 /// Binds the table's enforced CHECK constraints, generated columns and partitioning function.
@@ -38,15 +38,17 @@ pub fn bind_rules(table: &TableInfo, ctx: BindContext<'_>) -> Result<RowRules> {
     binder.has_old_letter_case = table.has_old_letter_case;
     let row = row_scope(written_columns(&table.columns))?;
     let mut rules = RowRules { router: super::bind_router(table, ctx)?, ..RowRules::default() };
-    for check in table.checks.iter().filter(|check| check.enforced) {
-        rules.checks.push((check.name.clone(), binder.bind_text(&check.expr, &row)?));
-    }
-    for (offset, column) in table.columns.iter().enumerate() {
-        if let Some(generated) = &column.generated {
-            rules.generated.push((offset, binder.bind_text(&generated.expr, &row)?));
+    ctx.eval.interruptible(|| {
+        for check in table.checks.iter().filter(|check| check.enforced) {
+            rules.checks.push((check.name.clone(), binder.bind_text(&check.expr, &row)?));
         }
-    }
-    Ok(rules)
+        for (offset, column) in table.columns.iter().enumerate() {
+            if let Some(generated) = &column.generated {
+                rules.generated.push((offset, binder.bind_text(&generated.expr, &row)?));
+            }
+        }
+        Ok(rules)
+    })
 }
 
 /// Binds the rules of those of `tables` that have any.
@@ -58,10 +60,8 @@ pub fn bind_all_rules<'t>(
     tables: impl Iterator<Item = &'t Arc<TableInfo>>,
     ctx: BindContext<'_>,
 ) -> Result<TableRules> {
-    tables
-        .filter(|table| table.has_row_rules())
-        .map(|table| Ok((table.id, bind_rules(table, ctx)?)))
-        .collect()
+    let with_rules = tables.filter(|table| table.has_row_rules());
+    ctx.eval.interruptible(|| with_rules.map(|table| Ok((table.id, bind_rules(table, ctx)?))).collect())
 }
 
 /// Parses and binds an expression over `columns`, which are referenced by offset.

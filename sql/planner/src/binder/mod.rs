@@ -30,6 +30,7 @@ use std::collections::{HashMap, HashSet};
 use std::ops::RangeInclusive;
 use std::rc::Rc;
 
+use rutile_base::checkpoint::checkpoint;
 use rutile_expr::result_metadata::MetadataScope;
 use rutile_expr::types::{Charset, Collation, Datum, FieldType};
 use rutile_expr::{Expr, SqlMode};
@@ -232,11 +233,16 @@ pub fn plan_filter(
         rows: rows.iter().enumerate().map(literals).collect(),
         schema: Schema::new(outputs),
     };
-    let input = Box::new(binder.bind_where(values, condition, &Rc::new(ScopeChain::new(scope, None)))?);
-    let query =
-        LogicalPlan::Project { input, exprs: vec![column_expr(&index)], schema: Schema::new(vec![index]) };
-    let bound = binder.finish(LogicalStatement::Query(query), None);
-    optimizer::optimize(bound, ctx.eval, ctx.cancel)
+    ctx.eval.interruptible(|| {
+        let input = Box::new(binder.bind_where(values, condition, &Rc::new(ScopeChain::new(scope, None)))?);
+        let query = LogicalPlan::Project {
+            input,
+            exprs: vec![column_expr(&index)],
+            schema: Schema::new(vec![index]),
+        };
+        let bound = binder.finish(LogicalStatement::Query(query), None);
+        optimizer::optimize(bound, ctx.eval, ctx.cancel)
+    })
 }
 
 /// Binds the conjuncts of the WHERE clause of SHOW, which then refer to `columns` by position, so that rows need not be
@@ -251,10 +257,15 @@ pub fn bind_filter(
     let mut scope = scope::Scope::new(ctx.schema.name_case());
     scope.add_table("", "", outputs.iter().map(|column| (column.clone(), true))).ok()?;
     let chain = Rc::new(ScopeChain::new(scope, None));
-    let (mut names, mut conjuncts) = (ExprScope::new(&chain, Clause::Where), Vec::new());
-    for part in expr::conjuncts(condition) {
-        conjuncts.push(binder.bind_condition(part, &mut names).ok()?);
-    }
+    let mut names = ExprScope::new(&chain, Clause::Where);
+    let conjuncts = ctx.eval.interruptible(|| {
+        let mut conjuncts = Vec::new();
+        for part in expr::conjuncts(condition) {
+            conjuncts.push(binder.bind_condition(part, &mut names)?);
+        }
+        Ok::<_, Error>(conjuncts)
+    });
+    let conjuncts = conjuncts.ok()?;
     let needs_plan =
         !binder.subqueries.is_empty() || !names.applies.is_empty() || !binder.routines.is_empty();
     (!needs_plan && !binder.properties.has_side_effects()).then_some(conjuncts)
@@ -526,7 +537,10 @@ impl<'a> Binder<'a> {
         }
         let eval = self.ctx.eval;
         self.nesting += 1;
-        let bound = eval.interruptible(|| bind(self));
+        let bound = eval.interruptible(|| {
+            checkpoint(1);
+            bind(self)
+        });
         self.nesting -= 1;
         bound
     }

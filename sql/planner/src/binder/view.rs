@@ -50,7 +50,7 @@ pub fn resolve_view(
     binder.resolved_names = Some(ast::ResolvedNames::new(ctx.schema.name_case()));
     binder.redefined_view = replaced;
     binder.checks_grouping = false;
-    let plan = binder.bind_query(query, None)?;
+    let plan = ctx.eval.interruptible(|| binder.bind_query(query, None))?;
     Ok(ViewQuery {
         columns: plan.schema().columns.clone(),
         resolved_names: binder.resolved_names.take().unwrap_or_default(),
@@ -68,7 +68,7 @@ pub fn view_columns(db: &str, table: &Arc<TableInfo>, ctx: BindContext<'_>) -> R
     let mut binder = Binder::new(ctx, 0);
     binder.allows_missing_definer = true;
     binder.checks_grouping = false;
-    let from = binder.bind_view(db, table, view, &table.name)?;
+    let from = ctx.eval.interruptible(|| binder.bind_view(db, table, view, &table.name))?;
     Ok(from.plan.schema().columns.clone())
 }
 
@@ -83,7 +83,8 @@ pub fn check_view_sources(db: &str, table: &Arc<TableInfo>, ctx: BindContext<'_>
     let Some(view) = &table.view else { return Ok(()) };
     let mut binder = Binder::new(ctx, 0);
     binder.checks_grouping = false;
-    binder.bind_view(db, table, &ViewInfo { by_invoker: true, ..ViewInfo::clone(view) }, &table.name)?;
+    let view = ViewInfo { by_invoker: true, ..ViewInfo::clone(view) };
+    ctx.eval.interruptible(|| binder.bind_view(db, table, &view, &table.name))?;
     binder.uses.read_all_view_columns();
     let (accounts, mut is_allowed) = (ctx.schema.accounts(), true);
     for used in binder.uses.finish() {

@@ -2,7 +2,7 @@
 
 use std::fmt::{self, Write as _};
 
-use rutile_base::checkpoint::Charge;
+use rutile_base::checkpoint::checkpoint;
 use rutile_expr::types::field_type::LENGTH_UNSPECIFIED;
 use rutile_expr::types::{Collation, Datum, FieldType};
 use serde_json::{Value, json};
@@ -101,16 +101,12 @@ impl Format {
 #[derive(Default)]
 struct ChargedText {
     text: String,
-    /// One charge for each full [`CHARGE_BYTES`] of text.
-    charges: Vec<Charge>,
 }
-
-const CHARGE_BYTES: usize = 64 << 10;
 
 impl fmt::Write for ChargedText {
     fn write_str(&mut self, text: &str) -> fmt::Result {
         self.text.push_str(text);
-        self.charges.resize_with(self.text.len() / CHARGE_BYTES, || Charge::new(CHARGE_BYTES));
+        checkpoint(1);
         Ok(())
     }
 }
@@ -124,7 +120,7 @@ fn pretty(document: &Value) -> String {
 
 /// Formats a plan with one row per node.
 pub fn node_rows(nodes: &[ExplainNode], analyze: bool, numbered: bool) -> Vec<Vec<String>> {
-    let mut table = RowFormatter { rows: Vec::new(), charges: Vec::new(), analyze, numbered };
+    let mut table = RowFormatter { rows: Vec::new(), analyze, numbered };
     nodes.iter().for_each(|node| table.add(node, "", ""));
     table.rows
 }
@@ -170,8 +166,6 @@ fn actual(node: &ExplainNode) -> (String, &str) {
 
 struct RowFormatter {
     rows: Vec<Vec<String>>,
-    /// The memory of `rows`.
-    charges: Vec<Charge>,
     analyze: bool,
     numbered: bool,
 }
@@ -187,7 +181,7 @@ impl RowFormatter {
             row.push(execution_info.to_owned());
         }
         row.push(node.info.clone());
-        self.charges.push(Charge::new(row.iter().map(String::len).sum()));
+        checkpoint(row.len());
         self.rows.push(row);
         for (i, input) in node.inputs.iter().enumerate() {
             let last = i + 1 == node.inputs.len();

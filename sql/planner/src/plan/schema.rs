@@ -3,7 +3,7 @@
 use std::collections::HashMap;
 use std::sync::{Arc, OnceLock};
 
-use rutile_base::checkpoint::Charge;
+use rutile_base::checkpoint::{STEP_BYTES, checkpoint};
 use rutile_expr::func::coercion::common_coercibility;
 use rutile_expr::result_metadata::{Metadata, Origin};
 use rutile_expr::types::FieldType;
@@ -54,7 +54,6 @@ pub struct Schema {
     arrow: OnceLock<arrow::datatypes::SchemaRef>,
     /// Positions by column id, built on first use for wide schemas.
     positions: OnceLock<HashMap<ColumnId, usize>>,
-    _memory: Charge,
 }
 
 /// Maximum number of columns for a linear search; wider schemas use a map.
@@ -107,11 +106,8 @@ impl OutputColumn {
 
 impl Schema {
     pub fn new(columns: Vec<OutputColumn>) -> SchemaRef {
-        let names = |c: &OutputColumn| {
-            c.name.len() + c.table.len() + c.db.len() + c.org_table.len() + c.org_name.len()
-        };
-        let bytes = size_of_val(columns.as_slice()) + columns.iter().map(names).sum::<usize>();
-        Arc::new(Schema { columns, _memory: Charge::new(bytes), ..Schema::default() })
+        checkpoint(size_of_val(columns.as_slice()) / STEP_BYTES);
+        Arc::new(Schema { columns, ..Schema::default() })
     }
 
     pub fn empty() -> SchemaRef {

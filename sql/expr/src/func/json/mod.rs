@@ -213,7 +213,7 @@ fn extract_vector(scope: &CallContext<'_>, args: &[EvalValue], rows: usize) -> O
         } else {
             extract_paths(documents.value(row), &paths)
         };
-        rutile_base::checkpoint::end_call();
+        checkpoint(1);
         if let Err(error) = part.and_then(|part| builder.push(&part)) {
             return Some(Err(error));
         }

@@ -18,7 +18,7 @@ use std::cmp::Ordering;
 
 use super::{Json, name_order};
 use crate::types::{Decimal, Duration, Time};
-use rutile_base::checkpoint::allocate;
+use rutile_base::checkpoint::checkpoint;
 
 const NULL: u8 = 0;
 const FALSE: u8 = 1;
@@ -230,8 +230,7 @@ impl<'a> JsonView<'a> {
     pub fn to_tree(self) -> Json {
         let bits = self.0.get(1..9).and_then(|bytes| bytes.try_into().ok()).map_or(0, u64::from_le_bytes);
         let text = || std::str::from_utf8(self.part(5, self.u32_at(1))).unwrap_or_default();
-        let is_string = matches!(self.tag(), STRING | OPAQUE);
-        allocate(size_of::<(String, Json)>() + if is_string { self.bytes().len() } else { 0 });
+        checkpoint(2);
         match self.tag() {
             FALSE => Json::Bool(false),
             TRUE => Json::Bool(true),

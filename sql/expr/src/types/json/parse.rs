@@ -80,7 +80,7 @@ impl JsonParser<'_> {
         if depth > DEPTH_MAX && matches!(self.peek(), Some(b'{' | b'[')) {
             return Err(JsonParseError::TooDeep);
         }
-        rutile_base::checkpoint::allocate(size_of::<(String, Json)>());
+        rutile_base::checkpoint::checkpoint(2);
         match self.peek() {
             Some(b'{') => self.object(depth),
             Some(b'[') => self.array(depth),

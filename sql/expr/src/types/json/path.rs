@@ -3,7 +3,7 @@
 use std::collections::HashSet;
 
 use super::{Json, JsonView, parse, print::quoted};
-use rutile_base::checkpoint::{allocate, checkpoint};
+use rutile_base::checkpoint::checkpoint;
 
 /// One step of a path.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -187,7 +187,7 @@ impl JsonPath {
         let mut seen = HashSet::new();
         follow(&self.0, document, &mut |value| {
             if !may_repeat || seen.insert(value.as_ptr()) {
-                allocate(size_of::<JsonView<'_>>());
+                checkpoint(1);
                 matches.push(value);
             }
         });

@@ -40,9 +40,11 @@ pub fn bind_scalar(expr: &ast::Expr, operands: Vec<Expr>, ctx: BindContext<'_>) 
     let mut binder = Binder::new(ctx, 0);
     binder.variable_operands = Some(operands);
     let chain = Rc::new(ScopeChain::default());
-    let bound = binder.bind_expr(expr, &mut ExprScope::new(&chain, Clause::FieldList))?;
-    let is_direct = binder.routines.is_empty() && !binder.properties.may_block;
-    Ok(is_direct.then(|| bound.fold(ctx.eval, false)))
+    ctx.eval.interruptible(|| {
+        let bound = binder.bind_expr(expr, &mut ExprScope::new(&chain, Clause::FieldList))?;
+        let is_direct = binder.routines.is_empty() && !binder.properties.may_block;
+        Ok(is_direct.then(|| bound.fold(ctx.eval, false)))
+    })
 }
 
 impl Binder<'_> {
