@@ -76,14 +76,19 @@ fn check(steps: usize) {
     }
 }
 
-/// Announces the memory that an algorithm without checkpoints will need. From the next check on, the enclosing
-/// [`interruptible`] computation is charged at least that much until it ends.
+/// Announces the memory that an algorithm without checkpoints will need. The enclosing [`interruptible`]
+/// computation is charged at least that much until it ends, or stops here.
 pub fn use_working_memory(bytes: usize) {
-    SCOPE.with_borrow_mut(|scope| {
-        if let Some(scope) = scope {
-            scope.working_bytes = scope.working_bytes.max(bytes);
+    let has_grown = SCOPE.with_borrow_mut(|scope| match scope {
+        Some(scope) if bytes >= scope.working_bytes.saturating_add(CHECK_INTERVAL_BYTES) => {
+            scope.working_bytes = bytes;
+            true
         }
+        _ => false,
     });
+    if has_grown {
+        check(0);
+    }
 }
 
 /// Lets the enclosing [`interruptible`] computation hold `bytes` without a charge, if that is more than usual.

@@ -80,9 +80,12 @@ pub fn run(task: PageTask) -> Result<PageResult, Error> {
     let is_blocking = steps.iter().any(StoreStep::is_blocking);
     let is_distinct = matches!(steps.last(), Some(StoreStep::Aggregate { calls, .. }) if calls.is_empty());
     // The page ends before its groups would be flushed, because flushed groups stay in its result.
-    let memory_bytes = match steps.iter().any(|step| matches!(step, StoreStep::Aggregate { .. })) {
-        true => bytes_max.saturating_mul(GROUP_BYTES_PER_PAGE_BYTE).min(ctx.memory.share_bytes() / 4),
-        false => usize::MAX,
+    let memory_bytes = if steps.iter().any(|step| matches!(step, StoreStep::Aggregate { .. })) {
+        bytes_max.saturating_mul(GROUP_BYTES_PER_PAGE_BYTE).min(ctx.memory.share_bytes() / 4)
+    } else if is_blocking {
+        usize::MAX
+    } else {
+        PAGE_BYTES_MAX
     };
     let bounds = PageBounds {
         rows: if (is_blocking && !is_distinct) || rows_max == 0 { usize::MAX } else { rows_max as usize },
@@ -98,9 +101,20 @@ pub fn run(task: PageTask) -> Result<PageResult, Error> {
     let source = Arc::new(Mutex::new(source));
     let failure = Arc::new(Mutex::new(None));
     let rows = rows(&source, &failure, cancelled);
-    let run = || -> Result<(Vec<RecordBatch>, SchemaRef), ExprError> {
+    let mut reservation = ctx.memory.reserve();
+    let mut run = || -> Result<(Vec<RecordBatch>, SchemaRef), ExprError> {
         let context = task_context(&ctx.memory);
         let (output, schema) = pipeline::run(&steps, rows, schema, &ctx, &context)?;
+        // Constants can make the result far larger than the scanned rows. Its charge then ends the page.
+        let mut result_bytes = 0;
+        let output = output.and_then(|batch| {
+            result_bytes += rutile_expr::operator::string_bytes(batch.columns());
+            if result_bytes > 2 * PAGE_BYTES_MAX {
+                reservation.force_resize(result_bytes);
+            }
+            let fits = result_bytes as u64 <= MEMORY_BYTES_MAX;
+            std::future::ready(if fits { Ok(batch) } else { Err(ExprError::MemoryQuotaExceeded) })
+        });
         let batches = futures::executor::block_on(output.try_collect::<Vec<_>>())?;
         Ok((batches, schema))
     };

@@ -455,7 +455,7 @@ impl BatchSource {
             if let Some(keys) = &mut keys {
                 keys.append_value(&raw);
             }
-            Ok::<bool, Error>(decoder.rows() < rows_max && *bytes < bytes_max)
+            Ok::<bool, Error>(decoder.rows() < rows_max && *bytes + decoder.default_bytes() < bytes_max)
         })?;
         let (rows, bytes) = (decoder.rows() - before.0, *bytes - before.1);
         self.progress.scanned_keys += rows as u64;

@@ -11,6 +11,7 @@ use arrow::compute::take;
 use arrow::datatypes::{DataType, SchemaRef, i256};
 use arrow::record_batch::{RecordBatch, RecordBatchOptions};
 use ethnum::I256;
+use rutile_base::checkpoint::{STEP_BYTES, checkpoint};
 
 use crate::error::{Error, Result};
 use crate::types::field_type::{DECIMAL_PRECISION_MAX, Family};
@@ -300,8 +301,11 @@ pub fn array_from_datums<'a>(
 ///
 /// Fails if the value cannot be appended; see [`ColumnBuilder::push`].
 pub fn repeat(field_type: &FieldType, value: &Datum, rows: usize) -> Result<ArrayRef> {
-    let mut builder = ColumnBuilder::new(field_type, rows);
-    // Strings are appended one by one so that the total length is checked.
+    let bytes = value.as_bytes().map_or(0, <[u8]>::len).saturating_mul(rows);
+    check_length(&[], bytes)?;
+    let mut builder = ColumnBuilder::with_bytes(field_type, rows, bytes);
+    // This charges the buffer before its pages are touched.
+    checkpoint(bytes / STEP_BYTES);
     if rows > 1 && !matches!(builder, ColumnBuilder::String(_) | ColumnBuilder::Bytes(_)) {
         let single_row = repeat(field_type, value, 1)?;
         return Ok(take(&single_row, &UInt32Array::from(vec![0; rows]), None)?);

@@ -43,7 +43,7 @@ pub fn project(
     let mut arrays = Vec::with_capacity(exprs.len());
     let mut reservation = ctx.memory.reserve();
     for expr in exprs {
-        let array = expr.eval(ctx, input)?;
+        let array = expr.eval_uncharged(ctx, input)?;
         if !matches!(expr, Expr::Column { .. }) {
             reservation.grow(array.get_array_memory_size())?;
         }

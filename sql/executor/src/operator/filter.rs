@@ -1,5 +1,6 @@
 //! Filters and projections over record batches.
 
+use std::cell::Cell;
 use std::sync::Arc;
 
 use arrow::array::{ArrayRef, UInt32Array};
@@ -9,11 +10,12 @@ use arrow::record_batch::RecordBatch;
 use futures::StreamExt;
 pub use rutile_expr::array::from_arrays as batch;
 pub use rutile_expr::batch::{filter, project};
-use rutile_expr::operator::{row_bytes_max, rows_per_batch};
+use rutile_expr::operator::{row_bytes_max, rows_per_batch, string_bytes};
 use rutile_expr::{EvalContext, Expr};
 
 use super::RowStream;
 use super::datafusion::BATCH_ROWS_MAX;
+use rutile_base::checkpoint::UNCHARGED_BYTES_MAX;
 use rutile_error::{Error, Result};
 
 /// Returns the columns of a batch at `positions`.
@@ -27,6 +29,11 @@ pub fn select(input: &RecordBatch, positions: &[usize], schema: &SchemaRef) -> R
         positions.iter().map(|position| input.column(*position).clone()).collect(),
         input.num_rows(),
     )
+}
+
+/// Returns whether a column is selected more than once. Its consumer then makes copies, which must be charged.
+pub(super) fn repeats_column(positions: &[usize]) -> bool {
+    positions.iter().enumerate().any(|(index, position)| positions[..index].contains(position))
 }
 
 /// Returns the rows that satisfy all predicates.
@@ -43,11 +50,39 @@ pub(super) fn project_all(
     eval: &Arc<EvalContext>,
 ) -> RowStream {
     let eval = Arc::clone(eval);
+    let constant_bytes: usize = exprs.iter().map(|expr| constant_bytes(expr, &eval)).sum();
+    let rows_max = (UNCHARGED_BYTES_MAX / constant_bytes.max(1)).clamp(1, BATCH_ROWS_MAX);
     let parts = move |batch: Result<RecordBatch>| {
         let (exprs, schema, eval) = (Arc::clone(&exprs), Arc::clone(&schema), Arc::clone(&eval));
-        compute_in_slices(batch, move |part| project(part, &exprs, &schema, &eval))
+        // A large result stays charged until the next is requested, because its consumer may be a stalled client.
+        let held = Cell::new(None);
+        compute_in_slices_of(rows_max, batch, move |part| {
+            held.set(None);
+            let result = project(part, &exprs, &schema, &eval)?;
+            let added_bytes = string_bytes(result.columns()).saturating_sub(string_bytes(part.columns()));
+            if added_bytes > UNCHARGED_BYTES_MAX {
+                // Only the budget applies, because a consumer that keeps the rows charges them to the quota.
+                let mut reservation = Arc::new(eval.memory.sibling(usize::MAX)).reserve();
+                reservation.grow(added_bytes)?;
+                held.set(Some(reservation));
+            }
+            Ok(result)
+        })
     };
     rows.flat_map(move |batch| futures::stream::iter(parts(batch))).boxed()
+}
+
+/// Returns the size of the constant strings that an expression may copy into its result for each row.
+fn constant_bytes(expr: &Expr, eval: &EvalContext) -> usize {
+    let value = match expr {
+        Expr::Literal { value, .. } => Some(value),
+        Expr::Param { index, .. } => eval.params.get(*index),
+        Expr::Call(call) if !call.field_type.arrow().is_primitive() => {
+            return call.args.iter().map(|arg| constant_bytes(arg, eval)).sum();
+        }
+        Expr::Call(_) | Expr::Column { .. } => None,
+    };
+    value.and_then(|value| value.as_bytes()).map_or(0, <[u8]>::len)
 }
 
 /// Applies `compute` to a batch. If the result exceeds the memory quota, the batch is processed in slices,
@@ -56,11 +91,19 @@ pub fn compute_in_slices(
     batch: Result<RecordBatch>,
     compute: impl Fn(&RecordBatch) -> Result<RecordBatch>,
 ) -> impl Iterator<Item = Result<RecordBatch>> {
+    compute_in_slices_of(BATCH_ROWS_MAX, batch, compute)
+}
+
+/// Like [`compute_in_slices`], but no slice has more than `rows_max` rows.
+fn compute_in_slices_of(
+    mut rows_max: usize,
+    batch: Result<RecordBatch>,
+    compute: impl Fn(&RecordBatch) -> Result<RecordBatch>,
+) -> impl Iterator<Item = Result<RecordBatch>> {
     let (mut rest, mut failed) = match batch {
         Ok(batch) => (Some(batch), None),
         Err(error) => (None, Some(error)),
     };
-    let mut rows_max = BATCH_ROWS_MAX;
     std::iter::from_fn(move || {
         if let Some(error) = failed.take() {
             return Some(Err(error));

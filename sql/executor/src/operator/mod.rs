@@ -98,7 +98,9 @@ fn open_node(plan: &PhysicalPlan, ctx: &ExecContext) -> Result<RowStream> {
             }))
         }
         PhysicalNode::Project { input, exprs } => {
-            if let Some(positions) = exprs.iter().map(column_id).collect::<Option<Vec<_>>>() {
+            if let Some(positions) = exprs.iter().map(column_id).collect::<Option<Vec<_>>>()
+                && !filter::repeats_column(&positions)
+            {
                 let schema = plan.schema.arrow();
                 return Ok(open(input, ctx)?
                     .map(move |batch| filter::select(&batch?, &positions, &schema))

@@ -5,6 +5,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 
 use super::Warnings;
+use super::live_results::LiveResults;
 use crate::error::{Error, Result};
 use crate::fulltext::Scorer;
 use crate::types::Datum;
@@ -12,6 +13,7 @@ use crate::types::Datum;
 /// The state of stateful functions, and the diagnostics of subqueries whose values have not been read yet.
 #[derive(Debug, Default)]
 pub struct EvalState {
+    pub(crate) live_results: LiveResults,
     /// The generator of each `RAND(constant)`, by call site.
     generators: Mutex<HashMap<i64, SeededRand>>,
     /// The latest value of each volatile operand that an expression reads more than once, by call site.

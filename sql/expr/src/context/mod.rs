@@ -1,6 +1,7 @@
 //! Evaluation context: the session and statement state visible to expressions, and the warning list.
 
 mod eval_state;
+mod live_results;
 
 use std::cell::RefCell;
 use std::collections::HashMap;

@@ -1,6 +1,8 @@
 //! Expression evaluation over a record batch or a single row.
 
-use arrow::array::{Array, ArrayRef, BooleanArray, Float64Array, Int64Array, UInt64Array};
+use std::sync::Arc;
+
+use arrow::array::{Array, ArrayRef, AsArray, BooleanArray, Float64Array, Int64Array, UInt64Array};
 use arrow::buffer::BooleanBuffer;
 use arrow::record_batch::RecordBatch;
 
@@ -10,11 +12,12 @@ use crate::convert;
 use crate::error::{Error, Result};
 use crate::expr::dictionary::DictColumn;
 use crate::expr::{Call, CallContext, Expr, Volatility, dictionary, is_infallible};
+use crate::operator::{BATCH_ROWS_MAX, string_bytes};
 use crate::types::{Datum, FieldType};
-use rutile_base::checkpoint::{STEP_BYTES, checkpoint};
+use rutile_base::checkpoint::{STEP_BYTES, checkpoint, exempt};
 
-/// Results larger than this are charged to the statement individually. A batch of smaller results has a
-/// bounded size.
+/// The memory for each row that the evaluation of an expression may use without a charge. Batches between operators are not
+/// charged either.
 const LARGE_VALUE_BYTES: usize = 4096;
 /// A call for one row with so few and short arguments ends soon, so it need not be interruptible.
 const SMALL_CALL_ARGS_MAX: usize = 16;
@@ -63,6 +66,15 @@ impl EvalValue {
         }
     }
 
+    /// Like [`EvalValue::into_array`], but fails before it repeats a long scalar whose copies exceed the memory quota.
+    pub(crate) fn expand(self, ctx: &EvalContext, field_type: &FieldType, rows: usize) -> Result<ArrayRef> {
+        let bytes = self.as_scalar().map_or(0, heap_size);
+        if bytes > LARGE_VALUE_BYTES {
+            ctx.memory.check_available(bytes.saturating_mul(rows))?;
+        }
+        self.into_array(field_type, rows)
+    }
+
     /// Returns the value if it is a scalar.
     #[must_use]
     pub fn as_scalar(&self) -> Option<&Datum> {
@@ -95,11 +107,40 @@ impl Expr {
     ///
     /// Fails if a function fails, the memory quota is exceeded or the statement is killed.
     pub fn eval(&self, ctx: &EvalContext, batch: &RecordBatch) -> Result<ArrayRef> {
-        let (value, rows) = (self.eval_value(ctx, &EvalInput::Batch(batch))?, batch.num_rows());
-        if let EvalValue::Scalar(value) = &value {
-            ctx.memory.check_available(heap_size(value).saturating_mul(rows))?;
+        let array = self.eval_uncharged(ctx, batch)?;
+        if !matches!(self, Expr::Column { .. }) {
+            let bytes = string_bytes(std::slice::from_ref(&array));
+            ctx.state.live_results.add(&array, bytes, &ctx.memory)?;
         }
-        value.into_array(self.field_type(), rows)
+        Ok(array)
+    }
+
+    /// Like [`Expr::eval`], for a caller that charges the result itself.
+    pub(crate) fn eval_uncharged(&self, ctx: &EvalContext, batch: &RecordBatch) -> Result<ArrayRef> {
+        let rows = batch.num_rows();
+        let evaluate = || {
+            let value = self.eval_value(ctx, &EvalInput::Batch(batch))?;
+            value.expand(ctx, self.field_type(), rows)
+        };
+        if matches!(self, Expr::Column { .. }) || rows == 1 {
+            return evaluate();
+        }
+        let warnings = ctx.warnings.count();
+        match with_charges(ctx, rows, evaluate) {
+            // The strings of both halves would be as large as those of the whole batch.
+            Err(Error::MemoryQuotaExceeded)
+                if self.can_split(rows) && self.field_type().arrow().is_primitive() =>
+            {
+                ctx.warnings.truncate(warnings);
+                in_halves(batch, |half| self.eval_uncharged(ctx, half))
+            }
+            result => result,
+        }
+    }
+
+    /// Returns whether an evaluation that has run out of memory can be repeated for fewer rows at a time.
+    fn can_split(&self, rows: usize) -> bool {
+        rows > 1 && self.volatility() < Volatility::Volatile
     }
 
     /// Evaluates the expression as a predicate: true, false or NULL for each row.
@@ -108,6 +149,18 @@ impl Expr {
     ///
     /// Fails if evaluation or the conversion to a truth value fails.
     pub fn eval_predicate(&self, ctx: &EvalContext, batch: &RecordBatch) -> Result<BooleanArray> {
+        let warnings = ctx.warnings.count();
+        match with_charges(ctx, batch.num_rows(), || self.truth_values(ctx, batch)) {
+            Err(Error::MemoryQuotaExceeded) if self.can_split(batch.num_rows()) => {
+                ctx.warnings.truncate(warnings);
+                let truths = in_halves(batch, |half| Ok(Arc::new(self.eval_predicate(ctx, half)?)))?;
+                Ok(truths.as_boolean().clone())
+            }
+            result => result,
+        }
+    }
+
+    fn truth_values(&self, ctx: &EvalContext, batch: &RecordBatch) -> Result<BooleanArray> {
         if let Some((dict, results)) = self.eval_on_dictionary(ctx, &EvalInput::Batch(batch))?
             && results.null_count() == 0
         {
@@ -186,6 +239,22 @@ impl Expr {
     }
 }
 
+/// Runs the evaluation of an expression for `rows` rows, so that all its intermediate results are charged together.
+fn with_charges<T>(ctx: &EvalContext, rows: usize, evaluate: impl FnOnce() -> Result<T>) -> Result<T> {
+    ctx.interruptible(|| {
+        exempt(rows.min(BATCH_ROWS_MAX) * LARGE_VALUE_BYTES);
+        evaluate()
+    })
+}
+
+/// Evaluates the two halves of a batch one after the other, and joins the results.
+fn in_halves(batch: &RecordBatch, evaluate: impl Fn(&RecordBatch) -> Result<ArrayRef>) -> Result<ArrayRef> {
+    let middle = batch.num_rows() / 2;
+    let first = evaluate(&batch.slice(0, middle))?;
+    let second = evaluate(&batch.slice(middle, batch.num_rows() - middle))?;
+    Ok(arrow::compute::concat(&[first.as_ref(), second.as_ref()])?)
+}
+
 /// Converts a parameter value to the type that the plan was built for.
 fn adapt_param(ctx: &EvalContext, value: &Datum, to: &FieldType) -> Result<Datum> {
     use crate::types::field_type::Family as F;
@@ -241,8 +310,31 @@ impl Call {
         if let Some(lazy) = self.func.lazy {
             return lazy(&scope, input);
         }
-        let args =
-            self.args.iter().map(|arg| arg.eval_value(ctx, input)).collect::<Result<Vec<EvalValue>>>()?;
+        let mut args = Vec::with_capacity(self.args.len());
+        let mut bytes = 0;
+        for arg in &self.args {
+            let value = arg.eval_value(ctx, input)?;
+            bytes += value.as_scalar().map_or(0, heap_size);
+            let is_large = bytes > LARGE_VALUE_BYTES || value.as_scalar().is_none();
+            args.push(value);
+            if is_large {
+                return ctx.interruptible(|| self.eval_remaining(ctx, input, args));
+            }
+        }
+        self.apply(ctx, &args, input.rows())
+    }
+
+    /// Evaluates the arguments that follow `args`, with a checkpoint for each, and applies the function.
+    fn eval_remaining(
+        &self,
+        ctx: &EvalContext,
+        input: &EvalInput<'_>,
+        mut args: Vec<EvalValue>,
+    ) -> Result<EvalValue> {
+        for arg in &self.args[args.len()..] {
+            checkpoint(1);
+            args.push(arg.eval_value(ctx, input)?);
+        }
         self.apply(ctx, &args, input.rows())
     }
 
@@ -379,5 +471,5 @@ fn collect_bits<T: Copy>(values: &[T], test: impl Fn(T) -> bool) -> BooleanBuffe
 pub fn bools_to_ints(truths: &BooleanArray) -> ArrayRef {
     let mut values = vec![0; truths.len()];
     truths.values().set_indices().for_each(|row| values[row] = 1);
-    std::sync::Arc::new(Int64Array::new(values.into(), truths.nulls().cloned()))
+    Arc::new(Int64Array::new(values.into(), truths.nulls().cloned()))
 }

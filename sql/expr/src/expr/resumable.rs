@@ -6,6 +6,8 @@
 
 use super::eval::EvalValue;
 use super::{Call, Expr};
+use rutile_base::Reservation;
+
 use crate::context::EvalContext;
 use crate::convert;
 use crate::error::Result;
@@ -35,6 +37,8 @@ struct Frame<'a> {
     index: usize,
     /// The values of the preceding arguments. A conditional function keeps only those that it still needs.
     values: Vec<Datum>,
+    /// The memory of the strings among `values`.
+    reservation: Option<Reservation>,
 }
 
 enum Action<'a> {
@@ -78,7 +82,7 @@ impl<'a> Evaluation<'a> {
         loop {
             action = match action {
                 Action::Evaluate(expr @ Expr::Call(call)) if expr.runs_subquery() => {
-                    self.frames.push(Frame { call, index: 0, values: Vec::new() });
+                    self.frames.push(Frame { call, index: 0, values: Vec::new(), reservation: None });
                     Action::Evaluate(&call.args[0])
                 }
                 Action::Evaluate(expr) => Action::Return(expr.eval_row(self.ctx, self.row)?),
@@ -126,7 +130,12 @@ impl<'a> Evaluation<'a> {
                 let chosen = value.as_u64().and_then(|n| usize::try_from(n).ok()).filter(|n| *n >= 1);
                 return Ok(chosen.map_or(Action::Return(Datum::Null), branch));
             }
-            _ if !is_last => frame.values.push(value),
+            _ if !is_last => {
+                if let Some(bytes) = value.as_bytes() {
+                    frame.reservation.get_or_insert_with(|| ctx.memory.reserve()).grow(bytes.len())?;
+                }
+                frame.values.push(value);
+            }
             _ => {
                 frame.values.push(value);
                 if call.subquery_slot().is_some() {

@@ -14,7 +14,9 @@ use crate::convert;
 use crate::error::{Error, Result};
 use crate::expr::eval::{EvalInput, EvalValue, to_bool_array};
 use crate::expr::{CallContext, Expr, ScalarFunction};
+use crate::operator::string_bytes;
 use crate::types::{Datum, FieldType};
+use rutile_base::checkpoint::use_working_memory;
 
 /// Registry entries for the flow control functions.
 pub static ENTRIES: &[FunctionEntry] = &[
@@ -218,7 +220,7 @@ fn branch_values(scope: &CallContext<'_>, expr: &Expr, batch: &RecordBatch) -> R
     {
         return EvalValue::Scalar(Datum::Null).into_array(scope.return_type(), rows);
     }
-    value.into_array(scope.return_type(), rows)
+    value.expand(scope.ctx, scope.return_type(), rows)
 }
 
 /// Interleaves the branch values in row order. Rows that select no branch are NULL.
@@ -237,6 +239,10 @@ fn gather(field_type: &FieldType, branches: Vec<Branch>, rows: usize) -> Result<
     }
     let mut arrays: Vec<&dyn Array> = branches.iter().map(|b| b.values.as_ref()).collect();
     arrays.push(null.as_ref());
+    // The result is a second copy of the branches.
+    use_working_memory(
+        2 * branches.iter().map(|branch| string_bytes(std::slice::from_ref(&branch.values))).sum::<usize>(),
+    );
     Ok(EvalValue::Array(compute::interleave(&arrays, &indices)?))
 }
 

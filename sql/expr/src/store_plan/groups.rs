@@ -19,10 +19,12 @@ use datafusion_physical_plan::aggregates::order::GroupOrdering;
 use futures::{StreamExt, TryStreamExt};
 
 use super::aggregate::{AggregatePhase, GroupAggregate, Grouping};
+use crate::context::EvalContext;
 use crate::error::{Error, Result, from_datafusion};
 use crate::expr::{Expr, dictionary};
 use crate::operator::{BATCH_ROWS_MAX, Batches};
 use rutile_base::Reservation;
+use rutile_base::memory::measure;
 
 /// Maximum number of dictionary code combinations for the direct lookup table.
 const COMBINATIONS_MAX: usize = 4096;
@@ -113,9 +115,32 @@ struct SingleGroup {
     memory: Reservation,
 }
 
+/// Charges the growth of the accumulators within one batch. Each of many may keep a long value for every row.
+struct BatchGrowth {
+    bytes: usize,
+    reservation: Reservation,
+}
+
+impl BatchGrowth {
+    /// Growth that is charged only after the batch, when the groups can still be flushed instead.
+    const DEFERRED_BYTES_MAX: usize = 32 << 20;
+
+    fn new(ctx: &EvalContext) -> BatchGrowth {
+        BatchGrowth { bytes: 0, reservation: ctx.memory.reserve() }
+    }
+
+    fn update(&mut self, update: impl FnOnce() -> datafusion_common::Result<()>) -> Result<()> {
+        let (updated, bytes) = measure(update);
+        updated.map_err(from_datafusion)?;
+        self.bytes += bytes;
+        Ok(self.reservation.resize(self.bytes.saturating_sub(Self::DEFERRED_BYTES_MAX))?)
+    }
+}
+
 impl Grouper for SingleGroup {
     fn add(&mut self, rows: &RecordBatch) -> Result<Option<RecordBatch>> {
         let mut state = 0;
+        let mut growth = BatchGrowth::new(&self.grouping.ctx);
         for (call, accumulator) in self.grouping.calls.iter().zip(&mut self.accumulators) {
             if self.phase == AggregatePhase::Final {
                 let end = state + call.function.state_fields().map_err(from_datafusion)?.len();
@@ -124,9 +149,10 @@ impl Grouper for SingleGroup {
             } else {
                 let args = call.args.iter().map(|arg| arg.eval(&self.grouping.ctx, rows));
                 let args = args.collect::<Result<Vec<_>>>()?;
-                accumulator.update_batch(&args).map_err(from_datafusion)?;
+                growth.update(|| accumulator.update_batch(&args))?;
             }
         }
+        drop(growth);
         self.memory.resize(self.accumulators.iter().map(|accumulator| accumulator.size()).sum())?;
         Ok(None)
     }
@@ -191,6 +217,7 @@ impl GroupStates {
     /// includes the first row of each group.
     fn add(&mut self, all_rows: GroupedRows<'_>, first_rows: GroupedRows<'_>, total: usize) -> Result<()> {
         let mut state = self.grouping.keys.len();
+        let mut growth = BatchGrowth::new(&self.grouping.ctx);
         for (call, accumulator) in self.grouping.calls.iter().zip(&mut self.accumulators) {
             let (rows, groups) = if call.is_first { first_rows } else { all_rows };
             if self.phase == AggregatePhase::Final {
@@ -202,7 +229,7 @@ impl GroupStates {
             } else {
                 let args = call.args.iter().map(|arg| arg.eval(&self.grouping.ctx, rows));
                 let args = args.collect::<Result<Vec<_>>>()?;
-                accumulator.update_batch(&args, groups, None, total).map_err(from_datafusion)?;
+                growth.update(|| accumulator.update_batch(&args, groups, None, total))?;
             }
         }
         Ok(())

@@ -141,6 +141,7 @@ pub struct ScanDecoder {
     needs_alloc: bool,
     /// Total string bytes of each column in the previous batch.
     value_bytes: Vec<usize>,
+    default_bytes: usize,
 }
 
 impl ScanDecoder {
@@ -187,6 +188,7 @@ impl ScanDecoder {
             capacity,
             needs_alloc: false,
             value_bytes,
+            default_bytes: 0,
         }
     }
 
@@ -208,6 +210,13 @@ impl ScanDecoder {
             ScanSource::Rows => self.selected.iter().any(is_stored),
             ScanSource::Entries(_) => !self.selected.is_empty(),
         }
+    }
+
+    /// Returns the size of the strings in the current batch that are not stored: the defaults of columns that were added
+    /// after the rows were written.
+    #[must_use]
+    pub fn default_bytes(&self) -> usize {
+        self.default_bytes
     }
 
     /// Sizes the next batch for `rows` rows, unless it has been started.
@@ -252,7 +261,10 @@ impl ScanDecoder {
                     match view.cell_with_hint(*id, hint)? {
                         Cell::Value(bytes) => push_bytes(builder, bytes, &column.field_type)?,
                         Cell::Null => builder.push_null(),
-                        Cell::Missing => builder.push(missing)?,
+                        Cell::Missing => {
+                            self.default_bytes += missing.as_bytes().map_or(0, <[u8]>::len);
+                            builder.push(missing)?;
+                        }
                     }
                 }
                 ScanColumnSource::Handle => push_handle(builder, key.get(PREFIX_LEN..).unwrap_or_default())?,
@@ -321,6 +333,7 @@ impl ScanDecoder {
 
     /// Returns the selected columns and resets the decoder.
     pub fn finish(&mut self) -> Vec<ArrayRef> {
+        self.default_bytes = 0;
         self.capacity = self.capacity.max(self.rows);
         self.rows = 0;
         self.needs_alloc = true;

@@ -172,6 +172,9 @@ impl BatchDecoder {
         self.decoder.reserve(pairs.len());
         for pair in pairs {
             self.decoder.push(&pair.key, &pair.value)?;
+            if self.decoder.default_bytes() > bytes {
+                self.reservation.resize(bytes + self.decoder.default_bytes())?;
+            }
         }
         let arrays = self.decoder.finish();
         filter::batch(&self.schema, arrays, pairs.len())

@@ -62,8 +62,9 @@ impl Accumulator for JsonAggAccumulator {
                 self.names.push(member_name(&readers[0].get(row), &types[0]).map_err(to_datafusion)?);
             }
             let value = readers[last].get(row);
-            self.size += size_of::<Json>() + value.as_bytes().map_or(0, <[u8]>::len);
-            self.values.push(Json::from_datum(&value, &types[last]));
+            let (tree, bytes) = rutile_base::memory::measure(|| Json::from_datum(&value, &types[last]));
+            self.size += size_of::<Json>() + bytes + self.names.last().map_or(0, String::len);
+            self.values.push(tree);
         }
         Ok(())
     }
