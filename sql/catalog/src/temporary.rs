@@ -33,10 +33,6 @@ fn key_prefix(table: TableId) -> Bytes {
     DroppedTable::garbage(table, None).key_prefix().into()
 }
 
-fn definition_bytes(table: &TableInfo) -> usize {
-    size_of::<TableInfo>() + serde_json::to_vec(table).map_or(0, |json| json.len())
-}
-
 /// A temporary table and its database, which may have been dropped since.
 pub type TemporaryTable = (Arc<DatabaseInfo>, Arc<TableInfo>);
 
@@ -93,7 +89,7 @@ impl TemporaryTables {
     ///
     /// Fails if the server's memory budget is exhausted.
     pub fn check_memory(&self, table: &TableInfo) -> rutile_base::Result<()> {
-        self.memory.check_available(definition_bytes(table))
+        self.memory.check_available(table.definition_bytes())
     }
 
     /// Allocates a table ID and opens its key range.
@@ -106,7 +102,7 @@ impl TemporaryTables {
     /// Adds a table. If `old` is given, the table replaces that definition.
     pub fn put(&self, database: Arc<DatabaseInfo>, table: Arc<TableInfo>, old: Option<TableId>) {
         let (id, mut reservation) = (table.id, self.memory.reserve());
-        reservation.force_resize(definition_bytes(&table));
+        reservation.force_resize(table.definition_bytes());
         self.state.lock().definitions.insert(id, reservation);
         self.change(|tables| {
             tables.retain(|(_, other)| Some(other.id) != old);

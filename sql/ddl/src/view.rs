@@ -8,6 +8,7 @@ use futures::future::BoxFuture;
 use rutile_expr::types::Collation;
 
 use rutile_auth::AccountName;
+use rutile_base::checkpoint::checkpoint;
 use rutile_catalog::metadata_lock::{LockMode, LockRequest};
 use rutile_catalog::model::implied_locks::RowChanges;
 use rutile_catalog::model::{
@@ -342,6 +343,7 @@ pub(super) fn client_charset(ctx: &StatementContext) -> Result<String> {
 
 /// Builds a view column, inheriting the default and comment of the underlying table column.
 fn column_info(position: usize, name: &str, column: &OutputColumn, schema: &InfoSchema) -> ColumnInfo {
+    checkpoint(1);
     let source = schema.table(&column.db, &column.org_table);
     let source = source.and_then(|table| Some(table.column(&column.org_name)?.1));
     let default = match source {
@@ -497,6 +499,7 @@ fn is_unchanged(view: &TableInfo, old: &InfoSchema, new: &InfoSchema) -> bool {
 pub fn refresh<'a>(ctx: &'a StatementContext, catalog: &'a Catalog) -> BoxFuture<'a, Result<bool>> {
     Box::pin(async move {
         let mut changed: Vec<(DatabaseId, Arc<TableInfo>)> = Vec::new();
+        let mut added_bytes = 0;
         let checked = catalog.views_checked.load(Ordering::Relaxed);
         for (database, table) in views_on_changed_tables(&ctx.schema, checked) {
             let Some(view) = &table.view else { continue };
@@ -512,24 +515,36 @@ pub fn refresh<'a>(ctx: &'a StatementContext, catalog: &'a Catalog) -> BoxFuture
             let columns = table.columns.iter().zip(&columns).enumerate();
             let columns = columns
                 .map(|(position, (old, current))| column_info(position, &old.name, current, &ctx.schema));
-            let columns: Columns = columns.collect();
-            if columns != table.columns {
-                changed.push((database.id, Arc::new(TableInfo { columns, ..TableInfo::clone(table) })));
+            let Ok(columns) = ctx.eval.interruptible(|| Ok::<Columns, Error>(columns.collect())) else {
+                continue;
+            };
+            if columns == table.columns {
+                continue;
+            }
+            // A view for which there is no room keeps its old description. Queries do not depend on that.
+            let refreshed = TableInfo { columns, ..TableInfo::clone(table) };
+            let bytes = refreshed.definition_bytes().saturating_sub(table.definition_bytes());
+            if bytes == 0 || catalog.check_room(&ctx.schema, &database.name, added_bytes + bytes).is_ok() {
+                added_bytes += bytes;
+                changed.push((database.id, Arc::new(refreshed)));
             }
         }
         if changed.is_empty() {
             catalog.views_checked.fetch_max(ctx.schema.version(), Ordering::Relaxed);
             return Ok(true);
         }
-        catalog
+        let committed = catalog
             .change(|schema, _| {
                 let valid = changed.iter().filter(|(_, view)| is_unchanged(view, &ctx.schema, schema));
                 Ok(valid
                     .map(|(database, view)| CatalogChange::PutTable(*database, Arc::clone(view)))
                     .collect())
             })
-            .await?;
-        Ok(false)
+            .await;
+        match committed {
+            Ok(_) | Err(Error::DefinitionLimitReached { .. }) => Ok(false),
+            Err(error) => Err(error),
+        }
     })
 }
 

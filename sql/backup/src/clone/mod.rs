@@ -33,6 +33,14 @@ pub struct CloneName<'a> {
 }
 
 impl CloneName<'_> {
+    /// Returns the estimated memory of the definitions that this names, or 0 if there are none.
+    pub fn definition_bytes(self, schema: &InfoSchema) -> usize {
+        match self.table {
+            Some(name) => schema.permanent(self.database, name).map_or(0, |table| table.definition_bytes()),
+            None => schema.database(self.database).map_or(0, |entry| schema.database_bytes(entry.info.id)),
+        }
+    }
+
     /// Checks that a clone can be created under this name.
     ///
     /// # Errors
@@ -140,6 +148,7 @@ pub fn create<'a>(
             .change(|schema, ids| {
                 submitted = None;
                 target.check_available(schema)?;
+                catalog.check_room(schema, target.database, source.definition_bytes(&history.schema))?;
                 let first_id = ids.next_id();
                 let end_id = plan.0.renumber(first_id);
                 ids.skip_to(end_id);

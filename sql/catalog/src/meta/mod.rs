@@ -180,6 +180,9 @@ pub struct ServerEntry {
     /// The [time zone of the process](rutile_expr::SystemZone::of_process). Release 0.5 does not write it.
     #[serde(default)]
     pub time_zone: Option<String>,
+    /// The `memory-limit` of the process. Release 0.5 does not write it.
+    #[serde(default)]
+    pub memory_limit_bytes: Option<usize>,
 }
 
 /// A dropped table or index whose data has not been deleted yet.

@@ -88,6 +88,8 @@ struct Directory {
     /// When that read started.
     read_at: Instant,
     servers: HashMap<u64, Arc<Peer>>,
+    /// The smallest `memory-limit` among them.
+    memory_limit_bytes_min: Option<usize>,
 }
 
 /// Asks a server to read the registry again.
@@ -127,7 +129,11 @@ impl Peers {
             secret,
             number: OnceLock::new(),
             handlers: RwLock::default(),
-            directory: RwLock::new(Directory { read_at: Instant::now(), servers: HashMap::new() }),
+            directory: RwLock::new(Directory {
+                read_at: Instant::now(),
+                servers: HashMap::new(),
+                memory_limit_bytes_min: None,
+            }),
             runtime: Handle::current(),
             closed: CancellationToken::new(),
         });
@@ -166,6 +172,15 @@ impl Peers {
         let mut ids: Vec<u64> = self.directory.read().servers.keys().copied().collect();
         ids.sort_unstable();
         ids
+    }
+
+    /// Returns the smallest `memory-limit` of this server and the others in the cached registry.
+    pub fn memory_limit_bytes_min(&self) -> usize {
+        self.directory
+            .read()
+            .memory_limit_bytes_min
+            .unwrap_or(usize::MAX)
+            .min(rutile_base::memory::limit_bytes())
     }
 
     /// Registers the handler of `R`. Until then, such requests fail with `NotServing`.
@@ -278,6 +293,8 @@ impl Peers {
         let is_replaced = |entry: &ServerEntry| entry.liveness.is_some_and(|lease| dead.contains(&lease));
         let others: Vec<_> =
             servers.iter().filter(|(id, entry)| *id != self.id && !is_replaced(entry)).collect();
+        directory.memory_limit_bytes_min =
+            others.iter().filter_map(|(_, entry)| entry.memory_limit_bytes).min();
         directory.servers.retain(|id, _| others.iter().any(|(other, _)| other == id));
         for (id, entry) in others {
             if let Some(endpoint) = &entry.endpoint {

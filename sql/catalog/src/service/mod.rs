@@ -8,6 +8,7 @@
 pub mod active_changes;
 pub(crate) mod bootstrap;
 pub mod commit_gate;
+pub mod definition_limits;
 pub(crate) mod job_counters;
 mod lease_thread;
 pub mod liveness;
@@ -32,6 +33,7 @@ use rutile_expr::ExecutionStage;
 use tokio_util::sync::CancellationToken;
 
 use self::active_changes::{ActiveChanges, ChangeGuard};
+use self::definition_limits::DefinitionLimits;
 use self::job_counters::JobCounters;
 pub use self::servers::SchemaLease;
 use self::servers::{LEASE_MS, Membership, RENEWAL_WAIT};
@@ -127,6 +129,8 @@ pub struct Catalog {
     accounts_version: AtomicI64,
     /// Whether this server has committed a change of which it has not notified the others.
     has_committed: AtomicBool,
+    /// The limits as configured, with 0 for a default.
+    definition_limits: Mutex<DefinitionLimits>,
     variables_observer: OnceLock<VariablesObserver>,
     /// Serializes schema changes within this server. Changes from other servers are serialized by write
     /// conflicts.
@@ -166,6 +170,7 @@ impl Catalog {
                 version: AtomicI64::new(0),
                 accounts_version: AtomicI64::new(0),
                 has_committed: AtomicBool::new(false),
+                definition_limits: Mutex::default(),
                 variables_observer: OnceLock::new(),
                 schema_users: Arc::default(),
                 next_job: AtomicU64::new(1),
@@ -461,6 +466,7 @@ impl Catalog {
                     Some(id) => meta.job(id).await?,
                     None => None,
                 };
+                let has_reserved_room = record.as_ref().is_some_and(|job| job.work.is_some());
                 let changes = match decide(&schema, &mut ids, record) {
                     Ok(changes) => changes,
                     Err(error) => {
@@ -481,6 +487,10 @@ impl Catalog {
                 let version = version + 1;
                 let changes = stamp(changes, &schema, version);
                 check_identities(&schema, &changes)?;
+                let changed = schema.with_changes(version, &changes);
+                if !has_reserved_room {
+                    self.check_definition_limits(&schema, &changed, &changes)?;
+                }
                 write(&meta, &schema, &changes)?;
                 continue_row_ids(&meta, &changes).await?;
                 take_from_bin(&meta, &changes).await?;
@@ -500,7 +510,7 @@ impl Catalog {
                 let is_under_locks = gate.is_some();
                 match txn.commit_with_gate(gate).await {
                     Ok(_) => {
-                        self.install(schema.with_changes(version, &changes));
+                        self.install(changed);
                         self.has_committed.store(true, Ordering::Relaxed);
                         // A statement announces a finished change in the entry that releases its locks.
                         if !is_under_locks || self.is_changing() {
@@ -665,6 +675,7 @@ impl Catalog {
             recorded: true,
             access: TableAccess::All,
             creates: false,
+            reserved_bytes: None,
         })
     }
 
@@ -687,7 +698,8 @@ impl Catalog {
     /// rolled back.
     pub fn new_change(&self, access: TableAccess) -> ChangeGuard {
         let (server, job) = (self.server_id(), self.next_job.fetch_add(1, Ordering::Relaxed));
-        let change = TableChange { server, job, access, recorded: false, creates: false };
+        let change =
+            TableChange { server, job, access, recorded: false, creates: false, reserved_bytes: None };
         self.active_changes.register(change).expect("change IDs are unique")
     }
 

@@ -242,6 +242,7 @@ impl Membership {
             endpoint,
             has_wrong_clock,
             time_zone: Some(SystemZone::of_process().to_string()),
+            memory_limit_bytes: Some(rutile_base::memory::limit_bytes()),
         };
         // A deletion starts after the lease, so it conflicts with a renewal that starts within it.
         if previous.as_ref().is_some_and(|before| before.entry.until_ms < now.physical_ms())
@@ -530,6 +531,7 @@ mod tests {
             endpoint: None,
             has_wrong_clock,
             time_zone: None,
+            memory_limit_bytes: None,
         };
         let servers = [(1, entry(3000, true)), (2, entry(0, false)), (3, entry(3000, false))];
         let at = |now_ms: u64, age_ms: u64| -> Vec<(u64, bool)> {

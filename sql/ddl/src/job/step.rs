@@ -11,6 +11,7 @@ use rutile_catalog::model::{
     TableChange, TableId, TableInfo,
 };
 use rutile_catalog::schema_use::private_version;
+use rutile_catalog::service::definition_limits;
 use rutile_catalog::service::now_ms;
 use rutile_error::{Error, Result};
 
@@ -21,7 +22,16 @@ use crate::rename;
 
 /// Returns the marker that identifies the job in its table's definition.
 pub fn table_change(job: &DdlJob, access: TableAccess) -> TableChange {
-    TableChange { server: job.server, job: job.id.0 as u64, recorded: true, access, creates: false }
+    let work = job.work.as_ref().filter(|_| definition_limits::are_enabled());
+    let reserved_bytes = work.map(|work| work.old.definition_bytes().max(work.target.definition_bytes()));
+    TableChange {
+        server: job.server,
+        job: job.id.0 as u64,
+        recorded: true,
+        access,
+        creates: false,
+        reserved_bytes,
+    }
 }
 
 /// Returns the ID under which the table is currently published.

@@ -47,13 +47,7 @@ pub(crate) async fn bind(caller: &mut Caller<'_>, bind: &BindingStatement) -> Re
     }
     let mut session_bindings = Bindings::clone(&caller.frame.state.bindings.read());
     change(&mut session_bindings)?;
-    let bytes = |binding: &Binding| size_of::<Binding>() + binding.original.len() + binding.hinted.len();
-    caller
-        .frame
-        .state
-        .bindings_reservation
-        .lock()
-        .resize(session_bindings.entries.iter().map(bytes).sum())?;
+    caller.frame.state.bindings_reservation.lock().resize(session_bindings.definition_bytes())?;
     *caller.frame.state.bindings.write() = Arc::new(session_bindings);
     Ok(())
 }

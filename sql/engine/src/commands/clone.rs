@@ -73,6 +73,8 @@ async fn run(caller: &mut Caller<'_>, create: &CreateClone, ctx: &StatementConte
             .await?
         }
     };
+    // The plan holds a copy of each definition.
+    ctx.memory.grow(source.definition_bytes(&history.schema))?;
     let plan = ClonePlan::new(&history.schema, source, target)?;
     check_source(&access, &plan, source)?;
     let present = catalog.snapshot();

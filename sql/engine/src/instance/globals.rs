@@ -10,6 +10,7 @@ use futures::future::BoxFuture;
 use parking_lot::{Mutex, RwLock};
 use rutile_catalog::Catalog;
 use rutile_catalog::model::variables::{PARTIAL_REVOKES, StoredVariables};
+use rutile_catalog::service::definition_limits::{self, DefinitionLimits};
 use rutile_catalog::service::system_zone;
 use rutile_error::Result;
 use rutile_expr::TimeZone;
@@ -168,6 +169,10 @@ impl Instance {
         *self.globals.values.write() = Arc::clone(&values);
         self.slow_log.configure(slow_log_settings(&values));
         self.binlog.configure(binlog::Settings::new(|name| values.get(name).map(VariableValue::as_u64)));
+        self.catalog.configure_definition_limits(DefinitionLimits {
+            total_bytes: value_by_name(&values, definition_limits::TOTAL_VARIABLE).as_u64() as usize,
+            database_bytes: value_by_name(&values, definition_limits::DATABASE_VARIABLE).as_u64() as usize,
+        });
         let modes = Modes::of(&values);
         *self.globals.modes.write() = modes;
         // A login marks its connection before it reads the modes, so it is either refused or found here.

@@ -426,6 +426,8 @@ impl Instance {
             ("Ddl_schema_version", self.catalog.snapshot().version() as u64),
             ("Max_used_connections", get(&counters.connections_max)),
             ("Prepared_stmt_count", get(&counters.prepared)),
+            ("Rutile_definitions_bytes", self.catalog.snapshot().definition_bytes() as u64),
+            ("Rutile_definitions_limit_bytes", self.catalog.definition_limits().total_bytes as u64),
             ("Rutile_memory_limit_bytes", self.memory.limit_bytes() as u64),
             ("Rutile_memory_pressure", memory::pressure() as u64),
             ("Rutile_memory_process_limit_bytes", memory::limit_bytes() as u64),

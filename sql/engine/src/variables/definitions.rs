@@ -443,6 +443,9 @@ pub const VARIABLES: &[Variable] = &[
     both("rutile_coprocessor", Bool, "ON"),
     // The record of `rutile migrate cutover`, as JSON.
     global("rutile_cutover", Text, ""),
+    // The memory for the definitions of one database, and of all. 0 derives it from the smallest `memory-limit`.
+    global("rutile_database_definitions_max_bytes", ANY, "0"),
+    global("rutile_definitions_max_bytes", ANY, "0"),
     // The number of cores that a large join or aggregation keeps busy in the SQL server, or 0 for all.
     both("rutile_executor_concurrency", UInt(0, 256), "0"),
     // Turns fast paths off, so that tests can compare them with the general paths.

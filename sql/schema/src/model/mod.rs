@@ -20,6 +20,7 @@ pub mod replica;
 pub mod resource_group;
 mod schema;
 mod shared;
+mod size;
 mod table_index;
 pub mod ttl;
 pub mod variables;
@@ -266,6 +267,10 @@ pub struct TableChange {
     /// Whether the change creates the table.
     #[serde(default)]
     pub creates: bool,
+    /// The size with which the table counts against the limits on definitions until its job ends: that of the old or the
+    /// new definition, whichever is larger. So the job can always finish or roll back.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub reserved_bytes: Option<usize>,
 }
 
 impl TableChange {

@@ -7,6 +7,7 @@ use std::sync::{Arc, OnceLock};
 
 use rpds::{HashTrieMapSync, RedBlackTreeMapSync, RedBlackTreeSetSync};
 
+use super::size::OBJECT_BYTES;
 use super::table_index::{NameHash, TableKey, is_plain_name, keys_of};
 use super::{
     DatabaseId, DatabaseInfo, NameCase, ProgramKey, ProgramKind, Referrer, StoredProgram, TableId, TableInfo,
@@ -43,6 +44,38 @@ pub(super) struct Objects {
     pub programs: RedBlackTreeMapSync<ProgramKey, Arc<StoredProgram>>,
     pub events: RedBlackTreeMapSync<ProgramKey, Arc<StoredProgram>>,
     program_definers: RedBlackTreeSetSync<(NameHash, ProgramKey)>,
+    pub sizes: DefinitionSizes,
+}
+
+/// The [estimated memory](super::size) of the objects.
+#[derive(Debug, Clone, Default)]
+pub(super) struct DefinitionSizes {
+    pub total_bytes: usize,
+    /// The size of all objects that have been dropped or replaced on the way to this version.
+    pub retired_bytes: usize,
+    by_database: IdMap<DatabaseId, usize>,
+}
+
+impl DefinitionSizes {
+    pub fn database_bytes(&self, database: DatabaseId) -> usize {
+        self.by_database.get(&database).copied().unwrap_or(0)
+    }
+
+    fn add(&mut self, database: DatabaseId, bytes: usize) {
+        self.total_bytes += bytes;
+        self.by_database.insert_mut(database, self.database_bytes(database) + bytes);
+    }
+
+    fn remove(&mut self, database: DatabaseId, bytes: usize) {
+        self.total_bytes -= bytes;
+        self.retired_bytes += bytes;
+        let left_bytes = self.database_bytes(database) - bytes;
+        if left_bytes == 0 {
+            self.by_database.remove_mut(&database);
+        } else {
+            self.by_database.insert_mut(database, left_bytes);
+        }
+    }
 }
 
 /// Returns the smallest key that a program of this database can have.
@@ -92,6 +125,7 @@ impl Objects {
         if !is_plain_name(&info.name) {
             self.unusual_databases.insert_mut(name.clone());
         }
+        self.sizes.add(id, OBJECT_BYTES);
         self.database_names.insert_mut(id, name.clone());
         let entry = DatabaseEntry { info: Arc::new(info), tables: RedBlackTreeMapSync::new_sync() };
         self.databases.insert_mut(name, entry);
@@ -118,6 +152,7 @@ impl Objects {
         for table in &tables {
             self.remove_table(table.id);
         }
+        self.sizes.remove(id, OBJECT_BYTES);
         self.database_names.remove_mut(&id);
         self.unusual_databases.remove_mut(&name);
         self.databases.remove_mut(&name);
@@ -147,6 +182,7 @@ impl Objects {
         if self.tables_between(as_parent, as_parent).next().is_some() {
             self.referrers.insert_mut(table.id, Arc::default());
         }
+        self.sizes.add(database.id, table.counted_bytes());
         self.by_id.insert_mut(table.id, (database, table));
     }
 
@@ -159,6 +195,7 @@ impl Objects {
 
     fn remove_table(&mut self, id: TableId) {
         let Some((database, table)) = self.by_id.get(&id).cloned() else { return };
+        self.sizes.remove(database.id, table.counted_bytes());
         self.by_id.remove_mut(&id);
         let case = self.name_case;
         let name = case.table_key(&database.name, &table.name).into_owned();
@@ -186,6 +223,7 @@ impl Objects {
     pub fn put_program(&mut self, database: DatabaseId, program: Arc<StoredProgram>) {
         let key = ProgramKey::new(database, program.kind(), &program.name);
         self.remove_program(&key);
+        self.sizes.add(database, program.definition_bytes());
         self.program_definers.insert_mut((NameHash::of_pair(&program.definer), key.clone()));
         if key.kind == ProgramKind::Event {
             self.events.insert_mut(key.clone(), Arc::clone(&program));
@@ -195,6 +233,7 @@ impl Objects {
 
     pub fn remove_program(&mut self, key: &ProgramKey) {
         let Some(program) = self.programs.get(key) else { return };
+        self.sizes.remove(key.database, program.definition_bytes());
         self.program_definers.remove_mut(&(NameHash::of_pair(&program.definer), key.clone()));
         if key.kind == ProgramKind::Event {
             self.events.remove_mut(key);
@@ -322,6 +361,14 @@ mod tests {
             let namesakes = model.values().filter(|other| other.name == table.name).count();
             assert_eq!(schema.tables_with(TableKey::Name(NameHash::of(&[&name]))).count(), namesakes);
         }
+        for entry in schema.databases() {
+            let tables_bytes: usize = entry.tables.values().map(|table| table.definition_bytes()).sum();
+            assert_eq!(
+                schema.database_bytes(entry.info.id),
+                OBJECT_BYTES + tables_bytes,
+                "version {version}"
+            );
+        }
         let recent = model.values().filter(|table| table.version > version - 5).count();
         assert_eq!(schema.tables_changed_since(version - 5).count(), recent, "version {version}");
     }
@@ -346,6 +393,7 @@ mod tests {
         let drops: Vec<_> = (0..DATABASES).map(|id| CatalogChange::DropDatabase(DatabaseId(id))).collect();
         let objects = schema.with_changes(2001, &drops).objects;
         assert!(objects.databases.is_empty() && objects.database_names.is_empty());
+        assert!(objects.sizes.total_bytes == 0 && objects.sizes.by_database.is_empty());
         assert!(objects.by_id.is_empty() && objects.index.is_empty() && objects.referrers.is_empty());
     }
 }

@@ -331,6 +331,22 @@ impl InfoSchema {
         self.version
     }
 
+    /// Returns the estimated memory of all databases, tables, views, programs and global bindings.
+    pub fn definition_bytes(&self) -> usize {
+        self.objects.sizes.total_bytes + self.bindings.definition_bytes()
+    }
+
+    /// Returns the estimated memory of a database with its tables, views and programs.
+    pub fn database_bytes(&self, database: DatabaseId) -> usize {
+        self.objects.sizes.database_bytes(database)
+    }
+
+    /// Returns a counter of the memory of dropped and replaced definitions. Its difference between two snapshots of one
+    /// server bounds what the older one keeps alive. It starts again when the whole catalog is loaded.
+    pub fn retired_bytes(&self) -> usize {
+        self.objects.sizes.retired_bytes
+    }
+
     /// Returns the accounts and their privileges.
     pub fn accounts(&self) -> &Arc<AccountSet> {
         &self.accounts
