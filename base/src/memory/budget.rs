@@ -303,6 +303,12 @@ pub struct Reservation {
 }
 
 impl Reservation {
+    /// Returns an empty reservation that counts against no limit, for work that must not fail.
+    #[must_use]
+    pub fn unlimited() -> Reservation {
+        Arc::new(MemoryTracker::default()).reserve()
+    }
+
     /// Returns an empty reservation that belongs to no statement, and is limited only by the budget of the process.
     #[must_use]
     pub fn in_process() -> Reservation {

@@ -102,7 +102,7 @@ pub fn run(task: PageTask) -> Result<PageResult, Error> {
     let failure = Arc::new(Mutex::new(None));
     let rows = rows(&source, &failure, cancelled);
     let mut reservation = ctx.memory.reserve();
-    let mut run = || -> Result<(Vec<RecordBatch>, SchemaRef), ExprError> {
+    let run = || -> Result<(Vec<RecordBatch>, SchemaRef), ExprError> {
         let context = task_context(&ctx.memory);
         let (output, schema) = pipeline::run(&steps, rows, schema, &ctx, &context)?;
         // Constants can make the result far larger than the scanned rows. Its charge then ends the page.

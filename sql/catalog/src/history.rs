@@ -13,6 +13,7 @@ use std::time::Duration;
 use rutile_auth::SecurityContext;
 use rutile_client::{Snapshot, Timestamp};
 use rutile_error::{Error, Result};
+use rutile_expr::EvalContext;
 use rutile_expr::types::TimeZone;
 
 use crate::model::{InfoSchema, TableInfo};
@@ -31,7 +32,8 @@ pub struct History {
 }
 
 impl History {
-    /// Opens the past at `ts`. `zone` is the time zone of error messages.
+    /// Opens the past at `ts`. `eval` has the time zone of error messages, and
+    /// is charged for the definitions that have changed since.
     ///
     /// # Errors
     ///
@@ -42,8 +44,9 @@ impl History {
         access: &SecurityContext,
         ts: Timestamp,
         retention: Duration,
-        zone: &TimeZone,
+        eval: &EvalContext,
     ) -> Result<History> {
+        let zone = &eval.time_zone;
         let client = catalog.client();
         let snapshot = client.snapshot(ts);
         let now = client.timestamp().await?;
@@ -61,7 +64,7 @@ impl History {
         }
         let schema_version = meta::latest_version(&snapshot).await?;
         access.check_past(schema_version)?;
-        let schema = catalog.settled_schema_at(&snapshot).await?;
+        let schema = catalog.settled_schema_at(&snapshot, &eval.memory).await?;
         Ok(History { snapshot, schema_version, schema })
     }
 

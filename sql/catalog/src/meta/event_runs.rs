@@ -10,7 +10,7 @@ use futures::future::BoxFuture;
 use rutile_client::{Client, KeyRange, ScanOptions, Snapshot, TxnOptions, clock};
 use rutile_error::Result;
 
-use super::{decode, encode, id_key, program_key, programs};
+use super::{PROGRAM_PREFIX, decode, encode, for_each_program, id_key, program_key};
 use crate::model::{ProgramKey, ProgramKind, StoredProgram};
 
 const PREFIX: &[u8] = b"m/e";
@@ -95,9 +95,13 @@ async fn runs(snapshot: &Snapshot) -> Result<BTreeMap<Vec<u8>, i64>> {
 
 /// Lists all events with the keys of their records.
 async fn events(snapshot: &Snapshot) -> Result<Vec<(ProgramKey, Vec<u8>)>> {
-    let programs = programs(snapshot).await?;
-    let events = programs.iter().filter(|(_, program)| program.kind() == ProgramKind::Event);
-    Ok(events
-        .map(|(id, event)| (ProgramKey::new(*id, ProgramKind::Event, &event.name), run_key(event)))
-        .collect())
+    let mut events = Vec::new();
+    for_each_program(snapshot, PROGRAM_PREFIX, |database, program| {
+        if program.kind() == ProgramKind::Event {
+            events.push((ProgramKey::new(database, ProgramKind::Event, &program.name), run_key(&program)));
+        }
+        Ok(())
+    })
+    .await?;
+    Ok(events)
 }

@@ -60,11 +60,11 @@ pub mod timeline;
 pub mod ttl_jobs;
 
 use std::collections::{BTreeSet, HashMap};
-use std::ops::RangeInclusive;
 use std::sync::Arc;
 
 use bytes::Bytes;
 use futures::future::BoxFuture;
+use rutile_base::Reservation;
 use rutile_client::{Client, KeyRange, ReadView, ScanOptions, Snapshot, Timestamp, Transaction, TxnOptions};
 use rutile_expr::types::geometry::SpatialSystems;
 use rutile_proto::codec;
@@ -394,6 +394,14 @@ pub async fn last_id(snapshot: &Snapshot) -> Result<i64> {
 ///
 /// Fails if a read fails, a record is corrupt, or a table has no database.
 pub fn load(snapshot: &Snapshot) -> BoxFuture<'_, Result<LoadedSchema>> {
+    Box::pin(async move { load_charged(snapshot, &mut Reservation::unlimited()).await })
+}
+
+/// Like [`load`], but adds the memory of the tables to `reservation` as they are read.
+pub(crate) fn load_charged<'a>(
+    snapshot: &'a Snapshot,
+    reservation: &'a mut Reservation,
+) -> BoxFuture<'a, Result<LoadedSchema>> {
     Box::pin(async move {
         let version = latest_version(snapshot).await?;
         let databases =
@@ -416,6 +424,7 @@ pub fn load(snapshot: &Snapshot) -> BoxFuture<'_, Result<LoadedSchema>> {
                 Ok(tables)
             };
             for (database, table) in compute(decode_page).await? {
+                reservation.grow(table.definition_bytes())?;
                 match positions.get(&database) {
                     Some(position) => loaded[*position].1.push(table),
                     None => {
@@ -427,16 +436,6 @@ pub fn load(snapshot: &Snapshot) -> BoxFuture<'_, Result<LoadedSchema>> {
         let name_case = name_case::read(snapshot).await?.unwrap_or_default();
         Ok(LoadedSchema { version, name_case, databases: loaded })
     })
-}
-
-/// Reads the schema diffs of `versions`. Returns `None` if any is missing.
-pub async fn schema_diffs(
-    snapshot: &Snapshot,
-    versions: RangeInclusive<i64>,
-) -> Result<Option<Vec<SchemaDiff>>> {
-    let diffs =
-        records(snapshot, versions.map(|version| (version, id_key(SCHEMA_DIFF_PREFIX, &[version])))).await?;
-    Ok(diffs.into_iter().map(|(_, diff)| diff).collect())
 }
 
 /// Reads the records of these databases; `None` for a dropped one.
@@ -479,10 +478,11 @@ async fn contents(snapshot: &Snapshot, database: DatabaseId) -> Result<(Vec<Tabl
         tables.push(TableId(id_at(&pair.key, prefix.len())?));
     }
     let prefix = id_key(PROGRAM_PREFIX, &[database.0]);
-    for pair in snapshot.scan(KeyRange::prefix(&prefix), ScanOptions::default()).collect().await? {
-        let program: StoredProgram = decode(&pair.key, &pair.value)?;
+    for_each_program(snapshot, &prefix, |_, program| {
         programs.push(ProgramKey::new(database, program.kind(), &program.name));
-    }
+        Ok(())
+    })
+    .await?;
     Ok((tables, programs))
 }
 
@@ -495,12 +495,34 @@ pub async fn get_programs(
     records(snapshot, keys.into_iter().map(with_record_key).map(|(record, key)| (key, record))).await
 }
 
-/// Loads all procedures, functions and events, with their databases.
-pub fn programs(snapshot: &Snapshot) -> BoxFuture<'_, Result<Vec<(DatabaseId, Arc<StoredProgram>)>>> {
-    Box::pin(async move {
-        let pairs = snapshot.scan(KeyRange::prefix(PROGRAM_PREFIX), ScanOptions::default()).collect().await?;
-        pairs.iter().map(|pair| Ok((program_database(&pair.key)?, decode(&pair.key, &pair.value)?))).collect()
+/// Loads all procedures, functions and events, with their databases, and adds their memory to `reservation`.
+pub(crate) async fn programs(
+    snapshot: &Snapshot,
+    reservation: &mut Reservation,
+) -> Result<Vec<(DatabaseId, Arc<StoredProgram>)>> {
+    let mut programs = Vec::new();
+    for_each_program(snapshot, PROGRAM_PREFIX, |database, program| {
+        reservation.grow(program.definition_bytes())?;
+        programs.push((database, Arc::new(program)));
+        Ok(())
     })
+    .await?;
+    Ok(programs)
+}
+
+/// Visits the programs whose keys start with `prefix`, holding only one page of them at a time.
+async fn for_each_program(
+    snapshot: &Snapshot,
+    prefix: &[u8],
+    mut visit: impl FnMut(DatabaseId, StoredProgram) -> Result<()>,
+) -> Result<()> {
+    let mut scanner = snapshot.scan(KeyRange::prefix(prefix), ScanOptions::default());
+    while let Some(page) = scanner.next_page().await? {
+        for pair in page {
+            visit(program_database(&pair.key)?, decode(&pair.key, &pair.value)?)?;
+        }
+    }
+    Ok(())
 }
 
 async fn records<I, T: DeserializeOwned>(

@@ -4,7 +4,8 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use rutile_auth::AccountName;
-use rutile_client::Snapshot;
+use rutile_base::Reservation;
+use rutile_client::{KeyRange, ScanOptions, Snapshot};
 use serde::{Deserialize, Serialize};
 
 use crate::meta;
@@ -13,8 +14,10 @@ use rutile_error::Result;
 
 /// Number of schema diffs retained. A server that is further behind does a full reload.
 pub const VERSIONS_MAX: i64 = 65_536;
-/// Number of diffs or tables that are read together.
-const BATCH_RECORDS: usize = 1024;
+/// Numbers of tables and of programs that are read together. One record can take many megabytes, and is charged only after it
+/// has been read.
+const BATCH_TABLES: usize = 32;
+const BATCH_PROGRAMS: usize = 8;
 
 /// The records written or deleted by one schema version.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -114,8 +117,12 @@ impl SchemaDiff {
     }
 
     /// Returns the changes that give the diff's records the values that they have in `snapshot`, except for accounts,
-    /// bindings and resource groups.
-    pub(crate) async fn read_changes(&self, snapshot: &Snapshot) -> Result<Vec<CatalogChange>> {
+    /// bindings and resource groups. Adds the memory of the definitions to `reservation`.
+    pub(crate) async fn read_changes(
+        &self,
+        snapshot: &Snapshot,
+        reservation: &mut Reservation,
+    ) -> Result<Vec<CatalogChange>> {
         let (mut changes, mut puts) = (Vec::new(), Vec::new());
         let databases: Vec<DatabaseId> = self.databases.iter().copied().map(DatabaseId).collect();
         for (id, info) in meta::get_databases(snapshot, databases.into_iter()).await? {
@@ -126,19 +133,27 @@ impl SchemaDiff {
         }
         let tables: Vec<(DatabaseId, TableId)> =
             self.tables.iter().map(|(database, table)| (DatabaseId(*database), TableId(*table))).collect();
-        for batch in tables.chunks(BATCH_RECORDS) {
+        for batch in tables.chunks(BATCH_TABLES) {
             for ((database, id), table) in meta::get_tables(snapshot, batch.to_vec()).await? {
                 match table {
-                    Some(table) => puts.push(CatalogChange::PutTable(database, Arc::new(table.shared()))),
+                    Some(table) => {
+                        reservation.grow(table.definition_bytes())?;
+                        puts.push(CatalogChange::PutTable(database, Arc::new(table.shared())));
+                    }
                     None => changes.push(CatalogChange::DetachTable(database, id)),
                 }
             }
         }
         let programs: Vec<ProgramKey> = self.programs.iter().cloned().collect();
-        for (key, program) in meta::get_programs(snapshot, programs).await? {
-            match program {
-                Some(program) => puts.push(CatalogChange::PutProgram(key.database, program)),
-                None => changes.push(CatalogChange::DropProgram(key)),
+        for batch in programs.chunks(BATCH_PROGRAMS) {
+            for (key, program) in meta::get_programs(snapshot, batch.to_vec()).await? {
+                match program {
+                    Some(program) => {
+                        reservation.grow(program.definition_bytes())?;
+                        puts.push(CatalogChange::PutProgram(key.database, program));
+                    }
+                    None => changes.push(CatalogChange::DropProgram(key)),
+                }
             }
         }
         if self.spatial_systems {
@@ -164,14 +179,20 @@ pub async fn between(snapshot: &Snapshot, older: i64, newer: i64) -> Result<Opti
     if older <= 0 || newer - older > VERSIONS_MAX {
         return Ok(None);
     }
-    let (mut merged, mut reached) = (SchemaDiff::default(), older);
-    while reached < newer {
-        let last = newer.min(reached + BATCH_RECORDS as i64);
-        let Some(diffs) = meta::schema_diffs(snapshot, reached + 1..=last).await? else { return Ok(None) };
-        for diff in diffs {
-            merged.merge(diff);
-        }
-        reached = last;
+    let mut merged = SchemaDiff::default();
+    if older >= newer {
+        return Ok(Some(merged));
     }
-    Ok(Some(merged))
+    // The logged statements can be long, so the diffs are read page by page.
+    let key_after = |version: i64| meta::id_key(meta::SCHEMA_DIFF_PREFIX, &[version + 1]);
+    let mut scanner =
+        snapshot.scan(KeyRange::new(key_after(older), key_after(newer)), ScanOptions::default());
+    let mut reached = older;
+    while let Some(page) = scanner.next_page().await? {
+        for pair in page {
+            merged.merge(meta::decode(&pair.key, &pair.value)?);
+            reached += 1;
+        }
+    }
+    Ok((reached == newer).then_some(merged))
 }

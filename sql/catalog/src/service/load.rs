@@ -7,6 +7,7 @@
 use std::sync::Arc;
 
 use futures::future::BoxFuture;
+use rutile_base::{MemoryTracker, Reservation};
 use rutile_client::{Client, Snapshot};
 use rutile_error::Result;
 
@@ -44,10 +45,11 @@ impl Catalog {
             } else {
                 None
             };
+            let reservation = &mut Reservation::unlimited();
             let mut schema = match &diff {
-                Some(diff) => apply(cached, version, diff.read_changes(snapshot).await?).await?,
+                Some(diff) => apply(cached, version, diff.read_changes(snapshot, reservation).await?).await?,
                 None => {
-                    let schema = load_objects(snapshot).await?;
+                    let schema = load_objects(snapshot, reservation).await?;
                     let schema = schema.with_binlog(meta::binlog::is_enabled(snapshot).await?);
                     let schema = schema.with_spatial_systems(meta::spatial_systems(snapshot).await?);
                     schema.with_variables(meta::variables(snapshot).await?)
@@ -77,18 +79,23 @@ impl Catalog {
     /// Fails if the catalog cannot be read or decoded.
     pub async fn schema_at(&self, snapshot: &Snapshot) -> Result<InfoSchema> {
         let cached = self.snapshot();
-        self.derive(&cached, snapshot).await
+        self.derive(&cached, snapshot, &mut Reservation::unlimited()).await
     }
 
     /// Returns the schema of `snapshot`, with the current accounts and variables. No table is being changed, because that
-    /// would never end in this schema.
+    /// would never end in this schema. The definitions that differ from the current ones are charged to `memory` while it exists.
     ///
     /// # Errors
     ///
     /// Fails if the catalog cannot be read or decoded.
-    pub(crate) async fn settled_schema_at(&self, snapshot: &Snapshot) -> Result<Arc<InfoSchema>> {
+    pub(crate) async fn settled_schema_at(
+        &self,
+        snapshot: &Snapshot,
+        memory: &Arc<MemoryTracker>,
+    ) -> Result<Arc<InfoSchema>> {
         let current = self.snapshot();
-        let schema = self.derive(&current, snapshot).await?;
+        let mut reservation = memory.reserve();
+        let schema = self.derive(&current, snapshot, &mut reservation).await?;
         if schema.version() == current.version()
             && current.tables_with(TableKey::Changing).all(|(_, table)| table.access() == TableAccess::All)
         {
@@ -98,7 +105,7 @@ impl Catalog {
         for (database, table) in schema.tables_with(TableKey::Changing) {
             changes.push(table.undo_change(database.id));
         }
-        let schema = schema.with_changes(private_version(), &changes);
+        let schema = schema.with_changes(private_version(), &changes).with_reservation(reservation);
         let schema = schema.with_variables(Arc::clone(current.variables()));
         Ok(Arc::new(schema.with_accounts(Arc::clone(current.accounts()))))
     }
@@ -108,23 +115,25 @@ impl Catalog {
         &'a self,
         cached: &'a InfoSchema,
         snapshot: &'a Snapshot,
+        reservation: &'a mut Reservation,
     ) -> BoxFuture<'a, Result<InfoSchema>> {
         Box::pin(async move {
             let version = meta::latest_version(snapshot).await?;
             if version == cached.version() {
                 return Ok(cached.clone());
             }
+            let _loading = self.past_load_lock.lock().await;
             let latest = self.client.snapshot(self.client.timestamp().await?);
             let (older, newer) = (version.min(cached.version()), version.max(cached.version()));
             let Some(mut diff) = schema_diff::between(&latest, older, newer).await? else {
-                return load_objects(snapshot).await;
+                return load_objects(snapshot, reservation).await;
             };
             if version == older {
                 diff.add_dropped_contents(snapshot, cached).await?;
             }
-            let changes = diff.read_changes(snapshot).await?;
+            let changes = diff.read_changes(snapshot, reservation).await?;
             if changes.iter().any(|change| drops_system_tables(cached, change)) {
-                return load_objects(snapshot).await;
+                return load_objects(snapshot, reservation).await;
             }
             apply(cached, version, changes).await
         })
@@ -148,9 +157,9 @@ async fn apply(schema: &InfoSchema, version: i64, changes: Vec<CatalogChange>) -
 }
 
 /// Reads all databases, tables and programs.
-async fn load_objects(snapshot: &Snapshot) -> Result<InfoSchema> {
-    let loaded = meta::load(snapshot).await?;
-    let programs = meta::programs(snapshot).await?;
+async fn load_objects(snapshot: &Snapshot, reservation: &mut Reservation) -> Result<InfoSchema> {
+    let loaded = meta::load_charged(snapshot, reservation).await?;
+    let programs = meta::programs(snapshot, reservation).await?;
     let build = move || {
         let freeze =
             |tables: Vec<TableInfo>| -> Vec<Arc<TableInfo>> { tables.into_iter().map(Arc::new).collect() };

@@ -135,6 +135,8 @@ pub struct Catalog {
     /// Serializes schema changes within this server. Changes from other servers are serialized by write
     /// conflicts.
     change_lock: tokio::sync::Mutex<()>,
+    /// Admits one load of a past schema at a time, because its records are charged only after they have been read.
+    past_load_lock: tokio::sync::Mutex<()>,
     stop: CancellationToken,
     /// Cancelled once the server has deregistered or failed to.
     deregistered: CancellationToken,
@@ -178,6 +180,7 @@ impl Catalog {
                 job_counters: JobCounters::default(),
                 vector_indexes: VectorIndexes::default(),
                 change_lock: tokio::sync::Mutex::new(()),
+                past_load_lock: tokio::sync::Mutex::new(()),
                 stop,
                 deregistered: CancellationToken::new(),
             });

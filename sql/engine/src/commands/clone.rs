@@ -63,14 +63,8 @@ async fn run(caller: &mut Caller<'_>, create: &CreateClone, ctx: &StatementConte
         None => {
             let now = ctx.client.timestamp().await?;
             // Every account reaches the present.
-            History::open(
-                &catalog,
-                &SecurityContext::unrestricted(),
-                now,
-                PRESENT_RETENTION,
-                &ctx.eval.time_zone,
-            )
-            .await?
+            History::open(&catalog, &SecurityContext::unrestricted(), now, PRESENT_RETENTION, &ctx.eval)
+                .await?
         }
     };
     // The plan holds a copy of each definition.

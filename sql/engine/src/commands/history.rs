@@ -23,6 +23,5 @@ pub(crate) async fn open(caller: &mut Caller<'_>, expr: &Expr, ctx: &StatementCo
     let ts = timestamp_at(&caller.frame.client, wall_ms).await?;
     let instance = caller.frame.instance();
     let access = caller.frame.identity.security_context();
-    Box::pin(History::open(&instance.catalog, &access, ts, instance.history_retention(), &ctx.eval.time_zone))
-        .await
+    Box::pin(History::open(&instance.catalog, &access, ts, instance.history_retention(), &ctx.eval)).await
 }

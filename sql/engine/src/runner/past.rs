@@ -58,7 +58,7 @@ pub(crate) async fn open_missing(instance: &Instance, ctx: &StatementContext) ->
     let open = async {
         let ts = timestamp_at(&ctx.client, time_ms).await?;
         let access = ctx.environment.security_context();
-        let history = History::open(catalog, &access, ts, instance.history_retention(), zone).await?;
+        let history = History::open(catalog, &access, ts, instance.history_retention(), &ctx.eval).await?;
         let schema_version = history.schema_version;
         Ok::<_, Error>((history, AsOf { ts: ts.0, time: format_timestamp(ts, zone), schema_version }))
     };

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use rutile_base::Reservation;
 use rutile_expr::types::geometry::SpatialSystems;
 
 use super::objects::Objects;
@@ -89,6 +90,8 @@ pub struct InfoSchema {
     spatial_systems: SpatialSystems,
     variables: Arc<StoredVariables>,
     binlog_enabled: bool,
+    /// For a past schema, the memory of the definitions that it does not share with the current one.
+    _reservation: Option<Arc<Reservation>>,
     /// The metadata locks that tables and functions imply, computed on first use.
     pub(crate) implied_locks: Arc<ImpliedLocks>,
 }
@@ -267,6 +270,12 @@ impl InfoSchema {
     #[must_use]
     pub fn with_binlog(self, binlog_enabled: bool) -> Self {
         Self { binlog_enabled, ..self }
+    }
+
+    /// Returns this snapshot with a charge that lasts until it and the snapshots derived from it are dropped.
+    #[must_use]
+    pub fn with_reservation(self, reservation: Reservation) -> Self {
+        Self { _reservation: Some(Arc::new(reservation)), ..self }
     }
 
     /// Returns whether the binary log is enabled.
