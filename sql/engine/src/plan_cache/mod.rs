@@ -18,7 +18,7 @@ pub mod cached_plan;
 pub mod dependencies;
 pub mod program;
 
-use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU32, AtomicUsize, Ordering};
 use std::sync::{Arc, Weak};
 
 use parking_lot::RwLock;
@@ -29,6 +29,7 @@ use rutile_base::memory;
 use self::cached_plan::CachedPlan;
 use self::dependencies::Conditions;
 use crate::variables::SessionSettings;
+use rutile_catalog::model::InfoSchema;
 use rutile_error::{Error, Result};
 use rutile_executor::context::StatementContext;
 use rutile_executor::operator::scan::point_read::PointRead;
@@ -68,6 +69,26 @@ pub fn shape(
 pub struct PlanCache {
     /// Each entry with its estimated memory at the time of insertion.
     entries: Cache<Vec<u8>, (Arc<Entry>, usize), EntryWeighter>,
+    retired: RetiredDefinitions,
+}
+
+/// Tells a cache of plans when to start over. Its stale plans keep dropped definitions alive, which no limit counts.
+#[derive(Default)]
+pub(crate) struct RetiredDefinitions {
+    /// [`InfoSchema::retired_bytes`] when the cache was last emptied.
+    cleared_at_bytes: AtomicUsize,
+}
+
+impl RetiredDefinitions {
+    /// Returns whether more than `bytes_max` of definitions have been dropped or replaced since this last returned true.
+    pub(crate) fn exceed(&self, bytes_max: usize, current: &InfoSchema) -> bool {
+        let bytes = current.retired_bytes();
+        let exceeds = bytes.abs_diff(self.cleared_at_bytes.load(Ordering::Relaxed)) > bytes_max;
+        if exceeds {
+            self.cleared_at_bytes.store(bytes, Ordering::Relaxed);
+        }
+        exceeds
+    }
 }
 
 #[derive(Clone)]
@@ -95,7 +116,10 @@ impl Default for PlanCache {
         options.shards(SHARDS).estimated_items_capacity(4096).weight_capacity(capacity_bytes() as u64);
         let options = options.build().expect("the capacities are set");
         let (hasher, lifecycle) = (DefaultHashBuilder::default(), DefaultLifecycle::default());
-        PlanCache { entries: Cache::with_options(options, EntryWeighter, hasher, lifecycle) }
+        PlanCache {
+            entries: Cache::with_options(options, EntryWeighter, hasher, lifecycle),
+            retired: RetiredDefinitions::default(),
+        }
     }
 }
 
@@ -303,6 +327,12 @@ impl PlanCache {
         if !entry.change_credit(|credit| credit.checked_sub(BUILD_COST)) {
             entry.change_credit(|credit| Some(credit + 1));
             return Ok((None, plan));
+        }
+        if ctx
+            .server_catalog()
+            .is_ok_and(|catalog| self.retired.exceed(capacity_bytes(), &catalog.snapshot()))
+        {
+            self.entries.clear();
         }
         let older = Arc::clone(&entry.plans.read());
         let (mut added, added_bytes) =

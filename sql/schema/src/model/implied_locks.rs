@@ -13,8 +13,8 @@ use crate::model::{
     InfoSchema, ProgramKind, ReferentialAction, StoredProgram, TableId, TableInfo, TableKind,
 };
 
-/// Number of cached results at which the cache starts over.
-const RESULTS_MAX: usize = 65_536;
+/// Number of cached results and their locks at which the cache starts over. Each of many results can have many locks.
+const ITEMS_MAX: usize = 131_072;
 
 /// The ways in which a statement may change the rows of a table.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Hash)]
@@ -39,7 +39,14 @@ impl RowChanges {
 
 /// The results for one schema version, by starting point and `foreign_key_checks`.
 #[derive(Debug, Default)]
-pub(crate) struct ImpliedLocks(RwLock<AHashMap<(Start, bool), Arc<[LockRequest]>>>);
+pub(crate) struct ImpliedLocks(RwLock<Results>);
+
+#[derive(Debug, Default)]
+struct Results {
+    by_start: AHashMap<(Start, bool), Arc<[LockRequest]>>,
+    /// The number of results and their locks.
+    items: usize,
+}
 
 #[derive(Debug, PartialEq, Eq, Hash)]
 enum Start {
@@ -84,7 +91,7 @@ impl InfoSchema {
         begin: impl FnOnce(&mut Search),
     ) -> Arc<[LockRequest]> {
         let key = (start, foreign_key_checks);
-        if let Some(locks) = self.implied_locks.0.read().get(&key) {
+        if let Some(locks) = self.implied_locks.0.read().by_start.get(&key) {
             return Arc::clone(locks);
         }
         let mut search = Search {
@@ -98,10 +105,11 @@ impl InfoSchema {
         begin(&mut search);
         let locks: Arc<[LockRequest]> = search.finish().into();
         let mut results = self.implied_locks.0.write();
-        if results.len() >= RESULTS_MAX {
-            results.clear();
+        if results.items >= ITEMS_MAX {
+            *results = Results::default();
         }
-        results.insert(key, Arc::clone(&locks));
+        results.items += 1 + locks.len();
+        results.by_start.insert(key, Arc::clone(&locks));
         locks
     }
 }

@@ -45,7 +45,7 @@ pub(crate) async fn call(
     request: &StatementRequest,
 ) -> Result<QueryResult> {
     let (database, procedure) = resolve_procedure(caller, call)?;
-    let compiled = caller.programs.cache.get(caller.frame.name_case(), &database, &procedure, None)?;
+    let compiled = caller.programs.cache.get(caller.frame, &database, &procedure, None)?;
     let parameters = procedure.parameters();
     // The OUT and INOUT parameters. Those without a target are returned to the client.
     let mut outputs = Vec::new();
@@ -137,6 +137,6 @@ pub(crate) async fn run_event(
     database: &str,
     event: &Arc<StoredProgram>,
 ) -> Result<()> {
-    let compiled = caller.programs.cache.get(caller.frame.name_case(), database, event, None)?;
+    let compiled = caller.programs.cache.get(caller.frame, database, event, None)?;
     interpreter::run_program(caller, &mut Activation::new(&compiled), None).await.map(drop)
 }

@@ -1,10 +1,13 @@
 //! Compiled programs, and their cache.
 
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use ahash::AHashMap;
 use bytes::Bytes;
 use parking_lot::Mutex;
+use rutile_base::checkpoint::interruptible;
+use rutile_base::memory::measure;
+use rutile_base::{MemoryTracker, Reservation};
 use rutile_catalog::model::{StoredProgram, TableId, TableInfo};
 use rutile_catalog::types::{DefaultCollations, variable_type};
 use rutile_error::{Error, Result};
@@ -14,13 +17,15 @@ use rutile_parser::NameCase;
 use rutile_parser::ast::{Program, VariableKind};
 
 use super::environment::EnvironmentCache;
-use crate::plan_cache::program::FragmentPlans;
+use crate::plan_cache::RetiredDefinitions;
+use crate::plan_cache::program::{FragmentPlans, cache_bytes_max};
+use crate::runner::Frame;
 use crate::variables::SessionSettings;
 
 /// Maximum number of compiled programs of a session, which is MySQL's default for `stored_program_cache`.
 const PROGRAMS_MAX: usize = 256;
-/// Total size of the cached programs' bodies at which the cache is emptied.
-const BODIES_BYTES_MAX: usize = 4 << 20;
+/// Size of the dropped definitions from which the cache is emptied.
+const RETIRED_BYTES_MAX: usize = 4 << 20;
 
 /// A program that is ready to run.
 pub(super) struct Compiled {
@@ -36,6 +41,9 @@ pub(super) struct Compiled {
     /// The columns of OLD and NEW that a trigger uses.
     pub columns: Vec<TriggerColumn>,
     pub environment: EnvironmentCache,
+    /// The memory of the session's programs.
+    pub memory: Arc<MemoryTracker>,
+    reservation: Reservation,
 }
 
 /// A variable that stands for a column of OLD or NEW.
@@ -62,6 +70,8 @@ pub(super) struct BoundScalar {
     pub expr: Option<Expr>,
     /// Whether the expression reads only its operands, so that any context with these settings can evaluate it.
     pub is_immutable: bool,
+    /// The memory of the expression, if the program keeps it.
+    pub reservation: Option<Reservation>,
 }
 
 impl Compiled {
@@ -70,6 +80,7 @@ impl Compiled {
         database: &str,
         definition: &Arc<StoredProgram>,
         table: Option<&TableInfo>,
+        memory: &Arc<MemoryTracker>,
     ) -> Result<Compiled> {
         let program = definition.parse_with(case)?;
         let defaults = DefaultCollations {
@@ -96,7 +107,7 @@ impl Compiled {
         let fragments = program.fragments.iter().map(|fragment| CompiledFragment {
             text: fragment.text.clone().into(),
             types: fragment.slots.iter().map(|slot| types[*slot].clone()).collect(),
-            plan: Arc::default(),
+            plan: Arc::new(FragmentPlans::new(memory)),
             scalar: Mutex::default(),
         });
         Ok(Compiled {
@@ -108,6 +119,8 @@ impl Compiled {
             table: table.map(|table| (table.name.clone(), table.id, table.version)),
             columns,
             environment: EnvironmentCache::default(),
+            memory: Arc::clone(memory),
+            reservation: memory.reserve(),
         })
     }
 
@@ -122,13 +135,16 @@ impl Compiled {
 pub(crate) struct ProgramCache {
     /// By the address of the definition, which each entry keeps alive. A changed definition has another address.
     programs: Mutex<AHashMap<usize, Arc<Compiled>>>,
+    /// Is charged for the cached and the running programs, with their plans.
+    memory: OnceLock<Arc<MemoryTracker>>,
+    retired: RetiredDefinitions,
 }
 
 impl ProgramCache {
     /// Returns the compiled form of a program. `table` is that of a trigger.
     pub(super) fn get(
         &self,
-        case: NameCase,
+        frame: &Frame,
         database: &str,
         definition: &Arc<StoredProgram>,
         table: Option<&TableInfo>,
@@ -142,11 +158,23 @@ impl ProgramCache {
         if let Some(compiled) = programs.get(&key).filter(is_current) {
             return Ok(Arc::clone(compiled));
         }
-        let compiled = Arc::new(Compiled::new(case, database, definition, table)?);
-        let bytes: usize = programs.values().map(|cached| cached.definition.body.len()).sum();
-        if programs.len() >= PROGRAMS_MAX || bytes >= BODIES_BYTES_MAX {
+        let connection = &frame.state.connection;
+        let tracker =
+            |quota_bytes| Arc::new(MemoryTracker::with_budget(&connection.memory_budget(), quota_bytes));
+        let memory = self.memory.get_or_init(|| tracker(frame.state.memory.quota_bytes()));
+        if self.retired.exceed(RETIRED_BYTES_MAX, &frame.instance().catalog.snapshot())
+            || programs.len() >= PROGRAMS_MAX
+            || memory.used_bytes() > cache_bytes_max(memory)
+        {
             programs.clear();
         }
+        let working_memory = tracker(frame.settings().memory_quota_bytes);
+        let compile = || Compiled::new(frame.name_case(), database, definition, table, memory);
+        let (compiled, bytes) = measure(|| interruptible(&connection.killed, &working_memory, compile));
+        let mut compiled = compiled?;
+        // The definition stays alive here even after it has been dropped.
+        compiled.reservation.grow(bytes + definition.definition_bytes())?;
+        let compiled = Arc::new(compiled);
         programs.insert(key, Arc::clone(&compiled));
         Ok(compiled)
     }

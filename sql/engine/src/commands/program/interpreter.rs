@@ -6,6 +6,7 @@ use std::sync::atomic::Ordering;
 use arrow::record_batch::RecordBatch;
 use futures::future::BoxFuture;
 use rutile_base::Reservation;
+use rutile_base::memory::measure;
 use rutile_error::{Error, Result};
 use rutile_executor::context::{ResultRows, RowCursor, StatementContext};
 use rutile_expr::array::datum_at;
@@ -23,6 +24,7 @@ use super::environment::ProgramFrame;
 use super::{ProcedureResult, ResultSink, diagnostics};
 use crate::commands::outcome::status_flags;
 use crate::commands::{Caller, QueryResult, dispatch, is_diagnostic};
+use crate::plan_cache::program::reserve_cached;
 use crate::runner::{Outcome, ResultSet, StatementRequest, StatementState, past_access};
 use crate::variables::SessionSettings;
 
@@ -437,12 +439,16 @@ fn bound_scalar(caller: &mut Caller<'_>, compiled: &Compiled, index: usize) -> R
         Expr::column(*slot, &compiled.program.variables[*slot].name, compiled.types[*slot].clone())
     };
     let (ctx, warnings) = (bare_context(caller, false), caller.frame.warnings.count());
-    let expr = bind_scalar(&exprs[0], fragment.slots.iter().map(column).collect(), ctx.bind_context(&[]))?;
+    let (expr, bytes) = measure(|| {
+        bind_scalar(&exprs[0], fragment.slots.iter().map(column).collect(), ctx.bind_context(&[]))
+    });
+    let expr = expr?;
     let is_reusable = expr.is_none()
         || !ctx.eval.state.replace_execution_dependent(false) && caller.frame.warnings.count() == warnings;
     let is_immutable = expr.as_ref().is_some_and(|expr| expr.volatility() == Volatility::Immutable);
-    let scalar = Arc::new(BoundScalar { settings: caller.frame.settings(), expr, is_immutable });
-    *cached = is_reusable.then(|| Arc::clone(&scalar));
+    let reservation = if is_reusable { reserve_cached(&compiled.memory, bytes) } else { None };
+    let scalar = Arc::new(BoundScalar { settings: caller.frame.settings(), expr, is_immutable, reservation });
+    *cached = scalar.reservation.is_some().then(|| Arc::clone(&scalar));
     Ok(scalar)
 }
 

@@ -91,8 +91,7 @@ impl Programs for NestedPrograms {
             let used = used.ok_or_else(|| Error::internal("a called function is not in the plan"))?;
             let mut invoker = self.invoker.lock().await;
             let caller = &mut invoker.caller();
-            let compiled =
-                caller.programs.cache.get(caller.frame.name_case(), &used.db, &used.routine, None)?;
+            let compiled = caller.programs.cache.get(caller.frame, &used.db, &used.routine, None)?;
             let mut activation = Activation::new(&compiled);
             let result = async {
                 for (slot, (value, arg)) in args.into_iter().zip(&call.args[1..]).enumerate() {
@@ -136,8 +135,7 @@ impl Programs for NestedPrograms {
                 return Ok(assigned);
             }
             for trigger in table.triggers_for(occasion.timing, occasion.event) {
-                let compiled =
-                    caller.programs.cache.get(caller.frame.name_case(), &used.db, trigger, Some(table))?;
+                let compiled = caller.programs.cache.get(caller.frame, &used.db, trigger, Some(table))?;
                 let mut activation = Activation::new(&compiled);
                 for column in &compiled.columns {
                     activation.values[column.slot] =
