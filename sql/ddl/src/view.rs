@@ -217,7 +217,7 @@ fn build(create: &CreateView, replaced_id: Option<TableId>, ctx: &StatementConte
     let columns = names.iter().zip(&resolved.columns).enumerate();
     let columns = columns.map(|(position, (name, column))| column_info(position, name, column, &ctx.schema));
     Ok(TableInfo {
-        columns: columns.collect(),
+        columns: ctx.eval.interruptible(|| Ok::<Columns, Error>(columns.collect()))?,
         view: Some(Arc::new(view)),
         next_column_id: ColumnId(names.len() as i64 + 1),
         create_time_ms: now_ms(),

@@ -22,12 +22,18 @@ const CREATION_CONTEXT: &str =
 ///
 /// # Errors
 ///
-/// Fails only if `information_schema` lacks a listed column.
+/// Fails if the result exceeds the memory quota.
 pub fn routine_status(kind: ProgramKind, ctx: &StatementContext) -> Result<ShowResult> {
     let columns = "Db=ROUTINE_SCHEMA Name=ROUTINE_NAME Type=ROUTINE_TYPE Language=EXTERNAL_LANGUAGE Definer \
                    Modified=LAST_ALTERED Created Security_type Comment=ROUTINE_COMMENT";
     let databases: Vec<_> = ctx.schema.databases().map(|entry| Arc::clone(&entry.info)).collect();
-    listing("ROUTINES", &programs::routines(&databases, ctx), ("ROUTINE_TYPE", kind.name()), columns, ctx)
+    listing(
+        "ROUTINES",
+        &programs::routines(&databases, false, ctx)?,
+        ("ROUTINE_TYPE", kind.name()),
+        columns,
+        ctx,
+    )
 }
 
 /// Builds the result of SHOW TRIGGERS.
@@ -40,7 +46,7 @@ pub fn triggers(database: Option<&String>, ctx: &StatementContext) -> Result<Sho
     let columns = "Trigger=TRIGGER_NAME Event=EVENT_MANIPULATION Table=EVENT_OBJECT_TABLE \
                    Statement=ACTION_STATEMENT Timing=ACTION_TIMING Created sql_mode Definer";
     let entry = ctx.schema.database(&database).ok_or_else(|| Error::BadDb { db: database.clone() })?;
-    let rows = programs::triggers(entry.tables.values().map(|table| (&*entry.info, &**table)), ctx);
+    let rows = programs::triggers(entry.tables.values().map(|table| (&*entry.info, &**table)), ctx)?;
     listing("TRIGGERS", &rows, ("TRIGGER_SCHEMA", &database), columns, ctx)
 }
 
@@ -58,7 +64,7 @@ pub async fn events(database: Option<&String>, ctx: &StatementContext) -> Result
                    Execute~at=EXECUTE_AT Interval~value=INTERVAL_VALUE Interval~field=INTERVAL_FIELD Starts Ends \
                    Status Originator";
     let info = ctx.schema.database(&database).map(|entry| Arc::clone(&entry.info));
-    let rows = programs::events(info.as_slice(), ctx).await?;
+    let rows = programs::events(info.as_slice(), false, ctx).await?;
     listing("EVENTS", &rows, ("EVENT_SCHEMA", &database), columns, ctx)
 }
 
@@ -85,6 +91,9 @@ fn listing(
     }
     let (key, value) = (offset_of(key)?, string(value));
     let selected = rows.iter().filter(|row| row[key] == value);
+    // The result is a second copy of the texts, which lasts until the statement ends.
+    ctx.memory
+        .grow(2 * selected.clone().flatten().filter_map(Datum::as_bytes).map(<[u8]>::len).sum::<usize>())?;
     let rows = selected.map(|row| offsets.iter().map(|offset| row[*offset].clone()).collect()).collect();
     Ok(ShowResult { columns: titled, rows })
 }

@@ -9,6 +9,7 @@ use rutile_expr::{SqlMode, TimeZone};
 use super::{CATALOG, Row, datetime_from_ms, opt_string, string, uint, yes_no};
 use crate::context::StatementContext;
 use rutile_auth::{GlobalPrivilege as Global, Privileges, SecurityContext};
+use rutile_base::Reservation;
 use rutile_catalog::display::describe;
 use rutile_catalog::display::programs::{body, event_time, trigger_keywords};
 use rutile_catalog::meta::event_runs;
@@ -85,8 +86,23 @@ fn type_columns(ty: &FieldType) -> [Datum; 9] {
     columns
 }
 
-/// Returns the rows of `ROUTINES`.
-pub fn routines(databases: &[Arc<DatabaseInfo>], ctx: &StatementContext) -> Vec<Row> {
+/// Charges the texts of a program's row, and returns its body if `with_body` is set.
+fn charged_body(program: &StoredProgram, with_body: bool, reservation: &mut Reservation) -> Result<Datum> {
+    reservation.grow(program.comment.len() + if with_body { program.body.len() } else { 0 })?;
+    Ok(opt_string(with_body.then(|| body(program))))
+}
+
+/// Returns the rows of `ROUTINES`. The bodies are NULL unless `with_bodies` is set.
+///
+/// # Errors
+///
+/// Fails if the texts exceed the memory quota.
+pub fn routines(
+    databases: &[Arc<DatabaseInfo>],
+    with_bodies: bool,
+    ctx: &StatementContext,
+) -> Result<Vec<Row>> {
+    let mut reservation = ctx.memory.reserve();
     let access = ctx.environment.security_context();
     let mut rows = Vec::new();
     for (database, program, routine) in visible_routines(databases, ctx) {
@@ -98,7 +114,11 @@ pub fn routines(databases: &[Arc<DatabaseInfo>], ctx: &StatementContext) -> Vec<
         }
         row.extend([
             string("SQL"),
-            opt_string(can_read_routine(&access, database, program).then(|| body(program))),
+            charged_body(
+                program,
+                with_bodies && can_read_routine(&access, database, program),
+                &mut reservation,
+            )?,
             Datum::Null,
             string("SQL"),
             string("SQL"),
@@ -115,7 +135,7 @@ pub fn routines(databases: &[Arc<DatabaseInfo>], ctx: &StatementContext) -> Vec<
         row.extend(creation_context(program));
         rows.push(row);
     }
-    rows
+    Ok(rows)
 }
 
 /// Returns the rows of `PARAMETERS`. The result of a function has position 0.
@@ -145,10 +165,15 @@ pub fn parameters(databases: &[Arc<DatabaseInfo>], ctx: &StatementContext) -> Ve
 }
 
 /// Returns the rows of `TRIGGERS`, ordered by table, event, timing and order of firing.
+///
+/// # Errors
+///
+/// Fails if the texts exceed the memory quota.
 pub fn triggers<'a>(
     tables: impl Iterator<Item = (&'a DatabaseInfo, &'a TableInfo)>,
     ctx: &StatementContext,
-) -> Vec<Row> {
+) -> Result<Vec<Row>> {
+    let mut reservation = ctx.memory.reserve();
     let access = ctx.environment.security_context();
     let mut rows = Vec::new();
     for (database, table) in tables {
@@ -172,7 +197,7 @@ pub fn triggers<'a>(
                 string(&table.name),
                 uint(order),
                 Datum::Null,
-                string(body(program)),
+                charged_body(program, true, &mut reservation)?,
                 string("ROW"),
                 string(timing),
                 Datum::Null,
@@ -187,15 +212,20 @@ pub fn triggers<'a>(
             rows.push(row);
         }
     }
-    rows
+    Ok(rows)
 }
 
-/// Returns the rows of `EVENTS`.
+/// Returns the rows of `EVENTS`. The bodies are NULL unless `with_bodies` is set.
 ///
 /// # Errors
 ///
-/// Fails if the times of the last runs cannot be read.
-pub async fn events(databases: &[Arc<DatabaseInfo>], ctx: &StatementContext) -> Result<Vec<Row>> {
+/// Fails if the times of the last runs cannot be read, or the texts exceed the memory quota.
+pub async fn events(
+    databases: &[Arc<DatabaseInfo>],
+    with_bodies: bool,
+    ctx: &StatementContext,
+) -> Result<Vec<Row>> {
+    let mut reservation = ctx.memory.reserve();
     let last_runs = event_runs::last_runs(&ctx.client).await?;
     let (server_id, _) = ctx.environment.variable(None, "server_id")?;
     let access = ctx.environment.security_context();
@@ -221,7 +251,7 @@ pub async fn events(databases: &[Arc<DatabaseInfo>], ctx: &StatementContext) -> 
             definer(program),
             string(&event.time_zone),
             string("SQL"),
-            string(body(program)),
+            charged_body(program, with_bodies, &mut reservation)?,
             string(if interval.is_some() { "RECURRING" } else { "ONE TIME" }),
             time(at_s),
             opt_string(interval.map(|(value, _)| value)),

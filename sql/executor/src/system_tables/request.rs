@@ -4,9 +4,10 @@
 use std::sync::Arc;
 
 use arrow::record_batch::RecordBatch;
+use rutile_base::Reservation;
 use rutile_catalog::model::{ColumnId, ColumnInfo, DatabaseInfo, TableEntry, TableId, TableInfo, TableKind};
 use rutile_error::Result;
-use rutile_expr::types::FieldType;
+use rutile_expr::types::{Datum, FieldType};
 use rutile_expr::{Collation, EvalContext, Expr};
 use rutile_planner::plan::physical::MemTable;
 use tokio::sync::OnceCell;
@@ -17,6 +18,8 @@ use crate::context::StatementContext;
 
 /// Number of tables whose rows are computed together.
 const CHUNK_TABLES: usize = 256;
+/// Size of the definitions at which a chunk ends early. The texts of a batch are charged as far as they exceed it.
+const CHUNK_BYTES: usize = 4 << 20;
 
 /// A scan of a system table.
 pub struct SystemScan {
@@ -29,6 +32,8 @@ pub struct SystemScan {
     /// The position in `tables` of the next chunk.
     position: usize,
     io_counts: OnceCell<IoCounts>,
+    /// The memory of the last batch.
+    reservation: Reservation,
 }
 
 impl SystemScan {
@@ -48,7 +53,17 @@ impl SystemScan {
             Scope::VisibleTables => (Vec::new(), filter.tables(&ctx.schema, Some(&*access))?),
             Scope::AllTables => (Vec::new(), filter.tables(&ctx.schema, None)?),
         };
-        Ok(SystemScan { node, ctx, eval, databases, tables, position: 0, io_counts: OnceCell::new() })
+        let reservation = ctx.memory.reserve();
+        Ok(SystemScan {
+            node,
+            ctx,
+            eval,
+            databases,
+            tables,
+            position: 0,
+            io_counts: OnceCell::new(),
+            reservation,
+        })
     }
 
     /// Returns the plan node.
@@ -69,13 +84,26 @@ impl SystemScan {
     /// Fails if a privilege is missing or reading storage fails.
     pub async fn next_batch(&mut self) -> Result<RecordBatch> {
         let start = self.position;
-        self.position = self.tables.len().min(start + CHUNK_TABLES);
+        let mut chunk_bytes = 0;
+        while self.has_more() && self.position - start < CHUNK_TABLES && chunk_bytes < CHUNK_BYTES {
+            chunk_bytes += self.tables[self.position].1.definition_bytes();
+            self.position += 1;
+        }
+        self.reservation.force_resize(0);
         let request = self.request(&self.tables[start..self.position])?;
         let mut rows = super::rows(&self.node.access.db, &request).await?;
         super::encode_texts(request.system, &mut rows);
         let types: Vec<(&str, &FieldType)> =
             request.system.columns.iter().map(|column| (column.name.as_str(), &column.ty)).collect();
-        super::batch(&types, &rows)
+        let text_bytes: usize = rows.iter().flatten().filter_map(Datum::as_bytes).map(<[u8]>::len).sum();
+        let charged_bytes = text_bytes.saturating_sub(CHUNK_BYTES);
+        let mut reservation = self.ctx.memory.reserve();
+        // The rows and their batch exist together for a moment.
+        reservation.grow(2 * charged_bytes)?;
+        let batch = super::batch(&types, &rows)?;
+        reservation.force_resize(charged_bytes);
+        self.reservation = reservation;
+        Ok(batch)
     }
 
     fn request<'a>(&'a self, chunk: &'a [TableEntry]) -> Result<TableRequest<'a>> {
