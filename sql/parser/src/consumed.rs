@@ -98,6 +98,16 @@ mod tests {
     }
 
     #[test]
+    fn comments_that_mislead_the_client_are_removed() {
+        for comment in
+            ["/*+ ' */", "/*+ ;; */", r"/*+ \! ls */", "/*+ # */", "/* /*! */", "/* /*/", "--\x01 ;;\n"]
+        {
+            assert_eq!(consumed_text(format!("DO{comment}1").as_bytes(), ParseOptions::default()), b"DO 1");
+        }
+        assert_eq!(consumed_text("1--\u{a0}".as_bytes(), ParseOptions::default()), "1- - \u{a0}".as_bytes());
+    }
+
+    #[test]
     fn text_of_mysql_is_read_as_its_version_has_read_it() {
         let sql = b"a /*!50000 b*/ /*!80000 c*/ /*!90000 d*/ /*T![ttl] e*/";
         for (version, expected) in [(0, "a b c e"), (50_720, "a b"), (90_700, "a b c d")] {

@@ -7,8 +7,11 @@
 use std::num::NonZeroU32;
 use std::ops::Range;
 
+use rutile_expr::Charset;
+
 use crate::extension;
 use crate::options::ParseOptions;
+use crate::text::charset::{is_double_byte, is_space};
 
 /// Highest MySQL version whose `/*!NNNNN … */` comments are executed.
 pub const VERSION_NUMBER: u32 = 80_400;
@@ -103,13 +106,16 @@ pub struct Markup {
 pub enum MarkupKind {
     /// `/*!NNNNN` of a version comment whose contents are tokens.
     VersionOpening,
+    /// `/*M!NNNNNN` or `/*!NNNNNN`, which only a lexer [for MariaDB](Lexer::with_mariadb_comments) reports.
+    MariadbOpening,
     /// `/*T![name]` of an extension comment whose contents are tokens.
     ExtensionOpening,
-    /// The `*/` of either.
+    /// The `*/` of any of these.
     Closing,
-    /// A whole comment that is skipped here, but that a server of another kind or version would run or end elsewhere.
+    /// A whole comment that is skipped here, but that another server or the `mysql` client would run or end elsewhere.
     Skipped,
-    /// The empty span between the token `*` and a comment. Within a version comment, `*/` would end that.
+    /// An empty span that needs a space. One is between the token `*` and a comment, because `*/` would end an enclosing
+    /// version comment. Another is between `--` and a character outside ASCII, which is a space in some character sets.
     Separator,
 }
 
@@ -122,6 +128,8 @@ pub struct Lexer<'a> {
     ansi_quotes: bool,
     backslash_escapes: bool,
     source_version: Option<NonZeroU32>,
+    charset: Option<Charset>,
+    mariadb_comments: bool,
 }
 
 /// Returns true if a byte can be part of an unquoted identifier.
@@ -139,12 +147,20 @@ impl<'a> Lexer<'a> {
             ansi_quotes: options.ansi_quotes,
             backslash_escapes: !options.no_backslash_escapes,
             source_version: options.source_version,
+            charset: options.charset,
+            mariadb_comments: false,
         }
     }
 
     /// Returns this lexer positioned at `pos`.
     pub fn starting_at(self, pos: usize) -> Self {
         Self { pos, ..self }
+    }
+
+    /// Returns a lexer that also enters the comments that only MariaDB runs. It suits text that MariaDB has printed or
+    /// written to its binary log, where that server disables the comments that it has skipped.
+    pub fn with_mariadb_comments(self) -> Self {
+        Self { mariadb_comments: true, ..self }
     }
 
     fn byte_at(&self, offset: usize) -> u8 {
@@ -168,7 +184,7 @@ impl<'a> Lexer<'a> {
                     }
                     match self.enter_comment() {
                         None if !self.skip_comment() => return false,
-                        None => is_executable(&self.src[start..]).then_some(MarkupKind::Skipped),
+                        None => is_unsafe_comment(&self.src[start..self.pos]).then_some(MarkupKind::Skipped),
                         opening => opening,
                     }
                 }
@@ -176,6 +192,14 @@ impl<'a> Lexer<'a> {
                     self.in_version_comment = false;
                     self.pos += 2;
                     Some(MarkupKind::Closing)
+                }
+                byte @ 0x80.. if self.is_space(byte) => {
+                    self.pos += 1;
+                    None
+                }
+                0x80.. if self.src[..start].ends_with(b"--") => {
+                    found(Markup { kind: MarkupKind::Separator, span: start..start });
+                    return true;
                 }
                 _ => return true,
             };
@@ -187,22 +211,42 @@ impl<'a> Lexer<'a> {
 
     /// `--` starts a comment only if followed by a space, a control character or the end of input.
     fn is_dash_comment(&self) -> bool {
-        self.src.get(self.pos + 2).is_none_or(|&byte| byte <= b' ' || byte == 0x7f)
+        self.src.get(self.pos + 2).is_none_or(|&byte| byte <= b' ' || byte == 0x7f || self.is_space(byte))
     }
 
-    /// Skips a comment that ends with its line. It counts as markup if it has a zero byte, at which MySQL would end it.
+    /// Returns whether a byte outside ASCII is a space.
+    fn is_space(&self, byte: u8) -> bool {
+        self.charset.is_some_and(|charset| is_space(charset, byte))
+    }
+
+    /// Returns whether the current byte is the second of a character. Some character begins at the offset `from`.
+    fn is_second_byte(&self, mut from: usize) -> bool {
+        let Some(charset) = self.charset else { return false };
+        while from < self.pos {
+            from += 1 + usize::from(is_double_byte(charset, &self.src[from..]));
+        }
+        from > self.pos
+    }
+
+    /// Skips a comment that ends with its line. It counts as markup if it has a zero byte, at which MySQL would end it,
+    /// or if it begins with `--` and a control character, which is no comment to the `mysql` client.
     fn skip_line(&mut self) -> Option<MarkupKind> {
         let rest = &self.src[self.pos..];
         let comment = &rest[..memchr::memchr(b'\n', rest).map_or(rest.len(), |at| at + 1)];
         self.pos += comment.len();
-        comment.contains(&0).then_some(MarkupKind::Skipped)
+        let has_odd_start = matches!(comment, [b'-', b'-', next, ..] if !next.is_ascii_whitespace());
+        (has_odd_start || comment.contains(&0)).then_some(MarkupKind::Skipped)
     }
 
     /// Skips the opening of the comment at `/*`, if its contents are tokens. As in MySQL, such comments do not nest: the
     /// first `*/` ends all of them.
     fn enter_comment(&mut self) -> Option<MarkupKind> {
         let rest = &self.src[self.pos..];
-        let (len, kind) = if let Some(after) = rest.strip_prefix(b"/*!") {
+        let (len, kind) = if self.mariadb_comments
+            && let Some(len) = mariadb_opening_len(rest)
+        {
+            (len, MarkupKind::MariadbOpening)
+        } else if let Some(after) = rest.strip_prefix(b"/*!") {
             let (digits, version) = comment_version(after);
             if version > self.source_version.map_or(VERSION_NUMBER, NonZeroU32::get) {
                 return None;
@@ -295,6 +339,10 @@ impl<'a> Lexer<'a> {
             (b'>', ..) => self.op(1, Tok::Gt),
             (b'-', b'>', b'>') => self.op(3, Tok::LongArrow),
             (b'-', b'>', _) => self.op(2, Tok::Arrow),
+            // Whether MySQL begins a comment here depends on the control characters of the client's collation.
+            (b'-', b'-', 0x80..) if self.charset.is_some_and(|charset| charset.char_bytes_max() == 1) => {
+                self.op(2, Tok::Error)
+            }
             (b':', b'=', _) => self.op(2, Tok::Assign),
             (b'&', b'&', _) => self.op(2, Tok::AmpAmp),
             (b'|', b'|', _) => self.op(2, Tok::PipePipe),
@@ -347,8 +395,21 @@ impl<'a> Lexer<'a> {
                 _ => {}
             }
         }
-        self.skip_while(is_ident_byte);
+        self.skip_name();
         Tok::Word
+    }
+
+    /// Returns whether the current byte can continue an unquoted identifier.
+    fn is_in_name(&self) -> bool {
+        is_ident_byte(self.byte_at(0)) && !self.is_space(self.byte_at(0))
+    }
+
+    /// Skips the rest of an unquoted identifier.
+    fn skip_name(&mut self) {
+        let Some(charset) = self.charset else { return self.skip_while(is_ident_byte) };
+        while self.is_in_name() {
+            self.pos += 1 + usize::from(is_double_byte(charset, &self.src[self.pos..]));
+        }
     }
 
     fn skip_while(&mut self, predicate: impl Fn(u8) -> bool) {
@@ -376,7 +437,7 @@ impl<'a> Lexer<'a> {
             let before = self.src[start - 2];
             is_ident_byte(before) || before == b'`'
         } {
-            self.skip_while(is_ident_byte);
+            self.skip_name();
             return Tok::Word;
         }
         if self.byte_at(0) == b'0' {
@@ -388,10 +449,10 @@ impl<'a> Lexer<'a> {
             if kind != Tok::Int && digit(&self.byte_at(2)) {
                 self.pos += 2;
                 self.skip_while(|byte| digit(&byte));
-                if !is_ident_byte(self.byte_at(0)) || self.pos >= self.src.len() {
+                if !self.is_in_name() {
                     return kind;
                 }
-                self.skip_while(is_ident_byte);
+                self.skip_name();
                 return Tok::Word;
             }
         }
@@ -410,8 +471,8 @@ impl<'a> Lexer<'a> {
                 kind = Tok::Float;
             }
         }
-        if kind == Tok::Int && self.pos < self.src.len() && is_ident_byte(self.byte_at(0)) {
-            self.skip_while(is_ident_byte);
+        if kind == Tok::Int && self.is_in_name() {
+            self.skip_name();
             return Tok::Word;
         }
         kind
@@ -432,7 +493,9 @@ impl<'a> Lexer<'a> {
             };
             self.pos += offset;
             let escaped = self.byte_at(0) == b'\\' && self.backslash_escapes;
-            if escaped || self.byte_at(1) == quote {
+            if escaped && self.is_second_byte(self.pos - offset) {
+                self.pos += 1;
+            } else if escaped || self.byte_at(1) == quote {
                 self.pos += 2;
             } else {
                 return self.op(1, kind);
@@ -448,11 +511,14 @@ impl<'a> Lexer<'a> {
                 self.pos = self.src.len();
                 return Tok::Error;
             };
-            self.pos += offset + 1;
-            if self.byte_at(0) != quote {
-                return Tok::QuotedIdent;
+            self.pos += offset;
+            if self.is_second_byte(self.pos - offset) {
+                self.pos += 1;
+            } else if self.byte_at(1) == quote {
+                self.pos += 2;
+            } else {
+                return self.op(1, Tok::QuotedIdent);
             }
-            self.pos += 1;
         }
     }
 
@@ -460,15 +526,40 @@ impl<'a> Lexer<'a> {
         self.pos += 1;
         let inner = match self.byte_at(0) {
             b'\'' => self.scan_string(b'\'', Tok::UserVar),
+            b'"' if self.ansi_quotes => self.scan_quoted(b'"'),
             b'"' => self.scan_string(b'"', Tok::UserVar),
             b'`' => self.scan_quoted(b'`'),
             _ => {
-                self.skip_while(|byte| is_ident_byte(byte) || byte == b'.');
+                self.skip_name();
+                while self.byte_at(0) == b'.' {
+                    self.pos += 1;
+                    self.skip_name();
+                }
                 Tok::UserVar
             }
         };
         if inner == Tok::Error { Tok::Error } else { Tok::UserVar }
     }
+}
+
+/// Returns the tokens of a statement, without `Eof`. They end after the first `Error`.
+pub fn tokenize(sql: &[u8], options: ParseOptions) -> impl Iterator<Item = Token> {
+    let mut lexer = Lexer::new(sql, options);
+    let mut has_failed = false;
+    std::iter::from_fn(move || {
+        let token = lexer.next_token();
+        let is_end = has_failed || token.kind == Tok::Eof;
+        has_failed |= token.kind == Tok::Error;
+        (!is_end).then_some(token)
+    })
+}
+
+/// Returns the span of the `/*+ … */` that directly follows the token which ends at the offset `end`, if there is one.
+pub(crate) fn hint_after(sql: &[u8], end: usize) -> Option<Range<usize>> {
+    let comment = sql[end..].trim_ascii_start();
+    let len = memchr::memmem::find(comment.strip_prefix(b"/*+")?, b"*/")? + b"/*+*/".len();
+    let start = sql.len() - comment.len();
+    Some(start..start + len)
 }
 
 /// Unescapes the contents of a string literal. `text` excludes the outer quotes.
@@ -516,9 +607,38 @@ fn comment_version(text: &[u8]) -> (usize, u32) {
     (digits, text[..digits].iter().fold(0, |number, digit| number * 10 + u32::from(digit - b'0')))
 }
 
-/// Returns whether some release of MySQL, MariaDB, TiDB or Rutile may run the comment at the start of `text`.
-fn is_executable(text: &[u8]) -> bool {
-    matches!(text, [b'/', b'*', b'!', ..] | [b'/', b'*', b'M' | b'T', b'!', ..])
+/// Returns the length of the opening at the start of `text`, if only MariaDB runs that comment.
+fn mariadb_opening_len(text: &[u8]) -> Option<usize> {
+    let rest = text.strip_prefix(b"/*M!").or_else(|| text.strip_prefix(b"/*!"))?;
+    let digits = rest.iter().take(6).take_while(|byte| byte.is_ascii_digit()).count();
+    let version_len = if digits < 5 { 0 } else { digits };
+    // Version 999999 marks the command that puts the client into its sandbox mode.
+    let is_run = (text[2] == b'M' || digits == 6) && !rest.starts_with(b"999999");
+    is_run.then_some(text.len() - rest.len() + version_len)
+}
+
+/// Returns whether some release of MySQL, MariaDB, TiDB or Rutile may run a whole `/* … */` comment, or whether the `mysql`
+/// client may miss its end, and then split a dump in the wrong place.
+fn is_unsafe_comment(comment: &[u8]) -> bool {
+    match &comment[2..comment.len() - 2] {
+        [b'!', ..] | [b'M' | b'T', b'!', ..] | [.., b'/'] => true,
+        [b'+', hints @ ..] => !is_plain_hint(hints),
+        text => text.windows(3).any(|part| matches!(part, b"/*!" | b"/*+" | b"/*M")),
+    }
+}
+
+/// Returns whether the contents of a hint have no open quote, comment, delimiter or command. The client reads them as SQL.
+fn is_plain_hint(hints: &[u8]) -> bool {
+    let mut end = 0;
+    for token in tokenize(hints, ParseOptions::default()) {
+        if matches!(token.kind, Tok::Error | Tok::Semicolon)
+            || !hints[end..token.start].trim_ascii().is_empty()
+        {
+            return false;
+        }
+        end = token.end;
+    }
+    hints[end..].trim_ascii().is_empty() && memchr::memchr2(0, b'\\', hints).is_none()
 }
 
 #[cfg(test)]

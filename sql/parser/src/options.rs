@@ -2,7 +2,7 @@
 
 use std::num::NonZeroU32;
 
-use rutile_expr::SqlMode;
+use rutile_expr::{Charset, SqlMode};
 
 use crate::name_case::NameCase;
 
@@ -24,6 +24,9 @@ pub struct ParseOptions {
     /// The version of the MySQL server that has run the text before, such as 80036. Its version comments are then read as
     /// that server read them, and extension comments are ignored. `None` for text that is addressed to Rutile.
     pub source_version: Option<NonZeroU32>,
+    /// The character set of text that has not been [converted to UTF-8](crate::text::charset). Such text can be split into
+    /// tokens, but must be converted before it is parsed.
+    pub charset: Option<Charset>,
 }
 
 impl ParseOptions {
@@ -37,6 +40,7 @@ impl ParseOptions {
             ignore_space: mode.contains(SqlMode::IGNORE_SPACE),
             name_case: NameCase::default(),
             source_version: None,
+            charset: None,
         }
     }
 
@@ -61,6 +65,12 @@ impl ParseOptions {
     #[must_use]
     pub fn with_source_version(self, version: u32) -> ParseOptions {
         ParseOptions { source_version: NonZeroU32::new(version), ..self }
+    }
+
+    /// Returns these options for text that is still in the character set of its client.
+    #[must_use]
+    pub fn with_charset(self, charset: Charset) -> ParseOptions {
+        ParseOptions { charset: (!charset.is_utf8()).then_some(charset), ..self }
     }
 
     /// Returns these options for a cluster with this `lower_case_table_names`.

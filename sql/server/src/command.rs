@@ -1,5 +1,6 @@
 //! Dispatch of the MySQL protocol commands (`COM_*`).
 
+use std::borrow::Cow;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -17,8 +18,11 @@ use super::resultset::RowFormat;
 use rutile_engine::session::{OkInfo, StatementRequest};
 use rutile_error::{Error, Result};
 use rutile_monitor::status::Counter;
+use rutile_parser::ParseOptions;
 use rutile_parser::Parsed;
 use rutile_parser::ast::Statement;
+use rutile_parser::lexer::Lexer;
+use rutile_parser::text::charset::to_utf8;
 use rutile_parser::text::shape::Shape;
 use rutile_planner::plan::{DerivedParam, OutputColumn};
 
@@ -174,9 +178,18 @@ impl Conn {
     }
 
     /// Converts statement text to UTF-8.
-    fn client_text(&self, text: Bytes) -> Bytes {
+    fn client_text(&self, mut text: Bytes) -> Bytes {
+        // Some clients, such as mysqlslap, send the terminator of a C string, which MySQL ignores.
+        if let Some(last) = text.iter().rposition(|byte| !byte.is_ascii_whitespace() && *byte != b';')
+            && text[last] == 0
+        {
+            text.truncate(last);
+        }
         let settings = self.session.settings();
-        super::text::to_utf8(text, settings.client_charset, !settings.parse.no_backslash_escapes)
+        match to_utf8(&text, settings.parse.with_charset(settings.client_charset)) {
+            Cow::Borrowed(_) => text,
+            Cow::Owned(converted) => converted.into(),
+        }
     }
 
     /// Handles COM_QUERY: one statement, or several with `CLIENT_MULTI_STATEMENTS`.
@@ -486,11 +499,8 @@ pub(super) fn is_validation(payload: &[u8]) -> bool {
         [COM_PING] => true,
         // The optional prefix is an empty list of query attributes.
         [COM_QUERY, 0, 1, text @ ..] | [COM_QUERY, text @ ..] => {
-            let text = match memchr::memmem::find(text, b"*/") {
-                Some(end) if text.starts_with(b"/*") => &text[end + 2..],
-                _ => text,
-            };
-            let text = text.trim_ascii();
+            let first = Lexer::new(text, ParseOptions::default()).next_token();
+            let text = text[first.start..].trim_ascii_end();
             let text = text.strip_suffix(b";").unwrap_or(text);
             VALIDATION_QUERIES.iter().any(|query| text.eq_ignore_ascii_case(query.as_bytes()))
         }

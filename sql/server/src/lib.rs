@@ -22,7 +22,6 @@ mod resultset;
 mod run;
 pub mod status;
 pub mod status_port;
-mod text;
 mod timeline;
 mod tls;
 

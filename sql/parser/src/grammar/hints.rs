@@ -3,7 +3,7 @@
 
 use super::cursor::Parser;
 use crate::ast::{Hint, HintTable, Ident, Literal, SetVar};
-use crate::lexer::{Lexer, Tok, Token, unescape};
+use crate::lexer::{Lexer, Tok, Token, hint_after, unescape};
 use rutile_error::Error;
 
 /// The argument syntax of a hint.
@@ -91,14 +91,9 @@ enum ParsedHint {
 impl Parser<'_> {
     /// Parses the hints that follow the current token. `select` is the number of the query block.
     pub fn hints(&mut self, select: usize) -> Vec<Hint> {
-        let following = &self.src[self.tok.end..];
-        let whitespace_len = following.len() - following.trim_ascii_start().len();
-        if !following[whitespace_len..].starts_with(b"/*+") {
-            return Vec::new();
-        }
-        let start = self.tok.end + whitespace_len + 3;
-        let Some(length) = memchr::memmem::find(&self.src[start..], b"*/") else { return Vec::new() };
-        let end = start + length;
+        let Some(comment) = hint_after(self.src, self.tok.end) else { return Vec::new() };
+        let start = comment.start + b"/*+".len();
+        let end = comment.end - b"*/".len();
         let src = &self.src[..end];
         let mut lexer = Lexer::new(src, self.options).starting_at(start);
         let tok = lexer.next_token();

@@ -15,7 +15,7 @@ use sha2::{Digest as _, Sha256};
 
 use crate::grammar::{parse_one, types};
 use crate::keywords;
-use crate::lexer::{Lexer, Tok, Token, unescape};
+use crate::lexer::{Lexer, Tok, Token, hint_after, unescape};
 use crate::options::ParseOptions;
 use rutile_error::{Error, Result};
 
@@ -544,8 +544,8 @@ impl<'a> Digest<'a> {
 
     /// Adds the `/*+ … */` hint comment that follows a keyword, if any.
     fn hint(&mut self, between: &'a [u8], options: ParseOptions) {
-        let Some(inner) = between.trim_ascii_start().strip_prefix(b"/*+") else { return };
-        let inner = &inner[..memchr::memmem::find(inner, b"*/").unwrap_or(inner.len())];
+        let Some(comment) = hint_after(between, 0) else { return };
+        let inner = &between[comment.start + b"/*+".len()..comment.end - b"*/".len()];
         if inner.trim_ascii().is_empty() {
             return;
         }

@@ -1,5 +1,6 @@
-//! Token-level transformations of SQL text: digests, shapes and optimizer hint substitution.
+//! Token-level transformations of SQL text. All of them read it with the parser's lexer.
 
+pub mod charset;
 pub mod digest;
 pub mod hint_transfer;
 pub mod shape;

@@ -7,10 +7,9 @@ use std::collections::BTreeSet;
 use mysql_async::prelude::Queryable;
 use mysql_async::{Conn, Row};
 use rutile_parser::ParseOptions;
-use rutile_parser::lexer::Tok;
+use rutile_parser::lexer::{Tok, tokenize};
 
 use super::source::{Flavor, Source, text};
-use super::tokens::tokenize;
 use crate::error::{Error, Result};
 use crate::mariadb::{self, Context, Report};
 use crate::remote::{client_error, error_code, literal};

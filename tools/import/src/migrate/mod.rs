@@ -24,7 +24,6 @@ pub mod schema;
 pub mod scope;
 pub mod snapshot;
 pub mod source;
-mod tokens;
 pub mod verify;
 
 pub use self::commands::{follow, run};

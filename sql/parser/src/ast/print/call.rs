@@ -46,9 +46,13 @@ impl Printer<'_> {
             Expr::Function(function) => self.function(function)?,
             Expr::Interval { value, unit } => self.interval(value, *unit)?,
             Expr::Unit(unit) => unit.name().to_owned(),
-            Expr::Collate { expr, collation } => format!("({} collate {collation})", self.expr(expr)?),
+            Expr::Collate { expr, collation } => {
+                format!("({} collate {})", self.expr(expr)?, word(collation))
+            }
             Expr::AtUtc(expr) => format!("{} AT TIME ZONE '+00:00'", self.expr(expr)?),
-            Expr::ConvertUsing { expr, charset } => format!("convert({} using {charset})", self.expr(expr)?),
+            Expr::ConvertUsing { expr, charset } => {
+                format!("convert({} using {})", self.expr(expr)?, word(charset))
+            }
             Expr::Cast { expr, ty, array } => {
                 let array = if *array { " array" } else { "" };
                 format!("cast({} as {}{array})", self.expr(expr)?, self.cast_type(ty, array.is_empty())?)
@@ -69,7 +73,8 @@ impl Printer<'_> {
                 }
             }
             Expr::Char { args, charset } => {
-                let charset = charset.as_ref().map(|name| format!(" using {name}")).unwrap_or_default();
+                let charset =
+                    charset.as_ref().map(|name| format!(" using {}", word(name))).unwrap_or_default();
                 format!("char({}{charset})", self.list(args)?)
             }
             Expr::MemberOf { expr, array } => {
@@ -287,7 +292,7 @@ impl Printer<'_> {
                 format!("char{length}")
             }
             TypeName::Char | TypeName::VarChar => {
-                format!("char{length} charset {}", ty.charset.as_deref().unwrap_or(self.charset))
+                format!("char{length} charset {}", word(ty.charset.as_deref().unwrap_or(self.charset)))
             }
             TypeName::Decimal => {
                 format!("decimal({},{})", ty.length.unwrap_or(10), ty.decimals.unwrap_or(0))
@@ -373,7 +378,13 @@ impl Printer<'_> {
             }
             None => (ty.charset.as_deref().unwrap_or(self.charset), ty.collate.as_deref()),
         };
-        let collate = collate.map(|name| format!(" collate {name}")).unwrap_or_default();
-        format!(" character set {charset}{collate}")
+        let collate = collate.map(|name| format!(" collate {}", word(name))).unwrap_or_default();
+        format!(" character set {}{collate}", word(charset))
     }
+}
+
+/// Prints the name of a character set or collation. It can be any text in a part of a query that is never bound.
+fn word(name: &str) -> String {
+    let is_plain = !name.is_empty() && name.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'_');
+    if is_plain { name.to_owned() } else { quote_name(name) }
 }

@@ -15,6 +15,9 @@ impl Parser<'_> {
     pub fn user_var_name(&self, token: Token) -> Result<String> {
         let bytes = &self.bytes(token)[1..];
         let name = match bytes.first() {
+            Some(b'"') if self.options.ansi_quotes => {
+                crate::lexer::unescape(&bytes[1..bytes.len() - 1], b'"', false)
+            }
             Some(quote @ (b'\'' | b'"')) => {
                 crate::lexer::unescape(&bytes[1..bytes.len() - 1], *quote, !self.options.no_backslash_escapes)
             }

@@ -6,14 +6,13 @@ use std::path::Path;
 
 use mysql_async::prelude::Queryable;
 use mysql_async::{Conn, Row};
-use rutile_parser::lexer::Tok;
+use rutile_parser::lexer::{Tok, tokenize};
 use rutile_parser::{Digest, ParseOptions};
 
 use crate::error::Result;
 use crate::migrate::log;
 use crate::migrate::scope::Scope;
 use crate::migrate::source::text;
-use crate::migrate::tokens::tokenize;
 use crate::remote::error_code;
 
 /// The lengths of a sample that Rutile has cut. MySQL appends dots.

@@ -7,13 +7,12 @@ use rutile_expr::SqlMode;
 use rutile_expr::types::Collation;
 use rutile_monitor::secrets;
 use rutile_parser::ast::{AlterAction, FlushTarget, ObjectName, PartitionAction, Statement};
-use rutile_parser::lexer::Tok;
+use rutile_parser::lexer::{Tok, tokenize};
 use rutile_parser::{ParseOptions, parse_one};
 
 use crate::load::TableName;
 use crate::mariadb::{self, Context, Ignored, Origin};
 use crate::migrate::scope::Scope;
-use crate::migrate::tokens::tokenize;
 use crate::remote::literal;
 
 /// The modes that affect the meaning of DDL. Only stored programs are created with the others too.

@@ -10,12 +10,11 @@ use mysql_async::{Conn, Row};
 use rutile_parser::ParseOptions;
 use rutile_parser::ast::Function;
 use rutile_parser::keywords::keyword;
-use rutile_parser::lexer::{Tok, Token, is_ident_byte};
+use rutile_parser::lexer::{Tok, Token, is_ident_byte, tokenize};
 use rutile_schema::model::replica::is_system_database;
 
 use crate::error::Result;
 use crate::migrate::source::{Source, text};
-use crate::migrate::tokens::tokenize;
 
 pub const SIDE_EFFECTS: &str = "could write, lock or wait";
 pub const SYSTEM_TABLES: &str = "read system tables or databases that are not followed";
