@@ -12,6 +12,8 @@ use rutile_catalog::model::implied_locks::RowChanges;
 use rutile_catalog::model::{InfoSchema, StoredProgram, TableInfo};
 use rutile_error::{Error, Result};
 use rutile_parser::ast::{BodyKind, ObjectName, ObjectReference, Statement, quote_name};
+use rutile_parser::lexer::Tok;
+use rutile_parser::text::editor::TokenEditor;
 use rutile_parser::{DatabaseName, ParseOptions, database_names};
 
 /// The copy of the database `from` under the name `to`.
@@ -37,8 +39,9 @@ impl Redirection<'_> {
         if let Some(view) = table.view.as_mut().map(Arc::make_mut) {
             view.tables.iter_mut().for_each(|(database, _)| self.rename(database));
             view.tables.sort();
-            let find = |text: &str| database_names(text, BodyKind::Procedure, &[], ParseOptions::default());
-            let exits = self.rewrite(&mut view.query, find).and_then(|names| {
+            let options = ParseOptions::default();
+            let find = |text: &str| database_names(text, BodyKind::Procedure, &[], options);
+            let exits = self.rewrite(&mut view.query, options, find).and_then(|names| {
                 let statement = view.parse()?;
                 Ok(self.exits(&names, &[&statement], view.updatable))
             });
@@ -53,7 +56,7 @@ impl Redirection<'_> {
         let parameters: Vec<&str> = program.parameters().iter().map(|info| info.name.as_str()).collect();
         let options = program.parse_options();
         let kind = program.body_kind();
-        let names = self.rewrite(&mut body, |text| database_names(text, kind, &parameters, options));
+        let names = self.rewrite(&mut body, options, |text| database_names(text, kind, &parameters, options));
         program.body = body;
         let exits = names.and_then(|names| {
             let parsed = program.parse()?;
@@ -73,15 +76,18 @@ impl Redirection<'_> {
     fn rewrite(
         &self,
         text: &mut String,
+        options: ParseOptions,
         find: impl Fn(&str) -> Result<Vec<DatabaseName>>,
     ) -> Result<Vec<DatabaseName>> {
-        let mut rewritten = text.clone();
-        for name in find(text)?.into_iter().rev() {
+        let mut editor = TokenEditor::new(text.as_str(), options);
+        for name in find(text)? {
             if self.schema.name_case().same_database(&name.database, self.from) {
-                quote_numeric_names(&mut rewritten, name.span.end);
-                rewritten.replace_range(name.span, &quote_name(self.to));
+                let at = editor.position(name.span.start);
+                editor.replace(at..at + 1, &quote_name(self.to));
+                quote_numeric_names(&mut editor, at);
             }
         }
+        let rewritten = editor.statement_string();
         let names = find(&rewritten)?;
         *text = rewritten;
         Ok(names)
@@ -123,17 +129,15 @@ impl Redirection<'_> {
     }
 }
 
-/// Quotes the names that begin with a digit among those that follow a qualifier, which ends at `at`. After a quoted
+/// Quotes the names that begin with a digit among those that follow the qualifier at a position. After a quoted
 /// name, MySQL takes a dot and a digit for the start of a number.
-fn quote_numeric_names(text: &mut String, mut at: usize) {
-    let is_in_name = |c: char| c.is_ascii_alphanumeric() || matches!(c, '_' | '$') || !c.is_ascii();
-    while let Some(rest) =
-        text[at..].strip_prefix('.').filter(|rest| rest.starts_with(|c: char| c.is_ascii_digit()))
+fn quote_numeric_names(editor: &mut TokenEditor, mut at: usize) {
+    while editor.has_kind(at + 1, Tok::Dot)
+        && editor.bytes(at + 2).first().is_some_and(u8::is_ascii_digit)
+        && let Some(name) = editor.name(at + 2)
     {
-        let name = rest.split(|c| !is_in_name(c)).next().unwrap_or_default();
-        let (span, quoted) = (at + 1..at + 1 + name.len(), quote_name(name));
-        at += 1 + quoted.len();
-        text.replace_range(span, &quoted);
+        at += 2;
+        editor.replace(at..at + 1, &quote_name(&name));
     }
 }
 

@@ -31,12 +31,7 @@ pub(crate) fn without_markup(sql: &[u8], part: Range<usize>, markup: &[Markup]) 
     for Markup { span, .. } in markup[first..].iter().take_while(|markup| markup.span.start < part.end) {
         text.extend_from_slice(&sql[copied..span.start]);
         copied = span.end;
-        // With a space after them, two minus signs would begin a comment.
-        let signs = text.iter().rev().take_while(|byte| **byte == b'-').count();
-        if signs > 1 {
-            text.truncate(text.len() - (signs - 1));
-            text.extend(b" -".repeat(signs - 1));
-        }
+        separate_minus_signs(&mut text);
         let is_solid = |byte: &u8| !byte.is_ascii_whitespace();
         if text.last().is_some_and(is_solid) && sql[copied..part.end].first().is_some_and(is_solid) {
             text.push(b' ');
@@ -44,6 +39,13 @@ pub(crate) fn without_markup(sql: &[u8], part: Range<usize>, markup: &[Markup]) 
     }
     text.extend_from_slice(&sql[copied..part.end]);
     text
+}
+
+/// Separates the minus signs at the end of `text`. With a space after them, two would begin a comment.
+pub(crate) fn separate_minus_signs(text: &mut Vec<u8>) {
+    let further = text.iter().rev().take_while(|byte| **byte == b'-').count().saturating_sub(1);
+    text.truncate(text.len() - further);
+    text.extend(b" -".repeat(further));
 }
 
 #[cfg(test)]

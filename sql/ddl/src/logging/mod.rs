@@ -143,11 +143,11 @@ pub fn with_account_statement(
         return Ok(changes);
     }
     let changed = schema.with_changes(schema.version(), &changes);
-    let text = statement_text(schema, ctx);
+    let mut text = statement_text(schema, ctx);
     let access = ctx.environment.security_context();
     let clause = text.grantor_clause(&access)?;
-    let mut sql = text.without_passwords(changed.accounts(), &access.account)?;
-    sql.push_str(&clause);
+    text.add_clause(&clause);
+    let sql = text.without_passwords(changed.accounts(), &access.account)?;
     Ok(append(changes, vec![in_session(sql, schema, ctx)]))
 }
 

@@ -170,7 +170,7 @@ fn hidden_text_cannot_end_its_comment() {
     for (sql, expected) in [
         (
             "CREATE VECTOR INDEX i ON d.t ((VEC_L2_DISTANCE(v))) /* c */ USING HNSW LOCK=SHARED",
-            "ALTER TABLE d.t /*T![vector_index] ADD VECTOR INDEX i ((VEC_L2_DISTANCE(v))) USING HNSW */",
+            "ALTER TABLE d.t /*T![vector_index] ADD VECTOR INDEX i ((VEC_L2_DISTANCE(v))) USING HNSW */ /* c */",
         ),
         ("DROP INDEX `vec` ON t", "ALTER TABLE t /*T![vector_index] DROP INDEX `vec` */"),
         ("CREATE VECTOR INDEX `*/ FORCE` ON t (v)", "ALTER TABLE t"),

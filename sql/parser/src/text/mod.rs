@@ -2,5 +2,6 @@
 
 pub mod charset;
 pub mod digest;
+pub mod editor;
 pub mod hint_transfer;
 pub mod shape;

@@ -1,14 +1,12 @@
-//! A statement as a list of tokens that can be edited one by one.
-//!
-//! The text between tokens is kept, including the markers of version comments. Positions are indexes of tokens, and
-//! those past the end read as [`Tok::Eof`]. Reads see the tokens as they were before the edits, until
-//! [`Rewrite::commit`].
+//! A statement that is being translated: its [tokens](TokenEditor), its context, and what has been found in it.
 
-use std::ops::Range;
+use std::ops::Deref;
 
 use rutile_expr::{Charset, SqlMode};
 use rutile_parser::ParseOptions;
-use rutile_parser::lexer::{Lexer, Tok, Token};
+use rutile_parser::lexer::{Lexer, MarkupKind, Tok};
+pub(super) use rutile_parser::text::editor::Span;
+use rutile_parser::text::editor::TokenEditor;
 
 /// The origin of a statement.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -80,22 +78,13 @@ pub(super) struct Index {
     pub is_unique: bool,
 }
 
-/// A range of tokens.
-pub(super) type Span = Range<usize>;
-
-/// A token and its edits.
-struct Piece {
-    token: Token,
-    prefix: String,
-    replacement: Option<String>,
-    suffix: String,
-}
+/// The verbs of the statements of which only the first token is read. Rows are never translated, and can be many.
+const ROW_VERBS: [&str; 2] = ["INSERT", "REPLACE"];
 
 /// A statement that is being translated, and what has been found in it.
 pub(super) struct Rewrite<'a> {
     pub context: Context<'a>,
-    text: Vec<u8>,
-    pieces: Vec<Piece>,
+    editor: TokenEditor,
     /// The character set to which a collation without one in its name applies.
     pub charset: Option<Charset>,
     /// Statements that must run before this one.
@@ -111,12 +100,19 @@ pub(super) struct Rewrite<'a> {
     pub references: Vec<Reference>,
 }
 
+impl Deref for Rewrite<'_> {
+    type Target = TokenEditor;
+
+    fn deref(&self) -> &TokenEditor {
+        &self.editor
+    }
+}
+
 impl<'a> Rewrite<'a> {
     pub fn new(statement: &[u8], context: Context<'a>) -> Rewrite<'a> {
-        let mut sql = Rewrite {
+        Rewrite {
             context,
-            text: statement.to_vec(),
-            pieces: Vec::new(),
+            editor: read(statement.to_vec(), context.options()),
             charset: None,
             before: Vec::new(),
             after: Vec::new(),
@@ -125,36 +121,12 @@ impl<'a> Rewrite<'a> {
             refusals: Vec::new(),
             indexes: Vec::new(),
             references: Vec::new(),
-        };
-        sql.lex();
-        sql
-    }
-
-    fn lex(&mut self) {
-        let options = self.context.options();
-        let mut lexer = Lexer::new(&self.text, options);
-        self.pieces.clear();
-        // Rows are never translated, and can be many.
-        while !self.has_rows() {
-            let token = lexer.next_token();
-            if matches!(token.kind, Tok::Eof | Tok::Error) {
-                break;
-            }
-            self.pieces.push(Piece {
-                token,
-                prefix: String::new(),
-                replacement: None,
-                suffix: String::new(),
-            });
-        }
-        while self.pieces.last().is_some_and(|piece| piece.token.kind == Tok::Semicolon) {
-            self.pieces.pop();
         }
     }
 
     /// Returns whether the statement is an INSERT or REPLACE, of which only the first token is read.
     pub fn has_rows(&self) -> bool {
-        self.is_any(0, &["INSERT", "REPLACE"])
+        self.is_any(0, &ROW_VERBS)
     }
 
     /// Returns whether the statement is known to be MariaDB's.
@@ -164,173 +136,36 @@ impl<'a> Rewrite<'a> {
 
     /// Turns the comments that only MariaDB executes into ones that MySQL executes. Discards the edits.
     pub fn enable_comments(&mut self) {
-        loop {
-            let mut gaps = std::iter::once(0).chain(self.pieces.iter().map(|piece| piece.token.end));
-            let Some(marker) = gaps.find_map(|gap| comment_marker(&self.text, gap)) else { return };
-            self.text = [&self.text[..marker.start], b"/*! ".as_slice(), &self.text[marker.end..]].concat();
-            self.lex();
+        let source = self.source();
+        let mut lexer = Lexer::new(source, self.options()).with_mariadb_comments();
+        let mut markup = Vec::new();
+        while !matches!(lexer.next_token_with(|found| markup.push(found)).kind, Tok::Eof | Tok::Error) {}
+        let mut text = Vec::with_capacity(source.len());
+        let mut copied = 0;
+        for opening in markup.iter().filter(|markup| markup.kind == MarkupKind::MariadbOpening) {
+            text.extend_from_slice(&source[copied..opening.span.start]);
+            text.extend_from_slice(b"/*! ");
+            copied = opening.span.end;
         }
+        text.extend_from_slice(&source[copied..]);
+        self.editor = read(text, self.options());
     }
 
-    pub fn end(&self) -> usize {
-        self.pieces.len()
-    }
-
-    pub fn kind(&self, at: usize) -> Tok {
-        self.pieces.get(at).map_or(Tok::Eof, |piece| piece.token.kind)
-    }
-
-    pub fn bytes(&self, at: usize) -> &[u8] {
-        match self.pieces.get(at) {
-            Some(piece) => &self.text[piece.token.start..piece.token.end],
-            None => &[],
-        }
-    }
-
-    pub fn is(&self, at: usize, word: &str) -> bool {
-        self.kind(at) == Tok::Word && self.bytes(at).eq_ignore_ascii_case(word.as_bytes())
-    }
-
-    pub fn is_any(&self, at: usize, words: &[&str]) -> bool {
-        words.iter().any(|word| self.is(at, word))
-    }
-
-    /// Returns whether a sequence of words starts at a position.
-    pub fn are(&self, at: usize, words: &[&str]) -> bool {
-        words.iter().enumerate().all(|(offset, word)| self.is(at + offset, word))
-    }
-
-    /// Returns an unquoted word in lower case, or an empty string for any other token.
-    pub fn word(&self, at: usize) -> String {
-        match self.kind(at) {
-            Tok::Word => String::from_utf8_lossy(self.bytes(at)).to_ascii_lowercase(),
-            _ => String::new(),
-        }
-    }
-
-    /// Returns an identifier or a string without its quotes.
-    pub fn name(&self, at: usize) -> Option<String> {
-        let text = String::from_utf8_lossy(self.bytes(at));
-        match self.kind(at) {
-            Tok::Word => Some(text.into_owned()),
-            Tok::QuotedIdent | Tok::Str => {
-                let quote = &text[..1];
-                Some(text[1..text.len() - 1].replace(&quote.repeat(2), quote))
-            }
-            _ => None,
-        }
-    }
-
-    /// Returns the number in `(number …`.
-    pub fn argument(&self, at: usize) -> Option<u64> {
-        let digits = std::str::from_utf8(self.bytes(at + 1)).ok().filter(|_| self.kind(at) == Tok::LParen)?;
-        digits.parse::<u32>().ok().map(u64::from)
-    }
-
-    /// Returns the position of the value in `option [=] value`.
-    pub fn value_of(&self, option: usize) -> usize {
-        option + 1 + usize::from(matches!(self.kind(option + 1), Tok::Eq | Tok::Assign))
-    }
-
-    /// Returns the number of tokens of the `IF [NOT] EXISTS` at a position, or 0.
-    pub fn condition_len(&self, at: usize) -> usize {
-        let forms: [&[&str]; 2] = [&["IF", "EXISTS"], &["IF", "NOT", "EXISTS"]];
-        forms.iter().find(|words| self.are(at, words)).map_or(0, |words| words.len())
-    }
-
-    /// Returns the tokens of `name`, `database.name` or `user@host`.
-    pub fn name_span(&self, at: usize) -> Span {
-        let len = match self.kind(at + 1) {
-            Tok::Dot => 3,
-            Tok::UserVar => 2,
-            _ => 1,
-        };
-        at.min(self.end())..(at + len).min(self.end())
-    }
-
-    /// Returns the parts of `[database.]name`.
-    pub fn qualified_name(&self, at: usize) -> (Option<String>, String) {
-        match self.kind(at + 1) {
-            Tok::Dot => (self.name(at), self.name(at + 2).unwrap_or_default()),
-            _ => (None, self.name(at).unwrap_or_default()),
-        }
-    }
-
-    /// Returns the position after a token, or after its closing parenthesis if it is an opening one.
-    pub fn after(&self, at: usize) -> usize {
-        let mut depth = 0;
-        for next in at..self.end() {
-            match self.kind(next) {
-                Tok::LParen => depth += 1,
-                Tok::RParen => depth -= 1,
-                _ => {}
-            }
-            if depth <= 0 {
-                return next + 1;
-            }
-        }
-        self.end().max(at + 1)
-    }
-
-    /// Returns the tokens between an opening parenthesis and its closing one.
-    pub fn inside(&self, open: usize) -> Span {
-        open + 1..self.after(open) - 1
-    }
-
-    /// Returns the positions in a span that are not within parentheses.
-    pub fn outer(&self, span: Span) -> Vec<usize> {
-        let positions = std::iter::successors(Some(span.start), |&at| Some(self.after(at)));
-        positions.take_while(|&at| at < span.end).collect()
-    }
-
-    /// Finds the first of some words outside parentheses.
-    pub fn find(&self, span: Span, words: &[&str]) -> Option<usize> {
-        self.outer(span).into_iter().find(|&at| self.is_any(at, words))
-    }
-
-    /// Splits a span at the commas outside parentheses.
-    pub fn items(&self, span: Span) -> Vec<Span> {
-        let commas = self.outer(span.clone()).into_iter().filter(|&at| self.kind(at) == Tok::Comma);
-        let (mut items, mut start) = (Vec::new(), span.start);
-        for end in commas.chain([span.end]) {
-            if start < end {
-                items.push(start..end);
-            }
-            start = end + 1;
-        }
-        items
-    }
-
+    // The edits are not reached through `DerefMut`, which would keep their arguments from reading the statement.
     pub fn replace(&mut self, span: Span, text: &str) {
-        for at in span.clone() {
-            if let Some(piece) = self.pieces.get_mut(at) {
-                piece.replacement = Some(if at == span.start { text.to_owned() } else { String::new() });
-            }
-        }
+        self.editor.replace(span, text);
     }
 
     pub fn remove(&mut self, span: Span) {
-        self.replace(span, "");
+        self.editor.remove(span);
     }
 
     pub fn prepend(&mut self, at: usize, text: &str) {
-        if let Some(piece) = self.pieces.get_mut(at) {
-            piece.prefix.insert_str(0, text);
-        }
+        self.editor.prepend(at, text);
     }
 
     pub fn append(&mut self, at: usize, text: &str) {
-        if let Some(piece) = self.pieces.get_mut(at) {
-            piece.suffix.push_str(text);
-        }
-    }
-
-    pub fn is_replaced(&self, at: usize) -> bool {
-        self.pieces.get(at).is_some_and(|piece| piece.replacement.is_some())
-    }
-
-    pub fn is_removed(&self, mut span: Span) -> bool {
-        span.all(|at| self.pieces.get(at).is_some_and(|piece| piece.replacement.as_deref() == Some("")))
+        self.editor.append(at, text);
     }
 
     /// Removes the commas of the items that have been removed from a list, and adds items at its end.
@@ -373,55 +208,15 @@ impl<'a> Rewrite<'a> {
         }
     }
 
-    /// Returns the edited text of a span.
-    pub fn text(&self, span: Span) -> String {
-        let pieces = self.pieces.get(span).unwrap_or_default();
-        let start = pieces.first().map_or(0, |piece| piece.token.start);
-        String::from_utf8_lossy(&self.render(pieces, start)).into_owned()
-    }
-
-    /// Returns the edited statement.
-    pub fn statement(&self) -> Vec<u8> {
-        let mut text = self.render(&self.pieces, 0);
-        text.extend_from_slice(&self.text[self.pieces.last().map_or(0, |piece| piece.token.end)..]);
-        text.trim_ascii_start().to_vec()
-    }
-
     /// Makes the edits visible to reads. Positions after the first edit change.
     pub fn commit(&mut self) {
-        self.text = self.statement();
-        self.lex();
-    }
-
-    /// Returns the edited text from the offset `from` to the end of `pieces`.
-    fn render(&self, pieces: &[Piece], mut from: usize) -> Vec<u8> {
-        let (mut text, mut follows_removal) = (Vec::new(), false);
-        for Piece { token, prefix, replacement, suffix } in pieces {
-            let gap = &self.text[from..token.start];
-            let body = replacement.as_ref().map_or(&self.text[token.start..token.end], |new| new.as_bytes());
-            from = token.end;
-            let is_removed = body.is_empty() && prefix.is_empty();
-            if !is_removed || !gap.trim_ascii().is_empty() {
-                let is_closing = matches!(token.kind, Tok::Comma | Tok::RParen | Tok::Semicolon);
-                if follows_removal && gap.is_empty() && !is_closing {
-                    text.push(b' ');
-                }
-                text.extend([gap, prefix.as_bytes(), body].concat());
-            }
-            follows_removal = is_removed;
-            text.extend_from_slice(suffix.as_bytes());
-        }
-        text
+        self.editor = read(self.statement(), self.options());
     }
 }
 
-/// Returns the bytes of the `/*M!version` or `/*!version` that follows the offset `gap`, if it opens a comment that only
-/// MariaDB executes.
-fn comment_marker(text: &[u8], gap: usize) -> Option<Range<usize>> {
-    let comment = text[gap..].trim_ascii_start();
-    let rest = comment.strip_prefix(b"/*M!").or_else(|| comment.strip_prefix(b"/*!"))?;
-    let digits = rest.iter().take_while(|byte| byte.is_ascii_digit()).count();
-    // Version 999999 marks the command that puts the client into its sandbox mode.
-    let is_executed = (comment[2] == b'M' || digits == 6) && !rest.starts_with(b"999999");
-    is_executed.then(|| text.len() - comment.len()..text.len() - rest.len() + digits)
+fn read(text: Vec<u8>, options: ParseOptions) -> TokenEditor {
+    let first = Lexer::new(&text, options).next_token();
+    let has_rows =
+        ROW_VERBS.iter().any(|verb| text[first.start..first.end].eq_ignore_ascii_case(verb.as_bytes()));
+    TokenEditor::with_limit(text, options, if has_rows { 1 } else { usize::MAX })
 }
