@@ -14,7 +14,10 @@ use rutile_catalog::service::IdAllocator;
 use rutile_ddl::redirect::{self, Redirection};
 use rutile_ddl::{copy, public_definition, trigger};
 use rutile_error::{Error, Result};
+use rutile_parser::ParseOptions;
 use rutile_parser::ast::quote_name;
+use rutile_parser::lexer::Tok;
+use rutile_parser::text::editor::TokenEditor;
 
 /// The new name of the single restored database and, optionally, of its single table.
 pub struct Renaming {
@@ -186,10 +189,14 @@ impl RestoreTarget {
                 if let Some(view) = new.view.as_mut().map(Arc::make_mut)
                     && is_whole
                     && !is_renamed
+                    && database != entry.info.name
                 {
                     for function in backup_schema.programs(entry.info.id) {
-                        let call = |database: &str| format!("{}(", quoted(database, &function.name));
-                        view.query = view.query.replace(&call(&entry.info.name), &call(&database));
+                        rename_object(
+                            &mut view.query,
+                            (&entry.info.name, &function.name),
+                            (&database, &function.name),
+                        );
                     }
                 }
                 target.tables.push(RestoredTable { database, old: Arc::clone(old), new });
@@ -350,8 +357,21 @@ impl RestoreTarget {
     }
 }
 
-fn quoted(database: &str, name: &str) -> String {
-    format!("{}.{}", quote_name(database), quote_name(name))
+/// Replaces a qualified name in the stored query of a view.
+fn rename_object(query: &mut String, old: (&str, &str), new: (&str, &str)) {
+    let mut editor = TokenEditor::new(query.as_str(), ParseOptions::default());
+    for at in 0..editor.end() {
+        let is_named = |at: usize, name: &str| editor.name(at).as_deref() == Some(name);
+        if editor.has_kind(at + 1, Tok::Dot)
+            && is_named(at, old.0)
+            && is_named(at + 2, old.1)
+            && !editor.is_replaced(at)
+        {
+            editor.replace(at..at + 1, &quote_name(new.0));
+            editor.replace(at + 2..at + 3, &quote_name(new.1));
+        }
+    }
+    *query = editor.statement_string();
 }
 
 /// Updates a view to the names of the restored tables in a cluster with other rules for letter case.
@@ -359,7 +379,7 @@ fn rename_sources(table: &mut TableInfo, renamed: impl Fn(&str, &str) -> (String
     let Some(view) = table.view.as_mut().map(Arc::make_mut) else { return };
     for name in &mut view.tables {
         let new = renamed(&name.0, &name.1);
-        view.query = view.query.replace(&quoted(&name.0, &name.1), &quoted(&new.0, &new.1));
+        rename_object(&mut view.query, (&name.0, &name.1), (&new.0, &new.1));
         *name = new;
     }
     view.tables.sort();

@@ -12,14 +12,18 @@ use crate::model::program::{
     DataAccess, ProgramDetail, RoutineInfo, TriggerEvent, TriggerInfo, TriggerTiming,
 };
 use rutile_parser::ast::{ParameterMode, ProgramKind, Statement, quote_name};
+use rutile_parser::text::editor::TokenEditor;
 use rutile_parser::{consumed_text, parse_one};
 
 /// Returns the CREATE statement of a stored program. `table` is the table of a trigger and is ignored for
 /// other programs. Names are quoted according to `quoting`.
 pub fn create(program: &StoredProgram, table: &str, quoting: SqlMode, system_zone: &SystemZone) -> String {
-    let name = |name: &str| match quoting.contains(SqlMode::ANSI_QUOTES) {
-        true => format!("\"{}\"", name.replace('"', "\"\"")),
-        false => quote_name(name),
+    let name = |name: &str| {
+        if quoting.contains(SqlMode::ANSI_QUOTES) && !name.contains('\\') {
+            format!("\"{}\"", name.replace('"', "\"\""))
+        } else {
+            quote_name(name)
+        }
     };
     let clauses = match &program.detail {
         ProgramDetail::Routine(routine) => routine_clauses(program, routine),
@@ -77,8 +81,21 @@ fn parameters(program: &StoredProgram, routine: &RoutineInfo) -> String {
     declarations.collect::<Vec<_>>().join(", ")
 }
 
+/// Returns the consumed text of a part of a program. A name that has a backslash gets backticks, because the `mysql` client
+/// takes that for an escape between double quotes, even under `ANSI_QUOTES`.
 fn consumed(text: &str, program: &StoredProgram) -> String {
-    String::from_utf8_lossy(&consumed_text(text.as_bytes(), program.parse_options())).into_owned()
+    let options = program.parse_options();
+    let text = consumed_text(text.as_bytes(), options);
+    if !options.ansi_quotes || !text.contains(&b'\\') {
+        return String::from_utf8_lossy(&text).into_owned();
+    }
+    let mut editor = TokenEditor::new(text, options);
+    for at in 0..editor.end() {
+        if let Some((prefix, name)) = editor.quoted_name(at).filter(|(_, name)| name.contains('\\')) {
+            editor.replace(at..at + 1, &format!("{prefix}{}", quote_name(&name)));
+        }
+    }
+    editor.statement_string()
 }
 
 /// Returns the keywords of a trigger's timing and event.

@@ -4,8 +4,9 @@ use rutile_expr::types::time::parse::{DateRules, parse_datetime};
 use rutile_expr::{Collation, Datum, EvalContext, Expr, registry};
 
 use rutile_error::{Error, Result};
-use rutile_parser::ast;
 use rutile_parser::ast::Expr as E;
+use rutile_parser::text::editor::TokenEditor;
+use rutile_parser::{ParseOptions, ast};
 
 /// The part of a table definition that an expression belongs to, with its name.
 #[derive(Clone, Copy)]
@@ -224,7 +225,13 @@ pub fn localize_literal(text: &mut String, part: &ast::Expr, ctx: &EvalContext) 
             registry::resolve(ctx, "timestamp_literal", vec![Expr::string(value, Collation::DEFAULT)])
     {
         let local = time.format_datetime(field_type.fsp());
-        *text = text.replace(&format!("TIMESTAMP'{value}'"), &format!("TIMESTAMP'{local}'"));
+        let mut editor = TokenEditor::new(text.as_str(), ParseOptions::default());
+        for at in 1..editor.end() {
+            if editor.is(at - 1, "TIMESTAMP") && editor.name(at).as_ref() == Some(value) {
+                editor.replace(at..at + 1, &format!("'{local}'"));
+            }
+        }
+        *text = editor.statement_string();
     }
 }
 

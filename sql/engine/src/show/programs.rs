@@ -2,9 +2,10 @@
 
 use std::sync::Arc;
 
-use rutile_expr::types::{Charset, Datum, FieldType};
+use rutile_expr::types::{Datum, FieldType};
 use rutile_expr::{SqlMode, TimeZone};
 
+use super::tables::shown_charset;
 use super::{ShowResult, resolve_database};
 use rutile_auth::Privileges;
 use rutile_catalog::display::programs::create;
@@ -173,12 +174,10 @@ fn definition(
     ));
     let mut row = vec![string(&program.name), programs::sql_mode(program)];
     row.extend(zone);
-    // The statement has the character set in which it was sent. A dump reads it without conversion and
-    // declares that character set when it is loaded.
-    if let Ok(charset) = Charset::from_name(&program.client_charset) {
-        result.columns[row.len()].1.collation = charset.default_collation();
-    }
-    row.push(opt_string(text));
-    row.extend(programs::creation_context(program));
+    let charset =
+        shown_charset(text.as_deref().unwrap_or_default(), &program.client_charset, program.parse_options());
+    result.columns[row.len()].1.collation = charset.default_collation();
+    let [_, connection_collation, database_collation] = programs::creation_context(program);
+    row.extend([opt_string(text), string(charset.name()), connection_collation, database_collation]);
     result.with_rows(vec![row])
 }

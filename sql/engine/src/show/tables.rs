@@ -16,8 +16,11 @@ use rutile_error::{Error, Result};
 use rutile_executor::context::StatementContext;
 use rutile_executor::system_tables;
 use rutile_executor::system_tables::{datetime_from_ms, string, uint};
+use rutile_parser::ParseOptions;
 use rutile_parser::ast::ObjectName;
 use rutile_parser::keywords;
+use rutile_parser::text::charset::survives_encoding;
+use rutile_parser::text::editor::TokenEditor;
 use rutile_planner::binder;
 
 /// Appends the LIKE pattern to a column title.
@@ -154,37 +157,27 @@ fn view_status(database: &str, table: &Arc<TableInfo>, ctx: &StatementContext) -
 }
 
 /// Returns a CREATE or GRANT statement with its names quoted as `sql_quote_show_create` and `ANSI_QUOTES` request.
-pub(super) fn definition(mut rest: &str, ctx: &StatementContext) -> Result<Datum> {
+pub(super) fn definition(sql: &str, ctx: &StatementContext) -> Result<Datum> {
     let quotes_all = ctx.environment.variable(None, "sql_quote_show_create")?.0.as_u64() != Some(0);
     let quote = if ctx.eval.sql_mode.contains(SqlMode::ANSI_QUOTES) { "\"" } else { "`" };
-    let mut text = String::with_capacity(rest.len());
-    while let Some(start) = rest.find(['`', '\'']) {
-        text.push_str(&rest[..start]);
-        let (token, tail) = rest[start..].split_at(quoted_length(&rest.as_bytes()[start..]));
-        rest = tail;
-        match token.strip_prefix('`').and_then(|token| token.strip_suffix('`')) {
-            None => text.push_str(token),
-            Some(name) if !quotes_all && needs_no_quotes(name) => text.push_str(name),
-            Some(name) => {
-                text.extend([quote, &name.replace("``", "`").replace(quote, &quote.repeat(2)), quote]);
-            }
-        }
+    let mut editor = TokenEditor::new(sql, ParseOptions::default());
+    for at in 0..editor.end() {
+        let Some((prefix, name)) = editor.quoted_name(at) else { continue };
+        let text = if !quotes_all && needs_no_quotes(&name) {
+            format!("{prefix}{name}")
+        } else {
+            format!("{prefix}{quote}{}{quote}", name.replace(quote, &quote.repeat(2)))
+        };
+        editor.replace(at..at + 1, &text);
     }
-    Ok(string(text + rest))
+    Ok(string(editor.statement_string()))
 }
 
-/// Returns the length in bytes of the string literal or quoted name at the start of `text`.
-fn quoted_length(text: &[u8]) -> usize {
-    let mut end = 1;
-    while let Some(&byte) = text.get(end) {
-        end += match byte {
-            b'\\' if text[0] == b'\'' => 2,
-            _ if byte != text[0] => 1,
-            _ if text.get(end + 1) == Some(&byte) => 2,
-            _ => return end + 1,
-        };
-    }
-    text.len()
+/// Returns the character set in which a view or program is shown. A dump reads the statement without conversion, and declares
+/// that character set when it is loaded. It is the creator's, unless the statement would mean something else in that.
+pub(super) fn shown_charset(sql: &str, creator_charset: &str, options: ParseOptions) -> Charset {
+    let charset = Charset::from_name(creator_charset).ok();
+    charset.filter(|charset| survives_encoding(sql, *charset, options)).unwrap_or(Charset::Utf8mb4)
 }
 
 /// Returns true if a name needs no quotes.
@@ -232,17 +225,15 @@ pub fn create_view(name: &ObjectName, ctx: &StatementContext) -> Result<ShowResu
     }
     let is_ansi = ctx.eval.sql_mode.contains(SqlMode::ANSI);
     let text = show_create::view(database, table, view, ctx.database.as_deref(), is_ansi)?;
+    let charset = shown_charset(&text, &view.client_charset, ParseOptions::default());
     let row = vec![
         string(&table.name),
         definition(&text, ctx)?,
-        string(&view.client_charset),
+        string(charset.name()),
         string(view.collation.name()),
     ];
     let mut result = ShowResult::empty("View:64 Create~View character_set_client:32 collation_connection:32");
-    // As for a program, a dump reads the statement without conversion, and declares the creator's character set.
-    if let Ok(charset) = Charset::from_name(&view.client_charset) {
-        result.columns[1].1.collation = charset.default_collation();
-    }
+    result.columns[1].1.collation = charset.default_collation();
     Ok(result.with_rows(vec![row]))
 }
 

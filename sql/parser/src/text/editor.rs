@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 
 use crate::consumed::separate_minus_signs;
-use crate::lexer::{Tok, Token, hint_after, is_ident_byte, tokenize};
+use crate::lexer::{Tok, Token, hint_after, is_ident_byte, tokenize, unescape};
 use crate::options::ParseOptions;
 
 /// A range of tokens.
@@ -131,6 +131,15 @@ impl TokenEditor {
             }
             _ => None,
         }
+    }
+
+    /// Returns the parts of a quoted identifier, or of a host or user variable that is quoted like one: its `@` or else the
+    /// empty string, and the name without quotes.
+    pub fn quoted_name(&self, at: usize) -> Option<(&'static str, String)> {
+        let prefix = if self.has_kind(at, Tok::UserVar) { "@" } else { "" };
+        let [quote, name @ .., _] = &self.bytes(at)[prefix.len()..] else { return None };
+        let is_name = *quote == b'`' || (*quote == b'"' && self.options.ansi_quotes);
+        is_name.then(|| (prefix, String::from_utf8_lossy(&unescape(name, *quote, false)).into_owned()))
     }
 
     /// Returns the number in `(number …`.
