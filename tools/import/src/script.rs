@@ -5,9 +5,10 @@ use std::sync::Arc;
 
 use mysql_async::Conn;
 use mysql_async::prelude::Queryable;
-use rutile_parser::ast::Statement;
+use rutile_expr::{Charset, SqlMode};
+use rutile_parser::ParseOptions;
 use rutile_parser::lexer::{Lexer, Tok, VERSION_NUMBER};
-use rutile_parser::{ParseOptions, Parsed, parse_one};
+use rutile_parser::text::editor::TokenEditor;
 
 use super::Import;
 use super::load::{
@@ -23,6 +24,8 @@ use crate::remote::client_error;
 
 const ER_TRG_ALREADY_EXISTS: u16 = 1359;
 const ER_CANNOT_USER: u16 = 1396;
+/// The number of tokens that are read to classify a statement, and to find the `sql_mode` that it sets.
+const HEAD_TOKENS_MAX: usize = 256;
 
 /// Runs a dump on one control connection.
 pub struct DumpRunner {
@@ -100,10 +103,10 @@ impl DumpRunner {
                 DumpItem::Statement(statement) => {
                     let executed = match &mut translator {
                         Some(translator) => self.execute_translated(&statement, translator, &mut text).await,
-                        None => self.execute(&statement).await,
+                        None => self.execute(&statement, text.options).await,
                     };
                     executed.map_err(|error| text.add_location(error))?;
-                    self.follow_sql_mode(&statement, &mut text).await
+                    self.follow_settings(&statement, &mut text).await
                 }
                 DumpItem::Rows { table, .. }
                     if translator.as_ref().is_some_and(|it| it.skips_rows(&table)) =>
@@ -129,15 +132,19 @@ impl DumpRunner {
         Ok(())
     }
 
-    /// Lets `text` split the next statements as the server will parse them, if `statement` may have changed `sql_mode`. The
-    /// body of a stored program could otherwise seem to end within a comment, whose rest would run as statements.
-    async fn follow_sql_mode(&mut self, statement: &[u8], text: &mut SqlReader) -> Result<()> {
-        const VARIABLE: &[u8] = b"sql_mode";
-        if statement.windows(VARIABLE.len()).any(|word| word.eq_ignore_ascii_case(VARIABLE)) {
-            let query = "SELECT CAST(@@session.sql_mode AS BINARY)";
-            let modes: String = self.control.query_first(query).await?.unwrap_or_default();
-            text.ansi_quotes = modes.contains("ANSI_QUOTES");
-            text.backslash_escapes = !modes.contains("NO_BACKSLASH_ESCAPES");
+    /// Lets `text` split the next statements as the server will parse them, if `statement` may have changed `sql_mode` or the
+    /// character set. A statement could otherwise seem to end within a string or comment, whose rest would run as statements.
+    async fn follow_settings(&mut self, statement: &[u8], text: &mut SqlReader) -> Result<()> {
+        let first = Lexer::new(statement, text.options).next_token();
+        let verb = &statement[first.start..first.end];
+        if verb.eq_ignore_ascii_case(b"SET") || verb.eq_ignore_ascii_case(b"EXECUTE") {
+            let query =
+                "SELECT CAST(@@session.sql_mode AS BINARY), CAST(@@character_set_client AS BINARY) LIMIT 1";
+            let (modes, charset): (String, String) =
+                self.control.query_first(query).await?.unwrap_or_default();
+            text.options = ParseOptions::from_sql_mode(SqlMode::parse(&modes).unwrap_or_default())
+                .with_source_version(VERSION_NUMBER)
+                .with_charset(Charset::from_name(&charset).unwrap_or(Charset::Utf8mb4));
         }
         Ok(())
     }
@@ -156,13 +163,14 @@ impl DumpRunner {
         let translation =
             translator.translate(statement, text).map_err(|error| Error::Import(error.to_string()))?;
         for statement in &translation.statements {
-            self.execute(statement).await?;
+            self.execute(statement, text.options).await?;
         }
         Ok(())
     }
 
-    async fn execute(&mut self, statement: &[u8]) -> Result<()> {
-        match classify(statement) {
+    async fn execute(&mut self, statement: &[u8], options: ParseOptions) -> Result<()> {
+        let mut head = TokenEditor::with_limit(statement.to_vec(), options, HEAD_TOKENS_MAX);
+        match classify(&head) {
             StatementKind::Ignored => return Ok(()),
             StatementKind::Definition { object, name, creates } => {
                 let name = match object {
@@ -182,16 +190,11 @@ impl DumpRunner {
                 }
             }
             StatementKind::Setting => {
-                if let Ok(Parsed { statement: Statement::Use(name), .. }) =
-                    parse_one(statement, ParseOptions::default())
-                {
+                if let Some(name) = head.name(1).filter(|_| head.is(0, "USE")) {
                     self.import.used_names.add(name)?;
                 }
-                // MariaDB and MySQL 5.7 dump stored programs with this mode, which no longer exists.
-                if let Ok(text) = std::str::from_utf8(statement) {
-                    let text = text.replace("NO_AUTO_CREATE_USER,", "").replace("NO_AUTO_CREATE_USER", "");
-                    return Ok(self.control.query_drop(text).await?);
-                }
+                remove_obsolete_mode(&mut head);
+                return Ok(self.control.query_drop(head.statement()).await?);
             }
             StatementKind::Other => self.finish_loads().await?,
         }
@@ -308,50 +311,33 @@ impl DumpRunner {
     }
 }
 
-fn classify(statement: &[u8]) -> StatementKind {
-    let mut lexer = Lexer::new(statement, ParseOptions::default());
-    let (mut words, mut name, mut object) = (Vec::new(), Vec::new(), None);
-    // Whether the next word or quoted identifier is a part of the object's name.
-    let mut expects_name = false;
-    while words.len() < 16 {
-        let token = lexer.next_token();
-        let text = String::from_utf8_lossy(&statement[token.start..token.end]).into_owned();
-        match token.kind {
-            Tok::Word if expects_name && matches!(&*text.to_ascii_lowercase(), "if" | "not" | "exists") => {
-                continue;
-            }
-            Tok::QuotedIdent if expects_name => name.push(text[1..text.len() - 1].replace("``", "`")),
-            Tok::Word if expects_name => name.push(text),
-            Tok::Dot => {}
-            Tok::Eof | Tok::Error => break,
-            _ if object.is_some() => break,
-            Tok::Word => words.push(text.to_ascii_lowercase()),
-            // `DEFINER=…`
-            _ => {}
-        }
-        expects_name = object.is_some() && token.kind == Tok::Dot;
-        if object.is_none()
-            && let [verb, noun] = &words[..]
-            && (verb == "create" || verb == "drop")
-        {
-            object = match &**noun {
-                "database" | "schema" => Some(ObjectKind::Database),
-                "table" => Some(ObjectKind::Table),
-                "view" => Some(ObjectKind::View),
-                _ => None,
-            };
-            expects_name = object.is_some();
+/// Removes a mode with which MariaDB and MySQL 5.7 dump stored programs, and which no longer exists.
+fn remove_obsolete_mode(sql: &mut TokenEditor) {
+    const OBSOLETE: &str = "NO_AUTO_CREATE_USER";
+    for at in 0..sql.end() {
+        let Some(modes) = sql.name(at).filter(|_| sql.has_kind(at, Tok::Str)) else { continue };
+        let kept = modes.split(',').filter(|mode| *mode != OBSOLETE).collect::<Vec<_>>().join(",");
+        if kept != modes && SqlMode::parse(&kept).is_ok() {
+            sql.replace(at..at + 1, &format!("'{kept}'"));
         }
     }
-    let has = |word: &str| words.iter().any(|other| other == word);
-    match (words.first().map(String::as_str), object) {
-        (Some("lock" | "unlock"), _) => StatementKind::Ignored,
-        (Some("alter"), _) if has("keys") && (has("disable") || has("enable")) => StatementKind::Ignored,
+}
+
+fn classify(sql: &TokenEditor) -> StatementKind {
+    let toggles_keys = |at: usize| sql.is_any(at, &["DISABLE", "ENABLE"]) && sql.is(at + 1, "KEYS");
+    let object = match (sql.word(0).as_str(), sql.word(1).as_str()) {
+        ("lock" | "unlock", _) => return StatementKind::Ignored,
+        ("alter", "table") if toggles_keys(sql.name_span(2).end) => return StatementKind::Ignored,
         // MariaDB 11 writes COMMIT after each table. The loads commit on their own connections.
-        (Some("set" | "use" | "commit"), _) => StatementKind::Setting,
-        (verb, Some(object)) if !name.is_empty() => {
-            StatementKind::Definition { object, name, creates: verb == Some("create") }
-        }
-        _ => StatementKind::Other,
+        ("set" | "use" | "commit", _) => return StatementKind::Setting,
+        ("create" | "drop", "database" | "schema") => ObjectKind::Database,
+        ("create" | "drop", "table") => ObjectKind::Table,
+        ("create" | "drop", "view") => ObjectKind::View,
+        _ => return StatementKind::Other,
+    };
+    let name: Vec<String> = sql.name_span(2 + sql.condition_len(2)).filter_map(|at| sql.name(at)).collect();
+    if name.is_empty() {
+        return StatementKind::Other;
     }
+    StatementKind::Definition { object, name, creates: sql.is(0, "CREATE") }
 }

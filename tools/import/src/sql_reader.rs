@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 
 use rutile_parser::ParseOptions;
 use rutile_parser::lexer::{Lexer, Tok, Token, VERSION_NUMBER, is_ident_byte};
+use rutile_parser::text::charset::has_ambiguous_bytes;
 
 use super::file::{self, unreadable};
 use super::progress::ImportProgress;
@@ -42,10 +43,9 @@ pub struct SqlReader {
     eof: bool,
     /// Statement delimiter, which the client command DELIMITER changes.
     delimiter: Vec<u8>,
-    /// Whether a backslash escapes a quote in the statements that follow, which depends on their `sql_mode`.
-    pub backslash_escapes: bool,
-    /// Whether double quotes enclose names in those statements.
-    pub ansi_quotes: bool,
+    /// The options with which the next statements are split, which depend on the settings that the dump has made. As in the
+    /// `mysql` client, no statement begins or ends within an extension comment.
+    pub options: ParseOptions,
 }
 
 /// The next item in a SQL file.
@@ -83,8 +83,7 @@ impl SqlReader {
             statement_line: 1,
             eof: false,
             delimiter,
-            backslash_escapes: true,
-            ansi_quotes: false,
+            options: ParseOptions::default().with_source_version(VERSION_NUMBER),
         })
     }
 
@@ -187,7 +186,11 @@ impl SqlReader {
                 self.change_delimiter()?;
                 continue;
             }
+            // The reader of rows takes every backslash for an escape. Where that is wrong, the server parses them.
+            let has_plain_escapes =
+                !self.options.no_backslash_escapes && !self.options.charset.is_some_and(has_ambiguous_bytes);
             if self.delimiter == b";"
+                && has_plain_escapes
                 && let Some(Some((next, length))) = self.fill_until(SqlReader::parse_insert_head)?
             {
                 self.advance(length);
@@ -268,13 +271,7 @@ impl SqlReader {
 
     /// Returns the offsets at which the statement ends and the next one starts.
     fn end_of_statement(&self) -> Option<(usize, usize)> {
-        let options = ParseOptions {
-            ansi_quotes: self.ansi_quotes,
-            no_backslash_escapes: !self.backslash_escapes,
-            ..splitting_options()
-        };
-        let lexer = Lexer::new(self.rest(), options);
-        let mut tokens = Tokens { lexer, text: self.rest(), eof: self.eof };
+        let mut tokens = self.tokens(0);
         loop {
             let (token, _) = tokens.next_complete()?;
             // A delimiter such as `$$` can be part of a word, as in `END$$`.
@@ -326,15 +323,9 @@ impl SqlReader {
 
     /// Returns the tokens of the buffered text, starting at offset `from`.
     pub fn tokens(&self, from: usize) -> Tokens<'_> {
-        let lexer = Lexer::new(self.rest(), splitting_options()).starting_at(from);
+        let lexer = Lexer::new(self.rest(), self.options).starting_at(from);
         Tokens { lexer, text: self.rest(), eof: self.eof }
     }
-}
-
-/// Returns the options with which a dump is split into statements and rows. As in the `mysql` client, none of them begins or
-/// ends within an extension comment.
-fn splitting_options() -> ParseOptions {
-    ParseOptions::default().with_source_version(VERSION_NUMBER)
 }
 
 /// Tokens of a text that may be incomplete.
@@ -361,7 +352,7 @@ impl<'a> Tokens<'a> {
     fn name(&self, token: Token) -> String {
         let text = String::from_utf8_lossy(self.text(token));
         match token.kind {
-            Tok::QuotedIdent => text[1..text.len() - 1].replace("``", "`"),
+            Tok::QuotedIdent => text[1..text.len() - 1].replace(&text[..1].repeat(2), &text[..1]),
             _ => text.into_owned(),
         }
     }

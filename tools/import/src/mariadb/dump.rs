@@ -6,7 +6,7 @@
 use std::collections::{HashMap, HashSet};
 use std::path::{Path, PathBuf};
 
-use rutile_parser::lexer::Tok;
+use rutile_parser::lexer::{Tok, VERSION_NUMBER};
 
 use super::head::{Head, Subject};
 use super::report::Report;
@@ -197,14 +197,21 @@ impl DumpTranslator {
         text: &mut SqlReader,
     ) -> std::result::Result<Translation, Untranslatable> {
         let (database, sql_mode) = (self.database.clone(), self.sql_mode.clone());
-        let context =
-            Context { origin: self.origin, database: &database, sql_mode: &sql_mode, ..Context::default() };
+        let context = Context {
+            origin: self.origin,
+            database: &database,
+            sql_mode: &sql_mode,
+            source_version: VERSION_NUMBER,
+            client_charset: text.options.charset,
+            ..Context::default()
+        };
         let sql = Rewrite::new(statement, context);
         let head = Head::parse(&sql, 0);
         let subject = head.subject(&sql);
         self.follow(&sql);
-        text.backslash_escapes =
-            !Context { sql_mode: &self.sql_mode, ..context }.options().no_backslash_escapes;
+        if self.sql_mode != sql_mode {
+            text.options = Context { sql_mode: &self.sql_mode, ..context }.options();
+        }
         if let Some(translation) = self.leave_out(&sql, subject.as_ref()) {
             return Ok(translation);
         }

@@ -32,6 +32,8 @@ pub struct Context<'a> {
     pub sql_mode: &'a str,
     /// See [`ParseOptions::source_version`].
     pub source_version: u32,
+    /// The character set of the statement. `None` stands for UTF-8.
+    pub client_charset: Option<Charset>,
     /// For `ALTER TABLE` and `CREATE INDEX`: the table's `SHOW CREATE TABLE` on the target before the statement, if the
     /// table exists.
     pub table: Option<&'a [u8]>,
@@ -46,6 +48,7 @@ impl Context<'_> {
         let modes = self.sql_mode.split(',').filter_map(|name| SqlMode::parse(name).ok());
         ParseOptions::from_sql_mode(SqlMode(modes.fold(0, |bits, mode| bits | mode.0)))
             .with_source_version(self.source_version)
+            .with_charset(self.client_charset.unwrap_or(Charset::Utf8mb4))
     }
 }
 

@@ -1,6 +1,8 @@
 //! Translates one statement.
 
 use rutile_parser::lexer::Tok;
+use rutile_parser::text::charset::{survives_encoding, to_utf8};
+use rutile_parser::text::secrets::may_have_secret;
 use rutile_parser::{ParseOptions, parse_one};
 
 use super::head::{Head, Subject};
@@ -50,6 +52,26 @@ pub fn subject(statement: &[u8], context: Context<'_>) -> Option<Subject> {
 ///
 /// Fails if the statement uses a feature that Rutile has no counterpart for.
 pub fn translate(statement: &[u8], context: Context<'_>) -> Result<Translation, Untranslatable> {
+    let Some(charset) = context.options().charset else { return translate_utf8(statement, context) };
+    // The conversion must see the tokens that MariaDB has seen.
+    let statement = read(statement, context).statement();
+    let converted = to_utf8(&statement, context.options());
+    let context = Context { client_charset: None, ..context };
+    let mut translation = translate_utf8(&converted, context)?;
+    for text in &mut translation.statements {
+        *text = match std::str::from_utf8(text) {
+            _ if **text == *converted => statement.clone(),
+            Ok(sql) if survives_encoding(sql, charset, context.options()) => charset.encode(sql).into_owned(),
+            _ => {
+                let reason = format!("its translation cannot be written in {}; use utf8mb4", charset.name());
+                return Err(Untranslatable { subject: translation.subject, reason });
+            }
+        };
+    }
+    Ok(translation)
+}
+
+fn translate_utf8(statement: &[u8], context: Context<'_>) -> Result<Translation, Untranslatable> {
     let mut sql = read(statement, context);
     let head = Head::parse(&sql, 0);
     let subject = head.subject(&sql);
@@ -193,8 +215,9 @@ fn check_syntax(sql: &mut Rewrite<'_>, head: &Head, text: &[u8]) {
     }
     let message = error.to_string().split_whitespace().collect::<Vec<_>>().join(" ");
     let reason = match message.split_once(" near '") {
-        // The text may hold a password.
-        Some(_) if head.noun == "user" => "unsupported syntax".to_owned(),
+        Some(_) if head.noun != "table" && may_have_secret(text.as_bytes()) => {
+            "unsupported syntax".to_owned()
+        }
         Some((_, text)) => format!("unsupported syntax near '{text}"),
         None => message,
     };

@@ -8,6 +8,7 @@ use mysql_async::prelude::Queryable;
 use mysql_async::{Conn, Row};
 use rutile_parser::ParseOptions;
 use rutile_parser::lexer::{Tok, tokenize};
+use rutile_parser::text::editor::TokenEditor;
 
 use super::source::{Flavor, Source, text};
 use crate::error::{Error, Result};
@@ -17,6 +18,8 @@ use crate::remote::{client_error, error_code, literal};
 /// The users that belong to a server or its provider, besides those whose names begin with `mysql.`.
 const SYSTEM_USERS: [&str; 6] = ["", "mariadb.sys", "PUBLIC", "debian-sys-maint", "rdsadmin", "rdsrepladmin"];
 const SYNTAX_ERROR: u16 = 1064;
+/// The level of global privileges, as [`words`] spells it.
+const GLOBAL_LEVEL: &str = "ON * . *";
 const GRANT_OPTION: &str = "GRANT OPTION";
 /// The clauses of CREATE USER that one server shows and another implies, as [`words`] spells them.
 const DEFAULT_CLAUSES: [&str; 7] = [
@@ -129,12 +132,33 @@ impl Privilege {
     }
 
     fn affects_partial_revokes(&self) -> bool {
-        self.is_revoked || self.object == "ON * . *"
+        self.is_revoked || self.object == GLOBAL_LEVEL
     }
 }
 
 pub fn is_partial_revoke(grant: &[u8]) -> bool {
-    grant.starts_with(b"REVOKE ")
+    words(grant).first().is_some_and(|verb| verb == "REVOKE")
+}
+
+/// Returns whether the lines of SHOW GRANTS give one of `privileges`, on all databases if `is_global`.
+pub fn has_any(grants: &[String], privileges: &[&str], is_global: bool) -> bool {
+    grants.iter().flat_map(|grant| Privilege::list(grant.as_bytes())).any(|privilege| {
+        !privilege.is_revoked
+            && (!is_global || privilege.object == GLOBAL_LEVEL)
+            && (privilege.name == "ALL PRIVILEGES" || privileges.contains(&privilege.name.as_str()))
+    })
+}
+
+/// Returns a GRANT up to its accounts, which a password hash may follow.
+pub fn without_grantees(grant: &[u8]) -> String {
+    let sql = TokenEditor::new(grant, ParseOptions::default());
+    sql.text(0..sql.find(0..sql.end(), &["TO"]).unwrap_or(sql.end()))
+}
+
+/// Returns whether a statement grants global privileges, and SELECT is not among them.
+pub fn is_administrative(grant: &[u8]) -> bool {
+    let privileges = Privilege::list(grant);
+    privileges.iter().all(|privilege| privilege.object == GLOBAL_LEVEL && privilege.name != "SELECT")
 }
 
 /// Returns whether a statement is a partial revoke, or a global grant, which lifts those of its privileges.
@@ -341,5 +365,14 @@ mod tests {
             split_default_roles(with_roles.as_bytes(), "u"),
             (plain.as_bytes().to_vec(), Some(expected))
         );
+    }
+
+    #[test]
+    fn privileges_match_by_whole_name_and_level() {
+        let grants =
+            ["GRANT SELECT, REPLICATION SLAVE ADMIN ON *.* TO u", "GRANT ALL PRIVILEGES ON `d`.* TO u"];
+        let grants = grants.map(str::to_owned);
+        assert!(!has_any(&grants, &["REPLICATION SLAVE"], true));
+        assert!(has_any(&grants, &["SUPER", "SELECT"], true) && has_any(&grants, &["LOCK TABLES"], false));
     }
 }

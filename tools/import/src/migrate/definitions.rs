@@ -5,7 +5,7 @@ use std::collections::HashMap;
 
 use mysql_async::prelude::Queryable;
 use mysql_async::{Conn, Row};
-use rutile_expr::SqlMode;
+use rutile_expr::{Charset, SqlMode};
 
 use super::scope::is_one_of;
 use super::source::{Flavor, SESSION_SETUP, Source, read_error, text};
@@ -186,6 +186,7 @@ pub async fn create_all(copy: &mut Conn, mut definitions: Vec<Definition>) -> Re
 pub struct DefinitionReader {
     conn: Conn,
     is_mariadb: bool,
+    source_version: u32,
     /// The default collation of each database.
     collations: HashMap<String, String>,
     /// The translations so far, and the objects that have none.
@@ -201,6 +202,7 @@ impl DefinitionReader {
         Ok(DefinitionReader {
             conn,
             is_mariadb: source.flavor == Flavor::Mariadb,
+            source_version: source.parser_version(),
             collations: collations.into_iter().collect(),
             report: Report::default(),
         })
@@ -255,7 +257,14 @@ impl DefinitionReader {
         let mut statements = vec![create];
         if self.is_mariadb {
             let database_collation = self.collations.get(database).map_or("", String::as_str);
-            let context = Context { database, database_collation, sql_mode: &sql_mode, ..Context::default() };
+            let context = Context {
+                database,
+                database_collation,
+                sql_mode: &sql_mode,
+                source_version: self.source_version,
+                client_charset: Charset::from_name(&text(&row, at + 1)).ok(),
+                ..Context::default()
+            };
             match mariadb::translate(&statements[0], context) {
                 Ok(translation) => {
                     self.report.add(&translation);

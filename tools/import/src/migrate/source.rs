@@ -9,6 +9,7 @@ use mysql_async::prelude::Queryable;
 use mysql_async::{BinlogStream, BinlogStreamRequest, Conn, GnoInterval, OptsBuilder, Row, Sid, SslOpts};
 use rutile_schema::model::replica::{BinlogPosition, ReplicaSettings, is_system_database};
 
+use super::accounts::has_any;
 use crate::error::{Error, Result};
 use crate::remote::{RemoteServer, client_error, error_code};
 
@@ -225,10 +226,7 @@ impl Source {
             ("TRIGGER", "", "triggers"),
             ("EVENT", "", "events"),
         ] {
-            let gives = |grant: &String| {
-                grant.contains(level) && (grant.contains(privilege) || grant.contains("ALL PRIVILEGES"))
-            };
-            if !grants.iter().any(gives) {
+            if !has_any(&grants, &[privilege], !level.is_empty()) {
                 warnings.push(format!(
                     "warning: the source's account lacks {privilege}{level}, so {objects} that it cannot see are not copied"
                 ));

@@ -7,7 +7,7 @@ use super::findings::Findings;
 use super::findings::Level::{Note, Problem, Warning};
 use super::findings::Topic::{Accounts, Definitions};
 use crate::error::{Error, Result};
-use crate::migrate::accounts::{export, try_statement};
+use crate::migrate::accounts::{export, is_administrative, try_statement, without_grantees};
 use crate::migrate::definitions::{self, DefinitionReader, Object};
 use crate::migrate::schema::Schema;
 use crate::migrate::scope::Scope;
@@ -148,13 +148,13 @@ pub async fn create_accounts(
     for account in created {
         for grant in &account.grants {
             let Some((code, reason)) = try_statement(&mut copy, grant).await? else { continue };
-            // What follows may hold a password hash.
-            let grant = String::from_utf8_lossy(grant);
-            let subject = grant.split(" TO ").next().unwrap_or_default();
+            let subject = without_grantees(grant);
             // Administrators have privileges for features that only their server has.
-            let is_administrative = subject.ends_with("*.*") && !subject.contains("SELECT");
-            let level =
-                if is_administrative || MISSING_OBJECT_ERRORS.contains(&code) { Warning } else { Problem };
+            let level = if is_administrative(grant) || MISSING_OBJECT_ERRORS.contains(&code) {
+                Warning
+            } else {
+                Problem
+            };
             findings.add(Accounts, level, format!("{} will lack {subject}: {reason}", account.name));
         }
     }

@@ -10,6 +10,7 @@ use super::findings::Findings;
 use super::findings::Level::{Note, Problem, Warning};
 use super::findings::Topic::Prerequisites;
 use crate::error::Result;
+use crate::migrate::accounts::has_any;
 use crate::migrate::definitions::{self, Object, ObjectKind};
 use crate::migrate::scope::Scope;
 use crate::migrate::source::{Flavor, REQUIRED_VARIABLES, Source, text};
@@ -93,18 +94,6 @@ pub async fn check_source(
     Ok(())
 }
 
-/// Returns whether the lines of SHOW GRANTS give one of `privileges`, on all databases if `is_global`.
-fn has_any(grants: &[String], privileges: &[&str], is_global: bool) -> bool {
-    let mut grants = grants.iter().filter_map(|grant| grant.strip_prefix("GRANT ")?.split_once(" ON "));
-    grants.any(|(list, level)| {
-        (!is_global || level.starts_with("*.*"))
-            && list
-                .split(',')
-                .map(str::trim)
-                .any(|name| name == "ALL PRIVILEGES" || privileges.contains(&name))
-    })
-}
-
 /// Looks for names that collide with each other, or with those of the cluster.
 pub async fn check_names(
     source: &Source,
@@ -149,18 +138,4 @@ pub async fn check_names(
     let line = "these names differ only in letter case, and collide unless lower_case_table_names is 0";
     findings.add_list(Prerequisites, if actual == 0 { Note } else { Problem }, line, colliding);
     Ok(())
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn privileges_match_by_whole_name_and_level() {
-        let grants =
-            ["GRANT SELECT, REPLICATION SLAVE ADMIN ON *.* TO u", "GRANT ALL PRIVILEGES ON `d`.* TO u"];
-        let grants = grants.map(str::to_owned);
-        assert!(!has_any(&grants, &["REPLICATION SLAVE"], true));
-        assert!(has_any(&grants, &["SUPER", "SELECT"], true) && has_any(&grants, &["LOCK TABLES"], false));
-    }
 }

@@ -9,7 +9,8 @@ use std::time::Duration;
 
 use mysql_async::Conn;
 use mysql_async::prelude::Queryable;
-use rutile_parser::ast::{SetItem, Statement, VarScope};
+use rutile_expr::SqlMode;
+use rutile_parser::ast::{Expr, SetItem, Statement, VarScope};
 use rutile_parser::lexer::Tok;
 use rutile_parser::{ParseOptions, parse_one};
 use rutile_schema::model::replica::is_system_database;
@@ -193,8 +194,13 @@ impl Trial<'_> {
             Some((_, conn)) => conn,
             None => self.temporary.connect(database).await?,
         };
-        conn.query_drop(format!("SET sql_mode = {}", literal(mode))).await?;
-        let (sql, runs) = (sample.sql.as_str(), !sample.is_approximate && is_plain_assignment(&sample.sql));
+        let version = self.source.parser_version();
+        conn.query_drop(format!("SET sql_mode = {}, rutile_source_version = {version}", literal(mode)))
+            .await?;
+        let options = ParseOptions::from_sql_mode(SqlMode::parse(mode).unwrap_or_default())
+            .with_source_version(version);
+        let sql = sample.sql.as_str();
+        let runs = !sample.is_approximate && is_plain_assignment(sql, options);
         let attempt = async { if runs { conn.query_drop(sql).await } else { prepare(&mut conn, sql).await } };
         let Ok(result) = tokio::time::timeout(PREPARE_TIMEOUT, attempt).await else {
             return Ok(Some((0, "Rutile takes too long to prepare it".to_owned())));
@@ -254,18 +260,24 @@ fn describe(error: &Error, code: u16) -> String {
 }
 
 /// Returns whether a statement only sets variables of its session, without a subquery or a function that could do harm.
-fn is_plain_assignment(sql: &str) -> bool {
-    let Ok(parsed) = parse_one(sql.as_bytes(), ParseOptions::default()) else { return false };
+fn is_plain_assignment(sql: &str, options: ParseOptions) -> bool {
+    let Ok(parsed) = parse_one(sql.as_bytes(), options) else { return false };
     let Statement::Set(items) = &parsed.statement else { return false };
-    let is_global = |item: &SetItem| matches!(item, SetItem::System { scope: Some(scope), .. } if *scope != VarScope::Session);
-    let is_text_function =
-        |name: &str| ["CONCAT", "REPLACE"].iter().any(|known| known.eq_ignore_ascii_case(name));
-    // This ignores quoting, which depends on the mode.
-    let mut before_parentheses = sql.split('(').rev().skip(1);
-    parsed.params == 0
-        && !items.iter().any(is_global)
-        && !sql.to_ascii_uppercase().contains("SELECT ")
-        && before_parentheses.all(|part| part.rsplit([' ', '=', ',']).next().is_some_and(is_text_function))
+    let mut may_do_harm = |expr: &Expr| match expr {
+        Expr::Function(function) => {
+            function.schema.is_some()
+                || !["CONCAT", "REPLACE"].iter().any(|known| known.eq_ignore_ascii_case(&function.name))
+        }
+        _ => expr.is_subquery(),
+    };
+    let is_plain = |item: &SetItem| match item {
+        SetItem::System { scope: Some(scope), .. } if *scope != VarScope::Session => false,
+        SetItem::System { value: Some(value), .. } | SetItem::User { value, .. } => {
+            !value.any(&mut may_do_harm)
+        }
+        _ => true,
+    };
+    parsed.params == 0 && items.iter().all(is_plain)
 }
 
 #[cfg(test)]
@@ -277,7 +289,7 @@ mod tests {
         for sql in
             ["SET NAMES utf8mb4", "SET SESSION sql_mode = CONCAT(REPLACE(@@sql_mode, 'A', ''), ',B'), @a = 1"]
         {
-            assert!(is_plain_assignment(sql), "{sql}");
+            assert!(is_plain_assignment(sql, ParseOptions::default()), "{sql}");
         }
         for sql in [
             "SET GLOBAL read_only = ON",
@@ -287,7 +299,7 @@ mod tests {
             "SET @a = 1; SHUTDOWN",
             "SET PASSWORD = 'a'",
         ] {
-            assert!(!is_plain_assignment(sql), "{sql}");
+            assert!(!is_plain_assignment(sql, ParseOptions::default()), "{sql}");
         }
     }
 

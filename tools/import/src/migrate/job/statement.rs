@@ -1,10 +1,11 @@
 //! The statements in the binary log: what each means to the job, and the session in which it ran.
 
+use std::borrow::Cow;
 use std::hash::{DefaultHasher, Hash, Hasher};
 
 use mysql_async::binlog::events::{QueryEvent, StatusVarVal};
 use rutile_expr::SqlMode;
-use rutile_expr::types::Collation;
+use rutile_expr::types::{Charset, Collation};
 use rutile_monitor::secrets;
 use rutile_parser::ast::{AlterAction, FlushTarget, ObjectName, PartitionAction, Statement};
 use rutile_parser::lexer::{Tok, tokenize};
@@ -80,6 +81,7 @@ pub struct LoggedStatement {
     is_mariadb: bool,
     /// See [`ParseOptions::source_version`].
     source_version: u32,
+    client_charset: Option<Charset>,
     sql_mode: u64,
     /// MariaDB's names for `sql_mode`.
     mode_names: String,
@@ -95,6 +97,7 @@ impl LoggedStatement {
         source_version: u32,
     ) -> LoggedStatement {
         let (mut sql_mode, mut micros, mut settings) = (0, 0, String::new());
+        let mut client_charset = None;
         let collation =
             |id: u16| if is_mariadb { mariadb::collation_by_id(id) } else { Collation::from_id(id) };
         for variable in query.status_vars().iter() {
@@ -116,11 +119,9 @@ impl LoggedStatement {
                     settings.extend(name.map(|name| format!(", default_collation_for_utf8mb4 = '{name}'")));
                 }
                 Ok(StatusVarVal::Charset { charset_client, collation_connection, collation_server }) => {
+                    client_charset = collation(charset_client).map(Collation::charset);
                     let values = [
-                        (
-                            "character_set_client",
-                            collation(charset_client).map(|client| client.charset().name()),
-                        ),
+                        ("character_set_client", client_charset.map(Charset::name)),
                         ("collation_connection", collation(collation_connection).map(Collation::name)),
                         ("collation_server", collation(collation_server).map(Collation::name)),
                     ];
@@ -138,6 +139,7 @@ impl LoggedStatement {
             database: query.schema().into_owned(),
             is_mariadb,
             source_version,
+            client_charset,
             sql_mode,
             mode_names: if is_mariadb { mariadb::sql_mode_names(sql_mode) } else { String::new() },
             settings: format!("timestamp = {time_s}.{micros:06}{settings}"),
@@ -173,6 +175,7 @@ impl LoggedStatement {
             database: &self.database,
             sql_mode: &self.mode_names,
             source_version: self.source_version,
+            client_charset: self.client_charset,
             ..Context::default()
         }
     }
@@ -181,14 +184,18 @@ impl LoggedStatement {
         ParseOptions::from_sql_mode(SqlMode(self.sql_mode)).with_source_version(self.source_version)
     }
 
+    /// Converts the statement or its translation to UTF-8, as the copy will.
+    fn utf8<'a>(&self, text: &'a [u8]) -> Cow<'a, [u8]> {
+        to_utf8(text, self.options().with_charset(self.client_charset.unwrap_or(Charset::Utf8mb4)))
+    }
+
     /// Returns the kind and the text of the first tokens.
     fn tokens(&self, count: usize) -> Vec<(Tok, String)> {
-        tokenize(&self.text, self.options())
+        let text = self.utf8(&self.text);
+        tokenize(&text, self.options())
             .take_while(|token| token.kind != Tok::Error)
             .take(count)
-            .map(|token| {
-                (token.kind, String::from_utf8_lossy(&self.text[token.start..token.end]).into_owned())
-            })
+            .map(|token| (token.kind, String::from_utf8_lossy(&text[token.start..token.end]).into_owned()))
             .collect()
     }
 
@@ -251,14 +258,15 @@ impl LoggedStatement {
 
     /// Returns the effect of a statement that Rutile's parser accepts, at least in translation.
     fn parsed_effect(&self) -> Option<Effect> {
-        // Only the names matter, so the character set is ignored.
-        let parse = |text: &[u8]| parse_one(String::from_utf8_lossy(text).as_bytes(), self.options()).ok();
-        let parsed = match parse(&self.text) {
-            None if self.is_mariadb => {
-                parse(mariadb::translate(&self.text, self.context()).ok()?.statements.last()?)
-            }
-            parsed => parsed,
+        let parse = |text: &[u8]| {
+            parse_one(String::from_utf8_lossy(&self.utf8(text)).as_bytes(), self.options()).ok()
         };
+        // The translation is what will run. It includes the comments that only MariaDB runs.
+        let translation =
+            self.is_mariadb.then(|| mariadb::translate(&self.text, self.context()).ok()).flatten();
+        let parsed = translation
+            .and_then(|translation| parse(translation.statements.last()?))
+            .or_else(|| parse(&self.text));
         let database = |name: &ObjectName| name.schema.clone().unwrap_or_else(|| self.database.clone());
         let table = |name: &ObjectName| {
             Changed::Table(TableName { database: database(name), table: name.name.clone() })

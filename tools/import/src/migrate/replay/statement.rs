@@ -7,13 +7,16 @@ use std::collections::HashSet;
 
 use mysql_async::prelude::Queryable;
 use mysql_async::{Conn, Row};
+use rutile_expr::Charset;
 use rutile_parser::ParseOptions;
 use rutile_parser::ast::Function;
 use rutile_parser::keywords::keyword;
-use rutile_parser::lexer::{Tok, Token, is_ident_byte, tokenize};
+use rutile_parser::lexer::{Lexer, MarkupKind, Tok, Token, is_ident_byte, tokenize};
+use rutile_parser::text::charset::has_ambiguous_bytes;
 use rutile_schema::model::replica::is_system_database;
 
 use crate::error::Result;
+use crate::migrate::accounts::{has_any, is_partial_revoke};
 use crate::migrate::source::{Source, text};
 
 pub const SIDE_EFFECTS: &str = "could write, lock or wait";
@@ -60,8 +63,12 @@ impl Lexed {
         options: ParseOptions,
         charset: &str,
     ) -> std::result::Result<Lexed, &'static str> {
-        // In these, the second byte of a character can look like a backslash or a backtick.
-        if is_in("big5 cp932 gb18030 gbk sjis", charset) && !logged.is_ascii() {
+        if Charset::from_name(charset).is_ok_and(has_ambiguous_bytes) && !logged.is_ascii() {
+            return Err(UNCLEAR);
+        }
+        // Without what MariaDB executes, it would be another statement.
+        let markup = Lexer::new(logged, options).with_mariadb_comments().markup();
+        if markup.iter().any(|markup| markup.kind == MarkupKind::MariadbOpening) {
             return Err(UNCLEAR);
         }
         let mut found: Vec<Token> = tokenize(logged, options).collect();
@@ -81,10 +88,6 @@ impl Lexed {
                 Tok::QuotedIdent => &bytes[1..bytes.len() - 1],
                 _ => &bytes[..0],
             };
-            // Without what MariaDB executes, it would be another statement.
-            if gap.windows(4).any(|part| part == b"/*M!") {
-                return Err(UNCLEAR);
-            }
             if !gap.is_empty() && !sql.is_empty() {
                 sql.push(b' ');
             }
@@ -246,9 +249,9 @@ impl Definition {
 impl Objects {
     pub async fn read(source: &Source, conn: &mut Conn) -> Result<Objects> {
         let grants: Vec<Row> = conn.query("SHOW GRANTS").await?;
-        let mut sees_all = grants.iter().map(|row| text(row, 0)).any(|grant| {
-            grant.contains(" ON *.*") && (grant.contains("SELECT") || grant.contains("ALL PRIVILEGES"))
-        }) && !grants.iter().any(|row| text(row, 0).starts_with("REVOKE"));
+        let grants: Vec<String> = grants.iter().map(|row| text(row, 0)).collect();
+        let mut sees_all = has_any(&grants, &["SELECT"], true)
+            && !grants.iter().any(|grant| is_partial_revoke(grant.as_bytes()));
         let (mut objects, mut definitions) = (Objects::default(), Vec::new());
         for query in
             ["SELECT name FROM mysql.func", "SELECT udf_name FROM performance_schema.user_defined_functions"]
