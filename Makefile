@@ -4,7 +4,7 @@ export CARGO_TARGET_DIR ?= $(HOME)/.cache/rutile/target
 export RUTILE_VENV := $(HOME)/.cache/rutile/venv
 RUN_ARGS ?=
 
-.PHONY: setup setup-bench rocksdb build build-pgo run lint audit doc fmt test-build test slt slt-peer fuzz-sql fuzz-plans fuzz-schedules bench bench-tpch soak dist
+.PHONY: setup setup-bench rocksdb build build-pgo run lint audit doc fmt test-build test slt slt-peer fuzz-sql fuzz-plans fuzz-schedules valgrind bench bench-tpch soak dist
 
 setup: ## Install the packages that building and testing need.
 	@scripts/setup.sh
@@ -65,6 +65,9 @@ fuzz-plans: build ## Compare chosen plans with forced ones. Options: PLAN_ROWS, 
 fuzz-schedules: setup build ## Compare concurrent schedules on three nodes with MySQL. Options: SCHEDULES, SCHEDULE_MIX, FUZZ_SEED.
 	RUTILE_BIN=$(CARGO_TARGET_DIR)/release/rutile scripts/mysql.sh with $(CARGO_TARGET_DIR)/release/rutile-schedules fuzz
 
+valgrind: setup ## Run the tests of the modules with unsafe code under valgrind.
+	scripts/valgrind.sh
+
 # The benchmarks measure the executable of `make run`, and with PGO=1 also that of `make dist`.
 bench: $(if $(PGO),build-pgo)
 bench: export RUTILE_PGO_BIN ?= $(if $(PGO),$(CARGO_TARGET_DIR)/dist/rutile)
@@ -92,6 +95,7 @@ soak: setup-bench build $(if $(RUTILE_PREVIOUS_BIN),,$(PREVIOUS_BIN)) ## Run the
 	SIM_SEEDS=1-$${SIMULATIONS:-2000} SIM_EDGES=1 cargo test --release --locked --workspace --lib -- sim::tests --nocapture
 	SIM_SEEDS=1-$${SIMULATIONS:-2000} cargo test --release --locked --workspace --lib -- sim::txn::tests::histories --nocapture
 	cargo test --release --locked --workspace --lib -- sim::txn::enumeration::all_schedules --ignored --nocapture
+	$(MAKE) valgrind
 	SCALE_REGIONS=1000000 cargo test --release --locked --workspace --test integration -- scale:: --nocapture
 	RUTILE_CRASH_ROUNDS=$${ROUNDS:-200} cargo test --release --locked --workspace --test system -- transactions::crash:: sql::vector_index:: --nocapture
 	FAULTS=$${ROUNDS:-200} FAULT_SECONDS=$${FAULT_SECONDS:-3600} KILLS=10 SCALE_OUT_REGIONS=150 PAUSE_SECONDS_MAX=10 STALL_SECONDS=70 \

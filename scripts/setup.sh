@@ -8,7 +8,7 @@ sudo=""; [ "$(id -u)" = 0 ] || sudo=sudo
 packages=(build-essential clang libclang-dev pkg-config mariadb-client)
 [ "${1:-}" = run ] || packages+=(python3-venv sysbench default-jdk-headless maven etcd-client iproute2 nftables haproxy
   libmariadb-dev python3-dev ruby-activerecord ruby-mysql2 mariadb-server chromium fonts-dejavu-core curl openssl
-  prometheus)
+  prometheus valgrind)
 [ "${1:-}" = bench ] && packages+=(galera-4 rsync socat lsof etcd-server)
 missing=()
 for p in "${packages[@]}"; do

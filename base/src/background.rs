@@ -141,6 +141,20 @@ mod tests {
     use super::*;
 
     #[test]
+    #[cfg(target_os = "linux")]
+    fn lower_priority_affects_only_the_calling_thread() {
+        // SAFETY: the call takes no pointers.
+        let niceness = || unsafe { libc::getpriority(libc::PRIO_PROCESS, 0) };
+        let before = niceness();
+        let lowered = std::thread::spawn(move || {
+            lower_priority();
+            niceness()
+        });
+        assert!(lowered.join().unwrap() >= NICENESS);
+        assert_eq!(niceness(), before);
+    }
+
+    #[test]
     fn time_at_lower_priority_counts_as_idle() {
         let parse = |stat: &str, is_nice_idle: bool| {
             let times = CpuTimes::parse(stat, is_nice_idle);

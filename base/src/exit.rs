@@ -88,3 +88,34 @@ pub(crate) mod parent_death_signal {
         let _ = unsafe { libc::prctl(libc::PR_SET_PDEATHSIG, signal) };
     }
 }
+
+#[cfg(all(test, target_os = "linux"))]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn next_program_inherits_no_open_file() {
+        let file = tempfile::tempfile().unwrap();
+        let descriptor = std::os::fd::AsRawFd::as_raw_fd(&file);
+        // SAFETY: The call takes no pointers, and the file is open.
+        assert_eq!(unsafe { libc::fcntl(descriptor, libc::F_SETFD, 0) }, 0);
+        close_files_on_exec();
+        // SAFETY: As above.
+        assert_eq!(unsafe { libc::fcntl(descriptor, libc::F_GETFD) }, libc::FD_CLOEXEC);
+    }
+
+    #[test]
+    fn parent_death_signal_passes_to_another_thread() {
+        // SAFETY: The call takes no pointers. SIGWINCH is ignored by default.
+        unsafe { libc::prctl(libc::PR_SET_PDEATHSIG, libc::SIGWINCH as libc::c_ulong) };
+        parent_death_signal::save();
+        let other = std::thread::spawn(|| {
+            parent_death_signal::restore();
+            let mut signal: libc::c_int = 0;
+            // SAFETY: The call writes one `int` through the pointer, which is valid.
+            unsafe { libc::prctl(libc::PR_GET_PDEATHSIG, &raw mut signal) };
+            signal
+        });
+        assert_eq!(other.join().unwrap(), libc::SIGWINCH);
+    }
+}

@@ -70,3 +70,15 @@ fn is_ignored(kind: SignalKind) -> bool {
             && current.sa_sigaction == libc::SIG_IGN
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn ignored_signal_is_recognized() {
+        // Rust's runtime ignores SIGPIPE, and handles SIGSEGV to report stack overflows.
+        assert!(is_ignored(SignalKind::pipe()));
+        assert!(!is_ignored(SignalKind::from_raw(libc::SIGSEGV)));
+    }
+}

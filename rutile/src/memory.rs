@@ -144,3 +144,17 @@ fn disable_huge_pages() {
     #[cfg(target_os = "linux")]
     let _ = nix::sys::prctl::set_thp_disable(true);
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_an_urgent_purge_trims_the_c_heap() {
+        let mut monitor = Monitor::new();
+        monitor.purge(false);
+        assert_eq!(monitor.next_trim_at, monitor.started);
+        monitor.purge(true);
+        assert!(monitor.next_trim_at > monitor.started);
+    }
+}

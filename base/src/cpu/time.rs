@@ -45,3 +45,15 @@ pub fn measure<T>(work: impl FnOnce() -> T) -> (T, Duration) {
     let elapsed = start.elapsed();
     (result, if elapsed < TOLERANCE { elapsed } else { elapsed.min(thread_time().saturating_sub(before)) })
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn process_time_includes_that_of_the_thread() {
+        let thread = thread_time();
+        assert!(!thread.is_zero());
+        assert!(process_time() >= thread);
+    }
+}

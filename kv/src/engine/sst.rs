@@ -168,3 +168,19 @@ impl<'a> SstWriter<'a> {
         file.sync_all().map_err(|e| Error::io(&self.path, &e))
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn prefetch_accepts_missing_and_large_files() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("file");
+        prefetch_file(&path);
+        let contents = vec![7_u8; 300 << 10];
+        std::fs::write(&path, &contents).unwrap();
+        prefetch_file(&path);
+        assert!(std::fs::read(&path).unwrap() == contents);
+    }
+}

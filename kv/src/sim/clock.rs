@@ -68,3 +68,16 @@ impl Drop for VirtualClock {
         NOW.set(None);
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn virtual_clock_moves_only_when_it_is_advanced() {
+        let mut clock = VirtualClock::start();
+        let start = std::time::Instant::now();
+        clock.advance(Duration::from_secs(60));
+        assert_eq!(start.elapsed(), Duration::from_secs(60));
+    }
+}
