@@ -20,6 +20,7 @@ mod parallel;
 mod partial_revokes;
 mod pipeline;
 mod plan_cache;
+mod privilege_fuzz;
 mod privileges;
 mod programs;
 mod result_metadata;
