@@ -2,19 +2,21 @@
 //! `events_transactions_history`, and its prepared statements.
 //!
 //! Only the statements of the client are events. Those of a stored program count for the statement that runs it. Recording
-//! reuses the buffers of the oldest event, and leaves names and redaction to the readers.
+//! reuses the buffers of the oldest event, and leaves names and the redaction of short texts to the readers.
 
 use std::borrow::Cow;
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use rutile_parser::ParseOptions;
+use rutile_parser::text::secrets::redact_start;
 use serde::{Deserialize, Serialize};
 
+use crate::Execution;
 use crate::activity::{EventTotals, StatementTotals, picos};
 use crate::statements::Summary;
 use crate::status::{Counter, StatusCounters, statement_kind};
-use crate::{Execution, secrets};
 
 /// Number of statements, and of transactions, that a session remembers.
 const HISTORY_EVENTS_MAX: usize = 10;
@@ -67,6 +69,8 @@ struct PastStatement {
     start: Instant,
     execution: Execution,
     text: Vec<u8>,
+    /// The options with which `text` is still to be redacted. `None` if it was too long to keep, and is redacted already.
+    options: Option<ParseOptions>,
     summary: Arc<Summary>,
     transaction: Option<u64>,
 }
@@ -133,6 +137,7 @@ impl SessionEvents {
         start: Instant,
         execution: &Execution,
         text: &[u8],
+        options: ParseOptions,
         summary: Arc<Summary>,
     ) {
         let position = self.by_command.iter().position(|(other, _)| *other == command);
@@ -144,10 +149,11 @@ impl SessionEvents {
         let is_full = self.statements.len() == HISTORY_EVENTS_MAX;
         let oldest = if is_full { self.statements.pop_front() } else { None };
         let mut buffer = oldest.map(|statement| statement.text).unwrap_or_default();
-        let text = &text[..text.len().min(TEXT_BYTES_MAX)];
+        let is_short = text.len() <= TEXT_BYTES_MAX;
+        let text = if is_short { Cow::Borrowed(text) } else { redact_start(text, options, TEXT_BYTES_MAX) };
         buffer.clear();
         buffer.reserve_exact(text.len());
-        buffer.extend_from_slice(text);
+        buffer.extend_from_slice(&text);
         self.last_id += 1;
         let (id, execution, transaction) = (self.last_id, *execution, self.open_id());
         self.statements.push_back(PastStatement {
@@ -156,6 +162,7 @@ impl SessionEvents {
             start,
             execution,
             text: buffer,
+            options: is_short.then_some(options),
             summary,
             transaction,
         });
@@ -216,7 +223,10 @@ impl SessionEvents {
             kind: Some(Cow::Borrowed(statement_kind(statement.command))),
             start: self.timer(statement.start),
             execution: statement.execution,
-            text: display_text(&statement.text),
+            text: match statement.options {
+                Some(options) => display_text(&statement.text, options),
+                None => String::from_utf8_lossy(&statement.text).into_owned(),
+            },
             digest: statement.summary.digest.clone(),
             database: statement.summary.database.as_deref().map(str::to_owned),
             transaction: statement.transaction,
@@ -269,13 +279,8 @@ impl SessionEvents {
 }
 
 /// Returns the start of a statement without its secrets.
-fn display_text(mut text: &[u8]) -> String {
-    if text.len() >= TEXT_BYTES_MAX {
-        text = &text[..TEXT_BYTES_MAX];
-        // The credentials in a URL are recognized by what follows them, which may be cut off.
-        text = memchr::memmem::find(text, b"://").map_or(text, |scheme_end| &text[..scheme_end]);
-    }
-    String::from_utf8_lossy(&secrets::redact(text)).into_owned()
+fn display_text(text: &[u8], options: ParseOptions) -> String {
+    String::from_utf8_lossy(&redact_start(text, options, TEXT_BYTES_MAX)).into_owned()
 }
 
 /// A prepared statement and its executions.
@@ -290,8 +295,8 @@ pub struct PreparedUse {
 
 impl PreparedUse {
     /// Describes a statement that has no name and no executions.
-    pub fn new(id: u32, text: &[u8]) -> PreparedUse {
-        PreparedUse { id, name: None, text: display_text(text), totals: StatementTotals::default() }
+    pub fn new(id: u32, text: &[u8], options: ParseOptions) -> PreparedUse {
+        PreparedUse { id, name: None, text: display_text(text, options), totals: StatementTotals::default() }
     }
 }
 
@@ -305,6 +310,7 @@ mod tests {
             Instant::now(),
             &Execution::default(),
             text.as_bytes(),
+            ParseOptions::default(),
             Arc::default(),
         );
     }

@@ -6,7 +6,6 @@
 pub mod activity;
 pub mod audit;
 pub mod events;
-pub mod secrets;
 pub mod slow_log;
 pub mod statements;
 pub mod status;

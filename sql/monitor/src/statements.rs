@@ -12,7 +12,8 @@ use dashmap::DashMap;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
-use super::{Execution, secrets};
+use super::Execution;
+use rutile_parser::text::secrets::redact_start;
 use rutile_parser::{Digest, ParseOptions};
 
 /// Maximum number of summaries.
@@ -223,7 +224,7 @@ impl SummaryReport {
 
 impl Summary {
     /// Records an execution of `text` that ended at `now`. Returns whether its plan should be sampled.
-    pub fn add(&self, execution: &Execution, now: Instant, text: &[u8]) -> bool {
+    pub fn add(&self, execution: &Execution, now: Instant, text: &[u8], options: ParseOptions) -> bool {
         let time = execution.elapsed.as_nanos() as u64 * 1000;
         let bucket = BUCKET_ENDS.partition_point(|end| *end < time).min(BUCKETS - 1);
         let mut totals = self.totals.lock();
@@ -251,8 +252,7 @@ impl Summary {
         };
         totals.time_max = totals.time_max.max(time);
         if totals.sample.as_ref().is_none_or(outdated) {
-            let text = secrets::redact(text);
-            let text = text[..text.len().min(SAMPLE_BYTES_MAX)].into();
+            let text = redact_start(text, options, SAMPLE_BYTES_MAX).into();
             totals.sample = Some(QuerySample { text, seen: now, time });
         }
         // Ignore this execution's own time unless it is long. Otherwise slow executions would dominate the
@@ -347,7 +347,7 @@ mod tests {
             let statements = StatementSummaries::default();
             let execution = Execution { elapsed: Duration::from_millis(millis), ..Execution::default() };
             let summary = statements.summary(text.as_bytes(), ParseOptions::default(), None);
-            summary.add(&execution, Instant::now(), text.as_bytes());
+            summary.add(&execution, Instant::now(), text.as_bytes(), ParseOptions::default());
             let sent = serde_json::to_vec(&statements.report()[0]).unwrap();
             serde_json::from_slice::<SummaryReport>(&sent).unwrap()
         };
@@ -371,7 +371,12 @@ mod tests {
             let text = format!("SELECT a FROM t WHERE b = {micros}");
             let summary = statements.summary(text.as_bytes(), options, Some("d"));
             let elapsed = Duration::from_micros(micros * 100);
-            summary.add(&Execution { elapsed, rows_sent: 2, ..Execution::default() }, now, text.as_bytes());
+            summary.add(
+                &Execution { elapsed, rows_sent: 2, ..Execution::default() },
+                now,
+                text.as_bytes(),
+                options,
+            );
         }
         statements.summary(b"SELECT a FROM t", options, Some("e"));
         let summaries = statements.list();
@@ -382,7 +387,7 @@ mod tests {
         assert_eq!(&*totals.sample.as_ref().unwrap().text, b"SELECT a FROM t WHERE b = 100");
         statements.clear();
         assert!(statements.list().is_empty());
-        summary.add(&Execution::default(), now, b"");
+        summary.add(&Execution::default(), now, b"", options);
         assert_eq!(statements.list().len(), 1, "a cached summary is still listed after clear");
     }
 }

@@ -303,6 +303,13 @@ impl<'a> Lexer<'a> {
         Token { kind, start, end: self.pos }
     }
 
+    /// Returns all the markup up to the end or the first invalid token.
+    pub fn markup(mut self) -> Vec<Markup> {
+        let mut markup = Vec::new();
+        while !matches!(self.next_token_with(|found| markup.push(found)).kind, Tok::Eof | Tok::Error) {}
+        markup
+    }
+
     fn op(&mut self, length: usize, kind: Tok) -> Tok {
         self.pos += length;
         kind

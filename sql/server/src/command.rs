@@ -222,6 +222,7 @@ impl Conn {
                     let entry = Arc::clone(&cached.entry);
                     let request = StatementRequest {
                         text: rest.slice(..cached.shape.end),
+                        parse_options: Some(cached.shape.options),
                         set_vars: Arc::clone(&entry.set_vars),
                         warnings: entry.warnings.clone(),
                         cached: Some(cached),

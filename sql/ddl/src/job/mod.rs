@@ -37,6 +37,7 @@ use rutile_catalog::{Catalog, meta};
 use rutile_error::{Error, Result};
 use rutile_executor::context::StatementContext;
 use rutile_parser::ast::{AlterAction, JobAction};
+use rutile_parser::text::secrets::redact_start;
 
 use super::alter::AlteredTable;
 use super::{locks, logging};
@@ -215,11 +216,11 @@ pub fn with_history(
 
 /// Creates the record of a finished single-step job.
 pub fn record(kind: &str, schema: &InfoSchema, ctx: &StatementContext, catalog: &Catalog) -> DdlJob {
-    let text = &ctx.text[..ctx.text.len().min(STATEMENT_BYTES_MAX)];
+    let text = redact_start(&ctx.text, ctx.parse_options, STATEMENT_BYTES_MAX);
     DdlJob {
         // Every catalog change has its own version and starts at most one job, so the version is a unique ID.
         id: JobId(schema.version() + 1),
-        statement: String::from_utf8_lossy(text).into_owned(),
+        statement: String::from_utf8_lossy(&text).into_owned(),
         kind: kind.to_owned(),
         database_id: 0,
         database: String::new(),

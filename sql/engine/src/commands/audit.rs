@@ -4,10 +4,10 @@ use rutile_auth::GlobalPrivilege as Global;
 use rutile_ddl::mysql_tables;
 use rutile_error::Error;
 use rutile_monitor::audit::{Event, STATEMENT_BYTES_MAX, shortened};
-use rutile_monitor::secrets;
 use rutile_parser::ParseOptions;
 use rutile_parser::ast::{Admin, SetItem, Statement, Undo, VarScope};
 use rutile_parser::lexer::{Lexer, Tok};
+use rutile_parser::text::secrets;
 
 use super::accounts::grant_tables::GrantDeletion;
 use crate::runner::Frame;
@@ -133,7 +133,7 @@ pub(super) async fn record_effect(frame: &Frame, statement: &str) {
 /// Returns a statement without its secrets. A long one also loses its comments, its repeated spaces and the middle of long
 /// literals, so that they cannot displace the rest from an event.
 fn audited_text(text: &[u8], options: ParseOptions) -> String {
-    let text = secrets::redact(text);
+    let text = secrets::redact(text, options);
     if text.len() <= STATEMENT_BYTES_MAX {
         return String::from_utf8_lossy(&text).into_owned();
     }

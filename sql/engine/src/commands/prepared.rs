@@ -89,7 +89,7 @@ impl PreparedStatements {
     /// Stores a statement and returns its new id.
     pub fn add(&mut self, prepared: Prepared) -> u32 {
         self.last_id = self.last_id.wrapping_add(1).max(1);
-        let listed = PreparedUse::new(self.last_id, &prepared.text);
+        let listed = PreparedUse::new(self.last_id, &prepared.text, prepared.parse_options);
         self.status.lock().prepared.insert(self.last_id, listed);
         self.by_id.insert(self.last_id, prepared);
         self.last_id

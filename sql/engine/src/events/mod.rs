@@ -24,6 +24,7 @@ use rutile_catalog::service::now_ms;
 use rutile_error::panic::catch_panic;
 use rutile_error::{Error, Result};
 use rutile_expr::TimeZone;
+use rutile_parser::text::secrets::redact_message;
 use tokio_util::sync::{CancellationToken, DropGuard};
 use tokio_util::task::TaskTracker;
 
@@ -216,7 +217,8 @@ async fn execute(instance: Arc<Instance>, database: String, event: Arc<StoredPro
         Ok(connection) => {
             let mut session = Session::for_event(Arc::clone(&instance), Arc::clone(&connection), &event);
             connection.set_database(Some(&database));
-            let cancel = connection.begin("Connect", Some(event.body.clone().into()));
+            let cancel =
+                connection.begin("Connect", Some((event.body.clone().into(), event.parse_options())));
             let run = catch_panic("event", session.run_event(&database, &event, cancel));
             let result = connection.leased_locks.fence(&instance.catalog, run).await;
             session.close().await;
@@ -225,6 +227,6 @@ async fn execute(instance: Arc<Instance>, database: String, event: Arc<StoredPro
         Err(error) => Err(error),
     };
     if let Err(error) = result {
-        tracing::error!(%database, event = %event.name, code = error.code(), error = %UserData(&error), "event failed");
+        tracing::error!(%database, event = %event.name, code = error.code(), error = %UserData(redact_message(&error.to_string())), "event failed");
     }
 }

@@ -27,8 +27,9 @@ use rutile_catalog::service::liveness::LeasedLocks;
 use rutile_executor::context::{ProcessInfo, RowLockInfo, TransactionInfo};
 use rutile_executor::context::{SessionInfo, StatementContext, StatementTxn, TransactionProperties};
 use rutile_monitor::events::SessionStatus;
-use rutile_monitor::secrets;
+use rutile_parser::ParseOptions;
 use rutile_parser::ast::RunawayAction;
+use rutile_parser::text::secrets::redact_start;
 use rutile_planner::plan::Plan;
 
 /// The user name of a connection that has not logged in.
@@ -101,7 +102,8 @@ pub(crate) struct ConnectionActivity {
     pub(crate) database: Option<String>,
     pub(crate) command: &'static str,
     pub(crate) since: Instant,
-    pub(crate) statement: Option<Bytes>,
+    /// The text of the running statement, and the options with which it is parsed.
+    pub(crate) statement: Option<(Bytes, ParseOptions)>,
     /// Plan of the running statement, once it has one.
     pub(crate) plan: Option<Arc<Plan>>,
     /// The memory of the running statement, and of the statements of its stored programs.
@@ -123,6 +125,11 @@ pub(crate) struct ConnectionActivity {
 }
 
 impl ConnectionActivity {
+    fn redacted_statement(&self) -> Option<String> {
+        let (text, options) = self.statement.as_ref()?;
+        Some(String::from_utf8_lossy(&redact_start(text, *options, INFO_BYTES_MAX)).into_owned())
+    }
+
     fn memory_bytes(&self) -> usize {
         self.memory.iter().filter_map(Weak::upgrade).map(|memory| memory.used_bytes()).sum()
     }
@@ -148,7 +155,11 @@ impl ConnectionActivity {
 
 impl ConnectionHandle {
     /// Marks the start of a statement. Returns the token that KILL QUERY cancels.
-    pub fn begin(&self, command: &'static str, statement: Option<Bytes>) -> CancellationToken {
+    pub fn begin(
+        &self,
+        command: &'static str,
+        statement: Option<(Bytes, ParseOptions)>,
+    ) -> CancellationToken {
         let mut activity = self.activity.lock();
         self.cpu.begin_statement();
         activity.command = command;
@@ -214,10 +225,9 @@ impl ConnectionHandle {
         self.activity.lock().plan.clone()
     }
 
-    /// Returns the SQL text of the running statement.
+    /// Returns the text of the running statement without its secrets.
     pub fn statement(&self) -> Option<String> {
-        let activity = self.activity.lock();
-        activity.statement.as_ref().map(|text| String::from_utf8_lossy(text).into_owned())
+        self.activity.lock().redacted_statement()
     }
 
     /// Marks the end of a statement. Returns its duration and its plan.
@@ -389,10 +399,7 @@ impl ConnectionHandle {
                 }
                 stage => stage,
             },
-            info: activity.statement.as_ref().map(|text| {
-                let text = secrets::redact(text);
-                String::from_utf8_lossy(&text[..text.len().min(INFO_BYTES_MAX)]).into_owned()
-            }),
+            info: activity.redacted_statement(),
             transaction: txn.and_then(|txn| Some(txn.try_start_ts()?.0)),
         }
     }

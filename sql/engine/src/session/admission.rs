@@ -6,6 +6,7 @@ use bytes::Bytes;
 use rutile_base::redact::UserData;
 use rutile_error::{Error, Result};
 use rutile_parser::Parsed;
+use rutile_parser::text::secrets::redact_message;
 
 use super::{QueryResult, ResultSet, ResultSink, Session, StatementRequest};
 
@@ -43,7 +44,7 @@ impl Session {
         self.set_result_sink(ResultSink::Refused);
         result.map_err(|error| {
             let user = self.frame.state.user.read().clone();
-            tracing::warn!(connection = self.connection.id, user, code = error.code(), error = %UserData(&error), "init_connect failed");
+            tracing::warn!(connection = self.connection.id, user, code = error.code(), error = %UserData(redact_message(&error.to_string())), "init_connect failed");
             Error::InitConnectFailed {
                 id: self.connection.id,
                 db: self.database().unwrap_or("unconnected").into(),

@@ -401,8 +401,9 @@ impl Session {
         Box::pin(async move {
             self.follow_system_zone();
             let command = if request.prepared.is_some() { "Execute" } else { "Query" };
-            self.frame.cancel = self.connection.begin(command, Some(request.text.clone()));
-            self.begin_record(&statement, &request);
+            let options = request.parse_options.unwrap_or_else(|| self.settings().parse);
+            self.frame.cancel = self.connection.begin(command, Some((request.text.clone(), options)));
+            self.begin_record(&statement, &request, options);
             self.connection.status.lock().counters[Counter::Questions] += 1;
             self.frame.state.begin_statement();
             let diagnostic = is_diagnostic(&statement);

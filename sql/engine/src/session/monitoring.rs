@@ -13,8 +13,10 @@ use crate::variables::SessionSettings;
 use rutile_monitor::events::{Characteristics, SessionStatus};
 use rutile_monitor::statements::Summary;
 use rutile_monitor::status::{Counter, command_counter};
-use rutile_monitor::{Execution, secrets, slow_log};
+use rutile_monitor::{Execution, slow_log};
+use rutile_parser::ParseOptions;
 use rutile_parser::ast::Statement;
+use rutile_parser::text::secrets;
 use rutile_planner::plan::Plan;
 use rutile_planner::plan::explain::describe;
 
@@ -25,6 +27,8 @@ pub(super) struct RunningStatement {
     command: Option<Counter>,
     /// The id of the prepared statement that is executed.
     prepared: Option<u32>,
+    /// The options with which the text was parsed. The session may have others by now.
+    options: ParseOptions,
 }
 
 /// A statement that has finished, as the session's events describe it.
@@ -33,6 +37,7 @@ pub(super) struct FinishedStatement<'a> {
     /// The id of the prepared statement that was executed.
     pub prepared: Option<u32>,
     pub text: &'a [u8],
+    pub options: ParseOptions,
     pub summary: Arc<Summary>,
     /// Whether the statement has used a table other than a system table, which takes a transaction.
     pub uses_storage: bool,
@@ -42,7 +47,12 @@ pub(super) struct FinishedStatement<'a> {
 
 impl Session {
     /// Captures the information needed to record a statement that is starting.
-    pub(super) fn begin_record(&mut self, statement: &Statement, request: &StatementRequest) {
+    pub(super) fn begin_record(
+        &mut self,
+        statement: &Statement,
+        request: &StatementRequest,
+        options: ParseOptions,
+    ) {
         let summary = match (request.prepared, &request.cached) {
             (Some(id), _) => self.objects.prepared.peek(id).map(|prepared| Arc::clone(&prepared.summary)),
             // Otherwise the digest can depend on the arguments, so each cached plan has its own summary.
@@ -65,7 +75,8 @@ impl Session {
             Statement::Execute { name, .. } => self.objects.prepared.id_of(name, "EXECUTE").ok(),
             _ => request.prepared,
         };
-        self.running = Some(RunningStatement { is_admin, command: command_counter(statement), prepared });
+        self.running =
+            Some(RunningStatement { is_admin, command: command_counter(statement), prepared, options });
     }
 
     /// Ends the statement and records it. `execution` holds the values known only from its result.
@@ -104,11 +115,14 @@ impl Session {
         execution: &mut Execution,
         now: Instant,
     ) {
-        let summary = statement.summary.take().unwrap_or_else(|| self.frame.summary(&statement.text));
+        let summary = statement.summary.take().unwrap_or_else(|| {
+            self.instance.statements.summary(&statement.text, running.options, self.database())
+        });
         let finished = FinishedStatement {
             command: running.command,
             prepared: running.prepared,
             text: &statement.text,
+            options: running.options,
             summary: Arc::clone(&summary),
             uses_storage: plan.is_some_and(|plan| plan.uses.iter().any(|used| used.table.id.0 >= 0)),
             outcome: self.txn.outcome.take(),
@@ -125,12 +139,12 @@ impl Session {
             let mut activity = self.connection.activity.lock();
             activity.properties.rows_modified = changes.map(|change| change.modified).sum();
         }
-        if summary.add(execution, now, &statement.text)
+        if summary.add(execution, now, &statement.text, running.options)
             && let Some(plan) = plan
         {
             summary.add_plan(plan_outline(plan), execution.elapsed);
         }
-        self.log_if_slow(&settings, execution, &statement.text, running.is_admin);
+        self.log_if_slow(&settings, execution, &statement.text, running.options, running.is_admin);
     }
 
     /// Adds a statement that ended at `now` to the session's events, with the transactions that it has ended and begun.
@@ -148,7 +162,14 @@ impl Session {
         let (events, outcome) = (&mut status.events, statement.outcome);
         let open = self.txn.open.as_ref().filter(|open| open.is_visible());
         let start = now.checked_sub(execution.elapsed).unwrap_or(now);
-        events.add_statement(statement.command, start, execution, statement.text, statement.summary);
+        events.add_statement(
+            statement.command,
+            start,
+            execution,
+            statement.text,
+            statement.options,
+            statement.summary,
+        );
         if !events.is_in_transaction() && (outcome.is_some() || (open.is_none() && statement.uses_storage)) {
             // The statement has both begun and ended a transaction.
             let characteristics = Characteristics {
@@ -185,6 +206,7 @@ impl Session {
         settings: &SessionSettings,
         execution: &Execution,
         text: &[u8],
+        options: ParseOptions,
         is_admin: bool,
     ) {
         let log = &self.instance.slow_log;
@@ -200,9 +222,10 @@ impl Session {
             return;
         }
         let end_micros = now_micros();
-        let text = match rutile_base::encryption::is_enabled() {
-            true => Cow::Owned(without_values(text, settings).into_bytes()),
-            false => secrets::redact(text),
+        let text = if rutile_base::encryption::is_enabled() {
+            Cow::Owned(without_values(text, options).into_bytes())
+        } else {
+            secrets::redact(text, options)
         };
         let text = text.trim_ascii_end().strip_suffix(b";").unwrap_or(&text).trim_ascii();
         let account = &self.frame.identity.account.user;
@@ -224,8 +247,8 @@ impl Session {
 }
 
 /// Returns the digest text of a statement. Text that does not parse becomes `?`, because any part of it may be a value.
-fn without_values(text: &[u8], settings: &SessionSettings) -> String {
-    rutile_parser::digest(text, settings.parse).map_or_else(|_| "?".to_owned(), |(_, text)| text)
+fn without_values(text: &[u8], options: ParseOptions) -> String {
+    rutile_parser::digest(text, options).map_or_else(|_| "?".to_owned(), |(_, text)| text)
 }
 
 /// Returns the plan's operators, tables and indexes, which do not depend on parameter values.

@@ -57,9 +57,10 @@ impl Session {
         let (now, rows) = (Instant::now(), u64::from(row.is_some()));
         let elapsed = now.saturating_duration_since(start);
         let execution = Execution { elapsed, rows_sent: rows, rows_examined: rows, ..Execution::default() };
-        summary.add(&execution, now, text);
+        let options = cached.shape.options;
+        summary.add(&execution, now, text, options);
         let (settings, outcome) = (self.settings(), self.txn.outcome.take());
-        self.log_if_slow(&settings, &execution, text, false);
+        self.log_if_slow(&settings, &execution, text, options, false);
         let mut status = self.connection.status.lock();
         let counters = &mut status.counters;
         counters[Counter::Questions] += 1;
@@ -68,7 +69,8 @@ impl Session {
         let io = TableIo { searches: 1, fetches: rows, ..TableIo::default() };
         counters.count_io(IoTarget { table: read.table().0, index: None }, io);
         let command = Some(Counter::ComSelect);
-        let finished = FinishedStatement { command, prepared, text, summary, uses_storage: true, outcome };
+        let finished =
+            FinishedStatement { command, prepared, text, options, summary, uses_storage: true, outcome };
         self.record_events(&mut status, &settings, finished, &execution, now);
         drop(status);
 

@@ -23,7 +23,7 @@ impl Session {
     /// Fails on a syntax error, on KILL, or if the syntax tree exceeds the memory quota.
     pub fn parse_query(&self, text: &Bytes) -> Result<Parsed> {
         if text.len() >= LONG_TEXT_BYTES {
-            self.connection.begin("Query", Some(text.clone()));
+            self.connection.begin("Query", Some((text.clone(), self.settings().parse)));
         }
         prepared::parse(&self.frame, text)
     }
@@ -54,7 +54,7 @@ impl Session {
     pub async fn prepare(&mut self, text: Bytes) -> Result<u32> {
         self.clear_warnings();
         // Preparing plans the statement, so it is shown in the process list and can be killed.
-        self.frame.cancel = self.connection.begin("Prepare", Some(text.clone()));
+        self.frame.cancel = self.connection.begin("Prepare", Some((text.clone(), self.settings().parse)));
         let prepared = prepared::make_prepared(&self.caller(), text);
         self.connection.end(Instant::now());
         let mut prepared = prepared?;

@@ -16,6 +16,7 @@ use crate::extension::Extension;
 use crate::keywords::is_reserved;
 use crate::lexer::{Lexer, Markup, Tok, Token, unescape};
 use crate::options::ParseOptions;
+use crate::text::secrets::{Secret, Secrets};
 
 /// Maximum depth of a syntax tree; deeper statements fail with error 1436. An operator chain is left-deep, so
 /// its depth equals its length, except for AND and OR, which are balanced.
@@ -75,6 +76,8 @@ pub(crate) struct Parser<'a> {
     pub markup: Vec<Markup>,
     /// The spans of the clauses that an extension comment may hold. They are recorded only after some markup.
     pub extension_clauses: Vec<(Extension, Range<usize>)>,
+    /// The literals that can be secret, if the text is parsed in order to redact it.
+    pub secrets: Option<Secrets>,
 }
 
 /// A saved parser position for backtracking. Rules backtrack over a flat sequence of tokens only: parsing a nested
@@ -117,6 +120,7 @@ impl<'a> Parser<'a> {
             extension_statements: Vec::new(),
             markup,
             extension_clauses: Vec::new(),
+            secrets: None,
         }
     }
 
@@ -149,7 +153,10 @@ impl<'a> Parser<'a> {
 
     /// Consumes the current token.
     pub fn bump(&mut self) -> Token {
-        checkpoint(1);
+        // A redaction is short, and may run under a lock, where it must neither wait nor unwind.
+        if self.secrets.is_none() {
+            checkpoint(1);
+        }
         let token = self.tok;
         self.prev_end = token.end;
         self.tok = self.lexer.next_token_with(|found| self.markup.push(found));
@@ -564,6 +571,25 @@ impl<'a> Parser<'a> {
             return Err(self.error());
         }
         Ok(String::from_utf8_lossy(&self.string_bytes()?).into_owned())
+    }
+
+    /// Records that the current token is a literal that can be secret.
+    pub fn record_secret(&mut self, secret: Secret) {
+        if let Some(secrets) = &mut self.secrets {
+            secrets.insert(self.tok.start, secret);
+        }
+    }
+
+    /// Parses a string literal that is a password.
+    pub fn password(&mut self) -> Result<String> {
+        self.record_secret(Secret::Password);
+        self.string()
+    }
+
+    /// Parses a string literal that is a URL, which may have credentials.
+    pub fn url(&mut self) -> Result<String> {
+        self.record_secret(Secret::Url);
+        self.string()
     }
 
     /// Parses a string literal that will be stored in the catalog. Characters outside utf8mb3 become `?`,

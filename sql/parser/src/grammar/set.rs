@@ -201,9 +201,9 @@ impl Parser<'_> {
             None
         } else {
             self.assign()?;
-            Some(self.string()?)
+            Some(self.password()?)
         };
-        let replace = if self.eat_kw("REPLACE") { Some(self.string()?) } else { None };
+        let replace = if self.eat_kw("REPLACE") { Some(self.password()?) } else { None };
         let retain_current = self.eat_kws(&["RETAIN", "CURRENT", "PASSWORD"]);
         let user = user.filter(|account: &AccountRef| !account.current);
         Ok(Statement::SetPassword(SetPassword { user, password, replace, retain_current }))

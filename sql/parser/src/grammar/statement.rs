@@ -9,6 +9,7 @@ use crate::ast::{
     PrepareSource, Query, ReplicaStatement, Statement, TableLockType,
 };
 use crate::lexer::Tok;
+use crate::text::secrets::Secret;
 
 /// Default number of histogram buckets.
 const HISTOGRAM_BUCKETS: u32 = 100;
@@ -213,7 +214,10 @@ impl Parser<'_> {
                     let token = self.bump();
                     PrepareSource::UserVar(self.user_var_name(token)?)
                 }
-                Tok::Str => PrepareSource::Text(self.string_bytes()?),
+                Tok::Str => {
+                    self.record_secret(Secret::Statement);
+                    PrepareSource::Text(self.string_bytes()?)
+                }
                 _ => return Err(self.error()),
             };
             return Ok(Statement::Prepare { name, source });

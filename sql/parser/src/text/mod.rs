@@ -4,4 +4,5 @@ pub mod charset;
 pub mod digest;
 pub mod editor;
 pub mod hint_transfer;
+pub mod secrets;
 pub mod shape;

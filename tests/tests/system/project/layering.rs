@@ -35,7 +35,7 @@ const LAYERS: &[(&str, &str)] = &[
         "auth backup base binlog catalog client ddl engine error executor expr monitor net parser planner",
     ),
     ("console", "auth backup base binlog catalog client engine error monitor net proto server"),
-    ("tools/import", "expr monitor net parser schema"),
+    ("tools/import", "expr net parser schema"),
     ("rutile", "backup base catalog client console encryption engine import kv net pd proto server"),
 ];
 

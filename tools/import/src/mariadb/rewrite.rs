@@ -4,7 +4,7 @@ use std::ops::Deref;
 
 use rutile_expr::{Charset, SqlMode};
 use rutile_parser::ParseOptions;
-use rutile_parser::lexer::{Lexer, MarkupKind, Tok};
+use rutile_parser::lexer::{Lexer, MarkupKind};
 pub(super) use rutile_parser::text::editor::Span;
 use rutile_parser::text::editor::TokenEditor;
 
@@ -140,9 +140,7 @@ impl<'a> Rewrite<'a> {
     /// Turns the comments that only MariaDB executes into ones that MySQL executes. Discards the edits.
     pub fn enable_comments(&mut self) {
         let source = self.source();
-        let mut lexer = Lexer::new(source, self.options()).with_mariadb_comments();
-        let mut markup = Vec::new();
-        while !matches!(lexer.next_token_with(|found| markup.push(found)).kind, Tok::Eof | Tok::Error) {}
+        let markup = Lexer::new(source, self.options()).with_mariadb_comments().markup();
         let mut text = Vec::with_capacity(source.len());
         let mut copied = 0;
         for opening in markup.iter().filter(|markup| markup.kind == MarkupKind::MariadbOpening) {

@@ -9,6 +9,7 @@ use crate::ast::{
 use crate::extension::Extension;
 use crate::grammar::cursor::Parser;
 use crate::lexer::Tok;
+use crate::text::secrets::Secret;
 
 const USER_CHARS_MAX: usize = 32;
 const HOST_CHARS_MAX: usize = 255;
@@ -189,15 +190,16 @@ impl Parser<'_> {
                 if self.eat_kws(&["RANDOM", "PASSWORD"]) {
                     auth.random_password = true;
                 } else {
-                    auth.password = Some(self.string()?);
+                    auth.password = Some(self.password()?);
                 }
             } else if self.eat_kw("AS") {
+                self.record_secret(Secret::Password);
                 auth.hash = Some(self.string_bytes()?);
             } else if auth.plugin.is_none() {
                 return Err(self.error());
             }
             if self.eat_kw("REPLACE") {
-                auth.replace = Some(self.string()?);
+                auth.replace = Some(self.password()?);
             }
             auth.retain_current = self.eat_kws(&["RETAIN", "CURRENT", "PASSWORD"]);
         } else if self.eat_kws(&["DISCARD", "OLD", "PASSWORD"]) {

@@ -15,7 +15,7 @@ impl Parser<'_> {
             return Ok(Statement::Backup(Box::new(Backup {
                 action: BackupAction::Stop,
                 objects: BackupObjects::AllDatabases,
-                url: self.string()?,
+                url: self.url()?,
                 options,
             })));
         }
@@ -31,7 +31,9 @@ impl Parser<'_> {
             self.record_database(self.prev_end);
         }
         self.expect_kw(if is_restore { "FROM" } else { "TO" })?;
-        let (url, mut kind, mut as_of) = (self.string()?, BackupKind::Full, None);
+        let url = self.url()?;
+        let mut kind = BackupKind::Full;
+        let mut as_of = None;
         let action_options: &[_] = match verb {
             "RESTORE" => &["AS", "WITHOUT", "ENCRYPTION_PASSWORD", "IGNORE_LOWER_CASE_TABLE_NAMES"],
             "EXPORT" => &["AS", "FORMAT", "DATES_AS_TEXT"],
@@ -59,7 +61,7 @@ impl Parser<'_> {
                 }
                 "RETENTION" => options.retention_s = Some(self.backup_period_s()?),
                 "CONCURRENCY" => options.concurrency = Some(self.unsigned()?),
-                "ENCRYPTION_PASSWORD" => options.password = Some(self.string()?),
+                "ENCRYPTION_PASSWORD" => options.password = Some(self.password()?),
                 "FORMAT" => self.expect_kw("PARQUET")?,
                 "DATES_AS_TEXT" => options.dates_as_text = true,
                 "IGNORE_LOWER_CASE_TABLE_NAMES" => options.ignores_name_case = true,

@@ -40,7 +40,7 @@ impl Parser<'_> {
             "SOURCE_HOST" => SourceOption::Host(self.string()?),
             "SOURCE_PORT" => SourceOption::Port(self.unsigned()?),
             "SOURCE_USER" => SourceOption::User(self.string()?),
-            "SOURCE_PASSWORD" => SourceOption::Password(self.string()?),
+            "SOURCE_PASSWORD" => SourceOption::Password(self.password()?),
             "SOURCE_SSL" => SourceOption::Ssl(self.unsigned()? != 0),
             "SOURCE_SSL_CA" => SourceOption::SslCa(self.string()?),
             "SOURCE_SSL_VERIFY_SERVER_CERT" => SourceOption::SslVerifyServerCert(self.unsigned()? != 0),

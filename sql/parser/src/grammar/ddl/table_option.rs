@@ -6,6 +6,7 @@ use crate::ast::{IntervalUnit, TableOption};
 use crate::extension::Extension;
 use crate::grammar::cursor::Parser;
 use crate::lexer::Tok;
+use crate::text::secrets::Secret;
 
 impl Parser<'_> {
     /// Parses table options separated by whitespace or commas.
@@ -174,6 +175,11 @@ impl Parser<'_> {
                 let start = self.tok.start;
                 if !matches!(self.tok.kind, Tok::Word | Tok::QuotedIdent | Tok::Str | Tok::Int) {
                     return Err(self.error());
+                }
+                match name.as_str() {
+                    "PASSWORD" => self.record_secret(Secret::Password),
+                    "CONNECTION" => self.record_secret(Secret::Url),
+                    _ => {}
                 }
                 self.bump();
                 TableOption::Other { name, value: self.text_from(start) }

@@ -16,6 +16,7 @@ use rutile_error::Result;
 use super::cursor::Parser;
 use crate::ast::{BinaryOp, ColumnName, Expr, Literal, TemporalKind, Truth, TypeName, UnaryOp};
 use crate::lexer::Tok;
+use crate::text::secrets::Secret;
 
 /// Binding powers of the precedence levels.
 pub(crate) mod prec {
@@ -370,9 +371,11 @@ impl Parser<'_> {
             Tok::Decimal => Literal::Decimal(self.number_text()),
             Tok::Float => Literal::Float(self.number_text()),
             Tok::Str | Tok::NationalStr => {
+                self.record_secret(Secret::Value);
                 let token = self.bump();
                 let mut value = self.decode_string(token);
                 while self.is(Tok::Str) {
+                    self.record_secret(Secret::Value);
                     let token = self.bump();
                     value.extend(self.decode_string(token));
                 }

@@ -37,7 +37,7 @@ pub fn parse_program(
 
 impl Parser<'_> {
     /// Parses the body of a program that has no parameters.
-    fn program_body(&mut self, kind: BodyKind) -> Result<ProgramBody> {
+    pub(crate) fn program_body(&mut self, kind: BodyKind) -> Result<ProgramBody> {
         self.body_with(ProgramBuilder::new(kind, &[]))
     }
 

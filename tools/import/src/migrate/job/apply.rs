@@ -191,7 +191,7 @@ impl Applier<'_> {
         if job.is_copied() {
             match ddl::apply(job, &barrier.statement, changed, &barrier.id).await {
                 Err(Error::Import(reason)) => {
-                    let reason = format!("{}: {reason}", barrier.statement.excerpt());
+                    let reason = barrier.statement.failure(&reason);
                     return Err(self.refusal(&reason, Some(&barrier.position)));
                 }
                 result => result?,

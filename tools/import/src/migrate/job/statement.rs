@@ -6,9 +6,10 @@ use std::hash::{DefaultHasher, Hash, Hasher};
 use mysql_async::binlog::events::{QueryEvent, StatusVarVal};
 use rutile_expr::SqlMode;
 use rutile_expr::types::{Charset, Collation};
-use rutile_monitor::secrets;
 use rutile_parser::ast::{AlterAction, FlushTarget, ObjectName, PartitionAction, Statement};
 use rutile_parser::lexer::{Tok, tokenize};
+use rutile_parser::text::charset::to_utf8;
+use rutile_parser::text::secrets;
 use rutile_parser::{ParseOptions, parse_one};
 
 use crate::load::TableName;
@@ -148,7 +149,17 @@ impl LoggedStatement {
 
     /// Returns the beginning of the text, without passwords.
     pub fn excerpt(&self) -> String {
-        String::from_utf8_lossy(&secrets::redact(&self.text)).chars().take(EXCERPT_CHARS_MAX).collect()
+        String::from_utf8_lossy(&secrets::redact(&self.utf8(&self.text), self.options()))
+            .chars()
+            .take(EXCERPT_CHARS_MAX)
+            .collect()
+    }
+
+    /// Describes the statement and the reason why it has failed, without passwords.
+    pub fn failure(&self, reason: &str) -> String {
+        let reason =
+            if secrets::may_have_secret(&self.text) { secrets::redact_message(reason) } else { reason };
+        format!("{}: {reason}", self.excerpt())
     }
 
     /// Returns the statement that reproduces the session's settings.
