@@ -542,7 +542,9 @@ pub fn refresh<'a>(ctx: &'a StatementContext, catalog: &'a Catalog) -> BoxFuture
             })
             .await;
         match committed {
-            Ok(_) | Err(Error::DefinitionLimitReached { .. }) => Ok(false),
+            Ok(_) | Err(Error::DefinitionLimitReached { .. } | Error::OldDefinitionsInUse { .. }) => {
+                Ok(false)
+            }
             Err(error) => Err(error),
         }
     })

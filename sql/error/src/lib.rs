@@ -565,6 +565,7 @@ errors! {
     /// The statement exceeded its own memory quota or the server-wide quota.
     MemoryQuotaExceeded => 8175u16, "HY000", "Your query has been cancelled due to exceeding the allowed memory limit for a single SQL query. Please try narrowing your query scope or increase rutile_mem_quota_query and try again.";
     DefinitionLimitReached { scope: String, bytes: usize, variable: &'static str, bytes_max: usize } => 9180u16, "HY000", "The definitions of {scope} would take {bytes} bytes of memory, but {variable} allows {bytes_max}. Drop tables, views or stored programs, or raise that global variable";
+    OldDefinitionsInUse { bytes: usize, variable: &'static str } => 9180u16, "HY000", "Sessions still hold {bytes} bytes of dropped or replaced definitions, which is more than {variable} allows. End old transactions and idle sessions, or raise that global variable";
     ServerMemoryExceeded => 8176u16, "HY000", "Your query has been cancelled because the server is running out of memory and this query is using the most. Please try narrowing your query scope or try again later.";
     /// The response to a commit was lost, so the client must check the outcome before retrying. The
     /// connection is closed, so that this cannot be mistaken for a failed statement in a transaction that is

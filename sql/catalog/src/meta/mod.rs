@@ -59,7 +59,7 @@ pub mod task;
 pub mod timeline;
 pub mod ttl_jobs;
 
-use std::collections::{BTreeSet, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -151,6 +151,14 @@ pub fn change_from_record(key: &[u8], value: &[u8]) -> Result<Option<CatalogChan
     }))
 }
 
+/// The memory of the dropped and replaced definitions that one server still holds.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RetainedSizes {
+    pub total_bytes: usize,
+    /// By name, because a database can be dropped and created again.
+    pub database_bytes: BTreeMap<String, usize>,
+}
+
 /// The registry entry of an SQL server.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ServerEntry {
@@ -183,6 +191,9 @@ pub struct ServerEntry {
     /// The `memory-limit` of the process. Release 0.5 does not write it.
     #[serde(default)]
     pub memory_limit_bytes: Option<usize>,
+    /// The dropped definitions that the server still holds. Release 0.5 does not write it.
+    #[serde(default)]
+    pub retained: RetainedSizes,
 }
 
 /// A dropped table or index whose data has not been deleted yet.

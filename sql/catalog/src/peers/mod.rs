@@ -34,7 +34,7 @@ use self::auth::Credentials;
 pub use self::number::SERVER_NUMBERS;
 use self::transport::Peer;
 use crate::meta::endpoint::{PeerEndpoint, Secret};
-use crate::meta::{self, ServerEntry};
+use crate::meta::{self, RetainedSizes, ServerEntry};
 
 /// Time for which a server that starts or stops waits for the others to take notice.
 const BROADCAST_TIMEOUT: Duration = Duration::from_millis(500);
@@ -90,6 +90,7 @@ struct Directory {
     servers: HashMap<u64, Arc<Peer>>,
     /// The smallest `memory-limit` among them.
     memory_limit_bytes_min: Option<usize>,
+    retained: Vec<RetainedSizes>,
 }
 
 /// Asks a server to read the registry again.
@@ -133,6 +134,7 @@ impl Peers {
                 read_at: Instant::now(),
                 servers: HashMap::new(),
                 memory_limit_bytes_min: None,
+                retained: Vec::new(),
             }),
             runtime: Handle::current(),
             closed: CancellationToken::new(),
@@ -181,6 +183,11 @@ impl Peers {
             .memory_limit_bytes_min
             .unwrap_or(usize::MAX)
             .min(rutile_base::memory::limit_bytes())
+    }
+
+    /// Returns the sizes of the dropped definitions that each other server in the cached registry still holds.
+    pub(crate) fn retained_sizes(&self) -> Vec<RetainedSizes> {
+        self.directory.read().retained.clone()
     }
 
     /// Registers the handler of `R`. Until then, such requests fail with `NotServing`.
@@ -295,6 +302,7 @@ impl Peers {
             servers.iter().filter(|(id, entry)| *id != self.id && !is_replaced(entry)).collect();
         directory.memory_limit_bytes_min =
             others.iter().filter_map(|(_, entry)| entry.memory_limit_bytes).min();
+        directory.retained = others.iter().map(|(_, entry)| entry.retained.clone()).collect();
         directory.servers.retain(|id, _| others.iter().any(|(other, _)| other == id));
         for (id, entry) in others {
             if let Some(endpoint) = &entry.endpoint {

@@ -49,6 +49,12 @@ fn check_growth(
     Err(Error::DefinitionLimitReached { scope, bytes, variable, bytes_max })
 }
 
+/// Returns whether a change starts a job that makes its table smaller, such as DROP INDEX.
+fn starts_shrinking_job(change: &CatalogChange) -> bool {
+    let CatalogChange::PutJob(job) = change else { return false };
+    job.work.as_ref().is_some_and(|work| work.target.definition_bytes() < work.old.definition_bytes())
+}
+
 impl Catalog {
     /// Sets the limits on definitions. A limit of 0 stands for its default.
     pub fn configure_definition_limits(&self, limits: DefinitionLimits) {
@@ -60,12 +66,16 @@ impl Catalog {
     pub fn definition_limits(&self) -> DefinitionLimits {
         let mut limits = *self.definition_limits.lock();
         if limits.total_bytes == 0 {
-            limits.total_bytes = self.peers().memory_limit_bytes_min() / 4;
+            limits.total_bytes = self.default_total_bytes();
         }
         if limits.database_bytes == 0 {
             limits.database_bytes = limits.total_bytes / 4;
         }
         limits
+    }
+
+    fn default_total_bytes(&self) -> usize {
+        self.peers().memory_limit_bytes_min() / 4
     }
 
     /// Returns the limits for the current task. The replication job has none, because its source has already made the change.
@@ -117,6 +127,48 @@ impl Catalog {
                     }
                 }
                 _ => {}
+            }
+        }
+        let is_drop =
+            new.definition_bytes() < old.definition_bytes() || changes.iter().any(starts_shrinking_job);
+        // The later steps and the rollback of a change must not fail.
+        let continues_change = changes.iter().any(|change| match change {
+            CatalogChange::PutTable(_, table) => {
+                old.table_by_id(table.id).is_some_and(|(_, old)| old.change.is_some())
+            }
+            _ => false,
+        });
+        if is_drop || continues_change { Ok(()) } else { self.check_retained(limits, new, changes) }
+    }
+
+    /// Refuses new definitions while a server [retains](super::retained) too many old ones.
+    fn check_retained(
+        &self,
+        limits: DefinitionLimits,
+        new: &InfoSchema,
+        changes: &[CatalogChange],
+    ) -> Result<()> {
+        // Caches retain some definitions too, so a limit below the default does not apply.
+        let total_bytes_max = limits.total_bytes.max(self.default_total_bytes());
+        let database_bytes_max = limits.database_bytes.max(total_bytes_max / 2);
+        let mut servers = self.peers().retained_sizes();
+        servers.push(self.membership.retained.sizes());
+        for change in changes {
+            let (CatalogChange::PutTable(id, _) | CatalogChange::PutProgram(id, _)) = change else {
+                continue;
+            };
+            let Some(database) = new.database_by_id(*id) else { continue };
+            for sizes in &servers {
+                let bytes = sizes.database_bytes.get(&database.info.name).copied().unwrap_or(0);
+                if bytes > database_bytes_max {
+                    return Err(Error::OldDefinitionsInUse { bytes, variable: DATABASE_VARIABLE });
+                }
+                if sizes.total_bytes > total_bytes_max {
+                    return Err(Error::OldDefinitionsInUse {
+                        bytes: sizes.total_bytes,
+                        variable: TOTAL_VARIABLE,
+                    });
+                }
             }
         }
         Ok(())

@@ -47,7 +47,11 @@ impl Catalog {
             };
             let reservation = &mut Reservation::unlimited();
             let mut schema = match &diff {
-                Some(diff) => apply(cached, version, diff.read_changes(snapshot, reservation).await?).await?,
+                Some(diff) => {
+                    let changes = diff.read_changes(snapshot, reservation).await?;
+                    self.membership.retained.record(cached, &changes);
+                    apply(cached, version, changes).await?
+                }
                 None => {
                     let schema = load_objects(snapshot, reservation).await?;
                     let schema = schema.with_binlog(meta::binlog::is_enabled(snapshot).await?);

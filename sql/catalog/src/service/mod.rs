@@ -14,6 +14,7 @@ mod lease_thread;
 pub mod liveness;
 mod load;
 pub mod release;
+mod retained;
 pub(crate) mod servers;
 pub mod system_zone;
 pub mod tasks;
@@ -513,6 +514,7 @@ impl Catalog {
                 let is_under_locks = gate.is_some();
                 match txn.commit_with_gate(gate).await {
                     Ok(_) => {
+                        self.membership.retained.record(&schema, &changes);
                         self.install(changed);
                         self.has_committed.store(true, Ordering::Relaxed);
                         // A statement announces a finished change in the entry that releases its locks.

@@ -29,6 +29,7 @@ use rutile_expr::{ExecutionStage, StageGuard, SystemZone};
 use rutile_proto::release::Release;
 use tokio::sync::watch;
 
+use super::retained::RetainedDefinitions;
 use super::tasks::{Candidate, TaskAssignment};
 use crate::meta;
 use crate::meta::{Meta, ServerEntry};
@@ -70,6 +71,7 @@ pub struct Membership {
     written: parking_lot::Mutex<Option<PublishedEntry>>,
     /// Whether the entry was found deleted since the last renewal took effect.
     was_deleted: AtomicBool,
+    pub(super) retained: RetainedDefinitions,
 }
 
 /// This server's view of its schema lease.
@@ -130,6 +132,7 @@ impl Membership {
             started: Instant::now(),
             lease: watch::Sender::new(SchemaLease::default()),
             written: parking_lot::Mutex::new(None),
+            retained: RetainedDefinitions::default(),
             was_deleted: AtomicBool::new(false),
         }
     }
@@ -243,6 +246,7 @@ impl Membership {
             has_wrong_clock,
             time_zone: Some(SystemZone::of_process().to_string()),
             memory_limit_bytes: Some(rutile_base::memory::limit_bytes()),
+            retained: self.retained.sizes(),
         };
         // A deletion starts after the lease, so it conflicts with a renewal that starts within it.
         if previous.as_ref().is_some_and(|before| before.entry.until_ms < now.physical_ms())
@@ -532,6 +536,7 @@ mod tests {
             has_wrong_clock,
             time_zone: None,
             memory_limit_bytes: None,
+            retained: Default::default(),
         };
         let servers = [(1, entry(3000, true)), (2, entry(0, false)), (3, entry(3000, false))];
         let at = |now_ms: u64, age_ms: u64| -> Vec<(u64, bool)> {
