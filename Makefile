@@ -106,6 +106,7 @@ soak: setup-bench build $(if $(RUTILE_PREVIOUS_BIN),,$(PREVIOUS_BIN)) ## Run the
 	SCHEMA_CHANGE_SEEDS=1-$${SCHEMA_SEQUENCES:-2000} cargo test --release --locked --workspace --test system -- schema::random_changes::
 	SETTINGS_SEEDS=$${SETTINGS_SEEDS:-1-1000} cargo test --release --locked --workspace --test system -- sql::time_zones::generator::
 	PRIVILEGE_FUZZ_SECONDS=$${PRIVILEGE_FUZZ_SECONDS:-1800} cargo test --release --locked --workspace --test system -- sql::privilege_fuzz:: --nocapture
+	TEXT_ROUNDS=$${TEXT_ROUNDS:-1000} cargo test --release --locked --workspace --test system -- operations::logged_text:: --include-ignored
 	PORT_FUZZ_SECONDS=$${PORT_FUZZ_SECONDS:-3600} cargo test --release --locked --workspace --test system -- operations::port_fuzz:: --nocapture
 	cargo test --release --locked --workspace --test system -- operations::stop_all_upgrade:: $${RUTILE_OLD_BIN:+--include-ignored}
 	cargo test --release --locked --workspace --test system -- operations::rolling_upgrade::previous_release --ignored

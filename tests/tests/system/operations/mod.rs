@@ -11,6 +11,7 @@ mod encryption_marker;
 mod export;
 mod import_mariadb;
 mod late_commit;
+mod logged_text;
 pub(crate) mod machines;
 mod maintenance;
 mod migrate;
