@@ -209,6 +209,7 @@ fn conditions_are_resolved() {
 #[test]
 fn definers_are_explicit() {
     for (sql, expected) in [
+        ("; CREATE VIEW v AS SELECT 1 -- c\n;", "CREATE DEFINER=`u`@`%` VIEW v AS SELECT 1 -- c"),
         ("create view v as select 1", "create DEFINER=`u`@`%` view v as select 1"),
         (
             "ALTER ALGORITHM=MERGE SQL SECURITY DEFINER VIEW v AS SELECT 1",
@@ -262,6 +263,7 @@ fn passwords_are_replaced_by_hashes() {
             "ALTER USER `u`@`%` {} RETAIN CURRENT PASSWORD",
         ),
         ("SET PASSWORD = 'secret' REPLACE 'old'", "ALTER USER `u`@`%` {}"),
+        ("GRANT SELECT ON $d$.current_user TO v", "GRANT SELECT ON `$d$`.current_user TO v"),
         ("GRANT SELECT ON *.* TO CURRENT_USER", "GRANT SELECT ON *.* TO `u`@`%`"),
     ] {
         let expected = expected.replace("{}", "IDENTIFIED WITH 'mysql_native_password' AS '*1'");

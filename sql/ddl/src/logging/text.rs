@@ -43,6 +43,7 @@ impl StatementText {
         let sql = consumed_text(text, options);
         let mut text = StatementText { editor: TokenEditor::new(without_semicolons(&sql, options), options) };
         text.encode_binary_strings();
+        text.quote_dollar_names();
         text
     }
 
@@ -56,6 +57,15 @@ impl StatementText {
             {
                 let bytes = unescape(contents, *delimiter, !self.options().no_backslash_escapes);
                 self.replace(at..at + 1, format!(" X'{}'", hex::encode_upper(bytes)));
+            }
+        }
+    }
+
+    /// Quotes names such as `$a$`, which MySQL 8.1 and later take for the start of a string.
+    fn quote_dollar_names(&mut self) {
+        for at in 0..self.end() {
+            if matches!(self.bytes(at), [b'$', rest @ ..] if rest.contains(&b'$')) {
+                self.replace(at..at + 1, quote_name(&self.identifier(at)));
             }
         }
     }
@@ -94,7 +104,8 @@ impl StatementText {
     fn resolve_current_user(&mut self, tokens: Range<usize>, current: &AccountName) {
         for at in tokens {
             let is_call = self.has_kind(at + 1, Tok::LParen) && self.has_kind(at + 2, Tok::RParen);
-            if self.is(at, "CURRENT_USER") || is_call && self.is(at, "USER") {
+            let is_qualified = at > 0 && self.has_kind(at - 1, Tok::Dot);
+            if (self.is(at, "CURRENT_USER") && !is_qualified) || is_call && self.is(at, "USER") {
                 self.replace(at..at + if is_call { 3 } else { 1 }, current.quoted());
             }
         }
