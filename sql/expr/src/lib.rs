@@ -40,6 +40,7 @@ pub mod xml;
 
 pub use self::expr::eval::{EvalInput, EvalValue};
 pub use self::sql_mode::SqlMode;
+pub use context::value_charge::ValueCharge;
 pub use context::{ConnectionInfo, EvalContext, OnBadValue, UserVars, Warnings};
 pub use error::{Error, Result};
 pub use expr::{Call, Coercibility, Expr, ScalarFunction, SideEffect, Volatility};

@@ -14,7 +14,7 @@ use rutile_client::{KeyRange, KvPair, ScanOptions, Snapshot, Transaction, TxnOpt
 use rutile_expr::convert::assignment;
 use rutile_expr::types::field_type::Family;
 use rutile_expr::types::{Collation, Datum, FieldType, MysqlType, format};
-use rutile_expr::{EvalContext, EvalInput, Expr, OnBadValue, SqlMode, Volatility, convert};
+use rutile_expr::{EvalContext, EvalInput, Expr, OnBadValue, SqlMode, ValueCharge, Volatility, convert};
 
 use rutile_catalog::auto_id;
 use rutile_catalog::model::{ColumnDefault, ColumnInfo, HandleKind, TableInfo};
@@ -330,8 +330,10 @@ impl Copier {
             };
             row.push(if column.auto_increment { self.assign_auto_id(value, column)? } else { value });
         }
+        let mut charge = ValueCharge::default();
         for (offset, expr) in &self.defaults {
             let value = expr.eval_value(&self.eval, &EvalInput::Row(&row))?.get(expr.field_type(), 0);
+            charge.add(&value, &self.eval.memory)?;
             let slot =
                 ColumnSlot { table: &self.new.name, column: &self.new.columns[*offset], row: self.row };
             row[*offset] = constraint::convert(&self.eval, value, expr.field_type(), slot)?;

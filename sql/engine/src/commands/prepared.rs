@@ -9,6 +9,7 @@ use parking_lot::Mutex;
 use rutile_base::checkpoint::interruptible;
 use rutile_base::{MemoryTracker, Reservation};
 use rutile_client::TxnMode;
+use rutile_expr::ValueCharge;
 use rutile_expr::context::Warning;
 
 use super::accounts::grant_tables::GrantDeletion;
@@ -361,8 +362,13 @@ pub(super) async fn execute(
     using: &[String],
     request: StatementRequest,
 ) -> Result<QueryResult> {
-    let values = using.iter().map(|name| caller.frame.user_vars.get(name).map(|(datum, _)| datum));
-    let params: Vec<_> = values.map(Option::unwrap_or_default).collect();
+    let mut charge = ValueCharge::default();
+    let mut params = Vec::with_capacity(using.len());
+    for variable in using {
+        let value = caller.frame.user_vars.get(variable).map(|(value, _)| value).unwrap_or_default();
+        charge.add(&value, &caller.frame.state.memory)?;
+        params.push(value);
+    }
     let instance = Arc::clone(caller.frame.instance());
     let statements = &mut caller.objects()?.prepared;
     let id = statements.id_of(name, "EXECUTE")?;

@@ -4,7 +4,7 @@ use bytes::Bytes;
 use rutile_expr::convert::assignment::implicit_default;
 use rutile_expr::types::charset::printable;
 use rutile_expr::types::{Datum, MysqlType};
-use rutile_expr::{Charset, Collation, EvalContext, Expr, FieldType};
+use rutile_expr::{Charset, Collation, EvalContext, Expr, FieldType, ValueCharge};
 use tokio::io::AsyncReadExt;
 
 use super::insert::{Inserter, NewRow};
@@ -269,8 +269,10 @@ impl Loader<'_> {
             row[offset] = value.clone();
         }
         row.extend(self.variables.iter().cloned());
+        let mut charge = ValueCharge::default();
         for (offset, expr) in self.set {
             let value = self.inserter.exec.eval_row(self.eval, expr, &row).await?;
+            charge.add(&value, &self.eval.memory)?;
             let value = self.inserter.convert_value(value, expr.field_type(), self.slot(*offset), false)?;
             row[*offset] = value.clone();
             values.push(value);

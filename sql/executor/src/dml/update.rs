@@ -3,6 +3,7 @@
 use bytes::Bytes;
 use rutile_client::{KeyLock, LockWait};
 use rutile_expr::EvalContext;
+use rutile_expr::ValueCharge;
 use rutile_expr::operator::working_bytes;
 use rutile_expr::types::Datum;
 
@@ -283,6 +284,7 @@ async fn assign(
     row: &mut Row,
     row_number: usize,
 ) -> Result<()> {
+    let mut charge = ValueCharge::default();
     for assignment in &plan.assignments {
         let target = &plan.targets[assignment.target];
         let column = &target.table.columns[assignment.column];
@@ -295,6 +297,7 @@ async fn assign(
             InsertValue::Default => constraint::default_value(eval, column)?,
             InsertValue::Expr(expr) => {
                 let value = ctx.eval_row(eval, expr, row).await?;
+                charge.add(&value, &eval.memory)?;
                 dml::convert_updated(eval, &target.table, (value, expr.field_type()), slot, plan.ignore)?
             }
         };

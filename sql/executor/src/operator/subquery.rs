@@ -6,6 +6,7 @@ use std::sync::Arc;
 use futures::StreamExt;
 use futures::future::BoxFuture;
 use parking_lot::Mutex;
+use rutile_base::Reservation;
 use rutile_expr::expr::resumable::{Evaluation, Progress};
 use rutile_expr::types::Datum;
 use rutile_expr::{Call, EvalContext, Expr, Volatility, Warnings};
@@ -17,10 +18,19 @@ use rutile_planner::plan::{PhysicalPlan, SubqueryKind, SubqueryPlan, SubqueryTim
 
 /// Maximum number of cached results of one subquery.
 const CACHED_RESULTS_MAX: usize = 4096;
+/// Size of the cached results of one subquery, with their keys, at which the cache starts over.
+const CACHED_BYTES_MAX: usize = 1 << 20;
 
 /// The results of a deterministic subquery, by the debug representation of its outer values.
 #[derive(Default)]
-pub(crate) struct ResultCache(Mutex<HashMap<String, Datum>>);
+pub(crate) struct ResultCache(Mutex<CachedResults>);
+
+#[derive(Default)]
+struct CachedResults {
+    values: HashMap<String, Datum>,
+    bytes: usize,
+    reservation: Option<Reservation>,
+}
 
 impl ResultCache {
     /// Returns a subquery's value with the parameters in `slots` set to `outer_values`.
@@ -33,17 +43,21 @@ impl ResultCache {
         ctx: &ExecContext,
     ) -> Result<Datum> {
         let key = format!("{outer_values:?}");
-        let cached = self.0.lock().get(&key).cloned();
+        let cached = self.0.lock().values.get(&key).cloned();
         if let Some(value) = cached {
             return Ok(value);
         }
         let inner = ctx.with_params(slots.iter().copied().zip(outer_values));
         let value = subquery_value(plan, kind, &inner).await?;
         let mut results = self.0.lock();
-        if results.len() >= CACHED_RESULTS_MAX {
-            results.clear();
+        if results.values.len() >= CACHED_RESULTS_MAX || results.bytes >= CACHED_BYTES_MAX {
+            *results = CachedResults::default();
         }
-        results.insert(key, value.clone());
+        // A subquery without outer values must not run twice, so a result that does not fit is an error.
+        results.bytes += key.len() + value.as_bytes().map_or(0, <[u8]>::len);
+        let bytes = results.bytes;
+        results.reservation.get_or_insert_with(|| ctx.eval.memory.reserve()).resize(bytes)?;
+        results.values.insert(key, value.clone());
         Ok(value)
     }
 }
@@ -73,6 +87,8 @@ pub(super) async fn prepare(subqueries: &[SubqueryPlan], mut ctx: ExecContext) -
     for subquery in subqueries {
         if !matches!(subquery.timing, SubqueryTiming::OnDemand { .. }) {
             let value = run_ahead(subquery, &ctx).await?;
+            // The value is a parameter until the statement ends.
+            ctx.eval.memory.grow(value.as_bytes().map_or(0, <[u8]>::len))?;
             if let SubqueryTiming::Search(search) = &subquery.timing {
                 Box::pin(full_text::run(search, subquery.slot, &value, &mut ctx)).await?;
             }

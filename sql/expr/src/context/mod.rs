@@ -2,6 +2,7 @@
 
 mod eval_state;
 mod live_results;
+pub(crate) mod value_charge;
 
 use std::cell::RefCell;
 use std::collections::HashMap;

@@ -6,8 +6,7 @@
 
 use super::eval::EvalValue;
 use super::{Call, Expr};
-use rutile_base::Reservation;
-
+use crate::ValueCharge;
 use crate::context::EvalContext;
 use crate::convert;
 use crate::error::Result;
@@ -37,8 +36,7 @@ struct Frame<'a> {
     index: usize,
     /// The values of the preceding arguments. A conditional function keeps only those that it still needs.
     values: Vec<Datum>,
-    /// The memory of the strings among `values`.
-    reservation: Option<Reservation>,
+    charge: ValueCharge,
 }
 
 enum Action<'a> {
@@ -82,7 +80,12 @@ impl<'a> Evaluation<'a> {
         loop {
             action = match action {
                 Action::Evaluate(expr @ Expr::Call(call)) if expr.runs_subquery() => {
-                    self.frames.push(Frame { call, index: 0, values: Vec::new(), reservation: None });
+                    self.frames.push(Frame {
+                        call,
+                        index: 0,
+                        values: Vec::new(),
+                        charge: ValueCharge::default(),
+                    });
                     Action::Evaluate(&call.args[0])
                 }
                 Action::Evaluate(expr) => Action::Return(expr.eval_row(self.ctx, self.row)?),
@@ -131,9 +134,7 @@ impl<'a> Evaluation<'a> {
                 return Ok(chosen.map_or(Action::Return(Datum::Null), branch));
             }
             _ if !is_last => {
-                if let Some(bytes) = value.as_bytes() {
-                    frame.reservation.get_or_insert_with(|| ctx.memory.reserve()).grow(bytes.len())?;
-                }
+                frame.charge.add(&value, &ctx.memory)?;
                 frame.values.push(value);
             }
             _ => {

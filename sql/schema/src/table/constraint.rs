@@ -13,7 +13,7 @@ use rutile_expr::func::json::schema::explain_violation;
 use rutile_expr::types::field_type::Family;
 use rutile_expr::types::geometry::Stored;
 use rutile_expr::types::{Datum, FieldType, MysqlType, Time, TimeZone};
-use rutile_expr::{EvalContext, EvalInput, Expr, OnBadValue, SqlMode};
+use rutile_expr::{EvalContext, EvalInput, Expr, OnBadValue, SqlMode, ValueCharge};
 
 use super::index_kind::multi_valued;
 use crate::model::{ColumnDefault, ColumnInfo, TableInfo};
@@ -278,9 +278,11 @@ pub fn generate(
     row: &mut [Datum],
     row_ctx: RowContext,
 ) -> Result<()> {
+    let mut charge = ValueCharge::default();
     for (offset, expr) in generated {
         let slot = ColumnSlot { table: &table.name, column: &table.columns[*offset], row: row_ctx.number };
         let value = expr.eval_value(eval, &EvalInput::Row(row))?.get(expr.field_type(), 0);
+        charge.add(&value, &eval.memory)?;
         let value = match &slot.column.elements {
             Some(elements) => {
                 multi_valued::convert_array(eval, &value, slot.column, elements, row_ctx.number)?

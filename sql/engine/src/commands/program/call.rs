@@ -9,6 +9,7 @@ use rutile_catalog::model::{ProgramKind, StoredProgram};
 use rutile_error::{Error, Result};
 use rutile_executor::context::{ResultRows, StatementContext};
 use rutile_expr::Expr;
+use rutile_expr::ValueCharge;
 use rutile_expr::array::array_from_datums;
 use rutile_expr::types::{Datum, FieldType};
 use rutile_parser::ast::{self, AssignmentTarget, Call};
@@ -119,14 +120,17 @@ pub(super) async fn evaluate_arguments<'e>(
     ctx: &StatementContext,
 ) -> Result<Vec<(Datum, FieldType)>> {
     let mut values = Vec::new();
+    let mut charge = ValueCharge::default();
     for expr in exprs {
         let param = if ctx.variable_types.is_some() { Expr::variable } else { Expr::param };
         let operands =
             ctx.param_types().into_iter().enumerate().map(|(index, ty)| param(index, ty)).collect();
-        values.push(match bind_scalar(expr, operands, ctx.bind_context(&[])).ok().flatten() {
+        let (value, field_type) = match bind_scalar(expr, operands, ctx.bind_context(&[])).ok().flatten() {
             Some(bound) => (bound.eval_row(&ctx.eval, &[])?, bound.field_type().clone()),
             None => caller.evaluate_one(expr, ctx).await?,
-        });
+        };
+        charge.add(&value, &ctx.memory)?;
+        values.push((value, field_type));
     }
     Ok(values)
 }

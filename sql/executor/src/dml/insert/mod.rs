@@ -10,7 +10,7 @@ use self::bulk_load::BulkLoadState;
 use rutile_base::cpu;
 use rutile_expr::convert::assignment::implicit_default;
 use rutile_expr::types::Datum;
-use rutile_expr::{EvalContext, Expr, FieldType};
+use rutile_expr::{EvalContext, Expr, FieldType, ValueCharge};
 
 use super::insert;
 use super::source::{CHUNK_BYTES, CHUNK_ROWS, RowSource};
@@ -215,6 +215,7 @@ impl<'a> Inserter<'a> {
         self.row_number += 1;
         let mut row = self.default_row()?;
         let mut deferred = Vec::new();
+        let mut charge = ValueCharge::default();
         for (offset, value) in self.plan.columns.iter().zip(values) {
             let slot = ColumnSlot {
                 table: &self.table().name,
@@ -233,6 +234,7 @@ impl<'a> Inserter<'a> {
                 Expr::Literal { value, .. } => value.clone(),
                 _ => self.exec.eval_row(self.eval, expr, &row).await?,
             };
+            charge.add(&value, &self.eval.memory)?;
             row[*offset] = self.convert_value(value, expr.field_type(), slot, single)?;
         }
         self.compute_defaults(&mut row, &deferred, single)?;
@@ -247,6 +249,7 @@ impl<'a> Inserter<'a> {
     /// Evaluates, in table order, the expression defaults of the columns that the statement omits or that are
     /// in `deferred`.
     fn compute_defaults(&self, row: &mut Row, deferred: &[usize], single: bool) -> Result<()> {
+        let mut charge = ValueCharge::default();
         for (offset, expr) in &self.plan.defaults {
             if self.is_named[*offset] && !deferred.contains(offset) {
                 continue;
@@ -257,6 +260,7 @@ impl<'a> Inserter<'a> {
                 row: self.row_number,
             };
             let value = dml::eval_row_expr(self.eval, expr, row)?;
+            charge.add(&value, &self.eval.memory)?;
             row[*offset] = self.convert_value(value, expr.field_type(), slot, single)?;
         }
         Ok(())
@@ -681,6 +685,7 @@ impl<'a> Inserter<'a> {
         let old = self.writer.conflicting_row(&conflict, &new.row).await?;
         let columns = table.columns.len();
         let mut input: Row = old.iter().chain(&new.row).chain(&new.source).cloned().collect();
+        let mut charge = ValueCharge::default();
         for assignment in &self.plan.on_duplicate {
             let slot = ColumnSlot {
                 table: &table.name,
@@ -694,6 +699,7 @@ impl<'a> Inserter<'a> {
                 InsertValue::Default => self.column_default(assignment.column)?,
                 InsertValue::Expr(expr) => {
                     let value = self.exec.eval_row(self.eval, expr, &input).await?;
+                    charge.add(&value, &self.eval.memory)?;
                     if value.is_null() && self.refuses_null_in_update(slot.column) {
                         constraint::check_null(self.eval, Datum::Null, slot, true, false)?;
                     }

@@ -13,7 +13,7 @@ use rutile_expr::array::array_from_datums;
 use rutile_expr::convert::to_bool;
 use rutile_expr::row::RowView;
 use rutile_expr::types::Datum;
-use rutile_expr::{EvalContext, Expr, Volatility};
+use rutile_expr::{EvalContext, Expr, ValueCharge, Volatility};
 
 use super::{io_counts, key_ranges, locking, partitions};
 use crate::operator::{ExecContext, RowStream, filter};
@@ -148,12 +148,11 @@ fn output(
         }
     }
     let Some(exprs) = &get.project else { return Ok(Some(row)) };
-    let (mut output, mut reservation) = (Vec::with_capacity(exprs.len()), eval.memory.reserve());
+    let mut output = Vec::with_capacity(exprs.len());
+    let mut charge = ValueCharge::default();
     for expr in exprs {
         let value = expr.eval_row(eval, &row)?;
-        if let Some(bytes) = value.as_bytes().filter(|_| !matches!(expr, Expr::Column { .. })) {
-            reservation.grow(bytes.len())?;
-        }
+        charge.add(&value, &eval.memory)?;
         output.push(value);
     }
     Ok(Some(output))

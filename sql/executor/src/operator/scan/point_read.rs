@@ -81,6 +81,10 @@ impl PointRead {
             None => read.clone(),
             Some(exprs) => exprs.iter().map(column_offset).collect::<Option<Vec<_>>>()?,
         };
+        // This path charges nothing, so its result must not be much larger than the stored row.
+        if offsets.len() > read.len() + 1 {
+            return None;
+        }
         Some(PointRead {
             table: get.access.table.id,
             param: *index,

@@ -10,12 +10,13 @@ mod spatial;
 use std::collections::VecDeque;
 use std::sync::atomic::Ordering;
 
+use rutile_base::checkpoint::checkpoint;
 use rutile_client::KeyRange;
 use rutile_expr::func::string::like::Pattern;
 use rutile_expr::index_key::{self, KeyPart};
 use rutile_expr::types::field_type::Family;
 use rutile_expr::types::{Datum, FieldType};
-use rutile_expr::{EvalContext, Expr};
+use rutile_expr::{EvalContext, Expr, ValueCharge};
 use rutile_proto::codec;
 
 pub use self::position::point_value;
@@ -206,8 +207,11 @@ pub fn points(ty: &FieldType, conditions: &[RangeExpr], eval: &EvalContext) -> R
 fn listed_values(condition: &RangeExpr, ty: &FieldType, eval: &EvalContext) -> Result<Option<Vec<Datum>>> {
     let listed = |list: &[Expr], null_matches: bool| -> Result<Option<Vec<Datum>>> {
         let mut values = Vec::with_capacity(list.len());
+        let mut charge = ValueCharge::default();
         for value in list {
-            match locate_value(value.eval_scalar(eval)?, ty) {
+            let value = value.eval_scalar(eval)?;
+            charge.add(&value, &eval.memory)?;
+            match locate_value(value, ty) {
                 ValuePosition::Null if null_matches => values.push(Datum::Null),
                 ValuePosition::Exact(value) => values.push(value),
                 ValuePosition::Span(..) => return Ok(None),
@@ -559,11 +563,17 @@ impl RangeColumn<'_> {
     }
 
     fn intervals(&self, condition: &RangeExpr, eval: &EvalContext) -> Result<Vec<Interval>> {
+        eval.interruptible(|| self.compute_intervals(condition, eval))
+    }
+
+    fn compute_intervals(&self, condition: &RangeExpr, eval: &EvalContext) -> Result<Vec<Interval>> {
+        checkpoint(1);
         match condition {
             RangeExpr::Cmp { op, value } => self.comparison(*op, value.eval_scalar(eval)?),
             RangeExpr::In(list) => {
                 let mut intervals = Vec::with_capacity(list.len());
                 for value in list {
+                    checkpoint(1);
                     intervals.extend(self.comparison(RangeOp::Eq, value.eval_scalar(eval)?)?);
                 }
                 Ok(merge_intervals(intervals))
@@ -605,6 +615,7 @@ impl RangeColumn<'_> {
     fn not_in(&self, list: &[Expr], eval: &EvalContext) -> Result<Vec<Interval>> {
         let mut excluded = Vec::with_capacity(list.len());
         for value in list {
+            checkpoint(1);
             match value.eval_scalar(eval)? {
                 Datum::Null => return Ok(Vec::new()),
                 value => excluded.extend(self.comparison(RangeOp::Eq, value)?),
