@@ -82,6 +82,7 @@ def measure(run):
     with cluster(run, 3) as nodes:
         split_catalog(run, nodes[0])
         nodes[0].query("SET GLOBAL rutile_binlog = ON")
+        nodes[0].query("SET GLOBAL rutile_definitions_max_bytes = 2 << 30")
         start = time.monotonic()
         first = statistics.mean(create_tenants(nodes[0], range(edge)))
         run.report("CREATE TABLE and INSERT, the first", "ms", 1000 * first)
