@@ -8,6 +8,7 @@ mod auto_random;
 mod bindings;
 mod bulk_load;
 mod coprocessor;
+mod definition_memory;
 mod effects;
 mod fairness;
 mod full_text;
