@@ -113,7 +113,7 @@ impl Audit {
     async fn add(self, frame: &Frame, event: &'static str, statement: &str, error: Option<&Error>) {
         let written = frame.instance().add_audit_event(&Event {
             event,
-            user: &frame.state.user.read(),
+            user: &frame.state.user,
             host: &frame.state.host,
             error: error.map_or(0, Error::code),
             statement: Some(statement),

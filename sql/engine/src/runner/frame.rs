@@ -217,7 +217,7 @@ impl Frame {
         let host = connection.host().rsplit_once(':').map_or(connection.host(), |(host, _)| host);
         self.info = Arc::new(ConnectionInfo {
             connection_id: connection.id,
-            user: format!("{}@{host}", self.state.user.read()),
+            user: format!("{}@{host}", self.state.user),
             current_user: format!("{}@{}", account.user, account.host),
             database: self.database.clone(),
             version: VERSION.to_owned(),

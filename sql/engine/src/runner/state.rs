@@ -33,7 +33,7 @@ pub struct SessionState {
     /// Source of `UUID_SHORT()`.
     pub short_uuids: Arc<TimestampUuids>,
     /// The user name that the client has sent.
-    pub user: RwLock<String>,
+    pub user: String,
     /// Client host, in the form used to match accounts.
     pub host: String,
     /// The password has expired and must be changed before any other statement runs.

@@ -43,7 +43,7 @@ impl Session {
         let result = Box::pin(self.run_discarding_results(text)).await;
         self.set_result_sink(ResultSink::Refused);
         result.map_err(|error| {
-            let user = self.frame.state.user.read().clone();
+            let user = self.frame.state.user.clone();
             tracing::warn!(connection = self.connection.id, user, code = error.code(), error = %UserData(redact_message(&error.to_string())), "init_connect failed");
             Error::InitConnectFailed {
                 id: self.connection.id,

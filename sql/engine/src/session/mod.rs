@@ -142,7 +142,7 @@ impl Session {
             variables: RwLock::new(variables),
             last_insert_id: Arc::new(AtomicU64::new(0)),
             short_uuids: Arc::new(TimestampUuids::new(instance.catalog.client().clone())),
-            user: RwLock::new(login.user),
+            user: login.user,
             host: login.host,
             password_expired: AtomicBool::new(login.password_expired),
             is_released: AtomicBool::new(false),

@@ -235,7 +235,7 @@ impl Session {
         let entry = slow_log::SlowLogEntry {
             started: end_micros - execution.elapsed.as_micros() as i64,
             ended: end_micros,
-            user_host: format!("{account}[{}] @ {host} [{address}]", self.frame.state.user.read()),
+            user_host: format!("{account}[{}] @ {host} [{address}]", self.frame.state.user),
             connection: self.connection.id,
             execution: *execution,
             database: self.frame.database.clone(),
