@@ -36,13 +36,14 @@ pub fn create(program: &StoredProgram, table: &str, quoting: SqlMode, system_zon
         }
     };
     let (user, host) = &program.definer;
+    let body = body(program);
+    let line_break = if program.routine().is_none() && needs_own_line(&body) { "\n" } else { "" };
     format!(
-        "CREATE DEFINER={}@{} {} {}{clauses}{}",
+        "CREATE DEFINER={}@{} {} {}{clauses}{line_break}{body}",
         name(user),
         name(host),
         program.kind().name(),
         name(&program.name),
-        body(program)
     )
 }
 
@@ -81,21 +82,22 @@ fn parameters(program: &StoredProgram, routine: &RoutineInfo) -> String {
     declarations.collect::<Vec<_>>().join(", ")
 }
 
-/// Returns the consumed text of a part of a program. A name that has a backslash gets backticks, because the `mysql` client
-/// takes that for an escape between double quotes, even under `ANSI_QUOTES`.
+/// Returns the consumed text of a part of a program, with unambiguous names.
 fn consumed(text: &str, program: &StoredProgram) -> String {
     let options = program.parse_options();
     let text = consumed_text(text.as_bytes(), options);
-    if !options.ansi_quotes || !text.contains(&b'\\') {
-        return String::from_utf8_lossy(&text).into_owned();
-    }
+    let indentation =
+        String::from_utf8_lossy(&text[..text.len() - text.trim_ascii_start().len()]).into_owned();
     let mut editor = TokenEditor::new(text, options);
-    for at in 0..editor.end() {
-        if let Some((prefix, name)) = editor.quoted_name(at).filter(|(_, name)| name.contains('\\')) {
-            editor.replace(at..at + 1, &format!("{prefix}{}", quote_name(&name)));
-        }
-    }
-    editor.statement_string()
+    editor.quote_ambiguous_names();
+    indentation + &editor.statement_string()
+}
+
+/// Returns whether the body of a trigger or event must start on a new line. `mysqldump` puts it into a version comment, and
+/// the client misses the end of another comment on that line. It could then find a delimiter or a command within a string.
+fn needs_own_line(body: &str) -> bool {
+    body.lines().next().is_some_and(|line| line.contains("/*"))
+        && (body.contains(";;") || body.contains('\\'))
 }
 
 /// Returns the keywords of a trigger's timing and event.

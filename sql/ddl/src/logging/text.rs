@@ -43,7 +43,7 @@ impl StatementText {
         let sql = consumed_text(text, options);
         let mut text = StatementText { editor: TokenEditor::new(without_semicolons(&sql, options), options) };
         text.encode_binary_strings();
-        text.quote_dollar_names();
+        text.editor.quote_ambiguous_names();
         text
     }
 
@@ -57,15 +57,6 @@ impl StatementText {
             {
                 let bytes = unescape(contents, *delimiter, !self.options().no_backslash_escapes);
                 self.replace(at..at + 1, format!(" X'{}'", hex::encode_upper(bytes)));
-            }
-        }
-    }
-
-    /// Quotes names such as `$a$`, which MySQL 8.1 and later take for the start of a string.
-    fn quote_dollar_names(&mut self) {
-        for at in 0..self.end() {
-            if matches!(self.bytes(at), [b'$', rest @ ..] if rest.contains(&b'$')) {
-                self.replace(at..at + 1, quote_name(&self.identifier(at)));
             }
         }
     }

@@ -9,6 +9,7 @@
 use std::collections::BTreeMap;
 use std::ops::Range;
 
+use crate::ast::quote_name;
 use crate::consumed::separate_minus_signs;
 use crate::lexer::{Tok, Token, hint_after, is_ident_byte, tokenize, unescape};
 use crate::options::ParseOptions;
@@ -251,6 +252,21 @@ impl TokenEditor {
     /// Inserts text directly after a token.
     pub fn append(&mut self, at: usize, text: &str) {
         self.edit(at).suffix.push_str(text);
+    }
+
+    /// Puts backticks around the names whose end others would miss. MySQL 8.1 and later take `$a$` for the start of a string,
+    /// and the `mysql` client takes the backslash in `"a\"` for an escape, even under `ANSI_QUOTES`.
+    pub fn quote_ambiguous_names(&mut self) {
+        for at in 0..self.end() {
+            let name = match self.bytes(at) {
+                [b'$', rest @ ..] if rest.contains(&b'$') => self.name(at).map(|name| ("", name)),
+                [rest @ .., b'"'] if rest.contains(&b'\\') => self.quoted_name(at),
+                _ => None,
+            };
+            if let Some((prefix, name)) = name {
+                self.replace(at..at + 1, &format!("{prefix}{}", quote_name(&name)));
+            }
+        }
     }
 
     /// Returns the text that takes the place of a token, if it has been replaced or removed.

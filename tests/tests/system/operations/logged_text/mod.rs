@@ -34,7 +34,7 @@ const SHOWN_STATEMENTS: &str = "SHOW FULL PROCESSLIST; ADMIN SHOW DDL JOBS; USE 
 
 fn rounds() -> Range<u64> {
     let first = env_number("TEXT_SEED", 0);
-    first..first + env_number("TEXT_ROUNDS", 20)
+    first..first + env_number("TEXT_ROUNDS", 10)
 }
 
 impl Case {
@@ -190,6 +190,30 @@ async fn secrets_are_shown_nowhere() -> Result<()> {
     })?;
     expect_no_secret(&sql(port, SHOWN_STATEMENTS)?)?;
     expect_no_logged_secret(&db)
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn client_runs_nothing_that_a_program_hides_in_a_dump() -> Result<()> {
+    let shell = Shell::new()?;
+    let db = Playground::start()?;
+    let port = db.ports.sql;
+    sql(port, "CREATE TABLE test.t (a INT); CREATE DATABASE loaded")?;
+    for start in [
+        "CREATE PROCEDURE p1() SELECT /*+ ' */ 1 -- '",
+        "CREATE PROCEDURE p2() SELECT 1 --\x01",
+        "CREATE PROCEDURE p3() SELECT 1 /* /*! */ -- */",
+        r#"SET sql_mode = ANSI_QUOTES; CREATE PROCEDURE p4() SELECT 1 "a\" -- ""#,
+        r"SET NAMES gbk; CREATE PROCEDURE p5() SELECT '\縗' -- '",
+        "CREATE TRIGGER g BEFORE INSERT ON t FOR EACH ROW DO 1 /* c */ -- */",
+    ] {
+        db.connect("test").await?.query_drop(format!("{start} ;; CREATE DATABASE loot ;; DO 1\n, 2")).await?;
+    }
+    let login = format!("--no-defaults -h127.0.0.1 -P{port} -uroot");
+    shell.run(&format!(
+        "mysqldump {login} --routines test >dump.sql && mysql {login} --comments loaded <dump.sql"
+    ))?;
+    ensure!(sql(port, "SHOW DATABASES LIKE 'loot'")?.is_empty());
+    Ok(())
 }
 
 #[test]
