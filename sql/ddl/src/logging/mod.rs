@@ -63,7 +63,7 @@ pub fn with_statement(
         ("RECOVER" | "FLASHBACK", _) => return with_definitions(changes, schema, ctx),
         // The replica has neither the session's temporary tables nor its variables.
         ("CREATE", "TABLE") if text.has_word("LIKE") || generated_key::is_enabled(ctx) => {
-            return with_definitions(changes, schema, ctx);
+            return with_comments(with_definitions(changes, schema, ctx), &text.into_comments());
         }
         ("CREATE" | "ALTER", "EVENT")
             if !ctx.eval.params.is_empty() || text.has_in_event_header(Tok::UserVar) =>
@@ -191,6 +191,14 @@ fn is_known_to_mysql(index: &IndexInfo) -> bool {
 
 fn append(mut changes: Vec<CatalogChange>, statements: Vec<LoggedStatement>) -> Vec<CatalogChange> {
     changes.extend(statements.into_iter().map(|statement| CatalogChange::Log(Box::new(statement))));
+    changes
+}
+
+/// Adds the client's comments to the last generated statement, because tools recognize their own statements by them.
+fn with_comments(mut changes: Vec<CatalogChange>, comments: &str) -> Vec<CatalogChange> {
+    if let Some(CatalogChange::Log(statement)) = changes.last_mut().filter(|_| !comments.is_empty()) {
+        statement.sql.extend([" ", comments]);
+    }
     changes
 }
 

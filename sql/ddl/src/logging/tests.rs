@@ -330,3 +330,12 @@ fn a_restored_table_is_logged_with_its_contents() {
     assert!(statement.sql.starts_with("CREATE TABLE `t` ("), "{}", statement.sql);
     assert_eq!((statement.database.as_deref(), &statement.contents[..]), (Some("d"), &[TableId(7)][..]));
 }
+
+#[test]
+fn a_generated_definition_keeps_the_comments() {
+    let mut ctx = test_context::context(&[]);
+    ctx.text = "CREATE /* marker */ TABLE t /*M! , b INT */ LIKE u".into();
+    let logged = with_statement(vec![CatalogChange::PutTable(DatabaseId(1), table())], &schema(vec![]), &ctx);
+    let [_, CatalogChange::Log(statement)] = &logged[..] else { panic!("{logged:?}") };
+    assert!(statement.sql.ends_with("_ci /* marker */"), "{}", statement.sql);
+}

@@ -578,6 +578,12 @@ impl StatementText {
         format!("IDENTIFIED WITH '{}' AS {hash}", plugin.name())
     }
 
+    /// Returns the comments of the statement.
+    pub fn into_comments(mut self) -> String {
+        self.replace(0..self.end(), "");
+        self.finish()
+    }
+
     /// Returns the rewritten text.
     pub fn finish(&self) -> String {
         self.statement_string().trim_ascii_end().to_owned()
