@@ -123,7 +123,7 @@ pub(crate) async fn lock_tables(
         true => flush_locks(case, &named),
         false => table_locks(&named, schema, ctx.settings.foreign_key_checks),
     };
-    check_no_global_read_lock(caller, &requests(&ctx.schema))?;
+    ctx.eval.interruptible(|| check_no_global_read_lock(caller, &requests(&ctx.schema)))?;
     let locked = lock_explicitly(caller, ctx, requests).await?;
     if named.iter().any(|(_, _, lock)| *lock == TableLockType::Write) {
         caller.frame.identity.check_writable()?;

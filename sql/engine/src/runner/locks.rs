@@ -11,6 +11,7 @@ use rutile_catalog::model::{InfoSchema, TableAccess, TableChange, TableInfo};
 use rutile_catalog::schema_use::TouchedTables;
 use rutile_error::{Error, Result};
 use rutile_executor::context::StatementContext;
+use rutile_expr::EvalContext;
 use rutile_parser::ast::{LockStrength, Locking, ObjectReference, Statement};
 use rutile_planner::plan::{Plan, PlanBody};
 
@@ -38,8 +39,20 @@ pub(super) struct StatementLocks<'a> {
 impl StatementLocks<'_> {
     /// Takes the locks of a plan that was made in `schema`, and hands those on tables over to the open transaction. Returns
     /// the tables that the plan may reach without naming them, each with whether it may be written.
-    pub fn try_lock(&self, plan: &Plan, schema: &InfoSchema) -> Result<Vec<(Arc<TableInfo>, bool)>, Blocker> {
-        let (mut requests, named) = requests(plan, self.pinned, self.frame.settings().foreign_key_checks);
+    /// `eval` is charged for the work. A point read has none.
+    pub fn try_lock(
+        &self,
+        plan: &Plan,
+        schema: &InfoSchema,
+        eval: Option<&EvalContext>,
+    ) -> Result<Vec<(Arc<TableInfo>, bool)>, Blocker> {
+        // Finding the implied locks parses the programs and views that the plan reaches.
+        let find = || Ok(requests(plan, self.pinned, self.frame.settings().foreign_key_checks));
+        let found = match eval {
+            Some(eval) => eval.interruptible(find),
+            None => find(),
+        };
+        let (mut requests, named) = found.map_err(Blocker::Failed)?;
         if requests.is_empty() || self.txn.open.as_ref().is_some_and(OpenTransaction::is_historical) {
             return Ok(Vec::new());
         }

@@ -329,7 +329,7 @@ impl Runner<'_> {
         let locked = match plan {
             Ok(plan) => {
                 authorize::authorize(&plan, self.frame, self.txn)?;
-                locks.try_lock(&plan, &ctx.schema).map(|related| (plan, related))
+                locks.try_lock(&plan, &ctx.schema, Some(&ctx.eval)).map(|related| (plan, related))
             }
             Err(error) => Err(locks.blocker_of(&error, source, ctx).ok_or(error)?),
         };

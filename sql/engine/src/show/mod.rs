@@ -100,7 +100,9 @@ async fn rows(
         W::CreateTable(name) => tables::create_table(name, ctx).await,
         W::CreateView(name) => tables::create_view(name, ctx),
         W::CreateDatabase { if_not_exists, name } => tables::create_database(name, *if_not_exists, ctx),
-        W::CreateRoutine { kind, name } => programs::create_program(*kind, name, ctx),
+        W::CreateRoutine { kind, name } => {
+            ctx.eval.interruptible(|| programs::create_program(*kind, name, ctx))
+        }
         W::ProcedureStatus => programs::routine_status(ProgramKind::Procedure, ctx),
         W::FunctionStatus => programs::routine_status(ProgramKind::Function, ctx),
         W::Triggers { schema } => programs::triggers(schema.as_ref(), ctx),

@@ -224,7 +224,9 @@ pub fn create_view(name: &ObjectName, ctx: &StatementContext) -> Result<ShowResu
         ctx.eval.warn(&error);
     }
     let is_ansi = ctx.eval.sql_mode.contains(SqlMode::ANSI);
-    let text = show_create::view(database, table, view, ctx.database.as_deref(), is_ansi)?;
+    let text = ctx
+        .eval
+        .interruptible(|| show_create::view(database, table, view, ctx.database.as_deref(), is_ansi))?;
     let charset = shown_charset(&text, &view.client_charset, ParseOptions::default());
     let row = vec![
         string(&table.name),

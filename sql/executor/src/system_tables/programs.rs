@@ -87,9 +87,14 @@ fn type_columns(ty: &FieldType) -> [Datum; 9] {
 }
 
 /// Charges the texts of a program's row, and returns its body if `with_body` is set.
-fn charged_body(program: &StoredProgram, with_body: bool, reservation: &mut Reservation) -> Result<Datum> {
+fn charged_body(
+    program: &StoredProgram,
+    with_body: bool,
+    reservation: &mut Reservation,
+    ctx: &StatementContext,
+) -> Result<Datum> {
     reservation.grow(program.comment.len() + if with_body { program.body.len() } else { 0 })?;
-    Ok(opt_string(with_body.then(|| body(program))))
+    ctx.eval.interruptible(|| Ok(opt_string(with_body.then(|| body(program)))))
 }
 
 /// Returns the rows of `ROUTINES`. The bodies are NULL unless `with_bodies` is set.
@@ -118,6 +123,7 @@ pub fn routines(
                 program,
                 with_bodies && can_read_routine(&access, database, program),
                 &mut reservation,
+                ctx,
             )?,
             Datum::Null,
             string("SQL"),
@@ -197,7 +203,7 @@ pub fn triggers<'a>(
                 string(&table.name),
                 uint(order),
                 Datum::Null,
-                charged_body(program, true, &mut reservation)?,
+                charged_body(program, true, &mut reservation, ctx)?,
                 string("ROW"),
                 string(timing),
                 Datum::Null,
@@ -251,7 +257,7 @@ pub async fn events(
             definer(program),
             string(&event.time_zone),
             string("SQL"),
-            charged_body(program, with_bodies, &mut reservation)?,
+            charged_body(program, with_bodies, &mut reservation, ctx)?,
             string(if interval.is_some() { "RECURRING" } else { "ONE TIME" }),
             time(at_s),
             opt_string(interval.map(|(value, _)| value)),
