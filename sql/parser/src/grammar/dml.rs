@@ -64,7 +64,7 @@ impl Parser<'_> {
             let mark = self.mark();
             self.bump();
             let is_constructor = self.is_kw("ROW");
-            insert.source = InsertSource::Values(self.comma_list(Self::value_row)?);
+            insert.source = InsertSource::Values(self.value_rows()?);
             if is_constructor && self.continues_query() {
                 self.reset(mark);
                 insert.source = InsertSource::Query(Box::new(self.query()?));
@@ -83,11 +83,21 @@ impl Parser<'_> {
         Ok(())
     }
 
+    /// Parses the rows of VALUES. Each is sized like the one before, because spare capacity counts against the memory quota.
+    fn value_rows(&mut self) -> Result<Vec<Vec<Expr>>> {
+        let mut width = 0;
+        self.comma_list(|parser| {
+            let row = parser.value_row(width)?;
+            width = row.len();
+            Ok(row)
+        })
+    }
+
     /// `(a, b)` or `ROW(a, b)`; it may be empty.
-    fn value_row(&mut self) -> Result<Vec<Expr>> {
+    fn value_row(&mut self, capacity: usize) -> Result<Vec<Expr>> {
         self.eat_kw("ROW");
         self.expect(Tok::LParen)?;
-        let mut row = Vec::new();
+        let mut row = Vec::with_capacity(capacity);
         if !self.is(Tok::RParen) {
             row.push(self.expr()?);
             while self.eat(Tok::Comma) {
