@@ -11,7 +11,6 @@ use rutile_expr::Charset;
 
 use crate::extension;
 use crate::options::ParseOptions;
-use crate::text::charset::{is_double_byte, is_space};
 
 /// Highest MySQL version whose `/*!NNNNN … */` comments are executed.
 pub const VERSION_NUMBER: u32 = 80_400;
@@ -130,6 +129,32 @@ pub struct Lexer<'a> {
     source_version: Option<NonZeroU32>,
     charset: Option<Charset>,
     mariadb_comments: bool,
+}
+
+/// Returns whether MySQL takes a byte outside ASCII for a space.
+pub(crate) fn is_space(charset: Charset, byte: u8) -> bool {
+    use Charset as C;
+    match charset {
+        C::Armscii8 | C::Cp1250 | C::Dec8 | C::Geostd8 | C::Greek | C::Hebrew => byte == 0xa0,
+        C::Latin1 | C::Latin2 | C::Latin5 | C::Latin7 => byte == 0xa0,
+        C::Cp852 | C::Cp866 | C::Keybcs2 => byte == 0xff,
+        _ => false,
+    }
+}
+
+/// Returns whether the first two bytes have the form of one character, in a character set where a character can be
+/// mistaken for a backslash. Clients escape by this rule, whether or not the character is assigned.
+pub(crate) fn is_double_byte(charset: Charset, text: &[u8]) -> bool {
+    let [lead, trail, ..] = *text else { return false };
+    match charset {
+        Charset::Big5 => matches!((lead, trail), (0xa1..=0xf9, 0x40..=0x7e | 0xa1..=0xfe)),
+        Charset::Gbk | Charset::Gb18030 => matches!((lead, trail), (0x81..=0xfe, 0x40..=0x7e | 0x80..=0xfe)),
+        Charset::Sjis | Charset::Cp932 => {
+            matches!((lead, trail), (0x81..=0x9f | 0xe0..=0xfc, 0x40..=0x7e | 0x80..=0xfc))
+        }
+        Charset::Ujis => matches!((lead, trail), (0x8e | 0xa1..=0xfe, 0xa1..=0xfe)),
+        _ => false,
+    }
 }
 
 /// Returns true if a byte can be part of an unquoted identifier.

@@ -1,6 +1,7 @@
 //! Parser state and primitives: the current token, lookahead, backtracking, and helpers shared by all grammar
 //! rules.
 
+use std::collections::BTreeMap;
 use std::ops::Range;
 
 use rutile_base::checkpoint::{THREAD_STACK_BYTES, checkpoint};
@@ -16,7 +17,6 @@ use crate::extension::Extension;
 use crate::keywords::is_reserved;
 use crate::lexer::{Lexer, Markup, Tok, Token, unescape};
 use crate::options::ParseOptions;
-use crate::text::secrets::{Secret, Secrets};
 
 /// Maximum depth of a syntax tree; deeper statements fail with error 1436. An operator chain is left-deep, so
 /// its depth equals its length, except for AND and OR, which are balanced.
@@ -36,6 +36,22 @@ fn check_ident_length(name: Ident) -> Result<Ident> {
     }
     Ok(name)
 }
+
+/// The way in which a literal can be secret.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Secret {
+    /// A password or its hash.
+    Password,
+    /// A URL, whose user information and query may be credentials.
+    Url,
+    /// The text of a statement.
+    Statement,
+    /// A string in an expression.
+    Value,
+}
+
+/// The literals that can be secret, by their offsets.
+pub(crate) type Secrets = BTreeMap<usize, Secret>;
 
 /// A parser over one statement's text.
 pub(crate) struct Parser<'a> {

@@ -3,13 +3,12 @@
 
 use rutile_error::Result;
 
-use super::cursor::Parser;
+use super::cursor::{Parser, Secret};
 use crate::ast::{
     Analyze, Begin, BinlogStatement, EndTransaction, FlushTarget, HistogramClause, Kill, MaintenanceOp,
     PrepareSource, Query, ReplicaStatement, Statement, TableLockType,
 };
 use crate::lexer::Tok;
-use crate::text::secrets::Secret;
 
 /// Default number of histogram buckets.
 const HISTOGRAM_BUCKETS: u32 = 100;

@@ -8,7 +8,7 @@ use std::borrow::Cow;
 
 use rutile_expr::Charset;
 
-use crate::lexer::{Lexer, Tok, Token};
+use crate::lexer::{Lexer, Tok, Token, is_double_byte, is_space};
 use crate::options::ParseOptions;
 
 /// A byte that is invalid in UTF-8, so that the parser refuses a name which has it.
@@ -110,35 +110,9 @@ impl Converter {
     }
 }
 
-/// Returns whether MySQL takes a byte outside ASCII for a space.
-pub(crate) fn is_space(charset: Charset, byte: u8) -> bool {
-    use Charset as C;
-    match charset {
-        C::Armscii8 | C::Cp1250 | C::Dec8 | C::Geostd8 | C::Greek | C::Hebrew => byte == 0xa0,
-        C::Latin1 | C::Latin2 | C::Latin5 | C::Latin7 => byte == 0xa0,
-        C::Cp852 | C::Cp866 | C::Keybcs2 => byte == 0xff,
-        _ => false,
-    }
-}
-
 /// Returns whether the second byte of a character can look like a backslash or a backtick.
 pub fn has_ambiguous_bytes(charset: Charset) -> bool {
     is_double_byte(charset, b"\xe0\\")
-}
-
-/// Returns whether the first two bytes have the form of one character, in a character set where a character can be
-/// mistaken for a backslash. Clients escape by this rule, whether or not the character is assigned.
-pub(crate) fn is_double_byte(charset: Charset, text: &[u8]) -> bool {
-    let [lead, trail, ..] = *text else { return false };
-    match charset {
-        Charset::Big5 => matches!((lead, trail), (0xa1..=0xf9, 0x40..=0x7e | 0xa1..=0xfe)),
-        Charset::Gbk | Charset::Gb18030 => matches!((lead, trail), (0x81..=0xfe, 0x40..=0x7e | 0x80..=0xfe)),
-        Charset::Sjis | Charset::Cp932 => {
-            matches!((lead, trail), (0x81..=0x9f | 0xe0..=0xfc, 0x40..=0x7e | 0x80..=0xfc))
-        }
-        Charset::Ujis => matches!((lead, trail), (0x8e | 0xa1..=0xfe, 0xa1..=0xfe)),
-        _ => false,
-    }
 }
 
 #[cfg(test)]

@@ -8,13 +8,12 @@
 //! with a secret is hidden too.
 
 use std::borrow::Cow;
-use std::collections::BTreeMap;
 
 use super::digest::Digest;
 use super::editor::TokenEditor;
 use crate::ast::BodyKind;
 use crate::consumed::without_markup;
-use crate::grammar::cursor::Parser;
+use crate::grammar::cursor::{Parser, Secret, Secrets};
 use crate::lexer::{Lexer, MarkupKind, Tok, is_ident_byte, tokenize, unescape};
 use crate::options::ParseOptions;
 
@@ -26,22 +25,6 @@ const PLAIN_STARTS: [&str; 11] =
     ["SELECT", "INSERT", "UPDATE", "DELETE", "REPLACE", "WITH", "TABLE", "VALUES", "CALL", "DO", "("];
 /// One of these precedes every secret.
 const MARKERS: [&str; 3] = ["identified", "password", "://"];
-
-/// The way in which a literal can be secret.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Secret {
-    /// A password or its hash.
-    Password,
-    /// A URL, whose user information and query may be credentials.
-    Url,
-    /// The text of a statement.
-    Statement,
-    /// A string in an expression.
-    Value,
-}
-
-/// The literals that can be secret, by their offsets.
-pub(crate) type Secrets = BTreeMap<usize, Secret>;
 
 /// Returns a statement, or the body of an event, without its secrets. `options` are those with which it was parsed.
 pub fn redact(sql: &[u8], options: ParseOptions) -> Cow<'_, [u8]> {

@@ -7,9 +7,8 @@ use crate::ast::{
     ProgramKind, Revoke, SetRole, Statement, TlsRequirement, UserLimit,
 };
 use crate::extension::Extension;
-use crate::grammar::cursor::Parser;
+use crate::grammar::cursor::{Parser, Secret};
 use crate::lexer::Tok;
-use crate::text::secrets::Secret;
 
 const USER_CHARS_MAX: usize = 32;
 const HOST_CHARS_MAX: usize = 255;

@@ -4,9 +4,8 @@ use rutile_error::Result;
 
 use crate::ast::{IntervalUnit, TableOption};
 use crate::extension::Extension;
-use crate::grammar::cursor::Parser;
+use crate::grammar::cursor::{Parser, Secret};
 use crate::lexer::Tok;
-use crate::text::secrets::Secret;
 
 impl Parser<'_> {
     /// Parses table options separated by whitespace or commas.

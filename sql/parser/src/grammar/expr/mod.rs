@@ -13,10 +13,9 @@ use rutile_expr::types::time::parse::{DateRules, parse_datetime, parse_duration}
 
 use rutile_error::Result;
 
-use super::cursor::Parser;
+use super::cursor::{Parser, Secret};
 use crate::ast::{BinaryOp, ColumnName, Expr, Literal, TemporalKind, Truth, TypeName, UnaryOp};
 use crate::lexer::Tok;
-use crate::text::secrets::Secret;
 
 /// Binding powers of the precedence levels.
 pub(crate) mod prec {
