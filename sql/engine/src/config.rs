@@ -59,7 +59,7 @@ pub struct Config {
     pub slow_query_log_file: Option<PathBuf>,
     /// Slow query threshold: `long_query_time`.
     pub long_query_time: ReadableDuration,
-    /// Path of the audit log. Defaults to `audit.log` in a playground's data directory; otherwise audit
+    /// Path of the audit log. Defaults to `audit.log` in the data directory of a node or playground; otherwise audit
     /// events go to the server log.
     pub audit_log_file: Option<PathBuf>,
     /// File with the initial password for root, applied if root has none. Falls back to the environment

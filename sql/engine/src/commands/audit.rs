@@ -6,7 +6,7 @@ use rutile_error::Error;
 use rutile_monitor::audit::{Event, STATEMENT_BYTES_MAX, shortened};
 use rutile_parser::ParseOptions;
 use rutile_parser::ast::{Admin, SetItem, Statement, Undo, VarScope};
-use rutile_parser::lexer::{Lexer, Tok};
+use rutile_parser::lexer::tokenize;
 use rutile_parser::text::secrets;
 
 use super::accounts::grant_tables::GrantDeletion;
@@ -17,7 +17,7 @@ const AUDITED_SESSION_VARIABLES: [&str; 2] = ["rutile_triggers", "sql_log_bin"];
 /// Length to which the literals of a long statement are shortened.
 const TOKEN_BYTES_MAX: usize = 512;
 
-/// How a statement is audited.
+/// The audit class of a statement.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Audit {
     /// It concerns only the account or its sessions, and is subject to the account's rate limit.
@@ -137,14 +137,9 @@ fn audited_text(text: &[u8], options: ParseOptions) -> String {
     if text.len() <= STATEMENT_BYTES_MAX {
         return String::from_utf8_lossy(&text).into_owned();
     }
-    let mut lexer = Lexer::new(&text, options);
     let mut compact = String::new();
     let mut previous_end = 0;
-    loop {
-        let token = lexer.next_token();
-        if token.kind == Tok::Eof || token.end <= previous_end {
-            return compact;
-        }
+    for token in tokenize(&text, options) {
         if token.start > previous_end && !compact.is_empty() {
             compact.push(' ');
         }
@@ -152,4 +147,5 @@ fn audited_text(text: &[u8], options: ParseOptions) -> String {
             .push_str(&shortened(&String::from_utf8_lossy(&text[token.start..token.end]), TOKEN_BYTES_MAX));
         previous_end = token.end;
     }
+    compact
 }
