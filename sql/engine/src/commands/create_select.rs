@@ -24,7 +24,7 @@ pub(crate) async fn create_table_select(
     let query = Statement::Query(select.query.clone());
     let mut plan = planning::plan(&query, request.params.len(), &ctx);
     while ctx.past.is_missing() {
-        Box::pin(past::open_missing(caller.frame.instance(), &ctx)).await?;
+        Box::pin(past::open_missing(caller.frame, &ctx)).await?;
         plan = planning::plan(&query, request.params.len(), &ctx);
     }
     // The rows must be those of the times from which the columns are derived.

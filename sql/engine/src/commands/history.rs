@@ -1,8 +1,8 @@
 //! Opens the [`History`] that the `AS OF TIMESTAMP` clause of a command names.
 
 use super::Caller;
-use crate::runner::past;
 pub(crate) use crate::runner::past::timestamp_at;
+use crate::runner::{past, past_access};
 use rutile_catalog::history::History;
 use rutile_error::Result;
 use rutile_executor::context::StatementContext;
@@ -10,6 +10,7 @@ use rutile_parser::ast::{Expr, Function};
 
 /// Converts a datetime in the session's time zone to Unix milliseconds.
 pub(crate) async fn wall_ms_of(caller: &mut Caller<'_>, expr: &Expr, ctx: &StatementContext) -> Result<u64> {
+    past_access::check_clock(caller.frame)?;
     // UNIX_TIMESTAMP handles time zones and parses datetime strings.
     let seconds = Function::call("UNIX_TIMESTAMP", vec![expr.clone()]);
     let (datum, _) = caller.evaluate_one(&seconds, ctx).await?;

@@ -157,7 +157,7 @@ impl Runner<'_> {
             let mut plan = self.plan(source, request, &mut ctx);
             while ctx.past.is_missing() {
                 self.reset_warnings(request);
-                let opened = Box::pin(past::open_missing(self.frame.instance(), &ctx)).await;
+                let opened = Box::pin(past::open_missing(self.frame, &ctx)).await;
                 plan = opened.and_then(|()| self.plan(source, request, &mut ctx));
             }
             if plan.is_ok() && attempts.loads.take_missing(&mut ctx) {

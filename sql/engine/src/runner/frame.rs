@@ -76,6 +76,8 @@ pub struct Frame {
     pub call_stack: Vec<Arc<StoredProgram>>,
     /// Whether the caller of one of them may not read its body. Set only while plans are traced.
     pub hides_statements: bool,
+    /// Whether one of the running programs has another account than its caller.
+    pub has_switched_account: bool,
     /// The statement in which this frame runs a stored function or trigger, if it does.
     pub invocation: Option<Invocation>,
     /// The values that the running statement assigns to variables of its program, by slot.

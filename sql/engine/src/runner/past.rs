@@ -14,7 +14,7 @@ use rutile_expr::types::Datum;
 use rutile_planner::binder::evaluate_time;
 use rutile_planner::plan::{AsOf, Plan};
 
-use crate::instance::Instance;
+use super::{Frame, past_access};
 
 /// Maximum number of different times in one statement. Each may hold a copy of the catalog.
 const TIMES_MAX: usize = 64;
@@ -48,11 +48,13 @@ pub(crate) async fn timestamp_at(client: &Client, wall_ms: u64) -> Result<Timest
 }
 
 /// Opens the time for which the last planning in `ctx` has failed, if any.
-pub(crate) async fn open_missing(instance: &Instance, ctx: &StatementContext) -> Result<()> {
+pub(crate) async fn open_missing(frame: &Frame, ctx: &StatementContext) -> Result<()> {
     let Some(expr) = ctx.past.missing.lock().take() else { return Ok(()) };
     if ctx.past.times.lock().len() >= TIMES_MAX {
         return Err(invalid_as_of(format!("a statement can read at most {TIMES_MAX} different times")));
     }
+    past_access::check_clock(frame)?;
+    let instance = frame.instance();
     let time_ms = wall_ms(&evaluate_time(&expr, ctx.bind_context(&ctx.param_types()))?)?;
     let (catalog, zone) = (&instance.catalog, &ctx.eval.time_zone);
     let open = async {

@@ -61,6 +61,16 @@ pub(crate) fn check_program(
     checked.map_err(|_| Error::DefinerInPast { kind: program.kind().name(), name: program.name.clone() })
 }
 
+/// Checks that the frame may evaluate a past time. With the variable `timestamp`, a caller could choose the time that another
+/// account's program derives from `NOW()`.
+pub(crate) fn check_clock(frame: &Frame) -> Result<()> {
+    if frame.has_switched_account && frame.settings().timestamp_micros.is_some() {
+        let reason = "a program of another account needs the real time; SET timestamp = DEFAULT first";
+        return Err(Error::InvalidAsOfTimestamp { reason: reason.to_owned() });
+    }
+    Ok(())
+}
+
 /// Returns whether an autocommit query may read the data of `staleness_s` seconds ago. If not, it reads the present.
 pub(super) fn allows_stale_read(plan: &Plan, staleness_s: u64, frame: &Frame) -> bool {
     // A program may decide what to write from what it reads.

@@ -185,6 +185,7 @@ impl Session {
             programs: Arc::clone(&programs) as _,
             call_stack: Vec::new(),
             hides_statements: false,
+            has_switched_account: false,
             invocation: None,
             assigned_variables: Vec::new(),
         };

@@ -113,6 +113,7 @@ impl ProgramFrame {
             );
         if has_own_identity || has_own_database {
             frame.identity = identity.unwrap_or(frame.identity);
+            frame.has_switched_account |= frame.identity.account != caller.identity.account;
             frame.set_database(Some(compiled.database.clone()));
         }
         let switch = switch_settings(compiled, &caller.state, &settings);
