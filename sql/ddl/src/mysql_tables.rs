@@ -5,6 +5,7 @@
 
 use std::sync::Arc;
 
+use rutile_auth::Privileges;
 use rutile_catalog::model::{NameCase, TableInfo, TableKind, engine};
 use rutile_error::{Error, Result};
 use rutile_executor::context::StatementContext;
@@ -79,6 +80,8 @@ pub(crate) fn check_engines<'o>(
 
 /// Shadows each `mysql` system table that the statement writes to with an empty temporary table.
 ///
+/// The copy also hides the table from the programs of other definers, so only an account that may fill it gets one.
+///
 /// # Errors
 ///
 /// Returns error 1428 if a write lock on a help or time zone table is combined with other locks.
@@ -96,7 +99,9 @@ pub fn shadow(statement: &Statement, ctx: &StatementContext) -> Result<()> {
     for name in written_tables(statement).into_iter().filter(|name| is_mysql_table(name, ctx)) {
         let Some(entry) = ctx.schema.database(DATABASE) else { continue };
         let Some(computed) = ctx.schema.table(DATABASE, &name.name) else { continue };
-        if computed.kind == TableKind::System {
+        let access = ctx.environment.security_context();
+        let may_insert = access.check_table(Privileges::INSERT, DATABASE, &computed.name).is_ok();
+        if computed.kind == TableKind::System && may_insert {
             let table =
                 TableInfo { id: ctx.temporary.new_id(), kind: TableKind::Base, ..TableInfo::clone(computed) };
             ctx.temporary.put(Arc::clone(&entry.info), Arc::new(table), None);
