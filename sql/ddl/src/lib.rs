@@ -4,6 +4,7 @@
 //! commits as the next schema version. Online changes take several consecutive versions and run as jobs (see
 //! `job`). The session has taken the statement's metadata `locks` before.
 
+pub mod account_name;
 mod alter;
 pub mod backfill;
 pub mod copy;

@@ -60,9 +60,10 @@ pub(super) fn resolve_definer(
     ctx: &StatementContext,
 ) -> Result<(String, String)> {
     let access = ctx.environment.security_context();
-    let named = definer.filter(|definer| !definer.current);
-    let name =
-        named.map_or_else(|| access.account.clone(), |named| AccountName::new(&named.user, &named.host));
+    let name = match definer {
+        Some(definer) => crate::account_name::resolve(definer, &access.account, ctx.schema.accounts()),
+        None => access.account.clone(),
+    };
     check_definer(&name, ctx)?;
     if name != access.account && ctx.schema.accounts().resolve_definer(&name).is_none() {
         ctx.eval.note(&Error::NoSuchDefiner { user: name.user.clone(), host: name.host.clone() });

@@ -120,7 +120,11 @@ fn altered_view<'a>(create: &CreateView, ctx: &'a StatementContext) -> Option<&'
 /// Returns the user and host of the definer that the statement gives the view.
 pub fn definer(create: &CreateView, ctx: &StatementContext) -> (String, String) {
     match (&create.options.definer, altered_view(create, ctx)) {
-        (Some(definer), _) if !definer.current => (definer.user.clone(), definer.host.clone()),
+        (Some(definer), _) => {
+            let current = &ctx.environment.security_context().account;
+            let name = crate::account_name::resolve(definer, current, ctx.schema.accounts());
+            (name.user, name.host)
+        }
         (None, Some(old)) => old.definer.clone(),
         _ => {
             let account = ctx.environment.security_context().account.clone();

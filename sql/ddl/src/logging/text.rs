@@ -484,10 +484,7 @@ impl StatementText {
     ///
     /// Fails if the text is not a valid statement.
     pub fn without_passwords(mut self, accounts: &AccountSet, current: &AccountName) -> Result<String> {
-        let name = |account: &AccountRef| match account.current {
-            true => current.clone(),
-            false => AccountName::new(&account.user, &account.host),
-        };
+        let name = |account: &AccountRef| crate::account_name::resolve(account, current, accounts);
         match parse_one(self.source(), self.options())?.statement {
             Statement::SetPassword(set) => {
                 let name = set.user.as_ref().map_or_else(|| current.clone(), name);

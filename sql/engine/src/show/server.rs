@@ -82,7 +82,7 @@ pub async fn process_list(full: bool, ctx: &StatementContext) -> ShowResult {
 /// Fails if access is denied, the account does not exist (1141) or a USING role is not granted to it (3530).
 pub fn grants(user: Option<&AccountRef>, using: &[AccountRef], ctx: &StatementContext) -> Result<ShowResult> {
     let access = ctx.environment.security_context();
-    let name = resolve_account(user, &access);
+    let name = resolve_account(user, &access, ctx);
     let is_current_user = name == access.account;
     if !is_current_user && !access.on_table("mysql", "user").has(Privileges::SELECT) {
         return Err(access.denied(Privileges::SELECT, "user"));
@@ -113,7 +113,7 @@ pub fn grants(user: Option<&AccountRef>, using: &[AccountRef], ctx: &StatementCo
 /// Fails if access is denied or the account does not exist.
 pub fn create_user(user: Option<&AccountRef>, ctx: &StatementContext) -> Result<ShowResult> {
     let access = ctx.environment.security_context();
-    let name = resolve_account(user, &access);
+    let name = resolve_account(user, &access, ctx);
     let reads_accounts = access.on_table("mysql", "user").has(Privileges::SELECT);
     if name != access.account && !reads_accounts {
         return Err(access.denied_database("mysql"));
@@ -169,9 +169,13 @@ pub fn create_resource_group(name: &str, ctx: &StatementContext) -> Result<ShowR
     Ok(ShowResult::empty("Resource_Group:64 Create~Resource~Group").with_rows(vec![row]))
 }
 
-fn resolve_account(user: Option<&AccountRef>, access: &SecurityContext) -> AccountName {
-    match user.filter(|user| !user.current) {
-        Some(user) => AccountName::new(&user.user, &user.host),
+fn resolve_account(
+    user: Option<&AccountRef>,
+    access: &SecurityContext,
+    ctx: &StatementContext,
+) -> AccountName {
+    match user {
+        Some(user) => rutile_ddl::account_name::resolve(user, &access.account, ctx.schema.accounts()),
         None => access.account.clone(),
     }
 }

@@ -16,7 +16,7 @@ use rutile_base::checkpoint::checkpoint;
 use crate::runner::Frame;
 use rutile_auth::{AccountName, AccountSet};
 use rutile_catalog::service::account_changes;
-use rutile_ddl::logging;
+use rutile_ddl::{account_name, logging};
 use rutile_error::{Error, Result};
 use rutile_executor::context::{Output, StatementContext};
 use rutile_expr::context::WarningLevel;
@@ -47,10 +47,7 @@ pub(super) async fn execute(
 impl AccountCommand<'_> {
     /// Resolves an account reference, including `CURRENT_USER`.
     fn resolve_account(&self, account: &ast::AccountRef) -> AccountName {
-        match account.current {
-            true => self.frame.identity.account.clone(),
-            false => AccountName::new(&account.user, &account.host),
-        }
+        account_name::resolve(account, &self.frame.identity.account, self.ctx.schema.accounts())
     }
 
     fn resolve_accounts(&self, accounts: &[ast::AccountRef]) -> Vec<AccountName> {
