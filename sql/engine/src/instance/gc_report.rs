@@ -17,7 +17,7 @@ use rutile_net::health::{self, Finding, Severity};
 use tokio::time::timeout;
 
 use super::Instance;
-use super::gc_holds::{GcHold, HoldKind, ListGcHolds, ServerHolds, before, service_of};
+use super::gc_holds::{GcHold, HoldKind, ListGcHolds, ServerHolds, service_of};
 
 /// Time that the stores and the SQL servers have to answer.
 const TIMEOUT: Duration = Duration::from_secs(2);
@@ -92,9 +92,7 @@ impl GcReport {
             report.holds.extend(status.holds.iter().map(GcHold::of_service));
             report.holds.retain(|hold| hold.kind != HoldKind::SqlServer);
             report.add_server(instance.gc_holds(now));
-            let xa = instance.xa.backlog();
-            if xa.count > 0 {
-                let ts = before(now, xa.oldest_seconds.saturating_mul(1000));
+            if let Some(ts) = instance.xa.backlog().oldest_writer {
                 report.holds.push(GcHold::new(HoldKind::PreparedXa, ts, String::new()));
             }
             report.holds.sort_by_key(|hold| hold.ts);
@@ -181,6 +179,7 @@ async fn assigned_findings(instance: &Instance) -> Result<Vec<Finding>> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::instance::gc_holds::before;
 
     #[test]
     fn only_old_holds_and_lasting_failures_are_warnings() {

@@ -27,6 +27,8 @@ pub struct Backlog {
     pub count: u64,
     /// Time since the oldest was prepared.
     pub oldest_seconds: u64,
+    /// The time at which the oldest branch with writes was prepared. The others hold neither row locks nor garbage collection.
+    pub oldest_writer: Option<Timestamp>,
 }
 
 impl XaManager {
@@ -44,13 +46,13 @@ impl XaManager {
                 if let Err(error) = catch_panic("XA recovery", self.recover()).await {
                     tracing::warn!(%error, "failed to recover XA transactions; retrying");
                 }
-                let Backlog { count, oldest_seconds } = self.backlog();
+                let Backlog { count, oldest_seconds, .. } = self.backlog();
                 if oldest_seconds >= WARNING_AGE.as_secs() && started >= next_warning {
                     next_warning = started + WARNING_AGE;
                     tracing::warn!(
                         count,
                         oldest_seconds,
-                        "a prepared XA transaction holds locks and stops garbage collection; see XA RECOVER"
+                        "a prepared XA transaction is undecided, and may hold locks and stop garbage collection; see XA RECOVER"
                     );
                 }
                 let interval = started.elapsed() * IDLE_RATIO;
@@ -65,7 +67,9 @@ impl XaManager {
             records.into_iter().partition(|record| record.state == BranchState::Prepared);
         let oldest = waiting.iter().map(|record| Timestamp(record.id)).min();
         let oldest_seconds = oldest.map_or(0, rutile_client::clock::age_ms) / 1000;
-        *self.backlog.lock() = Backlog { count: waiting.len() as u64, oldest_seconds };
+        let writers = waiting.iter().filter(|record| record.parts > 0);
+        let oldest_writer = writers.map(|record| Timestamp(record.id)).min();
+        *self.backlog.lock() = Backlog { count: waiting.len() as u64, oldest_seconds, oldest_writer };
         let mut result = Ok(());
         for record in &waiting {
             let age_ms = rutile_client::clock::age_ms(Timestamp(record.id));
