@@ -26,6 +26,11 @@ async fn administrative_changes_are_audited_in_bounded_events() -> Result<()> {
         ("SET sql_log_bin = 0", "sql_log_bin"),
         ("TRUNCATE mysql.slow_log", "slow_log"),
         ("DELETE FROM mysql.db", "REVOKE SELECT ON `a`.* FROM `eve`@`%`"),
+        (
+            "INSERT IGNORE INTO mysql.user (host, user, plugin, super_priv)
+             VALUES ('%', 'mal', 'caching_sha2_password', 'Y'); FLUSH PRIVILEGES",
+            "GRANT SUPER ON *.* TO `mal`@`%`",
+        ),
     ] {
         root.query_drop(statement).await?;
         root.ping().await?;

@@ -12,7 +12,7 @@ use rutile_expr::types::format;
 use serde_json::{Map, Value};
 
 use super::grant::check_restrictions;
-use crate::commands::{Caller, QueryResult};
+use crate::commands::{Caller, QueryResult, audit};
 use crate::instance::now_micros;
 use crate::runner::StatementRequest;
 use rutile_auth::{
@@ -101,6 +101,12 @@ pub(crate) async fn import_accounts(caller: &mut Caller<'_>) -> Result<()> {
         Ok(logging::with_definitions(changes, schema, &ctx))
     });
     committed.await?;
+    for account in imported.values() {
+        audit::record_effect(caller.frame, &format!("CREATE USER {}", account.name.quoted())).await;
+        for grant in account.grant_lines(ctx.schema.accounts(), &[], &[]) {
+            audit::record_effect(caller.frame, &grant).await;
+        }
+    }
     if enables_partial_revokes {
         caller.frame.warnings.warn(&Error::PartialRevokesEnabled);
     }
