@@ -14,7 +14,7 @@ use rutile_error::{Error, Result};
 use rutile_expr::Expr;
 use rutile_expr::types::FieldType;
 use rutile_parser::NameCase;
-use rutile_parser::ast::{Program, VariableKind};
+use rutile_parser::ast::{Program, Statement, VariableKind};
 
 use super::environment::EnvironmentCache;
 use crate::plan_cache::RetiredDefinitions;
@@ -105,7 +105,11 @@ impl Compiled {
             types.push(ty.with_not_null(false));
         }
         let fragments = program.fragments.iter().map(|fragment| CompiledFragment {
-            text: fragment.text.clone().into(),
+            // Each assignment is a fragment of its own. It needs its keyword to be redacted and logged as a statement.
+            text: match *fragment.statement {
+                Statement::Set(_) => format!("SET {}", fragment.text).into(),
+                _ => fragment.text.clone().into(),
+            },
             types: fragment.slots.iter().map(|slot| types[*slot].clone()).collect(),
             plan: Arc::new(FragmentPlans::new(memory)),
             scalar: Mutex::default(),
