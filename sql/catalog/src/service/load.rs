@@ -20,6 +20,15 @@ use crate::system_schema;
 /// Number of changes that are applied without leaving the current thread, which may have a lease to renew.
 const INLINE_CHANGES_MAX: usize = 1024;
 
+/// The party that needs the schema of another time.
+#[derive(Clone, Copy)]
+enum Reader {
+    /// A statement. These load one at a time.
+    Client,
+    /// A task such as the binary log or a backup, which must not wait behind the clients.
+    Server,
+}
+
 impl Catalog {
     /// Applies the schema diffs since the cached version, or does a full reload.
     pub(super) fn reload<'a>(&'a self, client: &'a Client) -> BoxFuture<'a, Result<()>> {
@@ -83,7 +92,24 @@ impl Catalog {
     /// Fails if the catalog cannot be read or decoded.
     pub async fn schema_at(&self, snapshot: &Snapshot) -> Result<InfoSchema> {
         let cached = self.snapshot();
-        self.derive(&cached, snapshot, &mut Reservation::unlimited()).await
+        self.derive(&cached, snapshot, Reader::Server, &mut Reservation::unlimited()).await
+    }
+
+    /// Like [`Catalog::schema_at`], for a client's statement. The definitions that differ from the current ones are charged to
+    /// `memory` while the schema exists.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the catalog cannot be read or decoded, or exceeds the memory quota.
+    pub async fn charged_schema_at(
+        &self,
+        snapshot: &Snapshot,
+        memory: &Arc<MemoryTracker>,
+    ) -> Result<InfoSchema> {
+        let cached = self.snapshot();
+        let mut reservation = memory.reserve();
+        let schema = self.derive(&cached, snapshot, Reader::Client, &mut reservation).await?;
+        Ok(schema.with_reservation(reservation))
     }
 
     /// Returns the schema of `snapshot`, with the current accounts and variables. No table is being changed, because that
@@ -99,7 +125,7 @@ impl Catalog {
     ) -> Result<Arc<InfoSchema>> {
         let current = self.snapshot();
         let mut reservation = memory.reserve();
-        let schema = self.derive(&current, snapshot, &mut reservation).await?;
+        let schema = self.derive(&current, snapshot, Reader::Client, &mut reservation).await?;
         if schema.version() == current.version()
             && current.tables_with(TableKey::Changing).all(|(_, table)| table.access() == TableAccess::All)
         {
@@ -119,6 +145,7 @@ impl Catalog {
         &'a self,
         cached: &'a InfoSchema,
         snapshot: &'a Snapshot,
+        reader: Reader,
         reservation: &'a mut Reservation,
     ) -> BoxFuture<'a, Result<InfoSchema>> {
         Box::pin(async move {
@@ -126,7 +153,10 @@ impl Catalog {
             if version == cached.version() {
                 return Ok(cached.clone());
             }
-            let _loading = self.past_load_lock.lock().await;
+            let _loading = match reader {
+                Reader::Client => Some(self.past_load_lock.lock().await),
+                Reader::Server => None,
+            };
             let latest = self.client.snapshot(self.client.timestamp().await?);
             let (older, newer) = (version.min(cached.version()), version.max(cached.version()));
             let Some(mut diff) = schema_diff::between(&latest, older, newer).await? else {

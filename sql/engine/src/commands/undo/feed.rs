@@ -233,7 +233,7 @@ pub(super) async fn find(
     if !reaches(&access, commit_ts, instance).await? {
         return Err(not_found());
     }
-    let then = instance.catalog.schema_at(&instance.client.snapshot(commit_ts)).await?;
+    let then = instance.catalog.charged_schema_at(&instance.client.snapshot(commit_ts), &ctx.memory).await?;
     let (tables, is_unpublished) = changed_tables(&writes.rows, &then);
     let is_visible =
         |changed: &ChangedTable| access.can_see_table(&changed.database.name, &changed.table.name);
