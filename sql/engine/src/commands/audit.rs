@@ -1,13 +1,14 @@
 //! The statements that enter the [audit log](rutile_monitor::audit), and their text there.
 
+use bytes::Bytes;
 use rutile_auth::GlobalPrivilege as Global;
 use rutile_ddl::mysql_tables;
 use rutile_error::Error;
 use rutile_monitor::audit::{Event, STATEMENT_BYTES_MAX, shortened};
-use rutile_parser::ParseOptions;
 use rutile_parser::ast::{Admin, SetItem, Statement, Undo, VarScope};
 use rutile_parser::lexer::tokenize;
 use rutile_parser::text::secrets;
+use rutile_parser::{Digest, ParseOptions};
 
 use super::accounts::grant_tables::GrantDeletion;
 use crate::runner::Frame;
@@ -128,6 +129,20 @@ impl Audit {
 pub(super) async fn record_effect(frame: &Frame, statement: &str) {
     let text = audited_text(statement.as_bytes(), ParseOptions::default());
     Audit::Change.add(frame, "effect", &text, None).await;
+}
+
+/// Returns the text of a statement, or its digest text if it may hold values of rows and the server has a master key. The audit
+/// log is not encrypted.
+pub(super) fn without_row_values(statement: &Statement, text: &Bytes, options: ParseOptions) -> Bytes {
+    let may_hold_values = match statement {
+        Statement::SplitTable(_) | Statement::Bind(_) => true,
+        Statement::Set(items) => items.iter().any(|item| !matches!(item, SetItem::System { .. })),
+        _ => false,
+    };
+    if may_hold_values && rutile_base::encryption::is_enabled() {
+        return Digest::new(text, options).text().into();
+    }
+    text.clone()
 }
 
 /// Returns a statement without its secrets. A long one also loses its comments, its repeated spaces and the middle of long

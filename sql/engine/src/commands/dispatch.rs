@@ -10,7 +10,7 @@ use rutile_monitor::status::command_counter;
 use rutile_parser::ast::{self, Statement};
 
 use super::accounts::grant_tables::{self, GrantDeletion};
-use super::audit::Audit;
+use super::audit::{Audit, without_row_values};
 use super::program::{call, diagnostics};
 use super::time_zone_tables::TimeZoneLoad;
 use super::{
@@ -99,7 +99,7 @@ pub(crate) async fn execute(
     }
     let audited = Audit::of(&statement, caller.frame).map(|audit| {
         let options = request.parse_options.unwrap_or_else(|| caller.frame.settings().parse);
-        (audit, request.text.clone(), options)
+        (audit, without_row_values(&statement, &request.text, options), options)
     });
     let result = authorize_and_run(caller, &statement, class, request).await;
     if let Some(selected) = selected {
