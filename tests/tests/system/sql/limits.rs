@@ -809,7 +809,8 @@ async fn syntax_tree_is_charged_while_its_statement_runs() -> Result<()> {
     let waiting = tokio::spawn(async move { conn.query_drop(sql).await });
     until_async("the waiting statement is charged", async || {
         let used = status_value(&mut other, "Rutile_memory_used_bytes").await?;
-        Ok(waiting.is_finished() || used > 12_000_000)
+        // The tree takes about 7 MB, and the plan is charged about 3 MB.
+        Ok(waiting.is_finished() || used > 7_000_000)
     })
     .await?;
     other.query_drop("COMMIT").await?;
