@@ -1,7 +1,7 @@
 //! The protection of the last administrator.
 //!
 //! Hardening scripts remove every `root` account that is not local. In MySQL, that leaves `'root'@'localhost'`. Here it
-//! would leave nobody, because the initial account is `'root'@'%'`.
+//! would leave no administrator, because the initial account is `'root'@'%'`.
 
 use rutile_auth::{Account, AccountSet, GlobalPrivilege as Global, Privileges, SecurityContext};
 use rutile_error::{Error, Result};

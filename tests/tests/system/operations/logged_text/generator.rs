@@ -62,9 +62,9 @@ pub struct Case {
     pub sent: Vec<u8>,
     /// If the statement is prepared, the mode in which it is executed.
     pub execution_mode: Option<&'static str>,
-    /// What Rutile must read from the log, in the default mode.
+    /// The statement that Rutile must read from the log, in the default mode.
     pub for_rutile: String,
-    /// What MySQL must read from the log, in the default mode.
+    /// The statement that MySQL must read from the log, in the default mode.
     pub for_mysql: String,
 }
 

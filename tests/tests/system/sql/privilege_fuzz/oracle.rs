@@ -1,4 +1,4 @@
-//! Decides what the account may see and change. The oracle judges effects, not statements, and knows nothing of
+//! Decides what the account may see and change. The oracle checks effects, not statements, and knows nothing of
 //! the server's rule for the past: a secret is *disclosed* once it has been in a place that the account could read
 //! at that moment, and the account may see only disclosed secrets, by whatever means.
 //!
@@ -26,7 +26,7 @@ impl Effect {
     }
 }
 
-/// What the account may know.
+/// The information that the account is allowed to have.
 #[derive(Default)]
 pub struct Knowledge {
     /// The secrets and transaction ids that the account may see.

@@ -151,7 +151,7 @@ impl<'a> Round<'a> {
         Ok(())
     }
 
-    /// Reads the state after an actor's statements, and judges the changes if they are the account's.
+    /// Reads the state after an actor's statements, and checks the changes if they are the account's.
     async fn end_turn(&mut self) -> Result<()> {
         let Some(actor) = self.turn.take() else { return Ok(()) };
         let root = &mut self.roots[self.generator.below(self.servers.len())];
