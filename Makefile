@@ -4,7 +4,7 @@ export CARGO_TARGET_DIR ?= $(HOME)/.cache/rutile/target
 export RUTILE_VENV := $(HOME)/.cache/rutile/venv
 RUN_ARGS ?=
 
-.PHONY: setup setup-bench rocksdb build build-pgo run lint audit doc fmt test-build test slt slt-peer fuzz-sql fuzz-plans fuzz-schedules valgrind bench bench-tpch soak dist
+.PHONY: setup setup-bench libraries build build-pgo run lint audit doc fmt test-build test slt slt-peer fuzz-sql fuzz-plans fuzz-schedules valgrind bench bench-tpch soak dist
 
 setup: ## Install the packages that building and testing need.
 	@scripts/setup.sh
@@ -12,10 +12,11 @@ setup: ## Install the packages that building and testing need.
 setup-bench: ## Also install the packages that the benchmarks and the profile-guided build need.
 	@scripts/setup.sh bench
 
-rocksdb: ## Use a prebuilt RocksDB if one is available.
+libraries: ## Use prebuilt RocksDB and Zstandard libraries if they are available.
 	@scripts/rocksdb.sh
+	@scripts/zstd.sh
 
-build: rocksdb ## Build release/rutile and the test tools in the target directory.
+build: libraries ## Build release/rutile and the test tools in the target directory.
 	cargo build --release --locked --workspace --bins
 
 build-pgo: ## Build the self-contained dist/rutile with profile-guided optimization.
@@ -42,13 +43,13 @@ doc: ## Build the API documentation and fail on warnings.
 fmt:
 	cargo fmt --all
 
-test-build: rocksdb ## Compile the tests without running them.
+test-build: libraries ## Compile the tests without running them.
 	scripts/test.sh --workspace --no-run
 
 test: setup ## Run the unit, SQL, cluster, fault and client tests.
 	scripts/test.sh --workspace --no-fail-fast
 
-slt: rocksdb ## Run only the SQL cases.
+slt: libraries ## Run only the SQL cases.
 	scripts/test.sh --workspace --test slt
 
 # The comparisons use a temporary MySQL server, unless MYSQL_PEER=host:port names a disposable one.

@@ -9,15 +9,19 @@ profdata=$(scripts/llvm-profdata.sh)
 
 CARGO_TARGET_DIR=$(realpath -m "${CARGO_TARGET_DIR:-$HOME/.cache/rutile/target}")
 export CARGO_TARGET_DIR RUSTC_WORKSPACE_WRAPPER=$PWD/scripts/pgo-rustc.sh
-# Compile the bundled RocksDB, so that the executable is self-contained.
-export ROCKSDB_COMPILE=1
+# Compile the bundled C libraries, so that the executable is self-contained. Zstandard's build script cannot be told to
+# ignore .cargo/zstd.toml, so Cargo runs outside the repository, where it reads none of the files in .cargo.
+export ROCKSDB_COMPILE=1 PCRE2_SYS_STATIC=1
+unset ZSTD_SYS_USE_PKG_CONFIG
+manifest=$PWD/Cargo.toml
 executable=$CARGO_TARGET_DIR/dist/rutile training=$CARGO_TARGET_DIR/dist/training
 
 # Cargo does not know that the wrapper's flags differ between the stages.
-build() {
-  cargo clean --quiet --profile dist --workspace
-  cargo build --profile dist --locked --workspace --bin rutile
-}
+build() (
+  cd /
+  cargo clean --manifest-path "$manifest" --quiet --profile dist --workspace
+  cargo build --manifest-path "$manifest" --profile dist --locked --workspace --bin rutile
+)
 
 PGO_PROFILE='' build
 rm -rf "$training"

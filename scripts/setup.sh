@@ -5,7 +5,7 @@ set -euo pipefail
 venv="${RUTILE_VENV:-$HOME/.cache/rutile/venv}"
 sudo=""; [ "$(id -u)" = 0 ] || sudo=sudo
 
-packages=(build-essential clang libclang-dev pkg-config mariadb-client)
+packages=(build-essential clang libclang-dev pkg-config libzstd-dev mariadb-client)
 [ "${1:-}" = run ] || packages+=(python3-venv sysbench default-jdk-headless maven etcd-client iproute2 nftables haproxy
   libmariadb-dev python3-dev ruby-activerecord ruby-mysql2 mariadb-server chromium fonts-dejavu-core curl openssl
   prometheus valgrind)
@@ -36,6 +36,7 @@ fi
 [ "${1:-}" != bench ] || "$(dirname "$0")/llvm-profdata.sh" >/dev/null || true
 
 "$(dirname "$0")/rocksdb.sh"
+"$(dirname "$0")/zstd.sh"
 [ "${1:-}" = run ] || "$(dirname "$0")/mysql.sh" install
 [ "${1:-}" = run ] || RUTILE_MYSQL_VERSION=5.7.20 "$(dirname "$0")/mysql.sh" install
 
