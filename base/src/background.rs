@@ -177,7 +177,8 @@ mod tests {
             (64, 90, 2000, 900, false),
             (64, 0, 1000, 0, false),
         ] {
-            let (process, speculative_ns) = (Duration::from_millis(process_ms), speculative_ms * 1_000_000);
+            let process = Duration::from_millis(process_ms);
+            let speculative_ns = speculative_ms * 1_000_000;
             let times = CpuTimes { cpus, idle_ticks, total_ticks: 100, process, speculative_ns };
             let share = times.idle_share(&CpuTimes::default(), Duration::from_secs(1), 2);
             assert_eq!(share >= IDLE_THRESHOLD, is_idle, "{cpus} CPUs: {share}");

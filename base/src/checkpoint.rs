@@ -148,7 +148,8 @@ mod tests {
     fn long_computation_does_not_stall_other_tasks() {
         let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).build().unwrap();
         let computation = async {
-            let (other, start) = (tokio::spawn(async {}), Instant::now());
+            let other = tokio::spawn(async {});
+            let start = Instant::now();
             while !other.is_finished() && start.elapsed() < Duration::from_secs(60) {
                 checkpoint(1);
             }

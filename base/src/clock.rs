@@ -105,7 +105,8 @@ impl Reading {
     #[must_use]
     pub fn offset_us(&self, other: &Reading) -> i64 {
         let now = self.received.max(other.received);
-        let ((low, high), (other_low, other_high)) = (self.bounds(now), other.bounds(now));
+        let (low, high) = self.bounds(now);
+        let (other_low, other_high) = other.bounds(now);
         (low - other_high).max(0) + (high - other_low).min(0)
     }
 }

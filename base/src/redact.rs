@@ -39,7 +39,8 @@ pub fn without_values(text: &str) -> String {
 /// Returns `text` without keys.
 #[must_use]
 pub fn without_keys(text: &str) -> String {
-    let (mut kept, mut rest) = (String::with_capacity(text.len()), text);
+    let mut kept = String::with_capacity(text.len());
+    let mut rest = text;
     while let Some(first) = rest.chars().next() {
         let length_of = |belongs: fn(char) -> bool| rest.find(|c: char| !belongs(c)).unwrap_or(rest.len());
         let (length, is_key) = if rest.starts_with("b\"") && rest.contains("\\x") {

@@ -113,7 +113,8 @@ impl SpillFile {
     /// Returns an error that satisfies [`is_full`], or the operating system's error. The length is then unchanged.
     pub fn append(&self, bytes: &[u8]) -> io::Result<u64> {
         let _writing = self.writing.lock();
-        let (offset, size) = (self.len(), bytes.len() as u64);
+        let offset = self.len();
+        let size = bytes.len() as u64;
         self.space.charge(size)?;
         self.file.write_all_at(bytes, offset).inspect_err(|_| self.space.release(size))?;
         self.len.store(offset + size, Ordering::Release);

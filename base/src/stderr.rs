@@ -143,7 +143,8 @@ mod tests {
 
     #[test]
     fn stuck_output_blocks_nobody_and_keeps_the_last_line() {
-        let (queue, line) = (Queue::new(), "x".repeat(1023) + "\n");
+        let queue = Queue::new();
+        let line = "x".repeat(1023) + "\n";
         let capacity = QUEUED_BYTES_MAX / line.len();
         for _ in 0..capacity + 3 {
             queue.push(line.as_bytes());

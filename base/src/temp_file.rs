@@ -33,9 +33,10 @@ impl TempFile {
     /// Returns the operating system's error.
     #[track_caller]
     pub fn create_in(dir: &Path) -> io::Result<TempFile> {
-        let file = match faults::is_active("keep-temporary-files") {
-            true => create_kept(dir, Location::caller())?,
-            false => tempfile::tempfile_in(dir)?,
+        let file = if faults::is_active("keep-temporary-files") {
+            create_kept(dir, Location::caller())?
+        } else {
+            tempfile::tempfile_in(dir)?
         };
         Ok(TempFile::new(file, encryption::is_enabled()))
     }

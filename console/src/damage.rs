@@ -65,7 +65,8 @@ fn has_no_intact_source(
     regions: &[Region],
 ) -> bool {
     let is_damaged = |region: &Region, peer: &Peer| {
-        let (first, after) = (data_key(&region.start_key), data_end_key(&region.end_key));
+        let first = data_key(&region.start_key);
+        let after = data_end_key(&region.end_key);
         damaged.get(&peer.store_id()).is_some_and(|lost| has_gap(lost, &first, &after))
     };
     let is_fenced =
@@ -91,7 +92,8 @@ fn has_gap(lost: &LostKeys, first: &[u8], after: &[u8]) -> bool {
 
 /// Returns whether a gap may hold keys with a prefix.
 fn overlaps(lost: &LostKeys, prefix: &[u8]) -> bool {
-    let (first, after) = (data_key(&txn_pd_key(prefix)), data_key(&txn_pd_key(&codec::prefix_next(prefix))));
+    let first = data_key(&txn_pd_key(prefix));
+    let after = data_key(&txn_pd_key(&codec::prefix_next(prefix)));
     has_gap(lost, &first, &after)
 }
 
@@ -140,9 +142,10 @@ fn describe(
         }
     };
     let message = format!("the keys that store {store_id} has lost belong to {subject}");
-    match lost.is_final || needs_force {
-        true => DATA_DAMAGED.finding(Severity::Problem, message).with_advice(advice),
-        false => DATA_DAMAGED.finding(Severity::Info, message),
+    if lost.is_final || needs_force {
+        DATA_DAMAGED.finding(Severity::Problem, message).with_advice(advice)
+    } else {
+        DATA_DAMAGED.finding(Severity::Info, message)
     }
 }
 

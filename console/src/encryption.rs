@@ -68,7 +68,8 @@ mod tests {
             let found = findings(&processes.collect::<Vec<_>>());
             found.into_iter().map(|finding| finding.message).collect::<Vec<_>>()
         };
-        let (old, new) = (Some("1"), Some("2"));
+        let old = Some("1");
+        let new = Some("2");
         assert!(messages([None; 3]).is_empty());
         assert_eq!(messages([new, new, old]), ["encrypted with master key 2"]);
         assert_eq!(

@@ -50,7 +50,8 @@ impl Findings {
     fn add_reported(&mut self, processes: &[ProcessStatus]) {
         let answers =
             || processes.iter().filter_map(|process| Some((process, process.vitals.as_ref().ok()?)));
-        let (mut seen, mut first_reporters) = (BTreeSet::new(), BTreeMap::new());
+        let mut seen = BTreeSet::new();
+        let mut first_reporters = BTreeMap::new();
         for (process, vitals) in answers() {
             let id = vitals.process_id;
             if !seen.insert(id) {
@@ -130,7 +131,9 @@ impl Findings {
     fn check_backups(&mut self, survey: &Survey) {
         let age_ms = |ts: Timestamp| survey.timestamp_ms().saturating_sub(ts.physical_ms());
         for task in &survey.backups {
-            let (subject, schedule, lag_ms) = (task.subject(), task.schedule, age_ms(task.until()));
+            let subject = task.subject();
+            let schedule = task.schedule;
+            let lag_ms = age_ms(task.until());
             // A run may take as long as the interval.
             let overdue_ms_max = (schedule.interval_s().unwrap_or_default() * 1000).max(LOG_LAG_MS_MAX);
             let is_overdue = schedule.next_run().is_some_and(|due| age_ms(due) > overdue_ms_max);
@@ -154,7 +157,8 @@ impl Findings {
                 self.add(checks::BACKUP_AGE, Severity::Info, message);
             }
             if let Some((start, end)) = task.gap().filter(|(_, end)| age_ms(*end) < GAP_REPORT_MS) {
-                let (start, end) = (format_utc(start), format_utc(end));
+                let start = format_utc(start);
+                let end = format_utc(end);
                 let message =
                     format!("the backup of {subject} cannot restore the times between {start} and {end}");
                 let finding = checks::BACKUP_BEHIND.finding(Severity::Warning, message);
@@ -166,7 +170,8 @@ impl Findings {
     }
 
     fn check_clocks(&mut self, survey: &Survey) {
-        let (mut reported, mut largest_ms) = (BTreeSet::new(), 0);
+        let mut reported = BTreeSet::new();
+        let mut largest_ms = 0;
         for ProcessStatus { name, vitals, clock_offset_ms, .. } in &survey.processes {
             let Ok(vitals) = vitals else { continue };
             let offset_ms = clock_offset_ms.abs();

@@ -24,9 +24,10 @@ pub fn split(key: &[u8]) -> (KeyOwner, &[u8]) {
         rest = rest.strip_prefix(b"_i")?;
         Some((KeyOwner::Table(table, Some(codec::decode_i64(&mut rest).ok()?)), rest))
     };
-    let owner = match reserved::TXN_KEYS.contains(key) && !key.starts_with(reserved::TABLES) {
-        true => KeyOwner::Catalog,
-        false => KeyOwner::External,
+    let owner = if reserved::TXN_KEYS.contains(key) && !key.starts_with(reserved::TABLES) {
+        KeyOwner::Catalog
+    } else {
+        KeyOwner::External
     };
     table_key().unwrap_or((owner, key))
 }

@@ -78,8 +78,8 @@ fn cookie_name(console: &Console) -> String {
 
 /// Returns the `Set-Cookie` value that stores `session`. An empty session logs out.
 pub fn cookie(console: &Console, session: &str) -> String {
-    let (age, secure) =
-        (if session.is_empty() { 0 } else { SESSION_TTL_S }, if tls::is_enabled() { "; Secure" } else { "" });
+    let age = if session.is_empty() { 0 } else { SESSION_TTL_S };
+    let secure = if tls::is_enabled() { "; Secure" } else { "" };
     format!("{}{session}; Path=/; Max-Age={age}; HttpOnly; SameSite=Strict{secure}", cookie_name(console))
 }
 
@@ -94,7 +94,8 @@ fn find_login_account(
     host: &str,
     tls_session: Option<&TlsSession>,
 ) -> Option<(Arc<Account>, SecurityContext)> {
-    let (schema, globals) = (console.instance.catalog.snapshot(), console.instance.globals());
+    let schema = console.instance.catalog.snapshot();
+    let globals = console.instance.globals();
     let account = schema.accounts().find(user, host)?;
     let requires_tls = globals.get("require_secure_transport").is_some_and(|value| value.is_on());
     let lifetime_days = globals.get("default_password_lifetime").map_or(0, |days| days.as_u64());
@@ -123,7 +124,8 @@ pub async fn authenticate(
         .find_map(|cookie| cookie.strip_prefix(&name))?;
     let (claim, signature) = session.rsplit_once('.')?;
     let [user, until_s, id] = claim.split('.').collect::<Vec<_>>()[..] else { return None };
-    let (user, host) = (String::from_utf8(hex::decode(user).ok()?).ok()?, client_host(caller));
+    let user = String::from_utf8(hex::decode(user).ok()?).ok()?;
+    let host = client_host(caller);
     let (account, access) = find_login_account(console, &user, &host, tls_session)?;
     hmac::verify(
         secret(console).await.ok()?,

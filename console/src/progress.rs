@@ -39,7 +39,8 @@ impl Progress {
 
     /// Asks the processes that have answered a survey, and tests the links between them.
     pub(crate) async fn after(survey: &Survey) -> Result<Progress, String> {
-        let (stores, tests) = (answering_stores(survey), link_tests(survey));
+        let stores = answering_stores(survey);
+        let tests = link_tests(survey);
         let (progress, links) = tokio::join!(Progress::ask(&survey.topology, stores), join_all(tests));
         let broken_links = links.into_iter().filter(|(_, unreachable)| !unreachable.is_empty()).collect();
         Ok(Progress { broken_links, ..progress? })
@@ -82,7 +83,8 @@ fn link_tests(survey: &Survey) -> Vec<impl Future<Output = (String, Vec<String>)
     let addresses = members.chain(survey.topology.stores.iter().map(|store| &store.store.address));
     let ends: Vec<(u64, &String)> =
         addresses.filter_map(|address| Some((survey.vitals(address)?.process_id, address))).collect();
-    let (mut asked, mut tests) = (BTreeSet::new(), Vec::new());
+    let mut asked = BTreeSet::new();
+    let mut tests = Vec::new();
     for &(process, from) in &ends {
         let others: BTreeSet<&String> =
             ends.iter().filter(|(other, _)| *other != process).map(|(_, address)| *address).collect();

@@ -64,10 +64,8 @@ struct Recorder {
 /// Records history until the server stops. Shutdown never interrupts a transaction, because the next start
 /// would have to wait for its locks.
 pub async fn run(console: &Console) {
-    let (mut recorder, instance) = (
-        Recorder { until_s: now_ms() / 1000, swept_s: now_ms() / 1000, ..Recorder::default() },
-        &console.instance,
-    );
+    let mut recorder = Recorder { until_s: now_ms() / 1000, swept_s: now_ms() / 1000, ..Recorder::default() };
+    let instance = &console.instance;
     loop {
         let pause = tokio::time::sleep(Duration::from_millis(TICK_S * 1000 - now_ms() % (TICK_S * 1000) + 1));
         let is_stopping = instance.shutdown.run_until_cancelled(pause).await.is_none();
@@ -82,7 +80,8 @@ pub async fn run(console: &Console) {
 
 impl Recorder {
     async fn tick(&mut self, console: &Console, is_stopping: bool) -> Result<()> {
-        let (instance, client) = (&console.instance, &console.instance.client);
+        let instance = &console.instance;
+        let client = &console.instance.client;
         let until_s = if is_stopping { now_ms().div_ceil(1000) } else { now_ms() / 1000 / TICK_S * TICK_S };
         if until_s < self.until_s {
             // The cluster time has been set back.

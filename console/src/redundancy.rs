@@ -69,7 +69,8 @@ impl<'a> Redundancy<'a> {
     }
 
     fn targets(&self) -> Vec<Target> {
-        let (topology, mut targets) = (&self.survey.topology, Vec::new());
+        let topology = &self.survey.topology;
+        let mut targets = Vec::new();
         for member in &self.progress.pd.members {
             let members = vec![member.name.clone()];
             if let Some((id, store)) = member.node {
@@ -93,7 +94,8 @@ impl<'a> Redundancy<'a> {
                 // A replaced store has the address of its successor.
                 Some(target) => target.stores.push(store.id),
                 None => {
-                    let (name, addresses) = (store_name(topology, store.id), vec![store.address.clone()]);
+                    let name = store_name(topology, store.id);
+                    let addresses = vec![store.address.clone()];
                     targets.push(Target { name, stores: vec![store.id], addresses, ..Target::default() });
                 }
             }
@@ -181,7 +183,8 @@ impl<'a> Redundancy<'a> {
         let targets = self.targets();
         let stores = targets.iter().filter(|target| !target.stores.is_empty()).count();
         let members = targets.iter().filter(|target| !target.members.is_empty()).count();
-        let (mut names, mut reasons) = (Vec::new(), BTreeSet::new());
+        let mut names = Vec::new();
+        let mut reasons = BTreeSet::new();
         for target in &targets {
             let count = if target.stores.is_empty() { members } else { stores };
             let obstacles = if count >= REDUNDANT_VOTERS_MIN { self.obstacles(target) } else { Vec::new() };
@@ -191,7 +194,8 @@ impl<'a> Redundancy<'a> {
             }
         }
         if !names.is_empty() {
-            let (names, reasons) = (names.join(" or "), Vec::from_iter(reasons).join("; "));
+            let names = names.join(" or ");
+            let reasons = Vec::from_iter(reasons).join("; ");
             let message = format!("stopping {names} would interrupt the service: {reasons}");
             findings.push(checks::NO_REDUNDANCY.finding(Severity::Problem, message));
         }
@@ -328,7 +332,8 @@ mod tests {
         fn new(count: u64, voters: &[u64]) -> Nodes {
             let mut nodes = Nodes::default();
             for id in 1..=count {
-                let (name, is_voter) = (format!("n{id}:1"), voters.contains(&id));
+                let name = format!("n{id}:1");
+                let is_voter = voters.contains(&id);
                 for address in [name.clone(), format!("n{id}:2")] {
                     let vitals = Ok(Vitals { process_id: id, ..Vitals::default() });
                     nodes.survey.processes.push(ProcessStatus {

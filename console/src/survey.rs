@@ -154,11 +154,13 @@ impl ProcessStatus {
 
     /// Probes the SQL servers whose leases are valid. The others have stopped or failed, and need not come back.
     async fn probe_sql_servers(client: &Client, peers: &Peers) -> rutile_error::Result<Vec<ProcessStatus>> {
-        let (read_at, ts) = (Instant::now(), client.timestamp().await?);
+        let read_at = Instant::now();
+        let ts = client.timestamp().await?;
         let servers = meta::servers(&client.snapshot(ts)).await?;
         peers.update(read_at, &servers);
         let probe = async |server: u64| {
-            let (status_address, before_ms) = (peers.address_of(server)?, now_ms());
+            let status_address = peers.address_of(server)?;
+            let before_ms = now_ms();
             let (address, vitals) = match peers.call(server, GetStatus, TIMEOUT).await {
                 Ok(status) => (status.address, Ok(status.vitals)),
                 Err(PeerError::NotRegistered | PeerError::NotServing) => return None,

@@ -57,7 +57,8 @@ impl StreamCipher {
                 .less_safe_encrypt(bytes, EncryptionContext::Iv128(counter.into()))
                 .expect("a valid counter");
         };
-        let (block, skipped) = (offset / BLOCK_BYTES as u64, offset as usize % BLOCK_BYTES);
+        let block = offset / BLOCK_BYTES as u64;
+        let skipped = offset as usize % BLOCK_BYTES;
         if skipped == 0 {
             return apply_from(block, bytes);
         }
@@ -91,7 +92,8 @@ fn record_key(secret: &Prk, salt: &Salt) -> LessSafeKey {
 
 impl DataKey {
     pub(crate) fn new(secret: &Secret) -> DataKey {
-        let (secret, salt) = (Prk::new_less_safe(HKDF_SHA256, secret), new_salt());
+        let secret = Prk::new_less_safe(HKDF_SHA256, secret);
+        let salt = new_salt();
         let sealing = record_key(&secret, &salt);
         DataKey(Arc::new(Inner { secret, salt, sealing, sealed_count: AtomicU64::new(0) }))
     }
@@ -105,7 +107,8 @@ impl DataKey {
     /// Returns a name for the key that reveals nothing about it: 16 hexadecimal digits.
     #[must_use]
     pub fn id(&self) -> String {
-        let (info, mut id): ([&[u8]; 1], Secret) = ([b"rutile id"], [0; 32]);
+        let info: [&[u8]; 1] = [b"rutile id"];
+        let mut id: Secret = [0; 32];
         self.0.secret.expand(&info, HKDF_SHA256).and_then(|key| key.fill(&mut id)).expect("a short key");
         hex::encode(&id[..8])
     }
@@ -128,7 +131,8 @@ impl DataKey {
         sealed.extend_from_slice(&self.0.salt);
         sealed.extend_from_slice(&nonce);
         sealed.extend_from_slice(contents);
-        let (nonce, body) = (Nonce::assume_unique_for_key(nonce), &mut sealed[SALT_BYTES + NONCE_LEN..]);
+        let nonce = Nonce::assume_unique_for_key(nonce);
+        let body = &mut sealed[SALT_BYTES + NONCE_LEN..];
         let tag = self.0.sealing.seal_in_place_separate_tag(nonce, Aad::from(context), body);
         sealed.extend_from_slice(tag.expect("a record is smaller than 64 GiB").as_ref());
         sealed
@@ -141,7 +145,8 @@ impl DataKey {
         let (nonce, body) = rest.split_first_chunk::<NONCE_LEN>()?;
         let earlier = (*salt != self.0.salt).then(|| record_key(&self.0.secret, salt));
         let key = earlier.as_ref().unwrap_or(&self.0.sealing);
-        let (nonce, mut contents) = (Nonce::assume_unique_for_key(*nonce), body.to_vec());
+        let nonce = Nonce::assume_unique_for_key(*nonce);
+        let mut contents = body.to_vec();
         let len = key.open_in_place(nonce, Aad::from(context), &mut contents).ok()?.len();
         contents.truncate(len);
         Some(contents)
@@ -167,7 +172,8 @@ mod tests {
 
     #[test]
     fn stream_cipher_decrypts_any_part() {
-        let (key, salt) = (DataKey::throwaway(), new_salt());
+        let key = DataKey::throwaway();
+        let salt = new_salt();
         let plain: Vec<u8> = (0..100).collect();
         let mut file = plain.clone();
         key.file_cipher(&salt).apply(0, &mut file);
@@ -187,7 +193,8 @@ mod tests {
 
     #[test]
     fn sealed_records_never_repeat_and_detect_changes() {
-        let (key, restarted) = (DataKey::new(&[7; 32]), DataKey::new(&[7; 32]));
+        let key = DataKey::new(&[7; 32]);
+        let restarted = DataKey::new(&[7; 32]);
         let sealed = key.seal(b"a", b"some contents");
         assert_eq!(sealed.len(), 13 + SEAL_OVERHEAD_BYTES);
         for again in [key.seal(b"a", b"some contents"), restarted.seal(b"a", b"some contents")] {

@@ -73,8 +73,10 @@ mod tests {
     #[test]
     fn only_the_right_key_opens_a_directory() {
         let temp = tempfile::tempdir().unwrap();
-        let (dir, file) = (temp.path(), temp.path().join("master"));
-        let (right, wrong) = (load(&file, &[&generate_key()]), load(&file, &[&generate_key()]));
+        let dir = temp.path();
+        let file = temp.path().join("master");
+        let right = load(&file, &[&generate_key()]);
+        let wrong = load(&file, &[&generate_key()]);
         assert!(open_directory(dir, None, true).unwrap().is_none());
         assert!(matches!(open_directory(dir, Some(&right), true), Err(Error::NotEncrypted { .. })));
         assert_eq!(DirectoryState::of(dir), Ok(DirectoryState::Plain));
@@ -101,7 +103,9 @@ mod tests {
     #[test]
     fn rotation_reaches_running_and_stopped_nodes() {
         let [running, stopped, keys] = [(); 3].map(|()| tempfile::tempdir().unwrap());
-        let (file, old, new) = (keys.path().join("master"), generate_key(), generate_key());
+        let file = keys.path().join("master");
+        let old = generate_key();
+        let new = generate_key();
         let open =
             |dir: &Path, master: &MasterKey| open_directory(dir, Some(master), false).map(Option::unwrap);
         let master = load(&file, &[&old]);

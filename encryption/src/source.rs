@@ -80,7 +80,8 @@ fn read_available(input: impl Read, bytes: &mut Vec<u8>) -> io::Result<()> {
 
 /// Reads on another thread, which is left behind if the file system hangs.
 fn read_file(path: &Path, timeout: Duration) -> io::Result<Vec<u8>> {
-    let (path, (sender, receiver)) = (path.to_owned(), std::sync::mpsc::sync_channel(1));
+    let path = path.to_owned();
+    let (sender, receiver) = std::sync::mpsc::sync_channel(1);
     std::thread::Builder::new().name("key-file".to_owned()).spawn(move || {
         let mut bytes = Vec::new();
         let read = File::open(path).and_then(|file| read_available(file, &mut bytes));
@@ -101,14 +102,17 @@ fn polled_pipe() -> io::Result<(File, io::PipeWriter)> {
 
 /// Waits for the command's exit, and not for the end of its output, which an agent that it has started may keep open.
 fn run(command: &str, timeout: Duration) -> io::Result<Vec<u8>> {
-    let ((stdout, to_stdout), (stderr, to_stderr)) = (polled_pipe()?, polled_pipe()?);
+    let (stdout, to_stdout) = polled_pipe()?;
+    let (stderr, to_stderr) = polled_pipe()?;
     let mut child = Command::new("/bin/sh")
         .args(["-c", command])
         .stdin(Stdio::null())
         .stdout(to_stdout)
         .stderr(to_stderr)
         .spawn()?;
-    let (started, mut output, mut messages) = (Instant::now(), Vec::new(), Vec::new());
+    let started = Instant::now();
+    let mut output = Vec::new();
+    let mut messages = Vec::new();
     let mut wait = || -> io::Result<ExitStatus> {
         while started.elapsed() < timeout {
             let status = child.try_wait()?;

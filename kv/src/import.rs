@@ -138,7 +138,8 @@ struct SstFileSet<'a> {
 
 impl SstFileSet<'_> {
     fn fill(&mut self, batches: impl Iterator<Item = WriteBatch>) -> Result<(), String> {
-        let (mut data_key, mut record) = (Vec::with_capacity(128), Vec::with_capacity(128));
+        let mut data_key = Vec::with_capacity(128);
+        let mut record = Vec::with_capacity(128);
         for batch in batches {
             let ts = Timestamp(batch.commit_ts);
             if ts == Timestamp::ZERO {

@@ -127,7 +127,8 @@ fn decode(certificate: &[u8]) -> Option<TbsCertificate> {
 }
 
 fn is_valid_at(fields: &TbsCertificate, now: UnixTime) -> bool {
-    let (from, until) = (fields.validity.not_before, fields.validity.not_after);
+    let from = fields.validity.not_before;
+    let until = fields.validity.not_after;
     (from.to_unix_duration().as_secs()..=until.to_unix_duration().as_secs()).contains(&now.as_secs())
 }
 
@@ -289,9 +290,10 @@ impl ClientCertVerifier for DeferredVerifier {
         let outline = Outline::of(certificate).ok_or(CertificateError::BadEncoding)?;
         let of_scheme = self.algorithms.mapping.iter().filter(|(scheme, _)| *scheme == signed.scheme);
         let candidates = of_scheme.flat_map(|(_, algorithms)| algorithms.iter().copied());
-        match outline.has_signed(candidates, message, signed.signature()) {
-            true => Ok(HandshakeSignatureValid::assertion()),
-            false => Err(CertificateError::BadSignature.into()),
+        if outline.has_signed(candidates, message, signed.signature()) {
+            Ok(HandshakeSignatureValid::assertion())
+        } else {
+            Err(CertificateError::BadSignature.into())
         }
     }
 
@@ -327,7 +329,8 @@ mod tests {
     fn version_1_certificate_is_verified_and_named_as_by_mysql() {
         let all: Vec<_> = CertificateDer::pem_slice_iter(CERTIFICATES).map(Result::unwrap).collect();
         let validity = decode(&all[1]).unwrap().validity;
-        let (from, until) = (validity.not_before.to_unix_duration(), validity.not_after.to_unix_duration());
+        let from = validity.not_before.to_unix_duration();
+        let until = validity.not_after.to_unix_duration();
         let session = TlsSession { version: String::new(), cipher: String::new(), chain: all[1..2].to_vec() };
         let verify = |authority: usize, now: Duration| {
             session.verify(std::slice::from_ref(&all[authority]), UnixTime::since_unix_epoch(now))

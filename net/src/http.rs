@@ -77,9 +77,10 @@ pub fn call_within<'a>(
         })?;
         let text = String::from_utf8_lossy(&body);
         let value: Value = serde_json::from_str(&text).unwrap_or_else(|_| Value::from(&*text));
-        match status.is_success() {
-            true => Ok(value),
-            false => Err(Error::Rejected(value["error"].as_str().unwrap_or(text.trim_end()).to_owned())),
+        if status.is_success() {
+            Ok(value)
+        } else {
+            Err(Error::Rejected(value["error"].as_str().unwrap_or(text.trim_end()).to_owned()))
         }
     })
 }

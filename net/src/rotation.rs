@@ -22,7 +22,8 @@ pub(crate) async fn rotate() -> Result<Json<Option<KeyRotation>>, (StatusCode, S
     let rotated = tokio::task::spawn_blocking(move || key.rotate()).await;
     let rotation =
         rotated.map_err(|error| failed(error.to_string()))?.map_err(|error| failed(error.to_string()))?;
-    let (previous_id, id) = (rotation.previous_id, rotation.id);
+    let previous_id = rotation.previous_id;
+    let id = rotation.id;
     if previous_id != id {
         tracing::info!(%previous_id, %id, "rotated the master key");
     }

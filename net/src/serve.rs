@@ -139,9 +139,12 @@ pub async fn serve_all(
     stop: impl Future<Output = ()>,
     on_connection_count: impl Fn(usize),
 ) {
-    let (mut connections, mut stop) = (JoinSet::new(), pin!(stop));
+    let mut connections = JoinSet::new();
+    let mut stop = pin!(stop);
     let (running, stopped) = watch::channel(());
-    let (evictable, mut number, connections_max) = (Evictable::default(), 0, descriptors::for_port());
+    let evictable = Evictable::default();
+    let mut number = 0;
+    let connections_max = descriptors::for_port();
     loop {
         tokio::select! {
             () = &mut stop => break,
@@ -234,11 +237,12 @@ fn serve_connection(
                 Ok(Err(error)) => return tracing::debug!(%from, %error, "connection rejected"),
                 Err(_) => return,
             };
-        let (is_for_browsers, first_request) =
-            (policy.client_auth == ClientAuth::Deferred, std::sync::Once::new());
+        let is_for_browsers = policy.client_auth == ClientAuth::Deferred;
+        let first_request = std::sync::Once::new();
         let service = service_fn(move |mut request: Request<Incoming>| {
             first_request.call_once(|| admission.promote(role > CertRole::Anonymous && !is_for_browsers));
-            let (router, required) = (router.clone(), (policy.required_role)(request.uri().path()));
+            let router = router.clone();
+            let required = (policy.required_role)(request.uri().path());
             request.extensions_mut().insert(RemoteAddr(from));
             request.extensions_mut().insert(role);
             if is_for_browsers {
@@ -293,10 +297,12 @@ fn denied_response(request: &Request<Incoming>, role: CertRole, required: CertRo
         CertRole::Client | CertRole::Anonymous => "this needs a certificate",
     };
     let kind = request.headers().get(header::CONTENT_TYPE);
-    match kind.is_some_and(|kind| kind.as_bytes().starts_with(b"application/grpc")) {
-        true if role == CertRole::Anonymous => Status::unauthenticated(text).into_http(),
-        true => Status::permission_denied(text).into_http(),
-        false => (StatusCode::FORBIDDEN, text).into_response(),
+    if !kind.is_some_and(|kind| kind.as_bytes().starts_with(b"application/grpc")) {
+        (StatusCode::FORBIDDEN, text).into_response()
+    } else if role == CertRole::Anonymous {
+        Status::unauthenticated(text).into_http()
+    } else {
+        Status::permission_denied(text).into_http()
     }
 }
 

@@ -156,15 +156,16 @@ impl Identity {
     }
 
     fn from_files([authorities, chain, key]: &Files) -> Result<Identity, Box<dyn std::error::Error>> {
-        let (authorities, chain) =
-            (certificates(AUTHORITY_FILE, authorities)?, certificates(CERTIFICATE_FILE, chain)?);
+        let authorities = certificates(AUTHORITY_FILE, authorities)?;
+        let chain = certificates(CERTIFICATE_FILE, chain)?;
         // Discard the parser's error message, which may quote the key.
         let key =
             PrivateKeyDer::from_pem_slice(key).map_err(|_| format!("{KEY_FILE} holds no key in PEM form"))?;
         let trusted_until_s = authorities.iter().map(expires_s).max().unwrap_or(0);
         let mut roots = RootCertStore::empty();
         authorities.iter().try_for_each(|authority| roots.add(authority.clone()))?;
-        let (roots, provider) = (Arc::new(roots), Arc::new(ring::default_provider()));
+        let roots = Arc::new(roots);
+        let provider = Arc::new(ring::default_provider());
 
         let verifier = || WebPkiClientVerifier::builder_with_provider(roots.clone(), provider.clone());
         let required = verifier().build()?;

@@ -81,8 +81,8 @@ impl Vitals {
             .map(|identity| format!("# TYPE {name} gauge\n{name} {}\n", identity.expires_s))
             .unwrap_or_default();
         if let Some(offset_us) = clock::system_offset_us() {
-            let (name, help) =
-                ("rutile_clock_offset_seconds", "How far the system clock is ahead of the cluster time");
+            let name = "rutile_clock_offset_seconds";
+            let help = "How far the system clock is ahead of the cluster time";
             text +=
                 &format!("# HELP {name} {help}\n# TYPE {name} gauge\n{name} {}\n", offset_us as f64 / 1e6);
         }

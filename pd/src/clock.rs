@@ -89,7 +89,8 @@ mod tests {
     #[test]
     fn one_wrong_clock_moves_neither_a_running_leader_nor_a_new_one() {
         let at = Instant::now();
-        let (right, floor) = (Reading::at(at, NOW_US), Reading::at(at, NOW_US - 2 * SECOND_US));
+        let right = Reading::at(at, NOW_US);
+        let floor = Reading::at(at, NOW_US - 2 * SECOND_US);
         for count in 2..=5 {
             for wrong_us in [-365 * DAY_US, -10 * SECOND_US, 10 * SECOND_US, 365 * DAY_US] {
                 let mut errors_us = vec![0; count];

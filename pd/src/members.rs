@@ -147,7 +147,8 @@ impl Members {
 
     fn create(&mut self, dir: &Path) -> Result<()> {
         if self.is_multi_member() && dir.join("raft").is_dir() {
-            let (dir, members) = (dir.display(), self.to_initial_cluster());
+            let dir = dir.display();
+            let members = self.to_initial_cluster();
             return Err(Error::Config(format!(
                 "data directory {dir} was created by a single-member PD, but the \
                  configuration says {members}"
@@ -258,7 +259,8 @@ impl Members {
         cluster_id: u64,
         stored: Option<&MemberRecord>,
     ) -> std::result::Result<(), String> {
-        let (local_name, name) = (&self.local().name, &other.name);
+        let local_name = &self.local().name;
+        let name = &other.name;
         let list = self.to_initial_cluster();
         // A replacement member may have a different address.
         let names = other.members.split(',').filter_map(|member| member.split('=').next());

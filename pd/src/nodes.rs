@@ -163,9 +163,12 @@ pub fn next_step(
         followers
             .min_by_key(|id| (group.caught_up.contains(id), !must_go(*id), isolation(*id, set), Reverse(*id)))
     };
-    let replace = |voter: u64, learner: u64| match voter == leader {
-        true => voters.iter().copied().find(|id| *id != leader && is_healthy(*id)).map(Step::TransferLeader),
-        false => Some(Step::Change(MemberChange::Replace { voter, learner })),
+    let replace = |voter: u64, learner: u64| {
+        if voter == leader {
+            voters.iter().copied().find(|id| *id != leader && is_healthy(*id)).map(Step::TransferLeader)
+        } else {
+            Some(Step::Change(MemberChange::Replace { voter, learner }))
+        }
     };
     let target = voter_count(replicas, nodes.iter().filter(|(_, state)| !state.must_go()).count());
 
@@ -231,9 +234,10 @@ pub fn step_towards(
         rest.iter().all(|id| is_healthy(*id)) && isolation(preferred) >= isolation(*voter)
     });
     let voter = replaceable.max_by_key(|voter| *voter != leader)?;
-    match voter == leader {
-        true => group.voters.iter().copied().find(|id| *id != leader).map(Step::TransferLeader),
-        false => Some(Step::Change(MemberChange::Replace { voter, learner: preferred })),
+    if voter == leader {
+        group.voters.iter().copied().find(|id| *id != leader).map(Step::TransferLeader)
+    } else {
+        Some(Step::Change(MemberChange::Replace { voter, learner: preferred }))
     }
 }
 
@@ -244,7 +248,9 @@ mod tests {
 
     fn membership(voters: &[u64], learners: &[u64], caught_up: &[u64]) -> Membership {
         let set = |ids: &[u64]| ids.iter().copied().collect();
-        let (voters, learners, caught_up) = (set(voters), set(learners), set(caught_up));
+        let voters = set(voters);
+        let learners = set(learners);
+        let caught_up = set(caught_up);
         Membership { voters, learners, caught_up, is_changing: false }
     }
 

@@ -115,7 +115,8 @@ impl Tso {
         let mut history = stored_history(&self.store.read());
         let old_period = history.current();
         let old_end_ms = self.store.system_get_u64(WINDOW_KEY).max(old_period.start_ms);
-        let (saved_ms, wall_ms) = (self.store.system_get_u64(SAVED_TIME_KEY), (now.unix_us / 1000) as u64);
+        let saved_ms = self.store.system_get_u64(SAVED_TIME_KEY);
+        let wall_ms = (now.unix_us / 1000) as u64;
         clock::take_over(&mut history, old_end_ms, saved_ms, wall_ms, self.window_ms);
         let lead_ms = history.current().lead_ms;
         if lead_ms > old_period.lead_ms {
@@ -181,7 +182,8 @@ impl Tso {
             return Ok(());
         }
         let mut history = self.history.read().clone();
-        let (from_ms, step_ms) = (self.clock.now_ms(), error_us / 1000);
+        let from_ms = self.clock.now_ms();
+        let step_ms = error_us / 1000;
         let wall_ms = from_ms.saturating_sub(history.current().lead_ms).saturating_add_signed(step_ms);
         let start_ms = history.step(from_ms, wall_ms);
         assert!(start_ms >= from_ms, "the clock of the timestamps goes back from {from_ms} to {start_ms}");
@@ -271,7 +273,8 @@ impl Tso {
     /// Charges for a borrowed millisecond, or returns how long a batch of `count` timestamps must wait.
     fn borrow_millisecond(&self, count: u64) -> std::result::Result<(), Duration> {
         let debt_max = if count <= SMALL_COUNT_MAX { DEBT_MAX } else { DEBT_MAX / 2 };
-        let (mut paid_at, now) = (self.debt_paid_at.lock(), Instant::now());
+        let mut paid_at = self.debt_paid_at.lock();
+        let now = Instant::now();
         let debt = paid_at.saturating_duration_since(now) + BORROW_COST;
         if debt > debt_max {
             return Err(debt - debt_max);
@@ -389,7 +392,8 @@ mod tests {
     #[tokio::test]
     async fn monotonic_across_restarts_and_clock_rollback() {
         let dir = tempfile::tempdir().unwrap();
-        let (mut last, mut wall_us) = (Timestamp::ZERO, YEAR_US);
+        let mut last = Timestamp::ZERO;
+        let mut wall_us = YEAR_US;
         for restart in 0..6 {
             let store = open_store(dir.path());
             let tso = Tso::new(store.clone(), 300);
@@ -412,8 +416,10 @@ mod tests {
     async fn timestamps_keep_their_pace_after_a_step_back() {
         let dir = tempfile::tempdir().unwrap();
         let store = open_store(dir.path());
-        let (term, tso) = (store.leadership().term, Tso::open(store.clone(), 3000).await.unwrap());
-        let (before, running_ms) = (tso.allocate(1).await.unwrap(), tso.running_ms());
+        let term = store.leadership().term;
+        let tso = Tso::open(store.clone(), 3000).await.unwrap();
+        let before = tso.allocate(1).await.unwrap();
+        let running_ms = tso.running_ms();
         tso.correct(term, YEAR_US).await.unwrap();
         let ahead = tso.allocate(1).await.unwrap();
         assert!(ahead.physical_ms() >= before.physical_ms() + YEAR_US as u64 / 1000);
@@ -465,7 +471,8 @@ mod tests {
             let dir = tempfile::tempdir().unwrap();
             let tso = Tso::open(open_store(dir.path()), 3000).await.unwrap();
             tso.clock.step(-HOUR_US);
-            let (started_at, end_ms) = (Instant::now(), tso.last().physical_ms() + 300);
+            let started_at = Instant::now();
+            let end_ms = tso.last().physical_ms() + 300;
             while tso.allocate(count).await.unwrap().physical_ms() < end_ms {}
             assert!(started_at.elapsed() >= BORROW_COST * 300 - DEBT_MAX, "batches of {count}");
         }
@@ -482,7 +489,8 @@ mod tests {
 
     #[test]
     fn close_refuses_an_allocation_in_progress() {
-        let (dir, runtime) = (tempfile::tempdir().unwrap(), tokio::runtime::Runtime::new().unwrap());
+        let dir = tempfile::tempdir().unwrap();
+        let runtime = tokio::runtime::Runtime::new().unwrap();
         let tso = runtime.block_on(async { Tso::open(open_store(dir.path()), 60_000).await }).unwrap();
         tso.clock.step(-HOUR_US);
         tso.try_allocate(1).unwrap().unwrap();

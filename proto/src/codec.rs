@@ -209,7 +209,8 @@ mod tests {
     proptest! {
         #[test]
         fn bytes_round_trip_and_keep_order(a: Vec<u8>, b: Vec<u8>, tail: Vec<u8>) {
-            let (ea, eb) = (encoded_bytes(&a), encoded_bytes(&b));
+            let ea = encoded_bytes(&a);
+            let eb = encoded_bytes(&b);
             prop_assert_eq!(ea.len(), encoded_bytes_len(a.len()));
             prop_assert_eq!(a.cmp(&b), ea.cmp(&eb));
             let mut with_tail = ea.clone();
@@ -221,13 +222,16 @@ mod tests {
 
         #[test]
         fn integers_round_trip_and_keep_order(a: i64, b: i64) {
-            let (mut ea, mut eb) = (vec![], vec![]);
+            let mut ea = vec![];
+            let mut eb = vec![];
             encode_i64(&mut ea, a);
             encode_i64(&mut eb, b);
             prop_assert_eq!(a.cmp(&b), ea.cmp(&eb));
             prop_assert_eq!(decode_i64(&mut &ea[..]).unwrap(), a);
-            let (a, b) = (a as u64, b as u64);
-            let (mut ea, mut eb) = (vec![], vec![]);
+            let a = a as u64;
+            let b = b as u64;
+            let mut ea = vec![];
+            let mut eb = vec![];
             encode_u64_desc(&mut ea, a);
             encode_u64_desc(&mut eb, b);
             prop_assert_eq!(b.cmp(&a), ea.cmp(&eb));
@@ -237,7 +241,8 @@ mod tests {
         #[test]
         fn floats_round_trip_and_keep_order(a in any::<f64>(), b in any::<f64>()) {
             prop_assume!(!a.is_nan() && !b.is_nan());
-            let (mut ea, mut eb) = (vec![], vec![]);
+            let mut ea = vec![];
+            let mut eb = vec![];
             encode_f64(&mut ea, a);
             encode_f64(&mut eb, b);
             prop_assert_eq!(a.partial_cmp(&b).unwrap(), ea.cmp(&eb));

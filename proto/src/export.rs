@@ -87,7 +87,8 @@ pub fn read_plain(mut data: Bytes, mut visit: impl FnMut(&[u8], Timestamp, Optio
         let fits = len <= data.len() as u64;
         fits.then(|| data.split_to(len as usize)).ok_or_else(|| Error::other("truncated version record"))
     }
-    let (mut key, mut ts) = (Vec::new(), 0);
+    let mut key = Vec::new();
+    let mut ts = 0;
     while !data.is_empty() {
         key.truncate(decode_varint(&mut data)? as usize);
         let rest = decode_varint(&mut data)?;
@@ -108,7 +109,8 @@ mod tests {
     proptest! {
         #[test]
         fn round_trip(all in prop::collection::vec(("[ab]{0,6}", any::<u64>(), any::<Option<Vec<u8>>>()), 0..20)) {
-            let (mut writer, mut expected) = (Writer::default(), Vec::new());
+            let mut writer = Writer::default();
+            let mut expected = Vec::new();
             for (key, ts, value) in all {
                 writer.add(key.as_bytes(), Timestamp(ts), value.as_deref());
                 expected.push(ExportedVersion { key: key.into(), commit_ts: Timestamp(ts), value: value.map(Bytes::from) });

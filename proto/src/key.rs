@@ -113,7 +113,8 @@ impl KeyRange {
     #[must_use]
     pub fn intersection(&self, start: &Bytes, end: &Bytes) -> KeyRange {
         let ends_first = end.is_empty() || (!self.end.is_empty() && self.end <= *end);
-        let (start, end) = (std::cmp::max(&self.start, start), if ends_first { &self.end } else { end });
+        let start = std::cmp::max(&self.start, start);
+        let end = if ends_first { &self.end } else { end };
         KeyRange::new(start.clone(), end.clone())
     }
 }

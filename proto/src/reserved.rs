@@ -100,7 +100,8 @@ impl KeySet {
     #[must_use]
     pub fn gaps(&self, start: &Bytes, end: &Bytes) -> Vec<(Bytes, Bytes)> {
         let is_before_end = |key: &Bytes| end.is_empty() || key < end;
-        let (mut gaps, mut from) = (Vec::new(), start);
+        let mut gaps = Vec::new();
+        let mut from = start;
         for (lower, upper) in self.0.iter().take_while(|(lower, _)| is_before_end(lower)) {
             if from < lower {
                 gaps.push((from.clone(), lower.clone()));

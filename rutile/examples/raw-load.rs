@@ -118,7 +118,8 @@ async fn fill(stores: &[Store], load: &Workload) -> Result<()> {
     let mut tasks = tokio::task::JoinSet::new();
     for writer in 0..WRITERS {
         let mut store = stores[writer as usize % stores.len()].clone();
-        let (keys, bytes) = (load.keys, load.value_bytes);
+        let keys = load.keys;
+        let bytes = load.value_bytes;
         tasks.spawn(async move {
             for number in (writer..keys).step_by(WRITERS as usize) {
                 store.put(key(number), vec![b'v'; bytes]).await?;

@@ -246,7 +246,8 @@ async fn verify(url: &str, args: &TransferArgs) -> Result<()> {
 async fn restore_and_check(server: &RemoteServer, statement: &str) -> Result<bool> {
     // Restored events must not change the data that is being checked.
     server.connect("").await?.query_drop("SET GLOBAL event_scheduler = OFF").await?;
-    let (has_checksum, mut conn) = (run(server, statement, "Restored").await?, server.connect("").await?);
+    let has_checksum = run(server, statement, "Restored").await?;
+    let mut conn = server.connect("").await?;
     let tables_query = "SELECT table_schema, table_name FROM information_schema.tables \
                  WHERE table_type = 'BASE TABLE' AND table_schema NOT IN ('mysql', 'performance_schema', 'sys')";
     for (database, table) in conn.query::<(String, String), _>(tables_query).await? {

@@ -88,7 +88,8 @@ fn issue(IssueArgs { dir, ca, days }: &IssueArgs, role: CertRole, hosts: &[Strin
             format!("{}: {error}; create it with `rutile cert ca`, or correct --ca", ca.join(name).display())
         })
     };
-    let (trusted, signer) = (read(AUTHORITY_FILE)?, KeyPair::from_pem(&read(AUTHORITY_KEY_FILE)?)?);
+    let trusted = read(AUTHORITY_FILE)?;
+    let signer = KeyPair::from_pem(&read(AUTHORITY_KEY_FILE)?)?;
     let mut params = params(&dir.file_name().unwrap_or("rutile".as_ref()).to_string_lossy(), hosts, *days)?;
     params.distinguished_name.push(DnType::OrganizationalUnitName, role.organizational_unit());
     params.key_usages = vec![KeyUsagePurpose::DigitalSignature];

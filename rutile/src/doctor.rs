@@ -62,9 +62,10 @@ pub async fn run(options: &DoctorArgs) -> Result<()> {
         }
         topic_findings().for_each(print);
     }
-    match all_findings.iter().any(|finding| finding.severity == Severity::Problem) {
-        true => Err(Error::Ctl("the cluster is unhealthy".to_owned())),
-        false => verified,
+    if all_findings.iter().any(|finding| finding.severity == Severity::Problem) {
+        Err(Error::Ctl("the cluster is unhealthy".to_owned()))
+    } else {
+        verified
     }
 }
 

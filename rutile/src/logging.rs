@@ -91,7 +91,8 @@ impl FieldTexts {
 
 /// Logs a panic. The standard hook would block on a hung log, and so keep the panic from reaching the supervisor.
 fn log_panic(info: &PanicHookInfo<'_>) {
-    let (thread, backtrace) = (std::thread::current(), Backtrace::capture());
+    let thread = std::thread::current();
+    let backtrace = Backtrace::capture();
     let name = thread.name().unwrap_or("<unnamed>");
     // Only a formatted message can hold values.
     let mut text = match (info.location(), info.payload().downcast_ref::<String>()) {

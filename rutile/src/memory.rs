@@ -53,7 +53,8 @@ struct Monitor {
 
 impl Monitor {
     fn new() -> Monitor {
-        let (now, state) = (Instant::now(), PressureState::default());
+        let now = Instant::now();
+        let state = PressureState::default();
         Monitor { started: now, state, purged_at: now, next_trim_at: now, next_warning_at: now }
     }
 
@@ -71,7 +72,8 @@ impl Monitor {
 
     /// Updates the state from a new sample, and returns that sample.
     fn sample(&mut self) -> usize {
-        let (resident, now_ms) = (resident_bytes(), self.started.elapsed().as_millis() as u64);
+        let resident = resident_bytes();
+        let now_ms = self.started.elapsed().as_millis() as u64;
         self.state = self.state.next(resident, memory::limit_bytes(), now_ms);
         resident
     }
@@ -100,7 +102,8 @@ impl Monitor {
                 self.state.publish();
             }
         }
-        let (pressure, limit_bytes) = (self.state.pressure, memory::limit_bytes());
+        let pressure = self.state.pressure;
+        let limit_bytes = memory::limit_bytes();
         if pressure >= Pressure::Queue && pressure > before.pressure && Instant::now() >= self.next_warning_at
         {
             self.next_warning_at = Instant::now() + WARNING_INTERVAL;

@@ -79,9 +79,10 @@ pub async fn pd(args: &PdArgs) -> Result<()> {
     )?;
     prepare_dir(&config.data_dir)?;
     let port = Port::claim(&config.client_addr, "placement driver", "--client-addr")?;
-    let peer_port = match config.is_multi_member() {
-        true => Some(Port::claim(&config.peer_addr, "other placement drivers", "--peer-addr")?),
-        false => None,
+    let peer_port = if config.is_multi_member() {
+        Some(Port::claim(&config.peer_addr, "other placement drivers", "--peer-addr")?)
+    } else {
+        None
     };
     // A member that has lost its state waits for the others.
     let server = tokio::select! {

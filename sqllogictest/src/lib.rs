@@ -277,9 +277,12 @@ async fn run_records(
     {
         admin.run(&statement).await?;
     }
-    let (host, db) = (host.to_string(), database.clone());
+    let host = host.to_string();
+    let db = database.clone();
     let mut runner = sqllogictest::Runner::new(move || {
-        let (host, db, splitter) = (host.clone(), db.clone(), splitter.clone());
+        let host = host.clone();
+        let db = db.clone();
+        let splitter = splitter.clone();
         async move {
             let conn = SltConnection::open(&host, port, Some(&db)).await;
             conn.map(|conn| SltConnection { splitter, ..conn })

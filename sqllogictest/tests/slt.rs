@@ -75,7 +75,8 @@ async fn cluster_runs_cases() -> Result<()> {
         Ok(filter) => files.retain(|file| file.to_string_lossy().contains(&filter)),
         Err(_) => files = Share::current().select(files, SHARES),
     }
-    let (mut failures, mut split_count) = (vec![], 0);
+    let mut failures = vec![];
+    let mut split_count = 0;
     for files in files.chunks(FILES_PER_CLUSTER) {
         let nodes = BalancedCluster::start(SETTINGS)?;
         let splitter = Arc::new(Splitter::connect(&nodes.cluster.pd_endpoints()).await?);
@@ -113,7 +114,8 @@ async fn cases_against_tikv() -> Result<()> {
         Ok(filter) => files.retain(|file| file.to_string_lossy().contains(&filter)),
         Err(_) => files.retain(|file| selection.iter().any(|name| file.ends_with(name))),
     }
-    let (mut failures, mut split_count) = (vec![], 0);
+    let mut failures = vec![];
+    let mut split_count = 0;
     for file in &files {
         match run_file_on_tikv(file).await {
             Ok(splits) => split_count += splits,

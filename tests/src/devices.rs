@@ -62,7 +62,8 @@ impl Devices {
 
 /// Compiles the library into `dir`.
 pub fn build_library(dir: &Path) -> PathBuf {
-    let (source, library) = (dir.join("devices.c"), dir.join("devices.so"));
+    let source = dir.join("devices.c");
+    let library = dir.join("devices.so");
     std::fs::write(&source, SOURCE).unwrap();
     let compiled =
         Command::new("cc").args(["-shared", "-fPIC", "-o"]).args([&library, &source]).arg("-ldl").output();

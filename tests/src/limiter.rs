@@ -60,7 +60,8 @@ pub struct Permit(ThreadId);
 impl Permit {
     /// Blocks until enough slots are free.
     pub fn acquire(weight: Weight) -> Permit {
-        let (thread, total) = (std::thread::current().id(), total_slots());
+        let thread = std::thread::current().id();
+        let total = total_slots();
         let slots = (weight as usize).min(total);
         let mut state = STATE.lock().unwrap();
         if let Some(holder) = state.holders.get_mut(&thread) {

@@ -35,11 +35,10 @@ pub struct Network {
 /// Runs a command and returns its stdout, or its stderr as the error.
 fn run(program: &str, args: &[&str]) -> Result<String, String> {
     let output = Command::new(program).args(args).output().map_err(|e| format!("{program}: {e}"))?;
-    match output.status.success() {
-        true => Ok(String::from_utf8_lossy(&output.stdout).into_owned()),
-        false => {
-            Err(format!("{program} {}: {}", args.join(" "), String::from_utf8_lossy(&output.stderr).trim()))
-        }
+    if output.status.success() {
+        Ok(String::from_utf8_lossy(&output.stdout).into_owned())
+    } else {
+        Err(format!("{program} {}: {}", args.join(" "), String::from_utf8_lossy(&output.stderr).trim()))
     }
 }
 
@@ -101,7 +100,8 @@ impl Network {
     ///
     /// Fails if an `ip` or `nft` command does.
     pub fn add_host(&self, host: u8) -> Result<(), String> {
-        let (hub, name) = (self.hub(), self.namespace(host));
+        let hub = self.hub();
+        let name = self.namespace(host);
         ip(&format!("netns add {name}"))?;
         self.hosts.lock().unwrap().insert(host);
         ip(&format!("link add eth0 netns {name} type veth peer name h{host} netns {hub}"))?;

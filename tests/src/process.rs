@@ -385,7 +385,8 @@ impl Playground {
 
     fn start_in(temp: tempfile::TempDir, args: &[&str]) -> Result<Playground> {
         let permit = Permit::acquire(Weight::Light);
-        let (ports, data_dir) = (Ports::free()?, temp.path().join("data"));
+        let ports = Ports::free()?;
+        let data_dir = temp.path().join("data");
         let command = words(&["playground", "--data-dir", &data_dir.display().to_string()]);
         let args = [command, ports.args(), words(args)].concat();
         let process = ServerProcess::new(temp.path(), "playground", localhost(ports.sql), args);

@@ -134,7 +134,8 @@ impl FailoverClient {
     where
         T: FromRow + Send + 'static,
     {
-        let (params, timeout) = (params.into(), self.timeout);
+        let params = params.into();
+        let timeout = self.timeout;
         let conn = self.connected().await?;
         let request = async {
             let rows: Vec<T> = conn.exec(statement, params).await?;

@@ -28,7 +28,8 @@ pub fn python() -> PathBuf {
 /// Fails with the command's output if it cannot start or exits with a non-zero status.
 pub fn run(command: &mut Command) -> Result<String> {
     let output: Output = command.output().with_context(|| format!("run {command:?}"))?;
-    let (stdout, stderr) = (String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
+    let stdout = String::from_utf8_lossy(&output.stdout);
+    let stderr = String::from_utf8_lossy(&output.stderr);
     if !output.status.success() {
         // The reason comes first, since summaries show only the beginning of a failure.
         bail!("{command:?} ended with {}:\n{stderr}{stdout}", output.status);

@@ -148,9 +148,10 @@ pub fn poll_time() -> Option<Duration> {
 pub async fn scheduled<F: Future + Unpin>(task: Arc<Task>, mut future: F) -> F::Output {
     poll_fn(|cx| {
         let mut poll = || poll_as(&task, || Pin::new(&mut future).poll(cx));
-        match task.is_demoted() && is_limited() && has_other_workers() {
-            true => tokio::task::block_in_place(poll),
-            false => poll(),
+        if task.is_demoted() && is_limited() && has_other_workers() {
+            tokio::task::block_in_place(poll)
+        } else {
+            poll()
         }
     })
     .await
@@ -158,7 +159,8 @@ pub async fn scheduled<F: Future + Unpin>(task: Arc<Task>, mut future: F) -> F::
 
 /// Makes a future that is about to be spawned a part of the task that is current now.
 pub fn inherit<F: Future>(future: F) -> impl Future<Output = F::Output> {
-    let (task, mut future) = (current(), Box::pin(future));
+    let task = current();
+    let mut future = Box::pin(future);
     poll_fn(move |cx| match &task {
         Some(task) => poll_as(task, || future.as_mut().poll(cx)),
         None => future.as_mut().poll(cx),

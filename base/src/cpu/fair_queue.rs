@@ -49,7 +49,8 @@ impl<T> FairQueue<T> {
     pub fn pop(&mut self) -> Option<(Arc<Group>, T)> {
         let lane =
             self.lanes.iter_mut().filter(|lane| !lane.items.is_empty()).min_by_key(|lane| lane.time)?;
-        let (next, time) = ((Arc::clone(&lane.group), lane.items.pop_front()?), lane.time);
+        let next = (Arc::clone(&lane.group), lane.items.pop_front()?);
+        let time = lane.time;
         self.time = time;
         self.lanes.retain(|lane| !lane.items.is_empty() || lane.time > time);
         Some(next)
@@ -95,7 +96,8 @@ mod tests {
 
     #[test]
     fn groups_are_served_by_weight_and_in_order() {
-        let (light, heavy) = (group("queue light", 100), group("queue heavy", 400));
+        let light = group("queue light", 100);
+        let heavy = group("queue heavy", 400);
         let mut queue = FairQueue::default();
         for item in 0..100 {
             queue.push(&light, item);
@@ -108,7 +110,8 @@ mod tests {
 
     #[test]
     fn neither_idleness_nor_a_large_charge_counts_for_long() {
-        let (busy, late) = (group("queue busy", 100), group("queue late", 100));
+        let busy = group("queue busy", 100);
+        let late = group("queue late", 100);
         let mut queue = FairQueue::default();
         (0..1000).for_each(|_| queue.push(&busy, 0));
         serve(&mut queue, 500);

@@ -231,7 +231,8 @@ fn turn_blocking(group: &Arc<Group>) -> Option<Turn> {
     if !is_contended() {
         return Some(Turn { id: None });
     }
-    let (mut receiver, start) = (enqueue(group), Instant::now());
+    let mut receiver = enqueue(group);
+    let start = Instant::now();
     let waker = Waker::from(Arc::new(Unpark(std::thread::current())));
     loop {
         if let Poll::Ready(turn) = Pin::new(&mut receiver).poll(&mut Context::from_waker(&waker)) {

@@ -38,7 +38,8 @@ mod tests {
     fn only_sequential_requests_of_the_statement_add_up() {
         let clock = RoundTripClock::default();
         clock.begin_statement();
-        let (first, parallel) = (clock.now(), clock.now());
+        let first = clock.now();
+        let parallel = clock.now();
         clock.receive(first);
         let second = clock.now();
         clock.receive(parallel);

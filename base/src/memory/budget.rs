@@ -385,10 +385,8 @@ mod tests {
     #[test]
     fn enforces_statement_quota_and_server_budget() {
         let budget = MemoryBudget::new(100);
-        let (a, b) = (
-            Arc::new(MemoryTracker::with_budget(&budget, 80)),
-            Arc::new(MemoryTracker::with_budget(&budget, 80)),
-        );
+        let a = Arc::new(MemoryTracker::with_budget(&budget, 80));
+        let b = Arc::new(MemoryTracker::with_budget(&budget, 80));
         assert_eq!(a.grow(81), Err(Error::MemoryQuotaExceeded));
         a.grow(60).unwrap();
         let mut rows = b.reserve();

@@ -21,7 +21,8 @@ const REGIONS_PER_PAGE: i32 = 100;
 ///
 /// Fails if PD cannot be queried.
 pub async fn page(request: &PageRequest) -> Result<Markup> {
-    let (client, schema) = (&request.console.instance.client, request.console.instance.catalog.snapshot());
+    let client = &request.console.instance.client;
+    let schema = request.console.instance.catalog.snapshot();
     let from = match request.query.show.parse().ok().and_then(RegionId::if_set) {
         Some(last) => client.pd().region_by_id(last).await?.map(|last| last.region.end_key),
         None => None,
@@ -31,7 +32,8 @@ pub async fn page(request: &PageRequest) -> Result<Markup> {
         Servers::ask(&request.console.instance),
         client.pd().scan_regions(from.unwrap_or_default(), Default::default(), REGIONS_PER_PAGE)
     );
-    let (topology, regions) = (topology.map_err(Error::internal)?, regions?);
+    let topology = topology.map_err(Error::internal)?;
+    let regions = regions?;
     let rows = html! {
         @for info in &regions {
             tr {
@@ -107,7 +109,8 @@ fn machines<'a>(topology: &'a Topology, servers: &'a Servers) -> BTreeMap<&'a st
 fn describe_start_key(pd_key: &[u8], schema: &InfoSchema) -> String {
     let key = codec::decode_bytes_exact(pd_key).unwrap_or_default();
     // A bare table prefix is attributed to the table's rows.
-    let (owner, row) = (keys::split(&[&key[..], b"_r"].concat()).0, keys::row_number(&key, schema));
+    let owner = keys::split(&[&key[..], b"_r"].concat()).0;
+    let row = keys::row_number(&key, schema);
     match row {
         _ if pd_key.is_empty() => "the first key".to_owned(),
         Some(row) => format!("{}, {row}", keys::name(owner, schema)),

@@ -17,13 +17,15 @@ const HOT_KEY_SHARE_MIN: f64 = 0.1;
 ///
 /// Fails if the history cannot be read.
 pub async fn page(request: &PageRequest) -> Result<Markup> {
-    let ((period, samples), instance) = (request.history().await?, &request.console.instance);
+    let (period, samples) = request.history().await?;
+    let instance = &request.console.instance;
     let (access_type, weight): (&str, fn(&Spot) -> u64) = match request.query.show.as_str() {
         "reads" => ("reads", |spot| spot.1),
         "writes" => ("writes", |spot| spot.2),
         _ => ("both", |spot| spot.1 + spot.2),
     };
-    let (strips, schema) = (heat::strips(&samples, period, weight), instance.catalog.snapshot());
+    let strips = heat::strips(&samples, period, weight);
+    let schema = instance.catalog.snapshot();
     let top = strips.iter().flat_map(|strip| strip.bands.as_flattened()).copied().fold(0.0, f64::max);
     Ok(html! {
         .bar {

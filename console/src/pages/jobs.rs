@@ -46,10 +46,8 @@ pub async fn page(request: &PageRequest) -> Result<Markup> {
     let mut changes = html! {};
     for job in jobs.iter().take(ROWS_MAX) {
         let progress = if job.state.is_finished() { None } else { meta::progress(&snapshot, job.id).await? };
-        let (report, state) = (
-            job.progress_report(progress.as_ref()),
-            if job.state == JobState::Done { BackgroundTask::DONE } else { job.state.name() },
-        );
+        let report = job.progress_report(progress.as_ref());
+        let state = if job.state == JobState::Done { BackgroundTask::DONE } else { job.state.name() };
         let subject = format!("{}.{}", job.database, job.table);
         changes.0 += &row(
             [&job.kind, subject.trim_end_matches('.'), state],

@@ -147,13 +147,14 @@ impl PageRequest {
     /// Returns the history of the selected period. The default is 3 hours, or 15 minutes if there is no older
     /// data yet.
     async fn history(&self) -> Result<(Period, Vec<HistorySample>)> {
-        let (client, [minutes, hours, ..]) = (&self.console.instance.client, PERIODS);
+        let client = &self.console.instance.client;
+        let [minutes, hours, ..] = PERIODS;
         let chosen = PERIODS.into_iter().find(|period| period.name == self.query.period);
         let samples = chosen.unwrap_or(hours).read(client).await?;
-        match chosen.is_none() && samples.iter().all(|sample| minutes.slot_of(sample) >= minutes.first_slot())
-        {
-            true => Ok((minutes, minutes.read(client).await?)),
-            false => Ok((chosen.unwrap_or(hours), samples)),
+        if chosen.is_none() && samples.iter().all(|sample| minutes.slot_of(sample) >= minutes.first_slot()) {
+            Ok((minutes, minutes.read(client).await?))
+        } else {
+            Ok((chosen.unwrap_or(hours), samples))
         }
     }
 

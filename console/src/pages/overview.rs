@@ -29,7 +29,8 @@ pub async fn page(request: &PageRequest) -> Result<Markup> {
     // Show the findings even if the history cannot be read.
     let (assessment, history) =
         tokio::join!(request.console.recent_assessment(Depth::Full), with_timeout(request.history()));
-    let (survey, findings) = (&assessment.survey, &assessment.findings);
+    let survey = &assessment.survey;
+    let findings = &assessment.findings;
     let stores = &survey.topology.stores;
     let (class, verdict) = match findings.first().map(|worst| worst.severity) {
         None | Some(Severity::Info) => ("well", "Healthy"),

@@ -27,10 +27,11 @@ const ROWS_MAX: usize = 100;
 ///
 /// Currently never fails: stores and servers that do not respond are skipped.
 pub async fn page(request: &PageRequest) -> Result<Markup> {
-    let (instance, can_kill) =
-        (&request.console.instance, request.user.access.has_any_global(KILL_PRIVILEGES));
+    let instance = &request.console.instance;
+    let can_kill = request.user.access.has_any_global(KILL_PRIVILEGES);
     let (servers, waits) = tokio::join!(Servers::ask(instance), with_timeout(instance.client.lock_waits()));
-    let (waits, schema) = (waits.unwrap_or_default(), instance.catalog.snapshot());
+    let waits = waits.unwrap_or_default();
+    let schema = instance.catalog.snapshot();
     let mut sessions: Vec<(&ServerStatus, &ActiveSession)> = servers
         .reachable
         .iter()
@@ -124,14 +125,15 @@ pub struct KillForm {
 
 /// Handles a kill request and writes it to the audit log.
 pub async fn kill(request: PageRequest, Form(kill): Form<KillForm>) -> Response {
-    let (instance, user) = (&request.console.instance, &request.user);
+    let instance = &request.console.instance;
+    let user = &request.user;
     let result = async {
         user.access.check_global(KILL_PRIVILEGES)?;
         instance.kill(KillRequest::new(kill.connection, !kill.whole, &user.access, None)).await
     }
     .await;
-    let (error, statement) =
-        (result.as_ref().map_or_else(Error::code, |()| 0), format!("KILL {}", kill.connection));
+    let error = result.as_ref().map_or_else(Error::code, |()| 0);
+    let statement = format!("KILL {}", kill.connection);
     let written = instance.add_audit_event(&Event {
         event: "console",
         user: &user.user,

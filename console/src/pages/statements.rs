@@ -20,14 +20,15 @@ const ROWS_MAX: usize = 25;
 ///
 /// Fails if the history cannot be read.
 pub async fn page(request: &PageRequest) -> Result<Markup> {
-    let ((period, samples), client) = (request.history().await?, &request.console.instance.client);
+    let (period, samples) = request.history().await?;
+    let client = &request.console.instance.client;
     let mut costs: BTreeMap<u64, StatementTotals> = BTreeMap::new();
     samples
         .iter()
         .flat_map(|sample| &sample.statements)
         .for_each(|(id, cost)| *costs.entry(*id).or_default() += *cost);
-    let (costs, total_micros) =
-        (costliest(costs, ROWS_MAX), samples.iter().map(|sample| sample.all.micros).sum::<u64>().max(1));
+    let costs = costliest(costs, ROWS_MAX);
+    let total_micros = samples.iter().map(|sample| sample.all.micros).sum::<u64>().max(1);
     let keys = costs.iter().map(|(id, _)| Description::key(*id).into()).collect();
     let descriptions = client.snapshot(client.timestamp().await?).batch_get(keys).await?;
     let described = costs.iter().filter_map(|(id, cost)| {

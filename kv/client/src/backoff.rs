@@ -51,7 +51,8 @@ where
     const ATTEMPTS_MIN: u32 = 12;
     const RETRY_TIME_MIN: Duration = Duration::from_secs(8);
     const STALL_DELAY: Duration = Duration::from_millis(100);
-    let (mut attempts, mut failed_at) = (0_u32, None::<tokio::time::Instant>);
+    let mut attempts = 0_u32;
+    let mut failed_at = None::<tokio::time::Instant>;
     loop {
         let error = match call().await {
             Ok(response) => return Ok(response),

@@ -160,7 +160,8 @@ impl Client {
         if self.is_on_tikv() || !self.pd().members().await?.keeps_leases {
             return Ok(None);
         }
-        let (cluster, id) = (&self.core.cluster, LeaseId(self.timestamp().await?.0));
+        let cluster = &self.core.cluster;
+        let id = LeaseId(self.timestamp().await?.0);
         Lease::take(Arc::clone(&cluster.liveness), Arc::clone(cluster.transport()), id, predecessor)
             .await
             .map(Some)
@@ -394,7 +395,8 @@ impl Client {
     ///
     /// Fails if a region stays unavailable beyond the backoff budget or a store reports an error.
     pub async fn delete_range(&self, range: &KeyRange) -> Result<()> {
-        let (cluster, mut backoff) = (&self.core.cluster, Backoff::new(Backoff::WRITE_MS));
+        let cluster = &self.core.cluster;
+        let mut backoff = Backoff::new(Backoff::WRITE_MS);
         let mut rest = range.clone();
         while !rest.is_empty() {
             let region = cluster.locate(&txn_pd_key(&rest.start), &mut backoff).await?;

@@ -67,7 +67,8 @@ impl ClusterClock {
             return Ok((Reading::since(sent, response.now_us), response.history.unwrap_or_default()));
         }
         let ts = self.client.timestamp().await?;
-        let (remote, local) = (Reading::since(sent, ts.physical_ms() as i64 * 1000), Reading::local());
+        let remote = Reading::since(sent, ts.physical_ms() as i64 * 1000);
+        let local = Reading::local();
         let offset_s = local.offset_us(&remote).abs() / 1_000_000;
         if offset_s > TIKV_OFFSET_S_MAX {
             return Err(Error::Pd(format!(

@@ -163,7 +163,9 @@ impl Client {
             async move { (store, transport.write_files(store, priority, meta, batches).await) }
         });
         let results = join_all(writes).await;
-        let (mut succeeded, mut files, mut failure) = (0, None, None);
+        let mut succeeded = 0;
+        let mut files = None;
+        let mut failure = None;
         for (store, result) in results {
             match result {
                 Ok(WriteResponse { error: None, metas }) => {

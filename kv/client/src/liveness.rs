@@ -94,8 +94,10 @@ impl Lease {
             let renewal = tokio::time::timeout(RENEWAL_TIMEOUT, self.renew(&*transport)).await;
             (matches!(renewal, Ok(Ok(()))), transport)
         };
-        let (mut current, mut unanswered_since) = (connect(), None::<Instant>);
-        let (mut attempts, mut ticks) = (FuturesUnordered::new(), tokio::time::interval(RENEW_INTERVAL));
+        let mut current = connect();
+        let mut unanswered_since = None::<Instant>;
+        let mut attempts = FuturesUnordered::new();
+        let mut ticks = tokio::time::interval(RENEW_INTERVAL);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
             tokio::select! {

@@ -129,7 +129,8 @@ mod tests {
 
     #[test]
     fn each_mode_picks_eligible_replicas() {
-        let (region, avoided) = (region(), AvoidedStores::default());
+        let region = region();
+        let avoided = AvoidedStores::default();
         let chosen = |from: ReadFrom| -> std::collections::BTreeSet<Option<u64>> {
             (0..200).map(|_| from.choose(&region, &avoided, || None).map(|peer| peer.store_id)).collect()
         };

@@ -66,7 +66,8 @@ impl Client {
     pub fn scatter_regions<'a>(&'a self, starts: &'a [Bytes]) -> BoxFuture<'a, Result<usize>> {
         Box::pin(async move {
             let group = format!("split-{}", self.timestamp().await?.0);
-            let (mut scattered, mut timeout) = (0, SCATTER_TIMEOUT);
+            let mut scattered = 0;
+            let mut timeout = SCATTER_TIMEOUT;
             for chunk in starts.chunks(SCATTER_REGIONS_MAX) {
                 let deadline = Instant::now() + timeout;
                 let mut moves = Vec::with_capacity(chunk.len());
@@ -85,7 +86,8 @@ impl Client {
 
     /// Scatters the region that starts at `start`, and returns whether it is in place by the deadline.
     async fn scatter_region(&self, start: &[u8], group: &str, deadline: Instant) -> Result<bool> {
-        let (pd, pd_key) = (self.pd(), txn_pd_key(start));
+        let pd = self.pd();
+        let pd_key = txn_pd_key(start);
         // PD refuses until the new region has a leader and has sent a heartbeat.
         let id = loop {
             if let Some(found) = pd.region(&pd_key).await?

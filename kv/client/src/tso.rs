@@ -236,7 +236,8 @@ mod tests {
     #[tokio::test]
     async fn later_callers_do_not_wait_for_the_rpc_in_flight() {
         let transport = Arc::new(CountingTransport::default());
-        let (tso, network) = (TsoBatcher::new(transport.clone()), transport.network.write().await);
+        let tso = TsoBatcher::new(transport.clone());
+        let network = transport.network.write().await;
         let mut callers = Vec::new();
         for count in 1..=200 {
             let tso = tso.clone();

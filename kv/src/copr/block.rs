@@ -96,7 +96,8 @@ impl ColumnBlock {
     ///
     /// Fails if the spilled key column cannot be read.
     pub fn rows_in<'r>(&self, ranges: impl Iterator<Item = &'r Range>) -> Result<Vec<RowRange>, Error> {
-        let (common, mut keys) = (common_len(&self.range), None);
+        let common = common_len(&self.range);
+        let mut keys = None;
         let mut position = |key: &Bytes, low: usize| -> Result<usize, Error> {
             let keys: &ArrayRef = match &keys {
                 Some(keys) => keys,
@@ -167,7 +168,8 @@ impl ColumnBlock {
         let options = ReadOptions { key_only: !decoder.needs_value(), ..options.clone() };
         let bounds = [&part.start, &part.end].map(|key| codec::encoded_bytes(key));
         let mut scanner = MvccScanner::new(snapshot, &bounds[0], &bounds[1], false, options.clone());
-        let (common, mut visible) = (common_len(&self.range), BinaryBuilder::new());
+        let common = common_len(&self.range);
+        let mut visible = BinaryBuilder::new();
         let mut raw = Vec::with_capacity(64);
         scanner.visit_keys(changed, &mut |key: PairKey<'_>, value: &[u8]| {
             raw.clear();
@@ -176,9 +178,11 @@ impl ColumnBlock {
             visible.append_value(&raw[common..]);
             Ok::<bool, Error>(true)
         })?;
-        let (keys, visible) = (self.keys.read()?, visible.finish());
+        let keys = self.keys.read()?;
+        let visible = visible.finish();
         let mut splice = Splice::default();
-        let (mut old_row, mut new_row) = (0, 0);
+        let mut old_row = 0;
+        let mut new_row = 0;
         for key in changed {
             let key = codec::decode_bytes_exact(key).map_err(crate::mvcc::Error::from)?;
             let key = &key[common..];
@@ -225,7 +229,8 @@ impl Splice {
     }
 
     fn apply(&self, old: &dyn Array, new: &dyn Array) -> Result<ArrayRef, rutile_expr::Error> {
-        let (old, new) = (old.to_data(), new.to_data());
+        let old = old.to_data();
+        let new = new.to_data();
         let mut out = MutableArrayData::new(vec![&old, &new], false, self.rows());
         for (source, start, end) in &self.0 {
             out.try_extend(*source, *start, *end)?;

@@ -168,8 +168,10 @@ impl ColumnCache {
         if !scan.snapshot.changes().is_some_and(|changes| Arc::ptr_eq(changes, &part.changed)) {
             return None;
         }
-        let (applied, ts) = (scan.snapshot.applied_index().ok()?, scan.ts);
-        let (cache, spec) = (Arc::clone(self), Arc::clone(scan.spec));
+        let applied = scan.snapshot.applied_index().ok()?;
+        let ts = scan.ts;
+        let cache = Arc::clone(self);
+        let spec = Arc::clone(scan.spec);
         Some(CacheReader { cache, part, applied, ts, spec })
     }
 
@@ -298,14 +300,17 @@ impl CacheReader {
     /// Returns the keys of a range (in PD form) written after index `applied`, or `None` if there are too
     /// many.
     fn changed_since(&self, range: &Range, applied: u64) -> Option<Vec<Vec<u8>>> {
-        let (start, end) = (codec::encoded_bytes(&range.start), codec::encoded_bytes(&range.end));
+        let start = codec::encoded_bytes(&range.start);
+        let end = codec::encoded_bytes(&range.end);
         self.part.dirty_keys.changed_since(&start, &end, applied)
     }
 
     /// Caches the stored columns of a range's rows, which are valid for all snapshots from `ts` on.
     pub fn insert_rows(&self, range: Range, keys: &BinaryArray, ts: Timestamp, columns: Vec<CachedColumn>) {
-        let (rows, keys) = (keys.len(), ColumnBlock::key_column(&range, keys));
-        let (applied, spec) = (self.applied, Arc::clone(&self.spec));
+        let rows = keys.len();
+        let keys = ColumnBlock::key_column(&range, keys);
+        let applied = self.applied;
+        let spec = Arc::clone(&self.spec);
         // Copy the bounds so that they do not retain the request's buffer.
         let range =
             Range { start: Bytes::copy_from_slice(&range.start), end: Bytes::copy_from_slice(&range.end) };
@@ -334,13 +339,15 @@ impl CacheReader {
                 return;
             }
         }
-        let (start, end) = (codec::encoded_bytes(&block.range.start), codec::encoded_bytes(&block.range.end));
+        let start = codec::encoded_bytes(&block.range.start);
+        let end = codec::encoded_bytes(&block.range.end);
         if !self.part.dirty_keys.mark_clean(&start, &end, block.applied) {
             return;
         }
         let covered = state.blocks.range(block.range.start.clone()..block.range.end.clone());
         let covered: Vec<Bytes> = covered.map(|(start, _)| start.clone()).collect();
-        let (freed, added) = (state.remove(&covered), block.size());
+        let freed = state.remove(&covered);
+        let added = block.size();
         let start = block.range.start.clone();
         state.blocks.insert(start, CachedBlock { block, bytes: added, last_used: Instant::now() });
         state.bytes += added;

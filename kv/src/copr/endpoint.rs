@@ -113,10 +113,8 @@ impl Endpoint {
         let snapshot = self.scheduler.read_snapshot(&ctx, &options, scope).await?;
         self.scheduler.check_safe_point(options.ts)?;
         check_ranges(&ranges, &snapshot)?;
-        let version = match request.is_cache_enabled {
-            true => snapshot.applied_index().map_err(txn::Error::from)?,
-            false => 0,
-        };
+        let version =
+            if request.is_cache_enabled { snapshot.applied_index().map_err(txn::Error::from)? } else { 0 };
         if request.is_cache_enabled && version > 0 && version == request.cache_if_match_version {
             return Ok(coprocessor::Response {
                 is_cache_hit: true,
@@ -126,7 +124,8 @@ impl Endpoint {
             });
         }
         let covered = (lowest, highest);
-        let (desc, read_ts) = (plan.desc, options.ts);
+        let desc = plan.desc;
+        let read_ts = options.ts;
         let cancel = CancelOnDrop(Arc::default());
         let quota_bytes = if memory_max_bytes == 0 { MEMORY_BYTES_MAX } else { memory_max_bytes };
         let quota_bytes =
@@ -255,7 +254,8 @@ fn bounds(ranges: &VecDeque<Range>) -> (Bytes, Bytes) {
 fn check_ranges(ranges: &VecDeque<Range>, snapshot: &RegionSnapshot) -> Result<(), Error> {
     let region = snapshot.region();
     for range in ranges {
-        let (start, end) = (codec::encoded_bytes(&range.start), codec::encoded_bytes(&range.end));
+        let start = codec::encoded_bytes(&range.start);
+        let end = codec::encoded_bytes(&range.end);
         let fits = key::in_range(&start, &region.start_key, &region.end_key)
             && (region.end_key.is_empty() || end[..] <= region.end_key[..]);
         if !fits && range.start < range.end {
@@ -267,8 +267,9 @@ fn check_ranges(ranges: &VecDeque<Range>, snapshot: &RegionSnapshot) -> Result<(
 
 /// Returns the part of the ranges that a response covers.
 fn covered_range((lowest, highest): (Bytes, Bytes), stopped_at: Bytes, desc: bool) -> coprocessor::KeyRange {
-    match desc {
-        false => coprocessor::KeyRange { start: lowest, end: stopped_at },
-        true => coprocessor::KeyRange { start: stopped_at, end: highest },
+    if desc {
+        coprocessor::KeyRange { start: stopped_at, end: highest }
+    } else {
+        coprocessor::KeyRange { start: lowest, end: stopped_at }
     }
 }

@@ -152,7 +152,8 @@ pub fn run(task: PageTask) -> Result<PageResult, Error> {
 
 /// Coalesces small batches, because every batch has a fixed cost in each operator.
 fn coalesce(batches: Vec<RecordBatch>, schema: &SchemaRef) -> Result<Vec<RecordBatch>, ExprError> {
-    let (mut rows, mut bytes) = (0, 0);
+    let mut rows = 0;
+    let mut bytes = 0;
     let fits = |last: &RecordBatch, next: &RecordBatch| {
         rows += last.num_rows();
         bytes += last.columns().iter().map(dictionary::decoded_size).sum::<usize>();
@@ -185,12 +186,11 @@ fn rows(
     failure: &Arc<Mutex<Option<Error>>>,
     cancelled: Arc<AtomicBool>,
 ) -> rutile_expr::operator::Batches {
-    let (source, failure) = (Arc::clone(source), Arc::clone(failure));
+    let source = Arc::clone(source);
+    let failure = Arc::clone(failure);
     let next = move || -> Option<Result<RecordBatch, ExprError>> {
-        let read = match cancelled.load(Ordering::Relaxed) {
-            true => Err(Error::Cancelled),
-            false => source.lock().next(),
-        };
+        let read =
+            if cancelled.load(Ordering::Relaxed) { Err(Error::Cancelled) } else { source.lock().next() };
         match read {
             Ok(batch) => batch.map(Ok),
             Err(Error::Expr(error)) => Some(Err(error)),

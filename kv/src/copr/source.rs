@@ -441,7 +441,8 @@ impl BatchSource {
             rows => (rows.max(self.batch_rows) + 1, 2 * BATCH_BYTES_MAX),
         };
         self.batch_rows = (self.batch_rows * 4).min(BATCH_ROWS_MAX);
-        let (decoder, bytes) = (&mut self.decoder, &mut self.decoded_bytes);
+        let decoder = &mut self.decoder;
+        let bytes = &mut self.decoded_bytes;
         let with_key = decoder.needs_key() || keys.is_some();
         let before = (decoder.rows(), *bytes);
         let mut raw = Vec::with_capacity(64);
@@ -457,7 +458,8 @@ impl BatchSource {
             }
             Ok::<bool, Error>(decoder.rows() < rows_max && *bytes + decoder.default_bytes() < bytes_max)
         })?;
-        let (rows, bytes) = (decoder.rows() - before.0, *bytes - before.1);
+        let rows = decoder.rows() - before.0;
+        let bytes = *bytes - before.1;
         self.progress.scanned_keys += rows as u64;
         self.progress.scanned_bytes += bytes as u64;
         self.input.snapshot.count_read(rows, bytes);
@@ -466,7 +468,8 @@ impl BatchSource {
 
     /// Drains the decoder and returns the rows that pass the filter.
     fn flush_decoder(&mut self) -> Result<Option<RecordBatch>, Error> {
-        let (rows, arrays) = (self.decoder.rows(), self.decoder.finish());
+        let rows = self.decoder.rows();
+        let arrays = self.decoder.finish();
         self.decoded_bytes = 0;
         self.filtered(arrays, rows, &[])
     }

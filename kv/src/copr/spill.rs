@@ -86,7 +86,8 @@ impl SpillFiles {
             let disk = fs2::statvfs(&self.dir).ok()?;
             // Leave a tenth of a small disk free, or the full spill capacity on a large one.
             if disk.available_space() > full + self.bytes_max.min(disk.total_space() / FREE_SPACE_DIVISOR) {
-                let (file, bytes) = (TempFile::create_in(&self.dir).ok()?, Arc::clone(&self.bytes));
+                let file = TempFile::create_in(&self.dir).ok()?;
+                let bytes = Arc::clone(&self.bytes);
                 *last = Some(Arc::new(Segment { file, len: AtomicU64::new(0), bytes }));
             }
         }

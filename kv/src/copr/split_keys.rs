@@ -15,7 +15,8 @@ use crate::raftstore::RegionSnapshot;
 ///
 /// Fails if the engine cannot be read or the last key is malformed.
 pub fn for_range(range: &Range, parts: usize, snapshot: &RegionSnapshot) -> Result<Vec<Bytes>> {
-    let (lower, upper) = (codec::encoded_bytes(&range.start), codec::encoded_bytes(&range.end));
+    let lower = codec::encoded_bytes(&range.start);
+    let upper = codec::encoded_bytes(&range.end);
     let mut cursor = snapshot.iter(Cf::Write, IterOptions { lower, upper, ..IterOptions::default() });
     if !cursor.seek_to_last()? {
         return Ok(Vec::new());

@@ -140,7 +140,8 @@ impl Store {
 
     /// Returns an endpoint over the same data with the given column cache capacities, in bytes.
     fn with_cache_capacity(&self, in_memory: usize, in_files: u64) -> Store {
-        let (txns, kv) = (self.txns.clone(), Arc::clone(&self.kv));
+        let txns = self.txns.clone();
+        let kv = Arc::clone(&self.kv);
         Store { endpoint: endpoint(&txns, in_memory, in_files), txns, kv }
     }
 

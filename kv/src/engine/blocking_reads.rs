@@ -131,7 +131,9 @@ pub fn detect_polls<F: Future + Unpin>(mut work: F) -> impl Future<Output = F::O
 
 fn within<T>(scope: Scope, work: impl FnOnce() -> T) -> T {
     let _guard = ScopeGuard(CURRENT_SCOPE.replace(Some(scope)));
-    let (start, result, end) = (Instant::now(), work(), Instant::now());
+    let start = Instant::now();
+    let result = work();
+    let end = Instant::now();
     if end - start > FAST_WORK_MAX {
         DEVICE.record(end, if has_read_device() { end - start } else { Duration::ZERO });
     }
@@ -152,7 +154,8 @@ pub fn block<T>(work: impl FnOnce() -> T) -> T {
         Some(Scope::Plain) => {}
         Some(Scope::Stream(hook)) => hook(),
     }
-    let (others, _counted) = (BLOCKING_THREADS.fetch_add(1, Ordering::Relaxed), BlockingGuard);
+    let others = BLOCKING_THREADS.fetch_add(1, Ordering::Relaxed);
+    let _counted = BlockingGuard;
     match Handle::try_current().map(|runtime| runtime.runtime_flavor()) {
         Ok(RuntimeFlavor::MultiThread) if others < HAND_OVERS_MAX => tokio::task::block_in_place(work),
         _ => work(),
@@ -189,7 +192,8 @@ mod tests {
     }
 
     fn scan(snapshot: &Arc<EngineSnapshot>, is_reverse: bool) -> Vec<Vec<u8>> {
-        let (mut iter, mut pairs) = (snapshot.iter(Cf::Default, IterOptions::default()), Vec::new());
+        let mut iter = snapshot.iter(Cf::Default, IterOptions::default());
+        let mut pairs = Vec::new();
         let mut valid = if is_reverse { iter.seek_to_last() } else { iter.seek_to_first() };
         while valid.unwrap() {
             pairs.push([iter.key(), iter.value()].concat());
@@ -205,7 +209,8 @@ mod tests {
 
     #[test]
     fn device_reads_are_expected_in_proportion_to_the_time_spent_on_them() {
-        let (device, start) = (DeviceActivity::new(), Instant::now());
+        let device = DeviceActivity::new();
+        let start = Instant::now();
         for (now_ms, waited_ms, is_active) in [
             (0, 0, false),
             // One short read has a short effect.
@@ -232,7 +237,8 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let engine = cold_engine(dir.path());
         let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).build().unwrap();
-        let (snapshot, stall) = (engine.snapshot(), engine.stall_disk_reads());
+        let snapshot = engine.snapshot();
+        let stall = engine.stall_disk_reads();
         let (first, events) = sync_channel(2);
         let second = first.clone();
         let read = runtime.spawn(async move {

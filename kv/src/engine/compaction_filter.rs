@@ -145,7 +145,8 @@ impl VersionCursor {
     /// Fails if RocksDB cannot be read.
     pub fn at_or_before(&mut self, newest: &[u8]) -> Result<Vec<Vec<u8>>> {
         let key = &newest[..newest.len().saturating_sub(TS_SIZE_BYTES)];
-        let (mut keys, mut valid) = (Vec::new(), self.0.seek(newest)?);
+        let mut keys = Vec::new();
+        let mut valid = self.0.seek(newest)?;
         while valid && self.0.key().starts_with(key) {
             keys.push(self.0.key().to_vec());
             valid = self.0.next()?;

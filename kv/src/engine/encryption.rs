@@ -67,7 +67,9 @@ pub fn write_file(path: &Path, key: Option<&DataKey>, mut contents: impl Read) -
     let Some(key) = key else { return io::copy(&mut contents, &mut file).and_then(|_| file.sync_all()) };
     let prefix = new_prefix(key);
     file.write_all(&prefix)?;
-    let (cipher, mut offset, mut chunk) = (cipher(key, &prefix), PREFIX_BYTES as u64, Vec::new());
+    let cipher = cipher(key, &prefix);
+    let mut offset = PREFIX_BYTES as u64;
+    let mut chunk = Vec::new();
     while contents.by_ref().take(CHUNK_BYTES).read_to_end(&mut chunk)? > 0 {
         cipher.apply(offset, &mut chunk);
         file.write_all(&chunk)?;

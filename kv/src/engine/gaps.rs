@@ -298,7 +298,8 @@ mod tests {
         seek: impl Fn(&mut EngineIterator) -> Result<bool>,
         step: fn(&mut EngineIterator) -> Result<bool>,
     ) -> (Vec<u8>, bool) {
-        let (mut keys, mut result) = (Vec::new(), seek(&mut iter));
+        let mut keys = Vec::new();
+        let mut result = seek(&mut iter);
         while matches!(result, Ok(true)) {
             keys.push(iter.key()[1]);
             result = step(&mut iter);
@@ -321,8 +322,11 @@ mod tests {
             let iter = |lower: Vec<u8>, upper: Vec<u8>| {
                 snapshot.iter(Cf::Default, IterOptions { lower, upper, ..IterOptions::default() })
             };
-            let (start, last, end) = (key_of(low), key_of(high), key_of(high + 1));
-            let (next, prev) = (EngineIterator::next, EngineIterator::prev);
+            let start = key_of(low);
+            let last = key_of(high);
+            let end = key_of(high + 1);
+            let next = EngineIterator::next;
+            let prev = EngineIterator::prev;
             assert_eq!(scan(iter(Vec::new(), end.clone()), |iter| iter.seek(&start), next), forward);
             assert_eq!(scan(iter(start.clone(), end.clone()), EngineIterator::seek_to_first, next), forward);
             assert_eq!(

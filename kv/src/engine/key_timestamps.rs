@@ -80,7 +80,8 @@ mod tests {
         assert_eq!(bound(&engine, b"a"), Timestamp(30));
         assert!((0..=u8::MAX).any(|key| bound(&engine, &[key]) == Timestamp(10)));
 
-        let (options, path) = (engine.sst_options(Cf::Write), dir.path().join("external.sst"));
+        let options = engine.sst_options(Cf::Write);
+        let path = dir.path().join("external.sst");
         let mut writer = SstWriter::create(&options, &path).unwrap();
         writer.put(&append_ts(b"b", Timestamp(40)), b"").unwrap();
         writer.finish().unwrap();

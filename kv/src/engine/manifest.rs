@@ -136,7 +136,8 @@ pub(super) fn repair_current(dir: &Path, key: Option<&DataKey>) -> Result<()> {
     let mut names = file_names(dir)?;
     names.retain(|name| name.starts_with(MANIFEST_PREFIX));
     let [manifest] = names.as_slice() else { return Ok(()) };
-    let (path, text) = (dir.join(CURRENT), format!("{manifest}\n"));
+    let path = dir.join(CURRENT);
+    let text = format!("{manifest}\n");
     if encryption::read_file(&path, key).is_ok_and(|current| current == text.as_bytes()) {
         return Ok(());
     }

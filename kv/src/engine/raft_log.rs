@@ -144,7 +144,9 @@ impl RaftLog {
     }
 
     fn copy_region(&self, region_id: RegionId, target: &RaftLog) -> Result<()> {
-        let (id, mut batch, mut states) = (region_id.get(), target.batch(), Vec::new());
+        let id = region_id.get();
+        let mut batch = target.batch();
+        let mut states = Vec::new();
         let (first, last) = self.with_engine(|engine| {
             engine.scan_raw_messages(id, None, None, false, |key, value| {
                 states.push((key.to_vec(), value.to_vec()));
@@ -152,7 +154,8 @@ impl RaftLog {
             })?;
             Ok((engine.first_index(id), engine.last_index(id)))
         })?;
-        let (mut next, end) = (first.unwrap_or(0), last.map_or(0, |last| last + 1));
+        let mut next = first.unwrap_or(0);
+        let end = last.map_or(0, |last| last + 1);
         while next < end {
             let entries = self.entries(region_id, next, end, Some(COPY_BATCH_BYTES))?;
             next += entries.len() as u64;
@@ -185,9 +188,10 @@ impl RaftLog {
             recovery_mode: RecoveryMode::TolerateTailCorruption,
             target_file_size: ReadableSize(config.file_size.bytes()),
             purge_threshold: ReadableSize(purge_threshold_bytes),
-            batch_compression_threshold: match rutile_base::faults::is_active("no-compression") {
-                true => ReadableSize(0),
-                false => ReadableSize::kb(8),
+            batch_compression_threshold: if rutile_base::faults::is_active("no-compression") {
+                ReadableSize(0)
+            } else {
+                ReadableSize::kb(8)
             },
             recovery_threads: 2,
             // The verification would mistake stale bytes in a recycled file for corruption.
@@ -411,7 +415,8 @@ impl RaftLog {
             return Ok(entries);
         }
         // Entries grow when they are decompressed.
-        let (mut unsealed, mut size_bytes) = (Vec::with_capacity(entries.len()), 0);
+        let mut unsealed = Vec::with_capacity(entries.len());
+        let mut size_bytes = 0;
         for stored in entries {
             let entry = self.unseal(region_id, stored)?;
             size_bytes += entry.compute_size() as usize;
@@ -621,7 +626,8 @@ mod tests {
 
     #[test]
     fn nothing_is_acknowledged_after_a_failed_sync() {
-        let (dir, fs) = (tempfile::tempdir().unwrap(), LogFs::default());
+        let dir = tempfile::tempdir().unwrap();
+        let fs = LogFs::default();
         let log = RaftLog::open_on(dir.path(), &RaftLogConfig::default(), fs.clone()).unwrap();
         let write = || {
             let mut batch = log.batch();

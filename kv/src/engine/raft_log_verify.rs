@@ -277,7 +277,8 @@ fn all_zero(data: &[u8]) -> bool {
 /// Returns the positions of the entries and the footer of the first record in `rest`, if its header is plausible.
 fn blocks(rest: &[u8]) -> Option<(Range<usize>, Range<usize>)> {
     let word = |at: usize| rest.get(at..at + 8)?.try_into().ok().map(u64::from_be_bytes);
-    let (head, footer) = (word(0)?, usize::try_from(word(8)?).ok()?);
+    let head = word(0)?;
+    let footer = usize::try_from(word(8)?).ok()?;
     let len = usize::try_from(head >> 8).ok()?;
     if (head & 0xFF) > 1 || footer < RECORD_HEADER_SIZE_BYTES || footer > len || len > rest.len() {
         return None;

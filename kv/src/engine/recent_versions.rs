@@ -248,7 +248,8 @@ mod tests {
         put(b"c-00000012");
         assert_eq!([recent(&engine, 9), recent(&engine, 10)], ["abc", "bc"]);
 
-        let (options, path) = (engine.sst_options(Cf::Write), dir.path().join("external.sst"));
+        let options = engine.sst_options(Cf::Write);
+        let path = dir.path().join("external.sst");
         let mut writer = SstWriter::create(&options, &path).unwrap();
         writer.put(b"d-00000013", b"").unwrap();
         writer.finish().unwrap();

@@ -132,7 +132,8 @@ mod tests {
     fn full_engine(dir: &std::path::Path) -> Engine {
         let engine = Engine::open(dir, &EngineConfig::default()).unwrap();
         engine.limit_compactions(0);
-        let (mut batch, mut value) = (engine.batch(), vec![0_u8; VALUE_BYTES]);
+        let mut batch = engine.batch();
+        let mut value = vec![0_u8; VALUE_BYTES];
         for number in 0..KEYS {
             rand::rng().fill_bytes(&mut value);
             batch.put(Cf::Default, &key(number), &value);

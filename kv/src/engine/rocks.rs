@@ -491,7 +491,8 @@ pub(super) enum Access {
 pub(super) fn open_lenient(dir: &Path, key: Option<&DataKey>, access: Access) -> Result<DB> {
     manifest::check_current(dir)?;
     let config = EngineConfig { write_buffer_size: ByteSize::mib(16), ..EngineConfig::default() };
-    let (cache, gc_filter) = (Cache::new_lru_cache(8 << 20), GcFilterFactory::default());
+    let cache = Cache::new_lru_cache(8 << 20);
+    let gc_filter = GcFilterFactory::default();
     let families = Cf::ALL.map(|cf| {
         let mut options = cf_options(cf, &config, &cache, &gc_filter);
         options.set_disable_auto_compactions(true);

@@ -159,7 +159,8 @@ impl Source {
         remove_dir(dir)?;
         fs::create_dir(dir).map_err(|e| Error::io(dir, &e))?;
         for name in manifest::file_names(self.db.path())? {
-            let (from, to) = (self.db.path().join(&name), dir.join(&name));
+            let from = self.db.path().join(&name);
+            let to = dir.join(&name);
             if name.ends_with(".sst") {
                 fs::hard_link(&from, &to).map_err(|e| Error::io(&from, &e))?;
             } else if name == manifest::CURRENT || name.starts_with(manifest::MANIFEST_PREFIX) {
@@ -206,7 +207,8 @@ impl Source {
     /// Makes `target` equal to this database from one end of a range up to the first damage, and shrinks the range to
     /// the part that is left.
     fn copy_until_error(&self, target: &DB, unread: &mut DataGap, direction: Direction) -> Result<()> {
-        let (cf, handle) = (unread.cf, family(target, unread.cf));
+        let cf = unread.cf;
+        let handle = family(target, unread.cf);
         let mut from = iterate(&self.db, cf, &unread.start, &unread.end);
         let mut to = iterate(target, cf, &unread.start, &unread.end);
         direction.start(&mut from);
@@ -227,7 +229,8 @@ impl Source {
                 }
                 break;
             }
-            let (wanted, present) = (from.item(), to.item());
+            let wanted = from.item();
+            let present = to.item();
             if let Some((extra, _)) = present
                 && wanted.is_none_or(|(key, _)| direction.is_before(extra, key))
             {
@@ -330,7 +333,8 @@ mod tests {
     /// Writes three files, of which the second overwrites and deletes keys of the first. Returns that file, and the
     /// first byte of each key's value.
     fn write_files(dir: &Path, config: &EngineConfig, cf: Cf) -> (PathBuf, BTreeMap<u32, u8>) {
-        let (engine, mut expected) = (Engine::open(dir, config).unwrap(), BTreeMap::new());
+        let engine = Engine::open(dir, config).unwrap();
+        let mut expected = BTreeMap::new();
         let mut rng = StdRng::seed_from_u64(1);
         for step in [1_u8, 2, 10] {
             let mut batch = engine.batch();
@@ -371,7 +375,8 @@ mod tests {
 
     fn lost_keys_with(config: &EngineConfig, is_suspected: bool, damage: impl Fn(&Path)) -> usize {
         let dir = tempfile::tempdir().unwrap();
-        let (source, target) = (dir.path().join("db"), dir.path().join("db.new"));
+        let source = dir.path().join("db");
+        let target = dir.path().join("db.new");
         let (file, expected) = write_files(&source, config, Cf::Write);
         damage(&file);
         let suspects = if is_suspected { sst_numbers(&file.to_string_lossy()) } else { Vec::new() };
@@ -381,7 +386,8 @@ mod tests {
         };
         engine.compact_versions();
         engine.flush().unwrap();
-        let (snapshot, mut lost) = (engine.snapshot(), 0);
+        let snapshot = engine.snapshot();
+        let mut lost = 0;
         for number in 0..KEYS {
             if let Ok(value) = snapshot.get(Cf::Write, &key_of(number)) {
                 assert_eq!(value.map(|value| value[0]), expected.get(&number).copied(), "key {number}");
@@ -421,7 +427,8 @@ mod tests {
         let damage_filter = |file: &Path| {
             // The filter follows the data blocks, whose size is the property `rocksdb.data.size`. Its entry
             // shares 13 bytes with the previous name, adds 4, and has a varint of 3.
-            let (mut data, name) = (fs::read(file).unwrap(), b"\x0d\x04\x03size");
+            let mut data = fs::read(file).unwrap();
+            let name = b"\x0d\x04\x03size";
             let value_at = data.windows(name.len()).rposition(|bytes| bytes == name).unwrap() + name.len();
             let data_size = prost::encoding::decode_varint(&mut &data[value_at..]).unwrap();
             data[data_size as usize + 10] ^= 1;
@@ -443,7 +450,8 @@ mod tests {
     #[test]
     fn intact_database_and_lost_metadata_leave_no_copy() {
         let dir = tempfile::tempdir().unwrap();
-        let (source, target) = (dir.path().join("db"), dir.path().join("db.new"));
+        let source = dir.path().join("db");
+        let target = dir.path().join("db.new");
         let (file, _) = write_files(&source, &config(), Cf::Raft);
         let run = || salvage((&source, &target), &config(), &[], u64::MAX).unwrap();
         assert!(matches!(run(), Salvaged::Intact) && !target.exists());

@@ -154,10 +154,13 @@ impl EngineSnapshot {
         // The safe wrapper leaves out the memtables.
         let flags = ffi::rocksdb_size_approximation_flags_include_memtable
             | ffi::rocksdb_size_approximation_flags_include_files;
-        let (start_key, start_len) = (start.as_ptr().cast::<c_char>(), start.len());
-        let (end_key, end_len) = (end.as_ptr().cast::<c_char>(), end.len());
+        let start_key = start.as_ptr().cast::<c_char>();
+        let start_len = start.len();
+        let end_key = end.as_ptr().cast::<c_char>();
+        let end_len = end.len();
         let size_of_family = |cf: Cf| {
-            let (mut size, mut message) = (0_u64, std::ptr::null_mut::<c_char>());
+            let mut size = 0_u64;
+            let mut message = std::ptr::null_mut::<c_char>();
             // SAFETY: the database and both keys outlive the call, which reads one range and writes one size. An error
             // message is allocated by RocksDB, and freeing a null pointer does nothing.
             unsafe {
@@ -397,7 +400,8 @@ mod tests {
     fn snapshots_are_shared_until_the_next_write() {
         let dir = tempfile::tempdir().unwrap();
         let engine = Engine::open(dir.path(), &EngineConfig::default()).unwrap();
-        let (first, second) = (engine.snapshot(), engine.snapshot());
+        let first = engine.snapshot();
+        let second = engine.snapshot();
         assert!(Arc::ptr_eq(&first.snapshot, &second.snapshot));
         drop(first);
         put(&engine, b"k", b"v");

@@ -120,7 +120,8 @@ pub fn prefetch_file(path: &Path) {
     let Ok(file) = std::fs::File::open(path) else { return };
     let len = file.metadata().map_or(0, |metadata| metadata.len());
     for offset in (0..len).step_by(STEP_BYTES) {
-        let (offset, step) = (offset as libc::off_t, STEP_BYTES as libc::off_t);
+        let offset = offset as libc::off_t;
+        let step = STEP_BYTES as libc::off_t;
         // SAFETY: the call takes no pointers, and the file is open.
         let _ = unsafe { libc::posix_fadvise(file.as_raw_fd(), offset, step, libc::POSIX_FADV_WILLNEED) };
     }

@@ -56,7 +56,8 @@ impl Engine {
         range: &[Vec<u8>; 2],
         pace: Pace<'_>,
     ) -> Result<bool> {
-        let (mut suspects, mut attempts) = (Vec::new(), 0);
+        let mut suspects = Vec::new();
+        let mut attempts = 0;
         loop {
             let error = match self.read_range(instance, cf, range, pace) {
                 Ok(may_continue) => return Ok(may_continue),
@@ -87,7 +88,8 @@ impl Engine {
                 Some(recent) => recent,
                 None => (open_lenient(self.dir(), self.inner.key.as_ref(), Access::Verify)?, Instant::now()),
             };
-        let (mut iter, mut bytes) = (iterate(&db, cf, start, end), 0);
+        let mut iter = iterate(&db, cf, start, end);
+        let mut bytes = 0;
         iter.seek_to_first();
         while let Some((key, value)) = iter.item() {
             bytes += (key.len() + value.len()) as u64;

@@ -42,7 +42,8 @@ pub fn export(
     let bounds =
         || IterOptions { lower: lower.to_vec(), upper: upper.to_vec(), prefix_seek: false, skip_cache: true };
     check_locks(snapshot, bounds(), options)?;
-    let (writes, values) = (snapshot.iter(Cf::Write, bounds()), snapshot.iter(Cf::Default, bounds()));
+    let writes = snapshot.iter(Cf::Write, bounds());
+    let values = snapshot.iter(Cf::Default, bounds());
     let mut export = Export {
         request,
         writes,
@@ -80,12 +81,14 @@ pub fn export(
 impl Export<'_> {
     /// Exports one key. The cursor must be on its newest version.
     fn add(&mut self, encoded: &[u8]) -> Result<()> {
-        let (request, content) = (self.request, self.request.content());
+        let request = self.request;
+        let content = self.request.content();
         self.key.clear();
         codec::decode_bytes_into(&mut &*encoded, &mut self.key)?;
         self.response.read_bytes += self.key.len() as u64;
         while is_at_key(&self.writes, encoded) {
-            let (commit_ts, write) = (split_ts(self.writes.key())?.1, WriteRef::parse(self.writes.value())?);
+            let commit_ts = split_ts(self.writes.key())?.1;
+            let write = WriteRef::parse(self.writes.value())?;
             if commit_ts.0 <= request.version
                 && matches!(write.write_type, WriteType::Put | WriteType::Delete)
             {

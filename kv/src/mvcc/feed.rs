@@ -43,7 +43,8 @@ pub fn find_versions(
     start: &[u8],
     (since, until): (Timestamp, Timestamp),
 ) -> Result<VersionPage> {
-    let (mut page, mut steps) = (VersionPage::default(), 0);
+    let mut page = VersionPage::default();
+    let mut steps = 0;
     snapshot.visit_recent_versions(start, &buffer.filter().upper, since, |version| {
         steps += 1;
         if steps > PAGE_STEPS_MAX || page.versions.len() == PAGE_VERSIONS_MAX {
@@ -134,7 +135,8 @@ pub fn read_changes(
     bytes_max: usize,
 ) -> Result<Vec<FeedChange>> {
     let mut cursor = VersionCursor::new(snapshot, versions.as_slice())?;
-    let (mut changes, mut bytes) = (Vec::new(), 0);
+    let mut changes = Vec::new();
+    let mut bytes = 0;
     while bytes < bytes_max
         && let Some(version) = versions.next()
     {

@@ -93,7 +93,8 @@ mod tests {
     proptest! {
         #[test]
         fn split_keys_ascend_between_the_bounds(a in "[ab\\x00]{0,12}", b in "[ab\\x00]{0,12}", parts in 1..9usize) {
-            let (first, last) = (a.as_bytes().min(b.as_bytes()), a.as_bytes().max(b.as_bytes()));
+            let first = a.as_bytes().min(b.as_bytes());
+            let last = a.as_bytes().max(b.as_bytes());
             let cuts = between(first, last, parts);
             prop_assert!(cuts.is_sorted_by(|a, b| a < b) && cuts.len() < parts);
             prop_assert!(cuts.iter().all(|cut| first < &cut[..] && &cut[..] < last));

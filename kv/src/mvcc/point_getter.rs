@@ -73,7 +73,8 @@ impl<'a> PointGetter<'a> {
     }
 
     fn get_committed(&mut self, key: &Key) -> Result<Option<VersionedValue>> {
-        let (snapshot, options) = (self.snapshot, self.options);
+        let snapshot = self.snapshot;
+        let options = self.options;
         let cursor = self.cursor.get_or_insert_with(|| {
             let skip_cache = options.skip_cache;
             snapshot.iter(Cf::Write, IterOptions { prefix_seek: true, skip_cache, ..IterOptions::default() })

@@ -61,7 +61,8 @@ pub fn sample(
     options: &ReadOptions,
     request: &SampleRowsRequest,
 ) -> Result<SampleRowsResponse> {
-    let (random, response) = (StdRng::seed_from_u64(request.seed), SampleRowsResponse::default());
+    let random = StdRng::seed_from_u64(request.seed);
+    let response = SampleRowsResponse::default();
     let mut sampler = Sampler { snapshot, options, request, random, pair_bytes: 0, response };
     let weight = sampler.stored_bytes(keys) as f64;
     let step = (CELL_BYTES / request.cell_rate).min(weight / f64::from(request.cells_min.max(1)));
@@ -91,7 +92,8 @@ impl Sampler<'_> {
 
     /// Reads the cells that contain sample points, which are `step` apart. Returns the key at which it has stopped.
     fn read_cells(&mut self, root: Node, step: f64) -> Result<Bytes> {
-        let (offset, end_key) = (self.random.random::<f64>() * step, root.keys.end.clone());
+        let offset = self.random.random::<f64>() * step;
+        let end_key = root.keys.end.clone();
         let mut stack = vec![root];
         while let Some(node) = stack.pop() {
             let next_point = offset + ((node.position - offset) / step).ceil() * step;
@@ -121,8 +123,10 @@ impl Sampler<'_> {
         let [left_bytes, right_bytes] =
             [&left, &right].map(|keys| self.stored_bytes(keys) as f64 + ESTIMATE_BYTES_MIN);
         let share = left_bytes / (left_bytes + right_bytes);
-        let (depth, is_sparse) = (node.depth + 1, share.min(1.0 - share) < 1.0 / 16.0);
-        let (position, weight) = (node.position, node.weight * share);
+        let depth = node.depth + 1;
+        let is_sparse = share.min(1.0 - share) < 1.0 / 16.0;
+        let position = node.position;
+        let weight = node.weight * share;
         Ok(Some([
             Node { keys: left, position, weight, depth, is_sparse },
             Node { keys: right, position: position + weight, weight: node.weight - weight, depth, is_sparse },
@@ -159,7 +163,8 @@ impl Sampler<'_> {
     fn read(&mut self, keys: &KeyRange, probability: f64, may_stop: bool) -> Result<Bytes> {
         let (lower, upper) = encoded(keys);
         let mut scanner = MvccScanner::new(self.snapshot, &lower, &upper, false, self.options.clone());
-        let (keep_rate, pairs_before) = (self.request.row_rate / probability, self.response.pairs.len());
+        let keep_rate = self.request.row_rate / probability;
+        let pairs_before = self.response.pairs.len();
         let is_low_priority =
             self.request.context.as_ref().is_some_and(|context| context.priority() == CommandPri::Low);
         let mut visit = |key: PairKey<'_>, value: &[u8]| -> Result<bool> {

@@ -219,7 +219,8 @@ impl MvccScanner {
 
     /// Returns a cursor between two bounds in scan order. Without an `end`, it reaches the end of the range.
     fn cursor(&self, cf: Cf, start: &[u8], end: Option<&[u8]>) -> RegionIterator {
-        let (start, end) = (start.to_vec(), end.unwrap_or(self.range_end()).to_vec());
+        let start = start.to_vec();
+        let end = end.unwrap_or(self.range_end()).to_vec();
         let (lower, upper) = if self.reverse { (end, start) } else { (start, end) };
         self.snapshot
             .iter(cf, IterOptions { lower, upper, prefix_seek: false, skip_cache: self.options.skip_cache })
@@ -430,7 +431,8 @@ impl MvccScanner {
     fn open_window(&mut self, start: &[u8]) -> Result<()> {
         self.window_end = None;
         if !self.options.access_locks.is_empty() && self.write.valid() {
-            let (mut ahead, key) = (self.cursor(Cf::Write, start, None), self.write.key());
+            let mut ahead = self.cursor(Cf::Write, start, None);
+            let key = self.write.key();
             let mut valid = if self.reverse { ahead.seek_for_prev(key)? } else { ahead.seek(key)? };
             let mut records = 1;
             while valid && records < self.window_records {

@@ -154,7 +154,8 @@ impl MvccTxn {
     pub fn put_lock(&mut self, key: &Key, lock: &Lock) {
         if lock.shared {
             test_assert!(lock.short_value.is_none(), "a shared lock has a value");
-            let (start_ts, lock) = (lock.start_ts, Some(lock.clone()));
+            let start_ts = lock.start_ts;
+            let lock = Some(lock.clone());
             self.changes.shared.push(SharedLockChange { key: key.clone(), start_ts, lock });
             return;
         }

@@ -291,7 +291,8 @@ impl PdClient for GrpcPdClient {
         let opening = async move { stub.region_heartbeat(requests).await };
         let responses = opening.map_ok(tonic::Response::into_inner).try_flatten_stream();
         // When the stream ends, reset the leader so that the next stream rediscovers it.
-        let (failed, ended) = (Arc::clone(&self.leader), Arc::clone(&self.leader));
+        let failed = Arc::clone(&self.leader);
+        let ended = Arc::clone(&self.leader);
         let on_error = move |status| {
             *failed.lock() = None;
             unavailable(status)

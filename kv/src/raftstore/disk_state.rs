@@ -184,7 +184,8 @@ impl DiskState {
             return own;
         }
         let down = followers.lock().down.clone();
-        let (mut levels, mut voters) = (Vec::new(), 0_usize);
+        let mut levels = Vec::new();
+        let mut voters = 0_usize;
         for voter in region.peers.iter().filter(|peer| peer.role() != PeerRole::Learner) {
             voters += 1;
             // The space of a voter that is down is of no use. One that merely lags only delays the write.
@@ -331,7 +332,8 @@ mod tests {
     fn region_is_as_full_as_its_emptiest_majority() {
         // Store 1 leads, and all others lag. The voters are followed by an exhausted learner.
         let level = |available: u64, others: &[DiskLevel], down: Option<usize>| {
-            let (disk, mut region) = (DiskState::new(1000), metapb::Region::default());
+            let disk = DiskState::new(1000);
+            let mut region = metapb::Region::default();
             disk.refresh(available, SECOND);
             for (id, level) in (1_u64..).zip([&[Normal][..], others, &[Exhausted][..]].concat()) {
                 disk.record_peer(StoreId(id), level);

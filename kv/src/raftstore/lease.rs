@@ -206,7 +206,8 @@ impl StoreLeases {
 
     /// Handles a message with a `lease_renewal`. Returns the response, if it is a request.
     pub(crate) fn step(&self, message: &RaftMessage) -> Option<RaftMessage> {
-        let (renewal, from) = (message.lease_renewal?, message.from_peer?.store_id());
+        let renewal = message.lease_renewal?;
+        let from = message.from_peer?.store_id();
         if message.to_peer?.store_id() != self.store_id || message.checksum != checksum(&renewal) {
             return None;
         }
@@ -264,7 +265,8 @@ impl LeaderLease {
         let state = self.0.read();
         let now_ns = LazyCell::new(|| clock.now().as_nanos() as u64);
         let has_majority_without = |role: PeerRole| {
-            let (mut total, mut bound) = (0_usize, 0_usize);
+            let mut total = 0_usize;
+            let mut bound = 0_usize;
             for voter in state.voters.iter().filter(|voter| voter.role != role) {
                 let expiry = voter.expiry.as_ref();
                 total += 1;

@@ -319,7 +319,8 @@ impl Registry {
         except: RegionId,
         is_relevant: impl Fn(&RegionHandle) -> bool,
     ) -> bool {
-        let (from, to) = (key::data_key(start), key::data_end_key(end));
+        let from = key::data_key(start);
+        let to = key::data_end_key(end);
         if reserved.iter().any(|(id, s, e)| *id != except && s[..] < to[..] && from[..] < e[..]) {
             return true;
         }
@@ -403,7 +404,8 @@ impl Registry {
             previous.term,
             state.term
         );
-        let (old_end, new_end) = (previous.region.end_key.clone(), state.region.end_key.clone());
+        let old_end = previous.region.end_key.clone();
+        let new_end = state.region.end_key.clone();
         if old_end == new_end {
             *handle.delegate.write() = Arc::new(state);
         } else {
@@ -640,7 +642,8 @@ mod tests {
     fn watched_region_reports_its_next_entries_once() {
         let registry = Registry::new(StoreId(1), MonotonicClock::system(), 0);
         let handle = insert_leader(&registry, region(1, "", "", 1));
-        let (version, applied) = (registry.peers_version(), Arc::<AppliedRegions>::default());
+        let version = registry.peers_version();
+        let applied = Arc::<AppliedRegions>::default();
         assert!(!handle.watch_applied(4, &applied) && handle.watch_applied(5, &applied));
         handle.set_applied(6, 6);
         handle.set_applied(7, 6);

@@ -219,7 +219,8 @@ impl RawStore {
             |bound: &Bytes| if upper.is_empty() || *bound < upper { bound.clone() } else { upper.clone() };
         let mut modifies = Vec::new();
         for (start, end) in RAW_KEYS.ranges() {
-            let (start, end) = (clamp(start).max(lower.clone()), clamp(end));
+            let start = clamp(start).max(lower.clone());
+            let end = clamp(end);
             if cf == Cf::Default && start < end {
                 modifies
                     .extend((lower < start).then(|| Modify::DeleteRange(cf, lower.clone(), start.clone())));
@@ -299,7 +300,8 @@ impl RawStore {
             });
         }
         let work = move || {
-            let (mut pairs, mut bytes) = (Vec::new(), 0);
+            let mut pairs = Vec::new();
+            let mut bytes = 0;
             for scan in &scans {
                 scan.run(&snapshot, |key, value| {
                     bytes += key.len() + value.len();
@@ -341,7 +343,9 @@ impl RawStore {
             });
         }
         run_blocking(move || {
-            let (mut checksum, mut kvs, mut bytes) = (0, 0, 0);
+            let mut checksum = 0;
+            let mut kvs = 0;
+            let mut bytes = 0;
             for scan in &scans {
                 scan.run(&snapshot, |key, value| {
                     let mut digest = crc64fast::Digest::new();

@@ -115,7 +115,8 @@ async fn scans_and_checksums() {
 
 #[tokio::test]
 async fn range_operations_skip_sql_values() {
-    let ((raw, _), v1) = (store(), ctx(ApiVersion::V1));
+    let (raw, _) = store();
+    let v1 = ctx(ApiVersion::V1);
     let sql_keys = [&b"mstat/t"[..], b"t\x80row"]
         .map(|key| Bytes::from([rutile_proto::codec::encoded_bytes(key), vec![7; 8]].concat()));
     let all_keys = ["a", "m", "mine", "mstat/raw", "n", "z"].map(b).into_iter().chain(sql_keys.clone());

@@ -105,7 +105,8 @@ impl Reader {
 
     /// Serves requests until the stream ends, or until one of them blocks and another task has taken over.
     async fn run(mut self: Box<Self>) {
-        let (responses, in_progress) = (self.responses.clone(), Arc::clone(&self.in_progress));
+        let responses = self.responses.clone();
+        let in_progress = Arc::clone(&self.in_progress);
         // Holds the reader during an inline poll.
         let idle = Arc::new(Mutex::new(None::<Box<Reader>>));
         let hand_over: BlockHook = Arc::new({

@@ -152,9 +152,10 @@ fn scan_parts(
     reverse: bool,
     gaps: impl FnOnce(&Bytes, &Bytes) -> Vec<(Bytes, Bytes)>,
 ) -> Vec<(Bytes, Bytes)> {
-    match reverse {
-        true => gaps(end, start).into_iter().rev().map(|(lower, upper)| (upper, lower)).collect(),
-        false => gaps(start, end),
+    if reverse {
+        gaps(end, start).into_iter().rev().map(|(lower, upper)| (upper, lower)).collect()
+    } else {
+        gaps(start, end)
     }
 }
 

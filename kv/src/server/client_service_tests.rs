@@ -27,7 +27,8 @@ fn sql_keys() -> Vec<Bytes> {
 fn prewrite(keys: &[Bytes], start_version: u64) -> PrewriteRequest {
     // Long values are stored in the `default` column family.
     let put = |key: &Bytes| Mutation { key: key.clone(), value: vec![7; 5000].into(), ..Default::default() };
-    let (mutations, primary_lock) = (keys.iter().map(put).collect(), keys[0].clone());
+    let mutations = keys.iter().map(put).collect();
+    let primary_lock = keys[0].clone();
     PrewriteRequest { mutations, primary_lock, start_version, lock_ttl: 1000, ..Default::default() }
 }
 
@@ -228,7 +229,8 @@ async fn range_deletes_skip_reserved_keys() {
 #[tokio::test]
 async fn requests_for_all_locks_of_a_region_skip_reserved_keys() {
     let service = store().await;
-    let (client, keys) = (ClientService(&service), [own_keys(), sql_keys()].concat());
+    let client = ClientService(&service);
+    let keys = [own_keys(), sql_keys()].concat();
     assert!(service.kv_pessimistic_lock(lock(&keys, 20)).await.errors.is_empty());
     assert_eq!(locked_keys(client.kv_scan_lock(scan_lock(0)).await), own_keys());
     assert_eq!(locked_keys(client.kv_scan_lock(scan_lock(2)).await), own_keys()[..2]);

@@ -133,7 +133,8 @@ fn apply(
 ) -> Option<DeadlockResponse> {
     let tp = request.tp();
     let entry = request.entry.unwrap_or_default();
-    let (waiter, holder) = (Timestamp(entry.txn), Timestamp(entry.wait_for_txn));
+    let waiter = Timestamp(entry.txn);
+    let holder = Timestamp(entry.wait_for_txn);
     match tp {
         DeadlockRequestType::CleanUpWaitFor => graph.remove(session_id, waiter, holder, &entry.key),
         DeadlockRequestType::CleanUp => graph.remove_waiter(waiter),
@@ -186,7 +187,8 @@ impl Deadlock for DeadlockService {
         &self,
         request: Request<Streaming<DeadlockRequest>>,
     ) -> Result<Response<ResponseStream>, Status> {
-        let (detector, mut stop) = (self.detector.clone(), self.stop.clone());
+        let detector = self.detector.clone();
+        let mut stop = self.stop.clone();
         let mut requests = request.into_inner();
         let session = SessionGuard { id: detector.new_session_id(), detector };
         let responses = async_stream::stream! {
@@ -336,7 +338,8 @@ impl DetectorClient {
     /// Runs a session with the local detector.
     async fn run_local(&mut self, local: DetectorRole) -> SessionEnd {
         let session = SessionGuard { id: self.detector.new_session_id(), detector: self.detector.clone() };
-        let (mut role_poll, mut idle) = (tokio::time::interval(ROLE_POLL_INTERVAL), 0);
+        let mut role_poll = tokio::time::interval(ROLE_POLL_INTERVAL);
+        let mut idle = 0;
         let mut requests = self.snapshot_edges();
         loop {
             for request in requests.drain(..) {
@@ -366,7 +369,8 @@ impl DetectorClient {
         let opened = tokio::time::timeout(CALL_TIMEOUT * 2, client.detect(ReceiverStream::new(rx))).await;
         let Ok(Ok(responses)) = opened else { return SessionEnd::Restart };
         let mut responses = responses.into_inner();
-        let (mut poll, mut idle) = (tokio::time::interval(ROLE_POLL_INTERVAL), 0);
+        let mut poll = tokio::time::interval(ROLE_POLL_INTERVAL);
+        let mut idle = 0;
         loop {
             for request in requests.drain(..) {
                 if tx.try_send(request).is_err() {
@@ -488,7 +492,8 @@ impl Confirmer {
     /// be reported again.
     fn confirm(&self, suspect: &DeadlockResponse, edges: &EdgeSet) -> bool {
         let Some(entry) = &suspect.entry else { return true };
-        let (mut cycle, mut stores) = (Vec::new(), Vec::new());
+        let mut cycle = Vec::new();
+        let mut stores = Vec::new();
         for wait in suspect.wait_chain.iter().chain([entry]) {
             let Some(&(store_id, weight)) = edges.get(&(wait.txn, wait.wait_for_txn, wait.key.clone()))
             else {
@@ -544,7 +549,8 @@ mod tests {
     #[test]
     fn detects_cycles_across_sessions() {
         use DeadlockRequestType::{CleanUp, CleanUpWaitFor, Detect};
-        let (mut graph, now) = (WaitForGraph::default(), Instant::now());
+        let mut graph = WaitForGraph::default();
+        let now = Instant::now();
         let mut send = |session_id, request| apply(&mut graph, session_id, request, now);
         assert!(send(1, request(Detect, 10, 20, "a")).is_none());
         assert!(send(2, request(Detect, 20, 30, "b")).is_none());

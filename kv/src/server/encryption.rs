@@ -240,7 +240,8 @@ mod tests {
         for name in ["snap", "import", "damaged/region-2"] {
             fs::create_dir_all(dir.join(name)).unwrap();
         }
-        let (options, path) = (engine.sst_options(Cf::Default), dir.join("snap/2.sst"));
+        let options = engine.sst_options(Cf::Default);
+        let path = dir.join("snap/2.sst");
         let mut writer = SstWriter::create(&options, &path).unwrap();
         writer.put(MARKER, MARKER).unwrap();
         writer.finish().unwrap();
@@ -286,7 +287,8 @@ mod tests {
         let master = MasterKey::throwaway();
         for crash_at in 1.. {
             let temporary = tempfile::tempdir().unwrap();
-            let (dir, mut steps) = (temporary.path(), 0);
+            let dir = temporary.path();
+            let mut steps = 0;
             write_store(dir, None);
             assert!(files_with_marker(dir) >= 4);
             let result = convert(dir, &master, &mut || {
@@ -310,7 +312,8 @@ mod tests {
     #[test]
     fn problems_with_keys_are_not_corruption() {
         let [plain, encrypted, other] = [(); 3].map(|()| tempfile::tempdir().unwrap());
-        let (dir, master) = (encrypted.path(), MasterKey::throwaway());
+        let dir = encrypted.path();
+        let master = MasterKey::throwaway();
         write_store(plain.path(), None);
         write_store(dir, Some(&master));
         check_store(dir, &master);

@@ -94,7 +94,8 @@ impl GrpcService {
 
 /// Rejects requests addressed to another cluster.
 pub(super) fn check_cluster(service: &Service, ctx: Option<&kvrpcpb::Context>) -> Result<(), Status> {
-    let (requested, actual) = (ctx.map_or(0, |c| c.cluster_id), service.cluster_id());
+    let requested = ctx.map_or(0, |c| c.cluster_id);
+    let actual = service.cluster_id();
     if requested != 0 && actual != 0 && requested != actual {
         return Err(Status::failed_precondition(format!(
             "mismatch cluster id, need {actual} but got {requested}"
@@ -117,7 +118,8 @@ macro_rules! unary {
                 &self,
                 request: Request<$open_request>,
             ) -> Result<Response<$open_response>, Status> {
-                let (is_client, request) = (is_client(&request), request.into_inner());
+                let is_client = is_client(&request);
+                let request = request.into_inner();
                 check_cluster(&self.service, request.context.as_ref())?;
                 let response = match is_client {
                     true => detect_polls(Box::pin(ClientService(&self.service).$open(request))).await,
@@ -156,7 +158,8 @@ macro_rules! unary {
                 &self,
                 request: Request<EventFeedRequest>,
             ) -> Result<Response<Self::EventFeedStream>, Status> {
-                let (is_client, request) = (is_client(&request), request.into_inner());
+                let is_client = is_client(&request);
+                let request = request.into_inner();
                 for subscription in &request.subscriptions {
                     check_cluster(&self.service, subscription.context.as_ref())?;
                 }

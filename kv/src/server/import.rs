@@ -60,9 +60,10 @@ impl ImportSst for ImportService {
         }
         drop(tx);
         let response = writer.await.map_err(|e| Status::internal(e.to_string()))?;
-        match complete || response.error.is_some() {
-            true => Ok(Response::new(response)),
-            false => Err(Status::invalid_argument("the write stream ended prematurely")),
+        if complete || response.error.is_some() {
+            Ok(Response::new(response))
+        } else {
+            Err(Status::invalid_argument("the write stream ended prematurely"))
         }
     }
 

@@ -109,7 +109,8 @@ mod tests {
 
     #[test]
     fn weighted_samples_estimate_request_count() {
-        let (samples, key) = (KeySamples::default(), Bytes::from("k"));
+        let samples = KeySamples::default();
+        let key = Bytes::from("k");
         for _ in 0..100_000 {
             samples.record(KeyAccess::Write, [&key; 10]);
         }

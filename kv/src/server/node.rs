@@ -306,7 +306,8 @@ impl StoreNode {
                 salvage::raise_generations(Arc::clone(&raft), Arc::clone(&pd), meta, stop.subscribe()),
             ));
             if !config.load_split.window.0.is_zero() {
-                let (service, config) = (service.clone(), config.load_split.clone());
+                let service = service.clone();
+                let config = config.load_split.clone();
                 tasks.push(supervisor::spawn(
                     "store-load",
                     load::run(service, Arc::clone(&raft), config, stop.subscribe()),
@@ -319,7 +320,8 @@ impl StoreNode {
             let passes = Arc::clone(&verifier).run(config.engine.clone(), stop.subscribe());
             tasks.push(supervisor::spawn("store-verify", passes));
             let server_tasks = Mutex::new(ServerTasks { tasks, stop });
-            let (cluster_id, health) = (ident.cluster_id, HealthService::default());
+            let cluster_id = ident.cluster_id;
+            let health = HealthService::default();
             let weak = Arc::downgrade(&raft);
             let findings = rutile_net::health::register(move |findings| {
                 if let Some(raft) = weak.upgrade() {
@@ -496,10 +498,10 @@ impl StoreNode {
             }
         }
         self.raft.stop().await;
-        let (engine, raft_log) = (self.engine.clone(), self.raft_log.clone());
-        let closed = tokio::task::spawn_blocking(move || match engine.is_halted() {
-            true => Ok(()),
-            false => engine.flush().and_then(|()| raft_log.close()),
+        let engine = self.engine.clone();
+        let raft_log = self.raft_log.clone();
+        let closed = tokio::task::spawn_blocking(move || {
+            if engine.is_halted() { Ok(()) } else { engine.flush().and_then(|()| raft_log.close()) }
         });
         match closed.await {
             Ok(Ok(())) => tracing::info!(store_id = %self.store_id(), "store stopped"),
@@ -592,7 +594,8 @@ impl RaftReceiver for RaftMessageReceiver {
         let head = head.ok_or_else(|| {
             Status::invalid_argument("the first snapshot chunk must contain the raft message")
         })?;
-        let (shrinking_bytes_max, mut received) = (self.shrinking_bytes_max(head.region_id()).await, 0_u64);
+        let shrinking_bytes_max = self.shrinking_bytes_max(head.region_id()).await;
+        let mut received = 0_u64;
         let (tx, mut rx) = tokio::sync::mpsc::channel(4);
         let router = self.raft.router();
         let writer = tokio::task::spawn_blocking(move || {

@@ -137,7 +137,8 @@ impl RaftTransport for RaftClient {
     }
 
     fn send(&self, message: RaftMessage) {
-        let (region_id, (store_id, peer_id)) = (message.region_id(), to_peer(&message));
+        let region_id = message.region_id();
+        let (store_id, peer_id) = to_peer(&message);
         let Some(queue) = self.queue_to(store_id) else { return };
         if !queue.push(message) {
             metrics::RAFT_MESSAGES_DROPPED.inc();
@@ -148,13 +149,15 @@ impl RaftTransport for RaftClient {
     }
 
     fn send_snapshot(&self, message: RaftMessage, source: SnapshotSource) {
-        let (region_id, (store_id, peer_id)) = (message.region_id(), to_peer(&message));
+        let region_id = message.region_id();
+        let (store_id, peer_id) = to_peer(&message);
         let Some(router) = self.inner.router.lock().clone() else { return };
         let Ok(permit) = Arc::clone(&self.inner.snapshots).try_acquire_owned() else {
             router.snapshot_sent(region_id, peer_id, false);
             return;
         };
-        let (pd, pacer) = (Arc::clone(&self.inner.pd), Arc::clone(&self.inner.snapshot_pacer));
+        let pd = Arc::clone(&self.inner.pd);
+        let pacer = Arc::clone(&self.inner.snapshot_pacer);
         self.inner.runtime.spawn(async move {
             let start = Instant::now();
             let sent = send_snapshot(pd, pacer, store_id, message, source).await;

@@ -320,7 +320,8 @@ impl Service {
     /// Removes a range of transactional keys from this store, in all regions, without replication.
     pub async fn unsafe_destroy_range(&self, req: UnsafeDestroyRangeRequest) -> UnsafeDestroyRangeResponse {
         let bound = |raw: &[u8]| if raw.is_empty() { Vec::new() } else { key::txn_pd_key(raw) };
-        let (start, end) = (bound(&req.start_key), bound(&req.end_key));
+        let start = bound(&req.start_key);
+        let end = bound(&req.end_key);
         self.0.scheduler.memory_locks().remove_range(&start, &end);
         let raft = self.raft().clone();
         let range = (start.clone(), end.clone());
@@ -384,7 +385,8 @@ impl Service {
             return error_response("SST import is not enabled on this store");
         };
         let writing = async move {
-            let (writer, started_at) = (importer.clone(), tokio::time::Instant::now());
+            let writer = importer.clone();
+            let started_at = tokio::time::Instant::now();
             let written = match priority {
                 CommandPri::Low => {
                     let write = move || writer.write(&meta, batches.inspect(|_| background::throttle()));
@@ -522,7 +524,9 @@ impl Service {
     pub async fn raw_batch_put(&self, req: RawBatchPutRequest) -> RawBatchPutResponse {
         self.0.samples.record(KeyAccess::Write, req.pairs.iter().map(|pair| &pair.key));
         let ctx = req.context.unwrap_or_default();
-        let (count, ttls, ttl) = (req.pairs.len(), req.ttls, req.ttl);
+        let count = req.pairs.len();
+        let ttls = req.ttls;
+        let ttl = req.ttl;
         if ttls.len() > 1 && ttls.len() != count {
             let error = format!("{} ttls for {count} pairs", ttls.len());
             return RawBatchPutResponse { error, ..Default::default() };

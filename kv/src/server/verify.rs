@@ -41,7 +41,8 @@ impl Verifier {
 
     /// Makes the periodic and the requested passes, until `stop` is set.
     pub(super) async fn run(self: Arc<Self>, config: EngineConfig, mut stop: watch::Receiver<bool>) {
-        let (interval, rate) = (config.verify_interval.0, config.verify_rate.bytes());
+        let interval = config.verify_interval.0;
+        let rate = config.verify_rate.bytes();
         let mut delay = interval.min(FIRST_PASS_DELAY);
         loop {
             tokio::select! {
@@ -49,7 +50,9 @@ impl Verifier {
                 () = tokio::time::sleep(delay), if !interval.is_zero() => {}
                 _ = stop.wait_for(|stop| *stop) => return,
             }
-            let (started, verifier, stop) = (Instant::now(), Arc::clone(&self), stop.clone());
+            let started = Instant::now();
+            let verifier = Arc::clone(&self);
+            let stop = stop.clone();
             match tokio::task::spawn_blocking(move || verifier.pass(rate, &stop)).await {
                 Ok(()) => delay = interval.saturating_sub(started.elapsed()),
                 Err(error) if error.is_panic() => std::panic::resume_unwind(error.into_panic()),

@@ -226,7 +226,8 @@ impl World {
         let mut text = format!("store {store_id}:");
         let mut valid = iter.seek_to_first().expect("the engine can be read");
         while valid {
-            let (key, value) = (iter.key()[1..].escape_ascii(), iter.value().escape_ascii());
+            let key = iter.key()[1..].escape_ascii();
+            let value = iter.value().escape_ascii();
             let _ = write!(text, " {key}={value}");
             valid = iter.next().expect("the engine can be read");
         }

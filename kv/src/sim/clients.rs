@@ -136,7 +136,8 @@ impl World {
         let task = self.task(node, register, write, replica);
         let start = self.next_stamp();
         let region = self.store(node).and_then(|s| s.region_by_key(&register_key(register)));
-        let (id, region_id) = (self.nodes[node].id, region.map_or(0, |r| r.id));
+        let id = self.nodes[node].id;
+        let region_id = region.map_or(0, |r| r.id);
         self.record(
             "request",
             &[id.get(), region_id, register as u64, write.unwrap_or(0), start, u64::from(replica)],
@@ -174,7 +175,8 @@ impl World {
     /// Sends a read or a write to a node, and runs until no operation on the register is pending.
     pub(super) fn run_operation(&mut self, node: usize, register: usize, write: Option<u64>) {
         let task = self.task(node, register, write, false);
-        let (start, deadline) = (self.next_stamp(), self.now + OPERATION_TIMEOUT);
+        let start = self.next_stamp();
+        let deadline = self.now + OPERATION_TIMEOUT;
         self.pending.push(PendingOp { register, write, node, start, deadline, task });
         while self.pending.iter().any(|p| p.register == register) {
             self.step();

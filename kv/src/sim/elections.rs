@@ -118,7 +118,8 @@ impl World {
         let Some(region) = live.store.region_by_key(b"") else { return };
         let peer =
             |i: usize| *region.peers.iter().find(|p| p.store_id() == self.nodes[i].id).expect("a member");
-        let (from, to) = (peer(sender), peer(receiver));
+        let from = peer(sender);
+        let to = peer(receiver);
         (message.from, message.to) = (from.id, to.id);
         live.router.step(RaftMessage {
             region_id: region.id,
@@ -235,7 +236,8 @@ fn hibernating_leader_serves_reads_without_waking() {
 fn lease_resumes_after_a_failed_transfer_whose_request_arrives_late() {
     let mut world = World::with_long_leases(1, None);
     world.hibernate();
-    let (before, target) = (world.leadership(), FOLLOWERS[0]);
+    let before = world.leadership();
+    let target = FOLLOWERS[0];
     world.transfer_to(b"", target);
     let position =
         |w: &World| w.net.packets.iter().position(|p| decode(p).get_msg_type() == MessageType::MsgTimeoutNow);

@@ -59,7 +59,8 @@ impl World {
             importer.write(&meta, [batch.clone()].into_iter()).expect("a file can be written")
         };
         recipients.iter().for_each(|i| drop(write(*i)));
-        let (files, store) = (write(leader), Arc::clone(self.store(leader).expect("the store is running")));
+        let files = write(leader);
+        let store = Arc::clone(self.store(leader).expect("the store is running"));
         self.spawn_admin(leader, format!("ingest {}", region.id()), async move {
             drop(store.ingest(&store.context_for(&region), files).await)
         });
@@ -90,7 +91,8 @@ impl World {
             71..77 => self.degrade_network(),
             77..82 => self.heal_network(),
             82..87 => {
-                let (i, downtime) = (self.random_node(), self.rng.random_range(MS..500 * MS));
+                let i = self.random_node();
+                let downtime = self.rng.random_range(MS..500 * MS);
                 self.crash(i, downtime);
             }
             87..92 => {
@@ -98,11 +100,13 @@ impl World {
                 sim_hooks::crash_in(Some(n));
             }
             92..96 => {
-                let (i, until) = (self.random_node(), self.now + self.rng.random_range(MS..400 * MS));
+                let i = self.random_node();
+                let until = self.now + self.rng.random_range(MS..400 * MS);
                 self.nodes[i].paused_until = until;
             }
             _ => {
-                let (i, jump) = (self.random_node(), self.rng.random_range(MS..2000 * MS));
+                let i = self.random_node();
+                let jump = self.rng.random_range(MS..2000 * MS);
                 self.advance_clock(i, jump);
             }
         }
@@ -277,7 +281,8 @@ impl World {
     ) {
         self.record("members", &[region.id, changes.len() as u64]);
         let store = Arc::clone(self.store(i).expect("the store is running"));
-        let (id, epoch) = (region.id(), region.region_epoch);
+        let id = region.id();
+        let epoch = region.region_epoch;
         let description = format!("members {id} {epoch:?} {changes:?}");
         self.spawn_admin(i, description, async move { drop(store.change_peers(id, epoch, changes).await) });
     }

@@ -61,7 +61,8 @@ mod tests {
     #[test]
     fn timers_and_instants_follow_the_virtual_clock() {
         let mut clock = VirtualClock::start();
-        let (process, start) = (Process::new(), Instant::now());
+        let process = Process::new();
+        let start = Instant::now();
         let (sender, mut receiver) = tokio::sync::oneshot::channel();
         process.spawn(async move {
             tokio::time::sleep(Duration::from_secs(3600)).await;

@@ -91,7 +91,8 @@ fn split_regions_elect_leaders_immediately() {
         world.clients = 0;
         world.run_until("no operation is pending", |w| !w.is_busy());
         world.run_for(5);
-        let (started_at, (_, region)) = (world.now, world.leader(b"").unwrap());
+        let started_at = world.now;
+        let (_, region) = world.leader(b"").unwrap();
         world.split_at(&middle());
         world.run_until("both halves have leaders that have applied an entry of their term", |w| {
             let serves = |key: &[u8]| {
@@ -171,7 +172,8 @@ fn follower_under_write_pressure_drops_only_committed_entries() {
     world.run_until("no operation is pending", |w| !w.is_busy());
     world.run_for(50);
     let (leader, region) = world.leader(b"").unwrap();
-    let (first, second) = ((leader + 1) % 3, (leader + 2) % 3);
+    let first = (leader + 1) % 3;
+    let second = (leader + 2) % 3;
     let applied =
         |w: &World, i: usize| w.store(i).unwrap().ctx.registry.get(region.id()).unwrap().applied_index();
     let set_pressure =
@@ -239,12 +241,14 @@ fn merge_rolls_back_when_target_changes() {
 fn merge_rolls_back_when_target_leaves_the_leaders_store() {
     for splits in [0, 2] {
         let mut world = World::with_two_regions(3);
-        let (left, right) = (register_key(LEFT), register_key(RIGHT));
+        let left = register_key(LEFT);
+        let right = register_key(RIGHT);
         world.must_transfer_leader(&left, 0);
         world.must_transfer_leader(&right, 1);
         world.clients = 0;
         world.run_for(50);
-        let (source, target) = (world.leader(&left).unwrap().1, world.leader(&right).unwrap().1);
+        let source = world.leader(&left).unwrap().1;
+        let target = world.leader(&right).unwrap().1;
         let store_id = world.nodes[0].id;
         // The prepare and the changes to the target each reach only one of the two leaders.
         world.net.blocked_links.extend([(store_id, world.nodes[1].id), (world.nodes[1].id, store_id)]);
@@ -271,11 +275,13 @@ fn merge_rolls_back_when_target_leaves_the_leaders_store() {
 #[test]
 fn merge_rolls_back_when_target_splits_and_leaves_all_stores() {
     let mut world = World::with_two_regions(3);
-    let (left, right) = (register_key(LEFT), register_key(RIGHT));
+    let left = register_key(LEFT);
+    let right = register_key(RIGHT);
     world.must_transfer_leader(&left, 0);
     world.clients = 0;
     world.run_for(50);
-    let (source, target) = (world.leader(&left).unwrap().1, world.leader(&right).unwrap().1);
+    let source = world.leader(&left).unwrap().1;
+    let target = world.leader(&right).unwrap().1;
     world.net.muted_peers.extend([1, 2].map(|i| (world.nodes[i].id, source.id())));
     world.merge_into(&left, &right);
     world.run_for(20);
@@ -311,12 +317,14 @@ fn merge_rolls_back_when_target_splits_and_leaves_all_stores() {
 #[test]
 fn merge_that_a_snapshot_has_skipped_is_not_rolled_back() {
     let mut world = World::with_two_regions(3);
-    let (left, right) = (register_key(LEFT), register_key(RIGHT));
+    let left = register_key(LEFT);
+    let right = register_key(RIGHT);
     world.must_transfer_leader(&left, 0);
     world.must_transfer_leader(&right, 1);
     world.clients = 0;
     world.run_for(50);
-    let (source, target) = (world.leader(&left).unwrap().1.id(), world.leader(&right).unwrap().1.id());
+    let source = world.leader(&left).unwrap().1.id();
+    let target = world.leader(&right).unwrap().1.id();
     let delegate = |w: &World, i: usize, id| Some(w.store(i)?.ctx.registry.get(id)?.delegate());
     world.net.blocked_links.push((world.nodes[1].id, world.nodes[0].id));
     world.net.muted_peers.push((world.nodes[1].id, source));
@@ -454,7 +462,8 @@ fn requested_snapshot_is_not_repeated_during_a_slow_flush() {
 fn follower_keeps_its_leader_in_office_during_a_slow_flush() {
     let mut world = World::with_leader(1);
     let (leader, _) = world.leader(b"").unwrap();
-    let (slow, other) = ((leader + 1) % 3, (leader + 2) % 3);
+    let slow = (leader + 1) % 3;
+    let other = (leader + 2) % 3;
     world.nodes[slow].is_region_worker_stalled = true;
     world.ingest_at(middle(), &[other]);
     world.run_until("a snapshot has arrived", |w| w.snapshots > 0);
@@ -477,7 +486,8 @@ fn snapshot_request_of_an_earlier_term_does_not_block_the_quorum() {
         world.clients = 0;
         world.run_until("no operation is pending", |w| !w.is_busy());
         let (leader, region) = world.leader(b"").unwrap();
-        let (follower, other) = ((leader + 1) % 3, (leader + 2) % 3);
+        let follower = (leader + 1) % 3;
+        let other = (leader + 2) % 3;
         let applied = |w: &World, i| Some(w.store(i)?.ctx.registry.get(region.id())?.applied_index());
         world.isolate(other, true, true);
         world.nodes[follower].is_apply_stalled = true;
@@ -517,7 +527,8 @@ fn snapshot_for_a_truncated_log_is_not_repeated_during_a_slow_flush() {
 fn peer_is_replaced_within_one_round() {
     let mut world = World::with_leader(1);
     let (_, region) = world.leader(b"").unwrap();
-    let (from, epoch) = (region.peers[0], region.region_epoch.unwrap());
+    let from = region.peers[0];
+    let epoch = region.region_epoch.unwrap();
     world.switch_store();
     let spare = &mut world.nodes[3];
     let live = spare.live.as_mut().unwrap();
@@ -572,7 +583,8 @@ fn regions_merge_while_their_leaders_change() {
     let mut merged = 0;
     for seed in 1..=6 {
         let mut world = World::with_two_regions(seed);
-        let (source, target) = (register_key(LEFT), register_key(RIGHT));
+        let source = register_key(LEFT);
+        let target = register_key(RIGHT);
         for _ in 0..3 {
             world.merge_into(&source, &target);
             let steps = world.rng.random_range(0..12);

@@ -97,7 +97,8 @@ fn seeds_satisfy_all_invariants() {
 #[test]
 fn same_seed_gives_same_trace() {
     let seed = seeds("11")[0];
-    let (first, second) = (run(seed, None).trace, run(seed, None).trace);
+    let first = run(seed, None).trace;
+    let second = run(seed, None).trace;
     assert_eq!(first, second, "seed {seed} runs differently each time");
     assert_ne!(first, run(seed + 1, None).trace);
 }

@@ -245,7 +245,8 @@ impl World {
     /// Starts a stopped store. It may crash during startup.
     pub(super) fn start(&mut self, i: usize) {
         let node = &self.nodes[i];
-        let (dir, id) = (node.dir.path().to_owned(), node.id);
+        let dir = node.dir.path().to_owned();
+        let id = node.id;
         self.switch_store();
         let fs = LossyFs::default();
         let log = RaftLog::open_on(&dir.join("raft"), &self.config.raft_log, fs.clone());
@@ -398,9 +399,11 @@ impl World {
     fn check_leases(&self) {
         let leaders = self.leaders.0.lock();
         for live in self.nodes.iter().filter_map(|node| node.live.as_ref()) {
-            let (store_id, registry) = (live.store.ctx.store_id, &live.store.ctx.registry);
+            let store_id = live.store.ctx.store_id;
+            let registry = &live.store.ctx.registry;
             for handle in registry.all() {
-                let (region_id, delegate) = (handle.region_id, handle.delegate());
+                let region_id = handle.region_id;
+                let delegate = handle.delegate();
                 let mut successors = leaders.0.range((region_id, delegate.term + 1)..=(region_id, u64::MAX));
                 assert!(
                     successors.next().is_none() || !registry.has_valid_lease(&handle, &delegate),
@@ -414,7 +417,8 @@ impl World {
     fn step_store(&mut self, i: usize) {
         self.switch_store();
         let Some(live) = &self.nodes[i].live else { return };
-        let (loops, appliers) = (live.components.loops.len(), live.components.appliers.len());
+        let loops = live.components.loops.len();
+        let appliers = live.components.appliers.len();
         let mut parts: Vec<usize> = (0..=loops + appliers).collect();
         parts.shuffle(&mut self.rng);
         for part in parts {
@@ -465,7 +469,8 @@ impl World {
         let sent = std::mem::take(&mut *self.outbox.lock());
         for (message, snapshot) in sent {
             let stores = endpoints(&message);
-            let (is_snapshot, region_id) = (snapshot.is_some(), message.region_id());
+            let is_snapshot = snapshot.is_some();
+            let region_id = message.region_id();
             if self.verbose {
                 eprintln!("                {}", describe(&message));
             }

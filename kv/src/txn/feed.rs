@@ -192,7 +192,8 @@ impl Feed {
             let _ = timeout(HEARTBEAT_INTERVAL, rounds.changed()).await;
             let quiet_ts = self.unpark_woken(&mut subscriptions).await;
             for mut subscription in std::mem::take(&mut subscriptions) {
-                let (id, sent) = (subscription.id, subscription.sent);
+                let id = subscription.id;
+                let sent = subscription.sent;
                 let advanced = self.advance(&mut subscription).await;
                 // A late commit takes precedence over a region error, after which the client would continue.
                 match (subscription.buffer.late_commit(), advanced) {
@@ -220,7 +221,8 @@ impl Feed {
     /// parked, which is at least the last one.
     async fn unpark_woken(&mut self, subscriptions: &mut Vec<Subscription>) -> Timestamp {
         let (quiet_ts, mut woken) = self.scheduler.resolved_ts().poll_quiet(&self.woken);
-        let (quiet_sent, now) = (Timestamp(self.quiet_sent.load(Ordering::SeqCst)), Instant::now());
+        let quiet_sent = Timestamp(self.quiet_sent.load(Ordering::SeqCst));
+        let now = Instant::now();
         if quiet_ts > quiet_sent || self.parked.is_empty() {
             self.quiet_advanced_at = now;
         } else if now - self.quiet_advanced_at >= WAKE_DELAY {
@@ -240,7 +242,8 @@ impl Feed {
 
     /// Returns whether a subscription has nothing to send up to `quiet_ts`, nor later until its region wakes.
     fn may_park(&self, subscription: &Subscription, quiet_ts: Timestamp) -> bool {
-        let (region_id, version) = (subscription.ctx.region_id(), subscription.epoch_version());
+        let region_id = subscription.ctx.region_id();
+        let version = subscription.epoch_version();
         // The buffer is checked last, when it has every write that will not wake the region.
         subscription.sent >= quiet_ts
             && self.scheduler.resolved_ts().is_quiet(region_id, subscription.term, version)
@@ -261,7 +264,8 @@ impl Feed {
         let ctx = Context { region_id, region_epoch, peer, ..Context::default() };
         self.scheduler.raft().check(&ctx)?;
         let snapshot = self.scheduler.raft().local_snapshot(&ctx)?;
-        let (lower, upper) = (encoded_bound(&requested.start_key), encoded_bound(&requested.end_key));
+        let lower = encoded_bound(&requested.start_key);
+        let upper = encoded_bound(&requested.end_key);
         if snapshot.clamp(&lower, &upper) != (&lower[..], &upper[..]) {
             return Err(key_not_in_region(&requested.start_key, snapshot.region()).into());
         }
@@ -294,7 +298,8 @@ impl Feed {
 
     /// Sends the changes up to the region's resolved timestamp, and then that timestamp.
     async fn advance(&mut self, subscription: &mut Subscription) -> Result<()> {
-        let (raft, id) = (Arc::clone(self.scheduler.raft()), subscription.id);
+        let raft = Arc::clone(self.scheduler.raft());
+        let id = subscription.id;
         let region_id = subscription.ctx.region_id();
         let status = raft.peer_status(region_id).ok_or_else(|| region_error::region_not_found(region_id))?;
         let resolved = self.scheduler.resolved_ts().feed_ts(&status);
@@ -346,8 +351,10 @@ impl Feed {
     async fn scan(&mut self, subscription: &Subscription, until: Timestamp) -> Result<()> {
         let mut rest = Some(subscription.buffer.filter().lower.clone());
         while let Some(start) = rest {
-            let (snapshot, buffer) = (self.snapshot(subscription)?, Arc::clone(&subscription.buffer));
-            let (period, permit) = ((subscription.sent, until), self.scheduler.feed_scans().acquire().await);
+            let snapshot = self.snapshot(subscription)?;
+            let buffer = Arc::clone(&subscription.buffer);
+            let period = (subscription.sent, until);
+            let permit = self.scheduler.feed_scans().acquire().await;
             let find = move || find_versions(&snapshot, &buffer, &start, period);
             let page = run_blocking(CommandPri::Normal, find).await??;
             drop(permit);
@@ -360,7 +367,8 @@ impl Feed {
     /// Reads and sends versions. Even if there are none, it checks that the region is still here and that garbage
     /// collection has removed nothing that should have been sent.
     async fn send_changes(&mut self, subscription: &Subscription, versions: Vec<Vec<u8>>) -> Result<()> {
-        let (mut versions, selection) = (versions.into_iter(), self.selection);
+        let mut versions = versions.into_iter();
+        let selection = self.selection;
         loop {
             let snapshot = self.snapshot(subscription)?;
             if versions.as_slice().is_empty() {
@@ -381,7 +389,8 @@ impl Feed {
     fn stalled_lock(&self, subscription: &mut Subscription) -> Result<Option<LockInfo>> {
         let region_id = subscription.ctx.region_id();
         let owners = self.scheduler.resolved_ts().lock_owners(region_id, LOCK_OWNERS_MAX);
-        let (known, now) = (std::mem::take(&mut subscription.lock_owners), Instant::now());
+        let known = std::mem::take(&mut subscription.lock_owners);
+        let now = Instant::now();
         let mut stalled: Option<LockInfo> = None;
         for start_ts in owners {
             let seen_at = known.get(&start_ts).copied().unwrap_or(now);

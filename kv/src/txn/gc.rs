@@ -143,7 +143,8 @@ impl GcWorker {
     /// After each poll, sweeps the regions that this store leads and that are due.
     async fn sweep_regions(&self, mut safe_points: watch::Receiver<Timestamp>) {
         // The regions that need nothing more at one safe point and state of the disks.
-        let (mut done, mut done_at) = (HashSet::new(), (Timestamp::ZERO, false));
+        let mut done = HashSet::new();
+        let mut done_at = (Timestamp::ZERO, false);
         while safe_points.changed().await.is_ok() {
             let is_disk_full = self.raft.is_any_disk_full();
             for (region, is_leader) in self.scheduler.raft().regions() {
@@ -193,7 +194,8 @@ impl GcWorker {
             self.raft.record_gc_progress(&ctx, term, progress.clone(), true).await?;
             progress
         };
-        let (safe_point, mut recorded) = (Timestamp(progress.safe_point), progress.records);
+        let safe_point = Timestamp(progress.safe_point);
+        let mut recorded = progress.records;
         while progress.resume_key.is_some() {
             let snapshot = self.scheduler.snapshot(&ctx).await?;
             let scan = move || find_garbage(&snapshot, &mut progress).map(|found| (found, progress));
@@ -222,12 +224,15 @@ pub(crate) fn find_garbage(snapshot: &RegionSnapshot, sweep: &mut GcProgress) ->
     let lower = sweep.resume_key.take().unwrap_or_default().to_vec();
     let options = IterOptions { lower, skip_cache: true, ..IterOptions::default() };
     let mut cursor = snapshot.iter(Cf::Write, options);
-    let (safe_point, records_max) = (Timestamp(sweep.safe_point), sweep.records + CHECKPOINT_RECORDS);
+    let safe_point = Timestamp(sweep.safe_point);
+    let records_max = sweep.records + CHECKPOINT_RECORDS;
     let mut keys: Vec<Key> = Vec::new();
-    let (mut current, mut read_bytes) = (Vec::<u8>::new(), 0);
+    let mut current = Vec::<u8>::new();
+    let mut read_bytes = 0;
     // Whether the key has a version at or below the safe point before this record, and whether the previous record of
     // the key is above the safe point.
-    let (mut covered, mut follows_recent) = (false, false);
+    let mut covered = false;
+    let mut follows_recent = false;
     let mut compaction = GcFilter::new(gc_rule_for(safe_point));
     let mut valid = cursor.seek_to_first().map_err(crate::mvcc::Error::from)?;
     while valid {

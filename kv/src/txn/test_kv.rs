@@ -74,7 +74,8 @@ impl TestKv {
             ..Default::default()
         };
         let region = Mutex::new(Arc::new(region));
-        let (term, writes) = (AtomicU64::new(5), AtomicU64::new(0));
+        let term = AtomicU64::new(5);
+        let writes = AtomicU64::new(0);
         Arc::new(TestKv {
             engine,
             region,

@@ -158,7 +158,8 @@ impl Model {
 
     /// Asserts that the feed delivers exactly the unread changes, each between the right resolved timestamps.
     async fn check(&mut self, feed: &mut ChangeFeed) {
-        let (now, mut resolved) = (self.client.timestamp().await.unwrap(), Timestamp::ZERO);
+        let now = self.client.timestamp().await.unwrap();
+        let mut resolved = Timestamp::ZERO;
         let mut received: Vec<KeyChange> = Vec::new();
         while resolved < now {
             match tokio::time::timeout(TIMEOUT, feed.next()).await.unwrap().unwrap() {
@@ -404,7 +405,8 @@ async fn late_commit_fails_the_feeds_that_may_have_missed_it() {
     let mut model = Model::start(1).await;
     let client = model.client.clone();
     let now = async || client.timestamp().await.unwrap();
-    let (start_ts, commit_ts) = (now().await, now().await);
+    let start_ts = now().await;
+    let commit_ts = now().await;
     let mut feed = model.feed(start_ts);
     model.check(&mut feed).await;
     model.commit_at(Op::Put, "b", start_ts, commit_ts).await;
@@ -412,7 +414,8 @@ async fn late_commit_fails_the_feeds_that_may_have_missed_it() {
     assert_eq!(late_commit_ts(&mut model.feed(commit_ts)).await, commit_ts, "a new subscription");
 
     // A feed from a new snapshot works, and cannot miss a commit that arrives while it is not subscribed.
-    let (start_ts, commit_ts) = (now().await, now().await);
+    let start_ts = now().await;
+    let commit_ts = now().await;
     let mut feed = model.feed(start_ts);
     model.check(&mut feed).await;
     drop(feed);
@@ -428,7 +431,8 @@ async fn late_commit_in_a_quiet_region_fails_the_feed() {
     let now = async || client.timestamp().await.unwrap();
     let mut feed = model.feed(now().await);
     model.until_quiet(&mut feed, 1).await;
-    let (start_ts, commit_ts) = (now().await, now().await);
+    let start_ts = now().await;
+    let commit_ts = now().await;
     model.check(&mut feed).await;
     model.commit_at(Op::Put, "b", start_ts, commit_ts).await;
     assert_eq!(late_commit_ts(&mut feed).await, commit_ts);
@@ -440,7 +444,8 @@ async fn other_writes_at_resolved_timestamps_do_not_fail_a_feed() {
     let mut model = Model::start(1).await;
     let client = model.client.clone();
     let now = async || client.timestamp().await.unwrap();
-    let (start_ts, commit_ts) = (now().await, now().await);
+    let start_ts = now().await;
+    let commit_ts = now().await;
     model.commit_at(Op::Put, "b", start_ts, commit_ts).await;
     let mut feed = model.feed(commit_ts);
     model.check(&mut feed).await;
@@ -471,7 +476,8 @@ async fn key_value_clients_see_no_reserved_keys() {
     let mut model = Model::start(1).await;
     let since = model.client.timestamp().await.unwrap().0;
     model.commit(["m/schema", "mykey"].map(|key| (key.into(), Some("v".into()))).into()).await;
-    let (now, (_, context)) = (model.client.timestamp().await.unwrap(), model.nodes.wait_leader("m").await);
+    let now = model.client.timestamp().await.unwrap();
+    let (_, context) = model.nodes.wait_leader("m").await;
     let subscriptions = vec![FeedSubscription { id: 1, context: Some(context), since, ..Default::default() }];
     let request = EventFeedRequest { subscriptions, ..Default::default() };
     let responses = model.nodes.nodes[0].service().scheduler().event_feed(request, true);

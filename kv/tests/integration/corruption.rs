@@ -84,7 +84,8 @@ const ENTRIES: usize = 40;
 /// Prepares a directory as a killed store leaves it: nothing is flushed, and all acknowledged writes are in
 /// the log.
 async fn prepare_killed_store(dir: &Path) -> (Config, MemoryPd) {
-    let (config, pd) = (config(dir), MemoryPd::new(7));
+    let config = config(dir);
+    let pd = MemoryPd::new(7);
     let store = TestStore::start(&config, &pd).await;
     for i in 0..ENTRIES {
         store.put(format!("k{i:02}").as_bytes(), &[b'a' + (i % 26) as u8; 100]).await;
@@ -144,7 +145,8 @@ async fn torn_tail_is_tolerated_but_hole_is_rejected() {
         let dir = base.path().join(name);
         copy_dir(&original, &dir);
         fs::write(dir.join("raft").join(log.file_name().unwrap()), data).unwrap();
-        let (config, pd) = (Config { data_dir: dir, ..config.clone() }, pd.clone());
+        let config = Config { data_dir: dir, ..config.clone() };
+        let pd = pd.clone();
         async move { TestStore::try_start(&config, &pd).await }
     };
     // Simulate a torn append, of which only the first bytes were written.
@@ -171,7 +173,8 @@ async fn torn_tail_is_tolerated_but_hole_is_rejected() {
 #[tokio::test(flavor = "multi_thread")]
 async fn only_replica_needs_no_log_after_clean_shutdown() {
     let dir = tempfile::tempdir().unwrap();
-    let (config, pd) = (config(dir.path()), MemoryPd::new(7));
+    let config = config(dir.path());
+    let pd = MemoryPd::new(7);
     let store = TestStore::start(&config, &pd).await;
     store.put(b"k00", b"v").await;
     store.close().await;
@@ -193,7 +196,8 @@ async fn only_replica_needs_no_log_after_clean_shutdown() {
 #[tokio::test(flavor = "multi_thread")]
 async fn only_store_serves_around_a_gap_but_keeps_its_replicas() {
     let dir = tempfile::tempdir().unwrap();
-    let (config, pd) = (config(dir.path()), MemoryPd::new(7));
+    let config = config(dir.path());
+    let pd = MemoryPd::new(7);
     let store = TestStore::start(&config, &pd).await;
     store.put(b"intact", b"v").await;
     store.engine.flush().unwrap();
@@ -221,7 +225,8 @@ async fn only_store_serves_around_a_gap_but_keeps_its_replicas() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn background_verification_finds_damage_without_a_request() {
-    let (dir, pd) = (tempfile::tempdir().unwrap(), MemoryPd::new(7));
+    let dir = tempfile::tempdir().unwrap();
+    let pd = MemoryPd::new(7);
     let store = TestStore::start(&config(dir.path()), &pd).await;
     store.put(b"unread", MARKER).await;
     store.close().await;
@@ -239,8 +244,11 @@ async fn background_verification_finds_damage_without_a_request() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn log_that_is_older_than_the_data_is_salvaged_in_the_same_start() {
-    let (dir, old) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
-    let (config, pd, log_dir) = (config(dir.path()), MemoryPd::new(7), dir.path().join("raft"));
+    let dir = tempfile::tempdir().unwrap();
+    let old = tempfile::tempdir().unwrap();
+    let config = config(dir.path());
+    let pd = MemoryPd::new(7);
+    let log_dir = dir.path().join("raft");
     TestStore::start(&config, &pd).await.close().await;
     copy_dir(&log_dir, old.path());
     let store = TestStore::start(&config, &pd).await;
@@ -255,12 +263,14 @@ async fn log_that_is_older_than_the_data_is_salvaged_in_the_same_start() {
 #[tokio::test(flavor = "multi_thread")]
 async fn lost_snapshot_file_becomes_a_gap() {
     let dir = tempfile::tempdir().unwrap();
-    let (config, pd) = (config(dir.path()), MemoryPd::new(7));
+    let config = config(dir.path());
+    let pd = MemoryPd::new(7);
     let store = TestStore::start(&config, &pd).await;
     let region = (*store.store.region_by_key(b"").unwrap()).clone();
     store.close().await;
     let log = RaftLog::open(&dir.path().join("raft"), &config.raft_log).unwrap();
-    let (mut batch, id) = (log.batch(), region.id());
+    let mut batch = log.batch();
+    let id = region.id();
     batch.clean(id);
     batch.put_truncated(id, &RaftTruncatedState { index: 100, term: 9 }).unwrap();
     batch.put_hard_state(id, &HardState { term: 9, commit: 100, ..HardState::default() }).unwrap();

@@ -66,8 +66,10 @@ async fn run_deadlock_cycle(nodes: &TestNodes, keys: &[&str]) {
     }
     let started_at = Instant::now();
     let requests = (0..keys.len()).map(|i| {
-        let (txn, next) = (txns[i], keys[(i + 1) % keys.len()]);
-        let (held_key, txns) = (keys[i], &txns);
+        let txn = txns[i];
+        let next = keys[(i + 1) % keys.len()];
+        let held_key = keys[i];
+        let txns = &txns;
         async move {
             let result = lock(nodes, next, txn).await;
             let aborted = result.is_err();
@@ -136,7 +138,8 @@ async fn lock_with_weight(nodes: &TestNodes, key: &str, txn: Timestamp, weight: 
 #[tokio::test(flavor = "multi_thread")]
 async fn lighter_transaction_on_another_store_is_the_victim() {
     let nodes = three_regions().await;
-    let (light, heavy) = (nodes.timestamp().await, nodes.timestamp().await);
+    let light = nodes.timestamp().await;
+    let heavy = nodes.timestamp().await;
     lock_with_weight(&nodes, "b1", light, 0).await.unwrap();
     lock_with_weight(&nodes, "c1", heavy, 5000).await.unwrap();
     let waits = async {
@@ -158,7 +161,8 @@ async fn lighter_transaction_on_another_store_is_the_victim() {
 #[tokio::test(flavor = "multi_thread")]
 async fn new_detector_receives_existing_waits() {
     let nodes = three_regions().await;
-    let (first, second) = (nodes.timestamp().await, nodes.timestamp().await);
+    let first = nodes.timestamp().await;
+    let second = nodes.timestamp().await;
     lock(&nodes, "b1", first).await.unwrap();
     lock(&nodes, "c1", second).await.unwrap();
     let waits = lock(&nodes, "c1", first);
@@ -201,7 +205,8 @@ async fn report_forged_wait(nodes: &TestNodes, wait: &WaitForEntry, registered: 
         let (leader, _) = nodes.wait_leader("a").await;
         let address = nodes.pd.store_address(nodes.nodes[leader].store_id().get());
         let mut client = DeadlockClient::connect(rutile_net::endpoint(&address).unwrap()).await.unwrap();
-        let (forged, probe) = (wait.clone(), probe.clone());
+        let forged = wait.clone();
+        let probe = probe.clone();
         let requests = async_stream::stream! {
             loop {
                 yield DeadlockRequest { entry: Some(forged.clone()), ..Default::default() };
@@ -227,7 +232,8 @@ async fn report_forged_wait(nodes: &TestNodes, wait: &WaitForEntry, registered: 
 #[tokio::test(flavor = "multi_thread")]
 async fn phantom_cycle_aborts_no_transaction() {
     let nodes = three_regions().await;
-    let (first, second) = (nodes.timestamp().await, nodes.timestamp().await);
+    let first = nodes.timestamp().await;
+    let second = nodes.timestamp().await;
     lock(&nodes, "b1", first).await.unwrap();
     let wait = WaitForEntry { txn: first.0, wait_for_txn: second.0, key: "c1".into(), ..Default::default() };
     let registered = tokio::sync::Notify::new();

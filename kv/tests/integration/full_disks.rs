@@ -79,7 +79,9 @@ async fn leader_that_has_given_up_its_proposals_serves_no_reads() {
         cluster.put(b"k", b"v").await;
         {
             let store = cluster.store(0);
-            let (raft, ctx, cache) = (&store.store, store.ctx(b"k"), Arc::new(IdleObserver));
+            let raft = &store.store;
+            let ctx = store.ctx(b"k");
+            let cache = Arc::new(IdleObserver);
             assert!(raft.set_record_observer(ctx.region_id(), Arc::<IdleObserver>::clone(&cache)));
             wait_until("the leader has a lease", || raft.check_cached_read(&ctx, &*cache).is_some()).await;
             // Threads that have ended drop their proposals, as after a panic. Nothing else records that they are gone.

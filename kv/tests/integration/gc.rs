@@ -70,10 +70,12 @@ async fn new_leader_resumes_a_sweep_and_all_replicas_count_later_writes() {
 #[tokio::test(flavor = "multi_thread")]
 async fn progress_survives_a_restart_and_a_split() {
     let dir = tempfile::tempdir().unwrap();
-    let (config, pd) = (config(dir.path()), MemoryPd::new(7));
+    let config = config(dir.path());
+    let pd = MemoryPd::new(7);
     let store = TestStore::start(&config, &pd).await;
     store.put(b"k", b"v").await;
-    let (ctx, swept) = (store.ctx(b""), GcProgress { safe_point: 9, records: 100, ..GcProgress::default() });
+    let ctx = store.ctx(b"");
+    let swept = GcProgress { safe_point: 9, records: 100, ..GcProgress::default() };
     let (_, term) = store.store.check(&ctx).unwrap();
     store.store.record_gc_progress(&ctx, term, swept.clone(), false).await.unwrap();
     assert!(store.store.record_gc_progress(&ctx, term - 1, swept.clone(), true).await.is_err());

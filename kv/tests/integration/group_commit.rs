@@ -15,10 +15,12 @@ use rutile_kv::raftstore::{Modify, RaftKv, WriteData};
 const MEASURE_DURATION: Duration = Duration::from_secs(3);
 
 async fn writes_per_second(store: &Arc<TestStore>, writers: u64) -> f64 {
-    let (count, start) = (Arc::new(AtomicU64::new(0)), Instant::now());
+    let count = Arc::new(AtomicU64::new(0));
+    let start = Instant::now();
     let tasks: Vec<_> = (0..writers)
         .map(|w| {
-            let (store, count) = (Arc::clone(store), Arc::clone(&count));
+            let store = Arc::clone(store);
+            let count = Arc::clone(&count);
             tokio::spawn(async move {
                 let ctx = store.ctx(b"k");
                 let value = Bytes::from(vec![b'v'; 100]);
@@ -44,7 +46,8 @@ fn syncs_per_second(dir: &std::path::Path) -> f64 {
     file.write_all(&vec![0; 4 << 20]).unwrap();
     file.sync_all().unwrap();
     let mut file = File::options().write(true).open(dir.join("raw")).unwrap();
-    let (mut count, start) = (0u64, Instant::now());
+    let mut count = 0u64;
+    let start = Instant::now();
     while start.elapsed() < MEASURE_DURATION {
         file.write_all(&[1; 250]).unwrap();
         file.sync_data().unwrap();
@@ -63,7 +66,8 @@ async fn many_writers_share_one_sync() {
     let sixteen = writes_per_second(&store, 16).await;
     let many = writes_per_second(&store, 64).await;
     println!("raw sync {raw:.0}/s; 1 writer {one:.0}/s; 16 writers {sixteen:.0}/s; 64 writers {many:.0}/s");
-    let (start, ctx) = (Instant::now(), store.ctx(b"k"));
+    let start = Instant::now();
+    let ctx = store.ctx(b"k");
     for _ in 0..100_000 {
         let snapshot = store.store.try_snapshot(&ctx).unwrap().unwrap();
         std::hint::black_box(snapshot.get(Cf::Default, b"k00000000001").unwrap());

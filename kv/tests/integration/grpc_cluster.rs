@@ -102,14 +102,17 @@ async fn full_store_accepts_a_snapshot_that_shrinks_its_replica() {
     let pd = MemoryPd::new(7);
     let dirs: Vec<_> = (0..2).map(|_| tempfile::tempdir().unwrap()).collect();
     let nodes = [Some(start(dirs[0].path(), &pd).await)];
-    let (leader, learner) = (nodes[0].as_ref().unwrap(), start(dirs[1].path(), &pd).await);
-    let (store, region) = (leader.raft(), leader.raft().region_by_key(b"").unwrap());
+    let leader = nodes[0].as_ref().unwrap();
+    let learner = start(dirs[1].path(), &pd).await;
+    let store = leader.raft();
+    let region = leader.raft().region_by_key(b"").unwrap();
     let id = pd.alloc_ids(1).await.unwrap();
     let peer = metapb::Peer { id, store_id: learner.store_id().get(), ..Default::default() };
     while store.change_peers(region.id(), None, vec![(ConfChangeType::AddLearnerNode, peer)]).await.is_err() {
         tokio::time::sleep(Duration::from_millis(10)).await;
     }
-    let (keys, mut value) = ((0..40).map(|i| format!("k{i}")).collect::<Vec<_>>(), vec![0_u8; 20_000]);
+    let keys = (0..40).map(|i| format!("k{i}")).collect::<Vec<_>>();
+    let mut value = vec![0_u8; 20_000];
     for key in &keys {
         rand::rng().fill_bytes(&mut value);
         put(&nodes, key, &value).await;

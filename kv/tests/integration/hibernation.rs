@@ -75,7 +75,8 @@ async fn returned_follower_is_not_reported_as_down() {
     let may_agree = Arc::new(AtomicBool::new(false));
     let heartbeats_since_agreement = Arc::new(AtomicU64::new(0));
     cluster.net.filter("silent follower", {
-        let (may_agree, heartbeats) = (Arc::clone(&may_agree), Arc::clone(&heartbeats_since_agreement));
+        let may_agree = Arc::clone(&may_agree);
+        let heartbeats = Arc::clone(&heartbeats_since_agreement);
         let has_agreed = AtomicBool::new(false);
         move |message| {
             let (from, to) = endpoints(message);

@@ -73,7 +73,8 @@ fn import_file_count(config: &Config) -> usize {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn ingested_files_survive_crash_before_flush() {
-    let (dir, pd) = (tempfile::tempdir().unwrap(), MemoryPd::new(7));
+    let dir = tempfile::tempdir().unwrap();
+    let pd = MemoryPd::new(7);
     let config = crate::support::config(dir.path());
     let store = TestStore::start(&config, &pd).await;
     store.put(b"before", b"1").await;
@@ -108,7 +109,8 @@ async fn ingested_files_survive_crash_before_flush() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn upload_flushes_only_memtables_that_it_overlaps() {
-    let (dir, pd) = (tempfile::tempdir().unwrap(), MemoryPd::new(7));
+    let dir = tempfile::tempdir().unwrap();
+    let pd = MemoryPd::new(7);
     let store = TestStore::start(&crate::support::config(dir.path()), &pd).await;
     let region = store.store.region_by_key(b"").unwrap();
     ingest(&store, &region, write(&store, &region, 1, 0..100)).await.unwrap();
@@ -128,7 +130,8 @@ async fn upload_flushes_only_memtables_that_it_overlaps() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn incomplete_upload_leaves_no_file() {
-    let (dir, pd) = (tempfile::tempdir().unwrap(), MemoryPd::new(7));
+    let dir = tempfile::tempdir().unwrap();
+    let pd = MemoryPd::new(7);
     let config = crate::support::config(dir.path());
     let store = TestStore::start(&config, &pd).await;
     let announced = SstMeta { total_kvs: 300, ..meta(&store.store.region_by_key(b"").unwrap(), 1) };
@@ -142,7 +145,8 @@ async fn incomplete_upload_leaves_no_file() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn ingest_is_rejected_after_split() {
-    let (dir, pd) = (tempfile::tempdir().unwrap(), MemoryPd::new(7));
+    let dir = tempfile::tempdir().unwrap();
+    let pd = MemoryPd::new(7);
     let store = TestStore::start(&crate::support::config(dir.path()), &pd).await;
     let region = store.store.region_by_key(b"").unwrap();
     let files = write(&store, &region, 1, 0..100);
@@ -194,7 +198,8 @@ async fn leader_without_the_files_transfers_leadership() {
     let mut cluster = TestCluster::start(3).await;
     cluster.replicate(b"").await;
     let (leader, region) = cluster.wait_leader(b"").await;
-    let (without, with) = ((leader + 1) % 3, (leader + 2) % 3);
+    let without = (leader + 1) % 3;
+    let with = (leader + 2) % 3;
     write(cluster.store(with), &region, 1, 0..500);
     let files = write(cluster.store(leader), &region, 1, 0..500);
     ingest(cluster.store(leader), &region, files).await.unwrap();

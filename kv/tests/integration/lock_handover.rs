@@ -229,7 +229,8 @@ async fn leader_keeps_its_locks_if_a_transfer_fails() {
     // A learner answers the probe, so the locks are handed over before Raft refuses the transfer.
     let target = (nodes.wait_leader("a").await.0 + 1) % 3;
     on_leader(&nodes, "a", async |leader, ctx| {
-        let (region, store_id) = (region(&nodes, leader, "a"), nodes.nodes[target].store_id());
+        let region = region(&nodes, leader, "a");
+        let store_id = nodes.nodes[target].store_id();
         let peer = *region.peers.iter().find(|peer| peer.store_id() == store_id).unwrap();
         if peer.role() == metapb::PeerRole::Learner {
             return Some(());

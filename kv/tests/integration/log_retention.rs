@@ -34,7 +34,8 @@ impl Outage {
             cluster.wait_value(i, b"before", Some(b"v")).await;
         }
         let (leader, _) = cluster.wait_leader(b"").await;
-        let (absent, present) = ((leader + 1) % 3, [leader, (leader + 2) % 3]);
+        let absent = (leader + 1) % 3;
+        let present = [leader, (leader + 2) % 3];
         cluster.net.isolate(&[cluster.id(absent)]);
         let mut value = vec![0_u8; 3000];
         for number in 0..300 {

@@ -53,7 +53,8 @@ fn ten_thousand_regions_are_cheap() {
 }
 
 async fn measure_idle_regions() {
-    let (dir, pd) = (tempfile::tempdir().unwrap(), MemoryPd::new(7));
+    let dir = tempfile::tempdir().unwrap();
+    let pd = MemoryPd::new(7);
     pd.ignore_heartbeats();
     let config = config(dir.path());
     let without_store = LIVE_BYTES.load(Ordering::Relaxed);
@@ -75,7 +76,9 @@ async fn measure_idle_regions() {
     assert!(store.store.regions().iter().all(|(_, is_leader)| *is_leader));
 
     // The store is idle once the first heartbeats are sent and the peers are unloaded.
-    let (mut last, mut idle, mut bytes_per_region) = (cpu_time(), f64::MAX, usize::MAX);
+    let mut last = cpu_time();
+    let mut idle = f64::MAX;
+    let mut bytes_per_region = usize::MAX;
     for _ in 0..60 {
         let sampled_at = Instant::now();
         // CPU usage is measured over this interval.

@@ -133,7 +133,8 @@ async fn splits_and_merges_under_load_and_faults_lose_nothing() {
                 tokio::time::sleep(Duration::from_millis(rng.random_range(50..400))).await;
                 cluster.net.heal();
             }
-            let (first, second) = (format!("{:02}", rng.random_range(0..40)), split_key);
+            let first = format!("{:02}", rng.random_range(0..40));
+            let second = split_key;
             let (from, into) = if rng.random_bool(0.5) { (&first, &second) } else { (&second, &first) };
             let (leader, region) = cluster.wait_leader(from.as_bytes()).await;
             let (_, target) = cluster.wait_leader(into.as_bytes()).await;

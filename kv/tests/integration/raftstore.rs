@@ -16,7 +16,8 @@ use rutile_proto::metapb;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn reads_return_written_values() {
-    let (dir, pd) = (tempfile::tempdir().unwrap(), MemoryPd::new(7));
+    let dir = tempfile::tempdir().unwrap();
+    let pd = MemoryPd::new(7);
     let store = TestStore::start(&config(dir.path()), &pd).await;
     store.put(b"k", b"v1").await;
     store.put(b"k", b"v2").await;
@@ -43,7 +44,8 @@ async fn reads_return_written_values() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn restarts_and_crashes_keep_acknowledged_writes() {
-    let (dir, pd) = (tempfile::tempdir().unwrap(), MemoryPd::new(7));
+    let dir = tempfile::tempdir().unwrap();
+    let pd = MemoryPd::new(7);
     let config = config(dir.path());
     let mut rng = StdRng::seed_from_u64(42);
     let mut model: BTreeMap<Vec<u8>, Vec<u8>> = BTreeMap::new();
@@ -89,7 +91,8 @@ async fn wait_for_leaders(store: &TestStore, count: usize) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn splits_under_concurrent_writes_lose_nothing() {
-    let (dir, pd) = (tempfile::tempdir().unwrap(), MemoryPd::new(7));
+    let dir = tempfile::tempdir().unwrap();
+    let pd = MemoryPd::new(7);
     let config = config(dir.path());
     let store = Arc::new(TestStore::start(&config, &pd).await);
     let writers: Vec<_> = (0..8)
@@ -132,7 +135,8 @@ async fn splits_under_concurrent_writes_lose_nothing() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn stale_epochs_and_out_of_range_keys_are_rejected() {
-    let (dir, pd) = (tempfile::tempdir().unwrap(), MemoryPd::new(7));
+    let dir = tempfile::tempdir().unwrap();
+    let pd = MemoryPd::new(7);
     let store = TestStore::start(&config(dir.path()), &pd).await;
     let old = store.ctx(b"x");
     let regions = store.split(&[b"m"]).await;
@@ -164,7 +168,8 @@ impl RegionObserver for Recorder {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn observers_and_pd_are_notified_of_events() {
-    let (dir, pd) = (tempfile::tempdir().unwrap(), MemoryPd::new(7));
+    let dir = tempfile::tempdir().unwrap();
+    let pd = MemoryPd::new(7);
     let store = TestStore::start(&config(dir.path()), &pd).await;
     let recorder = Arc::new(Recorder::default());
     store.store.observe(recorder.clone());
@@ -183,7 +188,8 @@ async fn observers_and_pd_are_notified_of_events() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn large_regions_split_automatically() {
-    let (dir, pd) = (tempfile::tempdir().unwrap(), MemoryPd::new(7));
+    let dir = tempfile::tempdir().unwrap();
+    let pd = MemoryPd::new(7);
     let mut config = config(dir.path());
     config.raft.region_size_max = ByteSize(256 << 10);
     config.raft.region_split_size = ByteSize(128 << 10);
@@ -204,7 +210,8 @@ async fn large_regions_split_automatically() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn region_measured_close_to_the_maximum_splits() {
-    let (dir, pd) = (tempfile::tempdir().unwrap(), MemoryPd::new(7));
+    let dir = tempfile::tempdir().unwrap();
+    let pd = MemoryPd::new(7);
     let mut config = config(dir.path());
     config.raft.region_size_max = ByteSize(256 << 10);
     config.raft.region_split_size = ByteSize(128 << 10);
@@ -224,7 +231,8 @@ async fn region_measured_close_to_the_maximum_splits() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn regions_full_of_locks_split() {
-    let (dir, pd) = (tempfile::tempdir().unwrap(), MemoryPd::new(7));
+    let dir = tempfile::tempdir().unwrap();
+    let pd = MemoryPd::new(7);
     let mut config = config(dir.path());
     config.raft.region_size_max = ByteSize(256 << 10);
     config.raft.region_split_size = ByteSize(128 << 10);
@@ -241,7 +249,8 @@ async fn regions_full_of_locks_split() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn destroyed_range_stays_deleted_after_crash() {
-    let (dir, pd) = (tempfile::tempdir().unwrap(), MemoryPd::new(7));
+    let dir = tempfile::tempdir().unwrap();
+    let pd = MemoryPd::new(7);
     let config = config(dir.path());
     let store = TestStore::start(&config, &pd).await;
     for key in [b"a", b"b", b"c"] {
@@ -266,7 +275,8 @@ async fn data_dir_of_another_cluster_is_rejected() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn truncated_logs_remain_replayable() {
-    let (dir, pd) = (tempfile::tempdir().unwrap(), MemoryPd::new(7));
+    let dir = tempfile::tempdir().unwrap();
+    let pd = MemoryPd::new(7);
     let config = config(dir.path());
     let store = TestStore::start(&config, &pd).await;
     for i in 0..300 {
@@ -288,7 +298,8 @@ async fn truncated_logs_remain_replayable() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn full_disk_rejects_writes_and_serves_reads() {
-    let (dir, pd) = (tempfile::tempdir().unwrap(), MemoryPd::new(7));
+    let dir = tempfile::tempdir().unwrap();
+    let pd = MemoryPd::new(7);
     let mut config = config(dir.path());
     let store = TestStore::start(&config, &pd).await;
     store.put(b"k", b"v").await;
@@ -314,7 +325,8 @@ async fn full_disk_rejects_writes_and_serves_reads() {
 #[tokio::test(flavor = "multi_thread")]
 async fn logs_and_data_of_different_stores_are_rejected() {
     let pd = MemoryPd::new(7);
-    let (first, second) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+    let first = tempfile::tempdir().unwrap();
+    let second = tempfile::tempdir().unwrap();
     for dir in [&first, &second] {
         TestStore::start(&config(dir.path()), &pd).await.close().await;
     }

@@ -176,7 +176,9 @@ fn drop_messages(
 async fn skip_split_of_merge_target(cluster: &TestCluster) {
     let (_, source) = cluster.wait_leader(b"a").await;
     let (_, target) = cluster.wait_leader(b"z").await;
-    let (source_id, target_id, witness) = (source.id, target.id, cluster.id(2));
+    let source_id = source.id;
+    let target_id = target.id;
+    let witness = cluster.id(2);
     // Store 2 leads the target, and does not learn of the merge.
     drop_messages(cluster, move |outer, inner| {
         let is_vote =

@@ -44,9 +44,11 @@ fn heartbeat(region: &metapb::Region, from: metapb::Peer, to: metapb::Peer, comm
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn old_copy_does_not_vote_and_keeps_its_files_until_it_is_replaced() {
-    let (mut cluster, old) = (TestCluster::start(3).await, tempfile::tempdir().unwrap());
+    let mut cluster = TestCluster::start(3).await;
+    let old = tempfile::tempdir().unwrap();
     cluster.replicate(b"").await;
-    let (dir, peer) = (cluster.config(2).data_dir.clone(), cluster.peer(2, b"").unwrap());
+    let dir = cluster.config(2).data_dir.clone();
+    let peer = cluster.peer(2, b"").unwrap();
     cluster.stop(2).await;
     copy(&dir, old.path());
     cluster.restart(2).await;
@@ -86,7 +88,8 @@ async fn old_copy_does_not_vote_and_keeps_its_files_until_it_is_replaced() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn forgotten_peer_is_not_created_again() {
-    let (mut cluster, old) = (TestCluster::start(3).await, tempfile::tempdir().unwrap());
+    let mut cluster = TestCluster::start(3).await;
+    let old = tempfile::tempdir().unwrap();
     let dir = cluster.config(2).data_dir.clone();
     cluster.stop(2).await;
     copy(&dir, old.path());
@@ -115,7 +118,8 @@ async fn heartbeat_beyond_the_log_reveals_an_old_copy() {
     let cluster = TestCluster::start(2).await;
     cluster.replicate(b"").await;
     let region = cluster.wait_leader(b"").await.1;
-    let (from, to) = (cluster.peer(1, b"").unwrap(), cluster.peer(0, b"").unwrap());
+    let from = cluster.peer(1, b"").unwrap();
+    let to = cluster.peer(0, b"").unwrap();
     let store = cluster.store(0);
     store.store.step(heartbeat(&region, from, to, 1 << 20));
     wait_until("the store fails", || matches!(store.engine.failure(), Some(Error::Outdated(_)))).await;
@@ -125,7 +129,8 @@ async fn heartbeat_beyond_the_log_reveals_an_old_copy() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn failure_is_noted_for_the_next_start() {
-    let (dir, pd) = (tempfile::tempdir().unwrap(), MemoryPd::new(7));
+    let dir = tempfile::tempdir().unwrap();
+    let pd = MemoryPd::new(7);
     let node = start_node(dir.path(), &pd, |_| ()).await;
     node.raft().engine().fail(Error::Outdated("a test says so".to_owned()));
     assert!(node.failed().await.is_repairable);
@@ -135,7 +140,8 @@ async fn failure_is_noted_for_the_next_start() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn only_replica_is_not_fenced() {
-    let (dir, pd) = (tempfile::tempdir().unwrap(), MemoryPd::new(7));
+    let dir = tempfile::tempdir().unwrap();
+    let pd = MemoryPd::new(7);
     let store = TestStore::start(&config(dir.path()), &pd).await;
     store.put(b"k", b"v").await;
     store.close().await;

@@ -264,7 +264,8 @@ async fn write_loop(nodes: Arc<TestNodes>, stop: Arc<AtomicBool>, n: usize) {
     let mut round = 0;
     while !stop.load(Ordering::SeqCst) {
         round += 1;
-        let (start_ts, text) = (nodes.timestamp().await, format!("{round}"));
+        let start_ts = nodes.timestamp().await;
+        let text = format!("{round}");
         if round % 3 != 0 {
             nodes.write(&key, &text, start_ts).await;
             continue;
@@ -360,7 +361,8 @@ async fn read_index_covers_one_epoch_up_to_its_timestamp() {
     for round in 0..50 {
         let text = format!("v{round}");
         nodes.write("k", &text, nodes.timestamp().await).await;
-        let (start_ts, ts) = (nodes.timestamp().await, nodes.timestamp().await);
+        let start_ts = nodes.timestamp().await;
+        let ts = nodes.timestamp().await;
         let index = read_index(&nodes, "k", ts).await;
         assert_eq!(value(&get_with(&nodes, "k", ts, index).await), Some(text.into()));
         assert!(nodes.write("other", "v", start_ts).await > ts, "the leader has raised max_ts");
@@ -479,7 +481,8 @@ async fn snapshot_asks_each_leader_once_and_does_not_depend_on_the_local_replica
 
 #[tokio::test(flavor = "multi_thread")]
 async fn replica_reads_follow_unique_entries() {
-    let (entry, row) = ("t00000000_i00000000u", "t00000000_rh");
+    let entry = "t00000000_i00000000u";
+    let row = "t00000000_rh";
     let nodes = Arc::new(TestNodes::start(3, disable_resolved_ts).await);
     nodes.transfer_leader(entry, 0).await;
     // The entry's value holds the handle `h`.

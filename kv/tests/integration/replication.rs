@@ -61,9 +61,10 @@ async fn transfer_to_a_lagging_or_dead_follower_blocks_no_write() {
     cluster.transfer_leader(b"", 0).await;
     let deaf = cluster.id(2);
     cluster.net.filter("appends", move |message| {
-        match endpoints(message).1 == deaf && kind(message) == MessageType::MsgAppend {
-            true => FilterAction::Drop,
-            false => FilterAction::Pass,
+        if endpoints(message).1 == deaf && kind(message) == MessageType::MsgAppend {
+            FilterAction::Drop
+        } else {
+            FilterAction::Pass
         }
     });
     check_transfer_blocks_no_write(&cluster, 2).await;
@@ -78,9 +79,10 @@ async fn follower_that_drops_entries_is_reported_as_behind() {
     cluster.replicate(b"").await;
     let deaf = cluster.id((cluster.wait_leader(b"").await.0 + 1) % 3);
     cluster.net.filter("appends", move |message| {
-        match endpoints(message).1 == deaf && kind(message) == MessageType::MsgAppend {
-            true => FilterAction::Drop,
-            false => FilterAction::Pass,
+        if endpoints(message).1 == deaf && kind(message) == MessageType::MsgAppend {
+            FilterAction::Drop
+        } else {
+            FilterAction::Pass
         }
     });
     let deadline = Instant::now() + Duration::from_secs(120);
@@ -145,7 +147,8 @@ async fn leader_survives_a_short_disk_stall() {
     let (leader, region) = cluster.wait_leader(b"").await;
     let term = |i: usize| cluster.store(i).store.peer_status(region.id()).unwrap().term;
     let before = term(leader);
-    let (from, once) = (cluster.id(leader), std::sync::atomic::AtomicBool::new(true));
+    let from = cluster.id(leader);
+    let once = std::sync::atomic::AtomicBool::new(true);
     // The transport runs on the store thread, so sleeping here stalls it like a slow disk. Followers would
     // start an election within half a second.
     cluster.net.filter("stall", move |m| {
@@ -187,8 +190,8 @@ async fn hibernating_region_leaves_a_stalled_store() {
     let stalled = sleeping_leader.unwrap();
 
     // The transport runs on the store thread, so waiting here stalls it like a hung disk.
-    let (from, is_hung) =
-        (cluster.id(stalled), std::sync::Arc::new(std::sync::atomic::AtomicBool::new(true)));
+    let from = cluster.id(stalled);
+    let is_hung = std::sync::Arc::new(std::sync::atomic::AtomicBool::new(true));
     let hangs = std::sync::Arc::clone(&is_hung);
     cluster.net.filter("hang", move |m| {
         let is_store_thread = std::thread::current().name().is_some_and(|name| name.starts_with("store-"));
@@ -571,7 +574,8 @@ async fn idle_regions_hibernate_and_wake() {
         FilterAction::Pass
     });
     // Wait until the region sends no message for many heartbeat intervals.
-    let (mut last, mut since) = (0, Instant::now());
+    let mut last = 0;
+    let mut since = Instant::now();
     wait_until("the region hibernates", || {
         let now = sent.load(std::sync::atomic::Ordering::SeqCst);
         if now != last {
@@ -586,7 +590,8 @@ async fn idle_regions_hibernate_and_wake() {
     for i in 0..3 {
         cluster.wait_value(i, b"awake", Some(b"v")).await;
     }
-    let (mut last, mut since) = (0, Instant::now());
+    let mut last = 0;
+    let mut since = Instant::now();
     wait_until("the region hibernates again", || {
         let now = sent.load(std::sync::atomic::Ordering::SeqCst);
         if now != last {

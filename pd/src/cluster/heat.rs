@@ -51,7 +51,8 @@ impl RegionHeat {
             let load = self.load.clone().filter(|_| current.is_some());
             return RegionHeat { load, reports, ..*self };
         };
-        let (mut load, mut last_loads) = (report.clone(), [report.leader_load(); 2]);
+        let mut load = report.clone();
+        let mut last_loads = [report.leader_load(); 2];
         if let Some(previous) = current.filter(|_| reports > 0) {
             load.reads = load.reads.midpoint(previous.reads);
             load.writes = load.writes.midpoint(previous.writes);

@@ -90,7 +90,8 @@ impl RegionInfo {
 
     /// Returns whether this region's range contains that of `other`.
     fn covers(&self, other: &RegionInfo) -> bool {
-        let (this, other) = (&self.meta, &other.meta);
+        let this = &self.meta;
+        let other = &other.meta;
         this.start_key <= other.start_key
             && (this.end_key.is_empty() || !other.end_key.is_empty() && other.end_key <= this.end_key)
     }

@@ -76,7 +76,8 @@ pub(crate) fn check_plain(data_dir: &Path) -> Result<()> {
 ///
 /// Fails on I/O errors, or if a file in use is damaged or sealed with another key.
 pub(crate) fn seal_files(data_dir: &Path, key: &DataKey) -> Result<()> {
-    let (live_dir, disk) = (data_dir.join("raft"), DiskWait::default());
+    let live_dir = data_dir.join("raft");
+    let disk = DiskWait::default();
     let mut files = list_files(data_dir)?;
     // The names of the temporary files are needed again.
     files.sort_by_key(|path| !is_temporary(path));

@@ -25,7 +25,8 @@ pub struct LeaderLease {
 impl LeaderLease {
     /// Creates a lease that is not yet held.
     pub fn new() -> Self {
-        let (term, until_us) = (AtomicU64::new(0), AtomicU64::new(0));
+        let term = AtomicU64::new(0);
+        let until_us = AtomicU64::new(0);
         LeaderLease { base: Instant::now(), term, until_us }
     }
 
@@ -73,7 +74,8 @@ mod tests {
 
     #[test]
     fn lease_is_bound_to_its_term_and_expires() {
-        let (lease, timeout) = (LeaderLease::new(), Duration::from_secs(60));
+        let lease = LeaderLease::new();
+        let timeout = Duration::from_secs(60);
         assert!(!lease.holds(0) && !lease.holds(2));
         lease.renew(2, Instant::now(), timeout);
         assert!(lease.holds(2) && !lease.holds(1) && !lease.holds(3));

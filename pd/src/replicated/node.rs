@@ -315,7 +315,9 @@ impl RaftNode {
     /// Returns whether the log lacks the entry that a heartbeat commits, which its receiver has acknowledged. An old copy
     /// may have an entry of an earlier term in its place.
     fn lacks_entry_of(&self, heartbeat: &Message) -> bool {
-        let (log, index, term) = (&self.raft.raft.raft_log, heartbeat.commit, heartbeat.log_term);
+        let log = &self.raft.raft.raft_log;
+        let index = heartbeat.commit;
+        let term = heartbeat.log_term;
         index > log.last_index() || (index > log.committed && term != 0 && !log.match_term(index, term))
     }
 
@@ -336,7 +338,8 @@ impl RaftNode {
                 self.raft.raft.election_elapsed.min(ELECTION_TICKS as usize - 2);
         }
         // If the leader is known to be gone, campaign as soon as the others may vote. This leaves the lease intact.
-        let (raft, earliest) = (&mut self.raft.raft, ELECTION_TICKS as usize + 1);
+        let raft = &mut self.raft.raft;
+        let earliest = ELECTION_TICKS as usize + 1;
         if self.lost_leader.is_some_and(|(_, term)| term == raft.term)
             && raft.randomized_election_timeout() >= earliest + EARLY_CAMPAIGN_SPREAD_TICKS
         {
@@ -372,7 +375,8 @@ impl RaftNode {
     /// Voids a failed transfer by an election. The others may vote at once, because this member has given up its lease.
     fn start_next_term(&mut self) {
         let raft = &mut self.raft.raft;
-        let (id, term) = (raft.id, raft.term);
+        let id = raft.id;
+        let term = raft.term;
         raft.become_follower(term, INVALID_ID);
         let mut timeout = Message { from: id, to: id, term, ..Default::default() };
         timeout.set_msg_type(MessageType::MsgTimeoutNow);
@@ -384,7 +388,8 @@ impl RaftNode {
     /// Replicates how far each member has acknowledged the log, which a later leader would not know. The record does not
     /// cause another one, so an idle group writes nothing.
     fn record_acknowledgements(&mut self) {
-        let (members, committed) = (self.raft.raft.prs().iter(), self.raft.raft.raft_log.committed);
+        let members = self.raft.raft.prs().iter();
+        let committed = self.raft.raft.raft_log.committed;
         let batch = members.fold(SystemBatch::default(), |batch, (id, progress)| {
             batch.raise(acknowledged_key(*id), progress.matched.min(committed))
         });
@@ -459,7 +464,8 @@ impl RaftNode {
     }
 
     fn membership(&self) -> Membership {
-        let (raft, members) = (&self.raft.raft, self.raft.store().members());
+        let raft = &self.raft.raft;
+        let members = self.raft.store().members();
         let caught_up = raft.prs().iter().filter(|(id, progress)| {
             **id == raft.id
                 || self.is_live(**id)
@@ -573,9 +579,10 @@ impl RaftNode {
             && raft.state == StateRole::Leader
             && raft.term != self.transfer_term
         {
-            match self.is_sole_voter() {
-                true => self.shared.lease.hold(raft.term),
-                false => self.shared.lease.renew(raft.term, sent, self.shortest_election_timeout()),
+            if self.is_sole_voter() {
+                self.shared.lease.hold(raft.term)
+            } else {
+                self.shared.lease.renew(raft.term, sent, self.shortest_election_timeout())
             }
         }
     }

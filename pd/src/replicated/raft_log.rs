@@ -116,8 +116,8 @@ impl RaftStorage {
             if let Some(log) = files.iter().find(|name| is_log(name)) {
                 // An initial log without a snapshot is left by a crash during the first start.
                 if files.iter().filter(|name| is_log(name)).count() > 1 || log != &log_name(1) {
-                    let (path, reason) =
-                        (dir.join(log), "the snapshot that belongs to this log is missing".into());
+                    let path = dir.join(log);
+                    let reason = "the snapshot that belongs to this log is missing".into();
                     return Err(Error::Corrupt { path, offset: 0, reason });
                 }
             }
@@ -298,7 +298,9 @@ impl RaftStorage {
         let term = self
             .term_of(applied)
             .ok_or_else(|| Error::Undetermined("applied entry is not in the log".into()))?;
-        let (dir, conf_state, disk) = (self.dir.clone(), self.conf_state.clone(), self.disk.clone());
+        let dir = self.dir.clone();
+        let conf_state = self.conf_state.clone();
+        let disk = self.disk.clone();
         let key = self.key.clone();
         let write = move || prepare_snapshot(&dir, applied, term, &conf_state, image, key.as_ref(), &disk);
         let writer = std::thread::Builder::new()
@@ -362,7 +364,8 @@ impl RaftStorage {
     /// Returns `Error::Io` if the files cannot be replaced.
     pub fn install(&mut self, snapshot: &Snapshot, hard_state: &HardState, image: StateImage) -> Result<()> {
         self.finish_compaction(true)?;
-        let (index, term) = (snapshot.get_metadata().index, snapshot.get_metadata().term);
+        let index = snapshot.get_metadata().index;
+        let term = snapshot.get_metadata().term;
         assert!(index > self.snapshot_index, "snapshot {index} is not newer than {}", self.snapshot_index);
         let mut hard_state = hard_state.clone();
         hard_state.set_commit(hard_state.get_commit().max(index));

@@ -297,9 +297,10 @@ impl Affinity {
             let statements = earlier.statements.saturating_add(added);
             Dominance { store, duration_ms: earlier.duration_ms + elapsed_ms, statements }
         });
-        self.contested_ms = match self.has_clients(preferred) {
-            true => self.contested_ms.saturating_sub(elapsed_ms),
-            false => (self.contested_ms + elapsed_ms).min(CONTESTED_MS_MAX),
+        self.contested_ms = if self.has_clients(preferred) {
+            self.contested_ms.saturating_sub(elapsed_ms)
+        } else {
+            (self.contested_ms + elapsed_ms).min(CONTESTED_MS_MAX)
         };
     }
 
@@ -340,7 +341,8 @@ impl Affinity {
         let best = |ready_ms_min: u64| {
             let others = candidates.iter().copied().filter(|other| other.store != preferred);
             others.filter(|other| self.is_ready_for(other.store, ready_ms_min, now_ms)).max_by_key(|other| {
-                let (merit, has_clients) = (self.merit(other, now_ms), self.has_clients(other.store));
+                let merit = self.merit(other, now_ms);
+                let has_clients = self.has_clients(other.store);
                 (merit, other.is_caught_up, has_clients, other.pd_role, Reverse(other.store))
             })
         };
@@ -419,7 +421,8 @@ fn is_live(view: &ClusterView<'_>, region: &RegionInfo, peer: &Peer) -> bool {
 /// Returns the stores of a region's voters after one of them has moved to `target`. Those that stay must be live, and the
 /// replicas must not get closer to each other.
 fn voters_with(view: &ClusterView<'_>, region: &RegionInfo, target: &StoreView) -> Option<BTreeSet<StoreId>> {
-    let (peers, labels) = (&region.meta.peers, &view.location_labels);
+    let peers = &region.meta.peers;
+    let labels = &view.location_labels;
     if !view.is_idle(region)
         || peers.len() != view.target_replica_count()
         || peers.iter().any(|peer| peer.store_id() == target.id || peer.role() != PeerRole::Voter)
@@ -467,7 +470,9 @@ mod tests {
                 is_caught_up: true,
                 pd_role: PdRole::Voter,
             });
-            let (now_ms, preference, config) = (1_000_000, Preference::default(), ScheduleConfig::default());
+            let now_ms = 1_000_000;
+            let preference = Preference::default();
+            let config = ScheduleConfig::default();
             let mut cluster =
                 Cluster { affinity: Affinity::new(now_ms), preference, candidates, config, now_ms };
             assert_eq!(cluster.load(5, [0, 0, 0]), (1, Off));

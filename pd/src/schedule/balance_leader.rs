@@ -23,7 +23,8 @@ pub fn schedule(view: &ClusterView<'_>, seed: u64, count: usize) -> Vec<Proposal
         else {
             continue;
         };
-        let (leaders, is_busy) = (stores[source].leaders, stores[source].is_busy);
+        let leaders = stores[source].leaders;
+        let is_busy = stores[source].is_busy;
         let has_most = || stores.iter().all(|store| store.leaders <= leaders);
         let must_stay = view.leader_preferences.is_pinned(region) || view.is_placed_by_load(region);
         if !is_busy && (must_stay || !has_most()) {

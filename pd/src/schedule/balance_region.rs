@@ -83,7 +83,8 @@ fn best_move(
             .filter(|at| !has_peer(stores[*at].id) && stores[*at].can_take_peer(region, view.config))
             .filter(|at| isolation(labels, &stores[*at], remaining()) >= current_isolation)
             .min_by_key(|at| (stores[*at].weight, stores[*at].id))?;
-        let (from, to) = (&stores[source], &stores[target]);
+        let from = &stores[source];
+        let to = &stores[target];
         (from.is_nearly_full || view.should_balance(from.weight, to.weight, region.weight(), total))
             .then_some((source, target))
     })

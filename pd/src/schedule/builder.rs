@@ -83,7 +83,8 @@ pub fn build_placement(
         return Err("the goal has no voters, or none on the requested leader store".into());
     }
     let peer_on = |store: StoreId| region.meta.peers.iter().find(|peer| peer.store_id() == store).copied();
-    let (mut steps, mut promote) = (Vec::new(), Vec::new());
+    let mut steps = Vec::new();
+    let mut promote = Vec::new();
     for store_id in voters {
         match peer_on(*store_id) {
             Some(peer) if peer.role() == PeerRole::Voter => {}

@@ -99,7 +99,8 @@ fn is_overload(
     leading_stores: usize,
     is_selected: impl Fn(&RegionInfo) -> bool,
 ) -> bool {
-    let (mut selected, mut others) = (0.0_f64, 0.0_f64);
+    let mut selected = 0.0_f64;
+    let mut others = 0.0_f64;
     for &(region, _) in hot {
         let [earlier, later] = region.heat.last_loads;
         if is_selected(region) {
@@ -167,11 +168,13 @@ impl Plan {
             if leader == current.leader {
                 return Some(0.0);
             }
-            let (source, target) = (self.load(current.leader).leading, self.load(leader).leading);
+            let source = self.load(current.leader).leading;
+            let target = self.load(leader).leading;
             let can_lead = self.stores.get(&leader)?.is_good_leader_target();
             can_lead.then(|| self.gain(load.leader_load(), source, target))
         };
-        let (mut best, mut best_gain) = (None, 0.0_f64);
+        let mut best = None;
+        let mut best_gain = 0.0_f64;
         for leader in current.stores.iter().copied() {
             // A transfer counts double, because it copies no data.
             let gain = 2.0 * leader_gain(leader).unwrap_or(0.0);

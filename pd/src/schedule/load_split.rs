@@ -48,7 +48,9 @@ fn choose(candidates: &[SplitCandidate], pieces: u64) -> Vec<&SplitCandidate> {
 /// Returns whether the largest piece has clearly less load than the whole. A transaction that crosses a boundary loses
 /// one-phase commit, and costs about twice as much.
 fn helps(chosen: &[&SplitCandidate]) -> bool {
-    let (mut start, mut largest, mut crossing) = (0.0_f64, 0.0_f64, 0.0_f64);
+    let mut start = 0.0_f64;
+    let mut largest = 0.0_f64;
+    let mut crossing = 0.0_f64;
     for candidate in chosen {
         largest = largest.max(candidate.position - start);
         crossing = crossing.max(candidate.crossing);

@@ -47,7 +47,8 @@ pub fn check(view: &ClusterView<'_>, region: &RegionInfo, keyspace_ids: &[u32]) 
     let stores = |region: &RegionInfo| -> BTreeSet<StoreId> {
         region.meta.peers.iter().map(|p| p.store_id()).collect()
     };
-    let (source_stores, target_stores) = (stores(region), stores(target));
+    let source_stores = stores(region);
+    let target_stores = stores(target);
     let goal = if source_stores == target_stores {
         Goal::MergeInto { target: target.meta.id() }
     } else {
@@ -63,7 +64,8 @@ pub fn check(view: &ClusterView<'_>, region: &RegionInfo, keyspace_ids: &[u32]) 
 
 /// Returns whether the boundary between two adjacent regions is no longer needed.
 fn may_merge(view: &ClusterView<'_>, left: &RegionInfo, right: &RegionInfo) -> bool {
-    let (now_ms, cold_ms) = (view.now_ms, view.config.split_merge_interval.as_ms().min(COLD_MS));
+    let now_ms = view.now_ms;
+    let cold_ms = view.config.split_merge_interval.as_ms().min(COLD_MS);
     let has_passed = |since_ms: u64, duration_ms: u64| now_ms.saturating_sub(since_ms) >= duration_ms;
     let is_cold = |region: &RegionInfo| {
         let may_be_hot = view.hot_load > 0 && view.is_newly_split(region);

@@ -163,9 +163,10 @@ impl OperatorStep {
                 response.transfer_leader = Some(pdpb::TransferLeader { peer: Some(peer?), peers: vec![] });
             }
             OperatorStep::Split(keys) => {
-                let policy = match keys.is_empty() {
-                    true => pdpb::split_region::Policy::Scan,
-                    false => pdpb::split_region::Policy::Usekey,
+                let policy = if keys.is_empty() {
+                    pdpb::split_region::Policy::Scan
+                } else {
+                    pdpb::split_region::Policy::Usekey
                 };
                 response.split_region = Some(pdpb::SplitRegion { policy: policy as i32, keys: keys.clone() });
             }

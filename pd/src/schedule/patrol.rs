@@ -63,11 +63,10 @@ fn check_regions(
     seed: u64,
 ) -> Vec<Proposal> {
     let mut proposals: Vec<Proposal> = Vec::new();
-    let (replicas, merges) = (
-        can_schedule(OperatorKind::Replica, config::REPLICA),
-        can_schedule(OperatorKind::Merge, config::MERGE),
-    );
-    let (mut replicas_left, mut merges_left) = (config.replica_schedule_limit, config.merge_schedule_limit);
+    let replicas = can_schedule(OperatorKind::Replica, config::REPLICA);
+    let merges = can_schedule(OperatorKind::Merge, config::MERGE);
+    let mut replicas_left = config.replica_schedule_limit;
+    let mut merges_left = config.merge_schedule_limit;
     let regions: Vec<_> = cluster.regions_from(seed).cloned().collect();
     for region in regions {
         let mut proposal = None;

@@ -169,13 +169,10 @@ impl PdService {
         if voters.len() > 1 {
             self.founding_peers.lock().clear();
             let own_id = self.members.raft_id();
-            let others: Vec<String> = match self.members.is_node {
-                true => voters
-                    .iter()
-                    .filter(|id| **id != own_id)
-                    .filter_map(|id| self.node_address(*id))
-                    .collect(),
-                false => self.members.peers().map(|member| self.peer_url(member)).collect(),
+            let others: Vec<String> = if self.members.is_node {
+                voters.iter().filter(|id| **id != own_id).filter_map(|id| self.node_address(*id)).collect()
+            } else {
+                self.members.peers().map(|member| self.peer_url(member)).collect()
             };
             // The quorum that elected the leader has this many, also in a joint configuration.
             let votes_min = voters.len().div_ceil(2).max(2);

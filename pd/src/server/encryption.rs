@@ -11,7 +11,8 @@ use crate::replicated::conversion;
 
 /// Returns the key of the locked data directory. A new directory gets one if there is a master key.
 pub(super) fn open_key(config: &Config) -> Result<Option<DataKey>> {
-    let (dir, master) = (&config.data_dir, config.master_key.as_ref());
+    let dir = &config.data_dir;
+    let master = config.master_key.as_ref();
     // A recovery leaves a directory without a member, but with the files that it has set aside.
     let has_data = master.is_some() && (Members::is_claimed(dir) || !conversion::list_files(dir)?.is_empty());
     Ok(rutile_encryption::open_directory(dir, master, has_data)?)
@@ -102,7 +103,8 @@ mod tests {
 
     #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
     async fn interrupted_conversion_resumes_and_leaves_no_plaintext() {
-        let (temporary, master) = (tempfile::tempdir().unwrap(), new_master());
+        let temporary = tempfile::tempdir().unwrap();
+        let master = new_master();
         let dir = temporary.path();
         write_marker(dir, None).await;
         expect_key_error(dir, Some(&master)).await;
@@ -130,8 +132,10 @@ mod tests {
 
     #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
     async fn key_that_does_not_fit_is_not_taken_for_damage() {
-        let (temporary, master) = (tempfile::tempdir().unwrap(), new_master());
-        let (dir, other) = (temporary.path().join("pd"), temporary.path().join("other"));
+        let temporary = tempfile::tempdir().unwrap();
+        let master = new_master();
+        let dir = temporary.path().join("pd");
+        let other = temporary.path().join("other");
         write_marker(&dir, Some(&master)).await;
         expect_key_error(&dir, None).await;
         expect_key_error(&dir, Some(&new_master())).await;

@@ -147,7 +147,8 @@ impl PdService {
     ///
     /// Never fails; the `Result` matches the gRPC handler signature.
     pub async fn etcd_status(&self, _request: StatusRequest) -> Result<StatusResponse, Status> {
-        let (role, stats) = (self.store.leadership(), self.store.stats());
+        let role = self.store.leadership();
+        let stats = self.store.stats();
         let size_bytes = stats.size_bytes.load(Ordering::Relaxed) as i64;
         Ok(StatusResponse {
             header: Some(self.etcd_header()),

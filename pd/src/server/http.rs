@@ -153,8 +153,10 @@ async fn health(State(service): Service) -> Json<Value> {
 }
 
 async fn cluster(State(service): Service) -> Result<Json<Value>, NotLeader> {
-    let (leader_state, release) = (service.leader_state()?, service.release());
-    let (config, view) = (leader_state.scheduling.config(), leader_state.cluster.view());
+    let leader_state = service.leader_state()?;
+    let release = service.release();
+    let config = leader_state.scheduling.config();
+    let view = leader_state.cluster.view();
     Ok(Json(json!({
         "id": service.cluster_id(),
         "release": release.map(|release| release.to_string()),
@@ -202,7 +204,8 @@ fn hot_regions_json(service: &PdService, rate: fn(&RegionLoad) -> u64) -> Result
 
 /// Lists the tables' rows and indexes that have much load, once for each region in which they do.
 async fn hot_tables(State(service): Service) -> Result<Json<Value>, NotLeader> {
-    let (leader_state, now_ms) = (service.leader_state()?, service.clock.now_ms());
+    let leader_state = service.leader_state()?;
+    let now_ms = service.clock.now_ms();
     let view = leader_state.cluster.view();
     let mut spots = Vec::new();
     for (info, load) in view.regions.hot(now_ms).filter(|(info, _)| info.heat.reports > 0) {
@@ -235,7 +238,8 @@ pub fn render_metrics(service: &PdService) -> String {
         service.metrics.regions.set(view.regions.len() as i64);
         service.metrics.stores.set(view.stores.iter().count() as i64);
 
-        let (config, now_ms) = (leader_state.scheduling.config(), service.clock.now_ms());
+        let config = leader_state.scheduling.config();
+        let now_ms = service.clock.now_ms();
         for store in view.stores.iter() {
             let state = StoreHealth::from_store(store, &config, now_ms).name();
             service.metrics.store_states.with_label_values(&[state]).inc();
@@ -261,7 +265,8 @@ pub fn render_metrics(service: &PdService) -> String {
             service.metrics.operators_running.with_label_values(&[operator.kind.name()]).inc();
         }
     }
-    let (role, stats) = (service.store.leadership(), service.store.stats());
+    let role = service.store.leadership();
+    let stats = service.store.stats();
     let is_leader = i64::from(service.leader_state().is_ok());
     for (name, value) in [
         ("term", role.term as i64),
@@ -315,10 +320,13 @@ fn peer(peer: &Peer) -> Value {
 }
 
 fn store_json(view: &ClusterState, info: &StoreInfo, now_ms: u64, config: &ScheduleConfig) -> Value {
-    let (id, stats) = (info.meta.id(), info.stats.clone().unwrap_or_default());
+    let id = info.meta.id();
+    let stats = info.stats.clone().unwrap_or_default();
     let totals = view.regions.totals(id);
-    let (leaders, leader_mib, regions, region_mib) =
-        (totals.leaders, totals.leader_bytes >> 20, totals.peers, totals.peer_bytes >> 20);
+    let leaders = totals.leaders;
+    let leader_mib = totals.leader_bytes >> 20;
+    let regions = totals.peers;
+    let region_mib = totals.peer_bytes >> 20;
     let labels = info.meta.labels.iter();
     let interval = stats.interval.unwrap_or_default();
     let interval_s = interval.end_timestamp.saturating_sub(interval.start_timestamp).max(1);

@@ -198,10 +198,8 @@ fn goal_from_request(
             place(voters().into_iter().filter(|id| *id != store).collect(), None)
         }
         "transfer-peer" => {
-            let (from, to) = (
-                required(request.from_store_id, "from_store_id")?,
-                required(request.to_store_id, "to_store_id")?,
-            );
+            let from = required(request.from_store_id, "from_store_id")?;
+            let to = required(request.to_store_id, "to_store_id")?;
             if !voters().contains(&from) {
                 return Err(ApiError::BadRequest(format!(
                     "region {} has no peer on store {from}",

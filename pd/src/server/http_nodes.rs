@@ -35,7 +35,8 @@ async fn describe(State(service): Service) -> Result<Json<NodeDescription>, ApiE
     require_node(&service)?;
     let leader = service.leader_member().map(|leader| leader.name);
     let identity = Some((service.members.raft_id(), service.config.name.clone()));
-    let (cluster_id, former_cluster_ids) = (service.cluster_id(), service.former_cluster_ids());
+    let cluster_id = service.cluster_id();
+    let former_cluster_ids = service.former_cluster_ids();
     Ok(Json(NodeDescription::Member { cluster_id, leader, identity, former_cluster_ids }))
 }
 
@@ -71,12 +72,15 @@ async fn heartbeat(
 async fn list(State(service): Service) -> ApiResult {
     require_node(&service)?;
     let leader_state = service.leader_state()?;
-    let (voters, now_ms) = (service.store.membership().voters, service.clock.now_ms());
+    let voters = service.store.membership().voters;
+    let now_ms = service.clock.now_ms();
     let describe = |node: &NodeRecord| {
-        let role = match voters.contains(&node.id) {
-            _ if node.id == service.members.raft_id() => "leader",
-            true => "voter",
-            false => "learner",
+        let role = if node.id == service.members.raft_id() {
+            "leader"
+        } else if voters.contains(&node.id) {
+            "voter"
+        } else {
+            "learner"
         };
         json!({
             "id": node.id,
@@ -88,7 +92,8 @@ async fn list(State(service): Service) -> ApiResult {
             "version": node.version,
         })
     };
-    let (nodes, preference) = (service.nodes(), service.stored_preference());
+    let nodes = service.nodes();
+    let preference = service.stored_preference();
     let preferred = nodes
         .iter()
         .find(|node| !node.is_removed && preference.store.if_set() == Some(StoreId(node.store_id)))

@@ -149,7 +149,8 @@ type Probe = (String, std::result::Result<NodeDescription, ProbeFailure>);
 
 /// Decides for the node at `own`, which is one of `listed`.
 fn decide(own: &str, listed: &BTreeSet<String>, has_store: bool, probes: &[Probe]) -> Decision {
-    let (mut clusters, mut leader) = (BTreeSet::new(), None);
+    let mut clusters = BTreeSet::new();
+    let mut leader = None;
     let mut addresses_by_obstacle: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
     for (address, probe) in probes {
         let obstacle = match probe {
@@ -208,7 +209,8 @@ pub(super) async fn join_or_create(
     };
     members.incarnation = rand::random::<u64>().max(1);
     let listed: BTreeSet<String> = options.addresses.iter().chain([&options.listed_as]).cloned().collect();
-    let (incarnation, has_store) = (members.incarnation, options.has_store || replaces.is_some());
+    let incarnation = members.incarnation;
+    let has_store = options.has_store || replaces.is_some();
     let description =
         NodeDescription::New { incarnation, addresses: listed.clone(), has_store, version: version() };
     let contacts = Arc::new(Mutex::new(BTreeSet::new()));
@@ -220,7 +222,8 @@ pub(super) async fn join_or_create(
     let request =
         JoinRequest { incarnation, address, version: version(), has_store: options.has_store, replaces };
     let request = serde_json::to_value(request).map_err(|error| Error::Invalid(error.to_string()))?;
-    let (started, mut compatible_at) = (Instant::now(), Instant::now());
+    let started = Instant::now();
+    let mut compatible_at = Instant::now();
     loop {
         let addresses: BTreeSet<String> =
             options.addresses.iter().chain(&*contacts.lock()).cloned().collect();
@@ -291,7 +294,9 @@ pub(super) async fn check_cluster(service: &PdService, options: &JoinOptions) ->
     let addresses: Vec<String> =
         addresses.into_iter().filter(|address| *address != service.config.name).collect();
     let probes = join_all(addresses.iter().map(|address| describe(address))).await;
-    let (own_id, mut same, mut conflicts) = (service.cluster_id(), Vec::new(), Vec::new());
+    let own_id = service.cluster_id();
+    let mut same = Vec::new();
+    let mut conflicts = Vec::new();
     for (address, probe) in addresses.into_iter().zip(probes) {
         match probe {
             Ok(NodeDescription::Member { former_cluster_ids, .. })

@@ -323,7 +323,8 @@ async fn open_log(config: &Config, members: &Members, key: Option<&DataKey>) -> 
         transport: Box::new(transport),
         key: key.cloned(),
     };
-    let (dir, channel) = (config.data_dir.join("raft"), (inbox.clone(), receiver));
+    let dir = config.data_dir.join("raft");
+    let channel = (inbox.clone(), receiver);
     let store = tokio::task::spawn_blocking(move || ReplicatedStore::open_member(&dir, channel, options))
         .await
         .map_err(|e| Error::Undetermined(format!("opening the log: {e}")))??;

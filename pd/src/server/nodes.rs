@@ -145,7 +145,8 @@ impl LeaderState {
 
     /// Returns the location labels, and the labels of each node that has a store, by node id.
     fn node_locations(&self, nodes: &[NodeRecord]) -> (Vec<String>, BTreeMap<u64, BTreeMap<String, String>>) {
-        let (config, view) = (self.scheduling.config(), self.cluster.view());
+        let config = self.scheduling.config();
+        let view = self.cluster.view();
         let locations = nodes
             .iter()
             .filter_map(|node| Some((node.id, view.stores.get(StoreId(node.store_id))?.labels())));
@@ -227,7 +228,9 @@ impl PdService {
 
     /// Validates the introduction of another node. One without a record may be newer than the local state.
     pub(super) fn check_node_introduction(&self, other: &Introduction) -> std::result::Result<(), String> {
-        let (name, local_name, cluster_id) = (&other.name, &self.config.name, self.cluster_id());
+        let name = &other.name;
+        let local_name = &self.config.name;
+        let cluster_id = self.cluster_id();
         if other.members != NODE_MEMBER_LIST {
             return Err(format!("{name} was started with `rutile pd`, but {local_name} with `rutile start`"));
         }
@@ -277,7 +280,8 @@ impl PdService {
                 .set_config(ScheduleConfig { max_replicas, ..ScheduleConfig::clone(&config) })
                 .await?;
         }
-        let (incarnation, address) = (self.members.incarnation, self.config.name.clone());
+        let incarnation = self.members.incarnation;
+        let address = self.config.name.clone();
         leader_state
             .put_node(&NodeRecord { id, incarnation, address, version: version(), ..Default::default() })
             .await
@@ -296,7 +300,8 @@ impl PdService {
         if let Some(Err(reason)) = Release::parse(&version).map(|release| self.check_release(release)) {
             return Ok(Admission::Refused(reason));
         }
-        let (nodes, cluster_id) = (self.nodes(), self.cluster_id());
+        let nodes = self.nodes();
+        let cluster_id = self.cluster_id();
         // The default has an id that no node has.
         let mut predecessor = NodeRecord::default();
         if let Some((id, incarnation)) = replaces {
@@ -318,7 +323,8 @@ impl PdService {
             }
             tracing::warn!(node = node.id, address, "a node with a new PD member replaces this node");
             if !has_store && node.store_id != 0 {
-                let (store, now_ms) = (StoreId(node.store_id), self.clock.now_ms());
+                let store = StoreId(node.store_id);
+                let now_ms = self.clock.now_ms();
                 // This fails only for a store that is already gone.
                 drop(leader_state.cluster.set_store_state(store, StoreState::Offline, now_ms).await?);
             }
@@ -326,7 +332,8 @@ impl PdService {
         }
         let id = nodes.last().map_or(0, |node| node.id) + 1;
         tracing::info!(node = id, address, "a node joins the cluster");
-        let (first_id, store_id) = (predecessor.lineage(), if has_store { predecessor.store_id } else { 0 });
+        let first_id = predecessor.lineage();
+        let store_id = if has_store { predecessor.store_id } else { 0 };
         let node = NodeRecord { id, incarnation, address, version, store_id, first_id, ..Default::default() };
         leader_state.store.write_system(node.put_into(batch)).await?;
         Ok(Admission::of_member(cluster_id, id, 0))
@@ -358,9 +365,10 @@ impl PdService {
         }
         let Some(known) = self.node(id).filter(|node| !node.is_removed && node.incarnation == incarnation)
         else {
-            return Ok(match self.has_rejoined(id, incarnation) {
-                true => Admission::of_member(cluster_id, id, BEYOND_ANY_LOG),
-                false => Admission::Refused(removed_message(id)),
+            return Ok(if self.has_rejoined(id, incarnation) {
+                Admission::of_member(cluster_id, id, BEYOND_ANY_LOG)
+            } else {
+                Admission::Refused(removed_message(id))
             });
         };
         let NodeStatus { store_id, sql_address, report } = status;
@@ -372,8 +380,8 @@ impl PdService {
         if let Some(store) = StoreId(store_id).if_set() {
             leader_state.scheduling.affinity.lock().record(store, report, self.clock.now_ms());
         }
-        let (acknowledged_index, preference_version) =
-            (self.store.acknowledged_index(id), self.stored_preference().version);
+        let acknowledged_index = self.store.acknowledged_index(id);
+        let preference_version = self.stored_preference().version;
         Ok(Admission::Accepted { cluster_id, id, acknowledged_index, preference_version })
     }
 
@@ -411,7 +419,8 @@ impl PdService {
     async fn forward_node_heartbeat(&self, heartbeat: &Heartbeat, addresses: &[String]) -> Result<Admission> {
         let body = serde_json::to_value(heartbeat).map_err(|error| Error::Invalid(error.to_string()))?;
         let members = self.leader_member().into_iter().chain(self.all_members());
-        let (mut tried, mut failures) = (vec![self.config.name.clone()], Vec::new());
+        let mut tried = vec![self.config.name.clone()];
+        let mut failures = Vec::new();
         for address in members.map(|member| member.name).chain(addresses.iter().cloned()) {
             if tried.contains(&address) {
                 continue;
@@ -453,7 +462,9 @@ impl PdService {
 
     async fn manage_nodes(&self, leader_state: &LeaderState) -> Result<()> {
         self.update_preference(leader_state).await?;
-        let (nodes, now_ms, local) = (self.nodes(), self.clock.now_ms(), self.members.raft_id());
+        let nodes = self.nodes();
+        let now_ms = self.clock.now_ms();
+        let local = self.members.raft_id();
         let states: Vec<_> =
             nodes.iter().map(|node| (node.id, leader_state.node_state(node, now_ms))).collect();
         let group = self.store.membership();

@@ -76,7 +76,8 @@ impl GrpcPeerTransport {
 
 impl PeerTransport for GrpcPeerTransport {
     fn send(&mut self, message: Message) {
-        let (to, snapshot) = (message.to, message.get_msg_type() == MessageType::MsgSnapshot);
+        let to = message.to;
+        let snapshot = message.get_msg_type() == MessageType::MsgSnapshot;
         let id = if self.is_node { to } else { to % MEMBER_SLOTS };
         if self.is_node && self.queues.get(&id).is_none_or(mpsc::Sender::is_closed) {
             self.open_queue(id);
@@ -371,9 +372,10 @@ impl PdService {
     }
 
     pub(super) fn check_introduction(&self, other: &Introduction) -> Result<(), Status> {
-        let checked = match self.members.is_node {
-            true => self.check_node_introduction(other),
-            false => self.members.check(other, self.cluster_id(), self.member_record(&other.name).as_ref()),
+        let checked = if self.members.is_node {
+            self.check_node_introduction(other)
+        } else {
+            self.members.check(other, self.cluster_id(), self.member_record(&other.name).as_ref())
         };
         let release = Release::parse(&other.version);
         checked

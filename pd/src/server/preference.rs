@@ -58,8 +58,10 @@ impl PdService {
     pub(super) async fn update_preference(&self, leader_state: &LeaderState) -> Result<()> {
         // No heartbeat may renew a node's lease between the decision to replace it and the write.
         let _guard = leader_state.nodes_lock.lock().await;
-        let (current, now_ms) = (self.stored_preference(), self.clock.now_ms());
-        let (candidates, config) = (self.candidates(leader_state, now_ms), leader_state.scheduling.config());
+        let current = self.stored_preference();
+        let now_ms = self.clock.now_ms();
+        let candidates = self.candidates(leader_state, now_ms);
+        let config = leader_state.scheduling.config();
         let next = leader_state.scheduling.affinity.lock().decide(current, &candidates, &config, now_ms);
         if next != current {
             let json = serde_json::to_vec(&next).map_err(|error| Error::Invalid(error.to_string()))?;
@@ -71,11 +73,16 @@ impl PdService {
     }
 
     fn candidates(&self, leader_state: &LeaderState, now_ms: u64) -> Vec<Candidate> {
-        let (nodes, voters) = (self.nodes(), self.store.membership().voters);
-        let role = |node: &NodeRecord| match voters.contains(&node.id) {
-            _ if node.id == self.members.raft_id() => PdRole::Leader,
-            true => PdRole::Voter,
-            false => PdRole::Learner,
+        let nodes = self.nodes();
+        let voters = self.store.membership().voters;
+        let role = |node: &NodeRecord| {
+            if node.id == self.members.raft_id() {
+                PdRole::Leader
+            } else if voters.contains(&node.id) {
+                PdRole::Voter
+            } else {
+                PdRole::Learner
+            }
         };
         leader_state.with_view(now_ms, |cluster, _| {
             let members = nodes.iter().filter(|node| !node.is_removed);

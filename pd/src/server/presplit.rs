@@ -50,10 +50,12 @@ impl PdService {
         request: ScatterRegionRequest,
     ) -> Result<ScatterRegionResponse, Status> {
         let leader_state = self.validate_request(request.header.as_ref())?;
-        let ids = match request.regions_id.is_empty() {
-            false => request.regions_id.iter().copied().map(RegionId).collect(),
-            true if request.region_id() != RegionId::UNSET => vec![request.region_id()],
-            true => request.region.iter().map(|region| region.id()).collect(),
+        let ids = if !request.regions_id.is_empty() {
+            request.regions_id.iter().copied().map(RegionId).collect()
+        } else if request.region_id() != RegionId::UNSET {
+            vec![request.region_id()]
+        } else {
+            request.region.iter().map(|region| region.id()).collect()
         };
         // PD may not have heard of a newly split region yet.
         if let Some(region) = request.region
@@ -83,7 +85,8 @@ impl PdService {
     ) -> (Vec<RegionId>, Option<String>) {
         let deadline = tokio::time::Instant::now() + ATTEMPT_TIMEOUT * attempts as u32;
         loop {
-            let (mut failed, mut last_error) = (Vec::new(), None);
+            let mut failed = Vec::new();
+            let mut last_error = None;
             for id in ids {
                 if let Err(error) = leader_state.scatter(id, group, self.clock.now_ms()).await {
                     failed.push(id);
@@ -166,7 +169,8 @@ impl PdService {
         }
         let deadline = tokio::time::Instant::now() + split_timeout(retry_limit);
         loop {
-            let (mut split_ids, mut pending) = (Vec::new(), BTreeMap::<RegionId, Vec<Bytes>>::new());
+            let mut split_ids = Vec::new();
+            let mut pending = BTreeMap::<RegionId, Vec<Bytes>>::new();
             {
                 let view = leader_state.cluster.view();
                 for key in &keys {

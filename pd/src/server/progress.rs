@@ -21,7 +21,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// Answers `GET /pd/api/v1/progress`.
 pub(super) async fn observe(State(service): State<Arc<PdService>>) -> Result<Json<PdProgress>, ApiError> {
-    let (leader_state, deadline) = (service.leader_state()?, Instant::now() + WAIT);
+    let leader_state = service.leader_state()?;
+    let deadline = Instant::now() + WAIT;
     if service.store.stats().matched.lock().len() > 1 {
         let written = timeout_at(deadline, leader_state.store.write_system(SystemBatch::default())).await;
         written.map_err(|_| ApiError::Internal("its leader cannot commit an entry".into()))??;
@@ -39,7 +40,8 @@ pub(super) async fn observe(State(service): State<Arc<PdService>>) -> Result<Jso
 impl PdService {
     /// Describes all members. Those that lack the entry at index `target` are behind.
     fn progress_towards(&self, target: u64) -> PdProgress {
-        let (group, matched) = (self.store.membership(), self.store.stats().matched.lock().clone());
+        let group = self.store.membership();
+        let matched = self.store.stats().matched.lock().clone();
         let reached: BTreeSet<u64> =
             matched.into_iter().filter(|(_, index)| *index >= target).map(|(id, _)| id).collect();
         let describe = |id: &u64| {

@@ -103,9 +103,10 @@ impl StoppedMember {
     pub fn report(&self) -> Result<MemberReport> {
         let members = Members::from_dir(&self.config.data_dir)?;
         let log_dir = self.config.data_dir.join("raft");
-        let (state, last_entry) = match log_dir.is_dir() {
-            true => ReplicatedStore::read_stopped(&log_dir, members.raft_id(), self.key.as_ref())?,
-            false => (StateMachine::default(), (0, 0)),
+        let (state, last_entry) = if log_dir.is_dir() {
+            ReplicatedStore::read_stopped(&log_dir, members.raft_id(), self.key.as_ref())?
+        } else {
+            (StateMachine::default(), (0, 0))
         };
         let mut cluster_ids = cluster::former_cluster_ids(&state);
         cluster_ids.extend(Some(number(&state, CLUSTER_ID_KEY)).filter(|id| *id != 0));
@@ -205,12 +206,11 @@ fn enter_timeline(state: &StateMachine, mut batch: SystemBatch, timeline: &Timel
         batch = batch.put(CLUSTER_ID_KEY, id.to_be_bytes().to_vec()).put(FORMER_IDS_KEY, former_ids);
     }
     for (key, store) in stores(state) {
-        let store = match timeline.stores.contains(&store.id()) {
+        let store = if timeline.stores.contains(&store.id()) {
             // An old copy would otherwise take its new replicas for outdated.
-            true => Store { log_generation: 0, ..store },
-            false => {
-                Store { state: StoreState::Tombstone.into(), node_state: NodeState::Removed.into(), ..store }
-            }
+            Store { log_generation: 0, ..store }
+        } else {
+            Store { state: StoreState::Tombstone.into(), node_state: NodeState::Removed.into(), ..store }
         };
         batch = batch.put(key, store.encode_to_vec());
     }

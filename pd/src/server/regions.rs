@@ -110,7 +110,8 @@ impl PdService {
                 .error_header(ErrorType::InvalidValue, "the ranges must be in order and must not overlap");
             return Ok(BatchScanRegionsResponse { header, regions: vec![] });
         }
-        let (mut seen, mut regions) = (HashSet::new(), Vec::new());
+        let mut seen = HashSet::new();
+        let mut regions = Vec::new();
         let limit = limit(request.limit);
         for range in &request.ranges {
             let mut covered = range.start_key.clone();

@@ -115,6 +115,7 @@ pub(super) async fn remove_retired_logs(service: &Weak<PdService>) {
 }
 
 fn is_member(service: &PdService) -> bool {
-    let (group, id) = (service.store.membership(), service.members.raft_id());
+    let group = service.store.membership();
+    let id = service.members.raft_id();
     group.voters.contains(&id) || group.learners.contains(&id)
 }

@@ -73,14 +73,11 @@ impl PdService {
 
     /// Returns the name and the release of each member and store that has not been removed, whether or not it is running.
     fn process_releases(&self, leader_state: &LeaderState) -> Vec<(String, Release)> {
-        let members: Vec<(String, String)> = match self.members.is_node {
-            true => {
-                let nodes = self.nodes().into_iter().filter(|node| !node.is_removed);
-                nodes.map(|node| (node.address, node.version)).collect()
-            }
-            false => {
-                self.all_members().into_iter().map(|member| (member.name, member.binary_version)).collect()
-            }
+        let members: Vec<(String, String)> = if self.members.is_node {
+            let nodes = self.nodes().into_iter().filter(|node| !node.is_removed);
+            nodes.map(|node| (node.address, node.version)).collect()
+        } else {
+            self.all_members().into_iter().map(|member| (member.name, member.binary_version)).collect()
         };
         let mut processes = Vec::new();
         for (name, version) in members {

@@ -219,9 +219,12 @@ impl PdService {
     /// Returns the Raft id of the voter with this member id.
     pub(super) fn raft_id_of(&self, member_id: u64) -> Option<u64> {
         let has_id = |member: Member| member.member_id == member_id;
-        let describe = |id: u64| match self.members.is_node {
-            true => self.describe_node(id),
-            false => self.members.by_raft_id(id).map(|member| self.describe(member)),
+        let describe = |id: u64| {
+            if self.members.is_node {
+                self.describe_node(id)
+            } else {
+                self.members.by_raft_id(id).map(|member| self.describe(member))
+            }
         };
         self.store.membership().voters.into_iter().find(|id| describe(*id).is_some_and(has_id))
     }
@@ -487,7 +490,8 @@ impl PdService {
             GetGcSafePointResponse { header: self.ok_header(), safe_point, ..Default::default() };
         if request.with_holds {
             response.holds = leader_state.safe_points.holds(self.now_s());
-            let (config, view) = (leader_state.scheduling.config(), leader_state.cluster.view());
+            let config = leader_state.scheduling.config();
+            let view = leader_state.cluster.view();
             for store in view.stores.iter() {
                 // A store reports only the space above its reserve as available.
                 if store.stats.as_ref().is_some_and(|stats| stats.capacity > 0 && stats.available == 0)

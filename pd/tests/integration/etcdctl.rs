@@ -96,7 +96,8 @@ async fn keys_and_older_revisions() {
     let group = Group::start(3).await;
     // Send a request to every member; followers forward it to the leader.
     for (i, endpoint) in group.endpoints.iter().enumerate() {
-        let (key, value) = (format!("key{i}"), format!("v{i}"));
+        let key = format!("key{i}");
+        let value = format!("v{i}");
         let put = group.run_at(std::slice::from_ref(endpoint), &["put", &key, &value]).await;
         assert!(put.status.success(), "{put:?}");
     }

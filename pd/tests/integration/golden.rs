@@ -145,9 +145,11 @@ impl Case {
             *region.meta.peers.iter().find(|peer| peer.store_id == store_id).unwrap()
         };
         let down_seconds = self.config.max_store_down_time.0.as_secs();
-        let (mut down, mut pending) = (Vec::new(), Vec::new());
+        let mut down = Vec::new();
+        let mut pending = Vec::new();
         let mut load = RegionLoad { window_ms: 5000, ..Default::default() };
-        let (mut earlier, mut reported_ms) = (None, None);
+        let mut earlier = None;
+        let mut reported_ms = None;
         for (name, value) in options {
             match *name {
                 "down" => down.push(PeerStats { peer: Some(peer_on(value)), down_seconds }),

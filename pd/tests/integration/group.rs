@@ -36,7 +36,8 @@ impl PeerTransport for TestTransport {
     fn send(&mut self, message: Message) {
         let mut network = self.network.lock();
         let passes = network.filters.iter_mut().all(|filter| filter(&message));
-        let (to, snapshot) = (message.to, message.get_msg_type() == MessageType::MsgSnapshot);
+        let to = message.to;
+        let snapshot = message.get_msg_type() == MessageType::MsgSnapshot;
         if let Some(inbox) = network.inboxes.get(&to).filter(|_| passes) {
             inbox.step(message);
         }
@@ -279,13 +280,15 @@ async fn leases_do_not_overlap_when_the_election_timeout_is_lowered() {
 async fn follower_does_not_vote_during_the_lease_after_a_message_from_a_later_term() {
     let group = Group::start(3, 1 << 20);
     let leader = group.leader().await;
-    let (voter, candidate) = (1 + leader % 3, 1 + (leader + 1) % 3);
+    let voter = 1 + leader % 3;
+    let candidate = 1 + (leader + 1) % 3;
     let store = group.store(leader).clone();
     let term = store.leadership().term;
     group.isolate(leader);
     let voted_during_lease = Arc::new(AtomicBool::new(false));
     group.add_filter({
-        let (store, voted) = (Arc::downgrade(&store), voted_during_lease.clone());
+        let store = Arc::downgrade(&store);
+        let voted = voted_during_lease.clone();
         move |message| {
             let is_grant = message.get_msg_type() == MessageType::MsgRequestPreVoteResponse
                 && !message.reject
@@ -384,7 +387,8 @@ async fn member_does_not_commit_another_entry_than_the_one_it_has_acknowledged()
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn old_copy_is_recognized_after_a_restart_of_all_members() {
     let mut group = Group::start(3, 1 << 20);
-    let (copy, stopped) = (group.dir.path().join("copy"), group.store(3).clone());
+    let copy = group.dir.path().join("copy");
+    let stopped = group.store(3).clone();
     group.stop_member(3);
     copy_files(&group.path(3), &copy);
     let copied_index = stopped.stats().last_index.load(Ordering::SeqCst);
@@ -460,7 +464,8 @@ async fn acknowledged_writes_survive_restarts_on_a_lossy_network() {
         group.add_filter(move |_| loss_rng.random_ratio(9, 10));
         let leader = group.leader().await;
         for i in 0..20 {
-            let (key, value) = (format!("r{round}-{i}"), "x".repeat(random.random_range(1..300)));
+            let key = format!("r{round}-{i}");
+            let value = "x".repeat(random.random_range(1..300));
             let write = tokio::time::timeout(Duration::from_secs(5), group.put(leader, &key, &value));
             if write.await.unwrap_or(false) {
                 acknowledged.insert(key, value);

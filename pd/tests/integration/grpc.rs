@@ -246,7 +246,8 @@ async fn safe_points() {
     let state = pd.pd().get_gc_state(state).await.unwrap().into_inner().gc_state.unwrap();
     assert_eq!((state.gc_safe_point, state.txn_safe_point), (50, 60));
     for (service, safe_point) in [("gc_worker", 60), ("backup", 70)] {
-        let (header, service_id) = (pd.header(), service.into());
+        let header = pd.header();
+        let service_id = service.into();
         let hold = UpdateServiceGcSafePointRequest { header, service_id, ttl: 3600, safe_point };
         pd.pd().update_service_gc_safe_point(hold).await.unwrap();
     }
@@ -366,7 +367,8 @@ async fn spawn_fake_store(pd: &TestPd) -> tokio::task::JoinHandle<()> {
     };
     heartbeats.send(heartbeat(region(2, "", "", 1))).await.unwrap();
     let mut responses = pd.pd().region_heartbeat(ReceiverStream::new(rx)).await.unwrap().into_inner();
-    let (mut stub, header) = (pd.pd(), pd.header());
+    let mut stub = pd.pd();
+    let header = pd.header();
     let mut remaining = region(2, "", "", 1);
     tokio::spawn(async move {
         while let Ok(Some(response)) = responses.message().await {
@@ -408,7 +410,8 @@ async fn regions_are_split_and_scattered_on_request() {
     };
     let response = pd.pd().split_regions(split(&["d", "b", "d"])).await.unwrap().into_inner();
     assert_eq!((error_type(&response.header), response.finished_percentage), (ErrorType::Ok, 100));
-    let (b, d) = (pd.get_region("b").await.region.unwrap(), pd.get_region("dd").await.region.unwrap());
+    let b = pd.get_region("b").await.region.unwrap();
+    let d = pd.get_region("dd").await.region.unwrap();
     assert_eq!((&b.start_key[..], &b.end_key[..], &d.start_key[..]), (&b"b"[..], &b"d"[..], &b"d"[..]));
     assert_eq!(response.regions_id, [b.id, d.id]);
     // The split region reports its finished operator.

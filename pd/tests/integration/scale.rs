@@ -59,7 +59,8 @@ async fn register_stores(service: &PdService) {
 
 /// Takes timestamps until `is_done` is set, and returns the longest wait for one.
 async fn take_timestamps(service: Arc<PdService>, is_done: Arc<AtomicBool>) -> Duration {
-    let (mut last, mut longest) = (Timestamp::ZERO, Duration::ZERO);
+    let mut last = Timestamp::ZERO;
+    let mut longest = Duration::ZERO;
     while !is_done.load(Ordering::Relaxed) {
         let start = Instant::now();
         tokio::time::sleep(Duration::from_millis(1)).await;
@@ -84,7 +85,8 @@ async fn timestamps_flow_while_many_regions_change() {
     register_stores(&service).await;
     let is_done = Arc::new(AtomicBool::new(false));
     let timestamps = tokio::spawn(take_timestamps(Arc::clone(&service), Arc::clone(&is_done)));
-    let (cluster, start) = (service.cluster().unwrap(), Instant::now());
+    let cluster = service.cluster().unwrap();
+    let start = Instant::now();
     for round in 0..3 {
         for number in 0..count {
             let now_ms = rutile_net::now_ms();

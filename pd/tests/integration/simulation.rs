@@ -306,7 +306,8 @@ impl SimCluster {
             ("peers", stores.clone().map(|id| self.peers_on(id)).collect::<Vec<_>>()),
             ("leaders", stores.clone().map(|id| self.leaders_on(id)).collect()),
         ] {
-            let (min, max) = (*counts.iter().min().unwrap(), *counts.iter().max().unwrap());
+            let min = *counts.iter().min().unwrap();
+            let max = *counts.iter().max().unwrap();
             let average = counts.iter().sum::<usize>() as f64 / counts.len() as f64;
             assert!((max - min) as f64 <= (average * 0.1).max(2.0), "{kind} are uneven: {counts:?}");
         }

@@ -173,8 +173,10 @@ impl Default for NodeConfig {
     fn default() -> Self {
         let PlaygroundConfig { data_dir, sql_port, status_port, pd_port, kv_port, pd, kv, sql, .. } =
             PlaygroundConfig::default();
-        let (join, host, advertise_host, log_level) =
-            (Vec::new(), String::new(), String::new(), "info".into());
+        let join = Vec::new();
+        let host = String::new();
+        let advertise_host = String::new();
+        let log_level = "info".into();
         NodeConfig {
             join,
             data_dir,
@@ -323,13 +325,11 @@ pub fn read<T: DeserializeOwned + Default>(path: Option<&Path>, root: &str) -> R
                     path.display()
                 );
             }
-            match old_keys::rename(&mut table, root).map_err(fail)?
-                || !removed.is_empty()
-                || resource_keys > 0
-            {
+            if old_keys::rename(&mut table, root).map_err(fail)? || !removed.is_empty() || resource_keys > 0 {
                 // The line numbers of the rewritten text are not those of the file.
-                true => return toml::from_str(&table.to_string()).map_err(|e| fail(e.message().to_string())),
-                false => toml::from_str(&text),
+                return toml::from_str(&table.to_string()).map_err(|e| fail(e.message().to_string()));
+            } else {
+                toml::from_str(&text)
             }
         }
         Err(error) => Err(error),

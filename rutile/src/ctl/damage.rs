@@ -57,9 +57,10 @@ pub(crate) async fn verify(client: &Client, only: Option<StoreId>) -> Result<()>
     for Store { store, .. } in stores {
         is_intact &= verify_store(&format!("store {} at {}", store.id, store.address), &store.address).await;
     }
-    match is_intact {
-        true => Ok(()),
-        false => Err(Error::Ctl("some files were damaged or could not be verified".to_owned())),
+    if is_intact {
+        Ok(())
+    } else {
+        Err(Error::Ctl("some files were damaged or could not be verified".to_owned()))
     }
 }
 
@@ -123,7 +124,8 @@ async fn verify_store(name: &str, address: &str) -> bool {
 
 /// Polls a store until its state passes a test. Returns `None` if it makes no progress for too long.
 async fn wait_for(address: &str, is_reached: impl Fn(&Verification) -> bool) -> Option<Verification> {
-    let (mut bytes, mut progressed_at) = (0, Instant::now());
+    let mut bytes = 0;
+    let mut progressed_at = Instant::now();
     while progressed_at.elapsed() < STORE_TIMEOUT {
         match call::<Verification>(address, "GET", Verification::PATH).await {
             Ok(state) if is_reached(&state) => return Some(state),

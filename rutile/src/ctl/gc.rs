@@ -14,9 +14,10 @@ pub(super) async fn show(endpoints: &[String]) -> Result<()> {
     // This process only makes calls, so it needs no address.
     let peers = Peers::new(client.clone(), String::new());
     let report = GcReport::read(&client, &peers).await.map_err(|error| Error::Ctl(error.to_string()))?;
-    let mut summary = match report.safe_point.is_zero() {
-        true => "no safe point yet".to_owned(),
-        false => format!("safe point {}\tage {} s", report.safe_point, report.age_s(report.safe_point)),
+    let mut summary = if report.safe_point.is_zero() {
+        "no safe point yet".to_owned()
+    } else {
+        format!("safe point {}\tage {} s", report.safe_point, report.age_s(report.safe_point))
     };
     if report.life_time_s > 0 {
         summary = format!("{summary}\tretention {} s", report.life_time_s);

@@ -23,7 +23,8 @@ fn text(value: &Value) -> String {
 
 /// Formats a store from its HTTP API representation.
 pub fn store(value: &Value) -> String {
-    let (store, status) = (&value["store"], &value["status"]);
+    let store = &value["store"];
+    let status = &value["status"];
     let labels: Vec<String> = store["labels"]
         .as_array()
         .into_iter()
@@ -90,7 +91,8 @@ pub fn versions(info: &MvccInfo) {
         let kind = write.r#type().as_str_name();
         let long = info.values.iter().find(|value| value.start_ts == write.start_ts);
         let value = long.map_or(&write.short_value, |value| &value.value);
-        let (commit, start) = (write.commit_ts, write.start_ts);
+        let commit = write.commit_ts;
+        let start = write.start_ts;
         say!("write\t{kind}\tcommit_ts {commit}\tstart_ts {start}\t{}", keys::show(value));
     }
     if info.lock.is_none() && info.writes.is_empty() {

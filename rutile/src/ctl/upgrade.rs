@@ -19,7 +19,8 @@ pub(super) async fn run(endpoints: &[String], command: &UpgradeCommand) -> Resul
     for (name, release) in &state.processes {
         say!("{name}\t{release}");
     }
-    let (enabled, target) = (state.enabled, state.target());
+    let enabled = state.enabled;
+    let target = state.target();
     let advice = match state.older_than(target) {
         _ if target == enabled => "There is nothing left to finalize.".to_owned(),
         Some(_) => format!("Some processes do not run {target} yet."),

@@ -73,8 +73,9 @@ impl HeartbeatSender {
 
     /// Sends heartbeats until the node is removed, and returns the reason.
     pub async fn run(self) -> rutile_pd::Error {
-        let (mut last_total, mut last_counts, mut counted_at) =
-            (0, HashMap::<u64, u64>::new(), Instant::now());
+        let mut last_total = 0;
+        let mut last_counts = HashMap::<u64, u64>::new();
+        let mut counted_at = Instant::now();
         loop {
             let (total, counts) =
                 self.sql.instance.get().map(|instance| instance.statement_counts()).unwrap_or_default();

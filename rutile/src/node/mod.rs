@@ -228,7 +228,8 @@ async fn start_pd(
     listener: std::net::TcpListener,
     reporter: WaitReporter,
 ) -> Result<rutile_pd::Server> {
-    let (address, data_dir) = (addresses.advertised(config.pd_port), config.data_dir.clone());
+    let address = addresses.advertised(config.pd_port);
+    let data_dir = config.data_dir.clone();
     let pd_config = rutile_pd::Config {
         name: address.clone(),
         data_dir: data_dir.join("pd"),

@@ -121,7 +121,8 @@ fn check_reports(
     expected: &[StoreId],
 ) -> std::result::Result<(), String> {
     let is_foreign = |ids: &[u64]| !ids.is_empty() && !ids.iter().any(|id| chosen.cluster_ids.contains(id));
-    let (mut incarnations, mut store_ids) = (BTreeSet::new(), BTreeSet::new());
+    let mut incarnations = BTreeSet::new();
+    let mut store_ids = BTreeSet::new();
     for MemberReport { name, incarnation, cluster_ids, .. } in members {
         if is_foreign(cluster_ids) {
             return Err(format!(
@@ -233,8 +234,8 @@ mod tests {
 
     #[test]
     fn inconsistent_or_insufficient_reports_are_refused() {
-        let (pd, whole) =
-            (|| member(1, &[7], (2, 10)), |id, cluster| store(id, cluster, vec![replica(0, 0, 3)]));
+        let pd = || member(1, &[7], (2, 10));
+        let whole = |id, cluster| store(id, cluster, vec![replica(0, 0, 3)]);
         for (reports, expected, words) in [
             (vec![whole(1, 7)], 1, "no placement driver"),
             (vec![pd(), pd(), whole(1, 7)], 1, "pd1 is given twice"),

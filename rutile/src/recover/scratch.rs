@@ -36,7 +36,8 @@ fn copy_entries(from: &Path, to: &Path) -> Result<()> {
         if name.to_string_lossy().starts_with(PREFIX) || name == "lost+found" {
             continue;
         }
-        let (source, target) = (from.join(&name), to.join(&name));
+        let source = from.join(&name);
+        let target = to.join(&name);
         let is_sst = source.extension().is_some_and(|extension| extension == "sst");
         if source.is_dir() {
             fs::create_dir(&target)?;

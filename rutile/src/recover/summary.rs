@@ -55,7 +55,8 @@ pub(super) fn describe(member: &MemberReport, plan: &Plan, tables: &[TableName])
         lines.push("Writes through the key-value API may be lost too.".into());
     }
     for range in plan.ranges.iter().filter(|range| range.loss == Loss::All) {
-        let (start, end) = (show_bound(&range.start, "the start"), show_bound(&range.end, "the end"));
+        let start = show_bound(&range.start, "the start");
+        let end = show_bound(&range.end, "the end");
         lines.push(format!("No survivor has the keys from {start} to {end}."));
     }
     lines

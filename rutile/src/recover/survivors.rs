@@ -178,7 +178,8 @@ fn timeline(plan: &Plan) -> Timeline {
 
 /// Returns the directories of the PD members and of the stores, after checking that none is in use.
 fn list_directories(args: &RecoverArgs) -> Result<(Vec<PathBuf>, Vec<PathBuf>)> {
-    let (mut pd_dirs, mut kv_dirs) = (args.pd_dir.clone(), args.kv_dir.clone());
+    let mut pd_dirs = args.pd_dir.clone();
+    let mut kv_dirs = args.kv_dir.clone();
     // The plan may have set a member aside before.
     pd_dirs.retain(|dir| args.plan.is_none() || !dir.is_dir() || dir.join(MEMBER_MARKER).exists());
     for dir in &args.data_dir {

@@ -39,7 +39,9 @@ struct Field<'a> {
 fn fields<'a>(source: &'a str, struct_name: &str) -> Option<Vec<Field<'a>>> {
     let (before, after) = source.split_once(&format!("pub struct {struct_name} {{"))?;
     let is_kebab_case = before.rsplit("\n\n").next()?.contains("kebab-case");
-    let (mut fields, mut doc, mut is_skipped) = (vec![], vec![], false);
+    let mut fields = vec![];
+    let mut doc = vec![];
+    let mut is_skipped = false;
     for line in after.split("\n}").next()?.lines().map(str::trim) {
         is_skipped |= line == "#[serde(skip)]";
         if let Some(text) = line.strip_prefix("///") {

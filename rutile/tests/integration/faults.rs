@@ -94,7 +94,8 @@ async fn forward(mut client: TcpStream, store: SocketAddr, state: Shared) -> std
     let mut store = TcpStream::connect(store).await?;
     client.set_nodelay(true)?;
     store.set_nodelay(true)?;
-    let (mut requests, mut responses) = (vec![0; 1 << 16], vec![0; 1 << 16]);
+    let mut requests = vec![0; 1 << 16];
+    let mut responses = vec![0; 1 << 16];
     loop {
         tokio::select! {
             read = client.read(&mut requests) => match read? {
@@ -242,7 +243,8 @@ async fn all_requests_on_a_broken_stream_complete() {
         let name = format!("many{chunks}");
         proxy.arm(Direction::Responses, chunks);
         let writers = (0..200).map(|i| {
-            let (client, k) = (client.clone(), key(&name, i));
+            let client = client.clone();
+            let k = key(&name, i);
             async move {
                 let result = write(&client, optimistic(), std::slice::from_ref(&k), "v").await;
                 let seen = read(&client, &k).await;

@@ -37,7 +37,8 @@ async fn safe_point(client: &Client) -> Timestamp {
 async fn old_versions_are_removed_and_reads_below_safe_point_fail() {
     let playground = short_gc_playground().await;
     let client = playground.client();
-    let (live, removed) = (key("live", 0), key("removed", 0));
+    let live = key("live", 0);
+    let removed = key("removed", 0);
     let old = grpc_client(&playground).await;
     write(&client, optimistic(), &[live.clone(), removed.clone()], "first").await.unwrap();
     let early = client.timestamp().await.unwrap();
@@ -51,7 +52,8 @@ async fn old_versions_are_removed_and_reads_below_safe_point_fail() {
     txn.delete(removed.clone()).unwrap();
     txn.commit().await.unwrap();
     until("all versions but the newest are gone", || async {
-        let (live, removed) = (versions(&playground, &live).await, versions(&playground, &removed).await);
+        let live = versions(&playground, &live).await;
+        let removed = versions(&playground, &removed).await;
         live.writes.len() == 1
             && live.values.len() == 1
             && removed.writes.is_empty()
@@ -110,8 +112,10 @@ async fn open_transactions_and_snapshots_hold_the_safe_point_back() {
 #[tokio::test(flavor = "multi_thread")]
 async fn live_locks_hold_back_safe_point_and_expired_ones_are_resolved() {
     let playground = short_gc_playground().await;
-    let (client, other) = (playground.client(), grpc_client(&playground).await);
-    let (alive, dead) = (key("alive", 0), key("dead", 0));
+    let client = playground.client();
+    let other = grpc_client(&playground).await;
+    let alive = key("alive", 0);
+    let dead = key("dead", 0);
     let txn = other.begin(pessimistic()).await.unwrap();
     txn.lock_keys(vec![alive.clone()], LockOptions::default()).await.unwrap();
     let start_ts = txn.start_ts().await.unwrap();

@@ -35,7 +35,8 @@ async fn values_of_up_to_4_kib_are_inline() {
     let client = grpc_client(&playground).await;
     for len in [255, 256, 4096, 4097] {
         let value = "v".repeat(len);
-        let (committed, ingested) = (key("committed", len), key("ingested", len));
+        let committed = key("committed", len);
+        let ingested = key("ingested", len);
         write(&client, optimistic(), std::slice::from_ref(&committed), &value).await.unwrap();
         let pairs = vec![KvPair { key: ingested.clone(), value: value.clone().into() }];
         client.ingest(client.ingest_timestamp().await.unwrap(), pairs, CommandPri::Normal).await.unwrap();

@@ -311,7 +311,8 @@ async fn commit_has_exactly_the_writes_that_were_not_undone() {
     let client = playground.client();
     for (prefix, options) in ["model0", "model1", "model2"].into_iter().zip(all_modes()) {
         let txn = client.begin(options).await.unwrap();
-        let (mut model, mut savepoints) = (BTreeMap::<Bytes, Bytes>::new(), Vec::new());
+        let mut model = BTreeMap::<Bytes, Bytes>::new();
+        let mut savepoints = Vec::new();
         for round in 0..12usize {
             savepoints.push((txn.savepoint(), model.clone()));
             for i in 0..150usize {

@@ -149,7 +149,8 @@ async fn waiter_holds_the_earlier_keys_and_no_later_one() {
     let playground = playground(|_| ()).await;
     for (name, client) in protocols(&playground).await {
         let keys = six_rows(&client, name).await;
-        let (holder, waiter) = (begin(&client).await, begin(&client).await);
+        let holder = begin(&client).await;
+        let waiter = begin(&client).await;
         holder.lock_keys(vec![keys[2].clone()], no_wait()).await.unwrap();
         let order: Vec<Bytes> = [4, 0, 2, 5, 1, 4, 3].map(|i| keys[i].clone()).into();
         let options = LockOptions { return_values: true, ..LockOptions::default() };
@@ -183,9 +184,11 @@ async fn each_key_of_a_round_gets_its_own_lock() {
     for (name, client) in protocols(&playground).await {
         six_rows(&client, name).await;
         let keys = [1, 2, 0, 21, 20, 40].map(|number| key(name, number));
-        let (insert, reference) = (KeyLock::Insert, KeyLock::Reference);
+        let insert = KeyLock::Insert;
+        let reference = KeyLock::Reference;
         let locks = [insert, reference, reference, KeyLock::Blind, insert, KeyLock::Read { shared: false }];
-        let (holder, txn) = (begin(&client).await, begin(&client).await);
+        let holder = begin(&client).await;
+        let txn = begin(&client).await;
         holder.lock_keys(vec![keys[0].clone()], no_wait()).await.unwrap();
         assert!(txn.try_lock_each(&keys, &locks).await.unwrap().is_empty(), "{name}");
         assert_eq!(locked(&client, name, [0, 2, 20, 21, 40]).await, [0usize; 0], "{name}");
@@ -193,7 +196,9 @@ async fn each_key_of_a_round_gets_its_own_lock() {
 
         let results = txn.try_lock_each(&keys, &locks).await.unwrap();
         let states: Vec<_> = results.iter().map(|result| (result.exists, result.value.is_some())).collect();
-        let (absent, found, read) = ((false, false), (true, false), (true, true));
+        let absent = (false, false);
+        let found = (true, false);
+        let read = (true, true);
         assert_eq!(states, [absent, absent, found, absent, read, read], "{name}");
         assert_eq!(locked(&client, name, [0, 1, 2, 20, 21, 40]).await, [0, 1, 20, 21, 40], "{name}");
         let shared = keys.each_ref().map(|key| txn.holds_shared_lock(key));
@@ -214,7 +219,8 @@ async fn first_locks_of_a_write_are_requested_together() {
     paired.refresh_release().await.unwrap();
     // This fills the region cache, so that no lock request is repeated.
     paired.snapshot(paired.timestamp().await.unwrap()).batch_get(rows.clone()).await.unwrap();
-    let (txn, keys) = (begin(&paired).await, [key("paired", 41), rows[0].clone()]);
+    let txn = begin(&paired).await;
+    let keys = [key("paired", 41), rows[0].clone()];
     let round = txn.try_lock_each(&keys, &[KeyLock::Insert, KeyLock::Overwrite]);
     let results = tokio::time::timeout(Duration::from_secs(60), round).await.expect("both requests are sent");
     assert_eq!(results.unwrap().len(), 2);
@@ -226,7 +232,8 @@ async fn first_locks_of_a_write_are_requested_together() {
 #[tokio::test(flavor = "multi_thread")]
 async fn prediction_keeps_its_locks_up_to_the_first_surprise() {
     let playground = playground(|_| ()).await;
-    let (name, client) = ("predicted", playground.client());
+    let name = "predicted";
+    let client = playground.client();
     six_rows(&client, name).await;
     let holder = begin(&client).await;
     holder.lock_keys(vec![key(name, 30)], no_wait()).await.unwrap();
@@ -289,15 +296,15 @@ async fn scan_merges_buffered_writes_and_locks_only_what_it_returned() {
                 expected.reverse();
             }
             let options = LockScanOptions { reverse, before_statement: true, ..LockScanOptions::default() };
-            let (mut scanner, mut found) = (txn.lock_scan(all(name), options), Vec::new());
+            let mut scanner = txn.lock_scan(all(name), options);
+            let mut found = Vec::new();
             while let Some(mut page) = scanner.next_page(1 + random.below(4)).await.unwrap() {
                 page.truncate(1 + random.below(page.len()));
                 let last = page[page.len() - 1].key.clone();
                 scanner.rewind_to(&last).await.unwrap();
                 if found.is_empty() {
-                    let is_read = |number: &usize| match reverse {
-                        true => key(name, *number) >= last,
-                        false => key(name, *number) <= last,
+                    let is_read = |number: &usize| {
+                        if reverse { key(name, *number) >= last } else { key(name, *number) <= last }
                     };
                     let read: Vec<usize> = (0..=50).step_by(10).filter(is_read).collect();
                     // Without range locks, a written key stays locked, so only the others are compared.
@@ -324,7 +331,8 @@ async fn scan_returns_its_own_row_before_a_locked_one() {
     let playground = playground(|_| ()).await;
     for (name, client) in protocols(&playground).await {
         let keys = six_rows(&client, name).await;
-        let (holder, txn) = (begin(&client).await, begin(&client).await);
+        let holder = begin(&client).await;
+        let txn = begin(&client).await;
         holder.lock_keys(vec![keys[1].clone()], no_wait()).await.unwrap();
         txn.put(key(name, 5), "own").unwrap();
         let options = LockScanOptions { wait: LockWait::NoWait, ..LockScanOptions::default() };
@@ -483,15 +491,15 @@ async fn cancelled_request_leaves_no_lock() {
     for (name, client) in protocols(&playground).await {
         let keys = six_rows(&client, name).await;
         for scans in [false, true] {
-            let (holder, txn) = (begin(&client).await, begin(&client).await);
+            let holder = begin(&client).await;
+            let txn = begin(&client).await;
             holder.lock_keys(vec![keys[1].clone()], no_wait()).await.unwrap();
             let request = async {
-                match scans {
-                    true => {
-                        let range = KeyRange::new(key(name, 1), key(name, 99));
-                        txn.lock_scan(range, LockScanOptions::default()).next_page(9).await.map(drop)
-                    }
-                    false => txn.lock_keys(vec![keys[1].clone()], LockOptions::default()).await.map(drop),
+                if scans {
+                    let range = KeyRange::new(key(name, 1), key(name, 99));
+                    txn.lock_scan(range, LockScanOptions::default()).next_page(9).await.map(drop)
+                } else {
+                    txn.lock_keys(vec![keys[1].clone()], LockOptions::default()).await.map(drop)
                 }
             };
             tokio::select! {
@@ -542,7 +550,8 @@ async fn optimistic_autocommit_gives_up_at_the_first_lock() {
 #[tokio::test(flavor = "multi_thread")]
 async fn scan_sees_many_own_writes_as_of_its_start() {
     let playground = playground(|_| ()).await;
-    let (client, name) = (playground.client(), "own");
+    let client = playground.client();
+    let name = "own";
     six_rows(&client, name).await;
     let txn = begin(&client).await;
     let mut expected: BTreeMap<Bytes, Bytes> = (0..6).map(|i| (key(name, i * 10), "old".into())).collect();

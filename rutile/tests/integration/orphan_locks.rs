@@ -37,7 +37,8 @@ impl CrashingClient {
         let client = grpc_client(playground).await;
         let transport = GrpcTransport::connect(&[playground.addresses().pd.to_string()]).await.unwrap();
         let start_ts = client.timestamp().await.unwrap();
-        let (primary, secondaries) = (keys[0].clone(), keys[1..].to_vec());
+        let primary = keys[0].clone();
+        let secondaries = keys[1..].to_vec();
         CrashingClient { client, transport, start_ts, primary, secondaries, async_commit, txn_size: 1 }
     }
 

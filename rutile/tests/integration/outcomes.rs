@@ -141,7 +141,8 @@ fn spawn_commit(txn: Transaction) -> tokio::task::JoinHandle<rutile_client::Resu
 #[tokio::test(flavor = "multi_thread")]
 async fn late_lock_request_does_not_roll_back_a_secondary_key() {
     let playground = playground(|_| ()).await;
-    let (direct, (transport, client)) = (playground.client(), HoldingTransport::connect(&playground).await);
+    let direct = playground.client();
+    let (transport, client) = HoldingTransport::connect(&playground).await;
     let keys = [key("account", 1), key("account", 2), key("account", 3)];
     write(&direct, optimistic(), &keys, "100").await.unwrap();
     direct.split_region(&keys[1]).await.unwrap();
@@ -196,7 +197,8 @@ async fn range_lock_passes_the_locks_of_a_large_commit_only_once() {
 #[tokio::test(flavor = "multi_thread")]
 async fn commit_is_reported_although_its_retry_meets_a_conflict() {
     let playground = playground(|_| ()).await;
-    let (direct, (transport, client)) = (playground.client(), HoldingTransport::connect(&playground).await);
+    let direct = playground.client();
+    let (transport, client) = HoldingTransport::connect(&playground).await;
     for (name, options) in [("optimistic", optimistic()), ("pessimistic", pessimistic())] {
         let [child, sibling, parent] = [1, 2, 3].map(|i| key(name, i));
         write(&direct, optimistic(), &[child.clone(), parent.clone()], "0").await.unwrap();
@@ -224,7 +226,8 @@ async fn commit_is_reported_although_its_retry_meets_a_conflict() {
 #[tokio::test(flavor = "multi_thread")]
 async fn late_prewrite_does_not_commit_a_transaction_that_has_reported_a_failure() {
     let playground = playground(|_| ()).await;
-    let (direct, (transport, client)) = (playground.client(), HoldingTransport::connect(&playground).await);
+    let direct = playground.client();
+    let (transport, client) = HoldingTransport::connect(&playground).await;
     let row = key("row", 1);
     let holder = lock(&direct, pessimistic(), &row, LockOptions::default()).await;
     let txn = client.begin(autocommit(optimistic())).await.unwrap();
@@ -242,7 +245,8 @@ async fn late_prewrite_does_not_commit_a_transaction_that_has_reported_a_failure
 #[tokio::test(flavor = "multi_thread")]
 async fn autocommit_write_commits_after_the_previous_holder_of_its_lock() {
     let playground = playground(|_| ()).await;
-    let (client, row) = (playground.client(), key("row", 1));
+    let client = playground.client();
+    let row = key("row", 1);
     write(&client, optimistic(), std::slice::from_ref(&row), "0").await.unwrap();
     for waits in [false, true] {
         let writer = client.begin(autocommit(pessimistic())).await.unwrap();
@@ -269,7 +273,8 @@ async fn autocommit_write_commits_after_the_previous_holder_of_its_lock() {
 #[tokio::test(flavor = "multi_thread")]
 async fn locks_end_with_the_lease_unless_they_are_prepared() {
     let playground = playground(|_| ()).await;
-    let (client, (_, stalled)) = (playground.client(), HoldingTransport::connect(&playground).await);
+    let client = playground.client();
+    let (_, stalled) = HoldingTransport::connect(&playground).await;
     let _never_renewed = stalled.take_lease(None).await.unwrap().unwrap();
     let keys = [key("key", 1), key("range", 1), key("xa", 1), key("xa", 2)];
     write(&client, optimistic(), &keys, "old").await.unwrap();
@@ -287,7 +292,8 @@ async fn locks_end_with_the_lease_unless_they_are_prepared() {
         former.put(key.clone(), "new").unwrap();
         assert!(matches!(former.commit().await, Err(Error::LockLost { .. })));
     }
-    let (other, no_wait) = (client.begin(pessimistic()).await.unwrap(), LockWait::NoWait);
+    let other = client.begin(pessimistic()).await.unwrap();
+    let no_wait = LockWait::NoWait;
     for key in &keys[2..] {
         let locked = other.lock_keys(vec![key.clone()], LockOptions { wait: no_wait, ..Default::default() });
         assert!(matches!(locked.await, Err(Error::LockNoWait { .. })));
@@ -300,7 +306,8 @@ async fn locks_end_with_the_lease_unless_they_are_prepared() {
 #[tokio::test(flavor = "multi_thread")]
 async fn orphaned_locks_are_released_on_both_sides_of_the_one_that_is_met() {
     let playground = playground(|_| ()).await;
-    let (client, (transport, stalled)) = (playground.client(), HoldingTransport::connect(&playground).await);
+    let client = playground.client();
+    let (transport, stalled) = HoldingTransport::connect(&playground).await;
     let keys: Vec<Bytes> = (0..9).map(|number| key("row", number)).collect();
     write(&client, optimistic(), &keys, "old").await.unwrap();
     let _never_renewed = stalled.take_lease(None).await.unwrap().unwrap();
@@ -332,7 +339,8 @@ async fn successor_ends_a_lease_that_is_still_being_renewed() {
     let playground = playground(|_| ()).await;
     let (_, first) = HoldingTransport::connect(&playground).await;
     let lease = first.take_lease(None).await.unwrap().unwrap();
-    let (id, renewals) = (lease.id(), tokio::spawn(lease.keep_alive()));
+    let id = lease.id();
+    let renewals = tokio::spawn(lease.keep_alive());
     let _holder = lock(&first, pessimistic(), &key("row", 1), LockOptions::default()).await;
     let (_, second) = HoldingTransport::connect(&playground).await;
     let successor = tokio::spawn(second.take_lease(Some(id)).await.unwrap().unwrap().keep_alive());
@@ -345,7 +353,8 @@ async fn successor_ends_a_lease_that_is_still_being_renewed() {
 #[tokio::test(flavor = "multi_thread")]
 async fn reader_recovers_a_stalled_async_commit() {
     let playground = playground(|_| ()).await;
-    let (direct, (transport, client)) = (playground.client(), HoldingTransport::connect(&playground).await);
+    let direct = playground.client();
+    let (transport, client) = HoldingTransport::connect(&playground).await;
     let keys = [key("row", 1), key("row", 2)];
     direct.split_region(&keys[1]).await.unwrap();
     write(&direct, optimistic(), &keys, "old").await.unwrap();
@@ -355,7 +364,8 @@ async fn reader_recovers_a_stalled_async_commit() {
     let held = transport.hold_next(
         |request| matches!(request, StoreRequest::Prewrite(request) if request.secondaries.is_empty()),
     );
-    let (commit, held) = (spawn_commit(txn.clone()), held.await.unwrap());
+    let commit = spawn_commit(txn.clone());
+    let held = held.await.unwrap();
     let start_ts = txn.try_start_ts().unwrap();
     let is_rolled_back = async || {
         assert_eq!(read(&direct, &keys[0]).await.as_deref(), Some("old"));
@@ -386,7 +396,8 @@ async fn reader_passes_all_locks_of_a_live_transaction_with_one_status_check() {
     txn.spill().await.unwrap();
     assert!(txn.is_large());
     let held = transport.hold_next(|request| matches!(request, StoreRequest::Commit(_)));
-    let (commit, held) = (spawn_commit(txn), held.await.unwrap());
+    let commit = spawn_commit(txn);
+    let held = held.await.unwrap();
 
     let snapshot = client.snapshot(client.timestamp().await.unwrap());
     assert!(snapshot.batch_get(keys.clone()).await.unwrap().is_empty());
@@ -412,7 +423,8 @@ impl CommitGate for ReadingGate {
     }
 
     async fn allows_commit(&self, _: Timestamp) -> bool {
-        let (client, key) = (self.client.clone(), self.key.clone());
+        let client = self.client.clone();
+        let key = self.key.clone();
         let reader = tokio::spawn(async move {
             let now = client.timestamp().await?;
             client.snapshot(now).get(&key).await.map(drop)
@@ -429,7 +441,8 @@ impl CommitGate for ReadingGate {
 #[tokio::test(flavor = "multi_thread")]
 async fn commit_outruns_its_readers() {
     let playground = playground(|_| ()).await;
-    let (client, key) = (playground.client(), key("pushed", 1));
+    let client = playground.client();
+    let key = key("pushed", 1);
     let txn = client.begin(optimistic()).await.unwrap();
     txn.put(key.clone(), "new").unwrap();
     let gate = ReadingGate { client: client.clone(), key: key.clone(), attempts: AtomicUsize::new(0) };
@@ -481,7 +494,8 @@ fn prewrites_shared_lock(request: &StoreRequest) -> bool {
 #[tokio::test(flavor = "multi_thread")]
 async fn late_recovery_does_not_roll_back_an_async_commit_with_a_shared_lock() {
     let playground = playground(|_| ()).await;
-    let (direct, (transport, client)) = (playground.client(), HoldingTransport::connect(&playground).await);
+    let direct = playground.client();
+    let (transport, client) = HoldingTransport::connect(&playground).await;
     let (reader_transport, reader) = HoldingTransport::connect(&playground).await;
     let keys = [1, 2, 3].map(|i| key("row", i));
     let txn = insert_children(&client, pessimistic(), &keys).await;
@@ -510,11 +524,13 @@ async fn late_recovery_does_not_roll_back_an_async_commit_with_a_shared_lock() {
 #[tokio::test(flavor = "multi_thread")]
 async fn repeated_prewrite_of_a_shared_lock_does_not_change_the_commit_timestamp() {
     let playground = playground(|_| ()).await;
-    let (direct, (transport, client)) = (playground.client(), HoldingTransport::connect(&playground).await);
+    let direct = playground.client();
+    let (transport, client) = HoldingTransport::connect(&playground).await;
     let keys = [1, 2, 3].map(|i| key("row", i));
     let txn = insert_children(&client, optimistic(), &keys).await;
     let held = transport.hold_next(prewrites_shared_lock);
-    let (commit, held) = (spawn_commit(txn), held.await.unwrap());
+    let commit = spawn_commit(txn);
+    let held = held.await.unwrap();
     held.deliver().await;
     let is_recovered = async || read(&direct, &keys[0]).await.is_some();
     until("a reader has committed the transaction", &is_recovered).await;
@@ -528,7 +544,8 @@ async fn repeated_prewrite_of_a_shared_lock_does_not_change_the_commit_timestamp
 #[tokio::test(flavor = "multi_thread")]
 async fn pooled_start_timestamp_is_neither_a_snapshot_nor_a_commit_bound() {
     let playground = playground(|_| ()).await;
-    let (direct, (transport, client)) = (playground.client(), HoldingTransport::connect(&playground).await);
+    let direct = playground.client();
+    let (transport, client) = HoldingTransport::connect(&playground).await;
     let (row, other) = (key("row", 1), key("row", 2));
     let is_pooled = async || {
         client.timestamp().await.unwrap();
@@ -550,17 +567,20 @@ async fn pooled_start_timestamp_is_neither_a_snapshot_nor_a_commit_bound() {
 #[tokio::test(flavor = "multi_thread")]
 async fn early_read_conflicts_with_a_commit_before_the_start_timestamp() {
     let playground = playground(|_| ()).await;
-    let (direct, (transport, client)) = (playground.client(), HoldingTransport::connect(&playground).await);
+    let direct = playground.client();
+    let (transport, client) = HoldingTransport::connect(&playground).await;
     let mut number = 0;
     for next_step in ["write it", "write another", "read another", "nothing"] {
         for (exists, changes) in [(true, true), (false, true), (true, false), (false, false)] {
             number += 1;
-            let (row, other) = ([key("row", number)], key("other", number));
+            let row = [key("row", number)];
+            let other = key("other", number);
             if exists {
                 write(&direct, optimistic(), &row, "old").await.unwrap();
             }
             let txn = client.begin(TxnOptions { lazy: true, ..autocommit(optimistic()) }).await.unwrap();
-            let (link, gets) = (transport.pd_link.lock().await, transport.gets.load(Ordering::Relaxed));
+            let link = transport.pd_link.lock().await;
+            let gets = transport.gets.load(Ordering::Relaxed);
             let (locked, ()) = tokio::join!(txn.lock_keys(row.to_vec(), LockOptions::default()), async {
                 until("the key is read", async || transport.gets.load(Ordering::Relaxed) > gets).await;
                 if changes {
@@ -587,7 +607,8 @@ async fn early_read_conflicts_with_a_commit_before_the_start_timestamp() {
 #[tokio::test(flavor = "multi_thread")]
 async fn async_commit_prewrites_all_regions_at_once() {
     let playground = playground(|_| ()).await;
-    let (direct, (transport, client)) = (playground.client(), HoldingTransport::connect(&playground).await);
+    let direct = playground.client();
+    let (transport, client) = HoldingTransport::connect(&playground).await;
     let keys: Vec<Bytes> = (0..12).map(|i| key("row", i)).collect();
     for key in &keys[1..] {
         direct.split_region(key).await.unwrap();
@@ -597,7 +618,8 @@ async fn async_commit_prewrites_all_regions_at_once() {
     let txn = client.begin(optimistic()).await.unwrap();
     keys.iter().for_each(|key| txn.put(key.clone(), "new").unwrap());
     let held = transport.hold_next(|request| matches!(request, StoreRequest::Prewrite(_)));
-    let (commit, held) = (spawn_commit(txn), held.await.unwrap());
+    let commit = spawn_commit(txn);
+    let held = held.await.unwrap();
     let prewrites = || transport.prewrites.load(Ordering::Relaxed);
     until("the other regions are prewritten", async || prewrites() == keys.len() - 1).await;
     drop(held);

@@ -62,8 +62,8 @@ async fn lock_crosswise(
     a: &Bytes,
     b: &Bytes,
 ) -> (rutile_client::Result<()>, rutile_client::Result<()>) {
-    let (first, second) =
-        (client.begin(pessimistic()).await.unwrap(), client.begin(pessimistic()).await.unwrap());
+    let first = client.begin(pessimistic()).await.unwrap();
+    let second = client.begin(pessimistic()).await.unwrap();
     let lock = LockOptions::default();
     first.lock_keys(vec![a.clone()], lock).await.unwrap();
     second.lock_keys(vec![b.clone()], lock).await.unwrap();
@@ -215,7 +215,8 @@ async fn scan_of_several_ranges_returns_each_key_once() {
 async fn cross_store_deadlock_aborts_one_transaction() {
     let playground = three_stores().await;
     for (transport, client) in clients(&playground).await {
-        let (a, b) = (key(transport, 1), key(transport, 2));
+        let a = key(transport, 1);
+        let b = key(transport, 2);
         client.split_region(&a).await.unwrap();
         client.split_region(&b).await.unwrap();
         let mut attempt = 0;

@@ -35,7 +35,8 @@ async fn timestamps_per_second() {
             measure(&format!("timestamps of the client, {transport}, batched"), callers, |until| {
                 let client = client.clone();
                 async move {
-                    let (mut count, mut last) = (0, Timestamp::ZERO);
+                    let mut count = 0;
+                    let mut last = Timestamp::ZERO;
                     while Instant::now() < until {
                         let next = client.timestamp().await.unwrap();
                         assert!(next > last);
@@ -57,7 +58,8 @@ async fn timestamps_per_second() {
                     let mut pd = PdClient::connect(address).await.unwrap();
                     let (tx, rx) = tokio::sync::mpsc::channel(1);
                     let mut responses = pd.tso(ReceiverStream::new(rx)).await.unwrap().into_inner();
-                    let (mut count, mut last) = (0, Timestamp::ZERO);
+                    let mut count = 0;
+                    let mut last = Timestamp::ZERO;
                     while Instant::now() < until {
                         let header = Some(RequestHeader { cluster_id, ..Default::default() });
                         tx.send(TsoRequest { header, count: size, ..Default::default() }).await.unwrap();

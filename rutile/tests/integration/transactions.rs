@@ -96,7 +96,8 @@ async fn multi_region_commits_do_not_deadlock() {
     }
     let rounds: u32 = std::env::var("COMMIT_ROUNDS").map_or(30, |rounds| rounds.parse().unwrap());
     let writers = [&one, &other, &one, &other].map(|client| {
-        let (client, keys) = (client.clone(), keys.clone());
+        let client = client.clone();
+        let keys = keys.clone();
         tokio::spawn(async move {
             for _ in 0..rounds {
                 let written = write(&client, optimistic(), &keys, "v").await;
@@ -114,8 +115,8 @@ async fn conflicts_are_detected() {
     for (transport, client) in clients(&playground).await {
         let k = key(transport, 0);
         // First committer wins.
-        let (first, second) =
-            (client.begin(optimistic()).await.unwrap(), client.begin(optimistic()).await.unwrap());
+        let first = client.begin(optimistic()).await.unwrap();
+        let second = client.begin(optimistic()).await.unwrap();
         first.put(k.clone(), "first").unwrap();
         second.put(k.clone(), "second").unwrap();
         second.commit().await.unwrap();
@@ -172,7 +173,8 @@ async fn lock_wait_ends_on_timeout_or_release() {
         // The waiter wakes when the holder finishes. Readers never wait for a pessimistic lock.
         assert_eq!(read(&client, &k).await, None);
         let waiting = tokio::spawn({
-            let (other, k) = (other.clone(), k.clone());
+            let other = other.clone();
+            let k = k.clone();
             async move { other.lock_keys(vec![k], LockOptions::default()).await }
         });
         holder.put(k.clone(), "held").unwrap();
@@ -207,7 +209,8 @@ async fn shared_locks_block_writers() {
         let result = change.lock_keys(vec![parent.clone()], no_wait).await;
         assert!(matches!(result, Err(Error::LockNoWait { .. })), "{transport}: {result:?}");
         let waiting = tokio::spawn({
-            let (change, parent) = (change.clone(), parent.clone());
+            let change = change.clone();
+            let parent = parent.clone();
             async move { change.lock_keys(vec![parent], LockOptions::default()).await }
         });
         let last = children.pop().unwrap();
@@ -297,7 +300,8 @@ impl CommitGate for Pause {
 async fn a_long_commit_is_not_rolled_back() {
     let playground = playground(|_| ()).await;
     let client = playground.client();
-    let (a, b) = (key("long", 0), key("long", 1));
+    let a = key("long", 0);
+    let b = key("long", 1);
     client.split_region(&b).await.unwrap();
     let slow = client.begin(optimistic()).await.unwrap();
     slow.put(a.clone(), "late").unwrap();
@@ -327,13 +331,14 @@ async fn deadlock_aborts_exactly_one_transaction() {
     let playground = playground(|_| ()).await;
     for (transport, client) in clients(&playground).await {
         for split in [false, true] {
-            let (a, b) = (key(transport, 0), key(transport, 1));
+            let a = key(transport, 0);
+            let b = key(transport, 1);
             if split {
                 client.split_region(&b).await.unwrap();
                 assert_eq!(regions(&playground, transport).await, 2);
             }
-            let (first, second) =
-                (client.begin(pessimistic()).await.unwrap(), client.begin(pessimistic()).await.unwrap());
+            let first = client.begin(pessimistic()).await.unwrap();
+            let second = client.begin(pessimistic()).await.unwrap();
             first.lock_keys(vec![a.clone()], LockOptions::default()).await.unwrap();
             second.lock_keys(vec![b.clone()], LockOptions::default()).await.unwrap();
             let cross = |txn: rutile_client::Transaction, target: Bytes| async move {
@@ -458,7 +463,8 @@ async fn commit_yields_to_older_waiting_transaction() {
     let older = client.begin(pessimistic()).await.unwrap();
     older.lock_keys(vec![keys[1].clone()], LockOptions::default()).await.unwrap();
     let younger = tokio::spawn({
-        let (client, keys) = (client.clone(), keys.clone());
+        let client = client.clone();
+        let keys = keys.clone();
         async move { write(&client, optimistic(), &keys, "younger").await }
     });
     // Give the prewrite a head start. Probing for its lock would take the lock or wait for it.
@@ -526,7 +532,8 @@ async fn bank_transfers_preserve_total_balance() {
                 let mut moved: HashMap<usize, i64> = HashMap::new();
                 let mut done = 0;
                 while done < TRANSFERS {
-                    let (from, to) = (random.below(ACCOUNTS), random.below(ACCOUNTS));
+                    let from = random.below(ACCOUNTS);
+                    let to = random.below(ACCOUNTS);
                     if from == to {
                         continue;
                     }

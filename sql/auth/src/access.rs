@@ -216,10 +216,7 @@ impl SecurityContext {
     ///
     /// Returns `DbAccessDenied` (1044) otherwise.
     pub fn check_database(&self, required: Privileges, database: &str) -> Result<()> {
-        match self.on_database(database).has(required) {
-            true => Ok(()),
-            false => Err(self.denied_database(database)),
-        }
+        if self.on_database(database).has(required) { Ok(()) } else { Err(self.denied_database(database)) }
     }
 
     /// Returns whether one of these privileges is granted.
@@ -273,9 +270,10 @@ impl SecurityContext {
     ///
     /// Returns `SpecificAccessDenied` (1227) otherwise.
     pub fn check_system_user(&self, other: &Account) -> Result<()> {
-        match other.grants.dynamic.contains_key(Global::SYSTEM_USER.name()) {
-            true => self.check_global(&[Global::SYSTEM_USER]),
-            false => Ok(()),
+        if other.grants.dynamic.contains_key(Global::SYSTEM_USER.name()) {
+            self.check_global(&[Global::SYSTEM_USER])
+        } else {
+            Ok(())
         }
     }
 

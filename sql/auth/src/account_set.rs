@@ -210,7 +210,8 @@ impl AccountSet {
         if !self.stored {
             return (new.iter().cloned().collect(), Vec::new());
         }
-        let (mut put, mut dropped) = (Vec::new(), Vec::new());
+        let mut put = Vec::new();
+        let mut dropped = Vec::new();
         for name in new.modified.iter().filter(|name| self.get(name) != new.get(name)) {
             match new.get(name) {
                 Some(account) => put.push(Arc::clone(account)),
@@ -258,8 +259,9 @@ mod tests {
     #[test]
     fn passwordless_admin_is_restricted_to_localhost() {
         let mut set = set(&[("root", "%"), ("app", "%"), ("admin", "%")]);
-        let (root, app, admin) =
-            (AccountName::new("root", "%"), AccountName::new("app", "%"), AccountName::new("admin", "%"));
+        let root = AccountName::new("root", "%");
+        let app = AccountName::new("app", "%");
+        let admin = AccountName::new("admin", "%");
         set.put(Account::root());
         set.get_mut(&admin).unwrap().roles.insert(root.clone(), false);
         let admits = |set: &AccountSet, name, host| set.allows_login_from(set.get(name).unwrap(), host);

@@ -72,9 +72,10 @@ pub fn verify(stored: &[u8], password: &[u8]) -> bool {
             .get(..CRYPT_SALT_BYTES)
             .is_some_and(|salt| constant_time_eq(&sha2_crypt(password, salt), stored));
     }
-    match stored.is_empty() {
-        true => password.is_empty(),
-        false => constant_time_eq(native_hash(password).as_bytes(), stored),
+    if stored.is_empty() {
+        password.is_empty()
+    } else {
+        constant_time_eq(native_hash(password).as_bytes(), stored)
     }
 }
 
@@ -165,7 +166,9 @@ fn crypt_base64(digest: &[u8]) -> Vec<u8> {
     let mut put = |bits: u32, count: usize| {
         (0..count).for_each(|i| out.push(ALPHABET[(bits >> (6 * i)) as usize & 63]));
     };
-    let (mut i, mut j, mut k) = (0usize, 10usize, 20usize);
+    let mut i = 0usize;
+    let mut j = 10usize;
+    let mut k = 20usize;
     for _ in 0..10 {
         put(u32::from(digest[i]) << 16 | u32::from(digest[j]) << 8 | u32::from(digest[k]), 4);
         (i, j, k) = (k + 1, i + 1, j + 1);

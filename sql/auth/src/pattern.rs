@@ -15,7 +15,8 @@ pub fn matches_name(case: NameCase, pattern: &str, name: &str) -> bool {
 
 /// Matches without exponential backtracking: only the last `%` is retried.
 fn like(pattern: &[u8], text: &[u8]) -> bool {
-    let (mut p, mut t) = (0, 0);
+    let mut p = 0;
+    let mut t = 0;
     let mut retry = None;
     loop {
         let step = match pattern.get(p) {
@@ -57,7 +58,8 @@ fn matches_literal(byte: u8, text: &[u8], offset: usize) -> bool {
 
 /// Returns whether `pattern` matches every name that the pattern `other` matches.
 pub fn covers(case: NameCase, pattern: &str, other: &str) -> bool {
-    let (pattern, other) = (tokens(&case.key(pattern)), tokens(&case.key(other)));
+    let pattern = tokens(&case.key(pattern));
+    let other = tokens(&case.key(other));
     // For each length, whether the tokens of `pattern` so far cover that prefix of `other`.
     let mut covered = vec![false; other.len() + 1];
     covered[0] = true;

@@ -189,7 +189,8 @@ mod tests {
 
     #[test]
     fn restrictions_follow_lower_case_table_names() {
-        let (select, insert) = (Privileges::SELECT, Privileges::INSERT);
+        let select = Privileges::SELECT;
+        let insert = Privileges::INSERT;
         for case in [NameCase::Sensitive, NameCase::Lowercase, NameCase::Insensitive] {
             let is_sensitive = case == NameCase::Sensitive;
             let mut account = Account::new(AccountName::new("app", "%"));

@@ -103,8 +103,8 @@ impl AccountSet {
     /// Grants EXECUTE and ALTER ROUTINE on a new routine to the account that created it, unless the
     /// account already has them.
     pub fn grant_to_creator(&mut self, account: &AccountName, kind: ProgramKind, database: &str, name: &str) {
-        let (held, case) =
-            (self.security_context(account).on_routine(kind, database, name), self.name_case());
+        let held = self.security_context(account).on_routine(kind, database, name);
+        let case = self.name_case();
         if !held.has(Privileges::ROUTINE_LEVEL)
             && let Some(creator) = self.get_mut(account)
         {

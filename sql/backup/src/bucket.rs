@@ -112,7 +112,9 @@ impl<K: FromStr + PartialEq> BucketOptions<K> {
         };
         // Form decoding would turn the `+` in a key into a space.
         let query = url.query().unwrap_or_default().replace('+', "%2B");
-        let (mut values, mut kinds, mut routing) = (Vec::new(), Vec::new(), Routing::new());
+        let mut values = Vec::new();
+        let mut kinds = Vec::new();
+        let mut routing = Routing::new();
         for (name, value) in url::form_urlencoded::parse(query.as_bytes()) {
             let option = parse_key(&name).and_then(|key| {
                 let entry = allowed.iter().find(|(allowed, _)| parse_key(allowed).as_ref() == Some(&key))?;
@@ -261,11 +263,12 @@ struct BucketConnector {
 impl HttpConnector for BucketConnector {
     fn connect(&self, options: &ClientOptions) -> object_store::Result<HttpClient> {
         let client =
-            match self.follows_redirects {
-                true => ReqwestConnector::default().connect(options)?,
-                false => HttpClient::new(client_without_redirects(options).map_err(|error| {
+            if self.follows_redirects {
+                ReqwestConnector::default().connect(options)?
+            } else {
+                HttpClient::new(client_without_redirects(options).map_err(|error| {
                     object_store::Error::Generic { store: "HTTP", source: Box::new(error) }
-                })?),
+                })?)
             };
         Ok(HttpClient::new(BucketClient(client)))
     }
@@ -331,7 +334,8 @@ fn explain_clock_offset(response: &HttpResponse) -> Option<String> {
     let date = response.headers().get(header::DATE)?.to_str().ok()?;
     let lead_minutes =
         Utc::now().signed_duration_since(DateTime::parse_from_rfc2822(date).ok()?).num_minutes();
-    let (minutes, direction) = (lead_minutes.abs(), if lead_minutes > 0 { "ahead of" } else { "behind" });
+    let minutes = lead_minutes.abs();
+    let direction = if lead_minutes > 0 { "ahead of" } else { "behind" };
     (minutes >= SUSPECT_OFFSET_MINUTES_MIN).then(|| {
         format!(
             "the clock of this SQL server's machine, which signs the requests, is {minutes} minutes {direction} the \

@@ -102,7 +102,8 @@ impl BackupScope {
         }
         let mut ranges: Vec<KeyRange> = Vec::new();
         for id in ids {
-            let (start, end) = (table_prefix(id.0), table_prefix(id.0 + 1));
+            let start = table_prefix(id.0);
+            let end = table_prefix(id.0 + 1);
             match ranges.last_mut() {
                 Some(last) if last.end == start => last.end = end,
                 _ => ranges.push(KeyRange::new(start, end)),
@@ -220,7 +221,8 @@ impl<'a> SegmentPlan<'a> {
     /// Fails if a record cannot be decoded.
     pub fn add(&mut self, versions: Vec<ExportedVersion>, manifest: &mut Manifest) -> Result<Bytes> {
         let case = self.before.name_case();
-        let (scope, mut file) = (self.scope, Writer::default());
+        let scope = self.scope;
+        let mut file = Writer::default();
         for ExportedVersion { key, commit_ts, value } in versions {
             let record = value.as_ref().map(|value| meta::change_from_record(&key, value)).transpose()?;
             let belongs = match record.flatten() {

@@ -72,11 +72,9 @@ pub fn back_up<'a>(
     catalog: &'a Catalog,
 ) -> BoxFuture<'a, Result<BackupSummary>> {
     Box::pin(async move {
-        let (client, options, scope) = (
-            &ctx.client,
-            &backup.options,
-            BackupScope::from_objects(catalog.name_case(), &backup.objects, ctx)?,
-        );
+        let client = &ctx.client;
+        let options = &backup.options;
+        let scope = BackupScope::from_objects(catalog.name_case(), &backup.objects, ctx)?;
         scope.check(&ctx.schema)?;
         if scope.names_system_object(&ctx.schema) {
             return Err(backup_error(
@@ -163,11 +161,9 @@ async fn open_location(
     name_case: NameCase,
     client: &Client,
 ) -> Result<(BackupStorage, BackupMetadata)> {
-    let (mut storage, password, cluster_id) = (
-        BackupStorage::open(&backup.url, policy)?,
-        backup.options.password.as_deref(),
-        client.cluster_id().get(),
-    );
+    let mut storage = BackupStorage::open(&backup.url, policy)?;
+    let password = backup.options.password.as_deref();
+    let cluster_id = client.cluster_id().get();
     let metadata = match storage.unlock(password).await? {
         Some(manifest) => manifest,
         None => storage.create(cluster_id, scope.clone(), name_case, password).await?,
@@ -412,13 +408,15 @@ impl SegmentWriter<'_> {
         plan: &mut SegmentPlan<'_>,
         previous: Option<ChangeCursor>,
     ) -> Result<Option<ChangeCursor>> {
-        let (from, to) = (self.segment.since(), Timestamp(self.segment.to));
+        let from = self.segment.since();
+        let to = Timestamp(self.segment.to);
         let Some(mut cursor) = ChangeCursor::resume(previous, client, plan.feed_ranges(), from) else {
             return Ok(None);
         };
         let lag = Duration::from_millis(rutile_client::clock::age_ms(from));
         let timeout = FEED_TIMEOUT_MAX.min(FEED_TIMEOUT + lag);
-        let (mut changes, mut bytes) = (Vec::new(), 0);
+        let mut changes = Vec::new();
+        let mut bytes = 0;
         loop {
             let batch = match cursor.next(to, timeout).await {
                 Ok(batch) => batch,
@@ -496,7 +494,8 @@ impl SegmentWriter<'_> {
         done.retain(|exported| spans.binary_search(&exported.span).is_ok());
         done.sort_by(|a, b| b.start.cmp(&a.start));
         for span in spans {
-            let (mut rest, mut gaps) = (span_range(&span), Vec::new());
+            let mut rest = span_range(&span);
+            let mut gaps = Vec::new();
             while let Some(piece) = done.pop_if(|exported| exported.span == span) {
                 // Two attempts may have run concurrently, so ranges can overlap.
                 if piece.start[..] >= rest.start[..] {
@@ -527,10 +526,8 @@ impl SegmentWriter<'_> {
                     request.max_bytes.min(self.progress.bytes_per_s_max / self.progress.concurrency as u64);
                 request.max_bytes = request.max_bytes.min(file_bytes as u64);
                 let response = self.snapshot.export(request).await?;
-                let (block, sum) = (
-                    self.append(&mut file, &response.file),
-                    KvChecksum { pairs: response.pairs, checksum: response.checksum },
-                );
+                let block = self.append(&mut file, &response.file);
+                let sum = KvChecksum { pairs: response.pairs, checksum: response.checksum };
                 file.ranges.push(ExportedRange {
                     span: span.clone(),
                     start: rest.start.to_vec(),
@@ -558,7 +555,8 @@ impl SegmentWriter<'_> {
     }
 
     async fn upload(&self, file: DataFile) -> Result<()> {
-        let (data, checkpoint) = (self.name("data", &file), self.name(self.notes(), &file));
+        let data = self.name("data", &file);
+        let checkpoint = self.name(self.notes(), &file);
         if !file.data.is_empty() {
             self.storage.put(&data, file.data.into()).await?;
         }
@@ -575,8 +573,8 @@ impl SegmentWriter<'_> {
 fn encode_changes(mut changes: Vec<KeyChange>, ranges: &[KeyRange]) -> Vec<Bytes> {
     changes.sort_unstable_by(|a, b| (&a.key, Reverse(a.commit_ts)).cmp(&(&b.key, Reverse(b.commit_ts))));
     let encode = |range: &KeyRange| {
-        let (mut file, first) =
-            (Writer::default(), changes.partition_point(|change| change.key < range.start));
+        let mut file = Writer::default();
+        let first = changes.partition_point(|change| change.key < range.start);
         for change in changes[first..].iter().take_while(|change| range.contains(&change.key)) {
             file.add(&change.key, change.commit_ts, change.value.as_deref());
         }

@@ -87,9 +87,10 @@ pub fn format_utc_ms(unix_ms: u64) -> String {
 }
 
 fn check_stores(client: &Client) -> Result<()> {
-    match client.is_on_tikv() {
-        true => Err(backup_error("backup and restore are not available on TiKV; use mysqldump instead")),
-        false => Ok(()),
+    if client.is_on_tikv() {
+        Err(backup_error("backup and restore are not available on TiKV; use mysqldump instead"))
+    } else {
+        Ok(())
     }
 }
 

@@ -122,10 +122,8 @@ pub fn restore<'a>(
             ctx.eval.warn(&Error::IncompleteBackupRestored { time });
         }
         let to = renamed.map(|name| format!(" as {}", name.name)).unwrap_or_default();
-        let (subject, progress) = (
-            format!("{scope}{to} from {}", storage.location),
-            BackupProgress::new(&backup.options, ctx.memory.quota_bytes()),
-        );
+        let subject = format!("{scope}{to} from {}", storage.location);
+        let progress = BackupProgress::new(&backup.options, ctx.memory.quota_bytes());
         let restorer = Restorer {
             storage,
             progress: &progress,
@@ -209,10 +207,12 @@ fn resolve_timestamp(
     let (Some(last), Some(first)) = (segments.first(), segments.last()) else {
         return Err(storage.error("has no finished backup"));
     };
-    let (first, last) = (Timestamp(first.to), Timestamp(last.to));
+    let first = Timestamp(first.to);
+    let last = Timestamp(last.to);
     let Some(as_of_ms) = as_of_ms else { return Ok(last) };
     let as_of = history.timestamp_at(as_of_ms).map_err(|reason| {
-        let (time, reason) = (format_utc_ms(as_of_ms), describe_unclear_time(reason));
+        let time = format_utc_ms(as_of_ms);
+        let reason = describe_unclear_time(reason);
         storage.error(format!("cannot be restored as of {time}: {reason}"))
     })?;
     let format_utc = |ts: Timestamp| format_utc_ms(history.wall_ms(ts));
@@ -310,7 +310,9 @@ impl Restorer<'_> {
         safe_point: &ServiceSafePoint<'_>,
         catalog: &Catalog,
     ) -> Result<RestoreCheckpoint> {
-        let (owner, identity, mut earlier) = (rand::random(), (self.ts.0, fingerprint), None);
+        let owner = rand::random();
+        let identity = (self.ts.0, fingerprint);
+        let mut earlier = None;
         meta::update(self.client, &self.key, |stored: Option<RestoreCheckpoint>| {
             earlier = stored
                 .filter(|checkpoint| checkpoint.identity == identity)
@@ -324,7 +326,8 @@ impl Restorer<'_> {
             target.renumber(earlier.first_id);
             return Ok(earlier);
         }
-        let (commit_ts, mut first_id) = (self.client.ingest_timestamp().await?, 0);
+        let commit_ts = self.client.ingest_timestamp().await?;
+        let mut first_id = 0;
         safe_point.hold(commit_ts, RESUME_TTL_S).await?;
         catalog
             .change(|_, ids| {
@@ -346,12 +349,14 @@ impl Restorer<'_> {
         mut writes: Writes,
         mut checkpoint: RestoreCheckpoint,
     ) -> Result<()> {
-        let (ids, commit_ts) = (&new_ids(target), Timestamp(checkpoint.commit_ts));
+        let ids = &new_ids(target);
+        let commit_ts = Timestamp(checkpoint.commit_ts);
         self.progress.add_total(blocks.iter().map(|(block, _)| block.len).sum());
         let done = blocks.drain(..checkpoint.blocks_done).map(|(block, _)| block.len).sum();
         self.progress.advance(done, 0).await;
         let restore_block = |(block, is_file): (BackupBlock, bool)| async move {
-            let (mut versions, mut bytes) = (block.read(&self.storage, self.ts).await?, 0);
+            let mut versions = block.read(&self.storage, self.ts).await?;
+            let mut bytes = 0;
             let id = versions
                 .first()
                 .and_then(|first| ids.get(&row::table_of_key(&first.key)))
@@ -371,8 +376,8 @@ impl Restorer<'_> {
             self.progress.advance(block.len, bytes).await;
             Ok::<_, rutile_error::Error>((versions, bytes))
         };
-        let (mut read, mut bytes_since_checkpoint) =
-            (stream::iter(blocks).map(restore_block).buffered(self.progress.concurrency), 0);
+        let mut read = stream::iter(blocks).map(restore_block).buffered(self.progress.concurrency);
+        let mut bytes_since_checkpoint = 0;
         while let Some((versions, bytes)) = read.try_next().await? {
             writes.extend(versions.into_iter().map(|version| (version.key, version.value)));
             checkpoint.blocks_done += 1;
@@ -422,13 +427,15 @@ impl Restorer<'_> {
             Some(segment) => segment.manifest(&self.storage).await?,
             None => BTreeMap::new(),
         };
-        let (mut total, mut counts) = (KvChecksum::default(), Vec::new());
+        let mut total = KvChecksum::default();
+        let mut counts = Vec::new();
         for table in &target.tables {
             for (old, new) in table_spans(&table.old).into_iter().zip(table_spans(&table.new)) {
                 let range = span_range(&new);
                 let sum = self.checksum_range(&range).await?;
                 if let Some(span) = expected.get(&old).filter(|span| span.sum != sum) {
-                    let (name, expected_sum) = (&table.old.name, span.sum);
+                    let name = &table.old.name;
+                    let expected_sum = span.sum;
                     return Err(self.storage.error(format!(
                         "is corrupt: checksum mismatch for table {name}: expected {expected_sum:?}, got {sum:?}"
                     )));

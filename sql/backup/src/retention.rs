@@ -144,9 +144,10 @@ async fn has_readers(storage: &BackupStorage) -> Result<bool> {
     let now_s = objects.iter().map(|(_, modified_s)| *modified_s).max().unwrap_or_default();
     let mut is_read = false;
     for (name, modified_s) in objects {
-        match name == probe || modified_s + READER_TTL_S < now_s {
-            true => storage.delete(&format!("{READERS}/{name}")).await?,
-            false => is_read = true,
+        if name == probe || modified_s + READER_TTL_S < now_s {
+            storage.delete(&format!("{READERS}/{name}")).await?
+        } else {
+            is_read = true;
         }
     }
     Ok(is_read)
@@ -160,8 +161,8 @@ pub(super) struct ReaderGuard {
 impl ReaderGuard {
     /// Registers a reader. This has no effect on a read-only location.
     pub(super) async fn register(storage: &BackupStorage) -> ReaderGuard {
-        let (storage, name) =
-            (storage.without_retries(), format!("{READERS}/{:016x}", rand::random::<u64>()));
+        let storage = storage.without_retries();
+        let name = format!("{READERS}/{:016x}", rand::random::<u64>());
         if let Err(error) = storage.put(&name, Bytes::new()).await {
             tracing::info!(%error, "cannot protect a backup from its retention period during a restore");
         }

@@ -111,7 +111,8 @@ struct Runner<'a> {
 
 impl Runner<'_> {
     async fn run(&self) -> Result<()> {
-        let (server, key) = (self.catalog.server_id(), task::key(self.location));
+        let server = self.catalog.server_id();
+        let key = task::key(self.location);
         let Some(seen) = BackupTask::read(self.client, self.location).await? else { return Ok(()) };
         if let Some(other) = seen.runner.filter(|runner| *runner != server)
             && self.catalog.live_servers().await?.contains(&other)
@@ -226,9 +227,10 @@ impl Runner<'_> {
         segment: Segment,
         feed: Option<&mut Option<ChangeCursor>>,
     ) -> Result<()> {
-        let (hold, ttl_s, options) = match segment.is_log {
-            true => (&self.holds.log, task.keep_s, BackupOptions::default()),
-            false => (
+        let (hold, ttl_s, options) = if segment.is_log {
+            (&self.holds.log, task.keep_s, BackupOptions::default())
+        } else {
+            (
                 &self.holds.snapshot,
                 RESUME_TTL_S,
                 BackupOptions {
@@ -236,13 +238,10 @@ impl Runner<'_> {
                     concurrency: task.concurrency,
                     ..BackupOptions::default()
                 },
-            ),
+            )
         };
         let mut progress = BackupProgress::new(&options, usize::MAX);
-        let has_failed = match segment.is_log {
-            true => feed.is_none(),
-            false => task.state.snapshot_error.is_some(),
-        };
+        let has_failed = if segment.is_log { feed.is_none() } else { task.state.snapshot_error.is_some() };
         if has_failed {
             progress.file_bytes_max = RETRY_FILE_BYTES_MAX;
         }
@@ -299,7 +298,8 @@ impl Runner<'_> {
         }
         if !self.can_continue(&task).await? {
             *changes = None;
-            let (location, until) = (self.location, format_utc(task.until()));
+            let location = self.location;
+            let until = format_utc(task.until());
             tracing::warn!(
                 location,
                 until,
@@ -344,7 +344,8 @@ impl Runner<'_> {
     /// Stops the task, whichever server runs it by now, and records the gap in its location.
     async fn stop_at_incident(&self, commit_ts: u64, cause: &Error) -> Result<()> {
         tracing::error!(error = %cause, location = self.location, "a continuous backup has stopped: run BACKUP again");
-        let (key, error) = (task::key(self.location), format!("stopped: {cause}. Run BACKUP again"));
+        let key = task::key(self.location);
+        let error = format!("stopped: {cause}. Run BACKUP again");
         let client = self.client.clone();
         // The next segment would continue after the gap, so this must not give up, even if the runner is dropped.
         let stored = tokio::spawn(async move {
@@ -375,11 +376,13 @@ impl Runner<'_> {
 
     /// Resumes the full or incremental backup in progress, or takes one if it is due.
     async fn take_snapshot(&self) -> Result<()> {
-        let (task, now) = (self.task().await?, self.client.timestamp().await?);
+        let task = self.task().await?;
+        let now = self.client.timestamp().await?;
         if task.is_stopped() {
-            return match task.schedule.is_periodic {
-                true => task::release_unused(self.client, self.location).await,
-                false => Ok(()),
+            return if task.schedule.is_periodic {
+                task::release_unused(self.client, self.location).await
+            } else {
+                Ok(())
             };
         }
         if task.state.snapshot.is_none() && !task.state.needs_base && task.schedule.due(now).is_none() {

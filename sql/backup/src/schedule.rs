@@ -78,9 +78,10 @@ impl Schedule {
     /// Returns the kind of backup that is due, however many of its runs have been missed.
     pub(super) fn due(&self, now: Timestamp) -> Option<BackupKind> {
         let is_due = |timer: Option<Timer>| timer.is_some_and(|timer| timer.due_ms <= now.physical_ms());
-        match is_due(self.full) {
-            true => Some(BackupKind::Full),
-            false => is_due(self.incremental).then_some(BackupKind::Incremental),
+        if is_due(self.full) {
+            Some(BackupKind::Full)
+        } else {
+            is_due(self.incremental).then_some(BackupKind::Incremental)
         }
     }
 

@@ -135,11 +135,12 @@ impl BackupStorage {
                 && metadata.scope == *scope
                 && self.unseal(METADATA_FILE, &metadata.password_check).is_ok()
         });
-        match is_same {
-            true => Ok(()),
-            false => Err(self.error(format!(
+        if is_same {
+            Ok(())
+        } else {
+            Err(self.error(format!(
                 "is missing its {METADATA_FILE}, or has another one: make it available to all SQL servers, or run BACKUP again"
-            ))),
+            )))
         }
     }
 
@@ -257,7 +258,8 @@ impl BackupStorage {
     /// Seals data: appends a CRC-32 or, with a key, encrypts it and appends the tag and nonce.
     pub fn seal(&self, name: &str, data: &[u8]) -> Vec<u8> {
         let Some(cipher) = self.cipher() else { return [data, &crc(name, data)].concat() };
-        let (mut sealed, nonce) = (data.to_vec(), rand::random::<[u8; NONCE_LEN]>());
+        let mut sealed = data.to_vec();
+        let nonce = rand::random::<[u8; NONCE_LEN]>();
         cipher
             .seal_in_place_append_tag(Nonce::assume_unique_for_key(nonce), Aad::from(name), &mut sealed)
             .expect("less than 64 GiB");
@@ -309,7 +311,8 @@ impl BackupStorage {
         &self,
         call: impl Fn() -> F,
     ) -> Result<T> {
-        let (started_at, mut failures) = (Instant::now(), 0);
+        let started_at = Instant::now();
+        let mut failures = 0;
         loop {
             match call().await {
                 Err(object_store::Error::Generic { .. })
@@ -527,7 +530,8 @@ fn crc(name: &str, data: &[u8]) -> [u8; 4] {
 }
 
 async fn derive_key(password: &str, salt: [u8; 16]) -> Result<[u8; 32]> {
-    let (password, mut key) = (password.to_owned(), [0; 32]);
+    let password = password.to_owned();
+    let mut key = [0; 32];
     Priority::Foreground
         .run(move || {
             pbkdf2::derive(pbkdf2::PBKDF2_HMAC_SHA256, PASSWORD_ROUNDS, &salt, password.as_bytes(), &mut key);

@@ -291,7 +291,8 @@ impl RestoreTarget {
                 stored.is_none().then(|| CatalogChange::PutDatabase(DatabaseInfo { id, ..info.clone() })),
             );
             for table in tables.remove(database).unwrap_or_default() {
-                let (old, mut table) = (&table.old, table.new.clone());
+                let old = &table.old;
+                let mut table = table.new.clone();
                 if table.disable_ttl() {
                     warnings.push(Error::TtlDisabled { table: format!("{}.{}", info.name, table.name) });
                 }
@@ -311,7 +312,8 @@ impl RestoreTarget {
                 }
             }
             for program in programs.remove(database).unwrap_or_default() {
-                let (kind, name) = (program.kind(), &program.name);
+                let kind = program.kind();
+                let name = &program.name;
                 if schema.is_program_name_taken(database, kind, name) {
                     let name = format!("{database}.{name}");
                     warnings.push(Error::ProgramNotRestored { kind: kind.name(), name });

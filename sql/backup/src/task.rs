@@ -222,7 +222,8 @@ pub(super) async fn begin(
     mut schedule: Schedule,
     progress: &BackupProgress,
 ) -> Result<()> {
-    let (location, holds) = (&storage.location, TaskHolds::new(client, &storage.location));
+    let location = &storage.location;
+    let holds = TaskHolds::new(client, &storage.location);
     let segments = Segment::list(storage).await?;
     let newest_full = segments.iter().find(|segment| segment.from == 0).map_or(last.to, |full| full.to);
     schedule.start(Timestamp(last.to), Timestamp(newest_full));
@@ -287,9 +288,12 @@ pub async fn enter_timeline(client: &Client) -> Result<()> {
     let cluster_id = client.cluster_id().get();
     let error = "stopped: the cluster was recovered. The backup may hold writes that the cluster has lost; restore \
                  them, then run BACKUP again";
-    let stop = |task: BackupTask| match task.cluster_id == cluster_id {
-        true => task,
-        false => BackupTask { is_forked: true, error: Some(error.to_owned()), ..task },
+    let stop = |task: BackupTask| {
+        if task.cluster_id == cluster_id {
+            task
+        } else {
+            BackupTask { is_forked: true, error: Some(error.to_owned()), ..task }
+        }
     };
     for task in BackupTask::list(client).await? {
         meta::update(client, &key(&task.location), |stored: Option<BackupTask>| stored.map(stop)).await?;
@@ -303,7 +307,8 @@ pub async fn enter_timeline(client: &Client) -> Result<()> {
 ///
 /// Fails if the URL is invalid, or on a storage or PD error.
 pub async fn stop(client: &Client, url: &str) -> Result<bool> {
-    let (location, mut stopped) = (BackupStorage::parse_location(url)?.1, None::<LastBackup>);
+    let location = BackupStorage::parse_location(url)?.1;
+    let mut stopped = None::<LastBackup>;
     meta::update(client, &key(&location), |stored: Option<BackupTask>| {
         stopped = stored.as_ref().map(BackupTask::last_backup);
         None

@@ -70,7 +70,8 @@ pub fn put_decimal(out: &mut Vec<u8>, value: &Decimal, precision: u32) -> Option
         return None;
     }
     let (integer, fraction) = digits.as_bytes().split_at(precision.checked_sub(value.scale().into())?);
-    let (start, mask) = (out.len(), if value.is_negative() { u64::MAX } else { 0 });
+    let start = out.len();
+    let mask = if value.is_negative() { u64::MAX } else { 0 };
     for group in integer.rchunks(9).rev().chain(fraction.chunks(9)) {
         let number = group.iter().fold(0, |number, digit| number * 10 + u64::from(digit - b'0'));
         put_be(out, number ^ mask, DIGIT_GROUP_BYTES[group.len()]);

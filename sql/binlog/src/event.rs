@@ -197,9 +197,10 @@ impl<'a> Event<'a> {
                 let rest = body.get(13 + int(11, 2)? as usize..)?;
                 let (database, rest) = rest.split_at_checked(int(8, 1)? as usize)?;
                 let statement = text(rest.get(1..)?);
-                match database.is_empty() || self.header().flags & SUPPRESS_USE != 0 {
-                    true => statement.into_owned(),
-                    false => format!("use {}; {statement}", quote_name(&text(database))),
+                if database.is_empty() || self.header().flags & SUPPRESS_USE != 0 {
+                    statement.into_owned()
+                } else {
+                    format!("use {}; {statement}", quote_name(&text(database)))
                 }
             }
             kind::ROTATE => format!("{};pos={}", text(body.get(8..)?), int(0, 8)?),
@@ -219,7 +220,8 @@ impl<'a> Event<'a> {
                 format!("table_id: {}{flags}", int(0, 6)?)
             }
             kind::GTID => {
-                let (source, number) = (body.get(1..17)?.try_into().ok()?, self.gtid_number()?);
+                let source = body.get(1..17)?.try_into().ok()?;
+                let number = self.gtid_number()?;
                 format!("SET @@SESSION.GTID_NEXT= '{}'", GtidSet::from_range(source, number..=number))
             }
             kind::PREVIOUS_GTIDS => GtidSet::decode(body)?.to_string(),

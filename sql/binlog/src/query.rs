@@ -78,7 +78,8 @@ impl<'a> Query<'a> {
     }
 
     pub(crate) fn encode(&self) -> Vec<u8> {
-        let (variables, database) = (self.status_variables(), short(self.database));
+        let variables = self.status_variables();
+        let database = short(self.database);
         let mut out = Vec::with_capacity(14 + variables.len() + database.len() + self.text.len());
         out.extend(self.connection_id.to_le_bytes());
         // The execution time.

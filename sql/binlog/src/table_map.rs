@@ -63,7 +63,8 @@ impl TableMap {
             put_short(&mut body, name);
             body.push(0);
         }
-        let (mut types, mut metadata) = (vec![], vec![]);
+        let mut types = vec![];
+        let mut metadata = vec![];
         for format in &formats {
             types.push(format.describe(&mut metadata));
         }
@@ -185,9 +186,10 @@ fn primary_key(table: &TableInfo, columns: &[&ColumnInfo]) -> (u8, Vec<u8>) {
         Some([position as u64, part.prefix.map_or(0, u64::from)])
     });
     let parts = parts.collect::<Option<Vec<_>>>().unwrap_or_default();
-    match parts.iter().any(|[_, prefix]| *prefix > 0) {
-        true => (field::PRIMARY_KEY_WITH_PREFIX, packed(parts.into_iter().flatten())),
-        false => (field::SIMPLE_PRIMARY_KEY, packed(parts.into_iter().map(|[position, _]| position))),
+    if parts.iter().any(|[_, prefix]| *prefix > 0) {
+        (field::PRIMARY_KEY_WITH_PREFIX, packed(parts.into_iter().flatten()))
+    } else {
+        (field::SIMPLE_PRIMARY_KEY, packed(parts.into_iter().map(|[position, _]| position)))
     }
 }
 

@@ -84,7 +84,8 @@ fn table(name: &str, names: &str, types: Vec<FieldType>, key: &[(usize, Option<u
 
 /// Checks the TABLE_MAP and rows event of `changes`, except for the flags of the latter.
 fn assert_matches_mysql(table: &TableInfo, rows_event: &str, changes: &[RowChange<'_>]) {
-    let (expected_map, expected_rows) = (mysql(&format!("{}_map", table.name)), mysql(rows_event));
+    let expected_map = mysql(&format!("{}_map", table.name));
+    let expected_rows = mysql(rows_event);
     let map = TableMap::new(expected_map.body()[0].into(), "fmt34", table);
     let mut writer = EventWriter::new(1, 4);
     changes.iter().for_each(|change| writer.row(&map, *change).unwrap());
@@ -178,7 +179,9 @@ fn dates_and_times_match_mysql() {
 #[test]
 fn strings_match_mysql() {
     let text = |tp, collation| FieldType::new(tp).with_collation(Collation::from_name(collation).unwrap());
-    let (utf8, latin1, utf16) = ("utf8mb4_0900_ai_ci", "latin1_swedish_ci", "utf16_general_ci");
+    let utf8 = "utf8mb4_0900_ai_ci";
+    let latin1 = "latin1_swedish_ci";
+    let utf16 = "utf16_general_ci";
     let types = vec![
         text(T::Char, utf8).with_flen(3).with_not_null(true),
         text(T::Char, utf8).with_flen(255),
@@ -250,7 +253,8 @@ fn json_matches_mysql() {
 
 #[test]
 fn file_header_and_dump_events_match_mysql() {
-    let (format, previous) = (mysql("format_description"), mysql("previous_gtids"));
+    let format = mysql("format_description");
+    let previous = mysql("previous_gtids");
     assert!(previous.info().ends_with(":1-16,\n3e11fa47-71ca-11e1-9e33-c80aa9429562:tag:2"));
     let mut writer = EventWriter::new(1, 0);
     writer.set_time(format.time());
@@ -311,7 +315,8 @@ fn rebased_transaction_is_read_by_another_parser() {
     assert_eq!(infos, ["table_id: 7", "table_id: 7", "table_id: 7 flags: STMT_END_F"]);
 
     let mut parser = BinlogFile::new(BinlogVersion::Version4, &file[..]).unwrap();
-    let (mut rows, mut length) = (0, 0);
+    let mut rows = 0;
+    let mut length = 0;
     while let Some(event) = parser.next() {
         let event = event.unwrap();
         match event.read_data().unwrap() {

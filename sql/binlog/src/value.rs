@@ -67,7 +67,8 @@ impl ColumnFormat {
     /// Appends the type's parameters to `metadata` and returns its code.
     pub fn describe(&self, metadata: &mut Vec<u8>) -> u8 {
         use MysqlType as T;
-        let (ty, width) = (&self.ty, self.width as u8);
+        let ty = &self.ty;
+        let width = self.width as u8;
         let [low, high] = u16::try_from(ty.display_bytes()).unwrap_or(u16::MAX).to_le_bytes();
         let (code, parameters): (u8, &[u8]) = match ty.tp {
             T::Tiny => (code::TINY, &[]),
@@ -101,7 +102,8 @@ impl ColumnFormat {
     /// Appends a value, or nothing for NULL. Returns `None` if the type cannot represent the value.
     pub fn encode(&self, value: &Datum, out: &mut Vec<u8>) -> Option<()> {
         use MysqlType as T;
-        let (ty, width) = (&self.ty, self.width);
+        let ty = &self.ty;
+        let width = self.width;
         match (ty.tp, value) {
             (_, Datum::Null) => {}
             (T::Tiny | T::Short | T::Int24 | T::Long | T::LongLong | T::Enum | T::Set, _) => {
@@ -151,7 +153,8 @@ impl ColumnFormat {
 
     /// Returns a string in the column's character set, without the padding of CHAR and BINARY.
     fn string_bytes<'a>(&self, value: &'a Datum) -> Option<Cow<'a, [u8]>> {
-        let (charset, is_padded) = (self.ty.collation.charset(), self.ty.tp == MysqlType::Char);
+        let charset = self.ty.collation.charset();
+        let is_padded = self.ty.tp == MysqlType::Char;
         if charset != Charset::Binary {
             let text = value.as_str()?;
             return Some(charset.encode(if is_padded { text.trim_end_matches(' ') } else { text }));

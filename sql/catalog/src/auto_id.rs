@@ -88,9 +88,10 @@ pub async fn allocate(
     count: u64,
 ) -> Result<RangeInclusive<u64>> {
     let demand = demand(table, min, count, series);
-    let values = match table.id.is_temporary() || cache_size(table).is_some() {
-        true => apply_to_range(catalog, table, demand).await?,
-        false => catalog.counters.apply(CounterId::of(table), demand, txn).await?,
+    let values = if table.id.is_temporary() || cache_size(table).is_some() {
+        apply_to_range(catalog, table, demand).await?
+    } else {
+        catalog.counters.apply(CounterId::of(table), demand, txn).await?
     };
     if values.is_empty() { Err(Error::AutoIncrementFailed) } else { Ok(values.start..=values.end - 1) }
 }
@@ -111,7 +112,8 @@ pub async fn rebase(
     table: &TableInfo,
     value: u64,
 ) -> Result<()> {
-    let (id, demand) = (CounterId::of(table), demand(table, value.saturating_add(1), 0, Series::ALL));
+    let id = CounterId::of(table);
+    let demand = demand(table, value.saturating_add(1), 0, Series::ALL);
     if table.id.is_temporary() || cache_size(table).is_some() {
         apply_to_range(catalog, table, demand).await?;
     } else if !catalog.counters.has_passed(id, demand.min - 1) {
@@ -188,7 +190,8 @@ fn reserve_row_ids<'a>(
             (range.next, range.last) = (range.next.max(1), u64::MAX);
             return Ok(());
         }
-        let (key, size) = (key(table, Sequence::RowId), (range.size * 2).clamp(ROW_IDS_MIN, ROW_IDS_MAX));
+        let key = key(table, Sequence::RowId);
+        let size = (range.size * 2).clamp(ROW_IDS_MIN, ROW_IDS_MAX);
         for _ in 0..ATTEMPTS_MAX {
             let options = TxnOptions { autocommit: true, waits_for_locks: true, ..TxnOptions::default() };
             let txn = client.begin(options).await?;

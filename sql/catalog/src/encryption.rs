@@ -52,7 +52,8 @@ async fn ask_all<T: DeserializeOwned>(
     path: &'static str,
     timeout: Duration,
 ) -> Result<Vec<Answer<T>>> {
-    let (members, stores) = (client.pd().members().await?.members, client.pd().all_stores().await?);
+    let members = client.pd().members().await?.members;
+    let stores = client.pd().all_stores().await?;
     let mut calls = Vec::new();
     for member in members {
         if let Some(url) = member.client_urls.first() {

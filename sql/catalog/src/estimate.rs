@@ -39,7 +39,8 @@ pub async fn size(
     table: &TableInfo,
     detail: Detail,
 ) -> Result<(u64, RowSize)> {
-    let (mut rows, mut size) = (0, None);
+    let mut rows = 0;
+    let mut size = None;
     let physical_tables: Vec<&TableInfo> = table.physical_tables().collect();
     for table in physical_tables {
         if detail == Detail::Rows || size.is_some() {
@@ -50,9 +51,10 @@ pub async fn size(
         if sampled == 0 {
             continue;
         }
-        rows += match sampled < SIZE_SAMPLE_ROWS {
-            true => sampled as u64,
-            false => physical_table_rows(client, snapshot, table).await?,
+        rows += if sampled < SIZE_SAMPLE_ROWS {
+            sampled as u64
+        } else {
+            physical_table_rows(client, snapshot, table).await?
         };
         let mut scans = Vec::new();
         for index in &table.indexes {
@@ -69,7 +71,9 @@ pub async fn size(
 /// Reads the first pairs of a range, and returns their number and average size.
 async fn sample_sizes(snapshot: &Snapshot, range: KeyRange) -> Result<(usize, f64)> {
     let options = ScanOptions { limit: Some(SIZE_SAMPLE_ROWS), ..ScanOptions::default() };
-    let (mut scanner, mut count, mut bytes) = (snapshot.scan(range, options), 0usize, 0usize);
+    let mut scanner = snapshot.scan(range, options);
+    let mut count = 0usize;
+    let mut bytes = 0usize;
     while let Some(page) = scanner.next_page().await? {
         count += page.len();
         bytes += page.iter().map(|pair| pair.key.len() + pair.value.len()).sum::<usize>();
@@ -100,7 +104,9 @@ async fn physical_table_rows(client: &Client, snapshot: &Snapshot, table: &Table
     }
     let end = snapshot.scan(range.clone(), options(1, true)).collect().await?;
     let Some(end) = end.first() else { return Ok(SAMPLE_ROWS as u64) };
-    let (low, high, top) = (number(&first.key)?, number(&last.key)?, number(&end.key)?);
+    let low = number(&first.key)?;
+    let high = number(&last.key)?;
+    let top = number(&end.key)?;
     let estimate = (top - low + 1) * SAMPLE_ROWS as i128 / (high - low + 1).max(1);
     Ok(u64::try_from(estimate).unwrap_or(u64::MAX))
 }

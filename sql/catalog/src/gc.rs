@@ -53,7 +53,8 @@ pub async fn has_lost_commit(client: &Client, ids: &[TableId], commit_ts: Timest
 ///
 /// Fails if the catalog cannot be read.
 pub async fn has_destroyed_since(client: &Client, ts: Timestamp) -> Result<bool> {
-    let (then, now) = (client.snapshot(ts), client.snapshot(client.timestamp().await?));
+    let then = client.snapshot(ts);
+    let now = client.snapshot(client.timestamp().await?);
     let version = meta::latest_version(&then).await?;
     if version == meta::latest_version(&now).await? {
         return Ok(false);
@@ -105,11 +106,10 @@ pub fn delete_dropped_data(
             let meta = Meta::new(&txn).await?;
             for dropped in ranges.iter().flat_map(|(_, dropped)| dropped) {
                 // Purged data is destroyed again at the safe point, in case a lagging replica has applied more of it.
-                match dropped.version <= safe_version {
-                    true => meta.delete_dropped(dropped)?,
-                    false => {
-                        meta.put_dropped(&DroppedTable { deletion: Deletion::Destroyed, ..dropped.clone() })?
-                    }
+                if dropped.version <= safe_version {
+                    meta.delete_dropped(dropped)?
+                } else {
+                    meta.put_dropped(&DroppedTable { deletion: Deletion::Destroyed, ..dropped.clone() })?
                 }
             }
             txn.commit().await?;

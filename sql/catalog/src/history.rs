@@ -52,13 +52,15 @@ impl History {
         let now = client.timestamp().await?;
         let earliest = earliest_timestamp(catalog, now, retention).await?;
         if ts < earliest || ts > now {
-            let problem = match ts > now {
-                true => "is in the future",
-                false => "is outside the history retention (see rutile_history_retention)",
+            let problem = if ts > now {
+                "is in the future"
+            } else {
+                "is outside the history retention (see rutile_history_retention)"
             };
             // The earliest time is rounded up, so that it is itself readable.
             let earliest_ms = rutile_client::clock::wall_ms(earliest).next_multiple_of(1000);
-            let (time, earliest) = (format_timestamp(ts, zone), format_wall_ms(earliest_ms, 0, zone));
+            let time = format_timestamp(ts, zone);
+            let earliest = format_wall_ms(earliest_ms, 0, zone);
             let reason = format!("'{time}' {problem}; the earliest time that can be read is '{earliest}'");
             return Err(Error::InvalidAsOfTimestamp { reason });
         }

@@ -51,7 +51,8 @@ impl Limits {
     /// Returns how many of `entries`, which are newest first, are within the bounds. Those of a statement stay together,
     /// until they expire or the newer ones fill the bin. So even a database above the bounds can be brought back.
     pub fn kept(&self, entries: &[BinEntry], now: Timestamp) -> usize {
-        let (mut count, mut bytes) = (0, 0);
+        let mut count = 0;
+        let mut bytes = 0;
         for statement in entries.chunk_by(|a, b| a.version == b.version) {
             let age_ms = now.physical_ms().saturating_sub(Timestamp(statement[0].dropped_ts).physical_ms());
             if age_ms / 1000 >= self.retention_s || count as u64 >= self.entries || bytes >= self.bytes {
@@ -70,7 +71,8 @@ fn total_bytes(entries: &[BinEntry]) -> u64 {
 
 /// Returns how many of `entries`, which are newest first, take less than `free_bytes`. Those of a statement stay together.
 fn fitting(entries: &[BinEntry], free_bytes: u64) -> usize {
-    let (mut count, mut bytes) = (0, 0);
+    let mut count = 0;
+    let mut bytes = 0;
     for statement in entries.chunk_by(|a, b| a.version == b.version) {
         bytes += total_bytes(statement);
         if bytes >= free_bytes {
@@ -212,7 +214,8 @@ async fn scarce_space(client: &Client) -> Result<Option<u64>> {
 
 /// Estimates and stores the sizes that are not known yet. An entry that cannot be read is tried again in the next round.
 async fn measure(client: &Client, snapshot: &Snapshot, entries: &mut [BinEntry]) -> Result<()> {
-    let (deadline, mut measured) = (tokio::time::Instant::now() + MEASURE_TIME_MAX, Vec::new());
+    let deadline = tokio::time::Instant::now() + MEASURE_TIME_MAX;
+    let mut measured = Vec::new();
     for entry in entries {
         if entry.bytes.is_some() {
             continue;
@@ -253,7 +256,8 @@ fn estimate_bytes<'a>(
             return Ok(bytes);
         }
         // The number of rows is too high for sparse integer keys, and too low for other keys.
-        let (mut regions, mut boundaries) = (0, 0);
+        let mut regions = 0;
+        let mut boundaries = 0;
         for id in table.physical_ids() {
             let count = client.regions(&row::row_range(id)).await?.len() as u64;
             regions += count;
@@ -278,7 +282,8 @@ pub(crate) async fn adopt_old_records(client: &Client) -> Result<()> {
             meta.put_dropped(&DroppedTable { version, definition: None, ..dropped.clone() })?;
         }
         for definition in old.into_iter().filter_map(|dropped| dropped.definition) {
-            let (database, table) = (&definition.database, &definition.table);
+            let database = &definition.database;
+            let table = &definition.table;
             let entry =
                 BinEntry::of_table(database, table, Operation::DropTable, definition.version, meta.ts().0);
             entry.data.iter().try_for_each(|id| meta.delete_dropped(&DroppedTable::garbage(*id, None)))?;
@@ -312,7 +317,8 @@ mod tests {
 
     #[test]
     fn oldest_statements_leave_first_and_whole() {
-        let (all, now) = (bin(&[9, 8, 8, 8, 2]), Timestamp::compose(9000, 0));
+        let all = bin(&[9, 8, 8, 8, 2]);
+        let now = Timestamp::compose(9000, 0);
         let kept = |retention_s, entries, bytes| Limits { retention_s, entries, bytes }.kept(&all, now);
         assert_eq!([kept(8, 9, 99), kept(7, 9, 99), kept(1, 9, 99), kept(0, 9, 99)], [5, 4, 1, 0]);
         assert_eq!([kept(8, 5, 99), kept(8, 2, 99), kept(8, 1, 99)], [5, 4, 1]);

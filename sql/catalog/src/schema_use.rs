@@ -185,7 +185,8 @@ impl SchemaUsers {
         let id = self.next_id.fetch_add(1, Ordering::Relaxed);
         let touched = Arc::new(AccessedTables { connection, ..AccessedTables::default() });
         self.transactions.insert(id, Arc::clone(&touched));
-        let (start_version, view) = (start_schema.version(), Mutex::new(None));
+        let start_version = start_schema.version();
+        let view = Mutex::new(None);
         TransactionSchema {
             users: Arc::clone(self),
             id,

@@ -101,7 +101,8 @@ impl TemporaryTables {
 
     /// Adds a table. If `old` is given, the table replaces that definition.
     pub fn put(&self, database: Arc<DatabaseInfo>, table: Arc<TableInfo>, old: Option<TableId>) {
-        let (id, mut reservation) = (table.id, self.memory.reserve());
+        let id = table.id;
+        let mut reservation = self.memory.reserve();
         reservation.force_resize(table.definition_bytes());
         self.state.lock().definitions.insert(id, reservation);
         self.change(|tables| {

@@ -99,11 +99,14 @@ pub async fn remove_broken_keys(
     ctx: &StatementContext,
     catalog: &Catalog,
 ) -> Result<Vec<Error>> {
-    let (case, mut warnings) = (catalog.name_case(), Vec::new());
-    let (mut readable, mut exclusive) = (Vec::<LockRequest>::new(), Vec::<LockRequest>::new());
+    let case = catalog.name_case();
+    let mut warnings = Vec::new();
+    let mut readable = Vec::<LockRequest>::new();
+    let mut exclusive = Vec::<LockRequest>::new();
     for (_, keys) in &tables {
         for key in keys {
-            let (database, parent) = (&key.parent_database, &key.parent);
+            let database = &key.parent_database;
+            let parent = &key.parent;
             readable.push(LockRequest::table(case, database, parent, LockMode::SharedNoWrite));
             exclusive.push(LockRequest::table(case, database, parent, LockMode::Exclusive));
         }
@@ -245,7 +248,8 @@ mod tests {
 
     #[test]
     fn taken_name_gets_a_prefix_and_then_a_number() {
-        let (mut taken, long) = (HashSet::new(), "x".repeat(IDENT_LENGTH_MAX));
+        let mut taken = HashSet::new();
+        let long = "x".repeat(IDENT_LENGTH_MAX);
         assert_eq!(["k", "K", "k"].map(|name| unique_name(name, "t", &mut taken)), ["k", "t_K", "t_k_2"]);
         let names = [(); 3].map(|()| unique_name(&long, "t", &mut taken));
         assert!(names.iter().all(|name| name.len() == IDENT_LENGTH_MAX) && names[2].ends_with("x_2"));

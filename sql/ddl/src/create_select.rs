@@ -45,9 +45,10 @@ pub struct PendingTable {
 pub fn exists(create: &CreateTable, ctx: &StatementContext) -> Result<bool> {
     let database = database_name(&create.name, ctx)?;
     writable_database(&ctx.schema, &database, ctx)?;
-    let table_exists = match create.temporary {
-        true => ctx.schema.temporary(&database, &create.name.name).is_some(),
-        false => ctx.schema.permanent(&database, &create.name.name).is_some(),
+    let table_exists = if create.temporary {
+        ctx.schema.temporary(&database, &create.name.name).is_some()
+    } else {
+        ctx.schema.permanent(&database, &create.name.name).is_some()
     };
     let error = Error::TableExists { table: create.name.name.clone() };
     match (table_exists, create.if_not_exists) {

@@ -59,15 +59,15 @@ pub async fn create(create: &CreateDatabase, ctx: &StatementContext, catalog: &C
     catalog
         .change(|schema, ids| {
             existed = schema.database(name).is_some();
-            match existed {
-                true if create.if_not_exists => Ok(Vec::new()),
-                true => Err(Error::DbCreateExists { db: name.clone() }),
-                false => {
-                    let id = DatabaseId(ids.next_id());
-                    let changes =
-                        vec![CatalogChange::PutDatabase(DatabaseInfo { id, name: name.clone(), collation })];
-                    Ok(job::with_history(changes, "create schema", (name, ""), schema, ctx, catalog))
-                }
+            if !existed {
+                let id = DatabaseId(ids.next_id());
+                let changes =
+                    vec![CatalogChange::PutDatabase(DatabaseInfo { id, name: name.clone(), collation })];
+                Ok(job::with_history(changes, "create schema", (name, ""), schema, ctx, catalog))
+            } else if create.if_not_exists {
+                Ok(Vec::new())
+            } else {
+                Err(Error::DbCreateExists { db: name.clone() })
             }
         })
         .await?;
@@ -128,9 +128,10 @@ pub async fn drop(drop: &DropDatabase, ctx: &StatementContext, catalog: &Catalog
         .change(|schema, _| {
             tables = None;
             if schema.database(&drop.name).is_none() {
-                return match drop.if_exists {
-                    true => Ok(Vec::new()),
-                    false => Err(Error::DbDropExists { db: drop.name.clone() }),
+                return if drop.if_exists {
+                    Ok(Vec::new())
+                } else {
+                    Err(Error::DbDropExists { db: drop.name.clone() })
                 };
             }
             let entry = writable_database(schema, &drop.name, ctx)?;

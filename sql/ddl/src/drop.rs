@@ -62,8 +62,8 @@ async fn drop_permanent(
                 foreign_key::check_unreferenced(&ids, schema)?;
             }
             let dropped: Vec<&str> = tables.iter().map(|(_, table)| table.name.as_str()).collect();
-            let (database, dropped) =
-                (names.first().map_or("", |(database, _)| database), dropped.join(", "));
+            let database = names.first().map_or("", |(database, _)| database);
+            let dropped = dropped.join(", ");
             let changes = tables
                 .iter()
                 .map(|(database, table)| CatalogChange::DropTable(*database, table.id))
@@ -82,7 +82,8 @@ fn resolve_tables(
     if_exists: bool,
     ctx: &StatementContext,
 ) -> Result<(Vec<ResolvedTable>, Vec<String>)> {
-    let (mut tables, mut absent) = (Vec::new(), Vec::new());
+    let mut tables = Vec::new();
+    let mut absent = Vec::new();
     for (database, table) in names {
         let entry = schema.database(database);
         if entry.is_none() && !if_exists {
@@ -103,9 +104,10 @@ fn resolve_tables(
             _ => absent.push(format!("{database}.{table}")),
         }
     }
-    match absent.is_empty() || if_exists {
-        true => Ok((tables, absent)),
-        false => Err(Error::BadTable { table: absent.join(",") }),
+    if absent.is_empty() || if_exists {
+        Ok((tables, absent))
+    } else {
+        Err(Error::BadTable { table: absent.join(",") })
     }
 }
 

@@ -25,7 +25,8 @@ const FIELDS: [(&str, i128); 6] = [("", 12), ("-", 1), ("", 86_400), (" ", 3600)
 
 /// Executes CREATE EVENT.
 pub(super) async fn create(create: &CreateEvent, ctx: &StatementContext, catalog: &Catalog) -> Result<()> {
-    let (database, name) = (database_name(&create.name, ctx)?, &create.name.name);
+    let database = database_name(&create.name, ctx)?;
+    let name = &create.name.name;
     check_name(name)?;
     let schedule = evaluate_schedule(&create.schedule, ctx)?;
     let is_past = is_past(&schedule, ctx);
@@ -66,7 +67,8 @@ pub(super) async fn create(create: &CreateEvent, ctx: &StatementContext, catalog
 
 /// Executes ALTER EVENT. As in MySQL, the definer becomes the current user unless the statement names another.
 pub(super) async fn alter(alter: &AlterEvent, ctx: &StatementContext, catalog: &Catalog) -> Result<()> {
-    let (database, name) = (database_name(&alter.name, ctx)?, &alter.name.name);
+    let database = database_name(&alter.name, ctx)?;
+    let name = &alter.name.name;
     let target = alter.rename.as_ref().unwrap_or(&alter.name);
     check_name(&target.name)?;
     let target_database = database_name(target, ctx)?;

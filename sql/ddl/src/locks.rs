@@ -53,7 +53,8 @@ pub async fn acquire<'a>(
     wait: impl Fn() -> LockWait<'a>,
     batches: impl Fn(&InfoSchema) -> Vec<Batch>,
 ) -> Result<()> {
-    let (mut held, mut backs_off_until) = (HashSet::<LockRequest>::new(), None);
+    let mut held = HashSet::<LockRequest>::new();
+    let mut backs_off_until = None;
     loop {
         let mut remaining = batches(&catalog.snapshot()).into_iter();
         let next = remaining.find_map(|mut batch| {
@@ -66,11 +67,13 @@ pub async fn acquire<'a>(
             .filter(|request| !held.contains(request))
             .take_while(|request| request.mode == LockMode::Exclusive)
             .collect();
-        let on_deadlock = match locks.is_alone() {
+        let on_deadlock = if !locks.is_alone() {
+            OnDeadlock::Fail
+        } else if backs_off_until.is_some() {
             // The statement that it has made way for may still be taking its locks.
-            true if backs_off_until.is_some() => OnDeadlock::GiveWay,
-            true => on_deadlock,
-            false => OnDeadlock::Fail,
+            OnDeadlock::GiveWay
+        } else {
+            on_deadlock
         };
         let mut this_wait = wait();
         if on_deadlock == OnDeadlock::GiveWay {
@@ -112,9 +115,10 @@ pub fn for_switch(old: (&str, &TableInfo), new: (&str, &TableInfo), schema: &Inf
     let changes_parents =
         (old.0, &old.1.name) != (new.0, &new.1.name) || old.1.foreign_keys != new.1.foreign_keys;
     for (database, table) in [old, new] {
-        match changes_parents {
-            true => locks.redefine(database, &table.name, schema),
-            false => locks.change_with_children(database, &table.name, schema),
+        if changes_parents {
+            locks.redefine(database, &table.name, schema)
+        } else {
+            locks.change_with_children(database, &table.name, schema)
         }
     }
     // The job's marker stands for the locks on wider scopes.
@@ -191,7 +195,8 @@ pub fn for_statement(statement: &Statement, schema: &InfoSchema, ctx: &Statement
         }
         S::RenameTable(pairs) => {
             // Whether the names that earlier pairs have used have a table by now.
-            let (mut taken, mut has_failed) = (BTreeMap::<LockKey, bool>::new(), false);
+            let mut taken = BTreeMap::<LockKey, bool>::new();
+            let mut has_failed = false;
             for (from, to) in pairs.iter().filter_map(|(from, to)| qualify(from).zip(qualify(to))) {
                 let key = |(database, table): &(String, String)| LockKey::table(case, database, table);
                 let exists = |name: &(String, String)| {
@@ -204,9 +209,10 @@ pub fn for_statement(statement: &Statement, schema: &InfoSchema, ctx: &Statement
                 has_failed |= !exists(&from) || (exists(&to) && key(&from) != key(&to));
                 taken.extend([(key(&from), false), (key(&to), true)]);
                 for (database, table) in [&from, &to] {
-                    match has_failed {
-                        true => locks.change(database, table, Exclusive),
-                        false => locks.redefine(database, table, schema),
+                    if has_failed {
+                        locks.change(database, table, Exclusive)
+                    } else {
+                        locks.redefine(database, table, schema)
                     }
                 }
             }

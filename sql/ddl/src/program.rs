@@ -137,7 +137,9 @@ pub(super) fn check_variable_types(
 ///
 /// Fails if the definition is invalid, the database is missing or the routine exists.
 pub(super) async fn create(create: &CreateRoutine, ctx: &StatementContext, catalog: &Catalog) -> Result<()> {
-    let (database, name, kind) = (database_name(&create.name, ctx)?, &create.name.name, create.kind);
+    let database = database_name(&create.name, ctx)?;
+    let name = &create.name.name;
+    let kind = create.kind;
     check_name(name)?;
     let routine = Arc::new(build(create, &writable_database(&ctx.schema, &database, ctx)?.info, ctx)?);
     let access = ctx.environment.security_context();
@@ -168,7 +170,8 @@ pub(super) async fn create(create: &CreateRoutine, ctx: &StatementContext, catal
 }
 
 fn build(create: &CreateRoutine, database: &DatabaseInfo, ctx: &StatementContext) -> Result<StoredProgram> {
-    let (name, body) = (&create.name.name, &create.body.program);
+    let name = &create.name.name;
+    let body = &create.body.program;
     let defaults = types::DefaultCollations::new(database.collation, &ctx.eval);
     let field_type = |ty: &DataType| types::variable_type(ty, defaults);
     let parameter = |parameter: &Parameter| {
@@ -224,7 +227,8 @@ pub(super) async fn alter(
     ctx: &StatementContext,
     catalog: &Catalog,
 ) -> Result<()> {
-    let (database, name) = (database_name(name, ctx)?, &name.name);
+    let database = database_name(name, ctx)?;
+    let name = &name.name;
     catalog
         .change_and_sync(|schema| {
             let (info, old) = find(schema, kind, &database, name, ctx)?;
@@ -248,7 +252,8 @@ pub(super) async fn drop(
     ctx: &StatementContext,
     catalog: &Catalog,
 ) -> Result<()> {
-    let (database, name) = (database_name(name, ctx)?, &name.name);
+    let database = database_name(name, ctx)?;
+    let name = &name.name;
     let revokes = has_automatic_privileges(ctx);
     let dropped = catalog.change_and_sync(|schema| {
         let (info, routine) = find(schema, kind, &database, name, ctx)?;

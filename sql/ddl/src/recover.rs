@@ -236,7 +236,9 @@ impl Flashback {
     /// whose table has been renamed out of the account's reach.
     async fn load(entries: &[BinEntry], ctx: &StatementContext, catalog: &Catalog) -> Result<Flashback> {
         let snapshot = ctx.client.snapshot(ctx.client.timestamp().await?);
-        let (mut database, mut tables, mut programs) = (None, Vec::new(), Vec::new());
+        let mut database = None;
+        let mut tables = Vec::new();
+        let mut programs = Vec::new();
         let mut partition_of = None;
         for entry in entries {
             ctx.check_cancelled()?;
@@ -306,8 +308,9 @@ impl Flashback {
         ctx: &StatementContext,
         catalog: &Catalog,
     ) -> Result<LockSet> {
-        let (case, access, moves) =
-            (ctx.schema.name_case(), ctx.environment.security_context(), self.moves(&ctx.schema));
+        let case = ctx.schema.name_case();
+        let access = ctx.environment.security_context();
+        let moves = self.moves(&ctx.schema);
         let names: HashSet<String> =
             self.tables.iter().map(|table| case.table_key(&self.from, &table.name).into_owned()).collect();
         let mut tables = Vec::new();
@@ -341,7 +344,8 @@ impl Flashback {
 
     /// Adapts the objects to their database, and a single table to its new `name`.
     fn rename(&mut self, name: Option<&str>, schema: &InfoSchema) {
-        let (case, moves) = (schema.name_case(), self.moves(schema));
+        let case = schema.name_case();
+        let moves = self.moves(schema);
         let redirection = Redirection { from: &self.from, to: &self.to, schema };
         for table in &mut self.tables {
             let old = table.name.clone();

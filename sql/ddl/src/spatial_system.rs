@@ -61,7 +61,8 @@ pub(super) fn check_references(table: &TableInfo, schema: &InfoSchema) -> Result
 
 /// Returns the systems of `schema` after the statement.
 fn changed_systems(statement: &SrsStatement, schema: &InfoSchema) -> Result<SpatialSystems> {
-    let (srid, systems) = (statement.srid, schema.spatial_systems());
+    let srid = statement.srid;
+    let systems = schema.spatial_systems();
     let old = systems.get(srid);
     let is_used = || schema.tables_with(TableKey::Srid(srid)).next().is_some();
     let definition = match &statement.action {

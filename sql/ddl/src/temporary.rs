@@ -149,7 +149,8 @@ pub async fn alter(
 /// Executes TRUNCATE by replacing the table with an empty one under a new ID.
 pub fn truncate(temporary_table: &TemporaryTable, ctx: &StatementContext) {
     let (database, old) = temporary_table;
-    let (id, create_time_ms): (TableId, i64) = (ctx.temporary.new_id(), now_ms());
+    let id: TableId = ctx.temporary.new_id();
+    let create_time_ms: i64 = now_ms();
     let table = TableInfo { id, auto_increment: 0, create_time_ms, ..TableInfo::clone(old) };
     ctx.temporary.put(Arc::clone(database), Arc::new(table), Some(old.id));
 }

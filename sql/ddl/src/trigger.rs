@@ -56,7 +56,8 @@ fn find_table_by_trigger<'a>(
 ///
 /// Fails if the table cannot have triggers, the name is taken, or the definition is invalid.
 pub(super) async fn create(create: &CreateTrigger, ctx: &StatementContext, catalog: &Catalog) -> Result<()> {
-    let (database, name) = (database_name(&create.name, ctx)?, &create.name.name);
+    let database = database_name(&create.name, ctx)?;
+    let name = &create.name.name;
     program::check_name(name)?;
     let table_database = create.table.schema.as_deref().unwrap_or(&database);
     if ctx.schema.temporary(table_database, &create.table.name).is_some() {
@@ -108,7 +109,8 @@ fn with_trigger(
 ) -> Result<TriggerChange> {
     let table = base_table(schema, database, &create.table.name)?;
     if let Some(owner) = table_with_conflict(schema, database, &trigger.name) {
-        let (db, name) = (database.to_owned(), trigger.name.clone());
+        let db = database.to_owned();
+        let name = trigger.name.clone();
         return Err(match (create.if_not_exists, owner.id == table.id) {
             (false, _) => Error::TriggerExists,
             (true, true) => Error::TriggerExistsOnTable { name, db, table: table.name.clone() },
@@ -151,7 +153,8 @@ pub(super) async fn drop(
     ctx: &StatementContext,
     catalog: &Catalog,
 ) -> Result<()> {
-    let (database, name) = (database_name(name, ctx)?, &name.name);
+    let database = database_name(name, ctx)?;
+    let name = &name.name;
     let plan = |schema: &InfoSchema| -> Result<TriggerChange> {
         let id = database_id(schema, &database)?;
         let table = table_of(schema, &database, name).ok_or(Error::TrgDoesNotExist)?;

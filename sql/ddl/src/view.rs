@@ -190,7 +190,8 @@ fn build(create: &CreateView, replaced_id: Option<TableId>, ctx: &StatementConte
         expression::localize_literal(&mut text, part, &ctx.eval);
         false
     });
-    let (definer, old) = (definer(create, ctx), altered_view(create, ctx));
+    let definer = definer(create, ctx);
+    let old = altered_view(create, ctx);
     let definer_name = AccountName::new(&definer.0, &definer.1);
     if ctx.schema.accounts().resolve_definer(&definer_name).is_none() {
         ctx.eval.note(&Error::NoSuchDefiner { user: definer.0.clone(), host: definer.1.clone() });
@@ -593,9 +594,10 @@ pub async fn drop(drop: &DropTable, ctx: &StatementContext, catalog: &Catalog) -
                 }
             }
             let Some((database, name)) = names.first() else { return Ok(changes) };
-            match absent.is_empty() || drop.if_exists {
-                true => Ok(job::with_history(changes, "drop view", (database, name), schema, ctx, catalog)),
-                false => Err(Error::BadTable { table: absent.join(",") }),
+            if absent.is_empty() || drop.if_exists {
+                Ok(job::with_history(changes, "drop view", (database, name), schema, ctx, catalog))
+            } else {
+                Err(Error::BadTable { table: absent.join(",") })
             }
         })
         .await?;

@@ -203,10 +203,12 @@ impl Config {
             None => std::env::var(ROOT_PASSWORD_VARIABLE).unwrap_or_default(),
         };
         let password = configured.trim_end_matches(['\r', '\n']);
-        match password.is_empty() {
-            true if self.root_password_file.is_some() => Err("root-password-file is empty".to_owned()),
-            true => Ok(None),
-            false => Ok(Some(password.to_owned())),
+        if !password.is_empty() {
+            Ok(Some(password.to_owned()))
+        } else if self.root_password_file.is_some() {
+            Err("root-password-file is empty".to_owned())
+        } else {
+            Ok(None)
         }
     }
 

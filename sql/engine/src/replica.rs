@@ -99,7 +99,8 @@ impl Applier {
     /// Stores the report and the notes, if they differ from the `stored` report and number of notes or those
     /// are old.
     async fn publish(&self, stored: &mut (StoredReport, usize)) -> Result<()> {
-        let (client, run) = (&self.instance.client, self.job.run().unwrap_or_default());
+        let client = &self.instance.client;
+        let run = self.job.run().unwrap_or_default();
         let report = StoredReport { run, updated_ms: clock::now_ms(), report: self.report.lock().clone() };
         let notes = Some(self.notes.lock().clone()).filter(|notes| notes.len() != stored.1);
         if let Some(count) = notes.as_ref().map(Vec::len) {

@@ -45,7 +45,8 @@ const EXPECTED_ERRORS: [u16; 7] = [1040, 1205, 1213, 1290, 1317, 8027, 8028];
 /// `connections`, so that a shutdown waits for it.
 pub fn run(instance: Arc<Instance>, connections: TaskTracker) -> BoxFuture<'static, ()> {
     Box::pin(async move {
-        let (worker, mut schedule) = (Worker { instance, connections }, None);
+        let worker = Worker { instance, connections };
+        let mut schedule = None;
         loop {
             match worker.tick(&mut schedule).await {
                 Ok(true) => continue,
@@ -111,7 +112,8 @@ struct Worker {
 
 impl Worker {
     fn is_paused(&self) -> bool {
-        let (instance, modes) = (&self.instance, self.instance.modes());
+        let instance = &self.instance;
+        let modes = self.instance.modes();
         modes.read_only
             || modes.offline
             || !value_by_name(&instance.globals(), "rutile_ttl_job_enable").is_on()
@@ -122,7 +124,8 @@ impl Worker {
 
     /// Does the next piece of work, and returns whether there was any. `assigned` is `None` on the other servers.
     async fn tick(&self, assigned: &mut Option<Schedule>) -> Result<bool> {
-        let (catalog, client) = (&self.instance.catalog, &self.instance.client);
+        let catalog = &self.instance.catalog;
+        let client = &self.instance.client;
         let has_tables = catalog.snapshot().tables_with(TableKey::Expiring).next().is_some();
         let has_records = assigned.as_ref().is_some_and(|schedule| !schedule.jobs.is_empty());
         if !(has_tables || has_records) || self.is_paused() {
@@ -136,7 +139,8 @@ impl Worker {
             *assigned = Some(Schedule { jobs: ttl_jobs::load(client).await?, ..Schedule::default() });
             return Ok(true);
         };
-        let (schema, start_ms) = (catalog.snapshot(), now_ms());
+        let schema = catalog.snapshot();
+        let start_ms = now_ms();
         schedule.refresh(&schema, start_ms);
         if let Some(id) = schedule.obsolete.pop() {
             ttl_jobs::store(client, id, None).await?;
@@ -183,7 +187,8 @@ impl Worker {
         let step_start = Instant::now();
         let ExpiredKeys { keys, cursor } = scan_expired(&self.instance, table, cutoff, &from).await?;
         rest(step_start.elapsed(), Duration::ZERO).await;
-        let (mut done, mut batch_rows) = (0, BATCH_ROWS_MAX);
+        let mut done = 0;
+        let mut batch_rows = BATCH_ROWS_MAX;
         while done < keys.len() {
             if self.is_paused() || (done > 0 && step_start.elapsed() > STEP_TIME_MAX) {
                 return Ok(());
@@ -202,7 +207,8 @@ impl Worker {
                 time_zone: zone.clone(),
                 keys: batch,
             };
-            let (start, token) = (Instant::now(), self.connections.token());
+            let start = Instant::now();
+            let token = self.connections.token();
             let result = delete_expired(&self.instance, name, rows).await;
             drop(token);
             let deleted = match result {
@@ -242,7 +248,8 @@ mod tests {
     use super::*;
 
     fn ttl(job_interval: &str) -> TtlInfo {
-        let (unit, job_interval) = ("DAY".to_owned(), job_interval.to_owned());
+        let unit = "DAY".to_owned();
+        let job_interval = job_interval.to_owned();
         TtlInfo { column: ColumnId(1), value: 1, unit, enabled: true, job_interval }
     }
 

@@ -35,7 +35,8 @@ pub fn check_secure_path(path: &str, ctx: &StatementContext) -> Result<PathBuf> 
 
 /// Returns `path` if the `secure_file_priv` value `directory` allows access to it.
 pub fn secure_path(path: &str, directory: Option<&str>) -> Option<PathBuf> {
-    let (path, directory) = (Path::new(path), directory?);
+    let path = Path::new(path);
+    let directory = directory?;
     (directory.is_empty() || confinement::contains(Path::new(directory), path)).then(|| path.to_owned())
 }
 
@@ -94,7 +95,8 @@ async fn write_rows(
         ResultRows::Stream(stream) => stream,
     };
     let syncs = ctx.environment.variable(None, "select_into_disk_sync")?.0.as_u64() == Some(1);
-    let (mut count, mut out) = (0, Vec::new());
+    let mut count = 0;
+    let mut out = Vec::new();
     while let Some(batch) = stream.next().await {
         ctx.check_cancelled()?;
         let batch: RecordBatch = batch?;
@@ -215,9 +217,10 @@ impl<'a> OutfileFormat<'a> {
     }
 
     fn put_escaped(&self, cell: &[u8], ty: &FieldType, escape: u8, quoted: bool, out: &mut Vec<u8>) {
-        let charset = match is_bytes(ty) {
-            true => Charset::Binary,
-            false => self.charset.unwrap_or_else(|| ty.collation.charset()),
+        let charset = if is_bytes(ty) {
+            Charset::Binary
+        } else {
+            self.charset.unwrap_or_else(|| ty.collation.charset())
         };
         let mut offset = 0;
         while offset < cell.len() {

@@ -46,7 +46,8 @@ mod tests {
 
     #[test]
     fn spilled_set_knows_its_keys() {
-        let (mut set, mut model) = (KeySet::default(), HashSet::new());
+        let mut set = KeySet::default();
+        let mut model = HashSet::new();
         for step in 0..300_u32 {
             let key = (step * step % 101).to_be_bytes();
             assert_eq!(set.contains(&key), Ok(model.contains(&key)));

@@ -83,7 +83,8 @@ impl<'a> Target<'a> {
     ///
     /// Fails if the table, a partition or the index does not exist, or the table is not in the stores.
     pub fn resolve(scope: &RegionScope, ctx: &'a StatementContext) -> Result<Target<'a>> {
-        let (database, name) = (ctx.database_of(&scope.table)?, &scope.table.name);
+        let database = ctx.database_of(&scope.table)?;
+        let name = &scope.table.name;
         let missing = || Error::NoSuchTable { db: database.to_owned(), table: name.clone() };
         let table = ctx.schema.table(database, name).ok_or_else(missing)?;
         if table.kind != TableKind::Base || table.id.is_temporary() {
@@ -125,7 +126,8 @@ impl<'a> Target<'a> {
 /// Fails if PD is unreachable.
 pub async fn with_prefix(prefix: &[u8], client: &Client) -> Result<Vec<RegionAndLeader>> {
     let range = KeyRange::prefix(prefix);
-    let (start, end) = (Bytes::from(txn_pd_key(&range.start)), Bytes::from(txn_pd_key(&range.end)));
+    let start = Bytes::from(txn_pd_key(&range.start));
+    let end = Bytes::from(txn_pd_key(&range.end));
     Ok(client.pd().scan_regions(start, end, 0).await?)
 }
 
@@ -177,7 +179,8 @@ async fn reserve_for_account(count: u64, ctx: &StatementContext) -> Result<Optio
 }
 
 async fn split_and_scatter(prefixes: &[Vec<u8>], points: &Points, client: &Client) -> Result<SplitOutcome> {
-    let (mut starts, mut splits) = (Vec::new(), 0);
+    let mut starts = Vec::new();
+    let mut splits = 0;
     for prefix in prefixes {
         let range = KeyRange::prefix(prefix);
         let mut keys = vec![range.start.clone()];

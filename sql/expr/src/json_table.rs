@@ -93,7 +93,8 @@ impl JsonTableSpec {
                 row[offset] = column.value(ctx, *value, ordinal)?;
                 offset += 1;
             }
-            let (mut offset, mut nested) = (first, false);
+            let mut offset = first;
+            let mut nested = false;
             for column in &self.columns {
                 let JsonTableColumnSpec::Nested(table) = column else {
                     offset += 1;

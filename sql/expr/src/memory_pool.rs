@@ -39,7 +39,8 @@ impl StatementPool {
         if !reservation.consumer().can_spill() || reservation.size() < self.memory.share_bytes_min() {
             return false;
         }
-        let (share, divisor) = (self.memory.share_bytes(), if self.is_for_sort { 3 } else { 2 });
+        let share = self.memory.share_bytes();
+        let divisor = if self.is_for_sort { 3 } else { 2 };
         share < self.memory.quota_bytes() && reservation.size().saturating_add(additional) > share / divisor
     }
 }
@@ -69,10 +70,11 @@ impl MemoryPool for StatementPool {
         let fits = may_buffer(&self.memory, reservation.size(), additional)
             && !(is_buffering && reservation.size().saturating_add(additional) > quota / 3)
             && !self.exceeds_share(reservation, additional);
-        match fits && self.memory.grow(additional).is_ok() {
-            true => Ok(()),
+        if fits && self.memory.grow(additional).is_ok() {
+            Ok(())
+        } else {
             // Operators that can spill match on this error variant.
-            false => Err(DataFusionError::ResourcesExhausted(self.to_string())),
+            Err(DataFusionError::ResourcesExhausted(self.to_string()))
         }
     }
 

@@ -106,9 +106,10 @@ fn context_with_pool(memory: &Arc<MemoryTracker>, is_for_sort: bool, batch_rows:
     let pool = Arc::new(StatementPool { memory: Arc::clone(memory), is_for_sort });
     // Memory that a sort reserves for merging its spill files.
     let merge_reservation_bytes = working_bytes(memory) / 2;
-    let config = match merge_reservation_bytes < CONFIG.options().execution.sort_spill_reservation_bytes {
-        true => CONFIG.clone().with_sort_spill_reservation_bytes(merge_reservation_bytes),
-        false => CONFIG.clone(),
+    let config = if merge_reservation_bytes < CONFIG.options().execution.sort_spill_reservation_bytes {
+        CONFIG.clone().with_sort_spill_reservation_bytes(merge_reservation_bytes)
+    } else {
+        CONFIG.clone()
     };
     let config = if batch_rows < BATCH_ROWS_MAX { config.with_batch_size(batch_rows) } else { config };
     let runtime = RuntimeEnv { memory_pool: pool, ..RUNTIME.clone() };
@@ -151,7 +152,8 @@ pub fn stable_top_n(
     let mut fields = schema.fields().to_vec();
     fields.push(Arc::new(Field::new("", DataType::UInt64, false)));
     let numbered = Arc::new(Schema::new(fields));
-    let (output, mut next) = (Arc::clone(&numbered), 0);
+    let output = Arc::clone(&numbered);
+    let mut next = 0;
     let rows = rows.map(move |batch| {
         let batch = batch?;
         let numbers = next..next + batch.num_rows() as u64;

@@ -155,7 +155,9 @@ impl SessionEvents {
         buffer.reserve_exact(text.len());
         buffer.extend_from_slice(&text);
         self.last_id += 1;
-        let (id, execution, transaction) = (self.last_id, *execution, self.open_id());
+        let id = self.last_id;
+        let execution = *execution;
+        let transaction = self.open_id();
         self.statements.push_back(PastStatement {
             id,
             command,
@@ -190,7 +192,8 @@ impl SessionEvents {
     /// Records the start of a transaction.
     pub fn begin_transaction(&mut self, start: Instant, characteristics: Characteristics) {
         self.last_id += 1;
-        let (id, elapsed) = (self.last_id, Duration::ZERO);
+        let id = self.last_id;
+        let elapsed = Duration::ZERO;
         let transaction =
             TransactionEvent { id, end: None, start: self.timer(start), elapsed, characteristics };
         self.open = Some((transaction, start));
@@ -201,9 +204,10 @@ impl SessionEvents {
         let Some((mut transaction, start)) = self.open.take() else { return };
         transaction.end = Some((self.last_id, is_committed));
         transaction.elapsed = now.saturating_duration_since(start);
-        match transaction.characteristics.is_read_only {
-            true => self.totals.read_only_transactions.add(transaction.elapsed),
-            false => self.totals.read_write_transactions.add(transaction.elapsed),
+        if transaction.characteristics.is_read_only {
+            self.totals.read_only_transactions.add(transaction.elapsed)
+        } else {
+            self.totals.read_write_transactions.add(transaction.elapsed)
         }
         if self.transactions.len() == HISTORY_EVENTS_MAX {
             self.transactions.pop_front();

@@ -191,9 +191,10 @@ impl SlowLog {
             }
         }
         let passes = throttle.logged < settings.full_scans_per_minute_max;
-        match passes {
-            true => throttle.logged += 1,
-            false => throttle.suppressed += 1,
+        if passes {
+            throttle.logged += 1;
+        } else {
+            throttle.suppressed += 1;
         }
         passes
     }
@@ -385,7 +386,8 @@ fn format_time(micros: i64, settings: &SlowLogSettings) -> String {
     match zone {
         None => text.push('Z'),
         Some(_) => {
-            let (sign, minutes) = (if offset_minutes < 0 { '-' } else { '+' }, offset_minutes.abs());
+            let sign = if offset_minutes < 0 { '-' } else { '+' };
+            let minutes = offset_minutes.abs();
             let _ = write!(text, "{sign}{:02}:{:02}", minutes / 60, minutes % 60);
         }
     }

@@ -129,7 +129,8 @@ mod age {
     }
 
     pub fn deserialize<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Instant, D::Error> {
-        let (age, now) = (Duration::deserialize(deserializer)?, Instant::now());
+        let age = Duration::deserialize(deserializer)?;
+        let now = Instant::now();
         Ok(now.checked_sub(age).unwrap_or(now))
     }
 }

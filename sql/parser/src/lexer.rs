@@ -515,9 +515,10 @@ impl<'a> Lexer<'a> {
         self.pos += 1;
         loop {
             let rest = &self.src[self.pos.min(self.src.len())..];
-            let next_special = match self.backslash_escapes {
-                true => memchr::memchr2(quote, b'\\', rest),
-                false => memchr::memchr(quote, rest),
+            let next_special = if self.backslash_escapes {
+                memchr::memchr2(quote, b'\\', rest)
+            } else {
+                memchr::memchr(quote, rest)
             };
             let Some(offset) = next_special else {
                 self.pos = self.src.len();
@@ -596,9 +597,10 @@ pub(crate) fn hint_after(sql: &[u8], end: usize) -> Option<Range<usize>> {
 
 /// Unescapes the contents of a string literal. `text` excludes the outer quotes.
 pub fn unescape(text: &[u8], quote: u8, backslash_escapes: bool) -> Vec<u8> {
-    let plain = match backslash_escapes {
-        true => memchr::memchr2(quote, b'\\', text).is_none(),
-        false => memchr::memchr(quote, text).is_none(),
+    let plain = if backslash_escapes {
+        memchr::memchr2(quote, b'\\', text).is_none()
+    } else {
+        memchr::memchr(quote, text).is_none()
     };
     if plain {
         return text.to_vec();

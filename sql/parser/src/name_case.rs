@@ -38,9 +38,10 @@ impl NameCase {
     /// Returns the rules for the name of `database` and the names of its tables.
     #[must_use]
     pub fn within(self, database: &str) -> NameCase {
-        match self == NameCase::Sensitive && database.eq_ignore_ascii_case("information_schema") {
-            true => NameCase::Insensitive,
-            false => self,
+        if self == NameCase::Sensitive && database.eq_ignore_ascii_case("information_schema") {
+            NameCase::Insensitive
+        } else {
+            self
         }
     }
 
@@ -68,9 +69,10 @@ impl NameCase {
     /// Returns the form of a name that all [equal](NameCase::equal) names share.
     pub fn key(self, name: &str) -> Cow<'_, str> {
         let is_lowercase = || name.bytes().all(|byte| byte.is_ascii() && !byte.is_ascii_uppercase());
-        match self == NameCase::Sensitive || is_lowercase() {
-            true => Cow::Borrowed(name),
-            false => Cow::Owned(name.to_lowercase()),
+        if self == NameCase::Sensitive || is_lowercase() {
+            Cow::Borrowed(name)
+        } else {
+            Cow::Owned(name.to_lowercase())
         }
     }
 

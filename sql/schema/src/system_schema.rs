@@ -92,7 +92,8 @@ fn holds_names(database: &str, table: &str, column: &str) -> bool {
 
 fn parse(text: &str) -> Vec<(DatabaseInfo, Vec<Arc<TableInfo>>)> {
     let mut databases: Vec<(DatabaseInfo, Vec<TableInfo>)> = Vec::new();
-    let (mut next_id, mut current) = (-1, 0);
+    let mut next_id = -1;
+    let mut current = 0;
     for line in text.lines().filter(|line| !line.starts_with('#')) {
         if let Some((database, table)) = line.split_once('.').filter(|_| !line.starts_with(' ')) {
             current = databases.iter().position(|(info, _)| info.name == database).unwrap_or(databases.len());
@@ -169,7 +170,8 @@ pub fn column(word: &str, id: ColumnId) -> ColumnInfo {
 fn parse_column(word: &str, id: ColumnId, table_collation: Collation) -> ColumnInfo {
     let (word, collation) = split_collation(word, '@', table_collation);
     let (name, ty) = word.split_once(':').expect("a column definition is name:type");
-    let (invisible, not_null) = (name.contains('?'), name.contains('!'));
+    let invisible = name.contains('?');
+    let not_null = name.contains('!');
     let ty = parse_type(ty, collation).with_not_null(not_null);
     ColumnInfo {
         default: if not_null { ColumnDefault::None } else { ColumnDefault::Null },

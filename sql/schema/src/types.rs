@@ -295,7 +295,8 @@ fn string(
 /// Changes the collation of a type. A TEXT type is widened if the same number of characters needs more bytes.
 pub fn widen_for_collation(ty: &FieldType, collation: Collation) -> FieldType {
     let chars_bytes = |collation: Collation| u64::from(collation.charset().char_bytes_max());
-    let (from, to) = (chars_bytes(ty.collation), chars_bytes(collation));
+    let from = chars_bytes(ty.collation);
+    let to = chars_bytes(collation);
     let widened = blob_for(u64::from(ty.flen) / from * to).filter(|_| ty.is_blob() && to > from);
     let (tp, flen) = widened.unwrap_or((ty.tp, ty.flen));
     FieldType { tp, flen, collation, ..ty.clone() }

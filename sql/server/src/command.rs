@@ -240,7 +240,8 @@ impl Conn {
                 },
             };
             request.attributes = Arc::clone(&attributes);
-            let (end, more) = (request.text.len(), request.text.len() < rest.len());
+            let end = request.text.len();
+            let more = request.text.len() < rest.len();
             // A user of the source could hide a statement in a definition, in what only the source takes for a
             // comment. The replication job would run it with all privileges.
             if more && self.session.connection().is_applier() && !is_batched_by_applier(&statement) {
@@ -300,7 +301,8 @@ impl Conn {
             Err(error) => return self.error(&error),
         };
         let Some(prepared) = self.session.prepared().peek(id) else { return };
-        let (params, columns) = (prepared.params, Arc::clone(&prepared.columns));
+        let params = prepared.params;
+        let columns = Arc::clone(&prepared.columns);
         let warnings = self.session.warning_count();
         let long_data = (0..params).map(|_| None).collect();
         self.statements.insert(id, ClientStatement { long_data, ..ClientStatement::default() });
@@ -335,10 +337,13 @@ impl Conn {
 
     async fn execute(&mut self, body: Bytes) -> CommandResult<()> {
         match self.decode_execution(&body) {
-            Ok((statement, request, cursor)) => match cursor {
-                true => Box::pin(self.open_cursor(statement, request)).await,
-                false => self.run_statement(statement, request, RowFormat::Binary, false).await.map(|_| ()),
-            },
+            Ok((statement, request, cursor)) => {
+                if cursor {
+                    Box::pin(self.open_cursor(statement, request)).await
+                } else {
+                    self.run_statement(statement, request, RowFormat::Binary, false).await.map(|_| ())
+                }
+            }
             Err(error) => {
                 self.session.record_parse_error(&error);
                 self.error(&error);
@@ -361,7 +366,8 @@ impl Conn {
         // Decoding consumes the long data.
         state.long_data_reservation = None;
         let with_attributes = self.capabilities.contains(CapabilityFlags::CLIENT_QUERY_ATTRIBUTES);
-        let (types, long_data) = (&mut state.types, &mut state.long_data);
+        let types = &mut state.types;
+        let long_data = &mut state.long_data;
         let signature = Signature { count: prepared.params, derived: &prepared.derived_params };
         let execute = decode_execute(&body[4..], signature, types, long_data, charset, with_attributes)
             .inspect_err(|_| long_data.fill(None))?;
@@ -394,9 +400,10 @@ impl Conn {
                 let value = value.get_or_insert_default();
                 let reservation =
                     state.long_data_reservation.get_or_insert_with(|| self.session.reserve_memory());
-                let charged = match value.len() + chunk.len() > limit {
-                    true => Err(Error::LongDataTooLarge),
-                    false => reservation.grow(chunk.len()).map_err(Error::from),
+                let charged = if value.len() + chunk.len() > limit {
+                    Err(Error::LongDataTooLarge)
+                } else {
+                    reservation.grow(chunk.len()).map_err(Error::from)
                 };
                 match charged {
                     Ok(()) => value.extend_from_slice(chunk),

@@ -217,7 +217,8 @@ mod tests {
 
     #[test]
     fn negotiation_follows_the_permitted_algorithms() {
-        let (none, both) = (CapabilityFlags::empty(), Algorithm::capabilities("zlib,zstd"));
+        let none = CapabilityFlags::empty();
+        let both = Algorithm::capabilities("zlib,zstd");
         assert_eq!(Algorithm::negotiate("zlib,zstd", both, 3), Ok(Some(Algorithm::Zlib)));
         assert_eq!(Algorithm::negotiate("zstd", both, 7), Ok(Some(Algorithm::Zstd { level: 7 })));
         assert_eq!(Algorithm::negotiate("zstd", both, 23), Err(Error::WrongCompressionLevel));

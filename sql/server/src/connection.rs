@@ -203,12 +203,15 @@ impl Conn {
     async fn run(&mut self) {
         let ended = self.session.connection().ended.clone();
         let instance = Arc::clone(&self.shared.instance);
-        let (drain, connected_at) = (&instance.drain, std::time::Instant::now());
+        let drain = &instance.drain;
+        let connected_at = std::time::Instant::now();
         // These futures outlive the commands, so that a command does not register and deregister them.
-        let (mut on_end, mut on_closing) = (pin!(ended.cancelled()), pin!(drain.closing.cancelled()));
+        let mut on_end = pin!(ended.cancelled());
+        let mut on_closing = pin!(drain.closing.cancelled());
         let mut idle = pin!(tokio::time::sleep(Duration::ZERO));
         // The end of the last command other than a ping, which keeps the connection alive but not its transaction.
-        let (mut active_at, mut was_ping) = (Instant::now(), false);
+        let mut active_at = Instant::now();
+        let mut was_ping = false;
         loop {
             let settings = self.session.settings();
             let timeouts = self.session.begin_idle();
@@ -224,7 +227,8 @@ impl Conn {
             let closes_at = now + timeouts.wait;
             let txn_limit = timeouts.idle_transaction.filter(|limit| active_at + *limit < closes_at);
             idle.as_mut().reset(txn_limit.map_or(closes_at, |limit| active_at + limit));
-            let (session, statements) = (&self.session, &self.statements);
+            let session = &self.session;
+            let statements = &self.statements;
             let has_unfinished_work =
                 || session.holds_resources() || statements.values().any(|state| state.cursor.is_some());
             let drained = async {
@@ -286,7 +290,8 @@ impl Conn {
     /// error for a lost connection. The connection must then close, so that nothing runs outside the transaction.
     async fn end_idle_transaction(&mut self, limit: Duration, closes_at: Instant) {
         let error = self.session.roll_back_idle_transaction(limit).await;
-        let (instance, ended) = (Arc::clone(&self.shared.instance), self.session.connection().ended.clone());
+        let instance = Arc::clone(&self.shared.instance);
+        let ended = self.session.connection().ended.clone();
         Counters::increment(&instance.counters.aborted_clients);
         tokio::select! {
             biased;

@@ -54,11 +54,15 @@ impl DumpRequest {
     fn decode(body: &[u8], has_gtids: bool) -> Result<DumpRequest> {
         let mut reader = PayloadReader::new(body);
         if !has_gtids {
-            let (offset, flags, server_id) = (u64::from(reader.u32()?), reader.u16()?, reader.u32()?);
+            let offset = u64::from(reader.u32()?);
+            let flags = reader.u16()?;
+            let server_id = reader.u32()?;
             let file = String::from_utf8_lossy(reader.nul_or_rest()).into_owned();
             return Ok(DumpRequest { flags, server_id, start: DumpStart::Position { file, offset } });
         }
-        let (flags, server_id, name_bytes) = (reader.u16()?, reader.u32()?, reader.u32()?);
+        let flags = reader.u16()?;
+        let server_id = reader.u32()?;
+        let name_bytes = reader.u32()?;
         // The file name and the position are ignored. Clients send the set whatever the flags say.
         reader.bytes(name_bytes as usize)?;
         reader.u64()?;
@@ -83,7 +87,9 @@ impl Conn {
         let mut reader = PayloadReader::new(body);
         let server_id = reader.u32()?;
         let mut text = || reader.u8().and_then(|length| reader.bytes(usize::from(length)));
-        let (host, _user, _password) = (String::from_utf8_lossy(text()?).into_owned(), text()?, text()?);
+        let host = String::from_utf8_lossy(text()?).into_owned();
+        let _user = text()?;
+        let _password = text()?;
         let registration = ReplicaRegistration { server_id, host, port: reader.u16()? };
         let uuid = self.session.dump_settings().uuid;
         self.session.connection().replica.lock().register(registration, uuid);
@@ -122,8 +128,8 @@ impl Conn {
         // The account's `NET_TIMEOUT` does not apply to a replica.
         self.io.limits.write_timeout = Duration::from_secs(self.session.settings().write_timeout_s);
         let request = DumpRequest::decode(body, has_gtids)?;
-        let (instance, connection) =
-            (Arc::clone(&self.shared.instance), Arc::clone(self.session.connection()));
+        let instance = Arc::clone(&self.shared.instance);
+        let connection = Arc::clone(self.session.connection());
         let DumpSettings { uuid, has_checksum, heartbeat } = self.session.dump_settings();
         let read_error = |message: &str| Error::BinlogRead { message: message.to_owned() };
         if !instance.binlog.is_enabled() {
@@ -159,15 +165,14 @@ impl Conn {
         sender.begin(description, has_gtids, has_checksum);
         loop {
             sender.io.flush().await?;
-            let batch = match request.is_blocking() {
-                true => {
-                    let _waiting = connection.stage.enter(WAITING);
-                    sender.wait(&mut reader, heartbeat).await?
-                }
-                false => match reader.try_next().await? {
+            let batch = if request.is_blocking() {
+                let _waiting = connection.stage.enter(WAITING);
+                sender.wait(&mut reader, heartbeat).await?
+            } else {
+                match reader.try_next().await? {
                     Some(batch) => batch,
                     None => return Ok(()),
-                },
+                }
             };
             sender.send_batch(batch, &reader).await?;
         }

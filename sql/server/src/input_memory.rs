@@ -136,7 +136,9 @@ mod tests {
         let timeout = Duration::from_secs(600);
         let limits =
             WaitLimits { read_timeout: timeout, write_timeout: timeout, ended: CancellationToken::new() };
-        let (mut first, mut second, mut third) = (command(), command(), command());
+        let mut first = command();
+        let mut second = command();
+        let mut third = command();
         first.charge(8 << 20, &limits).await.unwrap();
         second.charge(1 << 20, &limits).await.unwrap();
         let mut waiting = Box::pin(third.charge(1 << 20, &limits));

@@ -232,7 +232,8 @@ impl Server {
                 statistics: Arc::clone(&instance.statistics),
                 memory: Arc::new(MemoryTracker::with_budget(&instance.memory, 0)),
             };
-            let (clones, stop) = (rutile_backup::clone::resume_abandoned(jobs.clone()), ended.clone());
+            let clones = rutile_backup::clone::resume_abandoned(jobs.clone());
+            let stop = ended.clone();
             supervisor::spawn("clone-failover", async move {
                 stop.run_until_cancelled(clones).await;
             });

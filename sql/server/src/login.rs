@@ -307,14 +307,16 @@ async fn challenge(
         && nonce.is_some()
         && let Ok(plugin) = AuthPlugin::from_name(client_plugin)
     {
-        let auth_data = match awaits_challenge {
-            true => switch_auth_plugin(io, plugin).await?.1,
-            false => Bytes::copy_from_slice(&response.auth),
+        let auth_data = if awaits_challenge {
+            switch_auth_plugin(io, plugin).await?.1
+        } else {
+            Bytes::copy_from_slice(&response.auth)
         };
         shared.instance.failed_logins.record(&account.name, host, is_empty(&auth_data)).await?;
-        return match is_empty(&auth_data) {
-            true => admit(shared, &account, response, host, io),
-            false => Err(access_denied(&auth_data).into()),
+        return if is_empty(&auth_data) {
+            admit(shared, &account, response, host, io)
+        } else {
+            Err(access_denied(&auth_data).into())
         };
     }
     let (nonce, auth_data) = match nonce {
@@ -356,7 +358,8 @@ fn admit(
     if let Err(reason) = shared.instance.check_tls(account, io.tls_session().as_ref()) {
         tracing::warn!(user = response.user, host, reason, "login rejected by the account's REQUIRE clause");
         let using_password = if account.auth.is_empty() { "NO" } else { "YES" };
-        let (user, host) = (response.user.clone(), host.to_owned());
+        let user = response.user.clone();
+        let host = host.to_owned();
         return Err(Error::AccessDenied { user, host, using_password }.into());
     }
     let globals = shared.instance.globals();
@@ -442,7 +445,8 @@ async fn verify_caching_sha2(
     io.flush().await?;
     let packet = io.read().await?.to_vec();
     let password = cleartext_password(shared, io, host, nonce, packet).await?;
-    let (auth, account) = (Arc::clone(&shared.auth), Account::clone(account));
+    let auth = Arc::clone(&shared.auth);
+    let account = Account::clone(account);
     run_blocking(host, move || account.password_hashes().any(|stored| auth.verify_full(stored, &password)))
         .await
 }
@@ -457,9 +461,10 @@ async fn cleartext_password(
 ) -> Result<Vec<u8>, ExchangeError> {
     if !io.is_tls() {
         let requests_key = data == [REQUEST_PUBLIC_KEY] || data == [REQUEST_PUBLIC_KEY_SHA256];
-        let key = match requests_key {
-            true => shared.instance.rsa_key.get_or_substitute(shared.instance.catalog.is_current()).await?,
-            false => shared.instance.rsa_key.get().await?,
+        let key = if requests_key {
+            shared.instance.rsa_key.get_or_substitute(shared.instance.catalog.is_current()).await?
+        } else {
+            shared.instance.rsa_key.get().await?
         };
         if requests_key {
             let out = io.begin_packet();

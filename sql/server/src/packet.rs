@@ -385,7 +385,8 @@ impl PacketIo {
             let limits = (!self.is_idle).then_some(&self.limits);
             return Ok(self.stream.fill(&mut self.input, bytes, limits).await?);
         };
-        let (memory, waits) = (&mut self.input_memory, (&self.limits, self.is_idle));
+        let memory = &mut self.input_memory;
+        let waits = (&self.limits, self.is_idle);
         let filled = Box::pin(frames.fill(&mut self.stream, &mut self.input, bytes, memory, waits)).await;
         // As in MySQL, the packets of a response are numbered from the number of its first frame.
         self.sequence = frames.sequence;

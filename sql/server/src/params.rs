@@ -75,9 +75,10 @@ pub fn decode_execute(
     let _iterations = reader.u32()?;
     let cursor = flags & 1 != 0;
     let count = signature.count;
-    let total = match with_attributes && (count > 0 || flags & PARAMETER_COUNT_AVAILABLE != 0) {
-        true => usize::try_from(reader.lenenc_int()?).map_err(|_| Error::MalformedPacket)?,
-        false => count,
+    let total = if with_attributes && (count > 0 || flags & PARAMETER_COUNT_AVAILABLE != 0) {
+        usize::try_from(reader.lenenc_int()?).map_err(|_| Error::MalformedPacket)?
+    } else {
+        count
     };
     if total < count {
         return Err(wrong_arguments());
@@ -269,7 +270,8 @@ fn date_value(date: Time, derived: Option<&DerivedParam>) -> Datum {
 
 /// Formats a DATETIME with a time zone offset, which conversions to a temporal type apply.
 fn format_with_offset(time: Time, offset_minutes: i16) -> String {
-    let (sign, minutes) = (if offset_minutes < 0 { '-' } else { '+' }, offset_minutes.unsigned_abs());
+    let sign = if offset_minutes < 0 { '-' } else { '+' };
+    let minutes = offset_minutes.unsigned_abs();
     let text = time.format_datetime(if time.micros() == 0 { 0 } else { 6 });
     format!("{text}{sign}{:02}:{:02}", minutes / 60, minutes % 60)
 }
@@ -283,8 +285,13 @@ fn read_datetime(reader: &mut PayloadReader<'_>, kind: &'static str) -> Result<(
     if length == 0 {
         return Ok((Time(0), None));
     }
-    let (year, month, day) = (reader.u16()?, reader.u8()?, reader.u8()?);
-    let (mut hour, mut minute, mut second, mut micros) = (0, 0, 0, 0);
+    let year = reader.u16()?;
+    let month = reader.u8()?;
+    let day = reader.u8()?;
+    let mut hour = 0;
+    let mut minute = 0;
+    let mut second = 0;
+    let mut micros = 0;
     if length >= 7 {
         (hour, minute, second) = (reader.u8()?, reader.u8()?, reader.u8()?);
     }
@@ -318,7 +325,9 @@ fn read_time(reader: &mut PayloadReader<'_>) -> Result<Duration> {
     }
     let negative = reader.u8()? != 0;
     let days = reader.u32()?;
-    let (hour, minute, second) = (reader.u8()?, reader.u8()?, reader.u8()?);
+    let hour = reader.u8()?;
+    let minute = reader.u8()?;
+    let second = reader.u8()?;
     let micros = if length == 12 { reader.u32()? } else { 0 };
     let hours = u64::from(days) * 24 + u64::from(hour);
     Duration::from_parts(negative, hours, u32::from(minute), u32::from(second), micros)

@@ -34,7 +34,8 @@ impl Conn {
             return false;
         }
         let with_attributes = self.capabilities.contains(CapabilityFlags::CLIENT_QUERY_ATTRIBUTES);
-        let (types, long_data) = (&mut state.types, &mut state.long_data);
+        let types = &mut state.types;
+        let long_data = &mut state.long_data;
         let signature = Signature { count: prepared.params, derived: &prepared.derived_params };
         let decoded = decode_execute(&body[4..], signature, types, long_data, charset, with_attributes);
         let Ok(execute) = decoded else { return false };

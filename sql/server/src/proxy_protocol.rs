@@ -43,7 +43,8 @@ pub(super) async fn read_header(
         if header != V2_SIGNATURE {
             return Err(malformed());
         }
-        let (command, family) = (stream.read_u8().await?, stream.read_u8().await?);
+        let command = stream.read_u8().await?;
+        let family = stream.read_u8().await?;
         let mut body = vec![0; usize::from(stream.read_u16().await?)];
         stream.read_exact(&mut body).await?;
         parse_v2(command, family, &body)

@@ -312,16 +312,15 @@ fn put_string_cell(cells: &Cells<'_>, row: usize, out: &mut Vec<u8>) {
             let value = array.value(row);
             let mut digits = itoa::Buffer::new();
             let digits = digits.format(value.unsigned_abs());
-            match digits.len() < *zerofill_width {
-                true => {
-                    put_decimal(
-                        out,
-                        value < 0,
-                        format!("{digits:0>zerofill_width$}").as_bytes(),
-                        *scale as usize,
-                    );
-                }
-                false => put_decimal(out, value < 0, digits.as_bytes(), *scale as usize),
+            if digits.len() < *zerofill_width {
+                put_decimal(
+                    out,
+                    value < 0,
+                    format!("{digits:0>zerofill_width$}").as_bytes(),
+                    *scale as usize,
+                );
+            } else {
+                put_decimal(out, value < 0, digits.as_bytes(), *scale as usize)
             }
         }),
         Cells::Decimal256(array, scale, zerofill_width) => with_length(out, |out| {
@@ -491,16 +490,18 @@ fn put_decimal(out: &mut Vec<u8>, negative: bool, digits: &[u8], scale: usize) {
 }
 
 fn double_text(value: f64, decimals: u8) -> String {
-    match decimals < NOT_FIXED_DECIMALS {
-        true => number::format_fixed(value, decimals),
-        false => number::format_f64(value),
+    if decimals < NOT_FIXED_DECIMALS {
+        number::format_fixed(value, decimals)
+    } else {
+        number::format_f64(value)
     }
 }
 
 fn float_text(value: f64, decimals: u8) -> String {
-    match decimals < NOT_FIXED_DECIMALS {
-        true => number::format_fixed(value, decimals),
-        false => number::format_f32(value as f32),
+    if decimals < NOT_FIXED_DECIMALS {
+        number::format_fixed(value, decimals)
+    } else {
+        number::format_f32(value as f32)
     }
 }
 

@@ -85,7 +85,8 @@ impl Conn {
         request: StatementRequest,
         format: RowFormat,
     ) -> ConnResult<Result<QueryResult>> {
-        let (connection, capabilities) = (Arc::clone(self.session.connection()), self.capabilities);
+        let connection = Arc::clone(self.session.connection());
+        let capabilities = self.capabilities;
         if !capabilities
             .intersects(CapabilityFlags::CLIENT_MULTI_RESULTS | CapabilityFlags::CLIENT_MULTI_STATEMENTS)
         {
@@ -278,9 +279,10 @@ impl Conn {
         let mut ok = self.session.command_ok();
         // SERVER_STATUS_LAST_ROW_SENT is set only when a fetch runs past the last row.
         let exhausted = remaining > 0;
-        ok.status.insert(match exhausted {
-            true => StatusFlags::SERVER_STATUS_LAST_ROW_SENT,
-            false => StatusFlags::SERVER_STATUS_CURSOR_EXISTS,
+        ok.status.insert(if exhausted {
+            StatusFlags::SERVER_STATUS_LAST_ROW_SENT
+        } else {
+            StatusFlags::SERVER_STATUS_CURSOR_EXISTS
         });
         write_end(&mut self.io, self.capabilities, &ok);
         if !exhausted && let Some(state) = self.statements.get_mut(&id) {

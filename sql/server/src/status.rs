@@ -77,7 +77,8 @@ fn counter(name: &str, help: &str, value: u64) -> Vec<MetricFamily> {
 }
 
 fn statement_durations(instance: &Instance) -> MetricFamily {
-    let (mut counts, mut seconds) = ([0u64; BUCKETS], 0.0);
+    let mut counts = [0u64; BUCKETS];
+    let mut seconds = 0.0;
     for (_, totals) in instance.statements.list() {
         counts.iter_mut().zip(totals.buckets()).for_each(|(total, count)| *total += count);
         seconds += totals.time as f64 / PICOS_PER_SECOND;
@@ -243,7 +244,8 @@ async fn ready(State(instance): State<Arc<Instance>>) -> impl IntoResponse {
 /// Like `/ready`, but succeeds only on the cluster's preferred node.
 async fn preferred(State(instance): State<Arc<Instance>>) -> impl IntoResponse {
     instance.drain.record_check();
-    let (is_preferred, unready) = (instance.routing.check(), unready_state());
+    let is_preferred = instance.routing.check();
+    let unready = unready_state();
     let (code, state) = match (unready.as_deref(), is_preferred) {
         (Some(state), _) => (StatusCode::SERVICE_UNAVAILABLE, state),
         (None, Some(true)) => (StatusCode::OK, "preferred"),
@@ -266,7 +268,8 @@ async fn status(State(instance): State<Arc<Instance>>) -> impl IntoResponse {
 async fn metrics(State(instance): State<Arc<Instance>>, extra_metrics: ExtraMetrics) -> impl IntoResponse {
     let (backups, gc, replication) =
         tokio::join!(backup_metrics(&instance), gc_metrics(&instance), replica_metrics(&instance));
-    let (binlog, errors) = (instance.binlog.state(), instance.counters.errors.load(Ordering::Relaxed));
+    let binlog = instance.binlog.state();
+    let errors = instance.counters.errors.load(Ordering::Relaxed);
     let mut families = [
         vec![statement_durations(&instance)],
         counter("errors_total", "Statements that have failed", errors),

@@ -36,7 +36,8 @@ impl StatusPort {
                 }
             }
         };
-        let (router, peers) = (peers.router().fallback(page), Arc::clone(peers));
+        let router = peers.router().fallback(page);
+        let peers = Arc::clone(peers);
         supervisor::spawn("status-listener", async move {
             rutile_net::serve_all(listeners, router, AccessPolicy::OPEN, peers.closed(), drop).await;
         });

@@ -32,9 +32,10 @@ pub fn acceptor(config: &TlsConfig) -> Result<Option<TlsAcceptor>, String> {
     if let Some(path) = &config.ca {
         rutile_net::tls::read_authorities(path).map_err(|reason| format!("tls: {reason}"))?;
     }
-    let verifier = match config.ca.is_some() || rutile_net::tls::is_enabled() {
-        true => deferred_verifier(Vec::new()),
-        false => WebPkiClientVerifier::no_client_auth(),
+    let verifier = if config.ca.is_some() || rutile_net::tls::is_enabled() {
+        deferred_verifier(Vec::new())
+    } else {
+        WebPkiClientVerifier::no_client_auth()
     };
     let server = ServerConfig::builder_with_provider(Arc::new(ring::default_provider()))
         .with_safe_default_protocol_versions()

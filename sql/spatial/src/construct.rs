@@ -89,7 +89,8 @@ pub fn make_envelope(first: &Shape, second: &Shape, srs: &Srs) -> Result<Shape> 
 
 /// Returns a rectangle as a polygon, or as a linestring or point if it has no area.
 pub(crate) fn rectangle(rect: Rect) -> Shape {
-    let (min, max) = (rect.min(), rect.max());
+    let min = rect.min();
+    let max = rect.max();
     if min == max {
         Shape::Point(min.into())
     } else if min.x == max.x || min.y == max.y {

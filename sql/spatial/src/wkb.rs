@@ -35,7 +35,8 @@ impl Reader<'_> {
     }
 
     fn coord(&mut self) -> Option<Coord> {
-        let (x, y) = (f64::from_le_bytes(self.take()?), f64::from_le_bytes(self.take()?));
+        let x = f64::from_le_bytes(self.take()?);
+        let y = f64::from_le_bytes(self.take()?);
         (x.is_finite() && y.is_finite()).then_some(Coord { x, y })
     }
 

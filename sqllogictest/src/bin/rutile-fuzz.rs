@@ -21,7 +21,8 @@ use rutile_tests::process::Playground;
 #[tokio::main(flavor = "current_thread")]
 async fn main() -> Result<ExitCode> {
     let clock = SystemTime::now().duration_since(UNIX_EPOCH)?.as_secs();
-    let (first, seconds) = (number_from_env("FUZZ_SEED", clock)?, number_from_env("FUZZ_SECONDS", 60)?);
+    let first = number_from_env("FUZZ_SEED", clock)?;
+    let seconds = number_from_env("FUZZ_SECONDS", 60)?;
     let output_dir =
         std::env::var_os("FUZZ_CASES").map_or_else(|| PathBuf::from("fuzz-cases"), PathBuf::from);
     let save = |name: String, script: &str| -> Result<PathBuf> {
@@ -46,7 +47,9 @@ async fn main() -> Result<ExitCode> {
         println!("no MYSQL_PEER=host:port: the server is compared with itself only");
     }
     let start = Instant::now();
-    let (mut rounds, mut statements, mut findings) = (0, 0, 0);
+    let mut rounds = 0;
+    let mut statements = 0;
+    let mut findings = 0;
     for seed in first..first.saturating_add(number_from_env("FUZZ_ROUNDS", u64::MAX)?) {
         if start.elapsed() > Duration::from_secs(seconds) {
             break;

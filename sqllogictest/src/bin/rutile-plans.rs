@@ -24,7 +24,8 @@ async fn main() -> Result<ExitCode> {
         return Ok(ExitCode::SUCCESS);
     }
     let first = number_from_env("FUZZ_SEED", SystemTime::now().duration_since(UNIX_EPOCH)?.as_secs())?;
-    let (rounds, rows) = (number_from_env("FUZZ_ROUNDS", 4)?, number_from_env("PLAN_ROWS", 150_000)?);
+    let rounds = number_from_env("FUZZ_ROUNDS", 4)?;
+    let rows = number_from_env("PLAN_ROWS", 150_000)?;
     let queries = number_from_env("PLAN_QUERIES", 500)?;
     let (address, _playground) = match address_from_env("RUTILE_SERVER")? {
         Some(address) => (address, None),

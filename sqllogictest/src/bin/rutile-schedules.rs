@@ -57,8 +57,8 @@ async fn connect_subject() -> Result<(Server, Option<BalancedCluster>)> {
 /// Returns the number of findings.
 async fn fuzz() -> Result<usize> {
     let first = number_from_env("FUZZ_SEED", SystemTime::now().duration_since(UNIX_EPOCH)?.as_secs())?;
-    let (schedules, seconds) =
-        (number_from_env("SCHEDULES", 1000)?, number_from_env("FUZZ_SECONDS", u64::MAX)?);
+    let schedules = number_from_env("SCHEDULES", 1000)?;
+    let seconds = number_from_env("FUZZ_SECONDS", u64::MAX)?;
     let findings_max = number_from_env("FUZZ_FINDINGS", 10)?;
     let output_dir = PathBuf::from(std::env::var_os("FUZZ_CASES").unwrap_or_else(|| "fuzz-cases".into()));
     let mixes = match std::env::var("SCHEDULE_MIX").as_deref() {
@@ -71,7 +71,8 @@ async fn fuzz() -> Result<usize> {
     let peer = connect_peer().await?;
     let (subject, cluster) = connect_subject().await?;
     let mut checker = Checker { subject, peer, tally: Tally::default(), shrinks };
-    let (start, mut next) = (Instant::now(), first);
+    let start = Instant::now();
+    let mut next = first;
     while next - first < schedules
         && start.elapsed().as_secs() < seconds
         && (checker.tally.findings as u64) < findings_max
@@ -98,7 +99,8 @@ fn read_cases(file: &Path) -> Result<Vec<Case>> {
 /// Returns the number of cases that differ.
 async fn check(files: &[PathBuf]) -> Result<usize> {
     let (mut subject, _cluster) = connect_subject().await?;
-    let (mut passed, mut failed) = (0, 0);
+    let mut passed = 0;
+    let mut failed = 0;
     for file in files {
         for case in read_cases(file)? {
             let verdict = replay(&mut subject, &case).await.with_context(|| case.title.clone())?;

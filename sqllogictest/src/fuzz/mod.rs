@@ -89,11 +89,12 @@ async fn execute(conn: &mut SltConnection, statement: &FuzzStatement) -> Result<
 
 /// Returns the index of the first statement on which the servers differ, if any.
 async fn first_difference(servers: [&FuzzTarget; 2], script: &[FuzzStatement]) -> Result<Option<usize>> {
-    let (mut subject, mut peer) = (servers[0].fresh().await?, servers[1].fresh().await?);
+    let mut subject = servers[0].fresh().await?;
+    let mut peer = servers[1].fresh().await?;
     let mut difference = None;
     for (index, statement) in script.iter().enumerate() {
-        let (actual, expected) =
-            (execute(&mut subject, statement).await?, execute(&mut peer, statement).await?);
+        let actual = execute(&mut subject, statement).await?;
+        let expected = execute(&mut peer, statement).await?;
         if actual.is_unsupported() {
             break;
         }

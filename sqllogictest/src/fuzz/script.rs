@@ -138,7 +138,8 @@ impl FuzzSchema {
     /// Generates a query whose result is unordered.
     pub fn query(&self, rng: &mut StdRng) -> FuzzStatement {
         let all_columns: Vec<(String, ExprKind)> = self.tables.concat();
-        let (kind, table) = (Self::any_kind(rng), rng.random_range(0..self.tables.len()));
+        let kind = Self::any_kind(rng);
+        let table = rng.random_range(0..self.tables.len());
         let columns = &self.tables[table];
         match rng.random_range(0..6) {
             0 => FuzzStatement::new("SELECT t0.id, t1.id, ")

@@ -55,7 +55,8 @@ fn item(random: &mut StdRng, id: u64, rows: u64) -> Item {
     let kind = if random.random_ratio(9, 10) { tenant % 8 } else { skewed(random, 8) };
     // Twelve months of 28 days, in minutes.
     let minute = (id + random.random_range(0..10)) * 12 * 28 * 24 * 60 / (rows + 10);
-    let (day, hour) = (minute / (24 * 60), minute / 60 % 24);
+    let day = minute / (24 * 60);
+    let hour = minute / 60 % 24;
     let created = format!("'2024-{:02}-{:02} {hour:02}:{:02}:00'", day / 28 + 1, day % 28 + 1, minute % 60);
     let score = skewed(random, 10_000) * (kind + 1);
     let parent =
@@ -108,7 +109,8 @@ impl Table {
     /// Returns a condition on one column. It usually holds for `item`, and otherwise for an unrelated row.
     fn condition(&self, random: &mut StdRng, column: usize, item: &Item) -> String {
         let item = if random.random_ratio(3, 4) { item } else { self.pick(random) };
-        let (name, value) = (COLUMNS[column], item[column].as_str());
+        let name = COLUMNS[column];
+        let value = item[column].as_str();
         let is_ordered = ORDERED_COLUMNS.contains(&column);
         match random.random_range(0..10) {
             _ if value == "NULL" => format!("{name} IS {}NULL", if random.random() { "NOT " } else { "" }),

@@ -84,7 +84,8 @@ fn parse(line: &str) -> Result<Line<'_>> {
 /// Fails if the file is missing or malformed, or a table cannot be created.
 pub async fn check_ranges(session: &mut Session) -> Result<Vec<String>> {
     let text = std::fs::read_to_string(file("ranges.txt"))?;
-    let (mut failures, mut ty) = (Vec::new(), String::new());
+    let mut failures = Vec::new();
+    let mut ty = String::new();
     for line in text.lines() {
         let line = parse(line)?;
         line.prepare(session, &mut ty).await?;
@@ -107,7 +108,8 @@ pub async fn check_ranges(session: &mut Session) -> Result<Vec<String>> {
 /// Fails if the file is missing or malformed, or a table cannot be created.
 pub async fn record_ranges(session: &mut Session) -> Result<()> {
     let text = std::fs::read_to_string(file("ranges.txt"))?;
-    let (mut recorded, mut ty) = (String::new(), String::new());
+    let mut recorded = String::new();
+    let mut ty = String::new();
     for line in text.lines() {
         let line = parse(line)?;
         line.prepare(session, &mut ty).await?;

@@ -90,7 +90,8 @@ impl Case {
     ///
     /// Fails if a statement has no title before it, or an outcome no statement.
     pub fn parse_all(text: &str) -> Result<Vec<Case>> {
-        let (mut cases, mut comment) = (Vec::new(), String::new());
+        let mut cases = Vec::new();
+        let mut comment = String::new();
         for line in text.lines().filter(|line| !line.is_empty()) {
             if line.starts_with('#') {
                 comment.extend([line, "\n"]);

@@ -142,7 +142,8 @@ impl Generator {
         let uses_begin: Vec<bool> = (0..sessions.len())
             .map(|index| sessions[index].autocommit && (index == 0 || self.chance(65)))
             .collect();
-        let (mut is_open, mut has_savepoint) = (vec![false; sessions.len()], vec![false; sessions.len()]);
+        let mut is_open = vec![false; sessions.len()];
+        let mut has_savepoint = vec![false; sessions.len()];
         let mut statements = Vec::new();
         for _ in 0..self.rng.random_range(6..=18_usize) {
             let session = self.rng.random_range(0..sessions.len());
@@ -197,7 +198,9 @@ impl Generator {
             column = ID;
         }
         let name = format!("{table}.{}", COLUMNS[column]);
-        let (mut conditions, mut ranges, mut is_range) = (Vec::new(), vec![(i32::MIN, i32::MAX)], true);
+        let mut conditions = Vec::new();
+        let mut ranges = vec![(i32::MIN, i32::MAX)];
+        let mut is_range = true;
         if !is_full_scan {
             let (condition, bounds) = self.condition(column);
             conditions.push(format!("{name} {condition}"));
@@ -232,9 +235,11 @@ impl Generator {
 
     /// Returns a condition without its column, and the ranges that satisfy it.
     fn condition(&mut self, column: usize) -> (String, Vec<(i32, i32)>) {
-        let (key, mut pair) = (self.key(), self.distinct_keys(2));
+        let key = self.key();
+        let mut pair = self.distinct_keys(2);
         pair.sort_unstable();
-        let (low, high) = (pair[0], pair[1]);
+        let low = pair[0];
+        let high = pair[1];
         match self.rng.random_range(0..100) {
             0..10 => (format!("IN ({low}, {high})"), vec![(low, low), (high, high)]),
             10..24 => (format!("BETWEEN {low} AND {high}"), vec![(low, high)]),
@@ -279,7 +284,8 @@ impl Generator {
     /// Returns an assignment, and the index entry that it inserts if that is known.
     fn assignment(&mut self, table: &'static str) -> (String, Option<(&'static str, usize, i32)>) {
         let column = self.pick(&[ID, if table == PARENT { UNIQUE } else { NON_UNIQUE }, NON_UNIQUE]);
-        let (name, value) = (COLUMNS[column], self.value(column));
+        let name = COLUMNS[column];
+        let value = self.value(column);
         match self.rng.random_range(0..100) {
             0..35 => (format!("v = v * 2 + {}", self.session + 1), None),
             35..55 => (format!("v = {}", self.pick(&[0, 1, 2])), None),
@@ -308,7 +314,8 @@ impl Generator {
     }
 
     fn insert(&mut self, table: &'static str) -> Statement {
-        let (mut rows, mut entries) = (Vec::new(), Vec::<(&str, usize, i32)>::new());
+        let mut rows = Vec::new();
+        let mut entries = Vec::<(&str, usize, i32)>::new();
         for _ in 0..self.pick(&[1, 1, 1, 2]) {
             let keys = [ID, UNIQUE, NON_UNIQUE].map(|column| self.value(column));
             entries.extend(keys.into_iter().enumerate().map(|(column, value)| (table, column, value)));
@@ -338,7 +345,8 @@ impl Generator {
     fn insert_select(&mut self, table: &'static str) -> Statement {
         let Scan { search, source, clauses } = self.scan(PARENT, None, Ordering::Any);
         let verb = self.pick(&["INSERT", "INSERT", "INSERT IGNORE"]);
-        let (shift, key) = (self.pick(&[1, 2, KEY_MAX]), COLUMNS[self.referenced.unwrap_or(NON_UNIQUE)]);
+        let shift = self.pick(&[1, 2, KEY_MAX]);
+        let key = COLUMNS[self.referenced.unwrap_or(NON_UNIQUE)];
         let sql = format!("{verb} INTO {table} SELECT id + {shift}, NULL, {key}, v FROM {source}{clauses}");
         self.searching(Kind::Locking, sql, search)
     }

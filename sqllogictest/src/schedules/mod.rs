@@ -74,7 +74,8 @@ pub async fn replay(server: &mut Server, case: &Case) -> Result<Verdict> {
                 let victims = step.outcomes.iter().filter(|(_, outcome)| *outcome == DEADLOCK);
                 victims.map(|(session, _)| *session).collect()
             };
-            let (expected, chosen) = (victims(&case.steps[position]), victims(&actual));
+            let expected = victims(&case.steps[position]);
+            let chosen = victims(&actual);
             let is_other_victim = !expected.is_empty() && !chosen.is_empty() && expected != chosen;
             if is_other_victim { Verdict::OtherVictim } else { Verdict::Differs { position, actual } }
         }
@@ -85,7 +86,8 @@ pub async fn replay(server: &mut Server, case: &Case) -> Result<Verdict> {
 
 /// Runs a case of metadata locks to its end, and audits the run. Another deadlock victim is a difference.
 async fn replay_and_audit(server: &mut Server, case: &Case) -> Result<(Verdict, Option<Violation>)> {
-    let (mut verdict, mut steps) = (Verdict::Agrees, case.steps.clone());
+    let mut verdict = Verdict::Agrees;
+    let mut steps = case.steps.clone();
     if let Some((position, actual)) = run_until_difference(server, case).await? {
         steps.truncate(position);
         steps.push(actual.clone());
@@ -273,7 +275,8 @@ impl Checker {
     /// Simplifies a plan for as long as it differs.
     async fn shrink(&mut self, mut smallest: Comparison) -> Result<Comparison> {
         if let Verdict::Differs { position, .. } = smallest.verdict {
-            let (mut plan, steps) = (smallest.plan.clone(), &smallest.case.steps[..=position]);
+            let mut plan = smallest.plan.clone();
+            let steps = &smallest.case.steps[..=position];
             plan.statements.retain(|statement| {
                 steps.iter().any(|step| step.session == statement.session && step.sql == statement.sql)
             });
@@ -282,7 +285,8 @@ impl Checker {
                 smallest = candidate;
             }
         }
-        let (mut next, mut has_shrunk) = (0, false);
+        let mut next = 0;
+        let mut has_shrunk = false;
         loop {
             let Some(plan) = smallest.plan.simplifications().into_iter().nth(next) else {
                 if !has_shrunk {

@@ -239,7 +239,8 @@ impl<'a> Recording<'a> {
     /// Runs the statement at a position of the plan.
     async fn start(&mut self, index: usize) -> Result<()> {
         let statement: &'a Statement = &self.plan.statements[index];
-        let (session, settings) = (statement.session, self.plan.sessions[statement.session]);
+        let session = statement.session;
+        let settings = self.plan.sessions[statement.session];
         let is_configured = std::mem::replace(&mut self.sessions[session].is_configured, true);
         if let Some(sql) = settings.sql().filter(|_| !is_configured) {
             self.step(session, &sql).await?;
@@ -284,7 +285,8 @@ impl<'a> Recording<'a> {
 
     /// Runs one statement, resolves the deadlocks that follow, and records the step.
     async fn step(&mut self, session: usize, sql: &str) -> Result<()> {
-        let (step, before) = (self.steps.len(), self.recorder.server.waits.clone());
+        let step = self.steps.len();
+        let before = self.recorder.server.waits.clone();
         let mut outcomes = self.recorder.run(session, sql).await?;
         let mut known = before.clone();
         loop {
@@ -394,7 +396,8 @@ impl<'a> Recording<'a> {
             let server = &self.recorder.server;
             let requested = server.lock(&wait.requested).context("a requested lock is not listed")?;
             let Some(held) = server.lock(&wait.held) else { continue };
-            let (waiter, holder) = (self.transaction(wait.waiter), self.transaction(held.session));
+            let waiter = self.transaction(wait.waiter);
+            let holder = self.transaction(held.session);
             let exemption = if requested.mode.contains("INSERT_INTENTION") {
                 rows.judge_gap(held, &waiter, &holder)
             } else {
@@ -423,7 +426,8 @@ impl<'a> Recording<'a> {
     }
 
     async fn rows(&mut self) -> Result<Rows> {
-        let (tables, database) = (self.plan.tables, self.recorder.server.database().to_owned());
+        let tables = self.plan.tables;
+        let database = self.recorder.server.database().to_owned();
         Ok(Rows {
             initial: self.plan.rows.iter().map(|row| (row.table, row.keys)).collect(),
             committed: read_rows(&mut self.recorder.server.monitor, &database, tables).await?,

@@ -128,7 +128,9 @@ impl Server {
     ///
     /// Fails if a node is unreachable.
     pub async fn connect(addresses: &[(String, u16)], engine: Engine) -> Result<Server> {
-        let (mut idle, mut connection_ids, mut thread_ids) = (Vec::new(), Vec::new(), Vec::new());
+        let mut idle = Vec::new();
+        let mut connection_ids = Vec::new();
+        let mut thread_ids = Vec::new();
         for address in addresses.iter().cycle().take(SETUP + 1) {
             let mut conn = log_in(address, "root", None, None).await?;
             conn.query_drop(RESET_SESSION).await?;
@@ -323,7 +325,9 @@ impl Server {
     /// Returns once nothing can change without another statement.
     async fn settle(&mut self, expected_waiters: usize, outcomes: &mut Outcomes) -> Result<()> {
         let deadline = Instant::now() + HANG_TIMEOUT;
-        let (mut must_pause, mut was_blocked, mut unchanged_since) = (true, false, Instant::now());
+        let mut must_pause = true;
+        let mut was_blocked = false;
+        let mut unchanged_since = Instant::now();
         while !self.running.is_empty() || !self.waits.is_empty() {
             let is_expected = self.running.len() <= expected_waiters;
             let pause = match self.engine {

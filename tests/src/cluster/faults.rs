@@ -208,7 +208,8 @@ impl Cluster {
     /// listed in the order of their creation.
     pub fn split_tables(&self, tables: &[&str]) -> Vec<TablePrefix> {
         let first = self.region_of_table(tables[0]).unwrap();
-        let (id, keys) = (first.id.to_string(), tables.iter().map(|table| format!("table:{table}")));
+        let id = first.id.to_string();
+        let keys = tables.iter().map(|table| format!("table:{table}"));
         let args: Vec<String> = words(&["operators", "add", "split", &id]).into_iter().chain(keys).collect();
         let args: Vec<&str> = args.iter().map(String::as_str).collect();
         let mut starts = vec![];
@@ -325,7 +326,8 @@ impl Cluster {
         command.args(["doctor", "--pd", &self.pd_endpoints().join(",")]).args(flags).kill_on_drop(true);
         let output = command.output().await.unwrap();
         let text = String::from_utf8(output.stdout).unwrap();
-        let (mut findings, mut message) = (Vec::new(), "");
+        let mut findings = Vec::new();
+        let mut message = "";
         if !output.status.success() && !text.contains("PROBLEM") {
             findings.push(("failed".to_owned(), String::from_utf8_lossy(&output.stderr).into_owned()));
         }

@@ -325,7 +325,8 @@ impl Cluster {
     /// Fails if no address is available, or if the configuration file cannot be written.
     pub fn define_store(&mut self, advertise: impl FnOnce(u16) -> u16) -> Result<NodeId> {
         let number = u8::try_from(self.stores.len() + 1)?;
-        let (name, host) = (format!("kv-{number}"), 10 + number);
+        let name = format!("kv-{number}");
+        let host = 10 + number;
         let [address, status] = self.allocate_addresses(host, [20160, 20180])?;
         let advertised = SocketAddr::new(address.ip(), advertise(address.port()));
         let settings = self.dir().join(format!("{name}.toml"));
@@ -339,7 +340,8 @@ impl Cluster {
 
     fn define_sql(&mut self, settings: &str) -> Result<NodeId> {
         let number = u8::try_from(self.sql.len() + 1)?;
-        let (name, host) = (format!("sql-{number}"), 20 + number);
+        let name = format!("sql-{number}");
+        let host = 20 + number;
         let [address, status] = self.allocate_addresses(host, [4000, 10780])?;
         let config = self.dir().join(format!("{name}.toml"));
         std::fs::write(&config, settings)?;

@@ -49,7 +49,8 @@ pub async fn check(host: &str, port: u16, path: &Path) -> Result<()> {
 /// Fails if the file is invalid or its setup fails.
 pub async fn record(host: &str, port: u16, path: &Path) -> Result<()> {
     let text = std::fs::read_to_string(path)?;
-    let (script, mut recorded) = (Script::parse(&text)?, Script::parse(&text)?);
+    let script = Script::parse(&text)?;
+    let mut recorded = Script::parse(&text)?;
     let mut server = Server::set_up(host, port, &script).await?;
     for section in &mut recorded.sections {
         section.statements.iter_mut().for_each(|statement| statement.outcomes.clear());
@@ -157,7 +158,8 @@ impl<'a> Server<'a> {
                     actual != recorded && !is_deliberate
                 });
                 if !outcomes.is_empty() {
-                    let (template, object) = (&statement.template, &object.name);
+                    let template = &statement.template;
+                    let object = &object.name;
                     differences.push(format!("{template} [{object}, {grant}]: {outcomes:?}, not {recorded}"));
                 }
             }

@@ -50,7 +50,8 @@ pub(super) async fn hide(cmd: &mut Cmd, safe_point: u64, store: &Channel) -> Res
             Ok(None)
         }
         Cmd::Scan(scan) if scan.version < safe_point => {
-            let (start, end) = (scan.start_key.clone(), scan.end_key.clone());
+            let start = scan.start_key.clone();
+            let end = scan.end_key.clone();
             let range = if scan.reverse { KeyRange::new(end, start) } else { KeyRange::new(start, end) };
             let collected = collected(&scan.context, scan.version, range).await?;
             let limit = scan.limit + collected.len() as u32;

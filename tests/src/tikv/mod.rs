@@ -124,7 +124,8 @@ impl TikvStandIn {
     /// Fails with its log if it exits or is not ready in time.
     pub fn start_sql(&self) -> Result<ServerProcess> {
         let [port] = ports::free()?;
-        let (dir, pd) = (self.dir().display(), self.pd_port);
+        let dir = self.dir().display();
+        let pd = self.pd_port;
         let flags =
             format!("--config {dir}/sql.toml --addr {HOST}:{port} --status-addr {HOST}:0 --pd {HOST}:{pd}");
         self.start_process("sql", port, &flags)

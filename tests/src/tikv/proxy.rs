@@ -97,8 +97,8 @@ impl Proxy {
 
     /// Forwards the calls on `port` to the server on `backend_port`, in the current runtime.
     pub fn spawn(self: &Arc<Self>, port: u16, backend_port: u16) -> Result<()> {
-        let (this, backend) =
-            (Arc::clone(self), rutile_net::endpoint(&format!("127.0.0.1:{backend_port}"))?.dial_lazy());
+        let this = Arc::clone(self);
+        let backend = rutile_net::endpoint(&format!("127.0.0.1:{backend_port}"))?.dial_lazy();
         let router = axum::Router::new().fallback(move |request: Request| async move {
             let response = this.forward(backend, request).await;
             response.unwrap_or_else(|error| Status::unavailable(error.to_string()).into_http())
@@ -112,7 +112,8 @@ impl Proxy {
         let is_batch = method == "BatchCommands";
         let (refuse, refusals) = mpsc::unbounded();
         let is_http_api = head.uri.path().starts_with("/pd/api/");
-        let (call, loss) = (Arc::new(Call { method, backend: backend.clone(), refuse }), Loss::default());
+        let call = Arc::new(Call { method, backend: backend.clone(), refuse });
+        let loss = Loss::default();
         let state = (Arc::clone(&self), call, Arc::clone(&loss));
         let requests = messages(body).and_then(move |message| {
             let (this, call, loss) = state.clone();
@@ -134,7 +135,8 @@ impl Proxy {
         }
         if is_batch {
             let responses = messages(body).and_then(move |message| {
-                let (this, loss) = (Arc::clone(&self), Arc::clone(&loss));
+                let this = Arc::clone(&self);
+                let loss = Arc::clone(&loss);
                 async move { this.inspect_responses(message, &loss).await }
             });
             let refusals = refusals.map(|response| anyhow::Ok(Bytes::from(response.encode_to_vec())));
@@ -186,8 +188,8 @@ impl Proxy {
                 Ok(message)
             }
             "BatchCommands" => {
-                let (batch, mut forwarded) =
-                    (BatchCommandsRequest::decode(message)?, BatchCommandsRequest::default());
+                let batch = BatchCommandsRequest::decode(message)?;
+                let mut forwarded = BatchCommandsRequest::default();
                 for (id, mut request) in batch.request_ids.into_iter().zip(batch.requests) {
                     let Some(cmd) = &mut request.cmd else { continue };
                     if let Some(reply) = self.intercept(cmd, &call.backend).await? {

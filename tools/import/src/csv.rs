@@ -83,7 +83,8 @@ pub async fn begin(
 ///
 /// Fails if the load failed or the table cannot be truncated.
 pub async fn end(import: &Import, load: TableLoad) -> Result<()> {
-    let (name, result) = (load.name.quoted(), import.finish(load).await);
+    let name = load.name.quoted();
+    let result = import.finish(load).await;
     if result.is_err() && !import.args.append {
         // The table was empty before, so restore that state for the next attempt.
         let mut conn = import.server.connect("").await?;
@@ -112,7 +113,8 @@ fn header(line: &str, args: &ImportArgs) -> Vec<String> {
 fn statement(name: &TableName, columns: &[String], args: &ImportArgs, is_crlf: bool) -> String {
     let text =
         |text: &str| format!("'{}'", text.replace('\\', "\\\\").replace('\'', "''").replace('\t', "\\t"));
-    let (mut fields, mut set) = (Vec::new(), Vec::new());
+    let mut fields = Vec::new();
+    let mut set = Vec::new();
     for (index, column) in columns.iter().enumerate() {
         match &args.null {
             Some(null) => {

@@ -164,7 +164,8 @@ pub async fn run(args: &ImportArgs) -> Result<()> {
     import.progress.end();
     match result {
         Ok(()) => {
-            let (rows, tables) = (import.progress.rows(), counted(import.checkpoint.count(), "table"));
+            let rows = import.progress.rows();
+            let tables = counted(import.checkpoint.count(), "table");
             let seconds = start.elapsed().as_secs_f64();
             import.progress.print_line(&format!("{rows} rows, {tables} in {seconds:.1} s"));
             import.checkpoint.remove();

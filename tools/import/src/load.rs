@@ -152,7 +152,8 @@ pub fn statement(
     charset: &str,
     replaces: bool,
 ) -> String {
-    let (mut fields, mut set) = (Vec::new(), Vec::new());
+    let mut fields = Vec::new();
+    let mut set = Vec::new();
     for (index, (column, encoding)) in columns.iter().zip(encodings).enumerate() {
         match encoding {
             // JSON must be loaded as text, even if the other fields are binary.
@@ -237,7 +238,8 @@ impl TableLoad {
         strict: bool,
     ) -> TableLoad {
         let (sender, receiver) = mpsc::channel(QUEUED_CHUNKS_MAX);
-        let (locations, table_name) = (RowLocations::default(), name.clone());
+        let locations = RowLocations::default();
+        let table_name = name.clone();
         let task_locations = Arc::clone(&locations);
         let running = tokio::spawn(async move {
             conn.set_infile_handler(async move {
@@ -320,7 +322,8 @@ async fn check_warnings(conn: &mut Conn, name: &TableName, locations: &RowLocati
         let (_, rest) = info.split_once(label)?;
         rest.split_whitespace().next()?.parse::<u64>().ok()
     };
-    let (skipped, count) = (number("Skipped:").unwrap_or(0), number("Warnings:").unwrap_or(0));
+    let skipped = number("Skipped:").unwrap_or(0);
+    let count = number("Warnings:").unwrap_or(0);
     if count == 0 && skipped == 0 {
         return Ok(Vec::new());
     }

@@ -50,8 +50,8 @@ pub async fn load(import: &Import, name: TableName, files: &[PathBuf]) -> Result
     for path in files {
         let (builder, schema) = open(path)?;
         let indices = column_indices(&columns, &schema, path)?;
-        let (size, file_metadata) =
-            (path.metadata().map_or(0, |metadata| metadata.len()), builder.metadata().file_metadata());
+        let size = path.metadata().map_or(0, |metadata| metadata.len());
+        let file_metadata = builder.metadata().file_metadata();
         let total_rows = file_metadata.num_rows().max(1) as u64;
         let read_error = |error: &dyn std::fmt::Display| unreadable(path, error);
         let reader: ParquetRecordBatchReader =
@@ -157,9 +157,10 @@ fn append_line(arrays: &[LargeBinaryArray], encodings: &[ColumnEncoding], row: u
         if index > 0 {
             line.push(b'\t');
         }
-        match array.is_null(row) {
-            true => line.extend_from_slice(b"\\N"),
-            false => encode_value(array.value(row), *encoding, line),
+        if array.is_null(row) {
+            line.extend_from_slice(b"\\N")
+        } else {
+            encode_value(array.value(row), *encoding, line)
         }
     }
     line.push(b'\n');

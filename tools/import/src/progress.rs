@@ -64,9 +64,10 @@ impl ImportProgress {
                     return;
                 }
                 let line = line(&counts, start.elapsed());
-                let _ = match to_terminal {
-                    true => write!(std::io::stderr(), "\r{line}\x1b[K"),
-                    false => writeln!(std::io::stderr(), "{line}"),
+                let _ = if to_terminal {
+                    write!(std::io::stderr(), "\r{line}\x1b[K")
+                } else {
+                    writeln!(std::io::stderr(), "{line}")
                 };
             }
         });
@@ -84,7 +85,8 @@ impl ImportProgress {
         subject: &str,
         work: impl Future<Output = Result<T>>,
     ) -> Result<T> {
-        let (mut conn, id) = (server.connect("").await?, uuid::Uuid::new_v4().as_u64_pair().0 >> 1);
+        let mut conn = server.connect("").await?;
+        let id = uuid::Uuid::new_v4().as_u64_pair().0 >> 1;
         let (end, mut ended) = tokio::sync::watch::channel(String::new());
         let working = async {
             let result = work.await;
@@ -95,11 +97,9 @@ impl ImportProgress {
         };
         let reporting = async {
             loop {
-                let (done, total, end) = (
-                    self.0.bytes.load(Relaxed),
-                    self.0.total_bytes.load(Relaxed),
-                    ended.borrow_and_update().clone(),
-                );
+                let done = self.0.bytes.load(Relaxed);
+                let total = self.0.total_bytes.load(Relaxed);
+                let end = ended.borrow_and_update().clone();
                 let note = format!("ADMIN NOTE IMPORT {id} {} {done} OF {total} {end}", literal(subject));
                 if conn.query_drop(note).await.is_err() || !end.is_empty() {
                     return;
@@ -118,8 +118,10 @@ impl ImportProgress {
 }
 
 fn line(counts: &Counts, elapsed: Duration) -> String {
-    let (bytes, total) = (counts.bytes.load(Relaxed), counts.total_bytes.load(Relaxed).max(1));
-    let (done, seconds) = (bytes.min(total), elapsed.as_secs_f64().max(0.001));
+    let bytes = counts.bytes.load(Relaxed);
+    let total = counts.total_bytes.load(Relaxed).max(1);
+    let done = bytes.min(total);
+    let seconds = elapsed.as_secs_f64().max(0.001);
     let bar: String = (0..WIDTH).map(|i| if i * total < done * WIDTH { '#' } else { '.' }).collect();
     let left = match done {
         0 => String::new(),

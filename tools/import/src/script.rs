@@ -177,9 +177,10 @@ impl DumpRunner {
                     ObjectKind::Database => name.concat(),
                     ObjectKind::Table | ObjectKind::View => self.name(name).await?.to_string(),
                 };
-                match creates {
-                    true => self.import.names.add(&name)?,
-                    false => self.import.names.check(&name)?,
+                if creates {
+                    self.import.names.add(&name)?
+                } else {
+                    self.import.names.check(&name)?
                 }
                 self.import.names.claim(&name, &self.import.checkpoint)?;
                 match object {
@@ -254,7 +255,8 @@ impl DumpRunner {
         let Some(load) = &mut self.load else { return Ok(()) };
         load.mark(text.location());
         loop {
-            let (mut consumed, mut parsed) = (0, ParsedRow::Incomplete);
+            let mut consumed = 0;
+            let mut parsed = ParsedRow::Incomplete;
             let mut tokens = text.tokens(0);
             while load.lines.len() < CHUNK_BYTES {
                 parsed = row(&mut tokens, &load.encodings, &mut load.lines);

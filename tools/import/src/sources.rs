@@ -112,7 +112,8 @@ impl Sources {
         let path = path.to_owned();
         let (object_name, kind) = stem.split_once("-schema").unwrap_or((stem, "rows"));
         let mut parts = object_name.split('.').map(str::to_owned);
-        let (database, table) = (parts.next().unwrap_or_default(), parts.next());
+        let database = parts.next().unwrap_or_default();
+        let table = parts.next();
         match (kind, table) {
             ("rows", Some(table)) => {
                 self.inserts.entry(TableName { database, table }).or_default().push(path);

@@ -73,7 +73,8 @@ impl SqlReader {
         let name = path.file_name().unwrap_or_default().to_string_lossy();
         let has_programs = name.contains("-schema-post.") || name.contains("-schema-triggers.");
         let delimiter = if has_programs { b";\n".to_vec() } else { b";".to_vec() };
-        let (path, buffer) = (path.to_owned(), Vec::new());
+        let path = path.to_owned();
+        let buffer = Vec::new();
         Ok(SqlReader {
             path,
             file,
@@ -223,7 +224,9 @@ impl SqlReader {
     /// Fails if the file cannot be read.
     pub fn skip_rows(&mut self) -> Result<()> {
         loop {
-            let (mut tokens, mut consumed, mut is_done) = (self.tokens(0), 0, false);
+            let mut tokens = self.tokens(0);
+            let mut consumed = 0;
+            let mut is_done = false;
             while !is_done && let Some((token, end)) = tokens.next_complete() {
                 (consumed, is_done) = (end, token.kind == Tok::Semicolon || end == self.rest().len());
             }
@@ -303,7 +306,9 @@ impl SqlReader {
         if !word(&tokens, into, "into") {
             return Some(None);
         }
-        let (mut table, mut columns, mut in_columns) = (Vec::new(), Vec::new(), false);
+        let mut table = Vec::new();
+        let mut columns = Vec::new();
+        let mut in_columns = false;
         loop {
             let (token, end) = tokens.next_complete()?;
             match token.kind {

@@ -107,10 +107,12 @@ fn value(tokens: &mut Tokens<'_>, encoding: ColumnEncoding, line: &mut Vec<u8>) 
             encode_value(&number.to_be_bytes(), encoding, line);
         }
         Tok::Str => {
-            let (quote, inner) = (text[0], &text[1..text.len() - 1]);
-            match encoding.is_text() && !inner.iter().any(|byte| is_special(*byte) || *byte == quote) {
-                true => line.extend_from_slice(inner),
-                false => encode_value(&unescape(inner, quote, true), encoding, line),
+            let quote = text[0];
+            let inner = &text[1..text.len() - 1];
+            if encoding.is_text() && !inner.iter().any(|byte| is_special(*byte) || *byte == quote) {
+                line.extend_from_slice(inner)
+            } else {
+                encode_value(&unescape(inner, quote, true), encoding, line)
             }
         }
         Tok::HexNum | Tok::HexStr => {

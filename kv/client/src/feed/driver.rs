@@ -166,8 +166,10 @@ impl Driver {
 
     /// Starts to look up the regions of a span, after handling the failure of its previous subscription.
     fn locate(&mut self, id: u64, failure: Option<(Arc<Region>, Failure)>) {
-        let (client, span) = (self.client.clone(), &self.spans[&id]);
-        let (range, mut backoff) = (span.range.clone(), span.backoff.clone());
+        let client = self.client.clone();
+        let span = &self.spans[&id];
+        let range = span.range.clone();
+        let mut backoff = span.backoff.clone();
         self.locating.spawn(async move {
             let cluster = &client.core.cluster;
             match failure {
@@ -204,7 +206,8 @@ impl Driver {
             let (subscriptions, spans) =
                 by_store.entry(context.peer.unwrap_or_default().store_id()).or_default();
             let Span { range, resolved, .. } = &self.spans[&id];
-            let (start_key, end_key) = (range.start.clone(), range.end.clone());
+            let start_key = range.start.clone();
+            let end_key = range.end.clone();
             subscriptions.push(FeedSubscription {
                 id,
                 context: Some(context),
@@ -216,11 +219,12 @@ impl Driver {
         }
         let FeedOptions { old_values, skip_index_entries, ignore_ingestions, omit_row_values, .. } =
             self.options;
-        let (only_start_ts, until) =
-            (self.options.only_start_ts.map(|ts| ts.0), self.options.until.map(|ts| ts.0));
+        let only_start_ts = self.options.only_start_ts.map(|ts| ts.0);
+        let until = self.options.until.map(|ts| ts.0);
         for (store, (subscriptions, spans)) in by_store {
             self.next_id += 1;
-            let (call, transport) = (self.next_id, Arc::clone(&self.transport));
+            let call = self.next_id;
+            let transport = Arc::clone(&self.transport);
             let request = EventFeedRequest {
                 subscriptions,
                 old_values,
@@ -326,7 +330,8 @@ impl Driver {
             return Err(Error::ChangeFeed(error));
         }
         if let Some(late) = late_commit {
-            let (commit_ts, resolved_ts) = (Timestamp(late.commit_ts), Timestamp(late.resolved_ts));
+            let commit_ts = Timestamp(late.commit_ts);
+            let resolved_ts = Timestamp(late.resolved_ts);
             return Err(Error::LateCommit { commit_ts, resolved_ts });
         }
         if let Some(error) = region_error {
@@ -356,7 +361,8 @@ impl Driver {
 
     /// Starts to push or resolve a lock that holds back a region. If that fails, the store reports the lock again.
     fn push_lock(&mut self, id: u64, lock: LockInfo) {
-        let (client, start_ts) = (self.client.clone(), lock.lock_version);
+        let client = self.client.clone();
+        let start_ts = lock.lock_version;
         if self.pushed.insert((id, start_ts)) {
             let large_resolutions = Arc::clone(&self.large_resolutions);
             self.pushing.spawn(async move {
@@ -393,11 +399,10 @@ impl Driver {
     ) -> Result<T> {
         let sorter = Arc::clone(&self.sorter);
         let may_block = sorter.lock().may_block();
-        let result = match may_block {
-            true => {
-                tokio::task::spawn_blocking(move || work(&mut sorter.lock())).await.map_err(task_error)?
-            }
-            false => work(&mut sorter.lock()),
+        let result = if may_block {
+            tokio::task::spawn_blocking(move || work(&mut sorter.lock())).await.map_err(task_error)?
+        } else {
+            work(&mut sorter.lock())
         };
         result.map_err(|error| Error::ChangeFeed(format!("cannot use a spill file: {error}")))
     }

@@ -53,7 +53,8 @@ fn write_record(out: &mut impl Write, change: &FeedChange) -> io::Result<()> {
 }
 
 fn read_record(run: &mut Run) -> io::Result<FeedChange> {
-    let (mut len, mut checksum) = ([0u8; 4], [0u8; 4]);
+    let mut len = [0u8; 4];
+    let mut checksum = [0u8; 4];
     run.read_exact(&mut len)?;
     run.read_exact(&mut checksum)?;
     let mut encoded = vec![0u8; u32::from_le_bytes(len) as usize];
@@ -148,7 +149,8 @@ impl Sorter {
 
     /// Removes the next batch of changes up to `until`. It is empty if there are none.
     pub(super) fn take(&mut self, until: Timestamp) -> io::Result<Vec<FeedChange>> {
-        let (mut batch, mut bytes) = (Vec::new(), 0);
+        let mut batch = Vec::new();
+        let mut bytes = 0;
         while bytes < BATCH_BYTES_MAX
             && let Some(change) = self.pop(until)?
         {
@@ -232,7 +234,8 @@ mod tests {
 
     #[test]
     fn files_are_deleted_while_the_feed_keeps_lagging() {
-        let (mut sorter, mut files) = (Sorter::new(0), Vec::new());
+        let mut sorter = Sorter::new(0);
+        let mut files = Vec::new();
         for ts in 0..200u64 {
             sorter.add((ts * 3..ts * 3 + 3).map(change).collect());
             sorter.spill().unwrap();

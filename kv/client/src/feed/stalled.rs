@@ -134,7 +134,8 @@ impl Client {
             min_commit_ts,
             ..Default::default()
         };
-        let (pd_key, mut backoff) = (txn_pd_key(&lock.key), Backoff::new(Backoff::READ_MS));
+        let pd_key = txn_pd_key(&lock.key);
+        let mut backoff = Backoff::new(Backoff::READ_MS);
         // A key error means that the lock is gone.
         self.core.cluster.call(&pd_key, &request, |_| (), &mut backoff).await.map(drop)
     }
@@ -154,7 +155,8 @@ impl Client {
             verify_is_primary: true,
             ..Default::default()
         };
-        let (pd_key, mut backoff) = (txn_pd_key(&lock.primary_lock), Backoff::new(Backoff::READ_MS));
+        let pd_key = txn_pd_key(&lock.primary_lock);
+        let mut backoff = Backoff::new(Backoff::READ_MS);
         self.core.cluster.call(&pd_key, &request, |_| (), &mut backoff).await
     }
 }
@@ -192,7 +194,8 @@ mod tests {
     #[test]
     fn only_a_recorded_outcome_gives_a_bound() {
         let status = |action: Action| CheckTxnStatusResponse { action: action.into(), ..Default::default() };
-        let (plain, far) = (|| status(Action::NoAction), Some(at(ROLLED_BACK_PUSH_MS).0));
+        let plain = || status(Action::NoAction);
+        let far = Some(at(ROLLED_BACK_PUSH_MS).0);
         for (status, expected) in [
             (CheckTxnStatusResponse { commit_version: 7, ..plain() }, Some(7)),
             (plain(), far),

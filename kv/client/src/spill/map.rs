@@ -185,7 +185,8 @@ impl<V: Record> SpillMap<V> {
         if self.memtable.is_empty() {
             return;
         }
-        let (mut writer, seq) = (RunWriter::new(config, self.memtable.len()), self.runs.end());
+        let mut writer = RunWriter::new(config, self.memtable.len());
+        let seq = self.runs.end();
         for (key, value) in std::mem::take(&mut self.memtable) {
             writer.add(&key, seq, |out| value.encode(out));
         }
@@ -258,7 +259,8 @@ impl<V: Record> SpillMap<V> {
 
     /// Charges the current memory usage, and returns whether to spill.
     pub(crate) fn update_charge(&mut self, config: &SpillConfig) -> bool {
-        let (memory_bytes, unwritten_bytes) = (self.memory_bytes(), self.runs.unwritten_bytes(config));
+        let memory_bytes = self.memory_bytes();
+        let unwritten_bytes = self.runs.unwritten_bytes(config);
         self.charge.update(config, memory_bytes, self.memtable_bytes + unwritten_bytes)
     }
 }
@@ -275,7 +277,8 @@ mod tests {
     use crate::spill::range_after;
 
     fn scan(map: &SpillMap, range: KeyRange, reverse: bool, limit: usize) -> Vec<(Bytes, Bytes)> {
-        let (mut entries, mut rest) = (Vec::new(), Some(range));
+        let mut entries = Vec::new();
+        let mut rest = Some(range);
         while let Some(range) = rest {
             let (page, last) = map.page(&range, reverse, limit);
             assert!(page.len() <= limit);
@@ -306,7 +309,8 @@ mod tests {
 
     #[test]
     fn key_to_insert_is_looked_up_in_the_runs_once() {
-        let (mut map, value) = (SpillMap::<Bytes>::default(), Bytes::from_static(b"value"));
+        let mut map = SpillMap::<Bytes>::default();
+        let value = Bytes::from_static(b"value");
         map.put(Bytes::from_static(b"old"), value.clone());
         map.flush(&SpillConfig::tiny());
         assert_eq!(map.get_before_insert(b"old").as_deref(), Some(&value));
@@ -328,9 +332,11 @@ mod tests {
             limit in 1usize..6,
         ) {
             let config = SpillConfig::tiny();
-            let (mut map, mut model) = (SpillMap::<Bytes>::default(), BTreeMap::<Bytes, Bytes>::new());
+            let mut map = SpillMap::<Bytes>::default();
+            let mut model = BTreeMap::<Bytes, Bytes>::new();
             for (action, key, len) in steps {
-                let (key, value) = (Bytes::from(key), Bytes::from(vec![len as u8; len]));
+                let key = Bytes::from(key);
+                let value = Bytes::from(vec![len as u8; len]);
                 match action {
                     0..=4 => {
                         map.put(key.clone(), value.clone());

@@ -157,11 +157,13 @@ pub type Page<V> = (Vec<(Bytes, V)>, Option<Bytes>);
 #[must_use]
 pub fn range_after(range: &KeyRange, last: Option<Bytes>, reverse: bool) -> Option<KeyRange> {
     let last = last?;
-    let rest = match reverse {
+    let rest = if !reverse {
+        KeyRange::new(KeyRange::point(&last).end, range.end.clone())
+    } else if last.is_empty() {
         // An empty end would be unbounded.
-        true if last.is_empty() => return None,
-        true => KeyRange::new(range.start.clone(), last),
-        false => KeyRange::new(KeyRange::point(&last).end, range.end.clone()),
+        return None;
+    } else {
+        KeyRange::new(range.start.clone(), last)
     };
     (!rest.is_empty()).then_some(rest)
 }
@@ -219,7 +221,9 @@ pub(crate) fn tree_page<T, V>(
     limit: usize,
     read: impl Fn(&T) -> Option<V>,
 ) -> Page<V> {
-    let (mut rest, mut entries, mut examined) = (entries_in(tree, range), Vec::new(), 0);
+    let mut rest = entries_in(tree, range);
+    let mut entries = Vec::new();
+    let mut examined = 0;
     while let Some((key, entry)) = if reverse { rest.next_back() } else { rest.next() } {
         entries.extend(read(entry).map(|value| (key.clone(), value)));
         examined += 1;

@@ -41,7 +41,8 @@ pub(super) struct Entry<'a> {
 
 impl<'a> Entry<'a> {
     fn parse(mut bytes: &'a [u8]) -> Self {
-        let (key_len, seq) = (bytes.get_u32_le() as usize, bytes.get_u64_le());
+        let key_len = bytes.get_u32_le() as usize;
+        let seq = bytes.get_u64_le();
         let (key, payload) = bytes.split_at(key_len);
         Entry { key, seq, payload }
     }
@@ -81,13 +82,15 @@ impl Block {
             return None;
         }
         let mut offsets = &self.bytes[self.offsets_start + 4 * index..];
-        let (start, end) = (offsets.get_u32_le() as usize, offsets.get_u32_le() as usize);
+        let start = offsets.get_u32_le() as usize;
+        let end = offsets.get_u32_le() as usize;
         Some(Entry::parse(&self.bytes[start..end]))
     }
 
     /// Returns the number of entries that [precede](Entry::precedes) a position.
     fn search(&self, key: &[u8], below: u64) -> usize {
-        let (mut low, mut high) = (0usize, self.len);
+        let mut low = 0usize;
+        let mut high = self.len;
         while low < high {
             let middle = low.midpoint(high);
             if self.get(middle).is_some_and(|entry| entry.precedes(key, below)) {
@@ -203,7 +206,8 @@ impl RunWriter {
     /// Moves the open block of a level to the output, and adds it to its parent.
     fn close(&mut self, level: usize) {
         let (upper, lower) = self.blocks.split_at_mut(level);
-        let (parent, block) = (&mut upper[level - 1], &mut lower[0]);
+        let parent = &mut upper[level - 1];
+        let block = &mut lower[0];
         let Some(&last_offset) = block.offsets.last() else { return };
         block.seal();
         let offset = self.written_bytes + self.output.len() as u64;
@@ -314,7 +318,8 @@ impl Run {
 
     /// Reads the block that the payload of an index entry refers to.
     fn read_block(&self, mut handle: &[u8]) -> io::Result<Block> {
-        let (offset, len) = (handle.get_u64_le(), handle.get_u64_le() as usize);
+        let offset = handle.get_u64_le();
+        let len = handle.get_u64_le() as usize;
         if let Some((_, block)) = self.cache.lock().iter().find(|(cached, _)| *cached == offset) {
             return Ok(block.clone());
         }

@@ -141,7 +141,9 @@ impl RunSet {
                 scans.push(scan);
             }
         }
-        let (mut entries, mut examined, mut bytes) = (Vec::new(), 0, 0);
+        let mut entries = Vec::new();
+        let mut examined = 0;
+        let mut bytes = 0;
         loop {
             let keys = scans.iter().filter_map(|scan| scan.head.as_ref().map(|(key, _)| key));
             let nearest = if reverse { keys.max() } else { keys.min() };
@@ -167,7 +169,8 @@ impl RunSet {
 
     /// Adds a run whose sequence numbers lie from [`RunSet::end`] to just below `end`.
     pub fn push(&mut self, writer: RunWriter, end: u64, config: &SpillConfig) {
-        let ((run, filter), first) = (writer.finish(), self.end());
+        let (run, filter) = writer.finish();
+        let first = self.end();
         assert!(first < end, "a run covers at least one sequence number");
         self.failure.get_or_insert_default();
         self.runs.push(RunRef { run: Arc::new(run), filter, first, end, level: 0 });
@@ -319,7 +322,8 @@ impl Job {
 
     /// Runs the job, unless `caller` is dropped first.
     fn execute(self, caller: &Weak<()>) -> io::Result<Merged> {
-        let (oldest, newest) = (&self.inputs[0], &self.inputs[self.inputs.len() - 1]);
+        let oldest = &self.inputs[0];
+        let newest = &self.inputs[self.inputs.len() - 1];
         let output = if self.inputs.len() == 1 {
             RunRef { run: Arc::new(oldest.run.copy_to_file()?), ..oldest.clone() }
         } else {
@@ -419,7 +423,8 @@ mod tests {
     }
 
     fn scan(set: &RunSet, range: KeyRange, reverse: bool, below: u64) -> Vec<(Bytes, Bytes)> {
-        let (mut entries, mut rest) = (Vec::new(), Some(range));
+        let mut entries = Vec::new();
+        let mut rest = Some(range);
         while let Some(range) = rest {
             let (page, last) = set.page(&range, reverse, 3, below);
             entries.extend(page);
@@ -453,7 +458,8 @@ mod tests {
 
     #[test]
     fn filters_are_bounded_and_miss_no_key() {
-        let (mut set, config) = (RunSet::new(false), SpillConfig { block_bytes: 4096, ..CONFIG });
+        let mut set = RunSet::new(false);
+        let config = SpillConfig { block_bytes: 4096, ..CONFIG };
         for seq in 0..4u64 {
             let mut writer = RunWriter::new(&config, 2000);
             for number in 0..2000u64 {
@@ -474,7 +480,8 @@ mod tests {
             steps in prop::collection::vec((prop::collection::vec(0u8..6, 1..40), 0usize..200, any::<bool>()), 1..8),
             (start, end) in (0u8..3, 3u8..7),
         ) {
-            let (mut set, mut writes) = (RunSet::new(true), Vec::<u8>::new());
+            let mut set = RunSet::new(true);
+            let mut writes = Vec::<u8>::new();
             for (keys, kept, merges) in steps {
                 push(&mut set, &keys);
                 writes.extend(keys);

@@ -70,8 +70,9 @@ mod tests {
         let open = Arc::new(ActiveTimestamps::default());
         assert!(open.register(Timestamp::MAX).is_none());
         assert_eq!(open.oldest(), None);
-        let (first, again, later) =
-            (open.register(Timestamp(5)), open.register(Timestamp(5)), open.register(Timestamp(9)));
+        let first = open.register(Timestamp(5));
+        let again = open.register(Timestamp(5));
+        let later = open.register(Timestamp(9));
         drop(first);
         assert_eq!(open.oldest(), Some(Timestamp(5)));
         drop(again);

@@ -235,9 +235,11 @@ impl CoprTask {
         if split_keys.is_empty() {
             return Ok(());
         }
-        let (mut running, mut parts) = (JoinSet::new(), Vec::new());
+        let mut running = JoinSet::new();
+        let mut parts = Vec::new();
         for split_key in split_keys.into_iter().map(Some).chain([None]) {
-            let (mut task, mut part) = (self.clone(), take_before(&mut ranges, split_key, false));
+            let mut task = self.clone();
+            let mut part = take_before(&mut ranges, split_key, false);
             let (sender, receiver) = mpsc::channel(PAGES_AHEAD);
             running.spawn(cpu::inherit(async move {
                 let last = task
@@ -318,7 +320,9 @@ impl CoprTask {
             paging_size: self.page_rows,
             ..coprocessor::Request::default()
         };
-        let (cache, ts, start) = (&self.snapshot.core().copr_cache, self.snapshot.ts(), Instant::now());
+        let cache = &self.snapshot.core().copr_cache;
+        let ts = self.snapshot.ts();
+        let start = Instant::now();
         let cache_key =
             self.request.use_cache.then(|| copr_cache::build_key(region.id(), &request)).flatten();
         let cached = cache_key.as_ref().and_then(|key| cache.get(key, ts));
@@ -360,10 +364,12 @@ async fn locate(
 ) -> Result<Arc<Region>> {
     let Some(next) = ranges.front() else { return Err(Error::Protocol("no range is left".to_owned())) };
     let cluster = &snapshot.core().cluster;
-    match desc {
-        false => cluster.locate(&codec::encoded_bytes(&next.start), backoff).await,
-        true if next.end.is_empty() => cluster.locate_before(&[], backoff).await,
-        true => cluster.locate_before(&codec::encoded_bytes(&next.end), backoff).await,
+    if !desc {
+        cluster.locate(&codec::encoded_bytes(&next.start), backoff).await
+    } else if next.end.is_empty() {
+        cluster.locate_before(&[], backoff).await
+    } else {
+        cluster.locate_before(&codec::encoded_bytes(&next.end), backoff).await
     }
 }
 
@@ -394,8 +400,8 @@ fn take_before(ranges: &mut VecDeque<KeyRange>, boundary: Option<Bytes>, desc: b
             within.push_back(range);
             continue;
         }
-        let (low, high) =
-            (KeyRange::new(range.start, boundary.clone()), KeyRange::new(boundary.clone(), range.end));
+        let low = KeyRange::new(range.start, boundary.clone());
+        let high = KeyRange::new(boundary.clone(), range.end);
         let (inside, rest) = if desc { (high, low) } else { (low, high) };
         within.push_back(inside);
         ranges.push_front(rest);

@@ -52,7 +52,8 @@ pub(crate) async fn resolve_locks_for_gc(core: &TxnCore, safe_point: Timestamp) 
     // such a lock must not be applied to reserved keys, so it goes into a separate cache, and the lock is
     // resolved by key instead of with the rest of its region.
     let unreserved_resolver = LockResolver::new(core.cluster.clone());
-    let (mut usable, mut max_version) = (safe_point, safe_point);
+    let mut usable = safe_point;
+    let mut max_version = safe_point;
     let mut pd_key = Bytes::new();
     let unlocked = unlocked_regions(core, safe_point).await?;
     loop {

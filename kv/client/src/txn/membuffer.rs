@@ -381,7 +381,8 @@ impl MemBuffer {
         if savepoint > self.base && entries_in(&self.entries, range).any(is_visible) {
             return true;
         }
-        let (mut rest, mut limit) = (self.is_spilled().then(|| range.clone()), 1);
+        let mut rest = self.is_spilled().then(|| range.clone());
+        let mut limit = 1;
         while let Some(range) = rest {
             let (writes, last) = self.versions.page(&range, false, limit, savepoint as u64);
             let gives_up = last.is_some() && limit == PROBED_KEYS_MAX && self.has_spilled_since(savepoint);
@@ -582,7 +583,8 @@ mod tests {
         reverse: bool,
         savepoint: usize,
     ) -> Vec<(Bytes, Option<Bytes>)> {
-        let (mut writes, mut rest) = (Vec::new(), Some(range.clone()));
+        let mut writes = Vec::new();
+        let mut rest = Some(range.clone());
         while let Some(range) = rest {
             let (page, last) = buffer.page(&range, reverse, 2, savepoint);
             writes.extend(page);
@@ -603,7 +605,8 @@ mod tests {
 
     #[test]
     fn spilled_writes_are_taken_once() {
-        let (mut buffer, private) = (MemBuffer::default(), KeyRange::prefix(b"p"));
+        let mut buffer = MemBuffer::default();
+        let private = KeyRange::prefix(b"p");
         buffer.put(b("p1"), b("1"));
         buffer.delete(b("p2"));
         let savepoint = buffer.savepoint();
@@ -622,9 +625,12 @@ mod tests {
 
         #[test]
         fn spilling_changes_no_read(steps in proptest::collection::vec((0u8..16, 0u8..6, 0usize..60), 0..80)) {
-            let (mut plain, mut spilling, config) = (MemBuffer::default(), MemBuffer::default(), SpillConfig::tiny());
+            let mut plain = MemBuffer::default();
+            let mut spilling = MemBuffer::default();
+            let config = SpillConfig::tiny();
             for (action, key, number) in steps {
-                let (key, value) = (Bytes::from(vec![key]), Bytes::from(vec![number as u8; number]));
+                let key = Bytes::from(vec![key]);
+                let value = Bytes::from(vec![number as u8; number]);
                 let apply = |buffer: &mut MemBuffer| {
                     match action {
                         0..=2 => buffer.put(key.clone(), value.clone()),

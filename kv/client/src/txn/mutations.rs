@@ -131,7 +131,8 @@ impl LargeWrites {
     ///
     /// Fails if a spill file cannot be read.
     pub fn get(&self, key: Bytes) -> Result<TxnMutation> {
-        let (entry, lock) = (self.writes.get(&key, u64::MAX).map(BufferEntry::decode), self.locks.get(&key));
+        let entry = self.writes.get(&key, u64::MAX).map(BufferEntry::decode);
+        let lock = self.locks.get(&key);
         self.check()?;
         Ok(mutation(key, entry.as_ref(), lock.as_deref(), self.pessimistic))
     }
@@ -159,7 +160,8 @@ impl LargeWrites {
         if let Some(last) = &last_lock {
             writes.retain(|(key, _)| key <= last);
         }
-        let (mut items, mut locks) = (Vec::with_capacity(writes.len()), locks.into_iter().peekable());
+        let mut items = Vec::with_capacity(writes.len());
+        let mut locks = locks.into_iter().peekable();
         let unwritten = |(key, lock): (Bytes, HeldLock)| mutation(key, None, Some(&lock), self.pessimistic);
         for (key, payload) in writes {
             while let Some(lock) = locks.next_if(|(locked, _)| *locked < key) {
@@ -219,8 +221,10 @@ mod tests {
             chunk_keys in 1usize..4,
             pessimistic in any::<bool>(),
         ) {
-            let (config, private) = (SpillConfig::tiny(), KeyRange::new(vec![4u8], vec![7u8]));
-            let (mut small, mut large) = (TxnState::default(), TxnState::default());
+            let config = SpillConfig::tiny();
+            let private = KeyRange::new(vec![4u8], vec![7u8]);
+            let mut small = TxnState::default();
+            let mut large = TxnState::default();
             for (action, key) in steps.into_iter().chain([(5, 0)]) {
                 let key = Bytes::from(vec![key]);
                 for state in [&mut small, &mut large] {
@@ -249,7 +253,8 @@ mod tests {
                 chunk_keys,
             };
             let summary = |item: TxnMutation| (item.key, item.op, item.value, item.action);
-            let (mut actual, mut next) = (Vec::<(Bytes, Op, Bytes, PessimisticAction)>::new(), Some(Bytes::new()));
+            let mut actual = Vec::<(Bytes, Op, Bytes, PessimisticAction)>::new();
+            let mut next = Some(Bytes::new());
             while let Some(start) = next {
                 let (items, rest) = writes.chunk(&start).unwrap();
                 actual.extend(items.into_iter().map(summary));

@@ -57,7 +57,8 @@ impl TxnCore {
         if !self.is_on_tikv() {
             return usize::MAX;
         }
-        let (mut bytes, mut kept) = (0, 0);
+        let mut bytes = 0;
+        let mut kept = 0;
         for size in sizes {
             kept += usize::from(bytes < RESPONSE_BYTES_MAX as usize);
             bytes += size;
@@ -73,7 +74,8 @@ mod tests {
 
     #[test]
     fn limit_grows_gradually_and_falls_at_once() {
-        let (limits, key) = (PageLimits::default(), b"t12345678_r1");
+        let limits = PageLimits::default();
+        let key = b"t12345678_r1";
         // The number and size of the values in a response, and the limit after it.
         for (count, size, limit) in
             [(4, 100, 16), (16, 100, 64), (0, 0, 64), (1, 100, 64), (64, 1 << 20, 4), (4, 8 << 20, 1)]

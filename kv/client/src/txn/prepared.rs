@@ -198,7 +198,8 @@ impl PreparedTransaction {
             self.add_mutations(txn.with_state(|state| build_mutations(state, true)));
             return Ok(());
         };
-        let (config, mut next) = (txn.options().spill.unwrap_or_default(), Some(Bytes::new()));
+        let config = txn.options().spill.unwrap_or_default();
+        let mut next = Some(Bytes::new());
         while let Some(start) = next {
             let (chunk, rest) = writes.chunk(&start)?;
             self.add_mutations(chunk);
@@ -293,8 +294,10 @@ impl PreparedTransaction {
         mutations: Vec<Mutation>,
         held: &(dyn Fn(&[u8]) -> GrantId + Sync),
     ) -> Result<GrantId> {
-        let (cluster, mut backoff) = (&self.owner.core.cluster, Backoff::new(Backoff::WRITE_MS));
-        let (mut queue, mut grant) = (BatchQueue::new(mutations), GrantId::UNSET);
+        let cluster = &self.owner.core.cluster;
+        let mut backoff = Backoff::new(Backoff::WRITE_MS);
+        let mut queue = BatchQueue::new(mutations);
+        let mut grant = GrantId::UNSET;
         let entry_bytes = |mutation: &Mutation| self.entry_bytes(mutation);
         while !queue.is_empty() {
             // With a newer `for_update_ts`, a resolver that has seen the old lock cannot release the new one.
@@ -362,7 +365,8 @@ impl PreparedTransaction {
 
     /// Restores a transaction from its parts. Returns `Error::Protocol` if one is corrupt.
     pub(crate) fn decode(core: &Arc<TxnCore>, encoded: Vec<Bytes>) -> Result<PreparedTransaction> {
-        let (mut all, mut parts) = (PrewriteRequest::default(), Parts::default());
+        let mut all = PrewriteRequest::default();
+        let mut parts = Parts::default();
         for part in encoded {
             merge_part(&mut all, part.clone())?;
             parts.push(part);
@@ -450,7 +454,8 @@ impl PreparedTransaction {
     }
 
     async fn commit_secondaries(&self, mutations: Vec<Mutation>, commit_ts: Timestamp) -> Result<()> {
-        let (cluster, mut backoff) = (&self.owner.core.cluster, Backoff::new(Backoff::WRITE_MS));
+        let cluster = &self.owner.core.cluster;
+        let mut backoff = Backoff::new(Backoff::WRITE_MS);
         let entry_bytes = |mutation: &Mutation| self.entry_bytes(mutation);
         let request = |batch: &[Mutation]| {
             let keys = batch.iter().map(|mutation| mutation.key.clone()).collect();
@@ -467,7 +472,8 @@ impl PreparedTransaction {
 
     /// Prewrites mutations. Stops and returns `true` if the transaction turns out to be committed already.
     async fn prewrite(&self, mutations: Vec<Mutation>, decided: Timestamp) -> Result<bool> {
-        let (cluster, mut backoff) = (&self.owner.core.cluster, Backoff::new(Backoff::WRITE_MS));
+        let cluster = &self.owner.core.cluster;
+        let mut backoff = Backoff::new(Backoff::WRITE_MS);
         let entry_bytes = |mutation: &Mutation| self.entry_bytes(mutation);
         let request = |batch: &[Mutation]| PrewriteRequest {
             mutations: batch.to_vec(),
@@ -506,7 +512,8 @@ impl PreparedTransaction {
 
     /// Commits the primary key, and returns the timestamp of whichever client did so first.
     async fn commit_primary(&self) -> Result<Timestamp> {
-        let (pd_key, mut backoff) = (txn_pd_key(&self.primary), Backoff::new(Backoff::WRITE_MS));
+        let pd_key = txn_pd_key(&self.primary);
+        let mut backoff = Backoff::new(Backoff::WRITE_MS);
         loop {
             let request = CommitRequest {
                 start_version: self.owner.start_ts.0,

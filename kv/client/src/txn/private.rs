@@ -225,7 +225,8 @@ mod tests {
     use crate::txn::membuffer::MemBuffer;
 
     fn scan(keys: &PrivateKeys, reverse: bool) -> Vec<(Bytes, Bytes)> {
-        let (mut pairs, mut rest) = (Vec::new(), Some(keys.range().clone()));
+        let mut pairs = Vec::new();
+        let mut rest = Some(keys.range().clone());
         while let Some(range) = rest {
             let (page, last) = keys.page(&range, reverse, 3).unwrap();
             pairs.extend(page);

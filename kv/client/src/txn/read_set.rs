@@ -126,7 +126,8 @@ impl ReadValidator {
     }
 
     async fn check(&self, snapshot: &Snapshot, read: &RangeRead) -> Result<()> {
-        let (read_at, range) = (read.ts, &read.range);
+        let read_at = read.ts;
+        let range = &read.range;
         if read_at >= snapshot.ts() {
             return Ok(());
         }

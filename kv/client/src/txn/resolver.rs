@@ -162,9 +162,10 @@ impl LockResolver {
     /// Returns whether a lock's transaction is alive at `now`, as far as that is evident without asking its primary. A
     /// prewrite lock may be left over from a transaction that has committed.
     pub fn is_surely_held(&self, lock: &LockInfo, now: Timestamp) -> bool {
-        match lock.unresolvable {
-            true => !self.is_orphaned(lock),
-            false => is_pessimistic(lock) && !self.has_expired(lock, now),
+        if lock.unresolvable {
+            !self.is_orphaned(lock)
+        } else {
+            is_pessimistic(lock) && !self.has_expired(lock, now)
         }
     }
 
@@ -244,7 +245,8 @@ impl LockResolver {
     /// Resolves the locks that a reader has passed. The other locks of a large transaction are left to its own
     /// client, unless they have expired, which suggests that the client is gone.
     async fn clean_up(&self, status: TxnStatus, locks: Vec<LockInfo>) -> Result<()> {
-        let (first, mut backoff) = (&locks[0], Backoff::new(Backoff::WRITE_MS));
+        let first = &locks[0];
+        let mut backoff = Backoff::new(Backoff::WRITE_MS);
         let lock_ts = first.lock_version;
         let cleans_regions = locks.iter().any(is_of_large_txn)
             && self.has_expired(first, self.cluster.timestamp().await?)
@@ -689,7 +691,8 @@ impl LockResolver {
         backoff: &mut Backoff,
     ) -> Result<()> {
         let Some(first) = locks.first() else { return Ok(()) };
-        let (lock_ts, has_finished) = (first.lock_version, status != TxnStatus::StaleLock);
+        let lock_ts = first.lock_version;
+        let has_finished = status != TxnStatus::StaleLock;
         let limit = match scope {
             ResolveScope::Keys if self.is_orphaned(first) => ORPHANED_FOLLOWING,
             ResolveScope::Keys => 0,

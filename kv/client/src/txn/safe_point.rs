@@ -51,7 +51,8 @@ impl TxnCore {
     ///
     /// Returns `Error::Pd` if PD stays unreachable or rejects a request.
     pub async fn hold_safe_point(&self, service: &str, ttl_s: u32, mut ts: Timestamp) -> Result<()> {
-        let (pd, lease) = (self.cluster.pd(), &self.safe_point_lease);
+        let pd = self.cluster.pd();
+        let lease = &self.safe_point_lease;
         // PD counts whole seconds, on a clock that may jump.
         let duration = Duration::from_secs(ttl_s.saturating_sub(1).into()) / 2;
         let until = (Instant::now() + duration, SystemTime::now() + duration);
@@ -103,14 +104,16 @@ mod tests {
 
     #[test]
     fn lease_covers_timestamps_from_its_floor_until_either_clock_ends_it() {
-        let (lease, hour) = (SafePointLease::default(), Duration::from_secs(3600));
+        let lease = SafePointLease::default();
+        let hour = Duration::from_secs(3600);
         let covers = |until, ts| {
             lease.0.lock().until = until;
             lease.covers(Timestamp(ts))
         };
         lease.raise_floor(Timestamp(20));
         lease.raise_floor(Timestamp(10));
-        let (instant, time) = (Instant::now(), SystemTime::now());
+        let instant = Instant::now();
+        let time = SystemTime::now();
         assert!(covers(Some((instant + hour, time + hour)), 20));
         assert!(!covers(Some((instant + hour, time + hour)), 19));
         assert!(!covers(Some((instant, time + hour)), 20));

@@ -317,7 +317,8 @@ impl TxnScanner {
                 };
                 let within = region.clip(&first)?;
                 let more = self.more_ranges(&region, ranges_max)?;
-                let (count, last_range) = (1 + more.len(), more.last().unwrap_or(&within).clone());
+                let count = 1 + more.len();
+                let last_range = more.last().unwrap_or(&within).clone();
                 let request = self.request(within, more, limit, key_only);
                 let snapshot = &self.snapshot;
                 let sent = snapshot.send_read(&region, request, &mut backoff).await?;

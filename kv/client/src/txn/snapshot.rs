@@ -102,7 +102,8 @@ pub struct Snapshot {
 
 impl Snapshot {
     pub(crate) fn new(core: Arc<TxnCore>, ts: Timestamp) -> Self {
-        let (from, locks) = (ReadFrom::Leader, Arc::default());
+        let from = ReadFrom::Leader;
+        let locks = Arc::default();
         Snapshot {
             core,
             ts,
@@ -344,7 +345,8 @@ impl Snapshot {
         page: &mut BatchGetPage,
         backoff: &mut Backoff,
     ) -> Result<Vec<Bytes>> {
-        let (all_keys, keys) = (keys, &keys[..keys.len().min(self.core.page_limit(&keys[0]))]);
+        let all_keys = keys;
+        let keys = &keys[..keys.len().min(self.core.page_limit(&keys[0]))];
         let request = BatchGetRequest {
             keys: keys.to_vec(),
             version: self.ts.0,
@@ -400,7 +402,8 @@ impl Snapshot {
     pub fn export(&self, request: ExportRequest) -> BoxFuture<'_, Result<ExportResponse>> {
         Box::pin(async move {
             let request = ExportRequest { version: self.ts.0, ..request };
-            let (pd_key, mut backoff) = (txn_pd_key(&request.start_key), Backoff::new(Backoff::WRITE_MS));
+            let pd_key = txn_pd_key(&request.start_key);
+            let mut backoff = Backoff::new(Backoff::WRITE_MS);
             let snapshot = self.clone().with_read_through(ReadThrough::Never);
             loop {
                 let mut response = self
@@ -427,7 +430,8 @@ impl Snapshot {
     pub fn sample_rows(&self, request: SampleRowsRequest) -> BoxFuture<'_, Result<SampleRowsResponse>> {
         Box::pin(async move {
             let request = SampleRowsRequest { version: self.ts.0, ..request };
-            let (pd_key, mut backoff) = (txn_pd_key(&request.start_key), Backoff::new(Backoff::READ_MS));
+            let pd_key = txn_pd_key(&request.start_key);
+            let mut backoff = Backoff::new(Backoff::READ_MS);
             loop {
                 let mut response =
                     self.core.cluster.call(&pd_key, &request, |c| self.fill_context(c), &mut backoff).await?;

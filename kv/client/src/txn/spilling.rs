@@ -230,7 +230,8 @@ impl TxnState {
 
     /// Charges the current memory usage, and returns whether to spill.
     fn update_charge(&mut self, config: &SpillConfig) -> bool {
-        let (memory_bytes, mut spillable_bytes) = (self.memory_bytes(), self.memtable_bytes());
+        let memory_bytes = self.memory_bytes();
+        let mut spillable_bytes = self.memtable_bytes();
         if self.spill.job_runners.strong_count() == 0 {
             // These are left over from jobs that have failed or were cancelled.
             spillable_bytes +=

@@ -298,11 +298,13 @@ impl Transaction {
     /// pass a fresh timestamp; others pass [`Transaction::read_ts`].
     #[must_use]
     pub fn view(&self, ts: Timestamp) -> ReadView {
-        let (core, from) = (&self.inner.core, self.inner.options.read_from);
+        let core = &self.inner.core;
+        let from = self.inner.options.read_from;
         let create = || ReadIndexes::for_snapshot(core, ts, from);
-        let read_indexes = match self.try_read_ts() == Some(ts) {
-            true => self.inner.read_indexes.get_or_init(create).clone(),
-            false => create(),
+        let read_indexes = if self.try_read_ts() == Some(ts) {
+            self.inner.read_indexes.get_or_init(create).clone()
+        } else {
+            create()
         };
         ReadView::new(Snapshot::new(core.clone(), ts).with_read_indexes(from, read_indexes), self.clone())
     }
@@ -631,7 +633,8 @@ impl Transaction {
             self.inner.gc_guard.lock().take();
             match self.inner.start.get().copied() {
                 Some(start) if self.mode() == TxnMode::Pessimistic => {
-                    let (owner, is_large) = (self.inner.lock_owner(start), state.is_large());
+                    let owner = self.inner.lock_owner(start);
+                    let is_large = state.is_large();
                     let locks = state.locks;
                     let release = async move { owner.release_all(locks).await };
                     if !is_large {
@@ -657,7 +660,8 @@ impl Inner {
     }
 
     fn lock_owner(&self, (start_ts, started): (Timestamp, Instant)) -> LockOwner {
-        let (core, uses_range_locks) = (Arc::clone(&self.core), self.uses_range_locks());
+        let core = Arc::clone(&self.core);
+        let uses_range_locks = self.uses_range_locks();
         LockOwner { core, start_ts, started, uses_range_locks }
     }
 

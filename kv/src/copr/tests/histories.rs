@@ -59,7 +59,8 @@ impl History {
     async fn new(seed: u64) -> History {
         let store = store_with_rows(ROWS).await;
         let plain = store.without_cache();
-        let (rng, open) = (StdRng::seed_from_u64(seed), Vec::new());
+        let rng = StdRng::seed_from_u64(seed);
+        let open = Vec::new();
         History { store, uncached: plain, rng, now: 100, safe_point: 20, open, next: ROWS + 1 }
     }
 
@@ -83,7 +84,8 @@ impl History {
 
     async fn write(&mut self, rows: &[(i64, Bytes)]) {
         if !rows.is_empty() {
-            let (start, commit) = (self.tick(), self.tick());
+            let start = self.tick();
+            let commit = self.tick();
             self.store.write(start, commit, rows).await;
         }
     }
@@ -91,7 +93,8 @@ impl History {
     async fn change(&mut self) {
         match self.rng.random_range(0..24) {
             0..8 => {
-                let (count, step) = (self.rng.random_range(1..6), self.rng.random_range(1..2000));
+                let count = self.rng.random_range(1..6);
+                let step = self.rng.random_range(1..2000);
                 let rows = self.rows(count, step);
                 self.write(&rows).await;
             }
@@ -210,7 +213,8 @@ impl History {
             scan_request.ranges = vec![coprocessor::KeyRange { start: key(start), end: key(end) }];
         } else if self.rng.random_bool(0.2) {
             // A lookup of many short ranges.
-            let (step, len) = (self.rng.random_range(5..400), self.rng.random_range(1..5));
+            let step = self.rng.random_range(5..400);
+            let len = self.rng.random_range(1..5);
             let range = |start| coprocessor::KeyRange { start: key(start), end: key(start + len) };
             scan_request.ranges = (1..self.next).step_by(step).map(range).collect();
         }
@@ -220,14 +224,15 @@ impl History {
     /// Compares cached scans with uncached ones. Returns how many scans used the cache and how many reread
     /// only changed rows, or the first round that differed.
     async fn run(mut self, rounds: usize) -> Result<(usize, usize), usize> {
-        let (mut cached, mut patched) = (0, 0);
+        let mut cached = 0;
+        let mut patched = 0;
         for round in 0..rounds {
             for _ in 0..self.rng.random_range(0..3) {
                 self.change().await;
             }
             let scan_request = self.random_request();
-            let (got, expected) =
-                (scan(&self.store, scan_request.clone()).await, scan(&self.uncached, scan_request).await);
+            let got = scan(&self.store, scan_request.clone()).await;
+            let expected = scan(&self.uncached, scan_request).await;
             let stats = got.as_ref().map_or(copr::Summary::default(), |(_, cost)| *cost);
             if got.map(|(rows, _)| rows) != expected.map(|(rows, _)| rows) {
                 return Err(round);
@@ -298,7 +303,8 @@ async fn blocks_without_a_passing_row_are_skipped() {
 /// hits, or `None` if one was wrong. With `ignore_ts`, responses are also reused for older snapshots.
 async fn count_cache_hits(ignore_ts: bool) -> Option<usize> {
     let mut history = History::new(5).await;
-    let (mut cached, mut used): (Option<(u64, coprocessor::Response)>, usize) = (None, 0);
+    let mut cached: Option<(u64, coprocessor::Response)> = None;
+    let mut used: usize = 0;
     for round in 0..300 {
         if round % 3 == 0 {
             history.change().await;

@@ -38,9 +38,12 @@ impl LoadedChunk {
         };
         let mut cursor = snapshot.iter(Cf::Write, bounds(&versioned_bound(to)));
         let mut arena = Arena::default();
-        let (mut entries, mut bytes, mut removed_at) = (KeyMap::default(), 0, Timestamp::ZERO);
+        let mut entries = KeyMap::default();
+        let mut bytes = 0;
+        let mut removed_at = Timestamp::ZERO;
         let mut valid = cursor.seek_to_first()?;
-        let (mut key, mut keys) = (Vec::new(), 0);
+        let mut key = Vec::new();
+        let mut keys = 0;
         // A value turns out to be too long only when it has been read, and its neighbors are often as long.
         let mut reads_long_values = true;
         while valid && keys < KEYS_MAX && bytes < FILL_BYTES_MAX {
@@ -73,7 +76,8 @@ impl LoadedChunk {
         let mut locks = snapshot.iter(Cf::Lock, bounds(&to));
         let mut locked = locks.seek_to_first()?;
         while locked {
-            let (key, lock) = (locks.key(), Some(Box::from(locks.value())));
+            let key = locks.key();
+            let lock = Some(Box::from(locks.value()));
             match entries.get_mut(key) {
                 Some(entry) => {
                     bytes += locks.value().len();
@@ -114,7 +118,8 @@ pub(super) fn newest_entry(
     loop {
         let (_, commit_ts) = split_ts(cursor.key())?;
         let write = WriteRef::parse(cursor.value())?;
-        let (start_ts, has_overlapped_rollback) = (write.start_ts, write.has_overlapped_rollback);
+        let start_ts = write.start_ts;
+        let has_overlapped_rollback = write.has_overlapped_rollback;
         let cached = match (write.write_type, write.short_value) {
             (WriteType::Put, Some(value)) => {
                 CachedValue::Value { raw: arena.raw_key(key)?, value: arena.value(value) }

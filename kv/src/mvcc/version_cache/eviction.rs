@@ -63,7 +63,8 @@ impl VersionCache {
         if state.is_filling {
             return None;
         }
-        let (mut freed, mut follows_evicted) = (0, false);
+        let mut freed = 0;
+        let mut follows_evicted = false;
         let next = state.entries.retain_from(from, |key, entry| {
             let is_kept = std::mem::take(entry.is_referenced.get_mut()) || entry.pending_changes > 0;
             entry.continuous &= !std::mem::replace(&mut follows_evicted, !is_kept);

@@ -91,7 +91,8 @@ impl<V> Leaf<V> {
 
     fn insert(&mut self, index: usize, key: &[u8], value: V) {
         let keeps_prefix = self.len() > 0 && key.starts_with(&self.first[..self.prefix_len]);
-        let (start, len) = (self.start(index), self.keys.len());
+        let start = self.start(index);
+        let len = self.keys.len();
         self.keys.extend_from_slice(key);
         if start < len {
             self.keys.copy_within(start..len, start + key.len());
@@ -116,9 +117,11 @@ impl<V> Leaf<V> {
 
     /// Moves the entries from `index` on to a new leaf.
     fn split_off(&mut self, index: usize) -> Box<Self> {
-        let (start, first) = (self.start(index), SmallVec::from_slice(self.key(index)));
+        let start = self.start(index);
+        let first = SmallVec::from_slice(self.key(index));
         let ends = self.ends.drain(index..).map(|end| end - start as u32).collect();
-        let (keys, values) = (self.keys.split_off(start), self.values.split_off(index));
+        let keys = self.keys.split_off(start);
+        let values = self.values.split_off(index);
         let mut rest = Leaf {
             first,
             keys,
@@ -250,7 +253,9 @@ impl<V> KeyMap<V> {
         if let Some(last) = new.leaves.last_mut() {
             last.shrink_to_fit();
         }
-        let (start, end, added) = (self.split_at(from), self.split_at(to), new.leaves.len());
+        let start = self.split_at(from);
+        let end = self.split_at(to);
+        let added = new.leaves.len();
         let replaced = self.leaves.splice(start..end, new.leaves).collect();
         // Merge the pieces at both ends, or the leaves would become ever smaller.
         for next in (start.saturating_sub(1).max(1)..self.leaves.len().min(start + added + 2)).rev() {
@@ -313,7 +318,9 @@ mod tests {
         let mut rng = StdRng::seed_from_u64(1);
         let mut random_key =
             || -> Vec<u8> { (0..rng.random_range(0..8)).map(|_| rng.random_range(0..2)).collect() };
-        let (mut map, mut model, mut last_leaf) = (KeyMap::default(), BTreeMap::<Vec<u8>, u32>::new(), 0);
+        let mut map = KeyMap::default();
+        let mut model = BTreeMap::<Vec<u8>, u32>::new();
+        let mut last_leaf = 0;
         for step in 0..2000 {
             let key = random_key();
             if step % 8 == 0 {

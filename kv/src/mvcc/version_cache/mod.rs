@@ -695,7 +695,8 @@ fn to_cache_change(key: &[u8], commit_ts: Option<Timestamp>, value: Option<&[u8]
                     return Some(CacheChange::LockOrRollback { ts: commit_ts });
                 }
             };
-            let (start_ts, has_overlapped_rollback) = (write.start_ts, write.has_overlapped_rollback);
+            let start_ts = write.start_ts;
+            let has_overlapped_rollback = write.has_overlapped_rollback;
             Some(CacheChange::Version { commit_ts, start_ts, has_overlapped_rollback, cached })
         }
     }

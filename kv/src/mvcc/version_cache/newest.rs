@@ -68,7 +68,8 @@ impl CacheView {
         }
         // The range is fully cached up to this key.
         let mut last: Option<&[u8]> = None;
-        let (mut newest_ts, mut run) = (state.read_ts_min, DeletedRun::default());
+        let mut newest_ts = state.read_ts_min;
+        let mut run = DeletedRun::default();
         let upper = if upper.is_empty() { &KEY_SPACE_END[..] } else { upper };
         for (key, entry) in state.entries.iter_from(lower) {
             if !entry.continuous && (last.is_some() || key != lower) {

@@ -61,7 +61,8 @@ impl RowLoader {
         if !cache.is_active.load(Ordering::SeqCst) {
             cache.is_active.store(true, Ordering::SeqCst);
         }
-        let (generation, created_at) = (state.generation, state.recent_changes.now);
+        let generation = state.generation;
+        let created_at = state.recent_changes.now;
         drop(state);
         Some(RowLoader { cache, generation, created_at })
     }
@@ -79,7 +80,8 @@ impl RowLoader {
     ///
     /// Fails if storage cannot be read or a record is corrupt.
     pub fn load(&self, snapshot: &RegionSnapshot, keys: &[Key]) -> Result<()> {
-        let (mut cursor, mut arena) = (None, Arena::default());
+        let mut cursor = None;
+        let mut arena = Arena::default();
         for key in keys {
             let encoded = key.encoded();
             if !snapshot.contains(encoded) || !self.cache.state.read().is_unknown(encoded) {
@@ -87,9 +89,10 @@ impl RowLoader {
             }
             let options = IterOptions { prefix_seek: true, ..IterOptions::default() };
             let cursor = cursor.get_or_insert_with(|| snapshot.iter(Cf::Write, options));
-            let mut entry = match cursor.seek(&key.with_ts(Timestamp::MAX))? && is_on_key(cursor, encoded) {
-                true => newest_entry(cursor, snapshot, encoded, &mut arena, true)?,
-                false => Entry { cached: CachedValue::Absent, ..Entry::default() },
+            let mut entry = if cursor.seek(&key.with_ts(Timestamp::MAX))? && is_on_key(cursor, encoded) {
+                newest_entry(cursor, snapshot, encoded, &mut arena, true)?
+            } else {
+                Entry { cached: CachedValue::Absent, ..Entry::default() }
             };
             entry.lock = snapshot.get(Cf::Lock, encoded)?.as_deref().map(Box::from);
             entry.leave_arena();
@@ -107,7 +110,8 @@ impl RowLoader {
         {
             return;
         }
-        let (added, mut removed) = (entry.bytes(key), 0);
+        let added = entry.bytes(key);
+        let mut removed = 0;
         match state.entries.seek_mut(key) {
             Some((old @ Entry { cached: CachedValue::Unknown, .. }, true)) => {
                 removed = old.bytes(key);

@@ -35,7 +35,8 @@ pub(in crate::raftstore) fn successor(
     handle: &RegionHandle,
     attempt: usize,
 ) -> Option<(Arc<metapb::Region>, metapb::Peer)> {
-    let (delegate, followers) = (handle.delegate(), handle.followers.lock().clone());
+    let delegate = handle.delegate();
+    let followers = handle.followers.lock().clone();
     let can_lead = |peer: &metapb::Peer| {
         delegate.is_leader
             && peer.store_id() != ctx.store_id
@@ -94,7 +95,8 @@ pub(in crate::raftstore) fn spawn_merge(
 ) -> tokio::task::JoinHandle<RegionResult<metapb::Region>> {
     tokio::spawn(async move {
         let handover = begin(&ctx, &region).await?;
-        let (region_id, epoch) = (region.id(), region.region_epoch);
+        let region_id = region.id();
+        let epoch = region.region_epoch;
         let (tx, rx) = oneshot::channel();
         let callback = Box::new(move |result| drop(tx.send(result)));
         let _ =

@@ -127,7 +127,9 @@ impl Applier {
     ) -> Result<(), MalformedEntry> {
         delegate.assert_not_merging();
         let recorder = delegate.handle.changes.begin(index);
-        let (mut deletes_data, mut written, mut version_cursor) = (false, 0, None);
+        let mut deletes_data = false;
+        let mut written = 0;
+        let mut version_cursor = None;
         for change in changes {
             delegate.keys += 1;
             let change = change?;

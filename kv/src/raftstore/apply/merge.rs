@@ -120,7 +120,8 @@ impl Applier {
         self.put_state(PeerState::Tombstone, &tombstone, Some(state));
         self.batch.delete(Cf::Raft, &keys::apply_state(source.id()));
         self.merge_gc_progress(delegate, source.id());
-        let (region, source) = (Arc::new(region), Arc::new(source));
+        let region = Arc::new(region);
+        let source = Arc::new(source);
         delegate.region = Arc::clone(&region);
         delegate.set_handover(&[]);
         delegate.results.push(ExecResult::MergeCommitted { region, source, term, callback });

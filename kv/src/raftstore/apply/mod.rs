@@ -432,7 +432,8 @@ impl Applier {
         delegate.dirty = false;
         let handle = &delegate.handle;
         handle.set_applied(delegate.applied_index, delegate.applied_term);
-        let (bytes, keys) = (std::mem::take(&mut delegate.bytes), std::mem::take(&mut delegate.keys));
+        let bytes = std::mem::take(&mut delegate.bytes);
+        let keys = std::mem::take(&mut delegate.keys);
         handle.flow.written.add(keys, bytes);
         let unchecked = handle.unchecked_bytes.fetch_add(bytes, Ordering::Relaxed) + bytes;
         if unchecked >= self.split_check_diff && !handle.split_check_pending.swap(true, Ordering::AcqRel) {

@@ -39,7 +39,8 @@ impl RecordChanges {
     /// Reports that the batch is visible. An observer that registered partway through is notified that it
     /// missed changes.
     pub(super) fn deliver(&mut self, handle: &RegionHandle) {
-        let (notified, missed) = (self.notified.take(), std::mem::take(&mut self.missed));
+        let notified = self.notified.take();
+        let missed = std::mem::take(&mut self.missed);
         if let Some(observer) = &*handle.record_observer.read() {
             if missed {
                 observer.on_changes_missed();

@@ -48,20 +48,23 @@ impl Peer {
         }
         self.wake();
         self.raft.ping();
-        let (answered, ticks_left) = (vec![self.id()], ctx.config.election_ticks);
+        let answered = vec![self.id()];
+        let ticks_left = ctx.config.election_ticks;
         self.pending_removal = Some(Box::new(PendingRemoval { epoch, voter, answered, ticks_left }));
     }
 
     /// Called on every tick. Proposes the pending removal if it has become safe.
     pub(super) fn advance_removal(&mut self, ctx: &StoreContext) {
         let Some(mut removal) = self.pending_removal.take() else { return };
-        let (region_id, changes) = (self.region.id(), [(ConfChangeType::RemoveNode, removal.voter)]);
+        let region_id = self.region.id();
+        let changes = [(ConfChangeType::RemoveNode, removal.voter)];
         let remaining =
             self.region.peers.iter().filter(|p| p.role() != PeerRole::Learner && p.id != removal.voter.id);
         let answers: Vec<bool> = remaining.map(|p| removal.answered.contains(&p.id())).collect();
-        let checked = match 2 * answers.iter().filter(|has_answered| **has_answered).count() > answers.len() {
-            true => self.check_conf_change(ctx, removal.epoch, &changes),
-            false => Err(region_error::other("too few of the remaining voters respond")),
+        let checked = if 2 * answers.iter().filter(|has_answered| **has_answered).count() > answers.len() {
+            self.check_conf_change(ctx, removal.epoch, &changes)
+        } else {
+            Err(region_error::other("too few of the remaining voters respond"))
         };
         let callback: AdminCallback = Box::new(move |result: RegionResult<Vec<metapb::Region>>| {
             if let Err(error) = result {
@@ -115,7 +118,8 @@ impl Peer {
             callback(Err(region_error::not_leader(self.region.id(), None)));
             return;
         }
-        let (index, term) = (self.raft.raft.raft_log.last_index(), self.raft.raft.term);
+        let index = self.raft.raft.raft_log.last_index();
+        let term = self.raft.raft.term;
         let proposed_at = ctx.clock.now();
         self.proposals.push_back(Proposal { index, term, proposed_at, callback: Callback::Admin(callback) });
     }

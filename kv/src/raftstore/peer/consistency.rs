@@ -86,7 +86,9 @@ impl Peer {
     fn compare_checksums(&mut self, index: u64) {
         let Some(comparison) = self.checksums.compare() else { return };
         metrics::CONSISTENCY_CHECKS.inc();
-        let (region_id, peer_id, store_id) = (self.region.id(), self.peer.id(), self.peer.store_id());
+        let region_id = self.region.id();
+        let peer_id = self.peer.id();
+        let store_id = self.peer.store_id();
         match comparison {
             Comparison::Equal => {}
             Comparison::FirstMismatch => {

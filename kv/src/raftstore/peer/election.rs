@@ -104,7 +104,9 @@ impl Peer {
 
     /// Adjusts Raft's election timer before a tick.
     pub(super) fn adjust_election_timer(&mut self, ctx: &StoreContext) {
-        let (raft, watch, timeout) = (&mut self.raft.raft, &mut self.leader_watch, ctx.config.election_ticks);
+        let raft = &mut self.raft.raft;
+        let watch = &mut self.leader_watch;
+        let timeout = ctx.config.election_ticks;
         if raft.election_elapsed == 0 {
             // The randomization in raft-rs is not reproducible from a seed.
             raft.set_randomized_election_timeout(timeout + self.rng.below(timeout as u64) as usize);

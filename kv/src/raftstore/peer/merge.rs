@@ -253,15 +253,17 @@ impl Peer {
         let local_target = ctx.registry.get(expected.id()).map(|target| target.delegate());
         match local_target.filter(|target| epoch(&target.region) == epoch(expected)) {
             Some(target) if target.is_leader => {
-                let (min_index, region_id, (version, conf_ver)) =
-                    (state.min_index, expected.id(), epoch(expected));
+                let min_index = state.min_index;
+                let region_id = expected.id();
+                let (version, conf_ver) = epoch(expected);
                 let entries = self.encoded_entries(min_index + 1, commit);
                 let source = Some((*self.region).clone());
                 let offer = CommitMergeCommand { conf_ver, version, source, commit, entries, min_index };
                 let _ = ctx.store_sender(region_id).send(StoreMsg::CommitMerge { region_id, commit: offer });
             }
             None if self.is_leader => {
-                let (expected, round) = (expected.clone(), merge.ticks / OFFER_TICKS);
+                let expected = expected.clone();
+                let round = merge.ticks / OFFER_TICKS;
                 self.check_changed_target(ctx, &expected, round as usize);
             }
             _ => {}

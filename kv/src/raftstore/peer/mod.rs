@@ -310,7 +310,8 @@ impl Peer {
         self.handle.lease.clear();
         self.send_committed(ctx);
         if self.is_leader {
-            let (region, term) = (Arc::clone(&self.region), self.raft.raft.term);
+            let region = Arc::clone(&self.region);
+            let term = self.raft.raft.term;
             ctx.notify_then_publish(&RegionEvent::LostLeader { region, term }, || ());
         }
         for proposal in std::mem::take(&mut self.proposals) {
@@ -366,7 +367,8 @@ impl Peer {
         let is_leader = self.raft.raft.state == StateRole::Leader;
         let was_leader = std::mem::replace(&mut self.is_leader, is_leader);
         let state = self.read_delegate();
-        let (region, term) = (Arc::clone(&self.region), state.term);
+        let region = Arc::clone(&self.region);
+        let term = state.term;
         let publish = || ctx.registry.publish(&self.handle, state);
         match (was_leader, is_leader) {
             (false, true) => {

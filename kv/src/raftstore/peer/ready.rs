@@ -92,8 +92,9 @@ impl Peer {
             self.region.id()
         );
         let mut ready = pending.ready;
-        let (number, messages, read_states) =
-            (ready.number(), ready.take_persisted_messages(), ready.take_read_states());
+        let number = ready.number();
+        let messages = ready.take_persisted_messages();
+        let read_states = ready.take_read_states();
         self.raft.advance_append_async(ready);
         if !read_states.is_empty() {
             self.on_read_states(read_states);
@@ -163,7 +164,8 @@ impl Peer {
         for mut message in join_appends(messages) {
             crash_point!("raftstore::send::before");
             self.assert_lease_rules(ctx, &message);
-            let (kind, to) = (message.get_msg_type(), message.to);
+            let kind = message.get_msg_type();
+            let to = message.to;
             // The leader resumes probing once a snapshot is delivered, and would answer a rejection with another one.
             // If Raft refuses the snapshot, the next heartbeat or append leads to a new rejection.
             if message.reject

@@ -139,7 +139,9 @@ impl Peer {
         let raft = &mut self.raft.raft;
         let index = raft.raft_log.persisted;
         if raft.leader_id != raft::INVALID_ID && raft.raft_log.match_term(index, raft.term) {
-            let (from, to, term) = (raft.id, raft.leader_id, raft.term);
+            let from = raft.id;
+            let to = raft.leader_id;
+            let term = raft.term;
             raft.msgs.push(Message {
                 msg_type: MessageType::MsgAppendResponse,
                 from,
@@ -199,7 +201,8 @@ impl Peer {
         ready: &Ready,
     ) -> Result<Option<SnapshotTask>> {
         let metadata = ready.snapshot().get_metadata();
-        let (index, term) = (metadata.index, metadata.term);
+        let index = metadata.index;
+        let term = metadata.term;
         if index == 0 {
             return Ok(None);
         }

@@ -35,7 +35,8 @@ impl Peer {
         }
         self.wake();
         self.raft.ping();
-        let (index, ticks_left) = (self.raft.raft.raft_log.committed, ctx.config.election_ticks);
+        let index = self.raft.raft.raft_log.committed;
+        let ticks_left = ctx.config.election_ticks;
         self.transfer_probes.push(TransferProbe { target, index, ticks_left, ready });
     }
 

@@ -53,7 +53,8 @@ pub(super) fn find_violation(message: &Message, term: u64, last_index: u64) -> O
 }
 
 fn append_violation(message: &Message) -> Option<&'static str> {
-    let (mut index, mut term) = (message.index, message.log_term);
+    let mut index = message.index;
+    let mut term = message.log_term;
     if (index == 0) != (term == 0) {
         return Some("inconsistent previous index and term");
     }

@@ -122,7 +122,8 @@ impl CommitBuffer {
     /// Adds the key of a write record that the command at `index`, or an earlier one, writes.
     pub fn add(&self, version: &[u8], index: u64) {
         let Some(commit_ts) = self.filter.commit_ts(version) else { return };
-        let (mut state, bytes) = (self.state.lock(), version.len() + ENTRY_OVERHEAD_BYTES);
+        let mut state = self.state.lock();
+        let bytes = version.len() + ENTRY_OVERHEAD_BYTES;
         let total_max = total_bytes_max();
         // One large commit must not leave gaps in the buffers of other regions.
         let is_full =
@@ -202,7 +203,8 @@ mod tests {
         let buffer = CommitBuffer::new(filter, 3);
         let take = |since, until| buffer.take(Timestamp(since), Timestamp(until));
         assert_eq!(take(0, 1), Err(Gap { index: 3, ingested: false }));
-        let (row, entry) = (b"t\x80\0\0\0\0\0\0\x01_r1", b"t\x80\0\0\0\0\0\0\x01_i1");
+        let row = b"t\x80\0\0\0\0\0\0\x01_r1";
+        let entry = b"t\x80\0\0\0\0\0\0\x01_i1";
         for (key, ts) in [(&b"a"[..], 5), (b"c", 5), (b"c", 5), (b"c", 1), (b"b", 9), (row, 5), (entry, 5)] {
             buffer.add(&version(key, ts), 4);
         }

@@ -181,7 +181,8 @@ impl EmptyRanges {
         applied_index: u64,
         latest_index: u64,
     ) -> Option<Probe> {
-        let (key, mut state) = (Bytes::copy_from_slice(key), self.0.lock());
+        let key = Bytes::copy_from_slice(key);
+        let mut state = self.0.lock();
         let is_usable = |watch: &&mut Watch| watch.since <= applied_index && watch.unchanged.contains(&key);
         let id = if let Some(watch) = state.probes.iter_mut().rev().find(is_usable) {
             watch.key = key;
@@ -191,7 +192,8 @@ impl EmptyRanges {
                 state.probes.pop_front();
             }
             state.last_probe_id += 1;
-            let (id, unchanged) = (state.last_probe_id, Bytes::new()..Bytes::from_static(PROBE_END));
+            let id = state.last_probe_id;
+            let unchanged = Bytes::new()..Bytes::from_static(PROBE_END);
             state.probes.push_back(Watch { id, key, unchanged, since: latest_index });
             Some(id).filter(|_| latest_index <= applied_index)?
         };
@@ -220,7 +222,8 @@ impl EmptyRanges {
             .ranges
             .range::<[u8], _>((Included(first), upper))
             .filter(|(_, range)| range.newest_ts <= ts && range.verified_at <= applied_index);
-        let (mut joined, mut newest_ts): (Vec<Range<&Bytes>>, _) = (Vec::new(), Timestamp::ZERO);
+        let mut joined: Vec<Range<&Bytes>> = Vec::new();
+        let mut newest_ts = Timestamp::ZERO;
         for (start, range) in candidates {
             match joined.last_mut() {
                 Some(last) if last.end == start => last.end = &range.end,
@@ -252,7 +255,9 @@ impl Probe {
             let start = previous.filter(|end| **end >= verified.start).unwrap_or(&verified.start).clone();
             let next = state.ranges.range::<Bytes, _>(first..).next().map(|(start, _)| start.clone());
             let precedes_next = |(key, _): &&(Bytes, Timestamp)| next.as_ref().is_none_or(|next| key < next);
-            let (mut last, mut newest_ts, mut keys) = (first, *first_ts, 1);
+            let mut last = first;
+            let mut newest_ts = *first_ts;
+            let mut keys = 1;
             for _ in 1..RANGE_KEYS_MAX {
                 let Some((key, ts)) = deleted.next_if(precedes_next) else { break };
                 (last, newest_ts, keys) = (key, newest_ts.max(*ts), keys + 1);

@@ -213,7 +213,8 @@ impl RegionSnapshot {
         mut visit: impl FnMut(&[u8]) -> bool,
     ) -> Result<()> {
         let (lower, upper) = self.clamp(lower, upper);
-        let (lower, upper) = (key::data_key(lower), key::data_end_key(upper));
+        let lower = key::data_key(lower);
+        let upper = key::data_end_key(upper);
         self.snapshot.visit_recent_versions((&lower, &upper), since, |data_key| visit(&data_key[1..]))
     }
 
@@ -222,9 +223,11 @@ impl RegionSnapshot {
     pub fn iter(&self, cf: Cf, options: IterOptions) -> RegionIterator {
         let (lower, upper) = self.clamp(&options.lower, &options.upper);
         // RocksDB's bounds must not cross.
-        let (lower, upper) = (key::data_key(lower), key::data_end_key(upper));
+        let lower = key::data_key(lower);
+        let upper = key::data_end_key(upper);
         let upper = std::cmp::max(upper, lower.clone());
-        let (options, buffer) = (IterOptions { lower, upper, ..options }, Vec::with_capacity(64));
+        let options = IterOptions { lower, upper, ..options };
+        let buffer = Vec::with_capacity(64);
         let Some(skipped) = self.skipped.as_ref().filter(|_| matches!(cf, Cf::Write | Cf::Lock)) else {
             return RegionIterator { inner: self.snapshot.iter(cf, options), buffer, parts: None };
         };

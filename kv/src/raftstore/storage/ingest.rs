@@ -72,7 +72,8 @@ pub(crate) fn check_file(engine: &Engine, meta: &SstMeta) -> std::result::Result
 /// Returns whether a transaction has written a key since the last flush within the file's range.
 pub(crate) fn overlaps_memtables(engine: &Engine, meta: &SstMeta) -> Result<bool> {
     let range = meta.range.clone().unwrap_or_default();
-    let (start, mut end) = (key::txn_pd_key(&range.start), key::txn_pd_key(&range.end));
+    let start = key::txn_pd_key(&range.start);
+    let mut end = key::txn_pd_key(&range.end);
     // Sorts after all versions of the last key.
     end.extend_from_slice(&[0xFF; 9]);
     engine.memtables_overlap(Cf::Write, &key::data_key(&start), &key::data_key(&end))

@@ -25,7 +25,8 @@ impl RaftStore {
             findings.push(checks::DISK_SLOW.finding(Severity::Warning, message));
         }
         let reason = self.ctx.repair.reason.lock().clone().unwrap_or_default();
-        let (count, engine) = (self.ctx.repair.broken().len(), &self.ctx.engine);
+        let count = self.ctx.repair.broken().len();
+        let engine = &self.ctx.engine;
         let is_outdated = reason.starts_with(&Error::Outdated(String::new()).to_string());
         if is_outdated {
             let message = format!(
@@ -36,9 +37,10 @@ impl RaftStore {
         let is_salvaged = !is_outdated && !reason.is_empty();
         if is_salvaged || engine.has_gaps() {
             let cause = if is_salvaged { format!(" ({reason})") } else { String::new() };
-            let outlook = match engine.are_gaps_final() {
-                true => "has no other replica of it".to_owned(),
-                false => format!("{count} replicas wait to be replaced"),
+            let outlook = if engine.are_gaps_final() {
+                "has no other replica of it".to_owned()
+            } else {
+                format!("{count} replicas wait to be replaced")
             };
             let message = format!("store {store_id} has damaged data{cause}, and {outlook}");
             findings.push(checks::DATA_DAMAGED.finding(Severity::Problem, message));

@@ -96,7 +96,8 @@ fn interrupted_snapshots(ctx: &StoreContext) -> Result<Vec<(SnapshotFiles, Snaps
         let truncated = ctx.raft_log.truncated(region_id)?;
         let truncated =
             truncated.ok_or_else(|| corrupt(&ctx.engine, region_id, "the (missing) truncated state"))?;
-        let (index, term) = (truncated.index, truncated.term);
+        let index = truncated.index;
+        let term = truncated.term;
         let files = SnapshotFiles::new(&ctx.engine, region_id, index, term);
         snapshots.push((files, SnapshotTask { region_id, data, index, term, old_region: None }));
     }

@@ -110,7 +110,8 @@ impl RaftStore {
             tokio::task::spawn_blocking(move || Self::assemble(options, MonotonicClock::system(), seed));
         let assembled = assembled.await.unwrap_or_else(|e| std::panic::resume_unwind(e.into_panic()));
         let (store, components) = assembled?;
-        let (ctx, engine) = (&store.ctx, &store.ctx.engine);
+        let ctx = &store.ctx;
+        let engine = &store.ctx.engine;
         let StoreComponents { loops, appliers, region_worker, pd_events, size_checks } = components;
         let mut threads =
             vec![spawn(engine, "store-region", "region-0".to_owned(), move || region_worker.run())?];
@@ -193,7 +194,8 @@ impl RaftStore {
             let _ = store.send(StoreMsg::Stop);
         }
         let threads = std::mem::take(&mut *self.threads.lock());
-        let (appliers, region_tasks) = (self.ctx.appliers.clone(), self.ctx.region_tasks.clone());
+        let appliers = self.ctx.appliers.clone();
+        let region_tasks = self.ctx.region_tasks.clone();
         let _ = tokio::task::spawn_blocking(move || {
             // Stop in pipeline order: store threads feed the apply threads, which feed the region worker.
             let named =
@@ -280,7 +282,8 @@ impl RaftStore {
         let data = command::encode_ingest(version, &IngestCommand { files });
         let (tx, rx) = oneshot::channel();
         let callback = Callback::Ingest(Box::new(move |result| drop(tx.send(result))));
-        let (region_id, term) = (region.id(), delegate.term);
+        let region_id = region.id();
+        let term = delegate.term;
         let _ = self.ctx.store_sender(region_id).send(StoreMsg::Propose { region_id, term, data, callback });
         rx.await.unwrap_or_else(|_| Err(region_error::undetermined("the store is stopping")))
     }
@@ -387,8 +390,8 @@ impl RaftStore {
         let data =
             command::encode_gc_progress(version, &GcProgressCommand { progress: Some(progress), begins });
         let (tx, rx) = oneshot::channel();
-        let (region_id, callback) =
-            (ctx.region_id(), Callback::Write(Box::new(move |result| drop(tx.send(result)))));
+        let region_id = ctx.region_id();
+        let callback = Callback::Write(Box::new(move |result| drop(tx.send(result))));
         let _ = self.ctx.store_sender(region_id).send(StoreMsg::Propose { region_id, term, data, callback });
         rx.await.unwrap_or_else(|_| Err(region_error::undetermined("the store is stopping")))
     }
@@ -510,7 +513,8 @@ fn build_appliers(
 
 /// Starts the store threads and waits for their first round.
 async fn start_loops(engine: &Engine, loops: Vec<StoreLoop>) -> Result<Vec<JoinHandle<()>>> {
-    let (mut threads, mut started) = (Vec::new(), Vec::new());
+    let mut threads = Vec::new();
+    let mut started = Vec::new();
     for (i, mut store_loop) in loops.into_iter().enumerate() {
         threads.push(spawn(engine, "store-log", format!("log-{i}"), store_loop.log_writer())?);
         let (tx, rx) = oneshot::channel();
@@ -562,7 +566,8 @@ fn region_snapshot(
 }
 
 fn check_bounds(region: &metapb::Region, modify: &Modify) -> RegionResult<()> {
-    let (start, end) = (&region.start_key[..], &region.end_key[..]);
+    let start = &region.start_key[..];
+    let end = &region.end_key[..];
     let inside = match modify {
         Modify::Put(_, k, _) | Modify::Delete(_, k) | Modify::DeleteVersions(k) => {
             key::in_range(k, start, end)
@@ -777,7 +782,8 @@ impl RaftKv for RaftStore {
     }
 
     fn unsafe_destroy_range(&self, start: &[u8], end: &[u8]) -> std::result::Result<(), Error> {
-        let (from, to) = (key::data_key(start), key::data_end_key(end));
+        let from = key::data_key(start);
+        let to = key::data_end_key(end);
         // A wrong system clock only changes for how long the range is left out of the consistency checks.
         let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
         destroyed_ranges::record(
@@ -805,7 +811,8 @@ impl RaftKv for RaftStore {
     fn observe(&self, observer: Arc<dyn RegionObserver>) {
         let mut observers = self.ctx.observers.write();
         for delegate in self.ctx.registry.all().into_iter().map(|h| h.delegate()).filter(|p| p.is_leader) {
-            let (region, term) = (Arc::clone(&delegate.region), delegate.term);
+            let region = Arc::clone(&delegate.region);
+            let term = delegate.term;
             observer.on_region_event(&RegionEvent::BecameLeader { region, term });
         }
         observers.push(observer);

@@ -27,14 +27,16 @@ type Sample = BTreeMap<RegionId, PeerProgress>;
 impl RaftStore {
     /// Returns the progress of the regions in which this store votes. It waits up to [`WAIT`] for lagging replicas.
     pub async fn progress(&self) -> StoreProgress {
-        let (store_id, deadline) = (self.ctx.store_id, Instant::now() + WAIT);
+        let store_id = self.ctx.store_id;
+        let deadline = Instant::now() + WAIT;
         let ctx = Arc::clone(&self.ctx);
         let voter_sets = tokio::task::spawn_blocking(move || voter_sets(&ctx)).await;
         let (Ok(voter_sets), Some(mut open)) = (voter_sets, self.sample(deadline).await) else {
             let error = Some("a Raft thread does not respond".to_owned());
             return StoreProgress { store_id, error, ..StoreProgress::default() };
         };
-        let (mut latest, mut pause) = (open.clone(), PAUSE_MIN);
+        let mut latest = open.clone();
+        let mut pause = PAUSE_MIN;
         loop {
             let (behind, leaderless) = compare(store_id, &mut open, &latest);
             if !open.is_empty() && Instant::now() + pause < deadline {
@@ -98,7 +100,8 @@ fn voter_sets(ctx: &StoreContext) -> Vec<VoterSet> {
 /// Removes from the first sample, `open`, the regions that have caught up with it or are gone. For the others, returns
 /// the stores that are behind, and the number without a leader.
 fn compare(own: StoreId, open: &mut Sample, latest: &Sample) -> (Vec<Behind>, u64) {
-    let (mut behind, mut leaderless) = (BTreeMap::<StoreId, Behind>::new(), 0);
+    let mut behind = BTreeMap::<StoreId, Behind>::new();
+    let mut leaderless = 0;
     open.retain(|region_id, first| {
         let Some(latest) = latest.get(region_id) else { return false };
         let last_index = first.last_index;

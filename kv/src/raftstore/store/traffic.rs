@@ -24,7 +24,8 @@ impl RaftStore {
     /// Returns the counters of the regions that this store leads.
     pub(crate) fn leader_traffic(&self) -> Vec<Traffic> {
         let traffic = |handle: &RegionHandle| {
-            let (delegate, flow) = (handle.delegate(), &handle.flow);
+            let delegate = handle.delegate();
+            let flow = &handle.flow;
             delegate.is_leader.then(|| Traffic {
                 region: Arc::clone(&delegate.region),
                 term: delegate.term,

@@ -80,7 +80,8 @@ impl StoreLoop {
             return;
         }
         if message.checksum != 0 && peer.has_lost_entries(&from, &raft) {
-            let (region_id, index) = (message.region_id(), raft.commit);
+            let region_id = message.region_id();
+            let index = raft.commit;
             let reason = format!("region {region_id} lacks entry {index}, which this store had acknowledged");
             self.ctx.engine.fail(Error::Outdated(reason));
             return;
@@ -188,7 +189,8 @@ impl StoreLoop {
     fn on_tombstone_message(&mut self, message: &RaftMessage, to: &metapb::Peer) {
         let Some(peer) = self.peers.get(message.region_id()) else { return };
         let message_epoch = message.region_epoch.unwrap_or_default();
-        let (id, local_epoch) = (peer.id(), peer.region.region_epoch.unwrap_or_default());
+        let id = peer.id();
+        let local_epoch = peer.region.region_epoch.unwrap_or_default();
         if id != to.id() || message_epoch.conf_ver <= local_epoch.conf_ver {
             return;
         }

@@ -65,9 +65,11 @@ fn writer_stopped() -> Error {
 impl StoreLoop {
     /// Returns the body of the writer thread, which exits when this loop is dropped.
     pub(crate) fn log_writer(&mut self) -> impl FnOnce() + Send + use<> {
-        let ((batches, batch_rx), (result_tx, results)) = (bounded(1), bounded(1));
+        let (batches, batch_rx) = bounded(1);
+        let (result_tx, results) = bounded(1);
         self.writer.thread = Some((batches, results));
-        let (ctx, index) = (Arc::clone(&self.ctx), self.index);
+        let ctx = Arc::clone(&self.ctx);
+        let index = self.index;
         move || {
             for mut batch in batch_rx {
                 faults::panic_point("store-log");

@@ -84,7 +84,9 @@ pub(in crate::raftstore) fn reserve_bytes(config: &RaftConfig, engine: &Engine, 
 /// Refreshes the state, `elapsed` after the last time.
 pub(in crate::raftstore) fn refresh(ctx: &StoreContext, elapsed: Duration) {
     let Some(free) = free_bytes(&ctx.config, &ctx.engine, &ctx.raft_log) else { return };
-    let (store_id, had_space, was_slow) = (ctx.store_id, ctx.disk.has_space(false), ctx.disk.is_slow());
+    let store_id = ctx.store_id;
+    let had_space = ctx.disk.has_space(false);
+    let was_slow = ctx.disk.is_slow();
     let available = free.saturating_sub(ctx.engine.memtable_bytes() + ctx.backlog.bytes() as u64);
     ctx.disk.refresh(available, elapsed);
     ctx.engine.limit_compactions(available);

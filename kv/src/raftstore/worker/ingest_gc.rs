@@ -50,16 +50,14 @@ impl IngestedFiles {
 /// removes only partial uploads, because another store's log may reference the complete ones.
 pub(in crate::raftstore) fn remove_unused(ctx: &StoreContext, at_start: bool) -> Result<()> {
     let Ok(entries) = std::fs::read_dir(dir(&ctx.engine)) else { return Ok(()) };
-    let (now, mut first_seen) = (ctx.clock.now(), ctx.ingested.first_seen.lock());
+    let now = ctx.clock.now();
+    let mut first_seen = ctx.ingested.first_seen.lock();
     let seen_before = std::mem::take(&mut *first_seen);
     for entry in entries.flatten() {
         let name = entry.file_name().to_string_lossy().into_owned();
         let seen_at = seen_before.get(&name).copied().unwrap_or(now);
         first_seen.insert(name.clone(), seen_at);
-        let is_due = match at_start {
-            true => !name.ends_with(".sst"),
-            false => now >= seen_at + UNUSED_FILE_TTL,
-        };
+        let is_due = if at_start { !name.ends_with(".sst") } else { now >= seen_at + UNUSED_FILE_TTL };
         if !is_due {
             continue;
         }

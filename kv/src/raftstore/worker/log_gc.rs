@@ -83,9 +83,11 @@ impl Collector {
 
     /// Truncates the entries that are flushed and that no member needs. Returns whether any member needs a flushed entry.
     fn truncate_unneeded(&mut self, ctx: &StoreContext) -> Result<bool> {
-        let (keep, mut is_retaining) = (ctx.config.log_gc_keep, false);
+        let keep = ctx.config.log_gc_keep;
+        let mut is_retaining = false;
         for handle in ctx.registry.all() {
-            let (applied, unneeded) = (handle.applied_index(), unneeded_index(ctx, &handle));
+            let applied = handle.applied_index();
+            let unneeded = unneeded_index(ctx, &handle);
             let last = self.truncated_at.entry(handle.region_id).or_default();
             if unneeded >= applied && applied < *last + 2 * keep.max(1) {
                 continue;
@@ -135,7 +137,8 @@ fn unneeded_index(ctx: &StoreContext, handle: &RegionHandle) -> u64 {
 
 /// Returns whether the log takes more disk space or memory than it may.
 fn is_at_limit(ctx: &StoreContext) -> Result<bool> {
-    let (configured, used) = (ctx.config.log_size_max.map(ByteSize::bytes), ctx.raft_log.used_size_bytes());
+    let configured = ctx.config.log_size_max.map(ByteSize::bytes);
+    let used = ctx.raft_log.used_size_bytes();
     Ok(used > size_limit(configured, disk::capacity_bytes(ctx), ctx.disk.usable_bytes(), used)
         || ctx.raft_log.entry_count()? > memory::limit_bytes() as u64 / MEMORY_BYTES_PER_ENTRY)
 }

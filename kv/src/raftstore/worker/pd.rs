@@ -44,15 +44,18 @@ fn is_busy(ctx: &StoreContext) -> bool {
 pub(super) async fn store_heartbeats(ctx: Arc<StoreContext>, pd: Arc<dyn PdClient>, start_time_s: u32) {
     let mut ticks = tokio::time::interval(ctx.config.store_heartbeat_interval.0);
     ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
-    let (mut last, mut reported) = (now_s(), FlowTotals::default());
-    let (mut was_stalled, mut was_busy) = (false, false);
+    let mut last = now_s();
+    let mut reported = FlowTotals::default();
+    let mut was_stalled = false;
+    let mut was_busy = false;
     loop {
         let is_due = tokio::time::timeout(STALL_REPORT_INTERVAL, ticks.tick()).await.is_ok();
         let has_changed = ctx.repair.take_change() || is_busy(&ctx) != was_busy;
         if !is_due && !has_changed && !was_stalled && !ctx.is_stalled() {
             continue;
         }
-        let (now, totals) = (now_s(), FlowTotals::collect(&ctx));
+        let now = now_s();
+        let totals = FlowTotals::collect(&ctx);
         let mut stats = store_stats(&ctx, start_time_s, last, now);
         (was_stalled, was_busy) = (stats.is_stalled, stats.is_busy);
         // The totals can decrease when a peer is removed.
@@ -173,7 +176,8 @@ async fn run_stream(
                     }
                 }
                 Some(PdEvent::ValidatePeer { region_id, peer }) => {
-                let (ctx, pd) = (Arc::clone(ctx), Arc::clone(pd));
+                let ctx = Arc::clone(ctx);
+                let pd = Arc::clone(pd);
                 tokio::spawn(async move { validate_peer(&ctx, &*pd, region_id, peer).await });
             }
                 None => return,
@@ -218,7 +222,8 @@ fn size_bytes(ctx: &StoreContext, handle: &RegionHandle, region: &metapb::Region
 
 /// Builds the heartbeat of a region, if this store leads it.
 fn heartbeat(ctx: &StoreContext, handle: &RegionHandle) -> Option<pdpb::RegionHeartbeatRequest> {
-    let (delegate, load) = (handle.delegate(), handle.flow.unreported_load.lock().take());
+    let delegate = handle.delegate();
+    let load = handle.flow.unreported_load.lock().take();
     if !delegate.is_leader {
         return None;
     }
@@ -272,7 +277,8 @@ fn execute_step(
     if let Some(peer) = response.transfer_leader.as_ref().and_then(|t| t.peer) {
         handover::spawn_transfer(Arc::clone(ctx), Arc::clone(&delegate.region), peer);
     } else if let Some(step) = response.split_region.clone() {
-        let (ctx, pd) = (Arc::clone(ctx), Arc::clone(pd));
+        let ctx = Arc::clone(ctx);
+        let pd = Arc::clone(pd);
         tokio::spawn(async move {
             let keys =
                 if step.keys.is_empty() { midpoint_keys(&ctx, &delegate.region).await } else { step.keys };
@@ -281,7 +287,8 @@ fn execute_step(
             }
         });
     } else if let Some(changes) = conf_changes(&response) {
-        let (region_id, epoch) = (response.region_id(), response.region_epoch);
+        let region_id = response.region_id();
+        let epoch = response.region_epoch;
         // PD's knowledge of the other voters is seconds old.
         if let [(ConfChangeType::RemoveNode, voter)] = changes[..]
             && delegate.region.peers.iter().any(|p| p.id == voter.id && p.role() == metapb::PeerRole::Voter)
@@ -308,7 +315,8 @@ fn execute_step(
 
 /// Finds the midpoint of a region, for a split request without keys.
 async fn midpoint_keys(ctx: &Arc<StoreContext>, region: &Arc<metapb::Region>) -> Vec<Bytes> {
-    let (ctx, region) = (Arc::clone(ctx), Arc::clone(region));
+    let ctx = Arc::clone(ctx);
+    let region = Arc::clone(region);
     let midpoint = tokio::task::spawn_blocking(move || split_check::midpoint(&ctx, &region)).await;
     midpoint.ok().and_then(Result::ok).flatten().into_iter().collect()
 }

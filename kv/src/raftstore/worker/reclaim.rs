@@ -47,8 +47,10 @@ impl Candidates {
 /// Runs until the task is aborted, which also cancels its compaction.
 pub(super) async fn run(ctx: Arc<StoreContext>) {
     let running = Arc::new(());
-    let (mut candidates, mut pause) = (Candidates::default(), IDLE_INTERVAL);
-    let (mut had_space_at, mut has_warned) = (Instant::now(), false);
+    let mut candidates = Candidates::default();
+    let mut pause = IDLE_INTERVAL;
+    let mut had_space_at = Instant::now();
+    let mut has_warned = false;
     loop {
         tokio::time::sleep(std::mem::replace(&mut pause, IDLE_INTERVAL)).await;
         if ctx.disk.has_space(false) {
@@ -57,7 +59,9 @@ pub(super) async fn run(ctx: Arc<StoreContext>) {
         }
         let Some(floor) = floor_bytes(&ctx) else { continue };
         let Some(range) = candidates.take(&ctx, had_space_at.elapsed()) else { continue };
-        let (engine, compacted, task) = (ctx.engine.clone(), range.clone(), Arc::downgrade(&running));
+        let engine = ctx.engine.clone();
+        let compacted = range.clone();
+        let task = Arc::downgrade(&running);
         let work = tokio::task::spawn_blocking(move || {
             let has_room = || fs2::available_space(engine.dir()).is_ok_and(|free| free > floor);
             engine.reclaim(&compacted, || task.strong_count() > 0 && has_room())

@@ -81,7 +81,8 @@ impl RegionWorker {
                 (region_id, clear(&self.engine, &task), StoreMsg::Cleared { region_id })
             }
             RegionTask::Hash(task) => {
-                let (region_id, index) = (task.region.id(), task.index);
+                let region_id = task.region.id();
+                let index = task.index;
                 // The engine has reported a failed read itself.
                 let Ok(hash) = hash(&task) else { return true };
                 if self.engine.gc_rule().safe_point > task.gc_rule.safe_point {
@@ -234,16 +235,19 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let engine = Engine::open(dir.path(), &EngineConfig::default()).unwrap();
         // The check of region 2 cannot finish until its result is received, which simulates a long scan.
-        let ((to_checked, checked), (to_restored, restored)) = (bounded(0), bounded(1));
+        let (to_checked, checked) = bounded(0);
+        let (to_restored, restored) = bounded(1);
         let (tasks, rx) = bounded(11 * QUEUED_CHECKSUMS_MAX);
         let region = Arc::new(metapb::Region { id: 2, ..Default::default() });
         for index in 0..10 * QUEUED_CHECKSUMS_MAX as u64 {
-            let (region, snapshot) = (Arc::clone(&region), Arc::new(engine.snapshot()));
+            let region = Arc::clone(&region);
+            let snapshot = Arc::new(engine.snapshot());
             tasks
                 .send(RegionTask::Hash(HashTask { region, index, snapshot, gc_rule: GcRule::default() }))
                 .unwrap();
         }
-        let (region_id, from) = (RegionId(1), metapb::Peer::default());
+        let region_id = RegionId(1);
+        let from = metapb::Peer::default();
         tasks.send(RegionTask::FlushForSnapshot { region_id, from, message: Box::default() }).unwrap();
         let worker = RegionWorker { engine, rx, stores: vec![to_checked, to_restored] };
         let worker = std::thread::spawn(|| worker.run());

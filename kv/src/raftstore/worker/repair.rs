@@ -76,7 +76,8 @@ pub(super) async fn run(ctx: Arc<StoreContext>, pd: Arc<dyn PdClient>) {
 
 /// Lists PD's regions. Where PD knows none, it continues with the next local one.
 async fn list_regions(ctx: &StoreContext, pd: &dyn PdClient) -> pd_client::Result<Listing> {
-    let (mut listing, mut key) = (Listing { regions: BTreeMap::new(), is_complete: true }, Bytes::new());
+    let mut listing = Listing { regions: BTreeMap::new(), is_complete: true };
+    let mut key = Bytes::new();
     loop {
         let next = match pd.get_region(&key).await? {
             Some((region, _)) => {
@@ -100,7 +101,8 @@ async fn list_regions(ctx: &StoreContext, pd: &dyn PdClient) -> pd_client::Resul
 
 /// Makes one pass, and returns whether the repair is complete.
 fn pass(ctx: &StoreContext, listing: &Listing) -> engine::Result<bool> {
-    let (engine, regions) = (&ctx.engine, &listing.regions);
+    let engine = &ctx.engine;
+    let regions = &listing.regions;
     let io_error = |error: std::io::Error| Error::io(engine.dir().with_file_name(repair::KEPT_DIR), &error);
     let local = local_replicas(ctx)?;
     let is_only_voter = |replica: &LocalReplica| {
@@ -232,7 +234,8 @@ fn tombstone_for(
     local: &BTreeMap<RegionId, LocalReplica>,
 ) -> Option<RaftMessage> {
     let epoch = |region: &Region| region.region_epoch.unwrap_or_default();
-    let (region, own) = (&replica.region, epoch(&replica.region));
+    let region = &replica.region;
+    let own = epoch(&replica.region);
     let peer = *region.peers.iter().find(|peer| peer.store_id() == store_id)?;
     if let Some(current) = listing.regions.get(&region.id()) {
         return tombstone_message(current, peer);
@@ -245,7 +248,8 @@ fn tombstone_for(
     // A target that can still absorb the replica from its log must do so, or get a snapshot, before the data is deleted.
     let may_absorb = |expected: &&Region| {
         local.get(&expected.id()).is_some_and(|target| {
-            let (actual, expected) = (epoch(&target.region), epoch(expected));
+            let actual = epoch(&target.region);
+            let expected = epoch(expected);
             !target.is_fenced && actual.version <= expected.version && actual.conf_ver <= expected.conf_ver
         })
     };
@@ -304,7 +308,8 @@ mod tests {
 
     #[test]
     fn peers_are_broken_if_they_are_marked_or_forgotten() {
-        let (old, new) = (region(1, ("", ""), 1, 11), region(1, ("", ""), 1, FLOOR + 1));
+        let old = region(1, ("", ""), 1, 11);
+        let new = region(1, ("", ""), 1, FLOOR + 1);
         assert!(broken(&[&old], vec![intact(&old)]).is_empty());
         assert_eq!(broken(&[&old], vec![fenced(&old)]), [(11, true, false)]);
         assert_eq!(
@@ -318,8 +323,10 @@ mod tests {
 
     #[test]
     fn child_of_a_missed_split_waits_for_its_parent() {
-        let (whole, last) = (region(1, ("", "x"), 1, 11), region(3, ("x", ""), 1, 13));
-        let (child, parent) = (region(2, ("", "m"), 2, 12), region(1, ("m", "x"), 2, 11));
+        let whole = region(1, ("", "x"), 1, 11);
+        let last = region(3, ("x", ""), 1, 13);
+        let child = region(2, ("", "m"), 2, 12);
+        let parent = region(1, ("m", "x"), 2, 11);
         let regions = [&child, &parent, &last];
         assert_eq!(
             broken(&regions, vec![fenced(&whole), fenced(&last)]),
@@ -330,7 +337,8 @@ mod tests {
 
     #[test]
     fn merged_replica_stays_until_its_successor_is_repaired() {
-        let (source, mut merged) = (region(2, ("", "m"), 2, 12), region(1, ("", ""), 3, 11));
+        let source = region(2, ("", "m"), 2, 12);
+        let mut merged = region(1, ("", ""), 3, 11);
         let may_go = |merged: &Region, broken: &[RegionId]| {
             is_succeeded(STORE, &source, &listing(&[merged]).regions, &broken.iter().copied().collect())
         };
@@ -342,8 +350,10 @@ mod tests {
 
     #[test]
     fn fenced_replica_is_destroyed_once_it_is_removed_or_merged() {
-        let (source, target) = (region(2, ("", "m"), 2, 12), region(1, ("m", ""), 2, 11));
-        let (merged, unsplit) = (region(1, ("", ""), 3, 11), region(1, ("", ""), 1, 11));
+        let source = region(2, ("", "m"), 2, 12);
+        let target = region(1, ("m", ""), 2, 11);
+        let merged = region(1, ("", ""), 3, 11);
+        let unsplit = region(1, ("", ""), 1, 11);
         let tombstone = |replica: &LocalReplica, listing: Listing, target: LocalReplica| {
             tombstone_for(STORE, replica, &listing, &by_id(vec![target]))
         };

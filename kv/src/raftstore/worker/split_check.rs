@@ -56,12 +56,14 @@ pub(super) async fn run(
         let last = measured.get(&region_id).copied().unwrap_or(0);
         let check = tokio::task::spawn_blocking(move || snapshot_if_oversized(&worker_ctx, region_id, last));
         let Ok(Some(snapshot)) = check.await else { continue };
-        let (max, split_size) = (ctx.config.region_size_max.bytes(), ctx.config.region_split_size.bytes());
+        let max = ctx.config.region_size_max.bytes();
+        let split_size = ctx.config.region_split_size.bytes();
         let engine = ctx.engine.clone();
         let read = move || measure(&engine, &snapshot, split_size);
-        let read = match max > FOREGROUND_SCAN_BYTES_MAX {
-            true => background::run(read).await.ok(),
-            false => tokio::task::spawn_blocking(read).await.ok(),
+        let read = if max > FOREGROUND_SCAN_BYTES_MAX {
+            background::run(read).await.ok()
+        } else {
+            tokio::task::spawn_blocking(read).await.ok()
         };
         let Some(Ok(Measurement { size_bytes, weight, keys })) = read else { continue };
         measured.insert(region_id, size_bytes);
@@ -144,8 +146,11 @@ impl Scale {
 
 fn measure(engine: &Engine, snapshot: &RegionSnapshot, split_size: u64) -> Result<Measurement> {
     let region = snapshot.region();
-    let (mut sample_start, end) = (key::data_key(&region.start_key), key::data_end_key(&region.end_key));
-    let (sample_size_max, mut sample_size, mut sample_weight) = (split_size / SAMPLE_DIVISOR, 0, 0);
+    let mut sample_start = key::data_key(&region.start_key);
+    let end = key::data_end_key(&region.end_key);
+    let sample_size_max = split_size / SAMPLE_DIVISOR;
+    let mut sample_size = 0;
+    let mut sample_weight = 0;
     let mut scale = Scale { classify: engine.gc_rule().classify, key: Vec::new(), is_deleted: false };
     let options = || IterOptions { skip_cache: true, ..Default::default() };
     // Until a large transaction commits, most of its data is in its locks.
@@ -153,7 +158,9 @@ fn measure(engine: &Engine, snapshot: &RegionSnapshot, split_size: u64) -> Resul
     for (_, iter) in &mut iters {
         iter.seek_to_first()?;
     }
-    let (mut size, mut weight, mut part_weight) = (0_u64, 0, 0);
+    let mut size = 0_u64;
+    let mut weight = 0;
+    let mut part_weight = 0;
     let mut keys: Vec<Bytes> = Vec::new();
     while let Some((cf, iter)) =
         iters.iter_mut().filter(|(_, iter)| iter.valid()).min_by(|a, b| a.1.key().cmp(b.1.key()))
@@ -217,7 +224,9 @@ fn skip_target(engine: &Engine, start: &[u8], end: &[u8], bytes_max: u64) -> Opt
     // Find the longest prefix that the target shares with `start`, and then the bytes that follow it.
     let lengths: Vec<usize> = (1..=start.len()).collect();
     let prefix_len = lengths.partition_point(|len| distance(&candidate(*len, u128::MAX)) > bytes_max);
-    let (mut low, mut high, mut best) = (0, u128::MAX, None);
+    let mut low = 0;
+    let mut high = u128::MAX;
+    let mut best = None;
     for _ in 0..BISECTIONS_MAX {
         let middle = u128::midpoint(low, high);
         let key = candidate(prefix_len, middle);
@@ -303,7 +312,8 @@ mod tests {
         assert_eq!(keys.len(), 1);
         assert!((encoded(ROWS / 2)..encoded(ROWS / 4 * 3)).contains(&keys[0].to_vec()), "{keys:?}");
 
-        let (start, end) = (key::data_key(&encoded(999)), key::data_end_key(&[]));
+        let start = key::data_key(&encoded(999));
+        let end = key::data_end_key(&[]);
         let (_, skipped) = skip_target(&engine, &start, &end, 1 << 20).unwrap();
         assert!((1 << 19..=1 << 20).contains(&skipped), "{skipped} bytes");
     }

@@ -36,10 +36,13 @@ const WAKE_BATCH_INTERVAL: Duration = Duration::from_millis(10);
 pub(super) async fn run(ctx: Arc<StoreContext>) {
     let interval = ctx.config.tick.0 * ctx.config.heartbeat_ticks as u32;
     let masked_max = ctx.config.tick.0 * ctx.config.election_ticks as u32 * MASKED_ELECTION_TIMEOUTS_MAX;
-    let (store_id, mut probed_at, mut had_given_up) = (ctx.store_id, ctx.clock.now(), false);
+    let store_id = ctx.store_id;
+    let mut probed_at = ctx.clock.now();
+    let mut had_given_up = false;
     loop {
         tokio::time::sleep(interval).await;
-        let (now, stalled_for) = (ctx.clock.now(), ctx.stalled_for());
+        let now = ctx.clock.now();
+        let stalled_for = ctx.stalled_for();
         if stalled_for >= interval && stalled_for < masked_max {
             send_heartbeats(&ctx, interval);
         }

@@ -39,15 +39,17 @@ pub(super) async fn run(
     mut stop: watch::Receiver<bool>,
 ) {
     let window = config.window.0;
-    let (mut meter, mut is_halfway, mut busy_windows) = (Meter::default(), false, 0_u32);
+    let mut meter = Meter::default();
+    let mut is_halfway = false;
+    let mut busy_windows = 0_u32;
     while tokio::time::timeout(window / 2, stop.wait_for(|stop| *stop)).await.is_err() {
         is_halfway = !is_halfway;
         if is_halfway {
             meter.start_new(raft.leader_traffic(), Instant::now());
             continue;
         }
-        let (hot, requests) =
-            (meter.take_hot(raft.leader_traffic(), Instant::now(), window), service.take_load_samples());
+        let hot = meter.take_hot(raft.leader_traffic(), Instant::now(), window);
+        let requests = service.take_load_samples();
         let total: u64 = hot.iter().map(|(_, load)| load.leader_load()).sum();
         let is_busy = config.keys_per_second != 0 && total >= config.keys_per_second;
         busy_windows = if is_busy { busy_windows.saturating_add(1) } else { 0 };
@@ -130,7 +132,9 @@ mod tests {
             reads,
             writes: 0,
         };
-        let (mut meter, start, second) = (Meter::default(), Instant::now(), Duration::from_secs(1));
+        let mut meter = Meter::default();
+        let start = Instant::now();
+        let second = Duration::from_secs(1);
         meter.start_new((1..=4).map(|id| traffic(id, 1, 0)).collect(), start);
         meter.start_new(vec![traffic(1, 1, 100), traffic(2, 2, 100)], start + second);
         let last = vec![traffic(1, 1, 1000), traffic(2, 2, 1000), traffic(3, 2, 1000), traffic(4, 1, 100)];

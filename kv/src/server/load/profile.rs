@@ -68,14 +68,16 @@ impl<'a> Profile<'a> {
         let decode = |bound: &[u8]| {
             if bound.is_empty() { Some(Vec::new()) } else { codec::decode_bytes_exact(bound).ok() }
         };
-        let (start, end) = (decode(&region.start_key[..])?, decode(&region.end_key[..])?);
+        let start = decode(&region.start_key[..])?;
+        let end = decode(&region.end_key[..])?;
         let mut profile =
             Profile { accesses: Vec::new(), span_ends: Vec::new(), sampled_requests: 0, request_rate: 0.0 };
         for request in requests {
             if !request.keys.iter().all(|key| in_range(key, &start, &end)) {
                 continue;
             }
-            let (is_write, order) = (request.access == KeyAccess::Write, profile.sampled_requests);
+            let is_write = request.access == KeyAccess::Write;
+            let order = profile.sampled_requests;
             let rate = request.weight as f64 / window.as_secs_f64();
             let load = rate * request.keys_per_sample as f64 * if is_write { WRITTEN_KEY_LOAD } else { 1.0 };
             profile.accesses.extend(request.keys.iter().map(|key| Access {
@@ -103,12 +105,14 @@ impl<'a> Profile<'a> {
             return candidates;
         }
         let half_of = |access: &Access<'_>| usize::from(access.order >= self.sampled_requests / 2);
-        let (mut totals, mut before) = ([0.0_f64; 2], [0.0_f64; 2]);
+        let mut totals = [0.0_f64; 2];
+        let mut before = [0.0_f64; 2];
         for access in &self.accesses {
             totals[half_of(access)] += access.load;
         }
         let total = totals[0] + totals[1];
-        let (mut span_ends, mut crossing_load) = (self.span_ends.iter().peekable(), 0.0_f64);
+        let mut span_ends = self.span_ends.iter().peekable();
+        let mut crossing_load = 0.0_f64;
         let mut passed = 0;
         for (index, is_between_tables) in self.boundaries() {
             for access in &self.accesses[passed..index] {
@@ -141,9 +145,11 @@ impl<'a> Profile<'a> {
 
     /// Returns the indexes of the accesses before which a split is allowed, and whether each begins another table.
     fn boundaries(&self) -> Vec<(usize, bool)> {
-        let (mut boundaries, mut index) = (Vec::new(), 0);
+        let mut boundaries = Vec::new();
+        let mut index = 0;
         for table in self.accesses.chunk_by(|a, b| table_prefix(a.key) == table_prefix(b.key)) {
-            let (table_start, is_table) = (index, !table_prefix(table[0].key).is_empty());
+            let table_start = index;
+            let is_table = !table_prefix(table[0].key).is_empty();
             let has_many_keys = table.chunk_by(|a, b| a.key == b.key).count() >= TABLE_KEYS_MIN;
             for range in table.chunk_by(|a, b| range_prefix(a.key) == range_prefix(b.key)) {
                 let is_divisible = has_many_keys && !is_appended_to(range);
@@ -164,7 +170,8 @@ impl<'a> Profile<'a> {
     pub(super) fn hot_spots(&self) -> Vec<HotSpot> {
         let mut spots = Vec::new();
         for range in self.accesses.chunk_by(|a, b| range_prefix(a.key) == range_prefix(b.key)) {
-            let (prefix, load) = (range_prefix(range[0].key), load_of(range));
+            let prefix = range_prefix(range[0].key);
+            let load = load_of(range);
             if prefix.is_empty() || load < HOT_SPOT_LOAD_MIN {
                 continue;
             }
@@ -223,7 +230,8 @@ fn is_appended_to(accesses: &[Access<'_>]) -> bool {
     // Leaving out the middle third separates the others, although concurrent requests arrive out of order.
     writes.sort_by_key(|write| write.order);
     let third = writes.len() / 3;
-    let (early, late) = (&writes[..third], &writes[writes.len() - third..]);
+    let early = &writes[..third];
+    let late = &writes[writes.len() - third..];
     let highest = early.iter().map(|write| write.key).max().unwrap_or_default();
     if late.iter().filter(|write| write.key > highest).count() * 2 >= third {
         return true;

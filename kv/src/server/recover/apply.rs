@@ -38,7 +38,8 @@ pub(super) fn replace_regions(
     let mut batch = engine.batch();
     let is_kept = |range: &PlannedRange| is_own(range) && range.source.is_some();
     for run in plan.ranges.chunk_by(|a, b| is_kept(a) == is_kept(b)).filter(|run| !is_kept(&run[0])) {
-        let (start, end) = (data_key(&run[0].start), data_end_key(&run[run.len() - 1].end));
+        let start = data_key(&run[0].start);
+        let end = data_end_key(&run[run.len() - 1].end);
         for cf in Cf::DATA {
             batch.delete_range(cf, &start, &end);
         }

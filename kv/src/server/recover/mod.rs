@@ -56,7 +56,8 @@ impl StoppedStore {
     /// Fails if the directory is in use, incomplete or beyond salvage.
     pub async fn open(config: &Config) -> Result<Self, Error> {
         let storage = OpenedStorage::open(config, None).await?;
-        let (engine, log) = (&storage.engine, &storage.raft_log);
+        let engine = &storage.engine;
+        let log = &storage.raft_log;
         let (Some(log_ident), Some(engine_ident)) = (log.ident()?, engine.get(Cf::Raft, keys::STORE_IDENT)?)
         else {
             return Err(Error::Recovery(format!(
@@ -92,13 +93,14 @@ impl StoppedStore {
     /// Fails if the engine cannot be read or a record is malformed.
     pub fn scan(&self, prefix: &[u8]) -> mvcc::Result<Vec<(Bytes, Bytes)>> {
         let all_keys = RegionSnapshot::new(Arc::new(self.storage.engine.snapshot()), Arc::default(), 0);
-        let (start, end) = (codec::encoded_bytes(prefix), codec::encoded_bytes(&codec::prefix_next(prefix)));
+        let start = codec::encoded_bytes(prefix);
+        let end = codec::encoded_bytes(&codec::prefix_next(prefix));
         if self.storage.engine.has_gap(&key::data_key(&start), &key::data_key(&end)) {
             return Ok(Vec::new());
         }
         let options = ReadOptions { isolation: IsolationLevel::Rc, ..ReadOptions::for_ts(Timestamp::MAX) };
-        let (mut scanner, mut pairs) =
-            (MvccScanner::new(&all_keys, &start, &end, false, options), Vec::new());
+        let mut scanner = MvccScanner::new(&all_keys, &start, &end, false, options);
+        let mut pairs = Vec::new();
         while let Some((key, version)) = scanner.next()? {
             pairs.push((key, version?.value));
         }
@@ -138,7 +140,8 @@ impl StoppedStore {
     /// Fails as [`StoppedStore::check`] does, before any change, or if the files cannot be written.
     pub fn apply(self, plan: &Plan) -> Result<(), Error> {
         self.check(plan)?;
-        let (engine, log) = (&self.storage.engine, &self.storage.raft_log);
+        let engine = &self.storage.engine;
+        let log = &self.storage.raft_log;
         if !self.has_applied(plan) {
             // This precedes the commit point, or a crash would leave a note that fences the new replicas.
             salvage::remove_outdated_note(&self.dir)?;
@@ -190,7 +193,8 @@ async fn wait_until_applied(engine: &Engine, log: &RaftLog, store_id: StoreId) -
         let kind = log.entry(region_id, index).ok().flatten().and_then(|entry| entry.data.first().copied());
         matches!(kind, Some(KIND_COMMIT_MERGE | KIND_INGEST))
     };
-    let (mut previous, mut progressed_at) = (Vec::new(), Instant::now());
+    let mut previous = Vec::new();
+    let mut progressed_at = Instant::now();
     loop {
         if let Some(error) = engine.failure() {
             return Err(error);
@@ -219,9 +223,10 @@ fn pending_entries(
     for local in report::local_regions(engine, store_id)? {
         let region_id = local.region.id();
         // A sole voter commits its whole log, and does not persist its commit index.
-        let committed = match local.voters().iter().all(|voters| *voters == [local.peer_id]) {
-            true => log.last_index(region_id)?,
-            false => log.hard_state(region_id)?.map(|state| state.commit),
+        let committed = if local.voters().iter().all(|voters| *voters == [local.peer_id]) {
+            log.last_index(region_id)?
+        } else {
+            log.hard_state(region_id)?.map(|state| state.commit)
         };
         if committed.is_some_and(|committed| committed > local.applied_index) && !log.is_fenced(region_id)? {
             pending.push((region_id, local.applied_index + 1));

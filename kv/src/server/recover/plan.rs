@@ -170,7 +170,8 @@ fn plan_ranges(
         let (stores, loss) = match successor {
             None => (vec![first_store], Loss::All),
             Some(successor) => {
-                let (replica, peers) = (successor.replica, &by_region[&successor.replica.region_id]);
+                let replica = successor.replica;
+                let peers = &by_region[&successor.replica.region_id];
                 let copies = peers.iter().filter(|peer| peer.is_copy_of(&successor));
                 let is_damaged = replica.has_gap && copies.clone().all(|copy| copy.replica.has_gap);
                 let mut stores = vec![successor.store.store_id];
@@ -285,7 +286,8 @@ mod tests {
         let ranges = &plan.ranges;
         assert!(ranges[0].start.is_empty() && ranges[ranges.len() - 1].end.is_empty());
         assert!(ranges.windows(2).all(|pair| pair[0].end == pair[1].start && pair[0].start < pair[0].end));
-        let (mut ids, mut lines) = (Vec::new(), Vec::new());
+        let mut ids = Vec::new();
+        let mut lines = Vec::new();
         for range in ranges {
             ids.push(range.region_id.get());
             ids.extend(range.peers.iter().map(|(_, id)| id.get()));

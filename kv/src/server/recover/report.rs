@@ -157,7 +157,8 @@ fn describe_replica(engine: &Engine, log: &RaftLog, local: &LocalRegion) -> Resu
     };
     let has_gap = engine.has_gap(&bounds.lower, &bounds.upper);
     let mut has_locks = has_gap || Arc::new(engine.snapshot()).iter(Cf::Lock, bounds).seek_to_first()?;
-    let (mut usable_index, mut is_changing) = (*applied_index, local.is_merging);
+    let mut usable_index = *applied_index;
+    let mut is_changing = local.is_merging;
     for entry in log.entries(applied_index + 1..=log.last_index) {
         let entry = entry?;
         is_changing |= entry.get_entry_type() != EntryType::EntryNormal;

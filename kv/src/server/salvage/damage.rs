@@ -99,7 +99,8 @@ fn finish_replacement(dir: &Path) -> Result<()> {
     let names = [ENGINE_DIR, LOG_DIR];
     let is_committed = names.iter().any(|name| !dir.join(name).exists() && new_dir(dir, name).exists());
     for name in names {
-        let (path, new) = (dir.join(name), new_dir(dir, name));
+        let path = dir.join(name);
+        let new = new_dir(dir, name);
         if !is_committed {
             remove_dir(&new)?;
         } else if new.exists() {
@@ -167,9 +168,12 @@ fn salvage(config: &Config, has_other_stores: bool) -> std::result::Result<(), n
 /// Builds the new directories for the damage that a note names, or for any in the SST files if it names nothing.
 fn prepare(config: &Config, note: &str) -> Result<Changes> {
     let dir = &config.data_dir;
-    let (old_db, new_db) = (dir.join(ENGINE_DIR), new_dir(dir, ENGINE_DIR));
-    let (old_log, new_log) = (dir.join(LOG_DIR), new_dir(dir, LOG_DIR));
-    let (suspects, is_log_named) = (sst_numbers(note), note.contains(&old_log.display().to_string()));
+    let old_db = dir.join(ENGINE_DIR);
+    let new_db = new_dir(dir, ENGINE_DIR);
+    let old_log = dir.join(LOG_DIR);
+    let new_log = new_dir(dir, LOG_DIR);
+    let suspects = sst_numbers(note);
+    let is_log_named = note.contains(&old_log.display().to_string());
     let mut changes = Changes { set_aside: received_files_in(dir, note), ..Changes::default() };
     if !changes.set_aside.is_empty() {
         changes.given_up = Some("the data of an import".to_owned());
@@ -246,7 +250,8 @@ fn end_gaps_outside_replicas(engine: &Engine) -> Result<()> {
         .map(|state| (data_key(&state.region.start_key), data_end_key(&state.region.end_key)))
         .collect();
     ranges.sort();
-    let (mut batch, mut covered) = (engine.batch(), data_key(b""));
+    let mut batch = engine.batch();
+    let mut covered = data_key(b"");
     for (start, end) in ranges {
         if covered < start {
             batch.end_gaps(&covered, &start);
@@ -314,7 +319,8 @@ mod tests {
     fn interrupted_salvage_replaces_both_directories_or_neither() {
         for moved in 0..=2 {
             let temporary = tempfile::tempdir().unwrap();
-            let (dir, names) = (temporary.path(), [LOG_DIR, ENGINE_DIR]);
+            let dir = temporary.path();
+            let names = [LOG_DIR, ENGINE_DIR];
             for name in names {
                 fs::create_dir_all(dir.join(name).join("old")).unwrap();
                 fs::create_dir_all(new_dir(dir, name).join("new")).unwrap();

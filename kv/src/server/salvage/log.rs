@@ -55,7 +55,8 @@ pub(super) fn copy(
         |id: &RegionId| replicas.get(id).is_none_or(|replica| replica.region.peers.len() > 1);
     let was_closed = RaftLog::was_closed(source)?;
     let new = RaftLog::open(target, config)?;
-    let (mut batch, mut lost) = (new.batch(), BTreeSet::new());
+    let mut batch = new.batch();
+    let mut lost = BTreeSet::new();
     let mut ids: BTreeSet<RegionId> = replicas.keys().copied().collect();
     match RaftLog::open_damaged(source, config) {
         Ok(old) => {
@@ -131,7 +132,8 @@ pub(super) fn start_afresh(
 
 /// Returns the replicas in the engine, and the regions that have a tombstone.
 fn load_replicas(engine: &Engine) -> Result<(BTreeMap<RegionId, Replica>, BTreeSet<RegionId>)> {
-    let (mut replicas, mut removed) = (BTreeMap::new(), BTreeSet::new());
+    let mut replicas = BTreeMap::new();
+    let mut removed = BTreeSet::new();
     for (id, state) in load_region_states(engine)? {
         let applied = engine
             .get(Cf::Raft, &keys::apply_state(id))?
@@ -153,8 +155,9 @@ fn copy_region(
     id: RegionId,
     applied: Option<RaftTruncatedState>,
 ) -> Result<LogLoss> {
-    let (mut truncated, mut hard_state, applying) =
-        (old.truncated(id)?, old.hard_state(id)?, old.applying(id)?);
+    let mut truncated = old.truncated(id)?;
+    let mut hard_state = old.hard_state(id)?;
+    let applying = old.applying(id)?;
     let mut start = truncated.map_or(INIT_LOG_INDEX, |truncated| truncated.index);
     let last = old.last_index(id)?.unwrap_or(start);
     let mut end = last_readable(old, id, start, last)?;
@@ -170,7 +173,9 @@ fn copy_region(
         state.term = state.term.max(applied.term);
     }
 
-    let (mut batch, mut entries, mut size_bytes) = (new.batch(), Vec::new(), 0);
+    let mut batch = new.batch();
+    let mut entries = Vec::new();
+    let mut size_bytes = 0;
     for index in start + 1..=end {
         let missing =
             || Error::Corruption(format!("{}: entry {index} of region {id} is missing", old.dir().display()));

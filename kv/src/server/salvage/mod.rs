@@ -99,7 +99,8 @@ pub async fn start_generation(
 ) -> Result<u64, node::Error> {
     let stores = pd.get_all_stores().await?;
     let known = stores.iter().find(|store| store.id() == store_id).map_or(0, |store| store.log_generation);
-    let (own, is_floor_pending) = (log.generation()?, log.peer_floor()? == u64::MAX);
+    let own = log.generation()?;
+    let is_floor_pending = log.peer_floor()? == u64::MAX;
     // A log that had to be started afresh has no generation, and its replicas are fenced already.
     let is_log_new = is_floor_pending && own == 0;
     let mismatch =
@@ -116,7 +117,8 @@ pub async fn start_generation(
     }
     // PD's IDs only grow, so every peer that the store may have had is below the next one.
     let floor = if is_floor_pending || outdated.is_some() { Some(pd.alloc_ids(1).await?) } else { None };
-    let (mut batch, generation) = (log.batch(), own.max(known) + 1);
+    let mut batch = log.batch();
+    let generation = own.max(known) + 1;
     for region_id in fenced {
         batch.fence(region_id)?;
     }
@@ -172,7 +174,8 @@ pub(super) async fn raise_generations(
                 continue;
             }
             meta.log_generation += 1;
-            let (log, generation) = (raft.ctx.raft_log.clone(), meta.log_generation);
+            let log = raft.ctx.raft_log.clone();
+            let generation = meta.log_generation;
             let write = move || {
                 let mut batch = log.batch();
                 batch.put_generation(generation).and_then(|()| log.write(&mut batch, true))

@@ -161,7 +161,8 @@ impl Checker<'_> {
     }
 
     fn check_writes(&mut self) {
-        let (history, rows) = (self.history, self.rows);
+        let history = self.history;
+        let rows = self.rows;
         for (txn, record) in history.iter().enumerate() {
             for (row, element) in record.appends() {
                 if self.committed[txn] && rows[row].iter().filter(|e| **e == element).count() != 1 {
@@ -274,7 +275,8 @@ impl Checker<'_> {
     /// lie outside `buckets` and may have been current in its interval, so only the dependencies that hold for
     /// all of them are certain.
     fn add_predicate_read(&mut self, reader: Node, row: Row, buckets: &[usize]) {
-        let (list, interval) = (&self.rows[row], self.interval(reader));
+        let list = &self.rows[row];
+        let interval = self.interval(reader);
         let own_index = (0..list.len()).find(|index| self.writer_at(row, *index) == Some(reader.txn));
         let may_be_current = |len: &usize| {
             let (before, after) = self.writers_around(row, *len);
@@ -328,7 +330,8 @@ impl Checker<'_> {
         for node in topological_order(successors) {
             let bound = bounds[node].map(|(ts, ..)| ts);
             if commit_ts(node).is_some() && commit_ts(node) < bound {
-                let (mut path, mut txns) = (format!("T{}", nodes[node].txn), vec![nodes[node].txn]);
+                let mut path = format!("T{}", nodes[node].txn);
+                let mut txns = vec![nodes[node].txn];
                 let mut at = node;
                 while let Some((_, from, dependency)) = bounds[at].filter(|_| commit_ts(at) != bound) {
                     path = format!("T{} {:?} -{dependency:?}-> {path}", nodes[from].txn, nodes[from].kind);

@@ -150,7 +150,8 @@ fn phantoms_are_found() {
     let skew = [concurrent(&[not_in(0, 2), Op::Append(1, 1)]), concurrent(&[not_in(1, 1), Op::Append(0, 2)])];
     assert_eq!(verdict(&skew, &[&[2], &[1]]), "G2");
     // The row enters bucket 1 and leaves it again.
-    let (enter, leave) = (txn(during(10, 11), &[Op::Append(0, 1)]), txn(during(20, 21), &[Op::Append(0, 2)]));
+    let enter = txn(during(10, 11), &[Op::Append(0, 1)]);
+    let leave = txn(during(20, 21), &[Op::Append(0, 2)]);
     let run = |commit| verdict(&[enter.clone(), leave.clone(), txn(commit, &[not_in(0, 1)])], &[&[1, 2]]);
     assert_eq!(run(during(1, 2)), "ok");
     assert_eq!(run(during(15, 16)), "Phantom");

@@ -122,7 +122,8 @@ pub(super) fn run(seed: u64, mix: FaultMix, bug: Option<Bug>) -> Report {
     if mix == FaultMix::Messages {
         cluster.network.set_fault_probability(0.05);
     }
-    let (mut commits, mut stalled_steps) = (0, 0);
+    let mut commits = 0;
+    let mut stalled_steps = 0;
     for _ in 0..STEPS {
         cluster.step();
         cluster.disturb(mix);
@@ -208,10 +209,13 @@ impl Cluster {
         let transport =
             SimTransport { network: Arc::clone(&self.network), release, bug: self.bug, gate, local_store };
         let client = Client::new(Arc::new(transport));
-        let (network, workload) = (Arc::clone(&self.network), Arc::clone(&self.workload));
+        let network = Arc::clone(&self.network);
+        let workload = Arc::clone(&self.workload);
         let session = Session { id, client, network, workload, rng: StdRng::from_rng(&mut self.world.rng) };
-        let (process, token) = (Process::new(), Arc::new(()));
-        let (running, lease) = (Arc::downgrade(&token), Arc::new(OnceLock::new()));
+        let process = Process::new();
+        let token = Arc::new(());
+        let running = Arc::downgrade(&token);
+        let lease = Arc::new(OnceLock::new());
         let lease_id = Arc::clone(&lease);
         process.spawn(async move {
             session.client.refresh_release().await.expect("the simulated PD always answers");
@@ -353,8 +357,8 @@ impl Cluster {
     }
 
     fn inject_fault(&mut self) {
-        let (store, client) =
-            (self.world.rng.random_range(0..STORES), self.world.rng.random_range(0..CLIENTS));
+        let store = self.world.rng.random_range(0..STORES);
+        let client = self.world.rng.random_range(0..CLIENTS);
         let duration = self.world.rng.random_range(10 * MS..200 * MS);
         let until = self.world.now + duration;
         match self.world.rng.random_range(0..100) {

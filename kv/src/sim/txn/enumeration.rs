@@ -75,7 +75,8 @@ fn number(variable: &str) -> Option<u64> {
 
 /// Runs schedules on new stores, up to the first that fails. Returns their results, and the counted events.
 fn run_batch(schedules: &[Schedule]) -> (Vec<Trial>, BTreeMap<String, u64>) {
-    let (mut runner, mut trials) = (Runner::new(None), Vec::new());
+    let mut runner = Runner::new(None);
+    let mut trials = Vec::new();
     for schedule in schedules {
         let trial = catch_unwind(AssertUnwindSafe(|| runner.run(schedule))).unwrap_or_else(|panic| {
             let text =
@@ -147,7 +148,8 @@ impl Enumeration {
         len: usize,
         schedule: impl Fn(usize) -> Schedule + Sync,
     ) -> Vec<Parent> {
-        let (next, passed) = (AtomicUsize::new(0), Mutex::new(BTreeMap::new()));
+        let next = AtomicUsize::new(0);
+        let passed = Mutex::new(BTreeMap::new());
         let work = || {
             while self.deadline.is_none_or(|deadline| Instant::now() < deadline) {
                 let start = next.fetch_add(BATCH_LEN, Ordering::Relaxed);

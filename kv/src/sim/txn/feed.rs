@@ -103,7 +103,8 @@ mod tests {
 
     #[test]
     fn missing_and_invented_changes_are_found() {
-        let (key, value) = (Bytes::from("key"), |ts: u64| (ts > 0).then(|| Bytes::from(ts.to_string())));
+        let key = Bytes::from("key");
+        let value = |ts: u64| (ts > 0).then(|| Bytes::from(ts.to_string()));
         let compare = |returned: &[u64], stored: &[u64], safe_point| {
             let change = |ts: &u64| KeyChange {
                 key: key.clone(),

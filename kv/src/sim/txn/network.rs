@@ -116,7 +116,8 @@ impl Network {
     }
 
     pub(super) fn renew_lease(&self, request: &RenewLeaseRequest) -> RenewLeaseResponse {
-        let (now, elapsed_ms) = (self.allocate_timestamps(1), self.elapsed_ms());
+        let now = self.allocate_timestamps(1);
+        let elapsed_ms = self.elapsed_ms();
         let State { keeper, term_start_ms, .. } = &mut *self.state.lock();
         keeper.renew(request, Duration::from_millis(elapsed_ms.saturating_sub(*term_start_ms)), now)
     }
@@ -225,7 +226,8 @@ impl Network {
             (delivery, rng.random_range(30..800), stores.get(&store).cloned())
         };
         let delay_ms = |late| if delivery == late { late_ms } else { self.latency_ms() };
-        let (request_ms, response_ms) = (delay_ms(Delivery::RequestLate), delay_ms(Delivery::ResponseLate));
+        let request_ms = delay_ms(Delivery::RequestLate);
+        let response_ms = delay_ms(Delivery::ResponseLate);
         // A crash drops tasks in no particular order, so dropping a responder must not wake its caller.
         let (responder, mut responses) = mpsc::channel::<Option<T>>(1);
         let _keeps_channel_open = responder.clone();

@@ -197,8 +197,9 @@ async fn read_key(cluster: &ClusterHandle, key: Bytes) -> Result<Vec<Record>> {
         return Err(rutile_client::Error::Protocol(response.error));
     };
     let record = |write: MvccWrite| {
-        let (op, start_ts, commit_ts) =
-            (write.r#type(), Timestamp(write.start_ts), Timestamp(write.commit_ts));
+        let op = write.r#type();
+        let start_ts = Timestamp(write.start_ts);
+        let commit_ts = Timestamp(write.commit_ts);
         let long = values.iter().find(|value| value.start_ts == write.start_ts);
         let value = (op == Op::Put).then(|| long.map_or(write.short_value, |long| long.value.clone()));
         Record { key: key.clone(), op, start_ts, commit_ts, value }

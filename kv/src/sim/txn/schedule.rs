@@ -207,9 +207,10 @@ pub(super) fn faults_at(steps: &[Step], step: u8) -> Vec<Event> {
     }
     add(&[Elect, Transfer, Restart], Some(0));
     for row in INITIAL_ROWS {
-        match boundaries.contains(&row) {
-            true => add(&[Elect, Transfer, Restart, MergeLeft, MergeRight], Some(row)),
-            false => add(&[Split], Some(row)),
+        if boundaries.contains(&row) {
+            add(&[Elect, Transfer, Restart, MergeLeft, MergeRight], Some(row))
+        } else {
+            add(&[Split], Some(row))
         }
     }
     faults
@@ -271,13 +272,16 @@ impl Runner {
         self.set_up(schedule);
         let first_txn = self.cluster.workload.lock().history.len();
         self.start_clients(schedule.path);
-        let (mut events, mut steps) = (schedule.events.iter().peekable(), Vec::new());
+        let mut events = schedule.events.iter().peekable();
+        let mut steps = Vec::new();
         loop {
             let next = self.next_request(schedule.path);
             let request = next.as_ref().map(|(_, held)| &held.request);
-            let (name, changes_locks) = (request.map(StoreRequest::name), request.is_some_and(changes_locks));
+            let name = request.map(StoreRequest::name);
+            let changes_locks = request.is_some_and(changes_locks);
             self.cluster.network.trace(format_args!("step {}: {}", steps.len(), name.unwrap_or("end")));
-            let (client, mut delivery) = (next.as_ref().map(|(client, _)| *client), Delivery::Normal);
+            let client = next.as_ref().map(|(client, _)| *client);
+            let mut delivery = Delivery::Normal;
             while let Some(event) =
                 events.next_if(|event| next.is_none() || usize::from(event.step) <= steps.len())
             {
@@ -304,9 +308,10 @@ impl Runner {
     /// Restores the path's regions and the initial rows.
     fn set_up(&mut self, schedule @ Schedule { path, events }: &Schedule) {
         for row in INITIAL_ROWS {
-            match path.layout.iter().any(|(first, _)| *first == row) {
-                true => self.split(row),
-                false => self.merge(row, row, row - 1),
+            if path.layout.iter().any(|(first, _)| *first == row) {
+                self.split(row)
+            } else {
+                self.merge(row, row, row - 1)
             }
         }
         path.layout.iter().for_each(|(row, store)| self.elect(*row, *store));
@@ -341,7 +346,9 @@ impl Runner {
 
     /// Returns the next request with the index of its client, or `None` if the clients have nothing left to do.
     fn next_request(&mut self, path: &Path) -> Option<(usize, HeldRequest)> {
-        let (gates, mut next, mut quiet_steps) = (&self.gates, None, 0);
+        let gates = &self.gates;
+        let mut next = None;
+        let mut quiet_steps = 0;
         self.cluster.run_until("the path continues", |cluster| {
             next = gates
                 .iter()
@@ -396,7 +403,8 @@ impl Runner {
                 self.elect(argument, (leader + 1) % STORES);
             }
             (EventKind::Transfer, _) => {
-                let (key, old) = (pd_key(argument), self.leader(argument));
+                let key = pd_key(argument);
+                let old = self.leader(argument);
                 self.change_regions(
                     |cluster| cluster.transfer_leader_gracefully(&key),
                     |cluster| cluster.world.leader(&key).is_some_and(|(leader, _)| leader != old),

@@ -94,7 +94,8 @@ pub(super) struct Session {
 impl Session {
     /// Returns another session of the same client.
     pub(super) fn fork(&mut self, id: usize) -> Session {
-        let (network, workload) = (Arc::clone(&self.network), Arc::clone(&self.workload));
+        let network = Arc::clone(&self.network);
+        let workload = Arc::clone(&self.workload);
         Session { id, client: self.client.clone(), network, workload, rng: StdRng::from_rng(&mut self.rng) }
     }
 
@@ -141,9 +142,10 @@ impl Session {
     /// Runs a transaction with only snapshot reads, of which followers serve many.
     async fn read_from_replicas(&mut self) {
         // A follower is most likely to lag behind a new snapshot. The local one serves only a snapshot's later reads.
-        let (read_from, isolation) = match self.rng.random_bool(0.5) {
-            true => (ReadFrom::Follower, Isolation::ReadCommitted),
-            false => (ReadFrom::Local, Isolation::RepeatableRead),
+        let (read_from, isolation) = if self.rng.random_bool(0.5) {
+            (ReadFrom::Follower, Isolation::ReadCommitted)
+        } else {
+            (ReadFrom::Local, Isolation::RepeatableRead)
         };
         let options = TxnOptions { read_from, ..self.random_options(TxnMode::Pessimistic, false) };
         let mut running = self.begin_with(options, isolation).await;
@@ -248,7 +250,8 @@ impl Session {
         let txn = self.client.begin(options).await.expect("the simulated PD is always available");
         let began = Interval { start, end: self.tick() };
         let start_ts = txn.try_start_ts().unwrap_or_default();
-        let (deferred, range_locks) = (txn.defers_write_locks(), !self.client.is_on_tikv());
+        let deferred = txn.defers_write_locks();
+        let range_locks = !self.client.is_on_tikv();
         let index = {
             let mut workload = self.workload.lock();
             workload.history.push(Txn::default());
@@ -531,7 +534,8 @@ impl RunningTxn<'_> {
     async fn lock_range(&mut self, rows: Range<Row>, shared: bool, wait: LockWait) -> Result<()> {
         self.log(&format!("lock range {rows:?}, shared {shared}, {wait:?}"));
         let options = LockScanOptions { wait, shared, ..LockScanOptions::default() };
-        let (mut scanner, mut found) = (self.txn.lock_scan(KeySpace::Rows.range(&rows), options), Vec::new());
+        let mut scanner = self.txn.lock_scan(KeySpace::Rows.range(&rows), options);
+        let mut found = Vec::new();
         while let Some(page) = scanner.next_page(ROWS).await? {
             found.extend(page.into_iter().map(|LockedPair { key, value, .. }| (key, value)));
         }
@@ -542,7 +546,9 @@ impl RunningTxn<'_> {
     /// Runs a statement, and undoes it if it fails or is killed. Returns whether the transaction can
     /// continue.
     async fn run_statement(&mut self, statement: Statement) -> bool {
-        let (savepoint, ops, known) = (self.txn.begin_statement(), self.record.ops.len(), self.known.clone());
+        let savepoint = self.txn.begin_statement();
+        let ops = self.record.ops.len();
+        let known = self.known.clone();
         let has_faults = self.session.workload.lock().has_faults;
         let kill_after_ms =
             if has_faults && self.chance(0.02) { self.random(1..100) as u64 } else { 3_600_000 };
@@ -647,7 +653,8 @@ impl RunningTxn<'_> {
     }
 
     fn random_rows(&mut self) -> Vec<Row> {
-        let (first, second) = (self.random_row(), self.random_row());
+        let first = self.random_row();
+        let second = self.random_row();
         if first != second && self.chance(0.4) { vec![first, second] } else { vec![first] }
     }
 
@@ -742,7 +749,8 @@ impl RunningTxn<'_> {
 
     /// An autocommit point select, which needs no timestamp.
     async fn read_latest(&mut self) -> Result<()> {
-        let (row, start) = (self.random_row(), self.session.tick());
+        let row = self.random_row();
+        let start = self.session.tick();
         self.log("read the latest version");
         let value = self.session.client.snapshot(Timestamp::MAX).get(&KeySpace::Rows.key(row)).await?;
         self.observe(row, value.as_ref(), ReadKind::Latest(Interval { start, end: self.session.tick() }));
@@ -836,8 +844,8 @@ impl RunningTxn<'_> {
     /// A locking scan with a random direction and limit. Returns the rows that it has locked.
     async fn locking_scan(&mut self, shared: bool, wait: LockWait) -> Result<Vec<Row>> {
         let (space, positions) = self.random_range();
-        let (reverse, limit) =
-            (self.chance(0.3), *[1, 2, ROWS].choose(&mut self.session.rng).expect("a limit"));
+        let reverse = self.chance(0.3);
+        let limit = *[1, 2, ROWS].choose(&mut self.session.rng).expect("a limit");
         let skips = self.chance(0.1);
         let scan_wait = if skips { LockWait::SkipLocked } else { wait };
         // A shared scan of a covering index does not lock the rows.
@@ -897,7 +905,8 @@ impl RunningTxn<'_> {
         let list = self.known.get_mut(&row).expect("the row has been read");
         let previous = list.last().copied();
         list.push(element);
-        let (key, value) = (KeySpace::Rows.key(row), table::encode(row, list));
+        let key = KeySpace::Rows.key(row);
+        let value = table::encode(row, list);
         match previous {
             Some(_) => self.txn.overwrite(key, Some(value.clone()))?,
             None => self.txn.insert(key, value.clone())?,

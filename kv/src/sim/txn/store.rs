@@ -37,7 +37,8 @@ pub(super) fn start(raft: &Arc<RaftStore>, network: &Arc<Network>, process: &Pro
     process.spawn(gc.run(stop.clone()));
     process.spawn(scheduler.clone().run_range_lock_sweeps(stop.clone()));
     process.spawn(scheduler.advance_resolved_ts(RESOLVED_TS_INTERVAL, stop));
-    let (mut requests, network) = (network.listen(raft.store_id()), Arc::clone(network));
+    let mut requests = network.listen(raft.store_id());
+    let network = Arc::clone(network);
     process.spawn(async move {
         let _running = running;
         while let Some(request) = requests.recv().await {

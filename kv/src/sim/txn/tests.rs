@@ -37,7 +37,8 @@ fn problems(report: &Report) -> String {
 #[test]
 fn histories_have_no_anomalies() {
     let seeds = seeds("1-12");
-    let (mut failed, mut counts) = (Vec::new(), BTreeMap::<String, u64>::new());
+    let mut failed = Vec::new();
+    let mut counts = BTreeMap::<String, u64>::new();
     for seed in seeds.iter().copied() {
         let report = replayable(seed, || run(seed, fault_mix(seed), None));
         let problems = problems(&report);
@@ -77,7 +78,8 @@ fn histories_have_no_anomalies() {
 #[test]
 fn same_seed_gives_same_history() {
     for seed in seeds("13-15") {
-        let (first, second) = (run(seed, fault_mix(seed), None), run(seed, fault_mix(seed), None));
+        let first = run(seed, fault_mix(seed), None);
+        let second = run(seed, fault_mix(seed), None);
         for (first, second) in first.history.iter().zip(&second.history) {
             assert!(first == second, "seed {seed} runs differently each time:\n{first}\n{second}");
         }

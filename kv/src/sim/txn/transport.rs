@@ -158,7 +158,9 @@ impl Transport for SimTransport {
 
     async fn catch_up(&self, read_index: kvrpcpb::RegionReadIndex) -> bool {
         let Some(store) = self.local_store else { return false };
-        let (region_id, index, term) = (read_index.region_id(), read_index.index, read_index.term);
+        let region_id = read_index.region_id();
+        let index = read_index.index;
+        let term = read_index.term;
         let call = self.network.call_store(store, move |service| {
             Box::pin(async move { service.scheduler().catch_up(region_id, index, term).await.is_ok() })
         });
@@ -176,7 +178,8 @@ impl Transport for SimTransport {
         if changes_locks(&request) {
             self.network.sent.lock().push((store, request.clone()));
         }
-        let (network, bug) = (Arc::clone(&self.network), self.bug);
+        let network = Arc::clone(&self.network);
+        let bug = self.bug;
         let call = self
             .network
             .call_store(store, move |service| Box::pin(serve(network, service, store, request, bug)));
@@ -264,7 +267,8 @@ pub(super) fn changes_locks(request: &StoreRequest) -> bool {
 pub(super) fn deliver_copy(network: &Arc<Network>, store: StoreId, request: StoreRequest) -> Weak<()> {
     network.trace(format_args!("a late copy of {} is sent to store {store}", request.name()));
     network.count("late copy");
-    let (in_flight, shared) = (Arc::new(()), Arc::clone(network));
+    let in_flight = Arc::new(());
+    let shared = Arc::clone(network);
     let token = Arc::downgrade(&in_flight);
     let deliver: Request = Box::new(move |service| {
         Box::pin(async move {

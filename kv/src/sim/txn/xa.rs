@@ -47,7 +47,9 @@ pub(super) async fn run_branch(
     txn: PreparedTransaction,
     commits: bool,
 ) -> Result<()> {
-    let (state, mut parts, commit) = (State::Preparing, Vec::new(), Interval::default());
+    let state = State::Preparing;
+    let mut parts = Vec::new();
+    let commit = Interval::default();
     for part in 0..txn.part_count() {
         parts.push(txn.part(part).await.expect("the parts are in memory"));
     }

@@ -77,7 +77,8 @@ pub fn find_conflict(
 ///
 /// Fails with `KeyIsLocked` if it would, or if storage cannot be read.
 pub fn check_uncontended(reader: &mut CommandReader, key: &Key, start_ts: Timestamp) -> Result<()> {
-    let (locks, claim) = (reader.locks(key)?, Claim { start_ts, mode: LockMode::key(false), place: None });
+    let locks = reader.locks(key)?;
+    let claim = Claim { start_ts, mode: LockMode::key(false), place: None };
     find_conflict(reader, key, &locks, None, claim)?.map_or(Ok(()), |info| Err(Error::locked(info)))
 }
 

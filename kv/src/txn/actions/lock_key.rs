@@ -73,7 +73,8 @@ pub fn lock_key(
     place: Option<&WaitHandle>,
 ) -> Result<KeyRead> {
     let start_ts = props.start_ts;
-    let (mode, relock) = (requested_mode(request), request.grant != 0);
+    let mode = requested_mode(request);
+    let relock = request.grant != 0;
     // The primary key is always read, because it may record that the transaction was rolled back.
     let is_primary = props.primary.is_empty() || props.primary == key.raw();
     let is_blind = props.blind && !relock && !is_primary && mode == LockMode::key(false);

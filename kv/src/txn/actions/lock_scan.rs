@@ -111,7 +111,9 @@ pub fn read_page(reader: &CommandReader, props: &ScanProps, range: &KeySpan) -> 
     let KeySpan { start, end } = range.encoded();
     let (snapshot, newest_ts) = reader.snapshot().skipping_empty_ranges(&start, &end, Timestamp::MAX);
     let mut scanner = NewestScanner::new(&snapshot, &start, &end, props.reverse)?;
-    let (mut page, mut bytes, mut run) = (Page { newest_ts, ..Page::default() }, 0, DeletedRun::default());
+    let mut page = Page { newest_ts, ..Page::default() };
+    let mut bytes = 0;
+    let mut run = DeletedRun::default();
     for _ in 0..KEYS_MAX {
         let Some((commit_ts, put)) = scanner.next()? else { return Ok(page) };
         page.newest_ts = page.newest_ts.max(commit_ts);
@@ -137,7 +139,9 @@ fn read_latched_page(reader: &mut CommandReader, props: &ScanProps, range: &KeyS
         return read_page(reader, props, range);
     }
     let KeySpan { start, end } = range.encoded();
-    let (mut rows, mut last, mut bytes) = (Vec::new(), None, 0);
+    let mut rows = Vec::new();
+    let mut last = None;
+    let mut bytes = 0;
     let mut add_row = |raw: &Bytes, value: &Bytes| {
         let value = if props.key_only { Bytes::new() } else { value.clone() };
         bytes += raw.len() + value.len();
@@ -190,7 +194,8 @@ pub fn lock_scan(
         let is_next = |key: &Key| rows.peek().is_none_or(|(row, _)| props.order(key, row).is_le());
         let (key, value, conflict) = if let Some(key) = contended.next_if(is_next) {
             let value = rows.next_if(|(row, _)| *row == key).map(|(_, value)| value);
-            let (locks, exists) = (reader.locks(&key)?, (props.limit > 0).then_some(value.is_some()));
+            let locks = reader.locks(&key)?;
+            let exists = (props.limit > 0).then_some(value.is_some());
             let conflict = find_conflict(reader, &key, &locks, exists, claim)?;
             (key, value, conflict)
         } else if let Some((key, value)) = rows.next() {
@@ -200,7 +205,8 @@ pub fn lock_scan(
         } else {
             break;
         };
-        let (exists, skipped) = (value.is_some(), conflict.is_some());
+        let exists = value.is_some();
+        let skipped = conflict.is_some();
         if let Some(info) = conflict {
             outcome.lock_entries(props);
             if props.on_conflict != OnConflict::Skip {

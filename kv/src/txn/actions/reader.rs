@@ -173,7 +173,9 @@ impl CommandReader {
     ///
     /// Fails if storage cannot be read or a lock record is corrupt.
     pub fn lock_page(&self, start: &[u8], filter: impl Fn(&Lock) -> bool) -> Result<LockPage> {
-        let (mut locks, mut bytes, mut rest) = (Vec::new(), 0, Some(start.to_vec()));
+        let mut locks = Vec::new();
+        let mut bytes = 0;
+        let mut rest = Some(start.to_vec());
         while locks.len() < PAGE_LOCKS_MAX
             && bytes < PAGE_BYTES_MAX
             && let Some(start) = rest.take()

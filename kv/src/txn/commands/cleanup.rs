@@ -17,7 +17,8 @@ impl Scheduler {
     /// Fails with `KeyIsLocked` if the lock has not expired, or on a region error.
     pub async fn cleanup(&self, req: &CleanupRequest) -> Result<CleanupResponse> {
         let ctx = req.context.clone().unwrap_or_default();
-        let (start_ts, current_ts) = (Timestamp(req.start_version), Timestamp(req.current_ts));
+        let start_ts = Timestamp(req.start_version);
+        let current_ts = Timestamp(req.current_ts);
         self.observe_ts(start_ts).await?;
         let key = Key::from_raw(&req.key);
         let keys = std::slice::from_ref(&key);

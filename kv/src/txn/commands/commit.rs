@@ -28,7 +28,8 @@ impl Scheduler {
 
     async fn commit_at_allowed_ts(&self, req: &CommitRequest) -> Result<Timestamp> {
         let ctx = req.context.clone().unwrap_or_default();
-        let (start_ts, commit_ts) = (Timestamp(req.start_version), Timestamp(req.commit_version));
+        let start_ts = Timestamp(req.start_version);
+        let commit_ts = Timestamp(req.commit_version);
         check_commit_ts(start_ts, commit_ts)?;
         let keys = keys(&req.keys);
         let mut latched = self.start(&ctx, keys.iter()).await?;
@@ -60,7 +61,8 @@ fn commit_all(
     start_ts: Timestamp,
     commit_ts: Timestamp,
 ) -> Result<(MvccTxn, Timestamp)> {
-    let (mut txn, mut committed) = (MvccTxn::new(), None);
+    let mut txn = MvccTxn::new();
+    let mut committed = None;
     for key in keys {
         let actual_ts = commit(&mut txn, reader, key, start_ts, commit_ts)?;
         if *committed.get_or_insert(actual_ts) != actual_ts {

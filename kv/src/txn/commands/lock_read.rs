@@ -109,7 +109,8 @@ impl<'a> LockRead<'a> {
     }
 
     fn range_holder(&self, shared: bool) -> Holder {
-        let (lease, ttl) = (self.ctx.lease_id(), self.req.lock_ttl);
+        let lease = self.ctx.lease_id();
+        let ttl = self.req.lock_ttl;
         Holder { start_ts: self.start_ts, lease, ttl, shared, is_range: true }
     }
 
@@ -138,12 +139,14 @@ impl<'a> LockRead<'a> {
             overflows: req.large && reader.memory().is_half_full(),
             blind: req.blind,
         };
-        let (mut locked, mut bytes) = (Reply::default(), 0);
+        let mut locked = Reply::default();
+        let mut bytes = 0;
         locked.entries.reserve_exact(self.keys.len());
         for (key, request) in self.keys.iter().zip(&req.keys) {
             let KeyRead { put, newest_ts, conflict, grant } =
                 lock_key(txn, reader, &mut props, key, request, self.place.as_ref())?;
-            let (exists, skipped) = (put.is_some(), conflict.is_some());
+            let exists = put.is_some();
+            let skipped = conflict.is_some();
             if skipped && req.on_conflict() != OnConflict::Skip {
                 locked.blocked_by = conflict.map(Box::new);
                 break;
@@ -179,7 +182,8 @@ impl<'a> LockRead<'a> {
     /// Builds the response, and parks the request if it is still queued and its client will return.
     fn into_response(self, result: Result<()>, wait_us: u64) -> Result<LockReadResponse> {
         let LockRead { req, rest, place, mut reply, .. } = self;
-        let (mut wait_ticket, mut error) = (0, None);
+        let mut wait_ticket = 0;
+        let mut error = None;
         match (result, place) {
             (Ok(()), None) => {}
             (Ok(()), Some(place)) => {

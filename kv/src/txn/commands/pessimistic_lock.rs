@@ -102,7 +102,8 @@ impl Scheduler {
                 };
             match error.lock_info() {
                 Some(info) if may_wait => {
-                    let (start_ts, mode) = (props.start_ts, LockMode::key(request.shared));
+                    let start_ts = props.start_ts;
+                    let mode = LockMode::key(request.shared);
                     let wait = WaitRequest {
                         start_ts,
                         mode,

@@ -30,7 +30,8 @@ impl Scheduler {
         filter: fn(&[u8]) -> bool,
     ) -> Result<PessimisticRollbackResponse> {
         let ctx = req.context.clone().unwrap_or_default();
-        let (start_ts, for_update_ts) = (Timestamp(req.start_version), Timestamp(req.for_update_ts));
+        let start_ts = Timestamp(req.start_version);
+        let for_update_ts = Timestamp(req.for_update_ts);
         if !req.keys.is_empty() {
             self.roll_back_pessimistic_keys(&ctx, keys(&req.keys), start_ts, for_update_ts).await?;
             return Ok(PessimisticRollbackResponse::default());

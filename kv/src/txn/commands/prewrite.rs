@@ -61,9 +61,10 @@ impl Scheduler {
         }
         let (mut latched, outcome, records) = loop {
             let keys = mutations.iter().map(|m| &m.key);
-            let mut latched = match is_pipelined {
-                true => self.start_pipelined(&ctx, keys, true).await?,
-                false => self.start_with_range_locks(&ctx, keys, &ranges).await?,
+            let mut latched = if is_pipelined {
+                self.start_pipelined(&ctx, keys, true).await?
+            } else {
+                self.start_with_range_locks(&ctx, keys, &ranges).await?
             };
             if props.kind != CommitKind::TwoPhase {
                 self.sync_max_ts(&latched).await?;
@@ -169,7 +170,8 @@ impl Scheduler {
         let mut one_phase: Vec<OnePhaseLock> =
             Vec::with_capacity(if props.kind == CommitKind::OnePhase { mutations.len() } else { 0 });
         let mut min_commit_ts = Timestamp::ZERO;
-        let (mut locked, mut duplicate) = (Vec::new(), None);
+        let mut locked = Vec::new();
+        let mut duplicate = None;
         // Handle shared locks last, because a batch without the primary key learns of its commit only from the others.
         let exclusive = mutations.iter().filter(|m| !m.is_shared());
         for mutation in exclusive.chain(mutations.iter().filter(|m| m.is_shared())) {

@@ -67,8 +67,8 @@ impl Scheduler {
             }
             return Ok(ResolveLockResponse::default());
         }
-        let (statuses, mut start) =
-            (Arc::new(statuses), req.page_start.as_deref().unwrap_or_default().to_vec());
+        let statuses = Arc::new(statuses);
+        let mut start = req.page_start.as_deref().unwrap_or_default().to_vec();
         loop {
             let _turn = self.resolution_turn(ctx.region_id(), start_ts).await;
             let LockPage { locks, rest } = self.find_page(&ctx, start, Arc::clone(&statuses)).await?;

@@ -19,7 +19,8 @@ impl Scheduler {
     pub async fn txn_heart_beat(&self, req: &TxnHeartBeatRequest) -> Result<TxnHeartBeatResponse> {
         let ctx = req.context.clone().unwrap_or_default();
         let primary = Key::from_raw(&req.primary_lock);
-        let (start_ts, min_commit_ts) = (Timestamp(req.start_version), Timestamp(req.min_commit_ts));
+        let start_ts = Timestamp(req.start_version);
+        let min_commit_ts = Timestamp(req.min_commit_ts);
         // The latch then makes the heartbeat wait for the pushes that are already queued.
         if req.pause_pushes_ms > 0 {
             self.push_pauses().start(start_ts, &req.primary_lock, Duration::from_millis(req.pause_pushes_ms));

@@ -22,7 +22,8 @@ impl Scheduler {
         let ctx = req.context.clone().unwrap_or_default();
         let start_ts = Timestamp(req.start_version);
         let action = Action::try_from(req.action).map_err(|e| Error::InvalidRequest(e.to_string()))?;
-        let (keys, ranges) = (keys(&req.keys), RangeLocks::new(start_ts, &req.range_locks));
+        let keys = keys(&req.keys);
+        let ranges = RangeLocks::new(start_ts, &req.range_locks);
         // Whatever is written after this request commits later, even if the locks are gone by then.
         self.observe_ts(Timestamp(req.commit_version)).await?;
         let mut latched = self.start_with_range_locks(&ctx, keys.iter(), &ranges).await?;

@@ -260,7 +260,8 @@ impl InFlightLocks {
             self.manager.0.released.iter().for_each(Notify::notify_waiters);
         }
         for (key, lock) in self.locks.drain(..) {
-            let (shard, released) = (self.manager.0.shards.of_key(&key), self.manager.released(&key));
+            let shard = self.manager.0.shards.of_key(&key);
+            let released = self.manager.released(&key);
             let mut locks = shard.locks.lock();
             if let Entry::Occupied(mut entry) = locks.entry(key) {
                 entry.get_mut().locks.retain(|other| !Arc::ptr_eq(other, &lock));
@@ -369,7 +370,8 @@ mod tests {
     /// each range, and its first key, at a timestamp.
     fn compare_with_a_list(requests: &[(Vec<Bytes>, u64, bool)], reads: &[(Bytes, Bytes, u64)]) {
         let manager = ConcurrencyManager::default();
-        let (mut sets, mut list) = (Vec::new(), Vec::<(Bytes, u64)>::new());
+        let mut sets = Vec::new();
+        let mut list = Vec::<(Bytes, u64)>::new();
         for (keys, start_ts, stays) in requests {
             let mut set = manager.in_flight();
             for key in keys {

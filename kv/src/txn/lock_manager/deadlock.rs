@@ -187,7 +187,8 @@ fn deadlock(
 pub fn victim_position(cycle: &[kvrpcpb::WaitForEntry]) -> usize {
     let last = cycle.len().saturating_sub(1);
     let rank = |position: &usize| {
-        let (wait, predecessor) = (&cycle[*position], &cycle[position.checked_sub(1).unwrap_or(last)]);
+        let wait = &cycle[*position];
+        let predecessor = &cycle[position.checked_sub(1).unwrap_or(last)];
         (wait.weight, *position != last, wait.key == predecessor.key)
     };
     (0..cycle.len()).min_by_key(rank).unwrap_or(last)
@@ -241,7 +242,8 @@ mod tests {
 
     #[test]
     fn edge_that_closes_a_cycle_is_rejected() {
-        let (mut graph, now) = (WaitForGraph::default(), Instant::now());
+        let mut graph = WaitForGraph::default();
+        let now = Instant::now();
         add(&mut graph, 1, 2, &A, now).unwrap();
         add(&mut graph, 2, 3, &B, now).unwrap();
         let deadlock = add(&mut graph, 3, 1, &C, now).unwrap_err();
@@ -268,7 +270,8 @@ mod tests {
 
     #[test]
     fn duplicate_edges_are_not_a_cycle() {
-        let (mut graph, now) = (WaitForGraph::default(), Instant::now());
+        let mut graph = WaitForGraph::default();
+        let now = Instant::now();
         add(&mut graph, 1, 2, &A, now).unwrap();
         add(&mut graph, 1, 2, &A, now).unwrap();
         add(&mut graph, 3, 2, &A, now).unwrap();
@@ -281,7 +284,8 @@ mod tests {
 
     #[test]
     fn edges_are_removed_with_their_session_or_on_expiry() {
-        let (mut graph, now) = (WaitForGraph::default(), Instant::now());
+        let mut graph = WaitForGraph::default();
+        let now = Instant::now();
         let edge = |session_id| Edge { holder: ts(2), key: A, session_id, reported_at: now };
         graph.add(ts(1), edge(7)).unwrap();
         graph.remove(8, ts(1), ts(2), &A);

@@ -68,7 +68,8 @@ impl<T> KeyShards<T> {
         let first = self.table_number(start);
         let last = if end.is_empty() { u64::MAX } else { self.table_number(end) };
         let groups = last.saturating_sub(first).min(GROUPS as u64 - 1) as usize + 1;
-        let (first_index, shard_count) = (self.index_of(start, 0), self.shards.len());
+        let first_index = self.index_of(start, 0);
+        let shard_count = self.shards.len();
         (first_index..first_index + groups * self.stripes).map(move |index| index % shard_count)
     }
 
@@ -113,7 +114,8 @@ pub(super) mod tests {
     }
 
     fn check_range(shards: &KeyShards<()>, keys: &[Bytes]) {
-        let (start, end) = (&keys[0], &keys[1]);
+        let start = &keys[0];
+        let end = &keys[1];
         let indexes: BTreeSet<usize> = shards.indexes_of_range(start, end).collect();
         assert_eq!(indexes.len(), shards.indexes_of_range(start, end).count());
         for key in keys.iter().filter(|key| in_range(key, start, end)) {
@@ -137,12 +139,16 @@ pub(super) mod tests {
 
     #[test]
     fn tables_have_separate_shards() {
-        let (raw, encoded) = (KeyShards::<()>::for_raw_keys(1), KeyShards::<()>::for_encoded_keys(1));
-        let (mut raw_indexes, mut encoded_indexes) = (Vec::new(), Vec::new());
+        let raw = KeyShards::<()>::for_raw_keys(1);
+        let encoded = KeyShards::<()>::for_encoded_keys(1);
+        let mut raw_indexes = Vec::new();
+        let mut encoded_indexes = Vec::new();
         for table_id in (100..140).step_by(2) {
-            let (start, end) = (table_key(table_id, b"_i"), table_key(table_id, b"_s"));
+            let start = table_key(table_id, b"_i");
+            let end = table_key(table_id, b"_s");
             raw_indexes.extend(raw.indexes_of_range(&start, &end));
-            let (start, end) = (codec::encoded_bytes(&start), codec::encoded_bytes(&end));
+            let start = codec::encoded_bytes(&start);
+            let end = codec::encoded_bytes(&end);
             encoded_indexes.extend(encoded.indexes_of_range(&start, &end));
         }
         for indexes in [raw_indexes, encoded_indexes] {

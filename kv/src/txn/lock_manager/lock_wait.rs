@@ -157,7 +157,8 @@ impl Queue {
     /// Returns the holders that a waiter waits for. InnoDB queues a later scan behind the waiter, so that scan
     /// counts only once the others are gone.
     fn blocking_holders(&self, waiter: &Waiter) -> Txns {
-        let (start_ts, access) = (waiter.request.start_ts, waiter.request.mode.access(self.exists));
+        let start_ts = waiter.request.start_ts;
+        let access = waiter.request.mode.access(self.exists);
         let others = self.holders.iter().filter(|holder| holder.start_ts != start_ts);
         let blocking = others.filter(|holder| holder.blocks(access, self.exists));
         let mut txns: Txns = blocking.map(|holder| holder.start_ts).collect();
@@ -174,7 +175,8 @@ impl Queue {
 
     /// Returns the other transactions' waiters that the waiter with this ticket queues behind.
     fn waiters_ahead(&self, ticket: u64, request: &WaitRequest) -> Vec<&Waiter> {
-        let (standing, earlier) = (self.standing(request), self.waiters.range(..ticket));
+        let standing = self.standing(request);
+        let earlier = self.waiters.range(..ticket);
         let blocks = |other: &&Waiter| {
             other.request.start_ts != request.start_ts
                 && standing.queues_behind(other.request.mode.access(self.exists))
@@ -185,9 +187,11 @@ impl Queue {
     /// Returns the blockers of each waiter, in queue order.
     fn blockers(&self) -> Vec<Blockers> {
         // Two distinct transactions are enough to tell whether one other than a given one is ahead.
-        let (mut any_ahead, mut exclusive_ahead) = (Txns::new(), Txns::new());
+        let mut any_ahead = Txns::new();
+        let mut exclusive_ahead = Txns::new();
         // The last exclusive waiter that is not parked, and the others since.
-        let (mut last_exclusive, mut since_exclusive) = (None, Vec::new());
+        let mut last_exclusive = None;
+        let mut since_exclusive = Vec::new();
         let mut all = Vec::with_capacity(self.waiters.len());
         for (ticket, waiter) in &self.waiters {
             let start_ts = waiter.request.start_ts;
@@ -265,7 +269,9 @@ impl LockWaitQueues {
             metrics::LOCK_WAITS.inc();
             self.0.waiting.fetch_add(1, Ordering::SeqCst);
             state.next_ticket += 1;
-            let (ticket, now, signal) = (state.next_ticket, Instant::now(), Arc::<Signal>::default());
+            let ticket = state.next_ticket;
+            let now = Instant::now();
+            let signal = Arc::<Signal>::default();
             let queue = state.queues.entry(key.encoded().to_vec()).or_insert_with(|| Queue {
                 key: key.clone(),
                 exists,
@@ -500,7 +506,8 @@ impl LockWaitQueues {
             if waiter.edges.len() == blockers.txns.len() {
                 continue;
             }
-            let (start_ts, now) = (waiter.request.start_ts, Instant::now());
+            let start_ts = waiter.request.start_ts;
+            let now = Instant::now();
             for txn in &blockers.txns {
                 if waiter.edges.iter().all(|(old, _)| old != txn) {
                     let edge = Edge { holder: *txn, key: raw.clone(), session_id: 0, reported_at: now };
@@ -597,7 +604,8 @@ impl LockWaitQueues {
         let mut waits = Vec::new();
         for queue in state.queues.values() {
             for (ticket, waiter) in &queue.waiters {
-                let (start_ts, mut txns) = (waiter.request.start_ts, queue.blocking_holders(waiter));
+                let start_ts = waiter.request.start_ts;
+                let mut txns = queue.blocking_holders(waiter);
                 txns.sort_unstable();
                 txns.dedup();
                 if txns.is_empty() {
@@ -663,14 +671,16 @@ fn choose_victim(
     ticket: u64,
     deadlock: Deadlock,
 ) -> (Vec<u8>, u64, Deadlock) {
-    let (mut cycle, mut places) = (deadlock.wait_chain, Vec::new());
+    let mut cycle = deadlock.wait_chain;
+    let mut places = Vec::new();
     for wait in &mut cycle {
         // Only the last wait has no edge yet.
         let (key, place) = find_ticket(state, wait).unwrap_or_else(|| (encoded.to_vec(), ticket));
         wait.weight = state.queues[&key].waiters[&place].request.weight;
         places.push((key, place));
     }
-    let (queue, mut position) = (&state.queues[encoded], victim_position(&cycle));
+    let queue = &state.queues[encoded];
+    let mut position = victim_position(&cycle);
     if !queue.exists
         && queue.waiters[&ticket].request.mode.access(false) == Access::Exclusive
         && state.queues[&places[0].0].waiters[&places[0].1].request.is_scan
@@ -716,7 +726,8 @@ impl WaitHandle {
     /// request must present the returned ticket. Returns zero if the waiter has been removed.
     pub fn park(mut self, grace: Duration, needs_ticket: bool) -> u64 {
         self.is_parked = true;
-        let (lock_wait, ticket) = (self.lock_wait.clone(), self.ticket);
+        let lock_wait = self.lock_wait.clone();
+        let ticket = self.ticket;
         let expires_at = tokio::time::Instant::now() + grace;
         let mut state = self.lock_wait.0.state.lock();
         let queue = state.queues.get_mut(self.key.encoded());
@@ -798,7 +809,8 @@ mod tests {
 
     #[tokio::test]
     async fn waiters_wake_in_order_and_unused_wakeups_propagate() {
-        let (waits, k) = (LockWaitQueues::default(), key("k"));
+        let waits = LockWaitQueues::default();
+        let k = key("k");
         let [first, second, third] = [2, 3, 4].map(|waiter| enqueue(&waits, &k, waiter, 1));
         assert_eq!(edges(&waits), [(2, 1), (3, 2), (4, 3)]);
         assert!(waits.all_waits().iter().all(|wait| wait.wait_for_txn == 1));
@@ -825,7 +837,9 @@ mod tests {
     #[tokio::test]
     async fn deadlocks_are_detected_on_enqueue_and_on_holder_change() {
         let waits = LockWaitQueues::default();
-        let (a, b, c) = (key("a"), key("b"), key("c"));
+        let a = key("a");
+        let b = key("b");
+        let c = key("c");
         let _one = enqueue(&waits, &a, 1, 2);
         assert_eq!(poll(&enqueue(&waits, &b, 2, 1)), Some(false));
         // 3 waits on c for 9; 2 waits for 3; then 3 sees that 2 has c, and must fail.
@@ -846,7 +860,8 @@ mod tests {
 
     #[tokio::test]
     async fn released_lock_is_not_part_of_a_cycle() {
-        let (waits, a) = (LockWaitQueues::default(), key("a"));
+        let waits = LockWaitQueues::default();
+        let a = key("a");
         let _two = enqueue(&waits, &a, 2, 1);
         waits.on_keys_released(&[(a, Timestamp(1))]);
         assert_eq!(poll(&enqueue(&waits, &key("b"), 1, 2)), None);
@@ -854,7 +869,8 @@ mod tests {
 
     #[tokio::test]
     async fn parked_waiter_keeps_its_place_until_the_grace_period_ends() {
-        let (waits, k) = (LockWaitQueues::default(), key("k"));
+        let waits = LockWaitQueues::default();
+        let k = key("k");
         let [first, second] = [2, 3].map(|waiter| enqueue(&waits, &k, waiter, 1));
         let ticket = first.park(Duration::from_secs(3600), true);
         assert_eq!(edges(&waits), [(3, 1)], "a parked waiter is not in the graph");

@@ -488,7 +488,8 @@ impl RegionView {
             return false;
         }
         // Check and insert under one mutex, so that the region cannot be closed in between.
-        let (term, version) = (self.term, self.version);
+        let term = self.term;
+        let version = self.version;
         let mut state = self.state.lock();
         if (state.term, state.version) != (term, version) || state.is_closed() {
             return false;
@@ -499,7 +500,8 @@ impl RegionView {
         key_locks.retain(|old| old.start_ts != lock.start_ts);
         key_locks.push(lock);
         let stored: EncodedLocks = locks_to_bytes(&key_locks).into();
-        let (before, after) = (before.map_or(0, |stored| cost(encoded, stored)), cost(encoded, &stored));
+        let before = before.map_or(0, |stored| cost(encoded, stored));
+        let after = cost(encoded, &stored);
         state.locks.insert(encoded.into(), stored);
         drop(state);
         self.inner.bytes.fetch_add(after, Ordering::Relaxed);
@@ -573,7 +575,8 @@ mod tests {
     #[test]
     fn split_retains_locks_inside_the_new_range() {
         let table = MemoryLocks::default();
-        let (a, z) = (Key::from_raw(&Bytes::from_static(b"a")), Key::from_raw(&Bytes::from_static(b"z")));
+        let a = Key::from_raw(&Bytes::from_static(b"a"));
+        let z = Key::from_raw(&Bytes::from_static(b"z"));
         let lock = Lock::new(LockType::Pessimistic, Bytes::from_static(b"a"), Timestamp(1), 10);
         let view = table.view(&region(1, b""), 5);
         assert!(view.put(&a, lock.clone()) && view.put(&z, lock));
@@ -587,7 +590,8 @@ mod tests {
     #[test]
     fn locks_follow_a_split_into_the_first_term_of_the_new_region() {
         let table = MemoryLocks::default();
-        let (a, z) = (Key::from_raw(&Bytes::from_static(b"a")), Key::from_raw(&Bytes::from_static(b"z")));
+        let a = Key::from_raw(&Bytes::from_static(b"a"));
+        let z = Key::from_raw(&Bytes::from_static(b"z"));
         let lock = Lock::new(LockType::Pessimistic, Bytes::from_static(b"a"), Timestamp(1), 10);
         let old = table.view(&region(1, b""), 9);
         assert!(old.put(&a, lock.clone()) && old.put(&z, lock.clone()));

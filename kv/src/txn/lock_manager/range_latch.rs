@@ -228,7 +228,8 @@ mod tests {
     fn cancelled_scan_unblocks_later_requests() {
         let latches = RangeLatches::default();
         let _writer = keys(&latches, &["c"]).now_or_never().unwrap();
-        let (mut scan, mut later_scan) = (range(&latches, "a", ""), range(&latches, "x", ""));
+        let mut scan = range(&latches, "a", "");
+        let mut later_scan = range(&latches, "x", "");
         assert!((&mut scan).now_or_never().is_none() && (&mut later_scan).now_or_never().is_none());
         drop(scan);
         later_scan.now_or_never().unwrap();

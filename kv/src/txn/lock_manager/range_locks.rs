@@ -456,7 +456,8 @@ mod tests {
             let mut model: BTreeSet<(u8, u64, u64, bool)> = BTreeSet::new();
             for (action, txn, id, start, len) in steps {
                 let end = (start + len).min(KEYS);
-                let (keys, range) = (start..end, span(start, end));
+                let keys = start..end;
+                let range = span(start, end);
                 let missing = table.missing(Timestamp(txn), granted(id, id), &range);
                 for key in keys.clone() {
                     let is_held = model.iter().any(|lock| (lock.0, lock.1, lock.2) == (key, txn, id));

@@ -71,7 +71,8 @@ impl CachedRead {
             return vec![None; keys.len()];
         };
         let versions = cache.get_all(keys, ts);
-        let (mut hits, mut bytes) = (0, 0);
+        let mut hits = 0;
+        let mut bytes = 0;
         for (key, version) in keys.iter().zip(&versions) {
             if let Ok(version) = version {
                 hits += 1;
@@ -269,7 +270,8 @@ impl Scheduler {
         if keys.is_empty() || ctx.priority() == CommandPri::Low {
             return;
         }
-        let (caches, region_id) = (self.version_caches(), ctx.region_id());
+        let caches = self.version_caches();
+        let region_id = ctx.region_id();
         let Some(cache) = caches.get(region_id).or_else(|| caches.create(region_id)) else { return };
         if !cache.should_fill()
             || (self.raft().check_cached_read(ctx, &*cache).is_none()
@@ -285,8 +287,9 @@ impl Scheduler {
         if (request.keys.is_empty() && request.cache.has_capacity()) || !self.fill_queue().push(request) {
             return;
         }
-        let (queue, raft, caches) =
-            (Arc::clone(self.fill_queue()), Arc::downgrade(self.raft()), Arc::clone(caches));
+        let queue = Arc::clone(self.fill_queue());
+        let raft = Arc::downgrade(self.raft());
+        let caches = Arc::clone(caches);
         match tokio::runtime::Handle::try_current() {
             // Unit tests and the simulation are deterministic.
             Ok(runtime) if !cfg!(test) => drop(runtime.spawn_blocking(move || queue.drain(&raft, &caches))),

@@ -20,7 +20,8 @@ impl Scheduler {
         }
         let key = Key::from_raw(raw);
         let region = self.raft().region_by_key(key.encoded())?;
-        let (region_id, region_epoch) = (region.id, region.region_epoch);
+        let region_id = region.id;
+        let region_epoch = region.region_epoch;
         // Every replica has applied the read index zero.
         let read_index = Some(RegionReadIndex::default());
         let ctx = Context { region_id, region_epoch, replica_read: true, read_index, ..Context::default() };

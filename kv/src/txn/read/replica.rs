@@ -222,7 +222,8 @@ impl Scheduler {
                 let ready = match only_key(range) {
                     Some(key) => self.begin_read(&[key], &options).await,
                     None => {
-                        let (start, end) = (encoded_bound(&range.start_key), encoded_bound(&range.end_key));
+                        let start = encoded_bound(&range.start_key);
+                        let end = encoded_bound(&range.end_key);
                         self.begin_range_read(&start, &end, &options).await
                     }
                 };

@@ -34,7 +34,8 @@ impl RegionObserver for LockHandover {
     fn on_region_event(&self, _: &RegionEvent) {}
 
     fn prepare_handover(&self, region: &Context) -> Option<BoxFuture<'static, RegionResult<Handover>>> {
-        let (scheduler, region) = (Scheduler(self.0.upgrade()?), region.clone());
+        let scheduler = Scheduler(self.0.upgrade()?);
+        let region = region.clone();
         Some(Box::pin(async move {
             scheduler.prepare_handover(&region).await.map_err(|error| match error.split() {
                 Ok(error) => region_error::other(error.abort),
@@ -70,7 +71,8 @@ impl Scheduler {
                 return Ok(());
             }
             for keys in keys.chunks(KEYS_PER_WRITE) {
-                let (latched, mut txn) = (self.start(ctx, keys.iter()).await?, MvccTxn::new());
+                let latched = self.start(ctx, keys.iter()).await?;
+                let mut txn = MvccTxn::new();
                 for key in keys {
                     latched
                         .view

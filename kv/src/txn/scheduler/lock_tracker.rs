@@ -213,7 +213,8 @@ enum ProbeResult {
 }
 
 fn probe(snapshot: &RegionSnapshot, start_ts: Timestamp, range: &LockRange) -> engine::Result<ProbeResult> {
-    let (lower, upper) = (range.first.clone(), [range.last.as_slice(), &[0]].concat());
+    let lower = range.first.clone();
+    let upper = [range.last.as_slice(), &[0]].concat();
     let mut cursor =
         snapshot.iter(Cf::Lock, IterOptions { lower, upper, skip_cache: true, ..IterOptions::default() });
     let mut valid = cursor.seek_to_first()?;
@@ -402,8 +403,10 @@ mod tests {
 
     #[tokio::test]
     async fn bound_is_never_too_high_and_exact_after_a_refresh() {
-        let (kv, tracker) = (TestKv::new(), Arc::new(LockTracker::new(1, 1)));
-        let (region, mut rng) = (kv.regions().remove(0).0, StdRng::seed_from_u64(1));
+        let kv = TestKv::new();
+        let tracker = Arc::new(LockTracker::new(1, 1));
+        let region = kv.regions().remove(0).0;
+        let mut rng = StdRng::seed_from_u64(1);
         let mut model: BTreeMap<u8, Timestamp> = BTreeMap::new();
         for step in 0..2000u64 {
             let number: u8 = rng.random_range(0..24);

@@ -64,7 +64,8 @@ impl RangeLocks {
     ///
     /// Fails with `LockLost`.
     pub fn validate(&self, latched: &LatchedCommand) -> Result<()> {
-        let (region, start_ts) = (KeySpan::of_region(latched.snapshot.region()), self.start_ts);
+        let region = KeySpan::of_region(latched.snapshot.region());
+        let start_ts = self.start_ts;
         let inside = self.locks.iter().filter_map(|(id, span)| Some((*id, span.intersection(&region)?)));
         let mut lost = inside.flat_map(|(id, span)| latched.view.missing_range(start_ts, id, &span));
         lost.next().map_or(Ok(()), |span| {
@@ -81,7 +82,8 @@ impl LatchedCommand {
     ///
     /// Fails with a region error if it does not.
     pub fn check_range(&self, range: &KeySpan) -> Result<()> {
-        let (region, encoded) = (self.snapshot.region(), range.encoded());
+        let region = self.snapshot.region();
+        let encoded = range.encoded();
         if encoded.is_within(region) {
             return Ok(());
         }
@@ -108,7 +110,8 @@ impl Scheduler {
         request: WaitRequest,
         place: &mut Option<WaitHandle>,
     ) -> Result<()> {
-        let (exists, locks) = (reader.exists(key)?, reader.locks(key)?);
+        let exists = reader.exists(key)?;
+        let locks = reader.locks(key)?;
         self.0.lock_wait.enqueue(place, key, request, exists, || {
             let mut holders = reader.memory().range_holders(key.encoded());
             holders.extend(locks.iter().map(|found| Holder::of_key_lock(&found.lock)));

@@ -182,7 +182,8 @@ impl Scheduler {
         let LatchedCommand {
             latches: (range_latch, key_latches), view, snapshot, predecessors, reader, ..
         } = latched;
-        let (changes, failure) = (txn.into_changes(), FailureFlag::default());
+        let changes = txn.into_changes();
+        let failure = FailureFlag::default();
         let commit = PendingCommit { leadership: leadership(&snapshot), records, failure: failure.clone() };
         let registration = self.0.pending.register(commit);
         let (sender, receiver) = oneshot::channel();

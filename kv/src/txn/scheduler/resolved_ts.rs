@@ -138,7 +138,8 @@ impl ResolvedTs {
 
     /// Like [`ResolvedTs::safe_ts`], for a subscribed region, which may be quiet.
     pub(in crate::txn) fn feed_ts(&self, state: &PeerStatus) -> Timestamp {
-        let (safe_ts, subscribed) = (self.safe_ts(state), self.subscribed.lock());
+        let safe_ts = self.safe_ts(state);
+        let subscribed = self.subscribed.lock();
         let is_quiet = subscribed.quiet_state(state.region.id()).is_some_and(|quiet| {
             quiet.version == epoch_version(&state.region) && quiet.applied_index <= state.applied_index
         });
@@ -246,7 +247,8 @@ impl Candidate {
             return peers.iter().all(agrees);
         }
         let voters = peers.iter().filter(|peer| peer.role() == PeerRole::Voter);
-        let (mut total, mut votes) = (0, 0);
+        let mut total = 0;
+        let mut votes = 0;
         for voter in voters {
             total += 1;
             votes += usize::from(agrees(voter));
@@ -260,7 +262,8 @@ impl Scheduler {
     /// those of regions with change feeds more often.
     pub async fn advance_resolved_ts(self, interval: Duration, mut stop: watch::Receiver<bool>) {
         let rounds = async {
-            let (mut all_at, mut subscribed_at) = (Instant::now() + interval, Instant::now());
+            let mut all_at = Instant::now() + interval;
+            let mut subscribed_at = Instant::now();
             loop {
                 let scope = tokio::select! {
                     biased;
@@ -357,10 +360,12 @@ impl Scheduler {
         confirmed: &[Candidate],
         acks: &Acknowledgements,
     ) {
-        let (raft, mut subscribed) = (self.raft(), self.resolved_ts().subscribed.lock());
+        let raft = self.raft();
+        let mut subscribed = self.resolved_ts().subscribed.lock();
         subscribed.end_round(ts, is_witnessed);
         for candidate in confirmed.iter().filter(|candidate| candidate.is_idle) {
-            let (region, applied_index) = (&candidate.state.region, candidate.state.applied_index);
+            let region = &candidate.state.region;
+            let applied_index = candidate.state.applied_index;
             if subscribed.count_idle_round(region.id(), idle_state(&candidate.state))
                 && candidate.has_quorum(raft.store_id(), acks.of(candidate))
                 && raft.watch_applied(region.id(), applied_index, &self.resolved_ts().applied)
@@ -379,7 +384,8 @@ impl Scheduler {
         upper_bound: Timestamp,
         scope: RoundScope,
     ) -> (Vec<Candidate>, Vec<(Arc<metapb::Region>, Arc<LockTracker>)>) {
-        let (mut candidates, mut outdated) = (Vec::new(), Vec::new());
+        let mut candidates = Vec::new();
+        let mut outdated = Vec::new();
         let mut trackers = self.resolved_ts().trackers.lock();
         let mut local_regions = ahash::AHashSet::new();
         let covers_all = scope == RoundScope::All;
@@ -682,11 +688,12 @@ mod tests {
 
     #[tokio::test]
     async fn leader_with_a_lease_becomes_quiet_once_it_has_witnesses() {
-        let ((scheduler, kv), followers) = (test_scheduler(), Arc::new(Followers::default()));
+        let (scheduler, kv) = test_scheduler();
+        let followers = Arc::new(Followers::default());
         kv.add_voters(&[2, 3]);
         scheduler.set_store_rpc(followers.clone());
-        let (resolved, status) =
-            (scheduler.resolved_ts(), scheduler.raft().peer_status(RegionId(1)).unwrap());
+        let resolved = scheduler.resolved_ts();
+        let status = scheduler.raft().peer_status(RegionId(1)).unwrap();
         let _subscription = resolved.subscribe(RegionId(1));
         let is_quiet = || resolved.is_quiet(RegionId(1), status.term, epoch_version(&status.region));
         scheduler.resolve_round(RoundScope::Subscribed).await;

@@ -95,9 +95,10 @@ impl History {
         let open = self.open.swap_remove(self.rng.random_range(0..self.open.len()));
         let keys: Vec<&str> = open.keys.iter().map(String::as_str).collect();
         let commit_ts = self.next_ts();
-        let result = match self.rng.random_bool(0.8) {
-            true => self.harness.commit(open.start_ts, commit_ts, &keys).await,
-            false => self.harness.rollback(open.start_ts, &keys).await,
+        let result = if self.rng.random_bool(0.8) {
+            self.harness.commit(open.start_ts, commit_ts, &keys).await
+        } else {
+            self.harness.rollback(open.start_ts, &keys).await
         };
         self.failed += usize::from(result.is_err());
     }
@@ -117,7 +118,8 @@ impl History {
         let [mut from_cache, mut from_engine] = [String::new(), String::new()];
         for (context, result) in [(Context::default(), &mut from_cache), (engine, &mut from_engine)] {
             let context = Some(context);
-            let (start, end) = (b(&key(from)), b(&key(to)));
+            let start = b(&key(from));
+            let end = b(&key(to));
             *result = match ts % 3 {
                 0 => format!(
                     "{:?}",
@@ -159,14 +161,16 @@ impl History {
 
     /// Returns whether the cache gives locking reads of some keys the engine's values, and covers its timestamps.
     fn locking_reads_agree(&self, from: usize, to: usize) -> bool {
-        let (scheduler, start_ts) = (&self.harness.scheduler, Timestamp(self.ts + 1));
+        let scheduler = &self.harness.scheduler;
+        let start_ts = Timestamp(self.ts + 1);
         let cache = view(&self.harness);
         let cache =
             cache.filter(|cache| scheduler.raft().check_cached_read(&Context::default(), &**cache).is_some());
         let mut engine = MvccReader::new(self.harness.kv.snapshot_now());
         let mut cached = MvccReader::new(self.harness.kv.snapshot_now()).with_cache(cache);
         let key_at = |index: usize| Key::from_raw(&b(&key(index)));
-        let (mut pairs, mut newest_ts) = (Vec::new(), Timestamp::ZERO);
+        let mut pairs = Vec::new();
+        let mut newest_ts = Timestamp::ZERO;
         for key in (from..to).map(key_at) {
             let [(ts, value), (cached_ts, cached_value)] = [&mut engine, &mut cached].map(|reader| {
                 let (ts, put) = reader.newest(&key, start_ts).unwrap();
@@ -178,7 +182,9 @@ impl History {
             newest_ts = newest_ts.max(ts);
             pairs.extend(value.map(|value| (key.raw().clone(), value)));
         }
-        let (lower, upper, mut scanned) = (key_at(from), key_at(to), Vec::new());
+        let lower = key_at(from);
+        let upper = key_at(to);
+        let mut scanned = Vec::new();
         let scanned_ts =
             cached.scan_cached((lower.encoded(), upper.encoded()), start_ts, &mut |raw, value| {
                 scanned.push((raw.clone(), value.clone()));
@@ -342,7 +348,8 @@ async fn locking_scans_fill_the_cache() {
         assert_eq!(harness.grant(scan(20, "a", "z")).await.entries.len(), 4);
     }
     let cache = view(&harness).expect("the region has a cache");
-    let (lower, upper) = (Key::from_raw(&b("a")), Key::from_raw(&b("z")));
+    let lower = Key::from_raw(&b("a"));
+    let upper = Key::from_raw(&b("z"));
     let scanned = cache.scan_newest((lower.encoded(), upper.encoded()), Timestamp(20), &mut |_, _| true);
     assert_eq!(scanned, Ok(Timestamp(6)));
 }
@@ -354,7 +361,10 @@ async fn stalled_request_misses_after_a_split_and_a_fill() {
     let stalled = Arc::clone(&cache).view(&at_epoch(1));
     harness.kv.set_end(b"m");
     let keys = ["a", "m", "z"].map(|key| Key::from_raw(&b(key)));
-    let (lower, split, upper, ts) = (keys[0].encoded(), keys[1].encoded(), keys[2].encoded(), Timestamp(20));
+    let lower = keys[0].encoded();
+    let split = keys[1].encoded();
+    let upper = keys[2].encoded();
+    let ts = Timestamp(20);
     for _ in 0..5 {
         harness.scheduler.on_misses(&at_epoch(2), vec![lower.to_vec()], MissKind::Scan);
     }

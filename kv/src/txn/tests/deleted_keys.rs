@@ -47,7 +47,8 @@ impl TxnHarness {
         let request = Context::default();
         let snapshot = self.scheduler.raft().try_snapshot(&request).unwrap().unwrap();
         let (snapshot, _) = snapshot.skipping_empty_ranges(&[], &[], Timestamp::MAX);
-        let (mut cursor, mut records) = (snapshot.iter(Cf::Write, IterOptions::default()), 0);
+        let mut cursor = snapshot.iter(Cf::Write, IterOptions::default());
+        let mut records = 0;
         let mut valid = cursor.seek_to_first().unwrap();
         while valid {
             records += 1;
@@ -141,7 +142,8 @@ async fn one_scan_learns_a_run_of_any_length() {
 async fn work_of_a_queue_does_not_grow_with_its_past_jobs() {
     let s = TxnHarness::without_cache();
     for round in 0..24_usize {
-        let (jobs, ts) = (4 * round..4 * round + 4, 10 * (round as u64 + 1));
+        let jobs = 4 * round..4 * round + 4;
+        let ts = 10 * (round as u64 + 1);
         s.write(ts, ts + 1, jobs.clone().map(|index| put(&key(index), "1")).collect()).await;
         assert_eq!(s.grant(scan(ts + 2, "k", "l")).await.entries.len(), 4, "round {round}");
         assert_eq!(s.unskipped_records(), 4, "round {round}");
@@ -153,11 +155,13 @@ async fn work_of_a_queue_does_not_grow_with_its_past_jobs() {
 #[tokio::test]
 async fn scans_agree_with_a_model_that_mostly_deletes() {
     for seed in 0..20 {
-        let (s, mut rng) = (TxnHarness::new(), StdRng::seed_from_u64(seed));
+        let s = TxnHarness::new();
+        let mut rng = StdRng::seed_from_u64(seed);
         // The keys that exist after each commit. Commit `n` has the timestamp `2 * n + 1`.
         let mut history = vec![BTreeSet::new()];
         for commit in 1..120 {
-            let (index, mut keys) = (rng.random_range(0..KEYS), history[commit - 1].clone());
+            let index = rng.random_range(0..KEYS);
+            let mut keys = history[commit - 1].clone();
             let op = if rng.random_bool(0.2) { Op::Put } else { Op::Del };
             keys.remove(&index);
             keys.extend((op == Op::Put).then_some(index));

@@ -262,8 +262,9 @@ async fn scan_pages_through_many_versions_deletions_and_locks() {
     absent.mutations.iter_mut().for_each(|m| m.op = Op::SharedPessimisticLock as i32);
     s.lock(absent).await.unwrap();
     for reverse in [false, true] {
-        let (mut req, mut seen, mut newest) =
-            (scan_with(50, "", "", |scan| scan.reverse = reverse), Vec::new(), 0);
+        let mut req = scan_with(50, "", "", |scan| scan.reverse = reverse);
+        let mut seen = Vec::new();
+        let mut newest = 0;
         loop {
             let response = s.grant(req.clone()).await;
             seen.extend(entries(&response));
@@ -430,7 +431,8 @@ async fn last_request_of_a_wait_leaves_the_queue() {
 async fn release_ends_the_transactions_own_wait() {
     let s = TxnHarness::with_rows(&["k"]).await;
     s.grant(exclusive(10, &["k"])).await;
-    let (by_key, by_scan) = (s.queue(exclusive(20, &["k"])).await, s.queue(scan(30, "a", "z")).await);
+    let by_key = s.queue(exclusive(20, &["k"])).await;
+    let by_scan = s.queue(scan(30, "a", "z")).await;
     s.update(30, Action::Release, &[], &[RangeLock { id: 2, ..range("a", "z") }]).await.unwrap();
     s.update(20, Action::Release, &["k"], &[]).await.unwrap();
     assert_eq!(s.waits(), [(30, 10)]);

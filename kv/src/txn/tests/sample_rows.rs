@@ -34,7 +34,8 @@ async fn pages_of_a_full_read_have_each_row_once() {
     let harness = TxnHarness::new();
     let expected = fill(&harness).await;
     let mut request = SampleRowsRequest { max_bytes: 5000, ..request(1.0, 1.0) };
-    let (mut keys, mut pages) = (Vec::<Bytes>::new(), 0);
+    let mut keys = Vec::<Bytes>::new();
+    let mut pages = 0;
     while request.start_key < request.end_key {
         let response = harness.scheduler.sample_rows(&request).await.unwrap();
         assert_eq!(
@@ -52,7 +53,8 @@ async fn cells_give_an_unbiased_sample_of_the_existing_rows() {
     const SEEDS: u64 = 20;
     let harness = TxnHarness::new();
     let existing = fill(&harness).await;
-    let (mut rows, mut keys) = (0.0, Vec::<Bytes>::new());
+    let mut rows = 0.0;
+    let mut keys = Vec::<Bytes>::new();
     for seed in 0..SEEDS {
         let request = SampleRowsRequest { seed, ..request(0.1, 0.02) };
         let response = harness.scheduler.sample_rows(&request).await.unwrap();

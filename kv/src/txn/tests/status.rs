@@ -93,7 +93,8 @@ async fn store_chooses_the_timestamp_of_a_pushed_commit() {
         let error = s.scheduler.commit(&refused).await.unwrap_err().split().unwrap();
         assert!(error.commit_ts_expired.is_some(), "{refused:?}");
     }
-    let (request, before) = (commit("a", 20, u64::MAX), s.scheduler.timestamp().await.unwrap().0);
+    let request = commit("a", 20, u64::MAX);
+    let before = s.scheduler.timestamp().await.unwrap().0;
     let commit_ts = s.scheduler.commit(&request).await.unwrap().commit_version;
     assert!(commit_ts > before);
     assert_eq!(s.scheduler.commit(&request).await.unwrap().commit_version, commit_ts);

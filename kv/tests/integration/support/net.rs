@@ -201,7 +201,8 @@ impl RaftTransport for NetTransport {
     fn send_snapshot(&self, message: RaftMessage, source: SnapshotSource) {
         let net = self.net.clone();
         let Some(sender) = net.router(self.store_id) else { return };
-        let (region_id, to) = (message.region_id, message.to_peer.unwrap_or_default());
+        let region_id = message.region_id;
+        let to = message.to_peer.unwrap_or_default();
         let dropped = net.apply_filters(&message).contains(&FilterAction::Drop);
         std::thread::spawn(move || {
             let target = net.router(to.store_id).filter(|_| !dropped);

@@ -87,7 +87,8 @@ impl DataCopier<'_> {
         buffers.grow(concurrency * transfer_bytes)?;
         let mut parts = self.prepare(target, is_first_attempt).await?;
         let mut steps: FuturesUnordered<BoxFuture<'_, Result<Step>>> = FuturesUnordered::new();
-        let (mut rows, mut write_bytes) = (HashMap::<TableId, u64>::new(), 0);
+        let mut rows = HashMap::<TableId, u64>::new();
+        let mut write_bytes = 0;
         loop {
             while steps.len() < concurrency
                 && let Some(part) = parts.pop()
@@ -107,7 +108,8 @@ impl DataCopier<'_> {
                     let count = pairs.len() as u64;
                     for KvPair { key, value } in pairs {
                         // The pair must not keep the buffers of its block alive.
-                        let (key, value) = (Bytes::copy_from_slice(&key), Bytes::copy_from_slice(&value));
+                        let key = Bytes::copy_from_slice(&key);
+                        let value = Bytes::copy_from_slice(&value);
                         writes.push(KvPair { key, value });
                     }
                     write_bytes += bytes;
@@ -136,16 +138,20 @@ impl DataCopier<'_> {
     async fn prepare(&self, target: &RestoreTarget, is_first_attempt: bool) -> Result<Vec<Part>> {
         let mut spans = Vec::new();
         for table in &target.tables {
-            let (old, new) = (table_spans(&table.old), table_spans(&table.new));
+            let old = table_spans(&table.old);
+            let new = table_spans(&table.new);
             let count = (old.len() / table.old.physical_ids().len()) as u64;
             for (old, new) in old.iter().zip(&new) {
-                let (keys, into) = (span_range(old), row::table_of_key(&span_range(new).start));
+                let keys = span_range(old);
+                let into = row::table_of_key(&span_range(new).start);
                 let is_rows = keys == row::row_range(row::table_of_key(&keys.start));
                 spans.push(Part { keys, into, rows_of: is_rows.then_some(table.new.id), spans: count });
             }
         }
-        let (mut parts, mut splits): (Vec<Part>, Vec<Bytes>) = (Vec::new(), Vec::new());
-        let (mut bytes, mut replicas) = (0_u64, 1_usize);
+        let mut parts: Vec<Part> = Vec::new();
+        let mut splits: Vec<Bytes> = Vec::new();
+        let mut bytes = 0_u64;
+        let mut replicas = 1_usize;
         for batch in spans.chunks(SURVEYS_MAX) {
             let mut requests = Vec::new();
             for span in batch {
@@ -223,7 +229,8 @@ impl DataCopier<'_> {
 
     /// Returns the free space of each store that takes new data. One that has not reported yet counts as unlimited.
     async fn available_bytes(&self) -> Result<Vec<u64>> {
-        let (pd, mut available) = (self.ctx.client.pd(), Vec::new());
+        let pd = self.ctx.client.pd();
+        let mut available = Vec::new();
         for store in pd.all_stores().await? {
             if let Some(id) = store.id().if_set().filter(|_| store.state() == metapb::StoreState::Up) {
                 available.push(pd.store_stats(id).await?.map_or(u64::MAX, |stats| stats.available));
@@ -244,11 +251,13 @@ impl DataCopier<'_> {
             ..definitions::request(snapshot, &part.keys)
         };
         let response = self.source.export(request).await?;
-        let (file, into) = (response.file, part.into);
+        let file = response.file;
+        let into = part.into;
         let bytes = file.len() as u64;
-        let pairs = match bytes < FILE_BYTES_MIN {
-            true => decode(file, into)?,
-            false => run_in_background(move || decode(file, into)).await?,
+        let pairs = if bytes < FILE_BYTES_MIN {
+            decode(file, into)?
+        } else {
+            run_in_background(move || decode(file, into)).await?
         };
         let rest = KeyRange::new(response.end_key.clone(), part.keys.end.clone());
         let block = Part { keys: KeyRange::new(part.keys.start.clone(), response.end_key), ..part };
@@ -279,7 +288,8 @@ impl DataCopier<'_> {
 
 /// Returns the pairs of an uncompressed export, under the physical ID `into`.
 fn decode(file: Bytes, into: TableId) -> Result<Vec<KvPair>> {
-    let (prefix, mut pairs) = (row::table_range(into).start, Vec::new());
+    let prefix = row::table_range(into).start;
+    let mut pairs = Vec::new();
     let mut keys = BytesMut::with_capacity(KEY_BUFFER_BYTES);
     let decoded = export::read_plain(file, |key, _, value| {
         if let Some(value) = value {

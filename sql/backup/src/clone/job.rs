@@ -143,7 +143,8 @@ impl CloneRunner {
         let ctx = self.host.context(&self.work.settings, &self.progress);
         let leased = Arc::new(LeasedLocks::default());
         leased.set_replica_access(ReplicaAccess::Admitted);
-        let (catalog, set) = (&self.host.catalog, self.lock_owner.new_set());
+        let catalog = &self.host.catalog;
+        let set = self.lock_owner.new_set();
         let prepare = async {
             let (mut plan, rows) = self.copy(is_first, &ctx).await?;
             let fence = leased.fence_statement(catalog);
@@ -176,7 +177,9 @@ impl CloneRunner {
         is_first: bool,
         ctx: &StatementContext,
     ) -> Result<(ClonePlan, HashMap<TableId, u64>)> {
-        let (catalog, client, work) = (&self.host.catalog, &ctx.client, &self.work);
+        let catalog = &self.host.catalog;
+        let client = &ctx.client;
+        let work = &self.work;
         // An earlier attempt may have published the copy without learning of it.
         let record = meta::job(&client.snapshot(client.timestamp().await?), self.job.id).await?;
         self.check_owned(record.as_ref())?;
@@ -217,8 +220,10 @@ impl CloneRunner {
 
     /// Removes the foreign keys to other tables that no longer hold, and warns of the others. `set` gets their parents' locks.
     async fn check_parents(&self, plan: &mut ClonePlan, set: &LockSet, ctx: &StatementContext) -> Result<()> {
-        let (catalog, CloneName { database, table: name }) = (&self.host.catalog, self.target());
-        let (case, mut tables) = (catalog.name_case(), Vec::new());
+        let catalog = &self.host.catalog;
+        let CloneName { database, table: name } = self.target();
+        let case = catalog.name_case();
+        let mut tables = Vec::new();
         for table in &mut plan.0.tables {
             let keys = copy::outer_keys(&table.new, (database, name), case);
             tables.push((&mut table.new, keys));
@@ -245,17 +250,20 @@ impl CloneRunner {
     /// Makes the new tables continue the AUTO_INCREMENT values and row IDs of the old ones, and returns the writes for that.
     /// A counter that is still in use gives its exact value, and any other its stored bound.
     async fn copy_counters(&self, plan: &mut ClonePlan, source: &Snapshot) -> Result<Vec<KvPair>> {
-        let (catalog, mut keys) = (&self.host.catalog, Vec::new());
+        let catalog = &self.host.catalog;
+        let mut keys = Vec::new();
         let current = catalog.snapshot();
         for table in &mut plan.0.tables {
-            let (old, mut sequences) = (&*table.old, vec![Sequence::RowId]);
+            let old = &*table.old;
+            let mut sequences = vec![Sequence::RowId];
             if let Some((_, column)) = old.auto_column() {
                 let is_in_use = current
                     .table_by_id(old.id)
                     .is_some_and(|(_, now)| now.auto_increment_epoch == old.auto_increment_epoch);
-                let next = match is_in_use && !self.work.is_past {
-                    true => auto_id::next_unused(catalog, old).await.ok(),
-                    false => None,
+                let next = if is_in_use && !self.work.is_past {
+                    auto_id::next_unused(catalog, old).await.ok()
+                } else {
+                    None
                 };
                 match next {
                     Some(1) => {}
@@ -278,7 +286,8 @@ impl CloneRunner {
 
     /// Creates all objects and ends the job, in one catalog change.
     async fn publish(&self, plan: &ClonePlan, rows: u64, ctx: &StatementContext) -> Result<()> {
-        let (target, mut warnings) = (self.target(), Vec::new());
+        let target = self.target();
+        let mut warnings = Vec::new();
         self.change(|schema, ids| {
             target.check_available(schema)?;
             let mut changes = plan.0.changes(schema, ids, &mut warnings)?;
@@ -311,23 +320,26 @@ impl CloneRunner {
 
     /// Gives the new tables their row counts and the last analyses of the old ones. Any other table is analyzed as usual.
     async fn copy_statistics(&self, plan: &ClonePlan, rows: &HashMap<TableId, u64>) {
-        let (statistics, client) = (&self.host.statistics, self.host.catalog.client());
+        let statistics = &self.host.statistics;
+        let client = self.host.catalog.client();
         for table in &plan.0.tables {
             let Some(&rows) = rows.get(&table.new.id) else { continue };
             let is_analyzed = !self.work.is_past
                 && statistics.copy_analysis(client, table.old.id, table.new.id).await.unwrap_or(false);
-            let modified = match is_analyzed {
-                true => statistics.counts(table.old.id).map_or(0, |counts| counts.modified),
-                false => rows,
+            let modified = if is_analyzed {
+                statistics.counts(table.old.id).map_or(0, |counts| counts.modified)
+            } else {
+                rows
             };
             statistics.record_changes(&[TableDelta { table: table.new.id, rows: rows as i64, modified }]);
         }
     }
 
     async fn hold_safe_point(&self) -> Result<()> {
-        match self.ownership.hold_safe_point(Timestamp(self.work.read_ts)).await? {
-            true => Ok(()),
-            false => Err(clone_error("the state that it copies has been garbage collected; run it again")),
+        if self.ownership.hold_safe_point(Timestamp(self.work.read_ts)).await? {
+            Ok(())
+        } else {
+            Err(clone_error("the state that it copies has been garbage collected; run it again"))
         }
     }
 
@@ -413,7 +425,8 @@ pub fn resume_abandoned(host: JobHost) -> BoxFuture<'static, ()> {
 
 /// Takes over abandoned clones. Returns whether there are any unfinished ones.
 async fn adopt_abandoned(host: &JobHost) -> Result<bool> {
-    let (catalog, client) = (&host.catalog, host.catalog.client());
+    let catalog = &host.catalog;
+    let client = host.catalog.client();
     let jobs = meta::unfinished_clones(&client.snapshot(Timestamp::MAX)).await?;
     if jobs.is_empty() {
         return Ok(false);

@@ -109,9 +109,10 @@ impl ClonePlan {
             ids.extend(table.old.physical_ids());
             ids.extend(table.new.physical_ids());
         }
-        match gc::is_intact(catalog, &ids).await? {
-            true => Ok(()),
-            false => Err(clone_error("data that it needs has been purged")),
+        if gc::is_intact(catalog, &ids).await? {
+            Ok(())
+        } else {
+            Err(clone_error("data that it needs has been purged"))
         }
     }
 }

@@ -47,7 +47,8 @@ pub(super) struct ParquetFile {
 impl ParquetFile {
     /// Starts a file with all columns that a statement could name.
     pub(super) fn new(table: &TableInfo, eval: &EvalContext, dates_as_text: bool) -> Result<ParquetFile> {
-        let (mut columns, mut fields) = (Vec::new(), Vec::new());
+        let mut columns = Vec::new();
+        let mut fields = Vec::new();
         for (offset, column) in table.public_columns() {
             let from = if table.handle == (HandleKind::Int { offset }) {
                 ScanColumnSource::Handle
@@ -66,7 +67,8 @@ impl ParquetFile {
         let schema: SchemaRef = Arc::new(Schema::new(fields));
         let writer =
             ArrowWriter::try_new(Vec::new(), Arc::clone(&schema), Some(properties)).map_err(backup_error)?;
-        let (batch_rows, invalid_dates) = (rows_per_batch(&columns), vec![0; columns.len()]);
+        let batch_rows = rows_per_batch(&columns);
+        let invalid_dates = vec![0; columns.len()];
         let spec = Arc::new(ScanSpec { source: ScanSource::Rows, columns });
         Ok(ParquetFile { spec, schema, writer, batch_rows, rows: 0, invalid_dates })
     }

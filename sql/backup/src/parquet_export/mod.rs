@@ -303,7 +303,8 @@ impl Export<'_> {
     ) -> Result<()> {
         let mut scanner = snapshot.scan(part.range, ScanOptions::default());
         let mut page_memory = self.ctx.memory.reserve();
-        let (mut file_number, mut has_more) = (0_usize, true);
+        let mut file_number = 0_usize;
+        let mut has_more = true;
         while has_more {
             let mut file =
                 ParquetFile::new(&table.info, &self.ctx.eval, self.statement.options.dates_as_text)?;
@@ -324,7 +325,8 @@ impl Export<'_> {
             }
             // A table's first file is written even without rows, so that readers find the columns of an empty table.
             if file.rows > 0 || (part.number == 0 && file_number == 0) {
-                let (rows, invalid_dates) = (file.rows, std::mem::take(&mut file.invalid_dates));
+                let rows = file.rows;
+                let invalid_dates = std::mem::take(&mut file.invalid_dates);
                 let data = run_in_background(move || file.finish()).await?;
                 let path = format!("{}/{:06}-{file_number:04}.parquet", table.directory, part.number);
                 let bytes = data.len() as u64;

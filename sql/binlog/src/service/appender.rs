@@ -67,7 +67,8 @@ impl Batch {
     /// Fails if a record cannot be encoded. The queue then has a gap, and must be dropped.
     pub async fn receive(queue: &mut mpsc::Receiver<Append>, count_max: usize) -> Result<Option<Batch>> {
         let Some(first) = queue.recv().await else { return Ok(None) };
-        let (mut batch, mut count) = (Batch::default(), 1);
+        let mut batch = Batch::default();
+        let mut count = 1;
         batch.add(first).await?;
         while count < count_max
             && batch.size_bytes() < BATCH_BYTES
@@ -149,7 +150,8 @@ mod tests {
     fn append(start: u64, data: Vec<u8>, is_published: bool) -> Append {
         let file = FileRecord { number: 1, start: 0, previous_gtid: 0, created_ms: 0 };
         let chunk = Chunk { start, marks: vec![Mark::default()], data };
-        let (end, last) = (chunk.end(), Mark::default());
+        let end = chunk.end();
+        let last = Mark::default();
         let publication = Publication { checkpoint: Timestamp(end), end, last, first: file, current: file };
         Append::new(Some(chunk), Vec::new(), is_published.then_some(publication))
     }

@@ -490,7 +490,8 @@ pub async fn incident(client: &Client) -> Result<Option<String>> {
 ///
 /// Fails if the head cannot be read or written.
 pub async fn enter_timeline(client: &Client) -> Result<()> {
-    let (cluster_id, now) = (client.cluster_id().get(), client.timestamp().await?);
+    let cluster_id = client.cluster_id().get();
+    let now = client.timestamp().await?;
     let enter = |head: &mut Head| {
         head.enter_timeline(cluster_id, now);
         Ok(())

@@ -283,14 +283,17 @@ impl Cursor {
     /// Takes the buffered events up to the end of the file or the next excluded transaction.
     fn next_batch(&mut self) -> Option<EventBatch> {
         let (file, mut offset) = self.position();
-        let (file_number, mut events) = (self.file_number, Vec::new());
+        let file_number = self.file_number;
+        let mut events = Vec::new();
         while self.file_number == file_number
             && let Some(event) = self.next_event()
         {
-            match self.is_skipping {
-                true if events.is_empty() => offset += event.len() as u64,
-                true => break,
-                false => events.push(event),
+            if !self.is_skipping {
+                events.push(event)
+            } else if events.is_empty() {
+                offset += event.len() as u64;
+            } else {
+                break;
             }
         }
         (!events.is_empty()).then_some(EventBatch { file, offset, events })

@@ -75,17 +75,20 @@ impl TransactionRows {
         old: Option<&[u8]>,
         new: Option<&[u8]>,
     ) -> Result<()> {
-        let (info, map) = (&*table.info, &table.map);
+        let info = &*table.info;
+        let map = &table.map;
         let handle = row::handle_of_row_key(info, key)?;
         let decode =
             |value: Option<&[u8]>| value.map(|value| row::decode_row(eval, info, &handle, value)).transpose();
-        let (before, after) = (decode(old)?, decode(new)?);
+        let before = decode(old)?;
+        let after = decode(new)?;
         let [deletes, updates, inserts] = &mut self.spools;
         if let (Some(before), Some(after)) = (&before, &after) {
             if map.columns().iter().all(|&offset| before[offset] == after[offset]) {
                 return Ok(());
             }
-            let (mut released, mut taken) = (Vec::new(), Vec::new());
+            let mut released = Vec::new();
+            let mut taken = Vec::new();
             for index in &info.indexes {
                 let is_changed =
                     || index.columns.iter().any(|part| before[part.offset] != after[part.offset]);
@@ -350,7 +353,8 @@ mod tests {
                 rows.spools[spool].spill().await.unwrap();
             }
         }
-        let (size, mut bytes) = (rows.finish(), Vec::new());
+        let size = rows.finish();
+        let mut bytes = Vec::new();
         while let Some(events) = rows.next_events().await.unwrap() {
             bytes.extend(events);
         }

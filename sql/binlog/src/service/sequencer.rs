@@ -77,7 +77,8 @@ impl Binlog {
         let mut pause = Duration::ZERO;
         loop {
             let _ = tokio::time::timeout(TICK, changes.changed()).await;
-            let (started_at, checkpoint) = (Instant::now(), self.cached().checkpoint);
+            let started_at = Instant::now();
+            let checkpoint = self.cached().checkpoint;
             if self.cached().is_running()
                 && self.may_lead(Timestamp(checkpoint)).await.unwrap_or(false)
                 && let Err(error) = catch_panic("the binary log", self.lead(server_version)).await
@@ -106,7 +107,8 @@ impl Binlog {
             head.check_running()
         };
         let head = self.update(&[], take_over).await?;
-        let (epoch, since) = (head.epoch, head.since);
+        let epoch = head.epoch;
+        let since = head.since;
         tracing::info!(epoch, "this server is now the sequencer of the binary log");
         if !self.hold_safe_point(Timestamp(head.checkpoint)).await? {
             tracing::error!(
@@ -255,7 +257,8 @@ struct Sequencer<'a> {
 impl<'a> Sequencer<'a> {
     /// Follows the feed from the checkpoint until an error occurs.
     async fn run(binlog: &'a Binlog, writer: LogWriter<'a>) -> Result<()> {
-        let (client, checkpoint) = (binlog.client(), writer.checkpoint());
+        let client = binlog.client();
+        let checkpoint = writer.checkpoint();
         let mut ranges = catalog_log::followed_ranges();
         ranges.push(KeyRange::prefix(TABLES));
         let options = FeedOptions {

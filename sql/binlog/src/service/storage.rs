@@ -280,7 +280,8 @@ impl Chunk {
     pub fn decode(pair: &KvPair) -> Option<Chunk> {
         let end = u64::from_be_bytes(*pair.key.last_chunk::<8>()?);
         let (mut header, rest) = pair.value.split_at_checked(8)?;
-        let (length, count) = (header.get_u32(), header.get_u32());
+        let length = header.get_u32();
+        let count = header.get_u32();
         let (marks, compressed) = rest.split_at_checked(count as usize * MARK_BYTES)?;
         let mark = |mut bytes: &[u8]| Mark {
             commit_ts: bytes.get_u64(),
@@ -348,7 +349,8 @@ pub async fn update(
     change: impl Fn(&mut Head) -> Result<()>,
 ) -> Result<Head> {
     let bytes: usize = writes.iter().map(|(_, value)| value.as_ref().map_or(0, Bytes::len)).sum();
-    let (spares_reserve, mut retries) = (bytes >= LARGE_UPDATE_BYTES, 0);
+    let spares_reserve = bytes >= LARGE_UPDATE_BYTES;
+    let mut retries = 0;
     loop {
         let options = TxnOptions { allow_on_almost_full: true, spares_reserve, ..TxnOptions::default() };
         let txn = client.begin(options).await?;
@@ -432,8 +434,9 @@ pub async fn first_transaction(
     if !condition(&head.last) {
         return Ok(None);
     }
-    let (mut low, mut high, mut found) =
-        (head.start().max(head.timeline_start.unwrap_or(0)), head.end, head.last);
+    let mut low = head.start().max(head.timeline_start.unwrap_or(0));
+    let mut high = head.end;
+    let mut found = head.last;
     // Most searches are for a recent transaction.
     let mut probe = high.saturating_sub(1);
     while low < high {

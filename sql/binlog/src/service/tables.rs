@@ -125,7 +125,9 @@ mod tests {
 
     #[test]
     fn definitions_are_shared_with_the_server_only_if_equal() {
-        let (database, id, collation) = (DatabaseId(1), TableId(2), Collation::DEFAULT);
+        let database = DatabaseId(1);
+        let id = TableId(2);
+        let collation = Collation::DEFAULT;
         let info = DatabaseInfo { id: database, name: "d".to_owned(), collation };
         let table = |name: &str| Arc::new(TableInfo::new(id, name.to_owned(), TableKind::Base, collation));
         let known = table("new");

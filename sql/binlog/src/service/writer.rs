@@ -191,7 +191,8 @@ impl<'a> LogWriter<'a> {
         table: &LoggedTable,
         eval: &EvalContext,
     ) -> Result<()> {
-        let (commit_ts, server_id) = (snapshot.ts(), self.server_id());
+        let commit_ts = snapshot.ts();
+        let server_id = self.server_id();
         let rows_bytes = TableContents::new(snapshot, table, eval, server_id).measure().await?;
         let Some(mut events) = self.begin_rows(commit_ts, rows_bytes) else { return Ok(()) };
         let mut contents = TableContents::new(snapshot, table, eval, server_id);
@@ -274,7 +275,8 @@ impl<'a> LogWriter<'a> {
     /// Queues the tail. The new files and the publication go with its last chunk.
     async fn queue_tail(&mut self, publication: Option<Publication>) -> Result<()> {
         let mut chunks = self.tail.cut(CHUNK_BYTES_MAX);
-        let (last, files) = (chunks.pop(), std::mem::take(&mut self.new_files));
+        let last = chunks.pop();
+        let files = std::mem::take(&mut self.new_files);
         for chunk in chunks {
             self.send(Append::new(Some(chunk), Vec::new(), None)).await?;
         }
@@ -311,7 +313,8 @@ impl<'a> LogWriter<'a> {
 
     /// Closes the file, and starts one whose number is larger by `step`.
     fn rotate(&mut self, now: Timestamp, step: u32) {
-        let (number, created_ms) = (self.file.number.saturating_add(step), now.physical_ms());
+        let number = self.file.number.saturating_add(step);
+        let created_ms = now.physical_ms();
         let mut events = self.events();
         events.set_time((clock::wall_ms(now) / 1000) as u32);
         events.rotate(&file_name(number));

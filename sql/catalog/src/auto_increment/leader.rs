@@ -214,8 +214,9 @@ impl Term {
             && let Some(last) = demands.iter().rfind(|demand| !demand.is_read())
             && let Ok(storing) = Arc::clone(&counter.storing).try_lock_owned()
         {
-            let (term, counter, ahead) =
-                (Arc::clone(self), Arc::clone(&counter), Demand { count: 0, ..*last });
+            let term = Arc::clone(self);
+            let counter = Arc::clone(&counter);
+            let ahead = Demand { count: 0, ..*last };
             tokio::spawn(async move {
                 if let Err(error) = term.reserve(id, &counter, &[ahead]).await {
                     tracing::debug!(%error, "cannot reserve AUTO_INCREMENT values ahead of use");
@@ -232,7 +233,8 @@ impl Term {
     ///
     /// Fails with `AutoIncrementFailed` if every attempt to store the bound conflicts, or on a storage error.
     pub async fn serve(self: &Arc<Self>, batch: &Batch) -> Result<Option<Answer>> {
-        let (id, demands) = (batch.counter, batch.demands.as_slice());
+        let id = batch.counter;
+        let demands = batch.demands.as_slice();
         if let Some(answer) = self.try_serve(id, demands) {
             return Ok(Some(answer));
         }
@@ -256,7 +258,8 @@ impl Term {
     /// Stores a bound that covers `demands`, or ends the term if there is a later one. The caller holds
     /// [`Counter::storing`].
     async fn reserve(&self, id: CounterId, counter: &Counter, demands: &[Demand]) -> Result<()> {
-        let (key, leader_key) = (bound_key(id), Bytes::from_static(LEADER_KEY));
+        let key = bound_key(id);
+        let leader_key = Bytes::from_static(LEADER_KEY);
         for _ in 0..ATTEMPTS_MAX {
             let txn = self.client.begin(optimistic()).await?;
             let stored = txn.batch_get(vec![leader_key.clone(), key.clone()]).await?;
@@ -290,7 +293,8 @@ mod tests {
     fn run(values: u64, interval: Duration, type_max: u64) -> (u64, u64) {
         let one = Demand { min: 1, count: 1, series: Series::ALL, type_max };
         let mut now = Instant::now();
-        let (mut reservation, mut reservations) = (Reservation::plan(None, 1, &[one], now), 1);
+        let mut reservation = Reservation::plan(None, 1, &[one], now);
+        let mut reservations = 1;
         for value in 1..=values {
             assert!(value <= reservation.bound, "{value} had to wait");
             now += interval;

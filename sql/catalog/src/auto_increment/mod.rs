@@ -185,7 +185,8 @@ impl Counters {
     /// claims the counters.
     pub fn new(client: Client, peers: Arc<Peers>) -> Arc<Counters> {
         let election = Election::new(client.clone(), peers.id());
-        let (queues, is_claimed) = (DashMap::new(), AtomicBool::new(false));
+        let queues = DashMap::new();
+        let is_claimed = AtomicBool::new(false);
         let counters = Arc::new(Counters { client, peers, election, queues, is_claimed });
         let this = Arc::clone(&counters);
         counters.peers.handle(move |request: StepDown| {
@@ -216,7 +217,8 @@ impl Counters {
         current_schema: impl Fn() -> Arc<InfoSchema>,
         stop: CancellationToken,
     ) {
-        let (mut evicted_at, mut evicted_version) = (Instant::now(), 0);
+        let mut evicted_at = Instant::now();
+        let mut evicted_version = 0;
         let mut claimed_at = Instant::now();
         loop {
             tokio::select! {
@@ -373,7 +375,8 @@ impl Counters {
     /// Sends a batch to the leader, and replaces the leader if it fails.
     async fn send(&self, batch: &Batch) -> Result<Answer> {
         let mut started = Instant::now();
-        let (mut leader, mut first_asked) = (self.election.known(), started);
+        let mut leader = self.election.known();
+        let mut first_asked = started;
         while started.elapsed() < REQUEST_TIMEOUT {
             let answer = match self.election.with_term(|term| Some(Arc::clone(term))) {
                 Some(term) => term.serve(batch).await?,

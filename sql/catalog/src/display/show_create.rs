@@ -110,7 +110,8 @@ pub fn view(
 
 /// Returns the statement that creates a spatial reference system if its SRID is not in use.
 pub fn spatial_system(srid: u32, definition: &rutile_expr::types::geometry::SrsDefinition) -> String {
-    let (name, wkt) = (quote(&definition.name), quote(&definition.wkt));
+    let name = quote(&definition.name);
+    let wkt = quote(&definition.wkt);
     let mut sql =
         format!("CREATE SPATIAL REFERENCE SYSTEM IF NOT EXISTS {srid} NAME {name} DEFINITION {wkt}");
     if let Some((organization, id)) = &definition.organization {

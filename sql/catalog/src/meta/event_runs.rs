@@ -36,7 +36,8 @@ pub fn claim<'a>(
 ) -> BoxFuture<'a, Result<bool>> {
     Box::pin(async move {
         let txn = client.begin(TxnOptions { allow_on_almost_full: true, ..TxnOptions::default() }).await?;
-        let (definition_key, run_key) = (program_key(key), run_key(event));
+        let definition_key = program_key(key);
+        let run_key = run_key(event);
         let stored = txn.get(definition_key.as_slice()).await?;
         let stored: Option<StoredProgram> =
             stored.map(|value| decode(&definition_key, &value)).transpose()?;

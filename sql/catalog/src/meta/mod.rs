@@ -482,7 +482,8 @@ fn program_database(key: &[u8]) -> Result<DatabaseId> {
 
 /// Returns the tables and programs of a database.
 async fn contents(snapshot: &Snapshot, database: DatabaseId) -> Result<(Vec<TableId>, Vec<ProgramKey>)> {
-    let (mut tables, mut programs) = (Vec::new(), Vec::new());
+    let mut tables = Vec::new();
+    let mut programs = Vec::new();
     let prefix = id_key(TABLE_PREFIX, &[database.0]);
     let options = ScanOptions { key_only: true, ..ScanOptions::default() };
     for pair in snapshot.scan(KeyRange::prefix(&prefix), options).collect().await? {
@@ -720,9 +721,10 @@ impl<'a> Meta<'a> {
 
     /// Enables or disables the binary log.
     pub fn set_binlog(&self, enabled: bool) -> Result<()> {
-        match enabled {
-            true => Ok(self.txn.put(binlog::ENABLED_KEY.to_vec(), encode(&true)?)?),
-            false => Ok(self.txn.delete(binlog::ENABLED_KEY.to_vec())?),
+        if enabled {
+            Ok(self.txn.put(binlog::ENABLED_KEY.to_vec(), encode(&true)?)?)
+        } else {
+            Ok(self.txn.delete(binlog::ENABLED_KEY.to_vec())?)
         }
     }
 

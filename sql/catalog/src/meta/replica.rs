@@ -54,7 +54,8 @@ impl Progress {
         if self.origin >= job.origin {
             return self;
         }
-        let (position, is_copied) = (job.settings.start.clone(), job.settings.start.is_some());
+        let position = job.settings.start.clone();
+        let is_copied = job.settings.start.is_some();
         Progress { epoch: self.epoch, origin: job.origin, position, is_copied, ..Progress::default() }
     }
 
@@ -250,7 +251,8 @@ impl Fence {
     /// Makes a catalog change depend on the epoch. If it is the decisive one of a named statement, it stores
     /// that name.
     async fn add_to_change(&self, txn: &Transaction, changes: &[CatalogChange]) -> Result<()> {
-        let (mut is_decisive, mut schema_job) = (false, None);
+        let mut is_decisive = false;
+        let mut schema_job = None;
         for change in changes {
             match change {
                 CatalogChange::PutJob(job) => {
@@ -339,7 +341,8 @@ mod tests {
 
     #[test]
     fn progress_is_void_only_for_a_later_origin() {
-        let (applied, start) = (BinlogPosition::parse("log.1:900"), BinlogPosition::parse("log.1:4"));
+        let applied = BinlogPosition::parse("log.1:900");
+        let start = BinlogPosition::parse("log.1:4");
         let progress = Progress { epoch: 7, origin: 5, position: applied.clone(), ..Progress::default() };
         let of = |origin| {
             let mut job = ReplicaJob { origin, ..ReplicaJob::default() };

@@ -123,7 +123,8 @@ impl SchemaDiff {
         snapshot: &Snapshot,
         reservation: &mut Reservation,
     ) -> Result<Vec<CatalogChange>> {
-        let (mut changes, mut puts) = (Vec::new(), Vec::new());
+        let mut changes = Vec::new();
+        let mut puts = Vec::new();
         let databases: Vec<DatabaseId> = self.databases.iter().copied().map(DatabaseId).collect();
         for (id, info) in meta::get_databases(snapshot, databases.into_iter()).await? {
             match info {

@@ -24,7 +24,8 @@ pub async fn is_entered(snapshot: &Snapshot, cluster_id: u64) -> Result<bool> {
 
 /// Advances the counters and records the client's cluster ID in one transaction, unless that has been done.
 pub async fn enter(client: &Client) -> Result<()> {
-    let (cluster_id, mut retries) = (client.cluster_id().get(), 0);
+    let cluster_id = client.cluster_id().get();
+    let mut retries = 0;
     loop {
         let txn = client.begin(TxnOptions { allow_on_almost_full: true, ..TxnOptions::default() }).await?;
         let snapshot = client.snapshot(txn.start_ts().await?);

@@ -114,7 +114,8 @@ impl LockManager {
     /// or at the next poll.
     fn update<T>(&self, change: impl FnOnce(&mut Queue) -> T) -> T {
         let mut queue = self.queue.write();
-        let (before, sequence) = (queue.published(), queue.sequence());
+        let before = queue.published();
+        let sequence = queue.sequence();
         let result = change(&mut queue);
         queue.advance(Instant::now());
         if !queue.published().audience(&before).is_empty() {
@@ -319,7 +320,8 @@ impl LockSet {
         let waiting = async {
             let since = manager.client.timestamp().await?.0;
             let (sender, mut progress) = watch::channel(Progress::Announcing);
-            let (holder, runs) = (Arc::clone(&self.owner.holder), runs.map(Into::into));
+            let holder = Arc::clone(&self.owner.holder);
+            let runs = runs.map(Into::into);
             let waiter = Waiter {
                 holder,
                 set: self.id,
@@ -366,7 +368,8 @@ impl LockSet {
     /// Releases all locks of a deadlock victim, and waits until the requests that they held up have had their turn. A
     /// victim that started over at once could overtake those by its priority, and meet the same deadlock again.
     pub async fn back_off(&self) {
-        let (manager, mut keys) = (&self.owner.manager, Vec::new());
+        let manager = &self.owner.manager;
+        let mut keys = Vec::new();
         self.release(|lock| {
             keys.push(lock.key.clone());
             true

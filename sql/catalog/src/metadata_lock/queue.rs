@@ -363,7 +363,8 @@ impl Queue {
         let mut tickets = Vec::new();
         self.strong_holders.retain(|id| {
             let Some(holder) = self.holders.get(id) else { return false };
-            let (locks, count) = (holder.locks.lock(), tickets.len());
+            let locks = holder.locks.lock();
+            let count = tickets.len();
             tickets.extend(
                 locks.iter().filter(|held| held.request.mode.is_strong()).map(|held| holder.ticket(held)),
             );
@@ -392,7 +393,8 @@ impl Queue {
             for (database, prepared) in
                 self.view.prepared.iter().filter_map(|id| self.schema.table_by_id(*id))
             {
-                let (party, mode) = (Party::PreparedTransaction, LockMode::SharedWrite);
+                let party = Party::PreparedTransaction;
+                let mode = LockMode::SharedWrite;
                 let entry = Entry { party, serial: 0, mode, state: TicketState::Granted };
                 table.add(&LockKey::table(self.schema.name_case(), &database.name, &prepared.name), entry);
             }
@@ -433,7 +435,8 @@ impl Queue {
             }
             _ => Step::Claimed { sequence: self.published.sequence + 1, at: now, awaits_local },
         };
-        let (mut granted, mut steps) = (0, Vec::new());
+        let mut granted = 0;
+        let mut steps = Vec::new();
         for (request, step) in strong() {
             match self.decide(waiter, request, step, now) {
                 Verdict::Grant if steps.is_empty() => granted += 1,
@@ -458,7 +461,8 @@ impl Queue {
         let waiter = &mut self.waiters[index];
         let Goal::Locks(requests) = &mut waiter.goal else { return false };
         if granted > 0 {
-            let (set, serial) = (waiter.set, waiter.set);
+            let set = waiter.set;
+            let serial = waiter.set;
             let locks = requests.drain(..granted).map(|(request, _)| HeldLock { request, set, serial });
             waiter.holder.locks.lock().extend(locks);
             self.strong_holders.insert(waiter.holder.id);

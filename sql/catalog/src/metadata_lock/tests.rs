@@ -46,7 +46,8 @@ impl Cluster {
             Session { holder, precedence: Precedence::Normal, progress: watch::channel(Progress::Granted).1 }
         };
         let sessions = (0..sessions).map(session).collect();
-        let (registry, reads) = (vec![None; SERVERS], (0..SERVERS).map(|_| None).collect());
+        let registry = vec![None; SERVERS];
+        let reads = (0..SERVERS).map(|_| None).collect();
         Cluster {
             queues,
             registry,
@@ -107,8 +108,10 @@ impl Cluster {
 
     fn request_with_optional(&mut self, session: usize, requests: &[LockRequest], optional_count: usize) {
         self.ts += 1;
-        let (queue, session) = (&mut self.queues[session % SERVERS], &mut self.sessions[session]);
-        let (holder, set) = (Arc::clone(&session.holder), self.ts);
+        let queue = &mut self.queues[session % SERVERS];
+        let session = &mut self.sessions[session];
+        let holder = Arc::clone(&session.holder);
+        let set = self.ts;
         if requests.iter().all(|request| !request.mode.is_strong() && queue.try_grant(&holder, set, request))
         {
             return;
@@ -296,7 +299,8 @@ fn rename_goes_before_the_writes_that_waited_longer() {
 
 #[test]
 fn equal_requests_are_granted_in_order_although_a_later_one_learns_first_of_the_release() {
-    let (mut cluster, drop) = (Cluster::new(4), [lock("t", Exclusive)]);
+    let mut cluster = Cluster::new(4);
+    let drop = [lock("t", Exclusive)];
     assert_eq!(cluster.run(&[(0, &[lock("t", SharedRead)]), (1, &drop), (3, &drop), (0, &[])]), [3]);
 }
 
@@ -318,7 +322,9 @@ fn writers_overtake_a_read_lock_but_do_not_starve_it() {
 
 #[test]
 fn transaction_is_the_victim_of_a_deadlock_with_a_schema_change() {
-    let (read, write, drop) = ([lock("t", SharedRead)], [lock("t", SharedWrite)], [lock("t", Exclusive)]);
+    let read = [lock("t", SharedRead)];
+    let write = [lock("t", SharedWrite)];
+    let drop = [lock("t", Exclusive)];
     let mut cluster = Cluster::new(2);
     assert_eq!(cluster.run(&[(0, &read), (1, &drop), (0, &write)]), [1]);
     assert_eq!(cluster.progress(0), Progress::Deadlock);
@@ -348,14 +354,17 @@ fn random_schedules_exclude_conflicts_and_end() {
         SharedNoReadWrite,
         Exclusive,
     ];
-    let (mut strong_grants, mut victims) = (0, 0);
+    let mut strong_grants = 0;
+    let mut victims = 0;
     for seed in 0..300 {
-        let (mut rng, mut cluster) = (StdRng::seed_from_u64(seed), Cluster::new(SESSIONS as u64));
+        let mut rng = StdRng::seed_from_u64(seed);
+        let mut cluster = Cluster::new(SESSIONS as u64);
         // The first server is alone for a while.
         let join_step = rng.random_range(0..300);
         for step in 0..600 {
             let servers = if step < join_step { 1 } else { SERVERS };
-            let (server, session) = (rng.random_range(0..servers), rng.random_range(0..SESSIONS));
+            let server = rng.random_range(0..servers);
+            let session = rng.random_range(0..SESSIONS);
             match rng.random_range(0..12) {
                 0..3 => cluster.write(server),
                 3..6 => cluster.read(server),

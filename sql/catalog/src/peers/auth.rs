@@ -117,7 +117,8 @@ impl Credentials {
         let mut ticket = Ticket([0; TICKET_BYTES]);
         hex::decode_to_slice(encoded, &mut ticket.0).ok()?;
         hmac::verify(&self.key, &ticket.signed_request(method), ticket.tag()).ok()?;
-        let (sender, sequence) = (ticket.number(0), ticket.number(8));
+        let sender = ticket.number(0);
+        let sequence = ticket.number(8);
         let mut windows = self.windows.lock();
         if !windows.contains_key(&sender) && windows.len().is_multiple_of(SHRINK_INTERVAL_SENDERS) {
             windows.values_mut().for_each(ReplayWindow::shrink);
@@ -141,7 +142,8 @@ mod tests {
 
     #[test]
     fn ticket_is_valid_once_for_one_process_method_and_body() {
-        let (sender, receiver) = (process(1), process(2));
+        let sender = process(1);
+        let receiver = process(2);
         let encoded = sender.issue(&receiver.key, "kill", b"7").encode();
         assert!(process(2).redeem(encoded.as_bytes(), "kill").is_none());
         assert!(receiver.redeem(encoded.as_bytes(), "list").is_none());
@@ -157,7 +159,8 @@ mod tests {
 
     #[test]
     fn response_is_bound_to_its_request() {
-        let (sender, receiver) = (process(1), process(2));
+        let sender = process(1);
+        let receiver = process(2);
         let [first, second] = [(); 2].map(|()| sender.issue(&receiver.key, "next", b""));
         let tag = receiver.sign_response(&first, 200, b"1").into_bytes();
         assert!(first.is_answered_by(&receiver.key, 200, b"1", &tag));
@@ -168,7 +171,8 @@ mod tests {
 
     #[test]
     fn window_allows_reordering_but_no_replay() {
-        let (mut window, last) = (ReplayWindow::default(), 2 * REPLAY_WINDOW as u64);
+        let mut window = ReplayWindow::default();
+        let last = 2 * REPLAY_WINDOW as u64;
         assert!(window.accept(2) && window.accept(1));
         assert!((3..=last).all(|sequence| window.accept(sequence)));
         assert!((1..=last).all(|sequence| !window.accept(sequence)));

@@ -121,7 +121,8 @@ impl Peers {
     /// Creates the service of a new server, with a random server ID. The caller must serve [`Peers::router`]
     /// at `address`.
     pub fn new(client: Client, address: String) -> Arc<Peers> {
-        let (id, secret) = (rand::random_range(1..=i64::MAX as u64), Secret::random());
+        let id = rand::random_range(1..=i64::MAX as u64);
+        let secret = Secret::random();
         let peers = Arc::new(Peers {
             client,
             id,
@@ -163,9 +164,10 @@ impl Peers {
 
     /// Returns the address of this server or of one in the cached registry.
     pub fn address_of(&self, server: u64) -> Option<String> {
-        match server == self.id {
-            true => Some(self.address.clone()),
-            false => self.cached(server).map(|peer| peer.address().to_owned()),
+        if server == self.id {
+            Some(self.address.clone())
+        } else {
+            self.cached(server).map(|peer| peer.address().to_owned())
         }
     }
 
@@ -238,7 +240,8 @@ impl Peers {
         request: R,
         timeout: Duration,
     ) -> Vec<(u64, Result<R::Response, PeerError>)> {
-        let (servers, mut calls) = (self.others(), Vec::new());
+        let servers = self.others();
+        let mut calls = Vec::new();
         for server in &servers {
             calls.push(self.call(*server, request.clone(), timeout));
         }

@@ -37,7 +37,8 @@ impl Peers {
     /// Fails if the cluster is unavailable or has too many SQL servers.
     pub async fn claim_number(&self) -> Result<()> {
         self.refresh().await?;
-        let (registered, mut number) = (self.others(), None);
+        let registered = self.others();
+        let mut number = None;
         meta::update(&self.client, KEY, |claims: Option<Claims>| {
             let mut claims = claims.unwrap_or_default();
             number = claim(&mut claims, self.id, &registered);
@@ -74,7 +75,8 @@ mod tests {
 
     #[test]
     fn number_is_not_reused_while_its_owner_runs_or_soon_after_it_was_last_seen() {
-        let (mut claims, mut servers) = (Claims::new(), 2..);
+        let mut claims = Claims::new();
+        let mut servers = 2..;
         assert_eq!(claim(&mut claims, 1, &[]), Some(0));
         let mut start = |registered: &[u64]| claim(&mut claims, servers.next().unwrap(), registered).unwrap();
         assert!((0..2 * SERVER_NUMBERS).all(|_| (1..SERVER_NUMBERS).contains(&start(&[1]))));

@@ -52,7 +52,8 @@ impl SchemaGate {
 
     /// Creates the validator of a catalog change that depends on locks from `generation`.
     pub(super) fn for_generation(catalog: &Arc<Catalog>, generation: u64) -> Arc<SchemaGate> {
-        let (expirations, generation) = (AtomicU64::new(catalog.lease().expirations), Some(generation));
+        let expirations = AtomicU64::new(catalog.lease().expirations);
+        let generation = Some(generation);
         Arc::new(SchemaGate {
             catalog: Arc::clone(catalog),
             expirations,

@@ -137,15 +137,17 @@ impl Catalog {
 
     /// Reads the registry, loads the catalog, and only then acts on the metadata locks in the registry.
     async fn follow(&self, client: &Client) -> Result<()> {
-        let (sequence, started) = (self.metadata_locks.sequence(), Instant::now());
+        let sequence = self.metadata_locks.sequence();
+        let started = Instant::now();
         let ts = client.timestamp().await?;
         // A lock is released after its holder's commit, so the changes and branches up to `ts` suffice. A read of the newest
         // version would also wait for all later changes, of which a busy cluster may always have one in progress.
         let snapshot = client.snapshot(ts);
         let read_prepared = async {
-            match self.metadata_locks.has_strong_request() {
-                true => prepared::tables(&snapshot).await,
-                false => Ok(Vec::new()),
+            if self.metadata_locks.has_strong_request() {
+                prepared::tables(&snapshot).await
+            } else {
+                Ok(Vec::new())
             }
         };
         let read_servers = self.membership.lock_servers(client, started, ts);

@@ -158,7 +158,8 @@ impl Catalog {
                 Reader::Server => None,
             };
             let latest = self.client.snapshot(self.client.timestamp().await?);
-            let (older, newer) = (version.min(cached.version()), version.max(cached.version()));
+            let older = version.min(cached.version());
+            let newer = version.max(cached.version());
             let Some(mut diff) = schema_diff::between(&latest, older, newer).await? else {
                 return load_objects(snapshot, reservation).await;
             };

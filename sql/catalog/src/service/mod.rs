@@ -445,7 +445,8 @@ impl Catalog {
     ) -> BoxFuture<'a, Result<Arc<InfoSchema>>> {
         Box::pin(async move {
             let _changing = self.change_lock.lock().await;
-            let (started_at, mut attempts) = (Instant::now(), 0);
+            let started_at = Instant::now();
+            let mut attempts = 0;
             while started_at.elapsed() < CONFLICT_RETRY_TIMEOUT || attempts < ATTEMPTS_MIN {
                 attempts += 1;
                 let gate = Box::pin(liveness::session_gate()).await?;
@@ -673,7 +674,8 @@ impl Catalog {
 
     /// Registers a job as running on this server. Returns `None` if it already is.
     pub fn register_job(&self, job: JobId) -> Option<ChangeGuard> {
-        let (server, job) = (self.server_id(), job.0 as u64);
+        let server = self.server_id();
+        let job = job.0 as u64;
         self.active_changes.register(TableChange {
             server,
             job,
@@ -702,7 +704,8 @@ impl Catalog {
     /// Starts a table change that has no job record. Whatever remains of it when the guard is dropped is
     /// rolled back.
     pub fn new_change(&self, access: TableAccess) -> ChangeGuard {
-        let (server, job) = (self.server_id(), self.next_job.fetch_add(1, Ordering::Relaxed));
+        let server = self.server_id();
+        let job = self.next_job.fetch_add(1, Ordering::Relaxed);
         let change =
             TableChange { server, job, access, recorded: false, creates: false, reserved_bytes: None };
         self.active_changes.register(change).expect("change IDs are unique")

@@ -24,7 +24,8 @@ const WAIT_MAX: Duration = Duration::from_millis(2 * LEASE_MS);
 ///
 /// Fails if such a server renews its lease, or if the registry cannot be read.
 pub async fn check_servers_stopped(client: &Client) -> Result<()> {
-    let (started, mut leases) = (Instant::now(), incompatible_leases(client).await?);
+    let started = Instant::now();
+    let mut leases = incompatible_leases(client).await?;
     while !leases.is_empty() && started.elapsed() < WAIT_MAX {
         tokio::time::sleep(POLL_INTERVAL).await;
         let current = incompatible_leases(client).await?;

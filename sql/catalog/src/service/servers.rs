@@ -229,11 +229,13 @@ impl Membership {
         // read that has missed it.
         let txn =
             client.begin(TxnOptions { autocommit: true, waits_for_locks: true, ..optimistic() }).await?;
-        let (meta, now) = (Meta::new(&txn).await?, txn.start_ts().await?);
+        let meta = Meta::new(&txn).await?;
+        let now = txn.start_ts().await?;
         let until_ms = now.physical_ms() + LEASE_MS;
         let release = Some(Release::current().to_string());
         let endpoint = Some(self.peers.endpoint());
-        let (liveness, predecessor) = (self.client.lease_id(), self.predecessor);
+        let liveness = self.client.lease_id();
+        let predecessor = self.predecessor;
         let has_wrong_clock = clock::system_offset_us().is_some_and(|us| us.abs() > CLOCK_OFFSET_US_MAX);
         let entry = ServerEntry {
             until_ms,

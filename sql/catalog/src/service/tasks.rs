@@ -121,7 +121,8 @@ mod tests {
 
     #[test]
     fn only_the_tasks_of_a_server_that_joins_or_leaves_move() {
-        let (four, five) = (among(1..=4), among((1..=5).rev()));
+        let four = among(1..=4);
+        let five = among((1..=5).rev());
         for task in tasks().filter(|task| five.server_of(*task) != Some(5)) {
             assert_eq!(four.server_of(task), five.server_of(task), "{task:?}");
         }
@@ -129,8 +130,8 @@ mod tests {
 
     #[test]
     fn server_with_a_wrong_clock_is_the_last_resort() {
-        let (wrong, right) =
-            (Candidate { id: 1, has_wrong_clock: true }, Candidate { id: 2, has_wrong_clock: false });
+        let wrong = Candidate { id: 1, has_wrong_clock: true };
+        let right = Candidate { id: 2, has_wrong_clock: false };
         let local_tasks = |candidates: Vec<Candidate>| {
             let assignment = TaskAssignment::new(1, candidates);
             tasks().filter(|task| assignment.is_local(*task)).count()

@@ -147,7 +147,8 @@ impl SampleReader<'_> {
 
     /// Returns a column value and its encoded size in bytes.
     fn value(&self, offset: usize, row: usize) -> Result<(Datum, usize)> {
-        let (column, pair) = (&self.table.columns[offset], &self.sample.pairs[row]);
+        let column = &self.table.columns[offset];
+        let pair = &self.sample.pairs[row];
         if self.table.handle == (HandleKind::Int { offset }) {
             let handle = row::handle_of_row_key(self.table, &pair.key)?;
             return Ok((handle.to_datum(column.ty.unsigned).unwrap_or_default(), 8));
@@ -204,7 +205,8 @@ struct ValueRun {
 impl ColumnSample {
     /// Reads the values of a column, or only their first `prefix_len` characters.
     fn read(reader: &SampleReader<'_>, offset: usize, prefix_len: Option<u32>) -> Result<ColumnSample> {
-        let (ty, rows) = (&reader.table.columns[offset].ty, reader.sample.pairs.len());
+        let ty = &reader.table.columns[offset].ty;
+        let rows = reader.sample.pairs.len();
         let encode = |value: &Datum| match prefix_len {
             Some(length) if (length as usize) < KEY_BYTES_MAX => {
                 let mut key = Vec::new();
@@ -236,7 +238,8 @@ impl ColumnSample {
     }
 
     fn runs(&self) -> Vec<ValueRun> {
-        let (mut runs, mut start) = (Vec::new(), 0);
+        let mut runs = Vec::new();
+        let mut start = 0;
         for equal in self.keys.chunk_by(|a, b| a.0 == b.0) {
             runs.push(ValueRun { start, len: equal.len() });
             start += equal.len();
@@ -250,13 +253,13 @@ impl ColumnSample {
         column: &ColumnInfo,
         buckets: Option<u32>,
     ) -> Result<ColumnStats> {
-        let (runs, total) = (self.runs(), self.rows.max(1) as f64);
+        let runs = self.runs();
+        let total = self.rows.max(1) as f64;
         let sample_rate = reader.sample.sample_rate();
-        let ndv = match is_unique(reader.table, self.offset) {
-            true => self.keys.len() as f64 / sample_rate,
-            false => reader
-                .sample
-                .ndv(runs.iter().map(|run| (run.start..run.start + run.len).map(|at| self.row(at)))),
+        let ndv = if is_unique(reader.table, self.offset) {
+            self.keys.len() as f64 / sample_rate
+        } else {
+            reader.sample.ndv(runs.iter().map(|run| (run.start..run.start + run.len).map(|at| self.row(at))))
         };
         let mut stats = ColumnStats {
             ndv,
@@ -269,14 +272,16 @@ impl ColumnSample {
             return Ok(stats);
         }
         // The rows are picked at random, because evenly spaced ones would miss periodic values.
-        let (mut random, step) = (StdRng::seed_from_u64(0), quantile_rows(self.rows));
+        let mut random = StdRng::seed_from_u64(0);
+        let step = quantile_rows(self.rows);
         for start in (0..self.rows).step_by(step).filter(|_| !column.ty.is_blob()) {
             let row = random.random_range(start..self.rows.min(start + step));
             stats.rows.push(reader.short_value(self.offset, row)?);
         }
         let top = self.frequent(&runs, reader)?;
         for &index in &top {
-            let (run, (value, _)) = (&runs[index], reader.value(self.offset, self.row(runs[index].start))?);
+            let run = &runs[index];
+            let (value, _) = reader.value(self.offset, self.row(runs[index].start))?;
             let key = self.keys[run.start].0.bytes();
             stats.top_n.push(TopValue { value, key, fraction: run.len as f64 / total });
         }
@@ -351,7 +356,8 @@ impl ColumnSample {
         let depth = runs.iter().map(|run| run.len).sum::<usize>() as f64 / BUCKETS as f64;
         let ndv_per_run = (ndv / runs.len().max(1) as f64).max(1.0);
         let mut buckets = Vec::new();
-        let (mut first, mut filled) = (0, 0.0);
+        let mut first = 0;
+        let mut filled = 0.0;
         for (index, run) in runs.iter().enumerate() {
             filled += run.len as f64;
             if filled < depth && index + 1 < runs.len() {
@@ -361,7 +367,8 @@ impl ColumnSample {
                 let (value, _) = reader.value(self.offset, self.row(run.start))?;
                 Ok((truncate_value(value), self.keys[run.start].0.bytes()))
             };
-            let ((low, low_key), (high, high_key)) = (end(runs[first])?, end(run)?);
+            let (low, low_key) = end(runs[first])?;
+            let (high, high_key) = end(run)?;
             // A rare value in the sample also stands for values that were missed.
             let values = if run.len < FREQUENT_OCCURRENCES_MIN { ndv_per_run } else { 1.0 };
             buckets.push(Bucket {
@@ -384,7 +391,11 @@ impl ColumnSample {
         if self.keys.len() < 2 || runs.len() < 2 {
             return 0.0;
         }
-        let (mut x, mut y, mut xx, mut yy, mut xy) = (0.0, 0.0, 0.0, 0.0, 0.0);
+        let mut x = 0.0;
+        let mut y = 0.0;
+        let mut xx = 0.0;
+        let mut yy = 0.0;
+        let mut xy = 0.0;
         for run in runs {
             let rank = (run.start as f64 + run.len as f64 / 2.0) / n;
             for (_, row) in &self.keys[run.start..run.start + run.len] {

@@ -150,7 +150,8 @@ impl Default for AnalysisCache {
         let mut options = OptionsBuilder::new();
         options.shards(1).estimated_items_capacity(1024).weight_capacity(capacity_bytes() as u64);
         let options = options.build().expect("the capacities are set");
-        let (hasher, lifecycle) = (DefaultHashBuilder::default(), DefaultLifecycle::default());
+        let hasher = DefaultHashBuilder::default();
+        let lifecycle = DefaultLifecycle::default();
         AnalysisCache(Cache::with_options(options, AnalysisWeighter, hasher, lifecycle))
     }
 }
@@ -282,7 +283,8 @@ impl Statistics {
         stored: StoredStats,
         recount: bool,
     ) -> Result<()> {
-        let (encoded, summary) = (store::encode(&stored)?, Arc::new(stored.summary()));
+        let encoded = store::encode(&stored)?;
+        let summary = Arc::new(stored.summary());
         let encoded_bytes = encoded.len();
         let write = StatsWrite::Analysis { table, encoded, summary, recount };
         let update = write.commit(client).await?;
@@ -399,7 +401,8 @@ impl Statistics {
 
     /// Installs those records that are not older than the cached ones.
     fn apply(&self, update: Update) {
-        let (version, mut is_replaced) = (update.version, false);
+        let version = update.version;
+        let mut is_replaced = false;
         for (table, record) in update.records {
             let is_empty = record.counts.is_none() && record.summary.is_none();
             let mut entry = self.tables.entry(table).or_default();
@@ -459,9 +462,10 @@ impl Statistics {
 
     /// Like [`Statistics::catch_up`], but costs only one request if nothing has changed.
     pub(super) async fn refresh(&self, client: &Client) -> Result<()> {
-        match store::version(client).await? == self.version.load(Ordering::Acquire) {
-            true => Ok(()),
-            false => self.catch_up(client).await,
+        if store::version(client).await? == self.version.load(Ordering::Acquire) {
+            Ok(())
+        } else {
+            self.catch_up(client).await
         }
     }
 
@@ -547,7 +551,9 @@ mod tests {
         for seed in 0..20 {
             let mut versions: Vec<u64> = (1..=10).chain(1..=10).collect();
             versions.shuffle(&mut StdRng::seed_from_u64(seed));
-            let (statistics, table, mut newest) = (Statistics::default(), table(), 0u64);
+            let statistics = Statistics::default();
+            let table = table();
+            let mut newest = 0u64;
             for version in versions {
                 let generation = statistics.generation();
                 statistics.apply(update(version, version as i64, Some(version)));
@@ -605,7 +611,8 @@ mod tests {
 
     #[test]
     fn evicted_analysis_leaves_its_summary() {
-        let (statistics, tables) = (Statistics::default(), [table()]);
+        let statistics = Statistics::default();
+        let tables = [table()];
         let first = statistics.analyses.insert(TABLE, stored(100), 1000);
         statistics.apply(update(1, 6000, Some(100)));
         let stats = statistics.try_table_stats(&tables[0], &[]).expect("the analysis is cached");

@@ -15,7 +15,10 @@ pub const FREQUENT_OCCURRENCES_MIN: usize = 8;
 /// Estimates the NDV of a table from the number of occurrences of each sampled value. `sample_rate` is in
 /// `(0, 1]`.
 pub fn estimate_ndv(occurrences: impl Iterator<Item = usize>, sample_rate: f64) -> f64 {
-    let (mut frequent, mut values, mut rows, mut singletons) = (0.0, 0.0, 0.0, 0.0);
+    let mut frequent = 0.0;
+    let mut values = 0.0;
+    let mut rows = 0.0;
+    let mut singletons = 0.0;
     for count in occurrences {
         if count >= FREQUENT_OCCURRENCES_MIN {
             frequent += 1.0;
@@ -45,8 +48,10 @@ impl SampledCells {
         sample_rate: f64,
     ) -> f64 {
         // A *group* consists of the rows with one value in one cell.
-        let (mut rows_per_group, mut groups_per_value) = (Vec::<usize>::new(), Vec::<usize>::new());
-        let (mut cells, mut all_cells) = (Vec::<u32>::new(), HashSet::<u32>::new());
+        let mut rows_per_group = Vec::<usize>::new();
+        let mut groups_per_value = Vec::<usize>::new();
+        let mut cells = Vec::<u32>::new();
+        let mut all_cells = HashSet::<u32>::new();
         for rows in values {
             cells.clear();
             cells.extend(rows.map(|row| self.of_row[row]));
@@ -61,7 +66,8 @@ impl SampledCells {
         if rows_per_group.is_empty() {
             return 0.0;
         }
-        let (seen_groups, seen_values) = (rows_per_group.len() as f64, groups_per_value.len() as f64);
+        let seen_groups = rows_per_group.len() as f64;
+        let seen_values = groups_per_value.len() as f64;
         let groups = estimate_ndv(rows_per_group.into_iter(), (sample_rate / self.scan_rate).min(1.0));
         let ndv = estimate_ndv(groups_per_value.into_iter(), self.scan_rate * seen_groups / groups);
         // A table has no more values than changes of value between neighbors. That bounds a column such as a date,

@@ -50,7 +50,10 @@ fn singleton_buckets(ty: &FieldType, values: &[(Datum, f64)]) -> Vec<Value> {
 fn equi_height_buckets(ty: &FieldType, values: &[(Datum, f64)], buckets_max: u32) -> Vec<Value> {
     let total: f64 = values.iter().map(|(_, fraction)| fraction).sum();
     let depth = total / f64::from(buckets_max);
-    let (mut buckets, mut first, mut sum, mut filled) = (Vec::new(), 0, 0.0, 0.0);
+    let mut buckets = Vec::new();
+    let mut first = 0;
+    let mut sum = 0.0;
+    let mut filled = 0.0;
     for (index, (value, fraction)) in values.iter().enumerate() {
         sum += fraction;
         filled += fraction;

@@ -192,7 +192,8 @@ impl Reservoir {
             self.remove(position);
         }
         // A slice would keep its whole page in memory.
-        let (key, value) = (Bytes::copy_from_slice(&pair.key), Bytes::copy_from_slice(&pair.value));
+        let key = Bytes::copy_from_slice(&pair.key);
+        let value = Bytes::copy_from_slice(&pair.value);
         self.pairs.push(KvPair { key, value });
         self.bytes += size_bytes(pair);
         while self.bytes > self.bytes_max && self.pairs.len() > 1 {

@@ -304,8 +304,11 @@ impl StoredColumn {
         }
         let mut buckets = Vec::with_capacity(self.buckets.len());
         for (low, high, fraction, high_fraction, ndv) in &self.buckets {
-            let ((low, low_key), (high, high_key)) = (keyed(low)?, keyed(high)?);
-            let (fraction, high_fraction, ndv) = (*fraction, *high_fraction, *ndv);
+            let (low, low_key) = keyed(low)?;
+            let (high, high_key) = keyed(high)?;
+            let fraction = *fraction;
+            let high_fraction = *high_fraction;
+            let ndv = *ndv;
             buckets.push(Bucket { low, high, low_key, high_key, fraction, high_fraction, ndv });
         }
         Some(ColumnStats {
@@ -436,7 +439,8 @@ pub(super) async fn analysis(
     table: TableId,
 ) -> Result<(Update, Option<(StoredStats, usize)>)> {
     let snapshot = client.snapshot(client.timestamp().await?);
-    let (key, mut keys) = (id_key(TABLE_PREFIX, table), update_keys(&[table]));
+    let key = id_key(TABLE_PREFIX, table);
+    let mut keys = update_keys(&[table]);
     keys.push(key.clone());
     let values = snapshot.batch_get(keys).await?;
     let mut update = decode_update(&values, &[table])?;

@@ -98,7 +98,8 @@ async fn pass(
     is_automatic: bool,
     offer: &mut impl FnMut(&KvPair),
 ) -> Result<Estimate> {
-    let (mut estimate, mut seed) = (Estimate::default(), 0);
+    let mut estimate = Estimate::default();
+    let mut seed = 0;
     let mut unread: VecDeque<ChosenRange> = ranges.iter().cloned().collect();
     while !unread.is_empty() {
         let batch: Vec<ChosenRange> = unread.drain(..unread.len().min(CONCURRENT_REQUESTS)).collect();
@@ -148,7 +149,8 @@ mod tests {
             let ranges =
                 |size: &u32| (0..*size).map(|number| KeyRange::point(&number.to_be_bytes())).collect();
             let partitions: Vec<Vec<KeyRange>> = sizes.iter().map(ranges).collect();
-            let (chosen, total) = (choose_ranges(&partitions), f64::from(sizes.iter().sum::<u32>()));
+            let chosen = choose_ranges(&partitions);
+            let total = f64::from(sizes.iter().sum::<u32>());
             assert!(chosen.len() < REGIONS_MAX + sizes.len(), "{sizes:?}");
             assert!((chosen.iter().map(|range| range.scale).sum::<f64>() - total).abs() < 1e-3, "{sizes:?}");
         }

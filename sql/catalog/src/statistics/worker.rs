@@ -73,9 +73,10 @@ pub fn analyze<'a>(
     Box::pin(async move {
         // Flush first, so that earlier changes are not added on top of the new row count.
         statistics.flush(client).await?;
-        let current = match statistics.has_histograms(table.id) {
-            true => statistics.table_stats(client, table).await?,
-            false => statistics.summary_stats(table),
+        let current = if statistics.has_histograms(table.id) {
+            statistics.table_stats(client, table).await?
+        } else {
+            statistics.summary_stats(table)
         };
         let mut requests: HistogramRequests = current
             .columns
@@ -87,9 +88,10 @@ pub fn analyze<'a>(
         let sample = sample::read(client, table, counted, memory, is_automatic).await?;
         let info = Arc::clone(table);
         let build = move || build::table(&info, &sample, &requests);
-        let built = match is_automatic {
-            true => background::run(build).await,
-            false => tokio::task::spawn_blocking(build).await.map_err(Into::into),
+        let built = if is_automatic {
+            background::run(build).await
+        } else {
+            tokio::task::spawn_blocking(build).await.map_err(Into::into)
         };
         let stats = built.map_err(|error| Error::internal(format!("statistics: {error}")))??;
         statistics.put(client, table.id, StoredStats::from_stats(&stats), true).await
@@ -222,16 +224,19 @@ fn search_ticks(tables: usize) -> u32 {
 impl StatsWorker {
     /// Runs until `stop` fires, then flushes the pending counts.
     pub async fn run(mut self, settings: impl Fn() -> AutoAnalyze, stop: CancellationToken) {
-        let (client, statistics) = (self.client.clone(), Arc::clone(&self.statistics));
+        let client = self.client.clone();
+        let statistics = Arc::clone(&self.statistics);
         self.catalog.peers().handle(move |LoadStatistics(table)| {
-            let (client, statistics) = (client.clone(), Arc::clone(&statistics));
+            let client = client.clone();
+            let statistics = Arc::clone(&statistics);
             async move {
                 if statistics.catch_up(&client).await.is_ok() {
                     drop(statistics.load_analyses(&client, &[table]).await);
                 }
             }
         });
-        let (mut tick, mut candidates) = (0u32, Candidates::default());
+        let mut tick = 0u32;
+        let mut candidates = Candidates::default();
         loop {
             tokio::select! {
                 () = stop.cancelled() => break,
@@ -341,7 +346,8 @@ impl StatsWorker {
         assignment: &TaskAssignment,
         settings: AutoAnalyze,
     ) -> Vec<TableId> {
-        let (schema, mut due) = (self.catalog.snapshot(), Vec::new());
+        let schema = self.catalog.snapshot();
+        let mut due = Vec::new();
         let limit = limit.div_ceil(assignment.servers().count().max(1));
         for &id in outdated {
             if due.len() == limit {

@@ -55,7 +55,8 @@ pub(super) async fn visit(
     let view = ReadView::from(client.snapshot(client.timestamp().await?));
     let Layout { directory, markers } = index.layout(&view).await?;
     let visit = Visit { keys: &index.keys, partition, directory, client };
-    let (mut staying, mut has_moved_all) = (Sample::new(), true);
+    let mut staying = Sample::new();
+    let mut has_moved_all = true;
     let mut pages = view
         .scan(index.keys.entries(partition), ScanOptions::default())
         .with_first_page(MOVES_PER_TRANSACTION);
@@ -88,7 +89,8 @@ struct Visit<'a> {
 impl Visit<'_> {
     /// Returns the entries among `pairs` that belong elsewhere, and offers the others to `staying`.
     async fn find_moves(&self, pairs: &[KvPair], staying: &mut Sample) -> Result<Vec<Move>> {
-        let (mut entries, mut points) = (Vec::new(), Vec::new());
+        let mut entries = Vec::new();
+        let mut points = Vec::new();
         for pair in pairs {
             if let Some(entry) = decode_entry(pair)? {
                 entries.push((pair.key.slice_ref(entry.handle), pair.value.clone()));
@@ -98,14 +100,12 @@ impl Visit<'_> {
         if entries.is_empty() {
             return Ok(Vec::new());
         }
-        let (directory, partition) = (Arc::clone(&self.directory), self.partition);
+        let directory = Arc::clone(&self.directory);
+        let partition = self.partition;
         let (targets, points) = compute(move || (directory.reassign(partition, &points), points)).await?;
         let mut moves = Vec::new();
         for (((handle, value), to), point) in entries.into_iter().zip(targets).zip(points) {
-            match to == partition {
-                true => staying.offer(point),
-                false => moves.push(Move { handle, value, to }),
-            }
+            if to == partition { staying.offer(point) } else { moves.push(Move { handle, value, to }) }
         }
         Ok(moves)
     }
@@ -125,7 +125,8 @@ impl Visit<'_> {
         };
         let locked = txn.lock_keys(keys, options).await?;
         // An unassigned entry is its own locator, and then the two slices are the same.
-        let (locators, entries) = (&locked[..moves.len()], &locked[locked.len() - moves.len()..]);
+        let locators = &locked[..moves.len()];
+        let entries = &locked[locked.len() - moves.len()..];
         for ((Move { handle, value, to }, locator), entry) in moves.into_iter().zip(locators).zip(entries) {
             if !locator.skipped && !entry.skipped && locator.exists && entry.value.as_ref() == Some(&value) {
                 self.keys.unlink(&txn, &handle, locator.value.as_deref())?;

@@ -81,7 +81,8 @@ impl Probes {
         let reach = self.clamp(REACH_FACTOR * (rank_max + 1), REACH_PARTITIONS);
         let end = self.remaining.partition_point(|probe| probe.rank < reach);
         let plane_max = radius * (PLANE_FRACTION * self.scale.sqrt()).min(1.0);
-        let (directory, ranked) = (&self.directory, &self.ranked);
+        let directory = &self.directory;
+        let ranked = &self.ranked;
         let is_beyond_plane = |probe: &Probe| {
             let [(near, a), (far, b)] = [ranked[0], ranked[probe.rank]];
             let centroids = directory.centroid(a).zip(directory.centroid(b));

@@ -130,7 +130,8 @@ impl VectorIndexes {
     /// Forgets the dropped indexes, and starts a maintenance task for each public index that needs one.
     pub fn start_maintenance(&self, schema: &InfoSchema, client: &Client, stop: &CancellationToken) {
         for (index, guard) in self.take_due(schema) {
-            let (client, stop) = (client.clone(), stop.clone());
+            let client = client.clone();
+            let stop = stop.clone();
             tokio::spawn(async move {
                 stop.run_until_cancelled(index.work_off_backlog(&client)).await;
                 drop(guard);
@@ -298,7 +299,8 @@ mod tests {
         let info: Arc<IndexInfo> = Arc::new(serde_json::from_str(info).unwrap());
         let mut table = TableInfo::new(TableId(7), "t".into(), TableKind::Base, Collation::DEFAULT);
         table.indexes.push(Arc::clone(&info));
-        let (table, database) = (Arc::new(table), DatabaseId(1));
+        let table = Arc::new(table);
+        let database = DatabaseId(1);
         let created = [
             CatalogChange::PutDatabase(DatabaseInfo {
                 id: database,
@@ -339,7 +341,9 @@ mod tests {
 
     #[test]
     fn changes_are_due_after_their_transaction_ends() {
-        let (mut backlog, now, txn) = (Backlog::default(), Instant::now(), Arc::new(OnceCell::new()));
+        let mut backlog = Backlog::default();
+        let now = Instant::now();
+        let txn = Arc::new(OnceCell::new());
         let changes = Changes::from([(PartitionId(1), 1), (PartitionId(2), VISIT_CHANGES)]);
         backlog.running.insert(0, (Arc::downgrade(&txn), changes));
         assert!(!backlog.collect_ended(now));

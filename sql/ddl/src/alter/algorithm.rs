@@ -46,7 +46,8 @@ fn for_type_change(from: &FieldType, to: &FieldType, is_indexed: bool) -> Option
     let is_instant = match from.tp {
         T::Geometry => false,
         T::Enum | T::Set => {
-            let (old, new) = (from.elems.as_deref()?, to.elems.as_deref()?);
+            let old = from.elems.as_deref()?;
+            let new = to.elems.as_deref()?;
             let is_same = |(a, b): (&String, &String)| to.collation.equal(a.as_bytes(), b.as_bytes());
             old.len() <= new.len() && old.iter().zip(new).all(is_same)
         }
@@ -64,7 +65,8 @@ fn for_type_change(from: &FieldType, to: &FieldType, is_indexed: bool) -> Option
 
 /// Returns whether strings are encoded alike in two variants of a type, including the size of their length prefix.
 fn keeps_string_bytes(from: &FieldType, to: &FieldType) -> bool {
-    let (old, new) = (from.collation.charset(), to.collation.charset());
+    let old = from.collation.charset();
+    let new = to.collation.charset();
     let is_superset =
         old == new || new == Charset::Binary || (old, new) == (Charset::Utf8mb3, Charset::Utf8mb4);
     let old_bytes = u64::from(from.flen) * u64::from(old.char_bytes_max());
@@ -80,7 +82,8 @@ fn keeps_string_bytes(from: &FieldType, to: &FieldType) -> bool {
 /// Returns `AlterNotSupported` or `AlterNotSupportedReason` if the change cannot honor them. Also fails for
 /// unknown or conflicting values.
 pub fn check(actions: &[AlterAction], altered: &AlteredTable) -> Result<()> {
-    let (mut requested, mut lock) = (None, "DEFAULT".to_owned());
+    let mut requested = None;
+    let mut lock = "DEFAULT".to_owned();
     for action in actions {
         match action {
             AlterAction::Algorithm(name) => requested = parse_algorithm(name)?,
@@ -94,7 +97,8 @@ pub fn check(actions: &[AlterAction], altered: &AlteredTable) -> Result<()> {
         }
     }
     if requested == Some(DdlAlgorithm::Instant) && lock != "DEFAULT" {
-        let (left, right) = ("ALGORITHM=INSTANT".to_owned(), "LOCK=NONE/SHARED/EXCLUSIVE".to_owned());
+        let left = "ALGORITHM=INSTANT".to_owned();
+        let right = "LOCK=NONE/SHARED/EXCLUSIVE".to_owned();
         return Err(Error::WrongUsage { left, right });
     }
     let unsupported = |clause: &str, reason: &str, instead: &str| {
@@ -123,7 +127,8 @@ pub fn check(actions: &[AlterAction], altered: &AlteredTable) -> Result<()> {
     } else {
         DdlAlgorithm::Instant
     });
-    let (old, new) = (&altered.old, &altered.table);
+    let old = &altered.old;
+    let new = &altered.table;
     let changes_row_rules = old.checks != new.checks || old.partitioning != new.partitioning;
     let (clause, instead) = match requested {
         Some(DdlAlgorithm::Instant) if required > DdlAlgorithm::Instant => {

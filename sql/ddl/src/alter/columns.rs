@@ -55,9 +55,10 @@ pub fn apply(altered: &mut AlteredTable, action: &AlterAction, ctx: &StatementCo
         A::ColumnVisibility { column, visible } => {
             let offset = claim(altered, column)?;
             altered.table.columns[offset].invisible = !visible;
-            match altered.table.columns.iter().all(|column| column.invisible) {
-                true => Err(Error::TableMustHaveVisibleColumn),
-                false => Ok(()),
+            if altered.table.columns.iter().all(|column| column.invisible) {
+                Err(Error::TableMustHaveVisibleColumn)
+            } else {
+                Ok(())
             }
         }
         _ => Err(Error::internal("not an action on a column")),
@@ -439,7 +440,8 @@ impl DataEffect {
 /// Returns whether rows and index entries keep their encoding, apart from NULLs, and every value of the old
 /// type is valid in the new type.
 fn keeps_stored_form(old: &ColumnInfo, new: &ColumnInfo, indexed: bool) -> bool {
-    let (a, b) = (&old.ty, &new.ty);
+    let a = &old.ty;
+    let b = &new.ty;
     let rank = |ty: &FieldType| {
         use MysqlType as T;
         [T::Tiny, T::Short, T::Int24, T::Long, T::LongLong].iter().position(|tp| *tp == ty.tp)

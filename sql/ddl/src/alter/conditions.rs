@@ -33,7 +33,8 @@ impl Conditions {
 
 /// Records the outcome of an action's condition, and returns whether the action applies.
 pub(super) fn evaluate(altered: &mut AlteredTable, action: &AlterAction) -> bool {
-    let (old, table) = (&altered.old, &altered.table);
+    let old = &altered.old;
+    let table = &altered.table;
     let is_added = |name: &str| {
         let mut added = altered.added_indexes.iter().filter_map(|def| def.name.as_ref());
         added.any(|other| other.eq_ignore_ascii_case(name))

@@ -26,9 +26,10 @@ fn current_position(altered: &AlteredTable, name: &str) -> Option<usize> {
 /// Returns `CantDropFieldOrKey` if the index does not exist.
 pub fn remove_index(altered: &mut AlteredTable, name: &str) -> Result<()> {
     let Some(position) = current_position(altered, name) else {
-        return match all_columns_dropped(altered, name) {
-            true => Ok(()),
-            false => Err(Error::CantDropFieldOrKey { name: name.into() }),
+        return if all_columns_dropped(altered, name) {
+            Ok(())
+        } else {
+            Err(Error::CantDropFieldOrKey { name: name.into() })
         };
     };
     let dropped = altered.table.indexes.remove(position);
@@ -55,7 +56,8 @@ pub fn pass_to_added_columns(altered: &mut AlteredTable, actions: &[AlterAction]
         if !index.is_ordered() || has_expressions || actions.iter().any(drops_index) {
             continue;
         }
-        let (mut columns, mut has_added) = (Vec::new(), false);
+        let mut columns = Vec::new();
+        let mut has_added = false;
         for part in &index.columns {
             let before = &old.columns[part.offset];
             let kept = altered.table.columns.iter().find(|column| column.id == before.id);
@@ -100,7 +102,8 @@ pub fn pass_to_added_columns(altered: &mut AlteredTable, actions: &[AlterAction]
 
 /// Requires `ALGORITHM=COPY`, as MySQL does, if the clustered index is dropped and no added index replaces it.
 pub fn check_clustered_index(altered: &mut AlteredTable) {
-    let (old, new) = (&altered.old, &altered.table);
+    let old = &altered.old;
+    let new = &altered.table;
     let contains =
         |table: &TableInfo, index: &IndexInfo| table.indexes.iter().any(|other| other.id == index.id);
     let is_dropped = old.indexes.iter().any(|index| old.is_clustered(index) && !contains(new, index));
@@ -148,9 +151,10 @@ pub fn edit_index(altered: &mut AlteredTable, name: &str, edit: impl FnOnce(&mut
 pub fn rename_index(altered: &mut AlteredTable, old: &str, new: &str) -> Result<()> {
     // As in MySQL, renaming makes the implicit index of a foreign key explicit.
     edit_index(altered, old, |info| (info.name, info.generated) = (new.into(), false))?;
-    match [old, new].iter().any(|name| name.eq_ignore_ascii_case(index::PRIMARY)) {
-        true => Err(Error::WrongNameForIndex { key: index::PRIMARY.into() }),
-        false => Ok(()),
+    if [old, new].iter().any(|name| name.eq_ignore_ascii_case(index::PRIMARY)) {
+        Err(Error::WrongNameForIndex { key: index::PRIMARY.into() })
+    } else {
+        Ok(())
     }
 }
 

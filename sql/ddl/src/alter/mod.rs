@@ -151,9 +151,10 @@ pub async fn create_index(
 ///
 /// Fails if the index does not exist or is still needed, or the job times out or is cancelled.
 pub async fn drop_index(drop: &DropIndex, ctx: &StatementContext, catalog: &Arc<Catalog>) -> Result<()> {
-    let action = match drop.name.eq_ignore_ascii_case(index::PRIMARY) {
-        true => AlterAction::DropPrimaryKey,
-        false => AlterAction::DropIndex(drop.name.clone()),
+    let action = if drop.name.eq_ignore_ascii_case(index::PRIMARY) {
+        AlterAction::DropPrimaryKey
+    } else {
+        AlterAction::DropIndex(drop.name.clone())
     };
     let mut actions = Vec::from_iter(drop.if_exists.then_some(AlterAction::Condition));
     actions.push(action);
@@ -273,7 +274,8 @@ async fn start_job(
     ctx: &StatementContext,
     catalog: &Catalog,
 ) -> Result<(DdlJob, Conditions)> {
-    let (lock, new_name) = (locks::new_set(ctx)?, planned.renamed.as_ref());
+    let lock = locks::new_set(ctx)?;
+    let new_name = planned.renamed.as_ref();
     let case = ctx.schema.name_case();
     let mut initial = vec![LockRequest::table(case, database, name, LockMode::SharedUpgradable)];
     initial.extend(
@@ -578,14 +580,20 @@ fn apply(altered: &mut AlteredTable, action: &AlterAction, ctx: &StatementContex
         A::DropConstraint(name) if check::position(&altered.table, name).is_some() => {
             apply(altered, &A::DropCheck(name.clone()), ctx)
         }
-        A::DropConstraint(name) => match altered.table.index(name).is_some_and(|index| index.unique) {
-            true => remove_index(altered, name),
-            false => Err(Error::ConstraintNotFound { name: name.clone() }),
-        },
-        A::DropForeignKey(name) => match drop_foreign_key(altered, name) {
-            true => Ok(()),
-            false => Err(Error::CantDropFieldOrKey { name: name.clone() }),
-        },
+        A::DropConstraint(name) => {
+            if altered.table.index(name).is_some_and(|index| index.unique) {
+                remove_index(altered, name)
+            } else {
+                Err(Error::ConstraintNotFound { name: name.clone() })
+            }
+        }
+        A::DropForeignKey(name) => {
+            if drop_foreign_key(altered, name) {
+                Ok(())
+            } else {
+                Err(Error::CantDropFieldOrKey { name: name.clone() })
+            }
+        }
         A::DropCheck(name) => {
             let position = check::position(&altered.table, name).ok_or_else(|| check::missing(name))?;
             altered.table.checks.remove(position);
@@ -635,7 +643,8 @@ fn requested_collation(
         }
     }
     check_charsets_agree(actions)?;
-    let (mut charset, mut collate) = (None, None);
+    let mut charset = None;
+    let mut collate = None;
     for option in options_of(actions) {
         match option {
             TableOption::Charset(name) => charset = Some(name.as_str()),

@@ -191,7 +191,8 @@ fn reorganize(
     }
     positions.sort_unstable();
     positions.dedup();
-    let (first, last) = (positions[0], positions[positions.len() - 1]);
+    let first = positions[0];
+    let last = positions[positions.len() - 1];
     if positions.len() != names.len() {
         return Err(partition_list_error("REORGANIZE"));
     }
@@ -213,7 +214,8 @@ fn reorganize(
     partition::check_partitions(partitioning, &types)?;
     if let (PartitionValues::LessThan(old_end), Some(PartitionValues::LessThan(new_end))) = &ends {
         let eval = value_context(OnBadValue::Warn);
-        let (old_end, new_end) = (encode_all(old_end, &types, &eval)?, encode_all(new_end, &types, &eval)?);
+        let old_end = encode_all(old_end, &types, &eval)?;
+        let new_end = encode_all(new_end, &types, &eval)?;
         if new_end < old_end || (new_end > old_end && !may_extend) {
             return Err(Error::ReorgOutsideRange);
         }
@@ -399,7 +401,8 @@ async fn exchange(
     let lock = locks::new_set(ctx)?;
     lock.acquire(&requests, ctx.lock_wait()).await?;
     let tables = find(&catalog.snapshot())?;
-    let (table, other) = (&tables[0].1, &tables[1].1);
+    let table = &tables[0].1;
+    let other = &tables[1].1;
     prepare_rows(table, partition, other, ctx, client).await?;
     let used = UsedValues::of(&[table, other], catalog).await?;
     let mut new_ids = [TableId(0); 2];
@@ -512,11 +515,12 @@ fn check_exchangeable(
         let indexes = table.indexes.iter().map(|index| (index.id, restored_parts(table, index).count()));
         (columns, indexes.collect::<Vec<_>>())
     };
-    match ids(table) == ids(other) {
-        true => Ok(()),
-        false => Err(Error::not_supported(
+    if ids(table) == ids(other) {
+        Ok(())
+    } else {
+        Err(Error::not_supported(
             "EXCHANGE PARTITION with a table whose columns or indexes came in another order; CREATE TABLE … LIKE makes one",
-        )),
+        ))
     }
 }
 

@@ -33,7 +33,8 @@ fn reads_changed_default(old: &TableInfo, new: &TableInfo) -> Result<bool> {
 ///
 /// Returns error 3959 or 3766, `KeyPartNeedsColumn` or `GeneratedNeedsColumn`.
 pub fn check_dependencies(altered: &mut AlteredTable) -> Result<()> {
-    let (old, new) = (altered.old.clone(), &altered.table);
+    let old = altered.old.clone();
+    let new = &altered.table;
     let moved = |names: Vec<String>| names.into_iter().find(|name| id(&old, name) != id(new, name));
     for check in &old.checks {
         if !new.checks.contains(check) {

@@ -33,7 +33,8 @@ pub async fn verify_unique(
     table: &TableInfo,
     ctx: &StatementContext,
 ) -> Result<()> {
-    let (client, eval) = (&ctx.client, &*ctx.eval);
+    let client = &ctx.client;
+    let eval = &*ctx.eval;
     let snapshot = client.snapshot(client.timestamp().await?);
     let threads = std::thread::available_parallelism().map_or(1, usize::from);
     for index in pending.indexes.iter().filter(|index| index.unique) {
@@ -119,7 +120,8 @@ impl UniqueChecker<'_> {
 
     /// Computes the expected entry from all rows that the key's versions point to.
     async fn inspect(&self, view: &ReadView, key: &Bytes) -> Result<KeyState> {
-        let (table, index) = (self.table, self.index);
+        let table = self.table;
+        let index = self.index;
         // Read first: a get waits for in-flight commits, but listing versions does not.
         let stored = view.get(key).await?;
         let versions = self.client.values_since(key, self.pending.snapshot.ts()).await?;

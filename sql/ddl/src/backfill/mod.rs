@@ -254,7 +254,8 @@ pub async fn count(snapshot: &Snapshot, range: KeyRange, ctx: &StatementContext)
     let parts = sample::split_range(snapshot, range, 2 * threads).await?;
     let counting = parts.into_iter().map(|part| async {
         let options = ScanOptions { key_only: true, ..ScanOptions::default() };
-        let (mut pages, mut keys) = (snapshot.scan(part, options), 0);
+        let mut pages = snapshot.scan(part, options);
+        let mut keys = 0;
         while let Some(page) = pages.next_page().await? {
             ctx.check_cancelled()?;
             keys += page.len() as u64;

@@ -141,7 +141,8 @@ impl<'a> TxnBackfill<'a> {
     }
 
     fn entries(&self, rows: &[KvPair]) -> Result<Vec<ExpectedEntry<'a>>> {
-        let (table, eval) = (self.table, &self.ctx.eval);
+        let table = self.table;
+        let eval = &self.ctx.eval;
         let mut expected = Vec::with_capacity(rows.len() * self.indexes.len());
         for pair in rows {
             let handle = row::handle_of_row_key(table, &pair.key)?;

@@ -115,7 +115,8 @@ impl EntryEncoder {
             .map(|(&offset, array)| (offset, DatumReader::new(&**array, &self.table.columns[offset].ty)))
             .collect();
         let handles = batch.column(self.offsets.len());
-        let (keys, handle_type) = (handles.as_binary_opt::<i32>(), self.handle_type());
+        let keys = handles.as_binary_opt::<i32>();
+        let handle_type = self.handle_type();
         let numbers = keys.is_none().then(|| DatumReader::new(&**handles, &handle_type));
         let mut row = vec![Datum::Null; self.table.columns.len()];
         let mut buffer = EntryBuffer::default();

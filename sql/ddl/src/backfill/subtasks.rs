@@ -59,7 +59,8 @@ impl IngestBackfill<'_> {
     /// Splits a range into this server's part and subtasks for the other servers.
     async fn divide(&self, range: &KeyRange, catalog: &Catalog) -> Result<(KeyRange, Subtasks)> {
         let regions = self.ctx.client.regions(range).await?;
-        let (mut local, mut subtasks) = (range.clone(), Subtasks::new());
+        let mut local = range.clone();
+        let mut subtasks = Subtasks::new();
         if regions.len() < 2 * REGIONS_MIN || self.progress.limit().is_some() {
             return Ok((local, subtasks));
         }
@@ -69,8 +70,8 @@ impl IngestBackfill<'_> {
         for (part, server) in (1..parts).rev().zip(other_servers) {
             let end =
                 std::mem::replace(&mut local.end, regions[part * regions.len() / parts].1.start.clone());
-            let (indexes, rows) =
-                (self.indexes.iter().map(|index| index.id).collect(), (local.end.to_vec(), end.to_vec()));
+            let indexes = self.indexes.iter().map(|index| index.id).collect();
+            let rows = (local.end.to_vec(), end.to_vec());
             subtasks.insert(
                 server,
                 Subtask { table: self.table.id, indexes, rows, snapshot_ts: self.ts.0, result: None },
@@ -179,7 +180,8 @@ async fn run_subtask(job: JobId, subtask: Subtask, progress: Arc<ProgressTracker
             "backfill subtask failed; returning it to the job owner"
         ),
     }
-    let (server_id, filled) = (host.catalog.server_id(), filled.ok());
+    let server_id = host.catalog.server_id();
+    let filled = filled.ok();
     let report = |subtasks: &mut Subtasks| {
         if subtasks.get(&server_id) == Some(&subtask) {
             subtasks.remove(&server_id);

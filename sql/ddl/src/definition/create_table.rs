@@ -91,9 +91,12 @@ pub fn build_with(
     make_primary_not_null(&mut columns, &defs)?;
     let mut next_column_id = ColumnId(columns.len() as i64 + 1);
     let mut columns: Vec<_> = columns.into_iter().map(|column| column.info).collect();
-    let origin = |column: &ColumnInfo| match create.columns.iter().any(|def| def.name == column.name) {
-        true => Origin::Declared,
-        false => Origin::Selected,
+    let origin = |column: &ColumnInfo| {
+        if create.columns.iter().any(|def| def.name == column.name) {
+            Origin::Declared
+        } else {
+            Origin::Selected
+        }
     };
     timestamp::add_defaults(&mut columns, origin, &ctx.eval)?;
     if columns.iter().all(|column| column.invisible) {

@@ -179,12 +179,11 @@ fn build(
     let parent_database =
         context.database_name(reference.table.schema.as_deref().unwrap_or(context.database));
     let parent_name = reference.table.name.clone();
-    let parent = match context.names_table(table, &parent_database, &parent_name) {
-        true => Some(table),
-        false => {
-            let candidate = context.schema.table(&parent_database, &parent_name);
-            candidate.filter(|parent| parent.view.is_none()).map(|parent| &**parent)
-        }
+    let parent = if context.names_table(table, &parent_database, &parent_name) {
+        Some(table)
+    } else {
+        let candidate = context.schema.table(&parent_database, &parent_name);
+        candidate.filter(|parent| parent.view.is_none()).map(|parent| &**parent)
     };
     if table.partitioning.is_some() || parent.is_some_and(|parent| parent.partitioning.is_some()) {
         return Err(super::partition::no_foreign_keys());
@@ -239,9 +238,10 @@ fn has_unique_key(key: &ForeignKeyInfo, parent: &TableInfo) -> bool {
 
 /// Returns whether a foreign key can refer to these columns.
 fn has_index(parent: &TableInfo, columns: &[ColumnId], needs_unique_key: bool) -> bool {
-    match needs_unique_key {
-        true => parent.unique_key_on(columns).is_some(),
-        false => parent.referenced_key(columns).is_some(),
+    if needs_unique_key {
+        parent.unique_key_on(columns).is_some()
+    } else {
+        parent.referenced_key(columns).is_some()
     }
 }
 
@@ -317,9 +317,10 @@ fn name_after_rename(key: &str, old: &str, new: &str) -> String {
 
 /// Checks the length of a name that may have been generated.
 fn check_name_length(name: &str) -> Result<()> {
-    match name.chars().count() > IDENT_LENGTH_MAX {
-        true => Err(Error::TooLongIdent { name: name.to_owned() }),
-        false => Ok(()),
+    if name.chars().count() > IDENT_LENGTH_MAX {
+        Err(Error::TooLongIdent { name: name.to_owned() })
+    } else {
+        Ok(())
     }
 }
 
@@ -337,9 +338,10 @@ fn check_name_unique<'n>(
     let mut other_keys = others.flat_map(|(_, other)| &other.foreign_keys);
     let collated = collated_name(name);
     let is_same = |other: &str| collated_name(other) == collated;
-    match other_keys.any(|key| is_same(&key.name)) || siblings.any(is_same) {
-        true => Err(Error::DupForeignKeyName { name: name.to_owned() }),
-        false => Ok(()),
+    if other_keys.any(|key| is_same(&key.name)) || siblings.any(is_same) {
+        Err(Error::DupForeignKeyName { name: name.to_owned() })
+    } else {
+        Ok(())
     }
 }
 
@@ -366,7 +368,8 @@ fn check_generated(table: &TableInfo, key: &ForeignKeyInfo) -> Result<()> {
             (_, SetNull) => "ON UPDATE SET NULL",
             (_, Cascade) => "ON UPDATE CASCADE",
             _ if column.is_virtual() => {
-                let (name, column) = (key.name.clone(), column.name.clone());
+                let name = key.name.clone();
+                let column = column.name.clone();
                 return Err(Error::ForeignKeyUsesVirtual { name, column });
             }
             _ => continue,
@@ -395,12 +398,15 @@ fn check_parent(
     let mut referenced = Vec::with_capacity(key.columns.len());
     for (child_id, name) in key.columns.iter().zip(&key.parent_columns) {
         let Some(offset) = parent.column_offset(name) else {
-            let (column, name, table) = (name.clone(), key.name.clone(), parent.name.clone());
+            let column = name.clone();
+            let name = key.name.clone();
+            let table = parent.name.clone();
             return Err(Error::NoReferencedColumn { column, name, table });
         };
         let parent_column = &parent.columns[offset];
         if parent_column.is_virtual() {
-            let (name, column) = (key.name.clone(), parent_column.name.clone());
+            let name = key.name.clone();
+            let column = parent_column.name.clone();
             return Err(Error::ForeignKeyUsesVirtual { name, column });
         }
         if let Some(child) = find_column(table, *child_id)
@@ -414,10 +420,12 @@ fn check_parent(
     if has_index(parent, &referenced, context.needs_unique_key) {
         return Ok(());
     }
-    let (name, table) = (key.name.clone(), parent.name.clone());
-    Err(match context.needs_unique_key {
-        true => Error::NoReferencedKey { name, table },
-        false => Error::NoReferencedIndex { name, table },
+    let name = key.name.clone();
+    let table = parent.name.clone();
+    Err(if context.needs_unique_key {
+        Error::NoReferencedKey { name, table }
+    } else {
+        Error::NoReferencedIndex { name, table }
     })
 }
 
@@ -426,7 +434,8 @@ fn find_column(table: &TableInfo, id: ColumnId) -> Option<&ColumnInfo> {
 }
 
 fn incompatible(key: &ForeignKeyInfo, child: &ColumnInfo, parent: &ColumnInfo) -> Error {
-    let (column, referenced) = (child.name.clone(), parent.name.clone());
+    let column = child.name.clone();
+    let referenced = parent.name.clone();
     Error::IncompatibleReference { column, referenced, name: key.name.clone() }
 }
 
@@ -609,9 +618,10 @@ fn check_kept_key(
     }
     let loses_index =
         |unique| has_index(old_parent, &referenced, unique) && !has_index(new_parent, &referenced, unique);
-    match loses_index(false) || loses_index(context.needs_unique_key) {
-        true => Err(needed_index(old_parent, new_parent)),
-        false => Ok(()),
+    if loses_index(false) || loses_index(context.needs_unique_key) {
+        Err(needed_index(old_parent, new_parent))
+    } else {
+        Ok(())
     }
 }
 
@@ -706,7 +716,8 @@ fn check_child_keys(old: &TableInfo, new: &TableInfo) -> Result<()> {
 
 /// Updates self-referencing keys, and constraint names generated from the table name.
 fn rename_constraints(old: &TableInfo, new: &mut TableInfo, to: &str, context: ForeignKeyContext<'_>) {
-    let (columns, name) = (new.columns.clone(), new.name.clone());
+    let columns = new.columns.clone();
+    let name = new.name.clone();
     for check in &mut new.checks {
         if let Some(number) = check.name.strip_prefix(&format!("{}_chk_", old.name)) {
             check.name = format!("{name}_chk_{number}");
@@ -755,7 +766,9 @@ fn rename_columns(key: &mut ForeignKeyInfo, old: &TableInfo, new: &TableInfo, ch
         match new.columns.iter().find(|column| column.id == id) {
             Some(renamed) => column.clone_from(&renamed.name),
             None => {
-                let (column, name, table) = (column.clone(), key.name.clone(), child.to_owned());
+                let column = column.clone();
+                let name = key.name.clone();
+                let table = child.to_owned();
                 return Err(Error::ForeignKeyOfChildNeedsColumn { column, name, table });
             }
         }
@@ -772,7 +785,8 @@ pub fn check_unreferenced(dropped: &[TableId], schema: &InfoSchema) -> Result<()
     for id in dropped {
         let Some((_, table)) = schema.table_by_id(*id) else { continue };
         if let Some(other) = schema.referrers(*id).iter().find(|other| !dropped.contains(&other.table.id)) {
-            let (name, child) = (other.foreign_key().name.clone(), other.table.name.clone());
+            let name = other.foreign_key().name.clone();
+            let child = other.table.name.clone();
             return Err(Error::DropReferenced { table: table.name.clone(), name, child });
         }
     }

@@ -69,10 +69,11 @@ pub fn check(table: &TableInfo) -> Result<()> {
         }
     }
     let mut key = table.primary().into_iter().flat_map(|primary| &primary.columns);
-    match key.any(|part| table.columns[part.offset].is_virtual()) {
-        true => Err(Error::UnsupportedActionOnGeneratedColumn {
+    if key.any(|part| table.columns[part.offset].is_virtual()) {
+        Err(Error::UnsupportedActionOnGeneratedColumn {
             what: "Defining a virtual generated column as primary key",
-        }),
-        false => Ok(()),
+        })
+    } else {
+        Ok(())
     }
 }

@@ -52,9 +52,10 @@ pub fn with_key<'c>(
         _ => None,
     });
     if !is_enabled(ctx) || named_engine.is_some_and(|name| name != engine::INNODB) {
-        return match is_on(ctx, "sql_require_primary_key") {
-            true => Err(missing()),
-            false => Ok(Cow::Borrowed(create)),
+        return if is_on(ctx, "sql_require_primary_key") {
+            Err(missing())
+        } else {
+            Ok(Cow::Borrowed(create))
         };
     }
     let mut names =

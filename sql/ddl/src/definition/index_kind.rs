@@ -47,7 +47,8 @@ pub fn declared(def: &IndexDef, has_geometry: bool) -> Result<IndexKind> {
         _ => return Ok(IndexKind::BTree),
     };
     if def.columns.iter().any(|part| part.desc.is_some()) {
-        let (left, right) = ("spatial/fulltext/hash index".to_owned(), "explicit index order".to_owned());
+        let left = "spatial/fulltext/hash index".to_owned();
+        let right = "explicit index order".to_owned();
         return Err(Error::WrongUsage { left, right });
     }
     if matches!(kind, IndexKind::Spatial(_)) {
@@ -193,9 +194,10 @@ fn check_columns(index: &IndexInfo, columns: &[ColumnInfo]) -> Result<()> {
         IndexKind::Vector(_) if first.ty.tp != MysqlType::Vector => return Err(not_a_vector_column()),
         IndexKind::Vector(_) => "Vector index on virtual generated column",
     };
-    match indexed().any(ColumnInfo::is_virtual) {
-        true => Err(Error::UnsupportedActionOnGeneratedColumn { what: on_virtual_column }),
-        false => Ok(()),
+    if indexed().any(ColumnInfo::is_virtual) {
+        Err(Error::UnsupportedActionOnGeneratedColumn { what: on_virtual_column })
+    } else {
+        Ok(())
     }
 }
 
@@ -213,9 +215,10 @@ fn check_text_column(column: &ColumnInfo, first: &ColumnInfo) -> Result<()> {
     let is_text = ty.is_string()
         && !ty.is_binary_string()
         && !matches!(ty.collation.charset().name(), "ucs2" | "utf16" | "utf16le" | "utf32");
-    match is_text && ty.collation == first.ty.collation {
-        true => Ok(()),
-        false => Err(Error::BadFullTextColumn { column: column.name.clone() }),
+    if is_text && ty.collation == first.ty.collation {
+        Ok(())
+    } else {
+        Err(Error::BadFullTextColumn { column: column.name.clone() })
     }
 }
 

@@ -62,7 +62,8 @@ pub fn with_columns(
         let values = validate(&index, expr, text, columns, ctx)?;
         if values.elements.is_some() {
             if part.desc.is_some() {
-                let (left, right) = ("multi-valued index".to_owned(), "explicit index order".to_owned());
+                let left = "multi-valued index".to_owned();
+                let right = "explicit index order".to_owned();
                 return Err(Error::WrongUsage { left, right });
             }
             if std::mem::replace(&mut multi, true) {

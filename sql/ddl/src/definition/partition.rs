@@ -432,7 +432,8 @@ fn check_names(partitioning: &Partitioning) -> Result<()> {
 /// Checks that RANGE bounds are strictly increasing and that LIST values are unique.
 fn check_order(partitioning: &Partitioning, types: &[FieldType]) -> Result<()> {
     let eval = value_context(OnBadValue::Warn);
-    let (mut last, mut seen) = (Vec::new(), std::collections::HashSet::new());
+    let mut last = Vec::new();
+    let mut seen = std::collections::HashSet::new();
     let count = partitioning.partitions.len();
     for (position, partition) in partitioning.partitions.iter().enumerate() {
         match &partition.values {
@@ -495,7 +496,8 @@ pub fn check_altered(
     }
     check(new, ctx)?;
     let Some(partitioning) = kept else { return Ok(()) };
-    let (before, after) = (input_columns(old, bind_ctx)?, input_columns(new, bind_ctx)?);
+    let before = input_columns(old, bind_ctx)?;
+    let after = input_columns(new, bind_ctx)?;
     if before == after {
         return Ok(());
     }

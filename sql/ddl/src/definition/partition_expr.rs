@@ -35,9 +35,10 @@ pub fn check_syntax(expr: &ast::Expr, text: &str) -> Result<()> {
         let reason = Error::WrongExprInPartitionFunc.to_string();
         return Err(Error::ParseReason { reason, near: format!("{text})"), line: 1 });
     }
-    match expr.any(&mut |part| argument_of(part).is_none()) {
-        true => Err(Error::PartitionFunctionIsNotAllowed),
-        false => Ok(()),
+    if expr.any(&mut |part| argument_of(part).is_none()) {
+        Err(Error::PartitionFunctionIsNotAllowed)
+    } else {
+        Ok(())
     }
 }
 

@@ -17,7 +17,8 @@ pub fn apply<'o>(
     old: Option<&TableInfo>,
     options: impl Iterator<Item = &'o TableOption>,
 ) -> Result<()> {
-    let (mut enable, mut job_interval) = (None, None);
+    let mut enable = None;
+    let mut job_interval = None;
     for option in options {
         match option {
             TableOption::Ttl { column, value, unit } => {

@@ -36,7 +36,8 @@ const HISTORY_MAX: usize = 1000;
 /// Runs the failover loop until the server stops.
 pub fn run(host: JobHost, stop: CancellationToken) -> BoxFuture<'static, ()> {
     Box::pin(async move {
-        let (mut tick, mut idle) = (0u32, HashMap::new());
+        let mut tick = 0u32;
+        let mut idle = HashMap::new();
         let mut oldest_job = JobId(0);
         let mut executor = SubtaskExecutor::default();
         loop {
@@ -113,7 +114,8 @@ fn count_interruption(mut job: DdlJob, saved: Option<&JobProgress>) -> DdlJob {
 }
 
 async fn adopt(table: TableId, change: TableChange, host: &JobHost) -> Result<()> {
-    let (id, catalog) = (JobId(change.job as i64), &host.catalog);
+    let id = JobId(change.job as i64);
+    let catalog = &host.catalog;
     // An earlier local task for this job must end first, even if another server owned the job in between.
     // Otherwise both tasks would act as the owner.
     let Some(guard) = catalog.register_job(id) else { return Ok(()) };
@@ -179,7 +181,8 @@ async fn prune_history(host: &JobHost, first: JobId) -> Result<JobId> {
     let client = host.catalog.client();
     let snapshot = client.snapshot(Timestamp::MAX);
     let servers = host.catalog.live_servers().await?;
-    let (mut kept, mut running): (Vec<JobId>, Vec<JobId>) = (Vec::new(), Vec::new());
+    let mut kept: Vec<JobId> = Vec::new();
+    let mut running: Vec<JobId> = Vec::new();
     for job in meta::jobs_from(&snapshot, first).await? {
         kept.push(job.id);
         running.extend(job.is_unfinished_clone().then_some(job.id));

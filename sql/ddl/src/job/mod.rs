@@ -110,10 +110,11 @@ pub fn create(
     target.has_instant_columns |= target.next_column_id != altered.old.next_column_id
         || target.columns.len() != altered.old.columns.len();
     if rebuild.is_some() {
-        match altered.only_new_partitions {
+        if altered.only_new_partitions {
             // The other partitions keep their rows.
-            true => target.assign_partition_ids(|| ids.next_id()),
-            false => target.renumber(ids.allocate_for(&target)),
+            target.assign_partition_ids(|| ids.next_id())
+        } else {
+            target.renumber(ids.allocate_for(&target))
         }
     }
     let mut to_database = database.name.clone();
@@ -258,7 +259,8 @@ pub async fn finish(
         statistics: Arc::clone(&ctx.statistics),
         memory: Arc::clone(&ctx.memory),
     };
-    let (id, kind) = (job.id, job.kind.clone());
+    let id = job.id;
+    let kind = job.kind.clone();
     // If this server stalled after the first step, its failover task may already have resumed the job.
     let Some(guard) = catalog.register_job(id) else { return wait_for_remote(id, ctx, catalog).await };
     let (progress, running) =

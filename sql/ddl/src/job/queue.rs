@@ -104,7 +104,8 @@ impl<'a> QueueEntry<'a> {
             })
             .await?;
         if let Some(job) = &queued {
-            let (client, id) = (self.catalog.client().clone(), job.id);
+            let client = self.catalog.client().clone();
+            let id = job.id;
             let cancel = self.cancel.clone();
             self.watcher.lock().spawn(async move {
                 while !matches!(

@@ -24,7 +24,8 @@ const SAFE_POINT_TICKS: u32 = 120;
 pub async fn run(job: DdlJob, host: JobHost, progress: Arc<ProgressTracker>) {
     let ownership = JobOwnership::new(&job, host.catalog.client());
     let mut speed = RowRate { measured_at: Instant::now(), rows: progress.rows().0, rows_per_s: 0.0 };
-    let (mut tick, mut ticks_to_renewal) = (0u32, 0);
+    let mut tick = 0u32;
+    let mut ticks_to_renewal = 0;
     loop {
         tokio::select! {
             () = host.catalog.stopped() => return progress.stop(StopReason::OwnershipLost),
@@ -81,7 +82,8 @@ struct RowRate {
 
 impl RowRate {
     fn measure(&mut self, progress: &ProgressTracker) -> f64 {
-        let (now, (rows, _)) = (Instant::now(), progress.rows());
+        let now = Instant::now();
+        let (rows, _) = progress.rows();
         let rate = rows.saturating_sub(self.rows) as f64 / (now - self.measured_at).as_secs_f64();
         let rows_per_s = if self.rows_per_s > 0.0 { self.rows_per_s * 0.7 + rate * 0.3 } else { rate };
         *self = RowRate { measured_at: now, rows, rows_per_s };

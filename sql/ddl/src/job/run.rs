@@ -160,8 +160,8 @@ impl Runner {
         let times = self.work()?.interruptions.count;
         if times >= INTERRUPTIONS_MAX {
             // The job itself may be what stops its servers.
-            let (error, is_irrevocable) =
-                (Error::DdlJobInterrupted { times }, stages::is_irrevocable(&*self.work()?));
+            let error = Error::DdlJobInterrupted { times };
+            let is_irrevocable = stages::is_irrevocable(&*self.work()?);
             tracing::error!(job = self.job.id.0, table = self.job.table, is_irrevocable, %error, "giving up a DDL job");
             self.job.error = Some(JobError::from_error(&error));
             if !is_irrevocable {
@@ -441,7 +441,8 @@ impl Runner {
         let work = self.work().ok().filter(|work| stages::can_validate_early(work))?;
         let scratch = ProgressTracker::default();
         self.wait_for(true, self.withdrawals.time_left(&work), scratch.stage()).await.ok()?;
-        let (schema, ctx) = (self.host.catalog.snapshot(), self.host.context(&work.settings, &scratch));
+        let schema = self.host.catalog.snapshot();
+        let ctx = self.host.context(&work.settings, &scratch);
         let validated = validate::validate_foreign_keys(work.old.id, &schema, &scratch, &ctx).await;
         validated.err().filter(|error| matches!(error, Error::NoReferencedRow { .. }))
     }
@@ -546,7 +547,8 @@ impl Runner {
                 if copied.rows > 0 {
                     check_added_columns(work, &ctx)?;
                 }
-                let (old, target) = (&work.old, &work.target);
+                let old = &work.old;
+                let target = &work.target;
                 let next = auto_increment::after_rebuild(old, target, copied.next_auto_id, &catalog).await?;
                 self.edit(|work| Arc::make_mut(&mut work.target).auto_increment = next);
                 self.copied_rows = Some(copied.rows);
@@ -589,12 +591,11 @@ impl Runner {
             let work = Arc::make_mut(work);
             let discarded = work.target.physical_ids_not_in(&work.old);
             let target = Arc::make_mut(&mut work.target);
-            match target.id == work.old.id {
-                true => {
-                    target.clear_partition_ids(&discarded);
-                    target.assign_partition_ids(|| ids.next_id());
-                }
-                false => target.renumber(ids.allocate_for(target)),
+            if target.id == work.old.id {
+                target.clear_partition_ids(&discarded);
+                target.assign_partition_ids(|| ids.next_id());
+            } else {
+                target.renumber(ids.allocate_for(target))
             }
             Ok((job, discarded.into_iter().map(CatalogChange::DropData).collect()))
         })
@@ -641,7 +642,9 @@ impl Runner {
     /// Reads the job record after a failure, retrying until it succeeds or ownership is lost.
     async fn read_record(&mut self) -> RecordState {
         let catalog = Arc::clone(&self.host.catalog);
-        let (client, id, stage) = (catalog.client(), self.job.id, Arc::clone(self.progress.stage()));
+        let client = catalog.client();
+        let id = self.job.id;
+        let stage = Arc::clone(self.progress.stage());
         let mut stage_guard = None;
         while self.progress.stop_reason() != Some(StopReason::OwnershipLost) {
             let reading = async {

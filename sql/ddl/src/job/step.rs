@@ -72,7 +72,8 @@ fn definitions(job: &DdlJob, to: JobStage, schema: &InfoSchema) -> Result<Defini
     sync_parent_names(&mut work.old, current, work.stage);
     sync_parent_names(&mut work.target, current, work.stage);
     let mut related = Vec::new();
-    let (was_visible, is_visible) = (shows_target(&work, work.stage), shows_target(&work, to));
+    let was_visible = shows_target(&work, work.stage);
+    let is_visible = shows_target(&work, to);
     let checks = work.settings.foreign_key_checks;
     let find_database = |name: &str| schema.database(name).ok_or_else(|| Error::BadDb { db: name.into() });
     let mut entry = find_database(&database.name)?;
@@ -87,10 +88,8 @@ fn definitions(job: &DdlJob, to: JobStage, schema: &InfoSchema) -> Result<Defini
             needs_unique_key: false,
             warnings: None,
         };
-        let (from, into) = match is_visible {
-            true => (&work.old, &mut work.target),
-            false => (&work.target, &mut work.old),
-        };
+        let (from, into) =
+            if is_visible { (&work.old, &mut work.target) } else { (&work.target, &mut work.old) };
         let into = Arc::make_mut(into);
         if rename::name_exists(schema, to_database, &into.name, current.id) {
             return Err(Error::TableExists { table: into.name.clone() });
@@ -193,11 +192,10 @@ fn garbage(work: &JobWork, end: JobStage) -> Vec<CatalogChange> {
         JobStage::Done => (&work.old, &work.target, stages::dropped_indexes(work).collect()),
         _ => (&work.target, &work.old, stages::added_indexes(work).collect()),
     };
-    match work.rebuild {
-        true => obsolete.physical_ids_not_in(retained).into_iter().map(CatalogChange::DropData).collect(),
-        false => {
-            dropped.into_iter().map(|index| CatalogChange::DropIndexData(obsolete.id, index.id)).collect()
-        }
+    if work.rebuild {
+        obsolete.physical_ids_not_in(retained).into_iter().map(CatalogChange::DropData).collect()
+    } else {
+        dropped.into_iter().map(|index| CatalogChange::DropIndexData(obsolete.id, index.id)).collect()
     }
 }
 

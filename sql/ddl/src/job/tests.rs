@@ -112,13 +112,15 @@ fn stage_sequence(mut work: JobWork) -> Vec<(JobStage, TableInfo)> {
 }
 
 fn describe(table: &TableInfo) -> String {
-    let columns = table.columns.iter().map(|column| match column.state.is_public() {
-        true => column.name.clone(),
-        false => format!("{} {:?}", column.name, column.state),
+    let columns = table.columns.iter().map(|column| {
+        if column.state.is_public() {
+            column.name.clone()
+        } else {
+            format!("{} {:?}", column.name, column.state)
+        }
     });
-    let indexes = table.indexes.iter().map(|index| match index.state.is_public() {
-        true => index.name.clone(),
-        false => format!("{} {:?}", index.name, index.state),
+    let indexes = table.indexes.iter().map(|index| {
+        if index.state.is_public() { index.name.clone() } else { format!("{} {:?}", index.name, index.state) }
     });
     let keys = table.foreign_keys.iter().map(|key| format!("{} {:?}", key.name, key.state));
     let list = |names: Vec<String>| names.join(", ");
@@ -134,7 +136,8 @@ fn stages_match_golden_file() {
     let mut out = String::new();
     for block in script.split("\n\n").map(str::trim).filter(|block| !block.is_empty()) {
         let mut lines = block.lines();
-        let (create, alter) = (lines.next().expect("CREATE TABLE"), lines.next().expect("ALTER TABLE"));
+        let create = lines.next().expect("CREATE TABLE");
+        let alter = lines.next().expect("ALTER TABLE");
         let _ = writeln!(out, "{create}\n{alter}");
         let work = work(create, alter);
         let mut back = JobWork { stage: JobStage::Initial, ..work.clone() };
@@ -195,12 +198,12 @@ impl Store {
             }
         }
         store.row = value.map(|value| {
-            let column_value = |(offset, column): (usize, &rutile_catalog::model::ColumnInfo)| match column
-                .state
-                .is_public()
-            {
-                true => value,
-                false => old.as_ref().map_or(origin(&column.origin_default), |old| old[offset]),
+            let column_value = |(offset, column): (usize, &rutile_catalog::model::ColumnInfo)| {
+                if column.state.is_public() {
+                    value
+                } else {
+                    old.as_ref().map_or(origin(&column.origin_default), |old| old[offset])
+                }
             };
             let row: Vec<i64> = table.columns.iter().enumerate().map(column_value).collect();
             store.entries.extend(Store::entries(table, &row, |id| state(id).is_writable()));
@@ -244,7 +247,8 @@ fn corrupts(work: &JobWork, sequence: &[(JobStage, TableInfo)]) -> bool {
     let added: Vec<IndexId> = stages::added_indexes(work).map(|index| index.id).collect();
     let mut reached = BTreeSet::from([Store::default()]);
     for pair in sequence.windows(2) {
-        let (before, (stage, after)) = (&pair[0].1, &pair[1]);
+        let before = &pair[0].1;
+        let (stage, after) = &pair[1];
         let mut new: Vec<Store> = reached.iter().cloned().collect();
         while let Some(store) = new.pop() {
             if store.is_corrupt(before) || store.is_corrupt(after) {

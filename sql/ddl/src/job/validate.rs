@@ -66,7 +66,8 @@ async fn have_parents(
     snapshot: &Snapshot,
     ctx: &StatementContext,
 ) -> Result<bool> {
-    let (mut parent_keys, mut ranges) = (Vec::new(), Vec::new());
+    let mut parent_keys = Vec::new();
+    let mut ranges = Vec::new();
     for row in rows {
         match key.parent_of(&ctx.eval, row)? {
             Parent::None => {}

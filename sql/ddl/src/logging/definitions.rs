@@ -33,8 +33,11 @@ pub(super) fn statements(changes: &mut [CatalogChange], old: &InfoSchema) -> Vec
     let is_accessible = |id: TableId| {
         old.table_by_id(id).is_some_and(|(_, table)| !table.change.is_some_and(|change| change.creates))
     };
-    let (mut logged, mut later) = (Vec::new(), Vec::new());
-    let (mut views, mut accounts, mut secured) = (BTreeSet::new(), Vec::new(), Vec::new());
+    let mut logged = Vec::new();
+    let mut later = Vec::new();
+    let mut views = BTreeSet::new();
+    let mut accounts = Vec::new();
+    let mut secured = Vec::new();
     let has_views = changes
         .iter()
         .any(|change| matches!(change, CatalogChange::PutTable(_, table) if table.view.is_some()));
@@ -62,7 +65,8 @@ pub(super) fn statements(changes: &mut [CatalogChange], old: &InfoSchema) -> Vec
                 );
             }
             CatalogChange::PutProgram(database, program) => {
-                let (database, kind) = (name_of(*database), program.kind());
+                let database = name_of(*database);
+                let kind = program.kind();
                 if old.program(database, kind, &program.name).is_some() {
                     later.push(drop_program(database, kind, &program.name));
                 }
@@ -85,7 +89,8 @@ pub(super) fn statements(changes: &mut [CatalogChange], old: &InfoSchema) -> Vec
         }
     }
     logged.append(&mut later);
-    let (mut ordered, mut visited) = (Vec::new(), BTreeSet::new());
+    let mut ordered = Vec::new();
+    let mut visited = BTreeSet::new();
     for view in &views {
         order_views(*view, &new, &mut visited, &mut ordered);
     }
@@ -124,7 +129,8 @@ fn create_program(
     table: &str,
     system_zone: &SystemZone,
 ) -> LoggedStatement {
-    let (mut statement, mut program) = (generated(Some(database), String::new()), program.clone());
+    let mut statement = generated(Some(database), String::new());
+    let mut program = program.clone();
     if let ProgramDetail::Event(event) = &mut program.detail {
         statement.time_zone.clone_from(&event.time_zone);
         // The replica would otherwise skip an expired event, and stop at a later statement on it.
@@ -203,7 +209,8 @@ fn create_view(verb: &str, database: &str, table: &TableInfo) -> Option<LoggedSt
 
 /// Returns the statements that create or overwrite accounts. Roles must exist before they are granted.
 fn account_statements(accounts: &[&Account], old: &InfoSchema) -> Vec<String> {
-    let (mut created, mut granted) = (Vec::new(), Vec::new());
+    let mut created = Vec::new();
+    let mut granted = Vec::new();
     for account in accounts {
         let name = account.name.quoted();
         let mut without_roles = Account::clone(account);

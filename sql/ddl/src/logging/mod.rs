@@ -223,9 +223,12 @@ fn drop_tables(
     });
     let names: Vec<String> = dropped
         .filter(|(_, table)| table.kind == TableKind::Base)
-        .map(|(database, table)| match ctx.database.as_ref() == Some(&database.name) {
-            true => quote_name(&table.name),
-            false => format!("{}.{}", quote_name(&database.name), quote_name(&table.name)),
+        .map(|(database, table)| {
+            if ctx.database.as_ref() == Some(&database.name) {
+                quote_name(&table.name)
+            } else {
+                format!("{}.{}", quote_name(&database.name), quote_name(&table.name))
+            }
         })
         .collect();
     let condition = if if_exists { "IF EXISTS " } else { "" };

@@ -115,7 +115,8 @@ impl StatementText {
             if keyword.is_none() && !(is_list && self.has_kind(at - 1, Tok::Comma)) {
                 continue;
             }
-            let (mut database, mut table_at) = (current_database, at);
+            let mut database = current_database;
+            let mut table_at = at;
             if self.has_kind(at + 1, Tok::Dot) || matches!(object, "DATABASE" | "SCHEMA") {
                 database = schema.database(&self.identifier(at)).map(|entry| entry.info.name.as_str());
                 self.respell(at, database);
@@ -407,9 +408,10 @@ impl StatementText {
         let fit_comments =
             clauses.iter().all(|clause| Extension::VectorIndex.comment(&self.text(clause.clone())).is_some());
         for clause in clauses {
-            match fit_comments {
-                true => self.hide(self.item_with_comma(clause), Extension::VectorIndex, ""),
-                false => self.remove_item(clause),
+            if fit_comments {
+                self.hide(self.item_with_comma(clause), Extension::VectorIndex, "")
+            } else {
+                self.remove_item(clause)
             }
         }
     }
@@ -503,10 +505,11 @@ impl StatementText {
                     from = clause.end;
                     let is_only_plugin =
                         option.password.is_none() && option.hash.is_none() && !option.random_password;
-                    match is_only_plugin {
+                    if is_only_plugin {
                         // Only the REPLACE clause is secret.
-                        true => self.replace(clause.end - 2..clause.end, String::new()),
-                        false => self.replace(clause, self.identified(accounts, &name(account))),
+                        self.replace(clause.end - 2..clause.end, String::new())
+                    } else {
+                        self.replace(clause, self.identified(accounts, &name(account)))
                     }
                 }
             }

@@ -238,8 +238,9 @@ impl Copier {
 
     /// Copies as many of these rows as fit in a batch, and returns their number.
     async fn batch(&mut self, pairs: &[KvPair], ctx: &StatementContext) -> Result<usize> {
-        let (mut entries, mut memory, mut copied) =
-            (Vec::with_capacity(pairs.len()), ctx.memory.reserve(), 0);
+        let mut entries = Vec::with_capacity(pairs.len());
+        let mut memory = ctx.memory.reserve();
+        let mut copied = 0;
         while let Some(pair) = pairs.get(copied).filter(|_| memory.bytes() < BATCH_BYTES) {
             let (row, mut handle) = self.row(&pair.key, &pair.value)?;
             if self.new.handle == HandleKind::Hidden {
@@ -296,7 +297,8 @@ impl Copier {
     ///
     /// Fails if no partition matches or a key cannot be encoded.
     pub fn write(&self, row: Row, handle: &Handle, pairs: &mut Vec<EncodedPair>) -> Result<usize> {
-        let (row, first) = (Arc::new(row), pairs.len());
+        let row = Arc::new(row);
+        let first = pairs.len();
         let table = self.table_of(&row)?;
         let value = row::encode_row(&self.new, &row)?;
         let clustered = self.new.indexes.iter().position(|index| self.new.is_clustered(index));
@@ -351,16 +353,18 @@ impl Copier {
     fn value(&self, value: Datum, old: &ColumnInfo, column: &ColumnInfo) -> Result<Datum> {
         if value.is_null() {
             let is_strict = self.eval.sql_mode.is_strict();
-            return match column.ty.not_null && !column.auto_increment {
+            return if !(column.ty.not_null && !column.auto_increment) {
+                Ok(value)
+            } else if column.ty.is_timestamp() && (self.algorithm == DdlAlgorithm::Copy || !is_strict) {
                 // MySQL's copy does this regardless of `explicit_defaults_for_timestamp`. It always copies without strict mode.
-                true if column.ty.is_timestamp() && (self.algorithm == DdlAlgorithm::Copy || !is_strict) => {
-                    constraint::now(&self.eval, &column.ty)
-                }
-                true if is_strict || column.ty.is_geometry() => Err(Error::InvalidUseOfNull),
+                constraint::now(&self.eval, &column.ty)
+            } else if is_strict || column.ty.is_geometry() {
+                Err(Error::InvalidUseOfNull)
+            } else if column.ty.tp == MysqlType::Enum {
                 // The error value, not the first member.
-                true if column.ty.tp == MysqlType::Enum => Ok(Datum::UInt(0)),
-                true => Ok(assignment::implicit_default(&column.ty)),
-                false => Ok(value),
+                Ok(Datum::UInt(0))
+            } else {
+                Ok(assignment::implicit_default(&column.ty))
             };
         }
         // MySQL neither rounds nor checks the values that it leaves in place, or copies in the same floating-point format.

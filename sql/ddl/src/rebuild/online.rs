@@ -65,7 +65,8 @@ pub struct OnlineRebuild {
 
 /// Returns whether each row can be converted independently, with a handle derived from the row.
 fn rows_are_independent(copy: &Copier) -> bool {
-    let (old, new) = (&copy.old, &copy.new);
+    let old = &copy.old;
+    let new = &copy.new;
     let has_handles = new.handle != HandleKind::Hidden || old.handle == HandleKind::Hidden;
     let auto_column_id = |table: &TableInfo| table.auto_column().map(|(_, column)| column.id);
     has_handles
@@ -75,7 +76,8 @@ fn rows_are_independent(copy: &Copier) -> bool {
 
 /// Returns whether rows keep their handles.
 fn preserves_handles(copy: &Copier) -> bool {
-    let (old, new) = (&copy.old, &copy.new);
+    let old = &copy.old;
+    let new = &copy.new;
     let key = |table: &TableInfo, offset: usize| {
         let column = &table.columns[offset];
         (column.id, column.ty.unsigned)
@@ -121,7 +123,8 @@ impl OnlineRebuild {
         let client = &ctx.client;
         let ts = progress.checkpoint_ts(first_id(&copy.old, &copy.new), client).await?;
         let checkpoint = progress.checkpoint().unwrap_or_default();
-        let (rows, last_auto_id) = (checkpoint.rows, checkpoint.last_auto_id);
+        let rows = checkpoint.rows;
+        let last_auto_id = checkpoint.last_auto_id;
         let snapshot = client.snapshot(ts).in_background();
         let copy = copy.with_private_warnings();
         let mut rebuild = OnlineRebuild { copy, ownership, snapshot, changes: None, rows, last_auto_id };
@@ -181,7 +184,8 @@ impl OnlineRebuild {
     /// Copies the rows of the initial snapshot. Returns `false` if a row cannot be converted independently.
     async fn copy_snapshot(&mut self, ctx: &StatementContext, progress: &ProgressTracker) -> Result<bool> {
         let ids = self.copy.old.physical_ids_not_in(&self.copy.new);
-        let (is_single_table, mut is_single_range) = (ids.len() == 1, false);
+        let is_single_table = ids.len() == 1;
+        let mut is_single_range = false;
         for id in ids {
             let table_range = row::row_range(id);
             let mut splitter =
@@ -191,7 +195,8 @@ impl OnlineRebuild {
                 if !self.copy_range(&range, ctx, progress).await? {
                     return Ok(false);
                 }
-                let (rows, last_auto_id) = (self.rows, self.last_auto_id);
+                let rows = self.rows;
+                let last_auto_id = self.last_auto_id;
                 progress.finish_with(range, |checkpoint| {
                     (checkpoint.rows, checkpoint.last_auto_id) = (rows, last_auto_id)
                 });
@@ -285,7 +290,9 @@ impl OnlineRebuild {
     /// Returns `SchemaChanged` if job ownership was lost. Also fails if a row violates the new definition.
     pub async fn catch_up(&mut self, ctx: &StatementContext, progress: &ProgressTracker) -> Result<usize> {
         let now = ctx.client.timestamp().await?;
-        let (snapshot_ts, rows, last_auto_id) = (self.snapshot.ts().0, self.rows, self.last_auto_id);
+        let snapshot_ts = self.snapshot.ts().0;
+        let rows = self.rows;
+        let last_auto_id = self.last_auto_id;
         progress.update_checkpoint(|checkpoint| {
             (checkpoint.snapshot_ts, checkpoint.catch_up_ts) = (snapshot_ts, Some(now.0));
             (checkpoint.rows, checkpoint.last_auto_id) = (rows, last_auto_id);
@@ -339,7 +346,8 @@ impl OnlineRebuild {
     ) -> Result<Option<Vec<Bytes>>> {
         let cursor = ChangeCursor::resume(self.changes.take(), &ctx.client, ranges, self.snapshot.ts());
         let Some(mut cursor) = cursor else { return Ok(None) };
-        let (mut keys, mut bytes) = (BTreeSet::new(), 0);
+        let mut keys = BTreeSet::new();
+        let mut bytes = 0;
         while bytes <= CHANGED_KEYS_BYTES_MAX {
             ctx.check_cancelled()?;
             match cursor.next(to, FEED_TIMEOUT).await {
@@ -374,13 +382,15 @@ impl OnlineRebuild {
         to: &Snapshot,
         ctx: &StatementContext,
     ) -> Result<usize> {
-        let (mut rest, mut rows_max) = (keys, BATCH_ROWS);
+        let mut rest = keys;
+        let mut rows_max = BATCH_ROWS;
         while !rest.is_empty() {
             ctx.check_cancelled()?;
             let (batch, later) = rest.split_at(rows_max.min(rest.len()));
-            let applied = match inserting {
-                true => self.put(batch, to, ctx).await,
-                false => self.remove(batch, is_retry.then_some(to), ctx).await,
+            let applied = if inserting {
+                self.put(batch, to, ctx).await
+            } else {
+                self.remove(batch, is_retry.then_some(to), ctx).await
             };
             match applied {
                 Err(Error::MemoryQuotaExceeded) if batch.len() > 1 => rows_max = batch.len() / 2,
@@ -432,7 +442,8 @@ impl OnlineRebuild {
     async fn encode_rows(&self, keys: &[Bytes], snapshot: &Snapshot) -> Result<EncodedRows> {
         let values = snapshot.batch_get(keys.to_vec()).await?;
         let mut copy = self.copy.clone();
-        let (mut encoded, mut bytes) = (EncodedRows::default(), 0);
+        let mut encoded = EncodedRows::default();
+        let mut bytes = 0;
         for (key, value) in &values {
             let (row, handle) = copy.row(key, value)?;
             bytes += copy.write(row, &handle, &mut encoded.pairs)?;

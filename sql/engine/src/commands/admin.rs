@@ -40,7 +40,9 @@ pub(crate) async fn execute_admin(
         }
         Admin::Import { id, subject, done, total, end } => {
             let truncate = |text: &String| text.chars().take(NOTE_CHARS_MAX).collect::<String>();
-            let (kind, subject, end) = ("import".to_owned(), truncate(subject), end.as_ref().map(truncate));
+            let kind = "import".to_owned();
+            let subject = truncate(subject);
+            let end = end.as_ref().map(truncate);
             BackgroundTask {
                 id: *id,
                 kind,
@@ -56,9 +58,10 @@ pub(crate) async fn execute_admin(
         }
         Admin::Upgrade { finalize } => {
             let client = caller.frame.instance().client.clone();
-            let state = match *finalize {
-                true => Box::pin(upgrade::finalize(&client)).await?,
-                false => Box::pin(upgrade::status(&client)).await?,
+            let state = if *finalize {
+                Box::pin(upgrade::finalize(&client)).await?
+            } else {
+                Box::pin(upgrade::status(&client)).await?
             };
             let columns = [
                 ("PROCESS", FieldType::varchar(512, Collation::DEFAULT)),

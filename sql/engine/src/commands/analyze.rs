@@ -152,13 +152,10 @@ async fn histogram(
                 worker::drop_histograms(&caller.frame.instance().client, statistics, &table, &ids).await?;
             worker::announce(&caller.frame.instance().catalog, table.id).await;
             for (name, id) in &columns {
-                match dropped.contains(id) {
-                    true => {
-                        messages.push("status", format!("Histogram statistics removed for column '{name}'."))
-                    }
-                    false => {
-                        messages.push("Error", format!("No histogram statistics found for column '{name}'."))
-                    }
+                if dropped.contains(id) {
+                    messages.push("status", format!("Histogram statistics removed for column '{name}'."))
+                } else {
+                    messages.push("Error", format!("No histogram statistics found for column '{name}'."))
                 }
             }
         }

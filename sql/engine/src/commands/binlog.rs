@@ -35,7 +35,8 @@ pub(crate) async fn delete_binlogs(
         BinlogStatement::PurgeBefore(time) => match history::wall_ms_of(caller, time, ctx).await {
             Err(Error::InvalidAsOfTimestamp { .. }) => return Ok(()),
             wall_ms => {
-                let (wall_ms, history) = (wall_ms?, ctx.client.clock_history().await?);
+                let wall_ms = wall_ms?;
+                let history = ctx.client.clock_history().await?;
                 // Nothing was written at a time that the cluster skipped, for example while it was off.
                 let ts = match history.timestamp_at(wall_ms) {
                     Err(UnclearTime::Skipped { last_ms }) => {
@@ -134,8 +135,10 @@ async fn binlog_events(
     let name = file.and_then(|path| path.rsplit('/').next()).unwrap_or_default();
     let file = binlog.files().await?.into_iter().find(|file| name.is_empty() || file.name == name);
     let file = file.ok_or_else(|| failure("Could not find target log"))?;
-    let (mut position, (mut skipped, count)) = (position.max(FIRST_OFFSET), limit.unwrap_or((0, u64::MAX)));
-    let (mut rows, mut reservation) = (Vec::new(), ctx.memory.reserve());
+    let mut position = position.max(FIRST_OFFSET);
+    let (mut skipped, count) = limit.unwrap_or((0, u64::MAX));
+    let mut rows = Vec::new();
+    let mut reservation = ctx.memory.reserve();
     if position >= file.size_bytes {
         return Ok(rows);
     }

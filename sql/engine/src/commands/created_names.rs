@@ -61,9 +61,10 @@ impl CreatedNames {
             {
                 return Err(Error::NamesDifferInCase { name, earlier: earlier.clone() });
             }
-            match creates {
-                true => self.0.insert((database, name)),
-                false => self.0.remove(&(database, name)),
+            if creates {
+                self.0.insert((database, name))
+            } else {
+                self.0.remove(&(database, name))
             };
         }
         Ok(())

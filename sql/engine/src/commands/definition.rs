@@ -19,9 +19,10 @@ const REFRESH_ROUNDS_MAX: usize = 64;
 /// Fails if the session is read-only and therefore cannot run DDL.
 pub(super) fn check_schema_change(caller: &Caller<'_>) -> Result<()> {
     let txn_read_only = caller.txn.open.as_ref().map(OpenTransaction::is_read_only);
-    match txn_read_only.unwrap_or(caller.frame.settings().read_only) {
-        true => Err(Error::ReadOnlyTransaction),
-        false => Ok(()),
+    if txn_read_only.unwrap_or(caller.frame.settings().read_only) {
+        Err(Error::ReadOnlyTransaction)
+    } else {
+        Ok(())
     }
 }
 
@@ -107,7 +108,8 @@ async fn refresh_views(caller: &Caller<'_>, statement: &Statement) -> Result<()>
         if schema.tables_with(TableKey::View).next().is_none() {
             break;
         }
-        let (request, txn) = (StatementRequest::default(), caller.txn.for_metadata(&caller.frame.client));
+        let request = StatementRequest::default();
+        let txn = caller.txn.for_metadata(&caller.frame.client);
         let mut ctx = Box::new(caller.frame.context(caller.txn, txn, &request, false));
         ctx.schema = schema;
         if rutile_ddl::refresh_views(&ctx, catalog).await? {

@@ -72,7 +72,9 @@ pub(super) async fn rotate_master_key(ctx: &StatementContext) -> Result<()> {
     if ctx.client.is_on_tikv() {
         return Err(Error::not_supported("ALTER INSTANCE ROTATE INNODB MASTER KEY on TiKV"));
     }
-    let (mut failed, mut unencrypted, mut ids) = (Vec::new(), Vec::new(), BTreeSet::new());
+    let mut failed = Vec::new();
+    let mut unencrypted = Vec::new();
+    let mut ids = BTreeSet::new();
     let mut has_changed = false;
     for Answer { role, address, result } in encryption::rotate(&ctx.client).await? {
         match result {

@@ -61,13 +61,15 @@ impl ExplainConnection {
 
     fn rows(&self, instance: &Instance) -> Result<Vec<Vec<Cell>>> {
         let schema = instance.catalog.snapshot();
-        let access = match instance.config.skip_grant_tables {
-            true => SecurityContext::unrestricted(),
-            false => SecurityContext::new(schema.accounts(), &self.account, &self.roles, &self.client),
+        let access = if instance.config.skip_grant_tables {
+            SecurityContext::unrestricted()
+        } else {
+            SecurityContext::new(schema.accounts(), &self.account, &self.roles, &self.client)
         };
         let (text, target) = instance.running_plan(self.id, &access)?;
         check_objects(&target, true, &access, instance)?;
-        let (target, schema) = (Box::new(Plan::clone(&target)), Schema::new(Vec::new()));
+        let target = Box::new(Plan::clone(&target));
+        let schema = Schema::new(Vec::new());
         let plan = ExplainPlan { analyze: false, format: self.format, text, target, schema };
         let memory = MemoryTracker::with_budget(&instance.memory, instance.config.query_quota_bytes());
         let eval = EvalContext { memory: Arc::new(memory), ..EvalContext::default() };
@@ -99,9 +101,11 @@ pub(super) async fn explain_remote(
     explain: &ast::Explain,
     ctx: Arc<StatementContext>,
 ) -> Result<QueryResult> {
-    let (format, access) =
-        (explain_format(explain, ctx.bind_context(&[]))?, caller.frame.identity.security_context());
-    let (account, roles, client) = (access.account.clone(), access.roles.clone(), access.client.clone());
+    let format = explain_format(explain, ctx.bind_context(&[]))?;
+    let access = caller.frame.identity.security_context();
+    let account = access.account.clone();
+    let roles = access.roles.clone();
+    let client = access.client.clone();
     let request = ExplainConnection { id, format, account, roles, client };
     let answer = caller.frame.instance().call_server_of(id, request).await?;
     let rows = answer.map_err(|(code, state, message)| Error::Relayed { code, state, message })?;

@@ -27,7 +27,8 @@ pub(super) fn global_assignment(
     variable: &'static Variable,
     value: Option<Datum>,
 ) -> Result<Assignment> {
-    let (name, access) = (canonical_name(variable.name), caller.frame.identity.security_context());
+    let name = canonical_name(variable.name);
+    let access = caller.frame.identity.security_context();
     let is_deferred = scope == VarScope::PersistOnly;
     if is_deferred {
         let allowed = access.check_global(&[Global::SYSTEM_VARIABLES_ADMIN]);
@@ -153,7 +154,8 @@ async fn apply_assignments(
     });
     let globals = caller.frame.instance().globals_after(&assignments);
     check_slow_log(caller, &globals)?;
-    let (before, after) = (caller.frame.instance().modes(), Modes::of(&globals));
+    let before = caller.frame.instance().modes();
+    let after = Modes::of(&globals);
     // Repeating a statement must fence again, because the first may have failed halfway.
     let turns_on = |name, was_on: bool, is_on: bool| {
         let is_assigned = |assignment: &Assignment| {

@@ -190,9 +190,10 @@ async fn check(
     for (index, description) in &mismatches {
         messages.push("Warning", format!("Index '{index}' {description}"));
     }
-    match mismatches.is_empty() {
-        true => messages.push("status", "OK"),
-        false => messages.push("error", "Corrupt"),
+    if mismatches.is_empty() {
+        messages.push("status", "OK")
+    } else {
+        messages.push("error", "Corrupt")
     }
     Ok(())
 }
@@ -218,13 +219,12 @@ pub(crate) async fn check_indexes(
     let key: Vec<usize> = key.filter(|part| part.prefix.is_none()).map(|part| part.offset).collect();
     for index in table.indexes.iter().filter(is_checked) {
         if !index.is_ordered() {
-            let mismatch = match index.kind.is_vector() {
-                true => {
-                    let view = ctx.client.snapshot(ctx.client.timestamp().await?).into();
-                    let state = ctx.vector_index(table, index)?;
-                    rutile_catalog::vector_index::check(table, index, &state, &view, &ctx.eval).await?
-                }
-                false => compare_entries(table, index, ctx).await?,
+            let mismatch = if index.kind.is_vector() {
+                let view = ctx.client.snapshot(ctx.client.timestamp().await?).into();
+                let state = ctx.vector_index(table, index)?;
+                rutile_catalog::vector_index::check(table, index, &state, &view, &ctx.eval).await?
+            } else {
+                compare_entries(table, index, ctx).await?
             };
             mismatches.extend(mismatch.map(|description| (index, description)));
             continue;
@@ -260,13 +260,16 @@ async fn compare_entries(
     index: &IndexInfo,
     ctx: &StatementContext,
 ) -> Result<Option<String>> {
-    let (snapshot, hasher) = (ctx.client.snapshot(ctx.client.timestamp().await?), ahash::RandomState::new());
+    let snapshot = ctx.client.snapshot(ctx.client.timestamp().await?);
+    let hasher = ahash::RandomState::new();
     let add = |(count, sum): &mut (u64, u64), key: &[u8], value: &[u8]| {
         // Older releases did not always update the restore data of a multi-valued index, which nothing reads.
         let value = if index.kind.is_btree() { &[][..] } else { value };
         (*count, *sum) = (*count + 1, sum.wrapping_add(hasher.hash_one((key, value))));
     };
-    let (mut expected, mut stored, mut buffer) = ((0, 0), (0, 0), EntryBuffer::default());
+    let mut expected = (0, 0);
+    let mut stored = (0, 0);
+    let mut buffer = EntryBuffer::default();
     for table in table.physical_tables() {
         let mut rows = snapshot.scan(row::row_range(table.id), ScanOptions::default());
         while let Some(page) = rows.next_page().await? {
@@ -286,9 +289,10 @@ async fn compare_entries(
             page.iter().for_each(|pair| add(&mut stored, &pair.key, &pair.value));
         }
     }
-    Ok(match stored.0 == expected.0 {
-        true => (stored != expected).then(|| "has other values than the rows.".to_owned()),
-        false => Some(format!("contains {} entries, should be {}.", stored.0, expected.0)),
+    Ok(if stored.0 == expected.0 {
+        (stored != expected).then(|| "has other values than the rows.".to_owned())
+    } else {
+        Some(format!("contains {} entries, should be {}.", stored.0, expected.0))
     })
 }
 

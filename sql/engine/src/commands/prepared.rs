@@ -208,7 +208,8 @@ pub(crate) const LONG_TEXT_BYTES: usize = 16 << 10;
 
 /// Parses the first statement of a text.
 pub(crate) fn parse(frame: &Frame, text: &[u8]) -> Result<Parsed> {
-    let (settings, killed) = (frame.settings(), &frame.state.connection.killed);
+    let settings = frame.settings();
+    let killed = &frame.state.connection.killed;
     if text.len() < LONG_TEXT_BYTES {
         return parse_first(text, settings.parse);
     }
@@ -309,7 +310,8 @@ fn describe(caller: &Caller<'_>, prepared: &mut Prepared) -> Result<()> {
     let mut plan = match prepared.cached(caller.frame.instance()).filter(|_| prepared.params > 0) {
         None => build(&ctx).map(Arc::new),
         Some(cached) => {
-            let (cache, settings) = (&caller.frame.instance().plan_cache, caller.frame.settings());
+            let cache = &caller.frame.instance().plan_cache;
+            let settings = caller.frame.settings();
             match cached.find(&settings, &mut ctx) {
                 Some((_, plan)) => Ok(plan),
                 None => cache

@@ -248,9 +248,10 @@ impl PrivilegeChecker<'_> {
                 Undo::List { table, .. } if self.is_temporary(table) => Ok(()),
                 // A privilege on some columns must not reveal when the others have changed.
                 Undo::List { table, .. } => {
-                    match self.access.on_table(self.database_of(table)?, &table.name).has(P::SELECT) {
-                        true => Ok(()),
-                        false => Err(self.access.denied(P::SELECT, &table.name)),
+                    if self.access.on_table(self.database_of(table)?, &table.name).has(P::SELECT) {
+                        Ok(())
+                    } else {
+                        Err(self.access.denied(P::SELECT, &table.name))
                     }
                 }
                 // Checked once the transaction's tables are known.
@@ -406,7 +407,8 @@ impl PrivilegeChecker<'_> {
         } else {
             data.or(Privileges::INSERT).or(Privileges::SELECT)
         };
-        let (restrictions, case) = (&self.access.grants.restrictions, self.schema.name_case());
+        let restrictions = &self.access.grants.restrictions;
+        let case = self.schema.name_case();
         if !restrictions.total().has_any(used) {
             return Ok(());
         }
@@ -485,9 +487,10 @@ impl PrivilegeChecker<'_> {
     fn reference(&self, child: &ObjectName, reference: &Reference) -> Result<()> {
         let parent = &reference.table;
         let database = parent.schema.as_deref().map_or_else(|| self.database_of(child), Ok)?;
-        match self.access.on_table(database, &parent.name).has(Privileges::REFERENCES) {
-            true => Ok(()),
-            false => Err(self.access.denied(Privileges::REFERENCES, &format!("{database}.{}", parent.name))),
+        if self.access.on_table(database, &parent.name).has(Privileges::REFERENCES) {
+            Ok(())
+        } else {
+            Err(self.access.denied(Privileges::REFERENCES, &format!("{database}.{}", parent.name)))
         }
     }
 
@@ -505,18 +508,19 @@ impl PrivilegeChecker<'_> {
             return Ok(());
         }
         let database = self.database_of(name)?;
-        match self.schema.database(database).is_none() || self.access.can_see_structure(database, &name.name)
-        {
-            true => Ok(()),
-            false => Err(self.access.denied(Privileges::SELECT, &name.name)),
+        if self.schema.database(database).is_none() || self.access.can_see_structure(database, &name.name) {
+            Ok(())
+        } else {
+            Err(self.access.denied(Privileges::SELECT, &name.name))
         }
     }
 
     fn check_show_database(&self, name: Option<&String>) -> Result<()> {
         let name = name.map(String::as_str).or(self.database).ok_or(Error::NoDatabase)?;
-        match self.schema.database(name).is_none() || self.access.can_access_database(name) {
-            true => Ok(()),
-            false => Err(self.access.denied_database(name)),
+        if self.schema.database(name).is_none() || self.access.can_access_database(name) {
+            Ok(())
+        } else {
+            Err(self.access.denied_database(name))
         }
     }
 
@@ -533,11 +537,13 @@ impl PrivilegeChecker<'_> {
             }
             // The boundaries of regions are values of the indexed columns, so a grant on other columns is not enough.
             ShowTarget::Regions(scope) => {
-                let (database, name) = (self.database_of(&scope.table)?, &scope.table.name);
+                let database = self.database_of(&scope.table)?;
+                let name = &scope.table.name;
                 let may_select = self.access.on_table(database, name).has(Privileges::SELECT);
-                match may_select || self.is_temporary(&scope.table) {
-                    true => Ok(()),
-                    false => Err(self.access.denied_command("SELECT", name)),
+                if may_select || self.is_temporary(&scope.table) {
+                    Ok(())
+                } else {
+                    Err(self.access.denied_command("SELECT", name))
                 }
             }
             ShowTarget::CreateTable(table) if self.is_temporary(table) => Ok(()),
@@ -550,25 +556,28 @@ impl PrivilegeChecker<'_> {
                 if self.schema.permanent(database, &table.name).is_some_and(|table| table.view.is_some()) {
                     return self.permanent(Privileges::SHOW_VIEW, table);
                 }
-                match names_view
-                    || self.access.on_table(database, &table.name).has_any(Privileges::TABLE_LEVEL)
+                if names_view || self.access.on_table(database, &table.name).has_any(Privileges::TABLE_LEVEL)
                 {
-                    true => Ok(()),
-                    false => Err(self.access.denied_command("SHOW", &table.name)),
+                    Ok(())
+                } else {
+                    Err(self.access.denied_command("SHOW", &table.name))
                 }
             }
             ShowTarget::Tables { schema, .. }
             | ShowTarget::TableStatus { schema }
             | ShowTarget::Triggers { schema } => self.check_show_database(schema.as_ref()),
             ShowTarget::Events { schema } => self.database(Privileges::EVENT, schema.as_deref()),
-            ShowTarget::CreateDatabase { name, .. } => match self.access.can_access_database(name) {
-                true => Ok(()),
-                false => Err(Error::DbAccessDenied {
-                    user: self.access.account.user.clone(),
-                    host: self.access.client.clone(),
-                    db: name.clone(),
-                }),
-            },
+            ShowTarget::CreateDatabase { name, .. } => {
+                if self.access.can_access_database(name) {
+                    Ok(())
+                } else {
+                    Err(Error::DbAccessDenied {
+                        user: self.access.account.user.clone(),
+                        host: self.access.client.clone(),
+                        db: name.clone(),
+                    })
+                }
+            }
             ShowTarget::Engine { .. } => self.access.check_global(&[Global::PROCESS]),
             ShowTarget::BinaryLogs
             | ShowTarget::BinaryLogStatus

@@ -60,7 +60,8 @@ pub(super) async fn execute(
             Ok(())
         }
         ReplicaStatement::Stop => {
-            let (mut exists, mut was_running) = (false, false);
+            let mut exists = false;
+            let mut was_running = false;
             change_job(catalog, |job, _, _| {
                 (exists, was_running) = (job.is_some(), false);
                 if let Some(job) = job.as_mut().filter(|job| job.run().is_some()) {
@@ -127,7 +128,10 @@ fn change_source(
     schema: &InfoSchema,
     revision: u64,
 ) -> Result<()> {
-    let (mut file, mut offset, mut start, mut is_auto) = (None, None, None, false);
+    let mut file = None;
+    let mut offset = None;
+    let mut start = None;
+    let mut is_auto = false;
     let settings = &mut job.settings;
     for option in options.iter().cloned() {
         match option {
@@ -240,7 +244,8 @@ pub(super) async fn with_status(
 
 /// Returns the value of a column of SHOW REPLICA STATUS.
 fn status_value(status: &ReplicaStatus, title: &str, ty: &FieldType) -> Datum {
-    let (settings, report) = (&status.settings, &status.report);
+    let settings = &status.settings;
+    let report = &status.report;
     let source = report.source.clone().unwrap_or_default();
     let (host, port) = match &report.source {
         Some(source) => (source.host.clone(), source.port),

@@ -46,7 +46,8 @@ fn changes(statement: &ResourceGroupStatement, schema: &InfoSchema) -> Result<Ve
 
 /// Moves connections of this server, or else the session, into a group from their next statement on.
 pub(super) fn set(frame: &Frame, name: &str, ids: &[u64]) -> Result<()> {
-    let (instance, own) = (frame.instance(), [frame.state.connection.id]);
+    let instance = frame.instance();
+    let own = [frame.state.connection.id];
     let ids = if ids.is_empty() { own.as_slice() } else { ids };
     instance.check_usable_group(name, ids[0])?;
     let connections = ids.iter().map(|&id| instance.connection(id).ok_or(Error::NoSuchThread { id }));

@@ -50,7 +50,8 @@ pub(crate) async fn set(
     ctx: &Arc<StatementContext>,
 ) -> Result<()> {
     let collation = ctx.eval.connection_collation;
-    let (mut literals, mut computed) = (Vec::with_capacity(items.len()), Vec::new());
+    let mut literals = Vec::with_capacity(items.len());
+    let mut computed = Vec::new();
     for item in items {
         let expr = match item {
             SetItem::User { value, .. } => Some(value),
@@ -228,9 +229,10 @@ pub(crate) fn variable_value(
     global: bool,
     datum: &Datum,
 ) -> Result<VariableValue> {
-    let current = match global {
-        true => value_in(&caller.frame.instance().globals(), variable),
-        false => caller.frame.state.variables.read().get(variable),
+    let current = if global {
+        value_in(&caller.frame.instance().globals(), variable)
+    } else {
+        caller.frame.state.variables.read().get(variable)
     };
     let mut truncated = false;
     let mut value = coerce(variable, &current, datum, &mut truncated)?;

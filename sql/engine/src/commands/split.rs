@@ -39,7 +39,8 @@ pub(super) async fn split_table(
         SplitPoints::Between { lower, upper, regions: count } => {
             let lower = caller.evaluate(lower.clone(), ctx).await?;
             let upper = caller.evaluate(upper.clone(), ctx).await?;
-            let (lower, upper) = (encode(&target, lower, &ctx.eval)?, encode(&target, upper, &ctx.eval)?);
+            let lower = encode(&target, lower, &ctx.eval)?;
+            let upper = encode(&target, upper, &ctx.eval)?;
             // A descending column reverses the order of the keys.
             if upper < lower && key_parts(&target).iter().any(|part| part.desc) {
                 evenly_between(&upper, &lower, *count)?
@@ -75,7 +76,9 @@ fn key_parts<'a>(target: &Target<'a>) -> &'a [IndexColumnInfo] {
 
 /// Encodes the values of the leading columns of a key as a point.
 fn encode(target: &Target<'_>, values: Vec<(Datum, FieldType)>, session: &EvalContext) -> Result<Vec<u8>> {
-    let (table, parts, eval) = (target.table, key_parts(target), strict_context(session));
+    let table = target.table;
+    let parts = key_parts(target);
+    let eval = strict_context(session);
     let columns = parts.len().max(1);
     if values.len() > columns {
         return Err(invalid(format!("a key has {} values, but at most {columns} are allowed", values.len())));
@@ -112,7 +115,8 @@ fn evenly_between(lower: &[u8], upper: &[u8], count: u64) -> Result<Points> {
         let bytes: [u8; 8] = std::array::from_fn(|at| key.get(common + at).copied().unwrap_or(0));
         u128::from(u64::from_be_bytes(bytes))
     };
-    let (low, high) = (number(lower), number(upper));
+    let low = number(lower);
+    let high = number(upper);
     let point = |part: u64| {
         let offset = (high - low) * u128::from(part) / u128::from(count);
         let mut point = lower[..common].to_vec();

@@ -28,7 +28,8 @@ pub(crate) async fn lock_for(
     statement: &Statement,
     request: &StatementRequest,
 ) -> Result<(Arc<StatementContext>, Option<StatementFence>)> {
-    let (ctx, catalog) = (caller.statement_context(request, false), &caller.frame.instance().catalog);
+    let ctx = caller.statement_context(request, false);
+    let catalog = &caller.frame.instance().catalog;
     if caller.txn.locked_tables.is_some() {
         check_ddl(&caller.frame.locks, statement, &ctx)?;
         // The table is locked, so it exists, and the statement changes nothing.
@@ -63,10 +64,7 @@ pub(crate) async fn lock_for(
 
 fn check_no_global_read_lock(caller: &Caller<'_>, batches: &[Batch]) -> Result<()> {
     let writes = batches.iter().any(|batch| batch.requests.contains(&LockRequest::WRITE));
-    match caller.txn.global_read_lock.is_some() && writes {
-        true => Err(Error::CantUpdateWithReadlock),
-        false => Ok(()),
-    }
+    if caller.txn.global_read_lock.is_some() && writes { Err(Error::CantUpdateWithReadlock) } else { Ok(()) }
 }
 
 /// Takes locks that the caller may keep beyond the statement.
@@ -104,7 +102,8 @@ pub(crate) async fn lock_tables(
     ctx: &Arc<StatementContext>,
 ) -> Result<()> {
     unlock_named_tables(caller).await;
-    let (mut named, case) = (Vec::with_capacity(tables.len()), ctx.schema.name_case());
+    let mut named = Vec::with_capacity(tables.len());
+    let case = ctx.schema.name_case();
     for (name, _, lock) in tables {
         let database = ctx.database_of(name)?;
         let is_write = *lock == TableLockType::Write;
@@ -119,9 +118,12 @@ pub(crate) async fn lock_tables(
         }
         named.push((database, name.name.as_str(), *lock));
     }
-    let requests = |schema: &InfoSchema| match is_flush {
-        true => flush_locks(case, &named),
-        false => table_locks(&named, schema, ctx.settings.foreign_key_checks),
+    let requests = |schema: &InfoSchema| {
+        if is_flush {
+            flush_locks(case, &named)
+        } else {
+            table_locks(&named, schema, ctx.settings.foreign_key_checks)
+        }
     };
     ctx.eval.interruptible(|| check_no_global_read_lock(caller, &requests(&ctx.schema)))?;
     let locked = lock_explicitly(caller, ctx, requests).await?;
@@ -240,7 +242,8 @@ pub(crate) async fn lock_new_names(
     if names.is_empty() || matches!(statement, Statement::AlterTable(_)) && ctx.locks.is_none() {
         return Ok(());
     }
-    let (mut requests, case) = (Vec::new(), ctx.schema.name_case());
+    let mut requests = Vec::new();
+    let case = ctx.schema.name_case();
     for name in names {
         let database = ctx.database_of(name)?;
         if ctx.schema.permanent(database, &name.name).is_none() {
@@ -274,7 +277,8 @@ fn check_orphans_locked(locks: &LockOwner, statement: &Statement, ctx: &Statemen
             continue;
         }
         for child in ctx.schema.referrers_by_name(database, &name.name) {
-            let (database, table) = (&child.database.name, &child.table.name);
+            let database = &child.database.name;
+            let table = &child.table.name;
             // Only RENAME TABLE has another error for a child that is not locked at all.
             if matches!(statement, Statement::RenameTable(_)) {
                 check_locked(locks, case, database, table, false)?;
@@ -331,7 +335,8 @@ fn check_ddl(locks: &LockOwner, statement: &Statement, ctx: &StatementContext) -
         Statement::TruncateTable(name) => vec![name],
         // A name that an earlier pair has given to a table is locked under the old name.
         Statement::RenameTable(pairs) => {
-            let (mut old, mut new) = (Vec::new(), Vec::new());
+            let mut old = Vec::new();
+            let mut new = Vec::new();
             for (from, to) in pairs {
                 match new.iter().position(|name| *name == from) {
                     Some(position) => _ = new.swap_remove(position),
@@ -419,8 +424,12 @@ fn table_locks(
     foreign_key_checks: bool,
 ) -> Vec<Batch> {
     let mode = |is_write| if is_write { LockMode::SharedNoReadWrite } else { LockMode::SharedReadOnly };
-    let (mut sorted, mut opened, mut implied, mut local) = (Vec::new(), Vec::new(), Vec::new(), Vec::new());
-    let (mut has_failed, case) = (false, schema.name_case());
+    let mut sorted = Vec::new();
+    let mut opened = Vec::new();
+    let mut implied = Vec::new();
+    let mut local = Vec::new();
+    let mut has_failed = false;
+    let case = schema.name_case();
     for &(database, name, lock) in named {
         let is_write = lock == TableLockType::Write;
         if lock == TableLockType::ReadLocal {

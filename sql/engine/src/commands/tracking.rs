@@ -119,7 +119,8 @@ fn xa_start(xid: &Xid) -> String {
         Ok(text) if !text.contains(['\'', '\\']) => format!("'{text}'"),
         _ => format!("X'{}'", hex::encode(part)),
     };
-    let (gtrid, bqual) = (quoted(&xid.gtrid), quoted(&xid.bqual));
+    let gtrid = quoted(&xid.gtrid);
+    let bqual = quoted(&xid.bqual);
     match xid.format_id {
         1 if xid.bqual.is_empty() => format!("XA START {gtrid};"),
         1 => format!("XA START {gtrid},{bqual};"),

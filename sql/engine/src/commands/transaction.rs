@@ -56,12 +56,11 @@ pub(super) async fn end_transaction(
     caller.txn.check_no_xa()?;
     let (chain_default, release_default) = caller.frame.settings().completion;
     let next = caller.txn.open.as_ref().map(OpenTransaction::chained);
-    match commit {
-        true => commit_open_txn(caller).await?,
-        false => {
-            warn_temporary_tables_not_rolled_back(caller);
-            caller.txn.rollback().await?;
-        }
+    if commit {
+        commit_open_txn(caller).await?
+    } else {
+        warn_temporary_tables_not_rolled_back(caller);
+        caller.txn.rollback().await?;
     }
     if end.chain.unwrap_or(chain_default) {
         caller.txn.open = next;

@@ -53,8 +53,8 @@ async fn xa_start(caller: &mut Caller<'_>, xid: &Xid) -> Result<()> {
         Some(unused) => (Some(unused.isolation()), Some(unused.is_read_only())),
         None => std::mem::take(&mut caller.txn.next),
     };
-    let (isolation, read_only) =
-        (isolation.unwrap_or(settings.isolation), read_only.unwrap_or(settings.read_only));
+    let isolation = isolation.unwrap_or(settings.isolation);
+    let read_only = read_only.unwrap_or(settings.read_only);
     // A branch is always pessimistic, because its commit must not fail after XA PREPARE.
     caller.txn.open =
         Some(OpenTransaction::new(false, isolation, read_only, true).read_from(settings.read_from));
@@ -196,7 +196,8 @@ async fn decide(
     commit: bool,
     ctx: &StatementContext,
 ) -> Result<()> {
-    let (catalog, xa) = (&caller.frame.instance().catalog, &caller.frame.instance().xa);
+    let catalog = &caller.frame.instance().catalog;
+    let xa = &caller.frame.instance().xa;
     loop {
         let expirations = catalog.lease().expirations;
         let _lock = caller.frame.lock_commit(None).await?;

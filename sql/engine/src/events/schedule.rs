@@ -29,7 +29,8 @@ pub(super) fn runs_around(schedule: &Schedule, zone: &TimeZone, now_s: i64) -> (
         (time_s <= ends_s.unwrap_or(UNIX_SECONDS_MAX)).then_some(time_s)
     };
     // Binary search for the number of runs until now.
-    let (mut count, mut limit) = (0, UNIX_SECONDS_MAX);
+    let mut count = 0;
+    let mut limit = UNIX_SECONDS_MAX;
     while count < limit {
         let middle = (count + limit) / 2;
         if time_of(middle).is_some_and(|time_s| time_s <= now_s) {
@@ -52,7 +53,8 @@ mod tests {
     }
 
     fn every(months: u32, seconds: u64, starts: &str, ends: Option<&str>) -> Schedule {
-        let (value, unit) = (String::new(), String::new());
+        let value = String::new();
+        let unit = String::new();
         Schedule::Every { value, unit, months, seconds, starts_s: utc(starts), ends_s: ends.map(utc) }
     }
 

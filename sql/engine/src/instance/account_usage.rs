@@ -74,7 +74,8 @@ impl AccountLimiter {
         default_connections_max: u64,
         now: Instant,
     ) -> Result<Option<ConnectionGuard>> {
-        let (name, options) = (&account.name, &account.options);
+        let name = &account.name;
+        let options = &account.options;
         if !options.has_limits() && default_connections_max == 0 {
             return Ok(None);
         }
@@ -104,9 +105,10 @@ impl AccountLimiter {
     ) -> Result<()> {
         self.with_usage(name, now, |usage| {
             increment(&mut usage.questions, options.queries_per_hour, &name.user, "max_questions")?;
-            match changes_rows {
-                true => increment(&mut usage.updates, options.updates_per_hour, &name.user, "max_updates"),
-                false => Ok(()),
+            if changes_rows {
+                increment(&mut usage.updates, options.updates_per_hour, &name.user, "max_updates")
+            } else {
+                Ok(())
             }
         })
     }

@@ -59,9 +59,10 @@ impl Drop for Permit {
         let queue = &self.0;
         let mut state = queue.state.lock();
         state.active -= 1;
-        let count = match (queue.pressure)() < Pressure::Queue {
-            true => state.limit.saturating_sub(state.active),
-            false => usize::from(state.active < queue.limit_min),
+        let count = if (queue.pressure)() < Pressure::Queue {
+            state.limit.saturating_sub(state.active)
+        } else {
+            usize::from(state.active < queue.limit_min)
         };
         queue.admit_waiters(state, count);
     }
@@ -214,7 +215,8 @@ mod tests {
     }
 
     fn wait(queue: &Arc<AdmissionQueue>, group: &Arc<cpu::Group>) -> Waiter {
-        let (queue, group) = (Arc::clone(queue), Arc::clone(group));
+        let queue = Arc::clone(queue);
+        let group = Arc::clone(group);
         let mut waiter = async move { queue.admit(&group).await }.boxed();
         assert!((&mut waiter).now_or_never().is_none());
         waiter

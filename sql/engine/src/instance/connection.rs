@@ -364,9 +364,10 @@ impl ConnectionHandle {
             has_writes: !txn.is_read_only(),
             requests_shared_lock: txn.requests_shared_lock(),
             lock_count: txn.lock_count() as u64,
-            locks: match request.with_locks {
-                true => txn.granted_locks(LOCKS_MAX).into_iter().map(lock).collect(),
-                false => Vec::new(),
+            locks: if request.with_locks {
+                txn.granted_locks(LOCKS_MAX).into_iter().map(lock).collect()
+            } else {
+                Vec::new()
             },
         });
         let (properties, variables) = {

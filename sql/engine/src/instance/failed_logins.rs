@@ -122,7 +122,8 @@ impl FailedLogins {
 
     /// Adds an attempt, and blocks the account if it is one failure too many.
     async fn count(self: Arc<Self>, account: Arc<Account>, succeeded: bool) -> Result<()> {
-        let (name, epoch) = (&account.name, Epoch::of(&account.options));
+        let name = &account.name;
+        let epoch = Epoch::of(&account.options);
         let limit = account.options.failed_logins as usize;
         let ts = tokio::time::timeout(CLUSTER_TIMEOUT, self.catalog.client().timestamp()).await;
         let ts = ts.map_err(|_| Error::internal("timed out waiting for a timestamp"))??.0;

@@ -65,7 +65,8 @@ pub struct GcWorker {
 
 impl GcWorker {
     pub fn new(instance: Arc<Instance>) -> Self {
-        let (client, retention) = (instance.catalog.client().clone(), instance.history_retention());
+        let client = instance.catalog.client().clone();
+        let retention = instance.history_retention();
         GcWorker { instance, client, retention, last_round: None, binlog_freed: 0 }
     }
 
@@ -113,8 +114,10 @@ impl GcWorker {
             }
             let mut round = GcRound::default();
             // A round that resolves a large transaction can outlast the TTL of the service safe point.
-            let (client, service, ttl_s, tick) =
-                (self.client.clone(), self.service_id(), self.service_ttl_s(), tick_of(self.retention));
+            let client = self.client.clone();
+            let service = self.service_id();
+            let ttl_s = self.service_ttl_s();
+            let tick = tick_of(self.retention);
             let renew = async {
                 loop {
                     tokio::time::sleep(tick).await;

@@ -198,7 +198,8 @@ impl ConnectionHandle {
             }
             None => return None,
         };
-        let (state, seconds) = (if is_idle { "idle" } else { "running" }, elapsed_ms / 1000);
+        let state = if is_idle { "idle" } else { "running" };
+        let seconds = elapsed_ms / 1000;
         let subject =
             format!("connection {} of {}@{}, {state} for {seconds} s", self.id, self.user(), self.host());
         Some(GcHold::new(kind, ts, subject))

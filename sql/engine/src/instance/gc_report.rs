@@ -51,7 +51,8 @@ impl GcReport {
     /// Fails if PD is unreachable.
     pub fn read<'a>(client: &'a Client, peers: &'a Peers) -> BoxFuture<'a, Result<GcReport>> {
         Box::pin(async move {
-            let (now, status) = (client.timestamp().await?, client.pd().gc_status().await?);
+            let now = client.timestamp().await?;
+            let status = client.pd().gc_status().await?;
             let mut report = GcReport { now, safe_point: status.safe_point, ..GcReport::default() };
             let (registry, branches) =
                 tokio::join!(timeout(TIMEOUT, peers.refresh()), timeout(TIMEOUT, prepared::branches(client)));
@@ -87,7 +88,8 @@ impl GcReport {
     /// Fails if PD is unreachable.
     pub fn read_local(instance: &Instance) -> BoxFuture<'_, Result<GcReport>> {
         Box::pin(async move {
-            let (now, status) = (instance.client.timestamp().await?, instance.client.pd().gc_status().await?);
+            let now = instance.client.timestamp().await?;
+            let status = instance.client.pd().gc_status().await?;
             let mut report = GcReport { now, safe_point: status.safe_point, ..GcReport::default() };
             report.holds.extend(status.holds.iter().map(GcHold::of_service));
             report.holds.retain(|hold| hold.kind != HoldKind::SqlServer);
@@ -117,9 +119,10 @@ impl GcReport {
                 if hold.subject.is_empty() { String::new() } else { format!(" ({})", hold.subject) };
             format!("held by {}{subject}, which is {} s old", hold.kind.name(), self.age_s(hold.ts))
         };
-        let mut state = match self.safe_point.is_zero() {
-            true => "there is no safe point yet".to_owned(),
-            false => format!("the safe point is {} s old", self.age_s(self.safe_point)),
+        let mut state = if self.safe_point.is_zero() {
+            "there is no safe point yet".to_owned()
+        } else {
+            format!("the safe point is {} s old", self.age_s(self.safe_point))
         };
         let oldest = self.holds.first().filter(|hold| self.age_s(hold.ts) > self.life_time_s);
         if let Some(hold) = oldest {

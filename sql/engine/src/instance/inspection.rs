@@ -15,7 +15,9 @@ const ATTRIBUTE_VALUE_CHARS_MAX: usize = 1024;
 
 /// Shortens connection attributes to the limits. As in MySQL, the attribute `_truncated` counts the bytes that are lost.
 fn limit_attributes(sent: &[(String, String)]) -> Vec<(String, String)> {
-    let (mut kept, mut kept_bytes, mut lost_bytes) = (Vec::new(), 0, 0);
+    let mut kept = Vec::new();
+    let mut kept_bytes = 0;
+    let mut lost_bytes = 0;
     for (name, value) in sent {
         let short_name: String = name.chars().take(ATTRIBUTE_NAME_CHARS_MAX).collect();
         let short_value: String = value.chars().take(ATTRIBUTE_VALUE_CHARS_MAX).collect();

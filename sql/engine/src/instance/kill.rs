@@ -105,10 +105,11 @@ impl Instance {
         if !is_allowed || target.is_protected_from(request.is_system_user) {
             return KillOutcome::Denied;
         }
-        match request.query_only {
-            _ if request.requester == Some(target.id) => {}
-            true => target.kill_query(),
-            false => target.kill(),
+        if request.requester == Some(target.id) {
+        } else if request.query_only {
+            target.kill_query()
+        } else {
+            target.kill()
         }
         KillOutcome::Accepted
     }

@@ -67,7 +67,8 @@ fn decide(
 impl Instance {
     /// Cancels large statements while the process is short of memory, until the task is aborted.
     pub async fn watch_memory(self: Arc<Self>) {
-        let (limit_bytes, mut last) = (memory::limit_bytes(), None::<Cancellation>);
+        let limit_bytes = memory::limit_bytes();
+        let mut last = None::<Cancellation>;
         loop {
             tokio::time::sleep(if memory::pressure() >= Pressure::Spill { URGENT_TICK } else { TICK }).await;
             let pressure = memory::pressure();
@@ -97,7 +98,8 @@ mod tests {
 
     #[test]
     fn cancels_large_statements_one_at_a_time() {
-        let (start, mut last) = (Instant::now(), None);
+        let start = Instant::now();
+        let mut last = None;
         // The millisecond, the pressure, the MiB of two statements, how many of them are cancelled, and the victim.
         for (ms, pressure, sizes, cancelled, expected) in [
             (0, Pressure::Queue, [300_usize, 200], 0, None),

@@ -179,7 +179,8 @@ impl Instance {
 
     /// Checks that the connection `id` can run in a group.
     pub(crate) fn check_usable_group(&self, name: &str, id: u64) -> Result<()> {
-        let (schema, name) = (self.catalog.snapshot(), name.to_owned());
+        let schema = self.catalog.snapshot();
+        let name = name.to_owned();
         match schema.resource_groups().get(&name) {
             None => Err(Error::ResourceGroupNotExists { name }),
             Some(group) if group.is_system => Err(Error::SystemResourceGroup { name, id }),

@@ -102,7 +102,8 @@ impl Routing {
         if cutoff_ms == 0 {
             return false;
         }
-        let (cutoff, now) = (self.started + Duration::from_millis(cutoff_ms), Instant::now());
+        let cutoff = self.started + Duration::from_millis(cutoff_ms);
+        let now = Instant::now();
         connected_at < cutoff && now >= cutoff && (now >= cutoff + HANDOVER || is_validation())
     }
 }

@@ -145,7 +145,8 @@ mod tests {
     fn key_pair_decrypts_what_its_public_key_encrypts() {
         let pair = decode(&generate().unwrap()).unwrap();
         let public = PublicEncryptingKey::from_der(pem::parse(&pair.public_pem).unwrap().contents()).unwrap();
-        let (public, mut buffer) = (OaepPublicEncryptingKey::new(public).unwrap(), [0; 256]);
+        let public = OaepPublicEncryptingKey::new(public).unwrap();
+        let mut buffer = [0; 256];
         let encrypted = public.encrypt(&OAEP_SHA1_MGF1SHA1, b"secret", &mut buffer, None).unwrap();
         assert_eq!(pair.decrypt(encrypted).unwrap(), b"secret");
         assert_eq!(pair.decrypt(b"junk"), None);

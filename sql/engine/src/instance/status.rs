@@ -87,7 +87,8 @@ impl Instance {
 
     /// Returns the sum of the counters of all current and past sessions, without their table I/O.
     pub fn status_counters(&self) -> StatusCounters {
-        let (retired, mut totals) = (self.retired.lock(), StatusCounters::default());
+        let retired = self.retired.lock();
+        let mut totals = StatusCounters::default();
         totals.add_counters(&retired.counters);
         self.connections
             .iter()
@@ -97,7 +98,8 @@ impl Instance {
 
     /// Returns the status variable `Questions` of the server, and of each connection by its id.
     pub fn statement_counts(&self) -> (u64, HashMap<u64, u64>) {
-        let (retired, mut counts) = (self.retired.lock(), HashMap::<u64, u64>::new());
+        let retired = self.retired.lock();
+        let mut counts = HashMap::<u64, u64>::new();
         for connection in &self.connections {
             counts.insert(*connection.key(), connection.status.lock().counters[Counter::Questions]);
         }
@@ -128,7 +130,8 @@ impl Instance {
 
     /// Returns the global status variables that count the work of sessions and their lock waits.
     pub(super) fn activity_status(&self) -> Vec<(&'static str, u64)> {
-        let (totals, locks) = (self.status_counters(), self.client.lock_wait_stats());
+        let totals = self.status_counters();
+        let locks = self.client.lock_wait_stats();
         let [waits, time_us, time_us_max, current] =
             [&locks.waits, &locks.time_us, &locks.time_us_max, &locks.current]
                 .map(|counter| counter.load(Ordering::Relaxed));

@@ -85,7 +85,8 @@ impl CachedPlan {
                 (Arc::new(Plan { from_binding: specific.from_binding, ..plan }), recording)
             }
             None if is_specific_reusable => {
-                let (substitution, is_pinned) = (Substitution::default(), statement.embedded_arguments());
+                let substitution = Substitution::default();
+                let is_pinned = statement.embedded_arguments();
                 (Arc::clone(specific), Recording { substitution, is_pinned, ..first })
             }
             None => return None,
@@ -141,7 +142,8 @@ impl CachedPlan {
         if !self.applies(&Conditions::new(settings, ctx), text, &ctx.eval.params) {
             return None;
         }
-        let (params, warnings) = (ctx.eval.params.len(), ctx.eval.warnings.count());
+        let params = ctx.eval.params.len();
+        let warnings = ctx.eval.warnings.count();
         let bind_ctx = ctx.bind_context(&self.plan.params);
         let values = self.substitution.values(text, bind_ctx);
         let bound =

@@ -56,7 +56,8 @@ impl BindingDependency {
     }
 
     fn with_current<T>(&self, now: &Conditions<'_>, read: impl FnOnce(Option<&str>) -> T) -> T {
-        let (session, database) = (now.environment.bindings(), now.database.unwrap_or_default());
+        let session = now.environment.bindings();
+        let database = now.database.unwrap_or_default();
         let case = now.schema.name_case();
         let found = session
             .find(case, database, &self.digest)
@@ -138,7 +139,8 @@ impl Dependencies {
             })
         };
         let resolves_alike = |lookup: &TableLookup| {
-            let (db, name) = (&lookup.db, &lookup.name);
+            let db = &lookup.db;
+            let name = &lookup.name;
             let table = if lookup.is_in_view { schema.permanent(db, name) } else { schema.table(db, name) };
             table.is_some_and(|table| is_same_table(table, &lookup.table) && has_definer(table))
                 && schema.database(db).is_some_and(|entry| entry.info.name == lookup.resolved_db)

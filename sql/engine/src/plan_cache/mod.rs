@@ -115,7 +115,8 @@ impl Default for PlanCache {
         let mut options = OptionsBuilder::new();
         options.shards(SHARDS).estimated_items_capacity(4096).weight_capacity(capacity_bytes() as u64);
         let options = options.build().expect("the capacities are set");
-        let (hasher, lifecycle) = (DefaultHashBuilder::default(), DefaultLifecycle::default());
+        let hasher = DefaultHashBuilder::default();
+        let lifecycle = DefaultLifecycle::default();
         PlanCache {
             entries: Cache::with_options(options, EntryWeighter, hasher, lifecycle),
             retired: RetiredDefinitions::default(),
@@ -316,7 +317,8 @@ impl PlanCache {
         build: impl FnOnce(&StatementContext) -> Result<(Plan, bool)>,
     ) -> Result<(Option<Arc<CachedPlan>>, Arc<Plan>)> {
         let CachedStatement { shape, entry } = cached;
-        let (generation, warnings) = (ctx.statistics.generation(), ctx.eval.warnings.count());
+        let generation = ctx.statistics.generation();
+        let warnings = ctx.eval.warnings.count();
         ctx.eval.state.replace_execution_dependent(false);
         let (built, plan_bytes) = memory::measure(|| build(ctx));
         let (plan, may_cache) = built?;
@@ -353,7 +355,8 @@ impl PlanCache {
         let returns_rows = matches!(&*entry.statement, Statement::Query(query) if query.into.is_none());
         entry.has_point_read.fetch_or(returns_rows && added.has_point_read(), Ordering::Relaxed);
         let mut plans = entry.plans.write();
-        let (mut kept, mut bytes) = (vec![Arc::clone(&added)], added.bytes);
+        let mut kept = vec![Arc::clone(&added)];
+        let mut bytes = added.bytes;
         for older in plans.iter().take(PLANS_MAX - 1) {
             if bytes + older.bytes <= ENTRY_BYTES_MAX {
                 bytes += older.bytes;
@@ -389,7 +392,8 @@ mod tests {
 
     #[test]
     fn old_shapes_are_evicted_at_the_memory_limit() {
-        let (cache, options) = (PlanCache::default(), ParseOptions::default());
+        let cache = PlanCache::default();
+        let options = ParseOptions::default();
         let statement = Arc::new(parse_one(b"SELECT 1", options).expect("valid syntax").statement);
         let shape = |number: usize| {
             let text = format!("SELECT c{number}{}", "x".repeat(30_000));

@@ -77,7 +77,8 @@ impl FragmentPlans {
             }
             return Ok(Arc::clone(&entry.plan));
         }
-        let (generation, warnings) = (ctx.statistics.generation(), ctx.eval.warnings.count());
+        let generation = ctx.statistics.generation();
+        let warnings = ctx.eval.warnings.count();
         ctx.eval.state.replace_execution_dependent(false);
         let (plan, plan_bytes) = measure(|| build(ctx).map(Arc::new));
         let plan = plan?;

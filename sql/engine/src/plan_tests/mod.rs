@@ -64,10 +64,8 @@ fn run(name: &str) {
         let statement: Vec<&str> = sql.lines().filter(|line| !line.starts_with('#')).collect();
         let output =
             if statement.is_empty() { String::new() } else { explain(&statement.join("\n"), &mut tables) };
-        let _ = match output.is_empty() {
-            true => write!(out, "{sql}\n\n"),
-            false => write!(out, "{sql}\n----\n{output}\n"),
-        };
+        let _ =
+            if output.is_empty() { write!(out, "{sql}\n\n") } else { write!(out, "{sql}\n----\n{output}\n") };
     }
     if std::env::var_os("UPDATE_GOLDENFILES").is_some() {
         std::fs::write(&path, out).expect("the script is writable");

@@ -156,8 +156,8 @@ fn check_routine(
             None => error,
         }
     })?;
-    let ((user, host), by_invoker) =
-        (&routine.definer, routine.routine().is_some_and(|info| info.by_invoker));
+    let (user, host) = &routine.definer;
+    let by_invoker = routine.routine().is_some_and(|info| info.by_invoker);
     let is_caller = used.definer.is_none() && (&access.account.user, &access.account.host) == (user, host);
     if used.slot.is_some() || by_invoker || is_caller || instance.config.skip_grant_tables {
         return Ok(());

@@ -46,7 +46,9 @@ impl Runner<'_> {
         request: &StatementRequest,
         ctx: &StatementContext,
     ) -> Result<(Plan, bool)> {
-        let (text, params, warnings) = (&request.text[..], request.params.len(), ctx.eval.warnings.count());
+        let text = &request.text[..];
+        let params = request.params.len();
+        let warnings = ctx.eval.warnings.count();
         let new_plan = planning::plan(statement, params, ctx)?;
         if ctx.lacks_statistics() {
             return Ok((new_plan, false));

@@ -191,7 +191,8 @@ impl Frame {
     /// Replaces the identity, at a login or for SET ROLE.
     pub fn set_identity(&mut self, identity: Arc<Identity>) {
         if self.call_stack.is_empty() {
-            let (access, connection) = (identity.security_context(), &self.state.connection);
+            let access = identity.security_context();
+            let connection = &self.state.connection;
             connection.is_system_session.store(access.is_system_user(), Ordering::Relaxed);
             connection.is_admin_session.store(access.is_connection_admin(), Ordering::Relaxed);
         }
@@ -215,7 +216,8 @@ impl Frame {
 
     /// Derives [`Frame::info`] from the identity and the default database.
     pub fn refresh_info(&mut self) {
-        let (account, connection) = (&self.identity.account, &self.state.connection);
+        let account = &self.identity.account;
+        let connection = &self.state.connection;
         let host = connection.host().rsplit_once(':').map_or(connection.host(), |(host, _)| host);
         self.info = Arc::new(ConnectionInfo {
             connection_id: connection.id,

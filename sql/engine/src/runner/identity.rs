@@ -56,9 +56,10 @@ impl Identity {
     pub fn at_login(session: &Arc<SessionState>, account: AccountName) -> Arc<Identity> {
         let mut roles: BTreeSet<AccountName> = session.mandatory_roles().into_iter().collect();
         if let Some(stored) = session.instance.catalog.snapshot().accounts().get(&account) {
-            match session.value(None, "activate_all_roles_on_login").is_ok_and(|value| value.is_on()) {
-                true => roles.extend(stored.roles.keys().cloned()),
-                false => roles.extend(stored.default_roles.iter().cloned()),
+            if session.value(None, "activate_all_roles_on_login").is_ok_and(|value| value.is_on()) {
+                roles.extend(stored.roles.keys().cloned())
+            } else {
+                roles.extend(stored.default_roles.iter().cloned())
             }
         }
         Identity::new(session, account, roles)
@@ -92,7 +93,8 @@ impl Identity {
 
     /// Returns the current privileges.
     pub fn security_context(&self) -> Arc<SecurityContext> {
-        let (cached, instance) = (Arc::clone(&self.access.read()), &self.session.instance);
+        let cached = Arc::clone(&self.access.read());
+        let instance = &self.session.instance;
         if cached.version == instance.catalog.accounts_version()
             || instance.config.skip_grant_tables
             || self.is_system
@@ -104,7 +106,8 @@ impl Identity {
 
     /// Reloads the privileges of the account and its roles. An active role that has been revoked contributes none.
     fn reload_access(&self) -> Arc<SecurityContext> {
-        let (schema, mandatory) = (self.session.instance.catalog.snapshot(), self.session.mandatory_roles());
+        let schema = self.session.instance.catalog.snapshot();
+        let mandatory = self.session.mandatory_roles();
         let stored = schema.accounts().get(&self.account);
         let mut roles = self.roles.clone();
         roles.retain(|role| {
@@ -122,7 +125,8 @@ impl Identity {
     ///
     /// Fails with error 1227 if it does.
     pub fn check_system_users<'n>(&self, names: impl IntoIterator<Item = &'n AccountName>) -> Result<()> {
-        let (access, schema) = (self.security_context(), self.session.instance.catalog.snapshot());
+        let access = self.security_context();
+        let schema = self.session.instance.catalog.snapshot();
         let others = names.into_iter().filter(|name| **name != access.account);
         schema.accounts().with_roles(others).into_iter().try_for_each(|other| access.check_system_user(other))
     }

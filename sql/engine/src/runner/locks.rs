@@ -105,8 +105,8 @@ impl StatementLocks<'_> {
             Source::Filter { .. } | Source::Reversal(_) => (Vec::new(), false),
         };
         let case = ctx.schema.name_case();
-        let (mut missing, mut requests) =
-            (LockRequest::table(case, db, table, mode(source.is_write())), Vec::new());
+        let mut missing = LockRequest::table(case, db, table, mode(source.is_write()));
+        let mut requests = Vec::new();
         let access = ctx.environment.security_context();
         for reference in references {
             let ObjectReference::Table { name, may_write } = reference else { continue };

@@ -196,7 +196,8 @@ impl Runner<'_> {
             return Err(Error::InvalidGroupFunction);
         }
         let result = self.query(Source::Statement(statement), request).await?;
-        let (schema, eval) = (Arc::clone(&result.schema), Arc::clone(&result.context.eval));
+        let schema = Arc::clone(&result.schema);
+        let eval = Arc::clone(&result.context.eval);
         let row = self.finish_with_rows(result).await?.pop();
         let values = row.ok_or_else(|| Error::internal("expressions returned no row"))?.into_iter();
         let values = values.zip(&schema.columns);
@@ -383,13 +384,14 @@ impl Runner<'_> {
         self.frame.state.plan_from_binding.store(plan.from_binding, Ordering::Relaxed);
         self.frame.state.connection.set_plan(Arc::clone(&plan), ctx);
         plan_counters::count(&plan, &mut self.frame.state.connection.status.lock().counters);
-        let output = match plan.properties.may_block {
-            true => Box::pin(execute_on_thread(Arc::clone(&plan), Arc::clone(ctx))).await,
-            false => tokio::select! {
+        let output = if plan.properties.may_block {
+            Box::pin(execute_on_thread(Arc::clone(&plan), Arc::clone(ctx))).await
+        } else {
+            tokio::select! {
                 biased;
                 output = source.execute(&plan, ctx) => output,
                 () = interruption(ctx) => return Err(Error::QueryInterrupted),
-            },
+            }
         };
         let output = match self.read_check(&plan, ctx) {
             Some(check) => check.apply(output).await?,
@@ -459,9 +461,10 @@ impl Runner<'_> {
         let admission = async {
             let Some((gate, txn)) = gate.as_ref().zip(open.started_transaction()) else { return Ok(None) };
             // An autocommit statement still holds its global lock.
-            let lock = match is_session_transaction && open.has_write_locks() {
-                true => Some(self.frame.lock_commit(open.definitions()).await?),
-                false => None,
+            let lock = if is_session_transaction && open.has_write_locks() {
+                Some(self.frame.lock_commit(open.definitions()).await?)
+            } else {
+                None
             };
             self.frame.identity.check_commit_writable(txn)?;
             self.frame.check_commit_unreplicated(&open)?;
@@ -498,7 +501,8 @@ impl Runner<'_> {
                 Err(Error::LockLost)
             }
             Err(error) => {
-                let (schema, eval) = (instance.catalog.snapshot(), rutile_expr::EvalContext::default());
+                let schema = instance.catalog.snapshot();
+                let eval = rutile_expr::EvalContext::default();
                 let error =
                     commit_error(error, &schema, &self.frame.client, &eval, open.started_transaction()).await;
                 if error == Error::ResultUndetermined {
@@ -700,7 +704,8 @@ async fn execute_on_thread(plan: Arc<Plan>, ctx: Arc<StatementContext>) -> Resul
         }
         output
     };
-    let (runtime, (sender, receiver)) = (Handle::current(), tokio::sync::oneshot::channel());
+    let runtime = Handle::current();
+    let (sender, receiver) = tokio::sync::oneshot::channel();
     let thread =
         std::thread::Builder::new().name("blocking-statement".to_owned()).stack_size(THREAD_STACK_BYTES);
     let task = cpu::current().unwrap_or_else(cpu::Task::new);

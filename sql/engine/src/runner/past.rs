@@ -56,7 +56,8 @@ pub(crate) async fn open_missing(frame: &Frame, ctx: &StatementContext) -> Resul
     past_access::check_clock(frame)?;
     let instance = frame.instance();
     let time_ms = wall_ms(&evaluate_time(&expr, ctx.bind_context(&ctx.param_types()))?)?;
-    let (catalog, zone) = (&instance.catalog, &ctx.eval.time_zone);
+    let catalog = &instance.catalog;
+    let zone = &ctx.eval.time_zone;
     let open = async {
         let ts = timestamp_at(&ctx.client, time_ms).await?;
         let access = ctx.environment.security_context();

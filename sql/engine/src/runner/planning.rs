@@ -122,7 +122,8 @@ impl Runner<'_> {
             }
             return Ok(Arc::new(plan));
         };
-        let (settings, is_text) = (self.frame.settings(), request.prepared.is_none());
+        let settings = self.frame.settings();
+        let is_text = request.prepared.is_none();
         let (found, plan) = match cached.find(&settings, ctx) {
             Some((found, plan)) => {
                 self.frame.state.plan_from_cache.store(true, Ordering::Relaxed);
@@ -130,11 +131,10 @@ impl Runner<'_> {
             }
             None => {
                 self.expose_memory(ctx);
-                let parsed = match is_text && !cached.shape.arguments.is_empty() {
-                    true => {
-                        Some(ctx.eval.interruptible(|| parse_first(&request.text, cached.shape.options))?)
-                    }
-                    false => None,
+                let parsed = if is_text && !cached.shape.arguments.is_empty() {
+                    Some(ctx.eval.interruptible(|| parse_first(&request.text, cached.shape.options))?)
+                } else {
+                    None
                 };
                 // A literal can cause a warning, for example as the name of a collation.
                 let own_warnings =
@@ -170,7 +170,8 @@ impl Runner<'_> {
         let text = ctx.text.slice(offset.min(ctx.text.len())..);
         let shape = plan_cache::shape(&text, ctx.database.as_deref(), &settings, false);
         let Some(Ok(cached)) = shape.map(|shape| self.frame.instance().plan_cache.get(shape)) else { return };
-        let (whole_text, params) = (std::mem::replace(&mut ctx.text, text), ctx.eval.params.len());
+        let whole_text = std::mem::replace(&mut ctx.text, text);
+        let params = ctx.eval.params.len();
         let found = cached.find(&settings, ctx);
         ctx.text = whole_text;
         match found {
@@ -198,9 +199,10 @@ impl Runner<'_> {
             serde_json::from_str(&tidb_json(&describe(plan, &|_| None, &|_| None), false))
                 .unwrap_or_default();
         let steps = json!([{ "join_optimization": { "plan": nodes } }]);
-        let trace = match self.frame.settings().traces_in_one_line {
-            true => json!({ "steps": steps }).to_string(),
-            false => format!("{:#}", json!({ "steps": steps })),
+        let trace = if self.frame.settings().traces_in_one_line {
+            json!({ "steps": steps }).to_string()
+        } else {
+            format!("{:#}", json!({ "steps": steps }))
         };
         let text = String::from_utf8_lossy(&request.text).trim_end_matches([';', ' ', '\n']).to_owned();
         *self.frame.state.optimizer_trace.lock() = Some((text, trace));

@@ -27,7 +27,8 @@ pub fn try_read(
     frame: &Frame,
     txn: &TransactionState,
 ) -> Option<(Arc<CachedPlan>, Arc<PointRead>, Option<PointRow>)> {
-    let (settings, instance) = (frame.settings(), frame.instance());
+    let settings = frame.settings();
+    let instance = frame.instance();
     if !matches!(settings.read_from, ReadFrom::Leader | ReadFrom::Local)
         || settings.read_staleness_s != 0
         || settings.max_execution_ms != 0
@@ -70,9 +71,10 @@ pub fn try_read(
     if let Some(open) = &txn.open {
         open.touch(found.plan.tables().map(|table| (table, false)));
     }
-    let row = match values.is_empty() || params.is_empty() {
-        true => read.read(if params.is_empty() { &values } else { params }, &view)?,
-        false => read.read(&[params, &values].concat(), &view)?,
+    let row = if values.is_empty() || params.is_empty() {
+        read.read(if params.is_empty() { &values } else { params }, &view)?
+    } else {
+        read.read(&[params, &values].concat(), &view)?
     };
     instance.catalog.lease_covers_read(&lease).then_some((found, read, row))
 }

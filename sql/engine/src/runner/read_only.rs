@@ -37,10 +37,12 @@ impl Identity {
         if !modes.read_only || self.session.connection.is_applier() {
             return Ok(());
         }
-        let option = match self.security_context().is_connection_admin() && !self.is_system {
-            false => "--read-only",
-            true if modes.super_read_only => "--super-read-only",
-            true => return Ok(()),
+        let option = if !(self.security_context().is_connection_admin() && !self.is_system) {
+            "--read-only"
+        } else if modes.super_read_only {
+            "--super-read-only"
+        } else {
+            return Ok(());
         };
         Err(Error::OptionPreventsStatement { option: option.to_owned() })
     }

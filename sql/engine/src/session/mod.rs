@@ -339,7 +339,9 @@ impl Session {
     /// Rolls back a transaction that has been idle for `limit`, and returns the error for the client. The session must not
     /// run another command.
     pub async fn roll_back_idle_transaction(&mut self, limit: Duration) -> Error {
-        let (connection, user, seconds) = (self.connection.id, self.connection.user(), limit.as_secs());
+        let connection = self.connection.id;
+        let user = self.connection.user();
+        let seconds = limit.as_secs();
         tracing::warn!(
             connection,
             user,
@@ -360,7 +362,8 @@ impl Session {
     /// Returns whether the session may have lost a named lock or a table lock, in which case it must not run another
     /// command.
     pub fn has_lost_locks(&self) -> impl Future<Output = bool> + '_ {
-        let (locks, catalog) = (&self.connection.leased_locks, &self.instance.catalog);
+        let locks = &self.connection.leased_locks;
+        let catalog = &self.instance.catalog;
         async move { locks.generation().is_some() && Box::pin(locks.confirm(catalog)).await.is_err() }
     }
 

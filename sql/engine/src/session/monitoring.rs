@@ -159,7 +159,8 @@ impl Session {
         if let Some(prepared) = statement.prepared.and_then(|id| status.prepared.get_mut(&id)) {
             prepared.totals.add(execution);
         }
-        let (events, outcome) = (&mut status.events, statement.outcome);
+        let events = &mut status.events;
+        let outcome = statement.outcome;
         let open = self.txn.open.as_ref().filter(|open| open.is_visible());
         let start = now.checked_sub(execution.elapsed).unwrap_or(now);
         events.add_statement(
@@ -184,7 +185,8 @@ impl Session {
         }
         match open {
             Some(open) if !events.is_in_transaction() => {
-                let (isolation, is_read_only) = (open.isolation().name().into(), open.is_read_only());
+                let isolation = open.isolation().name().into();
+                let is_read_only = open.is_read_only();
                 events.begin_transaction(
                     start,
                     Characteristics { isolation, is_read_only, is_autocommit: false },

@@ -54,12 +54,14 @@ impl Session {
             Some(id) => Arc::clone(&self.objects.prepared.peek(id)?.summary),
             None => plan.summary.get(|| self.frame.summary(text)),
         };
-        let (now, rows) = (Instant::now(), u64::from(row.is_some()));
+        let now = Instant::now();
+        let rows = u64::from(row.is_some());
         let elapsed = now.saturating_duration_since(start);
         let execution = Execution { elapsed, rows_sent: rows, rows_examined: rows, ..Execution::default() };
         let options = cached.shape.options;
         summary.add(&execution, now, text, options);
-        let (settings, outcome) = (self.settings(), self.txn.outcome.take());
+        let settings = self.settings();
+        let outcome = self.txn.outcome.take();
         self.log_if_slow(&settings, &execution, text, options, false);
         let mut status = self.connection.status.lock();
         let counters = &mut status.counters;

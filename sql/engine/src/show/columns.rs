@@ -44,11 +44,10 @@ pub fn columns(name: &ObjectName, full: bool, ctx: &StatementContext) -> Result<
         }
         rows.push(row);
     }
-    let titles = match full {
-        true => {
-            "Field:64 Type:text Collation:64 Null:3 Key:enum Default:text Extra:256 Privileges:154 Comment:text"
-        }
-        false => "Field:64 Type:text Null:3 Key:enum Default:text Extra:256",
+    let titles = if full {
+        "Field:64 Type:text Collation:64 Null:3 Key:enum Default:text Extra:256 Privileges:154 Comment:text"
+    } else {
+        "Field:64 Type:text Null:3 Key:enum Default:text Extra:256"
     };
     Ok(ShowResult::empty(titles).with_rows(rows))
 }

@@ -12,7 +12,8 @@ use rutile_executor::system_tables::string;
 /// Returns the help for a LIKE pattern: the text of a single topic, the items of a single category, or a list of the
 /// topics and categories that match.
 pub fn help(search: &str) -> ShowResult {
-    let (pattern, topics) = (Pattern::new(search.as_bytes(), Some('\\'), Collation::DEFAULT), topics());
+    let pattern = Pattern::new(search.as_bytes(), Some('\\'), Collation::DEFAULT);
+    let topics = topics();
     let matches = |name: &str| pattern.matches(name.as_bytes());
     let categories = categories(&topics);
 

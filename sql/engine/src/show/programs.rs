@@ -83,14 +83,16 @@ fn listing(
     let offset_of = |name: &str| {
         sources.iter().position(|column| column.name.eq_ignore_ascii_case(name)).ok_or_else(missing)
     };
-    let (mut offsets, mut titled) = (Vec::new(), Vec::new());
+    let mut offsets = Vec::new();
+    let mut titled = Vec::new();
     for word in columns.split(' ').chain(CREATION_CONTEXT.split(' ')) {
         let (title, source) = word.split_once('=').unwrap_or((word, word));
         let offset = offset_of(source)?;
         offsets.push(offset);
         titled.push((title.replace('~', " "), sources[offset].ty.clone()));
     }
-    let (key, value) = (offset_of(key)?, string(value));
+    let key = offset_of(key)?;
+    let value = string(value);
     let selected = rows.iter().filter(|row| row[key] == value);
     // The result is a second copy of the texts, which lasts until the statement ends.
     ctx.memory

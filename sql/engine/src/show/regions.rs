@@ -28,7 +28,8 @@ pub async fn regions(scope: &RegionScope, ctx: &StatementContext) -> Result<Show
             prefixes.extend(target.prefixes(Some(&**index)));
         }
     }
-    let (mut rows, mut listed) = (Vec::new(), BTreeSet::new());
+    let mut rows = Vec::new();
+    let mut listed = BTreeSet::new();
     for prefix in prefixes {
         ctx.check_cancelled()?;
         for found in with_prefix(&prefix, &ctx.client).await? {

@@ -56,10 +56,8 @@ pub fn warnings(
 /// Lists the connections, for SHOW PROCESSLIST.
 pub async fn process_list(full: bool, ctx: &StatementContext) -> ShowResult {
     let rows = cluster::processes(ctx).await.into_iter().map(|process| {
-        let info = process.info.map(|info| match full {
-            true => info,
-            false => info.chars().take(INFO_LENGTH_MAX).collect(),
-        });
+        let info =
+            process.info.map(|info| if full { info } else { info.chars().take(INFO_LENGTH_MAX).collect() });
         vec![
             uint(process.id),
             string(process.user),
@@ -92,9 +90,10 @@ pub fn grants(user: Option<&AccountRef>, using: &[AccountRef], ctx: &StatementCo
         .get(&name)
         .ok_or_else(|| Error::NonexistingGrant { user: name.user.clone(), host: name.host.clone() })?;
     let mandatory = ctx.environment.mandatory_roles();
-    let using: Vec<AccountName> = match is_current_user && using.is_empty() {
-        true => access.roles.iter().cloned().collect(),
-        false => using.iter().map(|role| AccountName::new(&role.user, &role.host)).collect(),
+    let using: Vec<AccountName> = if is_current_user && using.is_empty() {
+        access.roles.iter().cloned().collect()
+    } else {
+        using.iter().map(|role| AccountName::new(&role.user, &role.host)).collect()
     };
     let is_missing = |role: &&AccountName| !account.roles.contains_key(role) && !mandatory.contains(role);
     if let Some(role) = using.iter().find(is_missing).filter(|_| !is_current_user) {

@@ -30,7 +30,8 @@ fn tables(
     statement: &Statement,
     ctx: &StatementContext,
 ) -> Result<Vec<(String, Arc<TableInfo>, Arc<TableStats>)>> {
-    let (param_types, warnings) = (ctx.param_types(), ctx.eval.warnings.count());
+    let param_types = ctx.param_types();
+    let warnings = ctx.eval.warnings.count();
     let conditions = result.condition(statement).and_then(|condition| {
         binder::bind_filter(&result.columns, &condition, ctx.bind_context(&param_types))
     });
@@ -48,12 +49,10 @@ fn tables(
 
 /// Returns the time of the table's last ANALYZE, or NULL.
 fn analyze_time(stats: &TableStats, ctx: &StatementContext) -> Datum {
-    match stats.is_pseudo() {
-        true => Datum::Null,
-        false => datetime_from_ms(
-            rutile_client::clock::wall_ms(rutile_client::Timestamp(stats.version)) as i64,
-            ctx,
-        ),
+    if stats.is_pseudo() {
+        Datum::Null
+    } else {
+        datetime_from_ms(rutile_client::clock::wall_ms(rutile_client::Timestamp(stats.version)) as i64, ctx)
     }
 }
 
@@ -64,7 +63,8 @@ fn analyze_time(stats: &TableStats, ctx: &StatementContext) -> Datum {
 /// Fails if the tables cannot be selected.
 pub fn meta(statement: &Statement, ctx: &StatementContext) -> Result<ShowResult> {
     let titles = "Db_name Table_name Partition_name Update_time Modify_count:n Row_count:n Last_analyze_time";
-    let (result, mut rows) = (empty_result(titles, ctx), Vec::new());
+    let result = empty_result(titles, ctx);
+    let mut rows = Vec::new();
     for (db, table, stats) in tables(&result, statement, ctx)? {
         let Some(counts) = ctx.statistics.counts(table.id) else { continue };
         let time = analyze_time(&stats, ctx);
@@ -88,7 +88,8 @@ pub fn meta(statement: &Statement, ctx: &StatementContext) -> Result<ShowResult>
 pub async fn histograms(statement: &Statement, ctx: &StatementContext) -> Result<ShowResult> {
     let titles = "Db_name Table_name Partition_name Column_name Is_index:n Update_time Distinct_count:n Null_count:n \
                   Avg_col_size Correlation Buckets:n Top_values:n";
-    let (result, mut rows) = (empty_result(titles, ctx), Vec::new());
+    let result = empty_result(titles, ctx);
+    let mut rows = Vec::new();
     let selected = tables(&result, statement, ctx)?;
     for (db, table, summary) in selected {
         if summary.is_pseudo() {

@@ -16,7 +16,8 @@ use rutile_executor::system_tables::{opt_string, string, uint};
 /// Lists continuous and scheduled backups, followed by the running and most recent tasks of this kind.
 pub(super) async fn tasks(kind: &str, ctx: &StatementContext) -> Result<ShowResult> {
     let mut rows = Vec::new();
-    let (is_backup, moment) = (kind == "BACKUP", |ts: Timestamp| time(clock::wall_ms(ts)));
+    let is_backup = kind == "BACKUP";
+    let moment = |ts: Timestamp| time(clock::wall_ms(ts));
     for task in BackupTask::list(&ctx.client).await?.iter().filter(|_| is_backup) {
         rows.push(vec![
             string(task.subject()),

@@ -553,7 +553,8 @@ impl OpenTransaction {
 
     /// Returns the transaction handle for the next statement.
     pub fn statement(&self, client: &Client, writes: bool) -> StatementTxn {
-        let (cell, options) = (Arc::clone(&self.cell), self.options.clone());
+        let cell = Arc::clone(&self.cell);
+        let options = self.options.clone();
         StatementTxn::explicit(client.clone(), cell, options, self.isolation, self.read_only, writes)
             .with_shared_reads(self.shared_reads.clone())
     }

@@ -276,9 +276,10 @@ pub fn coerce(
 fn require_default(variable: &'static Variable, value: VariableValue) -> Result<VariableValue> {
     let default = default_of(variable);
     let same = value.show().eq_ignore_ascii_case(&default.show());
-    match same {
-        true => Ok(default),
-        false => Err(Error::not_supported(format!("SET {} = {}", variable.name, value.show()))),
+    if same {
+        Ok(default)
+    } else {
+        Err(Error::not_supported(format!("SET {} = {}", variable.name, value.show())))
     }
 }
 
@@ -364,7 +365,8 @@ pub fn check_client_charset(charset: Charset) -> Result<()> {
     if charset.char_bytes_min() == 1 {
         return Ok(());
     }
-    let (name, value) = ("character_set_client".to_owned(), charset.name().to_owned());
+    let name = "character_set_client".to_owned();
+    let value = charset.name().to_owned();
     Err(Error::WrongValueForVariable { name, value })
 }
 

@@ -115,8 +115,10 @@ impl AttachedBranch {
 impl XaManager {
     /// Creates the resource manager.
     pub fn new(catalog: Arc<Catalog>, statistics: Arc<Statistics>) -> Arc<XaManager> {
-        let (started, attached) = (Arc::new(DashSet::<Vec<u8>>::new()), Arc::new(DashSet::<u64>::new()));
-        let (keys, records) = (Arc::clone(&started), Arc::clone(&attached));
+        let started = Arc::new(DashSet::<Vec<u8>>::new());
+        let attached = Arc::new(DashSet::<u64>::new());
+        let keys = Arc::clone(&started);
+        let records = Arc::clone(&attached);
         catalog.peers().handle(move |HasBranch { key, record }: HasBranch| {
             std::future::ready(keys.contains(&key) && record.is_none_or(|id| records.contains(&id)))
         });
@@ -141,9 +143,10 @@ impl XaManager {
     pub async fn start(&self, xid: &Xid) -> Result<Claim<Vec<u8>>> {
         let claim = Claim::new(&self.started, prepared::branch_key(xid)).ok_or(Error::XaDuplicateXid)?;
         // A session gives up its XID only after it has stored its record, so the record is read last.
-        match self.is_used_elsewhere(xid, None).await || self.undecided(xid).await?.is_some() {
-            true => Err(Error::XaDuplicateXid),
-            false => Ok(claim),
+        if self.is_used_elsewhere(xid, None).await || self.undecided(xid).await?.is_some() {
+            Err(Error::XaDuplicateXid)
+        } else {
+            Ok(claim)
         }
     }
 
@@ -153,10 +156,7 @@ impl XaManager {
     ///
     /// Fails with a not-supported error on TiKV.
     pub fn check_supported(&self) -> Result<()> {
-        match self.client().is_on_tikv() {
-            true => Err(Error::not_supported("XA PREPARE on TiKV")),
-            false => Ok(()),
-        }
+        if self.client().is_on_tikv() { Err(Error::not_supported("XA PREPARE on TiKV")) } else { Ok(()) }
     }
 
     /// Prepares a branch and ends its KV transaction. The branch is rolled back if it is undecided after `timeout_ms`.

@@ -85,9 +85,10 @@ impl XaManager {
         // The servers are read after the records, so a server that is missing has not joined since.
         let live = self.catalog.live_servers().await?;
         for record in unfinished {
-            let is_running = match record.server == self.catalog.server_id() {
-                true => self.attached.contains(&record.id),
-                false => live.contains(&record.server),
+            let is_running = if record.server == self.catalog.server_id() {
+                self.attached.contains(&record.id)
+            } else {
+                live.contains(&record.server)
             };
             result = result.and(match record.state {
                 _ if is_running => Ok(()),

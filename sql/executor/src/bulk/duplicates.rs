@@ -90,8 +90,10 @@ impl Membership {
 ///
 /// Fails if a sorted run cannot be read, or spilling fails.
 pub fn find(spaces: Vec<(Option<Arc<IndexInfo>>, SortedInput)>, stops_at_first: bool) -> Result<Duplicates> {
-    let (config, mut memberships) = (SpillConfig::default(), SpillMap::<Bytes>::default());
-    let (mut indexes, mut group) = (Vec::new(), 0);
+    let config = SpillConfig::default();
+    let mut memberships = SpillMap::<Bytes>::default();
+    let mut indexes = Vec::new();
+    let mut group = 0;
     for (position, (index, (sorted, prefix_len))) in (0..).zip(spaces) {
         indexes.push(index);
         let mut merge = MergeIterator::new(sorted, prefix_len)?;
@@ -134,9 +136,11 @@ fn for_each_rejected(
     page_keys: usize,
     mut reject: impl FnMut(Membership) -> bool,
 ) -> Result<()> {
-    let (mut occupied, mut rest) = (KeySet::default(), Some(KeyRange::default()));
+    let mut occupied = KeySet::default();
+    let mut rest = Some(KeyRange::default());
     // The current row, and its groups so far unless it was rejected.
-    let (mut number, mut groups): (u64, Option<Vec<u64>>) = (0, Some(Vec::new()));
+    let mut number: u64 = 0;
+    let mut groups: Option<Vec<u64>> = Some(Vec::new());
     while let Some(range) = rest {
         let (page, last) = memberships.page(&range, false, page_keys);
         memberships.check()?;
@@ -201,8 +205,10 @@ mod tests {
 
     #[test]
     fn rejects_the_rows_that_inserts_in_order_would() {
-        let (config, mut memberships) = (SpillConfig::tiny(), SpillMap::<Bytes>::default());
-        let (mut taken, mut expected) = (HashSet::<u64>::new(), Vec::new());
+        let config = SpillConfig::tiny();
+        let mut memberships = SpillMap::<Bytes>::default();
+        let mut taken = HashSet::<u64>::new();
+        let mut expected = Vec::new();
         for number in 1..200_u64 {
             let groups = [number * 7 % 83, 100 + number * number % 61];
             for (position, group) in (0..).zip(groups) {
@@ -214,7 +220,8 @@ mod tests {
                 None => taken.extend(groups),
             }
         }
-        let (mut rejected, mut rows) = (Vec::new(), RowNumbers::default());
+        let mut rejected = Vec::new();
+        let mut rows = RowNumbers::default();
         // The pages end in the middle of rows.
         for_each_rejected(&memberships, &config, 3, |membership| {
             rejected.push((membership.number, membership.position));

@@ -71,10 +71,12 @@ pub async fn ingest_all(
     let (files, receiver) = mpsc::channel(1);
     let memory_bytes_max = (ctx.memory.share_bytes() / FILES_PER_SHARE).max(FILE_MEMORY_BYTES_MIN);
     let merge = priority.run(move || {
-        let (mut last, mut count): (Option<KvPair>, u64) = (None, 0);
+        let mut last: Option<KvPair> = None;
+        let mut count: u64 = 0;
         let mut expected = 0;
         loop {
-            let (mut pairs, mut bytes) = (Vec::with_capacity(expected), 0);
+            let mut pairs = Vec::with_capacity(expected);
+            let mut bytes = 0;
             while bytes < file_bytes
                 && bytes + pairs.len() * PAIR_OVERHEAD_BYTES < memory_bytes_max
                 && let Some(pair) = next()?
@@ -182,7 +184,8 @@ impl<'a> SstIngester<'a> {
     ///
     /// Fails if merging or ingestion fails.
     pub async fn finish(&mut self) -> Result<Option<KvPair>> {
-        let (pending, prefix_len) = (std::mem::take(&mut self.pending), self.prefix_len);
+        let pending = std::mem::take(&mut self.pending);
+        let prefix_len = self.prefix_len;
         let merge = run_in_background(move || MergeIterator::new(pending, prefix_len)).await?;
         let outcome = ingest(merge, self.ts, self.ctx).await?;
         self.reservation.force_resize(0);

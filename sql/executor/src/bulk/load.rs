@@ -163,12 +163,14 @@ impl BulkLoad {
                 detail: "a bulk load locks the parents of its rows".to_owned(),
             });
         }
-        let target = match is_being_created {
-            true => Arc::clone(table),
-            false => Arc::new(publish::create_staging_table(table, &catalog).await?),
+        let target = if is_being_created {
+            Arc::clone(table)
+        } else {
+            Arc::new(publish::create_staging_table(table, &catalog).await?)
         };
         crate::regions::pre_split(&target, Some(&**table), ctx).await;
-        let (target, eval) = (Arc::clone(&target), Arc::new(eval.for_folding()));
+        let target = Arc::clone(&target);
+        let eval = Arc::new(eval.for_folding());
         let encoder = Arc::new(Encoder { target, eval, ctx: Arc::clone(ctx), table: Arc::clone(table) });
         let mut load = BulkLoad {
             ctx: Arc::clone(ctx),
@@ -194,7 +196,8 @@ impl BulkLoad {
     /// are read at `empty_at`, because the table may have had rows when the transaction started.
     async fn take_over(&mut self, txn: &Transaction, empty_at: Timestamp) -> Result<()> {
         let mut chunks = self.encoder.builders();
-        let (old, new) = (self.table.physical_ids(), self.encoder.target.physical_ids());
+        let old = self.table.physical_ids();
+        let new = self.encoder.target.physical_ids();
         for (old, new) in old.into_iter().zip(new) {
             let written =
                 txn.view(empty_at).scan(row::table_range(old), ScanOptions::default()).collect().await?;
@@ -227,7 +230,8 @@ impl BulkLoad {
     /// Encodes the current batch on a blocking thread while the next rows are produced.
     async fn encode(&mut self) -> Result<()> {
         self.ctx.check_cancelled()?;
-        let (encoder, batch) = (Arc::clone(&self.encoder), std::mem::take(&mut self.batch));
+        let encoder = Arc::clone(&self.encoder);
+        let batch = std::mem::take(&mut self.batch);
         self.batch_bytes = 0;
         self.ctx.eval.stage.add_changed(batch.len() as u64);
         let threads = std::thread::available_parallelism().map_or(1, usize::from);
@@ -278,7 +282,8 @@ impl BulkLoad {
         }
         let ts = self.ctx.client.ingest_timestamp().await?;
         let snapshot = self.ctx.client.snapshot(ts);
-        let (skipped, spaces) = (Arc::new(skipped), std::mem::take(&mut self.key_spaces));
+        let skipped = Arc::new(skipped);
+        let spaces = std::mem::take(&mut self.key_spaces);
         let ingestions: Vec<_> =
             spaces.into_iter().map(|space| space.ingest(Arc::clone(&skipped), ts, &self.ctx)).collect();
         futures::stream::iter(ingestions).buffer_unordered(PARALLEL_KEY_SPACES).try_collect::<()>().await?;
@@ -311,7 +316,8 @@ impl BulkLoad {
         }
         self.reservation.grow(skipped.memory_bytes())?;
         let unreported = skipped.count() - reported.len() as u64;
-        let (encoder, rows) = (Arc::clone(&self.encoder), self.key_spaces[0].open());
+        let encoder = Arc::clone(&self.encoder);
+        let rows = self.key_spaces[0].open();
         let errors = move || duplicates::errors(&reported, rows, &encoder.target, &encoder.eval);
         let errors = Priority::Foreground.run(errors).await?;
         let warnings = &self.ctx.eval.warnings;
@@ -442,7 +448,9 @@ impl Encoder {
     fn encode(&self, rows: &[NumberedRow]) -> Result<Vec<Chunk>> {
         let mut chunks = self.builders();
         let router = self.ctx.row_rules(self.table.id).and_then(|rules| rules.router.as_deref());
-        let (target, mut buffer, mut entry_value) = (&*self.target, EntryBuffer::default(), Vec::new());
+        let target = &*self.target;
+        let mut buffer = EntryBuffer::default();
+        let mut entry_value = Vec::new();
         for (number, row, handle) in rows {
             let table = match router {
                 Some(router) => router.physical_table(target, row)?,

@@ -138,7 +138,8 @@ impl Chunk {
         let is_duplicate = |pair: &[PairSlot]| {
             pair[0].abbreviated_key == pair[1].abbreviated_key && self.key(&pair[0]) == self.key(&pair[1])
         };
-        let (first, last) = (self.slots.first()?, self.slots.last()?);
+        let first = self.slots.first()?;
+        let last = self.slots.last()?;
         (!self.slots.windows(2).any(is_duplicate)).then(|| (self.key(first), self.key(last)))
     }
 
@@ -224,7 +225,8 @@ impl SortedSource {
 
 /// Merges the in-memory chunks among `sources` into one run, and returns all runs, which are fewer than [`RUNS_MAX`].
 pub(super) fn spill(sources: Vec<SortedSource>, prefix_len: usize) -> Result<Vec<SortedSource>> {
-    let (mut chunks, mut runs) = (Vec::new(), Vec::new());
+    let mut chunks = Vec::new();
+    let mut runs = Vec::new();
     for source in sources {
         match source {
             SortedSource::OnDisk(run) => runs.push(run),

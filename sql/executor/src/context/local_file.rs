@@ -89,9 +89,10 @@ impl LocalFileReader {
     /// Returns `QueryInterrupted` if the transfer broke off, or `Internal` if the spool cannot be replayed.
     pub async fn read(&mut self) -> Result<Option<Bytes>> {
         let mut transfer = self.transfer.lock().await;
-        let chunk = match self.offset < transfer.received_bytes {
-            true => Some(transfer.replay(self.offset).await?),
-            false => transfer.receive().await?,
+        let chunk = if self.offset < transfer.received_bytes {
+            Some(transfer.replay(self.offset).await?)
+        } else {
+            transfer.receive().await?
         };
         self.offset += chunk.as_ref().map_or(0, |chunk| chunk.len() as u64);
         Ok(chunk)
@@ -140,7 +141,8 @@ impl Spool {
         if self.buffer.len() < BUFFER_BYTES {
             return Ok(());
         }
-        let (file, buffer) = (self.file.take(), std::mem::take(&mut self.buffer));
+        let file = self.file.take();
+        let buffer = std::mem::take(&mut self.buffer);
         self.file_bytes += buffer.len() as u64;
         let write = move || {
             let file = match file {

@@ -142,7 +142,8 @@ mod tests {
     #[tokio::test]
     async fn statements_get_slots_in_order_until_cancelled() {
         let budget = MemoryBudget::new(512 << 20);
-        let (queue, stage) = (MemoryQueue::new(&budget), Arc::new(ExecutionStage::default()));
+        let queue = MemoryQueue::new(&budget);
+        let stage = Arc::new(ExecutionStage::default());
         let used = MemoryTracker::with_budget(&budget, usize::MAX);
         used.force_grow(256 << 20);
         let cancel = CancellationToken::new();

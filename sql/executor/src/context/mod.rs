@@ -186,7 +186,8 @@ impl StatementContext {
     /// Returns the values of the parameters, for a cached plan to add those of its slots.
     pub fn params_mut(&mut self) -> &mut Vec<Datum> {
         if Arc::get_mut(&mut self.eval).is_none() {
-            let (params, warnings) = (self.eval.params.clone(), Arc::clone(&self.eval.warnings));
+            let params = self.eval.params.clone();
+            let warnings = Arc::clone(&self.eval.warnings);
             self.eval = Arc::new(EvalContext { params, warnings, ..self.eval.for_folding() });
         }
         &mut Arc::get_mut(&mut self.eval).expect("the context is not shared").params

@@ -33,7 +33,8 @@ pub struct RowBuffer {
 impl RowBuffer {
     /// Creates an empty buffer, which uses at most a quarter of the share of `memory`.
     pub fn new(memory: &Arc<MemoryTracker>) -> RowBuffer {
-        let (reservation, memory) = (memory.reserve(), Arc::clone(memory));
+        let reservation = memory.reserve();
+        let memory = Arc::clone(memory);
         RowBuffer { memory, resident: Vec::new(), reservation, file: None, rows: 0 }
     }
 
@@ -211,7 +212,8 @@ mod tests {
             assert_eq!(reader.batches().collect::<Result<Vec<_>>>().unwrap(), batches);
         }
 
-        let (mut cursor, mut numbers) = (fill().into_cursor(), Vec::<i64>::new());
+        let mut cursor = fill().into_cursor();
+        let mut numbers = Vec::<i64>::new();
         while let Some((part, rows)) = cursor.next_rows(7).unwrap() {
             assert!((1..=7).contains(&rows.len()));
             numbers.extend(rows.map(|row| part.column(0).as_primitive::<Int64Type>().value(row)));

@@ -298,9 +298,10 @@ impl StatementTxn {
     /// Returns `WriteConflict` in the optimistic attempt of an autocommit statement, which is then run again
     /// with locks.
     pub fn check_may_lock_ranges(&self) -> Result<()> {
-        match self.is_first_attempt() {
-            true => Err(Error::WriteConflict { detail: "the statement needs range locks".to_owned() }),
-            false => Ok(()),
+        if self.is_first_attempt() {
+            Err(Error::WriteConflict { detail: "the statement needs range locks".to_owned() })
+        } else {
+            Ok(())
         }
     }
 
@@ -339,9 +340,10 @@ impl StatementTxn {
     ///
     /// Fails as [`StatementTxn::transaction_for`] does.
     pub async fn transaction_for_lock(&self, table: TableId, clause: LockClause) -> Result<&Transaction> {
-        match clause.exclusive || self.options.read_from == ReadFrom::Stale {
-            true => self.transaction_for(table).await,
-            false => self.get_or_begin().await,
+        if clause.exclusive || self.options.read_from == ReadFrom::Stale {
+            self.transaction_for(table).await
+        } else {
+            self.get_or_begin().await
         }
     }
 

@@ -141,7 +141,8 @@ async fn read_page(
 ) -> Result<Vec<(Vec<u8>, Datum)>> {
     let mut scanner = snapshot.scan(range, ScanOptions::default()).with_first_page(SCAN_ROWS_MAX);
     let pairs = scanner.next_page().await?.unwrap_or_default();
-    let (eval, mut rows) = (EvalContext::default(), Vec::with_capacity(pairs.len()));
+    let eval = EvalContext::default();
+    let mut rows = Vec::with_capacity(pairs.len());
     for pair in pairs {
         let handle = row::handle_of_row_key(table, &pair.key)?;
         let value = match virtual_time {

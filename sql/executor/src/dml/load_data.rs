@@ -30,7 +30,8 @@ pub(super) async fn load(
     inserter: Inserter<'_>,
     ctx: &StatementContext,
 ) -> Result<()> {
-    let (load, eval) = (&file.statement, inserter.eval);
+    let load = &file.statement;
+    let eval = inserter.eval;
     let mut source = FileSource::open(load, ctx).await?;
     let mut loader = Loader {
         inserter,
@@ -86,23 +87,16 @@ enum RowReader<'a> {
 
 impl<'a> RowReader<'a> {
     fn new(file: &'a LoadSource, columns: &[ColumnInfo]) -> Result<Self> {
-        let (load, charset) = (&file.statement, file.text_type.collation.charset());
+        let load = &file.statement;
+        let charset = file.text_type.collation.charset();
         if !load.is_xml {
             let layout = field_layout(load, &file.fields, columns)?;
             return Ok(RowReader::Lines(Box::new(LineReader::new(&load.format, layout, charset))));
         }
-        let names: Vec<&String> = match load.columns.is_empty() {
-            true => file
-                .fields
-                .iter()
-                .filter_map(FieldTarget::column)
-                .map(|offset| &columns[offset].name)
-                .collect(),
-            false => load
-                .columns
-                .iter()
-                .map(|(LoadTarget::Column(name) | LoadTarget::UserVar(name))| name)
-                .collect(),
+        let names: Vec<&String> = if load.columns.is_empty() {
+            file.fields.iter().filter_map(FieldTarget::column).map(|offset| &columns[offset].name).collect()
+        } else {
+            load.columns.iter().map(|(LoadTarget::Column(name) | LoadTarget::UserVar(name))| name).collect()
         };
         let names = names.into_iter().map(|name| name.as_bytes().to_vec()).collect();
         Ok(RowReader::Xml(Box::new(XmlRowReader::new(&load.format.lines_terminated, names))))
@@ -198,16 +192,18 @@ impl Loader<'_> {
             Some(Field::Null) if !column.ty.not_null || column.auto_increment => Ok(Datum::Null),
             Some(Field::Null) => {
                 if column.ty.tp != MysqlType::Timestamp {
-                    let (column, row) = (column.name.clone(), self.row_number);
+                    let column = column.name.clone();
+                    let row = self.row_number;
                     self.eval.bad_value(Error::NullToNotNull { column, row })?;
                 }
                 self.implicit_value(column)
             }
             None => {
                 self.eval.bad_value(Error::TooFewRecords { row: self.row_number })?;
-                match column.default == ColumnDefault::Null || column.auto_increment {
-                    true => Ok(Datum::Null),
-                    false => self.implicit_value(column),
+                if column.default == ColumnDefault::Null || column.auto_increment {
+                    Ok(Datum::Null)
+                } else {
+                    self.implicit_value(column)
                 }
             }
         }
@@ -287,7 +283,8 @@ impl Loader<'_> {
         let charset = self.ty.collation.charset();
         if charset == Charset::Utf8mb4 {
             return String::from_utf8(bytes).map(Datum::String).map_err(|bad| {
-                let (charset, text) = (charset.name().to_owned(), valid_prefix(bad.as_bytes()));
+                let charset = charset.name().to_owned();
+                let text = valid_prefix(bad.as_bytes());
                 Error::InvalidCharacterString { charset, text }
             });
         }

@@ -83,13 +83,13 @@ impl Cursor<'_> {
         if text.is_empty() || !begins || !rest.starts_with(&text[..text.len().min(rest.len())]) {
             return Ok(false);
         }
-        match rest.len() < text.len() {
-            true if self.at_end => Ok(false),
-            true => Err(Incomplete),
-            false => {
-                self.position += text.len();
-                Ok(true)
-            }
+        if rest.len() >= text.len() {
+            self.position += text.len();
+            Ok(true)
+        } else if self.at_end {
+            Ok(false)
+        } else {
+            Err(Incomplete)
         }
     }
 
@@ -149,9 +149,12 @@ impl<'a> LineReader<'a> {
 
     /// Skips a line and returns whether there was one.
     pub fn skip_line(&mut self, at_end: bool) -> bool {
-        let skip = |reader: &Self, cursor: &mut Cursor<'_>| match reader.lines_terminated.is_empty() {
-            true => Ok(reader.line(cursor)?.is_some()),
-            false => Ok(reader.rest_of_line(cursor)?.is_some()),
+        let skip = |reader: &Self, cursor: &mut Cursor<'_>| {
+            if reader.lines_terminated.is_empty() {
+                Ok(reader.line(cursor)?.is_some())
+            } else {
+                Ok(reader.rest_of_line(cursor)?.is_some())
+            }
         };
         self.step(at_end, |reader, cursor| Ok(skip(reader, cursor)?.then_some(()))).is_some()
     }

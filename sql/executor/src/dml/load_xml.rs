@@ -192,9 +192,10 @@ impl RowBuilder {
         for (attribute, text) in attributes(rest) {
             let mut value = Vec::new();
             decode_entities(text, &mut value);
-            match is_field && attribute == b"name" {
-                true => field_name = Some(value),
-                false => self.set(attribute, &value, self.depth),
+            if is_field && attribute == b"name" {
+                field_name = Some(value);
+            } else {
+                self.set(attribute, &value, self.depth)
             }
         }
         self.content_name = Some(field_name.unwrap_or_else(|| name.to_vec()));

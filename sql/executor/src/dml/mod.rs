@@ -173,12 +173,11 @@ pub async fn check_view_conditions(
             let value = Box::pin(subquery_value(&subquery.plan, subquery.kind, &inner)).await?;
             values.push((subquery.slot, value));
         }
-        let value = match values.is_empty() {
-            true => ctx.eval_row(eval, condition, row).await?,
-            false => {
-                let ctx = ctx.with_params(values);
-                ctx.eval_row(&ctx.eval, condition, row).await?
-            }
+        let value = if values.is_empty() {
+            ctx.eval_row(eval, condition, row).await?
+        } else {
+            let ctx = ctx.with_params(values);
+            ctx.eval_row(&ctx.eval, condition, row).await?
         };
         if rutile_expr::convert::to_bool(eval, &value, condition.field_type())? == Some(true) {
             continue;

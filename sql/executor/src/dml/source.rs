@@ -62,9 +62,10 @@ impl<'p> RowSource<'p> {
         }
         // The rows of a page that is undone are evaluated again.
         let is_repeatable = !ctx.properties.assigns_variables && !ctx.properties.may_block;
-        let pages = match !reads_ahead && is_repeatable && ctx.statement.txn.is_pessimistic() {
-            true => TentativePages::open(reader, ctx)?,
-            false => None,
+        let pages = if !reads_ahead && is_repeatable && ctx.statement.txn.is_pessimistic() {
+            TentativePages::open(reader, ctx)?
+        } else {
+            None
         };
         let input = match pages {
             Some(pages) => Input::Pages(Box::new(pages)),
@@ -202,7 +203,9 @@ struct PageUndo {
 impl TentativePages {
     /// Returns `None` unless the plan is a locking scan below nothing but projections and limits.
     fn open(plan: &PhysicalPlan, ctx: &ExecContext) -> Result<Option<TentativePages>> {
-        let (mut scan, mut projections, mut rows) = (plan, Vec::new(), usize::MAX);
+        let mut scan = plan;
+        let mut projections = Vec::new();
+        let mut rows = usize::MAX;
         loop {
             scan = match &scan.node {
                 PhysicalNode::Gather(gather) => &gather.input,

@@ -45,8 +45,8 @@ pub async fn execute(plan: &UpdatePlan, ctx: &ExecContext) -> Result<()> {
     while let Some(chunk) = candidates.next().await? {
         // Uniqueness checks can be deferred to commit only for a single row, as several rows may swap keys.
         let is_single_row = counts.read == 0 && chunk.len() == 1 && candidates.source.is_exhausted();
-        let (options, mut after) =
-            (WriteOptions { wait: candidates.source.lock_wait(), is_single_row }, counts);
+        let options = WriteOptions { wait: candidates.source.lock_wait(), is_single_row };
+        let mut after = counts;
         let result = match ctx.statement.programs {
             None => update_chunk(plan, ctx, &eval, chunk, options, &mut after).await,
             Some(_) => Box::pin(update_one_by_one(plan, ctx, &eval, chunk, options, &mut after)).await,
@@ -111,9 +111,11 @@ async fn predict_locks(
     if !plan.checks.is_empty() || !plan.assignments.iter().all(is_repeatable) {
         return Ok(Vec::new());
     }
-    let (mut row, mut changed) = (guess.row.clone(), guess.row.clone());
+    let mut row = guess.row.clone();
+    let mut changed = guess.row.clone();
     assign(plan, ctx, eval, &mut changed, 1).await?;
-    let (handle, row_ctx) = (guess.handle.clone(), RowContext::for_update(1, plan.ignore));
+    let handle = guess.handle.clone();
+    let row_ctx = RowContext::for_update(1, plan.ignore);
     let change =
         build_change(plan, &ctx.statement, eval, (0, &[][..]), (&mut row, &mut changed), handle, row_ctx)?;
     let Some(RowChange { old, old_handle, new, new_handle }) = change else { return Ok(Vec::new()) };
@@ -188,7 +190,9 @@ async fn update_chunk(
     counts: &mut Counts,
 ) -> Result<()> {
     let mut changes: Vec<Vec<RowChange>> = plan.targets.iter().map(|_| Vec::new()).collect();
-    let (mut reservation, mut uncharged_bytes, mut part_bytes) = (None, 0, 0);
+    let mut reservation = None;
+    let mut uncharged_bytes = 0;
+    let mut part_bytes = 0;
     let part_bytes_max = CHUNK_BYTES.min(working_bytes(&ctx.statement.memory));
     for Candidate { mut row, handles } in chunk {
         counts.read += 1;
@@ -208,9 +212,11 @@ async fn update_chunk(
             let Some(handle) = handle.filter(|_| is_assigned(plan, target_index)) else { continue };
             counts.matched += 1;
             let row_ctx = RowContext::for_update(counts.read, plan.ignore);
-            let (target, mut set_by_triggers) = (&plan.targets[target_index], Vec::new());
+            let target = &plan.targets[target_index];
+            let mut set_by_triggers = Vec::new();
             if !target.table.triggers.is_empty() {
-                let (old, columns) = (dml::target_row(target, &row), target.table.columns.len());
+                let old = dml::target_row(target, &row);
+                let columns = target.table.columns.len();
                 let is_assigned =
                     |offset| plan.assignments.iter().any(|a| a.target == target_index && a.column == offset);
                 let new = &mut changed[target.first_column..][..columns];
@@ -345,7 +351,8 @@ fn build_change(
         let values = &mut row[target.first_column..][..target.table.columns.len()];
         if plan.checks.is_empty() { values.iter_mut().map(std::mem::take).collect() } else { values.to_vec() }
     };
-    let (old, mut new) = (take(row), take(changed));
+    let old = take(row);
+    let mut new = take(changed);
     let assigned = |offset| {
         set_by_triggers.contains(&offset)
             || plan.assignments.iter().any(|a| a.target == target_index && a.column == offset)

@@ -171,7 +171,8 @@ pub(crate) fn instrumented(stream: RowStream, plan: &PhysicalPlan, profile: Arc<
 
 /// Executes an EXPLAIN statement.
 pub(crate) async fn run(explain: &ExplainPlan, ctx: ExecContext) -> Result<Output> {
-    let (mut profile, eval) = (None, Arc::clone(&ctx.eval));
+    let mut profile = None;
+    let eval = Arc::clone(&ctx.eval);
     if explain.analyze {
         profile = Some(analyze(&explain.target, ctx).await?);
     }

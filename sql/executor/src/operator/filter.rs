@@ -53,7 +53,9 @@ pub(super) fn project_all(
     let constant_bytes: usize = exprs.iter().map(|expr| constant_bytes(expr, &eval)).sum();
     let rows_max = (UNCHARGED_BYTES_MAX / constant_bytes.max(1)).clamp(1, BATCH_ROWS_MAX);
     let parts = move |batch: Result<RecordBatch>| {
-        let (exprs, schema, eval) = (Arc::clone(&exprs), Arc::clone(&schema), Arc::clone(&eval));
+        let exprs = Arc::clone(&exprs);
+        let schema = Arc::clone(&schema);
+        let eval = Arc::clone(&eval);
         // A large result stays charged until the next is requested, because its consumer may be a stalled client.
         let held = Cell::new(None);
         compute_in_slices_of(rows_max, batch, move |part| {
@@ -111,10 +113,7 @@ fn compute_in_slices_of(
         let batch = rest.take()?;
         loop {
             let rows = batch.num_rows().min(rows_max);
-            let part = match rows < batch.num_rows() {
-                true => compute(&batch.slice(0, rows)),
-                false => compute(&batch),
-            };
+            let part = if rows < batch.num_rows() { compute(&batch.slice(0, rows)) } else { compute(&batch) };
             if rows > 1 && part == Err(Error::MemoryQuotaExceeded) {
                 rows_max = rows / 2;
                 continue;
@@ -135,7 +134,8 @@ pub(super) fn append_to_copies(
     appended: Vec<ArrayRef>,
     schema: SchemaRef,
 ) -> RowStream {
-    let (count, step) = (positions.len(), rows_per_batch(row_bytes_max(&input)));
+    let count = positions.len();
+    let step = rows_per_batch(row_bytes_max(&input));
     let positions = UInt32Array::from(positions);
     let part = move |start: usize| -> Result<RecordBatch> {
         let rows = step.min(count - start);
@@ -165,9 +165,8 @@ mod tests {
         let schema = Arc::new(Schema::new(vec![Field::new("a", DataType::Int64, false)]));
         let input = batch(&schema, vec![Arc::new(Int64Array::from_iter_values(0..100))], 100).unwrap();
         let compute = |limit: usize| {
-            move |part: &RecordBatch| match part.num_rows() > limit {
-                true => Err(Error::MemoryQuotaExceeded),
-                false => Ok(part.clone()),
+            move |part: &RecordBatch| {
+                if part.num_rows() > limit { Err(Error::MemoryQuotaExceeded) } else { Ok(part.clone()) }
             }
         };
         let parts: Vec<RecordBatch> =

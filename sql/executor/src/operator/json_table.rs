@@ -22,12 +22,15 @@ const KILL_CHECK_ROWS: usize = 1024;
 
 pub(crate) fn open(table: &PhysicalJsonTable, schema: &SchemaRef, ctx: &ExecContext) -> Result<RowStream> {
     let input = operator::open(&table.input, ctx)?;
-    let (table, schema) = (Arc::new(table.clone()), Arc::clone(schema));
+    let table = Arc::new(table.clone());
+    let schema = Arc::clone(schema);
     // Conversion errors are handled by each column's ON ERROR clause, not by the statement's SQL mode.
     let strict = Arc::new(EvalContext { on_bad_value: OnBadValue::Fail, ..ctx.eval.for_folding() });
     let eval = Arc::clone(&ctx.eval);
     let rows = input.map(move |batch| {
-        let (table, schema, strict) = (Arc::clone(&table), Arc::clone(&schema), Arc::clone(&strict));
+        let table = Arc::clone(&table);
+        let schema = Arc::clone(&schema);
+        let strict = Arc::clone(&strict);
         let batch = batch?;
         let documents = table.document.eval(&eval, &batch)?;
         let state = JsonTableBatch { table, schema, strict, batch, documents, next: 0 };
@@ -61,11 +64,13 @@ impl JsonTableBatch {
         let mut input_indices: Vec<u32> = Vec::new();
         let mut reservation = self.strict.memory.reserve();
         while self.next < self.batch.num_rows() && input_indices.len() < BATCH_ROWS_MAX {
-            let (row, before) = (self.next, input_indices.len());
+            let row = self.next;
+            let before = input_indices.len();
             self.next += 1;
-            let document = match self.documents.is_null(row) {
-                true => Datum::Null,
-                false => datum_at(&*self.documents, self.table.document.field_type(), row),
+            let document = if self.documents.is_null(row) {
+                Datum::Null
+            } else {
+                datum_at(&*self.documents, self.table.document.field_type(), row)
             };
             let mut add = |values: &[Datum]| {
                 if input_indices.len().is_multiple_of(KILL_CHECK_ROWS) {

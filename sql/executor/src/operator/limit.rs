@@ -94,7 +94,8 @@ pub(crate) fn open(input: &PhysicalPlan, clause: &LimitClause, ctx: &ExecContext
     };
     let input = demand::open(input, bounds.fetch(), &ExecContext { offset: offset.clone(), ..ctx.clone() })?;
     let Some(offset) = offset else { return Ok(apply(input, clause, bounds, ctx)) };
-    let (mut input, rows_to_skip) = (input.fuse(), offset.rows_left());
+    let mut input = input.fuse();
+    let rows_to_skip = offset.rows_left();
     let statement = clause.counts_skipped.then(|| Arc::clone(&ctx.statement));
     let rows = async move {
         let first = input.try_next().await?;

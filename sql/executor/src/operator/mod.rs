@@ -89,7 +89,8 @@ fn open_node(plan: &PhysicalPlan, ctx: &ExecContext) -> Result<RowStream> {
         }
         PhysicalNode::Filter { input, predicates } => {
             let is_parallel = parallel::suits_expressions(predicates, input, ctx);
-            let (rows, predicates) = (open(input, ctx)?, predicates.clone());
+            let rows = open(input, ctx)?;
+            let predicates = predicates.clone();
             if !is_parallel {
                 return Ok(filter::filter_all(rows, predicates, &ctx.eval));
             }
@@ -107,7 +108,8 @@ fn open_node(plan: &PhysicalPlan, ctx: &ExecContext) -> Result<RowStream> {
                     .boxed());
             }
             let is_parallel = parallel::suits_expressions(exprs, input, ctx);
-            let (mut exprs, schema) = (exprs.clone(), plan.schema.arrow());
+            let mut exprs = exprs.clone();
+            let schema = plan.schema.arrow();
             let rows = row_wise::precompute(open(input, ctx)?, &input.schema, &mut exprs, ctx);
             let exprs: Arc<[Expr]> = exprs.into();
             if !is_parallel {
@@ -135,7 +137,8 @@ fn open_node(plan: &PhysicalPlan, ctx: &ExecContext) -> Result<RowStream> {
 
 fn values(rows: &[Vec<Expr>], schema: &SchemaRef, ctx: &ExecContext) -> Result<RowStream> {
     let eval = &ctx.eval;
-    let (mut arrays, mut reservation) = (Vec::with_capacity(schema.len()), eval.memory.reserve());
+    let mut arrays = Vec::with_capacity(schema.len());
+    let mut reservation = eval.memory.reserve();
     for (position, column) in schema.columns.iter().enumerate() {
         let mut builder = rutile_expr::array::ColumnBuilder::new(&column.ty, rows.len());
         for row in rows {
@@ -299,12 +302,11 @@ pub(crate) async fn prepare(plan: &Plan, mut ctx: ExecContext) -> Result<ExecCon
         PlanBody::Update(update)
             if txn.isolation() == IsolationLevel::ReadCommitted && txn.is_pessimistic() =>
         {
-            match update.reader.may_repeat_rows() {
-                true => {
-                    ctx.semi_consistent_join = Some(Arc::new(update.reader.clone()));
-                    outermost_table(&update.reader)
-                }
-                false => update.targets.first().map(|target| target.table.id),
+            if update.reader.may_repeat_rows() {
+                ctx.semi_consistent_join = Some(Arc::new(update.reader.clone()));
+                outermost_table(&update.reader)
+            } else {
+                update.targets.first().map(|target| target.table.id)
             }
         }
         _ => None,

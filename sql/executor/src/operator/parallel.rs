@@ -75,10 +75,8 @@ fn concurrency(ctx: &ExecContext) -> usize {
 
 /// Returns the number of jobs that an operator should keep in progress. Those that get no turn would only wake each other.
 fn jobs_max(ctx: &ExecContext) -> usize {
-    let allowed_cores = match cpu::is_contended() {
-        true => cpu::usage().allowed_cores.ceil() as usize,
-        false => usize::MAX,
-    };
+    let allowed_cores =
+        if cpu::is_contended() { cpu::usage().allowed_cores.ceil() as usize } else { usize::MAX };
     JOBS_PER_CORE * concurrency(ctx).min(allowed_cores).max(1)
 }
 

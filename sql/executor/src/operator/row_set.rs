@@ -106,7 +106,8 @@ fn schema_of(keys: &[ArrayRef]) -> SchemaRef {
 
 /// Adds keys to a hash table, and returns which were new.
 fn insert_in_table(table: &mut dyn GroupValues, keys: &[ArrayRef]) -> Result<Vec<bool>> {
-    let (known, mut numbers) = (table.len(), Vec::new());
+    let known = table.len();
+    let mut numbers = Vec::new();
     table.intern(keys, &mut numbers).map_err(from_datafusion)?;
     // New keys are numbered from `known` on, but not always in the order of their rows.
     let mut is_unseen = vec![true; table.len() - known];
@@ -132,7 +133,8 @@ async fn insert_spilling(
 }
 
 fn in_steps(keys: RecordBatch) -> RowStream {
-    let (count, step) = (keys.num_rows(), rows_per_batch(row_bytes_max(&keys)).min(STEP_ROWS_MAX));
+    let count = keys.num_rows();
+    let step = rows_per_batch(row_bytes_max(&keys)).min(STEP_ROWS_MAX);
     let part = move |start: usize| Ok(keys.slice(start, step.min(count - start)));
     futures::stream::iter((0..count).step_by(step).map(part)).boxed()
 }

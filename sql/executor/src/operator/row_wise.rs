@@ -50,7 +50,9 @@ impl RowProgram {
 
     /// Returns the rows for which all expressions are true.
     async fn filter(self: Arc<Self>, batch: RecordBatch) -> Result<RecordBatch> {
-        let (eval, mut row, mut passed) = (&self.ctx.eval, Vec::new(), Vec::new());
+        let eval = &self.ctx.eval;
+        let mut row = Vec::new();
+        let mut passed = Vec::new();
         'rows: for index in 0..batch.num_rows() {
             self.load(&batch, index, &mut row);
             for predicate in &self.exprs {
@@ -72,7 +74,8 @@ impl RowProgram {
         let rows = batch.num_rows();
         let mut builders: Vec<_> =
             self.exprs.iter().map(|expr| ColumnBuilder::new(expr.field_type(), rows)).collect();
-        let (mut row, mut reservation) = (Vec::new(), self.ctx.statement.memory.reserve());
+        let mut row = Vec::new();
+        let mut reservation = self.ctx.statement.memory.reserve();
         for index in 0..rows {
             self.load(&batch, index, &mut row);
             for (expr, builder) in self.exprs.iter().zip(&mut builders) {
@@ -144,7 +147,9 @@ pub(super) fn precompute(
 
 /// Evaluates the rows of VALUES in order.
 pub(super) fn values(rows: &[Vec<Expr>], schema: &SchemaRef, ctx: &ExecContext) -> RowStream {
-    let (rows, schema, ctx) = (rows.to_vec(), Arc::clone(schema), ctx.clone());
+    let rows = rows.to_vec();
+    let schema = Arc::clone(schema);
+    let ctx = ctx.clone();
     let batch = async move {
         let mut builders: Vec<_> =
             schema.columns.iter().map(|column| ColumnBuilder::new(&column.ty, rows.len())).collect();

@@ -28,9 +28,10 @@ pub enum Buffered {
 ///
 /// Returns the input's error.
 pub async fn read(input: RowStream, ctx: &StatementContext) -> Result<Buffered> {
-    match ctx.allows(FastPath::SmallInputs) {
-        true => read_up_to(ROWS_MAX, input).await,
-        false => Ok(Buffered::Large(input)),
+    if ctx.allows(FastPath::SmallInputs) {
+        read_up_to(ROWS_MAX, input).await
+    } else {
+        Ok(Buffered::Large(input))
     }
 }
 
@@ -54,7 +55,9 @@ pub async fn peek(mut input: RowStream) -> Result<(Option<RecordBatch>, RowStrea
 ///
 /// Returns the input's error.
 pub async fn read_up_to(rows_max: usize, mut input: RowStream) -> Result<Buffered> {
-    let (mut batches, mut rows, mut bytes) = (Vec::new(), 0, 0);
+    let mut batches = Vec::new();
+    let mut rows = 0;
+    let mut bytes = 0;
     // Batches from one page share their buffers, which must be counted only once.
     let mut memory = RecordBatchMemoryCounter::new();
     while let Some(batch) = input.next().await {

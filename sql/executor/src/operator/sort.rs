@@ -40,7 +40,9 @@ pub(crate) fn open(
         return Ok(Box::pin(futures::stream::empty()));
     }
     let limit_ctx = ctx;
-    let (ctx, keys, schema) = (ctx.clone(), keys.to_vec(), input.schema.arrow());
+    let ctx = ctx.clone();
+    let keys = keys.to_vec();
+    let schema = input.schema.arrow();
     let fetch = bounds.map(|bounds| bounds.fetch()).filter(|fetch| *fetch != usize::MAX);
     let sorted = async move {
         match small_input::read(stream.boxed(), &ctx.statement).await? {
@@ -61,8 +63,8 @@ pub(crate) fn open(
                     Some(_) => (rows, datafusion::BATCH_ROWS_MAX),
                     None => read_ahead(rows, &ctx).await?,
                 };
-                let (batches, task) =
-                    (split_batches(rows, batch_bytes_max), datafusion::sort_context(memory, batch_rows));
+                let batches = split_batches(rows, batch_bytes_max);
+                let task = datafusion::sort_context(memory, batch_rows);
                 if bounds.is_some() {
                     return datafusion::stable_top_n(batches, &schema, ordering(&keys, &ctx), fetch, &task);
                 }
@@ -82,8 +84,11 @@ pub(crate) fn open(
 /// Reads until the input ends or the statement is large, and then waits for memory, before the sort reserves any. Returns
 /// the whole input, and the number of rows for the sort's batches.
 async fn read_ahead(rows: RowStream, ctx: &ExecContext) -> Result<(RowStream, usize)> {
-    let (mut rows, mut reservation) = (rows.fuse(), ctx.statement.memory.reserve());
-    let (mut counter, mut bytes, mut batches) = (RecordBatchMemoryCounter::new(), 0, Vec::new());
+    let mut rows = rows.fuse();
+    let mut reservation = ctx.statement.memory.reserve();
+    let mut counter = RecordBatchMemoryCounter::new();
+    let mut bytes = 0;
+    let mut batches = Vec::new();
     while let Some(batch) = rows.try_next().await? {
         bytes += counter.count_batch(&batch);
         reservation.force_resize(bytes);
@@ -185,7 +190,8 @@ mod tests {
         others.force_grow(90 << 20);
         let text: ArrayRef = Arc::new(StringArray::from(vec!["x".repeat(1000); 256]));
         let batch = RecordBatch::try_from_iter([("text", text)]).unwrap();
-        let (schema, batches) = (batch.schema(), vec![batch; 64]);
+        let schema = batch.schema();
+        let batches = vec![batch; 64];
         let task = datafusion::sort_context(&memory, merge_batch_rows(&batches, &memory));
         let input: RowStream = futures::stream::iter(batches.into_iter().map(Ok)).boxed();
         let mut sorted = datafusion::stable_top_n(input, &schema, Vec::new(), None, &task).unwrap();

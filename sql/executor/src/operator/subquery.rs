@@ -76,7 +76,8 @@ pub(super) async fn prepare(subqueries: &[SubqueryPlan], mut ctx: ExecContext) -
     let mut on_demand = HashMap::new();
     for SubqueryPlan { kind, plan, slot, timing } in subqueries {
         if let SubqueryTiming::OnDemand { bindings } = timing {
-            let (plan, slots) = (Arc::clone(plan), bindings.iter().map(|(_, slot)| *slot).collect());
+            let plan = Arc::clone(plan);
+            let slots = bindings.iter().map(|(_, slot)| *slot).collect();
             on_demand.insert(
                 *slot,
                 OnDemandSubquery { plan, kind: *kind, slots, results: ResultCache::default() },
@@ -103,9 +104,11 @@ async fn run_ahead(subquery: &SubqueryPlan, ctx: &ExecContext) -> Result<Datum> 
     if matches!(subquery.timing, SubqueryTiming::Search(_)) {
         return subquery_value(&subquery.plan, subquery.kind, ctx).await;
     }
-    let (warnings, mut inner) = (Arc::new(Warnings::default()), ctx.clone());
+    let warnings = Arc::new(Warnings::default());
+    let mut inner = ctx.clone();
     if subquery.timing == SubqueryTiming::Speculative {
-        let (warnings, params) = (Arc::clone(&warnings), ctx.eval.params.clone());
+        let warnings = Arc::clone(&warnings);
+        let params = ctx.eval.params.clone();
         inner.eval = Arc::new(EvalContext { warnings, params, ..ctx.eval.for_folding() });
     }
     let (value, error) = match subquery_value(&subquery.plan, subquery.kind, &inner).await {

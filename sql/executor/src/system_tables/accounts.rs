@@ -43,7 +43,9 @@ pub fn mysql(table: &str, ctx: &StatementContext) -> Vec<Row> {
 
 /// Returns an account's row of `mysql.user`.
 fn user(account: &Account) -> Row {
-    let (name, options, global) = (&account.name, &account.options, account.grants.global);
+    let name = &account.name;
+    let options = &account.options;
+    let global = account.grants.global;
     let roles = Privileges::CREATE_ROLE.or(Privileges::DROP_ROLE);
     let mut row = vec![string(&name.host), string(&name.user)];
     let columns = Privileges::columns().filter(|(privilege, _)| !roles.has(*privilege));
@@ -122,7 +124,8 @@ fn columns(account: &Account) -> Vec<Row> {
     let mut rows = Vec::new();
     for grant in &account.grants.tables {
         for (column, privileges) in &grant.columns {
-            let (database, table) = (string(&grant.database), string(&grant.table));
+            let database = string(&grant.database);
+            let table = string(&grant.table);
             let granted_at = timestamp(grant.at_ms);
             rows.push(vec![
                 string(&name.host),

@@ -218,7 +218,9 @@ pub async fn ask_all<R: PeerRequest + Clone>(request: R, ctx: &StatementContext)
     if !is_local.is_ok_and(|(value, _)| value.as_i64() == Some(1)) {
         servers.extend(peers.others().into_iter().filter(|server| !ctx.effects.is_unreachable(*server)));
     }
-    let (mut addresses, mut calls, mut answers) = (Vec::new(), Vec::new(), Vec::new());
+    let mut addresses = Vec::new();
+    let mut calls = Vec::new();
+    let mut answers = Vec::new();
     for server in servers {
         addresses.push((server, peers.address_of(server).unwrap_or_default()));
         calls.push(call(catalog, server, request.clone(), TIMEOUT));

@@ -26,7 +26,8 @@ impl Topic {
 
 /// Returns all topics, ordered by name.
 pub fn topics() -> Vec<Topic> {
-    let (mut topics, mut category) = (Vec::<Topic>::new(), CONTENTS);
+    let mut topics = Vec::<Topic>::new();
+    let mut category = CONTENTS;
     for line in include_str!("help.txt").lines() {
         if let Some(name) = line.strip_prefix('[') {
             category = name.trim_end_matches(']');

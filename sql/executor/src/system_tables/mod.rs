@@ -49,7 +49,8 @@ type Row = Vec<Datum>;
 /// be listed in `Scope::of`.
 fn rows<'a>(database: &'a str, request: &'a TableRequest<'a>) -> BoxFuture<'a, Result<Vec<Row>>> {
     Box::pin(async move {
-        let (ctx, info) = (request.ctx, request.system);
+        let ctx = request.ctx;
+        let info = request.system;
         Ok(match info.name.as_str() {
             "SCHEMATA" => databases::schemata(request),
             "CHARACTER_SETS" => server::character_sets(rutile_expr::Collation::DEFAULT),

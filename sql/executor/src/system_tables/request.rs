@@ -46,7 +46,8 @@ impl SystemScan {
         // The deferred warnings of a subquery's result are raised only once, so they must not be raised here.
         let params = if eval.state.has_deferred() { ctx.eval.params.clone() } else { eval.params.clone() };
         let eval = EvalContext { params, ..eval.for_folding() };
-        let (filter, access) = (name_filter(&node, &eval), ctx.environment.security_context());
+        let filter = name_filter(&node, &eval);
+        let access = ctx.environment.security_context();
         let (databases, tables) = match Scope::of(filter.system) {
             Scope::Other => (Vec::new(), Vec::new()),
             Scope::Databases => (filter.databases(&ctx.schema)?, Vec::new()),
@@ -143,7 +144,8 @@ pub fn select_tables(
     let offsets: Vec<usize> = (0..columns.len()).collect();
     let eval = EvalContext { params: ctx.eval.params.clone(), ..ctx.eval.for_folding() };
     let filter = NameFilter { system: &system, offsets: &offsets, conditions, eval: &eval };
-    let (access, mut selected) = (ctx.environment.security_context(), Vec::new());
+    let access = ctx.environment.security_context();
+    let mut selected = Vec::new();
     for chunk in filter.tables(&ctx.schema, Some(&*access))?.chunks(CHUNK_TABLES) {
         let mut tables: Vec<&TableEntry> = chunk.iter().collect();
         tables.retain(|(database, table)| access.can_see_table(&database.name, &table.name));

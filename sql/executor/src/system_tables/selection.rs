@@ -246,7 +246,8 @@ impl NameFilter<'_> {
         for path in &paths {
             // Both names may contain slashes.
             for (slash, _) in path.match_indices('/') {
-                let (database, name) = (&path[..slash], &path[slash + 1..]);
+                let database = &path[..slash];
+                let name = &path[slash + 1..];
                 match kind {
                     NameKind::ForeignKeyPath => {
                         let hash = NameHash::of_collated(database, name);
@@ -413,7 +414,8 @@ mod tests {
     }
 
     fn schema_with(case: NameCase, databases: &[String], tables: &[&str]) -> InfoSchema {
-        let (mut entries, mut id) = (Vec::new(), 0);
+        let mut entries = Vec::new();
+        let mut id = 0;
         for database in databases {
             let mut infos = Vec::new();
             for name in tables {
@@ -491,7 +493,8 @@ mod tests {
             let system = system_tables.find(|table| table.name == system).expect("a system table");
             let (offset, column) = system.column(column).expect("a column");
             let conditions = [call("=", vec![Expr::column(0, "name", column.ty.clone()), value])];
-            let (offsets, eval) = ([offset], EvalContext::default());
+            let offsets = [offset];
+            let eval = EvalContext::default();
             let filter =
                 NameFilter { system: &system, offsets: &offsets, conditions: &conditions, eval: &eval };
             filter.tables(&schema, None).expect("a selection").iter().map(|(_, table)| table.id.0).collect()

@@ -10,8 +10,8 @@ use super::{CATALOG, Row, column_privileges, opt_string, opt_uint, string, uint}
 
 /// Returns the rows of `ST_GEOMETRY_COLUMNS`.
 pub fn geometry_columns(request: &TableRequest<'_>) -> Vec<Row> {
-    let (access, systems) =
-        (request.ctx.environment.security_context(), request.ctx.schema.spatial_systems());
+    let access = request.ctx.environment.security_context();
+    let systems = request.ctx.schema.spatial_systems();
     let mut rows = Vec::new();
     for (database, table) in request.tables() {
         for (_, column) in table.public_columns().filter(|(_, column)| column.ty.is_geometry()) {

@@ -60,7 +60,9 @@ pub async fn by_digest(ctx: &StatementContext) -> Vec<Row> {
 /// Returns a row for each bucket of a latency histogram. Each starts with `names`.
 fn histogram(names: &[Datum], counts: &[u64]) -> Vec<Row> {
     let total = counts.iter().sum::<u64>().max(1);
-    let (mut rows, mut low, mut cumulative) = (Vec::new(), 0, 0);
+    let mut rows = Vec::new();
+    let mut low = 0;
+    let mut cumulative = 0;
     for (number, (count, end)) in counts.iter().zip(BUCKET_ENDS.iter()).enumerate() {
         cumulative += *count;
         let mut row = names.to_vec();

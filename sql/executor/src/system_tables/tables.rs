@@ -128,9 +128,10 @@ fn size<'a>(
     ctx: &'a StatementContext,
 ) -> BoxFuture<'a, Result<[Datum; 4]>> {
     Box::pin(async move {
-        let (mut rows, size) = match table.kind == TableKind::Base {
-            true => estimate::size(&ctx.client, snapshot, table, detail).await?,
-            false => (0, RowSize::default()),
+        let (mut rows, size) = if table.kind == TableKind::Base {
+            estimate::size(&ctx.client, snapshot, table, detail).await?
+        } else {
+            (0, RowSize::default())
         };
         if rows >= estimate::SAMPLE_ROWS as u64 {
             let stats = ctx.statistics.summary_stats(table);
@@ -240,7 +241,8 @@ fn parts(index: &IndexInfo) -> impl Iterator<Item = (u64, &IndexColumnInfo)> {
 ///
 /// Fails if an analysis cannot be loaded.
 pub async fn column_statistics(request: &TableRequest<'_>) -> Result<Vec<Row>> {
-    let (ctx, mut rows) = (request.ctx, Vec::new());
+    let ctx = request.ctx;
+    let mut rows = Vec::new();
     for (database, table) in request.tables() {
         if !ctx.statistics.has_histograms(table.id) {
             continue;

@@ -149,7 +149,8 @@ impl<'a> ForeignKeyState<'a> {
 impl<'a> TableWriter<'a> {
     /// Locks the parents of the next rows speculatively. Each row is paired with its old version, if it has one.
     pub(crate) async fn prefetch_parents(&mut self, rows: Vec<(&[Datum], Option<&[Datum]>)>) -> Result<()> {
-        let (mut keys, mut seen) = (Vec::new(), AHashSet::new());
+        let mut keys = Vec::new();
+        let mut seen = AHashSet::new();
         for (row, old) in rows {
             self.push_parents(row, old, &mut keys)?;
         }
@@ -303,7 +304,8 @@ impl<'a> TableWriter<'a> {
         {
             return Ok(false);
         }
-        let (savepoint, wait) = (self.txn.savepoint(), self.locks.wait);
+        let savepoint = self.txn.savepoint();
+        let wait = self.locks.wait;
         (self.locks.wait, self.references.queues_actions) = (LockWait::NoWait, true);
         let result = Box::pin(self.update_in_order(changes)).await;
         (self.locks.wait, self.references.queues_actions) = (wait, false);
@@ -355,7 +357,8 @@ impl<'a> TableWriter<'a> {
 
     /// Returns whether following the foreign keys that refer to this table reaches no table twice.
     fn descendants_form_tree(&self) -> bool {
-        let (mut reached, mut pending) = (HashSet::from([self.table.id]), vec![self.table.id]);
+        let mut reached = HashSet::from([self.table.id]);
+        let mut pending = vec![self.table.id];
         while let Some(table) = pending.pop() {
             for referrer in self.ctx.schema.referrers(table) {
                 if !reached.insert(referrer.table.id) {
@@ -515,7 +518,8 @@ impl<'a> TableWriter<'a> {
 
     /// Locks a row that has the referenced values of `parent`, and returns whether there is one.
     async fn has_parent_like(&self, child: &ChildKey<'a>, parent: &Row) -> Result<bool> {
-        let (table, key) = (&*child.referrer.table, child.referrer.foreign_key());
+        let table = &*child.referrer.table;
+        let key = child.referrer.foreign_key();
         let nulls = vec![Datum::Null; table.columns.len()];
         let Ok(row) = child.updated_child(self.eval, &nulls, Some(parent)) else { return Ok(false) };
         let mut writer = TableWriter::new(self.ctx, self.eval, table).await?;
@@ -538,7 +542,8 @@ impl<'a> TableWriter<'a> {
         {
             return Ok(false);
         }
-        let (mut parents, mut targets) = (Vec::<ChildRange<'_>>::with_capacity(changes.len()), Vec::new());
+        let mut parents = Vec::<ChildRange<'_>>::with_capacity(changes.len());
+        let mut targets = Vec::new();
         for &change in changes {
             let Some(range) = child.range(self.eval, &change.old)? else { continue };
             // With a non-unique key, this parent's action would also apply to the children that an earlier one moved.
@@ -738,8 +743,9 @@ fn restricts(action: ReferentialAction) -> bool {
 /// Returns the handle of the row that a pair of the child's index belongs to.
 fn child_handle(key: &ChildKey<'_>, pair: &LockedPair) -> Result<Handle> {
     let table = &key.referrer.table;
-    match table.is_clustered(key.index) {
-        true => row::handle_of_row_key(table, &pair.key),
-        false => index_kind::handle_of_entry(table, key.index, &pair.key, &pair.value),
+    if table.is_clustered(key.index) {
+        row::handle_of_row_key(table, &pair.key)
+    } else {
+        index_kind::handle_of_entry(table, key.index, &pair.key, &pair.value)
     }
 }

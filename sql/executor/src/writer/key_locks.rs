@@ -112,10 +112,8 @@ impl<'a> KeyLocks<'a> {
         if let Some(old) = self.keys.get(&key) {
             new.speculative &= old.speculative;
             // An existing key that was needed in a weaker mode stays locked.
-            new.acquired = match old.speculative || old.value.is_none() {
-                true => new.acquired || old.acquired,
-                false => false,
-            };
+            new.acquired =
+                if old.speculative || old.value.is_none() { new.acquired || old.acquired } else { false };
         }
         self.keys.insert(key, new);
         if bytes > 0 {
@@ -264,7 +262,8 @@ impl<'a> KeyLocks<'a> {
 
     /// Locks a key that the transaction has not written, and returns its committed value.
     async fn request(&mut self, key: &Bytes, mode: KeyMode) -> Result<Option<Bytes>> {
-        let (options, mut locked) = (self.options(mode), None);
+        let options = self.options(mode);
+        let mut locked = None;
         if !self.blocked && !self.keys.is_empty() {
             locked = self.txn.try_lock_keys(vec![key.clone()], options).await?.pop();
         }
@@ -356,7 +355,8 @@ impl<'a> KeyLocks<'a> {
         if self.keys.is_empty() {
             return Ok(());
         }
-        let (txn, mut unused) = (self.txn, Vec::new());
+        let txn = self.txn;
+        let mut unused = Vec::new();
         self.keys.retain(|key, locked| {
             if is_unused(locked) && locked.acquired && txn.buffered_write(key).is_none() {
                 unused.push(key.clone());

@@ -288,7 +288,8 @@ impl<'a> TableWriter<'a> {
                 .is_some_and(|id| self.table.indexes.iter().any(|index| index.id.0 == id && !index.unique));
             (key, if is_non_unique_entry { KeyMode::Blind } else { mode })
         };
-        let (mut all, mut keys) = (Vec::<(Bytes, KeyMode)>::new(), Vec::new());
+        let mut all = Vec::<(Bytes, KeyMode)>::new();
+        let mut keys = Vec::new();
         for (row, handle) in rows {
             // A row without a partition fails when it is written.
             if locks_own_keys && self.physical(row).is_ok() {
@@ -319,7 +320,9 @@ impl<'a> TableWriter<'a> {
         if changes.len() > 1 {
             let rows = changes.iter().map(|change| (change.new.as_slice(), Some(change.old.as_slice())));
             Box::pin(self.prefetch_parents(rows.collect())).await?;
-            let (mut keys, mut before, mut after) = (Vec::new(), Vec::new(), Vec::new());
+            let mut keys = Vec::new();
+            let mut before = Vec::new();
+            let mut after = Vec::new();
             let may_have_new_keys = |change: &&RowChange| {
                 let is_changed =
                     |index: &IndexInfo| index.unique && !has_same_values(index, &change.old, &change.new);

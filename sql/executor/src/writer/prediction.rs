@@ -39,10 +39,8 @@ impl TableWriter<'_> {
             if !info.state.is_public() || !info.is_ordered() {
                 return Ok(locks);
             }
-            let (old_key, new_key) = (
-                entry_keys(table, info, old, old_handle)?.next(),
-                entry_keys(table, info, new, new_handle)?.next(),
-            );
+            let old_key = entry_keys(table, info, old, old_handle)?.next();
+            let new_key = entry_keys(table, info, new, new_handle)?.next();
             let (Some((old_key, _)), Some((new_key, is_distinct))) = (old_key, new_key) else {
                 return Ok(locks);
             };

@@ -149,7 +149,8 @@ impl Pages<'_> {
             let decode = |stored: &Option<Bytes>| {
                 stored.as_ref().map(|stored| row::decode_row(eval, self.table, &handle, stored)).transpose()
             };
-            let (before, after) = (decode(&old_value)?, decode(&value)?);
+            let before = decode(&old_value)?;
+            let after = decode(&value)?;
             rows.push(ChangedRow { key, handle, before, after, stored_after: value });
         }
         Ok(Some(rows))
@@ -349,7 +350,8 @@ impl Reversal {
     /// Fails on a lock wait timeout, a deadlock, a storage error or KILL.
     pub async fn write(&self, ctx: &StatementContext, obstacles_max: usize) -> Result<Vec<Obstacle>> {
         let eval = constraint::dml_context(&ctx.eval, false);
-        let (mut obstacles, mut failed_keys) = (Vec::new(), AHashSet::<Bytes>::new());
+        let mut obstacles = Vec::new();
+        let mut failed_keys = AHashSet::<Bytes>::new();
         for pass in [Pass::Remove, Pass::Restore, Pass::CheckReferences] {
             for changed in &self.tables {
                 let table = &*changed.table;
@@ -463,7 +465,8 @@ impl TableWriter<'_> {
     async fn restore_changed(&mut self, rows: &[ChangedRow]) -> Result<Causes> {
         // The lock on an absent key lasts only if its page writes the key, so the first pass cannot take it.
         let mut causes = self.lock_changed(rows, false).await?;
-        let (mut missing, mut keys) = (Vec::new(), Vec::new());
+        let mut missing = Vec::new();
+        let mut keys = Vec::new();
         for (position, row) in rows.iter().enumerate() {
             if let Some(before) = &row.before
                 && row.after.as_ref().is_none_or(|after| self.changes_unique_key(before, after))
@@ -485,7 +488,9 @@ impl TableWriter<'_> {
     }
 
     async fn check_references(&mut self, rows: &[ChangedRow]) -> Result<Causes> {
-        let (mut causes, mut restored, mut removed) = (Causes::new(), Vec::new(), Vec::new());
+        let mut causes = Causes::new();
+        let mut restored = Vec::new();
+        let mut removed = Vec::new();
         for (position, row) in rows.iter().enumerate() {
             if let Some(before) = &row.before {
                 restored.push((before.as_slice(), row.after.as_deref()));
@@ -503,7 +508,8 @@ impl TableWriter<'_> {
         let orphaning = self.find_orphans(&removed).await?;
         let access = self.ctx.environment.security_context();
         for (position, referrer) in orphaning {
-            let (database, table) = (&referrer.database.name, &referrer.table.name);
+            let database = &referrer.database.name;
+            let table = &referrer.table.name;
             let name =
                 || format!("constraint '{}' of table '{database}.{table}'", referrer.foreign_key().name);
             causes.insert(position, Cause::Referenced(access.can_see_table(database, table).then(name)));

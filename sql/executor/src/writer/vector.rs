@@ -41,7 +41,8 @@ impl TableWriter<'_> {
 
     /// Deletes the entry of a row, if it has one.
     pub(super) async fn remove_vector(&mut self, info: &IndexInfo, handle: &Handle) -> Result<()> {
-        let (keys, handle) = (Keys::new(self.table, info), encoded(handle));
+        let keys = Keys::new(self.table, info);
+        let handle = encoded(handle);
         let locator = self.locks.lock(&keys.locator(&handle), KeyMode::Overwrite).await?;
         keys.unlink(self.txn, &handle, locator.as_deref())
     }

@@ -604,7 +604,8 @@ fn truncate_text(ctx: &EvalContext, mut text: String, target: &AssignTarget<'_>)
     let length = to.flen as usize;
     let end = if to.is_blob() {
         // The limit is in bytes of the column's character set.
-        let (charset, mut encoded) = (to.collation.charset(), Vec::new());
+        let charset = to.collation.charset();
+        let mut encoded = Vec::new();
         let excess = text.char_indices().find(|(_, c)| {
             charset.encode_char(*c, &mut encoded);
             encoded.len() > length
@@ -712,9 +713,10 @@ fn assign_json(value: &Datum, from: &FieldType, target: &AssignTarget<'_>) -> Re
         other if from.family() == Family::Json => return Ok(other.clone()),
         _ => "",
     };
-    let parsed = match from.is_string() {
-        true => json::parse(text),
-        false => Err(JsonParseError::Syntax("not a JSON text, may need CAST", 0)),
+    let parsed = if from.is_string() {
+        json::parse(text)
+    } else {
+        Err(JsonParseError::Syntax("not a JSON text, may need CAST", 0))
     };
     match parsed {
         Ok(document) => Ok(Datum::Bytes(document.to_bytes())),

@@ -297,10 +297,12 @@ pub fn to_time(
             if !rules.accept(&parts) && !rules.allow_invalid {
                 return invalid();
             }
-            match ctx.sql_mode.contains(SqlMode::TIME_TRUNCATE_FRACTIONAL) {
-                _ if from.fsp() <= fsp => Ok(Some(*v)),
-                true => Ok(Some(v.truncate(fsp))),
-                false => v.round(fsp).map_or_else(invalid, |t| Ok(Some(t))),
+            if from.fsp() <= fsp {
+                Ok(Some(*v))
+            } else if ctx.sql_mode.contains(SqlMode::TIME_TRUNCATE_FRACTIONAL) {
+                Ok(Some(v.truncate(fsp)))
+            } else {
+                v.round(fsp).map_or_else(invalid, |t| Ok(Some(t)))
             }
         }
         Datum::Duration(v) => {

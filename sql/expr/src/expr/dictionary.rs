@@ -54,7 +54,8 @@ pub fn encode(array: ArrayRef) -> ArrayRef {
 fn codes<T: Hash + Eq>(values: impl ExactSizeIterator<Item = T>) -> Option<(Vec<u8>, Vec<u32>)> {
     let values_max = (values.len() / ROWS_PER_VALUE_MIN).min(usize::from(u8::MAX));
     let mut code_by_value = AHashMap::with_capacity(values_max + 1);
-    let (mut codes, mut first_rows) = (Vec::with_capacity(values.len()), Vec::new());
+    let mut codes = Vec::with_capacity(values.len());
+    let mut first_rows = Vec::new();
     for (row, value) in values.enumerate() {
         codes.push(*code_by_value.entry(value).or_insert_with(|| {
             first_rows.push(row as u32);
@@ -176,7 +177,8 @@ pub(crate) fn retain(
     let candidates = nulls.map_or_else(|| selection.clone(), |nulls| selection & nulls.inner());
     let mut words: Vec<u64> = candidates.bit_chunks().iter_padded().collect();
     for (start, word) in (0_usize..).step_by(64).zip(&mut words) {
-        let (mut rest, mut passing) = (*word, 0u64);
+        let mut rest = *word;
+        let mut passing = 0u64;
         if rest == u64::MAX {
             // The inner loop is unrolled, and then shifts by constants.
             for byte in 0..8_usize {

@@ -100,7 +100,9 @@ impl<'a> Evaluation<'a> {
 
     /// Passes the value of its current argument to a call, and returns what the call does next.
     fn accept_argument(&mut self, mut frame: Frame<'a>, value: Datum) -> Result<Action<'a>> {
-        let (ctx, call, index) = (self.ctx, frame.call, frame.index);
+        let ctx = self.ctx;
+        let call = frame.call;
+        let index = frame.index;
         let truth = |value: &Datum| convert::to_bool(ctx, value, call.args[index].field_type());
         let is_last = index + 1 == call.args.len();
         let branch =

@@ -74,7 +74,8 @@ impl Stopwords {
     fn contains(&self, token: &str) -> bool {
         /// The default stopwords as integers, which are compared faster than strings.
         const PACKED: [u64; DEFAULT_STOPWORDS.len()] = {
-            let (mut packed, mut i) = ([0; DEFAULT_STOPWORDS.len()], 0);
+            let mut packed = [0; DEFAULT_STOPWORDS.len()];
+            let mut i = 0;
             while i < packed.len() {
                 packed[i] = pack_lowercase(DEFAULT_STOPWORDS[i].as_bytes());
                 i += 1;
@@ -128,7 +129,8 @@ impl<'a> Analyzer<'a> {
         columns: impl IntoIterator<Item = &'t str>,
         mut visit: impl FnMut(&[u8], u32) -> Result<(), E>,
     ) -> Result<(), E> {
-        let (mut keys, mut spans) = (Vec::new(), Vec::new());
+        let mut keys = Vec::new();
+        let mut spans = Vec::new();
         for text in columns {
             keys.reserve(2 * text.len());
             self.for_each_token(text, |token| {
@@ -188,9 +190,10 @@ impl<'a> Analyzer<'a> {
     }
 
     fn fold_case<'t>(&self, token: &'t str) -> Cow<'t, str> {
-        match self.folds_case {
-            true => token.chars().filter_map(|c| c.to_lowercase().next()).collect(),
-            false => Cow::Borrowed(token),
+        if self.folds_case {
+            token.chars().filter_map(|c| c.to_lowercase().next()).collect()
+        } else {
+            Cow::Borrowed(token)
         }
     }
 }

@@ -161,7 +161,8 @@ impl<'q> Iterator for Lexer<'q> {
         loop {
             checkpoint(1);
             let mut chars = self.rest.chars();
-            let (first, after) = (chars.next()?, chars.as_str());
+            let first = chars.next()?;
+            let after = chars.as_str();
             if first == '"'
                 && let Some(end) = after.find(['"', '\n'])
                 && after[end..].starts_with('"')
@@ -241,7 +242,8 @@ impl<'q> Parser<'q, '_> {
         let Some(Lexeme::Text(text) | Lexeme::Number(text)) = lexeme else {
             return Err(unexpected(lexeme, Some("FTS_TERM or FTS_NUMB or '*'")));
         };
-        let (options, mut operands) = (self.analyzer.options, Vec::new());
+        let options = self.analyzer.options;
+        let mut operands = Vec::new();
         for token in words(text) {
             let chars_min = if operands.is_empty() { 1 } else { options.token_chars_min as usize };
             if (chars_min..=options.token_chars_max as usize).contains(&token.chars().count()) {
@@ -337,7 +339,9 @@ impl<'q> LenientParser<'q, '_> {
         let end = self.rest.find(|c| is_word_char(c) || matches!(c, '(' | ')' | '"'));
         let (skipped, rest) = self.rest.split_at(end.unwrap_or(self.rest.len()));
         self.rest = rest;
-        let (mut presence, mut weight, mut is_negated) = (None, 0i64, false);
+        let mut presence = None;
+        let mut weight = 0i64;
+        let mut is_negated = false;
         for c in skipped.chars() {
             match Operator::from_char(c).filter(|_| self.follows_space) {
                 Some(Operator::Raised) => weight += 1,
@@ -367,9 +371,10 @@ impl<'q> LenientParser<'q, '_> {
     fn phrase(&self, text: &'q str) -> Operand<'q> {
         let mut tokens = Vec::new();
         for word in words(text) {
-            match self.is_short(word) {
-                true => tokens.push(word),
-                false => self.analyzer.for_each_token(word, |token| tokens.push(token)),
+            if self.is_short(word) {
+                tokens.push(word)
+            } else {
+                self.analyzer.for_each_token(word, |token| tokens.push(token))
             }
         }
         Operand::Phrase { tokens, distance: 0 }

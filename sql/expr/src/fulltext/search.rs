@@ -254,7 +254,8 @@ impl Search {
         parsed: Vec<(Operator, Operand<'_>)>,
         analyzer: Analyzer<'_>,
     ) -> Result<Vec<Clause>> {
-        let (mut clauses, mut has_required) = (Vec::with_capacity(parsed.len()), false);
+        let mut clauses = Vec::with_capacity(parsed.len());
+        let mut has_required = false;
         for (operator, operand) in parsed {
             let number = self.lookup_count;
             self.lookup_count += 1;
@@ -410,8 +411,10 @@ impl Search {
 
     /// Returns the postings that the index holds for the search's terms in a document, and the phrases in it.
     fn analyze(&self, columns: &[&str]) -> (Vec<Posting<()>>, Vec<usize>) {
-        let (analyzer, needs_text) = (self.analyzer(), self.phrases.iter().any(Phrase::needs_text));
-        let (mut key, mut hits) = (Vec::new(), Vec::new());
+        let analyzer = self.analyzer();
+        let needs_text = self.phrases.iter().any(Phrase::needs_text);
+        let mut key = Vec::new();
+        let mut hits = Vec::new();
         let mut sequences = vec![Vec::new(); columns.len()];
         for (text, sequence) in columns.iter().zip(&mut sequences) {
             analyzer.for_each_token(text, |token| {
@@ -439,7 +442,8 @@ impl Search {
 
     /// Evaluates the query for all documents to find each word's first match. Returns `Trace::had_documents`.
     fn observe<D: Ord>(&mut self, postings: &Postings<D>) -> Vec<bool> {
-        let (had_documents, first_matches) = (vec![false; self.lookup_count], vec![None; self.words.len()]);
+        let had_documents = vec![false; self.lookup_count];
+        let first_matches = vec![None; self.words.len()];
         let mut trace = Trace { matched: Vec::new(), had_documents, first_matches };
         for document in postings.documents() {
             self.evaluate_query(&document, &mut trace);
@@ -496,7 +500,8 @@ impl Search {
     /// words are appended to `trace.matched`.
     fn evaluate<D>(&self, clauses: &[Clause], document: &Document<'_, D>, trace: &mut Trace) -> Option<i8> {
         checkpoint(clauses.len());
-        let (start, mut found) = (trace.matched.len(), None);
+        let start = trace.matched.len();
+        let mut found = None;
         for clause in clauses {
             if let Some(had_documents) = trace.had_documents.get_mut(clause.number) {
                 *had_documents |= found.is_some();
@@ -542,9 +547,10 @@ impl Search {
             Target::Term(term) => (std::slice::from_ref(term), document.postings_of(*term).len()),
             Target::Phrase(index) => {
                 let phrase = &self.phrases[*index];
-                let occurs = match phrase.needs_text() {
-                    true => document.phrases.binary_search(index).is_ok(),
-                    false => !phrase.indexed.is_empty() && document.has_all(&phrase.indexed),
+                let occurs = if phrase.needs_text() {
+                    document.phrases.binary_search(index).is_ok()
+                } else {
+                    !phrase.indexed.is_empty() && document.has_all(&phrase.indexed)
                 };
                 (phrase.indexed.as_slice(), usize::from(occurs))
             }

@@ -60,7 +60,8 @@ fn resolve_additive(ctx: &EvalContext, entry: &'static FunctionEntry, args: Vec<
         return Ok(entry.call(args, field_type, Collation::Binary));
     }
     if a.field_type().family() == Family::Decimal || b.field_type().family() == Family::Decimal {
-        let (a, b) = (as_decimal(a), as_decimal(b));
+        let a = as_decimal(a);
+        let b = as_decimal(b);
         let field_type = decimal_result(entry.function.name, a.field_type(), b.field_type());
         return Ok(entry.call(vec![a, b], field_type, Collation::Binary));
     }
@@ -80,8 +81,10 @@ fn double_result_type(a: &Expr, b: &Expr, increment: u8) -> FieldType {
 }
 
 fn decimal_result(name: &str, a: &FieldType, b: &FieldType) -> FieldType {
-    let (pa, pb) = (a.flen, b.flen);
-    let (sa, sb) = (u32::from(a.decimals), u32::from(b.decimals));
+    let pa = a.flen;
+    let pb = b.flen;
+    let sa = u32::from(a.decimals);
+    let sb = u32::from(b.decimals);
     match name {
         "*" => FieldType::decimal(pa + pb, (sa + sb).min(u32::from(DECIMAL_SCALE_MAX)) as u8),
         "%" if sa.max(sb) <= u32::from(DECIMAL_SCALE_MAX) => FieldType::decimal(pa.max(pb), sa.max(sb) as u8),
@@ -96,8 +99,10 @@ fn resolve_div(ctx: &EvalContext, entry: &'static FunctionEntry, args: Vec<Expr>
         let args = vec![registry::to_double(a), registry::to_double(b)];
         return Ok(entry.call(args, field_type, Collation::Binary));
     }
-    let (a, b) = (as_decimal(a), as_decimal(b));
-    let (ta, tb) = (a.field_type(), b.field_type());
+    let a = as_decimal(a);
+    let b = as_decimal(b);
+    let ta = a.field_type();
+    let tb = b.field_type();
     let increment = u32::from(ctx.div_precision_increment);
     let scale = (u32::from(ta.decimals) + increment).min(u32::from(DECIMAL_SCALE_MAX)) as u8;
     let precision = ta.flen + u32::from(tb.decimals) + increment;
@@ -207,7 +212,8 @@ fn binary(
     doubles: fn(f64, f64) -> f64,
     decimals: fn(&Decimal, &Decimal) -> Option<Decimal>,
 ) -> Result<Datum> {
-    let (a, b) = (&args[0], &args[1]);
+    let a = &args[0];
+    let b = &args[1];
     match scope.return_type().family() {
         Family::Double => double_result(scope, doubles(as_f64(a), as_f64(b))),
         Family::Decimal => decimal_value(scope, decimals(&as_decimal_value(a), &as_decimal_value(b))),
@@ -245,7 +251,8 @@ fn div(scope: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {
 }
 
 fn int_div(scope: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {
-    let (a, b) = (&args[0], &args[1]);
+    let a = &args[0];
+    let b = &args[1];
     let exact = |v: &Datum| matches!(v, Datum::Int(_) | Datum::UInt(_));
     if exact(a) && exact(b) {
         if as_i128(b) == 0 {
@@ -254,7 +261,8 @@ fn int_div(scope: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {
         }
         return int_result(scope, as_i128(a) / as_i128(b));
     }
-    let (a, b) = (as_decimal_value(a), as_decimal_value(b));
+    let a = as_decimal_value(a);
+    let b = as_decimal_value(b);
     if b.is_zero() {
         scope.ctx.division_by_zero()?;
         return Ok(Datum::Null);
@@ -403,13 +411,16 @@ fn vector(scope: &CallContext<'_>, args: &[EvalValue], _: usize) -> Option<Resul
 fn decimal_vector(scope: &CallContext<'_>, args: &[EvalValue]) -> Option<Result<EvalValue>> {
     let ret = scope.return_type();
     let scales = [scope.arg_type(0).decimals, scope.arg_type(1).decimals];
-    let (left, right) = (narrow_decimal(&args[0], scales[0])?, narrow_decimal(&args[1], scales[1])?);
-    let (a, b) = (left.operand(), right.operand());
+    let left = narrow_decimal(&args[0], scales[0])?;
+    let right = narrow_decimal(&args[1], scales[1])?;
+    let a = left.operand();
+    let b = right.operand();
     let limit = POW10.get(ret.flen as usize).map_or(u128::MAX, |limit| limit.unsigned_abs());
     let check_range = move |v: i128| (v.unsigned_abs() < limit).then_some(v);
     let target = ret.decimals;
     let factor = |scale: u8| POW10.get(usize::from(target.checked_sub(scale)?)).copied();
-    let (fa, fb) = (factor(scales[0])?, factor(scales[1])?);
+    let fa = factor(scales[0])?;
+    let fb = factor(scales[1])?;
     let (values, nulls) = match scope.call.func.name {
         "+" => zip(&a, &b, |x, y| check_range(product(x, fa)?.checked_add(product(y, fb)?)?)),
         "-" => zip(&a, &b, |x, y| check_range(product(x, fa)?.checked_sub(product(y, fb)?)?)),

@@ -109,7 +109,8 @@ fn shift_left(_: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {
         let amount = u32::try_from(amount).unwrap_or(64);
         return Ok(Datum::UInt(bits(&args[0]).checked_shl(amount).unwrap_or(0)));
     };
-    let (byte_shift, bit_shift) = (usize::try_from(amount / 8).unwrap_or(usize::MAX), amount % 8);
+    let byte_shift = usize::try_from(amount / 8).unwrap_or(usize::MAX);
+    let bit_shift = amount % 8;
     let byte_at =
         |i: usize| i.checked_add(byte_shift).and_then(|i| bytes.get(i)).map_or(0, |b| u16::from(*b));
     let byte = |i: usize| ((byte_at(i) << bit_shift) | (byte_at(i + 1) << bit_shift >> 8)) as u8;
@@ -122,7 +123,8 @@ fn shift_right(_: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {
         let amount = u32::try_from(amount).unwrap_or(64);
         return Ok(Datum::UInt(bits(&args[0]).checked_shr(amount).unwrap_or(0)));
     };
-    let (byte_shift, bit_shift) = (usize::try_from(amount / 8).unwrap_or(usize::MAX), amount % 8);
+    let byte_shift = usize::try_from(amount / 8).unwrap_or(usize::MAX);
+    let bit_shift = amount % 8;
     let byte_at = |i: Option<usize>| i.and_then(|i| bytes.get(i)).map_or(0, |b| u16::from(*b));
     let byte = |i: usize| {
         let i = i.checked_sub(byte_shift);

@@ -114,7 +114,8 @@ fn resolve_using(ctx: &EvalContext, _: &'static FunctionEntry, args: Vec<Expr>) 
 /// Casts without truncating a number to its display width, or a text to as many bytes as it has characters. A
 /// floating-point number that exceeds the width is written with an exponent.
 fn cast_untruncated(scope: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {
-    let (from, to) = (scope.arg_type(0), scope.return_type());
+    let from = scope.arg_type(0);
+    let to = scope.return_type();
     let may_exceed = matches!(from.family(), Family::Int | Family::Double)
         || (from.has_charset() && to.is_binary_string());
     if to.tp != MysqlType::Varchar || !may_exceed {
@@ -134,7 +135,8 @@ fn cast_untruncated(scope: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {
 }
 
 fn cast(scope: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {
-    let (to, limit) = (scope.return_type(), scope.ctx.max_allowed_packet);
+    let to = scope.return_type();
+    let limit = scope.ctx.max_allowed_packet;
     if to.tp == MysqlType::Char && to.is_binary_string() && u64::from(to.flen) > limit {
         // BINARY(n) is padded with zero bytes.
         scope.ctx.bad_value(Error::ResultTooLarge { function: "cast_as_binary", limit })?;
@@ -150,7 +152,8 @@ fn fuzzy_rules(scope: &CallContext<'_>, value: &Datum) -> DateRules {
 }
 
 fn fuzzy_time(scope: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {
-    let (fsp, rules) = (scope.return_type().fsp(), fuzzy_rules(scope, &args[0]));
+    let fsp = scope.return_type().fsp();
+    let rules = fuzzy_rules(scope, &args[0]);
     Ok(convert::to_time(scope.ctx, &args[0], scope.arg_type(0), fsp, rules)?.into())
 }
 
@@ -163,7 +166,8 @@ fn complete_rules(scope: &CallContext<'_>) -> DateRules {
 }
 
 fn complete_time(scope: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {
-    let (fsp, rules) = (scope.return_type().fsp(), complete_rules(scope));
+    let fsp = scope.return_type().fsp();
+    let rules = complete_rules(scope);
     Ok(convert::to_time(scope.ctx, &args[0], scope.arg_type(0), fsp, rules)?.into())
 }
 
@@ -172,7 +176,8 @@ fn complete_date(scope: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {
 }
 
 fn stored_text_time(scope: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {
-    let (fsp, rules) = (scope.return_type().fsp(), DateRules::fuzzy());
+    let fsp = scope.return_type().fsp();
+    let rules = DateRules::fuzzy();
     let time: Datum = convert::to_time(scope.ctx, &args[0], scope.arg_type(0), fsp, rules)?.into();
     Ok(if time.is_null() { Datum::Time(Time::ZERO) } else { time })
 }
@@ -180,7 +185,8 @@ fn stored_text_time(scope: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {
 /// Vectorized casts: exact numeric conversions, and conversions that leave the array unchanged.
 fn cast_vector(scope: &CallContext<'_>, args: &[EvalValue], _: usize) -> Option<Result<EvalValue>> {
     let EvalValue::Array(array) = &args[0] else { return None };
-    let (from, to) = (scope.arg_type(0), scope.return_type());
+    let from = scope.arg_type(0);
+    let to = scope.return_type();
     let nulls = array.nulls().cloned();
     let result: ArrayRef = match (from.family(), to.family()) {
         (Family::Int, Family::Double) if to.tp == MysqlType::Double => {
@@ -262,7 +268,8 @@ fn collation_of(scope: &CallContext<'_>) -> Collation {
 }
 
 fn coerce(scope: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {
-    let (from, to) = (scope.arg_type(0).collation.charset(), scope.return_type().collation.charset());
+    let from = scope.arg_type(0).collation.charset();
+    let to = scope.return_type().collation.charset();
     super::coercion::check_encodable(args[0].as_str().unwrap_or_default(), from, to)?;
     Ok(args[0].clone())
 }

@@ -137,7 +137,8 @@ fn derive_from_args(call: &Call) -> Derivation {
 
 /// Returns true if strings of `right` may be converted to the character set of `left`.
 fn is_superset(left: &Derivation, right: &Derivation) -> bool {
-    let (l, r) = (left.collation.charset(), right.collation.charset());
+    let l = left.collation.charset();
+    let r = right.collation.charset();
     let equal = left.coercibility == right.coercibility;
     let larger = !r.is_unicode() || (l != r && matches!(l, Charset::Utf8mb4 | Charset::Utf32));
     let stronger = left.coercibility < right.coercibility;
@@ -266,7 +267,8 @@ pub fn aggregate_to_match(ctx: &EvalContext, args: &[&Expr], operation: &str) ->
         && is_bytes(subject) != is_bytes(pattern)
         && args[..2].iter().all(|arg| arg.field_type().has_charset())
     {
-        let (a, b) = (subject.field_type().collation.name(), pattern.field_type().collation.name());
+        let a = subject.field_type().collation.name();
+        let b = pattern.field_type().collation.name();
         let function = if operation == "regexp" { "regexp_like" } else { operation }.to_string();
         return Err(Error::CharacterSetMismatch { a, b, function });
     }
@@ -284,7 +286,8 @@ fn check_convertible(arg: &Expr, source: &Derivation, to: Collation) -> Result<(
 #[must_use]
 pub fn coerce(expr: Expr, collation: Collation) -> Expr {
     const SUPPLEMENTARY: char = '\u{10000}';
-    let (from, to) = (expr.field_type().collation.charset(), collation.charset());
+    let from = expr.field_type().collation.charset();
+    let to = collation.charset();
     if from == to
         || [from, to].contains(&Charset::Binary)
         || (to.is_unicode() && (to.can_encode(SUPPLEMENTARY) || !from.can_encode(SUPPLEMENTARY)))

@@ -40,9 +40,11 @@ fn store(ctx: &EvalContext, call: &Call, value: Datum) -> Result<Datum> {
 }
 
 fn lazy(scope: &CallContext<'_>, input: &EvalInput<'_>) -> Result<EvalValue> {
-    let (outer, call) = (scope.ctx, scope.call);
+    let outer = scope.ctx;
+    let call = scope.call;
     let on_bad_value = if outer.sql_mode.is_strict() { OnBadValue::Fail } else { OnBadValue::Warn };
-    let (params, warnings) = (outer.params.clone(), outer.warnings.clone());
+    let params = outer.params.clone();
+    let warnings = outer.warnings.clone();
     let ctx = EvalContext { on_bad_value, params, warnings, ..outer.for_folding() };
     let array = match call.args[0].eval_value(&ctx, input)? {
         EvalValue::Scalar(value) => return store(&ctx, call, value).map(EvalValue::Scalar),

@@ -144,7 +144,8 @@ fn lazy(scope: &CallContext<'_>, input: &EvalInput<'_>, stop: bool) -> Result<Ev
 }
 
 fn xor(scope: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {
-    let (a, b) = (truth(scope, args, 0)?, truth(scope, args, 1)?);
+    let a = truth(scope, args, 0)?;
+    let b = truth(scope, args, 1)?;
     Ok(datum(a.zip(b).map(|(a, b)| a != b)))
 }
 

@@ -65,7 +65,8 @@ pub fn with_operands<E>(
         if !operand.any_call(&differs) {
             return operand;
         }
-        let (site, field_type) = (NEXT_SITE.fetch_add(1, Ordering::Relaxed), operand.field_type().clone());
+        let site = NEXT_SITE.fetch_add(1, Ordering::Relaxed);
+        let field_type = operand.field_type().clone();
         let mut saved = Expr::call(&SAVED, vec![Expr::int(site)], field_type.clone(), Collation::Binary);
         if let Expr::Call(call) = &mut saved {
             call.selected = super::coercion::derivation(&operand).coercibility;

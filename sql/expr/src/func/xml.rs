@@ -74,7 +74,8 @@ fn extract(scope: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {
 /// UPDATEXML: replaces the matched node. The input is returned unchanged unless exactly one node matches.
 fn update(scope: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {
     let expr = parse(text(&args[1])).map_err(|message| Error::InvalidXPath { message })?;
-    let (source, new) = (text(&args[0]), text(&args[2]));
+    let source = text(&args[0]);
+    let new = text(&args[2]);
     let Some(document) = document(scope, source) else { return Ok(Datum::Null) };
     let XPathExpr::Nodes(nodes) = &expr else { return Ok(Datum::Null) };
     let matches = XPathEvaluator { scope, document: &document }.nodes(nodes, None);
@@ -85,7 +86,8 @@ fn update(scope: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {
     }
     // An element's offset is that of its name, after the `<`.
     let bracket = usize::from(node.kind == XmlNodeKind::Element);
-    let (before, after) = (&source[..node.start - bracket], source.get(node.close_offset + bracket..));
+    let before = &source[..node.start - bracket];
+    let after = source.get(node.close_offset + bracket..);
     let len = before.len() + new.len() + after.unwrap_or_default().len();
     super::string::output_within_limit(scope, "updatexml", len, || {
         [before, new, after.unwrap_or_default()].concat().into_bytes()
@@ -188,7 +190,8 @@ impl XPathEvaluator<'_> {
     /// the innermost.
     fn ancestors(&self, from: &[NodeMatch], axis: Axis, name: &str) -> Vec<NodeMatch> {
         let nodes = &self.document.nodes;
-        let (mut ancestors, mut listed) = (Vec::new(), std::collections::HashSet::new());
+        let mut ancestors = Vec::new();
+        let mut listed = std::collections::HashSet::new();
         for start in from.iter().map(|source| source.node) {
             if axis == Axis::AncestorOrSelf {
                 ancestors.push(start);
@@ -290,7 +293,8 @@ impl XPathEvaluator<'_> {
             }
             ("string-length", _) => XPathValue::Number(text(0).chars().count() as f64),
             ("substring", _) => {
-                let (from, length) = (number(1), if args.len() > 2 { number(2) } else { f64::MAX });
+                let from = number(1);
+                let length = if args.len() > 2 { number(2) } else { f64::MAX };
                 let skipped = (from - 1.0).max(0.0) as usize;
                 let char_count = if from < 1.0 { 0 } else { length.max(0.0) as usize };
                 XPathValue::Text(text(0).chars().skip(skipped).take(char_count).collect())

@@ -49,13 +49,14 @@ impl MetadataScope {
             ("sum" | "avg", _) => with_fixed_width(ty),
             ("group_concat", _) => {
                 let length = u32::try_from(ctx.group_concat_max_len).unwrap_or(LENGTH_UNSPECIFIED);
-                match length > VARCHAR_CHARS_MAX {
-                    true => FieldType {
+                if length > VARCHAR_CHARS_MAX {
+                    FieldType {
                         tp: MysqlType::LongBlob,
                         flen: length.saturating_mul(ty.collation.charset().char_bytes_max()),
                         ..ty
-                    },
-                    false => ty.with_flen(length),
+                    }
+                } else {
+                    ty.with_flen(length)
                 }
             }
             ("bit_and" | "bit_or" | "bit_xor", [arg]) if ty.is_string() => {
@@ -95,7 +96,8 @@ fn candidate_results(call: &Call, args: &[FieldType]) -> Option<Vec<FieldType>> 
 }
 
 fn is_never_null(call: &Call, args: &[FieldType], strict: bool) -> bool {
-    let (name, declared) = (call.func.name, &call.field_type);
+    let name = call.func.name;
+    let declared = &call.field_type;
     let all_not_null = |types: &[FieldType]| types.iter().all(|ty| ty.not_null);
     match name {
         "coalesce" | "ifnull" => args.iter().any(|arg| arg.not_null),

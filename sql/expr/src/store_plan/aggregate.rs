@@ -52,7 +52,9 @@ pub struct ComputedInput {
 impl ComputedInput {
     /// Moves the expressions out of the keys and calls, and leaves references to the columns in their place.
     fn extract(keys: &mut [Expr], calls: &mut [agg::ResolvedAggregate], input: &Schema) -> ComputedInput {
-        let (mut exprs, mut fields, mut distinct_args) = (Vec::<Expr>::new(), Vec::new(), Vec::new());
+        let mut exprs = Vec::<Expr>::new();
+        let mut fields = Vec::new();
+        let mut distinct_args = Vec::new();
         let mut add_column = |expr: &mut Expr, is_distinct: bool| {
             let position = exprs.len();
             distinct_args.extend(is_distinct.then_some(position));
@@ -145,7 +147,8 @@ impl Grouping {
             args: vec![expr],
             ..agg::AggregateCall::default()
         });
-        let (mut resolved, mut firsts) = (Vec::new(), Vec::new());
+        let mut resolved = Vec::new();
+        let mut firsts = Vec::new();
         for call in calls.iter().cloned().chain(originals) {
             firsts.push(!group.is_empty() && call.name.eq_ignore_ascii_case("any_value"));
             resolved.push(agg::resolve(ctx, call)?);

@@ -48,7 +48,8 @@ impl Grouping {
     pub fn single_group(self, phase: AggregatePhase, rows: Batches) -> Result<Batches> {
         let accumulators = self.calls.iter().map(|call| call.function.create_accumulator());
         let accumulators = accumulators.collect::<Result<_, _>>().map_err(from_datafusion)?;
-        let (schema, memory) = (self.schema(phase)?, self.ctx.memory.reserve());
+        let schema = self.schema(phase)?;
+        let memory = self.ctx.memory.reserve();
         Ok(run(SingleGroup { grouping: self, phase, schema, accumulators, memory }, rows))
     }
 
@@ -185,16 +186,18 @@ struct GroupStates {
 
 fn accumulator(call: &GroupAggregate) -> Result<Box<dyn GroupsAccumulator>> {
     let function = Arc::clone(&call.function);
-    Ok(match function.groups_accumulator_supported() {
-        true => function.create_groups_accumulator().map_err(from_datafusion)?,
-        false => Box::new(GroupsAccumulatorAdapter::new(move || function.create_accumulator())),
+    Ok(if function.groups_accumulator_supported() {
+        function.create_groups_accumulator().map_err(from_datafusion)?
+    } else {
+        Box::new(GroupsAccumulatorAdapter::new(move || function.create_accumulator()))
     })
 }
 
 impl GroupStates {
     fn new(grouping: Grouping, phase: AggregatePhase) -> Result<GroupStates> {
         let accumulators = grouping.calls.iter().map(accumulator).collect::<Result<_>>()?;
-        let (schema, memory) = (grouping.schema(phase)?, grouping.ctx.memory.reserve());
+        let schema = grouping.schema(phase)?;
+        let memory = grouping.ctx.memory.reserve();
         Ok(GroupStates { grouping, phase, schema, accumulators, memory })
     }
 
@@ -310,7 +313,8 @@ impl HashGrouper {
     /// If all key columns are dictionary-encoded, returns the first row of each code combination and the
     /// combination number of every row.
     fn combinations(&self, rows: &RecordBatch) -> Option<(BooleanBuffer, Vec<usize>)> {
-        let (mut combined, mut count) = (vec![0u16; rows.num_rows()], 1);
+        let mut combined = vec![0u16; rows.num_rows()];
+        let mut count = 1;
         for index in &self.key_columns {
             let column = rows.column(*index).as_dictionary_opt::<UInt8Type>()?;
             let values = column.values().len();
@@ -321,7 +325,8 @@ impl HashGrouper {
         }
         let mut firsts = BooleanBufferBuilder::new(combined.len());
         firsts.append_n(combined.len(), false);
-        let (mut slots, mut seen) = (vec![usize::MAX; count], 0);
+        let mut slots = vec![usize::MAX; count];
+        let mut seen = 0;
         let combination_ids = combined.iter().enumerate().map(|(row, combined)| {
             let slot = &mut slots[usize::from(*combined)];
             if *slot == usize::MAX {

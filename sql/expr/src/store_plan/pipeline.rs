@@ -72,7 +72,8 @@ fn apply_step(
         }
         StoreStep::Aggregate { group, calls, streaming } => {
             let grouping = Grouping::new(group, calls, &schema, &ctx)?;
-            let (schema, phase) = (grouping.partial_schema()?, AggregatePhase::Partial);
+            let schema = grouping.partial_schema()?;
+            let phase = AggregatePhase::Partial;
             let groups = match (group.is_empty(), streaming) {
                 (true, _) => grouping.single_group(phase, rows)?,
                 (false, true) => grouping.stream_aggregate(phase, rows)?,

@@ -86,9 +86,10 @@ fn check_step(step: &StoreStep, ctx: &EvalContext) -> Result<()> {
             params_in_range &= !matches!(part, Expr::Param { index, .. } if *index >= ctx.params.len());
             params_in_range
         });
-        match can_push_down(expr) && params_in_range {
-            true => Ok(()),
-            false => Err(malformed(format!("{expr} cannot be evaluated in a store"))),
+        if can_push_down(expr) && params_in_range {
+            Ok(())
+        } else {
+            Err(malformed(format!("{expr} cannot be evaluated in a store")))
         }
     };
     match step {
@@ -138,12 +139,14 @@ fn decode_scan(scan: copr::Scan) -> Result<(ScanSpec, bool)> {
     };
     let part = |part: copr::IndexPart| -> Result<ScanIndexPart> {
         let field_type = decode_type(part.r#type)?;
-        let (column_id, prefix_len) = (part.column_id, part.prefix_len);
+        let column_id = part.column_id;
+        let prefix_len = part.prefix_len;
         Ok(ScanIndexPart { column_id, field_type, prefix_len, descending: part.descending })
     };
-    let source = match scan.is_index {
-        false => ScanSource::Rows,
-        true => ScanSource::Entries(scan.parts.into_iter().map(part).collect::<Result<_>>()?),
+    let source = if scan.is_index {
+        ScanSource::Entries(scan.parts.into_iter().map(part).collect::<Result<_>>()?)
+    } else {
+        ScanSource::Rows
     };
     let spec = ScanSpec { source, columns: scan.columns.into_iter().map(column).collect::<Result<_>>()? };
     spec.check()?;

@@ -220,7 +220,8 @@ pub fn decode_expr(expr: copr::Expr, input: &[FieldType]) -> Result<Expr> {
 fn decode_call(call: copr::Call, args: Vec<Expr>) -> Result<Expr> {
     let func = registry::function(&call.function);
     let func = func.ok_or_else(|| malformed(format!("unknown function {}", call.function)))?;
-    let (field_type, collation) = (decode_type(call.r#type)?, decode_collation(call.collation)?);
+    let field_type = decode_type(call.r#type)?;
+    let collation = decode_collation(call.collation)?;
     Ok(Expr::call(func, args, field_type, collation))
 }
 
@@ -237,7 +238,8 @@ fn decode_leaf(leaf: Node, input: &[FieldType]) -> Result<Expr> {
             Ok(Expr::column(index, &column.name, field_type))
         }
         Node::Literal(literal) => {
-            let (value, field_type) = (decode_datum(literal.value)?, decode_type(literal.r#type)?);
+            let value = decode_datum(literal.value)?;
+            let field_type = decode_type(literal.r#type)?;
             // Check that the value matches the type.
             crate::array::repeat(&field_type, &value, 1)?;
             Ok(Expr::Literal { value, field_type })

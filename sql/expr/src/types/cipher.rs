@@ -116,7 +116,8 @@ where
             let mut register = u128::from_be_bytes((*iv).into());
             for byte in &mut out {
                 for shift in (0..8).rev() {
-                    let (input, mut block) = (*byte, aes::Block::from(register.to_be_bytes()));
+                    let input = *byte;
+                    let mut block = aes::Block::from(register.to_be_bytes());
                     aes.encrypt_block(&mut block);
                     *byte ^= (block[0] >> 7) << shift;
                     let ciphertext = if encrypts { *byte } else { input };

@@ -42,7 +42,8 @@ pub fn pow10(n: u32) -> I256 {
 
 /// Divides, rounding half away from zero.
 fn div_round(value: I256, divisor: I256) -> I256 {
-    let (quotient, rest) = (value / divisor, value % divisor);
+    let quotient = value / divisor;
+    let rest = value % divisor;
     if rest.abs() >= divisor.abs() - rest.abs() {
         if (value < 0) == (divisor < 0) { quotient + 1 } else { quotient - 1 }
     } else {

@@ -191,9 +191,10 @@ impl FieldType {
     #[must_use]
     pub fn wide_decimal(int_digits: u32, scale: u8) -> FieldType {
         let kept = u32::from(scale).min(DECIMAL_DIGITS_MAX.saturating_sub(int_digits));
-        match kept > u32::from(DECIMAL_SCALE_MAX) {
-            true => FieldType::new(MysqlType::Decimal).with_flen(int_digits + kept).with_decimals(kept as u8),
-            false => FieldType::decimal(int_digits + u32::from(scale), scale),
+        if kept > u32::from(DECIMAL_SCALE_MAX) {
+            FieldType::new(MysqlType::Decimal).with_flen(int_digits + kept).with_decimals(kept as u8)
+        } else {
+            FieldType::decimal(int_digits + u32::from(scale), scale)
         }
     }
 

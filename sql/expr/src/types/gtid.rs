@@ -70,7 +70,8 @@ impl GtidSet {
             let tag = std::str::from_utf8(input.split_off(..tag_bytes)?).ok()?;
             let intervals = set.0.entry((source, tag.to_owned())).or_default();
             for _ in 0..word(input)? {
-                let (first, last) = (word(input)?, word(input)?.checked_sub(1)?);
+                let first = word(input)?;
+                let last = word(input)?.checked_sub(1)?;
                 if first == 0 || first > last || last > NUMBER_MAX {
                     return None;
                 }

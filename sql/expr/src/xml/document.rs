@@ -227,13 +227,14 @@ impl XmlParser<'_> {
     }
 
     fn expect(&self, tok: XmlToken, expected: u8) -> Result<()> {
-        match tok == XmlToken::Punct(expected) {
-            true => Ok(()),
-            false => self.syntax_error(format!(
+        if tok == XmlToken::Punct(expected) {
+            Ok(())
+        } else {
+            self.syntax_error(format!(
                 "{} unexpected ('{}' wanted)",
                 tok.display_name(),
                 char::from(expected)
-            )),
+            ))
         }
     }
 

@@ -197,10 +197,7 @@ impl<'a> XPathParser<'a> {
         if self.depth > DEPTH_MAX {
             return self.syntax_error();
         }
-        let expr = match self.eat("-") {
-            true => XPathExpr::Negate(Box::new(self.signed()?)),
-            false => self.union()?,
-        };
+        let expr = if self.eat("-") { XPathExpr::Negate(Box::new(self.signed()?)) } else { self.union()? };
         self.depth -= 1;
         Ok(expr)
     }
@@ -354,9 +351,10 @@ impl<'a> XPathParser<'a> {
             let condition = self.or()?;
             self.expect("]")?;
             (self.context, self.in_predicate) = (outer, was_inside);
-            nodes = match condition.is_boolean() || matches!(condition, XPathExpr::Nodes(_)) {
-                true => NodeSetExpr::Where(Box::new(nodes), Box::new(condition)),
-                false => NodeSetExpr::At(Box::new(nodes), Box::new(condition)),
+            nodes = if condition.is_boolean() || matches!(condition, XPathExpr::Nodes(_)) {
+                NodeSetExpr::Where(Box::new(nodes), Box::new(condition))
+            } else {
+                NodeSetExpr::At(Box::new(nodes), Box::new(condition))
             };
         }
         Ok(nodes)

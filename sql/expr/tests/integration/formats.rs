@@ -62,8 +62,9 @@ fn value(rng: &mut StdRng, field_type: &FieldType) -> Datum {
         Family::Double => Datum::Double(f64::from(rng.random::<i32>() >> (shift % 32)) / 8.0),
         Family::Decimal => Datum::Decimal(decimal(rng, field_type.flen, field_type.decimals)),
         Family::Time => {
-            let (year, month, day) =
-                (rng.random_range(0..10_000), rng.random_range(1..13), rng.random_range(1..29));
+            let year = rng.random_range(0..10_000);
+            let month = rng.random_range(1..13);
+            let day = rng.random_range(1..29);
             let clock = if field_type.tp == MysqlType::Date {
                 (0, 0)
             } else {
@@ -88,13 +89,15 @@ fn index_keys_preserve_order_and_round_trip() {
         for descending in [false, true] {
             let part = KeyPart { descending, ..KeyPart::new(&field_type) };
             for _ in 0..3_000 {
-                let (a, b) = (value(&mut rng, &field_type), value(&mut rng, &field_type));
+                let a = value(&mut rng, &field_type);
+                let b = value(&mut rng, &field_type);
                 let encode = |v: &Datum| {
                     let mut key = Vec::new();
                     index_key::encode(v, &part, &mut key).unwrap();
                     key
                 };
-                let (ka, kb) = (encode(&a), encode(&b));
+                let ka = encode(&a);
+                let kb = encode(&b);
                 let order = compare_datums(&a, &b, field_type.collation);
                 let order = if descending { order.reverse() } else { order };
                 assert_eq!(ka.cmp(&kb), order, "{a:?} {b:?} as {}", field_type.sql_name());
@@ -165,7 +168,8 @@ fn sort_keys_agree_with_comparisons() {
     let mut rng = StdRng::seed_from_u64(3);
     for collation in Collation::ALL.iter().copied() {
         for _ in 0..5_000 {
-            let (a, b) = (text(&mut rng, collation), text(&mut rng, collation));
+            let a = text(&mut rng, collation);
+            let b = text(&mut rng, collation);
             let by_key = collation.sort_key(a.as_bytes()).cmp(&collation.sort_key(b.as_bytes()));
             let order = collation.compare(a.as_bytes(), b.as_bytes());
             assert_eq!(order, by_key, "{a:?} {b:?} in {collation}");
@@ -181,8 +185,10 @@ fn sort_keys_agree_with_comparisons() {
 fn decimal_arithmetic_matches_integer_arithmetic() {
     let mut rng = StdRng::seed_from_u64(4);
     for _ in 0..5_000 {
-        let (a, b) = (decimal(&mut rng, 18, 4), decimal(&mut rng, 18, 4));
-        let (x, y) = (a.unscaled_i128().unwrap(), b.unscaled_i128().unwrap());
+        let a = decimal(&mut rng, 18, 4);
+        let b = decimal(&mut rng, 18, 4);
+        let x = a.unscaled_i128().unwrap();
+        let y = b.unscaled_i128().unwrap();
         assert_eq!(a.add(&b).unwrap().unscaled_i128(), Some(x + y));
         assert_eq!(a.sub(&b).unwrap().unscaled_i128(), Some(x - y));
         assert_eq!(a.mul(&b).unwrap(), Decimal::from_i128(x * y, 8));

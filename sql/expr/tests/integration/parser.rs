@@ -358,7 +358,8 @@ impl Parser<'_> {
         use MysqlType as T;
         let Some(Token::Word(name)) = self.peek().cloned() else { panic!("type expected") };
         self.pos += 1;
-        let (mut numbers, mut elems) = (Vec::new(), Vec::new());
+        let mut numbers = Vec::new();
+        let mut elems = Vec::new();
         if self.eat_op("(") {
             while !self.eat_op(")") {
                 match self.peek().cloned() {

@@ -196,8 +196,10 @@ mod tests {
 
     #[test]
     fn reads_are_counted_by_access_method() {
-        let (stage, mut counters) = (ExecutionStage::default(), StatusCounters::default());
-        let (rows, index) = (IoTarget { table: 1, index: None }, IoTarget { table: 1, index: Some(1) });
+        let stage = ExecutionStage::default();
+        let mut counters = StatusCounters::default();
+        let rows = IoTarget { table: 1, index: None };
+        let index = IoTarget { table: 1, index: Some(1) };
         stage.count_io(rows, |io| io.scans += 1);
         stage.add_fetched(rows, 10);
         stage.count_io(index, |io| io.searches += 1);

@@ -472,7 +472,8 @@ impl<'a> Parser<'a> {
 
     /// `[schema.]name` of a routine, trigger or event, as it is stored.
     pub fn program_name(&mut self) -> Result<ObjectName> {
-        let (ObjectName { schema, name }, case) = (self.written_name()?, self.options.name_case);
+        let ObjectName { schema, name } = self.written_name()?;
+        let case = self.options.name_case;
         Ok(ObjectName { schema: schema.map(|schema| case.stored(schema)), name })
     }
 

@@ -279,12 +279,11 @@ impl Parser<'_> {
         if self.eat(Tok::RParen) {
             return Ok(Vec::new());
         }
-        let columns = self.comma_list(|p| match p.is(Tok::UserVar) {
-            true => {
+        let columns = self.comma_list(|p| {
+            if p.is(Tok::UserVar) {
                 let token = p.bump();
                 Ok(LoadTarget::UserVar(p.user_var_name(token)?))
-            }
-            false => {
+            } else {
                 let ColumnName { name, .. } = p.column_name()?;
                 Ok(LoadTarget::Column(name as Ident))
             }

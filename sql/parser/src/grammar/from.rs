@@ -168,9 +168,8 @@ impl Parser<'_> {
             return Ok(Parenthesized::Query(Box::new(self.paren_query()?)));
         }
         self.expect(Tok::LParen)?;
-        let first = match self.is(Tok::LParen) {
-            false => self.table_factor()?,
-            true => match self.nested(Self::parenthesized)? {
+        let first = if self.is(Tok::LParen) {
+            match self.nested(Self::parenthesized)? {
                 Parenthesized::Query(first) if self.is(Tok::RParen) || self.continues_query() => {
                     let query = Box::new(self.query_after_operand(first)?);
                     self.expect(Tok::RParen)?;
@@ -178,7 +177,9 @@ impl Parser<'_> {
                 }
                 Parenthesized::Query(query) => self.derived(query, false)?,
                 Parenthesized::Tables(tables) => TableRef::List(tables),
-            },
+            }
+        } else {
+            self.table_factor()?
         };
         let mut tables = vec![self.joins(first)?];
         while self.eat(Tok::Comma) {

@@ -187,7 +187,8 @@ impl Parser<'_> {
             return Ok(None);
         }
         self.expect(Tok::LParen)?;
-        let (mut elapsed_ms, mut action) = (None, None);
+        let mut elapsed_ms = None;
+        let mut action = None;
         while let Some(word) = self.eat_any(&["EXEC_ELAPSED", "ACTION", "WATCH", "RU", "PROCESSED_KEYS"]) {
             self.eat(Tok::Eq);
             match word {

@@ -218,9 +218,10 @@ impl Parser<'_> {
             return Ok(SetRole::None);
         }
         if self.eat_kw("ALL") {
-            return Ok(match self.eat_kw("EXCEPT") {
-                true => SetRole::AllExcept(self.comma_list(Self::account)?),
-                false => SetRole::All,
+            return Ok(if self.eat_kw("EXCEPT") {
+                SetRole::AllExcept(self.comma_list(Self::account)?)
+            } else {
+                SetRole::All
             });
         }
         Ok(SetRole::Roles(self.comma_list(Self::account)?))

@@ -312,9 +312,10 @@ impl Parser<'_> {
         self.bump();
         // `mysqladmin refresh` also resets the relay log, which Rutile does not have.
         if self.eat_any(&["REPLICA", "SLAVE"]).is_some() && !self.eat(Tok::Comma) {
-            return match self.eat_kw("ALL") {
-                true => self.for_channel(ReplicaStatement::Reset),
-                false => self.unsupported("RESET REPLICA without ALL"),
+            return if self.eat_kw("ALL") {
+                self.for_channel(ReplicaStatement::Reset)
+            } else {
+                self.unsupported("RESET REPLICA without ALL")
             };
         }
         match self.eat_any(&["BINARY", "MASTER"]) {

@@ -500,9 +500,10 @@ impl<'a> Digest<'a> {
             upper.make_ascii_uppercase();
             TOKENS.keywords.get(std::str::from_utf8(upper).ok()?).copied()
         });
-        let before_paren = match options.ignore_space {
-            true => following.trim_ascii_start().first() == Some(&b'('),
-            false => following.first() == Some(&b'('),
+        let before_paren = if options.ignore_space {
+            following.trim_ascii_start().first() == Some(&b'(')
+        } else {
+            following.first() == Some(&b'(')
         };
         let keyword = keyword.filter(|(_, is_function)| before_paren || !is_function);
         let name = String::from_utf8_lossy(text);

@@ -145,7 +145,8 @@ impl Shape {
     fn position(&self, span: Range<usize>) -> Option<LiteralPosition> {
         let index = self.literals.binary_search_by_key(&span.start, |literal| literal.span.start).ok()?;
         let number = self.arguments.partition_point(|argument| argument.literals.end <= index);
-        let (literal, argument) = (&self.literals[index], &self.arguments[number]);
+        let literal = &self.literals[index];
+        let argument = &self.arguments[number];
         let element = index - argument.literals.start;
         let is_in_later_row = matches!(argument.kind, ArgumentKind::Rows { count } if element >= argument.literals.len() / count);
         (literal.span == span && !is_in_later_row).then_some(LiteralPosition {
@@ -359,7 +360,8 @@ impl<'a> Scanner<'a> {
 
     /// Consumes a whole element of a list if it is a literal, a negative number or a constant such as NULL.
     fn element(&mut self) -> Option<Range<usize>> {
-        let (saved, sign) = (self.checkpoint(), self.token.start);
+        let saved = self.checkpoint();
+        let sign = self.token.start;
         let is_signed = self.eat(Tok::Minus).is_some();
         let is_literal = match self.token.kind {
             _ if self.follows_comment() => false,
@@ -415,7 +417,8 @@ impl<'a> Scanner<'a> {
 
     /// `((element, element, …), …)`, where all rows have the same length.
     fn row_list(&mut self) -> Option<ArgumentKind> {
-        let (start, mut length) = (self.token.start, 1);
+        let start = self.token.start;
+        let mut length = 1;
         self.eat(Tok::LParen)?;
         let width = self.elements().filter(|width| *width > 1)?;
         while self.eat(Tok::Comma).is_some() {
@@ -443,7 +446,8 @@ impl<'a> Scanner<'a> {
     /// `(…), (…), …`, where all rows have the key of the first.
     fn rows(&mut self) -> Option<ArgumentKind> {
         self.copy(self.token.start)?;
-        let (start, mut count) = (self.shape.key.len(), 1);
+        let start = self.shape.key.len();
+        let mut count = 1;
         self.row()?;
         let end = self.shape.key.len();
         while self.token.kind == Tok::Comma {
@@ -463,9 +467,11 @@ impl<'a> Scanner<'a> {
     /// Consumes one parenthesized row and appends its key.
     fn row(&mut self) -> Option<()> {
         self.eat(Tok::LParen)?;
-        let (mut depth, mut starts_value) = (1, true);
+        let mut depth = 1;
+        let mut starts_value = true;
         while depth > 0 {
-            let (kind, start) = (self.token.kind, self.token.start);
+            let kind = self.token.kind;
+            let start = self.token.start;
             if self.follows_comment() || matches!(kind, Tok::Eof | Tok::Error | Tok::Semicolon | Tok::Param) {
                 return None;
             }

@@ -151,7 +151,8 @@ fn set_method(case: NameCase, plan: &mut LogicalPlan, tables: &[String], method:
 /// written. Outer joins are not reordered.
 fn apply_leading(case: NameCase, plan: LogicalPlan, tables: &[String]) -> LogicalPlan {
     let hint_position = |plan: &LogicalPlan| tables.iter().position(|name| is_named(case, plan, name));
-    let (mut nodes, mut conditions) = (Vec::new(), Vec::new());
+    let mut nodes = Vec::new();
+    let mut conditions = Vec::new();
     flatten(plan, &mut nodes, &mut conditions);
     nodes.sort_by_key(|node| hint_position(node).unwrap_or(usize::MAX));
     let mut nodes = nodes.into_iter();

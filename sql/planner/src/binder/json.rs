@@ -167,7 +167,8 @@ impl Binder<'_> {
                 }
             })
         };
-        let (on_empty, on_error) = (bind_fallback(&value.on_empty)?, bind_fallback(&value.on_error)?);
+        let on_empty = bind_fallback(&value.on_empty)?;
+        let on_error = bind_fallback(&value.on_error)?;
         parse_path(&value.path)?;
         Ok(value::call(document, &value.path, ty, on_empty, on_error))
     }

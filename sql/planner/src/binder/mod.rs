@@ -119,7 +119,8 @@ fn plan_statement(
         }
     };
     let target = Box::new(target);
-    let (uses, routines) = (target.uses.clone(), target.routines.clone());
+    let uses = target.uses.clone();
+    let routines = target.routines.clone();
     let properties = if explain.analyze { target.properties } else { PlanProperties::default() };
     let columns = format.columns(explain.analyze).into_iter().enumerate();
     let columns = columns.map(|(id, (title, ty))| OutputColumn::computed(id, title, ty));
@@ -173,7 +174,8 @@ pub fn explain_format(explain: &ast::Explain, ctx: BindContext<'_>) -> Result<Fo
 ///
 /// Fails if a name cannot be resolved, a privilege is missing, or the statement is semantically invalid.
 pub fn bind(statement: &ast::Statement, params: usize, ctx: BindContext<'_>) -> Result<BoundStatement> {
-    let (mut variable_scales, mut passes) = (VariableScales::default(), 0);
+    let mut variable_scales = VariableScales::default();
+    let mut passes = 0;
     let earlier_warnings = ctx.eval.warnings.count();
     loop {
         let mut binder = Binder::new(ctx, params);
@@ -510,7 +512,8 @@ impl<'a> Binder<'a> {
 
     /// Combines the statement's body with everything that was collected while it was bound.
     fn finish(self, statement: LogicalStatement, found_rows_limit: Option<LimitClause>) -> BoundStatement {
-        let (uses, mut properties) = (self.uses.finish(), self.properties);
+        let uses = self.uses.finish();
+        let mut properties = self.properties;
         properties.runs_programs = self.routines.iter().any(|used| used.slot.is_some())
             || uses.iter().any(|used| used.writes && !used.table.triggers.is_empty());
         properties.assigns_variables |= properties.runs_programs;

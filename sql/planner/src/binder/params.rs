@@ -159,20 +159,21 @@ impl Binder<'_> {
         let mut bound = vec![Expr::null(); operands.len()];
         let mut untyped = Vec::new();
         for (position, operand) in operands.iter().enumerate() {
-            match is_untyped(operand) {
-                true => untyped.push(position),
-                false if first_branch.is_some_and(|first| position >= first) => {
-                    bound[position] = self.bind_branch(operand, names)?;
-                }
-                false => bound[position] = self.bind_expr(operand, names)?,
+            if is_untyped(operand) {
+                untyped.push(position)
+            } else if first_branch.is_some_and(|first| position >= first) {
+                bound[position] = self.bind_branch(operand, names)?;
+            } else {
+                bound[position] = self.bind_expr(operand, names)?;
             }
         }
         if untyped.is_empty() {
             return Ok(bound);
         }
-        let context = match untyped.len() == operands.len() {
-            true => self.parameter_context.clone(),
-            false => exact_context(bound.iter().map(Expr::field_type), first_branch == Some(0)),
+        let context = if untyped.len() == operands.len() {
+            self.parameter_context.clone()
+        } else {
+            exact_context(bound.iter().map(Expr::field_type), first_branch == Some(0))
         };
         for position in untyped {
             bound[position] = self.bind_in_context(operands[position], context.clone(), names)?;

@@ -156,7 +156,8 @@ impl Scope {
                 && !(name.table.is_none() && candidate.coalesced)
                 && is_eligible(candidate.column.id)
         });
-        let (first, second) = (found.next(), found.next());
+        let first = found.next();
+        let second = found.next();
         if second.is_some() {
             return Err(Error::AmbiguousColumn {
                 column: name.to_string(),
@@ -190,7 +191,8 @@ impl ScopeChain {
         if provides_column(self) || (columns.is_empty() && allowed_here) {
             return None;
         }
-        let (mut target, mut chain) = (None, self.outer.as_deref());
+        let mut target = None;
+        let mut chain = self.outer.as_deref();
         while let Some(level) = chain {
             if level.aggregates.borrow().is_some() {
                 target = Some(level);

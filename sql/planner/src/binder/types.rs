@@ -51,7 +51,8 @@ impl Binder<'_> {
             TypeName::Unsigned => FieldType::bigint_unsigned(),
             TypeName::Signed => FieldType::bigint(),
             TypeName::Decimal => {
-                let (precision, scale) = (ty.length.unwrap_or(10), ty.decimals.unwrap_or(0));
+                let precision = ty.length.unwrap_or(10);
+                let scale = ty.decimals.unwrap_or(0);
                 if precision > 65 {
                     let max = 65;
                     return Err(Error::TooBigPrecision { precision, column: "".into(), max });

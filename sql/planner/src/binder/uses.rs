@@ -123,9 +123,10 @@ impl UseRecorder {
 
     /// Starts the query of a view. `select` is its query block if the view is mergeable.
     pub fn enter_view(&mut self, reference: usize, view: &ViewInfo, select: Option<&ast::Select>) {
-        let principal = match view.by_invoker {
-            true => self.references[reference].used.definer.clone(),
-            false => Some(Arc::new(view.definer.clone())),
+        let principal = if view.by_invoker {
+            self.references[reference].used.definer.clone()
+        } else {
+            Some(Arc::new(view.definer.clone()))
         };
         self.views.push(OpenView { reference, principal, select: select.map(std::ptr::from_ref) });
     }

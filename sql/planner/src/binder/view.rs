@@ -86,7 +86,8 @@ pub fn check_view_sources(db: &str, table: &Arc<TableInfo>, ctx: BindContext<'_>
     let view = ViewInfo { by_invoker: true, ..ViewInfo::clone(view) };
     ctx.eval.interruptible(|| binder.bind_view(db, table, &view, &table.name))?;
     binder.uses.read_all_view_columns();
-    let (accounts, mut is_allowed) = (ctx.schema.accounts(), true);
+    let accounts = ctx.schema.accounts();
+    let mut is_allowed = true;
     for used in binder.uses.finish() {
         is_allowed &=
             used.definer.iter().all(|definer| used.check(&definer_access(definer, accounts)).is_ok());
@@ -401,9 +402,10 @@ impl Binder<'_> {
 
     /// Returns the error for an assignment to a column that is not a base table column.
     pub(super) fn not_updatable(&self, column: &OutputColumn) -> Error {
-        match self.view_targets.computed.contains(&column.id) {
-            true => Error::ColumnNotUpdatable { column: column.name.clone() },
-            false => Error::NonUpdatableTable { table: column.table.clone(), statement: "UPDATE" },
+        if self.view_targets.computed.contains(&column.id) {
+            Error::ColumnNotUpdatable { column: column.name.clone() }
+        } else {
+            Error::NonUpdatableTable { table: column.table.clone(), statement: "UPDATE" }
         }
     }
 
@@ -512,7 +514,8 @@ impl Binder<'_> {
             if columns.iter().any(|(scan, other)| (*scan, other.offset) == owner) {
                 return Err(not_insertable());
             }
-            let (name, offset) = (column.name.clone(), owner.1);
+            let name = column.name.clone();
+            let offset = owner.1;
             columns.push((owner.0, TargetColumn { name, offset, in_default_list: true }));
         }
         let mut target_scans: Vec<usize> =

@@ -79,7 +79,8 @@ impl AccessPath {
     /// Returns whether `other` is at least as good in every respect and its ranges come from more filters.
     /// Estimates cannot be trusted to tell such paths apart.
     pub fn is_dominated_by(&self, other: &AccessPath, covering_matters: bool, order_matters: bool) -> bool {
-        let (used, other_used) = (&self.key_match.used, &other.key_match.used);
+        let used = &self.key_match.used;
+        let other_used = &other.key_match.used;
         !used.is_empty()
             && used.len() < other_used.len()
             && used.iter().all(|filter| other_used.contains(filter))
@@ -142,7 +143,8 @@ fn rows_read(scan: &LogicalScan, path: &AccessPath, wanted: f64, matching: f64) 
         return expected;
     }
     let part = path.index.as_ref().and_then(|index| index.columns.get(*points));
-    let (order, desc) = (part.map(|part| part.offset), path.desc != part.is_some_and(|part| part.desc));
+    let order = part.map(|part| part.offset);
+    let desc = path.desc != part.is_some_and(|part| part.desc);
     let offset_of = |id| scan.offset_of(id);
     let before_matches = Estimator::new(&scan.stats, &scan.table, &offset_of, &scan.eval)
         .fraction_before_matches(
@@ -255,7 +257,8 @@ fn match_column(scan: &LogicalScan, offset: usize) -> KeyMatch {
 
 /// Returns a whole column in ascending order as a part of a key.
 fn plain_key_column(scan: &LogicalScan, offset: usize) -> KeyColumn {
-    let (id, ty) = (column_id(scan, offset), scan.table.columns[offset].ty.clone());
+    let id = column_id(scan, offset);
+    let ty = scan.table.columns[offset].ty.clone();
     KeyColumn { id, ty, prefix: false, desc: false, inverted: None, repeated: false }
 }
 
@@ -383,7 +386,8 @@ fn estimate_range_rows(
     key_match: &KeyMatch,
     filters: &[Expr],
 ) -> f64 {
-    let (conditions, table_rows) = (&key_match.conditions, scan.stats.rows.max(1.0));
+    let conditions = &key_match.conditions;
+    let table_rows = scan.stats.rows.max(1.0);
     if key_match.used.is_empty() {
         return table_rows;
     }
@@ -556,7 +560,8 @@ const POINT_KEYS_MAX: usize = 4096;
 
 fn full_keys(index: &Option<Arc<IndexInfo>>, key_match: &KeyMatch) -> Option<Vec<PointKey>> {
     let mut keys: Vec<Vec<Expr>> = vec![Vec::new()];
-    let (mut exact_columns, mut lists) = (0, 0);
+    let mut exact_columns = 0;
+    let mut lists = 0;
     for conditions in &key_match.conditions.columns {
         // Each column must have exactly one condition, so that none contradicts it, and that condition must
         // be exact.

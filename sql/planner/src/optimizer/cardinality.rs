@@ -214,7 +214,8 @@ impl<'p> Estimates<'p> {
     }
 
     fn join_rows(&self, join: &'p LogicalJoin) -> f64 {
-        let (left, right) = (self.rows(&join.left), self.rows(&join.right));
+        let left = self.rows(&join.left);
+        let right = self.rows(&join.right);
         let semi_selectivity = || self.semi_join_selectivity(&join.left, &join.right, &join.filter);
         let inner = || left * right * self.selectivity(&join.left, &join.right, &join.filter);
         match join.kind {
@@ -403,7 +404,8 @@ fn equi_join_pair(condition: &Expr, left: &Schema, right: &Schema) -> Option<(Co
         return None;
     }
     let [a, b] = condition.args() else { return None };
-    let (a, b) = (a.columns(), b.columns());
+    let a = a.columns();
+    let b = b.columns();
     let ([a], [b]) = (a.as_slice(), b.as_slice()) else { return None };
     match () {
         () if left.contains(*a) && right.contains(*b) => Some((*a, *b)),

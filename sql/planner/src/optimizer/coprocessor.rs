@@ -166,7 +166,8 @@ fn with_gather(plan: PhysicalPlan, enabled: bool, options: GatherOptions) -> Phy
     if !enabled {
         return plan;
     }
-    let (schema, rows) = (plan.schema.clone(), plan.rows);
+    let schema = plan.schema.clone();
+    let rows = plan.rows;
     let GatherOptions { keep_order, is_lookup } = options;
     let gather = Gather { input: Box::new(plan), keep_order, is_lookup };
     PhysicalPlan { node: PhysicalNode::Gather(gather), schema, rows }
@@ -205,7 +206,9 @@ fn push_aggregate(node: AggregateNode, make_plan: impl Fn(PhysicalNode) -> Physi
     let input = *node.input;
     match input.node {
         PhysicalNode::Gather(gather) if can_push && can_extend(&gather) => {
-            let (group, calls, is_streaming) = (node.group.clone(), node.calls.clone(), node.is_streaming);
+            let group = node.group.clone();
+            let calls = node.calls.clone();
+            let is_streaming = node.is_streaming;
             let options = GatherOptions { keep_order: is_streaming, ..GatherOptions::from_gather(&gather) };
             let partial = AggregateNode {
                 stage: AggregatePhase::Partial,

@@ -177,7 +177,8 @@ impl JoinGraph {
         else {
             return None;
         };
-        let (l, r) = (left.field_type(), right.field_type());
+        let l = left.field_type();
+        let r = right.field_type();
         let same_type = l.arrow() == r.arrow() && l.family() == r.family() && l.family() != Family::Double;
         let collation_differs =
             l.is_string() && (l.collation != call.collation || r.collation != call.collation);

@@ -7,7 +7,8 @@ use rutile_expr::{Expr, registry};
 
 /// Returns both sides as hash keys, or `None` if they must be compared pair by pair.
 pub fn hash_keys(left: Expr, right: Expr, collation: Collation) -> Option<(Expr, Expr)> {
-    let (l, r) = (left.field_type().clone(), right.field_type().clone());
+    let l = left.field_type().clone();
+    let r = right.field_type().clone();
     // An ENUM or SET that the comparison has not converted to text is compared by its number.
     let number = |expr| registry::cast(expr, FieldType::bigint_unsigned());
     match (l.family(), r.family()) {

@@ -74,7 +74,8 @@ fn visit(mut plan: LogicalPlan, demand: Option<&Demand>, loops: &mut NestedLoops
         }
         return build_best_plan(graph, &trees, loops);
     }
-    let (demand, is_apply) = (input_demand(&plan, demand), matches!(plan, LogicalPlan::Apply(_)));
+    let demand = input_demand(&plan, demand);
+    let is_apply = matches!(plan, LogicalPlan::Apply(_));
     for (position, child) in children_mut(&mut plan).into_iter().enumerate() {
         let input = std::mem::replace(child, LogicalPlan::dual());
         *child = match position {
@@ -193,7 +194,8 @@ fn build_best_plan(
     trees: &HashMap<Mask, JoinTree>,
     loops: &mut NestedLoops<'_>,
 ) -> LogicalPlan {
-    let (count, all_nodes) = (graph.nodes.len(), all_nodes(&graph));
+    let count = graph.nodes.len();
+    let all_nodes = all_nodes(&graph);
     let mut nodes: Vec<Option<JoinNode>> = std::mem::take(&mut graph.nodes).into_iter().map(Some).collect();
     let plan = build(all_nodes, &graph, trees, &mut nodes, loops);
     // Conditions that no join evaluates: they reference no node, or only the graph's single node.
@@ -324,9 +326,12 @@ impl<'g> Search<'g> {
         let dependent = graph.nodes.iter().enumerate().filter(|(_, node)| node.kind != JoinKind::Inner);
         let dependent =
             dependent.map(|(index, node)| (1 << index, dependent_factor(graph, node, &estimates)));
-        let cost = |node: &JoinNode| match exprs::count_nodes(&node.plan) <= COSTED_OPERATORS_MAX {
-            true => plan_cost(&node.plan, None),
-            false => node.rows,
+        let cost = |node: &JoinNode| {
+            if exprs::count_nodes(&node.plan) <= COSTED_OPERATORS_MAX {
+                plan_cost(&node.plan, None)
+            } else {
+                node.rows
+            }
         };
         Search {
             costs: graph.nodes.iter().map(cost).collect(),
@@ -354,11 +359,13 @@ impl<'g> Search<'g> {
 
     /// Returns the trees of the cheapest plan for `demand`, and others, by their sets of nodes.
     fn run(mut self, demand: Option<&Demand>) -> HashMap<Mask, JoinTree> {
-        let (count, all_nodes) = (self.graph.nodes.len(), all_nodes(self.graph));
+        let count = self.graph.nodes.len();
+        let all_nodes = all_nodes(self.graph);
         let mut trees = if count <= EXACT_MAX { self.exact(all_nodes) } else { self.greedy() };
         let (Some(demand), Some(best)) = (demand, trees.get(&all_nodes)) else { return trees };
         let mut best_cost = best.cost + if demand.order.is_empty() { 0.0 } else { best.rows * SORT_COST };
-        let (graph, rows) = (self.graph, best.rows);
+        let graph = self.graph;
+        let rows = best.rows;
         let drivers =
             graph.nodes.iter().zip(self.costs.clone()).enumerate().filter_map(|(index, (node, whole))| {
                 let read = rows_read_for(demand.rows, node.rows, rows);
@@ -393,14 +400,17 @@ impl<'g> Search<'g> {
     /// Joins the other nodes to a `fraction` of the rows of `driver`, which are read at this `cost`. Each step adds
     /// the node that leaves the fewest rows. Returns `None` if a node cannot be read by a nested loop.
     fn pipeline(&mut self, driver: usize, mut cost: f64, fraction: f64) -> Option<Vec<(Mask, JoinTree)>> {
-        let (graph, all_nodes) = (self.graph, all_nodes(self.graph));
-        let (mut joined, mut rows): (Mask, f64) = (1 << driver, graph.nodes[driver].rows);
+        let graph = self.graph;
+        let all_nodes = all_nodes(self.graph);
+        let mut joined: Mask = 1 << driver;
+        let mut rows: f64 = graph.nodes[driver].rows;
         let mut steps = Vec::new();
         while joined != all_nodes {
             let outer_rows = (rows * fraction).max(1.0);
             let mut best: Option<JoinTree> = None;
             for index in node_indexes(all_nodes & !joined) {
-                let (node, added): (&JoinNode, Mask) = (&graph.nodes[index], 1 << index);
+                let node: &JoinNode = &graph.nodes[index];
+                let added: Mask = 1 << index;
                 if node.requires & !joined != 0 || self.adjacent[index] & joined == 0 {
                     continue;
                 }
@@ -412,7 +422,8 @@ impl<'g> Search<'g> {
                     (_, Some(apply)) => (apply, Method::Apply),
                     _ => continue,
                 };
-                let (rows, cost) = (self.estimate_rows(joined | added), cost + outer_rows * each);
+                let rows = self.estimate_rows(joined | added);
+                let cost = cost + outer_rows * each;
                 if best.as_ref().is_none_or(|best| (rows, cost) < (best.rows, best.cost)) {
                     best = Some(JoinTree { rows, cost, sides: Some((joined, added)), method });
                 }
@@ -456,7 +467,8 @@ impl<'g> Search<'g> {
                 }
                 let mut part = (mask - 1) & mask;
                 while part != 0 {
-                    let (left, right) = (sets[part as usize], sets[(mask & !part) as usize]);
+                    let left = sets[part as usize];
+                    let right = sets[(mask & !part) as usize];
                     if left.mask & lowest.mask != 0
                         && (products || left.neighbors & right.mask != 0)
                         && let Some(sides) = left.join_sides(right)
@@ -513,14 +525,15 @@ impl<'g> Search<'g> {
     /// Joins two trees into `rows` rows by the cheapest method: a hash join that builds on the smaller side, an
     /// index join or an Apply.
     fn join(&mut self, (l, r): (Mask, Mask), (left, right): (&JoinTree, &JoinTree), rows: f64) -> JoinTree {
-        let (small, large) = (left.rows.min(right.rows), left.rows.max(right.rows));
+        let small = left.rows.min(right.rows);
+        let large = left.rows.max(right.rows);
         let is_hashed = node_indexes(l).any(|index| self.equated[index] & r != 0);
-        let pairs = match is_hashed {
-            true => 0.0,
-            false if node_indexes(l).any(|index| self.spatially_joined[index] & r != 0) => {
-                small * large * SPATIAL_PAIR_COST
-            }
-            false => small * large * PAIR_COST,
+        let pairs = if is_hashed {
+            0.0
+        } else if node_indexes(l).any(|index| self.spatially_joined[index] & r != 0) {
+            small * large * SPATIAL_PAIR_COST
+        } else {
+            small * large * PAIR_COST
         };
         let mut cost = left.cost + right.cost + HASH_JOIN_COST + small * BUILD_COST + large + pairs;
         let kind = self.graph.nodes[r.trailing_zeros() as usize].kind;
@@ -537,7 +550,8 @@ impl<'g> Search<'g> {
                 cost = cost.min(outer.cost + outer.rows * each);
             }
         }
-        let (mut sides, mut method) = ((l, r), Method::Any);
+        let mut sides = (l, r);
+        let mut method = Method::Any;
         for &(from, into, outer) in directions {
             if outer.cost + outer.rows * APPLY_START_COST < cost
                 && let Some(each) = self.apply_cost(from, into, outer.rows)
@@ -588,8 +602,8 @@ impl<'g> Search<'g> {
         if !left.is_power_of_two() {
             return None;
         }
-        let (nodes, key) =
-            (&self.graph.nodes, (left.trailing_zeros() as usize, subquery.trailing_zeros() as usize));
+        let nodes = &self.graph.nodes;
+        let key = (left.trailing_zeros() as usize, subquery.trailing_zeros() as usize);
         let cost = || find_lookup(&nodes[key.0].plan, &nodes[key.1].on).map(|lookup| lookup.path.cost);
         *self.reverse_lookups.entry(key).or_insert_with(cost)
     }
@@ -611,7 +625,8 @@ impl<'g> Search<'g> {
     /// Returns the cost of one run of a node's probe and the maximum number of runs. Returns `None` if the
     /// conditions do not narrow what it reads, or if an index join reads as little.
     fn estimate_probe(&self, index: usize, conditions: &[Expr]) -> Option<(f64, f64)> {
-        let (loops, JoinNode { plan, kind, .. }) = (self.loops?, &self.graph.nodes[index]);
+        let loops = self.loops?;
+        let JoinNode { plan, kind, .. } = &self.graph.nodes[index];
         if exprs::count_nodes(plan) > COSTED_OPERATORS_MAX || index_join::hinted_method(plan).is_some() {
             return None;
         }

@@ -193,7 +193,8 @@ impl Optimizer<'_> {
     /// Applies the rewrite rules in order.
     fn rewrite(&mut self, mut plan: LogicalPlan) -> Result<LogicalPlan> {
         rules::ctes::set_row_estimates(&mut plan, &self.cte_rows);
-        let (eval, cancel) = (self.eval, self.cancel);
+        let eval = self.eval;
+        let cancel = self.cancel;
         let next_slot = &mut self.next_slot;
         let mut apply = |rule: &mut dyn FnMut(LogicalPlan) -> LogicalPlan| {
             if cancel.is_cancelled() {
@@ -226,7 +227,10 @@ impl Optimizer<'_> {
 
     fn insert(&mut self, plan: InsertPlan<LogicalPlan>) -> Result<InsertPlan> {
         let InsertPlan { db, table, columns, source, defaults, on_duplicate, .. } = plan;
-        let (ignore, replace, partitions, view) = (plan.ignore, plan.replace, plan.partitions, plan.view);
+        let ignore = plan.ignore;
+        let replace = plan.replace;
+        let partitions = plan.partitions;
+        let view = plan.view;
         let view = view.map(|view| view.map_plans(&mut |plan| self.query(plan))).transpose()?;
         let width = 2 * table.columns.len();
         let (source, on_duplicate) = match source {

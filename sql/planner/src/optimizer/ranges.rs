@@ -85,7 +85,8 @@ fn match_columns(columns: &[KeyColumn], filters: &[&Expr]) -> KeyMatch {
     for (position, column) in columns.iter().enumerate() {
         let mut on_column = Vec::new();
         let mut extent = Extent::Range;
-        let (mut used, mut exact_filters) = (Vec::new(), Vec::new());
+        let mut used = Vec::new();
+        let mut exact_filters = Vec::new();
         for (i, filter) in filters.iter().enumerate() {
             let Some(found) = condition_on(filter, false, column) else { continue };
             extent = extent.min(found.extent);
@@ -158,7 +159,8 @@ fn match_branches(
         }
     };
     let position = filters.iter().position(|filter| spans_columns(filter))?;
-    let (mut shared, mut shared_ranges) = (Vec::new(), 0);
+    let mut shared = Vec::new();
+    let mut shared_ranges = 0;
     for filter in filters.iter().filter(|filter| !spans_columns(filter)) {
         if let Some(found) = columns.iter().find_map(|column| condition_on(filter, false, column)) {
             shared_ranges += count_ranges(&found.conditions);
@@ -168,7 +170,8 @@ fn match_branches(
     let mut branches = Vec::new();
     operands(filters[position], "or", &mut branches);
     *budget = budget.checked_sub(branches.len().saturating_mul(shared_ranges))?;
-    let (mut alternatives, mut exact) = (Vec::with_capacity(branches.len()), true);
+    let mut alternatives = Vec::with_capacity(branches.len());
+    let mut exact = true;
     for branch in branches {
         let mut conjuncts = shared.clone();
         operands(branch, "and", &mut conjuncts);
@@ -193,9 +196,10 @@ fn match_branches(
 
 /// Collects the operands of a tree of AND or OR.
 fn operands<'e>(expr: &'e Expr, operator: &str, out: &mut Vec<&'e Expr>) {
-    match expr.function_name() == Some(operator) {
-        true => expr.args().iter().for_each(|arg| operands(arg, operator, out)),
-        false => out.push(expr),
+    if expr.function_name() == Some(operator) {
+        expr.args().iter().for_each(|arg| operands(arg, operator, out))
+    } else {
+        out.push(expr)
     }
 }
 
@@ -250,9 +254,10 @@ fn condition_on(filter: &Expr, negated: bool, column: &KeyColumn) -> Option<Colu
     let is_column = |expr: &Expr| matches!(expr, Expr::Column { index, .. } if *index == id);
     let Expr::Call(call) = filter else {
         // An integer that is used as a condition is compared with zero.
-        let condition = match negated {
-            true => RangeExpr::Cmp { op: RangeOp::Eq, value: Expr::int(0) },
-            false => RangeExpr::NotIn(vec![Expr::int(0)]),
+        let condition = if negated {
+            RangeExpr::Cmp { op: RangeOp::Eq, value: Expr::int(0) }
+        } else {
+            RangeExpr::NotIn(vec![Expr::int(0)])
         };
         let is_integer = is_column(filter) && column.ty.family() == Family::Int && column.inverted.is_none();
         return is_integer.then(|| ColumnMatch::new(condition, true));
@@ -297,7 +302,9 @@ fn conjunction_on(parts: &[Expr], negated: bool, column: &KeyColumn) -> Option<C
 }
 
 fn disjunction_on(parts: &[Expr], negated: bool, column: &KeyColumn) -> Option<ColumnMatch> {
-    let (mut disjuncts, mut extent, mut exact) = (Vec::with_capacity(parts.len()), Extent::List, true);
+    let mut disjuncts = Vec::with_capacity(parts.len());
+    let mut extent = Extent::List;
+    let mut exact = true;
     let is_guard = |part: &Expr| {
         !negated
             && column.inverted.is_none()
@@ -383,7 +390,8 @@ impl KeyForm {
             (Some("cast"), [inner]) if is_column(inner) => true,
             _ => return None,
         };
-        let (from, to) = (&column.ty, operand.field_type());
+        let from = &column.ty;
+        let to = operand.field_type();
         let compares_bytes = call.collation != from.collation
             && call.collation.is_bin()
             && from.collation.charset().name().starts_with("utf8")
@@ -412,9 +420,10 @@ impl KeyForm {
                 // Number 0 has the empty text.
                 let texts = members.iter().map(String::as_bytes).chain([&b""[..]]);
                 let distinct: HashSet<Vec<u8>> = texts.map(|text| from.collation.sort_key(text)).collect();
-                match distinct.len() > members.len() {
-                    true => Some(KeyForm::Text),
-                    false => (from.tp == MysqlType::Enum).then_some(KeyForm::AmbiguousText),
+                if distinct.len() > members.len() {
+                    Some(KeyForm::Text)
+                } else {
+                    (from.tp == MysqlType::Enum).then_some(KeyForm::AmbiguousText)
                 }
             }
             _ => None,

@@ -174,7 +174,8 @@ impl Candidate<'_> {
 
     /// Builds the path for `skip`, whose reads of all rows use these filters.
     fn path(&self, skip: SkipScan, suffix_filters: &[usize]) -> AccessPath {
-        let (scan, parts) = (self.scan, &self.key.columns[..skip.prefix_len]);
+        let scan = self.scan;
+        let parts = &self.key.columns[..skip.prefix_len];
         let selectivity = |used: &[usize]| {
             scan.selectivity(&used.iter().map(|i| scan.filters[*i].clone()).collect::<Vec<_>>())
         };
@@ -192,7 +193,8 @@ impl Candidate<'_> {
             1.0
         };
         let prefixes = (ndv(skip.prefix_len) / ndv(fixed) * fraction).min(in_ranges).max(1.0);
-        let (mut seeks, mut rows) = (1.0, 0.0);
+        let mut seeks = 1.0;
+        let mut rows = 0.0;
         for read in &skip.reads {
             // The seek to a prefix finds its first row.
             if read.rows != SkipRows::First || !read.columns.is_empty() {

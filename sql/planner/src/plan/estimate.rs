@@ -41,7 +41,8 @@ impl ScanEstimate {
     }
 
     fn new(scan: &LogicalScan) -> ScanEstimate {
-        let (table, table_rows) = (Arc::clone(&scan.table), scan.stats.rows);
+        let table = Arc::clone(&scan.table);
+        let table_rows = scan.stats.rows;
         let mut estimate = ScanEstimate { table, table_rows, offsets: Vec::new(), conditions: Vec::new() };
         if !scan.filters.iter().any(|filter| varies(filter, &scan.eval)) {
             return estimate;

@@ -125,7 +125,8 @@ impl ExplainBuilder<'_> {
 
     fn node(&mut self, plan: &PhysicalPlan) -> ExplainNode {
         self.serial += 1;
-        let (serial, task) = (self.serial, self.task);
+        let serial = self.serial;
+        let task = self.task;
         let (name, mut object, mut info) = operator_info(plan);
         if let Some(lock) = plan.access().and_then(|access| access.lock) {
             info = join_non_empty([info, lock_text(lock)]);
@@ -200,13 +201,15 @@ fn operator_info(plan: &PhysicalPlan) -> (&'static str, String, String) {
                 format!("{}({})", call.function.name, exprs(&call.function.args))
             };
             let calls = window.calls.iter().map(call).collect::<Vec<_>>().join(", ");
-            let partition = match window.partition_by.is_empty() {
-                true => String::new(),
-                false => format!("partition by:{}", exprs(&window.partition_by)),
+            let partition = if window.partition_by.is_empty() {
+                String::new()
+            } else {
+                format!("partition by:{}", exprs(&window.partition_by))
             };
-            let order = match window.order_by.is_empty() {
-                true => String::new(),
-                false => format!("order by:{}", sort_keys(&window.order_by)),
+            let order = if window.order_by.is_empty() {
+                String::new()
+            } else {
+                format!("order by:{}", sort_keys(&window.order_by))
             };
             ("Window", String::new(), join_non_empty([format!("funcs:{calls}"), partition, order]))
         }
@@ -245,9 +248,10 @@ fn operator_info(plan: &PhysicalPlan) -> (&'static str, String, String) {
                 format!("{}({distinct}{})", call.name, exprs(&call.args))
             };
             let calls = aggregate.calls.iter().map(call).collect::<Vec<_>>().join(", ");
-            let group = match aggregate.group.is_empty() {
-                true => String::new(),
-                false => format!("group by:{}", exprs(&aggregate.group)),
+            let group = if aggregate.group.is_empty() {
+                String::new()
+            } else {
+                format!("group by:{}", exprs(&aggregate.group))
             };
             let calls = if calls.is_empty() { calls } else { format!("funcs:{calls}") };
             let stage = match aggregate.stage {
@@ -351,9 +355,10 @@ fn ranges(conditions: &AccessConditions, _index: Option<&IndexInfo>) -> String {
         format!("[{}]", columns.collect::<Vec<_>>().join("; "))
     };
     if conditions.keys.is_some() {
-        return match conditions.columns.is_empty() {
-            true => "range:[in(outer keys)]".to_owned(),
-            false => format!("range:[in(outer keys)] then {}", format_columns(&conditions.columns)),
+        return if conditions.columns.is_empty() {
+            "range:[in(outer keys)]".to_owned()
+        } else {
+            format!("range:[in(outer keys)] then {}", format_columns(&conditions.columns))
         };
     }
     if let Some(skip) = &conditions.skip {

@@ -273,9 +273,10 @@ impl<'p> TableBuilder<'p> {
                     (*slot, qualified_name(apply.outer.schema.columns.get(*position)))
                 };
                 self.outer_values.extend(apply.bindings.iter().map(outer_value));
-                match is_subquery {
-                    true => self.add_block("DEPENDENT SUBQUERY", &apply.inner),
-                    false => _ = self.add_derived("DEPENDENT DERIVED", &apply.inner),
+                if is_subquery {
+                    self.add_block("DEPENDENT SUBQUERY", &apply.inner)
+                } else {
+                    _ = self.add_derived("DEPENDENT DERIVED", &apply.inner);
                 }
                 first
             }
@@ -300,7 +301,8 @@ impl<'p> TableBuilder<'p> {
                 first
             }
             N::Aggregate(aggregate) => {
-                let (start, is_over_union) = (self.rows.len(), is_union(&aggregate.input));
+                let start = self.rows.len();
+                let is_over_union = is_union(&aggregate.input);
                 let is_distinct_union = is_over_union && aggregate.calls.is_empty();
                 let mut first = self.add(&aggregate.input, is_distinct_union || !is_over_union);
                 if is_distinct_union {
@@ -433,9 +435,10 @@ impl<'p> TableBuilder<'p> {
             }
         }
         let is_possible = |index: &IndexInfo| {
-            let is_compared = match index.kind.is_btree() {
-                true => index.columns.first().is_some_and(|part| compared.contains(&part.offset)),
-                false => reads.iter().any(|(read, _)| read.id == index.id),
+            let is_compared = if index.kind.is_btree() {
+                index.columns.first().is_some_and(|part| compared.contains(&part.offset))
+            } else {
+                reads.iter().any(|(read, _)| read.id == index.id)
             };
             index.state.is_public() && !index.invisible && is_compared
         };
@@ -500,10 +503,12 @@ impl<'p> TableBuilder<'p> {
             None if is_range => return ("range", Vec::new()),
             None => points,
         };
-        match is_unique && refs.len() >= index.columns.len() {
-            true if refs.iter().all(|entry| entry == "const") => ("const", refs),
-            true => ("eq_ref", refs),
-            false => ("ref", refs),
+        if !(is_unique && refs.len() >= index.columns.len()) {
+            ("ref", refs)
+        } else if refs.iter().all(|entry| entry == "const") {
+            ("const", refs)
+        } else {
+            ("eq_ref", refs)
         }
     }
 

@@ -295,9 +295,10 @@ impl TreeBuilder<'_> {
                 self.with_filter(step, &get.filter, &output_columns)
             }
             PhysicalNode::TableReader(reader) => {
-                let mut step = match reader.conditions.is_full() {
-                    true => table_scan(&reader.access),
-                    false => self.reader("Index", &reader.access, None, &reader.conditions, reader.desc),
+                let mut step = if reader.conditions.is_full() {
+                    table_scan(&reader.access)
+                } else {
+                    self.reader("Index", &reader.access, None, &reader.conditions, reader.desc)
                 };
                 step.rows = Some(reader.scanned);
                 self.with_filter(step, &reader.filter, &output_columns)
@@ -408,16 +409,17 @@ impl TreeBuilder<'_> {
                 let calls: Vec<String> = visible.map(call).collect();
                 let name = if aggregate.group.is_empty() { "Aggregate" } else { "Group aggregate" };
                 let stage = if aggregate.stage == AggregatePhase::Partial { " in the stores" } else { "" };
-                let text = match calls.is_empty() {
-                    true => format!("Group (no aggregates){stage}"),
-                    false => format!("{name}{stage}: {}", calls.join(", ")),
+                let text = if calls.is_empty() {
+                    format!("Group (no aggregates){stage}")
+                } else {
+                    format!("{name}{stage}: {}", calls.join(", "))
                 };
                 let properties = json!({ "access_type": "aggregate", "functions": calls, "group_by": !aggregate.group.is_empty() });
                 ExplainStep::new(text, properties).with_inputs([self.node(&aggregate.input)])
             }
             PhysicalNode::HashJoin(hash) => {
-                let (left, right): (Vec<_>, Vec<_>) =
-                    (hash.left.schema.columns.iter().collect(), hash.right.schema.columns.iter().collect());
+                let left: Vec<_> = hash.left.schema.columns.iter().collect();
+                let right: Vec<_> = hash.right.schema.columns.iter().collect();
                 let on =
                     |(l, r): &(Expr, Expr)| format!("({} = {})", self.sql(l, &left), self.sql(r, &right));
                 let on = hash.on.iter().map(on).collect::<Vec<_>>().join(", ");
@@ -569,12 +571,11 @@ impl TreeBuilder<'_> {
         let parts = parts
             .map(|(position, (name, column_conditions))| self.key_part(name, column_conditions, position));
         let parts: Vec<String> = parts.collect();
-        let mut step = match columns.iter().all(is_point) {
-            true => self.lookup(&format!("{name} lookup"), access, index, parts.join(", ")),
-            false => {
-                let ranges = parts.iter().map(|part| format!("({part})")).collect::<Vec<_>>().join(" AND ");
-                self.range(&format!("{name} range scan"), access, index, ranges)
-            }
+        let mut step = if columns.iter().all(is_point) {
+            self.lookup(&format!("{name} lookup"), access, index, parts.join(", "))
+        } else {
+            let ranges = parts.iter().map(|part| format!("({part})")).collect::<Vec<_>>().join(" AND ");
+            self.range(&format!("{name} range scan"), access, index, ranges)
         };
         step.operation.push_str(reverse);
         step
@@ -583,7 +584,9 @@ impl TreeBuilder<'_> {
     /// Prints the conditions on one key column.
     fn key_part(&self, name: &str, conditions: &[RangeExpr], position: usize) -> String {
         let value = |value: &Expr| self.sql(value, &[]);
-        let (mut low, mut high, mut parts) = (None, None, Vec::new());
+        let mut low = None;
+        let mut high = None;
+        let mut parts = Vec::new();
         for condition in conditions {
             match condition {
                 RangeExpr::Cmp { op: RangeOp::Gt, value: v } => low = Some(format!("{} < ", value(v))),

@@ -447,9 +447,12 @@ impl LimitClause {
         let total = match &self.offset {
             None => count.clone(),
             Some(offset) if is_limit_slot(offset) || is_limit_slot(count) => {
-                let term = |expr: &Expr| match is_limit_slot(expr) {
-                    true => Some(expr.clone()),
-                    false => number(expr).filter(|number| *number <= i64::from(u32::MAX)).map(Expr::int),
+                let term = |expr: &Expr| {
+                    if is_limit_slot(expr) {
+                        Some(expr.clone())
+                    } else {
+                        number(expr).filter(|number| *number <= i64::from(u32::MAX)).map(Expr::int)
+                    }
                 };
                 registry::resolve(&EvalContext::default(), "+", vec![term(offset)?, term(count)?]).ok()?
             }

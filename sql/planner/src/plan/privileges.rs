@@ -84,7 +84,8 @@ impl TableUse {
     ///
     /// Fails with error 1142.
     pub fn check_table(&self, access: &SecurityContext) -> Result<()> {
-        let (db, table) = (&self.db, &self.table);
+        let db = &self.db;
+        let table = &self.table;
         if !needs_privileges(db, table) {
             return Ok(());
         }
@@ -101,7 +102,8 @@ impl TableUse {
     ///
     /// Fails with error 1143, or with 1142 for a column that the statement does not name.
     pub fn check_columns(&self, access: &SecurityContext) -> Result<()> {
-        let (db, table) = (&self.db, &self.table);
+        let db = &self.db;
+        let table = &self.table;
         if !needs_privileges(db, table) {
             return Ok(());
         }

@@ -121,12 +121,11 @@ fn add_tables<'s>(
         kind @ ("join" | "hash" | "limit" | "filter") => {
             let condition = (kind == "filter").then(|| text(step, "condition"));
             for input in inputs {
-                match is_listed(input) {
-                    true => {
-                        subqueries.extend(input.inputs.iter().filter(|step| step.heading.is_some()));
-                        add_tables(input, condition, tables, subqueries, selects);
-                    }
-                    false => tables.push(derived_table(input, selects)),
+                if is_listed(input) {
+                    subqueries.extend(input.inputs.iter().filter(|step| step.heading.is_some()));
+                    add_tables(input, condition, tables, subqueries, selects);
+                } else {
+                    tables.push(derived_table(input, selects))
                 }
             }
             return;

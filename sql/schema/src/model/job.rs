@@ -216,9 +216,10 @@ impl Interruptions {
     /// Adds an interruption at `position`.
     #[must_use]
     pub fn and_one_at(self, position: (JobStage, u64)) -> Interruptions {
-        match position > self.position {
-            true => Interruptions { count: 1, position },
-            false => Interruptions { count: self.count + 1, ..self },
+        if position > self.position {
+            Interruptions { count: 1, position }
+        } else {
+            Interruptions { count: self.count + 1, ..self }
         }
     }
 }

@@ -413,9 +413,10 @@ impl TableInfo {
 
     /// Returns the change that rolls back a table change that has not modified the definition.
     pub fn undo_change(&self, database: DatabaseId) -> CatalogChange {
-        match self.change.is_some_and(|change| change.creates) {
-            true => CatalogChange::DropTable(database, self.id),
-            false => CatalogChange::PutTable(database, Arc::new(TableInfo { change: None, ..self.clone() })),
+        if self.change.is_some_and(|change| change.creates) {
+            CatalogChange::DropTable(database, self.id)
+        } else {
+            CatalogChange::PutTable(database, Arc::new(TableInfo { change: None, ..self.clone() }))
         }
     }
 
@@ -566,9 +567,10 @@ pub enum ColumnDefault {
 impl ColumnDefault {
     /// Creates a constant default from a value of the column's type.
     pub fn constant(value: &Datum, ty: &FieldType) -> ColumnDefault {
-        ColumnDefault::Value(match ty.tp == MysqlType::Bit || ty.is_binary_string() {
-            true => format::to_bytes(value, ty),
-            false => format::to_text(value, ty).into_bytes(),
+        ColumnDefault::Value(if ty.tp == MysqlType::Bit || ty.is_binary_string() {
+            format::to_bytes(value, ty)
+        } else {
+            format::to_text(value, ty).into_bytes()
         })
     }
 

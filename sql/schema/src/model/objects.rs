@@ -119,7 +119,8 @@ impl Objects {
     /// Adds a database. It takes over the tables of the one with the same ID, or else with the same name: `mysql`
     /// has both system tables and stored tables.
     pub fn put_database(&mut self, info: DatabaseInfo) {
-        let (id, name) = (info.id, self.name_case.database_key(&info.name).into_owned());
+        let id = info.id;
+        let name = self.name_case.database_key(&info.name).into_owned();
         let old = self.database_by_id(id).or_else(|| self.databases.get(&name)).map(|old| old.info.id);
         let tables = old.map_or_else(Vec::new, |old| self.take_database(old));
         if !is_plain_name(&info.name) {
@@ -303,10 +304,13 @@ mod tests {
     }
 
     fn random_changes(model: &mut Model, version: i64, rng: &mut StdRng) -> Vec<CatalogChange> {
-        let (from, to) = (random_name(rng), random_name(rng));
-        let (database, mut changes) = (DatabaseId(from.0), Vec::new());
+        let from = random_name(rng);
+        let to = random_name(rng);
+        let database = DatabaseId(from.0);
+        let mut changes = Vec::new();
         let id_at = |name: (i64, i64)| model.get(&name).map(|table| table.id);
-        let (source, target) = (id_at(from), id_at(to));
+        let source = id_at(from);
+        let target = id_at(to);
         match (rng.random_range(0..20_u32), source) {
             (0, _) => {
                 model.retain(|name, _| name.0 != from.0);
@@ -345,7 +349,8 @@ mod tests {
         assert_eq!(schema.all_tables().count(), model.len(), "version {version}");
         assert_eq!(schema.databases().map(|entry| entry.tables.size()).sum::<usize>(), model.len());
         for ((database, name), table) in model {
-            let (database, name) = (format!("dB{database}"), format!("t{name}"));
+            let database = format!("dB{database}");
+            let name = format!("t{name}");
             assert_eq!(schema.permanent(&database, &name), Some(table), "version {version}");
             let mut expected = Vec::new();
             for child in model.values() {
@@ -375,7 +380,9 @@ mod tests {
 
     #[test]
     fn indexes_agree_with_a_model_in_current_and_earlier_versions() {
-        let (mut rng, mut model, mut earlier) = (StdRng::seed_from_u64(1), Model::new(), VecDeque::new());
+        let mut rng = StdRng::seed_from_u64(1);
+        let mut model = Model::new();
+        let mut earlier = VecDeque::new();
         let databases: Vec<_> = (0..DATABASES).map(put_database).collect();
         let mut schema = InfoSchema::empty(NameCase::Insensitive).with_changes(0, &databases);
         for version in 1..=2000 {

@@ -87,7 +87,8 @@ impl InfoSchema {
     /// Returns the foreign keys that reference a table by name, for a table that need not exist.
     pub fn referrers_by_name(&self, database: &str, table: &str) -> Vec<Referrer> {
         let candidates = self.tables_with(TableKey::Parent(NameHash::of(&[database, table])));
-        let (case, parent) = (self.name_case(), (database, table));
+        let case = self.name_case();
+        let parent = (database, table);
         let mut referrers = Vec::new();
         for (database, table) in candidates {
             for (key, info) in table.foreign_keys.iter().enumerate() {

@@ -146,7 +146,8 @@ impl ResourceGroups {
     ///
     /// Fails if the group exists or is missing, if it is built in and may not be changed so, or if an option is invalid.
     pub fn changed_by(&self, statement: &ResourceGroupStatement) -> Result<ResourceGroups> {
-        let (name, key) = (statement.name.clone(), group_key(&statement.name));
+        let name = statement.name.clone();
+        let key = group_key(&statement.name);
         let is_built_in = key == DEFAULT_KEY || key == BACKGROUND_KEY;
         let is_limit = |option: &GroupOption| {
             matches!(

@@ -152,7 +152,9 @@ mod tests {
 
     #[test]
     fn equal_columns_are_shared_until_one_table_changes_them() {
-        let (mut first, second, other) = (table("a"), table("a"), table("b"));
+        let mut first = table("a");
+        let second = table("a");
+        let other = table("b");
         assert!(Arc::ptr_eq(&first.columns.0, &second.columns.0));
         assert_eq!(other.columns[0].comment, "b");
         first.columns[0].comment = "c".into();

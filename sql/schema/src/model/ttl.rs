@@ -80,7 +80,8 @@ mod tests {
     use super::*;
 
     fn ttl(value: u32, unit: &str, job_interval: &str) -> TtlInfo {
-        let (unit, job_interval) = (unit.to_owned(), job_interval.to_owned());
+        let unit = unit.to_owned();
+        let job_interval = job_interval.to_owned();
         TtlInfo { column: ColumnId(1), value, unit, enabled: true, job_interval }
     }
 

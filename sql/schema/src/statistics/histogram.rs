@@ -42,7 +42,8 @@ impl IndexStats {
         low: Option<&RangeBound>,
         high: Option<&RangeBound>,
     ) -> usize {
-        let (quantiles, next) = (self.quantiles_with(keys), keys.len());
+        let quantiles = self.quantiles_with(keys);
+        let next = keys.len();
         let start = quantiles.partition_point(|quantile| {
             let key = &quantile.keys[next];
             *key == NULL_KEY || low.is_some_and(|low| !low.admits_above(key))
@@ -153,6 +154,8 @@ fn interpolate(low: &[u8], high: &[u8], key: &[u8]) -> f64 {
         padded[..len].copy_from_slice(&rest[..len]);
         u64::from_be_bytes(padded) as f64
     };
-    let (low, high, key) = (number(low), number(high), number(key));
+    let low = number(low);
+    let high = number(high);
+    let key = number(key);
     if high <= low { 0.5 } else { ((key - low) / (high - low)).clamp(0.0, 1.0) }
 }

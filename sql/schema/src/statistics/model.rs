@@ -153,16 +153,12 @@ impl TableStats {
 
     /// Returns the percentage of rows that have not been modified since the analysis.
     pub fn healthy_percent(&self) -> f64 {
-        match self.is_pseudo() {
-            true => 0.0,
-            false if self.analyzed_rows < 1.0 => {
-                if self.modified > 0.0 {
-                    0.0
-                } else {
-                    100.0
-                }
-            }
-            false => (100.0 * (1.0 - self.modified / self.analyzed_rows)).max(0.0),
+        if self.is_pseudo() {
+            0.0
+        } else if self.analyzed_rows < 1.0 {
+            if self.modified > 0.0 { 0.0 } else { 100.0 }
+        } else {
+            (100.0 * (1.0 - self.modified / self.analyzed_rows)).max(0.0)
         }
     }
 

@@ -219,7 +219,8 @@ impl<'a> Conjunction<'a> {
         filters: impl IntoIterator<Item = &'e Expr>,
         counted: Counted,
     ) -> Self {
-        let (columns, other_selectivities) = (Vec::new(), Vec::new());
+        let columns = Vec::new();
+        let other_selectivities = Vec::new();
         let mut conjunction = Conjunction { estimator, counted, columns, other_selectivities, unknown: 0 };
         filters.into_iter().for_each(|filter| conjunction.add(filter));
         conjunction
@@ -280,9 +281,10 @@ impl<'a> Conjunction<'a> {
                 let end = RangeBound { key: estimator.key(value, offset), inclusive };
                 let column = self.column(offset);
                 column.has_known_bound |= end.key.is_some() || estimator.eval.peek(value).is_some();
-                match is_low {
-                    true => keep_tighter(&mut column.low, end, true),
-                    false => keep_tighter(&mut column.high, end, false),
+                if is_low {
+                    keep_tighter(&mut column.low, end, true)
+                } else {
+                    keep_tighter(&mut column.high, end, false)
                 }
                 true
             }
@@ -432,7 +434,8 @@ impl Estimator<'_> {
         };
         let average = 1.0 / self.stats.prefix_ndv(index, listed.len())?;
         // A value that is more frequent than average is also more frequent in combinations.
-        let (mut scaled, mut least) = (average, 1.0f64);
+        let mut scaled = average;
+        let mut least = 1.0f64;
         for column in listed {
             let selectivity = column.estimate(self);
             scaled *= selectivity * self.stats.ndv(self.table, column.offset);
@@ -443,7 +446,8 @@ impl Estimator<'_> {
         let Some(combinations) = combinations(listed).filter(|_| has_quantiles) else {
             return Some(scaled.min(least) * of_range);
         };
-        let (step, modified) = (1.0 / stats.quantiles.len() as f64, self.stats.modified_fraction());
+        let step = 1.0 / stats.quantiles.len() as f64;
+        let modified = self.stats.modified_fraction();
         let each = scaled.min(least) / combinations.len() as f64;
         let is_unknown = |bound: &Option<RangeBound>| bound.as_ref().is_some_and(|bound| bound.key.is_none());
         let estimate = |keys: &Vec<&[u8]>| {
@@ -462,9 +466,10 @@ impl Estimator<'_> {
             };
             let count = stats.count_between(keys, range.low.as_ref(), range.high.as_ref());
             let counted = count as f64 * step;
-            let estimate = match count >= RANGE_QUANTILES_MIN {
-                true => counted,
-                false => (equal * of_range).clamp(counted / 2.0, counted + step + modified * equal),
+            let estimate = if count >= RANGE_QUANTILES_MIN {
+                counted
+            } else {
+                (equal * of_range).clamp(counted / 2.0, counted + step + modified * equal)
             };
             estimate.min(equal).min(of_range)
         };
@@ -598,9 +603,10 @@ impl Estimator<'_> {
                     .iter()
                     .map(|disjunct| Conjunction::new(self, [disjunct], counted).selectivity());
                 // Disjuncts on one column are usually mutually exclusive, so their selectivities add up.
-                let selectivity: f64 = match self.same_column(alternatives) {
-                    true => selectivities.sum(),
-                    false => 1.0 - selectivities.map(|part| 1.0 - part.clamp(0.0, 1.0)).product::<f64>(),
+                let selectivity: f64 = if self.same_column(alternatives) {
+                    selectivities.sum()
+                } else {
+                    1.0 - selectivities.map(|part| 1.0 - part.clamp(0.0, 1.0)).product::<f64>()
                 };
                 Some(selectivity.min(1.0))
             }
@@ -616,7 +622,8 @@ impl Estimator<'_> {
             }
             _ if counted == Counted::InRanges => None,
             ("=", [left, right]) => {
-                let (left, right) = (self.offset(left)?, self.offset(right)?);
+                let left = self.offset(left)?;
+                let right = self.offset(right)?;
                 let ndv = self.stats.ndv(self.table, left).max(self.stats.ndv(self.table, right));
                 Some(1.0 / ndv)
             }
@@ -688,7 +695,8 @@ impl Estimator<'_> {
         }
         keys.sort_unstable();
         keys.dedup_by(|a, b| a.is_some() && a == b);
-        let (growth, unseen) = (self.stats.growth(column.ndv), self.stats.unseen_fraction(column));
+        let growth = self.stats.growth(column.ndv);
+        let unseen = self.stats.unseen_fraction(column);
         let fraction = |key: &Option<Vec<u8>>| match key {
             Some(key) => column.equal_fraction(key).max(unseen) / growth,
             None => column.average_fraction() / growth,
@@ -708,8 +716,8 @@ impl Estimator<'_> {
             (Some(column), false, false) => {
                 // New rows continue a column that ascends with the table, and are spread over any other.
                 let growth = (self.stats.rows / self.stats.analyzed_rows.max(1.0) - 1.0).max(0.0);
-                let (analyzed, ascends) =
-                    (column.range_fraction(low, high), column.correlation.max(0.0).powi(2));
+                let analyzed = column.range_fraction(low, high);
+                let ascends = column.correlation.max(0.0).powi(2);
                 let fraction = column.extension_between(growth, low, high).map_or(analyzed, |extension| {
                     (analyzed + ascends * extension * not_null) / (1.0 + ascends * growth)
                 });
@@ -731,7 +739,9 @@ impl Estimator<'_> {
         let ty = &self.table.columns[offset].ty;
         self.column(offset).filter(|_| ty.is_string())?;
         let pattern = self.eval.peek(pattern)?;
-        let (mut prefix, mut chars, mut end) = (String::new(), pattern.as_str()?.chars(), "");
+        let mut prefix = String::new();
+        let mut chars = pattern.as_str()?.chars();
+        let mut end = "";
         while let Some(next) = chars.next() {
             match next {
                 '%' | '_' => {
@@ -896,10 +906,8 @@ mod tests {
         let stats = sample_stats(&table);
         let first = call("=", vec![column(0), Expr::int(500)]);
         let second = call("=", vec![column(1), Expr::int(1)]);
-        let (single, both) = (
-            selectivity(&stats, &table, std::slice::from_ref(&second)),
-            selectivity(&stats, &table, &[first, second]),
-        );
+        let single = selectivity(&stats, &table, std::slice::from_ref(&second));
+        let both = selectivity(&stats, &table, &[first, second]);
         assert!(both < single && both < 0.002 && both > single * 0.002, "{both} of {single}");
     }
 

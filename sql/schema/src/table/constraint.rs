@@ -200,9 +200,10 @@ fn constant(eval: &EvalContext, bytes: &[u8], column: &ColumnInfo) -> Result<Dat
 ///
 /// Fails if the current time is outside the supported range.
 pub fn now(eval: &EvalContext, ty: &FieldType) -> Result<Datum> {
-    let now = match ty.is_timestamp() {
-        true => TimeZone::utc().from_unix_micros(eval.now_micros),
-        false => eval.time_zone.from_unix_micros(eval.now_micros),
+    let now = if ty.is_timestamp() {
+        TimeZone::utc().from_unix_micros(eval.now_micros)
+    } else {
+        eval.time_zone.from_unix_micros(eval.now_micros)
     };
     let now = now.ok_or_else(|| Error::internal("the clock is out of range"))?;
     Ok(Datum::Time(now.truncate(ty.fsp())))

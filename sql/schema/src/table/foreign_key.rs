@@ -60,7 +60,8 @@ impl<'a> Referenced<'a> {
 
     /// Returns whether a parent row has these values in the referenced columns.
     fn has_values(&self, row: &[Datum], values: &[Datum]) -> Result<bool> {
-        let (mut found, mut wanted) = (Vec::new(), Vec::new());
+        let mut found = Vec::new();
+        let mut wanted = Vec::new();
         for (&offset, value) in self.offsets.iter().zip(values) {
             let column = &self.table.columns[offset];
             let part = IndexColumnInfo { column: column.id, offset, prefix: None, desc: false, multi: false };
@@ -125,7 +126,8 @@ impl<'a> ParentKey<'a> {
         let parent = self.parent.as_ref()?;
         let mut values = Vec::with_capacity(self.offsets.len());
         for (&offset, &referenced) in self.offsets.iter().zip(&parent.offsets) {
-            let (from, to) = (&self.child.columns[offset].ty, &parent.table.columns[referenced].ty);
+            let from = &self.child.columns[offset].ty;
+            let to = &parent.table.columns[referenced].ty;
             values.push(convert_lossless(eval, &row[offset], from, to)?);
         }
         Some((parent, values))
@@ -138,9 +140,10 @@ impl<'a> ParentKey<'a> {
     /// Fails if the pair is malformed.
     pub fn candidate_key(&self, key: &[u8], value: &[u8]) -> Result<Bytes> {
         let parent = self.parent.as_ref().ok_or_else(|| Error::internal("a missing table has a row"))?;
-        let handle = match parent.table.is_clustered(parent.index) {
-            true => handle_of_row_key(parent.table, key)?,
-            false => handle_of_entry(parent.table, parent.index, key, value)?,
+        let handle = if parent.table.is_clustered(parent.index) {
+            handle_of_row_key(parent.table, key)?
+        } else {
+            handle_of_entry(parent.table, parent.index, key, value)?
         };
         Ok(row_key(parent.table.id, &handle))
     }
@@ -177,9 +180,10 @@ fn parent_with_values(parent: &TableInfo, index: &IndexInfo, values: &[Datum]) -
     if !index.unique || values.len() < index.columns.len() {
         return prefix_range(parent, index, values).map(Parent::Range);
     }
-    let key = match parent.is_clustered(index) {
-        true => handle_of_values(parent, values)?.map(|handle| row_key(parent.id, &handle)),
-        false => unique_key(parent, index, values)?,
+    let key = if parent.is_clustered(index) {
+        handle_of_values(parent, values)?.map(|handle| row_key(parent.id, &handle))
+    } else {
+        unique_key(parent, index, values)?
     };
     Ok(key.map_or(Parent::Missing, Parent::Key))
 }
@@ -231,7 +235,8 @@ impl<'a> ChildKey<'a> {
     ///
     /// Returns an internal error if the child table has no index on the foreign key columns.
     pub fn new(parent: &'a TableInfo, referrer: &'a Referrer) -> Result<ChildKey<'a>> {
-        let (child, key) = (&referrer.table, referrer.foreign_key());
+        let child = &referrer.table;
+        let key = referrer.foreign_key();
         let parent_offsets = key.parent_columns.iter().filter_map(|name| parent.column_offset(name));
         let offsets = parent_offsets.zip(column_offsets(child, &key.columns)).collect();
         // A delete-only index lacks the entries of new children, so it must never be read.
@@ -281,7 +286,8 @@ impl<'a> ChildKey<'a> {
         let child = &*self.referrer.table;
         let mut values = Vec::with_capacity(self.offsets.len());
         for (parent_offset, child_offset) in &self.offsets {
-            let (from, to) = (&self.parent.columns[*parent_offset].ty, &child.columns[*child_offset].ty);
+            let from = &self.parent.columns[*parent_offset].ty;
+            let to = &child.columns[*child_offset].ty;
             match convert_lossless(eval, &parent[*parent_offset], from, to) {
                 None | Some(Datum::Null) => return Ok(None),
                 Some(value) => values.push(value),
@@ -315,8 +321,8 @@ impl<'a> ChildKey<'a> {
     ) -> Result<Vec<Datum>> {
         let mut row = row.to_vec();
         for (parent_offset, child_offset) in &self.offsets {
-            let (from, to) =
-                (&self.parent.columns[*parent_offset].ty, &self.referrer.table.columns[*child_offset].ty);
+            let from = &self.parent.columns[*parent_offset].ty;
+            let to = &self.referrer.table.columns[*child_offset].ty;
             let value = match parent {
                 Some(parent) => convert_lossless(eval, &parent[*parent_offset], from, to),
                 None => Some(Datum::Null),
@@ -412,7 +418,8 @@ pub fn missing_parent_error(database: &str, child: &TableInfo, key: &ForeignKeyI
 
 /// Returns the error for a parent row that is still referenced (1451).
 pub fn referenced_parent_error(referrer: &Referrer) -> Error {
-    let (database, child) = (&referrer.database, &referrer.table);
+    let database = &referrer.database;
+    let child = &referrer.table;
     Error::ParentRowIsReferenced { key: clause(&database.name, child, referrer.foreign_key()) }
 }
 

@@ -36,7 +36,8 @@ impl Bounds {
         let all = boxes.iter().copied().reduce(union)?;
         // Leave out the widest gap between the ranges of longitude.
         boxes.sort_unstable_by(|a, b| a.min().x.total_cmp(&b.min().x));
-        let (mut west, mut east) = (all.min().x, all.max().x);
+        let mut west = all.min().x;
+        let mut east = all.max().x;
         let mut reached = (east - 360.0).max(west);
         for rect in boxes {
             if rect.min().x - reached > (360.0 - (east - west)).max(0.0) {
@@ -51,7 +52,8 @@ impl Bounds {
     /// Returns two bounds as rectangles on one plane. On the ellipsoid they are moved by a full turn if that
     /// increases their overlap.
     pub fn align(self, other: Self) -> (Rect, Rect) {
-        let (a, b) = (self.rect, other.rect);
+        let a = self.rect;
+        let b = other.rect;
         if !self.is_geographic {
             return (a, b);
         }
@@ -64,7 +66,8 @@ impl Bounds {
             Rect::new(rect.min() + turn, rect.max() + turn)
         };
         let overlap = |(a, b): (Rect, Rect)| a.max().x.min(b.max().x) - a.min().x.max(b.min().x);
-        let (a, b) = (widen(a), widen(b));
+        let a = widen(a);
+        let b = widen(b);
         let better = |best, next| if overlap(next) > overlap(best) { next } else { best };
         [(turn(a), b), (a, turn(b))].into_iter().fold((a, b), better)
     }

@@ -124,7 +124,8 @@ pub fn buffer(shape: &Shape, srs: &Srs, distance: f64, strategies: &[&[u8]]) -> 
     }
     let default = Outline::Round { points_per_circle: DEFAULT_POINTS_PER_CIRCLE };
     let [end, join, point] = outlines.map(|outline| outline.unwrap_or(default));
-    let (whole, bands) = (Vec::new(), Vec::new());
+    let whole = Vec::new();
+    let bands = Vec::new();
     let mut curves = Curves { radius: distance.abs(), end, join, point, whole, bands, new_points: 0 };
     for &point in &parts.points {
         curves.add_point(point)?;
@@ -264,7 +265,9 @@ impl Curves {
 
     /// Continues a curve from the end of the offset of `edge` to the start of the offset of `next`.
     fn add_corner(&mut self, curve: &mut Vec<Coord>, edge: Line, next: Line) -> Result<()> {
-        let (vertex, from, to) = (edge.end, self.offset(edge).end, self.offset(next).start);
+        let vertex = edge.end;
+        let from = self.offset(edge).end;
+        let to = self.offset(next).start;
         let direction = |point: Coord| (point.y - vertex.y).atan2(point.x - vertex.x);
         match (Surface::Plane.side(edge, next.end), self.join) {
             (Ordering::Greater, _) => curve.push(vertex),
@@ -284,7 +287,8 @@ impl Curves {
                 }
             }
             (Ordering::Less, Outline::Round { points_per_circle }) => {
-                let (start, end) = (direction(from), direction(to));
+                let start = direction(from);
+                let end = direction(to);
                 let sweep = start - if end > start { end - TAU } else { end };
                 // A turn to the right is less than half a circle, unless rounding has exchanged the directions.
                 let steps = if sweep > 1.5 * PI {

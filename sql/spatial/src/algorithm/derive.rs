@@ -49,9 +49,12 @@ pub fn centroid(shape: &Shape, srs: &Srs) -> Result<Option<Shape>> {
 /// Returns the centroid of polygons (Bashein and Detmer, Graphics Gems IV). The `geo` crate averages the centroids
 /// of the rings, which is inexact even for a triangle with small integer coordinates.
 fn area_centroid(polygons: &[Polygon]) -> Coord {
-    let (origin, mut weight, mut moment) = (polygons[0].exterior().0[0], 0.0, Coord::zero());
+    let origin = polygons[0].exterior().0[0];
+    let mut weight = 0.0;
+    let mut moment = Coord::zero();
     for edge in polygons.iter().flat_map(shape::rings).flat_map(LineString::lines) {
-        let (start, end) = (edge.start - origin, edge.end - origin);
+        let start = edge.start - origin;
+        let end = edge.end - origin;
         weight += cross(start, end);
         moment = moment + (start + end) * cross(start, end);
     }
@@ -129,11 +132,13 @@ fn simplify_shape(shape: &Shape, max_distance: f64) -> Option<Shape> {
 
 /// Runs the Douglas-Peucker algorithm. Unlike that of the `geo` crate, this one does not recurse and is cancellable.
 pub(super) fn simplify_line(points: &[Coord], max_distance: f64) -> Vec<Coord> {
-    let (mut kept, mut start, mut ends) = (vec![points[0]], 0, vec![points.len() - 1]);
+    let mut kept = vec![points[0]];
+    let mut start = 0;
+    let mut ends = vec![points.len() - 1];
     while let Some(&end) = ends.last() {
         checkpoint(end - start);
-        let (chord, mut farthest) =
-            (Line::new(points[start], points[end]), (max_distance * max_distance, None));
+        let chord = Line::new(points[start], points[end]);
+        let mut farthest = (max_distance * max_distance, None);
         for (index, &point) in points.iter().enumerate().take(end).skip(start + 1) {
             let distance = squared_distance_to_edge(point, chord);
             if distance > farthest.0 {
@@ -154,7 +159,8 @@ pub(super) fn simplify_line(points: &[Coord], max_distance: f64) -> Vec<Coord> {
 /// Simplifies a ring. The algorithm keeps the start, so the ring is first rotated to a corner: the vertex farthest
 /// from a given one. As in MySQL, up to four corners are tried until the result keeps its orientation.
 fn simplify_ring(ring: &LineString, max_distance: f64) -> Option<LineString> {
-    let (points, mut index) = (&ring.0, 0);
+    let points = &ring.0;
+    let mut index = 0;
     let orientation = |ring: &LineString| Surface::Plane.signed_area(ring).partial_cmp(&0.0);
     for advance in [0, points.len() / 4, points.len() / 8, points.len() / 4] {
         let from = points[(index + advance) % points.len()];
@@ -209,7 +215,8 @@ fn interpolate(
     if !matches!(shape, Shape::LineString(_)) {
         return Err(Error::UnexpectedType { expected: "LINESTRING", found: shape.geometry_type() });
     }
-    let (surface, line) = (Surface::of(srs), Parts::of(shape, srs).lines.remove(0));
+    let surface = Surface::of(srs);
+    let line = Parts::of(shape, srs).lines.remove(0);
     let length = surface.length(&line);
     let interval = interval(length);
     if !length.is_finite() {
@@ -221,7 +228,9 @@ fn interpolate(
     if interval == 0.0 {
         return Ok(vec![line.0[0].into()]);
     }
-    let (mut points, mut passed, mut target) = (Vec::new(), 0.0, interval);
+    let mut points = Vec::new();
+    let mut passed = 0.0;
+    let mut target = interval;
     for Line { mut start, end } in line.lines() {
         let at_end = passed + surface.distance(start, end);
         while target <= at_end && (repeat || points.is_empty()) {

@@ -82,13 +82,15 @@ fn distance_to_vertices(edges: &Operand, vertices: &Operand, limit: f64) -> f64 
 
 /// Returns the least distance from the edges of a shape to a point, or `limit` if that is less.
 fn distance_to_point(operand: &Operand, point: Coord, mut limit: f64) -> f64 {
-    let (surface, edges) = (operand.surface, &operand.edges);
+    let surface = operand.surface;
+    let edges = &operand.edges;
     if limit.is_infinite() {
         // A sample of the vertices gives a limit that excludes most edges.
         let sample = edges.iter().step_by(edges.len().isqrt());
         limit = sample.map(|edge| surface.distance(point, edge.line.start)).fold(limit, f64::min);
     }
-    let (least, bounds) = (Cell::new(limit), geo::Rect::new(point, point));
+    let least = Cell::new(limit);
+    let bounds = geo::Rect::new(point, point);
     operand.boxes.search(
         |rect| surface.may_be_within(rect, &bounds, least.get()),
         |id| least.set(least.get().min(surface.distance_to_edge(point, edges[id].line))),
@@ -156,12 +158,14 @@ pub fn frechet_distance(a: &Shape, b: &Shape, srs: &Srs) -> Result<Option<f64>> 
         (Shape::LineString(_), Shape::LineString(_)) => {}
         _ => return Err(not_implemented(srs, &[a, b])),
     }
-    let (surface, [a, b]) = (Surface::of(srs), [a, b].map(|shape| Parts::of(shape, srs).lines.remove(0).0));
+    let surface = Surface::of(srs);
+    let [a, b] = [a, b].map(|shape| Parts::of(shape, srs).lines.remove(0).0);
     // The distances between the current prefix of `a` and each prefix of `b`.
     let mut row = vec![f64::INFINITY; b.len()];
     for (index, &from) in a.iter().enumerate() {
         checkpoint(b.len());
-        let (mut diagonal, mut left) = (if index == 0 { 0.0 } else { f64::INFINITY }, f64::INFINITY);
+        let mut diagonal = if index == 0 { 0.0 } else { f64::INFINITY };
+        let mut left = f64::INFINITY;
         for (above, &to) in row.iter_mut().zip(&b) {
             left = surface.distance(from, to).max(left.min(diagonal).min(*above));
             diagonal = std::mem::replace(above, left);

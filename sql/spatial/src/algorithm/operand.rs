@@ -152,8 +152,9 @@ pub(super) struct Operand {
 
 impl Operand {
     pub fn new(surface: Surface, parts: Parts) -> Self {
-        let (mut edges, mut line_ends, mut rings_around_north_pole) =
-            (Vec::new(), HashSet::new(), Vec::new());
+        let mut edges = Vec::new();
+        let mut line_ends = HashSet::new();
+        let mut rings_around_north_pole = Vec::new();
         for &point in &parts.points {
             push_edges(&mut edges, Owner::Point, [point].iter());
         }
@@ -200,7 +201,8 @@ impl Operand {
     }
 
     pub fn locate(&self, point: Coord) -> Location {
-        let (mut location, mut touched) = (Location::Exterior, HashSet::new());
+        let mut location = Location::Exterior;
+        let mut touched = HashSet::new();
         self.boxes.search(
             |rect| rect.intersects(&point),
             |id| {
@@ -249,7 +251,8 @@ impl Operand {
 
     /// Returns the edges that have points in common with `line`, in their order.
     pub fn contacts(&self, line: Line) -> Vec<(usize, Contact)> {
-        let (bounds, mut contacts) = (self.surface.edge_box(line), Vec::new());
+        let bounds = self.surface.edge_box(line);
+        let mut contacts = Vec::new();
         self.boxes.search(
             |rect| rect.intersects(&bounds),
             |id| {
@@ -282,7 +285,8 @@ impl Operand {
             let Contact::Overlap(a, b) = contact else { continue };
             let position = |point| surface.position(line, point);
             let index = |point| pieces.partition_point(|piece| position(piece.line.start) < position(point));
-            let (from, to) = (index(a), index(b));
+            let from = index(a);
+            let to = index(b);
             let is_ring = matches!(edge.owner, Owner::Ring { .. });
             let is_parallel =
                 (from < to) == (surface.position(edge.line, a) < surface.position(edge.line, b));

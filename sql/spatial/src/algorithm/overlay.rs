@@ -49,7 +49,8 @@ pub fn overlay(operation: Operation, a: &Shape, b: &Shape, srs: &Srs) -> Result<
         Operation::Union => flatten(unite(operand(a)?, &operand(b)?)?),
         Operation::Difference => flatten(subtract(&operand(a)?.parts, &operand(b)?)?),
         Operation::Intersection => {
-            let (a, b) = (operand(a)?, operand(b)?);
+            let a = operand(a)?;
+            let b = operand(b)?;
             let parts = intersect(&a, &b)?;
             // MySQL groups the members of the result only if each operand has members of one dimension, and they
             // are not lines and polygons.
@@ -143,13 +144,15 @@ fn clip<'a>(
     other: &Operand,
     keep: impl Fn(&Piece) -> bool,
 ) -> Result<Vec<LineString>> {
-    let (mut result, mut cut_count) = (Vec::<LineString>::new(), 0);
+    let mut result = Vec::<LineString>::new();
+    let mut cut_count = 0;
     for line in lines {
         let mut is_continued = false;
         for edge in line.lines().filter(|edge| edge.start != edge.end) {
             let pieces = other.split(edge, &other.contacts(edge), |owner| owner != Owner::Point);
             for run in pieces.chunk_by(|a, b| keep(a) == keep(b)) {
-                let (start, end) = (run[0].line.start, run[run.len() - 1].line.end);
+                let start = run[0].line.start;
+                let end = run[run.len() - 1].line.end;
                 match result.last_mut() {
                     _ if !keep(&run[0]) => {}
                     Some(last) if is_continued => last.0.push(end),
@@ -181,9 +184,10 @@ fn arrange_symmetric_difference(parts: Parts, a: &Shape, b: &Shape) -> Shape {
         let highest =
             groups.pop().and_then(|group| if is_multi { Some(multi(group)) } else { narrow(group) });
         let others = groups.into_iter().rev();
-        collection(match is_collection(a) {
-            true => highest.into_iter().chain(others.filter_map(narrow)).collect(),
-            false => highest.into_iter().chain(others.flatten()).collect(),
+        collection(if is_collection(a) {
+            highest.into_iter().chain(others.filter_map(narrow)).collect()
+        } else {
+            highest.into_iter().chain(others.flatten()).collect()
         })
     }
 }
@@ -213,7 +217,9 @@ fn narrow(mut members: Vec<Shape>) -> Option<Shape> {
 
 /// Returns the multipoint, multilinestring or multipolygon of members of one type.
 fn multi(members: Vec<Shape>) -> Shape {
-    let (mut points, mut lines, mut polygons) = (Vec::new(), Vec::new(), Vec::new());
+    let mut points = Vec::new();
+    let mut lines = Vec::new();
+    let mut polygons = Vec::new();
     for member in members {
         match member {
             Shape::Point(point) => points.push(point),

@@ -100,7 +100,8 @@ impl Graph {
                 matches!((edge.owner, second), (Owner::Ring { polygon, .. }, Some(second)) if polygon >= second),
             )
         };
-        let (mut ranks, mut cuts) = (HashMap::new(), vec![Vec::new(); input.edges.len()]);
+        let mut ranks = HashMap::new();
+        let mut cuts = vec![Vec::new(); input.edges.len()];
         let mut cut_count = 0;
         for (id, &edge) in input.edges.iter().enumerate() {
             for (other_id, contact) in input.contacts(edge.line).into_iter().filter(|&(other, _)| other > id)
@@ -125,7 +126,8 @@ impl Graph {
         let mut rings: [Vec<LineString>; 2] = Default::default();
         let mut vertices = Vec::new();
         for (id, (&edge, cuts)) in input.edges.iter().zip(cuts).enumerate() {
-            let (rings, points) = (&mut rings[side(edge)], sort_along(surface, edge.line, cuts));
+            let rings = &mut rings[side(edge)];
+            let points = sort_along(surface, edge.line, cuts);
             match rings.last_mut() {
                 Some(ring) if input.edges[id - 1].owner == edge.owner => ring.0.extend(&points[1..]),
                 _ => rings.push(LineString(points.clone())),
@@ -148,7 +150,8 @@ impl Graph {
     }
 
     fn overlay(&self, operation: OpType, rule: FillRule) -> Result<Vec<Polygon>> {
-        let (projection, vertices) = (&self.projection, &self.vertices.parts.points);
+        let projection = &self.projection;
+        let vertices = &self.vertices.parts.points;
         let [a, b] = self.rings.each_ref().map(|rings| {
             let project = |ring: &LineString| ring.coords().map(|&point| projection.apply(point)).collect();
             rings.iter().map(|ring| Polygon::new(project(ring), Vec::new())).collect::<MultiPolygon>()
@@ -235,7 +238,8 @@ impl Graph {
 /// Returns the indexed points that are within `distance` of a point on both axes.
 fn near(index: &BoxTree, point: Coord, distance: f64) -> Vec<usize> {
     let margin = Coord { x: distance, y: distance };
-    let (window, mut ids) = (Rect::new(point - margin, point + margin), Vec::new());
+    let window = Rect::new(point - margin, point + margin);
+    let mut ids = Vec::new();
     index.search(|rect| rect.intersects(&window), |id| ids.push(id));
     ids
 }

@@ -145,7 +145,8 @@ impl Prepared {
     ///
     /// Returns the errors of [`overlay`](super::overlay()) if the polygons of a collection cannot be united.
     pub fn relate(&self, predicate: Predicate, other: &Self) -> Result<Option<bool>> {
-        let (a, b) = (&self.operand, &other.operand);
+        let a = &self.operand;
+        let b = &other.operand;
         let dimensions = match (a.parts.dimension(), b.parts.dimension()) {
             (Some(a), Some(b)) => [a, b],
             (a, b) => return Ok(predicate.of_empty(a == b)),

@@ -37,13 +37,15 @@ impl Spheroid {
     /// Returns the length of the geodesic between two points, in metres.
     pub fn distance(self, from: Coord, to: Coord) -> f64 {
         checkpoint(FORMULA_STEPS);
-        let (from, to) = (from * RADIANS_PER_DEGREE, to * RADIANS_PER_DEGREE);
+        let from = from * RADIANS_PER_DEGREE;
+        let to = to * RADIANS_PER_DEGREE;
         if (to.x - from.x).abs() <= f64::EPSILON {
             let n = self.flattening / (2.0 - self.flattening);
             let meridian = |lat: f64| self.semi_major_m / (1.0 + n) * (lat - 1.5 * n * (2.0 * lat).sin());
             return (meridian(to.y) - meridian(from.y)).abs();
         }
-        let ((sin1, cos1), (sin2, cos2)) = (from.y.sin_cos(), to.y.sin_cos());
+        let (sin1, cos1) = from.y.sin_cos();
+        let (sin2, cos2) = to.y.sin_cos();
         let cos_d = (sin1 * sin2 + cos1 * cos2 * (to.x - from.x).cos()).clamp(-1.0, 1.0);
         let d = cos_d.acos();
         let ratio = |a: f64, b: f64| if b <= f64::EPSILON { 0.0 } else { a / b };
@@ -57,10 +59,13 @@ impl Spheroid {
         checkpoint(FORMULA_STEPS);
         let longitude = longitude_difference(from.x, to.x).to_radians();
         let (sin_lon, cos_lon) = longitude.sin_cos();
-        let ((sin1, cos1), (sin2, cos2)) = (from.y.to_radians().sin_cos(), to.y.to_radians().sin_cos());
+        let (sin1, cos1) = from.y.to_radians().sin_cos();
+        let (sin2, cos2) = to.y.to_radians().sin_cos();
         // This form has no cancellation for near points.
-        let (sin_lat, versine) = ((to.y - from.y).to_radians().sin(), 2.0 * (longitude / 2.0).sin().powi(2));
-        let (east, north) = (sin_lon * cos2, sin_lat + sin1 * cos2 * versine);
+        let sin_lat = (to.y - from.y).to_radians().sin();
+        let versine = 2.0 * (longitude / 2.0).sin().powi(2);
+        let east = sin_lon * cos2;
+        let north = sin_lat + sin1 * cos2 * versine;
         let sin_d = east.hypot(north);
         let d = sin_d.atan2(sin1 * sin2 + cos1 * cos2 * cos_lon);
         let forward = east.atan2(north);
@@ -88,10 +93,13 @@ impl Spheroid {
             if azimuth.abs() > FRAC_PI_2 { (-1.0, PI.copysign(azimuth) - azimuth) } else { (1.0, azimuth) };
         let (sin_lat, cos_lat) = self.reduced_latitude(mirror * from.y).sin_cos();
         let (sin_azimuth, cos_azimuth) = azimuth.sin_cos();
-        let (m, n) = (cos_lat * sin_azimuth, cos_lat * cos_azimuth);
-        let (c1, c2) = (f * m, f * (1.0 - m * m) / 4.0);
+        let m = cos_lat * sin_azimuth;
+        let n = cos_lat * cos_azimuth;
+        let c1 = f * m;
+        let c2 = f * (1.0 - m * m) / 4.0;
         let scale = 1.0 - 2.0 * c2 - c1 * m;
-        let (p, d) = (c2 / scale, distance_m / (self.semi_major_m * scale));
+        let p = c2 / scale;
+        let d = distance_m / (self.semi_major_m * scale);
         let u = 2.0 * (n.atan2(sin_lat) - d);
         let arc = d - 2.0 * p * (u + d).cos() * (1.0 - 2.0 * p * u.cos()) * d.sin();
         let (sin_arc, cos_arc) = arc.sin_cos();
@@ -135,8 +143,10 @@ impl Spheroid {
 
     /// Returns the point of an edge at about a given fraction of its length.
     pub fn point_on(self, edge: Line, fraction: f64) -> Coord {
-        let (start, end) = (Vector::from(edge.start), Vector::from(edge.end));
-        let (normal, angle) = (start.cross(end).unit(), angle(edge.start, edge.end));
+        let start = Vector::from(edge.start);
+        let end = Vector::from(edge.end);
+        let normal = start.cross(end).unit();
+        let angle = angle(edge.start, edge.end);
         let (sin, cos) = (angle * fraction).sin_cos();
         let mut point = start.scale(cos).add(normal.cross(start).scale(sin));
         // Move from the great circle to the geodesic. Each step reduces the offset by about the flattening.
@@ -153,7 +163,8 @@ impl Spheroid {
         let key = |edge: Line| (edge.dx().abs(), edge.start.x, edge.start.y);
         let (a, b) = if key(b) < key(a) { (b, a) } else { (a, b) };
         let starts_left = self.offset(b, a.start) > 0.0;
-        let (mut fraction, mut step) = (0.5, 0.25);
+        let mut fraction = 0.5;
+        let mut step = 0.25;
         while step > f64::EPSILON / 4.0 {
             let is_left = self.offset(b, self.point_on(a, fraction)) > 0.0;
             fraction += if is_left == starts_left { step } else { -step };
@@ -169,7 +180,8 @@ impl Spheroid {
         let to_ends = self.distance(point, edge.start).min(self.distance(point, edge.end));
         let length = angle(edge.start, edge.end);
         // Move along the edge to the foot of the perpendicular, as if the surface were a sphere, until it converges.
-        let (mut fraction, mut foot) = (0.0, edge.start);
+        let mut fraction = 0.0;
+        let mut foot = edge.start;
         for _ in 0..6 {
             let (azimuth, angle) = self.course(foot, point);
             let (target, sign) = if fraction < 0.5 { (edge.end, 1.0) } else { (edge.start, -1.0) };
@@ -186,11 +198,14 @@ impl Spheroid {
     /// Returns the area inside a ring in square metres, by the series of first order in C. F. F. Karney,
     /// "Algorithms for geodesics" (2013), section 6.
     pub fn area(self, ring: &LineString) -> f64 {
-        let (a, f) = (self.semi_major_m, self.flattening);
-        let (e2, n) = (f * (2.0 - f), f / (2.0 - f));
+        let a = self.semi_major_m;
+        let f = self.flattening;
+        let e2 = f * (2.0 - f);
+        let n = f / (2.0 - f);
         let stretch = if f == 0.0 { 1.0 } else { (1.0 - e2) * e2.sqrt().atanh() / e2.sqrt() };
         let authalic_radius2 = a * a / 2.0 * (1.0 + stretch);
-        let (mut excess, mut correction) = (0.0, 0.0);
+        let mut excess = 0.0;
+        let mut correction = 0.0;
         for edge in ring.lines().filter(|edge| edge.dx() != 0.0) {
             let start = self.azimuth(edge.start, edge.end);
             let back = self.azimuth(edge.end, edge.start);
@@ -234,7 +249,8 @@ pub(super) fn pole_of(edge: Line) -> Option<f64> {
 
 /// Returns the angle in radians between two points on a sphere, by the haversine formula.
 pub(super) fn angle(a: Coord, b: Coord) -> f64 {
-    let (a, b) = (a * (PI / 180.0), b * (PI / 180.0));
+    let a = a * (PI / 180.0);
+    let b = b * (PI / 180.0);
     let haversine = |angle: f64| (angle / 2.0).sin().powi(2);
     2.0 * (haversine(b.y - a.y) + a.y.cos() * b.y.cos() * haversine(b.x - a.x)).min(1.0).sqrt().asin()
 }
@@ -242,7 +258,8 @@ pub(super) fn angle(a: Coord, b: Coord) -> f64 {
 /// Returns the signed area between an edge and the equator on the unit sphere.
 fn spherical_excess(edge: Line) -> f64 {
     let tan_half = |degrees: f64| (degrees.to_radians() / 2.0).tan();
-    let (start, end) = (tan_half(edge.start.y), tan_half(edge.end.y));
+    let start = tan_half(edge.start.y);
+    let end = tan_half(edge.end.y);
     2.0 * ((start + end) * tan_half(longitude_difference(edge.start.x, edge.end.x))).atan2(1.0 + start * end)
 }
 
@@ -292,8 +309,8 @@ impl Vector {
 
 impl From<Coord> for Vector {
     fn from(point: Coord) -> Self {
-        let ((sin_x, cos_x), (sin_y, cos_y)) =
-            (point.x.to_radians().sin_cos(), point.y.to_radians().sin_cos());
+        let (sin_x, cos_x) = point.x.to_radians().sin_cos();
+        let (sin_y, cos_y) = point.y.to_radians().sin_cos();
         Self([cos_y * cos_x, cos_y * sin_x, sin_y])
     }
 }

@@ -95,7 +95,8 @@ impl Surface {
         if matches!(self, Self::Plane) {
             return rect;
         }
-        let (south, north) = (rect.min().y, rect.max().y);
+        let south = rect.min().y;
+        let north = rect.max().y;
         if let Some(pole) = spheroid::pole_of(edge) {
             return Rect::new((-180.0, south.min(pole)), (180.0, north.max(pole)));
         }
@@ -136,7 +137,8 @@ impl Surface {
         // The box of a geodesic can contain other parts of its circle.
         let is_between = || {
             let length = spheroid::angle(edge.start, edge.end);
-            let (to_start, to_end) = (spheroid::angle(edge.start, point), spheroid::angle(edge.end, point));
+            let to_start = spheroid::angle(edge.start, point);
+            let to_end = spheroid::angle(edge.end, point);
             to_start.max(to_end) < length && to_start + to_end < PI * 1.01
         };
         point == edge.start
@@ -187,12 +189,13 @@ impl Surface {
         // Interpolate on the edge that is shorter or has an end nearer to the crossing, which gives MySQL's digits.
         let longest = dot(a.delta(), a.delta()).max(dot(b.delta(), b.delta()));
         let along = |edge: Line, other: Line| {
-            let (part, whole) =
-                (cross(other.delta(), edge.start - other.start), cross(edge.delta(), other.delta()));
+            let part = cross(other.delta(), edge.start - other.start);
+            let whole = cross(edge.delta(), other.delta());
             let merit = 10.0 * (0.5 - part / whole).abs() + (1.0 - dot(edge.delta(), edge.delta()) / longest);
             (edge.start + edge.delta() * part / whole, merit)
         };
-        let ((on_a, merit_a), (on_b, merit_b)) = (along(a, b), along(b, a));
+        let (on_a, merit_a) = along(a, b);
+        let (on_b, merit_b) = along(b, a);
         // Rounding and overflow must not move the point out of the box of either edge.
         let clamp = |point: Coord, edge: Line| {
             let rect = Rect::new(edge.start, edge.end);

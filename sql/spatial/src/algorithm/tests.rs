@@ -133,7 +133,8 @@ proptest! {
     fn overlays_contain_the_right_points(a in grid_shapes(), b in grid_shapes(), site in 0..5usize) {
         let srs = if site == 4 { PLANE } else { earth() };
         let place = |shape| if site == 4 { shape } else { place(shape, site) };
-        let (a, b) = (place(a), place(b));
+        let a = place(a);
+        let b = place(b);
         prop_assume!(is_valid(&a, srs) && is_valid(&b, srs));
         for operation in OPERATIONS {
             let result = match overlay(operation, &a, &b, srs) {
@@ -151,7 +152,8 @@ proptest! {
 
     #[test]
     fn buffers_contain_the_near_points(shape in grid_shapes(), radius in 0.1..4.0, x in -3.0..9.0, y in -3.0..9.0) {
-        let (point, result) = (Shape::point(x, y), buffer(&shape, PLANE, radius, &[]).unwrap());
+        let point = Shape::point(x, y);
+        let result = buffer(&shape, PLANE, radius, &[]).unwrap();
         let ratio = distance(&shape, &point, PLANE).unwrap().unwrap() / radius;
         prop_assert!(is_valid(&result, PLANE));
         prop_assert!((0.99..1.01).contains(&ratio) || holds(Predicate::Within, &point, &result, PLANE) == (ratio < 1.0));
@@ -159,7 +161,8 @@ proptest! {
 
     #[test]
     fn shapes_that_intersect_have_bounds_that_do(a in grid_shapes(), b in grid_shapes(), site in 0..4usize) {
-        let (a, b) = (place(a, site), place(b, site));
+        let a = place(a, site);
+        let b = place(b, site);
         let intersects = holds(Predicate::Intersects, &a, &b, earth());
         prop_assert!(!intersects || relate_mbr(Predicate::Intersects, &a, &b, earth()) == Some(true));
     }
@@ -188,7 +191,9 @@ proptest! {
         amount in prop::sample::select(&[-1e308, -1.0, 1e-9, 0.5, 1e6, 1e308][..]),
         is_geographic: bool,
     ) {
-        let (mut a, mut b, srs) = (a, b, if is_geographic { earth() } else { PLANE });
+        let mut a = a;
+        let mut b = b;
+        let srs = if is_geographic { earth() } else { PLANE };
         for shape in [&mut a, &mut b].into_iter().filter(|_| is_geographic) {
             shape.map_coords(|Coord { x, y }| (x.clamp(-180.0, 180.0), y.clamp(-90.0, 90.0)).into());
         }
@@ -225,7 +230,8 @@ fn overlays_have_the_form_that_mysql_returns() {
 #[test]
 fn buffers_follow_their_strategies() {
     let [flat, miter] = [buffer_strategy(b"end_flat", None), buffer_strategy(b"join_miter", Some(5.0))];
-    let (flat, miter) = (flat.unwrap(), miter.unwrap());
+    let flat = flat.unwrap();
+    let miter = miter.unwrap();
     let corner = buffer(&wkt("LINESTRING(0 0,10 0,10 10)"), PLANE, 1.0, &[&flat, &miter]).unwrap();
     assert_eq!(text(corner), "POLYGON((9 1,0 1,0 -1,10 -1,11 -1,11 0,11 10,9 10,9 1))");
     assert_eq!(text(buffer(&wkt(SQUARE), PLANE, -1.0, &[]).unwrap()), "POLYGON((9 1,9 9,1 9,1 1,9 1))");
@@ -238,10 +244,12 @@ fn buffers_follow_their_strategies() {
 #[test]
 fn buffers_of_long_rough_outlines_are_valid() {
     let points = (0..600).map(|index| {
-        let (angle, radius) = (f64::from(index) / 96.0, 10.0 + f64::from(index * index % 7) / 20.0);
+        let angle = f64::from(index) / 96.0;
+        let radius = 10.0 + f64::from(index * index % 7) / 20.0;
         (radius * angle.cos(), radius * angle.sin())
     });
-    let (line, disc) = (Shape::LineString(points.clone().collect()), polygon(points));
+    let line = Shape::LineString(points.clone().collect());
+    let disc = polygon(points);
     for (shape, distance, inner, outer) in
         [(&disc, 2.0, 0.0, 12.2), (&disc, -2.0, 0.0, 8.0), (&line, 2.0, 8.0, 12.2)]
     {
@@ -273,7 +281,8 @@ fn geodesic_polygons_cross_the_antimeridian_and_surround_poles() {
         ("POLYGON((170 0,-170 0,0 90,170 0))", "POINT(180 89)", "POINT(0 89)"),
         ("POLYGON((0 40,60 40,60 50,0 50,0 40))", "POINT(30 52)", "POINT(30 42)"),
     ] {
-        let (polygon, inside) = (wkt(polygon), wkt(inside));
+        let polygon = wkt(polygon);
+        let inside = wkt(inside);
         assert!(holds(Predicate::Contains, &polygon, &inside, earth()), "{polygon:?}");
         assert_eq!(relate_mbr(Predicate::Covers, &polygon, &inside, earth()), Some(true));
         assert!(holds(Predicate::Disjoint, &polygon, &wkt(outside), earth()), "{polygon:?}");

@@ -26,7 +26,8 @@ pub fn is_valid(shape: &Shape, srs: &Srs) -> bool {
 
 fn are_polygons_valid(operand: &Operand) -> bool {
     // The rings of a polygon and the points at which they touch form a graph. A cycle disconnects the interior.
-    let (mut touches, mut components) = (HashSet::new(), Components::default());
+    let mut touches = HashSet::new();
+    let mut components = Components::default();
     operand.edges.iter().enumerate().all(|(id, &Edge { line, owner })| {
         let Owner::Ring { polygon, ring } = owner else { return true };
         let is_same_polygon = |other| matches!(other, Owner::Ring { polygon: other, .. } if other == polygon);
@@ -60,7 +61,9 @@ fn are_polygons_valid(operand: &Operand) -> bool {
 
 /// Returns whether two edges of one line or ring follow each other, possibly at the point where it closes.
 fn are_consecutive(operand: &Operand, a: usize, b: usize) -> bool {
-    let (first, last, edges) = (a.min(b), a.max(b), &operand.edges);
+    let first = a.min(b);
+    let last = a.max(b);
+    let edges = &operand.edges;
     last - first == 1
         || (is_first(edges, first) && is_last(edges, last) && edges[first].line.start == edges[last].line.end)
 }

@@ -227,11 +227,13 @@ pub fn write(geometry: &Geometry, max_digits: u32, options: u8) -> Result<Json> 
     if options > ADD_BOUNDING_BOX | ADD_SHORT_CRS | ADD_LONG_CRS {
         return Err(Error::WrongValue { name: "options", value: options.to_string() });
     }
-    let (mut shape, round) = (geometry.shape.clone(), rounding(max_digits));
+    let mut shape = geometry.shape.clone();
+    let round = rounding(max_digits);
     shape.map_coords(|Coord { x, y }| Coord { x: round(x), y: round(y) });
     let mut members = write_shape(&shape, options & ADD_BOUNDING_BOX != 0);
     if options & (ADD_SHORT_CRS | ADD_LONG_CRS) != 0 {
-        let (authority, srid) = (if geometry.srid == 0 { "MySQL" } else { "EPSG" }, geometry.srid);
+        let authority = if geometry.srid == 0 { "MySQL" } else { "EPSG" };
+        let srid = geometry.srid;
         let name = match options & ADD_LONG_CRS {
             0 => format!("{authority}:{srid}"),
             _ => format!("{URN_PREFIX}{authority}::{srid}"),
@@ -263,7 +265,8 @@ fn write_shape(shape: &Shape, bounding_box: bool) -> Vec<(String, Json)> {
     };
     let mut members = Vec::with_capacity(4);
     if bounding_box && let Some(bounds) = shape.vertex_bounds() {
-        let (min, max) = (bounds.min(), bounds.max());
+        let min = bounds.min();
+        let max = bounds.max();
         members.push(("bbox".into(), array([min.x, min.y, max.x, max.y], Json::Number)));
     }
     let kind = shape.geometry_type();

@@ -127,7 +127,8 @@ fn write_coord(coord: &Coord, out: &mut String) {
 /// Appends the shortest digits that identify a number. As in MySQL, it gets an exponent if it is below 1e-15,
 /// an integer from 1e15 on, or too long otherwise.
 fn write_number(number: f64, out: &mut String) {
-    let (start, size) = (out.len(), number.abs());
+    let start = out.len();
+    let size = number.abs();
     if size == 0.0 || (1e-15..1e15).contains(&size) || (size > 1.0 && size.fract() != 0.0) {
         _ = write!(out, "{number}");
         if out.len() - start <= PLAIN_NUMBER_LENGTH_MAX {

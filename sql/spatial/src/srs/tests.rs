@@ -85,8 +85,8 @@ fn definitions_are_validated() {
 
 #[test]
 fn a_replacement_may_only_change_names_or_add_a_datum_shift() {
-    let (with_shift, without) =
-        (geographic("\"g\"", "\"h\"").unwrap(), geographic(",TOWGS84[0,0,0,0,0,0,0]", "").unwrap());
+    let with_shift = geographic("\"g\"", "\"h\"").unwrap();
+    let without = geographic(",TOWGS84[0,0,0,0,0,0,0]", "").unwrap();
     assert!(without.can_be_replaced_by(&with_shift));
     assert!(!with_shift.can_be_replaced_by(&without));
     assert!(!with_shift.can_be_replaced_by(&geographic("EAST", "WEST").unwrap()));

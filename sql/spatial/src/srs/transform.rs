@@ -64,7 +64,8 @@ impl<'a> End<'a> {
             Kind::Projected(base, projection) => (base, Some(projection)),
         };
         let shift = base.to_wgs84.ok_or(missing_to_wgs84(srs.id))?.map(|term| term.to_string()).join(",");
-        let (a, b) = (base.ellipsoid.semi_major_m, base.ellipsoid.semi_minor_m());
+        let a = base.ellipsoid.semi_major_m;
+        let b = base.ellipsoid.semi_minor_m();
         let angles = |datum: &str| {
             Proj::from_proj_string(&format!("+proj=longlat +a={a} +b={b}{datum}"))
                 .or(Err(unsupported(srs.id)))

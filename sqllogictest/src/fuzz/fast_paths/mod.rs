@@ -73,7 +73,8 @@ async fn first_difference(
         if !is_consistent || errors.contains(&Some(INTERNAL_ERROR)) {
             let same = actual.lines.iter().zip(&expected.lines).take_while(|(a, b)| a == b).count();
             let index = if actual.lines == expected.lines { 0 } else { same };
-            let (found, wanted) = (actual.lines.get(index), expected.lines.get(index));
+            let found = actual.lines.get(index);
+            let wanted = expected.lines.get(index);
             let problem = format!("{found:?} with fast paths, but {wanted:?} after {}", history[0]);
             return Ok(Some(Finding { problem, statement, history: std::mem::take(history) }));
         }
@@ -125,7 +126,8 @@ impl Side {
                 if !step.sql.contains("ORDER BY") {
                     lines.sort();
                 }
-                let (affected, id) = (self.conn.affected_rows(), self.conn.last_insert_id());
+                let affected = self.conn.affected_rows();
+                let id = self.conn.last_insert_id();
                 lines.push(format!("{affected} affected rows, insert id {id:?}"));
                 Response { error: None, lines }
             }

@@ -58,7 +58,9 @@ async fn read<P: Protocol + Unpin>(
     mut result: QueryResult<'_, 'static, P>,
 ) -> mysql_async::Result<Option<Rows>> {
     let columns = result.columns().filter(|columns| !columns.is_empty());
-    let (mut rows, mut bytes, mut is_complete) = (Rows::new(), 0, columns.is_some());
+    let mut rows = Rows::new();
+    let mut bytes = 0;
+    let mut is_complete = columns.is_some();
     while let Some(row) = result.next().await? {
         let Some(columns) = columns.as_ref().filter(|_| is_complete) else { continue };
         let values = row.unwrap();
@@ -78,7 +80,8 @@ async fn read<P: Protocol + Unpin>(
 
 fn cell(value: Value, column: &Column) -> Cell {
     use ColumnType::*;
-    let (ty, decimals) = (column.column_type(), usize::from(column.decimals()));
+    let ty = column.column_type();
+    let decimals = usize::from(column.decimals());
     let text = match value {
         Value::NULL => return Cell::Null,
         Value::Bytes(bytes) => String::from_utf8_lossy(&bytes).into_owned(),
@@ -93,7 +96,8 @@ fn cell(value: Value, column: &Column) -> Cell {
             format!("{year:04}-{month:02}-{day:02} {hour:02}:{minute:02}:{second:02}.{micros:06}")
         }
         Value::Time(is_negative, days, hours, minutes, seconds, micros) => {
-            let (sign, hours) = (if is_negative { "-" } else { "" }, days * 24 + u32::from(hours));
+            let sign = if is_negative { "-" } else { "" };
+            let hours = days * 24 + u32::from(hours);
             format!("{sign}{hours:02}:{minutes:02}:{seconds:02}.{micros:06}")
         }
     };

@@ -58,7 +58,8 @@ impl Corpus {
 
 /// Returns whether a statement is meant to affect other connections, so that its effect would not be a finding.
 pub fn is_excluded(statement: &str) -> bool {
-    let (tokens, text) = (Tokens::new(statement), statement.to_lowercase());
+    let tokens = Tokens::new(statement);
+    let text = statement.to_lowercase();
     let is_read = tokens.is_query() || tokens.is(0, "SHOW");
     let changes_server = || {
         tokens.has(EXCLUDED_WORDS)

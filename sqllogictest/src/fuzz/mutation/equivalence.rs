@@ -143,7 +143,8 @@ async fn run_without(watchdog: &mut Watchdog<'_>, variables: &[&str], sql: &str)
 fn first_difference(expected: &Rows, actual: &Rows) -> Option<String> {
     let index =
         (0..expected.len().max(actual.len())).find(|index| expected.get(*index) != actual.get(*index))?;
-    let (found, wanted) = (actual.get(index), expected.get(index));
+    let found = actual.get(index);
+    let wanted = expected.get(index);
     Some(format!("{} rows for {}, {found:?} for {wanted:?}", actual.len(), expected.len()))
 }
 
@@ -167,7 +168,8 @@ struct Parameters {
 
 impl Parameters {
     fn extract(rng: &mut StdRng, tokens: &Tokens) -> Parameters {
-        let (mut marked, mut varied) = (tokens.words.clone(), tokens.words.clone());
+        let mut marked = tokens.words.clone();
+        let mut varied = tokens.words.clone();
         let mut executions = [Vec::new(), Vec::new()];
         let conditions = (0..tokens.words.len()).skip_while(|index| !tokens.is(*index, "WHERE"));
         for index in

@@ -67,7 +67,8 @@ pub fn garble(rng: &mut StdRng, statement: &str, corpus: &Corpus) -> String {
 
 /// Replaces an operand by a boundary value, or by an operand of `other`. Most results are valid.
 pub fn replace_operand(rng: &mut StdRng, statement: &str, other: &str) -> Option<String> {
-    let (tokens, donor) = (Tokens::new(statement), Tokens::new(other));
+    let tokens = Tokens::new(statement);
+    let donor = Tokens::new(other);
     let target = pick(rng, &tokens.operands())?;
     let value = match pick(rng, &donor.operands()) {
         Some(operand) if rng.random() => donor.text(operand),
@@ -83,9 +84,10 @@ pub fn combine(rng: &mut StdRng, statement: &str, other: &str) -> Option<String>
     if tokens.is_query() && rng.random_ratio(1, 3) {
         let operator = pick(rng, &["UNION", "UNION ALL", "INTERSECT", "EXCEPT ALL"])?;
         let join = pick(rng, &["NATURAL JOIN", "NATURAL LEFT JOIN", "NATURAL RIGHT JOIN", ", LATERAL"])?;
-        return Some(match rng.random() {
-            true => format!("({statement}) {operator} ({other})"),
-            false => format!("SELECT * FROM ({statement}) fuzz_l {join} ({other}) fuzz_r"),
+        return Some(if rng.random() {
+            format!("({statement}) {operator} ({other})")
+        } else {
+            format!("SELECT * FROM ({statement}) fuzz_l {join} ({other}) fuzz_r")
         });
     }
     let target = pick(rng, &tokens.operands())?;

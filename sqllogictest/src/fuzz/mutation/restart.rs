@@ -47,7 +47,8 @@ pub async fn check(server: &mut Playground) -> Result<Option<String>> {
     let after = match restarted.await {
         Ok(after) => after,
         Err(error) => {
-            let (reason, log) = (error.to_string(), server.log());
+            let reason = error.to_string();
+            let log = server.log();
             let last_lines: Vec<&str> = log.lines().rev().take(3).collect();
             *server = Playground::start()?;
             let reason = reason.lines().next().unwrap_or_default();

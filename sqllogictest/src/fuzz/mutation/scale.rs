@@ -86,7 +86,8 @@ pub fn scale(rng: &mut StdRng, statement: &str, count_max: usize) -> Option<Stri
             let target = pick(rng, &tokens.operands())?;
             let operand = tokens.text(target.clone());
             let (prefix, suffix) = pick(rng, &NESTED_EXPRESSIONS)?.split_once('$')?;
-            let (prefix, suffix) = (prefix.replace('#', &operand), suffix.replace('#', &operand));
+            let prefix = prefix.replace('#', &operand);
+            let suffix = suffix.replace('#', &operand);
             Some(tokens.replace(target, &nest(&prefix, &operand, &suffix, count)))
         }
         6 => {
@@ -96,7 +97,8 @@ pub fn scale(rng: &mut StdRng, statement: &str, count_max: usize) -> Option<Stri
             let outer = pick(rng, &groups)?;
             operands.retain(|operand| operand.start > outer.start && operand.end < outer.end);
             let inner = pick(rng, &operands)?;
-            let (prefix, suffix) = (tokens.text(outer.start..inner.start), tokens.text(inner.end..outer.end));
+            let prefix = tokens.text(outer.start..inner.start);
+            let suffix = tokens.text(inner.end..outer.end);
             Some(tokens.replace(outer, &nest(&prefix, &tokens.text(inner), &suffix, count)))
         }
         7 => {
@@ -104,9 +106,10 @@ pub fn scale(rng: &mut StdRng, statement: &str, count_max: usize) -> Option<Stri
                 (0..tokens.words.len()).filter(|index| tokens.is_string(*index)).collect();
             let index = pick(rng, &strings)?;
             let word = tokens.word(index);
-            let value = match rng.random() {
-                true => format!("REPEAT({word}, {})", count * 10),
-                false => format!("'{}'", nest(&word[1..word.len() - 1], "", "", count)),
+            let value = if rng.random() {
+                format!("REPEAT({word}, {})", count * 10)
+            } else {
+                format!("'{}'", nest(&word[1..word.len() - 1], "", "", count))
             };
             Some(tokens.replace(index..index + 1, &value))
         }
@@ -119,7 +122,8 @@ pub fn scale(rng: &mut StdRng, statement: &str, count_max: usize) -> Option<Stri
             Some(repeat(&format!("({statement})"), operator, count))
         }
         10 => {
-            let (body, count) = (pick(rng, &CHAINED_CTES)?, count.min(100));
+            let body = pick(rng, &CHAINED_CTES)?;
+            let count = count.min(100);
             let cte = |level: usize| {
                 format!(", c{level} (c) AS ({})", body.replace('$', &format!("c{}", level - 1)))
             };

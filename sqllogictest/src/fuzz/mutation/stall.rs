@@ -34,13 +34,14 @@ pub async fn check(
     limits: Limits,
     is_killed: bool,
 ) -> Result<Option<Finding>> {
-    let (lock, sql) = (LOCKS[rng.random_range(0..LOCKS.len())], STALLS[rng.random_range(0..STALLS.len())]);
+    let lock = LOCKS[rng.random_range(0..LOCKS.len())];
+    let sql = STALLS[rng.random_range(0..STALLS.len())];
     let timeout_s = if is_killed { 3600 } else { 1 };
     let setup = format!(
         "SET net_read_timeout = {timeout_s}, net_write_timeout = {timeout_s}; DO GET_LOCK('stalled', -1); {lock}"
     );
-    let (mut client, mut observer) =
-        (server.connect("fuzz_probe").await?, server.connect("fuzz_probe").await?);
+    let mut client = server.connect("fuzz_probe").await?;
+    let mut observer = server.connect("fuzz_probe").await?;
     client.query_drop(setup.as_str()).await?;
     client.set_infile_handler(pending());
     let id = client.id();

@@ -96,7 +96,8 @@ impl<'a> Watchdog<'a> {
             .max_allowed_packet(Some(1 << 30));
         let mut session = Conn::new(options).await?;
         session.query_drop(format!("SET rutile_mem_quota_query = {QUOTA_BYTES}")).await?;
-        let (history, report) = (Vec::new(), Report::default());
+        let history = Vec::new();
+        let report = Report::default();
         Ok(Watchdog { server, limits, session, observer, history, is_stopped: false, report })
     }
 
@@ -150,7 +151,9 @@ impl<'a> Watchdog<'a> {
         self.report.statements += 1;
         let pid = self.server.pid().context("the server exited between statements")?;
         let memory = PeakMemory::start(pid);
-        let (id, limits, ended_at) = (self.session.id(), self.limits, Cell::new(None));
+        let id = self.session.id();
+        let limits = self.limits;
+        let ended_at = Cell::new(None);
         let mut seen = Observations::default();
         let result = {
             let execution = execute(&mut self.session, sql, request);

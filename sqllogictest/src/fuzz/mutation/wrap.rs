@@ -23,9 +23,10 @@ const QUERIES: [&str; 10] = [
 /// Returns the statements that run `statement` inside one or two others.
 pub fn wrap(rng: &mut StdRng, statement: &str) -> Vec<String> {
     let is_query = Tokens::new(statement).is_query();
-    let sql = match is_query && rng.random() {
-        true => QUERIES[rng.random_range(0..QUERIES.len())].replace('$', statement),
-        false => statement.to_owned(),
+    let sql = if is_query && rng.random() {
+        QUERIES[rng.random_range(0..QUERIES.len())].replace('$', statement)
+    } else {
+        statement.to_owned()
     };
     match rng.random_range(0..if is_query { 9 } else { 4 }) {
         0..=2 => explain(rng, &sql),

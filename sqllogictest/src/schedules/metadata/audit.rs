@@ -151,7 +151,8 @@ fn ids(outcome: &str) -> BTreeSet<u32> {
 
 /// Returns what is wrong with a complete run.
 pub fn audit(steps: &[Step]) -> Result<(), String> {
-    let (mut model, mut latest) = (Model::default(), BTreeMap::new());
+    let mut model = Model::default();
+    let mut latest = BTreeMap::new();
     let mut tables = BTreeMap::<&str, BTreeSet<u32>>::new();
     for (position, step) in steps.iter().enumerate() {
         if step.sql != CANCEL {

@@ -15,14 +15,16 @@ const COLUMNS: &str = "id INT PRIMARY KEY, v INT, k INT";
 pub fn generate(seed: u64) -> Plan {
     let mut generator =
         Generator { rng: StdRng::seed_from_u64(seed), used: Vec::new(), free: vec!["w"], serial: 0 };
-    let (mut tables, mut foreign_key): (&'static [&'static str], _) = (&["t", "u"], String::new());
+    let mut tables: &'static [&'static str] = &["t", "u"];
+    let mut foreign_key = String::new();
     if generator.chance(40) {
         tables = &["p", "c", "t"];
         let actions = generator.pick(&["", " ON DELETE CASCADE", " ON DELETE SET NULL ON UPDATE CASCADE"]);
         foreign_key = format!(", FOREIGN KEY (k) REFERENCES p (id){actions}");
     }
     generator.used = tables.to_vec();
-    let (mut schema, mut rows) = (Vec::new(), Vec::new());
+    let mut schema = Vec::new();
+    let mut rows = Vec::new();
     for (position, &table) in (0..).zip(tables) {
         schema.push(format!(
             "CREATE TABLE {table} ({COLUMNS}{})",
@@ -170,7 +172,8 @@ impl Generator {
 
     /// Generates a statement that locks at most single rows. No inserted row refers to the row that can be deleted.
     fn dml(&mut self, table: &str, other: &str) -> String {
-        let (key, id) = (self.pick(&[1, 2]), INSERTED_ID_MIN + self.serial);
+        let key = self.pick(&[1, 2]);
+        let id = INSERTED_ID_MIN + self.serial;
         match self.rng.random_range(0..100) {
             0..26 => format!("SELECT * FROM {table}"),
             26..32 => format!("SELECT COUNT(*) FROM {table}, {other}"),
@@ -217,7 +220,8 @@ impl Generator {
 
     fn lock(&mut self, session: &mut Session, table: &'static str, other: &'static str) -> String {
         let modes = ["READ", "READ", "READ LOCAL", "WRITE", "WRITE", "WRITE"];
-        let (mode, other_mode) = (self.pick(&modes), self.pick(&modes));
+        let mode = self.pick(&modes);
+        let other_mode = self.pick(&modes);
         let mut choice: u32 = self.rng.random_range(0..100);
         if *session.takes_backup_lock.get_or_insert((76..87).contains(&choice)) {
             choice = 76;

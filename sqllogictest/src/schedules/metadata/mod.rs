@@ -52,7 +52,8 @@ enum Effect<'a> {
 
 impl<'a> Effect<'a> {
     fn of(sql: &'a str) -> Effect<'a> {
-        let (words, tables): (Vec<&str>, Vec<&str>) = (words(sql).collect(), tables(sql).collect());
+        let words: Vec<&str> = words(sql).collect();
+        let tables: Vec<&str> = tables(sql).collect();
         match words[..] {
             ["BEGIN"] => Effect::Begin,
             ["COMMIT"] => Effect::Commit,

@@ -64,7 +64,8 @@ fn check_programs(db: &Deployment, database: &str) -> Result<()> {
 fn dumps_round_trip() -> Result<()> {
     let mut db = Deployment::start()?;
     let dir = tempfile::tempdir()?;
-    let (first, second) = (dir.path().join("first.sql"), dir.path().join("second.sql"));
+    let first = dir.path().join("first.sql");
+    let second = dir.path().join("second.sql");
     load(&db, "all_there_is", &clients_dir().join("sql/all_there_is.sql"))?;
     let mut copies = 0;
     for program in programs() {
@@ -75,7 +76,8 @@ fn dumps_round_trip() -> Result<()> {
         ] {
             let options = &[options, &["--routines", "--events", "--triggers"]].concat()[..];
             copies += 1;
-            let (copy, imported) = (format!("copy_{copies}"), format!("imported_{copies}"));
+            let copy = format!("copy_{copies}");
+            let imported = format!("imported_{copies}");
             let dumped = dump(&program, &db, &[options, &["all_there_is"]].concat(), &first)?;
             load(&db, &copy, &first)?;
             run(client("mysql", &db).args(["-e", &format!("CREATE DATABASE {imported}")]))?;
@@ -87,7 +89,8 @@ fn dumps_round_trip() -> Result<()> {
             ensure!(dumped.len() > 10_000, "{program} {options:?} has written {} bytes", dumped.len());
             for copy in [copy, imported] {
                 let again = dump(&program, &db, &[options, &[copy.as_str()]].concat(), &second)?;
-                let (a, b) = (String::from_utf8_lossy(&dumped), String::from_utf8_lossy(&again));
+                let a = String::from_utf8_lossy(&dumped);
+                let b = String::from_utf8_lossy(&again);
                 let differs = a.lines().zip(b.lines()).find(|(a, b)| a != b);
                 ensure!(dumped == again, "{program} {options:?} {copy}: {differs:?}");
                 check_programs(&db, &copy).with_context(|| format!("{program} {options:?} {copy}"))?;
@@ -102,7 +105,8 @@ fn dumps_round_trip() -> Result<()> {
 fn import_resumes_from_checkpoint() -> Result<()> {
     let mut db = Deployment::start()?;
     let dir = tempfile::tempdir()?;
-    let (file, checkpoint) = (dir.path().join("dump.sql"), dir.path().join("checkpoint"));
+    let file = dir.path().join("dump.sql");
+    let checkpoint = dir.path().join("checkpoint");
     let query = |statement: &str| run(client("mysql", &db).args(["-N", "-e", statement]));
     let text = |value: &str| {
         format!(
@@ -151,13 +155,15 @@ fn refuses_names_that_differ_in_case() -> Result<()> {
     {
         for uses_client in [true, false] {
             let name = format!("app{number}_{uses_client}");
-            let (file, checkpoint) = (dir.path().join("dump.sql"), dir.path().join(&name));
+            let file = dir.path().join("dump.sql");
+            let checkpoint = dir.path().join(&name);
             let second = second.replace("{APP}", &name.to_uppercase());
             std::fs::write(&file, database(&name) + &table("Users", 1) + &second)?;
             for _ in 0..2 {
-                let loaded = match uses_client {
-                    true => run(client("mysql", &db).stdin(File::open(&file)?)),
-                    false => import(&db, &checkpoint, &[&file.to_string_lossy()]),
+                let loaded = if uses_client {
+                    run(client("mysql", &db).stdin(File::open(&file)?))
+                } else {
+                    import(&db, &checkpoint, &[&file.to_string_lossy()])
                 };
                 let error = format!("{:#}", loaded.err().context("the dump was loaded")?);
                 ensure!(error.contains("differ only in letter case"), "{error}");
@@ -299,7 +305,8 @@ fn full_dump_imports_accounts() -> Result<()> {
     let grants = query(&[], "SHOW GRANTS FOR shop")?;
     ensure!(grants.contains("GRANT SELECT, INSERT ON `shop`.* TO `shop`@`%` WITH GRANT OPTION"), "{grants}");
     query(&[], "DROP USER shop")?;
-    let (dir, accounts) = (tempfile::tempdir()?, clients_dir().join("sql/accounts.sql"));
+    let dir = tempfile::tempdir()?;
+    let accounts = clients_dir().join("sql/accounts.sql");
     import(&db, &dir.path().join("checkpoint"), &[&accounts.to_string_lossy()])?;
     ensure!(query(&[], "SHOW GRANTS FOR shop")? == grants);
     // Rutile's own dump can be loaded again.

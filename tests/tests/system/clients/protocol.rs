@@ -204,7 +204,10 @@ fn names_and_errors_are_in_the_character_set_of_the_client() -> Result<()> {
 #[test]
 fn parameters_are_described_by_their_context() -> Result<()> {
     const UNSIGNED_FLAG: u8 = 0x20;
-    let (bigint, unsigned, date, varchar) = ((8, false), (8, true), (10, false), (253, false));
+    let bigint = (8, false);
+    let unsigned = (8, true);
+    let date = (10, false);
+    let varchar = (253, false);
     let db = Deployment::start()?;
     let mut raw = RawConn::log_in(&db)?;
     raw.run("CREATE DATABASE d")?;

@@ -52,7 +52,8 @@ impl Client {
         if last[0] == 0xff {
             return Ok("error".to_owned());
         }
-        let (mut rest, mut changes) = (&last[7..], Vec::new());
+        let mut rest = &last[7..];
+        let mut changes = Vec::new();
         let _info = take_string(&mut rest);
         let mut entries = take_string(&mut rest);
         while let [kind, tail @ ..] = entries {

@@ -77,7 +77,8 @@ fn operators(cluster: &Cluster) -> Result<()> {
     })?;
     let region = cluster.region_of("xm")?;
     ensure!(region.start == "\"xm\"", "{region:?}");
-    let (id, leader) = (region.id.to_string(), region.leader.context("no leader")?);
+    let id = region.id.to_string();
+    let leader = region.leader.context("no leader")?;
     let followers: Vec<u64> = region.stores.iter().copied().filter(|store| *store != leader).collect();
 
     run_operator(cluster, &["transfer-leader", &id, &followers[0].to_string()])?;

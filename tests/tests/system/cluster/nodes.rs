@@ -65,7 +65,8 @@ pub(super) fn wait_for_replicas(cluster: &Cluster, indexes: &[usize]) -> Result<
 
 /// Runs a statement on a node as soon as it accepts connections, and returns the first value.
 pub(super) async fn query(cluster: &Cluster, index: usize, sql: &str) -> Result<Option<u64>> {
-    let (port, mut value) = (cluster.sql_addresses()[index].port(), None);
+    let port = cluster.sql_addresses()[index].port();
+    let mut value = None;
     until_async(&format!("node {index} runs {sql}"), async || {
         let Ok(mut conn) = connect(port, "").await else { return Ok(false) };
         value = conn.query_first(sql).await?;
@@ -128,10 +129,12 @@ async fn lagging_local_replica_changes_neither_reads_nor_locks() -> Result<()> {
     for index in 0..3_usize {
         query(&cluster, index, "SELECT COUNT(*) FROM test.t").await?;
         let port = cluster.sql_addresses()[index].port();
-        let (mut conn, mut other) = (connect(port, "test").await?, connect(port, "test").await?);
+        let mut conn = connect(port, "test").await?;
+        let mut other = connect(port, "test").await?;
         for id in index * 10..index * 10 + 10 {
             // A follower learns of a commit with its leader's next message, so it guesses the old row.
-            let (old, new) = (id * 10, id * 10 + 5);
+            let old = id * 10;
+            let new = id * 10 + 5;
             other.query_drop(format!("INSERT INTO t VALUES ({id}, {old}, {old})")).await?;
             other.query_drop(format!("UPDATE t SET u = {new}, k = {new} WHERE id = {id}")).await?;
             conn.query_drop("BEGIN").await?;
@@ -255,10 +258,12 @@ async fn copy_of_a_node_starts_only_after_the_original_has_stopped() -> Result<(
     wait_for_voters(&cluster, &[0, 1, 2])?;
     create_table(&cluster, 0).await?;
     wait_for_replicas(&cluster, &[0, 1, 2])?;
-    let (original, copy) = (&cluster.nodes[2], &cluster.nodes[3]);
+    let original = &cluster.nodes[2];
+    let copy = &cluster.nodes[3];
     let copy_directory = || {
         original.kill();
-        let (from, to) = (cluster.dir().join(&original.name), cluster.dir().join(&copy.name));
+        let from = cluster.dir().join(&original.name);
+        let to = cluster.dir().join(&copy.name);
         tools::run(Command::new("cp").arg("-r").arg(from).arg(to))
     };
     copy_directory()?;
@@ -281,7 +286,8 @@ async fn old_copy_of_a_store_gets_fresh_replicas() -> Result<()> {
     query(&cluster, 0, "SELECT 1").await?;
     wait_for_replicas(&cluster, &[0, 1, 2])?;
     let node = &cluster.nodes[2];
-    let (dir, old) = (cluster.dir().join(&node.name).join("kv-1"), cluster.dir().join("old"));
+    let dir = cluster.dir().join(&node.name).join("kv-1");
+    let old = cluster.dir().join("old");
     node.kill();
     tools::run(Command::new("cp").arg("-a").arg(&dir).arg(&old))?;
     node.spawn()?;
@@ -386,7 +392,8 @@ async fn survivors_are_compared_before_they_are_recovered() -> Result<()> {
         by_store.push((node_line(&cluster, index)?.store, index));
     }
     by_store.sort_unstable();
-    let (behind, current) = (by_store[0].1, by_store[1].1);
+    let behind = by_store[0].1;
+    let current = by_store[1].1;
     cluster.nodes[behind].kill();
     query(&cluster, current, "INSERT IGNORE INTO test.t VALUES (0)").await?;
     cluster.nodes.iter().for_each(ServerProcess::kill);

@@ -113,7 +113,9 @@ async fn timestamps_increase_over_killed_and_paused_leaders() {
     let stop = Arc::new(std::sync::atomic::AtomicBool::new(false));
     let mut tasks = Vec::new();
     for _ in 0..3 {
-        let (client, newest, stop) = (group.client().await, newest.clone(), stop.clone());
+        let client = group.client().await;
+        let newest = newest.clone();
+        let stop = stop.clone();
         tasks.push(tokio::spawn(async move {
             let mut count = 0u64;
             while !stop.load(std::sync::atomic::Ordering::Relaxed) {

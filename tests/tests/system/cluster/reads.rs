@@ -27,7 +27,8 @@ async fn two_tables(cluster: &Cluster, conn: &mut Conn) -> Result<()> {
     for name in cluster.ctl(&["scheduler", "list"])?.lines() {
         cluster.ctl(&["scheduler", "off", name])?;
     }
-    let (a, b) = (cluster.region_of_table("d.a")?, cluster.region_of_table("d.b")?);
+    let a = cluster.region_of_table("d.a")?;
+    let b = cluster.region_of_table("d.b")?;
     let leader = a.leader.context("the region of d.a has no leader")?;
     let other = b.stores.iter().copied().find(|store| *store != leader).context("one store only")?;
     cluster.transfer_leader(b.id, other)
@@ -44,7 +45,8 @@ fn code(error: &mysql_async::Error) -> u16 {
 async fn cross_store_deadlock_returns_error_1213() -> Result<()> {
     let mut cluster = Cluster::with_stores(3)?;
     cluster.add_sql()?;
-    let (mut first, mut second) = (cluster.connect("").await?, cluster.connect("").await?);
+    let mut first = cluster.connect("").await?;
+    let mut second = cluster.connect("").await?;
     two_tables(&cluster, &mut first).await?;
     for round in 0..4 {
         if round == 2 {
@@ -158,7 +160,8 @@ async fn follower_reads_and_stale_reads() -> Result<()> {
     until_async("the schema is old enough for stale reads", async || {
         writer.query_drop("UPDATE d.b SET v = v + 1 WHERE id = 1").await?;
         let select = "SELECT v FROM d.b WHERE id = 1";
-        let (stale, fresh): (Vec<i64>, Vec<i64>) = (reader.query(select).await?, writer.query(select).await?);
+        let stale: Vec<i64> = reader.query(select).await?;
+        let fresh: Vec<i64> = writer.query(select).await?;
         Ok(stale != fresh)
     })
     .await?;

@@ -20,7 +20,8 @@ struct DefaultCommand {
 impl DefaultCommand {
     /// Waits until the greeting is printed.
     fn start(dir: &Path) -> Self {
-        let (ports, logs) = (Ports::free().unwrap(), tempfile::tempdir().unwrap());
+        let ports = Ports::free().unwrap();
+        let logs = tempfile::tempdir().unwrap();
         let args = [words(&["--data-dir", dir.to_str().unwrap()]), ports.args()].concat();
         let mut process = ServerProcess::new(logs.path(), "playground", localhost(ports.sql), args);
         process.stdout = logs.path().join("stdout");
@@ -187,7 +188,8 @@ fn processes_start_in_any_order() {
         let is_logged = || Ok(std::fs::read_to_string(&file)?.contains(word));
         wait_until(&format!("the log of {name} has {word}"), is_logged).unwrap();
     };
-    let (pd_addr, peer_url) = (address(pd), format!("pd-1=http://{}", address(peer)));
+    let pd_addr = address(pd);
+    let peer_url = format!("pd-1=http://{}", address(peer));
     let sql_args = ["sql", "--addr", &address(sql), "--status-addr", &address(sql_status), "--pd", &pd_addr];
     let _sql = spawn(dir.path(), sql, &sql_args);
     wait_for_page(sql_status, "/status", "placement driver");

@@ -81,7 +81,8 @@ fn an_address_belongs_to_one_store() {
 
 #[test]
 fn a_store_belongs_to_one_cluster() {
-    let (one, two) = (Fixture::start(), Fixture::start());
+    let one = Fixture::start();
+    let two = Fixture::start();
     let [address] = free_addresses();
     drop(one.store("kv-1", address));
     let text = two.startup_error(&one.data("kv-1"), address);
@@ -96,7 +97,8 @@ fn a_store_belongs_to_one_cluster() {
 /// store ids.
 #[test]
 fn mismatched_raft_logs_and_data_are_rejected() {
-    let (one, two) = (Fixture::start(), Fixture::start());
+    let one = Fixture::start();
+    let two = Fixture::start();
     let [first, second] = free_addresses();
     drop(one.store("kv-1", first));
     drop(one.store("kv-2", second));

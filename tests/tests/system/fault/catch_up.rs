@@ -16,8 +16,10 @@ async fn has_state(status: SocketAddr, state: &str) -> bool {
 async fn restarted_node_is_ready_once_it_has_caught_up() {
     let cluster = Cluster::launch(ClusterSpec { nodes: 3, devices: true, ..ClusterSpec::default() }).await;
     let nodes: Vec<NodeId> = cluster.with_role(Role::Kv).collect();
-    let (healthy, lagging) = (nodes[0], nodes[2]);
-    let (status, store) = (cluster.status_address(lagging), cluster.address(lagging));
+    let healthy = nodes[0];
+    let lagging = nodes[2];
+    let status = cluster.status_address(lagging);
+    let store = cluster.address(lagging);
     let can_stop = |node: NodeId| cluster.ctl(&["node", "can-stop", &cluster[node].address.to_string()]);
     // A transfer to the lagging store would hold up writes until it times out.
     for scheduler in ["balance-leader", "leader-affinity"] {

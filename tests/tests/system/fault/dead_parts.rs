@@ -22,7 +22,8 @@ fn start_playground(dir: &Path, ports: Ports) -> Result<ServerProcess> {
 /// Waits until the process has exited with status 1, and has printed `reason`.
 fn expect_failure(process: &ServerProcess, reason: &str) -> Result<()> {
     wait_until(&format!("the process exits with: {reason}"), || Ok(process.unexpected_exit().is_some()))?;
-    let (exit, log) = (process.unexpected_exit().unwrap_or_default(), process.log());
+    let exit = process.unexpected_exit().unwrap_or_default();
+    let log = process.log();
     let has_reason = log.lines().any(|line| line.starts_with("rutile: ") && line.contains(reason));
     ensure!(exit.ends_with("exit status: 1") && has_reason, "{exit}, expected {reason}:\n{log}");
     Ok(())
@@ -55,7 +56,8 @@ async fn panic_of_a_part_ends_the_process() -> Result<()> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn pd_waits_for_space_and_resumes() -> Result<()> {
     let _permit = Permit::acquire(Weight::Light);
-    let (dir, ports) = (tempfile::tempdir()?, Ports::free()?);
+    let dir = tempfile::tempdir()?;
+    let ports = Ports::free()?;
     let process = start_playground(dir.path(), ports)?;
     let pd = localhost(ports.pd).to_string();
     let is_reported = async || -> Result<bool> {

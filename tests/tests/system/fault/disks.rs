@@ -136,7 +136,8 @@ async fn pd_leader_with_a_full_disk_ends_idle_heartbeat_streams() -> Result<()> 
 
 /// Returns the response to `/ready`, with its status line.
 async fn readiness(address: SocketAddr) -> Result<String> {
-    let (mut stream, mut response) = (TcpStream::connect(address).await?, String::new());
+    let mut stream = TcpStream::connect(address).await?;
+    let mut response = String::new();
     stream.write_all(b"GET /ready HTTP/1.0\r\n\r\n").await?;
     stream.read_to_string(&mut response).await?;
     Ok(response)

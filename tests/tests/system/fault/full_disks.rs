@@ -53,7 +53,8 @@ impl Writer {
 
     /// Inserts batches until the disk stays full, and returns their number.
     async fn fill(&mut self, table: &str) -> Result<u64> {
-        let (mut inserted, mut refused) = (0_u64, 0_u64);
+        let mut inserted = 0_u64;
+        let mut refused = 0_u64;
         let is_full = async || {
             match self.try_insert(table).await {
                 Ok(()) => (inserted, refused) = (inserted + 1, 0),
@@ -102,8 +103,8 @@ async fn purge_frees_a_full_disk_although_garbage_collection_is_held() -> Result
     std::fs::write(db.data_dir().with_file_name("rutile.toml"), small_disk(57))?;
     db.spawn()?;
 
-    let (mut writer, mut reader) =
-        (Writer { conn: db.connect("d").await?, next_id: 0 }, db.connect("d").await?);
+    let mut writer = Writer { conn: db.connect("d").await?, next_id: 0 };
+    let mut reader = db.connect("d").await?;
     reader.query_drop("START TRANSACTION WITH CONSISTENT SNAPSHOT").await?;
     let refused = writer.try_insert("later").await;
     ensure!(refused.as_ref().is_err_and(|error| error.to_string().contains("is full")), "{refused:?}");

@@ -60,7 +60,8 @@ async fn kill_repeatedly<F: Future<Output = Option<NodeId>>>(
     load: &WriteLoad,
     choose: impl Fn() -> F,
 ) {
-    let (mut durations, mut failed) = (vec![], 0);
+    let mut durations = vec![];
+    let mut failed = 0;
     for _ in 0..env_number("KILLS", 2) {
         let mut victim = None;
         while victim.is_none() {
@@ -82,7 +83,8 @@ async fn kill_under_load() {
         .await;
     kill_repeatedly("the PD leader is killed", &cluster, &load, || cluster.pd_leader()).await;
     let servers: Vec<NodeId> = cluster.with_role(Role::Sql).collect();
-    let (mut durations, mut failed) = (vec![], 0);
+    let mut durations = vec![];
+    let mut failed = 0;
     for kill in 0..env_number("KILLS", 2) as usize {
         load.rebalance(servers.len()).await;
         load.take_failures();
@@ -108,7 +110,8 @@ async fn kill_node_under_load() {
     let cluster = Cluster::launch(ClusterSpec { nodes: 3, ..ClusterSpec::default() }).await;
     let load = WriteLoad::start_contended(&cluster).await;
     let nodes: Vec<NodeId> = cluster.with_role(Role::Kv).collect();
-    let (mut durations, mut failed) = (vec![], 0);
+    let mut durations = vec![];
+    let mut failed = 0;
     for victim in nodes.iter().cycle().take(nodes.len().max(env_number("KILLS", 0) as usize)) {
         load.rebalance(nodes.len()).await;
         let (took, failures) = kill_and_restart(&cluster, &load, *victim).await;

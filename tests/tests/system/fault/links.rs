@@ -29,9 +29,11 @@ async fn insert_on(server: SocketAddr) {
 async fn broken_link_is_bypassed_and_reported() {
     let cluster = Cluster::launch(ClusterSpec { nodes: 3, devices: true, ..ClusterSpec::default() }).await;
     cluster.query("CREATE TABLE test.t (id BIGINT PRIMARY KEY AUTO_INCREMENT)").await;
-    let (servers, leader) = (cluster.sql_addresses(), cluster.pd_leader().await);
+    let servers = cluster.sql_addresses();
+    let leader = cluster.pd_leader().await;
     let leader = cluster.with_role(Role::Pd).position(|pd| Some(pd) == leader).unwrap_or(0);
-    let (cut_off, relay) = ((leader + 1) % 3, (leader + 2) % 3);
+    let cut_off = (leader + 1) % 3;
+    let relay = (leader + 2) % 3;
 
     // PD's leader keeps its majority, so the other node gets timestamps only through the relay.
     mute(&cluster, cut_off, leader);

@@ -93,7 +93,8 @@ impl WriteLoad {
     }
 
     async fn write(self: Arc<Self>, w: usize, mut session: FailoverClient) {
-        let (mut number, mut round) = (w as i64, 0);
+        let mut number = w as i64;
+        let mut round = 0;
         let text = "x".repeat(self.row_bytes);
         while !self.stop.load(Ordering::Relaxed) {
             let requested_round = self.round.load(Ordering::Relaxed);

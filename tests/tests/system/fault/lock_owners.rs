@@ -67,7 +67,8 @@ impl Lock {
 
     /// Takes the lock, and returns false if it is still held by another session after `wait_s` seconds.
     async fn acquire(self, conn: &mut Conn, wait_s: u64) -> Result<bool> {
-        let (id, timeout_s) = (self.id(), wait_s.max(1));
+        let id = self.id();
+        let timeout_s = wait_s.max(1);
         conn.query_drop(format!(
             "SET innodb_lock_wait_timeout = {timeout_s}, lock_wait_timeout = {timeout_s}"
         ))
@@ -213,7 +214,8 @@ impl Scenario {
     /// holder if that has survived, and otherwise by a session that took the lock over.
     async fn fail_node(&self, victim: usize, failure: Failure) -> Result<()> {
         let guards_leader = self.place_leaders(victim).await?;
-        let (mut lost, mut kept) = (vec![], vec![]);
+        let mut lost = vec![];
+        let mut kept = vec![];
         for lock in Lock::all() {
             let mut conn = self.connect(lock.node).await?;
             ensure!(lock.acquire(&mut conn, TIMEOUT.as_secs()).await?, "{lock:?} is not free");

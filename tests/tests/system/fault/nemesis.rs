@@ -114,7 +114,9 @@ impl Nemesis {
     async fn inject(&mut self, cluster: &Cluster) -> String {
         let fault = self.next_fault();
         let nodes = |role| cluster.with_role(role).collect::<Vec<_>>();
-        let (stores, pds, sqls) = (nodes(Role::Kv), nodes(Role::Pd), nodes(Role::Sql));
+        let stores = nodes(Role::Kv);
+        let pds = nodes(Role::Pd);
+        let sqls = nodes(Role::Sql);
         let store = *stores.choose(&mut self.rng).expect("there are stores");
         let other = stores.iter().copied().find(|node| *node != store).unwrap_or(store);
         let pd = *pds.choose(&mut self.rng).expect("there are PD members");

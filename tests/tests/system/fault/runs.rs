@@ -64,14 +64,16 @@ async fn run_with_faults(spec: ClusterSpec) {
 }
 
 async fn inject_faults_and_check(cluster: &Cluster, workload: Workloads) {
-    let (faults_min, seed) = (env_number("FAULTS", 5), seed());
+    let faults_min = env_number("FAULTS", 5);
+    let seed = seed();
     let duration_min = Duration::from_secs(env_number("FAULT_SECONDS", 0));
     println!("FAULT_SEED={seed}");
     let mut nemesis = Nemesis::new(cluster, seed);
     let region_changes = RegionChanges::new(&workload.split_keys);
     let inject_faults = async {
         workload.wait_for_progress().await;
-        let (start, mut faults) = (Instant::now(), 0);
+        let start = Instant::now();
+        let mut faults = 0;
         while faults < faults_min || start.elapsed() < duration_min {
             faults += 1;
             workload.announce_fault();

@@ -48,7 +48,8 @@ async fn busy_statements_cause_no_elections() {
     let before = elections(&cluster).await;
 
     let sessions_per_node = 2 * std::thread::available_parallelism().map_or(1, |count| count.get());
-    let (end, mut sessions) = (Instant::now() + duration, Vec::new());
+    let end = Instant::now() + duration;
+    let mut sessions = Vec::new();
     for address in cluster.sql_addresses() {
         for _ in 0..sessions_per_node {
             let mut conn = sql::connect(address, "").await.unwrap();

@@ -42,8 +42,8 @@ impl Bucket {
     }
 
     fn connect(&mut self) -> Result<()> {
-        let (listener, server) =
-            (self.runtime.block_on(TcpListener::bind(("127.0.0.1", self.ports[1])))?, self.ports[0]);
+        let listener = self.runtime.block_on(TcpListener::bind(("127.0.0.1", self.ports[1])))?;
+        let server = self.ports[0];
         self.link = Some(self.runtime.spawn(async move {
             let mut links = JoinSet::new();
             while let Ok((mut client, _)) = listener.accept().await {
@@ -70,12 +70,12 @@ fn dump(shell: &Shell, port: u16, databases: &str) -> Result<String> {
 
 #[test]
 fn backup_restores_into_another_cluster() -> Result<()> {
-    let (shell, from, to) = (
-        Shell::new()?,
-        Playground::start_configured("sql.gc-life-time = '1s'\nkv.gc.poll-interval = '100ms'")?,
-        Playground::start()?,
-    );
-    let (from, to, url) = (from.ports.sql, to.ports.sql, format!("file://{}", shell.path("all")));
+    let shell = Shell::new()?;
+    let from = Playground::start_configured("sql.gc-life-time = '1s'\nkv.gc.poll-interval = '100ms'")?;
+    let to = Playground::start()?;
+    let from = from.ports.sql;
+    let to = to.ports.sql;
+    let url = format!("file://{}", shell.path("all"));
     load_shop(from)?;
     shell.run("echo secret >key; echo wrong >other")?;
     let rutile = |command: &str, port: u16| {
@@ -124,7 +124,8 @@ fn backup_restores_into_another_cluster() -> Result<()> {
 /// Log segments list only what has changed, and copy a span in full when it comes into use.
 #[test]
 fn continuous_backup_follows_schema_changes() -> Result<()> {
-    let (shell, db) = (Shell::new()?, Playground::start()?);
+    let shell = Shell::new()?;
+    let db = Playground::start()?;
     let run = |statements: &str| sql(db.ports.sql, statements);
     let url = format!("file://{}", shell.path("log"));
     run("CREATE DATABASE d; CREATE DATABASE outside; USE d; CREATE TABLE untouched (v INT);
@@ -176,7 +177,9 @@ fn scheduled_and_continuous_backups_look_after_themselves() -> Result<()> {
         "sql.gc-life-time = '1s'\nsql.backup-allowlist = ['s3://backups/bank?endpoint=http://127.0.0.1:{}']",
         bucket.ports[1]
     ))?;
-    let (ports, log, local) = (db.ports, bucket.url(), format!("file://{}", shell.path("local")));
+    let ports = db.ports;
+    let log = bucket.url();
+    let local = format!("file://{}", shell.path("local"));
     let run = |statements: &str| sql(ports.sql, &format!("SET time_zone = '+00:00'; {statements}"));
     let wait_for = |condition: &str| {
         wait_until(condition, || Ok(!run(&format!("SHOW BACKUPS WHERE {condition}"))?.is_empty()))
@@ -247,8 +250,10 @@ fn scheduled_and_continuous_backups_look_after_themselves() -> Result<()> {
 /// it started before the first.
 #[test]
 fn backup_includes_an_xa_transaction_once_it_has_committed() -> Result<()> {
-    let (shell, db) = (Shell::new()?, Playground::start()?);
-    let (port, url) = (db.ports.sql, format!("file://{}", shell.path("xa")));
+    let shell = Shell::new()?;
+    let db = Playground::start()?;
+    let port = db.ports.sql;
+    let url = format!("file://{}", shell.path("xa"));
     let rutile =
         |command: &str| shell.run(&format!("rutile {command} --database x {url} --server 127.0.0.1:{port}"));
     sql(
@@ -271,10 +276,13 @@ fn backup_includes_an_xa_transaction_once_it_has_committed() -> Result<()> {
 
 #[test]
 fn dump_keeps_the_strings_of_a_view_in_another_character_set() -> Result<()> {
-    let (shell, db) = (Shell::new()?, Playground::start()?);
-    let (port, query) = (db.ports.sql, "SELECT HEX(a) FROM d.v");
+    let shell = Shell::new()?;
+    let db = Playground::start()?;
+    let port = db.ports.sql;
+    let query = "SELECT HEX(a) FROM d.v";
     sql(port, "CREATE DATABASE d; SET NAMES latin1; CREATE VIEW d.v AS SELECT 'é' AS a")?;
-    let (before, options) = (sql(port, query)?, format!("--no-defaults -h127.0.0.1 -P{port} -uroot"));
+    let before = sql(port, query)?;
+    let options = format!("--no-defaults -h127.0.0.1 -P{port} -uroot");
     shell.run(&format!("mysqldump {options} --databases d > d.sql && mysql {options} < d.sql"))?;
     ensure!(sql(port, query)? == before);
     Ok(())
@@ -283,7 +291,8 @@ fn dump_keeps_the_strings_of_a_view_in_another_character_set() -> Result<()> {
 /// Such a backup would have no accounts, although it seems to.
 #[test]
 fn backup_of_system_tables_is_refused() -> Result<()> {
-    let (shell, db) = (Shell::new()?, Playground::start()?);
+    let shell = Shell::new()?;
+    let db = Playground::start()?;
     for objects in ["DATABASE mysql", "TABLE mysql.user", "DATABASE sys"] {
         let backup = format!("BACKUP {objects} TO 'file://{}'", shell.path("system"));
         expect_failure(sql(db.ports.sql, &backup), "BACKUP DATABASE *")?;
@@ -293,8 +302,10 @@ fn backup_of_system_tables_is_refused() -> Result<()> {
 
 #[test]
 fn interrupted_backup_and_restore_resume() -> Result<()> {
-    let (shell, mut db) = (Shell::new()?, Playground::start()?);
-    let (port, url) = (db.ports.sql, format!("file://{}", shell.path("big")));
+    let shell = Shell::new()?;
+    let mut db = Playground::start()?;
+    let port = db.ports.sql;
+    let url = format!("file://{}", shell.path("big"));
     sql(
         port,
         &format!(
@@ -327,7 +338,8 @@ fn interrupted_backup_and_restore_resume() -> Result<()> {
 #[test]
 fn local_locations_are_confined_to_the_backup_directory() -> Result<()> {
     let cluster = TlsCluster::start(1)?;
-    let (shell, port) = (&cluster.shell, cluster.sql[0].port);
+    let shell = &cluster.shell;
+    let port = cluster.sql[0].port;
     sql(port, "CREATE DATABASE shop; CREATE TABLE shop.item (id INT PRIMARY KEY) SELECT 1 AS id")?;
     let back_up = |path: &str| sql(port, &format!("BACKUP DATABASE shop TO 'file://{}'", shell.path(path)));
     let restore =
@@ -368,8 +380,9 @@ const SUMS: &str =
 fn point_in_time_restore_is_consistent_under_faults() -> Result<()> {
     let _permit = Permit::acquire(Weight::CpuHeavy);
     let mut cluster = TlsCluster::start(3)?;
-    let (port, mut bucket, ended) =
-        (cluster.sql[0].port, Bucket::start(&cluster.shell)?, AtomicBool::new(false));
+    let port = cluster.sql[0].port;
+    let mut bucket = Bucket::start(&cluster.shell)?;
+    let ended = AtomicBool::new(false);
     let bank = |statements: &str| sql(port, &format!("USE bank; SET time_zone = '+00:00'; {statements}"));
     sql(port, "CREATE DATABASE bank")?;
     bank(&format!(
@@ -379,7 +392,8 @@ fn point_in_time_restore_is_consistent_under_faults() -> Result<()> {
     bank(
         "CREATE TABLE transfer (id SERIAL PRIMARY KEY, amount INT); CREATE TABLE imported (id INT PRIMARY KEY)",
     )?;
-    let (mut restore_points, url) = (Vec::new(), bucket.url());
+    let mut restore_points = Vec::new();
+    let url = bucket.url();
     std::thread::scope(|threads| {
         threads.spawn(|| while !ended.load(Ordering::Relaxed) {
             let [from, to, amount] = [(); 3].map(|()| rand::random_range(1..=10_000));

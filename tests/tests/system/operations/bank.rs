@@ -41,10 +41,12 @@ pub fn create(port: u16) -> Result<()> {
 
 /// Transfers money until `stop` is set. Returns the ids of the acknowledged transfers, and the unexpected errors.
 fn transfer(port: u16, first_id: u32, client: &Client, stop: &AtomicBool) -> (Vec<u32>, Vec<String>) {
-    let (mut acknowledged, mut errors) = (Vec::new(), Vec::new());
+    let mut acknowledged = Vec::new();
+    let mut errors = Vec::new();
     for id in (first_id..).take_while(|_| !stop.load(Ordering::SeqCst)) {
         // Locking the lower account first avoids deadlocks.
-        let (from, to) = (id % (ACCOUNTS / 2) + 1, ACCOUNTS - id % 7);
+        let from = id % (ACCOUNTS / 2) + 1;
+        let to = ACCOUNTS - id % 7;
         let was_disconnected = client.is_disconnected.load(Ordering::SeqCst);
         let statements = format!(
             "USE bank; BEGIN; UPDATE account SET balance = balance - 1 WHERE id = {from};
@@ -83,7 +85,9 @@ pub fn under_load(ports: &[u16], steps: impl FnOnce(&[Client]) -> Result<()>) ->
     let (result, outcomes) = std::thread::scope(|scope| {
         let threads: Vec<_> = (0..ports.len())
             .map(|n| {
-                let (port, client, stop) = (ports[n], &clients[n], &stop);
+                let port = ports[n];
+                let client = &clients[n];
+                let stop = &stop;
                 scope.spawn(move || transfer(port, n as u32 * 1_000_000, client, stop))
             })
             .collect();

@@ -96,7 +96,8 @@ impl Ledger {
                     let table = stream.get_tme(rows.table_id()).context("no table map")?;
                     for images in rows.rows(table).filter(|_| table.table_name() == "account") {
                         let (old, Some(new)) = images? else { bail!("an account was deleted") };
-                        let (old, (id, new)) = (old.map(account).transpose()?, account(new)?);
+                        let old = old.map(account).transpose()?;
+                        let (id, new) = account(new)?;
                         let old = old.map(|(_, balance)| balance);
                         ensure!(pending.insert(id, new) == old, "account {id} did not have {old:?}");
                     }
@@ -149,7 +150,8 @@ fn repoint(replica: u16, server: SocketAddr) -> Result<()> {
 }
 
 fn follow(replica: u16, server: SocketAddr, file: &str, offset: u64) -> Result<()> {
-    let (host, port) = (server.ip(), server.port());
+    let host = server.ip();
+    let port = server.port();
     let change = format!(
         "CHANGE MASTER TO MASTER_HOST = '{host}', MASTER_PORT = {port}, MASTER_USER = 'replica', MASTER_PASSWORD = 'secret',
            MASTER_LOG_FILE = '{file}', MASTER_LOG_POS = {offset}, MASTER_USE_GTID = no, MASTER_CONNECT_RETRY = 1; START SLAVE"
@@ -170,7 +172,8 @@ fn applied_position(replica: u16) -> Result<(String, u64)> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn consumers_stay_consistent_under_faults() -> Result<()> {
     let cluster = Cluster::launch(ClusterSpec::default()).await;
-    let (servers, shell) = (cluster.sql_addresses(), Shell::new()?);
+    let servers = cluster.sql_addresses();
+    let shell = Shell::new()?;
     let replica = MariaDb::start(&shell, "--server-id=9")?;
     let connect = async |server: usize| {
         let mut conn = cluster_sql::connect(servers[server], "test").await.map_err(anyhow::Error::msg)?;
@@ -196,7 +199,8 @@ async fn consumers_stay_consistent_under_faults() -> Result<()> {
     .await?;
     cluster.wait_for_table("test.audit").await;
 
-    let (stop, commits) = (Arc::new(AtomicBool::new(false)), Arc::new(AtomicU64::new(0)));
+    let stop = Arc::new(AtomicBool::new(false));
+    let commits = Arc::new(AtomicU64::new(0));
     let workers: Vec<_> = (0..3)
         .map(|n| tokio::spawn(transfer(servers.clone(), n, Arc::clone(&stop), Arc::clone(&commits))))
         .collect();
@@ -206,9 +210,11 @@ async fn consumers_stay_consistent_under_faults() -> Result<()> {
     };
     more_commits().await?;
     // The reader starts from a snapshot that is taken during the transfers.
-    let (mut ledger, last_gtid) = (Ledger::snapshot(&mut conn).await?, Arc::new(AtomicU64::new(u64::MAX)));
+    let mut ledger = Ledger::snapshot(&mut conn).await?;
+    let last_gtid = Arc::new(AtomicU64::new(u64::MAX));
     let reader = tokio::spawn({
-        let (servers, last_gtid) = (servers.clone(), Arc::clone(&last_gtid));
+        let servers = servers.clone();
+        let last_gtid = Arc::clone(&last_gtid);
         async move {
             let is_done = |gtid| gtid >= last_gtid.load(Ordering::Relaxed);
             let mut server = 0;
@@ -225,7 +231,8 @@ async fn consumers_stay_consistent_under_faults() -> Result<()> {
 
     let sql_nodes: Vec<NodeId> = cluster.with_role(Role::Sql).collect();
     for round in 0..env_number("KILLS", 2) as usize {
-        let (victim, survivor) = (round % 2, (round + 1) % 2);
+        let victim = round % 2;
+        let survivor = (round + 1) % 2;
         let mut conn = connect(survivor).await?;
         conn.query_drop(format!(
             "ALTER TABLE account ADD c{round} VARCHAR(9) DEFAULT 'new', ADD INDEX i{round} (balance)"
@@ -328,7 +335,8 @@ fn mysql_replica_applies_everything() -> Result<()> {
     let shell = Shell::new()?;
     let mysql = MySql::start(&shell, "--gtid-mode=ON --enforce-gtid-consistency=ON")?;
     let db = Playground::start()?;
-    let (port, replica) = (db.ports.sql, mysql.port);
+    let port = db.ports.sql;
+    let replica = mysql.port;
     sql(port, "SET GLOBAL rutile_binlog = ON")?;
     let change = format!(
         "CHANGE REPLICATION SOURCE TO SOURCE_HOST = '127.0.0.1', SOURCE_PORT = {port}, SOURCE_USER = 'root',
@@ -336,7 +344,8 @@ fn mysql_replica_applies_everything() -> Result<()> {
     );
     sql(replica, &change)?;
     sql(port, &std::fs::read_to_string(source("tests/clients/sql/logged.sql"))?)?;
-    let (rows, backup) = (numbers(BULK_ROWS), shell.path("backup"));
+    let rows = numbers(BULK_ROWS);
+    let backup = shell.path("backup");
     let load = format!(
         "CREATE DATABASE loaded; USE loaded; CREATE TABLE t (id INT PRIMARY KEY, v INT); INSERT INTO t SELECT id, id % 7 FROM {rows};
          CREATE TABLE gone (a INT, b INT, CONSTRAINT positive CHECK (a > 0));
@@ -450,7 +459,8 @@ fn mysql_replica_applies_everything() -> Result<()> {
         "SELECT COUNT(*), SUM(t.v * twin.v) FROM cloned.t JOIN cloned.twin USING (id)",
     ];
     for query in selects.chain(others.map(str::to_owned)) {
-        let (expected, actual) = (sql(port, &query)?, sql(replica, &query)?);
+        let expected = sql(port, &query)?;
+        let actual = sql(replica, &query)?;
         ensure!(expected == actual, "{query}:\n{expected}\non the replica:\n{actual}");
     }
     Ok(())

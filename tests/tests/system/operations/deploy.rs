@@ -6,7 +6,8 @@ use super::machines::{Shell, TlsCluster, expect_contains, expect_failure, source
 
 #[test]
 fn kubernetes_manifests_are_valid() -> Result<()> {
-    let (shell, file) = (Shell::new()?, source("deploy/kubernetes.yaml"));
+    let shell = Shell::new()?;
+    let file = source("deploy/kubernetes.yaml");
     let validate = |edit: &str| {
         shell
             .run(&format!("sed '{edit}' {} >all.yaml; kubernetes-validate --strict all.yaml", file.display()))

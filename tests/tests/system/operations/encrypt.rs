@@ -53,7 +53,9 @@ fn expect_refusal(dir: &str, key_args: &[&str], expected: &str) -> Result<()> {
 async fn killed_playground_is_converted_and_needs_its_key() -> Result<()> {
     let mut db = Playground::start_configured("stores = 2")?;
     let beside = |name: &str| db.data_dir().with_file_name(name).display().to_string();
-    let (key, wrong, config) = (beside("master.key"), beside("wrong.key"), beside("rutile.toml"));
+    let key = beside("master.key");
+    let wrong = beside("wrong.key");
+    let config = beside("rutile.toml");
     let dir = db.data_dir().display().to_string();
     for path in [key.as_str(), wrong.as_str()] {
         ensure!(run(&["encrypt", "--generate-key", path])?.is_empty());
@@ -88,7 +90,8 @@ async fn killed_playground_is_converted_and_needs_its_key() -> Result<()> {
     expect_refusal(&dir, &[], "name its master key")?;
     expect_refusal(&dir, &["--encryption-key", &wrong], "wrong master key")?;
     expect_refusal(&dir, &["--encryption-key", "command:false"], "cannot get the master key")?;
-    let (pd_key, aside) = (format!("{dir}/pd/ENCRYPTION"), format!("{key}.pd"));
+    let pd_key = format!("{dir}/pd/ENCRYPTION");
+    let aside = format!("{key}.pd");
     std::fs::rename(&pd_key, &aside)?;
     expect_refusal(&dir, &["--encryption-key", &key], "is damaged, missing")?;
     std::fs::rename(&aside, &pd_key)?;

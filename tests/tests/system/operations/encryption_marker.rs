@@ -83,7 +83,8 @@ fn deleted_files(process: &ServerProcess) -> Vec<(String, PathBuf)> {
 
 /// Returns the names of the files that hold the marker, with its tags.
 fn search(cluster: &Cluster) -> BTreeSet<(String, &'static str)> {
-    let (mut files, mut found) = (named_files(cluster.dir()), BTreeSet::new());
+    let mut files = named_files(cluster.dir());
+    let mut found = BTreeSet::new();
     files.extend(cluster.nodes.iter().flat_map(deleted_files));
     for (name, path) in files {
         // A file may have been removed meanwhile.
@@ -265,7 +266,9 @@ async fn marker_is_in_every_kind_of_file_without_a_key() -> Result<()> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn marker_is_in_no_file_with_a_key() -> Result<()> {
     let outside = tempfile::tempdir()?;
-    let (key_file, old_key, new_key) = (outside.path().join("key"), "1".repeat(64), "2".repeat(64));
+    let key_file = outside.path().join("key");
+    let old_key = "1".repeat(64);
+    let new_key = "2".repeat(64);
     fs::write(&key_file, &old_key)?;
     let (cluster, found) = run(3, outside.path(), Some(&key_file)).await?;
     ensure!(found.is_empty(), "{found:#?}");

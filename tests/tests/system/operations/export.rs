@@ -14,7 +14,8 @@ fn check(shell: &Shell, arguments: &str) -> Result<()> {
 #[test]
 #[cfg_attr(lacks = "duckdb", ignore = "needs the DuckDB of `make setup`")]
 fn export_converts_all_types_and_refuses_bad_requests() -> Result<()> {
-    let (shell, mut db) = (Shell::new()?, Playground::start()?);
+    let shell = Shell::new()?;
+    let mut db = Playground::start()?;
     check(&shell, &format!("values {}", db.ports.sql))?;
     db.stop()
 }
@@ -24,7 +25,8 @@ fn export_converts_all_types_and_refuses_bad_requests() -> Result<()> {
 fn export_is_one_snapshot_beside_a_writer() -> Result<()> {
     let small_regions =
         "[kv.raft]\nregion-size-max = '256KiB'\nregion-split-size = '128KiB'\nsplit-check-diff = '32KiB'";
-    let (shell, mut db) = (Shell::new()?, Playground::start_configured(small_regions)?);
+    let shell = Shell::new()?;
+    let mut db = Playground::start_configured(small_regions)?;
     let [s3_port] = ports::free()?;
     let _s3 = shell.spawn(&format!("moto_server -p {s3_port} >s3.log 2>&1"))?;
     shell.wait(&format!("curl -fsS -X PUT http://127.0.0.1:{s3_port}/exports"))?;
@@ -36,7 +38,8 @@ fn export_is_one_snapshot_beside_a_writer() -> Result<()> {
 #[cfg_attr(lacks = "duckdb", ignore = "needs the DuckDB of `make setup`")]
 fn export_holds_back_gc_and_shows_an_interruption() -> Result<()> {
     let settings = "sql.gc-life-time = '1s'\nkv.gc.poll-interval = '100ms'";
-    let (shell, mut db) = (Shell::new()?, Playground::start_configured(settings)?);
+    let shell = Shell::new()?;
+    let mut db = Playground::start_configured(settings)?;
     check(&shell, &format!("interruptions {} {}", db.ports.sql, db.ports.pd))?;
     db.stop()
 }

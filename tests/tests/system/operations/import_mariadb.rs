@@ -10,8 +10,10 @@ use super::machines::{MariaDb, Shell, expect_contains, expect_failure, source, s
 fn translates_a_dump_or_lists_what_it_cannot() -> Result<()> {
     let _permit = Permit::acquire(Weight::Cluster);
     let shell = Shell::new()?;
-    let (server, db) = (MariaDb::start(&shell, "")?, Playground::start()?);
-    let (from, to) = (server.port, db.ports.sql);
+    let server = MariaDb::start(&shell, "")?;
+    let db = Playground::start()?;
+    let from = server.port;
+    let to = db.ports.sql;
     let dump = format!("mariadb-dump --no-defaults -h127.0.0.1 -uroot -P{from}");
     let import = format!("rutile import --server 127.0.0.1:{to}");
     sql(from, &std::fs::read_to_string(source("tests/clients/sql/mariadb.sql"))?)?;
@@ -38,7 +40,8 @@ fn translates_a_dump_or_lists_what_it_cannot() -> Result<()> {
     }
     let rows = "USE shop; SELECT *, hidden FROM item ORDER BY url; SELECT * FROM log ORDER BY entry; \
                 SELECT COUNT(*) FROM exact WHERE url = 'A'";
-    let (expected, imported) = (sql(from, rows)?, sql(to, rows)?);
+    let expected = sql(from, rows)?;
+    let imported = sql(to, rows)?;
     ensure!(imported == expected, "{imported}\ninstead of\n{expected}");
 
     let added = "USE shop; INSERT INTO item (url) VALUES ('b'); \

@@ -70,8 +70,10 @@ async fn expect_stopped(mut stream: BinlogStream) -> Result<()> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn late_commit_stops_the_binary_log_and_the_backup() -> Result<()> {
-    let (shell, mut db) = (Shell::new()?, Playground::start()?);
-    let (ports, url) = (db.ports, format!("file://{}", shell.path("backup")));
+    let shell = Shell::new()?;
+    let mut db = Playground::start()?;
+    let ports = db.ports;
+    let url = format!("file://{}", shell.path("backup"));
     let run = |statements: &str| sql(ports.sql, statements);
     let doctor = || shell.run(&format!("rutile doctor --pd 127.0.0.1:{} || true", ports.pd));
     let metrics = || shell.run(&format!("curl -fsS http://127.0.0.1:{}/metrics", ports.status));
@@ -79,7 +81,8 @@ async fn late_commit_stops_the_binary_log_and_the_backup() -> Result<()> {
     run("CREATE DATABASE d; CREATE TABLE d.t (id INT PRIMARY KEY, v TEXT); SET GLOBAL rutile_binlog = ON;
          INSERT INTO d.t VALUES (1, 'deleted in the past'), (2, 'kept')")?;
     let client = Client::connect(&[format!("127.0.0.1:{}", ports.pd)]).await?;
-    let (start_ts, commit_ts) = (client.timestamp().await?, client.timestamp().await?);
+    let start_ts = client.timestamp().await?;
+    let commit_ts = client.timestamp().await?;
     run(&back_up)?;
     // The log and the backup both pass `commit_ts`.
     let replica = subscribe(&db).await?;

@@ -207,10 +207,8 @@ impl TlsCluster {
         std::fs::write(shell.path("sql.toml"), server)?;
         let ports: Vec<[u16; 6]> = (0..count).map(|_| ports::free()).collect::<Result<_, _>>()?;
         let list = |each: &dyn Fn(usize) -> String| (0..count).map(each).collect::<Vec<_>>().join(",");
-        let (pd_endpoints, members) = (
-            list(&|n| format!("127.0.0.1:{}", ports[n][0])),
-            list(&|n| format!("pd{n}=https://127.0.0.1:{}", ports[n][3])),
-        );
+        let pd_endpoints = list(&|n| format!("127.0.0.1:{}", ports[n][0]));
+        let members = list(&|n| format!("pd{n}=https://127.0.0.1:{}", ports[n][3]));
         let dir = shell.dir().display();
         let role = |role: &str,
                     port_index: usize,

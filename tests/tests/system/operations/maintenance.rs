@@ -64,7 +64,8 @@ fn all_pd_members_can_be_replaced_in_turn() -> Result<()> {
         cluster.shell.run(&format!("rm -rf pd{n}"))?;
         ensure!(cluster.pd[n].restart().is_err(), "a member comes back without its votes");
         // The replacement uses another address.
-        let ([old, ..], [new]) = (cluster.other_ports[n], ports::free()?);
+        let [old, ..] = cluster.other_ports[n];
+        let [new] = ports::free()?;
         for arg in cluster.pd[n..].iter_mut().flat_map(|member| &mut member.args) {
             *arg = arg.replace(&format!(":{old}"), &format!(":{new}"));
         }
@@ -123,7 +124,8 @@ fn one_machine_of_three_is_enough_to_recover() -> Result<()> {
 fn data_and_backups_of_past_releases_open() -> Result<()> {
     let archives = Shell::new()?.run(&format!("ls {}/*[0-9].tar.xz", source("tests/releases").display()))?;
     for archive in archives.lines() {
-        let (shell, [port]) = (Shell::new()?, ports::free()?);
+        let shell = Shell::new()?;
+        let [port] = ports::free()?;
         shell.run(&format!("tar xf {archive}"))?;
         let _db = start(
             &shell,
@@ -182,9 +184,11 @@ async fn cluster_release_follows_oldest_store_and_never_decreases() -> Result<()
     let peers = vec![metapb::Peer { id: 4, store_id: 1, ..Default::default() }];
     let region =
         Some(metapb::Region { id: 3, region_epoch: Some(Default::default()), peers, ..Default::default() });
-    let (tikv, old) = ("8.5.3", Release(0, 4, 0).store_version());
+    let tikv = "8.5.3";
+    let old = Release(0, 4, 0).store_version();
     pd.bootstrap(BootstrapRequest { header: header(), store: store(1, tikv), region }).await?;
-    let (new, reached) = (Release::current().store_version(), Release::OLDEST_COMPATIBLE.to_string());
+    let new = Release::current().store_version();
+    let reached = Release::OLDEST_COMPATIBLE.to_string();
     for (id, version, is_accepted, release) in [
         (2, &*new, true, "0.0.0"),
         (2, &old, false, "0.0.0"),

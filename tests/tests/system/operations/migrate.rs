@@ -41,7 +41,8 @@ pub(super) fn wait_until_equal(from: u16, to: u16, query: &str) -> Result<()> {
 
 fn migrate_from(shell: &Shell, from: u16) -> Result<()> {
     let mut db = Playground::start()?;
-    let (to, script) = (db.ports.sql, std::fs::read_to_string(source("tests/clients/sql/moving.sql"))?);
+    let to = db.ports.sql;
+    let script = std::fs::read_to_string(source("tests/clients/sql/moving.sql"))?;
     let [tables, rows, changes] = script.split("-- part\n").collect::<Vec<_>>()[..] else {
         anyhow::bail!("three parts")
     };
@@ -95,7 +96,8 @@ fn migrate_from(shell: &Shell, from: u16) -> Result<()> {
          HEX(la), HEX(bn), HEX(bl), en, st, ge FROM kinds ORDER BY ti, mu",
     ] {
         let query = format!("USE moving; {query}");
-        let (expected, actual) = (sql(from, &query)?, sql(to, &query)?);
+        let expected = sql(from, &query)?;
+        let actual = sql(to, &query)?;
         ensure!(expected == actual, "{query}:\n{expected}\n{actual}");
     }
     sql(to, "DELETE FROM moving.child").map(drop)
@@ -129,8 +131,10 @@ fn from_mysql() -> Result<()> {
 fn interrupted_copy_resumes_after_cascades_and_schema_changes() -> Result<()> {
     let _permit = Permit::acquire(Weight::Cluster);
     let shell = Shell::new()?;
-    let (server, mut db) = (start_mariadb(&shell)?, Playground::start()?);
-    let (from, to) = (server.port, db.ports.sql);
+    let server = start_mariadb(&shell)?;
+    let mut db = Playground::start()?;
+    let from = server.port;
+    let to = db.ports.sql;
     create_mover(from)?;
     sql(
         from,
@@ -182,9 +186,12 @@ fn interrupted_copy_resumes_after_cascades_and_schema_changes() -> Result<()> {
 #[test]
 fn standby_is_promoted_after_the_source_dies_under_load() -> Result<()> {
     let _permit = Permit::acquire(Weight::Cluster);
-    let (shell, mut primary, standby) = (Shell::new()?, Playground::start()?, Playground::start()?);
+    let shell = Shell::new()?;
+    let mut primary = Playground::start()?;
+    let standby = Playground::start()?;
     let second = SqlServer::start(&standby)?;
-    let (from, to) = (primary.ports.sql, standby.ports.sql);
+    let from = primary.ports.sql;
+    let to = standby.ports.sql;
     for port in [from, to] {
         sql(port, "SET GLOBAL rutile_binlog = ON")?;
     }
@@ -216,7 +223,8 @@ DELIMITER //
     let is_whole =
         "SELECT COUNT(*) = IFNULL(MAX(id), 0) AND COUNT(*) = (SELECT n FROM bank.total) FROM bank.entry";
     let total = |port: u16| -> Result<u64> { Ok(sql(port, "SELECT n FROM bank.total")?.parse()?) };
-    let (written, mut has_gap) = (total(from)?, false);
+    let written = total(from)?;
+    let mut has_gap = false;
     wait_until("the standby goes on", || {
         has_gap |= sql(second.port, is_whole)? != "1";
         Ok(total(to)? > written)
@@ -237,8 +245,11 @@ DELIMITER //
 #[test]
 fn accounts_are_kept_and_never_unrestricted() -> Result<()> {
     let _permit = Permit::acquire(Weight::Cluster);
-    let (shell, source, db) = (Shell::new()?, Playground::start()?, Playground::start()?);
-    let (from, to) = (source.ports.sql, db.ports.sql);
+    let shell = Shell::new()?;
+    let source = Playground::start()?;
+    let db = Playground::start()?;
+    let from = source.ports.sql;
+    let to = db.ports.sql;
     for port in [from, to] {
         sql(port, "SET GLOBAL rutile_binlog = ON, GLOBAL partial_revokes = ON")?;
         sql(port, "CREATE USER app; GRANT SELECT ON d.* TO app")?;
@@ -266,8 +277,11 @@ fn accounts_are_kept_and_never_unrestricted() -> Result<()> {
 #[test]
 fn copy_keeps_negative_zero_and_invalid_enum_values() -> Result<()> {
     let _permit = Permit::acquire(Weight::Cluster);
-    let (shell, source, db) = (Shell::new()?, Playground::start()?, Playground::start()?);
-    let (from, to) = (source.ports.sql, db.ports.sql);
+    let shell = Shell::new()?;
+    let source = Playground::start()?;
+    let db = Playground::start()?;
+    let from = source.ports.sql;
+    let to = db.ports.sql;
     sql(from, "SET GLOBAL rutile_binlog = ON")?;
     create_mover(from)?;
     sql(
@@ -283,11 +297,15 @@ fn copy_keeps_negative_zero_and_invalid_enum_values() -> Result<()> {
 #[test]
 fn job_follows_a_failover_and_backups_leave_out_its_password() -> Result<()> {
     let _permit = Permit::acquire(Weight::Cluster);
-    let (shell, other, db) = (Shell::new()?, Shell::new()?, Playground::start()?);
+    let shell = Shell::new()?;
+    let other = Shell::new()?;
+    let db = Playground::start()?;
     let primary = start_mariadb(&shell)?;
     let options = "--log-bin=log --binlog-format=ROW --server-id=2 --log-slave-updates --read-only";
     let replica = MariaDb::start(&other, options)?;
-    let (from, next, to) = (primary.port, replica.port, db.ports.sql);
+    let from = primary.port;
+    let next = replica.port;
+    let to = db.ports.sql;
     let leader = format!("MASTER_HOST = '127.0.0.1', MASTER_PORT = {from}, MASTER_USER = 'root'");
     sql(next, &format!("CHANGE MASTER TO {leader}, MASTER_USE_GTID = slave_pos; START SLAVE"))?;
     create_mover(from)?;
@@ -300,7 +318,8 @@ fn job_follows_a_failover_and_backups_leave_out_its_password() -> Result<()> {
     sql(next, "STOP SLAVE; SET GLOBAL read_only = OFF; INSERT INTO d.t VALUES (3)")?;
     wait_until_equal(next, to, "SELECT * FROM d.t ORDER BY id")?;
 
-    let (url, restored) = (format!("file://{}", shell.path("backup")), Playground::start()?);
+    let url = format!("file://{}", shell.path("backup"));
+    let restored = Playground::start()?;
     shell.run(&format!("rutile backup {url} --server 127.0.0.1:{to}"))?;
     ensure!(shell.run(&format!("grep -rl {PASSWORD} backup || [ $? = 1 ]"))?.is_empty());
     // The search cannot see into compressed files.
@@ -360,7 +379,8 @@ fn text_of_mysql_is_read_as_mysql_has_read_it() -> Result<()> {
 
 #[test]
 fn import_runs_nothing_that_a_dump_hides_in_comments() -> Result<()> {
-    let (shell, db) = (Shell::new()?, Playground::start()?);
+    let shell = Shell::new()?;
+    let db = Playground::start()?;
     let port = db.ports.sql;
     sql(port, "CREATE USER u")?;
     let program = "DELIMITER ;;

@@ -38,7 +38,8 @@ fn mariadb_with_a_log() -> Result<()> {
     let _permit = Permit::acquire(Weight::Cluster);
     let shell = Shell::new()?;
     let server = start_mariadb(&shell)?;
-    let (port, log) = (server.port, shell.path("general.log"));
+    let port = server.port;
+    let log = shell.path("general.log");
     create_mover(port)?;
     sql(port, &format!("SET GLOBAL general_log_file = '{log}', GLOBAL general_log = ON"))?;
     sql(port, WORDPRESS)?;

@@ -135,9 +135,11 @@ fn there_and_back(shell: &Shell, from: u16, to: u16, crash: impl FnOnce()) -> Re
 #[test]
 #[cfg_attr(lacks = "mysql", ignore = "needs the MySQL server of `make setup`")]
 fn mysql_to_three_nodes_and_back() -> Result<()> {
-    let (cluster, shell) = (Cluster::of_nodes(3, "")?, Shell::new()?);
+    let cluster = Cluster::of_nodes(3, "")?;
+    let shell = Shell::new()?;
     cluster.nodes.iter().try_for_each(ServerProcess::spawn)?;
-    let (source, to) = (MySql::start(&shell, "")?, cluster.sql_addresses()[1].port());
+    let source = MySql::start(&shell, "")?;
+    let to = cluster.sql_addresses()[1].port();
     wait_until("the cluster tolerates a failure", || {
         let has_learners = (cluster.ctl(&["nodes"])? + &cluster.ctl(&["regions"])?).contains("learner");
         sql(to, "DO 1")?;
@@ -150,7 +152,8 @@ fn mysql_to_three_nodes_and_back() -> Result<()> {
 #[cfg_attr(lacks = "mysql57", ignore = "needs the MySQL 5.7 of `make setup`")]
 fn mysql_5_7_there_and_back() -> Result<()> {
     let _permit = Permit::acquire(Weight::Cluster);
-    let (shell, db) = (Shell::new()?, Playground::start()?);
+    let shell = Shell::new()?;
+    let db = Playground::start()?;
     let source = MySql::start_release(&shell, Some("5.7.20"), "")?;
     there_and_back(&shell, source.port, db.ports.sql, || {})
 }
@@ -158,7 +161,8 @@ fn mysql_5_7_there_and_back() -> Result<()> {
 #[test]
 fn mariadb_there_and_back() -> Result<()> {
     let _permit = Permit::acquire(Weight::Cluster);
-    let (shell, db) = (Shell::new()?, Playground::start()?);
+    let shell = Shell::new()?;
+    let db = Playground::start()?;
     let source = start_mariadb(&shell)?;
     there_and_back(&shell, source.port, db.ports.sql, || {})
 }
@@ -166,7 +170,8 @@ fn mariadb_there_and_back() -> Result<()> {
 #[test]
 fn rutile_there_and_back() -> Result<()> {
     let _permit = Permit::acquire(Weight::Cluster);
-    let (source, db) = (Playground::start()?, Playground::start()?);
+    let source = Playground::start()?;
+    let db = Playground::start()?;
     sql(source.ports.sql, "SET GLOBAL rutile_binlog = ON")?;
     there_and_back(&Shell::new()?, source.ports.sql, db.ports.sql, || {})
 }
@@ -174,9 +179,11 @@ fn rutile_there_and_back() -> Result<()> {
 #[test]
 fn steps_are_done_by_hand_and_later_writes_are_reported() -> Result<()> {
     let _permit = Permit::acquire(Weight::Cluster);
-    let (shell, db) = (Shell::new()?, Playground::start()?);
+    let shell = Shell::new()?;
+    let db = Playground::start()?;
     let source = start_mariadb(&shell)?;
-    let (from, to) = (source.port, db.ports.sql);
+    let from = source.port;
+    let to = db.ports.sql;
     create_mover(from)?;
     sql(from, &format!("GRANT SLAVE MONITOR ON *.* TO mover; {SCHEMA}"))?;
     migrate(&shell, to, &start_arguments(from, "d"))?;
@@ -185,9 +192,10 @@ fn steps_are_done_by_hand_and_later_writes_are_reported() -> Result<()> {
     let help = |arguments: &str| -> Result<()> {
         let printed = format!("{:#}", migrate(&shell, to, arguments).err().context("it needs no help")?);
         let (_, asked) = printed.split_once("as an administrator:").context(printed.clone())?;
-        let script: String = match asked.contains("<hidden>") {
-            true => std::fs::read_to_string(shell.path("rutile-cutover.sql"))?,
-            false => asked.lines().filter(|line| line.ends_with(';')).collect(),
+        let script: String = if asked.contains("<hidden>") {
+            std::fs::read_to_string(shell.path("rutile-cutover.sql"))?
+        } else {
+            asked.lines().filter(|line| line.ends_with(';')).collect()
         };
         // The replica connects in the background.
         sql(from, &format!("{script} DO SLEEP(1)")).map(drop)
@@ -236,9 +244,11 @@ fn with_reader(shell: &Shell, port: u16, action: impl FnOnce() -> Result<String>
 #[test]
 fn readers_of_the_new_side_do_not_keep_writes_paused() -> Result<()> {
     let _permit = Permit::acquire(Weight::Cluster);
-    let (shell, db) = (Shell::new()?, Playground::start()?);
+    let shell = Shell::new()?;
+    let db = Playground::start()?;
     let source = start_mariadb(&shell)?;
-    let (from, to) = (source.port, db.ports.sql);
+    let from = source.port;
+    let to = db.ports.sql;
     create_mover(from)?;
     sql(from, &format!("GRANT ALL ON *.* TO mover; {SCHEMA}"))?;
     migrate(&shell, to, &start_arguments(from, "d"))?;
@@ -258,9 +268,11 @@ fn readers_of_the_new_side_do_not_keep_writes_paused() -> Result<()> {
 #[test]
 fn way_back_is_completed_after_the_source_has_lost_its_fence() -> Result<()> {
     let _permit = Permit::acquire(Weight::Cluster);
-    let (shell, db) = (Shell::new()?, Playground::start()?);
+    let shell = Shell::new()?;
+    let db = Playground::start()?;
     let source = start_mariadb(&shell)?;
-    let (from, to) = (source.port, db.ports.sql);
+    let from = source.port;
+    let to = db.ports.sql;
     create_mover(from)?;
     sql(from, &format!("GRANT ALL ON *.* TO mover; {SCHEMA}"))?;
     migrate(&shell, to, &start_arguments(from, "d"))?;

@@ -19,10 +19,13 @@ const WORKLOAD: &str = "USE blog; SET NAMES utf8mb4 COLLATE utf8mb4_unicode_520_
 fn replay_finds_planted_differences_and_leaves_the_source_alone() -> Result<()> {
     let _permit = Permit::acquire(Weight::Cluster);
     let shell = Shell::new()?;
-    let (server, db) = (start_mariadb(&shell)?, Playground::start()?);
-    let (from, to) = (server.port, db.ports.sql);
-    let (general, slow, page) =
-        (shell.path("general.log"), shell.path("slow.log"), shell.path("replay.html"));
+    let server = start_mariadb(&shell)?;
+    let db = Playground::start()?;
+    let from = server.port;
+    let to = db.ports.sql;
+    let general = shell.path("general.log");
+    let slow = shell.path("slow.log");
+    let page = shell.path("replay.html");
     create_mover(from)?;
     sql(
         from,

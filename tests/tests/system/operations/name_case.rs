@@ -27,9 +27,11 @@ fn servers_adopt_the_value_of_the_cluster_or_refuse_to_start() -> Result<()> {
 
 #[test]
 fn restores_and_imports_merge_nothing() -> Result<()> {
-    let (shell, exact) = (Shell::new()?, Playground::start()?);
+    let shell = Shell::new()?;
+    let exact = Playground::start()?;
     let lower = Playground::start_with(&["--lower-case-table-names", "1"])?;
-    let (from, to) = (exact.ports.sql, lower.ports.sql);
+    let from = exact.ports.sql;
+    let to = lower.ports.sql;
     let table = |name: &str, id: u32| {
         format!(
             "DROP TABLE IF EXISTS {name};\nCREATE TABLE {name} (id INT);\nINSERT INTO {name} VALUES ({id});\n"
@@ -75,7 +77,8 @@ fn restores_and_imports_merge_nothing() -> Result<()> {
 
 #[test]
 fn backups_of_release_0_4_count_as_2() -> Result<()> {
-    let (shell, db) = (Shell::new()?, Playground::start()?);
+    let shell = Shell::new()?;
+    let db = Playground::start()?;
     shell.run(&format!("tar xf {} && echo old >key", source("tests/releases/0.4.0.tar.xz").display()))?;
     let backup = "file://$PWD/backup --database shop --encryption-password-file key";
     let restore = format!("rutile restore {backup} --server 127.0.0.1:{}", db.ports.sql);

@@ -25,16 +25,15 @@ fn fuzzing_every_port_does_no_harm() -> Result<()> {
     let _permit = Permit::acquire(Weight::CpuHeavy);
     let seconds: u64 = std::env::var("PORT_FUZZ_SECONDS").map_or(Ok(20), |seconds| seconds.parse())?;
     let cluster = TlsCluster::start(3)?;
-    let (mysql, [peer, status, console]) = (cluster.sql[0].port, cluster.other_ports[0]);
+    let mysql = cluster.sql[0].port;
+    let [peer, status, console] = cluster.other_ports[0];
     sql(
         mysql,
         "CREATE DATABASE kept; CREATE TABLE kept.t AS SELECT 42 AS n; ALTER USER root IDENTIFIED BY 'not guessed'",
     )?;
     cluster.shell.run("rutile cert ca other; rutile cert node foreign 127.0.0.1 --ca other")?;
-    let (script, ports) = (
-        source("tests/clients/python/strangers.py"),
-        format!("{mysql} {} {peer} {} {status} {console}", cluster.pd[0].port, cluster.kv[0].port),
-    );
+    let script = source("tests/clients/python/strangers.py");
+    let ports = format!("{mysql} {} {peer} {} {status} {console}", cluster.pd[0].port, cluster.kv[0].port);
     let fuzz = |seconds| cluster.shell.run(&format!("python -B {} {seconds} {ports}", script.display()));
     println!("{}", fuzz(seconds / 10)?);
     let targets = [&cluster.pd[0], &cluster.kv[0], &cluster.sql[0]];

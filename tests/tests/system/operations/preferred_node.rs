@@ -58,7 +58,8 @@ impl Site {
         let line = nodes.lines().find(|line| line.contains(&address)).context("the node is not listed")?;
         let columns: Vec<&str> = line.split('\t').collect();
         ensure!(columns[4] == "leader", "the node at {routed:?} does not lead PD: {nodes}");
-        let (store, regions) = (columns[3].parse::<u64>()?, self.cluster.regions()?);
+        let store = columns[3].parse::<u64>()?;
+        let regions = self.cluster.regions()?;
         ensure!(regions.iter().all(|region| region.leader == Some(store)), "not on {store}: {regions:?}");
         Ok(routed[0])
     }
@@ -138,7 +139,8 @@ async fn clients_and_leaders_follow_the_preferred_node() -> Result<()> {
     // An operator moves the role. The open transaction completes, and the counters follow without a gap.
     ensure!(cluster.ctl(&["config", "set", "preferred-zone", "nowhere"]).is_err());
     conn.query_drop("BEGIN").await?;
-    let (id, terms) = (insert(&mut conn).await?, site.counter_terms(first));
+    let id = insert(&mut conn).await?;
+    let terms = site.counter_terms(first);
     cluster.ctl(&["config", "set", "preferred-zone", &format!("z{first}")])?;
     site.wait_for_gathering(|index| index == first)?;
     wait_until("the node leads the counters", || Ok(site.counter_terms(first) > terms))?;

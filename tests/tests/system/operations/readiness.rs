@@ -32,7 +32,8 @@ const CLIENTS: u64 = 3;
 const OUT_OF_DATE: u16 = 8027;
 
 pub(super) fn http_status(port: u16, path: &str) -> Result<u16> {
-    let (mut stream, mut response) = (TcpStream::connect(("127.0.0.1", port))?, String::new());
+    let mut stream = TcpStream::connect(("127.0.0.1", port))?;
+    let mut response = String::new();
     stream.write_all(format!("GET {path} HTTP/1.0\r\n\r\n").as_bytes())?;
     stream.read_to_string(&mut response)?;
     Ok(response.split(' ').nth(1).context("no status line")?.parse()?)
@@ -109,8 +110,10 @@ async fn run_pooled_client(port: u16, id: u64, commits: Arc<AtomicU64>, stop: Ar
 
 /// Restarts a node while a transaction on it outlasts the idle connections.
 async fn restart_during_transaction(node: &ServerProcess) -> Result<()> {
-    let (sql, status) = (port_of(node, "--sql-port"), port_of(node, "--status-port"));
-    let (mut writer, mut other) = (connect(sql, "test").await?, connect(sql, "test").await?);
+    let sql = port_of(node, "--sql-port");
+    let status = port_of(node, "--status-port");
+    let mut writer = connect(sql, "test").await?;
+    let mut other = connect(sql, "test").await?;
     writer.query_drop("BEGIN; UPDATE t SET n = n + 1 WHERE id = 100").await?;
     node.signal(Signal::SIGTERM)?;
     wait_for_readiness(status, 503)?;
@@ -142,7 +145,8 @@ async fn list_and_kill(port: u16, victim: u32) -> Result<Conn> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn rolling_restart_behind_haproxy_goes_unnoticed() -> Result<()> {
-    let (cluster, shell) = (Cluster::of_nodes(3, "")?, Shell::new()?);
+    let cluster = Cluster::of_nodes(3, "")?;
+    let shell = Shell::new()?;
     let settings = cluster.dir().join("node.toml");
     std::fs::write(&settings, std::fs::read_to_string(&settings)? + SETTINGS)?;
     cluster.nodes.iter().try_for_each(ServerProcess::spawn)?;
@@ -157,7 +161,8 @@ async fn rolling_restart_behind_haproxy_goes_unnoticed() -> Result<()> {
         Ok(!has_learners && cluster.regions()?.iter().all(|region| region.stores.len() == 3))
     })?;
 
-    let (commits, stop) = (Arc::new(AtomicU64::new(0)), Arc::new(AtomicBool::new(false)));
+    let commits = Arc::new(AtomicU64::new(0));
+    let stop = Arc::new(AtomicBool::new(false));
     let client = |id| tokio::spawn(run_pooled_client(port, id, Arc::clone(&commits), Arc::clone(&stop)));
     let clients: Vec<_> = (0..CLIENTS).map(client).collect();
     for node in &cluster.nodes {
@@ -171,7 +176,8 @@ async fn rolling_restart_behind_haproxy_goes_unnoticed() -> Result<()> {
         client.await??;
     }
     let node = &cluster.nodes[0];
-    let (sql, status) = (port_of(node, "--sql-port"), port_of(node, "--status-port"));
+    let sql = port_of(node, "--sql-port");
+    let status = port_of(node, "--status-port");
     let mut victim = connect(sql, "test").await?;
     let sums = victim
         .query_first::<(u64, u64), _>("SELECT SUM(n * (id < 100)), SUM(n * (id >= 100)) FROM t")
@@ -206,7 +212,8 @@ async fn server_that_cannot_load_the_catalog_serves_only_administrators() -> Res
     let mut root = db.connect("test").await?;
     root.query_drop(setup).await?;
     let options = OptsBuilder::from_opts(root.opts().clone()).user(Some("app"));
-    let (mut reader, mut writer) = (Conn::new(options.clone()).await?, Conn::new(options.clone()).await?);
+    let mut reader = Conn::new(options.clone()).await?;
+    let mut writer = Conn::new(options.clone()).await?;
     let mut victim = Conn::new(options.clone()).await?;
     // Repeated executions take the synchronous path.
     for _ in 0..5 {
@@ -253,7 +260,8 @@ fn hang_up_stops_a_server_unless_it_runs_under_nohup() -> Result<()> {
     for (launcher, stop_signal) in
         [(&["env", "--default-signal=HUP"][..], Signal::SIGHUP), (&["nohup"], Signal::SIGTERM)]
     {
-        let (dir, ports) = (tempfile::tempdir()?, Ports::free()?);
+        let dir = tempfile::tempdir()?;
+        let ports = Ports::free()?;
         let data_dir = dir.path().join("data").display().to_string();
         let args = [words(&["playground", "--log-level", "info", "--data-dir", &data_dir]), ports.args()];
         let mut server = ServerProcess::new(dir.path(), "playground", localhost(ports.sql), args.concat());

@@ -9,8 +9,10 @@ use super::machines::{Shell, expect_contains, sql};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn recovery_neither_reuses_gtids_nor_hides_backed_up_writes() -> Result<()> {
-    let (shell, mut db) = (Shell::new()?, Playground::start()?);
-    let (ports, data) = (db.ports, db.data_dir().display().to_string());
+    let shell = Shell::new()?;
+    let mut db = Playground::start()?;
+    let ports = db.ports;
+    let data = db.data_dir().display().to_string();
     let url = format!("file://{}", shell.path("backup"));
     let run = |statements: &str| sql(ports.sql, statements);
     let back_up = format!("BACKUP DATABASE d TO '{url}' CONTINUOUS");

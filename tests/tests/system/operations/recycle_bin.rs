@@ -20,7 +20,8 @@ pub(super) const SHOP: &str = "CREATE DATABASE shop COLLATE utf8mb4_bin; USE sho
 
 #[test]
 fn flashback_brings_back_every_kind_of_object() -> Result<()> {
-    let (shell, db) = (Shell::new()?, Playground::start()?);
+    let shell = Shell::new()?;
+    let db = Playground::start()?;
     let run = |statements: &str| sql(db.ports.sql, statements);
     let expect = |statements: &str, expected: &str| -> Result<()> {
         let printed = run(statements)?;

@@ -16,7 +16,8 @@ fn job_ids(port: u16, condition: &str) -> Result<String> {
 fn paused_jobs_statistics_bindings_and_backups_of_past_releases_work() -> Result<()> {
     let releases = source("tests/releases").display().to_string();
     for archive in Shell::new()?.run(&format!("ls {releases}/*-metadata.tar.xz"))?.lines() {
-        let (shell, [port]) = (Shell::new()?, ports::free()?);
+        let shell = Shell::new()?;
+        let [port] = ports::free()?;
         shell.run(&format!("tar xf {archive}"))?;
         let ports = format!("--sql-port {port} --pd-port 0 --kv-port 0 --status-port 0");
         let _db =
@@ -56,7 +57,8 @@ fn paused_jobs_statistics_bindings_and_backups_of_past_releases_work() -> Result
 fn locks_prepared_transactions_and_binlogs_of_past_releases_work() -> Result<()> {
     let releases = source("tests/releases").display().to_string();
     for archive in Shell::new()?.run(&format!("ls {releases}/*-locks.tar.xz"))?.lines() {
-        let (shell, [port]) = (Shell::new()?, ports::free()?);
+        let shell = Shell::new()?;
+        let [port] = ports::free()?;
         shell.run(&format!("tar xf {archive}"))?;
         let ports = format!("--sql-port {port} --pd-port 0 --kv-port 0 --status-port 0");
         let _db =

@@ -38,7 +38,8 @@ fn call<R: Message + Default>(
          -H 'content-type: application/grpc' --data-binary @request https://127.0.0.1:{port}/{method} >response"
     ))?;
     let body = std::fs::read(cluster.shell.path("response"))?;
-    let (mut responses, mut rest) = (Vec::new(), &body[..]);
+    let mut responses = Vec::new();
+    let mut rest = &body[..];
     while let Some(([_, len @ ..], messages)) = rest.split_first_chunk::<5>() {
         let (message, next) = messages.split_at(u32::from_be_bytes(*len) as usize);
         responses.push(R::decode(message)?);
@@ -72,7 +73,8 @@ fn context(cluster: &TlsCluster, key: &[u8]) -> Result<Option<kvrpcpb::Context>>
 #[tokio::test(flavor = "multi_thread")]
 async fn tikv_client_sees_and_changes_only_its_own_keys() -> Result<()> {
     let cluster = TlsCluster::start(1)?;
-    let (port, pd) = (cluster.sql[0].port, vec![cluster.pd_endpoints.clone()]);
+    let port = cluster.sql[0].port;
+    let pd = vec![cluster.pd_endpoints.clone()];
     // Write every kind of record, so that the scan below finds any whose prefix is not reserved.
     let backup = format!("file://{}", cluster.shell.path("backups/shop"));
     sql(
@@ -148,7 +150,8 @@ fn batch_commands_and_the_coprocessor_are_restricted() -> Result<()> {
             call(&cluster, cert_dir, "tikvpb.Tikv/BatchCommands", &batch)?;
         ensure!(responses.iter().map(|message| message.responses.len()).sum::<usize>() == 3);
         let unary: Vec<ScanResponse> = call(&cluster, cert_dir, "tikvpb.Tikv/KvScan", &scan)?;
-        let (responses, unary) = (format!("{responses:?}"), format!("{unary:?}"));
+        let responses = format!("{responses:?}");
+        let unary = format!("{unary:?}");
         ensure!(responses.matches("reserved for SQL").count() == refusals, "{cert_dir}: {responses}");
         for text in [responses, unary] {
             ensure!(text.contains("m_account/clerk") == (cert_dir == "admin"), "{cert_dir}: {text}");

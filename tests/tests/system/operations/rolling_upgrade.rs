@@ -87,12 +87,13 @@ fn expect_outdated(process: &ServerProcess, enabled: Release) -> Result<()> {
 #[test]
 #[cfg_attr(any(not(test_build), lacks = "imitation"), ignore = "needs the executable of the test build")]
 fn nodes_can_go_back_until_the_upgrade_is_finalized() -> Result<()> {
-    let (shell, own) = (Shell::new()?, Release::current());
+    let shell = Shell::new()?;
+    let own = Release::current();
     let version = shell.run(&format!("{VARIABLE}={} '{}' --version", later(), binary()?.display()))?;
     ensure!(version.ends_with(&later().to_string()), "the executable cannot imitate a release: {version}");
     let mut cluster = Cluster::of_nodes(3, "")?;
-    let (ports, pd): (Vec<u16>, _) =
-        (cluster.sql_addresses().iter().map(|address| address.port()).collect(), cluster.pd_endpoints());
+    let ports: Vec<u16> = cluster.sql_addresses().iter().map(|address| address.port()).collect();
+    let pd = cluster.pd_endpoints();
     // The first address creates the cluster, which still admits the older founders.
     let mut order = [0, 1, 2];
     order.sort_by_key(|n: &usize| pd[*n].clone());

@@ -48,11 +48,13 @@ fn check_metrics(shell: &Shell, status: &str) -> Result<()> {
 /// Each line of the page's `sh` blocks is one command. The affected node is the third.
 #[test]
 fn runbook_commands_work() -> Result<()> {
-    let (mut cluster, shell) = (Cluster::of_nodes(3, "")?, Shell::new()?);
+    let mut cluster = Cluster::of_nodes(3, "")?;
+    let shell = Shell::new()?;
     let settings = cluster.dir().join("node.toml");
     std::fs::write(&settings, std::fs::read_to_string(&settings)? + SETTINGS)?;
     cluster.nodes.iter().try_for_each(ServerProcess::spawn)?;
-    let (pd, nodes) = (cluster.pd_endpoints().join(","), Vec::from_iter(cluster.with_role(Role::Sql)));
+    let pd = cluster.pd_endpoints().join(",");
+    let nodes = Vec::from_iter(cluster.with_role(Role::Sql));
     for node in &nodes {
         shell.wait(&format!("curl -fsS http://{}/ready", cluster.status_address(*node)))?;
     }

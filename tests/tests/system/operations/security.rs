@@ -40,8 +40,10 @@ fn external_address_requires_certificates() -> Result<()> {
 #[tokio::test(flavor = "multi_thread")]
 async fn certificate_roles_limit_access() -> Result<()> {
     let cluster = TlsCluster::start(1)?;
-    let (shell, pd, kv, [_, status, console]) =
-        (&cluster.shell, cluster.pd[0].port, cluster.kv[0].port, cluster.other_ports[0]);
+    let shell = &cluster.shell;
+    let pd = cluster.pd[0].port;
+    let kv = cluster.kv[0].port;
+    let [_, status, console] = cluster.other_ports[0];
     for port in [pd, status, console] {
         expect_contains(&curl(shell, "", port, "/status")?, "\"version\"")?;
         expect_contains(&curl(shell, "", port, "/metrics")?, "rutile_certificate_expiry")?;
@@ -94,7 +96,8 @@ fn relay_carries_tls_for_nodes_only() -> Result<()> {
     let _permit = Permit::acquire(Weight::Cluster);
     let shell = Shell::new()?;
     shell.run("rutile cert ca; rutile cert node node 127.0.0.1; rutile cert admin admin")?;
-    let (library, certs) = (devices::build_library(shell.dir()), shell.path("node"));
+    let library = devices::build_library(shell.dir());
+    let certs = shell.path("node");
     let [first, relay, cut_off] = [Ports::free()?, Ports::free()?, Ports::free()?];
     let mut nodes = Vec::new();
     for (name, ports) in [("first", first), ("relay", relay), ("cut-off", cut_off)] {
@@ -123,7 +126,8 @@ fn relay_carries_tls_for_nodes_only() -> Result<()> {
 #[test]
 fn invalid_certificates_are_rejected_and_renewed_ones_reloaded() -> Result<()> {
     let cluster = TlsCluster::start(1)?;
-    let (shell, kv) = (&cluster.shell, cluster.kv[0].port);
+    let shell = &cluster.shell;
+    let kv = cluster.kv[0].port;
     shell.run("rutile cert node expired 127.0.0.1 --days 0; rutile cert ca other; rutile cert node foreign 127.0.0.1 --ca other; sleep 1.1")?;
     expect_contains(&curl(shell, "admin", kv, "/vitals")?, "now_ms")?;
     for cert_dir in ["expired", "foreign"] {
@@ -188,7 +192,9 @@ fn accounts_trust_the_configured_authority() -> Result<()> {
 #[test]
 fn accounts_require_client_certificates() -> Result<()> {
     let cluster = TlsCluster::start(1)?;
-    let (shell, port, [_, _, console]) = (&cluster.shell, cluster.sql[0].port, cluster.other_ports[0]);
+    let shell = &cluster.shell;
+    let port = cluster.sql[0].port;
+    let [_, _, console] = cluster.other_ports[0];
     // `foreign/client` has the subject of `client`.
     shell.run("rutile cert ca other; rutile cert client foreign/client --ca other")?;
     let issuer = shell.run("openssl x509 -in client/tls.crt -noout -issuer -nameopt compat")?;

@@ -83,8 +83,10 @@ async fn imitate_old_process() -> Result<(String, JoinHandle<()>)> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn every_role_refuses_an_old_pd_member() -> Result<()> {
-    let (shell, (old, _server)) = (Shell::new()?, imitate_old_process().await?);
-    let (dir, [a, b, c, d]) = (shell.dir().display(), ports::free()?);
+    let shell = Shell::new()?;
+    let (old, _server) = imitate_old_process().await?;
+    let dir = shell.dir().display();
+    let [a, b, c, d] = ports::free()?;
     let addresses = format!("--addr 127.0.0.1:{a} --status-addr 127.0.0.1:{b} --pd {old}");
     let members = format!("new=http://127.0.0.1:{b},old=http://{old},down=http://127.0.0.1:{c}");
     for line in [
@@ -105,7 +107,8 @@ async fn every_role_refuses_an_old_pd_member() -> Result<()> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn pd_refuses_an_old_store_until_it_has_stopped() -> Result<()> {
-    let (mut cluster, (address, server)) = (Cluster::start()?, imitate_old_process().await?);
+    let mut cluster = Cluster::start()?;
+    let (address, server) = imitate_old_process().await?;
     let endpoints = cluster.pd_endpoints();
     let cluster_id = Client::connect(&endpoints).await?.cluster_id().get();
     let peers = vec![metapb::Peer { id: 3, store_id: 1, ..Default::default() }];
@@ -130,8 +133,10 @@ async fn pd_refuses_an_old_store_until_it_has_stopped() -> Result<()> {
 
 #[test]
 fn requests_of_old_processes_are_refused() -> Result<()> {
-    let (db, shell) = (Playground::start()?, Shell::new()?);
-    let (old, new) = ("tonic/0.14.9", "rutile/0.5.0 tonic/0.14.9");
+    let db = Playground::start()?;
+    let shell = Shell::new()?;
+    let old = "tonic/0.14.9";
+    let new = "rutile/0.5.0 tonic/0.14.9";
     for (port, method, agent, is_refused) in [
         (db.ports.kv, "tikvpb.Tikv/BatchCommands", old, true),
         (db.ports.kv, "tikvpb.Tikv/BatchRaft", old, true),
@@ -162,7 +167,8 @@ async fn put(client: &Client, key: &[u8], value: serde_json::Value) -> Result<()
 /// TiKV serves an old SQL server, so here the catalog alone must keep the releases apart.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn sql_server_refuses_an_old_one_and_excludes_it_once_it_has_stopped() -> Result<()> {
-    let (db, shell) = (Playground::start()?, Shell::new()?);
+    let db = Playground::start()?;
+    let shell = Shell::new()?;
     // The catalog exists once the server answers.
     db.connect("").await?.disconnect().await?;
     let client = Client::connect(&[localhost(db.ports.pd).to_string()]).await?;
@@ -278,7 +284,9 @@ fn check_replica(port: u16, replica: u16) -> Result<()> {
 #[test]
 #[ignore = "needs RUTILE_OLD_BIN"]
 fn nodes_are_upgraded_only_after_all_have_stopped() -> Result<()> {
-    let (old, mut cluster, shell) = (old_executable()?, Cluster::of_nodes(3, "")?, Shell::new()?);
+    let old = old_executable()?;
+    let mut cluster = Cluster::of_nodes(3, "")?;
+    let shell = Shell::new()?;
     let ports: Vec<u16> = cluster.sql_addresses().iter().map(|address| address.port()).collect();
     let port = ports[1];
     for node in &mut cluster.nodes {

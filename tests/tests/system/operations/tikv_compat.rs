@@ -20,8 +20,10 @@ use super::machines::{Shell, expect_contains, expect_failure, load_shop, numbers
 async fn sql_layer_runs_on_tikv() -> Result<()> {
     let tikv =
         TikvStandIn::start(Options { status_delay: Duration::from_millis(200), ..Options::default() })?;
-    let (shell, dir, port, backend_pd) =
-        (Shell::new()?, tikv.dir().display(), tikv.sql_port, tikv.backend_pd_port);
+    let shell = Shell::new()?;
+    let dir = tikv.dir().display();
+    let port = tikv.sql_port;
+    let backend_pd = tikv.backend_pd_port;
     let shop = |statements: &str| sql(port, &format!("USE shop; {statements}"));
     load_shop(port)?;
     shop(&format!(
@@ -216,11 +218,13 @@ async fn cluster_with_tidbs_data_is_refused() -> Result<()> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn ctl_lists_regions_in_key_order() -> Result<()> {
-    let (tikv, shell) = (TikvStandIn::start_without_sql(Options::default())?, Shell::new()?);
+    let tikv = TikvStandIn::start_without_sql(Options::default())?;
+    let shell = Shell::new()?;
     connect(&tikv).await?.split_region(b"key").await?;
     let ctl = |command: &str| shell.run(&format!("rutile ctl --pd 127.0.0.1:{} {command}", tikv.pd_port));
     wait_until("PD knows of the split", || Ok(ctl("regions")?.matches("key").count() == 2))?;
-    let (regions, stores) = (ctl("regions")?, ctl("stores")?);
+    let regions = ctl("regions")?;
+    let stores = ctl("stores")?;
     ensure!(
         regions.find("-inf") < regions.find("key") && regions.rfind("key") < regions.find("+inf"),
         "{regions}"
@@ -255,9 +259,8 @@ async fn pd_serves_requests_that_tikv_sends() -> Result<()> {
     })
     .await?;
 
-    let (mut storage, key) = (meta::meta_storage_client::MetaStorageClient::new(channel.clone()), || {
-        Bytes::from("resource_group/settings")
-    });
+    let mut storage = meta::meta_storage_client::MetaStorageClient::new(channel.clone());
+    let key = || Bytes::from("resource_group/settings");
     let response = storage.get(meta::GetRequest { key: key(), ..Default::default() }).await?.into_inner();
     let start_revision = response.header.unwrap_or_default().revision + 1;
     let mut watch = storage

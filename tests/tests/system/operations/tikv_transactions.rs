@@ -51,8 +51,8 @@ async fn reads_below_the_gc_safe_point_fail() -> Result<()> {
 
     // The service safe point of a paused server expires.
     let paused = tikv.start_sql()?;
-    let (mut reader, mut committer) =
-        (connect(paused.port, "test").await?, connect(paused.port, "test").await?);
+    let mut reader = connect(paused.port, "test").await?;
+    let mut committer = connect(paused.port, "test").await?;
     reader.query_drop("START TRANSACTION WITH CONSISTENT SNAPSHOT").await?;
     committer
         .query_drop("SET rutile_txn_mode = optimistic; BEGIN; UPDATE t SET v = 1 WHERE id = 100")
@@ -86,21 +86,24 @@ async fn ordinary_transactions_do_not_ask_for_the_gc_safe_point() -> Result<()> 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn only_matching_inserts_fail_a_range_write() -> Result<()> {
     let tikv = TikvStandIn::start(Options::default())?;
-    let (mut conn, mut other) = (create_table(tikv.sql_port).await?, connect(tikv.sql_port, "test").await?);
+    let mut conn = create_table(tikv.sql_port).await?;
+    let mut other = connect(tikv.sql_port, "test").await?;
     for (rows, is_phantom) in [("(-1, 6), (200, NULL)", false), ("(-3, 6), (-2, 5), (201, 6)", true)] {
         conn.query_drop("BEGIN").await?;
         conn.exec_drop("UPDATE t SET v = v + 1 WHERE k = ?", (5,)).await?;
         // The filter must keep its own parameter.
         conn.exec_drop("DO ?", (6,)).await?;
         other.query_drop(format!("INSERT INTO t (id, k) VALUES {rows}")).await?;
-        match is_phantom {
-            true => expect_error(&mut conn, "COMMIT", "1213").await?,
-            false => conn.query_drop("COMMIT").await?,
+        if is_phantom {
+            expect_error(&mut conn, "COMMIT", "1213").await?
+        } else {
+            conn.query_drop("COMMIT").await?
         }
     }
 
     // At all times, one of two transactions has an uncommitted insert.
-    let (mut third, is_done) = (connect(tikv.sql_port, "test").await?, AtomicBool::new(false));
+    let mut third = connect(tikv.sql_port, "test").await?;
+    let is_done = AtomicBool::new(false);
     let inserts = async {
         while !is_done.load(Ordering::Relaxed) {
             for inserter in [&mut other, &mut third] {
@@ -124,8 +127,8 @@ async fn only_matching_inserts_fail_a_range_write() -> Result<()> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn locking_scans_wait_for_uncommitted_inserts() -> Result<()> {
     let tikv = TikvStandIn::start(Options::default())?;
-    let (mut conn, mut inserter) =
-        (create_table(tikv.sql_port).await?, connect(tikv.sql_port, "test").await?);
+    let mut conn = create_table(tikv.sql_port).await?;
+    let mut inserter = connect(tikv.sql_port, "test").await?;
     let mut observer = connect(tikv.sql_port, "test").await?;
     conn.query_drop("CREATE INDEX k ON t (k)").await?;
     for isolation in ["REPEATABLE READ", "READ COMMITTED"] {
@@ -158,7 +161,8 @@ async fn locks_of_a_killed_server_are_released() -> Result<()> {
     let mut conn = create_table(tikv.sql_port).await?;
     conn.query_drop("CREATE TABLE u (id INT PRIMARY KEY)").await?;
     let killed = tikv.start_sql()?;
-    let (mut rows, mut table) = (connect(killed.port, "test").await?, connect(killed.port, "test").await?);
+    let mut rows = connect(killed.port, "test").await?;
+    let mut table = connect(killed.port, "test").await?;
     rows.query_drop("DO GET_LOCK('job', 0); BEGIN; UPDATE t SET v = 100 WHERE id <= 2").await?;
     table.query_drop("LOCK TABLES u WRITE").await?;
     expect_error(&mut conn, "SELECT v FROM t WHERE id = 2 FOR UPDATE NOWAIT", "3572").await?;

@@ -347,7 +347,8 @@ impl Network {
         ip(&["-n", &switch, "link", "add", "br0", "type", "bridge"])?;
         ip(&["-n", &switch, "link", "set", "br0", "up"])?;
         for n in 1..=self.machines {
-            let (machine, port) = (self.name(n), format!("p{n}"));
+            let machine = self.name(n);
+            let port = format!("p{n}");
             ip(&["netns", "add", &machine])?;
             ip(&[
                 "-n", &machine, "link", "add", "eth0", "type", "veth", "peer", "name", &port, "netns",
@@ -407,7 +408,8 @@ impl Shell {
             .stdout(Stdio::piped())
             .stderr(Stdio::inherit())
             .spawn()?;
-        let (stdin, stdout) = (child.stdin.take(), child.stdout.take());
+        let stdin = child.stdin.take();
+        let stdout = child.stdout.take();
         let mut shell = Shell {
             machine,
             dir,

@@ -21,7 +21,8 @@ async fn start_populated_cluster_with(sql_settings: &str) -> Result<(Cluster, Co
         cluster.add_sql_configured(sql_settings)?;
     }
     let connect = |server: usize| rutile_tests::process::connect(cluster.sql[server].port, "test");
-    let (mut conn, second_conn) = (connect(0).await?, connect(1).await?);
+    let mut conn = connect(0).await?;
+    let second_conn = connect(1).await?;
     conn.query_drop("CREATE TABLE t (id INT PRIMARY KEY, k INT, twice INT, pad VARCHAR(100))").await?;
     for first in (0..ROWS).step_by(2000) {
         let rows =
@@ -101,7 +102,8 @@ async fn check_resumes_from_checkpoint(
     set_rate_limit(&mut conn, id, 1).await?;
     cluster.sql[0].kill();
     // Unfinished work is redone.
-    let (mut rows, start) = (ROWS, Instant::now());
+    let mut rows = ROWS;
+    let start = Instant::now();
     while rows >= rows_before {
         ensure!(start.elapsed() < Duration::from_secs(60), "no server took over the job");
         rows = wait_for_running_job(&mut conn).await?.rows;

@@ -22,10 +22,7 @@ async fn write_some(client: &Client, rng: &mut StdRng) -> Result<BTreeSet<Vec<u8
     let (changed, locked): (BTreeSet<_>, BTreeSet<_>) = keys.into_iter().partition(|_| rng.random_bool(0.6));
     let txn = client.begin(TxnOptions::default()).await?;
     for key in &changed {
-        match rng.random_bool(0.7) {
-            true => txn.put(key.clone(), "value")?,
-            false => txn.delete(key.clone())?,
-        }
+        if rng.random_bool(0.7) { txn.put(key.clone(), "value")? } else { txn.delete(key.clone())? }
     }
     txn.lock_keys(locked.into_iter().map(Into::into).collect(), LockOptions::default()).await?;
     txn.commit().await?;

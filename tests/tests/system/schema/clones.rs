@@ -130,7 +130,8 @@ async fn clone_can_be_cancelled_and_fails_over() -> Result<()> {
     let _permit = Permit::acquire(Weight::TimingSensitive);
     let mut db = Playground::start()?;
     let second = SqlServer::start(&db)?;
-    let (mut conn, mut holder) = (db.connect("").await?, db.connect("").await?);
+    let mut conn = db.connect("").await?;
+    let mut holder = db.connect("").await?;
     conn.query_drop(SOURCE).await?;
     holder.query_drop("BEGIN; INSERT INTO a.parent (k) VALUES (0)").await?;
     let start = async || -> Result<_> {

@@ -146,8 +146,8 @@ async fn rebuild_and_backfill_fail_over() -> Result<()> {
         let matching =
             format!("SELECT COUNT(*) FROM s.c{round} JOIN s.t ON t.id = c{round}.id AND t.k = c{round}.k");
         let all = format!("SELECT COUNT(*) FROM s.c{round}");
-        let (matching, all): (Option<i64>, Option<i64>) =
-            (conn.query_first(matching).await?, conn.query_first(all).await?);
+        let matching: Option<i64> = conn.query_first(matching).await?;
+        let all: Option<i64> = conn.query_first(all).await?;
         ensure!(matching == all && all > Some(4000), "only {matching:?} of {all:?} rows match");
         if was_interrupted {
             break;
@@ -426,9 +426,10 @@ async fn irrevocable_job_is_paused_by_crashes_only() -> Result<()> {
         txn.put(key, record.to_string().into_bytes()).await?;
         txn.commit().await?;
 
-        match is_crash {
-            true => db.kill()?,
-            false => db.stop()?,
+        if is_crash {
+            db.kill()?
+        } else {
+            db.stop()?
         }
         db.spawn()?;
         let mut conn = db.connect("s").await?;

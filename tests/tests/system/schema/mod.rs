@@ -153,7 +153,8 @@ async fn indexes_added_under_load_have_every_row() -> Result<()> {
     for number in 0..6 {
         let server = if number % 2 == 0 { db.ports.sql } else { second.port };
         let mut conn = rutile_tests::process::connect(server, "").await?;
-        let (stop, next) = (Arc::clone(&stop), Arc::clone(&next));
+        let stop = Arc::clone(&stop);
+        let next = Arc::clone(&next);
         writers.push(tokio::spawn(async move { write(&mut conn, number, &stop, &next).await }));
     }
     for round in 0..4 {
@@ -368,7 +369,8 @@ async fn planning_does_not_block_ddl_on_other_tables() -> Result<()> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_old_snapshot_does_not_see_a_new_table() -> Result<()> {
     let mut db = Playground::start()?;
-    let (mut reader, mut changer) = (db.connect("").await?, db.connect("").await?);
+    let mut reader = db.connect("").await?;
+    let mut changer = db.connect("").await?;
     changer.query_drop("CREATE DATABASE s").await?;
     for (table, change) in [
         ("a", "ALTER TABLE s.a MODIFY v VARCHAR(10)"),

@@ -145,7 +145,8 @@ impl Servers {
 
     /// Compares the servers' tables, and returns MySQL's.
     async fn compare(&mut self) -> Result<Table> {
-        let (expected, actual) = (Table::read(&mut self.mysql).await?, Table::read(&mut self.rutile).await?);
+        let expected = Table::read(&mut self.mysql).await?;
+        let actual = Table::read(&mut self.rutile).await?;
         for (what, expected, actual) in [
             ("column", &expected.columns, &actual.columns),
             ("key part", &expected.key_parts, &actual.key_parts),
@@ -165,8 +166,8 @@ impl Servers {
     async fn run_sequence(&mut self, seed: u64) -> Result<usize> {
         let mut generator = Generator::new(seed);
         let rows = if seed.is_multiple_of(8) { LARGE_ROWS } else { SMALL_ROWS };
-        let (create, fill) =
-            (generator.generate("create"), generator.generate("fill").replace('?', &rows.to_string()));
+        let create = generator.generate("create");
+        let fill = generator.generate("fill").replace('?', &rows.to_string());
         self.script.clear();
         for sql in [
             "DROP DATABASE IF EXISTS random_changes",
@@ -202,7 +203,8 @@ async fn tables_agree_with_mysqls_after_each_change() -> Result<()> {
     let mut db = Playground::start()?;
     let mut servers =
         Servers { mysql: connect(mysql.port, "").await?, rutile: db.connect("").await?, script: Vec::new() };
-    let (mut successes, mut statements) = (0, 0);
+    let mut successes = 0;
+    let mut statements = 0;
     for seed in first.parse::<u64>()?..=last.parse::<u64>()? {
         let result = servers.run_sequence(seed).await;
         successes += result

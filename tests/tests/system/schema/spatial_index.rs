@@ -20,7 +20,8 @@ struct Shapes(StdRng);
 
 impl Shapes {
     fn corner(&mut self, srid: u32) -> (f64, f64) {
-        let (x, y) = (self.0.random_range(-8.0..8.0), self.0.random_range(-8.0..8.0));
+        let x = self.0.random_range(-8.0..8.0);
+        let y = self.0.random_range(-8.0..8.0);
         match (srid, self.0.random_range(0..3)) {
             (_, 0) => (x, y),
             (0, 1) => (x + 1024.0, y),
@@ -32,12 +33,15 @@ impl Shapes {
 
     /// Returns a point, a line or a triangle for 1, 2 or 3 vertices.
     fn with_vertices(&mut self, count: usize, srid: u32) -> String {
-        let ((x, y), size) = (self.corner(srid), 2f64.powi(self.0.random_range(-8..3)));
+        let (x, y) = self.corner(srid);
+        let size = 2f64.powi(self.0.random_range(-8..3));
         let vertex = |x: f64, y: f64| match srid {
             0 => format!("{x} {y}"),
             _ => format!("{} {}", y.min(90.0), if x > 180.0 { x - 360.0 } else { x }),
         };
-        let (a, b, c) = (vertex(x, y), vertex(x + 3.0 * size, y), vertex(x + size, y + size));
+        let a = vertex(x, y);
+        let b = vertex(x + 3.0 * size, y);
+        let c = vertex(x + size, y + size);
         let text = match count {
             1 => format!("POINT({a})"),
             2 => format!("LINESTRING({a},{b})"),

@@ -44,7 +44,8 @@ async fn open_during_backfill(
     db: &Playground,
     statement: &str,
 ) -> Result<(Conn, JoinHandle<mysql_async::Result<()>>)> {
-    let (mut changer, mut watcher) = (db.connect("").await?, db.connect("").await?);
+    let mut changer = db.connect("").await?;
+    let mut watcher = db.connect("").await?;
     let mut open = begin(db, USE).await?;
     let change = tokio::spawn(async move { changer.query_drop(ADD).await });
     for (state, statement) in [("delete only", USE), ("write%", statement)] {
@@ -100,7 +101,8 @@ async fn parents_are_found_while_their_key_is_added() -> Result<()> {
          CREATE TABLE s.c (u INT, id INT, FOREIGN KEY (u) REFERENCES t (u), FOREIGN KEY (u, id) REFERENCES t (u, id))",
     )
     .await?;
-    let (mut holder, mut changer) = (begin(&db, USE).await?, db.connect("").await?);
+    let mut holder = begin(&db, USE).await?;
+    let mut changer = db.connect("").await?;
     let change =
         tokio::spawn(async move { changer.query_drop(format!("{ADD}, ADD INDEX wide (u, id)")).await });
     wait_for_job(&mut conn, "SCHEMA_STATE = 'delete only'").await?;
@@ -119,7 +121,8 @@ async fn changing_letter_case_is_not_a_duplicate() -> Result<()> {
     let mut db = Playground::start()?;
     let mut conn = create_numbered_table(&db, 1).await?;
     conn.query_drop("ALTER TABLE s.t MODIFY u VARCHAR(9)").await?;
-    let (mut before, mut changer) = (begin(&db, USE).await?, db.connect("").await?);
+    let mut before = begin(&db, USE).await?;
+    let mut changer = db.connect("").await?;
     let change = tokio::spawn(async move { changer.query_drop(ADD).await });
     wait_for_job(&mut conn, "SCHEMA_STATE = 'delete only'").await?;
     wait_until_blocked_by(&mut conn, &before).await?;
@@ -145,13 +148,15 @@ async fn unique_backfill_detects_concurrent_duplicates() -> Result<()> {
     let stop = Arc::new(AtomicBool::new(false));
     let mut writers = Vec::new();
     for writer in 0..3 {
-        let (mut conn, stop) = (db.connect("").await?, Arc::clone(&stop));
+        let mut conn = db.connect("").await?;
+        let stop = Arc::clone(&stop);
         writers.push(tokio::spawn(async move {
             for i in 1.. {
                 if stop.load(Ordering::Relaxed) {
                     break;
                 }
-                let (id, other) = (i * 7919 % (ROWS / 3) * 3 + writer, i * 104_729 % ROWS);
+                let id = i * 7919 % (ROWS / 3) * 3 + writer;
+                let other = i * 104_729 % ROWS;
                 for value in [other, id + ROWS * (i % 50 + 1)] {
                     let update = format!("UPDATE s.t SET u = {value} WHERE id = {id}");
                     match conn.query_drop(update).await {

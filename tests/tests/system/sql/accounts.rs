@@ -37,8 +37,10 @@ async fn failed_logins_and_the_rsa_key_are_shared() -> Result<()> {
                        WHERE variable_name = 'Caching_sha2_password_rsa_public_key'";
     let mut db = Playground::start()?;
     let second = SqlServer::start(&db)?;
-    let (a, b) = (db.ports.sql, second.port);
-    let (mut root, mut remote) = (db.connect("").await?, connect(b, "").await?);
+    let a = db.ports.sql;
+    let b = second.port;
+    let mut root = db.connect("").await?;
+    let mut remote = connect(b, "").await?;
     // Both servers generate a key, and one of them wins.
     let (key, shown) = tokio::try_join!(
         root.query_first::<String, _>(KEY),
@@ -98,8 +100,8 @@ async fn cached_plans_check_privileges() -> Result<()> {
     root.query_drop("CREATE DATABASE s; CREATE TABLE s.t (id INT PRIMARY KEY, v INT, w INT)").await?;
     root.query_drop("INSERT INTO s.t VALUES (1, 2, 3)").await?;
     root.query_drop("CREATE USER app, other; GRANT SELECT (id, v) ON s.t TO app").await?;
-    let (mut app, mut other) =
-        (connect_as(db.ports.sql, "app").await?, connect_as(db.ports.sql, "other").await?);
+    let mut app = connect_as(db.ports.sql, "app").await?;
+    let mut other = connect_as(db.ports.sql, "other").await?;
     for _ in 0..4 {
         ensure!(error_code(&mut root, READ).await? == 0 && error_code(&mut app, READ).await? == 0);
         ensure!(error_code(&mut other, READ).await? == 1142);

@@ -96,7 +96,8 @@ async fn check_counters(mut servers: [ServerProcess; 3]) -> Result<()> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn ids_ascend_across_servers_and_failovers() -> Result<()> {
-    let (mut db, dir) = (Playground::start()?, tempfile::tempdir()?);
+    let mut db = Playground::start()?;
+    let dir = tempfile::tempdir()?;
     let start = || {
         let [port, status] = ports::free()?;
         let [addr, status, pd] = [port, status, db.ports.pd].map(|port| localhost(port).to_string());

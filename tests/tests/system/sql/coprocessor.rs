@@ -68,7 +68,8 @@ async fn fill(conn: &mut Conn) -> Result<()> {
     for first in (0..ROWS).step_by(2000) {
         let row = |id: i64| {
             let n = if id % 5 == 0 { "NULL".to_owned() } else { (id % 3).to_string() };
-            let (year, month) = (2020 + id % 4, 1 + id % 12);
+            let year = 2020 + id % 4;
+            let month = 1 + id % 12;
             let long = format!("x{id} ").repeat((id % 100) as usize);
             format!(
                 "({id}, {}, {}.25, 'Name {}', '{year}-{month}-11', {n}, '{long}')",
@@ -140,7 +141,9 @@ async fn pushdown_matches_local_execution() -> Result<()> {
     let prefix = row_key_prefix(&client, 5000).await?;
     let splitting = Arc::new(AtomicBool::new(true));
     let splitter = tokio::spawn({
-        let (client, prefix, splitting) = (client.clone(), prefix.clone(), Arc::clone(&splitting));
+        let client = client.clone();
+        let prefix = prefix.clone();
+        let splitting = Arc::clone(&splitting);
         async move {
             for step in 1..40 {
                 client.split_region(&split_key(&prefix, step * 500)).await?;
@@ -162,7 +165,8 @@ async fn pushdown_matches_local_execution() -> Result<()> {
     ensure!(parse_counter(&info, "regions:")? >= 20, "{info}");
     ensure!(parse_counter(&info, "scanned keys:")? == ROWS as u64, "{info}");
     let rows = gather_info(&mut conn, "SELECT * FROM t WHERE id >= 0 AND v >= 0").await?;
-    let (group_bytes, row_bytes) = (parse_counter(&info, "bytes:")?, parse_counter(&rows, "bytes:")?);
+    let group_bytes = parse_counter(&info, "bytes:")?;
+    let row_bytes = parse_counter(&rows, "bytes:")?;
     println!("{group_bytes} bytes for the groups, {row_bytes} for the rows");
 
     // The transaction's own writes are visible.
@@ -334,7 +338,8 @@ async fn repeated_scans_see_every_write() -> Result<()> {
         writers.push(tokio::spawn(async move {
             let mut moved = 0;
             while Instant::now() < end {
-                let (from, to) = (moved * 7919 % ROWS, (moved * 104_729 + writer + 1) % ROWS);
+                let from = moved * 7919 % ROWS;
+                let to = (moved * 104_729 + writer + 1) % ROWS;
                 // A single statement updates both rows atomically.
                 let update =
                     format!("UPDATE t SET g = g + IF(id = {from}, -1, 1) WHERE id IN ({from}, {to})");
@@ -369,7 +374,8 @@ async fn repeated_scans_see_every_write() -> Result<()> {
     }
     conn.query_drop("SET rutile_result_cache = OFF").await?;
     let info = gather_info(&mut conn, sum).await?;
-    let (scanned, cached) = (parse_counter(&info, "scanned keys:")?, parse_counter(&info, "cached keys:")?);
+    let scanned = parse_counter(&info, "scanned keys:")?;
+    let cached = parse_counter(&info, "cached keys:")?;
     ensure!(scanned == ROWS as u64 && cached > scanned / 2, "{info}");
     for writer in writers {
         ensure!(writer.await?? > 0);

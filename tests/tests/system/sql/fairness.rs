@@ -28,7 +28,8 @@ struct Server {
 
 impl Server {
     fn start() -> Result<Server> {
-        let (dir, ports) = (tempfile::tempdir()?, Ports::free()?);
+        let dir = tempfile::tempdir()?;
+        let ports = Ports::free()?;
         let command = words(&["playground", "--data-dir", &dir.path().join("data").display().to_string()]);
         let args = [command, ports.args()].concat();
         let mut process = ServerProcess::new(dir.path(), "playground", localhost(ports.sql), args);
@@ -79,8 +80,9 @@ async fn long_statements_wait_for_the_cpu_unless_others_wait_for_them() -> Resul
     let scanned: Option<String> = short.query_first(SCAN).await?;
     let update = "UPDATE t SET v = v + 1 WHERE id = 1";
     short.query_drop(update).await?;
-    let (mut holder, victim, reader) =
-        (server.connect().await?, server.connect().await?, server.connect().await?);
+    let mut holder = server.connect().await?;
+    let victim = server.connect().await?;
+    let reader = server.connect().await?;
 
     server.process.inject("cpu-exhausted")?;
     until_async("the CPU is exhausted", async || Ok(server.metric("rutile_cpu_short_cores")? > 0.95)).await?;
@@ -114,7 +116,8 @@ async fn long_statements_wait_for_the_cpu_unless_others_wait_for_them() -> Resul
     tokio::time::sleep(Duration::from_millis(1200)).await;
     ensure!(!join.is_finished(), "the join has run without turns");
     server.process.inject("")?;
-    let ((mut reader, scan), (_, join)) = (scan.await?, join.await?);
+    let (mut reader, scan) = scan.await?;
+    let (_, join) = join.await?;
     ensure!(scan? == scanned && join? == joined);
     ensure!(reader.query_first("SELECT v FROM t WHERE id = 1").await? == Some(4_u64));
     Ok(())
@@ -148,7 +151,8 @@ async fn status(conn: &mut Conn, name: &str) -> Result<u64> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn lock_waiters_beyond_the_admission_limit_stall_nobody() -> Result<()> {
     let db = Playground::start()?;
-    let (mut holder, mut reader) = (db.connect("test").await?, db.connect("test").await?);
+    let mut holder = db.connect("test").await?;
+    let mut reader = db.connect("test").await?;
     holder.query_drop("CREATE TABLE t (id INT PRIMARY KEY, v INT)").await?;
     holder.query_drop("INSERT INTO t VALUES (1, 0)").await?;
     let update = "UPDATE t SET v = v + 1 WHERE id = 1";
@@ -277,8 +281,8 @@ async fn choosing_a_resource_group_needs_a_privilege() -> Result<()> {
     root.query_drop(shown.replace("`a`", "c")).await?;
 
     let options = OptsBuilder::from_opts(root.opts().clone()).user(Some("analyst"));
-    let (plain, hinted) =
-        ("SELECT CURRENT_RESOURCE_GROUP()", "SELECT /*+ RESOURCE_GROUP(b) */ CURRENT_RESOURCE_GROUP()");
+    let plain = "SELECT CURRENT_RESOURCE_GROUP()";
+    let hinted = "SELECT /*+ RESOURCE_GROUP(b) */ CURRENT_RESOURCE_GROUP()";
     let mut conn = Conn::new(options.clone()).await?;
     ensure!(error_code(&mut conn, "SET RESOURCE GROUP b").await? == ACCESS_DENIED);
     ensure!(conn.query_first(hinted).await? == Some("a".to_owned()));

@@ -124,7 +124,8 @@ async fn generated_searches_agree_with_a_scan_and_with_innodb() -> Result<()> {
             let search = corpus.search();
             check_against_scan(&mut servers[0], &search).await.with_context(|| format!("seed {seed}"))?;
             if let [own, peer] = &mut servers[..] {
-                let (found, expected) = (by_index(own, &search).await?, by_index(peer, &search).await?);
+                let found = by_index(own, &search).await?;
+                let expected = by_index(peer, &search).await?;
                 ensure!(found == expected, "seed {seed}, {search}: {found:?} instead of {expected:?}");
             }
         }
@@ -138,9 +139,11 @@ async fn generated_searches_agree_with_a_scan_and_with_innodb() -> Result<()> {
 /// Changes random rows until stopped. Returns the number of successful statements.
 async fn write_randomly(mut conn: Conn, seed: u64, stop: Arc<AtomicBool>) -> Result<u64> {
     const DEADLOCK: u16 = 1213;
-    let (mut corpus, mut done) = (Corpus::new(seed, WORDS), 0);
+    let mut corpus = Corpus::new(seed, WORDS);
+    let mut done = 0;
     while !stop.load(Ordering::Relaxed) || done == 0 {
-        let (id, text) = (corpus.rng.random_range(1..500), corpus.text());
+        let id = corpus.rng.random_range(1..500);
+        let text = corpus.text();
         let statement = match corpus.rng.random_range(0..4) {
             0 => format!("REPLACE INTO docs (id, a, b) VALUES ({id}, '{text}', NULL)"),
             1 => format!("UPDATE docs SET b = '{text}' WHERE id = {id}"),
@@ -163,7 +166,8 @@ async fn index_agrees_with_a_scan_under_writes_and_schema_changes() -> Result<()
     let mut db = Playground::start()?;
     let second = SqlServer::start(&db)?;
     db.connect("").await?.query_drop("CREATE DATABASE s").await?;
-    let (mut conn, mut corpus) = (db.connect("s").await?, Corpus::new(0, WORDS));
+    let mut conn = db.connect("s").await?;
+    let mut corpus = Corpus::new(0, WORDS);
     conn.query_drop("CREATE TABLE docs (id INT PRIMARY KEY, a TEXT, b TEXT, FULLTEXT (a))").await?;
     conn.query_drop(corpus.insert(500)).await?;
     let stop = Arc::new(AtomicBool::new(false));
@@ -197,7 +201,8 @@ async fn index_agrees_with_a_scan_under_writes_and_schema_changes() -> Result<()
 async fn searches_follow_the_transaction() -> Result<()> {
     const SEARCH: &str = "SELECT id FROM s.docs WHERE MATCH (a) AGAINST ('apple')";
     let mut db = Playground::start()?;
-    let (mut own, mut other) = (db.connect("").await?, db.connect("").await?);
+    let mut own = db.connect("").await?;
+    let mut other = db.connect("").await?;
     own.query_drop("CREATE DATABASE s").await?;
     own.query_drop("CREATE TABLE s.docs (id INT PRIMARY KEY, a TEXT, FULLTEXT (a))").await?;
     own.query_drop("INSERT INTO s.docs VALUES (1, 'apple'), (2, 'apple'), (3, 'pear')").await?;
@@ -207,8 +212,8 @@ async fn searches_follow_the_transaction() -> Result<()> {
     // A writer of the same word does not wait.
     other.query_drop("INSERT INTO s.docs VALUES (5, 'apple')").await?;
     other.query_drop("DELETE FROM s.docs WHERE id = 2").await?;
-    let (plain, locking): (Vec<i64>, Vec<i64>) =
-        (own.query(SEARCH).await?, own.query(format!("{SEARCH} FOR UPDATE")).await?);
+    let plain: Vec<i64> = own.query(SEARCH).await?;
+    let locking: Vec<i64> = own.query(format!("{SEARCH} FOR UPDATE")).await?;
     ensure!(plain == [2, 4] && locking == [4, 5], "{plain:?} and {locking:?}");
     // A lock on another table reference does not affect the search.
     let beside_lock: Vec<i64> =
@@ -241,9 +246,10 @@ async fn cached_plans_serve_other_search_strings() -> Result<()> {
             ("apple", "apple", 2, true),
         ] {
             let text = QUERY.replacen('?', &format!("'{filter}'"), 1).replace('?', &format!("'{order}'"));
-            let id: Option<i64> = match is_prepared {
-                true => conn.exec_first(QUERY, (filter, order)).await?,
-                false => conn.query_first(&text).await?,
+            let id: Option<i64> = if is_prepared {
+                conn.exec_first(QUERY, (filter, order)).await?
+            } else {
+                conn.query_first(&text).await?
             };
             let is_hit = conn.query_first("SELECT @@last_plan_from_cache").await? == Some(true);
             ensure!(id == Some(expected) && (is_hit || !must_hit), "{text}: {id:?}, cached: {is_hit}");

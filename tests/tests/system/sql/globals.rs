@@ -31,7 +31,8 @@ async fn global_variables_apply_everywhere_and_survive_restarts() -> Result<()> 
     let mut db = Playground::start_configured("[sql.variables]\nwait_timeout = 70\ntmp_table_size = 2048")?;
     let mut second = SqlServer::start(&db)?;
     // A login waits for the end of the server's start, which would activate the value of SET PERSIST_ONLY.
-    let (mut root, mut remote) = (db.connect("").await?, connect(second.port, "").await?);
+    let mut root = db.connect("").await?;
+    let mut remote = connect(second.port, "").await?;
     root.query_drop(
         "SET GLOBAL time_zone = '+05:00', tmp_table_size = 4096; SET PERSIST wait_timeout = 80;
          SET PERSIST_ONLY net_read_timeout = 90; SET GLOBAL TRANSACTION ISOLATION LEVEL READ COMMITTED",
@@ -73,7 +74,8 @@ async fn global_variables_apply_everywhere_and_survive_restarts() -> Result<()> 
 async fn modes_restrict_the_clients_of_every_server() -> Result<()> {
     let db = Playground::start()?;
     let second = SqlServer::start(&db)?;
-    let (mut root, mut admin) = (db.connect("test").await?, connect(second.port, "test").await?);
+    let mut root = db.connect("test").await?;
+    let mut admin = connect(second.port, "test").await?;
     root.query_drop(
         "CREATE TABLE t (id INT PRIMARY KEY); CREATE PROCEDURE as_root() INSERT INTO t VALUES (9);
          CREATE USER app; GRANT ALL ON test.* TO app",
@@ -136,9 +138,11 @@ async fn no_commit_follows(mode: &str, root: &mut Conn, ports: [u16; 2]) -> Resu
     const INSERT: &str = "INSERT INTO test.t VALUES ({})";
     const TRANSACTION: &str = "BEGIN; INSERT INTO test.t VALUES ({}); COMMIT";
     root.query_drop("DELETE FROM t").await?;
-    let (next_id, mut writers) = (Arc::new(AtomicU64::new(0)), Vec::new());
+    let next_id = Arc::new(AtomicU64::new(0));
+    let mut writers = Vec::new();
     for (port, template) in ports.into_iter().flat_map(|port| [(port, INSERT), (port, TRANSACTION)]) {
-        let (mut conn, next_id) = (connect_as(port, "app").await?, Arc::clone(&next_id));
+        let mut conn = connect_as(port, "app").await?;
+        let next_id = Arc::clone(&next_id);
         writers.push(tokio::spawn(async move {
             let write = || template.replace("{}", &next_id.fetch_add(1, Ordering::Relaxed).to_string());
             while conn.query_drop(write()).await.is_ok() {}

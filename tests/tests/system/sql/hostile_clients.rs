@@ -53,7 +53,8 @@ async fn client_that_stops_reading_loses_its_locks() -> Result<()> {
     root.query_drop(format!("INSERT INTO own.big SELECT n, REPEAT('a', 50000) FROM {NUMBERS}")).await?;
     for is_killed in [false, true] {
         let mut client = log_in(&db).await?;
-        let (id, timeout_s) = (client.id(), if is_killed { 3600 } else { 1 });
+        let id = client.id();
+        let timeout_s = if is_killed { 3600 } else { 1 };
         client
             .query_drop(format!("SET net_write_timeout = {timeout_s}; BEGIN; DELETE FROM big WHERE id = 1"))
             .await?;
@@ -88,7 +89,8 @@ async fn administrator_can_connect_to_a_full_server() -> Result<()> {
 #[tokio::test(flavor = "multi_thread")]
 async fn idle_sockets_leave_file_descriptors_for_storage() -> Result<()> {
     let _permit = Permit::acquire(Weight::Light);
-    let (dir, ports) = (tempfile::tempdir()?, Ports::free()?);
+    let dir = tempfile::tempdir()?;
+    let ports = Ports::free()?;
     let args =
         [words(&["playground", "--data-dir", &dir.path().join("data").display().to_string()]), ports.args()];
     let mut process = ServerProcess::new(dir.path(), "playground", localhost(ports.sql), args.concat());
@@ -255,7 +257,8 @@ async fn protective_settings_take_effect() -> Result<()> {
     root.query_drop("SET sql_big_selects = ON; SELECT COUNT(a.n + b.n) FROM t a, t b").await?;
     root.query_drop("SET GLOBAL local_infile = OFF").await?;
     ensure!(code(root.query_drop("LOAD DATA LOCAL INFILE 'f' INTO TABLE t").await)? == 3948);
-    let (mut page, mut status) = (TcpStream::connect(localhost(db.ports.pd))?, [0; 12]);
+    let mut page = TcpStream::connect(localhost(db.ports.pd))?;
+    let mut status = [0; 12];
     page.write_all(b"POST / HTTP/1.1\r\nHost: a.example\r\nOrigin: http://a.example\r\n\r\n")?;
     page.read_exact(&mut status)?;
     ensure!(&status == b"HTTP/1.1 403", "PD serves a web page's request");

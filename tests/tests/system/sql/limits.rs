@@ -169,7 +169,8 @@ async fn fill(conn: &mut Conn) -> Result<()> {
 async fn exceeding_memory_quota_fails_only_that_statement() -> Result<()> {
     let _permit = Permit::acquire(Weight::CpuHeavy);
     let mut db = Playground::start()?;
-    let (mut conn, mut other) = (db.connect("").await?, db.connect("").await?);
+    let mut conn = db.connect("").await?;
+    let mut other = db.connect("").await?;
     fill(&mut conn).await?;
     other.query_drop("BEGIN").await?;
     other.query_drop("INSERT INTO b.t (c) VALUES ('other')").await?;
@@ -380,7 +381,8 @@ async fn wait_until_executing(conn: &mut mysql_async::Conn, id: u32) -> Result<(
 
 /// Starts a statement that would take hours, kills it with `stop` and returns its error number.
 async fn run_and_kill(db: &Playground, sql: &str, stop: &str) -> Result<u16> {
-    let (mut conn, mut other) = (db.connect("b").await?, db.connect("").await?);
+    let mut conn = db.connect("b").await?;
+    let mut other = db.connect("").await?;
     let id = conn.id();
     let statement = sql.to_owned();
     let running = tokio::spawn(async move { error_code(&mut conn, &statement).await });
@@ -449,7 +451,8 @@ async fn any_running_statement_can_be_cancelled() -> Result<()> {
 #[tokio::test(flavor = "multi_thread")]
 async fn kill_during_a_blocked_write_keeps_the_connection_usable() -> Result<()> {
     let mut db = Playground::start()?;
-    let (mut conn, mut other) = (db.connect("").await?, db.connect("").await?);
+    let mut conn = db.connect("").await?;
+    let mut other = db.connect("").await?;
     let id = conn.id();
     // The rows exceed the socket buffers, and the client does not read them yet.
     let rows = conn.query_iter(chain(" UNION ALL ", "SELECT REPEAT('a', 3000000)", 40)).await?;
@@ -629,7 +632,8 @@ async fn memory_limit_bounds_the_process() -> Result<()> {
     ensure!(status_value(&mut conn, "Rutile_memory_process_limit_bytes").await? == 1 << 30);
     conn.query_drop("CREATE DATABASE b; CREATE TABLE b.t (a INT PRIMARY KEY)").await?;
     // Together the sessions ask for more than the limit. Short writes go on meanwhile.
-    let (mut sessions, mut refused) = (Vec::new(), 0);
+    let mut sessions = Vec::new();
+    let mut refused = 0;
     for row in 0..60 {
         let mut session = db.connect("").await?;
         match error_code(&mut session, "SET @v = REPEAT(REPEAT('x', 1000), 20000)").await? {
@@ -705,7 +709,8 @@ async fn large_queries_queue_while_memory_is_scarce() -> Result<()> {
     }
     let mut start = async |select: &str, state: &str| {
         let mut other = db.connect("").await?;
-        let (id, sql) = (other.id(), format!("SELECT {select} FROM {SORTED}"));
+        let id = other.id();
+        let sql = format!("SELECT {select} FROM {SORTED}");
         let task = tokio::spawn(async move { error_code(&mut other, &sql).await });
         let query = format!(
             "SELECT COUNT(*) FROM information_schema.processlist WHERE id = {id} AND state = '{state}'"
@@ -801,7 +806,8 @@ async fn session_state_counts_against_a_memory_quota() -> Result<()> {
 #[tokio::test(flavor = "multi_thread")]
 async fn syntax_tree_is_charged_while_its_statement_runs() -> Result<()> {
     let mut db = Playground::start()?;
-    let (mut conn, mut other) = (db.connect("test").await?, db.connect("test").await?);
+    let mut conn = db.connect("test").await?;
+    let mut other = db.connect("test").await?;
     other.query_drop("CREATE TABLE t (a INT PRIMARY KEY, b INT); INSERT INTO t VALUES (0, 0)").await?;
     other.query_drop("BEGIN; UPDATE t SET b = 1 WHERE a = 0").await?;
     conn.query_drop("SET innodb_lock_wait_timeout = 600").await?;

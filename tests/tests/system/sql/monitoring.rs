@@ -141,7 +141,8 @@ async fn statements_are_summarized_by_digest() -> Result<()> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn explain_for_connection_shows_running_plan() -> Result<()> {
     let mut db = Playground::start()?;
-    let (mut conn, mut busy) = (db.connect("").await?, db.connect("").await?);
+    let mut conn = db.connect("").await?;
+    let mut busy = db.connect("").await?;
     run(
         &mut conn,
         &["CREATE DATABASE d", "CREATE TABLE d.t (a INT PRIMARY KEY)", "INSERT INTO d.t VALUES (1)"],
@@ -168,7 +169,8 @@ async fn explain_for_connection_shows_running_plan() -> Result<()> {
 async fn lock_waits_name_the_waiter_and_the_blocker() -> Result<()> {
     const DELETE: &str = "DELETE FROM d.t WHERE a = 1";
     let mut db = Playground::start()?;
-    let (mut holder, mut waiter) = (db.connect("").await?, db.connect("").await?);
+    let mut holder = db.connect("").await?;
+    let mut waiter = db.connect("").await?;
     let setup = ["CREATE USER u", "CREATE DATABASE d", "CREATE TABLE d.t (a INT PRIMARY KEY)"];
     run(&mut holder, &setup).await?;
     run(&mut holder, &["BEGIN", "INSERT INTO d.t VALUES (1)"]).await?;
@@ -201,7 +203,8 @@ async fn lock_waits_name_the_waiter_and_the_blocker() -> Result<()> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_deadlock_is_counted_and_reported() -> Result<()> {
     let mut db = Playground::start()?;
-    let (mut first, mut second) = (db.connect("").await?, db.connect("").await?);
+    let mut first = db.connect("").await?;
+    let mut second = db.connect("").await?;
     let setup =
         ["CREATE DATABASE d", "CREATE TABLE d.t (a INT PRIMARY KEY)", "INSERT INTO d.t VALUES (1), (2)"];
     run(&mut first, &setup).await?;

@@ -93,7 +93,8 @@ async fn parallel_operators(conn: &mut Conn, query: &str) -> Result<Vec<String>>
 
 /// Compares the outcomes, and checks that an operator with this name and description uses jobs.
 async fn compare(conn: &mut Conn, query: &str, operator: &str, description: &str) -> Result<()> {
-    let (serial, parallel) = (outcome(conn, query, 1).await?, outcome(conn, query, 4).await?);
+    let serial = outcome(conn, query, 1).await?;
+    let parallel = outcome(conn, query, 4).await?;
     let difference = serial.iter().zip(&parallel).enumerate().find(|(_, (a, b))| a != b);
     ensure!(serial == parallel, "{query}: {} and {} rows, {difference:?}", serial.len(), parallel.len());
     let operators = parallel_operators(conn, query).await?;

@@ -203,7 +203,8 @@ async fn run_all(conn: &mut Conn, statements: &[&str]) -> Result<()> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn cached_plans_keep_the_meaning_of_literals() -> Result<()> {
     let mut db = Playground::start()?;
-    let (mut cached, mut fresh) = (db.connect("").await?, db.connect("").await?);
+    let mut cached = db.connect("").await?;
+    let mut fresh = db.connect("").await?;
     let setup = [
         "CREATE DATABASE d",
         "USE d",
@@ -256,7 +257,8 @@ async fn cached_plans_keep_the_meaning_of_literals() -> Result<()> {
     ] {
         for value in values {
             let sql = template.replace('$', value);
-            let (actual, expected) = (outcome(&mut cached, &sql).await?, outcome(&mut fresh, &sql).await?);
+            let actual = outcome(&mut cached, &sql).await?;
+            let expected = outcome(&mut fresh, &sql).await?;
             ensure!(actual == expected, "{sql}: {actual} instead of {expected}");
         }
     }
@@ -292,7 +294,8 @@ async fn cached_plans_keep_the_meaning_of_literals() -> Result<()> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn varying_limits_items_and_row_lists_share_a_plan() -> Result<()> {
     let mut db = Playground::start()?;
-    let (mut cached, mut fresh) = (db.connect("").await?, db.connect("").await?);
+    let mut cached = db.connect("").await?;
+    let mut fresh = db.connect("").await?;
     let setup = [
         "SET GLOBAL rutile_auto_analyze = OFF",
         "CREATE DATABASE d",
@@ -320,8 +323,8 @@ async fn varying_limits_items_and_row_lists_share_a_plan() -> Result<()> {
             let is_hit = query_cached(&mut cached, &sql).await?.1;
             ensure!(is_hit || run < 3, "{sql} is planned again");
             if is_hit {
-                let (actual, expected) =
-                    (outcome(&mut cached, &sql).await?, outcome(&mut fresh, &sql).await?);
+                let actual = outcome(&mut cached, &sql).await?;
+                let expected = outcome(&mut fresh, &sql).await?;
                 ensure!(actual == expected, "{sql}: {actual} instead of {expected}");
             }
         }
@@ -340,7 +343,8 @@ async fn varying_limits_items_and_row_lists_share_a_plan() -> Result<()> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn inserted_rows_store_the_same_values_with_a_cached_plan() -> Result<()> {
     let mut db = Playground::start()?;
-    let (mut cached, mut fresh) = (db.connect("").await?, db.connect("").await?);
+    let mut cached = db.connect("").await?;
+    let mut fresh = db.connect("").await?;
     let table = "CREATE TEMPORARY TABLE t (id SERIAL, n TINYINT, p DECIMAL(4,1), f DOUBLE, d DATE, s VARCHAR(4), \
                  b BINARY(3), e ENUM('a', '7'), j JSON)";
     run_all(&mut cached, &["CREATE DATABASE d", "USE d", table]).await?;
@@ -350,7 +354,8 @@ async fn inserted_rows_store_the_same_values_with_a_cached_plan() -> Result<()> 
     for column in ["n", "p", "f", "d", "s", "b", "e", "j"] {
         for value in values.split(' ') {
             let sql = format!("INSERT IGNORE INTO t ({column}) VALUES (NULL), ({value})");
-            let (actual, expected) = (outcome(&mut cached, &sql).await?, outcome(&mut fresh, &sql).await?);
+            let actual = outcome(&mut cached, &sql).await?;
+            let expected = outcome(&mut fresh, &sql).await?;
             ensure!(actual == expected, "{sql}: {actual} instead of {expected}");
         }
     }
@@ -364,7 +369,8 @@ async fn inserted_rows_store_the_same_values_with_a_cached_plan() -> Result<()> 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn assigned_literals_share_a_plan() -> Result<()> {
     let mut db = Playground::start()?;
-    let (mut cached, mut fresh) = (db.connect("").await?, db.connect("").await?);
+    let mut cached = db.connect("").await?;
+    let mut fresh = db.connect("").await?;
     for (conn, name) in [(&mut cached, "cached"), (&mut fresh, "fresh")] {
         conn.query_drop(format!("CREATE DATABASE {name}")).await?;
         conn.query_drop(format!("USE {name}")).await?;
@@ -387,8 +393,8 @@ async fn assigned_literals_share_a_plan() -> Result<()> {
             ensure!(is_hit || number != 2, "{sql} is planned again");
             fresh.query_drop(&sql).await?;
             let all = "SELECT * FROM t ORDER BY id";
-            let (actual, expected) =
-                (query_cached(&mut cached, all).await?, query_cached(&mut fresh, all).await?);
+            let actual = query_cached(&mut cached, all).await?;
+            let expected = query_cached(&mut fresh, all).await?;
             ensure!(actual.0 == expected.0, "{sql}: {actual:?} instead of {expected:?}");
         }
     }

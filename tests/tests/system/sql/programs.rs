@@ -102,7 +102,8 @@ async fn kill_query_ends_an_endless_loop() -> Result<()> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn large_statement_waits_for_the_locks_of_its_trigger() -> Result<()> {
     let mut db = Playground::start()?;
-    let (mut holder, mut writer) = (db.connect("").await?, db.connect("").await?);
+    let mut holder = db.connect("").await?;
+    let mut writer = db.connect("").await?;
     let setup = [
         "CREATE DATABASE p",
         "CREATE TABLE p.source (id INT PRIMARY KEY)",
@@ -133,7 +134,8 @@ async fn large_statement_waits_for_the_locks_of_its_trigger() -> Result<()> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn insert_loop_waits_at_the_locked_row() -> Result<()> {
     let mut db = Playground::start()?;
-    let (mut holder, mut writer) = (db.connect("").await?, db.connect("").await?);
+    let mut holder = db.connect("").await?;
+    let mut writer = db.connect("").await?;
     let setup = [
         "CREATE DATABASE p",
         "CREATE TABLE p.t (id INT PRIMARY KEY)",
@@ -168,7 +170,8 @@ async fn insert_loop_waits_at_the_locked_row() -> Result<()> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn function_reads_a_table_created_during_its_statement() -> Result<()> {
     let mut db = Playground::start()?;
-    let (mut holder, mut reader) = (db.connect("").await?, db.connect("").await?);
+    let mut holder = db.connect("").await?;
+    let mut reader = db.connect("").await?;
     let mut admin = db.connect("").await?;
     let setup = [
         "CREATE DATABASE p",

@@ -69,7 +69,8 @@ async fn sessions_of_all_servers_are_visible_on_each() -> Result<()> {
 }
 
 async fn kill_checks_privileges(admin: &mut Conn, first: u16, second: u16) -> Result<()> {
-    let (mut owner, mut stranger) = (connect_as("u", first).await?, connect_as("other", first).await?);
+    let mut owner = connect_as("u", first).await?;
+    let mut stranger = connect_as("other", first).await?;
     let mut target = connect_as("u", second).await?;
     let id = target.id();
     ensure!(listed(&mut owner).await? == [owner.id(), id] && listed(&mut stranger).await? == [stranger.id()]);
@@ -88,7 +89,8 @@ async fn kill_checks_privileges(admin: &mut Conn, first: u16, second: u16) -> Re
 }
 
 async fn lock_waits_name_both_sessions(admin: &mut Conn, first: u16, second: u16) -> Result<()> {
-    let (mut holder, mut waiter) = (connect(second, "test").await?, connect(first, "test").await?);
+    let mut holder = connect(second, "test").await?;
+    let mut waiter = connect(first, "test").await?;
     let ids = (waiter.id(), holder.id());
     holder.query_drop("BEGIN; SELECT * FROM t WHERE id = 1 FOR UPDATE").await?;
     let waiting = tokio::spawn(async move { waiter.query_drop("DELETE FROM t WHERE id = 1").await });
@@ -161,8 +163,8 @@ async fn attributes_and_events_are_listed(admin: &mut Conn, first: u16, second: 
 /// A replica that reconnects to another server replaces its earlier dump.
 async fn replica_has_one_dump(admin: &mut Conn, first: u16, second: u16) -> Result<()> {
     admin.query_drop("SET GLOBAL rutile_binlog = ON").await?;
-    let (dumps, mut streams) =
-        ("SELECT id FROM information_schema.processlist WHERE command = 'Binlog Dump'", Vec::new());
+    let dumps = "SELECT id FROM information_schema.processlist WHERE command = 'Binlog Dump'";
+    let mut streams = Vec::new();
     for port in [first, second] {
         let conn = connect(port, "").await?;
         let id = conn.id();

@@ -123,7 +123,8 @@ async fn locked_tables_are_locked_on_every_server() -> Result<()> {
 async fn global_locks_block_schema_changes() -> Result<()> {
     let mut db = Playground::start()?;
     let second = SqlServer::start(&db)?;
-    let (mut owner, mut observer) = (db.connect("").await?, connect(second.port, "").await?);
+    let mut owner = db.connect("").await?;
+    let mut observer = connect(second.port, "").await?;
     owner.query_drop("CREATE DATABASE l").await?;
     owner.query_drop("CREATE TABLE l.t (id INT PRIMARY KEY)").await?;
     let mut other = connect(second.port, "l").await?;

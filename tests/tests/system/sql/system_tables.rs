@@ -26,7 +26,8 @@ async fn system_tables_match_mysql() -> Result<()> {
     let checksums: Vec<String> = conn.query(CHECKSUMS).await?;
     for line in MYSQL_TABLES.lines().filter(|line| !line.starts_with('#')) {
         let fields: Vec<&str> = line.split(' ').collect();
-        let (database, table) = (fields[0], fields[1]);
+        let database = fields[0];
+        let table = fields[1];
         // The types of `information_schema` are approximate.
         let is_same = database == "information_schema" || checksums.iter().any(|own| own == line);
         ensure!(is_same, "the columns of {database}.{table} differ from MySQL's");

@@ -96,7 +96,8 @@ async fn exactly_the_expired_rows_are_deleted_and_logged() -> Result<()> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn locked_and_refreshed_rows_are_kept() -> Result<()> {
     let mut db = Playground::start()?;
-    let (mut conn, mut other) = (db.connect("test").await?, db.connect("test").await?);
+    let mut conn = db.connect("test").await?;
+    let mut other = db.connect("test").await?;
     conn.query_drop("SET GLOBAL rutile_ttl_job_enable = OFF; SET GLOBAL rutile_ttl_delete_rate_limit = 1")
         .await?;
     conn.query_drop(format!("CREATE TABLE t (id INT PRIMARY KEY, c DATETIME) {TTL}")).await?;
@@ -124,7 +125,8 @@ async fn locked_and_refreshed_rows_are_kept() -> Result<()> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn locked_index_entry_does_not_keep_the_rest_of_its_batch() -> Result<()> {
     let mut db = Playground::start()?;
-    let (mut conn, mut other) = (db.connect("test").await?, db.connect("test").await?);
+    let mut conn = db.connect("test").await?;
+    let mut other = db.connect("test").await?;
     conn.query_drop("SET GLOBAL rutile_ttl_job_enable = OFF").await?;
     conn.query_drop(format!("CREATE TABLE t (id INT PRIMARY KEY, c DATETIME, k INT, KEY (k)) {TTL}")).await?;
     let rows: Vec<String> = (1..=20).map(|id| format!("({id}, {OLD}, {id})")).collect();
@@ -140,7 +142,8 @@ async fn locked_index_entry_does_not_keep_the_rest_of_its_batch() -> Result<()> 
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn parents_and_copies_do_not_expire() -> Result<()> {
-    let (mut db, dir) = (Playground::start()?, tempfile::tempdir()?);
+    let mut db = Playground::start()?;
+    let dir = tempfile::tempdir()?;
     let mut conn = db.connect("test").await?;
     conn.query_drop(format!("CREATE TABLE t (id INT PRIMARY KEY, c DATE) {TTL}")).await?;
     conn.query_drop("CREATE TABLE parent (id INT PRIMARY KEY, c DATE)").await?;

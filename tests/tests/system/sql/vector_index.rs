@@ -51,7 +51,8 @@ async fn explain(conn: &mut Conn, query: &str) -> Result<String> {
 
 /// Returns the fraction of the 10 nearest rows that the index finds, over several queries.
 async fn recall(conn: &mut Conn, condition: &str, rng: &mut StdRng) -> Result<f64> {
-    let (mut found, mut expected) = (0, 0);
+    let mut found = 0;
+    let mut expected = 0;
     for _ in 0..20 {
         let rest =
             format!("WHERE {condition} ORDER BY VEC_DISTANCE_COSINE(v, {}) LIMIT 10", random_vector(rng));
@@ -84,7 +85,8 @@ async fn wait_for_partitions(conn: &mut Conn, rng: &mut StdRng) -> Result<()> {
 async fn filled_and_built_indexes_find_the_nearest_rows() -> Result<()> {
     let _permit = Permit::acquire(Weight::CpuHeavy);
     let db = Playground::start()?;
-    let (mut conn, mut rng) = (create_table(&db).await?, StdRng::seed_from_u64(1));
+    let mut conn = create_table(&db).await?;
+    let mut rng = StdRng::seed_from_u64(1);
     for first in (0..8000).step_by(200) {
         conn.query_drop(insert_statement(first..first + 200, &mut rng)).await?;
     }
@@ -139,7 +141,8 @@ async fn optimizer_recognizes_the_queries_of_frameworks() -> Result<()> {
 /// Inserts rows and changes them until the connection breaks. The writers have no rows in common, so any error of
 /// the server is caused by the index.
 async fn write_until_broken(mut conn: Conn, next_id: Arc<AtomicU32>, seed: u64) -> Result<()> {
-    let (mut rng, mut own) = (StdRng::seed_from_u64(seed), Vec::new());
+    let mut rng = StdRng::seed_from_u64(seed);
+    let mut own = Vec::new();
     loop {
         let first = next_id.fetch_add(ROWS_PER_INSERT, Ordering::Relaxed);
         own.extend(first..first + ROWS_PER_INSERT);
@@ -173,7 +176,8 @@ async fn every_row_has_one_entry_under_writes_splits_and_crashes() -> Result<()>
     drop(create_table(&db).await?);
     let next_id = Arc::new(AtomicU32::new(0));
     for round in 0..rounds {
-        let (second, mut writers) = (SqlServer::start(&db)?, Vec::new());
+        let second = SqlServer::start(&db)?;
+        let mut writers = Vec::new();
         for writer in 0..WRITERS {
             let conn = match writer % 2 {
                 0 => db.connect("vectors").await?,
@@ -182,8 +186,8 @@ async fn every_row_has_one_entry_under_writes_splits_and_crashes() -> Result<()>
             let seed = u64::from(round * WRITERS + writer);
             writers.push(tokio::spawn(write_until_broken(conn, Arc::clone(&next_id), seed)));
         }
-        let (mut conn, goal) =
-            (db.connect("vectors").await?, next_id.load(Ordering::Relaxed) + ROWS_PER_ROUND);
+        let mut conn = db.connect("vectors").await?;
+        let goal = next_id.load(Ordering::Relaxed) + ROWS_PER_ROUND;
         wait::until_async("the writers have inserted their rows", async || {
             conn.query_drop("ADMIN CHECK TABLE t").await?;
             Ok(next_id.load(Ordering::Relaxed) >= goal || writers.iter().any(|writer| writer.is_finished()))
@@ -197,7 +201,8 @@ async fn every_row_has_one_entry_under_writes_splits_and_crashes() -> Result<()>
         db.spawn()?;
         db.connect("vectors").await?.query_drop("ADMIN CHECK TABLE t").await?;
     }
-    let (mut conn, mut rng) = (db.connect("vectors").await?, StdRng::seed_from_u64(0));
+    let mut conn = db.connect("vectors").await?;
+    let mut rng = StdRng::seed_from_u64(0);
     wait_for_partitions(&mut conn, &mut rng).await?;
     wait::until_async("recall is 0.95", async || Ok(recall(&mut conn, "TRUE", &mut rng).await? >= 0.95)).await
 }

@@ -141,7 +141,8 @@ async fn update_through_two_aliases_keeps_the_changes_of_earlier_chunks() -> Res
 /// A symbolic link in the `secure_file_priv` directory gives no access to the files outside it.
 #[tokio::test]
 async fn secure_file_priv_resolves_symbolic_links() -> Result<()> {
-    let (allowed, outside) = (tempfile::tempdir()?, tempfile::tempdir()?);
+    let allowed = tempfile::tempdir()?;
+    let outside = tempfile::tempdir()?;
     std::fs::write(outside.path().join("secret"), "1")?;
     std::os::unix::fs::symlink(outside.path(), allowed.path().join("link"))?;
     let directory = allowed.path().display();

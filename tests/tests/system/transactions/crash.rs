@@ -52,7 +52,8 @@ async fn insert_until_broken(mut conn: mysql_async::Conn, w: u32, from: u32) -> 
 }
 
 async fn transfer(conn: &mut mysql_async::Conn, rng: &mut StdRng) -> mysql_async::Result<()> {
-    let (from, to) = (rng.random_range(0..ACCOUNTS), rng.random_range(0..ACCOUNTS));
+    let from = rng.random_range(0..ACCOUNTS);
+    let to = rng.random_range(0..ACCOUNTS);
     if from == to {
         return Ok(());
     }

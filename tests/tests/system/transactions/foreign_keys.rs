@@ -78,7 +78,8 @@ async fn concurrent_dml_leaves_no_orphans() -> Result<()> {
         let key = format!("FOREIGN KEY (p) REFERENCES p (id) ON DELETE {action} ON UPDATE {action}");
         conn.query_drop(format!("CREATE TABLE c (id INT PRIMARY KEY, p INT, {key})")).await?;
         let second = SqlServer::start(&db)?;
-        let (stop, next) = (Arc::new(AtomicBool::new(false)), Arc::new(AtomicU64::new(0)));
+        let stop = Arc::new(AtomicBool::new(false));
+        let next = Arc::new(AtomicU64::new(0));
         let worker = |port, seed| tokio::spawn(run_worker(port, seed, Arc::clone(&stop), Arc::clone(&next)));
         let surviving: Vec<_> = (0..3).map(|seed| worker(db.ports.sql, seed)).collect();
         let doomed: Vec<_> = (3..6).map(|seed| worker(second.port, seed)).collect();

@@ -35,7 +35,8 @@ fn wait_for_hold(db: &Playground, kind: &str) -> Result<()> {
 async fn open_transaction_holds_back_safe_point() -> Result<()> {
     let mut db = Playground::start_configured(SETTINGS)?;
     let kv = TransactionClient::new(vec![format!("127.0.0.1:{}", db.ports.pd)]).await?;
-    let (mut reader, mut writer) = (db.connect("").await?, db.connect("").await?);
+    let mut reader = db.connect("").await?;
+    let mut writer = db.connect("").await?;
     writer.query_drop("CREATE DATABASE g").await?;
     writer.query_drop("CREATE TABLE g.t (id INT PRIMARY KEY, v INT)").await?;
     writer.query_drop("INSERT INTO g.t VALUES (1, 10), (2, 20), (3, 30)").await?;
@@ -66,7 +67,8 @@ async fn open_transaction_holds_back_safe_point() -> Result<()> {
 async fn prepared_transaction_holds_back_safe_point_but_named_lock_does_not() -> Result<()> {
     let db = Playground::start_configured(SETTINGS)?;
     let kv = TransactionClient::new(vec![format!("127.0.0.1:{}", db.ports.pd)]).await?;
-    let (mut conn, mut other) = (db.connect("").await?, db.connect("").await?);
+    let mut conn = db.connect("").await?;
+    let mut other = db.connect("").await?;
     conn.query_drop("CREATE DATABASE g; CREATE TABLE g.t (id INT PRIMARY KEY); DO GET_LOCK('held', 0)")
         .await?;
     let before = kv.current_timestamp().await?;
@@ -92,7 +94,8 @@ async fn prepared_transaction_holds_back_safe_point_but_named_lock_does_not() ->
 async fn idle_transaction_is_rolled_back_and_its_client_is_told() -> Result<()> {
     let db = Playground::start_configured(SETTINGS)?;
     let kv = TransactionClient::new(vec![format!("127.0.0.1:{}", db.ports.pd)]).await?;
-    let (mut idle, mut other) = (db.connect("").await?, db.connect("").await?);
+    let mut idle = db.connect("").await?;
+    let mut other = db.connect("").await?;
     idle.query_drop(
         "CREATE DATABASE g; CREATE TABLE g.t (id INT PRIMARY KEY, v INT); INSERT INTO g.t VALUES (1, 0)",
     )
@@ -122,7 +125,8 @@ async fn stored_keys(kv: &TransactionClient) -> Result<usize> {
 async fn dropped_table_data_remains_until_safe_point_passes() -> Result<()> {
     let mut db = Playground::start_configured(SETTINGS)?;
     let kv = TransactionClient::new(vec![format!("127.0.0.1:{}", db.ports.pd)]).await?;
-    let (mut reader, mut writer) = (db.connect("").await?, db.connect("").await?);
+    let mut reader = db.connect("").await?;
+    let mut writer = db.connect("").await?;
     writer.query_drop("SET GLOBAL rutile_recyclebin_retention = 0").await?;
     writer.query_drop("CREATE DATABASE g").await?;
     let rows: Vec<String> = (0..500).map(|i| format!("({i})")).collect();
@@ -180,7 +184,8 @@ async fn dropped_table_data_remains_until_safe_point_passes() -> Result<()> {
 async fn recycle_bin_outlasts_the_history_within_its_bounds() -> Result<()> {
     let mut db = Playground::start_configured(SETTINGS)?;
     let kv = TransactionClient::new(vec![format!("127.0.0.1:{}", db.ports.pd)]).await?;
-    let (mut reader, mut writer) = (db.connect("").await?, db.connect("").await?);
+    let mut reader = db.connect("").await?;
+    let mut writer = db.connect("").await?;
     writer.query_drop("CREATE DATABASE g").await?;
     writer.query_drop("CREATE TABLE g.t (id INT PRIMARY KEY AUTO_INCREMENT, v INT, KEY (v))").await?;
     writer.query_drop("INSERT INTO g.t (v) VALUES (10), (20)").await?;

@@ -76,7 +76,8 @@ async fn acknowledged_increments_are_unique_and_durable() -> Result<()> {
         progress?;
         db.spawn()?;
         let mut conn = db.connect("hot").await?;
-        let (stored, last) = (read_counter(&mut conn).await?, *acknowledged.last().context("no increment")?);
+        let stored = read_counter(&mut conn).await?;
+        let last = *acknowledged.last().context("no increment")?;
         ensure!(stored >= last, "{last} was acknowledged, but the row holds {stored}");
         // Each crash can hide one acknowledgement from each client.
         ensure!(usize::try_from(stored)? <= acknowledged.len() + round * CLIENTS, "the row holds {stored}");

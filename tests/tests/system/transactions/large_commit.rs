@@ -48,7 +48,8 @@ async fn statements_resolve_few_locks_of_a_large_transaction() -> Result<()> {
 
     // Insert the same rows again, and stop after committing the primary key.
     let mut store = TikvClient::connect(format!("http://127.0.0.1:{}", db.ports.kv)).await?;
-    let (start_ts, primary) = (client.timestamp().await?, pairs[0].key.clone());
+    let start_ts = client.timestamp().await?;
+    let primary = pairs[0].key.clone();
     let context = Some(client.regions(&KeyRange::point(&primary)).await?[0].0.context());
     let mutations =
         pairs.into_iter().map(|pair| Mutation { key: pair.key, value: pair.value, ..Default::default() });

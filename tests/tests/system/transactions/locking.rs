@@ -130,7 +130,7 @@ async fn each_queued_job_is_claimed_once() -> Result<()> {
                 conn.query_drop(format!("INSERT INTO jobs VALUES {}", jobs.join(","))).await?;
                 let mut workers = Vec::new();
                 for worker in 1..=WORKERS {
-                    let (conn, isolation, select) = (db.connect("q").await?, isolation, select);
+                    let conn = db.connect("q").await?;
                     workers
                         .push(tokio::spawn(async move { run_worker(conn, worker, isolation, select).await }));
                 }
@@ -261,7 +261,8 @@ async fn for_share_locks_are_shared() -> Result<()> {
     let mut first = db.connect("").await?;
     first.query_drop("CREATE DATABASE s; USE s; CREATE TABLE t (id INT PRIMARY KEY, v INT, KEY (v))").await?;
     first.query_drop("INSERT INTO t VALUES (1, 1), (2, 2)").await?;
-    let (mut second, mut third) = (db.connect("s").await?, db.connect("s").await?);
+    let mut second = db.connect("s").await?;
+    let mut third = db.connect("s").await?;
     for conn in [&mut first, &mut second, &mut third] {
         conn.query_drop("SET innodb_lock_wait_timeout = 1").await?;
         conn.query_drop("BEGIN").await?;
@@ -287,7 +288,8 @@ async fn for_share_locks_are_shared() -> Result<()> {
 #[tokio::test]
 async fn missing_rows_are_locked_only_under_repeatable_read() -> Result<()> {
     let db = Playground::start()?;
-    let (mut locking, mut inserting) = (db.connect("").await?, db.connect("").await?);
+    let mut locking = db.connect("").await?;
+    let mut inserting = db.connect("").await?;
     let table = "CREATE TABLE t (id INT PRIMARY KEY AUTO_INCREMENT, name VARCHAR(10) UNIQUE)";
     locking.query_drop(format!("CREATE DATABASE a; USE a; {table}")).await?;
     inserting.query_drop("USE a; SET innodb_lock_wait_timeout = 1").await?;
@@ -314,7 +316,8 @@ async fn missing_rows_are_locked_only_under_repeatable_read() -> Result<()> {
 #[tokio::test]
 async fn deadlock_victim_is_fully_rolled_back() -> Result<()> {
     let db = Playground::start()?;
-    let (mut a, mut b) = (db.connect("").await?, db.connect("").await?);
+    let mut a = db.connect("").await?;
+    let mut b = db.connect("").await?;
     a.query_drop("CREATE DATABASE d; USE d; CREATE TABLE t (id INT PRIMARY KEY, v INT)").await?;
     a.query_drop("INSERT INTO t VALUES (1, 0), (2, 0)").await?;
     b.query_drop("USE d; SET innodb_lock_wait_timeout = 5").await?;

@@ -20,7 +20,8 @@ async fn start_waiting(
     name: &str,
     observer: &mut Conn,
 ) -> Result<JoinHandle<(Conn, Result<Option<u64>>)>> {
-    let (id, expr) = (conn.id(), format!("GET_LOCK('{name}', 100)"));
+    let id = conn.id();
+    let expr = format!("GET_LOCK('{name}', 100)");
     let task = tokio::spawn(async move {
         let result = value(&mut conn, &expr).await;
         (conn, result)
@@ -36,7 +37,8 @@ async fn named_lock_survives_the_loss_of_its_leader() -> Result<()> {
     let mut cluster = Cluster::with_stores(3)?;
     cluster.add_sql()?;
     cluster.add_sql()?;
-    let (mut a, mut b) = (connect(cluster.sql[0].port, "").await?, connect(cluster.sql[1].port, "").await?);
+    let mut a = connect(cluster.sql[0].port, "").await?;
+    let mut b = connect(cluster.sql[1].port, "").await?;
     let mut observer = connect(cluster.sql[1].port, "").await?;
     ensure!(value(&mut a, "GET_LOCK('cron', 0)").await? == Some(1));
     ensure!(value(&mut b, "GET_LOCK('other', 0)").await? == Some(1));
@@ -67,8 +69,10 @@ async fn named_lock_survives_the_loss_of_its_leader() -> Result<()> {
 async fn stalled_server_loses_its_named_locks_and_their_sessions() -> Result<()> {
     let db = Playground::start()?;
     let server = SqlServer::start(&db)?;
-    let (mut holder, mut bystander) = (connect(server.port, "").await?, connect(server.port, "").await?);
-    let (mut other, mut observer) = (db.connect("").await?, db.connect("").await?);
+    let mut holder = connect(server.port, "").await?;
+    let mut bystander = connect(server.port, "").await?;
+    let mut other = db.connect("").await?;
+    let mut observer = db.connect("").await?;
     ensure!(value(&mut holder, "GET_LOCK('job', 0)").await? == Some(1));
 
     // A waiter that is killed leaves the queue.
@@ -96,7 +100,8 @@ async fn former_holder_changes_no_schema() -> Result<()> {
     const TABLES: &str = "COUNT(*) FROM information_schema.tables WHERE table_schema = 'd'";
     let db = Playground::start()?;
     let server = SqlServer::start(&db)?;
-    let (mut holder, mut other) = (connect(server.port, "").await?, db.connect("").await?);
+    let mut holder = connect(server.port, "").await?;
+    let mut other = db.connect("").await?;
     holder.query_drop("CREATE DATABASE d; DO GET_LOCK('migration', 0)").await?;
     let migration = tokio::spawn(async move {
         for table in 0.. {

@@ -74,7 +74,8 @@ async fn locked_rows(conn: &mut Conn) -> Result<Vec<i64>> {
 
 async fn check(db: &Playground, database: String, case: Case) -> Result<()> {
     let (isolation, statement, expected, row, waits) = case;
-    let (mut holder, mut other) = (db.connect(&database).await?, db.connect(&database).await?);
+    let mut holder = db.connect(&database).await?;
+    let mut other = db.connect(&database).await?;
     holder.query_drop(format!("SET TRANSACTION ISOLATION LEVEL {isolation}; BEGIN")).await?;
     let code = error_code(holder.query_drop(statement).await)?;
     ensure!(matches!(code, None | Some(1062)), "{statement} ({isolation}): error {code:?}");
@@ -106,7 +107,8 @@ async fn waiting_update_holds_no_later_row() -> Result<()> {
     let mut holder = db.connect("").await?;
     holder.query_drop(format!("CREATE DATABASE d; USE d; {SETUP}")).await?;
     holder.query_drop("BEGIN; SELECT id FROM t FORCE INDEX (k) WHERE k = 130 FOR SHARE").await?;
-    let (mut updater, mut other) = (db.connect("d").await?, db.connect("d").await?);
+    let mut updater = db.connect("d").await?;
+    let mut other = db.connect("d").await?;
     let update = tokio::spawn(async move {
         updater.query_drop("UPDATE IGNORE t SET k = id + 100, v = v + CONCAT(id DIV id, 'x')").await?;
         anyhow::Ok((updater.affected_rows(), updater.get_warnings()))
@@ -153,7 +155,8 @@ async fn insert_behind_long_scan_keeps_its_id() -> Result<()> {
     holder.query_drop(format!("INSERT INTO t (v) VALUES {}", vec!["(0)"; 3000].join(","))).await?;
     holder.query_drop("BEGIN; UPDATE t SET v = 1 WHERE id % 1000 = 0").await?;
     ensure!(holder.affected_rows() == 3, "{} rows changed", holder.affected_rows());
-    let (mut inserter, mut other) = (db.connect("d").await?, db.connect("d").await?);
+    let mut inserter = db.connect("d").await?;
+    let mut other = db.connect("d").await?;
     ensure!(locked_rows(&mut other).await?.len() == 3000);
     let retries = async |conn: &mut Conn| {
         let row: Option<(String, u64)> =

@@ -85,7 +85,8 @@ async fn no_write_skew() -> Result<()> {
     let mut conn = db.connect("").await?;
     conn.query_drop("CREATE DATABASE s").await?;
     conn.query_drop("CREATE TABLE s.a (id INT PRIMARY KEY); CREATE TABLE s.b (id INT PRIMARY KEY)").await?;
-    let (mut one, mut two) = (connect_serializable(&db, "s").await?, connect_serializable(&db, "s").await?);
+    let mut one = connect_serializable(&db, "s").await?;
+    let mut two = connect_serializable(&db, "s").await?;
     one.query_drop("BEGIN; SELECT * FROM a").await?;
     two.query_drop("BEGIN; SELECT * FROM b").await?;
     let inserts =

@@ -19,7 +19,8 @@ const TIMEOUT: Duration = Duration::from_secs(15);
 
 /// Reads until `ts` is resolved, and returns the changed keys.
 async fn read_until(feed: &mut ChangeFeed, ts: Timestamp) -> Result<Vec<Bytes>> {
-    let (mut keys, deadline) = (Vec::new(), tokio::time::Instant::now() + TIMEOUT);
+    let mut keys = Vec::new();
+    let deadline = tokio::time::Instant::now() + TIMEOUT;
     loop {
         match tokio::time::timeout_at(deadline, feed.next()).await.context("the feed is stalled")?? {
             FeedEvent::Changes(changes) => keys.extend(changes.into_iter().map(|change| change.key)),

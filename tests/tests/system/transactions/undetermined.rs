@@ -66,7 +66,8 @@ async fn forward(mut client: TcpStream, store: SocketAddr, faults: Arc<ProxyFaul
     let mut store = TcpStream::connect(store).await?;
     client.set_nodelay(true)?;
     store.set_nodelay(true)?;
-    let (mut requests, mut responses) = (vec![0; 1 << 16], vec![0; 1 << 16]);
+    let mut requests = vec![0; 1 << 16];
+    let mut responses = vec![0; 1 << 16];
     let mut poll = tokio::time::interval(Duration::from_millis(20));
     loop {
         tokio::select! {
@@ -95,7 +96,8 @@ async fn forward(mut client: TcpStream, store: SocketAddr, faults: Arc<ProxyFaul
 /// Starts a store that advertises the proxy's address, and a SQL server with a table.
 async fn start_behind_proxy() -> Result<(Cluster, Arc<ProxyFaults>, Conn)> {
     let listener = TcpListener::bind("127.0.0.1:0").await?;
-    let (port, faults) = (listener.local_addr()?.port(), Arc::new(ProxyFaults::default()));
+    let port = listener.local_addr()?.port();
+    let faults = Arc::new(ProxyFaults::default());
     let mut cluster = Cluster::start()?;
     cluster.add_store(|_| port)?;
     let store = SocketAddr::from(([127, 0, 0, 1], cluster.stores[0].port));

@@ -105,7 +105,8 @@ impl RowLoader<'_> {
                     }
                 }
             } else if let Some(mut insert) = ForeignInsert::read(&text) {
-                let (table, columns) = (insert.table.clone(), insert.columns.clone());
+                let table = insert.table.clone();
+                let columns = insert.columns.clone();
                 if self.begin(&reader, table, columns).await? {
                     while let Some(values) = insert.row().map_err(|error| reader.error(error))? {
                         self.row(&reader, values).await?;

@@ -69,7 +69,8 @@ impl ForeignDumpReader {
     /// Fails if the file cannot be read.
     pub fn statement(&mut self) -> Result<Option<Vec<u8>>> {
         let mut text = Vec::new();
-        let (mut offset, mut state) = (0, ScanState::Code);
+        let mut offset = 0;
+        let mut state = ScanState::Code;
         while self.read_line(&mut text)? {
             if text[..offset].trim_ascii().is_empty() {
                 self.statement_line = self.line;
@@ -80,7 +81,8 @@ impl ForeignDumpReader {
                 }
             }
             while offset < text.len() {
-                let (rest, next) = (&text[offset..], text.get(offset + 1).copied());
+                let rest = &text[offset..];
+                let next = text.get(offset + 1).copied();
                 offset += 1;
                 state = match (&state, rest[0]) {
                     (ScanState::Code, b'-') if next == Some(b'-') => {

@@ -94,8 +94,11 @@ fn key_columns(columns: &[IndexColumn]) -> Option<Vec<(String, bool)>> {
 
 impl ForeignSchema {
     pub fn new(dialect: Dialect, database: String) -> ForeignSchema {
-        let (tables, enums) = (BTreeMap::new(), HashMap::new());
-        let (references, deferred, skipped) = (Vec::new(), Vec::new(), Vec::new());
+        let tables = BTreeMap::new();
+        let enums = HashMap::new();
+        let references = Vec::new();
+        let deferred = Vec::new();
+        let skipped = Vec::new();
         ForeignSchema { dialect, database, tables, enums, references, deferred, skipped }
     }
 
@@ -118,7 +121,8 @@ impl ForeignSchema {
     pub fn add_statement(&mut self, statement: &[u8]) -> Result<(), String> {
         let text = String::from_utf8_lossy(statement);
         let mut words = text.split_whitespace().map(str::to_ascii_lowercase);
-        let (first, second) = (words.next().unwrap_or_default(), words.next().unwrap_or_default());
+        let first = words.next().unwrap_or_default();
+        let second = words.next().unwrap_or_default();
         match (&*first, &*second) {
             ("create", "sequence" | "schema" | "extension") => return Ok(()),
             ("create" | "comment", _) | ("alter", "table") => {}

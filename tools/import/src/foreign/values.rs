@@ -304,7 +304,8 @@ impl ValueParser<'_> {
 }
 
 fn replaced(text: &[u8], from: &[u8], to: &[u8]) -> Vec<u8> {
-    let (mut out, mut offset) = (Vec::with_capacity(text.len()), 0);
+    let mut out = Vec::with_capacity(text.len());
+    let mut offset = 0;
     while offset < text.len() {
         if !from.is_empty() && text[offset..].starts_with(from) {
             out.extend_from_slice(to);
@@ -320,7 +321,8 @@ fn replaced(text: &[u8], from: &[u8], to: &[u8]) -> Vec<u8> {
 /// Decodes Unicode escapes such as `\u000a`.
 fn decode_unicode_escapes(text: &[u8]) -> Vec<u8> {
     let text = String::from_utf8_lossy(text);
-    let (mut out, mut rest) = (String::with_capacity(text.len()), &*text);
+    let mut out = String::with_capacity(text.len());
+    let mut rest = &*text;
     while let Some(offset) = rest.find('\\') {
         out.push_str(&rest[..offset]);
         let code = rest.get(offset + 2..offset + 6).filter(|_| rest[offset + 1..].starts_with('u'));

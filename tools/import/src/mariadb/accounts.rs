@@ -86,7 +86,8 @@ fn authentication(sql: &mut Rewrite<'_>, start: usize) {
         return;
     }
     // `VIA plugin [USING secret] [OR plugin …]`
-    let (mut end, mut clause) = (start + 1, None);
+    let mut end = start + 1;
+    let mut clause = None;
     while (end == start + 1 && sql.is_any(end, &["VIA", "WITH"])) || sql.is(end, "OR") {
         let is_native =
             sql.name(end + 1).is_some_and(|name| name.eq_ignore_ascii_case("mysql_native_password"));

@@ -120,7 +120,8 @@ fn resolve_conditions(sql: &mut Rewrite<'_>, start: usize, mut table: Table) {
     for clause in clauses.iter().filter(|clause| clause.len() > 1) {
         let condition = sql.outer(clause.clone()).into_iter().find(|&at| sql.condition_len(at) > 0);
         if let Some(at) = condition.filter(|&at| !sql.is(at - 1, "PARTITION")) {
-            let (end, target) = (at + sql.condition_len(at), Target::parse(sql, clause.start..at));
+            let end = at + sql.condition_len(at);
+            let target = Target::parse(sql, clause.start..at);
             let has_symbol = sql.is(clause.start + 1, "CONSTRAINT")
                 && !sql.is_any(clause.start + 2, &["IF", "PRIMARY", "UNIQUE", "FOREIGN"]);
             // An index without a name is named after its first column.
@@ -147,7 +148,8 @@ fn resolve_conditions(sql: &mut Rewrite<'_>, start: usize, mut table: Table) {
 /// Applies a `DROP` clause to a table. Returns the name if it drops a column.
 fn drop_element(sql: &Rewrite<'_>, clause: &Span, table: &mut Table) -> Option<String> {
     let last = clause.end - 1 - usize::from(sql.is_any(clause.end - 1, &["RESTRICT", "CASCADE"]));
-    let (target, name) = (Target::parse(sql, clause.start..last), sql.name(last)?);
+    let target = Target::parse(sql, clause.start..last);
+    let name = sql.name(last)?;
     table.keys.retain(|key| !target.matches(key, &name));
     if target != Target::Column || sql.is(clause.start + 1, "PARTITION") {
         return None;
@@ -164,7 +166,8 @@ fn read_clause(
     changes: &mut Vec<Change>,
 ) -> Vec<Span> {
     let at = clause.start + 1 + usize::from(sql.is(clause.start + 1, "COLUMN"));
-    let (verb, name) = (sql.word(clause.start), sql.name(at).unwrap_or_default());
+    let verb = sql.word(clause.start);
+    let name = sql.name(at).unwrap_or_default();
     let mut elements = Vec::new();
     match verb.as_str() {
         "add" if sql.kind(at) == Tok::LParen => elements = sql.items(sql.inside(at)),
@@ -206,13 +209,15 @@ fn read_clause(
 
 /// Makes a new UUID or INET column that has no default start with the value that it has in MariaDB's existing rows.
 fn fill_existing_rows(sql: &mut Rewrite<'_>, head: &Head, element: &Span) {
-    let (ty, attributes) = (element.start + 1, columns::attributes(sql, element));
+    let ty = element.start + 1;
+    let attributes = columns::attributes(sql, element);
     if let Some(zero) = PluginType::from_name(&sql.word(ty)).and_then(|ty| ty.text(&[]))
         && sql.find(attributes.clone(), &["NOT", "PRIMARY"]).is_some()
         && sql.find(attributes, &["DEFAULT", "AS"]).is_none()
     {
         sql.append(ty, &format!(" DEFAULT '{zero}'"));
-        let (table, column) = (sql.text(head.name.clone()), sql.text(element.start..ty));
+        let table = sql.text(head.name.clone());
+        let column = sql.text(element.start..ty);
         sql.after.push(format!("ALTER TABLE {table} ALTER COLUMN {column} DROP DEFAULT"));
     }
 }
@@ -252,7 +257,8 @@ fn rebuild_check(
     changes: &[Change],
 ) -> Vec<String> {
     let Some(name) = key.name.as_deref().filter(|_| sql.is_mariadb()) else { return Vec::new() };
-    let (mut is_renamed, mut is_redefined) = (false, None);
+    let mut is_renamed = false;
+    let mut is_redefined = None;
     for at in current.inside(key.open) {
         let Some(column) = current.name(at).filter(|_| current.kind(at) == Tok::QuotedIdent) else {
             continue;

@@ -89,7 +89,8 @@ pub fn collation_by_id(id: u16) -> Option<Collation> {
 /// Translates the `COLLATE` clauses of a statement, and the collation variables of a `SET` statement.
 pub(super) fn translate(sql: &mut Rewrite<'_>) {
     for at in 0..sql.end() {
-        let (is_clause, value) = (sql.is(at, "COLLATE"), sql.value_of(at));
+        let is_clause = sql.is(at, "COLLATE");
+        let value = sql.value_of(at);
         let is_variable = sql.is(0, "SET") && value == at + 2 && sql.word(at).starts_with("collation_");
         if !is_clause && !is_variable {
             continue;

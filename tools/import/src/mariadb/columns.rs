@@ -70,7 +70,8 @@ pub(super) struct Column {
 impl Column {
     /// Reads `name type attributes`.
     pub fn parse(sql: &Rewrite<'_>, span: &Span, table: Encoding) -> Column {
-        let (ty, encoding) = (sql.word(span.start + 1), table.with_clauses(sql, span.start + 2..span.end));
+        let ty = sql.word(span.start + 1);
+        let encoding = table.with_clauses(sql, span.start + 2..span.end);
         let argument = sql.argument(span.start + 2).or_else(|| sql.argument(span.start + 3));
         let digits = sql.argument(span.start + 2).unwrap_or(0);
         let assumed_bytes = if sql.is_mariadb() { 4 } else { 1 };
@@ -137,7 +138,9 @@ pub(super) fn attributes(sql: &Rewrite<'_>, span: &Span) -> Span {
 
 /// Translates a column definition, except for its keys and its collation.
 pub(super) fn translate(sql: &mut Rewrite<'_>, span: &Span, column: &Column) {
-    let (ty, attributes, part) = (span.start + 1, attributes(sql, span), Some(column.name.as_str()));
+    let ty = span.start + 1;
+    let attributes = attributes(sql, span);
+    let part = Some(column.name.as_str());
     types::translate(sql, ty, part);
     if sql.is(ty, "YEAR") && sql.argument(ty + 1) == Some(2) {
         sql.refuse("YEAR(2) is not supported");

@@ -45,13 +45,14 @@ impl DumpPlan {
         if !args.dialect.is_mysql_family() {
             return Ok(DumpPlan::default());
         }
-        let (is_declared, default) =
-            (args.dialect == Dialect::Mariadb, args.database.as_deref().unwrap_or(""));
+        let is_declared = args.dialect == Dialect::Mariadb;
+        let default = args.database.as_deref().unwrap_or("");
         let mut files: Vec<(&str, &Path)> = Vec::new();
         files.extend(sources.schemas.iter().map(|(database, path)| (database.as_str(), path.as_path())));
         files.extend(sources.dumps.iter().map(|path| (default, path.as_path())));
         files.extend(sources.post_data.iter().map(|(database, path)| (database.as_str(), path.as_path())));
-        let (mut candidates, mut is_mariadb) = (Vec::new(), is_declared);
+        let mut candidates = Vec::new();
+        let mut is_mariadb = is_declared;
         for (database, path) in files {
             let says_mariadb = match (path.is_file(), is_declared) {
                 (true, true) => Some(true),
@@ -196,7 +197,8 @@ impl DumpTranslator {
         statement: &[u8],
         text: &mut SqlReader,
     ) -> std::result::Result<Translation, Untranslatable> {
-        let (database, sql_mode) = (self.database.clone(), self.sql_mode.clone());
+        let database = self.database.clone();
+        let sql_mode = self.sql_mode.clone();
         let context = Context {
             origin: self.origin,
             database: &database,

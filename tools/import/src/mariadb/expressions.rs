@@ -33,7 +33,8 @@ pub(super) fn translate(sql: &mut Rewrite<'_>, span: Span) {
         if sql.kind(at + 1) != Tok::LParen || is_name || sql.is_replaced(at) {
             continue;
         }
-        let (name, call) = (sql.word(at), at..sql.after(at + 1));
+        let name = sql.word(at);
+        let call = at..sql.after(at + 1);
         let (replaced, new) = match name.as_str() {
             "nvl" => (at..at + 1, "IFNULL".to_owned()),
             "lengthb" => (at..at + 1, "OCTET_LENGTH".to_owned()),

@@ -44,7 +44,8 @@ pub(super) struct Head {
 
 impl Head {
     pub fn parse(sql: &Rewrite<'_>, start: usize) -> Head {
-        let (verb, mut at) = (sql.word(start), start + 1);
+        let verb = sql.word(start);
+        let mut at = start + 1;
         let (noun, name_at) = match verb.as_str() {
             "create" | "alter" | "drop" | "rename" => {
                 loop {
@@ -98,7 +99,8 @@ impl Head {
         let temporary = if sql.is(at + 2, "TEMPORARY") { "TEMPORARY " } else { "" };
         let table =
             self.indexed_table(sql).map(|table| format!(" ON {}", sql.text(table))).unwrap_or_default();
-        let (noun, name) = (self.noun.to_ascii_uppercase(), sql.text(self.name.clone()));
+        let noun = self.noun.to_ascii_uppercase();
+        let name = sql.text(self.name.clone());
         Some(format!("DROP {temporary}{noun} IF EXISTS {name}{table}"))
     }
 

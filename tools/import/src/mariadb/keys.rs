@@ -85,7 +85,8 @@ pub(super) struct Key {
 impl Key {
     /// Reads an element of a table. Returns `None` if it is not an index or a constraint.
     pub fn parse(sql: &Rewrite<'_>, span: &Span) -> Option<Key> {
-        let (mut at, mut name) = (span.start, None);
+        let mut at = span.start;
+        let mut name = None;
         if sql.is(at, "CONSTRAINT") {
             at += 1;
             if !sql.is_any(at, &["PRIMARY", "UNIQUE", "FOREIGN", "CHECK"]) {
@@ -149,8 +150,8 @@ impl Key {
             if self.kind == Kind::Unique {
                 parts[longest].is_hashed = true;
             } else {
-                let (column, room) =
-                    (&columns[longest], KEY_BYTES_MAX.saturating_sub(total - sizes[longest]));
+                let column = &columns[longest];
+                let room = KEY_BYTES_MAX.saturating_sub(total - sizes[longest]);
                 parts[longest].prefix = Some((room / column.unit_bytes).min(column.length).max(1));
             }
         }
@@ -175,13 +176,14 @@ impl Key {
 
     /// Reports that the parts have been fitted.
     pub fn report_fitted(&self, sql: &mut Rewrite<'_>) {
-        match self.parts.iter().any(|part| part.is_hashed) {
-            true => sql.warn(
+        if self.parts.iter().any(|part| part.is_hashed) {
+            sql.warn(
                 self.name.as_deref(),
                 "UNIQUE on TEXT, BLOB or another long value becomes a unique index on its SHA-256 hash: uniqueness \
                  is still enforced, but duplicate key errors show the hash instead of the value",
-            ),
-            false => sql.note(self.name.as_deref(), "an index is fitted to the length of its columns"),
+            )
+        } else {
+            sql.note(self.name.as_deref(), "an index is fitted to the length of its columns")
         }
     }
 }
@@ -189,9 +191,10 @@ impl Key {
 /// Translates `[NOT] IGNORED` among the options of an index.
 pub(super) fn translate_visibility(sql: &mut Rewrite<'_>, options: Span, name: Option<&str>) {
     let Some(at) = sql.find(options, &["IGNORED"]) else { return };
-    match sql.is(at - 1, "NOT") {
-        true => sql.replace(at - 1..at + 1, "VISIBLE"),
-        false => sql.replace(at..at + 1, "INVISIBLE"),
+    if sql.is(at - 1, "NOT") {
+        sql.replace(at - 1..at + 1, "VISIBLE")
+    } else {
+        sql.replace(at..at + 1, "INVISIBLE")
     }
     sql.note(name, "an IGNORED index becomes an INVISIBLE one");
 }

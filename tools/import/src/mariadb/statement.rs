@@ -206,7 +206,8 @@ fn remove_database_comment(sql: &mut Rewrite<'_>, head: &Head) {
 /// Refuses a translated statement that Rutile's parser rejects.
 fn check_syntax(sql: &mut Rewrite<'_>, head: &Head, text: &[u8]) {
     // The character set is unknown, and only its ASCII characters matter to the grammar.
-    let (text, options) = (String::from_utf8_lossy(text), sql.context.options());
+    let text = String::from_utf8_lossy(text);
+    let options = sql.context.options();
     let Err(error) = parse_one(text.as_bytes(), options) else { return };
     // A script for MySQL may rely on the server's own mode.
     if !sql.is_mariadb() && parse_one(text.as_bytes(), ParseOptions { ansi_quotes: true, ..options }).is_ok()

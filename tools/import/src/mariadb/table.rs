@@ -66,7 +66,8 @@ impl Table {
     /// Translates an element that has been added. Returns the definition of an index that must be added with it.
     pub fn translate(&mut self, sql: &mut Rewrite<'_>, element: &Span) -> Option<String> {
         if let Some(at) = sql.find(element.clone(), &["REFERENCES"]) {
-            let ((database, table), open) = (sql.qualified_name(at + 1), sql.name_span(at + 1).end);
+            let (database, table) = sql.qualified_name(at + 1);
+            let open = sql.name_span(at + 1).end;
             let columns =
                 sql.inside(open).filter_map(|at| sql.name(at)).map(|name| name.to_lowercase()).collect();
             sql.references.push(Reference { database, table, columns });
@@ -100,7 +101,8 @@ impl Table {
     }
 
     fn translate_index(&mut self, sql: &mut Rewrite<'_>, element: &Span, mut key: Key) {
-        let (is_named, options) = (key.name.is_some(), sql.after(key.open)..element.end);
+        let is_named = key.name.is_some();
+        let options = sql.after(key.open)..element.end;
         if key.kind != Kind::Primary {
             self.name_index(&mut key);
         }
@@ -156,9 +158,10 @@ fn split(sql: &Rewrite<'_>, span: &Span) -> (Vec<Span>, Span) {
     let has_elements = sql.kind(span.start) == Tok::LParen
         && sql.kind(span.start + 1) != Tok::LParen
         && !sql.is_any(span.start + 1, &["SELECT", "WITH", "LIKE"]);
-    let (elements, start) = match has_elements {
-        true => (sql.items(sql.inside(span.start)), sql.after(span.start)),
-        false => (Vec::new(), span.start),
+    let (elements, start) = if has_elements {
+        (sql.items(sql.inside(span.start)), sql.after(span.start))
+    } else {
+        (Vec::new(), span.start)
     };
     (elements, start..(start..span.end).find(|&at| sql.is(at, "SELECT")).unwrap_or(span.end))
 }
@@ -178,7 +181,8 @@ fn translate_period(sql: &mut Rewrite<'_>, element: &Span) {
 
 /// Translates the part of a `CREATE TABLE` statement that follows the name.
 pub(super) fn create(sql: &mut Rewrite<'_>, span: &Span) {
-    let ((elements, options), mut table) = (split(sql, span), Table::parse(sql, span));
+    let (elements, options) = split(sql, span);
+    let mut table = Table::parse(sql, span);
     sql.charset = table.encoding.charset;
     refuse_features(sql, span.start..options.end);
     let mut additions: Vec<String> =
@@ -232,7 +236,8 @@ pub(super) fn translate_options(sql: &mut Rewrite<'_>, span: Span, has_reference
             sql.refuse(&format!("ENGINE={name} keeps its rows elsewhere"));
         }
     }
-    let (options, mut has_removed) = (sql.outer(span), false);
+    let options = sql.outer(span);
+    let mut has_removed = false;
     for &at in &options {
         let value = sql.value_of(at);
         let [name, setting] = [at, value].map(|at| sql.name(at).unwrap_or_default().to_ascii_uppercase());

@@ -74,7 +74,8 @@ impl Account {
     /// Returns whether the account becomes `wanted` by those of its grants that do not [affect partial
     /// revokes](affects_partial_revokes), or by all if it has none. A difference in spelling makes the answer `false`.
     pub fn can_become(&self, wanted: &Account) -> bool {
-        let (has, needs) = (self.privileges(), wanted.privileges());
+        let has = self.privileges();
+        let needs = wanted.privileges();
         let is_implied = |own: &Privilege| {
             let all = Privilege {
                 is_revoked: false,
@@ -112,7 +113,8 @@ impl Privilege {
         let words = words(statement);
         let end = words.iter().position(|word| word == "TO" || word == "FROM").unwrap_or(words.len());
         let on = words[..end].iter().position(|word| word == "ON").unwrap_or(end);
-        let (mut names, mut is_in_columns) = (Vec::new(), false);
+        let mut names = Vec::new();
+        let mut is_in_columns = false;
         for item in words.get(1..on).unwrap_or_default().split(|word| {
             is_in_columns = word == "(" || (is_in_columns && word != ")");
             word == "," && !is_in_columns
@@ -127,7 +129,8 @@ impl Privilege {
             names.push(name);
         }
         names.retain(|name| name != "USAGE");
-        let (is_revoked, object) = (is_partial_revoke(statement), words[on..end].join(" "));
+        let is_revoked = is_partial_revoke(statement);
+        let object = words[on..end].join(" ");
         names.into_iter().map(|name| Privilege { is_revoked, name, object: object.clone() }).collect()
     }
 
@@ -169,7 +172,8 @@ pub fn affects_partial_revokes(grant: &[u8]) -> bool {
 /// Returns the tokens of a statement in one spelling for all servers. Words are in upper case, anything quoted has just
 /// one leading backtick, and the host `%` is left out.
 fn words(statement: &[u8]) -> Vec<String> {
-    let (mut words, mut is_host) = (Vec::new(), false);
+    let mut words = Vec::new();
+    let mut is_host = false;
     for token in tokenize(statement, ParseOptions::default()) {
         let text = &statement[token.start..token.end];
         let name = text.strip_prefix(b"@").unwrap_or(text);
@@ -205,9 +209,12 @@ pub fn account_name(user: &str, host: &str) -> String {
 /// Reads the accounts as they are now, except for the server's own. Also returns lines on what was skipped or
 /// translated. Fails with `Import` if they cannot be listed.
 pub async fn export(source: &Source) -> Result<(Vec<Account>, Vec<String>)> {
-    let (mut conn, is_mariadb) = (source.connect().await?, source.flavor == Flavor::Mariadb);
+    let mut conn = source.connect().await?;
+    let is_mariadb = source.flavor == Flavor::Mariadb;
     let names: Vec<(String, String)> = conn.query("SELECT user, host FROM mysql.user ORDER BY 1, 2").await?;
-    let (mut accounts, mut notes, mut report) = (Vec::new(), Vec::new(), Report::default());
+    let mut accounts = Vec::new();
+    let mut notes = Vec::new();
+    let mut report = Report::default();
     for (user, host) in names {
         if SYSTEM_USERS.contains(&user.as_str()) || user.starts_with("mysql.") {
             continue;
@@ -247,9 +254,10 @@ async fn read(conn: &mut Conn, user: &str, host: &str, is_mariadb: bool) -> Resu
     // MariaDB's roles have no host.
     let is_role = is_mariadb && host.is_empty();
     let name = if is_role { literal(user) } else { format!("{}@{}", literal(user), literal(host)) };
-    let create: Option<Vec<u8>> = match is_role {
-        true => Some(format!("CREATE ROLE {name}").into_bytes()),
-        false => conn.query_first(format!("SHOW CREATE USER {name}")).await?,
+    let create: Option<Vec<u8>> = if is_role {
+        Some(format!("CREATE ROLE {name}").into_bytes())
+    } else {
+        conn.query_first(format!("SHOW CREATE USER {name}")).await?
     };
     let grants: Vec<Row> = conn.query(format!("SHOW GRANTS FOR {name}")).await?;
     Ok((create.unwrap_or_default(), grants.iter().map(|row| text(row, 0).into_bytes()).collect()))

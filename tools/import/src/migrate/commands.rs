@@ -91,7 +91,8 @@ fn describe(status: &ReplicaStatus) -> String {
         format!("databases: {databases}"),
     ];
     if let Some(position) = status.position.as_ref().filter(|_| status.is_copied) {
-        let (transactions, rows) = (status.report.applied_transactions, status.report.applied_rows);
+        let transactions = status.report.applied_transactions;
+        let rows = status.report.applied_rows;
         lines.push(format!("position:  {position}"));
         lines.push(format!("applied:   {transactions} transactions, {rows} rows"));
     }
@@ -174,9 +175,13 @@ fn moves(status: &ReplicaStatus, settings: &ReplicaSettings, position: &BinlogPo
 /// Shows the job's progress and notes until it has caught up, or with `detaches`, until it has reached the
 /// source.
 async fn watch(control: &JobControl, detaches: bool) -> Result<()> {
-    let (output, start) = (ImportProgress::default(), Instant::now());
-    let (mut answered_at, mut logged_at) = (start, start);
-    let (mut notes, mut error, mut has_connected) = (0, None::<String>, false);
+    let output = ImportProgress::default();
+    let start = Instant::now();
+    let mut answered_at = start;
+    let mut logged_at = start;
+    let mut notes = 0;
+    let mut error = None::<String>;
+    let mut has_connected = false;
     loop {
         tokio::time::sleep(POLL_INTERVAL).await;
         let status = match control.status().await {
@@ -300,7 +305,8 @@ async fn answering_address(settings: &ReplicaSettings) -> Option<String> {
 
 /// Waits until the job has applied all that it can get.
 async fn drain(control: &JobControl) -> Result<()> {
-    let (mut position, mut moved_at) = (None, Instant::now());
+    let mut position = None;
+    let mut moved_at = Instant::now();
     loop {
         let status = control.job().await?;
         let is_drained = match &status.report.source {

@@ -94,7 +94,8 @@ impl JobControl {
 
     /// Waits until the copy contains `position`. Fails if the job is not running, or `timeout` passes.
     pub async fn wait_for(&self, position: &BinlogPosition, timeout: Duration) -> Result<ReplicaStatus> {
-        let (mut conn, start) = (self.connect().await?, Instant::now());
+        let mut conn = self.connect().await?;
+        let start = Instant::now();
         loop {
             let status = read_status(&mut conn).await?.ok_or_else(no_job)?;
             if has_reached(&status, position)? {
@@ -196,7 +197,9 @@ impl Counter {
     /// Tries to raise the counter of a Rutile cluster with an insert that is rolled back. Unlike ALTER TABLE, that does
     /// not wait for readers. The table may reject the row, and the counter is then possibly unchanged.
     pub async fn try_raise(&self, conn: &mut Conn) -> Result<()> {
-        let (table, column, last) = (self.table.quoted(), quoted(&self.column), self.next.saturating_sub(1));
+        let table = self.table.quoted();
+        let column = quoted(&self.column);
+        let last = self.next.saturating_sub(1);
         conn.query_drop(TRIGGERS_OFF).await?;
         conn.query_drop("BEGIN").await?;
         let _ = conn.query_drop(format!("INSERT IGNORE INTO {table} ({column}) VALUES ({last})")).await;

@@ -164,12 +164,13 @@ impl Definition {
 /// skipped because it uses something that is not there.
 pub async fn create_all(copy: &mut Conn, mut definitions: Vec<Definition>) -> Result<Vec<String>> {
     loop {
-        let (count, mut skipped) = (definitions.len(), Vec::new());
+        let count = definitions.len();
+        let mut skipped = Vec::new();
         for definition in std::mem::take(&mut definitions) {
             let Err(error) = definition.create(copy).await else { continue };
             let Error::Import(reason) = client_error(&error) else { return Err(error.into()) };
-            let (object, lacks_object) =
-                (&definition.object, MISSING_OBJECT_ERRORS.contains(&error_code(&error)));
+            let object = &definition.object;
+            let lacks_object = MISSING_OBJECT_ERRORS.contains(&error_code(&error));
             if object.kind != ObjectKind::View || !(lacks_object || definition.is_invalid) {
                 return Err(Error::Import(format!("cannot create {}: {reason}", object.clause())));
             }
@@ -210,7 +211,8 @@ impl DefinitionReader {
 
     /// Reads the current definition of an object. Returns `None` if it has no translation.
     pub async fn read(&mut self, object: &Object) -> Result<Option<Definition>> {
-        let (kind, database) = (object.kind, object.name.database.as_str());
+        let kind = object.kind;
+        let database = object.name.database.as_str();
         let query = match kind {
             ObjectKind::Database => format!("SHOW CREATE DATABASE IF NOT EXISTS {}", quoted(database)),
             _ => format!("SHOW CREATE {}", object.clause()),

@@ -35,7 +35,8 @@ pub fn read(path: &Path) -> Result<impl Iterator<Item = Result<LoggedStatement>>
     let name = path.to_string_lossy();
     let plain = path.metadata().ok().filter(|file| file.is_file() && strip_compression_suffix(&name) == name);
     let file = file.take(plain.map_or(u64::MAX, |file| file.len()));
-    let (mut reader, path) = (LogReader::new(BufReader::new(file)), path.to_owned());
+    let mut reader = LogReader::new(BufReader::new(file));
+    let path = path.to_owned();
     let statements = std::iter::from_fn(move || reader.next_statement().transpose());
     Ok(statements.map(move |statement| statement.map_err(|error| unreadable(&path, &error))))
 }
@@ -157,7 +158,8 @@ impl<R: BufRead> LogReader<R> {
         let database = match command {
             "Query" | "Execute" => {
                 let database = self.databases.get(&connection).cloned();
-                let (time_us, sql) = (self.header.time_us, argument.to_vec());
+                let time_us = self.header.time_us;
+                let sql = argument.to_vec();
                 self.open = Some(LoggedStatement { connection, time_us, database, sql });
                 return;
             }
@@ -220,8 +222,8 @@ fn used_database(sql: &[u8]) -> Option<String> {
 /// Splits the first line of an entry of a general log into its time, connection, command and argument.
 fn general_entry(line: &[u8]) -> Option<(Option<i64>, u64, &str, &[u8])> {
     let mut fields = line.strip_prefix(b"\t").unwrap_or(line).splitn(3, |byte| *byte == b'\t');
-    let (time, command) =
-        (std::str::from_utf8(fields.next()?).ok()?, std::str::from_utf8(fields.next()?).ok()?);
+    let time = std::str::from_utf8(fields.next()?).ok()?;
+    let command = std::str::from_utf8(fields.next()?).ok()?;
     let (connection, command) = command.trim().split_once(' ')?;
     let is_command = command.starts_with(|letter: char| letter.is_ascii_uppercase())
         && command.bytes().all(|byte| byte.is_ascii_alphabetic() || byte == b' ')
@@ -249,7 +251,8 @@ mod tests {
     fn statements(log: &str) -> Vec<String> {
         let mut reader = LogReader::new(log.as_bytes());
         let show = |LoggedStatement { connection, time_us, database, sql }: LoggedStatement| {
-            let (time, database) = (time_us.unwrap(), database.unwrap_or_default());
+            let time = time_us.unwrap();
+            let database = database.unwrap_or_default();
             format!("{connection} {time} {database}: {}", String::from_utf8(sql).unwrap())
         };
         std::iter::from_fn(|| reader.next_statement().unwrap()).map(show).collect()

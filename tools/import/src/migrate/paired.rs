@@ -72,7 +72,8 @@ impl Migration {
     /// Takes snapshots on up to `count` pairs of connections, and at least one. It waits for the job to catch
     /// up. A stopped job must be at the source's position.
     pub async fn snapshots(&self, count: usize) -> Result<PairedSnapshots> {
-        let (mut holder, mut copy) = (self.control.connect().await?, Vec::new());
+        let mut holder = self.control.connect().await?;
+        let mut copy = Vec::new();
         for _ in 0..count.max(1) {
             let mut conn = self.control.connect().await?;
             conn.query_drop(REPEATABLE_READ).await?;
@@ -102,7 +103,8 @@ impl Migration {
     /// Begins the copy's transactions. Returns the source's snapshot if they match it.
     async fn take_while_held(&self, holder: &mut Conn, copy: &mut [Conn]) -> Result<Option<Snapshot>> {
         holder.query_drop(HOLD).await?;
-        let ((done, mut is_done), count) = (oneshot::channel::<()>(), copy.len());
+        let (done, mut is_done) = oneshot::channel::<()>();
+        let count = copy.len();
         let taking = async move {
             let snapshot = Snapshot::take(&self.source, &self.scope, count).await;
             drop(done);

@@ -149,7 +149,9 @@ impl Schema {
         let from = |table: &str| {
             format!("FROM information_schema.{table} WHERE {}", is_one_of("table_schema", &databases))
         };
-        let (tables, columns, statistics) = (from("tables"), from("columns"), from("statistics"));
+        let tables = from("tables");
+        let columns = from("columns");
+        let statistics = from("statistics");
         let names: Vec<(String, String)> =
             copy.query(format!("SELECT table_schema, table_name {tables} AND table_type <> 'VIEW'")).await?;
         let query = format!(

@@ -63,7 +63,8 @@ impl Snapshot {
     }
 
     async fn open(source: &Source, scope: &Scope, count: usize) -> Result<Snapshot> {
-        let (mut control, mut conns) = (source.connect().await?, Vec::new());
+        let mut control = source.connect().await?;
+        let mut conns = Vec::new();
         for _ in 0..count.max(1) {
             let mut conn = source.connect().await?;
             conn.query_drop(REPEATABLE_READ).await?;

@@ -117,7 +117,8 @@ impl Source {
     /// Returns a server that can continue a job, preferably a writable one. Its positions are of the job's
     /// kind.
     pub async fn find(settings: &ReplicaSettings, password: &str, job: &Continuation) -> Result<Source> {
-        let (addresses, mut reasons) = (settings.addresses(), Vec::new());
+        let addresses = settings.addresses();
+        let mut reasons = Vec::new();
         for search in 0..SEARCHES_MAX {
             if search > 0 {
                 tokio::time::sleep(SEARCH_INTERVAL).await;
@@ -126,7 +127,8 @@ impl Source {
             for (host, port) in &addresses {
                 candidates.push(Source::admit(settings, password, host, *port, job));
             }
-            let (mut found, mut may_return) = (Vec::new(), false);
+            let mut found = Vec::new();
+            let mut may_return = false;
             reasons.clear();
             for outcome in join_all(candidates).await {
                 match outcome {
@@ -327,11 +329,10 @@ impl Source {
             list.as_deref().and_then(BinlogPosition::parse_mariadb)
         } else {
             let status = self.log_status(conn).await?;
-            match self.uses_gtids {
-                true => BinlogPosition::parse(&text(&status, 4)),
-                false => {
-                    text(&status, 1).parse().ok().map(|offset| BinlogPosition::File(text(&status, 0), offset))
-                }
+            if self.uses_gtids {
+                BinlogPosition::parse(&text(&status, 4))
+            } else {
+                text(&status, 1).parse().ok().map(|offset| BinlogPosition::File(text(&status, 0), offset))
             }
         };
         position.ok_or_else(|| Error::Import("the source reports an invalid position".to_owned()))

@@ -151,7 +151,8 @@ impl Committer {
 
     /// Commits the secondary keys in the background, after the primary key has been committed.
     pub(super) fn commit_spans_in_background(&self, spans: &PrewrittenSpans, commit_ts: Timestamp) {
-        let (core, start_ts) = (Arc::clone(&self.core), self.start_ts);
+        let core = Arc::clone(&self.core);
+        let start_ts = self.start_ts;
         core.resolver.on_committed(start_ts, commit_ts);
         let mut spans = spans.ranges().into_iter();
         tokio::spawn(async move {
@@ -188,7 +189,8 @@ impl Committer {
 
     /// Applies `step` to the chunks that start before `end`. After an error it starts no more, and awaits the others.
     async fn for_each_chunk(&self, chunks: &Chunks, step: Step, end: Option<Bytes>) -> Result<()> {
-        let (mut next, mut running) = (Some(Bytes::new()), FuturesUnordered::new());
+        let mut next = Some(Bytes::new());
+        let mut running = FuturesUnordered::new();
         let mut failure: Option<Error> = None;
         loop {
             while failure.is_none()
@@ -265,7 +267,8 @@ impl Committer {
             match step {
                 _ if count == 0 => {}
                 Step::Prewrite(floor) => {
-                    let (all_items, mut backoff) = ((0..count).collect(), Backoff::new(Backoff::WRITE_MS));
+                    let all_items = (0..count).collect();
+                    let mut backoff = Backoff::new(Backoff::WRITE_MS);
                     self.prewrite(all_items, floor, &mut backoff).await?;
                 }
                 Step::RollBack => {
@@ -303,7 +306,8 @@ async fn choose_primary(writes: &LargeWrites, locked: Option<Bytes>) -> Result<T
     if let Some(key) = locked {
         return writes.get(key);
     }
-    let (mut next, mut best) = (Some(Bytes::new()), None::<TxnMutation>);
+    let mut next = Some(Bytes::new());
+    let mut best = None::<TxnMutation>;
     while let Some(start) = next {
         let (items, rest) = writes.chunk(&start)?;
         for item in items {

@@ -200,9 +200,11 @@ impl Committer {
     /// Fails on a write conflict, duplicate key, lock timeout or unavailable region. Returns
     /// `Error::ResultUndetermined` if the deciding response was lost, and the outcome cannot be read.
     pub async fn run(mut self) -> Result<Timestamp> {
-        let (owner, mut unreleased) = (self.owner.clone(), std::mem::take(&mut self.uncertain_locks));
+        let owner = self.owner.clone();
+        let mut unreleased = std::mem::take(&mut self.uncertain_locks);
         let mut range_locks = self.range_locks.clone();
-        let (core, primary) = (self.core.clone(), self.primary.clone());
+        let core = self.core.clone();
+        let primary = self.primary.clone();
         let heartbeat = keep_alive(core, self.start_ts, owner.started, primary, self.base_ttl_ms);
         let result = tokio::select! {
             biased;
@@ -531,9 +533,10 @@ impl Committer {
             } else {
                 Vec::new()
             },
-            grants: match batch().any(|i| i.grant != GrantId::UNSET) {
-                true => batch().map(|i| i.grant.get()).collect(),
-                false => Vec::new(),
+            grants: if batch().any(|i| i.grant != GrantId::UNSET) {
+                batch().map(|i| i.grant.get()).collect()
+            } else {
+                Vec::new()
             },
             pending_versions: self.pending_versions.iter().filter(|v| is_in_batch(&v.key)).cloned().collect(),
             read_versions: self.early_read.iter().filter(|v| is_in_batch(&v.key)).cloned().collect(),
@@ -751,7 +754,8 @@ impl Committer {
     /// them. The store holds back readers, and change feeds recognize a TTL that is renewed in advance. `attempt` is
     /// the duration of the last of the `attempts` so far.
     async fn pause_pushes(&self, attempt: Duration, attempts: u32) {
-        let (is_slow, is_on_tikv) = (attempt >= SLOW_ATTEMPT, self.core.is_on_tikv());
+        let is_slow = attempt >= SLOW_ATTEMPT;
+        let is_on_tikv = self.core.is_on_tikv();
         if !is_slow && (attempts < FAST_ATTEMPTS_MAX || is_on_tikv) {
             return;
         }
@@ -764,7 +768,8 @@ impl Committer {
             pause_pushes_ms: if is_on_tikv { 0 } else { (needed_ms + PAUSE_MARGIN_MS) << doublings },
             ..Default::default()
         };
-        let (pd_key, mut backoff) = (codec::encoded_bytes(&self.primary), Backoff::new(Backoff::READ_MS));
+        let pd_key = codec::encoded_bytes(&self.primary);
+        let mut backoff = Backoff::new(Backoff::READ_MS);
         // After a failure, the next attempt asks again.
         drop(self.core.cluster.call(&pd_key, &request, |_| (), &mut backoff).await);
     }
@@ -872,7 +877,8 @@ impl Committer {
         commit_ts: Timestamp,
         backoff: &mut Backoff,
     ) -> Result<SendOutcome<Option<KeyError>>> {
-        let (cluster, keys) = (&self.core.cluster, self.keys(items));
+        let cluster = &self.core.cluster;
+        let keys = self.keys(items);
         if items.iter().any(|i| self.items[*i].is_shared()) {
             // A commit request requires commit records where the locks are gone. Shared locks may not leave any.
             let request = resolve_request(self.start_ts.0, commit_ts.0, keys);

@@ -91,7 +91,8 @@ impl Transaction {
 async fn read_newest(core: &TxnCore, key: &Bytes, ts: Timestamp) -> Result<(Option<Bytes>, u64)> {
     let request = GetRequest { key: key.clone(), version: ts.0, need_commit_ts: true, ..Default::default() };
     let report_locks = |context: &mut Context| context.report_locks = true;
-    let (pd_key, mut backoff) = (txn_pd_key(key), Backoff::new(Backoff::READ_MS));
+    let pd_key = txn_pd_key(key);
+    let mut backoff = Backoff::new(Backoff::READ_MS);
     let response = core.cluster.call(&pd_key, &request, report_locks, &mut backoff).await?;
     match response.error {
         None => Ok(((!response.not_found).then_some(response.value), response.commit_ts)),

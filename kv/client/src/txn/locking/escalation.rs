@@ -75,7 +75,8 @@ impl Transaction {
                 return Ok(());
             }
             let owner = self.begin_locking().await?;
-            let (mut merged, mut replaced) = (Vec::<RangeSlot>::new(), Vec::<RangeSlot>::new());
+            let mut merged = Vec::<RangeSlot>::new();
+            let mut replaced = Vec::<RangeSlot>::new();
             for groups in groups.chunks(PARALLEL_REQUESTS) {
                 let calls = groups
                     .iter()

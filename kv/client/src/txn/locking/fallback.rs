@@ -243,7 +243,8 @@ pub(super) async fn keys_locked_by_others(
     began_by: Timestamp,
     limit: usize,
 ) -> Result<Vec<Bytes>> {
-    let (cluster, mut backoff) = (&owner.core.cluster, Backoff::new(Backoff::READ_MS));
+    let cluster = &owner.core.cluster;
+    let mut backoff = Backoff::new(Backoff::READ_MS);
     loop {
         let region = cluster.locate(&codec::encoded_bytes(&range.start), &mut backoff).await?;
         let KeyRange { start: start_key, end: end_key } = region.clip(range)?;
@@ -266,7 +267,8 @@ pub(super) async fn keys_locked_by_others(
 
 /// Checks that no key has changed since it was locked, by requesting each lock again at its original timestamp.
 pub(super) async fn validate_keys(owner: &LockOwner, held: &HeldLocks) -> Result<()> {
-    let (primary, mut pages) = (held.primary().cloned().unwrap_or_default(), LockPages::new(Bytes::new()));
+    let primary = held.primary().cloned().unwrap_or_default();
+    let mut pages = LockPages::new(Bytes::new());
     while let Some(page) = pages.next(held.keys())? {
         validate_page(owner, &primary, page).await?;
     }
@@ -274,7 +276,8 @@ pub(super) async fn validate_keys(owner: &LockOwner, held: &HeldLocks) -> Result
 }
 
 async fn validate_page(owner: &LockOwner, primary: &Bytes, page: Vec<(Bytes, HeldLock)>) -> Result<()> {
-    let (cluster, mut backoff) = (&owner.core.cluster, Backoff::new(Backoff::WRITE_MS));
+    let cluster = &owner.core.cluster;
+    let mut backoff = Backoff::new(Backoff::WRITE_MS);
     let mut pending: Vec<(Timestamp, Mutation)> =
         page.into_iter().map(|(key, lock)| (lock.locked_at, mutation(&key))).collect();
     while !pending.is_empty() {

@@ -364,7 +364,8 @@ impl HeldLocks {
         }
         let first = self.flushed_implicit.partition_point(|(taken_at, _)| *taken_at < savepoint);
         if let Some(&(_, seq)) = self.flushed_implicit.get(first) {
-            let (candidates, pages) = (self.keys.frozen_since(seq), LockPages::new(Bytes::new()));
+            let candidates = self.keys.frozen_since(seq);
+            let pages = LockPages::new(Bytes::new());
             self.undone_flushed.push(UndoneLocks { savepoint, candidates, pages });
             self.flushed_implicit.truncate(first);
             self.flushed_implicit.extend(savepoint.checked_sub(1).map(|earlier| (earlier, seq)));
@@ -448,7 +449,8 @@ impl HeldLocks {
         split: impl Fn(&KeyRange) -> (Option<KeyRange>, Option<KeyRange>),
     ) -> Vec<RangeLock> {
         let Some(ranges) = &self.ranges else { return Vec::new() };
-        let (mut ranges, mut released) = (ranges.lock(), Vec::new());
+        let mut ranges = ranges.lock();
+        let mut released = Vec::new();
         for slot in slots {
             let Some((range, protection)) = ranges.remove(slot) else { continue };
             let (kept, forgotten) = split(&range);
@@ -577,7 +579,8 @@ async fn renew(owner: LockOwner, ranges: Arc<Mutex<Ranges>>) {
     loop {
         tokio::time::sleep(RENEW_INTERVAL).await;
         while renewals.try_join_next().is_some() {}
-        let (owner, locks) = (owner.clone(), range_locks(&ranges.lock()));
+        let owner = owner.clone();
+        let locks = range_locks(&ranges.lock());
         renewals.spawn(async move {
             if let Err(error) = owner.renew(locks, owner.lock_ttl_ms()).await {
                 tracing::warn!(%error, start_ts = %owner.start_ts, "range locks were not renewed");
@@ -609,7 +612,8 @@ mod tests {
     fn implicit_lock_is_undone_with_its_write() {
         // Each bit stands for a flush after one of the writes.
         for flushes in 0..8u32 {
-            let (mut locks, mut buffer) = (HeldLocks::default(), MemBuffer::default());
+            let mut locks = HeldLocks::default();
+            let mut buffer = MemBuffer::default();
             for (index, name) in ["first", "second", "read"].into_iter().enumerate() {
                 buffer.put(key(name), key("value"));
                 locks.hold(&key(name), HeldLock { implicit: true, ..HeldLock::default() });
@@ -635,7 +639,8 @@ mod tests {
 
     #[test]
     fn flushed_lock_keeps_all_but_its_value() {
-        let (mut locks, grant) = (HeldLocks::default(), GrantId(7));
+        let mut locks = HeldLocks::default();
+        let grant = GrantId(7);
         let lock = HeldLock {
             exists: true,
             shared: true,

@@ -190,7 +190,8 @@ impl<'a> KeyLocker<'a> {
 
     /// Fills in the results that need no request. Returns the positions of the shared locks to upgrade.
     fn use_held_locks(&mut self) -> Result<Vec<usize>> {
-        let (txn, keys) = (self.txn, self.keys);
+        let txn = self.txn;
+        let keys = self.keys;
         if keys.len() <= FEW_KEYS_MAX {
             for position in 1..keys.len() {
                 if let Some(first) = keys[..position].iter().position(|key| *key == keys[position]) {
@@ -253,7 +254,8 @@ impl<'a> KeyLocker<'a> {
     async fn request_pending(&mut self, required: usize) -> Result<usize> {
         let owner = self.txn.begin_locking().await?;
         let mut backoff = Backoff::new(Backoff::WRITE_MS);
-        let (mut next, mut window) = (0, WINDOW_MAX);
+        let mut next = 0;
+        let mut window = WINDOW_MAX;
         loop {
             while self.progress.get(next).is_some_and(|progress| *progress != Progress::Pending) {
                 next += 1;
@@ -386,7 +388,8 @@ impl<'a> KeyLocker<'a> {
             }
             _ => Box::pin(self.lock_batches(owner, batches, backoff)).await?,
         };
-        let (mut conflict, mut skipped_locks): (Option<(usize, Box<Obstacle>)>, _) = (None, Vec::new());
+        let mut conflict: Option<(usize, Box<Obstacle>)> = None;
+        let mut skipped_locks = Vec::new();
         for ((_, positions), result) in batches.iter().zip(responses) {
             let Some(result) = result else { continue };
             if let (Some(&position), Some(obstacle)) = (positions.get(result.values.len()), result.obstacle)
@@ -422,10 +425,12 @@ impl<'a> KeyLocker<'a> {
             .txn
             .with_state(|state| state.locks.primary().is_none())
             .then(|| ExpectedPrimary { key: self.keys[batches[0].1[0]].clone(), settled: settled.shared() });
-        let (expected, mut settle) = (expected.as_ref(), Some(settle));
+        let expected = expected.as_ref();
+        let mut settle = Some(settle);
         let calls = batches.iter().map(|(region, positions)| {
             // Only the first request gets the sender. It lets its store choose the primary.
-            let (mut backoff, settle) = (backoff.clone(), settle.take());
+            let mut backoff = backoff.clone();
+            let settle = settle.take();
             let expected = if settle.is_some() { None } else { expected };
             async move {
                 let result = self.lock_batch(owner, region, positions, expected, false, &mut backoff).await;
@@ -463,7 +468,8 @@ impl<'a> KeyLocker<'a> {
             &mut request,
             may_wait && (owner.uses_range_locks || positions.len() == 1),
         );
-        let (primary, waits) = (request.primary_lock.clone(), request.on_conflict() == OnConflict::Wait);
+        let primary = request.primary_lock.clone();
+        let waits = request.on_conflict() == OnConflict::Wait;
         let recorder = RequestRecorder::new(self.txn, &request);
         let mut tentative = Tentative::new(self.txn, owner.clone(), locks);
         let sent = if owner.uses_range_locks {
@@ -498,7 +504,8 @@ impl<'a> KeyLocker<'a> {
             Box::pin(tentative.release()).await?;
             return Ok(Some(BatchResult::default()));
         }
-        let (ticket, waited) = (response.wait_ticket, waits && response.entries.is_empty());
+        let ticket = response.wait_ticket;
+        let waited = waits && response.entries.is_empty();
         let obstacle = response.blocked_by.take().map(|lock| Box::new(Obstacle { lock, ticket, waited }));
         let skipped_locks = std::mem::take(&mut response.skipped_locks);
         let (values, is_misdirected) = self.record(owner, positions, &mut response, &template, &primary)?;
@@ -520,7 +527,8 @@ impl<'a> KeyLocker<'a> {
         request.blind = positions.iter().any(|position| self.is_blind(*position));
         self.txn.with_state(|state| {
             let key_request = |position: &usize| {
-                let (key, options) = (&self.keys[*position], self.options_at(*position));
+                let key = &self.keys[*position];
+                let options = self.options_at(*position);
                 let held = state.locks.get(key);
                 let held = held.as_deref();
                 if held.is_none() {
@@ -548,7 +556,8 @@ impl<'a> KeyLocker<'a> {
             && owner.uses_range_locks
             && let (Some(first), Some(last)) = (locks.keys.iter().min(), locks.keys.iter().max())
         {
-            let (start_key, end_key) = (first.clone(), KeyRange::point(last).end);
+            let start_key = first.clone();
+            let end_key = KeyRange::point(last).end;
             locks.ranges.push(RangeLock { id: request.range_lock_id, start_key, end_key, grant: 0 });
         }
         (request, locks)
@@ -566,18 +575,21 @@ impl<'a> KeyLocker<'a> {
     ) -> Result<(Vec<LockedValue>, bool)> {
         self.txn.with_state(|state| {
             state.check_running()?;
-            let (locks, savepoint) = (&mut state.locks, state.buffer.savepoint());
+            let locks = &mut state.locks;
+            let savepoint = state.buffer.savepoint();
             locks.newest_commit_ts = locks.newest_commit_ts.max(Timestamp(response.newest_commit_ts));
             state.owed.pending_versions.append(&mut response.pending_versions);
             let gap = |lock: RangeLock| (lock.start_key.clone(), locks.hold_range_lock(lock, true, owner));
-            let gaps: BTreeMap<Bytes, RangeSlot> = match response.range_locks.is_empty() {
-                true => BTreeMap::new(),
-                false => response.range_locks.drain(..).map(gap).collect(),
+            let gaps: BTreeMap<Bytes, RangeSlot> = if response.range_locks.is_empty() {
+                BTreeMap::new()
+            } else {
+                response.range_locks.drain(..).map(gap).collect()
             };
             let mut first_locked = None;
             let mut values = Vec::with_capacity(response.entries.len());
             for (position, entry) in positions.iter().zip(response.entries.drain(..)) {
-                let (key, options) = (&self.keys[*position], self.options_at(*position));
+                let key = &self.keys[*position];
+                let options = self.options_at(*position);
                 let locks_absent = match options.absent {
                     AbsentKey::WriteIntent => true,
                     AbsentKey::Gap => !owner.uses_range_locks,
@@ -589,7 +601,8 @@ impl<'a> KeyLocker<'a> {
                 let mut acquired = false;
                 if !entry.skipped && (exists || locks_absent || locks.get(key).is_some()) {
                     let is_intent = !exists && options.absent == AbsentKey::WriteIntent;
-                    let (shared, implicit) = (options.shared && !is_intent, self.for_writes || is_intent);
+                    let shared = options.shared && !is_intent;
+                    let implicit = self.for_writes || is_intent;
                     let lock = HeldLock {
                         exists,
                         value: value.clone(),
@@ -623,7 +636,8 @@ impl<'a> KeyLocker<'a> {
 
     /// Releases the new locks on the keys after `position`, which become pending again.
     async fn give_back_after(&mut self, position: usize) -> Result<()> {
-        let (mut keys, mut gaps) = (Vec::new(), Vec::new());
+        let mut keys = Vec::new();
+        let mut gaps = Vec::new();
         for later in position + 1..self.horizon {
             if self.progress[later] == Progress::Returned {
                 self.progress[later] = Progress::Pending;
@@ -649,7 +663,8 @@ pub(super) async fn replace_primary(txn: &Transaction) -> Result<()> {
     // With a newer `for_update_ts`, a resolver that has seen a lock refer to the old primary cannot release it.
     txn.advance_for_update_ts(owner.core.cluster.timestamp().await?);
     let keys = txn.with_state(|state| {
-        let (mut keys, mut pages) = (Vec::<Bytes>::new(), LockPages::new(Bytes::new()));
+        let mut keys = Vec::<Bytes>::new();
+        let mut pages = LockPages::new(Bytes::new());
         while let Some(page) = pages.next(state.locks.keys())? {
             keys.extend(page.into_iter().map(|(key, _)| key));
         }
@@ -672,7 +687,8 @@ pub(super) async fn point_at_primary(
     owner: &LockOwner,
     mut pending: Vec<Bytes>,
 ) -> Result<()> {
-    let (cluster, mut backoff) = (&owner.core.cluster, Backoff::new(Backoff::WRITE_MS));
+    let cluster = &owner.core.cluster;
+    let mut backoff = Backoff::new(Backoff::WRITE_MS);
     while !pending.is_empty() {
         let pd_key = |key: &Bytes, out: &mut Vec<u8>| codec::encode_bytes(out, key);
         let groups = cluster.group_by_region(std::mem::take(&mut pending), pd_key, &mut backoff).await?;

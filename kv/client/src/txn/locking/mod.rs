@@ -232,7 +232,8 @@ impl Transaction {
 
     /// Reads keys from the snapshot of an optimistic transaction, with `WriteConflict` for a lock that it must not pass.
     async fn read_at_start(&self, keys: &[Bytes]) -> Result<Vec<Option<Bytes>>> {
-        let (core, start_ts) = (self.core(), self.lock_owner().await?.start_ts);
+        let core = self.core();
+        let start_ts = self.lock_owner().await?.start_ts;
         let mut snapshot = Snapshot::new(Arc::clone(core), start_ts);
         if self.fails_on_locks() {
             // Without range locks, reads cannot report locks.
@@ -271,7 +272,8 @@ impl Transaction {
         let may_share = self.uses_range_locks();
         self.with_state(|state| {
             let result = |(position, value): (usize, Option<Bytes>)| {
-                let (key, exists) = (&keys[position], value.is_some());
+                let key = &keys[position];
+                let exists = value.is_some();
                 let options = locks.get(position).map_or(options, |lock| lock.options());
                 let shared = may_share && options.shared && (exists || options.absent == AbsentKey::Gap);
                 let acquired = is_stored(key)
@@ -372,7 +374,8 @@ impl Transaction {
     fn unlocked_writes(&self, may_postpone: &dyn Fn(&[u8]) -> bool) -> Result<(Vec<Bytes>, usize, bool)> {
         self.with_state(|state| {
             let start = state.owed.writes_locked_until;
-            let (statement_start, end) = (state.buffer.read_savepoint(true), state.buffer.savepoint());
+            let statement_start = state.buffer.read_savepoint(true);
+            let end = state.buffer.savepoint();
             let postpones =
                 state.locks.has_recent_covered_writes() && state.buffer.has_spilled_since(statement_start);
             let is_unlocked = |key: &Bytes| {
@@ -465,7 +468,8 @@ impl Transaction {
                 if state.buffer.has_spilled_since(savepoint.0) {
                     return None;
                 }
-                let (mut keys, mut position) = (HashSet::new(), savepoint.0);
+                let mut keys = HashSet::new();
+                let mut position = savepoint.0;
                 while position < state.buffer.savepoint() {
                     let (deleted, next) =
                         state.buffer.written_from(position, |key| is_implicit_delete(state, key)).ok()?;

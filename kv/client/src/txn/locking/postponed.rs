@@ -70,7 +70,8 @@ impl Transaction {
     /// Fails as [`Transaction::lock_writes`] does.
     pub(crate) fn take_postponed_locks(&self, wait: LockWait) -> BoxFuture<'_, Result<()>> {
         Box::pin(async move {
-            let (mut rest, mut keys_locked) = (Some(KeyRange::default()), 0);
+            let mut rest = Some(KeyRange::default());
+            let mut keys_locked = 0;
             while let Some(range) = rest {
                 let (keys, last) = self.with_state(|state| {
                     state.owed.postponed.keys_locked = Some(keys_locked);

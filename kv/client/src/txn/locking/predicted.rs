@@ -79,8 +79,10 @@ impl Transaction {
 
     /// Returns the keys and locks to request for a prediction, or `None` if the statement needs at most one round anyway.
     fn round_for(&self, predicted: Vec<(Bytes, KeyLock)>) -> Option<(Vec<Bytes>, Vec<KeyLock>)> {
-        let (mut keys, mut locks) = (Vec::<Bytes>::new(), Vec::<KeyLock>::new());
-        let (mut new_locks, mut has_new_read) = (0_usize, false);
+        let mut keys = Vec::<Bytes>::new();
+        let mut locks = Vec::<KeyLock>::new();
+        let mut new_locks = 0_usize;
+        let mut has_new_read = false;
         for (key, lock) in predicted {
             let earlier = keys.iter().position(|other| *other == key).map(|index| locks[index]);
             let (held, is_written) = self.with_state(|state| {

@@ -90,10 +90,12 @@ impl Direction {
 
     /// Returns what is left of `range` after its first part `read`.
     fn remainder(self, range: &KeyRange, read: &KeyRange) -> Option<KeyRange> {
-        match self.reverse {
-            true => self.cut_at(range, &read.start).1,
-            false if read.end.is_empty() => None,
-            false => self.cut_at(range, &read.end).1,
+        if self.reverse {
+            self.cut_at(range, &read.start).1
+        } else if read.end.is_empty() {
+            None
+        } else {
+            self.cut_at(range, &read.end).1
         }
     }
 }
@@ -209,7 +211,8 @@ impl LockScanner {
         Box::pin(async move {
             self.txn.spill_if_needed().await?;
             self.waiter.reset();
-            let (mut size, mut is_blocked) = (limit, false);
+            let mut size = limit;
+            let mut is_blocked = false;
             // A buffered row that precedes an obstacle, and at which the next request must end.
             let mut own_row: Option<Bytes> = None;
             while let Some(rest) = self.rest.clone() {
@@ -418,7 +421,8 @@ impl LockScanner {
     /// Makes the commit check that what was fetched at `ts` is unchanged, except for each skipped key and the gap
     /// before it.
     fn check_at_commit(&mut self, fetched: &Fetched, ts: Timestamp) {
-        let (direction, mut rest) = (self.direction, fetched.read.clone());
+        let direction = self.direction;
+        let mut rest = fetched.read.clone();
         let mut ranges = Vec::new();
         let mut previous: Option<&LockedPair> = None;
         for pair in &fetched.pairs {
@@ -471,9 +475,10 @@ impl LockScanner {
 
     fn give_back_page(&mut self, keep: Vec<Bytes>) -> BoxFuture<'_, Result<()>> {
         Box::pin(async move {
-            let (txn, options) = (self.txn.clone(), self.key_options());
-            let (slots, mut keys) =
-                (std::mem::take(&mut self.page_ranges), std::mem::take(&mut self.page_keys));
+            let txn = self.txn.clone();
+            let options = self.key_options();
+            let slots = std::mem::take(&mut self.page_ranges);
+            let mut keys = std::mem::take(&mut self.page_keys);
             if txn.mode() == TxnMode::Optimistic {
                 txn.check_keys_at_commit(keep.iter().cloned(), options.shared);
             } else if !keep.is_empty() {
@@ -510,16 +515,20 @@ impl RangeRequest {
         range: &KeyRange,
         waiter: &Waiter,
     ) -> Result<(Fetched, Vec<RangeSlot>, Vec<LockInfo>)> {
-        let (cluster, mut backoff) = (&owner.core.cluster, Backoff::new(Backoff::WRITE_MS));
+        let cluster = &owner.core.cluster;
+        let mut backoff = Backoff::new(Backoff::WRITE_MS);
         let direction = Direction { reverse: self.scan.reverse };
         loop {
-            let region = match direction.reverse {
-                true if range.end.is_empty() => cluster.locate_before(&[], &mut backoff).await?,
-                true => cluster.locate_before(&codec::encoded_bytes(&range.end), &mut backoff).await?,
-                false => cluster.locate(&codec::encoded_bytes(&range.start), &mut backoff).await?,
+            let region = if !direction.reverse {
+                cluster.locate(&codec::encoded_bytes(&range.start), &mut backoff).await?
+            } else if range.end.is_empty() {
+                cluster.locate_before(&[], &mut backoff).await?
+            } else {
+                cluster.locate_before(&codec::encoded_bytes(&range.end), &mut backoff).await?
             };
             let part = region.clip(range)?;
-            let (start_key, end_key) = (part.start.clone(), part.end.clone());
+            let start_key = part.start.clone();
+            let end_key = part.end.clone();
             let mut request = txn.lock_read_request(owner);
             let lock = RangeLock {
                 id: request.range_lock_id,
@@ -559,7 +568,8 @@ impl RangeRequest {
                 Some(bound) => direction.cut_at(&part, &bound).0,
                 None => Some(part),
             };
-            let (ticket, waited) = (response.wait_ticket, waits && response.entries.is_empty());
+            let ticket = response.wait_ticket;
+            let waited = waits && response.entries.is_empty();
             let obstacle = response.blocked_by.map(|lock| Obstacle { lock, ticket, waited });
             let existing = response.entries.into_iter().filter(|entry| entry.exists);
             let pairs = existing.map(|entry| LockedPair {
@@ -680,9 +690,11 @@ pub(super) async fn try_lock_range(
         may_wait: false,
         bytes_max: None,
     };
-    let (forward, mut waiter) = (Direction { reverse: false }, Waiter::new(LockWait::NoWait));
+    let forward = Direction { reverse: false };
+    let mut waiter = Waiter::new(LockWait::NoWait);
     // The parts that are not locked yet, in descending order.
-    let (mut parts, mut slots) = (vec![range], Vec::new());
+    let mut parts = vec![range];
+    let mut slots = Vec::new();
     while let Some(range) = parts.pop() {
         let (fetched, part_slots, _) = request.send(txn, owner, &range, &waiter).await?;
         slots.extend(part_slots);
@@ -717,7 +729,8 @@ mod tests {
 
     #[test]
     fn ranges_are_cut_in_scan_order() {
-        let (forward, reverse) = (Direction { reverse: false }, Direction { reverse: true });
+        let forward = Direction { reverse: false };
+        let reverse = Direction { reverse: true };
         let all = range("b", "");
         assert_eq!(forward.cut_after(&all, b"d"), (Some(range("b", "d\0")), Some(range("d\0", ""))));
         assert_eq!(forward.cut_before(&all, b"b"), (None, Some(all.clone())));

@@ -52,8 +52,9 @@ impl<'a> Tentative<'a> {
         request: R,
         backoff: &mut Backoff,
     ) -> Result<SendOutcome<Box<R::Response>>> {
-        let (cluster, region, mut own_backoff) =
-            (Arc::clone(&self.owner.core.cluster), Arc::clone(region), backoff.clone());
+        let cluster = Arc::clone(&self.owner.core.cluster);
+        let region = Arc::clone(region);
+        let mut own_backoff = backoff.clone();
         let request = async move {
             // Responses are large, so they are boxed rather than moved through each caller.
             let sent = match cluster.send(&region, request, |_| (), &mut own_backoff).await {
@@ -108,8 +109,9 @@ impl Drop for Tentative<'_> {
             return;
         }
         let Ok(runtime) = tokio::runtime::Handle::try_current() else { return };
-        let (owner, locks, request) =
-            (self.owner.clone(), std::mem::take(&mut self.locks), self.cancelled.take());
+        let owner = self.owner.clone();
+        let locks = std::mem::take(&mut self.locks);
+        let request = self.cancelled.take();
         let task = runtime.spawn(async move {
             if let Some(request) = request {
                 // The first release frees what a waiting request already holds, and ends its wait.

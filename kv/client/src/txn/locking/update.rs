@@ -183,9 +183,10 @@ impl LockOwner {
         };
         let grant = |key: &[u8]| held.grant(key);
         let update = Update { grant: Some(&grant), ..Update::new(Action::ValidateAndRelease, commit_ts) };
-        let valid = match held.keys().is_spilled() {
-            true => self.apply_in_pages(update, &held).await,
-            false => self.apply(update, held.certain()).await,
+        let valid = if held.keys().is_spilled() {
+            self.apply_in_pages(update, &held).await
+        } else {
+            self.apply(update, held.certain()).await
         };
         valid.and(self.release(held.uncertain.clone()).await)
     }
@@ -229,8 +230,10 @@ impl LockOwner {
     /// only after a lost lock. The primary comes last, because others may remove the locks that refer to a missing one.
     fn apply_in_pages<'a>(&'a self, update: Update<'a>, held: &'a HeldLocks) -> BoxFuture<'a, Result<()>> {
         Box::pin(async move {
-            let (mut pages, mut primary) = (LockPages::new(Bytes::new()), held.primary().cloned());
-            let (mut locks, mut result) = (LockSet { keys: Vec::new(), ranges: held.range_locks() }, Ok(()));
+            let mut pages = LockPages::new(Bytes::new());
+            let mut primary = held.primary().cloned();
+            let mut locks = LockSet { keys: Vec::new(), ranges: held.range_locks() };
+            let mut result = Ok(());
             loop {
                 match self.apply(update, std::mem::take(&mut locks)).await {
                     applied @ (Ok(()) | Err(Error::LockLost { .. })) => result = result.and(applied),
@@ -331,7 +334,9 @@ impl LockOwner {
         locks: &LockSet,
         backoff: &mut Backoff,
     ) -> Result<SendOutcome<()>> {
-        let (cluster, start_version, keys) = (&self.core.cluster, self.start_ts.0, locks.keys.clone());
+        let cluster = &self.core.cluster;
+        let start_version = self.start_ts.0;
+        let keys = locks.keys.clone();
         let sent = if self.uses_range_locks {
             let request = UpdateLocksRequest {
                 start_version,

@@ -114,10 +114,12 @@ impl Waiter {
             self.reset();
         }
         (self.key, self.ticket) = (Some(key.clone()), ticket);
-        let (locks, now) = (flatten_shared_locks(vec![lock]), owner.estimated_now());
+        let locks = flatten_shared_locks(vec![lock]);
+        let now = owner.estimated_now();
         let is_expired = |lock: &LockInfo| owner.core.resolver.has_expired(lock, now);
         if waited || self.inspects_first || locks.iter().any(is_expired) {
-            let (scope, mut backoff) = (self.resolutions.scope(), Backoff::new(Backoff::WRITE_MS));
+            let scope = self.resolutions.scope();
+            let mut backoff = Backoff::new(Backoff::WRITE_MS);
             let resolution = owner.core.resolver.resolve(locks, Timestamp::ZERO, scope, &mut backoff).await?;
             self.resolutions.record(&resolution);
             if !resolution.wait {
@@ -157,8 +159,10 @@ impl Waiter {
                 by_txn.entry(lock.lock_version).or_default().push(lock);
             }
         }
-        let (resolver, mut backoff) = (&owner.core.resolver, Backoff::new(Backoff::WRITE_MS));
-        let (mut removed, mut committing) = (false, false);
+        let resolver = &owner.core.resolver;
+        let mut backoff = Backoff::new(Backoff::WRITE_MS);
+        let mut removed = false;
+        let mut committing = false;
         for (lock_ts, mut locks) in by_txn {
             let others = locks.split_off(1);
             let async_locks = locks.iter().chain(&others).filter(|lock| lock.use_async_commit);

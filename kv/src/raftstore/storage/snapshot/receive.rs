@@ -150,7 +150,8 @@ fn write_files(
         }
         let Some((_, file)) = writer.as_mut() else { continue };
         while chunk.has_remaining() {
-            let (key, value) = (take_bytes(&mut chunk)?, take_bytes(&mut chunk)?);
+            let key = take_bytes(&mut chunk)?;
+            let value = take_bytes(&mut chunk)?;
             file.put(&key, &value).map_err(|e| e.to_string())?;
             counts[cf as usize] += 1;
         }

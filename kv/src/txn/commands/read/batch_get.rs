@@ -68,16 +68,18 @@ impl Scheduler {
             None => vec![None; keys.len()],
         };
         let loader = cached.as_ref().and_then(CachedRead::row_loader);
-        let snapshot = match !keys.is_empty() && hits.iter().all(Option::is_some) {
-            true => None,
-            false => Some(self.read_snapshot(ctx, options, ReadScope::Keys(keys)).await?),
+        let snapshot = if !keys.is_empty() && hits.iter().all(Option::is_some) {
+            None
+        } else {
+            Some(self.read_snapshot(ctx, options, ReadScope::Keys(keys)).await?)
         };
         if let (Some(cached), Some(loader), Some(snapshot)) = (&cached, loader, &snapshot) {
             hits = cached.load(&loader, snapshot, keys, options.ts)?;
         }
         self.check_safe_point(options.ts)?;
         let mut engine = snapshot.as_ref().map(|snapshot| (snapshot, PointGetter::new(snapshot, options)));
-        let (mut pairs, mut bytes) = (Vec::with_capacity(keys.len()), 0);
+        let mut pairs = Vec::with_capacity(keys.len());
+        let mut bytes = 0;
         for (key, hit) in keys.iter().zip(hits) {
             if bytes >= bytes_max {
                 break;

@@ -31,7 +31,8 @@ impl Scheduler {
         let snapshot =
             self.read_snapshot(&ctx, &options, ReadScope::Range(&req.start_key, &req.end_key)).await?;
         self.check_safe_point(Timestamp(req.since))?;
-        let (lower, mut upper) = (encoded_bound(&req.start_key), encoded_bound(&req.end_key));
+        let lower = encoded_bound(&req.start_key);
+        let mut upper = encoded_bound(&req.end_key);
         if !snapshot.contains(&lower) {
             return Err(key_not_in_region(&req.start_key, snapshot.region()).into());
         }

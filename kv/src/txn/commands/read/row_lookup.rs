@@ -49,7 +49,9 @@ impl Scheduler {
 
     /// Groups the entries' row keys by the local regions that contain them.
     fn row_keys_by_region(&self, lookup: &RowLookup, entries: &[KvPair]) -> Vec<RegionRows> {
-        let (mut groups, mut arena, mut raw) = (Vec::<RegionRows>::new(), Arena::default(), Vec::new());
+        let mut groups = Vec::<RegionRows>::new();
+        let mut arena = Arena::default();
+        let mut raw = Vec::new();
         for (position, entry) in entries.iter().enumerate() {
             let Some((table, handle)) = table_and_handle(lookup, entry) else { break };
             raw.clear();
@@ -77,7 +79,8 @@ impl Scheduler {
         }
         let status =
             self.raft().peer_status(region.id()).filter(|status| status.is_leader && status.has_lease)?;
-        let (region_id, region_epoch) = (region.id, region.region_epoch);
+        let region_id = region.id;
+        let region_epoch = region.region_epoch;
         // A read index covers only the entries' region.
         let ctx = Context { replica_read: false, read_index: None, ..ctx.clone() };
         Some(Context { region_id, region_epoch, peer: status.leader, term: 0, ..ctx })

@@ -44,9 +44,10 @@ impl Scheduler {
             return Box::pin(self.scan_changes(&ctx, options, req)).await;
         }
         let mut scan = PageScan::new(req, options);
-        let mut cached = match (1..=CACHED_SCAN_LIMIT).contains(&req.limit) {
-            true => self.begin_cached_read(&ctx, &scan.options, ReadScope::Range(lowest, highest)).await?,
-            false => None,
+        let mut cached = if (1..=CACHED_SCAN_LIMIT).contains(&req.limit) {
+            self.begin_cached_read(&ctx, &scan.options, ReadScope::Range(lowest, highest)).await?
+        } else {
+            None
         };
         if let Some(cached) = &mut cached {
             scan.read_cached(cached);
@@ -121,10 +122,12 @@ impl Scheduler {
         if req.reverse || !req.more_ranges.is_empty() {
             return Err(Error::InvalidRequest("changed_since needs a forward scan of one range".to_owned()));
         }
-        let (start, end) = (&req.start_key, &req.end_key);
+        let start = &req.start_key;
+        let end = &req.end_key;
         let snapshot = self.read_snapshot(ctx, &options, ReadScope::Range(start, end)).await?;
         self.check_safe_point(options.ts)?;
-        let (lower, upper) = (encoded_bound(start), encoded_bound(end));
+        let lower = encoded_bound(start);
+        let upper = encoded_bound(end);
         changed_keys(snapshot, lower, upper, options, req).await
     }
 }
@@ -158,7 +161,8 @@ async fn changed_keys(
     options: ReadOptions,
     req: &ScanRequest,
 ) -> Result<ScanResponse> {
-    let (since, limit) = (Timestamp(req.changed_since), req.limit as usize);
+    let since = Timestamp(req.changed_since);
+    let limit = req.limit as usize;
     let work = move || changed_since(&snapshot, &lower, &upper, &options, since, limit);
     let ctx = req.context.clone().unwrap_or_default();
     match run_for(&ctx, work).await? {
@@ -225,14 +229,17 @@ impl PageScan {
             && let Some((lower, upper)) = self.ranges.pop_front()
         {
             let before = (self.pairs.len(), self.bytes);
-            let (ts, key_only, reverse) = (self.options.ts, self.options.key_only, self.reverse);
+            let ts = self.options.ts;
+            let key_only = self.options.key_only;
+            let reverse = self.reverse;
             let read = |cache: &CacheView, flow: &FlowCounter| {
                 let mut push = |key: &Bytes, value: &Bytes| {
                     self.push(key.clone(), if key_only { Bytes::new() } else { value.clone() })
                 };
-                match reverse {
-                    true => cache.scan_reverse(&lower, &upper, ts, &mut push)?,
-                    false => cache.scan(&lower, &upper, ts, &mut push)?,
+                if reverse {
+                    cache.scan_reverse(&lower, &upper, ts, &mut push)?
+                } else {
+                    cache.scan(&lower, &upper, ts, &mut push)?
                 }
                 flow.add((self.pairs.len() - before.0) as u64, (self.bytes - before.1) as u64);
                 Ok::<(), CacheMiss>(())
@@ -249,7 +256,8 @@ impl PageScan {
     fn read_engine(&mut self, snapshot: &RegionSnapshot) -> Result<()> {
         let Some((lower, upper)) = self.ranges.pop_front() else { return Ok(()) };
         let before = (self.pairs.len(), self.bytes);
-        let (reverse, options) = (self.reverse, self.options.clone());
+        let reverse = self.reverse;
+        let options = self.options.clone();
         let scanner = || MvccScanner::new(snapshot, &lower, &upper, reverse, options.clone());
         let is_simple = options.isolation == IsolationLevel::Si;
         if !is_simple || !self.read_unless_locked(scanner())? {

@@ -24,7 +24,8 @@ impl Scheduler {
             let unlocked_regions = Box::pin(self.unlocked_regions(max_ts)).await?;
             return Ok(ScanLockResponse { unlocked_regions, ..ScanLockResponse::default() });
         }
-        let (lower, upper) = (encoded_bound(&req.start_key), encoded_bound(&req.end_key));
+        let lower = encoded_bound(&req.start_key);
+        let upper = encoded_bound(&req.end_key);
         self.begin_range_read(&lower, &upper, &ReadOptions::for_ts(max_ts)).await?;
         let reader = self.unlatched_reader(&ctx).await?;
         let found_locks = reader.find_locks(&lower, &upper, req.limit as usize, |l| l.start_ts <= max_ts)?;

@@ -52,7 +52,8 @@ pub(super) fn unknown_user_warning(name: &AccountName) -> Error {
 
 /// Returns error 1141, 1147 or 1403 for a grant that does not exist.
 fn no_such_grant(name: &AccountName, scope: &GrantScope) -> Error {
-    let (user, host) = (name.user.clone(), name.host.clone());
+    let user = name.user.clone();
+    let host = name.host.clone();
     match scope {
         GrantScope::Table { table, .. } => Error::NonexistingTableGrant { user, host, table: table.clone() },
         GrantScope::Routine { name, .. } => {
@@ -90,12 +91,13 @@ impl PrivilegeList {
                 },
             };
             resolved.all |= name == "ALL";
-            match columns.is_empty() {
-                true => resolved.privileges = resolved.privileges.or(privilege),
-                false => columns.iter().for_each(|column| {
+            if columns.is_empty() {
+                resolved.privileges = resolved.privileges.or(privilege);
+            } else {
+                columns.iter().for_each(|column| {
                     let current = resolved.columns.entry(column.clone()).or_default();
                     *current = current.or(privilege);
-                }),
+                })
             }
         }
         let exceeds = |allowed: Privileges| !allowed.or(Privileges::GRANT).has(resolved.privileges);
@@ -255,15 +257,19 @@ impl AccountCommand<'_> {
                 if !privileges.dynamic.iter().all(can_grant) {
                     return Err(Error::SpecificAccessDenied { privilege: "GRANT OPTION".to_owned() });
                 }
-                match privileges.only_dynamic || access.grants.global.has(required) {
-                    true => Ok(()),
-                    false => Err(self.frame.identity.access_denied_error()),
+                if privileges.only_dynamic || access.grants.global.has(required) {
+                    Ok(())
+                } else {
+                    Err(self.frame.identity.access_denied_error())
                 }
             }
-            GrantScope::Database(pattern) => match access.on_database_pattern(pattern).has(required) {
-                true => Ok(()),
-                false => Err(access.denied_database(pattern)),
-            },
+            GrantScope::Database(pattern) => {
+                if access.on_database_pattern(pattern).has(required) {
+                    Ok(())
+                } else {
+                    Err(access.denied_database(pattern))
+                }
+            }
             GrantScope::Routine { kind, database, name } => {
                 access.check_routine(required, *kind, database, name)
             }
@@ -288,7 +294,8 @@ impl AccountCommand<'_> {
         if !privileges.unknown.is_empty() {
             return Err(Error::Syntax);
         }
-        let (grantor, case) = (self.frame.identity.security_context(), self.frame.name_case());
+        let grantor = self.frame.identity.security_context();
+        let case = self.frame.name_case();
         self.check_grantor(&grantor, &privileges, &scope)?;
         let restrictions = match &grant.as_user {
             Some((user, roles)) => self.restrictions_as(user, roles.as_ref(), &scope)?,
@@ -339,7 +346,8 @@ impl AccountCommand<'_> {
         if !matches!(scope, GrantScope::Server) {
             return Err(Error::UnsupportedUseOfGrantAs);
         }
-        let (snapshot, name) = (self.frame.instance().catalog.snapshot(), self.resolve_account(user));
+        let snapshot = self.frame.instance().catalog.snapshot();
+        let name = self.resolve_account(user);
         let account = snapshot.accounts().get(&name).ok_or(Error::UnknownAuthIdOrAccessDeniedForGrantAs)?;
         let select = |roles: &SetRole| {
             let selected = self.select_roles(roles, &name, Some(account), account.default_roles.clone());
@@ -372,9 +380,10 @@ impl AccountCommand<'_> {
                 let privileges = PrivilegeList::new(&revoke.privileges, &scope)?;
                 for name in &privileges.unknown {
                     let error = Error::DynamicPrivilegeNotRegistered { privilege: name.clone() };
-                    match revoke.if_exists {
-                        true => self.frame.warnings.warn(&error),
-                        false => return Err(error),
+                    if revoke.if_exists {
+                        self.frame.warnings.warn(&error)
+                    } else {
+                        return Err(error);
                     }
                 }
                 self.check_grantor(&access, &privileges, &scope)?;
@@ -468,9 +477,10 @@ fn resolve_object(scope: GrantScope, privileges: &PrivilegeList, schema: &InfoSc
     }
     let GrantScope::Table { database, table } = scope else { return Ok(scope) };
     let Some(info) = schema.table(&database, &table) else {
-        return match privileges.privileges.has(Privileges::CREATE) {
-            true => Ok(GrantScope::Table { database, table }),
-            false => Err(Error::NoSuchTable { db: database, table }),
+        return if privileges.privileges.has(Privileges::CREATE) {
+            Ok(GrantScope::Table { database, table })
+        } else {
+            Err(Error::NoSuchTable { db: database, table })
         };
     };
     let missing = privileges.columns.keys().find(|column| info.column_offset(column).is_none());

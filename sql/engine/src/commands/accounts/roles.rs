@@ -41,9 +41,10 @@ impl AccountCommand<'_> {
                     None => accounts.put(Account::role(name.clone())),
                 }
             }
-            match existing.is_empty() || if_not_exists {
-                true => Ok(()),
-                false => Err(super::users::operation_failed("CREATE ROLE", &existing, super::users::EXISTS)),
+            if existing.is_empty() || if_not_exists {
+                Ok(())
+            } else {
+                Err(super::users::operation_failed("CREATE ROLE", &existing, super::users::EXISTS))
             }
         };
         self.commit_accounts(change).await?;
@@ -55,7 +56,8 @@ impl AccountCommand<'_> {
 
     /// `DROP ROLE`
     pub(super) async fn drop_roles(&self, if_exists: bool, roles: &[ast::AccountRef]) -> Result<()> {
-        let (access, names) = (self.frame.identity.security_context(), self.resolve_accounts(roles));
+        let access = self.frame.identity.security_context();
+        let names = self.resolve_accounts(roles);
         // An account that can log in is a user, not a role.
         let schema = self.frame.instance().catalog.snapshot();
         if names.iter().filter_map(|name| schema.accounts().get(name)).any(|account| !account.locked) {
@@ -87,7 +89,8 @@ impl AccountCommand<'_> {
         to: &[ast::AccountRef],
         with_admin: bool,
     ) -> Result<()> {
-        let (roles, to) = (self.resolve_accounts(roles), self.resolve_accounts(to));
+        let roles = self.resolve_accounts(roles);
+        let to = self.resolve_accounts(to);
         self.check_role_admin(&roles)?;
         self.frame.identity.check_system_users(&to)?;
         let change = |accounts: &mut AccountSet| {
@@ -118,7 +121,8 @@ impl AccountCommand<'_> {
         if_exists: bool,
         ignore_unknown: bool,
     ) -> Result<AccountChange<'_>> {
-        let (roles, from) = (self.resolve_accounts(roles), self.resolve_accounts(from));
+        let roles = self.resolve_accounts(roles);
+        let from = self.resolve_accounts(from);
         self.check_role_admin(&roles)?;
         self.frame.identity.check_system_users(&from)?;
         let mandatory = self.frame.state.mandatory_roles();

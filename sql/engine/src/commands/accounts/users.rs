@@ -62,7 +62,8 @@ impl AccountCommand<'_> {
         self.check_role_admin(&roles)?;
         self.check_resource_group(create)?;
         self.check_new_accounts("CREATE USER", &names)?;
-        let (mut existing, mut generated) = (Vec::new(), Vec::new());
+        let mut existing = Vec::new();
+        let mut generated = Vec::new();
         let policy = self.password_policy();
         let change = |accounts: &mut AccountSet| {
             existing = names.iter().filter(|name| accounts.get(name).is_some()).cloned().collect();
@@ -88,9 +89,10 @@ impl AccountCommand<'_> {
                 account.default_roles = roles.iter().cloned().collect();
                 accounts.put(account);
             }
-            match existing.is_empty() || create.if_clause {
-                true => Ok(()),
-                false => Err(operation_failed("CREATE USER", &existing, EXISTS)),
+            if existing.is_empty() || create.if_clause {
+                Ok(())
+            } else {
+                Err(operation_failed("CREATE USER", &existing, EXISTS))
             }
         };
         self.commit_accounts(change).await?;
@@ -125,7 +127,8 @@ impl AccountCommand<'_> {
             self.frame.identity.security_context().check_global(SECOND_PASSWORD_PRIVILEGES)?;
         }
         self.frame.identity.check_system_users(&names)?;
-        let (mut missing, mut generated) = (Vec::new(), Vec::new());
+        let mut missing = Vec::new();
+        let mut generated = Vec::new();
         let policy = self.password_policy();
         let change = |accounts: &mut AccountSet| {
             (missing, generated) = (Vec::new(), Vec::new());
@@ -147,9 +150,10 @@ impl AccountCommand<'_> {
                     account.options.reset_failed_logins(None);
                 }
             }
-            match missing.is_empty() || alter.if_clause {
-                true => Ok(()),
-                false => Err(operation_failed("ALTER USER", &missing, MISSING)),
+            if missing.is_empty() || alter.if_clause {
+                Ok(())
+            } else {
+                Err(operation_failed("ALTER USER", &missing, MISSING))
             }
         };
         self.commit_accounts(change).await?;
@@ -410,12 +414,13 @@ fn apply_auth(
 /// Rejects a password that is in the account's password history.
 fn check_password_history(account: &Account, password: &str) -> Result<()> {
     let is_reused = |past: &PastPassword| verify(&past.auth, password.as_bytes());
-    match account.options.past.iter().any(is_reused) {
-        false => Ok(()),
-        true => Err(Error::CredentialsContradictToHistory {
+    if account.options.past.iter().any(is_reused) {
+        Err(Error::CredentialsContradictToHistory {
             user: account.name.user.clone(),
             host: account.name.host.clone(),
-        }),
+        })
+    } else {
+        Ok(())
     }
 }
 
@@ -441,7 +446,9 @@ fn set_auth(account: &mut Account, auth: Vec<u8>, policy: PasswordPolicy) {
 
 /// Converts a REQUIRE clause.
 fn tls_requirement(requirements: &[TlsRequirement]) -> Result<Tls> {
-    let (mut cipher, mut issuer, mut subject) = (None, None, None);
+    let mut cipher = None;
+    let mut issuer = None;
+    let mut subject = None;
     for requirement in requirements {
         let (option, slot, text) = match requirement {
             TlsRequirement::Ssl => return Ok(Tls::Ssl),

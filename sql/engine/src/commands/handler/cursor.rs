@@ -66,7 +66,8 @@ impl RowOrder {
                 _ => column.ty.clone(),
             };
             if columns.iter().all(|earlier| earlier.name != column.label()) {
-                let (name, is_nullable) = (column.label().to_owned(), !column.ty.not_null);
+                let name = column.label().to_owned();
+                let is_nullable = !column.ty.not_null;
                 columns.push(OrderColumn { name, ty, is_nullable, desc: part.desc });
             }
         }
@@ -122,7 +123,8 @@ impl Scan {
             Some(left) => binary(BinaryOp::And, left, right),
             None => right,
         };
-        let (mut branches, mut equal) = (Vec::new(), None);
+        let mut branches = Vec::new();
+        let mut equal = None;
         for (number, (column, value)) in order.columns.iter().zip(&self.key).enumerate() {
             let value = (!value.is_null()).then_some(Expr::Param(number));
             let follows = column.follows(value.clone(), self.backwards).filter(|_| self.includes_following);

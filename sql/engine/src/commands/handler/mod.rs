@@ -230,7 +230,8 @@ async fn lock_for_read(
 ) -> Result<LockSet> {
     loop {
         let handler = caller.objects()?.handlers.get(name)?;
-        let (database, table) = (handler.database.clone(), handler.table.clone());
+        let database = handler.database.clone();
+        let table = handler.table.clone();
         if handler.lock.is_none() {
             let lock = lock_handler(caller, &database, &table, ctx).await?;
             caller.objects()?.handlers.get(name)?.lock = Some(lock);
@@ -307,7 +308,9 @@ async fn read_handler(
     ctx: Arc<StatementContext>,
 ) -> Result<QueryResult> {
     let handler = caller.objects()?.handlers.get(&read.name)?;
-    let (database, name, cursor) = (handler.database.clone(), handler.table.clone(), handler.cursor.clone());
+    let database = handler.database.clone();
+    let name = handler.table.clone();
+    let cursor = handler.cursor.clone();
     let table = handler_table(caller, &database, &name, &ctx)?;
     let index = read.index.as_deref().map(|index| ordered_index(&table, index, &read.name)).transpose();
     // MySQL resolves the condition before the index.

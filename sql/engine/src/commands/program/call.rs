@@ -24,10 +24,12 @@ use crate::runner::{ResultSet, StatementRequest};
 
 /// Returns the procedure that CALL names, if it takes that many arguments.
 pub(crate) fn resolve_procedure(caller: &Caller<'_>, call: &Call) -> Result<(String, Arc<StoredProgram>)> {
-    let (kind, name) = (ProgramKind::Procedure, &call.name.name);
+    let kind = ProgramKind::Procedure;
+    let name = &call.name.name;
     let database =
         call.name.schema.as_deref().or(caller.frame.database.as_deref()).ok_or(Error::NoDatabase)?;
-    let (schema, qualified) = (caller.frame.instance().catalog.snapshot(), || format!("{database}.{name}"));
+    let schema = caller.frame.instance().catalog.snapshot();
+    let qualified = || format!("{database}.{name}");
     let (database, procedure) = schema
         .program(database, kind, name)
         .ok_or_else(|| Error::DoesNotExist { kind: kind.name(), name: qualified() })?;
@@ -99,7 +101,8 @@ async fn return_parameters(
     values: Vec<(usize, Datum)>,
     context: Arc<StatementContext>,
 ) -> Result<()> {
-    let (mut columns, mut arrays) = (Vec::new(), Vec::new());
+    let mut columns = Vec::new();
+    let mut arrays = Vec::new();
     for (slot, value) in &values {
         let ty = &compiled.types[*slot];
         columns.push(OutputColumn::computed(*slot, &compiled.program.variables[*slot].name, ty.clone()));

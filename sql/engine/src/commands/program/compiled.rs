@@ -87,7 +87,8 @@ impl Compiled {
             inherited: definition.database_collation,
             utf8mb4: definition.utf8mb4_collation,
         };
-        let (mut types, mut columns) = (Vec::with_capacity(program.variables.len()), Vec::new());
+        let mut types = Vec::with_capacity(program.variables.len());
+        let mut columns = Vec::new();
         for (slot, variable) in program.variables.iter().enumerate() {
             let ty = match &variable.kind {
                 VariableKind::Parameter => definition.parameters()[slot].ty.clone(),
@@ -153,7 +154,8 @@ impl ProgramCache {
         definition: &Arc<StoredProgram>,
         table: Option<&TableInfo>,
     ) -> Result<Arc<Compiled>> {
-        let (key, mut programs) = (Arc::as_ptr(definition).addr(), self.programs.lock());
+        let key = Arc::as_ptr(definition).addr();
+        let mut programs = self.programs.lock();
         let is_current = |compiled: &&Arc<Compiled>| {
             compiled.database == database
                 && compiled.table.as_ref().map(|(_, id, version)| (*id, *version))

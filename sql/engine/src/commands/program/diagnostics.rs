@@ -28,7 +28,9 @@ pub(super) struct Condition {
 impl Condition {
     pub fn of_error(error: &Error) -> Condition {
         let items = if let Error::Signal { items, .. } = error { Some(items.clone()) } else { None };
-        let (code, state, message) = (error.code(), error.sql_state().to_owned(), error.to_string());
+        let code = error.code();
+        let state = error.sql_state().to_owned();
+        let message = error.to_string();
         Condition { level: WarningLevel::Error, code, state, message, items }
     }
 
@@ -129,7 +131,8 @@ pub(super) fn clear_conditions(caller: &mut Caller<'_>) {
 
 /// Saves the diagnostics area for a handler that is activated.
 pub(super) fn stack_diagnostics(caller: &mut Caller<'_>, handled: Condition) {
-    let (conditions, row_count) = (conditions(caller), caller.frame.row_count);
+    let conditions = conditions(caller);
+    let row_count = caller.frame.row_count;
     let diagnostics = &mut caller.programs.diagnostics;
     diagnostics.stack.push(StackedArea {
         conditions,
@@ -149,7 +152,8 @@ pub(super) fn unstack_diagnostics(caller: &mut Caller<'_>) {
 
 /// Runs SIGNAL or RESIGNAL.
 pub(crate) async fn signal(caller: &mut Caller<'_>, signal: &Signal, ctx: &StatementContext) -> Result<()> {
-    let (mut earlier, mut base) = (Vec::new(), None);
+    let mut earlier = Vec::new();
+    let mut base = None;
     if signal.is_resignal {
         let area = caller.programs.diagnostics.stack.last().ok_or(Error::ResignalWithoutHandler)?;
         (earlier, base) = (area.conditions.clone(), Some(area.handled.clone()));

@@ -103,7 +103,8 @@ impl ProgramFrame {
             .filter(|own| own.account != caller.identity.account || own.roles != caller.identity.roles);
         let has_own_identity = identity.is_some();
         let has_own_database = caller.database.as_ref() != Some(&compiled.database);
-        let (mut frame, settings) = (caller.child(), caller.settings());
+        let mut frame = caller.child();
+        let settings = caller.settings();
         frame.call_stack.push(Arc::clone(&compiled.definition));
         frame.hides_statements |= settings.traces_plans
             && !can_read_routine(
@@ -137,7 +138,8 @@ impl ProgramFrame {
 }
 
 fn check_recursion(frame: &Frame, compiled: &Compiled) -> Result<()> {
-    let (stack, definition) = (&frame.call_stack, &compiled.definition);
+    let stack = &frame.call_stack;
+    let definition = &compiled.definition;
     if stack.len() >= DEPTH_MAX {
         return Err(Error::TooDeep);
     }
@@ -182,12 +184,13 @@ fn identity(frame: &Frame, (user, host): &(String, String)) -> Result<Arc<Identi
 
 /// Returns a program's definer, after checking that it may run the program.
 fn definer(frame: &Frame, compiled: &Compiled) -> Result<Arc<Identity>> {
-    let (version, mut cached) =
-        (frame.instance().catalog.accounts_version(), compiled.environment.definer.lock());
+    let version = frame.instance().catalog.accounts_version();
+    let mut cached = compiled.environment.definer.lock();
     if let Some((_, identity)) = cached.as_ref().filter(|(checked, _)| *checked == version) {
         return Ok(Arc::clone(identity));
     }
-    let (definition, database) = (&compiled.definition, &compiled.database);
+    let definition = &compiled.definition;
+    let database = &compiled.database;
     let identity = identity(frame, &definition.definer)?;
     let access = identity.security_context();
     match (&compiled.table, definition.kind()) {
@@ -227,13 +230,15 @@ fn switch_settings(
     current: &Arc<SessionSettings>,
 ) -> Option<Arc<SettingsSwitch>> {
     let definition = &compiled.definition;
-    let (sql_mode, collation) = (SqlMode(definition.sql_mode), definition.connection_collation);
+    let sql_mode = SqlMode(definition.sql_mode);
+    let collation = definition.connection_collation;
     if (current.sql_mode, current.connection_collation, current.client_charset.name())
         == (sql_mode, collation, &definition.client_charset[..])
     {
         return None;
     }
-    let (mut variables, mut cached) = (state.variables.write(), compiled.environment.switch.lock());
+    let mut variables = state.variables.write();
+    let mut cached = compiled.environment.switch.lock();
     match cached.as_ref().filter(|switch| Arc::ptr_eq(&switch.outer.0, current)) {
         Some(switch) => variables.set_derived(switch.inner.1.clone(), Arc::clone(&switch.inner.0)),
         None => {

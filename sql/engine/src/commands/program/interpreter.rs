@@ -125,7 +125,8 @@ impl<'a> Activation<'a> {
 
     /// Returns the request that runs a fragment with the current values of its variables.
     fn request(&self, index: usize) -> StatementRequest {
-        let (fragment, compiled) = (&self.compiled.program.fragments[index], &self.compiled.fragments[index]);
+        let fragment = &self.compiled.program.fragments[index];
+        let compiled = &self.compiled.fragments[index];
         StatementRequest {
             text: compiled.text.clone(),
             parse_options: Some(self.compiled.definition.parse_options()),
@@ -186,7 +187,9 @@ pub(super) fn run_program<'a>(
 }
 
 async fn interpret(caller: &mut Caller<'_>, activation: &mut Activation<'_>) -> Result<Option<Datum>> {
-    let (mut position, mut previous, mut executed) = (0, 0, 0_u32);
+    let mut position = 0;
+    let mut previous = 0;
+    let mut executed = 0_u32;
     loop {
         let Some(instruction) = activation.compiled.program.instructions.get(position) else {
             return Ok(None);
@@ -438,7 +441,8 @@ fn bound_scalar(caller: &mut Caller<'_>, compiled: &Compiled, index: usize) -> R
     let column = |slot: &usize| {
         Expr::column(*slot, &compiled.program.variables[*slot].name, compiled.types[*slot].clone())
     };
-    let (ctx, warnings) = (bare_context(caller, false), caller.frame.warnings.count());
+    let ctx = bare_context(caller, false);
+    let warnings = caller.frame.warnings.count();
     let (expr, bytes) = measure(|| {
         bind_scalar(&exprs[0], fragment.slots.iter().map(column).collect(), ctx.bind_context(&[]))
     });
@@ -495,7 +499,8 @@ async fn execute_fragment(
 
 /// Ends a statement that has a result set, and passes that to the client.
 async fn send_result(caller: &mut Caller<'_>, result: ResultSet, compiled: &Compiled) -> Result<()> {
-    let (schema, context) = (Arc::clone(&result.schema), Arc::clone(&result.context));
+    let schema = Arc::clone(&result.schema);
+    let context = Arc::clone(&result.context);
     let (batches, reservation) = caller.runner().collect(result).await?;
     let rows = batches.iter().map(RecordBatch::num_rows).sum::<usize>() as u64;
     caller.frame.found_rows = context.effects.found_rows().unwrap_or(rows);
@@ -509,11 +514,9 @@ pub(super) fn procedure_result(
     result: ResultSet,
     reservation: Reservation,
 ) -> ProcedureResult {
-    let (status, warnings, charset) = (
-        status_flags(caller.frame, caller.txn),
-        caller.frame.warning_count(),
-        caller.frame.settings().results,
-    );
+    let status = status_flags(caller.frame, caller.txn);
+    let warnings = caller.frame.warning_count();
+    let charset = caller.frame.settings().results;
     ProcedureResult { result, status, warnings, charset, reservation }
 }
 
@@ -542,12 +545,13 @@ async fn open_program_cursor(
         return Err(Error::CursorAlreadyOpen);
     }
     let index = activation.compiled.program.cursors[cursor];
-    let (query, request) =
-        (&activation.compiled.program.fragments[index].statement, activation.request(index));
+    let query = &activation.compiled.program.fragments[index].statement;
+    let request = activation.request(index);
     let Outcome::Rows(result) = caller.runner().run(query, &request).await? else {
         return Err(Error::internal("a cursor's query returned no result set"));
     };
-    let (schema, context) = (Arc::clone(&result.schema), Arc::clone(&result.context));
+    let schema = Arc::clone(&result.schema);
+    let context = Arc::clone(&result.context);
     let buffer = caller.runner().buffer(result).await?;
     caller.frame.found_rows = context.effects.found_rows().unwrap_or(buffer.rows());
     activation.cursors[cursor] = Some(Cursor { schema, rows: buffer.into_cursor() });

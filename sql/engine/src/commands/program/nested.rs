@@ -69,8 +69,8 @@ async fn run_nested(
     }
     let statement_start =
         |txn: &TransactionState| Some(txn.open.as_ref()?.started_transaction()?.statement_start());
-    let (start, insert_id) =
-        (statement_start(caller.txn), caller.frame.state.last_insert_id.load(Ordering::Relaxed));
+    let start = statement_start(caller.txn);
+    let insert_id = caller.frame.state.last_insert_id.load(Ordering::Relaxed);
     let result = interpreter::run_program(caller, activation, invoker).await;
     caller.frame.state.last_insert_id.store(insert_id, Ordering::Relaxed);
     if let Some(open) = &mut caller.txn.open {
@@ -130,7 +130,8 @@ impl Programs for NestedPrograms {
             let used = self.plan.present_uses().find(|used| used.table.id == table.id);
             let used = used.ok_or_else(|| Error::internal("a changed table is not in the plan"))?;
             let mut invoker = self.invoker.lock().await;
-            let (caller, mut assigned) = (&mut invoker.caller(), Vec::new());
+            let caller = &mut invoker.caller();
+            let mut assigned = Vec::new();
             if !caller.frame.settings().fires_triggers {
                 return Ok(assigned);
             }

@@ -42,7 +42,8 @@ pub(super) struct Commit {
 /// Returns a snapshot at `ts`, or at the start of the retained history if that is later. All later versions are retained
 /// while it exists.
 pub(super) async fn hold(instance: &Instance, mut ts: Timestamp, now: Timestamp) -> Result<Snapshot> {
-    let (catalog, retention) = (&instance.catalog, instance.history_retention());
+    let catalog = &instance.catalog;
+    let retention = instance.history_retention();
     loop {
         ts = ts.max(earliest_timestamp(catalog, now, retention).await?);
         let snapshot = catalog.client().snapshot(ts);
@@ -88,7 +89,8 @@ pub(super) async fn recent(
     access: &SecurityContext,
     ctx: &StatementContext,
 ) -> Result<Vec<Commit>> {
-    let (mut commits, mut period_ms) = (Vec::new(), FIRST_PERIOD_MS);
+    let mut commits = Vec::new();
+    let mut period_ms = FIRST_PERIOD_MS;
     while until > since && commits.len() < limit {
         let start = since.max(Timestamp::compose(until.physical_ms().saturating_sub(period_ms), 0));
         let found =
@@ -117,7 +119,8 @@ async fn last_in_period(
     ranges.extend(table.physical_ids().into_iter().map(row::row_range));
     let options = FeedOptions { omit_row_values: true, ..row_feed(until) };
     let mut feed = instance.client.change_feed(ranges, since, options);
-    let (mut commits, mut memory) = (VecDeque::<Commit>::new(), ctx.memory.reserve());
+    let mut commits = VecDeque::<Commit>::new();
+    let mut memory = ctx.memory.reserve();
     while let Some(changes) = next_changes(&mut feed, until, ctx).await? {
         for change in changes {
             if change.key[..] == key[..] {
@@ -282,11 +285,14 @@ fn owner(schema: &InfoSchema, id: TableId) -> Option<&TableEntry> {
 
 /// Returns the tables of the changed rows, and whether any row belongs to none that statements could use.
 fn changed_tables(rows: &ChangedRows, schema: &InfoSchema) -> (Vec<ChangedTable>, bool) {
-    let (mut tables, mut is_unpublished, mut seen) = (Vec::new(), false, AHashSet::new());
+    let mut tables = Vec::new();
+    let mut is_unpublished = false;
+    let mut seen = AHashSet::new();
     for id in rows.physical_ids() {
         match owner(schema, id).filter(|(database, table)| is_logged(database, table)) {
             Some((database, table)) => {
-                let (database, table) = (Arc::clone(database), Arc::clone(table));
+                let database = Arc::clone(database);
+                let table = Arc::clone(table);
                 tables.extend(seen.insert(table.id).then_some(ChangedTable { database, table }));
             }
             None => is_unpublished = true,

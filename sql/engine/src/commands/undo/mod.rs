@@ -77,7 +77,8 @@ async fn list(
     ctx: &StatementContext,
 ) -> Result<ShowResult> {
     let instance = Arc::clone(caller.frame.instance());
-    let (schema, db) = (instance.catalog.snapshot(), ctx.database_of(name)?);
+    let schema = instance.catalog.snapshot();
+    let db = ctx.database_of(name)?;
     if ctx.schema.temporary(db, &name.name).is_some() {
         return Err(Error::not_supported("SHOW TRANSACTIONS for a temporary table"));
     }
@@ -171,7 +172,8 @@ fn preview(
     }
     let mut memory = ctx.memory.reserve();
     for changed in &reversal.tables {
-        let (table, mut left) = (&*changed.table, usize::try_from(limit).unwrap_or(usize::MAX));
+        let table = &*changed.table;
+        let mut left = usize::try_from(limit).unwrap_or(usize::MAX);
         let mut pages = reversal.changes.pages(table);
         while left > 0
             && let Some(mut page) = pages.next(&ctx.eval)?
@@ -180,10 +182,11 @@ fn preview(
             page.truncate(left);
             left -= page.len();
             for row in page {
-                let (key, values) =
-                    (row.describe_key(table, &ctx.eval), row.describe_values(table, &ctx.eval));
+                let key = row.describe_key(table, &ctx.eval);
+                let values = row.describe_values(table, &ctx.eval);
                 memory.grow(RESULT_ROW_BYTES + 2 * (key.len() + values.len()))?;
-                let (name, action) = (string(changed.name()), string(row.action()));
+                let name = string(changed.name());
+                let action = string(row.action());
                 rows.push(vec![string("row"), name, action, null(), string(key), string(values)]);
             }
         }

@@ -129,7 +129,8 @@ impl NamedLockManager {
         wake: &Notify,
         mut queue: Vec<QueueEntry>,
     ) -> Result<Option<Acquisition<NamedLock>>> {
-        let (client, started) = (self.catalog.client(), Instant::now());
+        let client = self.catalog.client();
+        let started = Instant::now();
         let mut next_check = started;
         loop {
             let position = match queue.iter().position(|other| other.ticket == entry.ticket) {
@@ -187,7 +188,8 @@ impl NamedLockManager {
     /// Fails if the cluster is unavailable.
     pub async fn delete_expired(&self) -> Result<()> {
         let ts = self.catalog.client().timestamp().await?;
-        let (snapshot, prefix) = (self.catalog.client().snapshot(ts), queue::prefix());
+        let snapshot = self.catalog.client().snapshot(ts);
+        let prefix = queue::prefix();
         for pair in snapshot.scan(KeyRange::prefix(&prefix), ScanOptions::default()).collect().await? {
             self.update(&String::from_utf8_lossy(&pair.key[prefix.len()..]), |_| false).await?;
         }
@@ -204,7 +206,9 @@ impl NamedLockManager {
         let mut hasher = DefaultHasher::new();
         name.hash(&mut hasher);
         let _latch = self.latches[hasher.finish() as usize % LATCHES].lock().await;
-        let (client, key, started) = (self.catalog.client(), queue::key(name), Instant::now());
+        let client = self.catalog.client();
+        let key = queue::key(name);
+        let started = Instant::now();
         loop {
             let txn =
                 client.begin(TxnOptions { allow_on_almost_full: true, ..TxnOptions::default() }).await?;
@@ -215,9 +219,10 @@ impl NamedLockManager {
             if !change(&mut queue) && !has_void_entries {
                 return Ok(queue);
             }
-            match queue.is_empty() {
-                true => txn.delete(key.clone())?,
-                false => txn.put(key.clone(), meta::encode(&queue)?)?,
+            if queue.is_empty() {
+                txn.delete(key.clone())?
+            } else {
+                txn.put(key.clone(), meta::encode(&queue)?)?
             }
             match txn.commit().await {
                 Ok(_) => return Ok(queue),
@@ -271,7 +276,8 @@ impl Drop for NamedLock {
         self.manager.waiters.remove(&self.ticket);
         let (true, Ok(runtime)) = (self.is_queued, tokio::runtime::Handle::try_current()) else { return };
         let manager = Arc::clone(&self.manager);
-        let (name, ticket) = (std::mem::take(&mut self.name), self.ticket);
+        let name = std::mem::take(&mut self.name);
+        let ticket = self.ticket;
         runtime.spawn(async move {
             while let Err(error) = manager.dequeue(&name, ticket).await {
                 tracing::debug!(%error, "failed to release a named lock; retrying");

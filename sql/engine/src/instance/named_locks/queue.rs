@@ -42,7 +42,8 @@ pub(super) async fn read(snapshot: &Snapshot, name: &str) -> Result<Vec<QueueEnt
 
 /// Removes the entries of the servers that have left the registry. Returns whether there were any.
 pub(super) async fn remove_void(queue: &mut Vec<QueueEntry>, catalog: &Catalog) -> Result<bool> {
-    let (own, len) = (catalog.server_id(), queue.len());
+    let own = catalog.server_id();
+    let len = queue.len();
     if queue.iter().any(|entry| entry.server != own) {
         let registered = catalog.registered_servers().await?;
         queue.retain(|entry| entry.server == own || registered.contains(&entry.server));

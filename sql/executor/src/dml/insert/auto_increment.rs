@@ -126,7 +126,8 @@ impl<'a> IdGenerator<'a> {
                 _ => match self.ctx.environment.take_insert_id() {
                     Some(first) => first..=u64::MAX,
                     None => {
-                        let (catalog, txn) = (self.ctx.server_catalog()?, self.ctx.txn.startable());
+                        let catalog = self.ctx.server_catalog()?;
+                        let txn = self.ctx.txn.startable();
                         auto_id::allocate(catalog, txn, self.table, self.series, id, count).await?
                     }
                 },

@@ -85,10 +85,7 @@ impl Inserter<'_> {
 
     /// Returns whether a row passed a check. Under IGNORE, a failing row is skipped with a warning.
     pub(super) fn passed_check(&self, checked: Result<()>) -> Result<bool> {
-        match self.plan.ignore {
-            true => dml::ignore_violation(self.eval, checked),
-            false => checked.map(|()| true),
-        }
+        if self.plan.ignore { dml::ignore_violation(self.eval, checked) } else { checked.map(|()| true) }
     }
 
     /// Finishes the bulk load, if any, and makes its rows visible.

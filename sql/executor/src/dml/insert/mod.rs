@@ -455,7 +455,9 @@ impl<'a> Inserter<'a> {
             if rows.is_empty() {
                 return Ok(());
             }
-            let (counts, row_number, mut generated) = (self.counts, self.row_number, Vec::new());
+            let counts = self.counts;
+            let row_number = self.row_number;
+            let mut generated = Vec::new();
             let result = self.write_source_rows(rows, &types, &mut generated).await;
             if result.is_err() && matches!(self.load, BulkLoadState::Active(_)) {
                 // The rows of a bulk load cannot be undone.
@@ -533,9 +535,10 @@ impl<'a> Inserter<'a> {
         self.writer.references.begin_chunk();
         if self.plan.ignore {
             for new in std::mem::take(&mut new_rows) {
-                match dml::ignore_violation(self.eval, self.writer.check_partition(&new.row))? {
-                    true => new_rows.push(new),
-                    false => self.counts.records += 1,
+                if dml::ignore_violation(self.eval, self.writer.check_partition(&new.row))? {
+                    new_rows.push(new)
+                } else {
+                    self.counts.records += 1;
                 }
             }
         }
@@ -777,7 +780,8 @@ pub(crate) async fn replace_row(inserter: &mut Inserter<'_>, new: &NewRow) -> Re
             ));
         }
         let old = inserter.writer.conflicting_row(&conflict, &new.row).await?;
-        let (ctx, table) = (inserter.ctx, inserter.table());
+        let ctx = inserter.ctx;
+        let table = inserter.table();
         let last_unique = inserter.table().indexes.iter().rfind(|index| index.unique);
         let is_in_place = last_unique.is_some_and(|index| index.id == conflict.index.id)
             && !inserter.writer.has_children()

@@ -42,7 +42,8 @@ impl SeenRows {
     ///
     /// Fails if the memory quota is exceeded.
     pub(crate) fn insert(&mut self, batch: &RecordBatch, ctx: &ExecContext) -> Result<RecordBatch> {
-        let (mut is_new, mut bytes) = (Vec::with_capacity(batch.num_rows()), 0);
+        let mut is_new = Vec::with_capacity(batch.num_rows());
+        let mut bytes = 0;
         for key in &keys(&self.columns, batch.columns(), batch, ctx)? {
             let inserted = !self.keys.contains(key.data()) && self.keys.insert(key.data().into());
             bytes += if inserted { key.data().len() + SEEN_ROW_BYTES } else { 0 };

@@ -53,7 +53,9 @@ pub(crate) fn open(node: &AggregateNode, plan: &PhysicalPlan, ctx: &ExecContext)
                 in_plan_order(input, grouping(node, ctx)?.order().to_vec(), Arc::clone(&schema))
             }
             AggregatePhase::Complete | AggregatePhase::Partial => {
-                let (group, schema, eval) = (node.group.clone(), Arc::clone(&schema), Arc::clone(&ctx.eval));
+                let group = node.group.clone();
+                let schema = Arc::clone(&schema);
+                let eval = Arc::clone(&ctx.eval);
                 input.map(move |batch| filter::project(&batch?, &group, &schema, &eval)).boxed()
             }
         };
@@ -158,8 +160,10 @@ fn in_plan_order(groups: RowStream, order: Vec<usize>, schema: ArrowSchemaRef) -
 
 /// Runs DISTINCT (grouping without calls). A small input is deduplicated directly as one batch.
 fn distinct(node: &AggregateNode, input: RowStream, schema: ArrowSchemaRef, ctx: &ExecContext) -> RowStream {
-    let (group, is_streaming) = (node.group.clone(), node.is_streaming);
-    let (input_schema, ctx) = (node.input.schema.arrow(), ctx.clone());
+    let group = node.group.clone();
+    let is_streaming = node.is_streaming;
+    let input_schema = node.input.schema.arrow();
+    let ctx = ctx.clone();
     let rows = async move {
         match small_input::read(input, &ctx.statement).await? {
             Buffered::Small(batches) => {
@@ -169,12 +173,13 @@ fn distinct(node: &AggregateNode, input: RowStream, schema: ArrowSchemaRef, ctx:
                 Ok::<_, Error>(futures::stream::iter([distinct]).boxed())
             }
             Buffered::Large(rows) => {
-                let (grouping, stage) =
-                    (Grouping::new(&group, &[], &input_schema, &ctx.eval)?, AggregatePhase::Complete);
+                let grouping = Grouping::new(&group, &[], &input_schema, &ctx.eval)?;
+                let stage = AggregatePhase::Complete;
                 let order = grouping.order().to_vec();
-                let groups = match is_streaming {
-                    true => grouping.stream_aggregate(stage, rows)?,
-                    false => spilling(&grouping, stage, rows, &ctx).await?,
+                let groups = if is_streaming {
+                    grouping.stream_aggregate(stage, rows)?
+                } else {
+                    spilling(&grouping, stage, rows, &ctx).await?
                 };
                 Ok(in_plan_order(groups, order, schema))
             }

@@ -48,7 +48,9 @@ pub(super) fn open(
     // A floating-point result would depend on where the morsels end.
     let has_partial_stage = calls.iter().all(can_push_down_aggregate)
         && node.calls.iter().all(|call| call.output.ty.family() != Family::Double);
-    let (group, input_schema, ctx) = (node.group.clone(), node.input.schema.arrow(), ctx.clone());
+    let group = node.group.clone();
+    let input_schema = node.input.schema.arrow();
+    let ctx = ctx.clone();
     let plain = Grouping::new(&group, &calls, &input_schema, &ctx.eval)?;
     let groups = async move {
         let (sample, input) = read_sample(input).await?;
@@ -60,9 +62,10 @@ pub(super) fn open(
             });
             return run(plain, AggregatePhase::Final, false, states, schema, &ctx);
         }
-        let computing = match is_large {
-            true => Grouping::with_computed_input(&group, &calls, &input_schema, &ctx.eval)?,
-            false => plain.clone(),
+        let computing = if is_large {
+            Grouping::with_computed_input(&group, &calls, &input_schema, &ctx.eval)?
+        } else {
+            plain.clone()
         };
         let has_call = |exprs: &[Expr]| exprs.iter().any(|expr| matches!(expr, Expr::Call(_)));
         let (grouping, input) = match computing.computed_input().cloned() {
@@ -85,7 +88,9 @@ pub(super) fn open(
 
 /// Returns the first rows unless there are no others, and the whole input.
 async fn read_sample(mut input: RowStream) -> Result<(Option<Vec<RecordBatch>>, RowStream)> {
-    let (mut sample, mut rows, mut bytes) = (Vec::new(), 0, 0);
+    let mut sample = Vec::new();
+    let mut rows = 0;
+    let mut bytes = 0;
     while rows < SAMPLE_ROWS && bytes < MORSEL_BYTES_MAX {
         let Some(batch) = input.try_next().await? else { return Ok((None, replay(sample))) };
         if batch.num_rows() > 0 {
@@ -103,9 +108,10 @@ fn replay(batches: Vec<RecordBatch>) -> RowStream {
 }
 
 fn partial(grouping: Grouping, rows: RowStream) -> Result<RowStream> {
-    match grouping.has_keys() {
-        true => grouping.hash_aggregate(AggregatePhase::Partial, rows),
-        false => grouping.single_group(AggregatePhase::Partial, rows),
+    if grouping.has_keys() {
+        grouping.hash_aggregate(AggregatePhase::Partial, rows)
+    } else {
+        grouping.single_group(AggregatePhase::Partial, rows)
     }
 }
 

@@ -50,7 +50,10 @@ impl MaterializedCte {
 }
 
 pub(crate) fn open(read: &PhysicalCteRead, schema: &SchemaRef, ctx: &ExecContext) -> RowStream {
-    let (source, positions, schema, ctx) = (read.source, read.positions.clone(), schema.arrow(), ctx.clone());
+    let source = read.source;
+    let positions = read.positions.clone();
+    let schema = schema.arrow();
+    let ctx = ctx.clone();
     let batches = futures::stream::once(async move { read_rows(source, &ctx).await }).try_flatten();
     batches.map(move |batch| filter::select(&batch?, &positions, &schema)).boxed()
 }

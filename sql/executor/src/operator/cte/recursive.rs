@@ -38,7 +38,9 @@ const RECENT_BYTES_MAX: usize = 16 << 20;
 const LARGE_BATCH_ROWS_MIN: usize = 1024;
 
 pub(crate) fn open(recursion: &Arc<PhysicalRecursion>, schema: &SchemaRef, ctx: &ExecContext) -> RowStream {
-    let (recursion, schema, ctx) = (Arc::clone(recursion), Arc::clone(schema), ctx.clone());
+    let recursion = Arc::clone(recursion);
+    let schema = Arc::clone(schema);
+    let ctx = ctx.clone();
     let rows = async move {
         let mut result = RecursionRows::new(schema, &recursion, &ctx)?;
         result.run(&recursion, &ctx).await?;

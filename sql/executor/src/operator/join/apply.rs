@@ -46,15 +46,19 @@ pub(crate) fn open(apply: &PhysicalApply, schema: &SchemaRef, ctx: &ExecContext)
     if let Some(profile) = &ctx.profile {
         profile.add_copy(&OriginalNodes::from_plan(&apply.inner), &copy.inner);
     }
-    let (kind, apply) = (&apply.kind, copy);
-    let (schema, ctx) = (Arc::clone(schema), ctx.without_demand());
+    let kind = &apply.kind;
+    let apply = copy;
+    let schema = Arc::clone(schema);
+    let ctx = ctx.without_demand();
     let kind = match *kind {
         ApplyKind::Value(kind) => kind,
         ApplyKind::Rows { optional } => return Ok(open_rows(outer, apply, optional, schema, ctx)),
     };
     let cache: Arc<ResultCache> = Arc::default();
     let rows = outer.then(move |batch| {
-        let (apply, schema, ctx) = (Arc::clone(&apply), Arc::clone(&schema), ctx.clone());
+        let apply = Arc::clone(&apply);
+        let schema = Arc::clone(&schema);
+        let ctx = ctx.clone();
         let cache = Arc::clone(&cache);
         async move {
             let batch = batch?;
@@ -93,7 +97,9 @@ fn open_rows(
     ctx: ExecContext,
 ) -> RowStream {
     let joined = outer.map_ok(move |outer| {
-        let (apply, schema, ctx) = (Arc::clone(&apply), Arc::clone(&schema), ctx.clone());
+        let apply = Arc::clone(&apply);
+        let schema = Arc::clone(&schema);
+        let ctx = ctx.clone();
         let join = LateralJoin { apply, optional, schema, ctx, outer, row: 0, inner: None };
         futures::stream::try_unfold(join, LateralJoin::next_rows).try_flatten()
     });
@@ -117,10 +123,13 @@ impl LateralJoin {
     /// Reads about one batch of inner rows, and joins them.
     async fn next_rows(mut self) -> Result<Option<(RowStream, LateralJoin)>> {
         let inner_schema = self.apply.inner.schema.arrow();
-        let (mut positions, mut batches, mut bytes) = (Vec::new(), Vec::new(), 0);
+        let mut positions = Vec::new();
+        let mut batches = Vec::new();
+        let mut bytes = 0;
         while self.row < self.outer.num_rows() && positions.len() < BATCH_ROWS_MAX && bytes < BATCH_BYTES_MAX
         {
-            let (position, is_first) = (self.row as u32, self.inner.is_none());
+            let position = self.row as u32;
+            let is_first = self.inner.is_none();
             let mut rows = match self.inner.take() {
                 Some(rows) => rows,
                 None => self.open_inner()?,

@@ -31,12 +31,14 @@ pub(super) async fn read_left(
     ctx: &ExecContext,
 ) -> Result<Buffered> {
     let mut memory = ctx.statement.memory.reserve();
-    let (mut batches, mut counter) = (Vec::new(), RecordBatchMemoryCounter::new());
+    let mut batches = Vec::new();
+    let mut counter = RecordBatchMemoryCounter::new();
     while let Some(batch) = rows.try_next().await? {
-        let bytes = match is_for_matcher {
-            true => counter.count_batch(&batch) + batch.num_rows() * INDEX_BYTES_PER_ROW,
+        let bytes = if is_for_matcher {
+            counter.count_batch(&batch) + batch.num_rows() * INDEX_BYTES_PER_ROW
+        } else {
             // DataFusion keeps one bit for each row.
-            false => batch.get_array_memory_size() + batch.num_rows().div_ceil(8),
+            batch.get_array_memory_size() + batch.num_rows().div_ceil(8)
         };
         batches.push(batch);
         if !may_buffer(&ctx.statement.memory, memory.bytes(), bytes) || memory.grow(bytes).is_err() {

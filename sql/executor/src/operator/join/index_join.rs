@@ -95,9 +95,10 @@ pub(crate) fn open(node: &IndexJoin, plan: &PhysicalPlan, ctx: &ExecContext) -> 
 /// Returns the number of outer rows that will probably yield `wanted` rows, if one in `ratio` is estimated to. A batch
 /// that falls short is followed by one of four times its size. A single row is always tried alone.
 fn outer_rows_for(wanted: usize, ratio: f64) -> usize {
-    match wanted > 1 && ratio > 1.01 {
-        true => (wanted as f64 * (ratio * OUTER_ROWS_MARGIN).min(OUTER_ROWS_PER_WANTED_MAX)).ceil() as usize,
-        false => wanted,
+    if wanted > 1 && ratio > 1.01 {
+        (wanted as f64 * (ratio * OUTER_ROWS_MARGIN).min(OUTER_ROWS_PER_WANTED_MAX)).ceil() as usize
+    } else {
+        wanted
     }
 }
 
@@ -265,7 +266,8 @@ struct Lookups {
 impl Lookups {
     /// Joins a batch of outer rows. The inner rows of a single one are streamed, so that they can end early.
     fn join(&mut self, chunk: RecordBatch) -> Result<RowStream> {
-        let (ctx, matcher) = (&self.ctx, Arc::clone(&self.matcher));
+        let ctx = &self.ctx;
+        let matcher = Arc::clone(&self.matcher);
         // The keys of a batch also narrow the partition pruning, which the next batch must not inherit.
         let mut copy = self.is_partitioned.then(|| self.inner.clone());
         let inner = copy.as_mut().unwrap_or(&mut self.inner);
@@ -276,9 +278,10 @@ impl Lookups {
         let is_single = chunk.num_rows() == 1;
         match self.kind {
             JoinKind::Semi | JoinKind::Anti if is_single => {
-                let rows = match self.first_row_decides {
-                    true => demand::open(inner, 1, ctx)?,
-                    false => operator::open(inner, &ctx.without_demand())?,
+                let rows = if self.first_row_decides {
+                    demand::open(inner, 1, ctx)?
+                } else {
+                    operator::open(inner, &ctx.without_demand())?
                 };
                 let keeps_matched = self.kind == JoinKind::Semi;
                 Ok(futures::stream::once(test_existence(matcher, chunk, rows, keeps_matched)).boxed())

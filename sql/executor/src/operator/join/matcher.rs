@@ -128,8 +128,10 @@ impl Matcher {
             memory.grow(sizes.sum::<Result<usize, _>>()? + count * INDEX_BYTES_PER_ROW)?;
         }
         let buckets = if is_hashed { (2 * count).next_power_of_two() } else { 1 };
-        let (mut heads, mut next) = (vec![END; buckets], vec![END; count]);
-        let (hashes, nulls) = (hashes(&keys, count, buckets)?, self.unmatchable(&keys));
+        let mut heads = vec![END; buckets];
+        let mut next = vec![END; count];
+        let hashes = hashes(&keys, count, buckets)?;
+        let nulls = self.unmatchable(&keys);
         for row in (0..count).rev().filter(|row| nulls.as_ref().is_none_or(|nulls| nulls.is_valid(*row))) {
             next[row] = std::mem::replace(&mut heads[bucket(&hashes, row, buckets)], row as u32);
         }
@@ -152,7 +154,8 @@ impl Matcher {
     /// Fails if `rows` or [`Matcher::table`] does.
     pub(super) async fn read_table(&self, mut rows: RowStream) -> Result<Arc<Table>> {
         let mut memory = self.eval.memory.reserve();
-        let (mut batches, mut counter) = (Vec::new(), RecordBatchMemoryCounter::new());
+        let mut batches = Vec::new();
+        let mut counter = RecordBatchMemoryCounter::new();
         while let Some(batch) = rows.try_next().await? {
             // The reader holds the memory of one batch, and the table that of all.
             if let Some(previous) = batches.last() {
@@ -168,7 +171,8 @@ impl Matcher {
     pub(super) fn join(self: Arc<Self>, table: Arc<Table>, rows: RowStream) -> RowStream {
         let last = self.table_kind.map(|kind| (Arc::clone(&self), Arc::clone(&table), kind));
         let last = futures::stream::iter(last).flat_map(|(matcher, table, kind)| {
-            let (count, step) = (table.rows.num_rows(), rows_per_batch(table.row_bytes_max));
+            let count = table.rows.num_rows();
+            let step = rows_per_batch(table.row_bytes_max);
             let part = move |start| matcher.preserved_rows(&table, start..count.min(start + step), kind);
             futures::stream::iter((0..count).step_by(step).map(part))
         });
@@ -247,7 +251,8 @@ pub(super) fn preserved_output(
     let selected = if kind == JoinKind::Semi { matched } else { not(&matched)? };
     let rows = filter_record_batch(rows, &selected)?;
     // An outer join also has the columns of the probe side.
-    let (fields, mut columns) = (schema.fields(), rows.columns().to_vec());
+    let fields = schema.fields();
+    let mut columns = rows.columns().to_vec();
     let start = if probes_with_left { 0 } else { columns.len() };
     let missing = fields.iter().skip(start).take(fields.len() - columns.len());
     columns.splice(start..start, missing.map(|field| new_null_array(field.data_type(), rows.num_rows())));
@@ -273,8 +278,10 @@ impl PairFilter {
         let mut used: Vec<usize> = spec.filter.iter().flat_map(Expr::columns).collect();
         used.sort_unstable();
         used.dedup();
-        let (left, right) = (spec.left.schema.arrow(), spec.right.schema.arrow());
-        let (mut columns, mut fields) = (Vec::with_capacity(used.len()), Vec::with_capacity(used.len() + 1));
+        let left = spec.left.schema.arrow();
+        let right = spec.right.schema.arrow();
+        let mut columns = Vec::with_capacity(used.len());
+        let mut fields = Vec::with_capacity(used.len() + 1);
         for &position in &used {
             let (is_left, side, position) = match position.checked_sub(left.fields().len()) {
                 None => (true, &left, position),
@@ -359,7 +366,8 @@ impl Probe {
                 (finished.clone().collect(), vec![bools_to_ints(&BooleanArray::from(matched.clone()))])
             }
             _ => {
-                let (mut pairs, has_rows) = (pairs, self.table.rows.num_rows() > 0);
+                let mut pairs = pairs;
+                let has_rows = self.table.rows.num_rows() > 0;
                 let before = pairs.len();
                 pairs.extend(rows_where(false).map(|row| (row, END)));
                 let table_rows = if pairs.len() == before {
@@ -368,9 +376,12 @@ impl Probe {
                     pairs.sort_by_key(|(row, _)| *row);
                     pairs.iter().map(|(_, row)| Some(*row).filter(|row| *row != END)).collect()
                 };
-                let column = |column: &ArrayRef| match has_rows {
-                    true => take(column, &table_rows, None),
-                    false => Ok(new_null_array(column.data_type(), table_rows.len())),
+                let column = |column: &ArrayRef| {
+                    if has_rows {
+                        take(column, &table_rows, None)
+                    } else {
+                        Ok(new_null_array(column.data_type(), table_rows.len()))
+                    }
                 };
                 let columns = self.table.rows.columns().iter().map(column).collect::<Result<_, _>>()?;
                 (pairs.into_iter().map(|(row, _)| row).collect(), columns)
@@ -382,7 +393,8 @@ impl Probe {
     /// Advances through the probe rows until a batch is full of pairs.
     fn pairs_with_equal_keys(&mut self) -> Pairs {
         let needs_one = self.matcher.tests_existence() && self.matcher.filter.is_none();
-        let (table, mut pairs) = (&*self.table, Vec::with_capacity(self.rows.num_rows() - self.row));
+        let table = &*self.table;
+        let mut pairs = Vec::with_capacity(self.rows.num_rows() - self.row);
         while self.row < self.rows.num_rows() {
             let row = self.row;
             let mut candidate = match self.resume_at.take() {
@@ -415,9 +427,12 @@ impl Probe {
         };
         let probe_rows = UInt32Array::from_iter_values(pairs.iter().map(|(row, _)| *row));
         let table_rows = UInt32Array::from_iter_values(pairs.iter().map(|(_, row)| *row));
-        let column = |&(is_probe, position): &(bool, usize)| match is_probe {
-            true => take(self.rows.column(position), &probe_rows, None),
-            false => take(self.table.rows.column(position), &table_rows, None),
+        let column = |&(is_probe, position): &(bool, usize)| {
+            if is_probe {
+                take(self.rows.column(position), &probe_rows, None)
+            } else {
+                take(self.table.rows.column(position), &table_rows, None)
+            }
         };
         let mut columns = pair_filter.columns.iter().map(column).collect::<Result<Vec<_>, _>>()?;
         columns.push(Arc::new(UInt32Array::from_iter_values(0..pairs.len() as u32)));

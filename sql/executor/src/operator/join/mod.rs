@@ -52,7 +52,8 @@ pub(crate) fn hash_join(join: &HashJoin, plan: &PhysicalPlan, ctx: &ExecContext)
     if join.is_merge_join {
         return merge_join(join, &plan.schema, &ctx.without_demand());
     }
-    let ((build, probe), whole) = (join.build_and_probe(), ctx.without_demand());
+    let (build, probe) = join.build_and_probe();
+    let whole = ctx.without_demand();
     let build = operator::open(build, &whole)?;
     let ctx = if follows_probe(join) { ctx } else { &whole };
     if join.lookup.is_none() && join.runtime_filters.is_empty() {
@@ -61,7 +62,9 @@ pub(crate) fn hash_join(join: &HashJoin, plan: &PhysicalPlan, ctx: &ExecContext)
     // The best way to read the probe side is known only once the build side has been read.
     let originals =
         ctx.profile.as_ref().map(|_| (OriginalNodes::from_plan(probe), OriginalNodes::root(probe)));
-    let (join, schema, ctx) = (Arc::new(join.clone()), plan.schema.clone(), ctx.clone());
+    let join = Arc::new(join.clone());
+    let schema = plan.schema.clone();
+    let ctx = ctx.clone();
     let joined = async move {
         let register_copy = |copy: &PhysicalPlan, root: bool| {
             if let (Some(profile), Some(originals)) = (&ctx.profile, &originals) {
@@ -103,7 +106,8 @@ fn hash_join_on_demand(join: &HashJoin, plan: &PhysicalPlan, ctx: &ExecContext) 
     if !follows_probe(join) || join.is_merge_join || join.lookup.is_some() || !probe.locks_rows() {
         return hash_join(join, plan, &ctx.without_demand());
     }
-    let (build, join) = (operator::open(build, &ctx.without_demand())?, Arc::new(join.clone()));
+    let build = operator::open(build, &ctx.without_demand())?;
+    let join = Arc::new(join.clone());
     let sides = runtime_filter::with_runtime_filters(&join, build, &ctx.with_fan_out())?;
     run_hash_join(&join, sides, &plan.schema, ctx)
 }
@@ -120,7 +124,8 @@ fn by_size(
     ctx: &ExecContext,
     join_large: impl FnOnce((RowStream, RowStream)) -> Result<RowStream> + Send + 'static,
 ) -> RowStream {
-    let (streams_probe, statement) = (follows_probe && ctx.has_demand(), Arc::clone(&ctx.statement));
+    let streams_probe = follows_probe && ctx.has_demand();
+    let statement = Arc::clone(&ctx.statement);
     let replay = |batches: Vec<RecordBatch>| -> RowStream {
         futures::stream::iter(batches.into_iter().map(Ok)).boxed()
     };
@@ -158,7 +163,8 @@ fn run_hash_join(
     let matcher = hash_matcher(join, follows_probe == join.build_right, schema, ctx);
     // Parallel jobs would read far more probe rows than are wanted.
     let whole = ExecContext { is_serial: ctx.is_serial || ctx.has_demand(), ..ctx.without_demand() };
-    let (join, schema) = (join.without_inputs(), Arc::clone(schema));
+    let join = join.without_inputs();
+    let schema = Arc::clone(schema);
     let join_large = move |sides| Ok(spill::run(Arc::new(join), sides, schema, whole, 0));
     Ok(by_size(matcher, sides, follows_probe, ctx, join_large))
 }
@@ -229,10 +235,7 @@ fn hash_operator(
         kind = kind.swap();
     }
     let residual = condition(&join.filter, sides, ctx);
-    let nulls = match join.null_equal {
-        true => NullEquality::NullEqualsNull,
-        false => NullEquality::NullEqualsNothing,
-    };
+    let nulls = if join.null_equal { NullEquality::NullEqualsNull } else { NullEquality::NullEqualsNothing };
     let mode = PartitionMode::CollectLeft;
     // DataFusion builds on the left side.
     HashJoinExec::try_new(build, probe, on, residual, &kind, projection, mode, nulls, null_aware)
@@ -263,7 +266,8 @@ fn merge_join(join: &HashJoin, schema: &SchemaRef, ctx: &ExecContext) -> Result<
     let right = datafusion::input(operator::open(&join.right, ctx)?, join.right.schema.arrow());
     let residual = join_filter(&join.filter, &join.left, &join.right, ctx);
     let order = vec![SortOptions { descending: false, nulls_first: true }; join.on.len()];
-    let (kind, nulls) = (join_type(join.kind), NullEquality::NullEqualsNothing);
+    let kind = join_type(join.kind);
+    let nulls = NullEquality::NullEqualsNothing;
     let operator = SortMergeJoinExec::try_new(left, right, keys(join, ctx), residual, kind, order, nulls)
         .map_err(from_datafusion)?;
     let row_bytes = declared_pair_bytes(&join.left, &join.right).unwrap_or(usize::MAX);
@@ -275,12 +279,14 @@ pub(crate) fn loop_join(join: &LoopJoin, plan: &PhysicalPlan, ctx: &ExecContext)
     let left = operator::open(&join.left, &whole)?;
     let follows_right =
         join.kind == JoinKind::Right || (join.kind == JoinKind::Inner && ctx.demand.is_some());
-    let right = match follows_right {
-        true => operator::open(&join.right, &ctx.with_fan_out())?,
-        false => operator::open(&join.right, &whole)?,
+    let right = if follows_right {
+        operator::open(&join.right, &ctx.with_fan_out())?
+    } else {
+        operator::open(&join.right, &whole)?
     };
     let matcher = loop_matcher(join, !follows_right, &plan.schema, ctx);
-    let (join, schema) = (join.clone(), Arc::clone(&plan.schema));
+    let join = join.clone();
+    let schema = Arc::clone(&plan.schema);
     let join_large = move |sides| Ok(run_loop_join(join, sides, schema, whole));
     Ok(by_size(matcher, (left, right), follows_right, ctx, join_large))
 }
@@ -420,7 +426,8 @@ fn condition(
         Some(index) => ColumnIndex { index, side: second_side },
         None => ColumnIndex { index: *position, side: first_side },
     };
-    let (first, second) = (first.schema.arrow(), second.schema.arrow());
+    let first = first.schema.arrow();
+    let second = second.schema.arrow();
     let field = |position: &usize| match position.checked_sub(split) {
         Some(index) => second.field(index).clone(),
         None => first.field(*position).clone(),

@@ -26,7 +26,9 @@ pub(super) fn run(
     schema: &SchemaRef,
     ctx: &ExecContext,
 ) -> RowStream {
-    let (join, schema, ctx) = (join.without_inputs(), Arc::clone(schema), ctx.without_demand());
+    let join = join.without_inputs();
+    let schema = Arc::clone(schema);
+    let ctx = ctx.without_demand();
     let is_one_equality = join.on.len() == 1 && join.filter.is_empty() && !join.null_equal;
     let joined = async move {
         let left: RowStream = match small_input::read_up_to(usize::MAX, left).await? {
@@ -75,7 +77,8 @@ async fn as_anti_join(
         Ok(filter_record_batch(&batch, &is_not_null(keys.as_ref())?)?)
     });
     let has_null = Arc::new(AtomicBool::new(false));
-    let (eval, found_null) = (Arc::clone(&ctx.eval), Arc::clone(&has_null));
+    let eval = Arc::clone(&ctx.eval);
+    let found_null = Arc::clone(&has_null);
     let right = right.map(move |batch| -> Result<RecordBatch> {
         let batch = batch?;
         found_null.fetch_or(right_key.eval(&eval, &batch)?.logical_null_count() > 0, Ordering::Relaxed);

@@ -56,12 +56,11 @@ pub(super) fn run(
     schema: SchemaRef,
     ctx: ExecContext,
 ) -> Result<RowStream> {
-    let (build, matched) = match follows_probe(&join) {
-        true => (build, None),
-        false => {
-            let matched: Vec<AtomicBool> = (0..build.num_rows()).map(|_| AtomicBool::new(false)).collect();
-            (with_row_numbers(&build)?, Some(matched))
-        }
+    let (build, matched) = if follows_probe(&join) {
+        (build, None)
+    } else {
+        let matched: Vec<AtomicBool> = (0..build.num_rows()).map(|_| AtomicBool::new(false)).collect();
+        (with_row_numbers(&build)?, Some(matched))
     };
     let probe = Mutex::new(probe.fuse());
     let shared = Arc::new(SharedJoin { join, build, matched, probe, row_bytes, schema, ctx });
@@ -79,7 +78,8 @@ pub(super) fn run(
 
 /// Appends a column with the position of each row.
 fn with_row_numbers(rows: &RecordBatch) -> Result<RecordBatch> {
-    let (mut fields, mut columns) = (rows.schema_ref().fields().to_vec(), rows.columns().to_vec());
+    let mut fields = rows.schema_ref().fields().to_vec();
+    let mut columns = rows.columns().to_vec();
     fields.push(Arc::new(Field::new("", DataType::UInt32, true)));
     let count = u32::try_from(rows.num_rows()).map_err(|_| Error::MemoryQuotaExceeded)?;
     columns.push(Arc::new(UInt32Array::from_iter_values(0..count)));
@@ -145,7 +145,9 @@ impl SharedJoin {
     /// Joins the next [`MORSELS_PER_OPERATOR`] morsels, or the remaining ones.
     fn probe_with(self: Arc<Self>, operator: Arc<HashJoinExec>) -> RowStream {
         let morsels = Arc::new(AtomicUsize::new(0));
-        let (shared, started, ctx) = (Arc::clone(&self), Arc::clone(&morsels), self.ctx.clone());
+        let shared = Arc::clone(&self);
+        let started = Arc::clone(&morsels);
+        let ctx = self.ctx.clone();
         let probe = futures::stream::poll_fn(move |cx| {
             if started.load(Ordering::Relaxed) >= MORSELS_PER_OPERATOR {
                 return Poll::Ready(None);
@@ -182,10 +184,11 @@ impl SharedJoin {
                 flag.store(true, Ordering::Relaxed);
             }
         }
-        match outputs_pairs {
-            true => filter::batch(&self.schema.arrow(), columns, pairs.num_rows()),
+        if outputs_pairs {
+            filter::batch(&self.schema.arrow(), columns, pairs.num_rows())
+        } else {
             // An empty batch lets the job pass its yield point.
-            false => Ok(RecordBatch::new_empty(self.schema.arrow())),
+            Ok(RecordBatch::new_empty(self.schema.arrow()))
         }
     }
 
@@ -205,7 +208,8 @@ impl SharedJoin {
             let end = count.min(start + BATCH_ROWS_MAX);
             let flags = &self.matched.as_deref().unwrap_or_default()[start..end];
             let matched: Vec<bool> = flags.iter().map(|flag| flag.load(Ordering::Relaxed)).collect();
-            let (rows, schema) = (rows.slice(start, end - start), self.schema.arrow());
+            let rows = rows.slice(start, end - start);
+            let schema = self.schema.arrow();
             preserved_output(&rows, BooleanArray::from(matched), self.join.kind, false, &schema)
         };
         Ok(futures::stream::iter((0..count).step_by(BATCH_ROWS_MAX).map(part)).boxed())

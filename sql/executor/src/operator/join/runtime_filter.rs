@@ -46,14 +46,16 @@ pub(crate) fn with_runtime_filters(
     };
     let builders: Vec<FilterBuilder> = join.runtime_filters.iter().map(new_builder).collect();
     let builders = Arc::new(Mutex::new((builders, ctx.statement.memory.reserve())));
-    let (shared_builders, eval) = (Arc::clone(&builders), Arc::clone(&ctx.eval));
+    let shared_builders = Arc::clone(&builders);
+    let eval = Arc::clone(&ctx.eval);
     let build = build.map(move |batch| {
         let batch = batch?;
         let (sets, memory) = &mut *shared_builders.lock();
         add_keys(sets, memory, &batch, &eval)?;
         Ok(batch)
     });
-    let (join, ctx) = (Arc::clone(join), ctx.clone());
+    let join = Arc::clone(join);
+    let ctx = ctx.clone();
     let opened = async move {
         let (builders, memory) = &mut *builders.lock();
         let builders = std::mem::take(builders).into_iter();

@@ -54,7 +54,9 @@ pub(crate) fn run(
         let floor = statement.share_bytes_min().min(statement.quota_bytes().saturating_sub(used_before));
         // The share is read for each batch, because it falls when other large statements start.
         let bytes_max = || statement.share_bytes().saturating_sub(used_before).max(floor) / MEMORY_DIVISOR;
-        let (mut counter, mut bytes, mut buffered) = (RecordBatchMemoryCounter::new(), 0, Vec::new());
+        let mut counter = RecordBatchMemoryCounter::new();
+        let mut bytes = 0;
+        let mut buffered = Vec::new();
         while bytes <= bytes_max() || depth == DEPTH_MAX {
             let Some(batch) = build.next().await else {
                 drop(memory);
@@ -97,7 +99,9 @@ pub(crate) fn run(
         let probe = split(probe, keys(false), probe_plan.schema.arrow(), depth, &ctx).await?;
         let parts = futures::stream::iter(build.into_iter().zip(probe));
         let parts = parts.map(move |(build, probe)| {
-            let (join, schema, ctx) = (Arc::clone(&join), Arc::clone(&schema), ctx.clone());
+            let join = Arc::clone(&join);
+            let schema = Arc::clone(&schema);
+            let ctx = ctx.clone();
             run(join, (build, probe), schema, ctx, depth + 1)
         });
         Ok(parts.flatten().boxed())
@@ -115,7 +119,8 @@ async fn split(
 ) -> Result<Vec<RowStream>> {
     let metrics = SpillMetrics::new(&ExecutionPlanMetricsSet::new(), 0);
     let manager = Arc::new(SpillManager::new(ctx.task().runtime_env(), metrics, Arc::clone(&schema)));
-    let (mut parts, mut readers) = (Vec::with_capacity(PARTITIONS), Vec::with_capacity(PARTITIONS));
+    let mut parts = Vec::with_capacity(PARTITIONS);
+    let mut readers = Vec::with_capacity(PARTITIONS);
     for _ in 0..PARTITIONS {
         let (file, reader) = spill_pool::spsc_channel(FILE_BYTES_MAX, Arc::clone(&manager));
         parts.push(SpillPartition {

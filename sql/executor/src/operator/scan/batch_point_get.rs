@@ -20,7 +20,9 @@ use rutile_planner::plan::SchemaRef;
 use rutile_planner::plan::physical::BatchPointGet;
 
 pub(crate) fn open(get: &BatchPointGet, schema: &SchemaRef, ctx: &ExecContext) -> RowStream {
-    let (get, schema, ctx) = (get.clone(), Arc::clone(schema), ctx.clone());
+    let get = get.clone();
+    let schema = Arc::clone(schema);
+    let ctx = ctx.clone();
     futures::stream::once(BatchPointGetState::begin(get, schema, ctx)).try_flatten().boxed()
 }
 
@@ -55,7 +57,8 @@ impl BatchPointGetState {
 /// Returns the distinct row keys, looking them up in the unique index if necessary, with the rows that came with
 /// their entries.
 async fn row_slots(get: &BatchPointGet, view: &ReadView, ctx: &ExecContext) -> Result<Vec<RowSlot>> {
-    let (mut slots, mut entries) = (Vec::with_capacity(get.keys.len()), Vec::new());
+    let mut slots = Vec::with_capacity(get.keys.len());
+    let mut entries = Vec::new();
     let mut seen = HashSet::new();
     for key in &get.keys {
         let logical_table = &get.access.table;
@@ -71,9 +74,10 @@ async fn row_slots(get: &BatchPointGet, view: &ReadView, ctx: &ExecContext) -> R
         }
     }
     if let Some(index) = get.keys.first().and_then(|key| key.index.as_ref()) {
-        let mut values = match ctx.statement.allows(FastPath::RowLookups) {
-            true => view.batch_get_with_rows(entries.clone()).await?,
-            false => view.batch_get(entries.clone()).await?,
+        let mut values = if ctx.statement.allows(FastPath::RowLookups) {
+            view.batch_get_with_rows(entries.clone()).await?
+        } else {
+            view.batch_get(entries.clone()).await?
         };
         for entry in entries {
             if let Some(value) = values.remove(&entry) {

@@ -37,7 +37,8 @@ pub(super) struct Windows {
 impl Windows {
     /// Extrapolates from the page that a descending scan has just read.
     pub(super) fn after(page: &[KvPair]) -> Option<Windows> {
-        let (high, low) = (&page.first()?.key, &page.last()?.key);
+        let high = &page.first()?.key;
+        let low = &page.last()?.key;
         let shared = high.iter().zip(low.iter()).take_while(|(a, b)| a == b).count();
         let at = shared.saturating_sub(SHARED_BYTES).min(high.len().min(low.len()).checked_sub(8)?);
         let number = |key: &[u8]| Some(u64::from_be_bytes(*key.get(at..)?.first_chunk()?));

@@ -20,9 +20,10 @@ pub(crate) fn record(plan: &Plan, txn: &StatementTxn) {
     }
     let tables = plan.tables().filter(|table| table.kind == TableKind::Base && !table.id.is_temporary());
     let keeps_snapshot = txn.is_explicit() && txn.isolation() == IsolationLevel::RepeatableRead;
-    let reads = match keeps_snapshot || tables.clone().count() > 1 {
-        true => Some(ExpectedReads::Several),
-        false => follows_entries(query).then_some(ExpectedReads::IndexLookup),
+    let reads = if keeps_snapshot || tables.clone().count() > 1 {
+        Some(ExpectedReads::Several)
+    } else {
+        follows_entries(query).then_some(ExpectedReads::IndexLookup)
     };
     if let Some(reads) = reads {
         let tables = tables.flat_map(|table| table.physical_tables()).take(TABLES_MAX);

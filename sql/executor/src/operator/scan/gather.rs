@@ -109,7 +109,8 @@ pub(crate) fn runs_locally(gather: &Gather, ctx: &ExecContext) -> Result<bool> {
     let mut spans = ranges.iter().map(|range| {
         let bits =
             |key: &[u8]| Some(u64::from_be_bytes(key.get(PREFIX_LEN..PREFIX_LEN + 8)?.try_into().ok()?));
-        let (start, end) = (bits(&range.start)?, bits(&range.end)?);
+        let start = bits(&range.start)?;
+        let end = bits(&range.end)?;
         Some(end.saturating_sub(start).saturating_add(1))
     });
     let handles = spans.try_fold(0u64, |sum: u64, span| Some(sum.saturating_add(span?)));
@@ -199,14 +200,16 @@ pub(crate) fn open(gather: &Gather, plan: &PhysicalPlan, ctx: &ExecContext) -> R
         // An ordered query with a limit usually finds its rows in the first region.
         request.concurrency = if gather.keep_order { 1 } else { request.concurrency };
     }
-    let (ctx, input) = (ctx.clone(), (*gather.input).clone());
+    let ctx = ctx.clone();
+    let input = (*gather.input).clone();
     let node = ctx.profile.as_ref().map_or(0, |profile| profile.key(plan));
     let originals = ctx.profile.as_ref().map(|_| OriginalNodes::from_plan(&gather.input));
     let started = async move {
         let mut ranges: Vec<KeyRange> = ranges.into();
         // Partition order may differ from key order.
         ranges.sort_by(|a, b| a.start.cmp(&b.start));
-        let (access, txn) = (table_access(&input)?, &ctx.statement.txn);
+        let access = table_access(&input)?;
+        let txn = &ctx.statement.txn;
         let view = match txn.effective_lock(access.lock) {
             None => Some(ctx.view(access.as_of.as_deref()).await?),
             Some(_) if fetch_limit.is_some() => None,

@@ -58,12 +58,11 @@ pub(crate) fn open(reader: &IndexLookup, plan: &PhysicalPlan, ctx: &ExecContext)
         let use_coprocessor = index.is_some_and(|index| index.kind.is_btree())
             && in_any_order
             && gather::should_use_coprocessor(ranges.len(), expected_rows, ctx);
-        let entries = match use_coprocessor {
-            true => Entries::PendingRequest(ranges),
-            false => {
-                let pages = PagedScan::new(ranges, reader.desc, reader.keep_order, index.is_none());
-                Entries::Scan(pages.for_demand(bounds, may_repeat || !reader.filter.is_empty(), ctx))
-            }
+        let entries = if use_coprocessor {
+            Entries::PendingRequest(ranges)
+        } else {
+            let pages = PagedScan::new(ranges, reader.desc, reader.keep_order, index.is_none());
+            Entries::Scan(pages.for_demand(bounds, may_repeat || !reader.filter.is_empty(), ctx))
         };
         Ok(KeySource { index: index.cloned(), entries, spatial })
     };

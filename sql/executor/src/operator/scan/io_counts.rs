@@ -32,8 +32,11 @@ pub(super) fn count_ranges(
     ranges: usize,
     eval: &EvalContext,
 ) {
-    eval.stage.count_io(target, |io| match conditions.is_full() {
-        true => io.scans += 1,
-        false => io.searches += ranges as u64,
+    eval.stage.count_io(target, |io| {
+        if conditions.is_full() {
+            io.scans += 1;
+        } else {
+            io.searches += ranges as u64;
+        }
     });
 }

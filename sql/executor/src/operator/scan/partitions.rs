@@ -38,7 +38,8 @@ pub fn ids(access: &TableAccess, eval: &EvalContext) -> Result<Vec<TableId>> {
 /// Returns the names of the partitions to read, as EXPLAIN shows them, or `None` if the table is not
 /// partitioned.
 pub fn names(access: &TableAccess, eval: &EvalContext) -> Option<String> {
-    let (pruning, partitioning) = (access.partitions.as_ref()?, access.table.partitioning.as_ref()?);
+    let pruning = access.partitions.as_ref()?;
+    let partitioning = access.table.partitioning.as_ref()?;
     // Pruning fails if it needs the result of a subquery that has not run.
     let indexes = prune(pruning, &access.table, eval).ok()?;
     if indexes.len() == partitioning.physical().count() {
@@ -136,9 +137,10 @@ pub fn candidates_for(
     let mut row = vec![Datum::Null; table.columns.len()];
     row[offset] = value;
     let locate = |level: &PartitionLevel| -> Result<Option<usize>> {
-        match level.key.offsets().iter().all(|other| *other == offset) {
-            true => Ok(Some(level.locate(&router.eval, &row)?.unwrap_or(usize::MAX))),
-            false => Ok(None),
+        if level.key.offsets().iter().all(|other| *other == offset) {
+            Ok(Some(level.locate(&router.eval, &row)?.unwrap_or(usize::MAX)))
+        } else {
+            Ok(None)
         }
     };
     let sub = router.sub.as_ref().map(locate).transpose()?.flatten();

@@ -37,7 +37,9 @@ pub(crate) fn is_direct(get: &PointGet, ctx: &ExecContext) -> bool {
 
 /// Opens a point get as a node of a larger plan.
 pub(crate) fn open(get: &PointGet, schema: &SchemaRef, ctx: &ExecContext) -> RowStream {
-    let (get, schema, ctx) = (get.clone(), Arc::clone(schema), ctx.clone());
+    let get = get.clone();
+    let schema = Arc::clone(schema);
+    let ctx = ctx.clone();
     futures::stream::once(async move { run(&get, &schema, &ctx, false).await })
         .filter_map(|row| async move { row.transpose() })
         .boxed()
@@ -116,7 +118,8 @@ fn stale_entry(
     value: &[u8],
     eval: &EvalContext,
 ) -> Result<Option<Bytes>> {
-    let (stored, mut current) = (RowView::new(value)?, Vec::with_capacity(values.len()));
+    let stored = RowView::new(value)?;
+    let mut current = Vec::with_capacity(values.len());
     for part in &index.columns {
         current.push(decode_column(eval, table, handle, &stored, part.offset)?);
     }
@@ -135,7 +138,8 @@ fn output(
     value: &[u8],
     eval: &EvalContext,
 ) -> Result<Option<Row>> {
-    let (stored, mut row) = (RowView::new(value)?, Vec::with_capacity(get.access.offsets.len()));
+    let stored = RowView::new(value)?;
+    let mut row = Vec::with_capacity(get.access.offsets.len());
     for &offset in &get.access.offsets {
         row.push(match offset {
             ROW_KEY_OFFSET => Datum::Bytes(key.to_vec()),
@@ -211,7 +215,8 @@ impl<'c> Guess<'c> {
         let parts = key_values(&get.access.table, &get.key, ctx).ok()??;
         let columns = key_columns(&get.access.table, &get.key);
         let table = partitions::physical_table(&get.access, columns, &parts).ok()??;
-        let (mut keys, mut values) = (Vec::new(), Vec::new());
+        let mut keys = Vec::new();
+        let mut values = Vec::new();
         let handle = match &get.key.index {
             None => handle_of_values(table, &parts).ok()??,
             Some(index) => {
@@ -287,7 +292,8 @@ async fn find_handle(
         && let Some(guess) = txn.guess(&key)
         && let Ok(handle) = handle_of_entry(table, index, &key, &guess)
     {
-        let (lock, guesses) = (KeyLock::Read { shared: options.shared }, [guess]);
+        let lock = KeyLock::Read { shared: options.shared };
+        let guesses = [guess];
         txn.lock_predicted(vec![(key.clone(), lock), (row_key(table.id, &handle), lock)], &guesses).await?;
     }
     let (value, mut rows) = match mode {

@@ -196,13 +196,15 @@ impl ReaderState {
         if let Some(rows) = self.ctx.rows_wanted {
             (request.first_page_rows, request.concurrency) = (rows.max(1) as u64, 1);
         }
-        let (schema, node) = (self.decoder.schema(), self.node);
+        let schema = self.decoder.schema();
+        let node = self.node;
         let Some(windows) = self.windows.take() else {
             return Some(gather::send_request(view, ranges, request, schema, node, &self.ctx));
         };
         plan.desc = false;
-        let (forward, view, ctx) =
-            (gather::build_request(&plan, true, &self.ctx), view.clone(), self.ctx.clone());
+        let forward = gather::build_request(&plan, true, &self.ctx);
+        let view = view.clone();
+        let ctx = self.ctx.clone();
         Some(
             DescendingScan { view, ranges, windows, forward, backward: request, schema, node, ctx }
                 .into_rows(),

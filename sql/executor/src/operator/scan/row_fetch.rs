@@ -36,7 +36,8 @@ impl RowFetch {
             return Ok(None);
         }
         let unread = self.slots.iter().filter(|(_, value)| value.is_none()).map(|(key, _)| key.clone());
-        let (unread, mut complete) = (unread.collect::<Vec<_>>(), self.slots.len());
+        let unread = unread.collect::<Vec<_>>();
+        let mut complete = self.slots.len();
         if !unread.is_empty() {
             let (mut values, remaining) = Box::pin(view.batch_get_page(unread)).await?;
             for (key, value) in self.slots.iter_mut().filter(|(_, value)| value.is_none()) {

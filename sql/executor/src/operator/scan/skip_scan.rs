@@ -37,7 +37,9 @@ pub(crate) fn open(plan: &PhysicalPlan, ctx: &ExecContext) -> Result<Option<RowS
         _ => return Ok(None),
     };
     let Some(skip) = &conditions.skip else { return Ok(None) };
-    let (table, eval, schema) = (&access.table, &ctx.eval, plan.schema.arrow());
+    let table = &access.table;
+    let eval = &ctx.eval;
+    let schema = plan.schema.arrow();
     let (ranges, decoder) = match index {
         Some(index) => (
             key_ranges::for_index(access, index, conditions, eval)?,

@@ -57,7 +57,8 @@ pub(crate) fn open(search: &VectorSearch, plan: &PhysicalPlan, ctx: &ExecContext
         memory: ctx.statement.memory.reserve(),
         ctx: ctx.clone(),
     };
-    let (exact, ctx) = (search.exact.clone(), ctx.clone());
+    let exact = search.exact.clone();
+    let ctx = ctx.clone();
     let rows = async move {
         match state.run(query).await? {
             Some(batches) => Ok(futures::stream::iter(batches.into_iter().map(Ok)).boxed()),
@@ -90,7 +91,8 @@ struct SearchState {
 impl SearchState {
     /// Returns the rows, or `None` if the exact plan must run.
     async fn run(mut self, query: Point) -> Result<Option<Vec<RecordBatch>>> {
-        let (statement, view) = (Arc::clone(&self.ctx.statement), self.ctx.view(None).await?);
+        let statement = Arc::clone(&self.ctx.statement);
+        let view = self.ctx.view(None).await?;
         let index = statement.vector_index(&self.table, &self.index)?;
         let effort = statement.settings.vector_search_effort;
         let mut search = Search::begin(index, self.table.id, query, effort, &view).await?;
@@ -102,7 +104,8 @@ impl SearchState {
         let unbounded =
             |row_key| Candidate { row_key, lower: f32::NEG_INFINITY, upper: f32::INFINITY, rank: 0 };
         let mut candidates: Vec<Candidate> = written.into_iter().map(unbounded).collect();
-        let (own_rows, mut candidate_memory) = (candidates.len(), statement.memory.reserve());
+        let own_rows = candidates.len();
+        let mut candidate_memory = statement.memory.reserve();
         let fetched_max = fetched_max + own_rows;
         let target = io_counts::target(&self.table, Some(&self.index));
         let farthest_first = |a: &Candidate, b: &Candidate| b.lower.total_cmp(&a.lower);
@@ -123,10 +126,8 @@ impl SearchState {
             search.read(&view, accept).await?;
             candidates.sort_unstable_by(farthest_first);
             let is_exhausted = search.probes.is_exhausted();
-            let fetched_limit = match is_exhausted {
-                true => usize::MAX,
-                false => own_rows + search.entries_read / ENTRIES_PER_ROW_MIN,
-            };
+            let fetched_limit =
+                if is_exhausted { usize::MAX } else { own_rows + search.entries_read / ENTRIES_PER_ROW_MIN };
             while self.fetched.len() <= fetched_limit {
                 let radius = self.radius(&candidates);
                 let within = &candidates[candidates.partition_point(|candidate| candidate.lower > radius)..];
@@ -167,9 +168,10 @@ impl SearchState {
     fn radius(&self, candidates: &[Candidate]) -> f32 {
         let mut bounds = self.upper_bounds.clone();
         bounds.extend(candidates.iter().map(|candidate| candidate.upper));
-        match bounds.len() < self.wanted {
-            true => f32::INFINITY,
-            false => *bounds.select_nth_unstable_by(self.wanted - 1, f32::total_cmp).1,
+        if bounds.len() < self.wanted {
+            f32::INFINITY
+        } else {
+            *bounds.select_nth_unstable_by(self.wanted - 1, f32::total_cmp).1
         }
     }
 
@@ -204,7 +206,8 @@ impl SearchState {
     /// Keeps the rows that pass the filter. Their bounds go through it as an extra column.
     fn add_rows(&mut self, pairs: &[KvPair], upper_bounds: Vec<f32>) -> Result<()> {
         let rows = self.decoder.decode(pairs)?;
-        let (schema, mut columns) = (rows.schema(), rows.columns().to_vec());
+        let schema = rows.schema();
+        let mut columns = rows.columns().to_vec();
         let mut fields = schema.fields().to_vec();
         fields.push(Arc::new(Field::new("upper_bound", DataType::Float32, false)));
         columns.push(Arc::new(Float32Array::from(upper_bounds)));

@@ -67,7 +67,8 @@ pub async fn deadlock_report(ctx: &StatementContext) -> Option<DeadlockReport> {
         return None;
     }
     let sessions = sessions_of(cycle.iter().map(|wait| wait.txn).collect(), ctx).await;
-    let (snapshot, mut text) = (Snapshot::new(Vec::new(), sessions, ctx), String::new());
+    let snapshot = Snapshot::new(Vec::new(), sessions, ctx);
+    let mut text = String::new();
     for (number, wait) in (1..).zip(&cycle) {
         let (index, database, table) = key_owner(&wait.key, ctx)
             .map_or(("?", "?", "?"), |owner| (owner.index, owner.database, owner.table.name.as_str()));

@@ -26,13 +26,15 @@ fn statement(thread: u64, event: StatementEvent) -> NamedRow {
         Some(kind) => (kind.into_owned(), digest),
         None => {
             let digest = Digest::new(text.as_bytes(), ParseOptions::default());
-            let (hash, digest_text) = (digest.hash(), digest.text());
+            let hash = digest.hash();
+            let digest_text = digest.text();
             let verb = digest_text.split(' ').find(|word| *word != "(").unwrap_or_default().to_lowercase();
             (verb, Some((hash, digest_text)))
         }
     };
     let (hash, digest_text) = digest.unzip();
-    let (elapsed, has_failed) = (picos(execution.elapsed), execution.error != 0);
+    let elapsed = picos(execution.elapsed);
+    let has_failed = execution.error != 0;
     vec![
         ("THREAD_ID", uint(thread)),
         ("EVENT_ID", uint(id)),

@@ -252,7 +252,8 @@ pub async fn table_statistics(request: &TableRequest<'_>) -> Result<Vec<NamedRow
 
 /// Returns the rows of `mysql.innodb_index_stats`: the number of distinct values of each prefix of an index.
 pub fn index_statistics(request: &TableRequest<'_>) -> Vec<NamedRow> {
-    let (ctx, mut rows) = (request.ctx, Vec::new());
+    let ctx = request.ctx;
+    let mut rows = Vec::new();
     for (database, table) in request.tables() {
         for index in table.indexes.iter().filter(|index| index.state.is_public()) {
             let mut prefix: Vec<&str> = Vec::new();

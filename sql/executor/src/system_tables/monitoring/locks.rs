@@ -191,7 +191,8 @@ impl<'a> Snapshot<'a> {
     /// Returns the rows of `INNODB_TRX`.
     pub fn transactions(&self) -> Vec<NamedRow> {
         let rows = self.active().map(|(SessionInfo { process, properties, .. }, id, txn)| {
-            let (wait, locks) = (self.waits.iter().find(|wait| wait.txn == id), txn.lock_count);
+            let wait = self.waits.iter().find(|wait| wait.txn == id);
+            let locks = txn.lock_count;
             let is_non_locking = !properties.is_explicit && !txn.has_writes && wait.is_none();
             vec![
                 ("trx_id", uint(id)),
@@ -217,7 +218,8 @@ impl<'a> Snapshot<'a> {
 
     /// Returns the rows of `data_locks`: the locks of the sessions, and both sides of each wait.
     pub fn data_locks(&self) -> Vec<NamedRow> {
-        let (mut rows, mut listed) = (Vec::new(), AHashSet::new());
+        let mut rows = Vec::new();
+        let mut listed = AHashSet::new();
         let mut push = |id: String, txn: u64, key: &[u8], mode: &str, status: &str| {
             if !listed.insert(id.clone()) {
                 return;
@@ -278,7 +280,9 @@ impl<'a> Snapshot<'a> {
         let locked = |txn| opt_uint(self.transaction(txn).map(|txn| txn.lock_count));
         let modified = |txn| opt_uint(self.session(txn).map(|session| session.properties.rows_modified));
         let rows = self.waits.iter().zip(self.blockers()).map(|(wait, (blocking_id, blocking_mode))| {
-            let (waiter, holder, owner) = (wait.txn, wait.wait_for_txn, key_owner(&wait.key, self.ctx));
+            let waiter = wait.txn;
+            let holder = wait.wait_for_txn;
+            let owner = key_owner(&wait.key, self.ctx);
             let table = owner.map(|owner| format!("`{}`.`{}`", owner.database, owner.table.name));
             let blocking_pid = self.session(holder).map(|session| session.process.id);
             vec![

@@ -41,7 +41,8 @@ const MEMORY_INSTRUMENT: &str = "memory/sql/session";
 ///
 /// Fails if the table needs a global privilege that the account lacks, or if the cluster is unreachable.
 pub async fn rows(request: &TableRequest<'_>) -> Result<Vec<Row>> {
-    let (table, ctx) = (request.system, request.ctx);
+    let table = request.system;
+    let ctx = request.ctx;
     let describes_innodb = table.name.starts_with("INNODB_") && table.name != "INNODB_FT_DEFAULT_STOPWORD";
     if describes_innodb || table.name == "rutile_lock_waits" {
         ctx.environment.security_context().check_global(&[Global::PROCESS])?;

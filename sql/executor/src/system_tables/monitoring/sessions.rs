@@ -46,7 +46,8 @@ pub async fn threads(ctx: &StatementContext) -> Vec<NamedRow> {
 /// only the connections of the same user from the same host.
 pub async fn attributes(only_own: bool, ctx: &StatementContext) -> Vec<NamedRow> {
     let threads = all_threads(ctx).await;
-    let (access, mut rows) = (ctx.environment.security_context(), Vec::new());
+    let access = ctx.environment.security_context();
+    let mut rows = Vec::new();
     for ThreadInfo { process, attributes, .. } in threads {
         if only_own && (process.user != access.account.user || host_of(&process.host) != access.client) {
             continue;

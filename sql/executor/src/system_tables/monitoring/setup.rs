@@ -112,11 +112,13 @@ pub fn variable_sources(ctx: &StatementContext) -> Vec<NamedRow> {
 /// Returns the names and values of SHOW ENGINE PERFORMANCE_SCHEMA STATUS: estimates of the instrumentation's memory on all
 /// servers, in bytes.
 pub async fn performance_schema_status(ctx: &StatementContext) -> Vec<(String, usize)> {
-    let (mut threads, mut digests) = (0, 0);
+    let mut threads = 0;
+    let mut digests = 0;
     for counts in cluster::ask_all(CountInstruments, ctx).await {
         (threads, digests) = (threads + counts.0, digests + counts.1);
     }
-    let (mut rows, mut total) = (Vec::new(), 0);
+    let mut rows = Vec::new();
+    let mut total = 0;
     for (name, size, count) in [
         ("(pfs_thread)", HISTORY_BYTES_MAX, threads),
         ("events_statements_summary_by_digest", SUMMARY_BYTES, digests),

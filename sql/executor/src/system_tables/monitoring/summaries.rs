@@ -92,7 +92,8 @@ impl Grouping {
 
     /// Returns the columns that name a group.
     fn columns(self, group: Actor) -> NamedRow {
-        let (user, host) = (("USER", opt_string(group.user)), ("HOST", opt_string(group.host)));
+        let user = ("USER", opt_string(group.user));
+        let host = ("HOST", opt_string(group.host));
         match self {
             Grouping::Thread => vec![("THREAD_ID", opt_uint(group.thread))],
             Grouping::Account => vec![user, host],

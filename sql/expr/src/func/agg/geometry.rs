@@ -20,7 +20,8 @@ const NAME: &str = "st_collect";
 const RESULT_MEMORY_FACTOR: usize = 4;
 
 pub fn resolve(ctx: &EvalContext, call: AggregateCall) -> ResolvedAggregate {
-    let (distinct, systems) = (call.distinct, ctx.spatial_systems.clone());
+    let distinct = call.distinct;
+    let systems = ctx.spatial_systems.clone();
     let new = move || Collector { distinct, systems: systems.clone(), values: Vec::new() };
     ResolvedAggregate {
         udaf: Udaf::collecting(NAME, DataType::Binary, new),
@@ -57,7 +58,9 @@ impl Collector {
 
     fn collection(&self) -> Result<Option<Vec<u8>>> {
         let error = |error| sql_error(error, NAME);
-        let (mut seen, mut shapes, mut first_srid) = (AHashSet::new(), Vec::new(), None);
+        let mut seen = AHashSet::new();
+        let mut shapes = Vec::new();
+        let mut first_srid = None;
         for value in self.values().filter(|value| !self.distinct || seen.insert(*value)) {
             let srs = Stored::srid_of(value).and_then(|srid| self.systems.require(srid)).map_err(error)?;
             let Geometry { srid, shape } = Geometry::decode(value).map_err(error)?;

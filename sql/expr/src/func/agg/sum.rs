@@ -34,7 +34,8 @@ pub fn resolve(ctx: &EvalContext, call: AggregateCall) -> ResolvedAggregate {
         let increment = if is_avg { ctx.div_precision_increment } else { 0 };
         FieldType::double().with_decimals((from.decimals + increment).min(NOT_FIXED_DECIMALS))
     } else {
-        let (precision, scale) = (coercion::precision_of(&arg), from.decimal_scale());
+        let precision = coercion::precision_of(&arg);
+        let scale = from.decimal_scale();
         if is_avg {
             let increment = ctx.div_precision_increment;
             FieldType::decimal(precision + u32::from(increment), scale.saturating_add(increment))
@@ -42,7 +43,8 @@ pub fn resolve(ctx: &EvalContext, call: AggregateCall) -> ResolvedAggregate {
             FieldType::decimal(precision + 22, scale)
         }
     };
-    let (name, scale) = (if is_avg { "avg" } else { "sum" }, from.decimal_scale());
+    let name = if is_avg { "avg" } else { "sum" };
+    let scale = from.decimal_scale();
     let exact_sum = DataType::Decimal256(STATE_PRECISION, scale as i8);
     let (totals, sum) = match from.family() {
         Family::Double => (Totals::Double(Vec::new()), DataType::Float64),
@@ -140,7 +142,8 @@ impl SumAccumulator {
     /// Adds one value per row. Dispatch on the input and sum types happens outside the loop.
     fn add_all<V: Copy + Into<i128>>(&mut self, values: &[V], groups: &[usize]) -> DfResult<()> {
         let rows = groups.iter().copied().zip(values.iter().map(|value| (*value).into()));
-        let (counts, mut overflows) = (&mut self.counts[..], false);
+        let counts = &mut self.counts[..];
+        let mut overflows = false;
         match &mut self.totals {
             Totals::Small(totals) => rows.for_each(|(group, value): (usize, i128)| {
                 let (total, overflow) = totals[group].overflowing_add(value);

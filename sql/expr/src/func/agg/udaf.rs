@@ -51,7 +51,8 @@ impl Udaf {
         state: Vec<DataType>,
         empty: G,
     ) -> Arc<AggregateUDF> {
-        let (mut udaf, copy) = (Udaf::new(name, result, state), empty.clone());
+        let mut udaf = Udaf::new(name, result, state);
+        let copy = empty.clone();
         udaf.single = Some(Box::new(move || -> Box<dyn Accumulator> { Box::new(SingleGroup(copy.clone())) }));
         udaf.groups = Some(Box::new(move || -> Box<dyn GroupsAccumulator> { Box::new(empty.clone()) }));
         Arc::new(AggregateUDF::from(udaf))

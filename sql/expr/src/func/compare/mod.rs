@@ -187,7 +187,8 @@ fn sort_key_vector(scope: &CallContext<'_>, args: &[EvalValue], rows: usize) -> 
         return Some(Err(error.into()));
     }
     let mut builder = BinaryBuilder::with_capacity(rows, bytes);
-    let (mut key, mut previous) = (Vec::new(), None::<&str>);
+    let mut key = Vec::new();
+    let mut previous = None::<&str>;
     for text in strings {
         match text {
             None => builder.append_null(),

@@ -46,7 +46,8 @@ pub static IN_RUNTIME_FILTER: ScalarFunction = ScalarFunction::with_nulls("in_ke
 /// Builds an expression that tests `key` against the filter that `filter` evaluates to.
 #[must_use]
 pub fn may_contain(key: Expr, filter: Expr) -> Expr {
-    let (args, field_type) = (vec![key, filter], FieldType::boolean());
+    let args = vec![key, filter];
+    let field_type = FieldType::boolean();
     Expr::call(&IN_RUNTIME_FILTER, args, field_type, Collation::Binary)
 }
 
@@ -221,7 +222,8 @@ fn select(scope: &CallContext<'_>, rows: &RecordBatch, selection: &BooleanBuffer
     let [Expr::Column { index, .. }, Expr::Param { index: slot, .. }] = &scope.call.args[..] else {
         return None;
     };
-    let (keys, filter) = (rows.columns().get(*index)?, KeyFilter::parse(scope.ctx.params.get(*slot)?)?);
+    let keys = rows.columns().get(*index)?;
+    let filter = KeyFilter::parse(scope.ctx.params.get(*slot)?)?;
     let codes: &[u64] = match keys.data_type() {
         DataType::Int64 => keys.as_primitive::<Int64Type>().values().inner().typed_data(),
         DataType::UInt64 => keys.as_primitive::<UInt64Type>().values().inner().typed_data(),

@@ -43,7 +43,8 @@ fn is_number(expr: &Expr) -> bool {
 
 /// Chooses the comparison type for two operands by MySQL's rules.
 fn compare_as(ctx: &EvalContext, a: &Expr, b: &Expr, name: &str) -> Result<CompareAs> {
-    let (fa, fb) = (a.field_type().family(), b.field_type().family());
+    let fa = a.field_type().family();
+    let fb = b.field_type().family();
     let fsp = a.field_type().fsp().max(b.field_type().fsp());
     let is_text = |f: Family| matches!(f, Family::String | Family::Enum);
     let pair = (fa, fb);
@@ -407,9 +408,10 @@ fn round_fixed_doubles(ctx: &EvalContext, a: Expr, b: Expr) -> Result<(Expr, Exp
     let round = |expr: Expr| {
         let is_computed = matches!(expr.function_name(), Some("+" | "-" | "*"))
             || (has_exact_operand && matches!(&expr, Expr::Column { name, .. } if name.is_empty()));
-        match is_computed && expr.field_type().family() == Family::Double {
-            true => registry::resolve(ctx, "round", vec![expr, Expr::int(of_a.max(of_b).into())]),
-            false => Ok(expr),
+        if is_computed && expr.field_type().family() == Family::Double {
+            registry::resolve(ctx, "round", vec![expr, Expr::int(of_a.max(of_b).into())])
+        } else {
+            Ok(expr)
         }
     };
     Ok((round(a)?, round(b)?))
@@ -446,9 +448,12 @@ fn compare(
     let decimal = if kind == CompareAs::Decimal { decimal_type(&[&a, &b]) } else { FieldType::null() };
     let collation = if let CompareAs::String(collation) = kind { collation } else { Collation::Binary };
     let separate_scales = kind == CompareAs::Decimal && exceeds_decimal_precision(&a, &b);
-    let convert = |e: Expr| match separate_scales {
-        true => to_decimal_keeping_scale(ctx, e),
-        false => fold_constant(ctx, convert_to(ctx, e, &kind, &decimal)),
+    let convert = |e: Expr| {
+        if separate_scales {
+            to_decimal_keeping_scale(ctx, e)
+        } else {
+            fold_constant(ctx, convert_to(ctx, e, &kind, &decimal))
+        }
     };
     let args = vec![convert(a), convert(b)];
     let entry = registry::lookup(name).ok_or_else(|| Error::internal(format!("no comparison {name}")))?;
@@ -511,18 +516,20 @@ pub(crate) fn resolve_between(ctx: &EvalContext, _: &'static FunctionEntry, args
     let is_numeric_column = is_column(&args[0]) && is_number(&families[0]);
     let mixed = texts > 0 && families.iter().any(is_number) && !is_numeric_column;
     let as_number = mixed && families.iter().all(|family| is_text(family) || is_number(family));
-    let args: Vec<Expr> = match as_number {
-        true => args.into_iter().map(|arg| registry::to_double(registry::to_number(arg))).collect(),
+    let args: Vec<Expr> = if as_number {
+        args.into_iter().map(|arg| registry::to_double(registry::to_number(arg))).collect()
+    } else if families[0] == Family::String && families.contains(&Family::Time) {
         // One date among the bounds makes the other bound a date too.
-        false if families[0] == Family::String && families.contains(&Family::Time) => {
-            let as_date = |(position, arg): (usize, Expr)| match position > 0 && arg.field_type().is_string()
-            {
-                true => convert_to(ctx, arg, &CompareAs::Time(6), &FieldType::null()),
-                false => arg,
-            };
-            args.into_iter().enumerate().map(as_date).collect()
-        }
-        false => args,
+        let as_date = |(position, arg): (usize, Expr)| {
+            if position > 0 && arg.field_type().is_string() {
+                convert_to(ctx, arg, &CompareAs::Time(6), &FieldType::null())
+            } else {
+                arg
+            }
+        };
+        args.into_iter().enumerate().map(as_date).collect()
+    } else {
+        args
     };
     let [x, low, high] =
         <[Expr; 3]>::try_from(args).map_err(|_| Error::WrongParamCount { function: "between".into() })?;

@@ -70,8 +70,9 @@ fn derive_key(scope: &CallContext<'_>, args: &[Datum], length: usize) -> Result<
         }
         return Ok(cipher::folded_key(&key, length));
     }
-    let (method, salt, extra) =
-        (kdf_option(scope, args, 3)?, kdf_option(scope, args, 4)?, kdf_option(scope, args, 5)?);
+    let method = kdf_option(scope, args, 3)?;
+    let salt = kdf_option(scope, args, 4)?;
+    let extra = kdf_option(scope, args, 5)?;
     match &method[..] {
         b"hkdf" => Ok(cipher::hkdf(&key, &salt, &extra, length)),
         b"pbkdf2_hmac" => {

@@ -275,7 +275,8 @@ fn inet6_ntoa(scope: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {
 /// IPv4 address is written in dotted form.
 fn ipv6_text(address: Ipv6Addr) -> String {
     let groups = address.segments();
-    let (mut best, mut run) = (0..0, 0..0);
+    let mut best = 0..0;
+    let mut run = 0..0;
     for (index, group) in groups.iter().enumerate() {
         run = if *group != 0 { index + 1..index + 1 } else { run.start..index + 1 };
         if run.len() > best.len() {

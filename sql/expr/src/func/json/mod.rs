@@ -138,10 +138,7 @@ pub(super) fn path(value: &Datum) -> Result<JsonPath> {
 /// Parses a path that may not contain wildcards or ranges.
 pub(super) fn single_value_path(value: &Datum) -> Result<JsonPath> {
     let path = path(value)?;
-    match path.has_wildcard() {
-        true => Err(Error::JsonPathWildcard),
-        false => Ok(path),
-    }
+    if path.has_wildcard() { Err(Error::JsonPathWildcard) } else { Ok(path) }
 }
 
 /// Converts an argument to a JSON value without parsing it.
@@ -282,10 +279,12 @@ fn object(scope: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {
 ///
 /// Returns error 3158 for NULL and error 3144 for a binary string.
 pub fn member_name(value: &Datum, ty: &FieldType) -> Result<String> {
-    match value.is_null() {
-        true => Err(Error::NullJsonMemberName),
-        false if ty.is_binary_string() => Err(Error::BinaryJsonString),
-        false => Ok(crate::types::format::to_text(value, ty)),
+    if value.is_null() {
+        Err(Error::NullJsonMemberName)
+    } else if ty.is_binary_string() {
+        Err(Error::BinaryJsonString)
+    } else {
+        Ok(crate::types::format::to_text(value, ty))
     }
 }
 

@@ -57,17 +57,20 @@ pub fn call(
 ///
 /// Returns error 1292 if the default is not a value of the type, and error 1690 if it is out of range.
 pub fn check_default(ctx: &EvalContext, default: &Expr, to: &FieldType) -> Result<()> {
-    let (value, from) = (default.eval_scalar(ctx)?, default.field_type());
+    let value = default.eval_scalar(ctx)?;
+    let from = default.field_type();
     let text = to_text(&value, from);
     let (number, consumed) = parse_decimal(&text);
     let is_year = to.tp == MysqlType::Year;
     let rules = DateRules { no_zero_date: true, no_zero_in_date: true, allow_invalid: false };
     let (kind, fits) = match to.family() {
         Family::Int if consumed != Consumed::All || number.rescale(0) != number => {
-            let kind = match to.unsigned {
-                _ if is_year => "YEAR",
-                true => "INTEGER UNSIGNED",
-                false => "INTEGER SIGNED",
+            let kind = if is_year {
+                "YEAR"
+            } else if to.unsigned {
+                "INTEGER UNSIGNED"
+            } else {
+                "INTEGER SIGNED"
             };
             return Err(Error::TruncatedWrongValue { kind, value: text });
         }
@@ -158,7 +161,8 @@ fn error_type_name(ty: &FieldType) -> &'static str {
 }
 
 fn convert_value(scope: &CallContext<'_>, value: &Json) -> Option<Datum> {
-    let (ctx, to) = (scope.ctx, scope.return_type());
+    let ctx = scope.ctx;
+    let to = scope.return_type();
     match to.family() {
         Family::Json => Some(Datum::Bytes(value.to_bytes())),
         Family::Int if to.tp == MysqlType::Year => match scalar::to_integer(value)? {
@@ -182,9 +186,10 @@ fn convert_value(scope: &CallContext<'_>, value: &Json) -> Option<Datum> {
         Family::Time | Family::Duration => temporal(ctx, value, to),
         _ => {
             let text = value.to_unquoted();
-            let fits = match to.is_binary_string() {
-                true => text.len() as u64 <= u64::from(to.flen),
-                false => text.chars().count() as u64 <= u64::from(to.flen),
+            let fits = if to.is_binary_string() {
+                text.len() as u64 <= u64::from(to.flen)
+            } else {
+                text.chars().count() as u64 <= u64::from(to.flen)
             };
             let text =
                 if to.is_binary_string() { Datum::Bytes(text.into_bytes()) } else { Datum::String(text) };

@@ -175,7 +175,8 @@ fn substr(scope: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {
 
 fn replace(scope: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {
     let regex = compile_args(scope, args, 5)?;
-    let (subject, replacement) = (text(&args[0]), text(&args[2]));
+    let subject = text(&args[0]);
+    let replacement = text(&args[2]);
     let from = offset(subject, args.get(3))?;
     // A negative occurrence means the first.
     let target_occurrence = args.get(4).map_or(0, |arg| if int(arg) < 0 { 1 } else { int(arg) });

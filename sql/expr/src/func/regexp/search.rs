@@ -56,9 +56,10 @@ fn match_error(error: pcre2::Error) -> Error {
 
 /// Returns whether the subject contains a match.
 pub(super) fn is_match(regex: &Arc<Regex>, subject: &str) -> Result<bool> {
-    match may_be_slow(regex, subject) {
-        true => Ok(nth_match(regex, subject, 0, 1)?.is_some()),
-        false => regex.is_match(subject.as_bytes()).map_err(match_error),
+    if may_be_slow(regex, subject) {
+        Ok(nth_match(regex, subject, 0, 1)?.is_some())
+    } else {
+        regex.is_match(subject.as_bytes()).map_err(match_error)
     }
 }
 
@@ -120,11 +121,13 @@ fn spawn_search(
             THREADS.fetch_sub(1, Ordering::Relaxed);
         }
     }
-    let (running, slot) = (THREADS.fetch_add(1, Ordering::Relaxed), ThreadSlot);
+    let running = THREADS.fetch_add(1, Ordering::Relaxed);
+    let slot = ThreadSlot;
     if running >= THREADS_MAX {
         return None;
     }
-    let (regex, subject) = (Arc::clone(regex), subject.to_owned());
+    let regex = Arc::clone(regex);
+    let subject = subject.to_owned();
     let (sender, receiver) = sync_channel(QUEUED_MATCHES_MAX.min(count_max));
     let work = move || {
         let _slot = slot;
@@ -140,7 +143,8 @@ fn spawn_search(
 
 /// Iterates over the matches on the calling thread. An error ends the iteration.
 fn search(regex: &Regex, subject: &str, from: usize) -> impl Iterator<Item = Result<RegexMatch>> {
-    let (mut next, mut locations) = (Some(from), regex.capture_locations());
+    let mut next = Some(from);
+    let mut locations = regex.capture_locations();
     std::iter::from_fn(move || {
         checkpoint(MATCH_STEPS);
         let matched = match regex.captures_read_at(&mut locations, subject.as_bytes(), next.take()?) {
@@ -149,9 +153,10 @@ fn search(regex: &Regex, subject: &str, from: usize) -> impl Iterator<Item = Res
         };
         let span = (matched.start(), matched.end());
         // After an empty match, advance by one character.
-        next = match span.1 > span.0 {
-            true => Some(span.1),
-            false => subject[span.1..].chars().next().map(|c| span.1 + c.len_utf8()),
+        next = if span.1 > span.0 {
+            Some(span.1)
+        } else {
+            subject[span.1..].chars().next().map(|c| span.1 + c.len_utf8())
         };
         let groups = (0..locations.len()).map(|number| locations.get(number)).collect();
         Some(Ok(RegexMatch { span, groups }))

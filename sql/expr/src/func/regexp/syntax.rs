@@ -78,7 +78,9 @@ pub fn translate(pattern: &str, options: RegexOptions) -> Result<String> {
 
 /// Counts the capturing groups, `(` and `(?<name>`, outside of sets and escapes.
 fn count_captures(chars: &[char]) -> usize {
-    let (mut count, mut pos, mut set_depth) = (0, 0, 0usize);
+    let mut count = 0;
+    let mut pos = 0;
+    let mut set_depth = 0usize;
     while pos < chars.len() {
         match chars[pos] {
             '\\' => pos += 1,
@@ -201,7 +203,8 @@ impl Translator {
             return Err(self.syntax_error());
         }
         let min = self.number().ok_or(Error::RegexpBadInterval)?;
-        let (mut max, mut bounded) = (min, true);
+        let mut max = min;
+        let mut bounded = true;
         if self.eat(",") {
             match self.number() {
                 Some(number) => max = number,
@@ -275,7 +278,9 @@ impl Translator {
 
     /// Translates `(?i)`, which applies to the rest of the group, or `(?i:…)`.
     fn inline_flags(&mut self, first: char) -> Result<()> {
-        let (mut flags, mut on, mut next) = (self.flags, true, Some(first));
+        let mut flags = self.flags;
+        let mut on = true;
+        let mut next = Some(first);
         let mut insensitive = None;
         loop {
             match next {
@@ -397,7 +402,8 @@ impl Translator {
     }
 
     fn digits(&mut self, radix: u32, min: usize, max: usize) -> Result<u32> {
-        let (mut code, mut count) = (0, 0);
+        let mut code = 0;
+        let mut count = 0;
         while let Some(digit) = self.peek().filter(|_| count < max).and_then(|c| c.to_digit(radix)) {
             code = code * radix + digit;
             count += 1;

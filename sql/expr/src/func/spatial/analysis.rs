@@ -116,7 +116,8 @@ fn distance_sphere(a: &Args<'_>) -> Outcome {
 }
 
 fn buffer_strategy(a: &Args<'_>) -> Outcome {
-    let (name, points) = (a.bytes(0), a.optional_real(1));
+    let name = a.bytes(0);
+    let points = a.optional_real(1);
     let strategy = algorithm::buffer_strategy(name, points)?;
     let limit = a.scope.ctx.max_points_in_geometry;
     // The number of a miter join is a ratio, not a number of points.

@@ -180,7 +180,8 @@ impl<'a> Evaluator<'a> {
     }
 
     fn run_body(&self, values: &[Datum]) -> Outcome {
-        let (slots, absent) = ([OnceCell::new(), OnceCell::new()], Operand::new(Shape::EMPTY, Srs::UNITLESS));
+        let slots = [OnceCell::new(), OnceCell::new()];
+        let absent = Operand::new(Shape::EMPTY, Srs::UNITLESS);
         let first = self.operand(0, values, &slots[0])?.unwrap_or(&absent);
         let second = self.operand(1, values, &slots[1])?;
         if let Some(second) = second.filter(|second| second.srs.id() != first.srs.id()) {
@@ -198,7 +199,8 @@ impl<'a> Evaluator<'a> {
     }
 
     fn eval(&self, values: &[Datum]) -> Result<Datum> {
-        let (ctx, function) = (self.scope.ctx, self.scope.call.func.name);
+        let ctx = self.scope.ctx;
+        let function = self.scope.call.func.name;
         let size = |value: &Datum| value.as_bytes().map_or(0, <[u8]>::len);
         let args_bytes: usize = values.iter().map(size).sum();
         let mut reservation = None;

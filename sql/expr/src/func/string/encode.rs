@@ -41,10 +41,8 @@ fn resolve_hex(ctx: &EvalContext, entry: &'static FunctionEntry, mut args: Vec<E
         _ => registry::to_string(ctx, arg, None),
     };
     let collation = ctx.connection_collation;
-    let flen = match arg.field_type().is_string() {
-        true => arg.field_type().display_bytes().saturating_mul(2),
-        false => 16,
-    };
+    let flen =
+        if arg.field_type().is_string() { arg.field_type().display_bytes().saturating_mul(2) } else { 16 };
     Ok(entry.call(vec![arg], FieldType::varchar(flen, collation), collation))
 }
 
@@ -107,7 +105,8 @@ fn resolve_conv(ctx: &EvalContext, entry: &'static FunctionEntry, args: Vec<Expr
 }
 
 fn conv(scope: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {
-    let (from, to) = (int(&args[1]), int(&args[2]));
+    let from = int(&args[1]);
+    let to = int(&args[2]);
     let in_range = |base: i64| (2..=36).contains(&base.unsigned_abs());
     if !in_range(from) || !in_range(to) || bytes(&args[0]).is_empty() {
         return Ok(Datum::Null);

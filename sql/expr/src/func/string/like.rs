@@ -181,7 +181,8 @@ impl Pattern {
             return (0..rows).map(|row| i64::from(self.matches(texts.get(row)))).collect();
         };
         let (offsets, bytes) = texts.offsets_and_bytes();
-        let (mut results, mut lower) = (Vec::with_capacity(rows), Vec::<u8>::new());
+        let mut results = Vec::with_capacity(rows);
+        let mut lower = Vec::<u8>::new();
         for first in (0..rows).step_by(SEARCH_ROWS) {
             let end = rows.min(first + SEARCH_ROWS);
             let position = |row: usize| (offsets[row] - offsets[first]) as usize;
@@ -189,9 +190,11 @@ impl Pattern {
             lower.extend(
                 bytes[offsets[first] as usize..offsets[end] as usize].iter().map(u8::to_ascii_lowercase),
             );
-            let (is_ascii, mut found) = (lower.is_ascii(), longest.find(&lower));
+            let is_ascii = lower.is_ascii();
+            let mut found = longest.find(&lower);
             for row in first..end {
-                let (from, to) = (position(row), position(row + 1));
+                let from = position(row);
+                let to = position(row + 1);
                 if found.is_some_and(|at| at < from) {
                     found = longest.find(&lower[from..]).map(|at| from + at);
                 }
@@ -207,7 +210,8 @@ impl Pattern {
 
     /// Matches the pattern. Backtracking to the most recent `%` is sufficient.
     fn run(&self, len: usize, char_at: impl Fn(usize) -> char) -> bool {
-        let (mut pos, mut token) = (0, 0);
+        let mut pos = 0;
+        let mut token = 0;
         let mut retry: Option<(usize, usize)> = None;
         loop {
             let matched = match self.tokens.get(token) {

@@ -307,7 +307,9 @@ fn find(haystack: &[u8], needle: &[u8], from: usize) -> Option<usize> {
 }
 
 fn substring_index(scope: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {
-    let (subject, delimiter, count) = (bytes(&args[0]), bytes(&args[1]), int(&args[2]));
+    let subject = bytes(&args[0]);
+    let delimiter = bytes(&args[1]);
+    let count = int(&args[2]);
     if delimiter.is_empty() || count == 0 {
         return Ok(output(scope, Vec::new()));
     }
@@ -385,7 +387,8 @@ fn pad(scope: &CallContext<'_>, args: &[Datum], function: &'static str, before: 
     if requested < 0 {
         return Ok(Datum::Null);
     }
-    let (target_len, current_len) = (size(&args[1]), char_count(&args[0]));
+    let target_len = size(&args[1]);
+    let current_len = char_count(&args[0]);
     if target_len <= current_len {
         return Ok(output(scope, char_slice(&args[0], 0, target_len).to_vec()));
     }
@@ -393,12 +396,14 @@ fn pad(scope: &CallContext<'_>, args: &[Datum], function: &'static str, before: 
         return Ok(output(scope, bytes(&args[0]).to_vec()));
     }
     // Upper bound of the result size in bytes.
-    let bytes_max = match scope.return_type().is_binary_string() {
-        true => target_len,
-        false => target_len.saturating_mul(scope.collation().charset().char_bytes_max() as usize),
+    let bytes_max = if scope.return_type().is_binary_string() {
+        target_len
+    } else {
+        target_len.saturating_mul(scope.collation().charset().char_bytes_max() as usize)
     };
     output_within_limit(scope, function, bytes_max, || {
-        let (fill, value) = (padding(&args[2], target_len - current_len), bytes(&args[0]));
+        let fill = padding(&args[2], target_len - current_len);
+        let value = bytes(&args[0]);
         if before { [&fill, value].concat() } else { [value, &fill].concat() }
     })
 }
@@ -412,7 +417,9 @@ fn rpad(scope: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {
 }
 
 fn replace(scope: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {
-    let (subject, from, to) = (bytes(&args[0]), bytes(&args[1]), bytes(&args[2]));
+    let subject = bytes(&args[0]);
+    let from = bytes(&args[1]);
+    let to = bytes(&args[2]);
     if from.is_empty() {
         return Ok(output(scope, subject.to_vec()));
     }
@@ -435,7 +442,9 @@ fn replace(scope: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {
 }
 
 fn insert(scope: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {
-    let (position, len, total) = (int(&args[1]), int(&args[2]), char_count(&args[0]));
+    let position = int(&args[1]);
+    let len = int(&args[2]);
+    let total = char_count(&args[0]);
     if position < 1 || position as u64 > total as u64 {
         return Ok(output(scope, bytes(&args[0]).to_vec()));
     }
@@ -468,7 +477,8 @@ fn position(collation: Collation, needle: &Datum, haystack: &Datum, from: usize)
         };
         return chars as i64 + 1;
     }
-    let (needle, subject) = (bytes(needle), bytes(haystack));
+    let needle = bytes(needle);
+    let subject = bytes(haystack);
     let is_text = matches!(haystack, Datum::String(_));
     // The offsets at which characters start: all but UTF-8 continuation bytes.
     let offsets = || {
@@ -512,7 +522,8 @@ fn space(scope: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {
 }
 
 fn find_in_set(scope: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {
-    let (needle, list) = (bytes(&args[0]), bytes(&args[1]));
+    let needle = bytes(&args[0]);
+    let list = bytes(&args[1]);
     if list.is_empty() {
         return Ok(Datum::Int(0));
     }
@@ -558,7 +569,8 @@ fn make_set(scope: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {
 
 fn export_set(scope: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {
     let bits = int(&args[0]) as u64;
-    let (on, off) = (bytes(&args[1]), bytes(&args[2]));
+    let on = bytes(&args[1]);
+    let off = bytes(&args[2]);
     let separator = args.get(3).map_or(&b","[..], bytes);
     let requested = args.get(4).map_or(64, int);
     let bit_count = if (0..=64).contains(&requested) { requested as usize } else { 64 };

@@ -36,12 +36,14 @@ const POLL_INTERVAL: Duration = Duration::from_millis(10);
 const SOURCE_ARGS: &[Arg] = &[Arg::Str, Arg::Int, Arg::Real, Arg::Str];
 
 fn subset(_: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {
-    let (candidate, superset) = (GtidSet::parse(text(&args[0]))?, GtidSet::parse(text(&args[1]))?);
+    let candidate = GtidSet::parse(text(&args[0]))?;
+    let superset = GtidSet::parse(text(&args[1]))?;
     Ok(Datum::bool(candidate.is_subset(&superset)))
 }
 
 fn subtract(_: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {
-    let (from, removed) = (GtidSet::parse(text(&args[0]))?, GtidSet::parse(text(&args[1]))?);
+    let from = GtidSet::parse(text(&args[0]))?;
+    let removed = GtidSet::parse(text(&args[1]))?;
     Ok(Datum::String(from.subtract(&removed).to_string()))
 }
 

@@ -45,13 +45,12 @@ fn format_quantity(value: &Datum, units: &[(f64, &str)], smallest: &str, width: 
         None => format!("{:>width$} {smallest}", value.trunc()),
         Some((unit, name)) => {
             let amount = value / unit;
-            match amount.abs() >= 100_000.0 {
-                true => {
-                    let text = format!("{amount:.2e}");
-                    let (digits, exponent) = text.split_once('e').unwrap_or((&text, "0"));
-                    format!("{digits}e+{exponent:0>2} {name}")
-                }
-                false => format!("{amount:.2} {name}"),
+            if amount.abs() >= 100_000.0 {
+                let text = format!("{amount:.2e}");
+                let (digits, exponent) = text.split_once('e').unwrap_or((&text, "0"));
+                format!("{digits}e+{exponent:0>2} {name}")
+            } else {
+                format!("{amount:.2} {name}")
             }
         }
     })

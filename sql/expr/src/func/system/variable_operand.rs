@@ -61,9 +61,10 @@ pub(crate) fn widen_operands(ctx: &EvalContext, function: &str, mut args: Vec<Ex
     }
     let has = |family: Family| operands(function, &args).any(|arg| arg.field_type().family() == family);
     let is_decimal = |arg: &&Expr| arg.field_type().family() == Family::Decimal;
-    let scale = match function == "*" && args.iter().filter(is_decimal).any(is_variable) {
-        true => Some(FACTOR_SCALE),
-        false => operands(function, &args).filter(is_decimal).map(|arg| arg.field_type().decimals).max(),
+    let scale = if function == "*" && args.iter().filter(is_decimal).any(is_variable) {
+        Some(FACTOR_SCALE)
+    } else {
+        operands(function, &args).filter(is_decimal).map(|arg| arg.field_type().decimals).max()
     };
     let to = match scale {
         _ if has(Family::Double) || (is_operator && has(Family::String)) => FieldType::double(),
@@ -75,9 +76,8 @@ pub(crate) fn widen_operands(ctx: &EvalContext, function: &str, mut args: Vec<Ex
 
 fn widen_all(ctx: &EvalContext, function: &str, args: Vec<Expr>, to: &FieldType) -> Result<Vec<Expr>> {
     let count = args.len();
-    let convert = |(index, arg): (usize, Expr)| match is_operand(function, index, count) {
-        true => widen(ctx, arg, to),
-        false => Ok(arg),
+    let convert = |(index, arg): (usize, Expr)| {
+        if is_operand(function, index, count) { widen(ctx, arg, to) } else { Ok(arg) }
     };
     args.into_iter().enumerate().map(convert).collect()
 }

@@ -200,7 +200,8 @@ fn months_between(a: Time, b: Time) -> i64 {
 
 fn timestampdiff(scope: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {
     let unit = unit_arg(&scope.call.args[0])?;
-    let (a, b) = (as_time(&args[1]), as_time(&args[2]));
+    let a = as_time(&args[1]);
+    let b = as_time(&args[2]);
     if a.has_zero_in_date() || b.has_zero_in_date() {
         return Ok(Datum::Null);
     }
@@ -213,7 +214,8 @@ fn timestampdiff(scope: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {
 }
 
 fn datediff(_: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {
-    let (a, b) = (as_time(&args[0]), as_time(&args[1]));
+    let a = as_time(&args[0]);
+    let b = as_time(&args[1]);
     if a.has_zero_in_date() || b.has_zero_in_date() {
         return Ok(Datum::Null);
     }
@@ -249,16 +251,18 @@ const TIME_NUMBER_MAX: i64 = 8_385_959;
 
 /// Returns an argument in microseconds, and whether it is a datetime (counted from day 0) rather than a TIME.
 fn micros_arg(scope: &CallContext<'_>, args: &[Datum], index: usize) -> Result<Option<(i64, bool)>> {
-    let (value, ty) = (&args[index], scope.arg_type(index));
+    let value = &args[index];
+    let ty = scope.arg_type(index);
     Ok(match value {
         Datum::Duration(d) => Some((d.0, false)),
         Datum::Time(t) => Some((t.to_micros(), true)),
         number if ty.is_numeric() => {
             let int_part = convert::to_decimal(scope.ctx, number, ty)?.truncate(0).to_i64().0;
-            match int_part > TIME_NUMBER_MAX {
-                true => convert::to_time(scope.ctx, number, ty, 6, DateRules::fuzzy())?
-                    .map(|time| (time.to_micros(), true)),
-                false => convert::to_duration(scope.ctx, number, ty, 6)?.map(|time| (time.0, false)),
+            if int_part > TIME_NUMBER_MAX {
+                convert::to_time(scope.ctx, number, ty, 6, DateRules::fuzzy())?
+                    .map(|time| (time.to_micros(), true))
+            } else {
+                convert::to_duration(scope.ctx, number, ty, 6)?.map(|time| (time.0, false))
             }
         }
         other => {
@@ -355,7 +359,8 @@ fn timestamp(_: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {
 }
 
 fn makedate(_: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {
-    let (year, day) = (int(&args[0]), int(&args[1]));
+    let year = int(&args[0]);
+    let day = int(&args[1]);
     if !(1..=i64::from(u32::MAX)).contains(&day) || !(0..=9999).contains(&year) {
         return Ok(Datum::Null);
     }
@@ -395,7 +400,9 @@ fn seconds_as_micros(scope: &CallContext<'_>, value: &Datum) -> i64 {
 }
 
 fn maketime(scope: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {
-    let (hour, minute, micros) = (int(&args[0]), int(&args[1]), seconds_as_micros(scope, &args[2]));
+    let hour = int(&args[0]);
+    let minute = int(&args[1]);
+    let micros = seconds_as_micros(scope, &args[2]);
     // Fractional seconds may round up to a full minute.
     let is_minute = micros == 60_000_000 && !matches!(args[2], Datum::Int(_) | Datum::UInt(_));
     if !(0..60).contains(&minute) || !((0..60_000_000).contains(&micros) || is_minute) {
@@ -417,7 +424,8 @@ fn time_to_sec(_: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {
 /// Converts a YYMM or YYYYMM period to months since year 0.
 fn period_months(scope: &CallContext<'_>, value: &Datum) -> Result<i64> {
     let period = int(value);
-    let (mut year, month) = (period / 100, period % 100);
+    let mut year = period / 100;
+    let month = period % 100;
     if period <= 0 || period > i64::from(u32::MAX) || !(1..=12).contains(&month) {
         return Err(Error::WrongArguments { to: scope.call.func.name.into() });
     }

@@ -486,7 +486,9 @@ fn extract(scope: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {
     let (sign, fields) = match &args[1] {
         Datum::Duration(d) => {
             let sign = if d.is_negative() { -1 } else { 1 };
-            let (h, m, s) = (i64::from(d.hours()), i64::from(d.minutes()), i64::from(d.seconds()));
+            let h = i64::from(d.hours());
+            let m = i64::from(d.minutes());
+            let s = i64::from(d.seconds());
             (sign, [0, 0, 0, h, m, s, i64::from(d.micros())])
         }
         other => {

@@ -145,7 +145,9 @@ fn to_latest(scope: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {
 /// Converts a local time, preserving its order relative to all TIMESTAMP values. A date that does not exist,
 /// such as 2024-02-00, counts as the start of the next one that does.
 fn to_instant(local: Time, convert: impl Fn(Time) -> Time) -> Time {
-    let (year, month, day) = (local.year(), local.month(), local.day());
+    let year = local.year();
+    let month = local.month();
+    let day = local.day();
     if !(1969..=2038).contains(&year) {
         return local;
     }

@@ -169,7 +169,8 @@ impl Interval {
             let parts = time.parts();
             let total = i64::from(parts.year) * 12 + i64::from(parts.month) - 1;
             let total = total.checked_add(self.months).filter(|t| (0..120_000).contains(t))?;
-            let (year, month) = ((total / 12) as u32, (total % 12) as u32 + 1);
+            let year = (total / 12) as u32;
+            let month = (total % 12) as u32 + 1;
             let day = parts.day.min(days_in_month(year, month));
             return Some(crate::types::time::Parts { year, month, day, ..parts }.pack());
         }

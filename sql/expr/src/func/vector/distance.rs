@@ -101,9 +101,10 @@ fn wrong_arguments(function: &str) -> Error {
 /// Parses a string in brackets. Any other string is a stored vector, which some drivers bind as text.
 fn from_string(_: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {
     let text = text(&args[0]).trim();
-    match text.starts_with('[') && text.ends_with(']') {
-        true => parse(text).map(Datum::Bytes).ok_or_else(|| invalid(text)),
-        false => Ok(Datum::Bytes(bytes(&args[0]).to_vec())),
+    if text.starts_with('[') && text.ends_with(']') {
+        parse(text).map(Datum::Bytes).ok_or_else(|| invalid(text))
+    } else {
+        Ok(Datum::Bytes(bytes(&args[0]).to_vec()))
     }
 }
 
@@ -123,7 +124,8 @@ impl Origin {
 
     /// Returns the distance to a stored vector, or `None` if it is undefined.
     fn distance_to(&self, vector: &[u8]) -> Result<Option<f64>> {
-        let (origin, other) = (&self.elements, checked(vector)?.as_chunks::<4>().0);
+        let origin = &self.elements;
+        let other = checked(vector)?.as_chunks::<4>().0;
         if origin.len() != other.len() {
             return Err(wrong_arguments(self.function));
         }
@@ -155,7 +157,8 @@ fn distances(scope: &CallContext<'_>, args: &[EvalValue], _: usize) -> Option<Re
     else {
         return None;
     };
-    let (column, constant) = (column.as_binary_opt::<i32>()?, constant.as_bytes()?);
+    let column = column.as_binary_opt::<i32>()?;
+    let constant = constant.as_bytes()?;
     Some(Origin::new(scope.call.func.name, constant).and_then(|origin| {
         checkpoint(column.value_data().len() / STEP_BYTES);
         let distances =
@@ -185,8 +188,8 @@ mod tests {
     fn distances_follow_their_definitions_at_every_length() {
         for length in 1..50u8 {
             let n = f64::from(length);
-            let (a, b) =
-                (stored((0..length).map(f32::from)), stored((0..length).map(|i| f32::from(i) + 2.0)));
+            let a = stored((0..length).map(f32::from));
+            let b = stored((0..length).map(|i| f32::from(i) + 2.0));
             let between =
                 |function, a: &[u8], b: &[u8]| Origin::new(function, a).unwrap().distance_to(b).unwrap();
             assert_eq!(between(EUCLIDEAN, &a, &b), Some((4.0 * n).sqrt()));

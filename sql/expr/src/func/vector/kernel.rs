@@ -12,7 +12,8 @@ pub fn sum_pairs<A: Copy, B: Copy, T>(a: &[A], b: &[B], term: impl Fn(A, B) -> T
 where
     T: Copy + Default + Add<Output = T>,
 {
-    let ((a_chunks, a_rest), (b_chunks, b_rest)) = (a.as_chunks::<LANES>(), b.as_chunks::<LANES>());
+    let (a_chunks, a_rest) = a.as_chunks::<LANES>();
+    let (b_chunks, b_rest) = b.as_chunks::<LANES>();
     let mut sums = [T::default(); LANES];
     for (a, b) in a_chunks.iter().zip(b_chunks) {
         for lane in 0..LANES {

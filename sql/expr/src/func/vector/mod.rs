@@ -88,9 +88,10 @@ fn ret_vector(_: &TypeContext<'_>) -> FieldType {
 /// Returns `WrongArguments` if it does not.
 pub fn check_args(function: &str, args: &[Expr]) -> Result<()> {
     let has_vector = args.iter().any(|arg| arg.field_type().tp == MysqlType::Vector);
-    match has_vector && !ACCEPTS_VECTORS.contains(&function) && !function.starts_with(EXTENSION_PREFIX) {
-        true => Err(Error::WrongArguments { to: function.to_owned() }),
-        false => Ok(()),
+    if has_vector && !ACCEPTS_VECTORS.contains(&function) && !function.starts_with(EXTENSION_PREFIX) {
+        Err(Error::WrongArguments { to: function.to_owned() })
+    } else {
+        Ok(())
     }
 }
 
@@ -107,9 +108,10 @@ fn invalid(input: &str) -> Error {
 
 /// Returns `bytes` if they have the length of a vector.
 fn checked(bytes: &[u8]) -> Result<&[u8]> {
-    match bytes.is_empty() || !bytes.len().is_multiple_of(4) {
-        true => Err(invalid(&String::from_utf8_lossy(bytes))),
-        false => Ok(bytes),
+    if bytes.is_empty() || !bytes.len().is_multiple_of(4) {
+        Err(invalid(&String::from_utf8_lossy(bytes)))
+    } else {
+        Ok(bytes)
     }
 }
 
@@ -119,9 +121,10 @@ fn checked(bytes: &[u8]) -> Result<&[u8]> {
 ///
 /// Returns error 6138 if it does not.
 pub fn check_shape(vector: &[u8], dimensions: usize) -> Result<()> {
-    match vector.len() == dimensions * 4 && kernel::elements(vector).all(f32::is_finite) {
-        true => Ok(()),
-        false => Err(invalid(&short_text(kernel::elements(vector)))),
+    if vector.len() == dimensions * 4 && kernel::elements(vector).all(f32::is_finite) {
+        Ok(())
+    } else {
+        Err(invalid(&short_text(kernel::elements(vector))))
     }
 }
 
@@ -176,9 +179,12 @@ fn to_text(scope: &CallContext<'_>, args: &[Datum]) -> Result<Datum> {
 
 /// Formats a vector with the fewest digits that preserve its elements.
 fn short_text(numbers: impl Iterator<Item = f32>) -> String {
-    let short = |number: f32| match number == 0.0 || (1e-5..1e15).contains(&number.abs()) {
-        true => number.to_string(),
-        false => format!("{number:e}"),
+    let short = |number: f32| {
+        if number == 0.0 || (1e-5..1e15).contains(&number.abs()) {
+            number.to_string()
+        } else {
+            format!("{number:e}")
+        }
     };
     format!("[{}]", numbers.map(short).collect::<Vec<_>>().join(","))
 }

@@ -211,7 +211,8 @@ fn min_max(
         Some(carried) => concat(&[&**carried, &*args[index]]),
         None => Ok(Arc::clone(&args[index])),
     };
-    let (values, keys) = (with_carried(0)?, with_carried(1)?);
+    let values = with_carried(0)?;
+    let keys = with_carried(1)?;
     let shift = values.len() - args[0].len();
     let compare = make_comparator(&keys, &keys, SortOptions::default())?;
     let better = |a: usize, b: usize| if max { compare(b, a).is_gt() } else { compare(b, a).is_lt() };
@@ -256,9 +257,10 @@ fn deviation(
         }
         let delta = b.1 - a.1;
         let mean = a.1 + delta * b.0 / count;
-        match b.0 == 1.0 {
-            true => (count, mean, a.2 + delta * (b.1 - mean)),
-            false => (count, mean, a.2 + b.2 + delta * delta * a.0 * b.0 / count),
+        if b.0 == 1.0 {
+            (count, mean, a.2 + delta * (b.1 - mean))
+        } else {
+            (count, mean, a.2 + b.2 + delta * delta * a.0 * b.0 / count)
         }
     };
     let row_state =
@@ -267,9 +269,10 @@ fn deviation(
     let moments = fold.slide(carry.take().unwrap_or(fold.empty), spans, |(count, _, squares)| {
         let count = if sample { count - 1.0 } else { count };
         let variance = squares / count;
-        results.push(&match count > 0.0 {
-            true => Datum::Double(if root { variance.sqrt() } else { variance }),
-            false => Datum::Null,
+        results.push(&if count > 0.0 {
+            Datum::Double(if root { variance.sqrt() } else { variance })
+        } else {
+            Datum::Null
         })
     })?;
     carry.put(moments);

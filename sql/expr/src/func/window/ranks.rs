@@ -80,7 +80,8 @@ fn by_peers<T: Clone>(rows: &WindowRows, value: impl Fn(&PeerGroup) -> T) -> Vec
             rows.before.filter(|_| partition.start == 0).unwrap_or_default();
         while let Some(peers) = peers.next_if(|peers| peers.start < partition.end) {
             number += 1;
-            let (first, end) = (before + peers.start - partition.start, before + peers.end - partition.start);
+            let first = before + peers.start - partition.start;
+            let end = before + peers.end - partition.start;
             values.resize(
                 peers.end,
                 value(&PeerGroup { first, end, number, partition_len: before + partition.len() }),
@@ -99,7 +100,8 @@ fn by_peers<T: Clone>(rows: &WindowRows, value: impl Fn(&PeerGroup) -> T) -> Vec
 pub fn ntile(buckets: usize, rows: &WindowRows) -> Result<ArrayRef> {
     let mut values: Vec<u64> = Vec::with_capacity(rows.count);
     for partition in &rows.partitions {
-        let (size, larger) = (partition.len() / buckets, partition.len() % buckets);
+        let size = partition.len() / buckets;
+        let larger = partition.len() % buckets;
         for bucket in 0..buckets.min(partition.len()) {
             values.resize(values.len() + size + usize::from(bucket < larger), bucket as u64 + 1);
         }

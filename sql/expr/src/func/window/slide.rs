@@ -29,8 +29,11 @@ impl<S: Copy, Lift: Fn(usize) -> S, Combine: Fn(S, S) -> S> WindowFold<S, Lift, 
         spans: &[FrameSpan],
         mut emit: impl FnMut(S) -> Result<(), E>,
     ) -> Result<S, E> {
-        let (mut from, mut middle, mut to) = (0, 0, 0);
-        let (mut front, mut back): (Vec<S>, S) = (Vec::new(), carried);
+        let mut from = 0;
+        let mut middle = 0;
+        let mut to = 0;
+        let mut front: Vec<S> = Vec::new();
+        let mut back: S = carried;
         let mut last = (FrameSpan { from: 0, to: 0 }, carried);
         for span in spans {
             if *span == last.0 {

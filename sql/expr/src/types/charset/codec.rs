@@ -66,7 +66,8 @@ fn code_to_bytes(number: u32) -> SmallVec<[u8; 4]> {
         return SmallVec::from_slice(&bytes[bytes.iter().position(|b| *b != 0).unwrap_or(3)..]);
     };
     let digit = |value: u32, first: u8| first + value as u8;
-    let (rest, d) = (index / 10, digit(index % 10, 0x30));
+    let rest = index / 10;
+    let d = digit(index % 10, 0x30);
     let (rest, c) = (rest / 126, digit(rest % 126, 0x81));
     SmallVec::from_slice(&[digit(rest / 10, 0x81), digit(rest % 10, 0x30), c, d])
 }
@@ -77,7 +78,8 @@ pub fn gb18030_four_byte_index(c: char) -> Option<u32> {
 }
 
 fn read_runs(reader: &mut ArchiveReader) -> Vec<Run> {
-    let (mut bytes, mut char) = (0, 0);
+    let mut bytes = 0;
+    let mut char = 0;
     let count = reader.varint();
     let read_run = |_| {
         let head = reader.varint();

@@ -15,7 +15,9 @@ const MARKS: [u8; 6] = [0xEC, 0xE7, 0xE8, 0xE9, 0xEA, 0xEB];
 pub fn thai(text: &str) -> Vec<u16> {
     let mut bytes = Charset::Tis620.encode(text).into_owned();
     let last = bytes.len().saturating_sub(1);
-    let (mut pos, mut remaining, mut position_weight) = (0, bytes.len(), 0xF8u8);
+    let mut pos = 0;
+    let mut remaining = bytes.len();
+    let mut position_weight = 0xF8u8;
     while remaining > 0 {
         let byte = bytes[pos];
         if CONSONANTS.contains(&byte) || byte.is_ascii() {
@@ -50,7 +52,8 @@ pub fn czech(tailoring: &Tailoring, text: &str, level: usize) -> Vec<u16> {
     // Spaces and tabs both weigh as spaces and are ignored at the end.
     let mut rest = text.trim_end_matches([' ', '\t']);
     while let Some(first) = rest.chars().next() {
-        let (mut letter, mut weight) = (Vec::new(), Vec::new());
+        let mut letter = Vec::new();
+        let mut weight = Vec::new();
         match tailoring.contraction(rest.as_bytes()) {
             Some((weights, length)) => {
                 letter.extend_from_slice(weights.level(0));

@@ -35,7 +35,8 @@ impl LetterCase {
     }
 
     fn change(self, text: &str, has_plain_ascii: bool, map: impl Fn(char) -> char) -> String {
-        let (mut changed, mut rest) = (String::with_capacity(text.len()), text);
+        let mut changed = String::with_capacity(text.len());
+        let mut rest = text;
         while !rest.is_empty() {
             let (part, tail) = rest.split_at(rest.floor_char_boundary(STEP_BYTES));
             checkpoint(part.len());

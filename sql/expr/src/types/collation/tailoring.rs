@@ -102,7 +102,8 @@ fn read_reordered(reader: &mut ArchiveReader) -> Vec<ReorderedRange> {
 fn read_overrides(reader: &mut ArchiveReader) -> Overrides {
     let reordered = [read_reordered(reader), read_reordered(reader), read_reordered(reader)];
     let prefix = reader.u16();
-    let (mut chars, mut code) = (Vec::new(), 0);
+    let mut chars = Vec::new();
+    let mut code = 0;
     for _ in 0..reader.varint() {
         let head = reader.varint();
         code += head >> 1;

@@ -86,7 +86,8 @@ struct LoadedTable {
 }
 
 pub(crate) fn varint(data: &[u8], pos: &mut usize) -> u32 {
-    let (mut value, mut shift) = (0, 0);
+    let mut value = 0;
+    let mut shift = 0;
     loop {
         let byte = data[*pos];
         *pos += 1;
@@ -100,7 +101,8 @@ pub(crate) fn varint(data: &[u8], pos: &mut usize) -> u32 {
 
 fn load(data: &[u8]) -> LoadedTable {
     let mut loaded = LoadedTable { entries: Vec::new(), weights: Vec::new(), common: [0; COMMON_CODES] };
-    let (mut pos, mut code) = (0, 0usize);
+    let mut pos = 0;
+    let mut code = 0usize;
     while pos < data.len() {
         code += varint(data, &mut pos) as usize;
         let counts = [data[pos] & 15, data[pos] >> 4, data[pos + 1]];
@@ -399,7 +401,8 @@ impl WeightTable {
     #[must_use]
     pub fn compare(self, a: &[u8], b: &[u8], pad: bool) -> Ordering {
         let pad = pad && self.pads();
-        let (mut a, mut b) = (a, b);
+        let mut a = a;
+        let mut b = b;
         if let Some(common) = self.common() {
             // Fast path: compare while both strings have common characters with a single weight.
             while let (Some((x, x_length)), Some((y, y_length))) =

@@ -203,7 +203,8 @@ impl<'a> JsonView<'a> {
         if !self.is_object() {
             return None;
         }
-        let (mut low, mut high) = (0, self.count());
+        let mut low = 0;
+        let mut high = self.count();
         while low < high {
             let middle = low + (high - low) / 2;
             let (member_name, value) = self.member_at(middle);
@@ -219,9 +220,8 @@ impl<'a> JsonView<'a> {
     /// Iterates over the elements of an array or the member values of an object.
     pub fn children(self) -> impl Iterator<Item = JsonView<'a>> {
         let is_object = self.is_object();
-        (0..self.count()).map(move |index| match is_object {
-            true => self.member_at(index).1,
-            false => self.element(index).unwrap_or(JsonView(&[])),
+        (0..self.count()).map(move |index| {
+            if is_object { self.member_at(index).1 } else { self.element(index).unwrap_or(JsonView(&[])) }
         })
     }
 

@@ -97,10 +97,7 @@ impl JsonParser<'_> {
     }
 
     fn word(&mut self, word: &str, value: Json) -> Result<Json> {
-        match word.bytes().all(|byte| self.eat(byte)) {
-            true => Ok(value),
-            false => self.syntax_error("Invalid value."),
-        }
+        if word.bytes().all(|byte| self.eat(byte)) { Ok(value) } else { self.syntax_error("Invalid value.") }
     }
 
     fn array(&mut self, depth: usize) -> Result<Json> {

@@ -317,8 +317,9 @@ impl JsonSchema {
             return Some("enum");
         }
         let accepts = |part: &Json| self.validate_against(part, schema_path, value, document_path).is_ok();
-        let (all_of, any_of, one_of) =
-            (array(schema, "allOf"), array(schema, "anyOf"), array(schema, "oneOf"));
+        let all_of = array(schema, "allOf");
+        let any_of = array(schema, "anyOf");
+        let one_of = array(schema, "oneOf");
         if !all_of.iter().all(accepts) {
             return Some("allOf");
         }
@@ -338,7 +339,8 @@ impl JsonSchema {
         members: &Members,
         document_path: Location<'_>,
     ) -> Result<(), SchemaViolation> {
-        let (properties, patterns) = (object(schema, "properties"), object(schema, "patternProperties"));
+        let properties = object(schema, "properties");
+        let patterns = object(schema, "patternProperties");
         let is_mentioned = |name: &String| {
             array(schema, "required").iter().any(|required| *required == Json::String(name.clone()))
                 || get(object(schema, "dependencies"), name).is_some()
@@ -356,7 +358,8 @@ impl JsonSchema {
                     Some((part, Location::Member(&schema_path, "additionalProperties")))
                 }
                 Some(Json::Bool(false)) if by_pattern.peek().is_none() => {
-                    let (schema, document) = (schema_path.to_string(), member_path.to_string());
+                    let schema = schema_path.to_string();
+                    let document = member_path.to_string();
                     return Err(SchemaViolation { keyword: "additionalProperties", schema, document });
                 }
                 _ => None,
@@ -378,7 +381,8 @@ impl JsonSchema {
                 by_other => by_pattern && by_other.unwrap_or(true),
             };
             if !is_valid {
-                let (schema, document) = (Location::Root.to_string(), member_path.to_string());
+                let schema = Location::Root.to_string();
+                let document = member_path.to_string();
                 return Err(SchemaViolation { keyword: "patternProperties", schema, document });
             }
         }
@@ -424,8 +428,8 @@ impl JsonSchema {
         elements: &[Json],
         document_path: Location<'_>,
     ) -> Result<(), SchemaViolation> {
-        let (items_path, additional_path) =
-            (Location::Member(&schema_path, "items"), Location::Member(&schema_path, "additionalItems"));
+        let items_path = Location::Member(&schema_path, "items");
+        let additional_path = Location::Member(&schema_path, "additionalItems");
         let mut seen = is_true(schema, "uniqueItems").then(HashSet::new);
         for (index, value) in elements.iter().enumerate() {
             let element_path = Location::Element(&document_path, index);

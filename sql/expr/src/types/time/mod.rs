@@ -70,7 +70,8 @@ pub fn day_number(year: u32, month: u32, day: u32) -> i64 {
     if year == 0 && month == 0 {
         return 0;
     }
-    let (mut y, m) = (i64::from(year), i64::from(month));
+    let mut y = i64::from(year);
+    let m = i64::from(month);
     let mut days = 365 * y + 31 * (m - 1) + i64::from(day);
     if m <= 2 {
         y -= 1;
@@ -221,7 +222,8 @@ impl Time {
     /// Converts from microseconds since day number 0. Returns `None` outside the years 0 to 9999.
     #[must_use]
     pub fn from_micros(micros: i64) -> Option<Time> {
-        let (day, rest) = (micros.div_euclid(86_400_000_000), micros.rem_euclid(86_400_000_000));
+        let day = micros.div_euclid(86_400_000_000);
+        let rest = micros.rem_euclid(86_400_000_000);
         let (year, month, date) = date_from_day_number(day);
         if month == 0 {
             return None;

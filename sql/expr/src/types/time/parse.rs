@@ -121,7 +121,8 @@ fn is_space(byte: u8) -> bool {
 fn parse_offset(bytes: &[u8]) -> Option<i32> {
     let [sign @ (b'+' | b'-'), h1, h2, b':', m1, m2] = bytes.trim_ascii_end() else { return None };
     let number = |a: u8, b: u8| Some((digit(Some(&a))? * 10 + digit(Some(&b))?) as i32);
-    let (hours, minutes) = (number(*h1, *h2)?, number(*m1, *m2)?);
+    let hours = number(*h1, *h2)?;
+    let minutes = number(*m1, *m2)?;
     let seconds = hours * 3600 + minutes * 60;
     if minutes > 59 || seconds > 14 * 3600 {
         return None;
@@ -284,7 +285,8 @@ pub fn datetime_from_number(number: i64, rules: DateRules) -> Option<ParsedTime>
         10_000_101_000_000..=99_991_231_235_959 => number,
         _ => return None,
     } as u64;
-    let (date, clock) = (full / 1_000_000, full % 1_000_000);
+    let date = full / 1_000_000;
+    let clock = full % 1_000_000;
     let parts = Parts {
         year: (date / 10_000) as u32,
         month: (date / 100 % 100) as u32,
@@ -295,7 +297,9 @@ pub fn datetime_from_number(number: i64, rules: DateRules) -> Option<ParsedTime>
         micros: 0,
     };
     let ok = parts.is_time_of_day_valid() && rules.accept(&parts);
-    let (seventh_digit, fsp, truncated) = (0, 0, false);
+    let seventh_digit = 0;
+    let fsp = 0;
+    let truncated = false;
     ok.then_some(ParsedTime {
         parts,
         seventh_digit,
@@ -365,7 +369,9 @@ pub fn parse_duration(text: &str) -> Option<ParsedDuration> {
     }
     let mut pos = 0;
     let [days, hours, minutes, seconds] = clock_fields(bytes, &mut pos);
-    let (mut micros, mut fsp, mut seventh_digit) = (0, 0, 0);
+    let mut micros = 0;
+    let mut fsp = 0;
+    let mut seventh_digit = 0;
     if bytes.get(pos) == Some(&b'.') {
         pos += 1;
         while let Some(d) = digit(bytes.get(pos)) {
@@ -436,7 +442,8 @@ pub fn duration_from_number(number: i64) -> Option<ParsedDuration> {
             out_of_range: false,
         });
     }
-    let (minutes, seconds) = (magnitude / 100 % 100, magnitude % 100);
+    let minutes = magnitude / 100 % 100;
+    let seconds = magnitude % 100;
     if magnitude <= 8_385_959 && (minutes > 59 || seconds > 59) {
         return None;
     }

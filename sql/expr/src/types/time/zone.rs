@@ -127,7 +127,8 @@ impl TimeZone {
                 1 | 2 if text.bytes().all(|b| b.is_ascii_digit()) => text.parse::<i32>().ok(),
                 _ => None,
             };
-            let (hours, minutes) = (number(hours).ok_or_else(unknown)?, number(minutes).ok_or_else(unknown)?);
+            let hours = number(hours).ok_or_else(unknown)?;
+            let minutes = number(minutes).ok_or_else(unknown)?;
             let seconds = (hours * 60 + minutes) * 60 * if sign == '-' { -1 } else { 1 };
             if minutes > 59 || !(-(14 * 3600 - 60)..=14 * 3600).contains(&seconds) {
                 return Err(unknown());

@@ -151,9 +151,10 @@ impl Printer<'_> {
         if function.distinct && !matches!(name, "min" | "max") {
             text.push_str("distinct ");
         }
-        match function.star {
-            true => text.push('0'),
-            false => text.push_str(&self.list(&function.args)?),
+        if function.star {
+            text.push('0')
+        } else {
+            text.push_str(&self.list(&function.args)?)
         }
         if name == "group_concat" {
             self.group_concat_clauses(function, &mut text)?;

@@ -145,7 +145,8 @@ impl Printer<'_> {
                 format!("({} is {}{truth})", self.condition(expr)?, not(*negated))
             }
             Expr::Between { expr, low, high, negated } => {
-                let (low, high) = (self.expr(low)?, self.expr(high)?);
+                let low = self.expr(low)?;
+                let high = self.expr(high)?;
                 format!("({} {}between {low} and {high})", self.expr(expr)?, not(*negated))
             }
             Expr::InList { expr, list, negated } => self.in_list(expr, list, *negated)?,
@@ -233,7 +234,8 @@ impl Printer<'_> {
                 self.expr(&Expr::IsTruth { expr: expr.clone(), truth: *truth, negated: !n })
             }
             Expr::Between { expr, low, high, negated: n } => {
-                let (low, high) = (self.expr(low)?, self.expr(high)?);
+                let low = self.expr(low)?;
+                let high = self.expr(high)?;
                 Some(format!("({} {}between {low} and {high})", self.expr(expr)?, not(!n)))
             }
             Expr::InList { expr, list, negated: n } => self.in_list(expr, list, !n),
@@ -288,7 +290,8 @@ impl Printer<'_> {
                 Some(format!("json_unquote({part})"))
             }
             _ => {
-                let (l, r) = (self.expr(left)?, self.expr(right)?);
+                let l = self.expr(left)?;
+                let r = self.expr(right)?;
                 Some(match op {
                     BinaryOp::Concat => format!("concat({l},{r})"),
                     BinaryOp::JsonExtract => format!("json_extract({l},{r})"),

@@ -167,13 +167,11 @@ impl Printer<'_> {
                 let _ = write!(text, " AS {}", quote_name(title));
             }
         }
-        match select.from.is_empty() {
-            false => {
-                let tables = select.from.iter().map(|table| self.table_ref(table));
-                let _ = write!(text, " from {}", tables.collect::<Option<Vec<_>>>()?.join(" join "));
-            }
-            true if select.where_.is_some() => text.push_str(" from DUAL "),
-            true => {}
+        if !select.from.is_empty() {
+            let tables = select.from.iter().map(|table| self.table_ref(table));
+            let _ = write!(text, " from {}", tables.collect::<Option<Vec<_>>>()?.join(" join "));
+        } else if select.where_.is_some() {
+            text.push_str(" from DUAL ")
         }
         if let Some(condition) = &select.where_ {
             let _ = write!(text, " where {}", self.condition(condition)?);
@@ -321,7 +319,8 @@ impl Printer<'_> {
     }
 
     fn join(&self, join: &Join) -> Option<String> {
-        let (mut left, mut right) = (self.table_ref(&join.left)?, self.table_ref(&join.right)?);
+        let mut left = self.table_ref(&join.left)?;
+        let mut right = self.table_ref(&join.right)?;
         let word = match join.kind {
             JoinKind::Inner => "join",
             JoinKind::Straight => "straight_join",
@@ -354,7 +353,8 @@ impl Printer<'_> {
 
     fn json_table(&self, table: &JsonTable) -> Option<String> {
         let columns = self.json_columns(&table.columns)?;
-        let (document, path) = (self.expr(&table.document)?, self.json_path(&table.path));
+        let document = self.expr(&table.document)?;
+        let path = self.json_path(&table.path);
         Some(format!("json_table({document}, {path} columns ({columns})) {}", quote_name(&table.alias)))
     }
 

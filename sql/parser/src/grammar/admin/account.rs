@@ -58,10 +58,8 @@ impl Parser<'_> {
         let users = self.comma_list(|p| Ok((p.account()?, p.auth_option()?)))?;
         let mut user = CreateUser { if_clause, users, ..CreateUser::default() };
         if self.eat_kws(&["DEFAULT", "ROLE"]) {
-            user.default_roles = Some(match create {
-                true => SetRole::Roles(self.comma_list(Self::account)?),
-                false => self.role_set()?,
-            });
+            user.default_roles =
+                Some(if create { SetRole::Roles(self.comma_list(Self::account)?) } else { self.role_set()? });
         }
         self.user_options(&mut user)?;
         Ok(if create { Statement::CreateUser(user) } else { Statement::AlterUser(user) })
@@ -232,13 +230,12 @@ impl Parser<'_> {
         self.expect_kw("TO")?;
         let to = self.comma_list(Self::account)?;
         let with_grant_option = self.eat_kws(&["WITH", "GRANT", "OPTION"]);
-        let as_user = match self.eat_kw("AS") {
-            true => {
-                let user = self.account()?;
-                let roles = if self.eat_kws(&["WITH", "ROLE"]) { Some(self.role_set()?) } else { None };
-                Some((user, roles))
-            }
-            false => None,
+        let as_user = if self.eat_kw("AS") {
+            let user = self.account()?;
+            let roles = if self.eat_kws(&["WITH", "ROLE"]) { Some(self.role_set()?) } else { None };
+            Some((user, roles))
+        } else {
+            None
         };
         Ok(Statement::Grant(Grant { privileges, level, to, with_grant_option, as_user }))
     }
@@ -260,12 +257,11 @@ impl Parser<'_> {
         let privileges = self.privileges()?;
         // `REVOKE ALL, GRANT OPTION FROM …` applies to all levels and has no ON clause.
         let revokes_all = matches!(privileges.as_slice(), [first, _] if first.name == "ALL");
-        let level = match revokes_all {
-            true => None,
-            false => {
-                self.expect_kw("ON")?;
-                Some(self.grant_level()?)
-            }
+        let level = if revokes_all {
+            None
+        } else {
+            self.expect_kw("ON")?;
+            Some(self.grant_level()?)
         };
         self.expect_kw("FROM")?;
         let from = self.comma_list(Self::account)?;
@@ -302,10 +298,8 @@ impl Parser<'_> {
             return Ok(privileges);
         }
         self.comma_list(|p| {
-            let mut name = match p.is(Tok::Word) {
-                true => p.upper_word()?,
-                false => p.ident_or_string()?.to_uppercase(),
-            };
+            let mut name =
+                if p.is(Tok::Word) { p.upper_word()? } else { p.ident_or_string()?.to_uppercase() };
             while p.is(Tok::Word) && !p.is_any(&["ON", "FROM", "TO"]) {
                 name.push(' ');
                 name.push_str(&p.upper_word()?);

@@ -19,9 +19,10 @@ impl Parser<'_> {
     pub fn recover_table(&mut self, allows_rename: bool) -> Result<Statement> {
         self.bump();
         let object = self.dropped_object()?;
-        let is_renamed = match allows_rename && self.eat_kws(&["TO", "BEFORE", "DROP"]) {
-            true => self.eat_kws(&["RENAME", "TO"]),
-            false => allows_rename && self.eat_kw("TO"),
+        let is_renamed = if allows_rename && self.eat_kws(&["TO", "BEFORE", "DROP"]) {
+            self.eat_kws(&["RENAME", "TO"])
+        } else {
+            allows_rename && self.eat_kw("TO")
         };
         let to = match object.name {
             _ if !is_renamed => None,
@@ -72,7 +73,9 @@ impl Parser<'_> {
             return Ok(Statement::Show(Show { target: ShowTarget::DdlJobs { limit }, filter }));
         }
         if self.eat_kws(&["NOTE", "IMPORT"]) {
-            let (id, subject, done) = (self.unsigned()?, self.string()?, self.unsigned()?);
+            let id = self.unsigned()?;
+            let subject = self.string()?;
+            let done = self.unsigned()?;
             self.expect_kw("OF")?;
             let total = self.unsigned()?;
             let end = if self.is(Tok::Str) { Some(self.string()?) } else { None };

@@ -18,9 +18,10 @@ impl Parser<'_> {
     pub fn flashback_transaction(&mut self) -> Result<Statement> {
         self.expect_kws(&["FLASHBACK", "TRANSACTION"])?;
         let id = self.unsigned()?;
-        let undo = match self.eat_kws(&["DRY", "RUN"]) {
-            true => Undo::Preview { id, limit: self.undo_limit()? },
-            false => Undo::Apply { id },
+        let undo = if self.eat_kws(&["DRY", "RUN"]) {
+            Undo::Preview { id, limit: self.undo_limit()? }
+        } else {
+            Undo::Apply { id }
         };
         Ok(Statement::Undo(Box::new(undo)))
     }

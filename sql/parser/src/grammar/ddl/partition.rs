@@ -44,7 +44,8 @@ impl Parser<'_> {
         self.expect_kws(&["PARTITION", "BY"])?;
         let function = self.partition_function(true)?;
         let count = if self.eat_kw("PARTITIONS") { Some(self.partition_count()?) } else { None };
-        let (mut sub, mut sub_count) = (None, None);
+        let mut sub = None;
+        let mut sub_count = None;
         if self.eat_kw("SUBPARTITION") {
             self.expect_kw("BY")?;
             sub = Some(self.partition_function(false)?);
@@ -108,13 +109,12 @@ impl Parser<'_> {
                         _ => return Err(self.error_at(offset)),
                     };
                 }
-                let columns = match self.at_empty_list() {
-                    true => {
-                        self.bump();
-                        self.bump();
-                        Vec::new()
-                    }
-                    false => self.paren_list(Self::ident)?,
+                let columns = if self.at_empty_list() {
+                    self.bump();
+                    self.bump();
+                    Vec::new()
+                } else {
+                    self.paren_list(Self::ident)?
                 };
                 let method = PartitionMethod::Key { linear, algorithm };
                 return Ok(PartitionFunctionDef { method, by: PartitionKeyDef::Columns(columns) });
@@ -162,12 +162,12 @@ impl Parser<'_> {
         let values = self.partition_values(shape)?;
         let options = self.partition_options()?;
         let start = self.tok.start;
-        let subpartitions = match self.is(Tok::LParen) {
-            true if shape.method.is_some() && !shape.has_sub => {
-                return Err(Error::Subpartition);
-            }
-            true => self.paren_list(Self::subpartition_def)?,
-            false => Vec::new(),
+        let subpartitions = if !self.is(Tok::LParen) {
+            Vec::new()
+        } else if shape.method.is_some() && !shape.has_sub {
+            return Err(Error::Subpartition);
+        } else {
+            self.paren_list(Self::subpartition_def)?
         };
         // All partitions must define the same number of subpartitions.
         match *subpartition_count {
@@ -223,8 +223,8 @@ impl Parser<'_> {
         let start = self.tok.start;
         self.expect(Tok::LParen)?;
         let rows = self.is(Tok::LParen);
-        let list = self.comma_list(|p| match rows {
-            true => {
+        let list = self.comma_list(|p| {
+            if rows {
                 p.expect(Tok::LParen)?;
                 let row = p.comma_list(Self::value_in_list)?;
                 let takes_rows = match shape.method {
@@ -239,8 +239,9 @@ impl Parser<'_> {
                 }
                 p.expect(Tok::RParen)?;
                 Ok(row)
+            } else {
+                Ok(vec![p.value_in_list()?])
             }
-            false => Ok(vec![p.value_in_list()?]),
         })?;
         self.expect(Tok::RParen)?;
         if shape.columns.is_some_and(|columns| columns > 1) && !rows {
@@ -336,14 +337,15 @@ impl Parser<'_> {
             "DROP" => A::Drop(self.comma_list(Self::ident)?),
             "TRUNCATE" => A::Truncate(self.names_or_all()?),
             "COALESCE" => A::Coalesce(self.partition_count()?),
-            "REORGANIZE" => match self.is_ident() && !self.is_any(&["INTO"]) {
-                true => {
+            "REORGANIZE" => {
+                if self.is_ident() && !self.is_any(&["INTO"]) {
                     let names = self.comma_list(Self::ident)?;
                     self.expect_kw("INTO")?;
                     A::Reorganize(names, self.added_partition_defs()?)
+                } else {
+                    A::Reorganize(Vec::new(), Vec::new())
                 }
-                false => A::Reorganize(Vec::new(), Vec::new()),
-            },
+            }
             "EXCHANGE" => {
                 let partition = self.ident()?;
                 self.expect_kws(&["WITH", "TABLE"])?;

@@ -19,7 +19,8 @@ impl Parser<'_> {
     pub fn create_spatial_system(&mut self, or_replace: bool) -> Result<Statement> {
         let is_conditional = !or_replace && self.eat_if_not_exists()?;
         let srid = self.unsigned()?;
-        let (mut values, mut organization_id) = (ATTRIBUTES.map(|_| None), 0);
+        let mut values = ATTRIBUTES.map(|_| None);
+        let mut organization_id = 0;
         while let Some(position) = ATTRIBUTES.iter().position(|(attribute, _)| self.is_kw(attribute)) {
             let (attribute, chars_max) = ATTRIBUTES[position];
             self.bump();

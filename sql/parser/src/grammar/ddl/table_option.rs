@@ -148,16 +148,15 @@ impl Parser<'_> {
                 TableOption::RowFormat(format.to_owned())
             }
             "PACK_KEYS" | "STATS_PERSISTENT" | "STATS_AUTO_RECALC" => {
-                let value = match self.eat_kw("DEFAULT") {
-                    true => "DEFAULT".to_owned(),
-                    false => {
-                        let offset = self.tok.start;
-                        let value = self.unsigned()?;
-                        if value > 1 {
-                            return Err(self.error_at(offset));
-                        }
-                        value.to_string()
+                let value = if self.eat_kw("DEFAULT") {
+                    "DEFAULT".to_owned()
+                } else {
+                    let offset = self.tok.start;
+                    let value = self.unsigned()?;
+                    if value > 1 {
+                        return Err(self.error_at(offset));
                     }
+                    value.to_string()
                 };
                 TableOption::Other { name, value }
             }

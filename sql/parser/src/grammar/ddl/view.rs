@@ -40,10 +40,12 @@ impl Parser<'_> {
     ///
     /// Fails on a syntax error or if the query has an INTO clause.
     pub fn create_view(&mut self, or_replace: bool, options: ViewOptions) -> Result<Statement> {
-        let action = match or_replace {
-            true => ViewAction::CreateOrReplace,
-            false if self.eat_if_not_exists()? => ViewAction::CreateIfNotExists,
-            false => ViewAction::Create,
+        let action = if or_replace {
+            ViewAction::CreateOrReplace
+        } else if self.eat_if_not_exists()? {
+            ViewAction::CreateIfNotExists
+        } else {
+            ViewAction::Create
         };
         self.view(action, options)
     }

@@ -228,9 +228,10 @@ impl Parser<'_> {
 
     fn values_function(&mut self) -> Result<Expr> {
         let column = self.column_name()?;
-        match self.on_duplicate {
-            true => self.deprecated("VALUES function", "an alias (INSERT INTO ... VALUES (...) AS alias) and replace VALUES(col) in the ON DUPLICATE KEY UPDATE clause with alias.col"),
-            false => self.deprecated_without_replacement("VALUES function"),
+        if self.on_duplicate {
+            self.deprecated("VALUES function", "an alias (INSERT INTO ... VALUES (...) AS alias) and replace VALUES(col) in the ON DUPLICATE KEY UPDATE clause with alias.col")
+        } else {
+            self.deprecated_without_replacement("VALUES function")
         }
         Ok(Expr::Values(column))
     }
@@ -250,9 +251,10 @@ impl Parser<'_> {
         let mode = if self.eat_kws(&["IN", "BOOLEAN", "MODE"]) {
             MatchMode::Boolean
         } else if self.eat_kws(&["IN", "NATURAL", "LANGUAGE", "MODE"]) {
-            match self.eat_kws(&["WITH", "QUERY", "EXPANSION"]) {
-                true => MatchMode::NaturalLanguageWithExpansion,
-                false => MatchMode::NaturalLanguage,
+            if self.eat_kws(&["WITH", "QUERY", "EXPANSION"]) {
+                MatchMode::NaturalLanguageWithExpansion
+            } else {
+                MatchMode::NaturalLanguage
             }
         } else if self.eat_kws(&["WITH", "QUERY", "EXPANSION"]) {
             MatchMode::QueryExpansion
@@ -419,10 +421,7 @@ impl Parser<'_> {
 
     /// Parses the window name or parenthesized specification after `OVER`.
     fn over(&mut self) -> Result<Over> {
-        Ok(match self.is(Tok::LParen) {
-            true => Over::Window(self.window_spec()?),
-            false => Over::Name(self.ident()?),
-        })
+        Ok(if self.is(Tok::LParen) { Over::Window(self.window_spec()?) } else { Over::Name(self.ident()?) })
     }
 
     /// `( [name] [PARTITION BY …] [ORDER BY …] [frame] )`

@@ -58,7 +58,8 @@ impl Parser<'_> {
         if exists {
             return Ok(JsonColumn::Exists { name, ty, path });
         }
-        let (mut on_empty, mut on_error) = (None, None);
+        let mut on_empty = None;
+        let mut on_error = None;
         while let Some(fallback) = self.json_fallback(&|literal| match literal {
             Literal::Str { .. } => Ok(literal),
             _ => {
@@ -75,7 +76,8 @@ impl Parser<'_> {
                 return Err(self.error());
             }
         }
-        let (on_empty, on_error) = (on_empty.unwrap_or_default(), on_error.unwrap_or_default());
+        let on_empty = on_empty.unwrap_or_default();
+        let on_error = on_error.unwrap_or_default();
         Ok(JsonColumn::Value { name, ty, path, on_empty, on_error })
     }
 
@@ -92,9 +94,10 @@ impl Parser<'_> {
                     _ => return Err(self.error_at(offset)),
                 };
                 let literal = Expr::literal(literal);
-                JsonFallback::Default(match negative {
-                    true => Expr::Unary { op: UnaryOp::Neg, expr: Box::new(literal) },
-                    false => literal,
+                JsonFallback::Default(if negative {
+                    Expr::Unary { op: UnaryOp::Neg, expr: Box::new(literal) }
+                } else {
+                    literal
                 })
             }
             None => return Ok(None),
@@ -107,7 +110,8 @@ impl Parser<'_> {
         self.expect(Tok::Comma)?;
         let path = self.json_path()?;
         let returning = if self.eat_kw("RETURNING") { Some(self.cast_type()?) } else { None };
-        let (mut on_empty, mut on_error) = (None, None);
+        let mut on_empty = None;
+        let mut on_error = None;
         while on_error.is_none()
             && let Some(fallback) = self.json_fallback(&Ok)?
         {
@@ -119,7 +123,8 @@ impl Parser<'_> {
                 on_error = Some(fallback);
             }
         }
-        let (on_empty, on_error) = (on_empty.unwrap_or_default(), on_error.unwrap_or_default());
+        let on_empty = on_empty.unwrap_or_default();
+        let on_error = on_error.unwrap_or_default();
         Ok(Expr::JsonValue(Box::new(JsonValue { document, path, returning, on_empty, on_error })))
     }
 }

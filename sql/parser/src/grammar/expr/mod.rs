@@ -447,13 +447,12 @@ impl Parser<'_> {
             }
             b'D' if is("DEFAULT") => {
                 self.bump();
-                match self.eat(Tok::LParen) {
-                    true => {
-                        let column = self.column_name()?;
-                        self.expect(Tok::RParen)?;
-                        Expr::Default(Some(column))
-                    }
-                    false => Expr::Default(None),
+                if self.eat(Tok::LParen) {
+                    let column = self.column_name()?;
+                    self.expect(Tok::RParen)?;
+                    Expr::Default(Some(column))
+                } else {
+                    Expr::Default(None)
                 }
             }
             b'I' if is("INTERVAL") => self.leading_interval()?,
@@ -539,9 +538,10 @@ impl Parser<'_> {
             Some(kind) => {
                 let value = self.string()?;
                 // An invalid temporal value remains a string.
-                match is_temporal(kind, &value) {
-                    true => Expr::literal(Literal::Temporal { kind, value }),
-                    false => Expr::literal(Literal::str(value)),
+                if is_temporal(kind, &value) {
+                    Expr::literal(Literal::Temporal { kind, value })
+                } else {
+                    Expr::literal(Literal::str(value))
                 }
             }
             None => self.expr()?,
@@ -562,7 +562,8 @@ impl Parser<'_> {
     /// Parses the rest of a column name after its first part.
     #[inline(never)]
     fn column_rest(&mut self, first: String) -> Result<Expr> {
-        let (mut parts, first_end) = (vec![first], self.prev_end);
+        let mut parts = vec![first];
+        let first_end = self.prev_end;
         while parts.len() < 3 && self.is(Tok::Dot) && self.peek().kind != Tok::Star {
             self.bump();
             parts.push(self.alias_any()?);

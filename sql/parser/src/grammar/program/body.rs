@@ -77,8 +77,9 @@ impl Parser<'_> {
         let start = self.tok.start;
         (self.params, self.selects) = (0, 0);
         let statement = rule(self)?;
-        let (text, set_vars, count) =
-            (self.text_from(start), std::mem::take(&mut self.set_vars).into(), self.params);
+        let text = self.text_from(start);
+        let set_vars = std::mem::take(&mut self.set_vars).into();
+        let count = self.params;
         let builder = self.builder();
         let mut slots = std::mem::take(&mut builder.slots);
         slots.truncate(count);
@@ -116,7 +117,8 @@ impl Parser<'_> {
     fn labeled(&mut self) -> Result<()> {
         let label = self.ident()?;
         self.bump();
-        let (name, is_loop) = (label.to_lowercase(), !self.is_kw("BEGIN"));
+        let name = label.to_lowercase();
+        let is_loop = !self.is_kw("BEGIN");
         let builder = self.builder();
         if builder.labels.iter().any(|other| other.name == name) {
             return Err(Error::RedefinedLabel { name: label });
@@ -138,7 +140,8 @@ impl Parser<'_> {
 
     fn jump_to_label(&mut self, keyword: &'static str) -> Result<()> {
         let name = self.ident()?;
-        let (builder, lower) = (self.builder(), name.to_lowercase());
+        let builder = self.builder();
+        let lower = name.to_lowercase();
         let index = builder.labels.iter().rposition(|label| label.name == lower);
         match index.map(|index| (index, builder.labels[index].loop_start)) {
             Some((index, _)) if keyword == "LEAVE" => {
@@ -187,7 +190,8 @@ impl Parser<'_> {
 
     /// Parses the rest of an IF statement.
     fn if_statement(&mut self) -> Result<()> {
-        let (mut conditions, mut exits) = (Vec::new(), Vec::new());
+        let mut conditions = Vec::new();
+        let mut exits = Vec::new();
         loop {
             let condition = self.condition(0)?;
             self.expect_kw("THEN")?;
@@ -213,12 +217,16 @@ impl Parser<'_> {
     /// Parses the rest of a CASE statement. Its operand and conditions become one CASE expression, which yields the
     /// number of the branch.
     fn case_statement(&mut self) -> Result<()> {
-        let (start, switch) = (self.tok.start, self.builder().emit_forward_jump());
-        let (mut whens, mut targets, mut exits) = (Vec::new(), Vec::new(), Vec::new());
+        let start = self.tok.start;
+        let switch = self.builder().emit_forward_jump();
+        let mut whens = Vec::new();
+        let mut targets = Vec::new();
+        let mut exits = Vec::new();
         let branch = |targets: &Vec<usize>| Expr::literal(Literal::Int(targets.len() as u64));
         self.params = 0;
         let operand = if self.is_kw("WHEN") { None } else { Some(Box::new(self.expr()?)) };
-        let (mut else_, mut text) = (None, String::new());
+        let mut else_ = None;
+        let mut text = String::new();
         while else_.is_none() && (whens.is_empty() || !self.is_kw("END")) {
             if !whens.is_empty() && self.eat_kw("ELSE") {
                 else_ = Some(Box::new(branch(&targets)));
@@ -231,15 +239,17 @@ impl Parser<'_> {
                 self.expect_kw("THEN")?;
             }
             // The statements of the branch are fragments of their own.
-            let (params, slots) = (self.params, std::mem::take(&mut self.builder().slots));
+            let params = self.params;
+            let slots = std::mem::take(&mut self.builder().slots);
             targets.push(self.builder().position());
             self.statements(&["WHEN", "ELSE", "END"])?;
             exits.push(self.builder().emit_forward_jump());
             (self.params, self.builder().slots) = (params, slots);
         }
-        let (builder, statement) =
-            (self.builder(), Arc::new(Statement::Do(vec![Expr::Case { operand, whens, else_ }])));
-        let (fragment, slots) = (builder.program.fragments.len(), std::mem::take(&mut builder.slots));
+        let builder = self.builder();
+        let statement = Arc::new(Statement::Do(vec![Expr::Case { operand, whens, else_ }]));
+        let fragment = builder.program.fragments.len();
+        let slots = std::mem::take(&mut builder.slots);
         builder.program.fragments.push(Fragment { statement, slots, text, set_vars: Arc::default() });
         exits.into_iter().for_each(|jump| builder.resolve_jump(jump));
         let end = builder.position();
@@ -251,7 +261,8 @@ impl Parser<'_> {
     fn block(&mut self) -> Result<()> {
         let builder = self.builder();
         builder.blocks.push(Declarations::default());
-        let (outer, mut handlers) = (builder.scope, Vec::new());
+        let outer = builder.scope;
+        let mut handlers = Vec::new();
         let mut previous = DeclarationKind::VariableOrCondition;
         while self.eat_kw("DECLARE") {
             let kind = self.declaration(&mut handlers)?;
@@ -356,7 +367,8 @@ impl Parser<'_> {
         }
         let builder = self.builder();
         // A handler cannot jump to the labels around it.
-        let (skip, labels) = (builder.emit_forward_jump(), std::mem::take(&mut builder.labels));
+        let skip = builder.emit_forward_jump();
+        let labels = std::mem::take(&mut builder.labels);
         self.program_statement()?;
         let builder = self.builder();
         builder.emit(Operation::EndHandler);
@@ -379,7 +391,8 @@ impl Parser<'_> {
 
     /// Returns whether the SET statement at the current token is a list of assignments.
     fn is_variable_assignment(&self) -> bool {
-        let (first, second) = (self.peek(), self.peek2());
+        let first = self.peek();
+        let second = self.peek2();
         let is_other_form = ["PASSWORD", "ROLE", "DEFAULT", "TRANSACTION", "RESOURCE", "BINDING"]
             .iter()
             .any(|keyword| self.token_is(first, keyword))
@@ -417,7 +430,8 @@ impl Parser<'_> {
         if !self.is_ident() {
             return Ok(None);
         }
-        let (mark, name) = (self.mark(), self.ident()?);
+        let mark = self.mark();
+        let name = self.ident()?;
         let slot = match self.tok.kind {
             Tok::Eq | Tok::Assign => self.builder().find_variable(&name),
             Tok::Dot => {

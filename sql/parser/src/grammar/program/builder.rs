@@ -151,9 +151,10 @@ impl ProgramBuilder {
             _ => false,
         };
         let slot = variables.iter().position(is_same).unwrap_or_else(|| {
-            let kind = match is_new {
-                true => VariableKind::NewColumn { is_read: false, is_assigned: false },
-                false => VariableKind::OldColumn,
+            let kind = if is_new {
+                VariableKind::NewColumn { is_read: false, is_assigned: false }
+            } else {
+                VariableKind::OldColumn
             };
             variables.push(Variable { name: column.to_owned(), kind });
             variables.len() - 1
@@ -218,7 +219,8 @@ impl Parser<'_> {
 
     /// Parses a variable where only an integer is allowed, as in LIMIT.
     pub(crate) fn integer_variable(&mut self) -> Result<Expr> {
-        let (start, slot) = (self.tok.start, self.declared_variable()?);
+        let start = self.tok.start;
+        let slot = self.declared_variable()?;
         let builder = self.builder();
         let variable = &builder.program.variables[slot];
         let ty = match &variable.kind {

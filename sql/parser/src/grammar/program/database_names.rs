@@ -41,7 +41,8 @@ pub fn database_names(
     }
     let mut ends = parser.database_ends.take().unwrap_or_default();
     ends.sort_unstable();
-    let (mut tokens, mut names) = (Parser::new(body.as_bytes(), options), Vec::new());
+    let mut tokens = Parser::new(body.as_bytes(), options);
+    let mut names = Vec::new();
     while !tokens.is(Tok::Eof) && !tokens.is(Tok::Error) {
         let token = tokens.bump();
         if ends.binary_search(&token.end).is_ok() {

@@ -49,10 +49,12 @@ impl Parser<'_> {
     /// `SIGNAL condition [SET item = value, …]`, or RESIGNAL, whose condition is optional.
     pub(crate) fn signal(&mut self, is_resignal: bool) -> Result<Statement> {
         self.bump();
-        let condition = match self.is_kw("SQLSTATE") {
-            true => Some(self.condition_value()?),
-            false if self.is_ident() || !is_resignal => Some(self.named_condition()?),
-            false => None,
+        let condition = if self.is_kw("SQLSTATE") {
+            Some(self.condition_value()?)
+        } else if self.is_ident() || !is_resignal {
+            Some(self.named_condition()?)
+        } else {
+            None
         };
         let sql_state = match condition {
             Some(ConditionValue::SqlState(state)) => Some(state),

@@ -67,10 +67,8 @@ impl Parser<'_> {
             return self.unsupported("loadable functions");
         }
         let start = self.expect(Tok::LParen)?.end;
-        let parameters = match self.is(Tok::RParen) {
-            true => Vec::new(),
-            false => self.comma_list(|p| p.parameter(kind))?,
-        };
+        let parameters =
+            if self.is(Tok::RParen) { Vec::new() } else { self.comma_list(|p| p.parameter(kind))? };
         let end = self.expect(Tok::RParen)?.start;
         let parameter_text = self.text(start..end);
         let names: Vec<&str> = parameters.iter().map(|parameter| parameter.name.as_str()).collect();

@@ -12,9 +12,10 @@ impl Binder<'_> {
         if let Some(with) = &delete.with {
             self.add_ctes(with, None)?;
         }
-        self.target_privileges = match delete.targets.is_empty() {
-            true => &[Privileges::DELETE],
-            false => &[Privileges::SELECT, Privileges::DELETE],
+        self.target_privileges = if delete.targets.is_empty() {
+            &[Privileges::DELETE]
+        } else {
+            &[Privileges::SELECT, Privileges::DELETE]
         };
         let mut source = self.bind_source(&delete.from, &delete.hints, delete.where_.as_ref())?;
         let mut targets = Vec::new();

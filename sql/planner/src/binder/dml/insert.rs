@@ -37,9 +37,10 @@ impl Binder<'_> {
             ast::InsertSource::Query(query) => {
                 let extra_columns =
                     on_duplicate_source_columns(self.ctx.schema.name_case(), insert, query, &target);
-                let plan = match extra_columns.is_empty() {
-                    true => self.bind_query(query, None)?,
-                    false => self.bind_query(&with_extra_columns(query, &extra_columns), None)?,
+                let plan = if extra_columns.is_empty() {
+                    self.bind_query(query, None)?
+                } else {
+                    self.bind_query(&with_extra_columns(query, &extra_columns), None)?
                 };
                 if plan.schema().len() != columns.len() + extra_columns.len() {
                     return Err(Error::WrongValueCountOnRow { row: 1 });
@@ -137,7 +138,8 @@ impl Binder<'_> {
         columns: &[usize],
         target: &InsertTarget<LogicalPlan>,
     ) -> Result<Vec<Vec<InsertValue>>> {
-        let (db, table) = (&target.db, &target.table);
+        let db = &target.db;
+        let table = &target.table;
         let chain = Rc::new(ScopeChain::new(self.target_scope(target)?, None));
         let mut names = ExprScope::new(&chain, Clause::FieldList);
         names.has_input = false;
@@ -217,7 +219,8 @@ impl Binder<'_> {
         columns: &[usize],
         source: &InsertSource<LogicalPlan>,
     ) -> Result<Vec<Assignment>> {
-        let (db, table) = (&target.db, &target.table);
+        let db = &target.db;
+        let table = &target.table;
         if insert.on_duplicate.is_empty() {
             return Ok(Vec::new());
         }

@@ -19,7 +19,8 @@ impl Binder<'_> {
         self.properties.accesses_files = !load.local;
         let replace = load.on_conflict == ast::LoadConflict::Replace;
         let required = if replace { Privileges::INSERT.or(Privileges::DELETE) } else { Privileges::INSERT };
-        let (mut listed, mut variables) = (Vec::new(), Vec::new());
+        let mut listed = Vec::new();
+        let mut variables = Vec::new();
         for field in &load.columns {
             match field {
                 ast::LoadTarget::Column(name) => listed.push(name.clone()),
@@ -35,9 +36,10 @@ impl Binder<'_> {
             ast::LoadTarget::Column(name) => offset_of(name).map(FieldTarget::Column),
             ast::LoadTarget::UserVar(_) => Ok(FieldTarget::Variable),
         };
-        let fields: Vec<FieldTarget> = match has_list {
-            true => load.columns.iter().map(field).collect::<Result<_>>()?,
-            false => target.default_columns().map(FieldTarget::Column).collect(),
+        let fields: Vec<FieldTarget> = if has_list {
+            load.columns.iter().map(field).collect::<Result<_>>()?
+        } else {
+            target.default_columns().map(FieldTarget::Column).collect()
         };
 
         let text_type = text_type(load, self.ctx)?;

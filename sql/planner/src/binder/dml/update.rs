@@ -168,7 +168,8 @@ impl Binder<'_> {
             let scan = &source.scans[target];
             let first_column = columns.len();
             columns.extend(scan.schema.columns.iter().cloned());
-            let (db, table) = (scan.db.clone(), Arc::clone(&scan.table));
+            let db = scan.db.clone();
+            let table = Arc::clone(&scan.table);
             let partitions = scan.partitions.as_ref().and_then(|read| read.named.clone());
             bound.push(DmlTarget { db, table, first_column, partitions });
         }
@@ -207,7 +208,8 @@ fn check_updated_twice(scans: &[LogicalScan], targets: &[usize], assignments: &[
     };
     for second in 0..targets.len() {
         for first in 0..second {
-            let (a, b) = (&scans[targets[first]], &scans[targets[second]]);
+            let a = &scans[targets[first]];
+            let b = &scans[targets[second]];
             if a.table.id == b.table.id && (updates_key(first) || updates_key(second)) {
                 return Err(Error::MultiUpdateKeyConflict {
                     first: a.alias.clone(),

@@ -102,9 +102,10 @@ impl Binder<'_> {
         }
         let check = RowCheck { condition: expr, subqueries };
         let is_scan_column = |id: &ColumnId| scans.iter().any(|scan| scan.schema.contains(*id));
-        match check.columns().iter().all(is_scan_column) {
-            true => Ok(check),
-            false => Err(Error::not_supported("such a subquery in a view WITH CHECK OPTION")),
+        if check.columns().iter().all(is_scan_column) {
+            Ok(check)
+        } else {
+            Err(Error::not_supported("such a subquery in a view WITH CHECK OPTION"))
         }
     }
 }

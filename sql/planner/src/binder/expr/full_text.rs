@@ -32,7 +32,8 @@ pub(in crate::binder) struct SearchableColumn {
 impl Binder<'_> {
     /// Records the columns of a scan whose table can be searched.
     pub(in crate::binder) fn record_searchable_columns(&mut self, scan: &LogicalScan) {
-        let (table, reference) = (&scan.table, scan.reference);
+        let table = &scan.table;
+        let reference = scan.reference;
         let has_index = table.indexes.iter().any(|index| matches!(index.kind, IndexKind::FullText(_)));
         if has_index || searches_without_index(table) {
             let column =
@@ -83,7 +84,8 @@ impl Binder<'_> {
         names: &ExprScope<'_>,
     ) -> Result<(FullTextSearch, Vec<Expr>)> {
         let wrong_arguments = || Error::WrongArguments { to: "MATCH".to_owned() };
-        let (mut sources, mut alias) = (Vec::new(), None);
+        let mut sources = Vec::new();
+        let mut alias = None;
         for column in &columns {
             let mut in_scope = names.chain.scope.columns.iter().map(|named| &named.column);
             let column =
@@ -103,7 +105,8 @@ impl Binder<'_> {
             return Err(wrong_arguments());
         }
         let offsets: Vec<usize> = sources.iter().map(|source| source.offset).collect();
-        let (table, index) = (Arc::clone(&first.table), find_index(&first.table, &offsets).cloned());
+        let table = Arc::clone(&first.table);
+        let index = find_index(&first.table, &offsets).cloned();
         let collation = table.columns[first.offset].ty.collation;
         let columns = match &index {
             Some(index) => {
@@ -120,7 +123,8 @@ impl Binder<'_> {
             }
             None => return Err(Error::FullTextIndexNotFound),
         };
-        let (reference, as_of) = (first.reference, self.uses.as_of(first.reference));
+        let reference = first.reference;
+        let as_of = self.uses.as_of(first.reference);
         Ok((FullTextSearch { table, index, collation, mode, reference, lock: None, as_of }, columns))
     }
 
@@ -136,14 +140,16 @@ impl Binder<'_> {
                 && **other == search
                 && other.reference == search.reference
             {
-                let (slot, other_text) = (*slot, rows[0][0].clone());
+                let slot = *slot;
+                let other_text = rows[0][0].clone();
                 if same_expr(&other_text, &text) || self.assume_equal(&other_text, &text) {
                     return slot;
                 }
             }
         }
         let schema = Schema::new(vec![self.output("", text.field_type().clone())]);
-        let (plan, slot) = (LogicalPlan::Values { rows: vec![vec![text]], schema }, self.new_slot());
+        let plan = LogicalPlan::Values { rows: vec![vec![text]], schema };
+        let slot = self.new_slot();
         let timing = SubqueryTiming::Search(Arc::new(search));
         self.subqueries.push(LogicalSubquery { kind: SubqueryKind::Scalar, plan, slot, timing });
         slot

@@ -28,7 +28,8 @@ const INTEGER_PREDICATES: [&str; 6] =
 impl Binder<'_> {
     /// Binds a scalar expression.
     pub(super) fn bind_expr(&mut self, expr: &ast::Expr, names: &mut ExprScope<'_>) -> Result<Expr> {
-        let (role, parent_role) = (self.search_role(expr, names), names.search_role);
+        let role = self.search_role(expr, names);
+        let parent_role = names.search_role;
         names.search_role = role;
         let mut bound = self.nested(|binder| binder.bind_node(expr, names));
         names.search_role = parent_role;
@@ -310,7 +311,8 @@ impl Binder<'_> {
             _ => false,
         };
         if op.is_comparison() && has_rows {
-            let (left, right) = (self.bind_row(left, names)?, self.bind_row(right, names)?);
+            let left = self.bind_row(left, names)?;
+            let right = self.bind_row(right, names)?;
             if matches!(op, BinaryOp::Eq | BinaryOp::NullSafeEq | BinaryOp::Ne) {
                 return self.compare_rows(op, left, right);
             }
@@ -332,12 +334,12 @@ impl Binder<'_> {
             }
             _ => {}
         }
-        let mut args = match params::is_arithmetic(op) {
-            true => self.bind_operands(&[left, right], None, names)?,
-            false if matches!(op, BinaryOp::And | BinaryOp::Or) => {
-                vec![self.bind_expr(left, names)?, self.bind_logical_branch(right, names)?]
-            }
-            false => vec![self.bind_expr(left, names)?, self.bind_expr(right, names)?],
+        let mut args = if params::is_arithmetic(op) {
+            self.bind_operands(&[left, right], None, names)?
+        } else if matches!(op, BinaryOp::And | BinaryOp::Or) {
+            vec![self.bind_expr(left, names)?, self.bind_logical_branch(right, names)?]
+        } else {
+            vec![self.bind_expr(left, names)?, self.bind_expr(right, names)?]
         };
         if op == BinaryOp::SoundsLike {
             args = args.into_iter().map(|arg| self.call("soundex", vec![arg])).collect::<Result<_>>()?;
@@ -363,8 +365,10 @@ impl Binder<'_> {
                 // Lexicographic order: the first part is strictly ordered, or it is equal and the rest decides.
                 // Long rows are halved to keep the tree shallow.
                 let split = if left.len() > ROW_CHAIN_MAX { left.len() / 2 } else { 1 };
-                let (mut left, mut right) = (left, right);
-                let (left_rest, right_rest) = (left.split_off(split), right.split_off(split));
+                let mut left = left;
+                let mut right = right;
+                let left_rest = left.split_off(split);
+                let right_rest = right.split_off(split);
                 let strict =
                     if matches!(op, BinaryOp::Lt | BinaryOp::Le) { BinaryOp::Lt } else { BinaryOp::Gt };
                 let ordered = self.compare_rows(strict, left.clone(), right.clone())?;
@@ -384,13 +388,15 @@ impl Binder<'_> {
         names: &mut ExprScope<'_>,
     ) -> Result<Expr> {
         let value = self.bind_expr(expr, names)?;
-        let (low, high) = (self.bind_expr(low, names)?, self.bind_expr(high, names)?);
+        let low = self.bind_expr(low, names)?;
+        let high = self.bind_expr(high, names)?;
         // An index of an ENUM or SET is not in the order of its text, so only an equality can use it.
         let is_one_member =
             value.field_type().family() == Family::Enum && matches!(low, Expr::Literal { .. }) && low == high;
-        let test = match is_one_member {
-            true => self.call("=", vec![value, low])?,
-            false => self.call("between", vec![value, low, high])?,
+        let test = if is_one_member {
+            self.call("=", vec![value, low])?
+        } else {
+            self.call("between", vec![value, low, high])?
         };
         self.negate_if(negated, test)
     }
@@ -439,9 +445,10 @@ impl Binder<'_> {
         };
         let mut conditions = Vec::with_capacity(whens.len());
         for (when, _) in whens {
-            let mut condition = match conditions.is_empty() {
-                true => self.bind_expr(when, names)?,
-                false => self.bind_branch(when, names)?,
+            let mut condition = if conditions.is_empty() {
+                self.bind_expr(when, names)?
+            } else {
+                self.bind_branch(when, names)?
             };
             if let Some(operand) = &operand {
                 let sides = vec![
@@ -465,10 +472,12 @@ impl Binder<'_> {
     /// Coerces an operand of `CASE value WHEN other`. A JSON value is compared as a number if `other` is
     /// numeric, and as text otherwise.
     fn coerce_case_operand(&self, value: &Expr, other: &Expr) -> Expr {
-        match value.field_type().tp == MysqlType::Json {
-            false => value.clone(),
-            true if other.field_type().is_numeric() => registry::to_double(value.clone()),
-            true => registry::to_string(self.ctx.eval, value.clone(), None),
+        if value.field_type().tp != MysqlType::Json {
+            value.clone()
+        } else if other.field_type().is_numeric() {
+            registry::to_double(value.clone())
+        } else {
+            registry::to_string(self.ctx.eval, value.clone(), None)
         }
     }
 
@@ -484,9 +493,10 @@ impl Binder<'_> {
     }
 
     fn bind_function(&mut self, function: &ast::Function, names: &mut ExprScope<'_>) -> Result<Expr> {
-        let mut name = match self.is_vector_distance(function) {
-            true => "vector_distance".to_owned(),
-            false => function.name.to_ascii_lowercase(),
+        let mut name = if self.is_vector_distance(function) {
+            "vector_distance".to_owned()
+        } else {
+            function.name.to_ascii_lowercase()
         };
         if let Some(over) = &function.over {
             return self.bind_window_function(function, over, names);

@@ -36,10 +36,12 @@ impl Binder<'_> {
             }
             L::Str { value, charset: Some(charset) } => {
                 // Recover the bytes that the client sent. A table definition holds the characters themselves.
-                let client = match self.in_table_definition {
-                    true if value.is_ascii() => Charset::Utf8mb4,
-                    true => Charset::from_name(charset)?,
-                    false => self.client_charset,
+                let client = if !self.in_table_definition {
+                    self.client_charset
+                } else if value.is_ascii() {
+                    Charset::Utf8mb4
+                } else {
+                    Charset::from_name(charset)?
                 };
                 match std::str::from_utf8(value) {
                     Ok(text) => self.bind_introduced_string(&client.sent_bytes(text), charset)?,
@@ -138,9 +140,10 @@ impl Binder<'_> {
                 // A window result that comes through a derived table is an ordinary column.
                 let computed =
                     |id: &ColumnId| self.window_columns.contains(id) && !names.chain.has_column(*id);
-                match item.columns().iter().any(computed) {
-                    true => Err(Error::MisplacedWindowAlias { name: name.name.clone() }),
-                    false => self.outer_item_value(item),
+                if item.columns().iter().any(computed) {
+                    Err(Error::MisplacedWindowAlias { name: name.name.clone() })
+                } else {
+                    self.outer_item_value(item)
                 }
             }
             bound => bound,
@@ -156,9 +159,10 @@ impl Binder<'_> {
             Err(error @ Error::BadField { .. }) => {
                 // HAVING may aggregate a select list item that is computed from the grouping columns.
                 let may_be_item = !names.in_aggregate || names.clause == Clause::Having;
-                let alias = match name.table.is_none() && may_be_item {
-                    true => find_item_by_title(self.ctx.schema.name_case(), names.items, name, names.clause)?,
-                    false => None,
+                let alias = if name.table.is_none() && may_be_item {
+                    find_item_by_title(self.ctx.schema.name_case(), names.items, name, names.clause)?
+                } else {
+                    None
                 };
                 let is_call = |id: &usize| {
                     let calls = names.aggregates.iter().flat_map(|aggregates| &aggregates.calls);

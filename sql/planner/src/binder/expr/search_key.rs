@@ -124,7 +124,8 @@ impl Binder<'_> {
         outer_guards: &[Expr],
         keys: &mut Vec<(usize, Vec<Expr>)>,
     ) -> Result<()> {
-        let (mut guards, mut others) = (outer_guards.to_vec(), Vec::new());
+        let mut guards = outer_guards.to_vec();
+        let mut others = Vec::new();
         let mut pending: Vec<&Expr> = operands.iter().rev().collect();
         while let Some(operand) = pending.pop() {
             if operand.function_name() == Some(operator) {
@@ -253,7 +254,8 @@ impl Binder<'_> {
             }
             let value = call.args[position].clone();
             let column = self.output("", value.field_type().clone().with_not_null(false));
-            let (reference, key) = (column_expr(&column), (value, column));
+            let reference = column_expr(&column);
+            let key = (value, column);
             if sources.is_empty() {
                 outer_keys.push(key);
             } else if !append_to_side(plan, key, &sources, &searched) {

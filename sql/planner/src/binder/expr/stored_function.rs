@@ -71,7 +71,8 @@ impl Binder<'_> {
         let Some((database, routine)) = found.filter(|_| self.definition_columns.is_empty()) else {
             return Err(Error::DoesNotExist { kind: "FUNCTION", name });
         };
-        let (expected, actual) = (routine.parameters().len(), call.args.len());
+        let expected = routine.parameters().len();
+        let actual = call.args.len();
         if expected != actual {
             return Err(Error::WrongArgumentCount { kind: "FUNCTION", name, expected, actual });
         }
@@ -91,9 +92,10 @@ impl Binder<'_> {
         let is_constant =
             info.deterministic && args.iter().all(|arg| arg.columns().is_empty() && !varies(arg));
         let value = subquery::stored_function_call(self.shared_slot(used), args, result);
-        Ok(match is_kept && is_constant {
-            true => self.computed_once(value, SubqueryTiming::OnDemand { bindings: Vec::new() }),
-            false => value,
+        Ok(if is_kept && is_constant {
+            self.computed_once(value, SubqueryTiming::OnDemand { bindings: Vec::new() })
+        } else {
+            value
         })
     }
 
@@ -135,14 +137,17 @@ impl Binder<'_> {
 
     /// Returns an expression for the value of a constant, which is evaluated at most once in each execution.
     pub(super) fn computed_once(&mut self, value: Expr, timing: SubqueryTiming) -> Expr {
-        let (field_type, coercibility) = (value.field_type().clone(), derivation(&value).coercibility);
+        let field_type = value.field_type().clone();
+        let coercibility = derivation(&value).coercibility;
         let schema = Schema::new(vec![self.output("", field_type.clone())]);
-        let (plan, slot) = (LogicalPlan::Values { rows: vec![vec![value]], schema }, self.new_slot());
+        let plan = LogicalPlan::Values { rows: vec![vec![value]], schema };
+        let slot = self.new_slot();
         let is_lazy = matches!(timing, SubqueryTiming::OnDemand { .. });
         self.subqueries.push(LogicalSubquery { kind: SubqueryKind::Scalar, plan, slot, timing });
-        match is_lazy {
-            true => subquery::call(slot, Vec::new(), field_type, coercibility, false),
-            false => Expr::Param { index: slot, field_type, coercibility },
+        if is_lazy {
+            subquery::call(slot, Vec::new(), field_type, coercibility, false)
+        } else {
+            Expr::Param { index: slot, field_type, coercibility }
         }
     }
 

@@ -54,9 +54,10 @@ impl PlainLiterals {
         for &argument in &self.arguments {
             let count = shape.arguments[argument].literal_count();
             for element in (0..list_capacity(count)).map(|element| element.min(count - 1)) {
-                values.push(match self.are_strings {
-                    true => Datum::String(shape.ascii_string(text, argument, element)?.to_owned()),
-                    false => Datum::Int(shape.integer(text, argument, element)?),
+                values.push(if self.are_strings {
+                    Datum::String(shape.ascii_string(text, argument, element)?.to_owned())
+                } else {
+                    Datum::Int(shape.integer(text, argument, element)?)
                 });
             }
         }

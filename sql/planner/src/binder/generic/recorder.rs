@@ -256,10 +256,13 @@ impl Binder<'_> {
     /// Binds a site and adds it to the recording. Gives it back if its constants cannot be evaluated in advance
     /// without an error or a warning.
     fn record_site(&mut self, site: Site) -> std::result::Result<Expr, Box<Site>> {
-        let (ctx, mut site) = (self.ctx, Box::new(site));
+        let ctx = self.ctx;
+        let mut site = Box::new(site);
         site.has_old_letter_case = self.has_old_letter_case;
         let Some(recorder) = &mut self.recorder else { return Err(site) };
-        let (text, eval, start) = (recorder.text, ctx.eval, recorder.values.len());
+        let text = recorder.text;
+        let eval = ctx.eval;
+        let start = recorder.values.len();
         let list = site.list_argument(text);
         let positions = positions(&site.template);
         let is_whole = |position: &LiteralPosition| {
@@ -269,8 +272,8 @@ impl Binder<'_> {
             return Err(site);
         }
         // What the site reads of the execution is read again by the next one, so it does not affect the plan.
-        let (warnings, was_dependent) =
-            (eval.warnings.count(), eval.state.replace_execution_dependent(false));
+        let warnings = eval.warnings.count();
+        let was_dependent = eval.state.replace_execution_dependent(false);
         let mut bound = site.bind(text, ctx, &mut recorder.values);
         let has_rows = list.is_some_and(|list| text.shape.arguments[list].kind != ArgumentKind::List);
         // The rows that pad a list would repeat any warnings of the last one.
@@ -357,7 +360,8 @@ impl Binder<'_> {
     /// executions in which they are.
     pub(in crate::binder) fn assume_equal(&mut self, a: &Expr, b: &Expr) -> bool {
         let (Expr::Param { index: a, .. }, Expr::Param { index: b, .. }) = (a, b) else { return false };
-        let (eval, slots) = (self.ctx.eval, [*a, *b]);
+        let eval = self.ctx.eval;
+        let slots = [*a, *b];
         let Some(params) = eval.params.get(..self.ctx.param_types.len()) else { return false };
         let values = self.recorder.as_ref().map_or(&[][..], |recorder| &recorder.values);
         if !are_equal(slots, params, values) {

@@ -78,7 +78,8 @@ pub(super) struct SiteValues {
 
 impl Site {
     pub(super) fn new(template: ast::Expr, operands: Vec<Expr>, assigned: Option<FieldType>) -> Site {
-        let (bound, keeps_length) = (BoundSite { expr: Expr::null(), constants: Vec::new() }, false);
+        let bound = BoundSite { expr: Expr::null(), constants: Vec::new() };
+        let keeps_length = false;
         Site {
             template,
             operands,
@@ -113,7 +114,8 @@ impl Site {
             Some(column) => binder.bind_assigned(&expr, column, &mut names).ok()?,
             None => binder.bind_expr(&expr, &mut names).ok()?,
         };
-        let (eval, first) = (ctx.eval, ctx.param_types.len());
+        let eval = ctx.eval;
+        let first = ctx.param_types.len();
         let metadata = self.keeps_length.then_some(&binder.metadata);
         let mut slots = Slots { eval, first, values, metadata, constants: Vec::new() };
         if self.assigned.is_some() {
@@ -164,7 +166,8 @@ impl Slots<'_> {
     /// Replaces the constant operands of the operators that a site was bound to.
     fn replace_operands(&mut self, expr: &mut Expr, is_padded: bool) -> Option<()> {
         let Expr::Call(call) = expr else { return Some(()) };
-        let (name, args) = (call.func.name, &mut call.args);
+        let name = call.func.name;
+        let args = &mut call.args;
         match name {
             "and" | "or" | "not" => args.iter_mut().try_for_each(|arg| self.replace_operands(arg, is_padded)),
             "+" | "-" | "*" | "/" | "%" | "div" => {
@@ -239,9 +242,10 @@ fn omit_length(field_type: &mut FieldType, keeps_precision: bool) {
 pub(super) fn site_template(expr: &ast::Expr, text: Option<ShapedText<'_>>) -> ast::Expr {
     use ast::Expr as E;
     let mut count = 0usize;
-    let mut scalar = |operand: &E| match is_standalone(operand, Volatility::Stable) {
-        true => operand.clone(),
-        false => {
+    let mut scalar = |operand: &E| {
+        if is_standalone(operand, Volatility::Stable) {
+            operand.clone()
+        } else {
             count += 1;
             E::Column(ast::ColumnName::bare((count - 1).to_string()))
         }

@@ -154,7 +154,8 @@ impl Substitution {
                         values.push(value.clone());
                         continue;
                     }
-                    let (value, skipped) = (&template.values[index], row * template.literal_count);
+                    let value = &template.values[index];
+                    let skipped = row * template.literal_count;
                     let plain = position(value).filter(|_| allows_plain).and_then(
                         |LiteralPosition { element, .. }| {
                             let element = skipped + usize::from(element);

@@ -68,12 +68,13 @@ impl Title {
         }
         let mut found = text.windows(name.len()).enumerate().filter(|(_, part)| *part == name.as_bytes());
         let (Some((start, _)), None) = (found.next(), found.next()) else { return None };
-        let (end, all) = (start + name.len(), &shape.arguments);
+        let end = start + name.len();
+        let all = &shape.arguments;
         let arguments = all.partition_point(|argument| argument.span.start < start)
             ..all.partition_point(|argument| argument.span.end <= end);
         let inside = all.get(arguments.clone())?;
-        let (prefix_bytes, suffix_bytes) =
-            (inside.first()?.span.start - start, end - inside.last()?.span.end);
+        let prefix_bytes = inside.first()?.span.start - start;
+        let suffix_bytes = end - inside.last()?.span.end;
         Some(Title { name: name.to_owned(), arguments, prefix_bytes, suffix_bytes, is_string: false })
     }
 

@@ -31,7 +31,8 @@ pub fn evaluate_time(time: &ast::Expr, ctx: BindContext<'_>) -> Result<Datum> {
         return Err(not_constant());
     }
     let seconds = ast::Function::call("UNIX_TIMESTAMP", vec![time.clone()]);
-    let (mut binder, chain) = (Binder::new(ctx, ctx.param_types.len()), Rc::new(ScopeChain::default()));
+    let mut binder = Binder::new(ctx, ctx.param_types.len());
+    let chain = Rc::new(ScopeChain::default());
     let bound = binder.bind_expr(&seconds, &mut ExprScope::new(&chain, Clause::Values))?;
     if binder.properties.has_side_effects() || !binder.routines.is_empty() {
         return Err(not_constant());
@@ -51,7 +52,8 @@ impl Binder<'_> {
             return Err(Error::not_supported("AS OF TIMESTAMP on a temporary table"));
         }
         let case = self.ctx.schema.name_case();
-        let (access, table_name) = (self.ctx.environment.security_context(), case.stored(&name.name));
+        let access = self.ctx.environment.security_context();
+        let table_name = case.stored(&name.name);
         access.check_table(Privileges::SELECT, db, &table_name)?;
         // The callers that open no times are those that bind definitions.
         let opened = self.ctx.history.find(time);

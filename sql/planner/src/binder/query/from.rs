@@ -116,7 +116,9 @@ impl Binder<'_> {
         let is_first = assigns && (super::subquery::is_single_row(&plan) || has_no_table(&plan));
         let read = self.read_as_cte(alias, plan);
         if is_first {
-            let (kind, slot, timing) = (SubqueryKind::Exists, self.new_slot(), SubqueryTiming::Eager);
+            let kind = SubqueryKind::Exists;
+            let slot = self.new_slot();
+            let timing = SubqueryTiming::Eager;
             self.subqueries.push(LogicalSubquery { kind, plan: read.clone(), slot, timing });
         }
         read
@@ -222,7 +224,8 @@ impl Binder<'_> {
         let is_checked = !in_view && table.is_none_or(|table| needs_privileges(db, table));
         let one_of = if is_checked { one_of } else { &[] };
         if let Some(first) = one_of.first() {
-            let (access, table_name) = (self.ctx.environment.security_context(), stored(&name.name));
+            let access = self.ctx.environment.security_context();
+            let table_name = stored(&name.name);
             let check = |required: &Privileges| access.check_table(*required, db, &table_name);
             if !one_of.iter().any(|required| check(required).is_ok()) {
                 check(first)?;
@@ -566,7 +569,8 @@ impl Binder<'_> {
                 }
                 other => other?.cloned().ok_or_else(missing),
             };
-            let (l, r) = (find(&left.scope)?, find(&right.scope)?);
+            let l = find(&left.scope)?;
+            let r = find(&right.scope)?;
             filter.push(self.call("=", vec![column_expr(&l), column_expr(&r)])?);
             merged.push((l.id, r.id));
             let case = self.ctx.schema.name_case();
@@ -578,7 +582,8 @@ impl Binder<'_> {
         self.record_view_conditions(&filter, &[]);
         let left_ids: Vec<_> = left.scope.columns.iter().map(|column| column.column.id).collect();
         let BoundFrom { plan, mut scope } = join(left, right, kind, filter, false)?;
-        let (mut first, mut rest) = (Vec::new(), Vec::new());
+        let mut first = Vec::new();
+        let mut rest = Vec::new();
         for &(l, r) in &merged {
             let visible_id = if kind == JoinKind::Right { r } else { l };
             first.extend(scope.columns.iter().filter(|c| c.column.id == visible_id).cloned());
@@ -664,7 +669,8 @@ fn join(
     columns[schema_part].iter_mut().for_each(|column| column.ty.not_null = false);
     scope.columns[scope_part].iter_mut().for_each(|column| column.column.ty.not_null = false);
     let schema = Schema::new(columns);
-    let (left, right) = (left.plan, right.plan);
+    let left = left.plan;
+    let right = right.plan;
     let references = |plan: &LogicalPlan, other: &LogicalPlan| {
         free_columns(plan).iter().flat_map(Expr::columns).any(|id| other.schema().contains(id))
     };
@@ -674,12 +680,14 @@ fn join(
     };
     if is_lateral {
         let (outer, inner) = if kind == JoinKind::Right { (right, left) } else { (left, right) };
-        let (outer, inner) = (Box::new(outer), Box::new(with_filter(inner, filter)));
+        let outer = Box::new(outer);
+        let inner = Box::new(with_filter(inner, filter));
         let kind = ApplyKind::Rows { optional: kind != JoinKind::Inner };
         let plan = LogicalPlan::Apply(LogicalApply { outer, inner, kind, bindings: Vec::new(), schema });
         return Ok(BoundFrom { plan, scope });
     }
-    let (left, right) = (Box::new(left), Box::new(right));
+    let left = Box::new(left);
+    let right = Box::new(right);
     Ok(BoundFrom {
         plan: LogicalPlan::Join(LogicalJoin { kind, left, right, filter, schema, straight }),
         scope,

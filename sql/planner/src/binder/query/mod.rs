@@ -261,16 +261,18 @@ impl Binder<'_> {
         let columns =
             sides().map(|(own, common)| OutputColumn { coercibility: common.coercibility, ..own.clone() });
         let columns = Schema::new(columns.collect());
-        let (left, right) = match all {
-            true => (self.number_duplicates(left)?, self.number_duplicates(right)?),
-            false => (LogicalPlan::Distinct { input: Box::new(left) }, right),
+        let (left, right) = if all {
+            (self.number_duplicates(left)?, self.number_duplicates(right)?)
+        } else {
+            (LogicalPlan::Distinct { input: Box::new(left) }, right)
         };
         let pairs = left.schema().columns.iter().zip(&right.schema().columns);
         let filter = pairs
             .map(|(l, r)| self.call("<=>", vec![column_expr(l), column_expr(r)]))
             .collect::<Result<_>>()?;
         let schema = left.schema().clone();
-        let (left, right) = (Box::new(left), Box::new(right));
+        let left = Box::new(left);
+        let right = Box::new(right);
         let joined = LogicalPlan::Join(LogicalJoin { kind, left, right, filter, schema, straight: false });
         if !all && keeps_coercibility {
             return Ok(joined);
@@ -281,7 +283,8 @@ impl Binder<'_> {
 
     /// Binds a chain of unions. Each operand is converted once, to the types that all of them have in common.
     fn bind_union(&mut self, body: &ast::SetExpr, outer: Option<&Rc<ScopeChain>>) -> Result<LogicalPlan> {
-        let (mut first, mut operands) = (body, Vec::new());
+        let mut first = body;
+        let mut operands = Vec::new();
         while let ast::SetExpr::SetOp { op: ast::SetOp::Union, all, left, right } = first {
             if counts_found_rows(right) {
                 return Err(Error::WrongPlacement { option: "SQL_CALC_FOUND_ROWS" });
@@ -380,7 +383,8 @@ impl Binder<'_> {
         if same_types {
             return Ok(plan);
         }
-        let (mut exprs, mut outputs) = (Vec::new(), Vec::new());
+        let mut exprs = Vec::new();
+        let mut outputs = Vec::new();
         for (actual, expected) in schema.columns.iter().zip(columns) {
             let cast = self.cast(column_expr(actual), &expected.ty)?;
             let output =

@@ -81,7 +81,9 @@ impl Binder<'_> {
         if blocks.len() == 1 {
             return self.bind_body(query, outer);
         }
-        let (mut seed, mut steps, mut distinct) = (None, Vec::new(), false);
+        let mut seed = None;
+        let mut steps = Vec::new();
+        let mut distinct = false;
         for UnionBranch { distinct: joined_distinct, body } in blocks {
             {
                 let mut self_reference = state.borrow_mut();
@@ -124,7 +126,8 @@ impl Binder<'_> {
             return Err(Error::WrongNumberOfColumns);
         }
         let schema = self.recursive_cte_schema(cte, seed.schema());
-        let (number, seed) = (state.borrow().number, Box::new(seed));
+        let number = state.borrow().number;
+        let seed = Box::new(seed);
         let recursion = LogicalRecursion { number, seed, steps, distinct, limit: limit.clone(), schema };
         Ok(with_limit(LogicalPlan::Recursion(recursion), limit))
     }

@@ -103,7 +103,8 @@ impl Binder<'_> {
             calls: full.calls.clone(),
             schema: Schema::new(schema),
         });
-        let (mut exprs, mut outputs) = (Vec::new(), Vec::new());
+        let mut exprs = Vec::new();
+        let mut outputs = Vec::new();
         for (position, column) in columns.iter().enumerate() {
             exprs.push(match position {
                 rolled if rolled >= prefix_len && rolled < levels => {

@@ -101,12 +101,14 @@ impl Binder<'_> {
         self.guard_keys(&predicates)?;
         self.record_view_conditions(&predicates, &applies);
         let plan = self.compute_join_keys(plan, &mut predicates, &applies);
-        let (mut plain, mut on_applies) = (Vec::new(), Vec::new());
+        let mut plain = Vec::new();
+        let mut on_applies = Vec::new();
         for predicate in predicates {
             let reads_apply = predicate.columns().iter().any(|id| applies.iter().any(|a| a.output.id == *id));
-            match reads_apply || (!on_applies.is_empty() && predicate.is_row_wise()) {
-                true => on_applies.push(predicate),
-                false => plain.push(predicate),
+            if reads_apply || (!on_applies.is_empty() && predicate.is_row_wise()) {
+                on_applies.push(predicate)
+            } else {
+                plain.push(predicate)
             }
         }
         let mut plan = with_filter(plan, plain);
@@ -435,10 +437,11 @@ impl Binder<'_> {
     ) -> Result<LogicalPlan> {
         let plain_order = order.iter().all(|key| key.expr.volatility() < rutile_expr::Volatility::Volatile);
         let is_row_wise = items.iter().any(|item| item.expr.is_row_wise());
-        let (plan, order, limit) = match is_row_wise && !distinct && plain_order {
+        let (plan, order, limit) = if is_row_wise && !distinct && plain_order {
             // Variables are assigned and subqueries are called once per returned row, in output order.
-            true => (with_sort_and_limit(plan, order, limit), Vec::new(), LimitClause::default()),
-            false => (plan, order, limit),
+            (with_sort_and_limit(plan, order, limit), Vec::new(), LimitClause::default())
+        } else {
+            (plan, order, limit)
         };
         let mut exprs = Vec::with_capacity(items.len());
         let mut outputs = Vec::with_capacity(items.len());
@@ -717,10 +720,7 @@ fn not_grouped_error(column: &OutputColumn, number: usize, list: &str, has_group
 /// Adds Sort and Limit nodes on top of `plan`, as needed.
 fn with_sort_and_limit(plan: LogicalPlan, mut keys: Vec<SortKey>, limit: LimitClause) -> LogicalPlan {
     keys.retain(|key| !key.expr.is_constant());
-    let plan = match keys.is_empty() {
-        true => plan,
-        false => LogicalPlan::Sort { input: Box::new(plan), keys },
-    };
+    let plan = if keys.is_empty() { plan } else { LogicalPlan::Sort { input: Box::new(plan), keys } };
     with_limit(plan, limit)
 }
 

@@ -322,16 +322,18 @@ impl Binder<'_> {
             _ => &["min", "max"],
         };
         // Geometries have no order, but those that are equal have the same bytes.
-        let right = &match right.field_type().is_geometry() && functions.len() == 2 {
-            true => self.call("binary", vec![right.clone()])?,
-            false => right.clone(),
+        let right = &if right.field_type().is_geometry() && functions.len() == 2 {
+            self.call("binary", vec![right.clone()])?
+        } else {
+            right.clone()
         };
         let mut outcome: Option<Expr> = None;
         let mut min_or_max = Expr::null();
         for name in functions {
             let call = self.simple_aggregate(name, vec![right.clone()])?;
             let schema = Schema::new(vec![call.output.clone()]);
-            let (input, group) = (Box::new(plan.clone()), Vec::new());
+            let input = Box::new(plan.clone());
+            let group = Vec::new();
             let aggregate =
                 LogicalPlan::Aggregate(LogicalAggregate { input, group, calls: vec![call], schema });
             min_or_max = self.subquery_value(aggregate, SubqueryKind::Scalar, names);
@@ -370,8 +372,9 @@ impl Binder<'_> {
         let non_null = self.simple_aggregate("count", vec![truth.clone()])?;
         let decisive = self.simple_aggregate("max", vec![truth])?;
         let total = self.simple_aggregate("count", Vec::new())?;
-        let (non_null_column, decisive_column, total_column) =
-            (column_expr(&non_null.output), column_expr(&decisive.output), column_expr(&total.output));
+        let non_null_column = column_expr(&non_null.output);
+        let decisive_column = column_expr(&decisive.output);
+        let total_column = column_expr(&total.output);
         let schema =
             Schema::new(vec![non_null.output.clone(), decisive.output.clone(), total.output.clone()]);
         let counted = LogicalPlan::Aggregate(LogicalAggregate {
@@ -420,7 +423,8 @@ impl Binder<'_> {
     pub(crate) fn apply(&mut self, plan: LogicalPlan, pending: PendingApply) -> Result<LogicalPlan> {
         let PendingApply { plan: inner, kind, output } = pending;
         let columns = plan.schema().columns.iter().cloned().chain([output]).collect();
-        let (outer, inner) = (Box::new(plan), Box::new(inner));
+        let outer = Box::new(plan);
+        let inner = Box::new(inner);
         let schema = Schema::new(columns);
         let kind = ApplyKind::Value(kind);
         Ok(LogicalPlan::Apply(LogicalApply { outer, inner, kind, bindings: Vec::new(), schema }))
@@ -451,7 +455,8 @@ pub(super) fn is_single_row(plan: &LogicalPlan) -> bool {
 /// comparing with all values.
 fn have_same_ordering(left: &Expr, right: &Expr) -> bool {
     use rutile_expr::types::field_type::Family;
-    let (l, r) = (left.field_type(), right.field_type());
+    let l = left.field_type();
+    let r = right.field_type();
     match (l.family(), r.family()) {
         (Family::Int | Family::Decimal, Family::Int | Family::Decimal) => true,
         (Family::Double, Family::Int | Family::Decimal | Family::Double)

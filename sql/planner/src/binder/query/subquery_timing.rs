@@ -159,7 +159,9 @@ impl Binder<'_> {
         let read = self.read_as_cte("<subquery>", std::mem::replace(plan, LogicalPlan::dual()));
         *plan = read.clone();
         self.bound_ctes[number].is_speculative = true;
-        let (kind, slot, timing) = (SubqueryKind::Exists, self.new_slot(), SubqueryTiming::Speculative);
+        let kind = SubqueryKind::Exists;
+        let slot = self.new_slot();
+        let timing = SubqueryTiming::Speculative;
         self.subqueries.push(LogicalSubquery { kind, plan: read, slot, timing });
         Some(Expr::param(slot, FieldType::boolean().with_not_null(true)))
     }

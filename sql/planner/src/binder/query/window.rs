@@ -321,7 +321,8 @@ impl Binder<'_> {
                 }
             }
         };
-        let (start, end) = (bound(start)?, bound(end)?);
+        let start = bound(start)?;
+        let end = bound(end)?;
         Ok(Frame { range: *unit == FrameUnit::Range, start, end, window: name.into() })
     }
 
@@ -381,7 +382,8 @@ impl Binder<'_> {
             }
         };
         let common = self.unify(&[key, &limit])?;
-        let (key, limit) = (self.cast(key.clone(), &common)?, self.cast(limit, &common)?);
+        let key = self.cast(key.clone(), &common)?;
+        let limit = self.cast(limit, &common)?;
         Ok(WindowBound::Range { key, limit, desc: *desc })
     }
 
@@ -395,9 +397,10 @@ impl Binder<'_> {
             }
             _ => None,
         };
-        match value.is_some_and(is_negative) {
-            true => Err(Error::IllegalFrame { window: window.to_owned() }),
-            false => Ok(()),
+        if value.is_some_and(is_negative) {
+            Err(Error::IllegalFrame { window: window.to_owned() })
+        } else {
+            Ok(())
         }
     }
 
@@ -408,7 +411,8 @@ impl Binder<'_> {
             let UsedWindow { mut partition_by, mut order_by, calls, .. } = window;
             let keys = partition_by.iter_mut().chain(order_by.iter_mut().map(|key| &mut key.expr));
             plan = self.materialize_keys(plan, keys);
-            let (input, schema) = (Box::new(LogicalPlan::dual()), Schema::empty());
+            let input = Box::new(LogicalPlan::dual());
+            let schema = Schema::empty();
             plan = LogicalPlan::Window(
                 LogicalWindow { input, partition_by, order_by, calls, schema }.with_input(plan),
             );
@@ -430,9 +434,10 @@ impl Binder<'_> {
             exprs.push(std::mem::replace(key, column_expr(&output)));
             outputs.push(output);
         }
-        match exprs.len() == input_len {
-            true => plan,
-            false => LogicalPlan::Project { input: Box::new(plan), exprs, schema: Schema::new(outputs) },
+        if exprs.len() == input_len {
+            plan
+        } else {
+            LogicalPlan::Project { input: Box::new(plan), exprs, schema: Schema::new(outputs) }
         }
     }
 }

@@ -108,7 +108,8 @@ fn footprint(plan: &LogicalPlan) -> Footprint {
         }
         (LogicalPlan::Union { .. }, _) => {
             let sum = |part: fn(&Footprint) -> f64| inputs.iter().map(part).sum::<f64>();
-            let (read, rows) = (sum(|input| input.read), sum(|input| input.rows));
+            let read = sum(|input| input.read);
+            let rows = sum(|input| input.rows);
             Footprint { read, rows, table_rows: sum(|input| input.table_rows), row_cost }
         }
         (LogicalPlan::Limit { limit, .. }, [input]) => {
@@ -130,9 +131,10 @@ fn scan_footprint(scan: &LogicalScan) -> Footprint {
         return Footprint { read, rows: read, table_rows, row_cost };
     }
     let path = access_path::choose(scan, &[], None);
-    let read = match scan.is_virtual || path.key_match.conditions.is_full() {
-        true => table_rows,
-        false => range_rows(scan, path.rows, guessed_fraction(scan, &path)),
+    let read = if scan.is_virtual || path.key_match.conditions.is_full() {
+        table_rows
+    } else {
+        range_rows(scan, path.rows, guessed_fraction(scan, &path))
     };
     let rows = (read * (scan.rows() / path.rows).min(1.0)).max(1.0);
     Footprint { read, rows, table_rows, row_cost }
@@ -200,7 +202,8 @@ impl Driver {
 
     /// Returns the conditions of the join of the `joined` nodes with one more, and the conditions on its result.
     fn conditions(&self, graph: &JoinGraph, joined: Mask, index: usize) -> (Vec<Expr>, Vec<Expr>) {
-        let (node, added): (&JoinNode, Mask) = (&graph.nodes[index], 1 << index);
+        let node: &JoinNode = &graph.nodes[index];
+        let added: Mask = 1 << index;
         let is_dependent = node.kind != JoinKind::Inner;
         let mut between = graph.conditions_between(joined, added, is_dependent);
         let of_driver = self.semi_join.iter().flat_map(|(_, conditions)| conditions);
@@ -288,7 +291,9 @@ impl JoinPlanner<'_> {
             JoinKind::Semi if !node.on.is_empty() => {}
             _ => return None,
         }
-        let (mut exprs, mut columns, mut conditions) = (Vec::new(), Vec::new(), Vec::new());
+        let mut exprs = Vec::new();
+        let mut columns = Vec::new();
+        let mut conditions = Vec::new();
         for condition in &node.on {
             let mask = graph.mask_of(condition);
             let key = groupable_key(condition, &node.plan).filter(|_| mask != 0 && !varies(condition))?;
@@ -312,7 +317,8 @@ impl JoinPlanner<'_> {
         let mut demand = demand.filter(|demand| is_streamed_by(demand, driver.plan(graph)));
         let cost = first.read * first.row_cost * DRIVER_FACTOR;
         let mut order = JoinOrder { steps: Vec::new(), read: first.read, cost };
-        let (mut joined, mut rows): (Mask, f64) = (1 << driver.node, first.rows);
+        let mut joined: Mask = 1 << driver.node;
+        let mut rows: f64 = first.rows;
         while order.steps.len() + 1 < graph.nodes.len() {
             let ready = graph.nodes.iter().enumerate();
             let ready =
@@ -365,9 +371,12 @@ impl JoinPlanner<'_> {
             // Unlike a hash join, an Apply reads nothing if there is no outer row, and keeps their order.
             let is_small =
                 each.is_restricted() && (outer_rows <= 1.0 || (demand.is_some() && each.read <= 1.0));
-            ((is_narrower && (is_affordable || is_ordered)) || is_small).then(|| match is_narrower {
-                true => probed(Method::Apply, each.read, each.rows),
-                false => step(Method::Apply, each.read, each.rows),
+            ((is_narrower && (is_affordable || is_ordered)) || is_small).then(|| {
+                if is_narrower {
+                    probed(Method::Apply, each.read, each.rows)
+                } else {
+                    step(Method::Apply, each.read, each.rows)
+                }
             })
         };
         let lookup = || {
@@ -401,7 +410,9 @@ impl JoinPlanner<'_> {
         for &(index, method) in &order.steps {
             let (filter, above) = driver.conditions(graph, joined, index);
             let JoinNode { kind, plan: right, .. } = &graph.nodes[index];
-            let (schema, left, right) = (plan.schema().clone(), Box::new(plan), Box::new(right.clone()));
+            let schema = plan.schema().clone();
+            let left = Box::new(plan);
+            let right = Box::new(right.clone());
             let join = LogicalJoin { kind: *kind, left, right, filter, schema, straight: true };
             plan = with_filter(self.build_join(join, method), above);
             joined |= 1 << index;

@@ -56,20 +56,26 @@ pub fn choose(
     let is_bulk = is_estimated && ranged().all(|path| path.rows > BULK_ROWS_MIN.max(scan.stats.rows / 2.0));
     // A sort would lock all candidates and leave none to the other workers of a queue.
     let skips_locked = scan.lock.is_some_and(|lock| lock.wait == LockWaitPolicy::SkipLocked);
-    let order_may_win = match has_equality {
+    let order_may_win = if has_equality {
         // If the queue is empty, the ordered scan reads the whole table.
-        true => skips_locked && (is_estimated || scan.stats.rows <= PSEUDO_ROWS),
-        false => skips_locked || is_estimated || least_fraction > 0.5,
+        skips_locked && (is_estimated || scan.stats.rows <= PSEUDO_ROWS)
+    } else {
+        skips_locked || is_estimated || least_fraction > 0.5
     };
-    let is_candidate = |path: &AccessPath| match is_full(path) {
-        true if path.ordered && wanted.is_some() && order_may_win => true,
-        true => ranged().next().is_none() || (is_bulk && !has_equality),
-        false => !paths.iter().any(|other| path.is_dominated_by(other, false, wanted.is_some())),
+    let is_candidate = |path: &AccessPath| {
+        if !is_full(path) {
+            !paths.iter().any(|other| path.is_dominated_by(other, false, wanted.is_some()))
+        } else if path.ordered && wanted.is_some() && order_may_win {
+            true
+        } else {
+            ranged().next().is_none() || (is_bulk && !has_equality)
+        }
     };
     let matching_rows = scan.rows();
     let rank = |i: usize| -> Rank {
         let path = &paths[i];
-        let (mut estimated, mut guessed) = (path.rows, GUESSED_TABLE_ROWS * fractions[i]);
+        let mut estimated = path.rows;
+        let mut guessed = GUESSED_TABLE_ROWS * fractions[i];
         if let Some(wanted) = wanted.filter(|_| path.ordered && !order.is_empty()) {
             estimated = estimated.min(wanted * (path.rows / matching_rows).max(1.0));
             guessed = guessed.min(if skips_locked { 1.0 } else { wanted } * fractions[i] / least_fraction);

@@ -65,9 +65,10 @@ fn pick_join<'p>(
         Some(choice) => choice.saved,
         None => f64::MIN,
     };
-    let (best, outer, inner) = match benefit(&backwards) > benefit(&forwards) {
-        true => (backwards, right, left),
-        false => (forwards, left, right),
+    let (best, outer, inner) = if benefit(&backwards) > benefit(&forwards) {
+        (backwards, right, left)
+    } else {
+        (forwards, left, right)
     };
     // An index join needs a hashable key to match the fetched rows with the outer rows.
     let has_hash_key =
@@ -111,7 +112,8 @@ pub(super) fn index_join(
     conditions: &[Expr],
     is_one_to_one: bool,
 ) -> Result<PhysicalPlan> {
-    let (mut on, mut rest) = (Vec::new(), Vec::new());
+    let mut on = Vec::new();
+    let mut rest = Vec::new();
     for condition in conditions {
         match hash_key(condition, &outer.schema, &inner.schema) {
             Some((false, pair)) if has_room_for_key(kind, on.len()) => on.push(pair),
@@ -125,7 +127,8 @@ pub(super) fn index_join(
     let schema = output_schema(kind, &outer.schema, &inner.schema);
     // A placeholder; `join_node` sets the real estimate.
     let rows = outer.rows;
-    let (outer, inner) = (Box::new(outer), Box::new(inner));
+    let outer = Box::new(outer);
+    let inner = Box::new(inner);
     let node = PhysicalNode::IndexJoin(IndexJoin { kind, outer, inner, keys, on, filter, is_one_to_one });
     Ok(PhysicalPlan { node, schema, rows })
 }
@@ -134,7 +137,8 @@ fn hash_or_loop<'p>(join: &'p LogicalJoin, estimates: &Estimates<'p>) -> Result<
     let LogicalJoin { kind, left, right, filter: conditions, straight, .. } = join;
     let mut kind = *kind;
     let mut logical: (&'p LogicalPlan, &'p LogicalPlan) = (left, right);
-    let (mut left, mut right) = (plan_unordered(left, estimates)?, plan_unordered(right, estimates)?);
+    let mut left = plan_unordered(left, estimates)?;
+    let mut right = plan_unordered(right, estimates)?;
     // The left side is the build side, so make it the smaller one.
     if left.rows > right.rows
         && !*straight
@@ -148,7 +152,9 @@ fn hash_or_loop<'p>(join: &'p LogicalJoin, estimates: &Estimates<'p>) -> Result<
             other => other,
         };
     }
-    let (mut on, mut null_on, mut rest) = (Vec::new(), Vec::new(), Vec::new());
+    let mut on = Vec::new();
+    let mut null_on = Vec::new();
+    let mut rest = Vec::new();
     for condition in conditions {
         match hash_key(condition, &left.schema, &right.schema) {
             Some((false, pair)) if has_room_for_key(kind, on.len()) => on.push((pair, condition)),
@@ -170,7 +176,8 @@ fn hash_or_loop<'p>(join: &'p LogicalJoin, estimates: &Estimates<'p>) -> Result<
     // Semi and anti joins can build on either side.
     let build_right =
         matches!(kind, JoinKind::Semi | JoinKind::Anti | JoinKind::Mark) && right.rows < left.rows;
-    let (left, right) = (Box::new(left), Box::new(right));
+    let left = Box::new(left);
+    let right = Box::new(right);
     let node = if keys.is_empty() {
         if kind == JoinKind::NullAwareAnti {
             return Err(Error::not_supported("NOT IN (subquery) with such operands"));
@@ -218,10 +225,8 @@ fn lookup<'p>(
     if rows_max == 0 {
         return Ok(None);
     }
-    let (plan, keys) = (
-        plan_lookup_side(probe, lookup_path.path, estimates)?,
-        resolve_all(&lookup_path.keys, build_schema)?,
-    );
+    let plan = plan_lookup_side(probe, lookup_path.path, estimates)?;
+    let keys = resolve_all(&lookup_path.keys, build_schema)?;
     Ok(Some(ProbeLookup { plan: Box::new(plan), keys, rows_max }))
 }
 

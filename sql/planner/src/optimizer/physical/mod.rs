@@ -163,7 +163,8 @@ fn node<'p>(
             ));
         }
         LogicalPlan::Values { rows, schema } => {
-            let (count, rows) = (rows.len() as f64, rows.clone());
+            let count = rows.len() as f64;
+            let rows = rows.clone();
             PhysicalPlan { node: PhysicalNode::Values { rows }, schema: schema.clone(), rows: count }
         }
         LogicalPlan::Join(join) => return join_node(join, required, estimates.rows(logical), estimates),
@@ -184,11 +185,10 @@ fn node<'p>(
         }
         LogicalPlan::Apply(apply) => return apply_node(apply, required, estimates.rows(logical), estimates),
         LogicalPlan::JsonTable(LogicalJsonTable { input, document, table, optional, schema }) => {
-            let (input, rows) = (
-                Box::new(node(input, &required.without_order_and_limit(), estimates)?.0),
-                estimates.rows(logical),
-            );
-            let (document, table) = (resolve_columns(document, &input.schema)?, Arc::clone(table));
+            let input = Box::new(node(input, &required.without_order_and_limit(), estimates)?.0);
+            let rows = estimates.rows(logical);
+            let document = resolve_columns(document, &input.schema)?;
+            let table = Arc::clone(table);
             let node = PhysicalJsonTable { input, document, table, optional: *optional };
             PhysicalPlan { node: PhysicalNode::JsonTable(node), schema: schema.clone(), rows }
         }
@@ -201,7 +201,8 @@ fn node<'p>(
                 distinct: *distinct,
                 limit: limit.clone(),
             };
-            let (node, rows) = (PhysicalNode::Recursion(Arc::new(recursion)), estimates.rows(logical));
+            let node = PhysicalNode::Recursion(Arc::new(recursion));
+            let rows = estimates.rows(logical);
             PhysicalPlan { node, schema: schema.clone(), rows }
         }
         LogicalPlan::CteRead(LogicalCteRead { source, name, positions, schema, rows, .. }) => {
@@ -229,7 +230,8 @@ fn filter(input: PhysicalPlan, predicates: &[Expr]) -> Result<PhysicalPlan> {
         return Ok(input);
     }
     let predicates = resolve_all(predicates, &input.schema)?;
-    let (schema, rows) = (input.schema.clone(), (input.rows * 0.8).max(1.0));
+    let schema = input.schema.clone();
+    let rows = (input.rows * 0.8).max(1.0);
     Ok(PhysicalPlan { node: PhysicalNode::Filter { input: Box::new(input), predicates }, schema, rows })
 }
 
@@ -310,10 +312,12 @@ fn plan_sort<'p>(
     let limit = limited.limit.clone();
     let is_by_relevance = super::index_kind::full_text::provides_order(input, keys);
     // If the order cannot be passed down, all input rows are needed.
-    let child_required = match !keys.is_empty() && demand::is_ordered_by(keys, input.schema()) {
-        _ if is_by_relevance => limited,
-        true => RequiredProperties { order: keys.to_vec(), ..limited },
-        false => RequiredProperties::default(),
+    let child_required = if is_by_relevance {
+        limited
+    } else if !keys.is_empty() && demand::is_ordered_by(keys, input.schema()) {
+        RequiredProperties { order: keys.to_vec(), ..limited }
+    } else {
+        RequiredProperties::default()
     };
     let nearest = keys.first().zip(limit.as_ref()).map(|(key, limit)| vector_search::plan(input, key, limit));
     let (input, ordered) = match nearest.transpose()?.flatten() {
@@ -328,7 +332,8 @@ fn plan_sort<'p>(
     }
     let keys = sort_keys(keys, &input.schema)?;
     let count = limit.as_ref().and_then(LimitClause::count_estimate);
-    let (schema, rows) = (input.schema.clone(), input.rows.min(count.unwrap_or(f64::MAX)));
+    let schema = input.schema.clone();
+    let rows = input.rows.min(count.unwrap_or(f64::MAX));
     Ok(PhysicalPlan { node: PhysicalNode::Sort { input: Box::new(input), keys, limit }, schema, rows })
 }
 
@@ -344,9 +349,10 @@ fn window_node<'p>(
 ) -> Result<(PhysicalPlan, bool)> {
     let order = window.order();
     let ordered = !required.order.is_empty() && demand::starts_with(&order, &required.order);
-    let input = match order.is_empty() {
-        true => plan_unordered(&window.input, estimates)?,
-        false => plan_sort(&window.input, &order, RequiredProperties::default(), estimates)?,
+    let input = if order.is_empty() {
+        plan_unordered(&window.input, estimates)?
+    } else {
+        plan_sort(&window.input, &order, RequiredProperties::default(), estimates)?
     };
     let mut calls = window.calls.clone();
     for expr in calls.iter_mut().flat_map(|call| call.function.exprs_mut()) {
@@ -525,14 +531,17 @@ fn plan_reader(
     let schema = scan.schema.clone();
     let rows = if scan.filters.is_empty() { path.rows } else { path.rows.min(scan.rows()) };
     let filter = resolve_all(residual_filters(&scan.filters, &path.key_match.exact), &schema)?;
-    let (ordered, scanned) = (path.ordered, path.rows);
+    let ordered = path.ordered;
+    let scanned = path.rows;
     // The limit can be pushed into the reader only if the reader provides the required order.
     let limit = if (required.order.is_empty() || ordered) && path.key_match.conditions.skip.is_none() {
         required.limit.clone().or_else(|| scan.limit.clone())
     } else {
         None
     };
-    let (conditions, desc, keep_order) = (path.key_match.conditions, path.desc, ordered);
+    let conditions = path.key_match.conditions;
+    let desc = path.desc;
+    let keep_order = ordered;
     let node = match path.index {
         None => PhysicalNode::TableReader(TableReader {
             access,

@@ -174,7 +174,9 @@ impl Decorrelate<'_> {
         {
             return None;
         }
-        let (mut group, mut columns, mut filter) = (Vec::new(), Vec::new(), Vec::new());
+        let mut group = Vec::new();
+        let mut columns = Vec::new();
+        let mut filter = Vec::new();
         for mut condition in conditions {
             let key = groupable_key(&condition, &input)?;
             let column = OutputColumn::computed(self.next_id, "", key.field_type().clone());
@@ -350,7 +352,8 @@ fn semi_or_anti_join(outer: &LogicalPlan, inner: LogicalPlan, negated: bool) -> 
         _ => (JoinKind::Anti, filter),
     };
     let schema = outer.schema().clone();
-    let (left, right) = (Box::new(outer.clone()), Box::new(inner));
+    let left = Box::new(outer.clone());
+    let right = Box::new(inner);
     Some(LogicalPlan::Join(LogicalJoin { kind, left, right, filter, schema, straight: false }))
 }
 
@@ -367,7 +370,8 @@ fn lateral_join(apply: &LogicalApply) -> Option<LogicalPlan> {
     if !is_uncorrelated(&right, apply.outer.schema()) {
         return None;
     }
-    let (left, schema) = (apply.outer.clone(), apply.schema.clone());
+    let left = apply.outer.clone();
+    let schema = apply.schema.clone();
     let mut join = LogicalJoin { kind, left, right: Box::new(right), filter, schema, straight: false };
     join.schema = join_schema(&join);
     Some(LogicalPlan::Join(join))
@@ -390,7 +394,8 @@ fn json_table_join(apply: &LogicalApply) -> Option<LogicalPlan> {
         return None;
     }
     let table = LogicalJsonTable { optional, ..table.clone() }.with_input((*apply.outer).clone());
-    let (input, predicates) = (Box::new(LogicalPlan::JsonTable(table)), conditions.to_vec());
+    let input = Box::new(LogicalPlan::JsonTable(table));
+    let predicates = conditions.to_vec();
     Some(if predicates.is_empty() { *input } else { LogicalPlan::Filter { input, predicates } })
 }
 

@@ -77,7 +77,8 @@ fn simplify(condition: &Expr, eval: &EvalContext) -> Option<Expr> {
     }
     let mut disjuncts = Vec::new();
     split_or(condition.clone(), &mut |part| disjuncts.push(part));
-    let (count, mut always_true) = (disjuncts.len(), false);
+    let count = disjuncts.len();
+    let mut always_true = false;
     disjuncts.retain(|part| {
         let truth = if part.is_constant() { constant_truth(&part.clone().fold(eval, false)) } else { None };
         always_true |= truth == Some(true);
@@ -168,14 +169,16 @@ fn factor_one(condition: Expr, tables: &[HashSet<ColumnId>], eval: &EvalContext,
         .iter()
         .map(|conjuncts| conjuncts.iter().filter(|part| !is_common(part)).cloned().collect())
         .collect();
-    let rest = match common.is_empty() {
-        true => Some(condition.clone()),
+    let rest = if common.is_empty() {
+        Some(condition.clone())
+    } else if residuals.iter().any(Vec::is_empty) {
         // If a disjunct consists only of the common conjuncts, the rest of the disjunction is always true.
-        false if residuals.iter().any(Vec::is_empty) => None,
-        false => match build_disjunction(&residuals, eval) {
+        None
+    } else {
+        match build_disjunction(&residuals, eval) {
             Some(rest) => Some(rest),
             None => return out.push(condition),
-        },
+        }
     };
     let Some(rest) = rest else { return out.extend(common) };
     out.extend(common);

@@ -165,7 +165,8 @@ fn is_redundant(join: &LogicalJoin, needed: &ColumnSet, is_set: bool) -> bool {
 
 fn prune_scan(mut scan: LogicalScan, needed: &ColumnSet) -> LogicalScan {
     let needed = with_columns(needed, &scan.filters);
-    let (mut offsets, mut columns) = (Vec::new(), Vec::new());
+    let mut offsets = Vec::new();
+    let mut columns = Vec::new();
     for (offset, column) in scan.offsets.iter().zip(&scan.schema.columns) {
         if needed.contains(&column.id) {
             offsets.push(*offset);
@@ -192,9 +193,10 @@ fn compute_session_columns(mut scan: LogicalScan, needed: &ColumnSet) -> Logical
         }
     }
     let input = LogicalPlan::Scan(prune_scan(scan, &with_columns(&ColumnSet::new(), &exprs)));
-    match dependent.iter().any(|column| needed.contains(&column.id)) {
-        true => LogicalPlan::Project { input: Box::new(input), exprs, schema: Schema::new(columns) },
-        false => input,
+    if dependent.iter().any(|column| needed.contains(&column.id)) {
+        LogicalPlan::Project { input: Box::new(input), exprs, schema: Schema::new(columns) }
+    } else {
+        input
     }
 }
 

@@ -84,7 +84,8 @@ fn push(plan: LogicalPlan, predicates: Vec<Expr>, eval: &EvalContext) -> Logical
 
 /// Pushes down the `own` predicates of a filter, together with the `outer` ones from above it.
 fn push_filter(input: LogicalPlan, own: Vec<Expr>, mut outer: Vec<Expr>, eval: &EvalContext) -> LogicalPlan {
-    let (mut pushed, mut row_wise) = (Vec::new(), Vec::new());
+    let mut pushed = Vec::new();
+    let mut row_wise = Vec::new();
     let mut always_false = false;
     for predicate in own {
         split_and(predicate.fold(eval, false), &mut |part| match constant_truth(&part) {
@@ -163,7 +164,8 @@ fn push_project(
     predicates: Vec<Expr>,
     eval: &EvalContext,
 ) -> LogicalPlan {
-    let (mut below, mut above) = (Vec::new(), Vec::new());
+    let mut below = Vec::new();
+    let mut above = Vec::new();
     // Stored functions are not called for rows that a predicate rejects, unless it could get no further anyway.
     let assigns = match input {
         LogicalPlan::Limit { .. } | LogicalPlan::Window(_) => exprs.iter().any(Expr::may_assign),
@@ -267,7 +269,9 @@ fn push_join(mut join: LogicalJoin, predicates: Vec<Expr>, eval: &EvalContext) -
             }
         });
     }
-    let (mut left, mut right, mut above) = (Vec::new(), Vec::new(), Vec::new());
+    let mut left = Vec::new();
+    let mut right = Vec::new();
+    let mut above = Vec::new();
     // Predicates above the join move only into sides that are not padded with NULLs.
     for predicate in predicates {
         let volatile = predicate.volatility() == Volatility::Volatile;

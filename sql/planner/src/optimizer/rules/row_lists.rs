@@ -51,7 +51,8 @@ fn list_join(scan: &LogicalScan, next_id: &mut ColumnId, eval: &EvalContext) -> 
     }
     let mut scan = scan.clone();
     scan.filters.remove(position);
-    let (mut columns, mut filter) = (Vec::new(), Vec::new());
+    let mut columns = Vec::new();
+    let mut filter = Vec::new();
     for (column, first) in rows[0].iter().enumerate() {
         let Expr::Call(mut call) = first.clone() else { return None };
         let equalities: Vec<Expr> = rows.iter().map(|row| row[column].clone()).collect();
@@ -70,7 +71,8 @@ fn list_join(scan: &LogicalScan, next_id: &mut ColumnId, eval: &EvalContext) -> 
     let rows =
         rows.iter().map(|row| row.iter().map(|equality| equality.args()[1].clone()).collect()).collect();
     let right = Box::new(LogicalPlan::Values { rows, schema: Schema::new(columns) });
-    let (schema, left) = (scan.schema.clone(), Box::new(LogicalPlan::Scan(scan)));
+    let schema = scan.schema.clone();
+    let left = Box::new(LogicalPlan::Scan(scan));
     Some(LogicalJoin { kind, left, right, filter, schema, straight: false })
 }
 
@@ -112,7 +114,8 @@ fn is_alike(condition: &Expr, other: &Expr) -> bool {
     let ([column, value], [other_column, other_value]) = (call.args.as_slice(), other.args.as_slice()) else {
         return false;
     };
-    let (ty, other_ty) = (value.field_type(), other_value.field_type());
+    let ty = value.field_type();
+    let other_ty = other_value.field_type();
     call.func.name == "="
         && call.collation == other.collation
         && column_id(column).is_some()

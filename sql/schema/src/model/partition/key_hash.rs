@@ -169,7 +169,8 @@ fn width(ty: &FieldType) -> usize {
 /// point, with leftover digits in as few bytes as possible. Negative values have all bits inverted.
 fn decimal_bytes(value: &Decimal, ty: &FieldType) -> Vec<u8> {
     const BYTES: [usize; 10] = [0, 1, 1, 2, 2, 3, 3, 4, 4, 4];
-    let (integer_digits, scale) = (ty.flen as usize - usize::from(ty.decimals), usize::from(ty.decimals));
+    let integer_digits = ty.flen as usize - usize::from(ty.decimals);
+    let scale = usize::from(ty.decimals);
     let digits = value.rescale(ty.decimals).unscaled().unsigned_abs().to_string();
     let digits = format!("{digits:0>width$}", width = integer_digits + scale);
     let (left, right) = digits.split_at(integer_digits);

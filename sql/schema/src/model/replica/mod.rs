@@ -228,9 +228,10 @@ impl ReplicaStatus {
 
     /// Returns the progress of the copy. Only a complete one has 100.
     pub fn copy_percent(&self) -> u64 {
-        match self.is_copied {
-            true => 100,
-            false => (self.report.copied_rows.saturating_mul(100) / self.report.total_rows.max(1)).min(99),
+        if self.is_copied {
+            100
+        } else {
+            (self.report.copied_rows.saturating_mul(100) / self.report.total_rows.max(1)).min(99)
         }
     }
 
@@ -336,7 +337,8 @@ mod tests {
 
     #[test]
     fn job_without_a_filter_follows_all_but_the_system_databases() {
-        let (schema, mut settings) = (InfoSchema::default(), ReplicaSettings::default());
+        let schema = InfoSchema::default();
+        let mut settings = ReplicaSettings::default();
         assert!(settings.follows("shop", &schema) && !settings.follows("mysql", &schema));
         settings.databases.push("blog".to_owned());
         assert!(settings.follows("blog", &schema) && !settings.follows("shop", &schema));

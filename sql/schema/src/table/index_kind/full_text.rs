@@ -43,7 +43,8 @@ pub fn search_syntax(table: &TableInfo) -> SearchSyntax {
 }
 
 pub(super) fn entries(options: &FullTextOptions, row: &[Datum], sink: &mut EntrySink<'_>) -> Result<()> {
-    let (table, index) = (sink.table, sink.index);
+    let table = sink.table;
+    let index = sink.index;
     let columns = index.columns.iter().filter_map(|part| row[part.offset].as_str());
     let mut token = Vec::new();
     let collation = table.columns[index.columns[0].offset].ty.collation;

@@ -124,7 +124,8 @@ pub fn entries(
         return Ok(Some(index::entry(table, index, row, handle)?).into_iter().chain(many));
     }
     for_each_entry(table, index, row, handle, &mut EntryBuffer::default(), |entry| {
-        let (key, value) = (Bytes::copy_from_slice(entry.key), Bytes::copy_from_slice(entry.value));
+        let key = Bytes::copy_from_slice(entry.key);
+        let value = Bytes::copy_from_slice(entry.value);
         many.push(IndexEntry { key, value, distinct: entry.distinct });
         Ok(())
     })?;

@@ -50,7 +50,8 @@ pub fn convert_array(
             let items: Vec<Json> = items.iter().map(convert).collect::<Result<_>>()?;
             let count = if items.len() > VALUES_MAX { distinct(&items).len() } else { 0 };
             if count > VALUES_MAX {
-                let (index, excess) = (index_name(column).to_owned(), count - VALUES_MAX);
+                let index = index_name(column).to_owned();
+                let excess = count - VALUES_MAX;
                 return Err(Error::ExceededMvKeysNum { index, excess });
             }
             Json::Array(items)
@@ -112,7 +113,8 @@ fn convert_element(
 
 /// Produces one entry for each distinct element of the row's array, or one for NULL.
 pub(super) fn entries(row: &[Datum], sink: &mut EntrySink<'_>) -> Result<()> {
-    let (table, index) = (sink.table, sink.index);
+    let table = sink.table;
+    let index = sink.index;
     let array = index.columns.iter().find(|part| part.multi).and_then(|part| {
         Some((part.offset, row[part.offset].as_bytes()?, table.columns[part.offset].elements.as_ref()?))
     });

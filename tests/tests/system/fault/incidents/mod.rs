@@ -56,7 +56,8 @@ async fn broken_node_is_survived_and_reported() {
     let spec = ClusterSpec { nodes: NODES, devices: true, fail_points: true, ..ClusterSpec::default() };
     let cluster = Cluster::launch(spec).await;
     let workload = Workloads::start(&cluster).await;
-    let (manager, seed) = (ServiceManager::new(&cluster), seed());
+    let manager = ServiceManager::new(&cluster);
+    let seed = seed();
     println!("FAULT_SEED={seed}");
     let mut incidents = Incidents { cluster: &cluster, workload: &workload, manager: &manager, rng: None };
     // Nodes must be started on this thread, because they end with the thread that has started them.
@@ -164,7 +165,8 @@ impl Incidents<'_> {
 
     async fn inject(&mut self, fault: &Fault, victim: usize) {
         let cluster = self.cluster;
-        let (process, healthy) = (&cluster.nodes[victim], Devices::default());
+        let process = &cluster.nodes[victim];
+        let healthy = Devices::default();
         match fault {
             Fault::ClockStep { ms } => process.set_devices(&Devices { clock_offset_ms: *ms, ..healthy }),
             Fault::ClockDrift { ppm } => process.set_devices(&Devices { clock_drift_ppm: *ppm, ..healthy }),
@@ -336,7 +338,8 @@ impl Incidents<'_> {
         if is_repaired {
             return;
         }
-        let (findings, dir) = (self.cluster.doctor().await, self.data_dir(victim));
+        let findings = self.cluster.doctor().await;
+        let dir = self.data_dir(victim);
         // The runbook for an unreachable node says to read the last line of its log.
         let last_line = self.manager.last_line();
         let names_file = self.manager.exits() >= exits_max && last_line.contains(&dir.display().to_string());

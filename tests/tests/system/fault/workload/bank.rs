@@ -58,7 +58,8 @@ impl Bank {
     /// Reads and checks the total balance until the workload stops.
     pub async fn audit(self: Arc<Self>, mut client: WorkloadClient) {
         while client.proceed().await {
-            let (server, start) = (client.session.server(), time_of_day());
+            let server = client.session.server();
+            let start = time_of_day();
             let (reader, seen) = if client.rng.random() {
                 let work = read_per_account(&mut client.session).await;
                 ("a transaction of point reads", client.session.finish(work).await)
@@ -145,7 +146,8 @@ async fn read_per_account(session: &mut FailoverClient) -> Result<(i64, Vec<i64>
 /// Runs a random transfer up to its commit. Weakened, it commits in the middle.
 async fn transfer(client: &mut WorkloadClient, id: i64) -> Result<(), StatementFailure> {
     let WorkloadClient { session, rng, context, .. } = client;
-    let (source, amount) = (rng.random_range(0..ACCOUNTS), rng.random_range(1..50));
+    let source = rng.random_range(0..ACCOUNTS);
+    let amount = rng.random_range(1..50);
     let target = (source + rng.random_range(1..ACCOUNTS)) % ACCOUNTS;
     session.change("BEGIN", ()).await?;
     // The first form relies on the lock of its read.
@@ -166,9 +168,10 @@ async fn transfer(client: &mut WorkloadClient, id: i64) -> Result<(), StatementF
     // A shared lock on a key is committed last. One on a range makes a transaction across stores use two-phase commit.
     if rng.random_bool(0.3) {
         let third = rng.random_range(0..ACCOUNTS);
-        let query = match rng.random_bool(0.5) {
-            true => "SELECT balance FROM accounts WHERE id = ? FOR SHARE",
-            false => "SELECT balance FROM accounts WHERE id >= ? ORDER BY id LIMIT 1 FOR SHARE",
+        let query = if rng.random_bool(0.5) {
+            "SELECT balance FROM accounts WHERE id = ? FOR SHARE"
+        } else {
+            "SELECT balance FROM accounts WHERE id >= ? ORDER BY id LIMIT 1 FOR SHARE"
         };
         session.change(query, (third,)).await?;
     }

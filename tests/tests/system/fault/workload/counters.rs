@@ -115,9 +115,10 @@ impl Counters {
 /// Increments a counter, and returns the number of affected rows. Weakened, it reads the shared counter without a
 /// lock, and repeats the increment of any other.
 async fn increment(client: &mut WorkloadClient, id: i64) -> Result<u64, StatementFailure> {
-    let statement = match client.rng.random() {
-        true => "UPDATE counters SET n = n + 1 WHERE id = ?",
-        false => "UPDATE counters SET n = n + 1, parent = 3 - parent WHERE id = ?",
+    let statement = if client.rng.random() {
+        "UPDATE counters SET n = n + 1 WHERE id = ?"
+    } else {
+        "UPDATE counters SET n = n + 1, parent = 3 - parent WHERE id = ?"
     };
     if client.context.is_weakened {
         if id / SLOT_IDS == SHARED_SLOT {

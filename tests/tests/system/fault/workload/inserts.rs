@@ -68,7 +68,8 @@ impl Inserts {
             let set: BTreeSet<i64> = index_rows.iter().copied().collect();
             if set != rows || index_rows.len() != stored.len() {
                 let differ: Vec<i64> = set.symmetric_difference(&rows).copied().collect();
-                let (entries, rows) = (index_rows.len(), stored.len());
+                let entries = index_rows.len();
+                let rows = stored.len();
                 violations.push(format!(
                     "index {index} has {entries} entries for {rows} rows; they differ in {differ:?}"
                 ));

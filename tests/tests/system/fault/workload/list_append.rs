@@ -108,7 +108,8 @@ impl ListAppend {
     }
 
     async fn append(&self, client: &mut WorkloadClient, ops: &mut Vec<Op>) -> Result<(), StatementFailure> {
-        let (id, element) = (self.choose(client, true), client.context.unique_id());
+        let id = self.choose(client, true);
+        let element = client.context.unique_id();
         ops.push(Op::Append(id, element));
         let params = (format!("{element} "), id);
         // An update has no effect on a list that does not exist yet.

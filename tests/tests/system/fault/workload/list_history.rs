@@ -169,7 +169,8 @@ fn real_time_edges(history: &[&Txn], mut nodes: Vec<usize>) -> Vec<Edge> {
 
 /// Returns a cycle of a graph, if it has one.
 fn find_cycle<'a>(nodes: usize, edges: impl Iterator<Item = &'a Edge>) -> Option<Vec<Edge>> {
-    let (mut incoming, mut outgoing) = (vec![vec![]; nodes], vec![vec![]; nodes]);
+    let mut incoming = vec![vec![]; nodes];
+    let mut outgoing = vec![vec![]; nodes];
     for edge in edges {
         outgoing[edge.0].push(*edge);
         incoming[edge.1].push(edge.0);
@@ -186,12 +187,14 @@ fn find_cycle<'a>(nodes: usize, edges: impl Iterator<Item = &'a Edge>) -> Option
         }
     }
     // Each remaining node has a remaining predecessor, so a walk backwards ends up in a cycle.
-    let (mut start, mut visited) = ((0..nodes).find(|node| degrees[*node] > 0)?, HashSet::new());
+    let mut start = (0..nodes).find(|node| degrees[*node] > 0)?;
+    let mut visited = HashSet::new();
     while visited.insert(start) {
         start = *incoming[start].iter().find(|from| degrees[**from] > 0)?;
     }
     // A breadth-first search finds the shortest cycle through that node.
-    let (mut reached_by, mut queue) = (HashMap::<usize, Edge>::new(), VecDeque::from([start]));
+    let mut reached_by = HashMap::<usize, Edge>::new();
+    let mut queue = VecDeque::from([start]);
     while !reached_by.contains_key(&start) {
         for edge in &outgoing[queue.pop_front()?] {
             reached_by.entry(edge.1).or_insert_with(|| {

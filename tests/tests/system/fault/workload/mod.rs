@@ -348,7 +348,8 @@ impl Workloads {
 
     /// Returns the time until new writes have succeeded on every server but `excepted`, or [`TIMEOUT`] if they do not.
     pub async fn time_writes_except(&self, excepted: usize) -> Duration {
-        let (from, start) = (self.context.now(), Instant::now());
+        let from = self.context.now();
+        let start = Instant::now();
         let have_written = || async {
             self.lagging(from, Some(excepted)).iter().all(|client| !WRITERS.contains(&client.name))
         };
@@ -359,7 +360,8 @@ impl Workloads {
     fn print_summary(&self) {
         let mut totals: BTreeMap<&str, Outcomes> = BTreeMap::new();
         for client in &self.clients {
-            let (total, outcomes) = (totals.entry(client.name).or_default(), client.outcomes.lock());
+            let total = totals.entry(client.name).or_default();
+            let outcomes = client.outcomes.lock();
             total.done += outcomes.done;
             total.rejected += outcomes.rejected;
             total.unknown += outcomes.unknown;

@@ -99,7 +99,8 @@ impl Registers {
         let clients = client.context.clone();
         while client.proceed().await {
             let id = self.choose(api, client.rng.random_range(0..WINDOW));
-            let (value, roll) = (clients.unique_id() as u64, client.rng.random_range(0..10));
+            let value = clients.unique_id() as u64;
+            let roll = client.rng.random_range(0..10);
             let op = choose_op(api, id, client.server, value, roll, || self.latest((api, id)));
             let mut connection = RegisterClient { api, session: &mut client.session, clients: &clients };
             let start = clients.now();
@@ -199,7 +200,8 @@ impl RegisterClient<'_> {
     }
 
     async fn write(&mut self, id: usize, value: u64) -> Result<(), StatementFailure> {
-        let (client, text) = (&self.clients.client, value.to_string());
+        let client = &self.clients.client;
+        let text = value.to_string();
         match self.api {
             RegisterApi::Sql => {
                 let statement = "INSERT INTO registers VALUES (?, ?) ON DUPLICATE KEY UPDATE v = VALUES(v)";

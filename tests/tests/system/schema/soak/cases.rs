@@ -34,7 +34,8 @@ async fn deadlock_between_transactions_and_ddl_is_broken() -> Result<()> {
     let mut db = Playground::start()?;
     let mut conn = db.connect("").await?;
     conn.query_drop("CREATE DATABASE s").await?;
-    let (mut changes, mut writers) = (Vec::new(), Vec::new());
+    let mut changes = Vec::new();
+    let mut writers = Vec::new();
     for (table, change) in
         [("a", "ALTER TABLE s.a MODIFY v VARCHAR(10)"), ("b", "ALTER TABLE s.b MODIFY v VARCHAR(10)")]
     {

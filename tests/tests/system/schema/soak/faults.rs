@@ -122,9 +122,10 @@ impl SoakNemesis {
         }
         let process = self.process(victim);
         let name = process.name.clone();
-        match is_killed {
-            true => process.kill(),
-            false => process.signal(Signal::SIGSTOP)?,
+        if is_killed {
+            process.kill()
+        } else {
+            process.signal(Signal::SIGSTOP)?
         }
         let action = if is_killed { "killed" } else { "paused" };
         self.soak.log(&format!("{name} {action} for {ms} ms"));
@@ -143,9 +144,10 @@ impl SoakNemesis {
                 self.starting.insert(server, self.cluster.sql[server].log().len());
             }
             let process = self.process(fault.victim);
-            match fault.is_killed {
-                true => process.restart()?,
-                false => process.signal(Signal::SIGCONT)?,
+            if fault.is_killed {
+                process.restart()?
+            } else {
+                process.signal(Signal::SIGCONT)?
             }
             if let Victim::Sql(server) = fault.victim {
                 let starting =

@@ -61,7 +61,8 @@ impl Model {
     pub fn contradiction(&self, table: usize, actual: &BTreeMap<i64, ModelRow>) -> Option<(i64, String)> {
         let model_ids = self.0.range((table, i64::MIN)..=(table, i64::MAX)).map(|(key, _)| key.1);
         model_ids.chain(actual.keys().copied()).find_map(|id| {
-            let (row, states) = (actual.get(&id).cloned(), self.states((table, id)));
+            let row = actual.get(&id).cloned();
+            let states = self.states((table, id));
             (!states.contains(&row)).then(|| (id, format!("row {id} is {row:?} and not {states:?}")))
         })
     }

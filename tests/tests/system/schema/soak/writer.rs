@@ -142,7 +142,8 @@ impl Writer {
             }
         }
         let end = if self.rng.random_bool(0.1) { "ROLLBACK" } else { "COMMIT" };
-        let (server, start) = (self.client.server(), self.client.soak.seconds());
+        let server = self.client.server();
+        let start = self.client.soak.seconds();
         let result = self.client.run(end).await;
         for change in &changes {
             self.record(
@@ -168,7 +169,8 @@ impl Writer {
                 self.record(start, server, &change.text, change);
                 self.client.soak.count("statement done");
                 if change.affected.is_some_and(|expected| expected != affected) {
-                    let (text, expected) = (&change.text, change.affected);
+                    let text = &change.text;
+                    let expected = change.affected;
                     self.client
                         .soak
                         .report_violation(format!("{text}: {affected} rows and not {expected:?}"));
@@ -269,13 +271,12 @@ impl Writer {
                 let rows: Vec<(i64, ModelRow)> = ids.iter().map(|id| (*id, self.new_row(table))).collect();
                 // Leave `d` NULL. A duplicate value would replace another row, possibly another writer's.
                 let rows = rows.into_iter().map(|(id, row)| (id, ModelRow { d: None, ..row })).collect();
-                match self.rng.random_bool(0.5) {
-                    true => Self::insert("REPLACE", table, rows, "", self.number),
-                    false => {
-                        let values = "AS new ON DUPLICATE KEY UPDATE u = new.u, d = new.d, n = new.n, s = new.s, \
+                if self.rng.random_bool(0.5) {
+                    Self::insert("REPLACE", table, rows, "", self.number)
+                } else {
+                    let values = "AS new ON DUPLICATE KEY UPDATE u = new.u, d = new.d, n = new.n, s = new.s, \
                                       parent = new.parent";
-                        Self::insert("INSERT", table, rows, values, self.number)
-                    }
+                    Self::insert("INSERT", table, rows, values, self.number)
                 }
             }
             2..4 => RowWrite {
@@ -322,7 +323,8 @@ impl Writer {
         let values: Vec<String> = rows
             .iter()
             .map(|(id, row)| {
-                let (d, parent) = (number(row.d), number(row.parent));
+                let d = number(row.d);
+                let parent = number(row.parent);
                 format!("({id}, {}, {d}, {}, '{}', {parent}, {writer})", row.u, row.n, row.s)
             })
             .collect();

@@ -105,8 +105,11 @@ impl Check {
 
     /// Runs the check on a new, empty server, and prints the report. Fails if that has a problem.
     pub async fn run(&self, temporary: SocketAddr) -> Result<()> {
-        let (source, scope, databases) = (&self.source, &self.scope, &self.databases);
-        let (temporary, mut findings) = (secure(temporary).await?, Findings::default());
+        let source = &self.source;
+        let scope = &self.scope;
+        let databases = &self.databases;
+        let temporary = secure(temporary).await?;
+        let mut findings = Findings::default();
         let mut conn = source.connect().await?;
         prerequisites::check_source(source, &self.settings, &mut findings).await?;
         let objects = definitions::list(&mut conn, databases).await?;
@@ -119,8 +122,8 @@ impl Check {
         }
         statements::try_all(source, scope, &self.samples, &temporary, &mut findings).await?;
 
-        let (problems, warnings) =
-            (findings.count(Level::Problem), counted(findings.count(Level::Warning), "warning"));
+        let problems = findings.count(Level::Problem);
+        let warnings = counted(findings.count(Level::Warning), "warning");
         let _ = write!(std::io::stdout(), "{findings}");
         if problems > 0 {
             return Err(Error::Import(format!("found {} and {warnings}", counted(problems, "problem"))));

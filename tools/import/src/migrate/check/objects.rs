@@ -26,7 +26,8 @@ pub async fn create_definitions(
     temporary: &RemoteServer,
     findings: &mut Findings,
 ) -> Result<Schema> {
-    let (mut conn, mut copy) = (source.connect().await?, temporary.connect("").await?);
+    let mut conn = source.connect().await?;
+    let mut copy = temporary.connect("").await?;
     let setup = source.definition_setup(&mut conn).await?;
     copy.query_drop(format!("{SESSION_SETUP}; {setup}")).await?;
     for statement in definitions::spatial_systems(source, &mut conn).await? {
@@ -34,7 +35,8 @@ pub async fn create_definitions(
             findings.add(Definitions, Problem, format!("cannot create a spatial reference system: {reason}"));
         }
     }
-    let (mut reader, mut pending) = (DefinitionReader::open(source).await?, Vec::new());
+    let mut reader = DefinitionReader::open(source).await?;
+    let mut pending = Vec::new();
     for object in objects {
         match reader.read(object).await {
             Ok(definition) => pending.extend(definition),
@@ -50,7 +52,8 @@ pub async fn create_definitions(
     }
     // Views may use each other.
     let skipped = loop {
-        let (count, mut skipped) = (pending.len(), Vec::new());
+        let count = pending.len();
+        let mut skipped = Vec::new();
         for definition in std::mem::take(&mut pending) {
             match definitions::create_all(&mut copy, vec![definition.clone()]).await {
                 Ok(lines) if lines.is_empty() => {}

@@ -22,7 +22,8 @@ pub async fn check_source(
     settings: &ReplicaSettings,
     findings: &mut Findings,
 ) -> Result<()> {
-    let (mut conn, mut corrected) = (source.connect().await?, source.clone());
+    let mut conn = source.connect().await?;
+    let mut corrected = source.clone();
     for (name, required) in REQUIRED_VARIABLES {
         let is_implied = name == "log_bin" && source.flavor == Flavor::Rutile;
         if let Some(actual) = corrected.variables.get_mut(name).filter(|actual| actual.as_str() != required) {
@@ -102,7 +103,8 @@ pub async fn check_names(
     cluster: Option<&RemoteServer>,
     findings: &mut Findings,
 ) -> Result<()> {
-    let (wanted, mut actual) = (source.name_case(), source.name_case());
+    let wanted = source.name_case();
+    let mut actual = source.name_case();
     let advice = format!("create the cluster with --lower-case-table-names {wanted}");
     if let Some(cluster) = cluster {
         let mut conn = cluster.connect("").await?;

@@ -75,7 +75,8 @@ impl Samples {
                 rows => rows?,
             };
             for row in &rows {
-                let (mut sql, runs) = (text(row, 3), [text(row, 1).parse().unwrap_or(1), 0]);
+                let mut sql = text(row, 3);
+                let runs = [text(row, 1).parse().unwrap_or(1), 0];
                 let is_approximate =
                     sql.is_empty() || sql.ends_with("...") || CUT_LENGTHS.contains(&sql.len());
                 if is_approximate {

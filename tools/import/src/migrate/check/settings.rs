@@ -77,7 +77,8 @@ pub async fn compare(
             continue;
         }
         let value = if number.is_some() { wanted.clone() } else { literal(&wanted) };
-        let (statement, mut failure) = (format!("SET GLOBAL {name} = {value}"), None);
+        let statement = format!("SET GLOBAL {name} = {value}");
+        let mut failure = None;
         if !UNTRIED.contains(&name) {
             failure = try_statement(&mut copy, statement.as_bytes()).await?;
         }
@@ -100,7 +101,8 @@ pub async fn compare(
         findings.add(Settings, level, format!("Rutile has no sql_mode {mode}"));
     }
     let own = |name: &str| values.get(name).map_or("", String::as_str);
-    let (zone, own_zone) = (source.variable("system_time_zone"), own("system_time_zone"));
+    let zone = source.variable("system_time_zone");
+    let own_zone = own("system_time_zone");
     if source.variable("time_zone") == "SYSTEM" && own("time_zone") == "SYSTEM" && zone != own_zone {
         let line =
             format!("the system time zone is {zone} on the source and {own_zone} on Rutile; set time_zone");

@@ -70,7 +70,10 @@ pub async fn try_all(
         modes.remove(0);
     }
     let mut trial = Trial { source, scope, temporary, others, modes, session: None };
-    let (mut tried, mut untried, mut irrelevant, mut total) = (0, 0, 0, 0);
+    let mut tried = 0;
+    let mut untried = 0;
+    let mut irrelevant = 0;
+    let mut total = 0;
     let mut failures = Vec::new();
     for ((database, _), sample) in &samples.by_digest {
         total += sample.runs();
@@ -88,8 +91,8 @@ pub async fn try_all(
     failures.sort_by_key(|failure| Reverse(failure.1.runs()));
     for (database, sample, level, reason) in failures {
         let place = if database.is_empty() { String::new() } else { format!(" in {database}") };
-        let (runs, share) =
-            (counted(sample.runs() as usize, "time"), sample.runs() as f64 * 100.0 / total as f64);
+        let runs = counted(sample.runs() as usize, "time");
+        let share = sample.runs() as f64 * 100.0 / total as f64;
         findings.add(
             Statements,
             level,

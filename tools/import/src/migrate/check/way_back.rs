@@ -26,7 +26,8 @@ async fn read_columns(conn: &mut Conn, databases: &[String]) -> Result<Columns> 
          WHERE {} ORDER BY ordinal_position",
         is_one_of("table_schema", databases)
     );
-    let (rows, mut columns): (Vec<Row>, _) = (conn.query(query).await?, Columns::new());
+    let rows: Vec<Row> = conn.query(query).await?;
+    let mut columns = Columns::new();
     for row in &rows {
         let data_type = text(row, 3).replace("geometrycollection", "geomcollection");
         let table = columns.entry(TableName { database: text(row, 0), table: text(row, 1) }).or_default();
@@ -46,7 +47,9 @@ pub async fn check(
 ) -> Result<()> {
     let originals = read_columns(&mut source.connect().await?, databases).await?;
     let copies = read_columns(&mut temporary.connect("").await?, databases).await?;
-    let (mut engines, mut types, mut collations) = (Vec::new(), Vec::new(), Vec::new());
+    let mut engines = Vec::new();
+    let mut types = Vec::new();
+    let mut collations = Vec::new();
     for Object { name, engine, .. } in objects.iter().filter(|object| object.kind == ObjectKind::Table) {
         if source.flavor != Flavor::Rutile && !engine.eq_ignore_ascii_case("InnoDB") {
             engines.push(format!("{name} ({engine})"));

@@ -55,7 +55,8 @@ const ROUNDS_MAX: usize = 5;
 
 /// Runs the command.
 pub async fn run(args: &CutoverArgs) -> Result<()> {
-    let (mut attempts, mut is_confirmed) = (0, false);
+    let mut attempts = 0;
+    let mut is_confirmed = false;
     loop {
         attempts += 1;
         match Box::pin(attempt(args, &mut is_confirmed)).await {
@@ -275,7 +276,8 @@ impl Sides {
             scope: scope.clone(),
             waits,
         };
-        let (source, cluster) = (side("source", source), side("cluster", cluster));
+        let source = side("source", source);
+        let cluster = side("cluster", cluster);
         Ok(if record.is_back {
             Sides { old: cluster, new: source }
         } else {
@@ -411,15 +413,17 @@ impl Cutover<'_> {
         } else {
             self.sides.old.detach().await?;
         }
-        let (migration, jobs) = (self.migration(), self.args.jobs);
+        let migration = self.migration();
+        let jobs = self.args.jobs;
         let uses_gtids = migration.source.uses_gtids && !migration.is_reversed;
         self.resume(uses_gtids).await?;
         say("comparing all rows");
         // Snapshots that do not match leave differences, which the next comparison reads again.
         let checked = |found: Verification| if migration.is_reversed { Ok(found) } else { equal(found) };
-        let mut verified = match migration.is_reversed {
-            true => compare_unpaired(&migration, jobs).await?,
-            false => equal(compare_all(&migration, jobs).await?)?,
+        let mut verified = if migration.is_reversed {
+            compare_unpaired(&migration, jobs).await?
+        } else {
+            equal(compare_all(&migration, jobs).await?)?
         };
         for _ in 0..ROUNDS_MAX {
             let start = Instant::now();

@@ -13,16 +13,15 @@ use crate::remote::literal;
 /// Fails if the source follows another server, which no fence would stop, or if it cannot follow the cluster.
 pub async fn check_source(source: &Side, has_way_back: bool) -> Result<()> {
     let mut conn = source.server.connect().await?;
-    let is_replica = match source.is_rutile() {
-        true => source.job().await?.is_some(),
-        false => {
-            let channels = match source.native().channels(&mut conn).await {
-                Err(Error::Import(_)) if !has_way_back => Vec::new(),
-                channels => channels?,
-            };
-            let mut others = channels.iter().filter(|channel| channel.get("Source_User") != ACCOUNT);
-            others.any(|channel| has_way_back || channel.is_applying())
-        }
+    let is_replica = if source.is_rutile() {
+        source.job().await?.is_some()
+    } else {
+        let channels = match source.native().channels(&mut conn).await {
+            Err(Error::Import(_)) if !has_way_back => Vec::new(),
+            channels => channels?,
+        };
+        let mut others = channels.iter().filter(|channel| channel.get("Source_User") != ACCOUNT);
+        others.any(|channel| has_way_back || channel.is_applying())
     };
     if is_replica {
         return Err(Error::Import(format!(
@@ -92,14 +91,16 @@ async fn events(side: &Side) -> Result<Vec<(TableName, String, bool)>> {
 /// Returns the statements that give the events of `new` the status of those of `old`. A replica disables what it
 /// receives.
 pub async fn event_changes(old: &Side, new: &Side) -> Result<Vec<String>> {
-    let (wanted, mut statements) = (events(old).await?, Vec::new());
+    let wanted = events(old).await?;
+    let mut statements = Vec::new();
     for (name, definer, is_enabled) in events(new).await? {
         let key = new.scope.key(&name);
         if wanted.iter().any(|other| new.scope.key(&other.0) == key && other.2 != is_enabled) {
             // Without the clause, the current account would become the definer.
             let (user, host) = definer.rsplit_once('@').unwrap_or((definer.as_str(), "%"));
             let action = if is_enabled { "DISABLE" } else { "ENABLE" };
-            let (user, host) = (literal(user), literal(host));
+            let user = literal(user);
+            let host = literal(host);
             statements.push(format!("ALTER DEFINER = {user}@{host} EVENT {} {action}", name.quoted()));
         }
     }
@@ -132,7 +133,9 @@ async fn long_transactions(side: &Side) -> Result<Vec<String>> {
 
 /// Describes a cutover.
 pub async fn describe(record: &Record, old: &Side, new: &Side) -> Result<String> {
-    let (from, to, names) = (&old.name, &new.name, &record.settings.databases);
+    let from = &old.name;
+    let to = &new.name;
+    let names = &record.settings.databases;
     let databases = if names.is_empty() { "all databases".to_owned() } else { names.join(", ") };
     let way_back = match (record.has_way_back, record.is_back) {
         (false, _) => format!("Leave NO WAY BACK: {from} will not receive later writes"),

@@ -185,7 +185,8 @@ impl Side {
 
     /// Waits for a state that the server reaches by itself.
     pub async fn wait_for(&self, goal: Goal<'_>) -> Result<()> {
-        let (mut conn, start) = (self.server.connect().await?, Instant::now());
+        let mut conn = self.server.connect().await?;
+        let start = Instant::now();
         loop {
             match self.observe(&mut conn, goal).await {
                 Ok(true) => return Ok(()),
@@ -296,7 +297,8 @@ impl Side {
             let statements = configuration(leader, Some(password), None);
             return self.run(&statements, Some(password), Goal::Prepared(leader)).await;
         }
-        let (native, (host, port)) = (self.native(), leader.addresses().pop().unwrap_or_default());
+        let native = self.native();
+        let (host, port) = leader.addresses().pop().unwrap_or_default();
         let mut options = vec![
             ("SOURCE_HOST", literal(&host)),
             ("SOURCE_PORT", port.to_string()),
@@ -343,9 +345,10 @@ impl Side {
     /// Makes a prepared server follow from `position`. Its leader must have been closed since then.
     pub async fn follow(&self, position: &BinlogPosition) -> Result<()> {
         let native = self.native();
-        let change = match self.is_rutile() {
-            true => native.change(&[("SOURCE_GTID_SET", literal(&position.to_string()))]),
-            false => native.change(&NativeReplica::options_at(position)),
+        let change = if self.is_rutile() {
+            native.change(&[("SOURCE_GTID_SET", literal(&position.to_string()))])
+        } else {
+            native.change(&NativeReplica::options_at(position))
         };
         let mut statements = vec![change, native.spell("START REPLICA")];
         if self.is(Goal::Following).await.unwrap_or(false) {
@@ -406,7 +409,8 @@ impl Side {
             statements.push(self.set("super_read_only = OFF"));
         }
         if self.is_rutile() {
-            let (mut conn, mut is_allowed) = (self.server.connect().await?, true);
+            let mut conn = self.server.connect().await?;
+            let mut is_allowed = true;
             for statement in &statements {
                 is_allowed = is_allowed && conn.query_drop(statement.as_str()).await.is_ok();
             }

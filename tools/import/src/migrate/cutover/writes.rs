@@ -33,7 +33,9 @@ pub async fn find(
     let databases = scope.source_databases(&mut conn).await?;
     let unreadable = |error: io::Error| Error::Import(format!("the binary log cannot be read: {error}"));
     let mut stream = server.binlog(since).await?;
-    let (mut names, mut first, mut has_format) = (BTreeSet::new(), None, false);
+    let mut names = BTreeSet::new();
+    let mut first = None;
+    let mut has_format = false;
     while names.len() < NAMES_MAX {
         let received = tokio::time::timeout(EVENT_TIMEOUT, stream.try_next()).await;
         let Some(event) = received.unwrap_or(Ok(None))? else {
@@ -77,7 +79,8 @@ fn written(event: &Event, scope: &Scope, databases: &[String]) -> io::Result<Opt
         }
         Ok(EventType::QUERY_EVENT) => {
             let query: QueryEvent<'_> = event.read_event()?;
-            let (text, database) = (query.query(), query.schema());
+            let text = query.query();
+            let database = query.schema();
             let verb =
                 text.split(|c: char| !c.is_ascii_alphabetic()).next().unwrap_or_default().to_uppercase();
             let is_harmless = ["BEGIN", "COMMIT", "ROLLBACK", "SAVEPOINT", "FLUSH", "ANALYZE"]

@@ -42,7 +42,8 @@ pub async fn sync(job: &Job) -> Result<()> {
     let mut owned = job.progress.lock().state.accounts.clone();
     // Even with another host, an account of the same user could take over the logins of one of the cluster's
     // own.
-    let (mut protected, mut present) = (Vec::new(), Vec::new());
+    let mut protected = Vec::new();
+    let mut present = Vec::new();
     for (user, host, is_administrator) in existing {
         present.push(account_name(&user, &host));
         if (is_administrator || job.scope.is_filtered()) && !owned.contains_key(&account_name(&user, &host)) {
@@ -58,7 +59,8 @@ pub async fn sync(job: &Job) -> Result<()> {
         }
         !is_protected && !account.create.is_empty()
     });
-    let (mut changed, mut lacks_grants) = (Vec::new(), false);
+    let mut changed = Vec::new();
+    let mut lacks_grants = false;
     for account in &wanted {
         match owned.get(&account.name).map(|stored| stored ^ checksum(account)) {
             Some(0) => {}

@@ -74,7 +74,9 @@ impl Applier<'_> {
         let mut feed = Feed::open(job, targets).await?;
         let mut session = Session { conn, is_open: false, has_writes: false };
         // `is_inside` says that a part of a source transaction has been applied.
-        let (mut is_inside, mut order, mut rows) = (false, Order::Netted, 0);
+        let mut is_inside = false;
+        let mut order = Order::Netted;
+        let mut rows = 0;
         loop {
             if !is_inside && self.until.is_some_and(|until| job.has_applied(until)) {
                 return Ok(None);

@@ -127,9 +127,11 @@ impl Batch {
 
     /// Adds the next change.
     pub fn add(&mut self, change: RowChange) {
-        let (table, cascades) = (Arc::clone(&change.table), change.cascades());
+        let table = Arc::clone(&change.table);
+        let cascades = change.cascades();
         let key = |image: &Option<Image>| image.as_ref().map(|image| key_text(&table, image));
-        let (old_key, new_key) = (key(&change.before), key(&change.after));
+        let old_key = key(&change.before);
+        let new_key = key(&change.after);
         let defers = cascades && change.after.is_none() && !table.key.is_empty();
         let may_overtake = self.deferring.as_ref().is_none_or(|earlier| match self.order {
             // Without the checks, the source may have added an orphan, which the cascade must not find.
@@ -222,7 +224,8 @@ impl Batch {
     fn write_netted(&mut self, pending: &Pending) {
         let table = &pending.table;
         let mut deleted: Vec<&String> = Vec::new();
-        let (mut updated, mut inserted): (Vec<&Image>, Vec<&Image>) = (Vec::new(), Vec::new());
+        let mut updated: Vec<&Image> = Vec::new();
+        let mut inserted: Vec<&Image> = Vec::new();
         for (key, net) in &pending.rows {
             match (&net.before, &net.after) {
                 (Some(before), Some(after))
@@ -304,7 +307,8 @@ impl Batch {
 
     /// Updates or deletes one row.
     fn change_one(&mut self, table: &Arc<Table>, before: &Image, after: Option<&Image>) {
-        let (name, condition) = (table.name.quoted(), condition(table, before));
+        let name = table.name.quoted();
+        let condition = condition(table, before);
         let Some(after) = after else {
             self.push(table, format!("DELETE FROM {name} WHERE {condition}"), Expected::Affected(1));
             return;
@@ -377,7 +381,8 @@ mod tests {
     /// Plans changes of the form `table before>after`, where an image is its digits. A `?` makes them
     /// lenient.
     fn plan(order: Order, changes: &[&str]) -> Vec<String> {
-        let (schema, mut batch) = (schema(), Batch::new(order));
+        let schema = schema();
+        let mut batch = Batch::new(order);
         for change in changes {
             let (table, images) = change.trim_start_matches('?').split_once(' ').unwrap();
             let (before, after) = images.split_once('>').unwrap();

@@ -303,7 +303,8 @@ impl Reader {
 
     /// Returns whether the event ends its transaction.
     fn interpret(&mut self, event: &Event) -> io::Result<bool> {
-        let (header, short) = (event.header(), || io::Error::other("an event is too short"));
+        let header = event.header();
+        let short = || io::Error::other("an event is too short");
         match header.event_type_raw() {
             kind::FORMAT_DESCRIPTION => self.has_format = true,
             kind::ROTATE if self.has_format => {

@@ -154,7 +154,8 @@ impl Job {
         }
         self.progress.lock().state.tables.prune(&schema, changed);
         self.save().await?;
-        let (copied, mut void) = (self.copied_tables(), schema.tables());
+        let copied = self.copied_tables();
+        let mut void = schema.tables();
         void.retain(|table| copied.get(table).is_none());
         for table in &void {
             conn.query_drop(format!("DROP TABLE {}", table.name.quoted())).await?;

@@ -128,7 +128,8 @@ async fn round(job: &Job, has_restarted: &mut bool) -> Result<bool> {
 /// Reads the definitions of all objects but the tables that the copy has `kept`. Fails with a list of all
 /// that have no translation.
 async fn read_definitions(job: &Job, objects: &[Object], kept: &Schema) -> Result<Vec<Definition>> {
-    let (mut reader, names) = (DefinitionReader::open(&job.source).await?, job.scope.names());
+    let mut reader = DefinitionReader::open(&job.source).await?;
+    let names = job.scope.names();
     let mut definitions = Vec::new();
     for object in objects {
         match object.kind {
@@ -152,7 +153,8 @@ async fn read_definitions(job: &Job, objects: &[Object], kept: &Schema) -> Resul
 
 /// Drops everything in the followed databases, except for the tables that are `kept` and their databases.
 async fn clear(job: &Job, kept: &Targets) -> Result<()> {
-    let (mut copy, tables) = (job.connect().await?, kept.schema.tables());
+    let mut copy = job.connect().await?;
+    let tables = kept.schema.tables();
     let mut remaining = Vec::new();
     for database in job.scope.copy_databases(&mut copy).await? {
         if tables.iter().any(|table| table.name.database == database) {

@@ -79,7 +79,8 @@ fn tolerate(result: mysql_async::Result<()>, code: u16) -> Result<()> {
 
 /// Translates a statement of MariaDB, and reports what that changes.
 async fn translate(job: &Job, copy: &mut Conn, statement: &LoggedStatement) -> Result<Vec<Vec<u8>>> {
-    let (mut collation, mut table) = (String::new(), None);
+    let mut collation = String::new();
+    let mut table = None;
     if let Some(subject) = mariadb::subject(&statement.text, statement.context()) {
         let database = if subject.kind == "database" { &subject.name } else { &subject.database };
         let query = format!(

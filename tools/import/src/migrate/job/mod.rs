@@ -86,7 +86,9 @@ async fn sample(source: &Source, conn: Option<Conn>) -> Result<(Conn, Sample)> {
 
 /// Reports the source and the lag, until the source has been silent for too long.
 async fn monitor(job: &Job) -> Error {
-    let (mut conn, mut previous, mut answered_at) = (None, None::<Sample>, Instant::now());
+    let mut conn = None;
+    let mut previous = None::<Sample>;
+    let mut answered_at = Instant::now();
     loop {
         let sampled = tokio::time::timeout(SAMPLE_TIMEOUT, sample(&job.source, conn.take())).await;
         if let Ok(Ok((kept, current))) = sampled {
@@ -106,7 +108,8 @@ async fn monitor(job: &Job) -> Error {
 /// it was so at both. Together, the two therefore mean that the copy has everything.
 fn report(job: &Job, previous: Option<&Sample>, current: &Sample) {
     let earlier = previous.unwrap_or(current);
-    let (is_copied, has_caught_up) = (job.is_copied(), job.has_applied(&earlier.end));
+    let is_copied = job.is_copied();
+    let has_caught_up = job.has_applied(&earlier.end);
     let applying_s = job.progress.lock().time_s.filter(|_| previous.is_some());
     let age_s = applying_s.map(|time_s| current.time_s.saturating_sub(time_s.into()).max(1));
     let lag_s = if has_caught_up { Some(0) } else { age_s };
@@ -127,7 +130,8 @@ fn report(job: &Job, previous: Option<&Sample>, current: &Sample) {
 /// Returns when the source is read-only, and another of its addresses has a writable server that can continue
 /// the job.
 async fn watch_successors(job: &Job) -> Error {
-    let (settings, password) = (&job.definition.settings, &job.definition.password.0);
+    let settings = &job.definition.settings;
+    let password = &job.definition.password.0;
     loop {
         tokio::time::sleep(SEARCH_INTERVAL).await;
         let is_read_only = job.report.lock().source.as_ref().is_some_and(|source| !source.is_writable);

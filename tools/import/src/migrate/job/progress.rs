@@ -89,7 +89,8 @@ impl CopiedTables {
                 Changed::Program(_) => false,
             })
         };
-        let (mut earlier, tables) = (std::mem::take(&mut self.tables), schema.tables());
+        let mut earlier = std::mem::take(&mut self.tables);
+        let tables = schema.tables();
         for table in &tables {
             let Some((name, progress)) = earlier.remove_entry(&table.name.quoted()) else { continue };
             // A cascade could move a row that is missing into the part that counts as complete.
@@ -132,7 +133,8 @@ mod tests {
 
     #[test]
     fn boundary_advances_only_over_adjacent_ranges() {
-        let (schema, mut copied) = (schema(), CopiedTables::default());
+        let schema = schema();
+        let mut copied = CopiedTables::default();
         let table = schema.get(&name("plain")).unwrap();
         copied.add_range(table, Some("20".to_owned()), up_to(None, 3));
         assert!(copied.is_empty());

@@ -72,7 +72,8 @@ struct Work {
 pub async fn copy(job: &Job, mut conns: Vec<Conn>, mut tables: Vec<(Object, Arc<Table>)>) -> Result<()> {
     // The progress of a child outlives an interruption only if its parents are complete.
     tables.sort_by_key(|(object, table)| (table.depth, std::cmp::Reverse(object.size_bytes)));
-    let (copied, mut queue) = (job.copied_tables(), VecDeque::new());
+    let copied = job.copied_tables();
+    let mut queue = VecDeque::new();
     {
         let mut report = job.report.lock();
         report.total_tables = tables.len() as u64;
@@ -111,7 +112,8 @@ pub async fn copy(job: &Job, mut conns: Vec<Conn>, mut tables: Vec<(Object, Arc<
 /// Deletes the rows of a range from the copy. They come from unfinished ranges, and from the binary log.
 async fn delete(job: &Job, range: &Range) -> Result<()> {
     let mut conn = job.connect().await?;
-    let (table, condition) = (range.table.name.quoted(), range.condition());
+    let table = range.table.name.quoted();
+    let condition = range.condition();
     loop {
         conn.query_drop(format!("DELETE FROM {table} WHERE {condition} LIMIT {DELETED_ROWS_MAX}")).await?;
         if conn.affected_rows() < DELETED_ROWS_MAX {
@@ -176,7 +178,9 @@ async fn next_range(work: &Work, source: &mut Conn) -> Result<Option<Range>> {
     let mut queue = work.queue.lock().await;
     let Some(mut range) = queue.pop_front() else { return Ok(None) };
     let Some(rows) = range.rows else { return Ok(Some(range)) };
-    let (column, table, condition) = (quoted(&range.column().name), range.name.quoted(), range.condition());
+    let column = quoted(&range.column().name);
+    let table = range.name.quoted();
+    let condition = range.condition();
     let query =
         format!("SELECT {column} FROM {table} WHERE {condition} ORDER BY {column} LIMIT {}, 1", rows - 1);
     let last: Option<Vec<u8>> = source.query_first(query).await.map_err(read_error)?;
@@ -197,7 +201,8 @@ async fn next_range(work: &Work, source: &mut Conn) -> Result<Option<Range>> {
 
 /// Copies a range, and returns the number of its rows.
 async fn copy_range(job: &Job, source: &mut Conn, range: &Range) -> Result<u64> {
-    let (mut copy, name) = (job.connect().await?, &range.table.name);
+    let mut copy = job.connect().await?;
+    let name = &range.table.name;
     let mut columns: Vec<String> = range.table.columns.iter().map(|column| column.name.clone()).collect();
     let encodings = load::column_encodings(&mut copy, name, &mut columns).await?;
     let statement = load::statement(name, &columns, &encodings, "utf8mb4", false);

@@ -74,7 +74,8 @@ impl RowDecoder {
                 ));
             }
         }
-        let (mut data, mut rows) = (ParseBuf(event.rows_data()), Vec::new());
+        let mut data = ParseBuf(event.rows_data());
+        let mut rows = Vec::new();
         while !data.is_empty() {
             let old = before.as_ref().map(|present| self.image(&mut data, present)).transpose()?;
             let new = after.as_ref().map(|present| self.image(&mut data, present)).transpose()?;

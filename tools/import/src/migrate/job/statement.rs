@@ -97,7 +97,9 @@ impl LoggedStatement {
         is_mariadb: bool,
         source_version: u32,
     ) -> LoggedStatement {
-        let (mut sql_mode, mut micros, mut settings) = (0, 0, String::new());
+        let mut sql_mode = 0;
+        let mut micros = 0;
+        let mut settings = String::new();
         let mut client_charset = None;
         let collation =
             |id: u16| if is_mariadb { mariadb::collation_by_id(id) } else { Collation::from_id(id) };
@@ -164,11 +166,13 @@ impl LoggedStatement {
 
     /// Returns the statement that reproduces the session's settings.
     pub fn setup(&self, is_program: bool) -> String {
-        let modes = match is_program {
-            false => DEFINITION_MODES,
+        let modes = if !is_program {
+            DEFINITION_MODES
+        } else if self.is_mariadb {
             // MariaDB uses this bit for another mode.
-            true if self.is_mariadb => !SqlMode::TIME_TRUNCATE_FRACTIONAL.0,
-            true => u64::MAX,
+            !SqlMode::TIME_TRUNCATE_FRACTIONAL.0
+        } else {
+            u64::MAX
         };
         format!("SET sql_mode = '{}', {}", SqlMode(self.sql_mode & modes), self.settings)
     }

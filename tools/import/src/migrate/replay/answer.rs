@@ -67,7 +67,8 @@ pub struct Answer {
 impl Answer {
     /// Runs a query. The columns of `like`, if given, say which values are floating-point.
     pub async fn fetch(conn: &mut Conn, sql: &[u8], like: Option<&Answer>) -> mysql_async::Result<Answer> {
-        let (start, mut own_time) = (Instant::now(), Duration::ZERO);
+        let start = Instant::now();
+        let mut own_time = Duration::ZERO;
         let mut result = conn.query_iter(sql.to_vec()).await?;
         let mut answer = Answer { columns: result.columns_ref().to_vec(), ..Answer::default() };
         let is_float = |column: &Column| {
@@ -85,7 +86,8 @@ impl Answer {
     }
 
     fn add(&mut self, values: &[Value], are_floats: &[bool]) {
-        let (mut row, mut anagram) = (RowSummary { hash: 0, floats: Vec::new() }, 0);
+        let mut row = RowSummary { hash: 0, floats: Vec::new() };
+        let mut anagram = 0;
         for (index, value) in values.iter().enumerate() {
             let mut bytes = if let Value::Bytes(bytes) = value { Some(bytes.as_slice()) } else { None };
             let text = bytes.filter(|_| are_floats.get(index) == Some(&true)).map(String::from_utf8_lossy);
@@ -138,21 +140,25 @@ impl Answer {
     /// of that, with ties in ascending and in descending order, so a group of ties ends where both have had the same rows.
     /// Returns `None` if the rows fit as far as can be determined, but the window ends too early.
     pub fn fits(&self, offset: usize, up: &Answer, down: &Answer, window: usize) -> Option<bool> {
-        let (end, mut start, mut balance) = (offset + self.rows.len(), 0, 0u64);
+        let end = offset + self.rows.len();
+        let mut start = 0;
+        let mut balance = 0u64;
         for (index, (a, b)) in up.rows.iter().zip(&down.rows).enumerate() {
             balance = balance.wrapping_add(a.key()).wrapping_sub(b.key());
             if balance != 0 {
                 continue;
             }
-            let (from, to) = (start.max(offset), end.min(index + 1));
+            let from = start.max(offset);
+            let to = end.min(index + 1);
             if from < to && !is_subset(&self.rows[from - offset..to - offset], &up.rows[start..=index]) {
                 return Some(false);
             }
             start = index + 1;
         }
-        match start >= offset + self.count {
-            true => Some(true),
-            false => (up.count < window && start == up.count).then_some(false),
+        if start >= offset + self.count {
+            Some(true)
+        } else {
+            (up.count < window && start == up.count).then_some(false)
         }
     }
 }
@@ -180,7 +186,8 @@ mod tests {
 
     #[test]
     fn only_ties_may_change_places() {
-        let (up, down) = (answer("a b c d e", false), answer("a d c b e", false));
+        let up = answer("a b c d e", false);
+        let down = answer("a d c b e", false);
         let fits = |rows, offset| answer(rows, false).fits(offset, &up, &down, 100);
         assert_eq!([fits("a c b d e", 0), fits("a d", 0), fits("b e", 3)], [Some(true); 3]);
         assert_eq!([fits("b a", 0), fits("a e", 0), fits("c c", 1), fits("x", 2)], [Some(false); 4]);

@@ -53,7 +53,8 @@ pub struct Comparison<'a, 'b> {
 
 impl Comparison<'_, '_> {
     pub async fn verdict(&mut self, actual: &Answer) -> Verdict {
-        let (expected, clauses) = (self.expected, self.lexed.clauses());
+        let expected = self.expected;
+        let clauses = self.lexed.clauses();
         let is_same_multiset = expected.is_same_multiset(actual);
         let (kind, may_be_ties) = if expected.columns.len() != actual.columns.len() {
             ("different columns", false)

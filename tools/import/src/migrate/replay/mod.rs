@@ -155,7 +155,8 @@ impl<'a> Replay<'a> {
 
     /// Returns the snapshots, after renewing them if necessary.
     async fn pair(&mut self) -> Result<&mut Pair<'a>> {
-        let (mut pair, mut tries) = (self.pair.take().filter(Pair::is_usable), 0u32);
+        let mut pair = self.pair.take().filter(Pair::is_usable);
+        let mut tries = 0u32;
         loop {
             if let Some(pair) = pair {
                 return Ok(self.pair.insert(pair));
@@ -181,7 +182,8 @@ impl<'a> Replay<'a> {
     }
 
     async fn one(&mut self, logged: &LoggedStatement, session: &mut Session) -> Result<()> {
-        let (options, scope) = (session.parse_options(), &self.migration.scope);
+        let options = session.parse_options();
+        let scope = &self.migration.scope;
         let word = first_word(&logged.sql, options);
         let lexed = match word.as_slice() {
             _ if session.has_foreign_grammar() => Err("use sql_mode ORACLE or MSSQL"),
@@ -222,7 +224,10 @@ impl<'a> Replay<'a> {
 
     /// Follows the harmless assignments of a SET. Each is sent as a statement of its own, with an explicit scope.
     async fn set(&mut self, request: &Request<'_>, session: &mut Session) -> Result<()> {
-        let (lexed, mut depth, mut first, mut is_session) = (&request.lexed, 0, 1, true);
+        let lexed = &request.lexed;
+        let mut depth = 0;
+        let mut first = 1;
+        let mut is_session = true;
         for end in 1..=lexed.tokens.len() {
             depth += i32::from(lexed.is(end, Tok::LParen)) - i32::from(lexed.is(end, Tok::RParen));
             if end < lexed.tokens.len() && (depth != 0 || !lexed.is(end, Tok::Comma)) {
@@ -253,9 +258,10 @@ impl<'a> Replay<'a> {
                     .is_ok()
                 && pair.source.run(&item.sql, None, false).await.is_ok()
             {
-                match is_query {
-                    true => session.read_variables(&mut pair.source.conn, &request.variables).await?,
-                    false => session.read_settings(&mut pair.source.conn).await?,
+                if is_query {
+                    session.read_variables(&mut pair.source.conn, &request.variables).await?
+                } else {
+                    session.read_settings(&mut pair.source.conn).await?
                 }
             }
         }
@@ -263,7 +269,8 @@ impl<'a> Replay<'a> {
     }
 
     async fn read(&mut self, request: &Request<'_>, session: &mut Session) -> Result<Attempt> {
-        let (migration, lexed) = (self.migration, &request.lexed);
+        let migration = self.migration;
+        let lexed = &request.lexed;
         let Pair { source, copy, objects, .. } = self.pair().await?;
         let usage = match objects.check(lexed) {
             Ok(usage) => usage,
@@ -279,7 +286,8 @@ impl<'a> Replay<'a> {
         if parsed.as_ref().is_ok_and(|statement| !statement.references().iter().all(is_followed)) {
             return Ok(Verdict::SetAside(SYSTEM_TABLES).into());
         }
-        let (database, variables) = (request.database, request.variables.as_slice());
+        let database = request.database;
+        let variables = request.variables.as_slice();
         if let Err(failure) = source.enter(session, database, variables, request.time_us).await {
             return Ok(Attempt {
                 is_doubtful: failure.is_transient,
@@ -297,9 +305,10 @@ impl<'a> Replay<'a> {
             }
         };
         let counts_rows = lexed.has_word("sql_calc_found_rows");
-        let expected = match usage.calls_unknown {
-            true => source.prepare(&lexed.sql).await,
-            false => source.run(&lexed.sql, None, counts_rows).await,
+        let expected = if usage.calls_unknown {
+            source.prepare(&lexed.sql).await
+        } else {
+            source.run(&lexed.sql, None, counts_rows).await
         };
         let actual = match copy.enter(session, database, variables, request.time_us).await {
             Ok(()) => copy.run(&lexed.sql, expected.as_ref().ok(), counts_rows).await,
@@ -324,12 +333,11 @@ impl<'a> Replay<'a> {
         if usage.calls_unknown {
             return Ok(Verdict::SetAside("call a function whose effects are unknown").into());
         }
-        let verdict = match usage.is_volatile {
-            true => Verdict::SetAside("depend on chance, the session or the server"),
-            false => {
-                let mut comparison = Comparison { source, lexed, query: &query, expected: &expected };
-                comparison.verdict(&actual).await
-            }
+        let verdict = if usage.is_volatile {
+            Verdict::SetAside("depend on chance, the session or the server")
+        } else {
+            let mut comparison = Comparison { source, lexed, query: &query, expected: &expected };
+            comparison.verdict(&actual).await
         };
         let is_doubtful = usage.is_unversioned && matches!(verdict, Verdict::Different(..));
         Ok(Attempt { verdict, times: Some([expected.elapsed, actual.elapsed]), is_doubtful })
@@ -356,7 +364,8 @@ fn assignment(lexed: &Lexed, first: usize, end: usize, is_session: &mut bool) ->
     if end < name + 3 || !(lexed.is(name + 1, Tok::Eq) || lexed.is(name + 1, Tok::Assign)) {
         return None;
     }
-    let (target, value) = (lexed.text(name, name), lexed.text(name + 2, end - 1));
+    let target = lexed.text(name, name);
+    let value = lexed.text(name + 2, end - 1);
     if lexed.is(name, Tok::UserVar) {
         return Some([b"SELECT ".as_slice(), target, b" := ", value].concat());
     }

@@ -113,7 +113,8 @@ impl Report {
     }
 
     fn summary(&self) -> Vec<String> {
-        let (compared, different) = (self.equal + self.different, self.different);
+        let compared = self.equal + self.different;
+        let different = self.different;
         let mut lines = vec![format!("{compared} reads compared, {different} different")];
         lines.extend(
             self.set_aside.iter().map(|(reason, count)| format!("not compared: {count} that {reason}")),

@@ -137,7 +137,9 @@ impl Session {
 /// Returns the literal for a row with a value, its bytes, its character set and its collation.
 fn variable_literal(row: &Row) -> Option<String> {
     row.get::<Option<Vec<u8>>, _>(0)??;
-    let (value, charset, collation) = (text(row, 1), text(row, 2), text(row, 3));
+    let value = text(row, 1);
+    let charset = text(row, 2);
+    let collation = text(row, 3);
     let bytes = hex::encode(row.get::<Option<Vec<u8>>, _>(1)??);
     Some(match row.columns_ref().first()?.column_type() {
         ColumnType::MYSQL_TYPE_DOUBLE if is_plain(&value) && !value.contains('e') => format!("{value}e0"),
@@ -158,7 +160,8 @@ pub struct Failure {
 
 impl From<mysql_async::Error> for Failure {
     fn from(error: mysql_async::Error) -> Failure {
-        let (code, converted) = (error_code(&error), Error::from(error));
+        let code = error_code(&error);
+        let converted = Error::from(error);
         // 1412 is a table that is newer than the snapshot.
         let is_transient = code == 1412 || matches!(converted, Error::Connection(_));
         Failure { code, message: converted.to_string(), is_transient }
@@ -185,9 +188,10 @@ impl<'a> Side<'a> {
         is_copy: bool,
         time_limit: Duration,
     ) -> Result<Side<'a>> {
-        let limit = match !is_copy && migration.source.flavor == Flavor::Mariadb {
-            true => format!("max_statement_time = {}", time_limit.as_secs()),
-            false => format!("max_execution_time = {}", time_limit.as_millis()),
+        let limit = if !is_copy && migration.source.flavor == Flavor::Mariadb {
+            format!("max_statement_time = {}", time_limit.as_secs())
+        } else {
+            format!("max_execution_time = {}", time_limit.as_millis())
         };
         // Breaking ties sorts by all columns, which needs a larger buffer.
         conn.query_drop(format!("SET {limit}, lock_wait_timeout = 1, sort_buffer_size = 8388608")).await?;
@@ -239,9 +243,10 @@ impl<'a> Side<'a> {
         };
         let Ok((outcome, is_intact)) = tokio::time::timeout(self.time_limit + KILL_DELAY, work).await else {
             self.is_broken = true;
-            let killer = match self.is_copy {
-                true => self.migration.control.connect().await,
-                false => self.migration.source.connect().await,
+            let killer = if self.is_copy {
+                self.migration.control.connect().await
+            } else {
+                self.migration.source.connect().await
             };
             if let Ok(mut killer) = killer {
                 // The statement may just have ended.

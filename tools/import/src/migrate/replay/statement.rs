@@ -75,9 +75,13 @@ impl Lexed {
         while found.last().is_some_and(|token| token.kind == Tok::Semicolon) {
             found.pop();
         }
-        let (mut sql, mut tokens, mut names, mut end) = (Vec::new(), Vec::new(), Vec::new(), 0);
+        let mut sql = Vec::new();
+        let mut tokens = Vec::new();
+        let mut names = Vec::new();
+        let mut end = 0;
         for token in found {
-            let (gap, bytes) = (&logged[end..token.start], &logged[token.start..token.end]);
+            let gap = &logged[end..token.start];
+            let bytes = &logged[token.start..token.end];
             let name = match token.kind {
                 Tok::Error | Tok::Semicolon | Tok::Param => return Err(UNCLEAR),
                 // Other character sets have spaces and control characters outside ASCII.
@@ -139,9 +143,11 @@ impl Lexed {
 
     /// Returns the ORDER BY and LIMIT clauses.
     pub fn clauses(&self) -> Clauses {
-        let (mut is_ordered, mut limits) = (vec![false], Vec::new());
+        let mut is_ordered = vec![false];
+        let mut limits = Vec::new();
         for (at, token) in self.tokens.iter().enumerate() {
-            let (depth, before) = (is_ordered.len() - 1, at.wrapping_sub(1));
+            let depth = is_ordered.len() - 1;
+            let before = at.wrapping_sub(1);
             match (token.kind, self.word(at)) {
                 (Tok::LParen, _) => is_ordered.push(false),
                 (Tok::RParen, _) if depth > 0 => is_ordered.truncate(depth),
@@ -218,9 +224,12 @@ impl Definition {
     }
 
     fn names_any(&self, names: &HashSet<String>) -> bool {
-        let is_named = |name: &String| match name.bytes().all(is_ident_byte) {
-            true => self.words.contains(name),
-            false => self.body.contains(name.as_str()) || name.contains('`'),
+        let is_named = |name: &String| {
+            if name.bytes().all(is_ident_byte) {
+                self.words.contains(name)
+            } else {
+                self.body.contains(name.as_str()) || name.contains('`')
+            }
         };
         names.iter().any(is_named)
     }
@@ -252,7 +261,8 @@ impl Objects {
         let grants: Vec<String> = grants.iter().map(|row| text(row, 0)).collect();
         let mut sees_all = has_any(&grants, &["SELECT"], true)
             && !grants.iter().any(|grant| is_partial_revoke(grant.as_bytes()));
-        let (mut objects, mut definitions) = (Objects::default(), Vec::new());
+        let mut objects = Objects::default();
+        let mut definitions = Vec::new();
         for query in
             ["SELECT name FROM mysql.func", "SELECT udf_name FROM performance_schema.user_defined_functions"]
         {
@@ -319,7 +329,8 @@ impl Objects {
     pub fn check(&self, lexed: &Lexed) -> std::result::Result<Usage, &'static str> {
         let mut usage = Usage::default();
         for (at, name) in lexed.names.iter().enumerate() {
-            let (word, is_call) = (lexed.word(at), !name.is_empty() && lexed.is(at + 1, Tok::LParen));
+            let word = lexed.word(at);
+            let is_call = !name.is_empty() && lexed.is(at + 1, Tok::LParen);
             let is_qualified = lexed.is(at.wrapping_sub(1), Tok::Dot);
             usage.is_volatile |=
                 lexed.is(at, Tok::AtAt) || lexed.is(at, Tok::Assign) || word == "current_user";

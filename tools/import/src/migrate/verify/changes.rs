@@ -162,7 +162,8 @@ pub async fn read_log(
         is_in_payload: false,
         xids: HashSet::new(),
     };
-    let (mut stream, mut is_reached) = (server.binlog(from).await?, false);
+    let mut stream = server.binlog(from).await?;
+    let mut is_reached = false;
     let mut deadline = tokio::time::Instant::now() + SILENCE_MAX;
     while !is_reached || reader.is_in_payload {
         let Ok(received) = tokio::time::timeout_at(deadline, stream.try_next()).await else {
@@ -222,7 +223,8 @@ impl Reader<'_> {
                 };
                 self.decoders.remove(&table_id(event));
                 let Some(table) = self.schema.get(&name) else { return Ok(()) };
-                let (id, mut changes) = (self.schema.scope.key(&name), self.changes.lock());
+                let id = self.schema.scope.key(&name);
+                let mut changes = self.changes.lock();
                 match RowDecoder::new(Arc::clone(table), &map, self.is_mariadb) {
                     Ok(decoder) if !table.key.is_empty() && !changes.whole.contains(&id) => {
                         self.decoders.insert(table_id(event), decoder);
@@ -253,7 +255,8 @@ impl Reader<'_> {
 
     /// Adds the keys of rows, and the children that their change may have changed.
     fn add_rows(&self, table: &Table, rows: &[(Option<Image>, Option<Image>)]) {
-        let (id, mut changes) = (self.schema.scope.key(&table.name), self.changes.lock());
+        let id = self.schema.scope.key(&table.name);
+        let mut changes = self.changes.lock();
         let pick = |image: &Image, indexes: &[usize]| -> Vec<String> {
             indexes.iter().map(|index| image[*index].clone()).collect()
         };

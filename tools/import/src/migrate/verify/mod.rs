@@ -167,7 +167,8 @@ async fn compare_once(
     }
     let end = log_end(&source, &mut theirs[0]).await?;
     let cluster = cluster_log(&migration.control, &mut ours[0]).await?;
-    let (mut changes, mut note) = (None, None);
+    let mut changes = None;
+    let mut note = None;
     if let Extent::Since(since) = extent {
         match find_changes(since, (&source, &end), cluster.as_ref(), &tables).await {
             Ok(found) => changes = Some(found),
@@ -235,7 +236,8 @@ async fn find_changes(
     if since.source_log.0 != source.identity() {
         return Err(Error::Import("the source is another server now".to_owned()));
     }
-    let (schema, changes) = (&tables.schema, Mutex::new(since.report.recheck.clone()));
+    let schema = &tables.schema;
+    let changes = Mutex::new(since.report.recheck.clone());
     let reading_copy = async {
         match copy_log {
             Some((cluster, from, to)) => read_log(cluster, from, to, schema, &changes).await,
@@ -262,7 +264,8 @@ async fn compare_without_job(control: &JobControl, args: &VerifyArgs) -> Result<
         return Err(Error::Config("the cluster has no replication job; give --source".to_owned()));
     };
     let source = Source::open(&settings, &password, &host, port).await?;
-    let (mut theirs, mut ours): (Vec<Conn>, Vec<Conn>) = (Vec::new(), Vec::new());
+    let mut theirs: Vec<Conn> = Vec::new();
+    let mut ours: Vec<Conn> = Vec::new();
     for _ in 0..args.jobs.max(1) {
         theirs.push(begin(source.connect().await?).await?);
         ours.push(begin(control.connect().await?).await?);
@@ -305,7 +308,8 @@ async fn compare_tables(
     tables: Tables,
     changes: Option<Changes>,
 ) -> Result<Report> {
-    let (mut report, mut queue) = (Report::default(), VecDeque::new());
+    let mut report = Report::default();
+    let mut queue = VecDeque::new();
     let mut conditions = changes.as_ref().map(Changes::conditions).unwrap_or_default();
     for pair in &tables.pairs {
         if changes.as_ref().is_none_or(|changes| changes.whole.contains(&pair.id)) {
@@ -368,7 +372,8 @@ async fn next_part(work: &Work, source: &mut Conn) -> Result<Option<(Arc<Pair>, 
     };
     let mut condition = "TRUE".to_owned();
     if let Some(field) = pair.range_field() {
-        let (column, table) = (quoted(&field.name), pair.source_name.quoted());
+        let column = quoted(&field.name);
+        let table = pair.source_name.quoted();
         if let Some(lower) = &lower {
             condition = format!("{column} > {lower}");
         }

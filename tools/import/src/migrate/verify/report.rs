@@ -128,8 +128,8 @@ impl fmt::Display for Report {
         for note in &self.notes {
             writeln!(f, "note: {note}")?;
         }
-        let (rows, tables) =
-            (counted(self.rows, "row", "rows"), counted(self.tables as u64, "table", "tables"));
+        let rows = counted(self.rows, "row", "rows");
+        let tables = counted(self.tables as u64, "table", "tables");
         write!(f, "compared {rows} in {tables}: ")?;
         let differing = counted(total, "row differs", "rows differ");
         match self.unpaired.len() as u64 {

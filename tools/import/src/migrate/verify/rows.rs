@@ -55,7 +55,8 @@ pub async fn compare(
         .filter(|at| (theirs[*at].rows, theirs[*at].hashes) != (ours[*at].rows, ours[*at].hashes))
         .collect();
     while !differing.is_empty() {
-        let (mut is_kept, mut bytes) = (vec![false; BUCKETS], 0);
+        let mut is_kept = vec![false; BUCKETS];
+        let mut bytes = 0;
         while bytes < PASS_BYTES_MAX
             && let Some(at) = differing.pop()
         {
@@ -135,7 +136,9 @@ fn normalize(pair: &Pair, row: Vec<Value>) -> Values {
 
 /// Rewrites the numbers of JSON text that are not 64-bit integers.
 fn map_fractions(json: &[u8], mut write: impl FnMut(f64) -> String) -> Vec<u8> {
-    let (mut output, mut rest, mut is_quoted) = (Vec::with_capacity(json.len()), json, false);
+    let mut output = Vec::with_capacity(json.len());
+    let mut rest = json;
+    let mut is_quoted = false;
     while let Some(&first) = rest.first() {
         let is_number = !is_quoted && (first == b'-' || first.is_ascii_digit());
         let length = match first {

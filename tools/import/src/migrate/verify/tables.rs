@@ -148,7 +148,8 @@ impl Tables {
     }
 
     fn add_pair(&mut self, source: (TableName, Listing), copy: (TableName, Listing), flavor: Flavor) {
-        let ((source_name, mut theirs), (copy_name, ours)) = (source, copy);
+        let (source_name, mut theirs) = source;
+        let (copy_name, ours) = copy;
         let mut fields = Vec::new();
         for column in &ours.columns {
             let name = &column.name;

@@ -119,9 +119,10 @@ async fn search(plan: &Arc<FullTextSearch>, text: String, ctx: &ExecContext) -> 
         Some(index) => {
             // A locking read must find the newest rows, not those of the transaction's snapshot.
             let txn = &ctx.statement.txn;
-            let view = match txn.effective_lock(plan.lock).is_some() && txn.is_pessimistic() {
-                true => txn.current_view().await?,
-                false => ctx.view(plan.as_of.as_deref()).await?,
+            let view = if txn.effective_lock(plan.lock).is_some() && txn.is_pessimistic() {
+                txn.current_view().await?
+            } else {
+                ctx.view(plan.as_of.as_deref()).await?
             };
             IndexSearch { table: &plan.table, index, view, ctx }.rank(&mut search, plan.mode).await?
         }
@@ -149,7 +150,8 @@ struct IndexSearch<'a> {
 
 impl IndexSearch<'_> {
     async fn rank(&self, search: &mut Search, mode: SearchMode) -> Result<Vec<(Handle, f32)>> {
-        let (mut postings, mut memory) = (Postings::default(), self.ctx.statement.memory.reserve());
+        let mut postings = Postings::default();
+        let mut memory = self.ctx.statement.memory.reserve();
         let (first_pass, row_count) =
             futures::future::try_join(self.read_postings(search, 0, &mut memory), self.row_count()).await?;
         postings.extend(first_pass);
@@ -185,16 +187,18 @@ impl IndexSearch<'_> {
         first: usize,
         memory: &mut Reservation,
     ) -> Result<Vec<Posting<Handle>>> {
-        let (mut postings, terms) = (Vec::new(), first..search.terms().len());
+        let mut postings = Vec::new();
+        let terms = first..search.terms().len();
         let mut reads =
             futures::stream::iter(terms).map(|term| self.read_term(search, term)).buffered(CONCURRENT_TERMS);
         while let Some((mut read, charged)) = reads.try_next().await? {
             let bytes = charged.bytes();
             drop(charged);
             memory.grow(bytes)?;
-            match postings.is_empty() {
-                true => postings = read,
-                false => postings.append(&mut read),
+            if postings.is_empty() {
+                postings = read;
+            } else {
+                postings.append(&mut read)
             }
         }
         Ok(postings)
@@ -203,11 +207,14 @@ impl IndexSearch<'_> {
     async fn read_term(&self, search: &Search, term: usize) -> Result<(Vec<Posting<Handle>>, Reservation)> {
         let has_int_handle = self.table.handle != HandleKind::Common;
         let frequency = ScanColumn { field_type: FieldType::bigint(), from: ScanColumnSource::Part(1) };
-        let handle = match has_int_handle {
-            true => ScanColumn { field_type: FieldType::bigint(), from: ScanColumnSource::Handle },
-            false => ScanColumn { field_type: row_key_type(), from: ScanColumnSource::RowKey },
+        let handle = if has_int_handle {
+            ScanColumn { field_type: FieldType::bigint(), from: ScanColumnSource::Handle }
+        } else {
+            ScanColumn { field_type: row_key_type(), from: ScanColumnSource::RowKey }
         };
-        let (wanted, parts, mut columns) = (&search.terms()[term], scan_parts(), vec![frequency, handle]);
+        let wanted = &search.terms()[term];
+        let parts = scan_parts();
+        let mut columns = vec![frequency, handle];
         if wanted.needs_recheck() {
             columns.push(ScanColumn {
                 field_type: parts[0].field_type.clone(),
@@ -215,7 +222,8 @@ impl IndexSearch<'_> {
             });
         }
         let spec = ScanSpec { source: ScanSource::Entries(parts), columns };
-        let (mut postings, mut memory) = (Vec::new(), self.ctx.statement.memory.reserve());
+        let mut postings = Vec::new();
+        let mut memory = self.ctx.statement.memory.reserve();
         self.for_each_batch(term_range(self.table, self.index, wanted), spec, |mut batch| {
             if wanted.needs_recheck() {
                 let matches =
@@ -227,8 +235,8 @@ impl IndexSearch<'_> {
                 term: term as u32,
                 frequency: *frequency as u32,
             };
-            let (frequencies, handles) =
-                (batch.column(0).as_primitive::<Int64Type>().values(), batch.column(1));
+            let frequencies = batch.column(0).as_primitive::<Int64Type>().values();
+            let handles = batch.column(1);
             memory.grow(batch.num_rows() * POSTING_BYTES)?;
             if has_int_handle {
                 let handles =
@@ -252,7 +260,8 @@ impl IndexSearch<'_> {
         if let Some(counts) = counts.filter(|counts| counts.rows >= ESTIMATED_ROWS_MIN) {
             return Ok(counts.rows as u64);
         }
-        let (spec, mut rows) = (ScanSpec { source: ScanSource::Rows, columns: Vec::new() }, 0);
+        let spec = ScanSpec { source: ScanSource::Rows, columns: Vec::new() };
+        let mut rows = 0;
         self.for_each_batch(row_range(self.table.id), spec, |batch| {
             rows += batch.num_rows() as u64;
             Ok(())
@@ -268,7 +277,9 @@ impl IndexSearch<'_> {
         spec: ScanSpec,
         mut visit: impl FnMut(RecordBatch) -> Result<()>,
     ) -> Result<()> {
-        let (ranges, schema, spec) = (vec![range], spec.arrow(), Arc::new(spec));
+        let ranges = vec![range];
+        let schema = spec.arrow();
+        let spec = Arc::new(spec);
         let mut may_push_down = self.ctx.statement.uses_coprocessor() && !self.view.has_local_data(&ranges);
         let mut decoder = ScanDecoder::new(Arc::clone(&spec), FEW_ROWS);
         let options = ScanOptions { key_only: !decoder.needs_value(), ..ScanOptions::default() };
@@ -300,7 +311,8 @@ impl IndexSearch<'_> {
         if handles.is_empty() {
             return Ok(());
         }
-        let (table, eval) = (self.table, &self.ctx.eval);
+        let table = self.table;
+        let eval = &self.ctx.eval;
         let access = TableAccess {
             db: String::new(),
             alias: String::new(),

@@ -95,7 +95,8 @@ pub(crate) fn search_index(
     eval: &EvalContext,
 ) -> Result<(VecDeque<KeyRange>, Option<SpatialSearch>)> {
     let table = &access.table;
-    let (prefix, parts) = (index_prefix(table, index), entry_parts(table, index));
+    let prefix = index_prefix(table, index);
+    let parts = entry_parts(table, index);
     let prefix_len = prefix.len();
     let spatial = SpatialSearch::new(access, index, conditions, eval)?;
     let ranges = match &spatial {
@@ -255,7 +256,8 @@ fn enumerate_integers(intervals: &[Interval], ty: &FieldType) -> Option<Vec<Datu
     };
     let mut values = Vec::new();
     for interval in intervals {
-        let (low, high) = (number(&interval.low)?, number(&interval.high)?);
+        let low = number(&interval.low)?;
+        let high = number(&interval.high)?;
         if high - low + values.len() as i128 > ENUMERATED_INTEGERS_MAX {
             return None;
         }
@@ -463,7 +465,8 @@ fn prefix_ranges(
     keys: &[Vec<Datum>],
     suffixes: &Suffixes,
 ) -> Result<VecDeque<KeyRange>> {
-    let (mut ranges, mut bytes) = (Vec::with_capacity(keys.len()), prefix.to_vec());
+    let mut ranges = Vec::with_capacity(keys.len());
+    let mut bytes = prefix.to_vec();
     'keys: for values in keys {
         bytes.truncate(prefix.len());
         for (part, value) in parts.iter().zip(values) {
@@ -621,7 +624,8 @@ impl RangeColumn<'_> {
                 value => excluded.extend(self.comparison(RangeOp::Eq, value)?),
             }
         }
-        let (mut between, mut low) = (Vec::with_capacity(excluded.len() + 1), self.not_null()?);
+        let mut between = Vec::with_capacity(excluded.len() + 1);
+        let mut low = self.not_null()?;
         for interval in merge_intervals(excluded) {
             between.push(Interval { low: std::mem::replace(&mut low, interval.high), high: interval.low });
         }
@@ -721,7 +725,8 @@ fn encode_prefix(key: &[u8]) -> Vec<u8> {
 
 /// Intersects two sorted, disjoint sets of intervals.
 fn intersect(left: &[Interval], right: &[Interval]) -> Vec<Interval> {
-    let (mut left, mut right) = (left.iter().peekable(), right.iter().peekable());
+    let mut left = left.iter().peekable();
+    let mut right = right.iter().peekable();
     let mut intersection = Vec::new();
     while let (Some(a), Some(b)) = (left.peek(), right.peek()) {
         let low = if a.low.compare(&b.low).is_ge() { &a.low } else { &b.low };

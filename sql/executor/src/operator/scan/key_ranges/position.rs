@@ -101,14 +101,16 @@ fn double_position(value: f64, ty: &FieldType) -> ValuePosition {
         _ => number as f64,
     };
     let first_where = |holds: &dyn Fn(f64) -> bool| {
-        let (mut low, mut high) = (min, max + 1);
+        let mut low = min;
+        let mut high = max + 1;
         while low < high {
             let middle = low.saturating_add_unsigned(high.abs_diff(low) / 2);
             if holds(to_double(middle)) { high = middle } else { low = middle + 1 }
         }
         low
     };
-    let (first, last) = (first_where(&|number| number >= value), first_where(&|number| number > value) - 1);
+    let first = first_where(&|number| number >= value);
+    let last = first_where(&|number| number > value) - 1;
     match last.cmp(&first) {
         Ordering::Less if last < min => ValuePosition::BelowAll,
         Ordering::Less => ValuePosition::JustAbove(from_unscaled(last, ty)),
@@ -141,9 +143,10 @@ fn decimal_position(value: Decimal, ty: &FieldType) -> ValuePosition {
     let floor = value.truncate(ty.decimals.into()).rescale(ty.decimals);
     let exact = floor == value;
     // Truncation rounds towards zero, which is upwards for negative values.
-    let floor = match value.is_negative() && !exact {
-        true => floor.sub(&Decimal::from_i128(1, ty.decimals)).unwrap_or(floor),
-        false => floor,
+    let floor = if value.is_negative() && !exact {
+        floor.sub(&Decimal::from_i128(1, ty.decimals)).unwrap_or(floor)
+    } else {
+        floor
     };
     if floor.fits(ty.flen) {
         return from_floor(Datum::Decimal(floor), exact);

@@ -68,7 +68,8 @@ impl SpatialSearch {
 
     /// Returns a row value with the columns that the reader needs, if an entry holds them all.
     pub(crate) fn row_of(&self, entry: &KvPair) -> Option<Bytes> {
-        let (column, geometry) = (self.only_column?, spatial::stored_geometry(payload(&entry.value))?);
+        let column = self.only_column?;
+        let geometry = spatial::stored_geometry(payload(&entry.value))?;
         let mut row = Vec::with_capacity(2 * geometry.len());
         rutile_expr::row::encode(&[(column, &Datum::Bytes(geometry.to_vec()))], &mut row);
         Some(row.into())

@@ -33,7 +33,8 @@ impl EntryFilter {
         schema: &SchemaRef,
         eval: &Arc<EvalContext>,
     ) -> Result<(Option<EntryFilter>, Vec<Expr>)> {
-        let (access, index) = (&lookup.access, &lookup.index);
+        let access = &lookup.access;
+        let index = &lookup.index;
         let is_in_entry = |position: &usize| {
             let offset = access.offsets[*position];
             access.table.handle == (HandleKind::Int { offset })
@@ -81,7 +82,8 @@ pub(super) fn filter_with_indexes(
     predicates: &[Expr],
     eval: &EvalContext,
 ) -> Result<(RecordBatch, Vec<usize>)> {
-    let (rows, schema) = (batch.num_rows(), batch.schema());
+    let rows = batch.num_rows();
+    let schema = batch.schema();
     if rows <= 1 || predicates.is_empty() {
         let passed = filter::filter(batch, predicates, eval)?;
         let indexes = (0..passed.num_rows()).collect();

@@ -49,7 +49,8 @@ pub(crate) fn key_options(
     return_values: bool,
     ctx: &ExecContext,
 ) -> LockOptions {
-    let (wait, shared) = (lock_wait(clause, ctx), !clause.exclusive);
+    let wait = lock_wait(clause, ctx);
+    let shared = !clause.exclusive;
     LockOptions { wait, shared, absent, return_values, before_statement: true }
 }
 

@@ -208,7 +208,9 @@ impl LockingReader {
         searches: VecDeque<Search>,
         ctx: &ExecContext,
     ) -> Result<LockingReader> {
-        let (mut schema, mut project, mut covering) = (plan.schema.arrow(), None, None);
+        let mut schema = plan.schema.arrow();
+        let mut project = None;
+        let mut covering = None;
         let mut repeats_rows = false;
         let retention =
             if ctx.statement.txn.locks_gaps() { Retention::RecordsAndGaps } else { Retention::Matches };
@@ -415,7 +417,8 @@ impl LockingReader {
     /// Locks the next keys of the searches and makes them the current page, which may be empty.
     async fn lock_entries(&mut self, txn: &Transaction, needed: usize) -> Result<()> {
         let Some(first) = self.searches.front() else { return Ok(()) };
-        let (index, is_scanned) = (first.index.clone(), matches!(first.target, Target::Range(..)));
+        let index = first.index.clone();
+        let is_scanned = matches!(first.target, Target::Range(..));
         if is_scanned
             && self.combines_ranges
             && needed >= PAGE_ROWS_MAX
@@ -426,12 +429,11 @@ impl LockingReader {
             return Ok(());
         }
         let read_ahead = self.counts.rejected + self.counts.skipped / SKIPPED_ROWS_PER_READ_AHEAD;
-        let entries = match is_scanned {
-            true => {
-                let rows = needed.saturating_add(read_ahead).min(PAGE_ROWS_MAX);
-                Box::pin(self.scan_page(txn, index.as_deref(), rows)).await?
-            }
-            false => self.lock_single_keys(txn, index.as_deref(), needed.min(PAGE_ROWS_MAX)).await?,
+        let entries = if is_scanned {
+            let rows = needed.saturating_add(read_ahead).min(PAGE_ROWS_MAX);
+            Box::pin(self.scan_page(txn, index.as_deref(), rows)).await?
+        } else {
+            self.lock_single_keys(txn, index.as_deref(), needed.min(PAGE_ROWS_MAX)).await?
         };
         self.page = Page { index, is_scanned, entries, ..Page::default() };
         Ok(())
@@ -530,7 +532,8 @@ impl LockingReader {
         rows: usize,
     ) -> Result<Vec<Entry>> {
         self.ctx.statement.txn.check_may_lock_ranges()?;
-        let (semi_consistent, options) = (self.is_semi_consistent(index), self.scan_options(index));
+        let semi_consistent = self.is_semi_consistent(index);
+        let options = self.scan_options(index);
         let locks_gaps = self.retention == Retention::RecordsAndGaps;
         let Some(Search { target: Target::Range(range, scanner), .. }) = self.searches.front_mut() else {
             return Ok(Vec::new());
@@ -588,7 +591,8 @@ impl LockingReader {
         // A statement that writes returns no rows, and its commit validates the locks.
         let checked_index =
             self.page.index.clone().filter(|index| index.kind.is_btree() && !self.ctx.properties.writes);
-        let (mut entry_locks, mut stale_entries) = (Vec::new(), Vec::new());
+        let mut entry_locks = Vec::new();
+        let mut stale_entries = Vec::new();
         for ((position, key), locked) in positions.into_iter().zip(keys).zip(locked) {
             let entry = &mut self.page.entries[position];
             entry.row = Some((key.clone(), locked.acquired));
@@ -630,7 +634,9 @@ impl LockingReader {
     /// Returns the positions and row keys of the entries that refer to a row not examined before, and removes the
     /// rows of the others.
     fn find_row_keys(&mut self) -> Result<(Vec<usize>, Vec<Bytes>)> {
-        let (mut positions, mut keys, mut in_page) = (Vec::new(), Vec::new(), HashSet::new());
+        let mut positions = Vec::new();
+        let mut keys = Vec::new();
+        let mut in_page = HashSet::new();
         for (position, entry) in self.page.entries.iter_mut().enumerate() {
             let Some(pair) = &entry.pair else { continue };
             let key = match &self.page.index {
@@ -717,7 +723,8 @@ impl LockingReader {
     /// Releases the page's locks except those of the rows that were returned or waited for, and of the index entries
     /// whose rows were skipped.
     async fn release_rejected(&mut self, page: &Page) -> Result<()> {
-        let (mut kept, mut locks) = (Vec::with_capacity(page.matches.len()), Vec::new());
+        let mut kept = Vec::with_capacity(page.matches.len());
+        let mut locks = Vec::new();
         for (position, entry) in page.entries.iter().enumerate() {
             match page.matches.binary_search(&position) {
                 Ok(_) => kept.push(entry.key.clone()),
@@ -729,7 +736,8 @@ impl LockingReader {
             self.transaction().await?.unlock_keys(locks).await?;
         }
         if page.is_scanned {
-            let (scanner, first) = (self.scanner()?, &page.entries[0].key);
+            let scanner = self.scanner()?;
+            let first = &page.entries[0].key;
             if scanner.waited_for(first) && kept.first() != Some(first) {
                 kept.insert(0, first.clone());
             }
@@ -792,7 +800,8 @@ fn is_stale(
     eval: &EvalContext,
 ) -> Result<bool> {
     let handle = handle_of_entry(table, index, &entry.key, &entry.value)?;
-    let (stored, mut row) = (RowView::new(value)?, vec![Datum::Null; table.columns.len()]);
+    let stored = RowView::new(value)?;
+    let mut row = vec![Datum::Null; table.columns.len()];
     for part in &index.columns {
         row[part.offset] = decode_column(eval, table, &handle, &stored, part.offset)?;
     }

@@ -93,10 +93,14 @@ impl Globe {
 
     /// Cuts a box at the antimeridian. One that reaches a pole gets all longitudes, since they meet there.
     pub fn split(self, bounds: Bounds) -> Vec<Bounds> {
-        let (whole, turn) = (self.whole(), 2.0 * self.half_turn);
-        let (south, north) = (bounds.min[1].max(whole.min[1]), bounds.max[1].min(whole.max[1]));
+        let whole = self.whole();
+        let turn = 2.0 * self.half_turn;
+        let south = bounds.min[1].max(whole.min[1]);
+        let north = bounds.max[1].min(whole.max[1]);
         let part = |west, east| Bounds { min: [west, south], max: [east, north] };
-        let (west, east, edge) = (bounds.min[0], bounds.max[0], self.half_turn);
+        let west = bounds.min[0];
+        let east = bounds.max[0];
+        let edge = self.half_turn;
         if bounds.width() >= turn || bounds.magnitude(1) >= whole.max[1] {
             vec![part(-edge, edge)]
         } else if east > edge {
@@ -119,14 +123,15 @@ mod tests {
 
     #[test]
     fn boxes_contain_geodesics_and_their_surroundings() {
-        let (globe, mut random) = (Globe { half_turn: 180.0 }, StdRng::seed_from_u64(1));
+        let globe = Globe { half_turn: 180.0 };
+        let mut random = StdRng::seed_from_u64(1);
         let covers = |bounds: Bounds, point: Point| {
             globe.split(bounds).iter().any(|part| part.intersects(&Bounds::point([point.x(), point.y()])))
         };
         for _ in 0..5_000 {
             let start = Point::new(random.random_range(-180.0..180.0), random.random_range(-90.0..90.0));
-            let (bearing, metres) =
-                (random.random_range(0.0..360.0), 10f64.powf(random.random_range(0.0..7.2)));
+            let bearing = random.random_range(0.0..360.0);
+            let metres = 10f64.powf(random.random_range(0.0..7.2));
             let [between, end] = [random.random_range(0.01..0.99), 1.0]
                 .map(|fraction: f64| Geodesic.destination(start, bearing, metres * fraction));
             let vertices = Bounds {

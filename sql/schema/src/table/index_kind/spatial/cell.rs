@@ -118,10 +118,12 @@ fn position(coordinate: f64, level: i32) -> u64 {
 /// Calls `visit` with the smallest cells of which at most `cells_max` cover `bounds` in each quadrant.
 fn cover(bounds: Bounds, cells_max: u64, level_step: usize, mut visit: impl FnMut(Cell)) {
     let side = |axis: usize, is_negative: bool| {
-        let (min, max) = (bounds.min[axis].max(f64::MIN), bounds.max[axis].min(f64::MAX));
-        match is_negative {
-            false => (max >= 0.0).then_some((min.max(0.0), max)),
-            true => (min < 0.0).then_some(((-max).max(0.0), -min)),
+        let min = bounds.min[axis].max(f64::MIN);
+        let max = bounds.max[axis].min(f64::MAX);
+        if is_negative {
+            (min < 0.0).then_some(((-max).max(0.0), -min))
+        } else {
+            (max >= 0.0).then_some((min.max(0.0), max))
         }
     };
     for quadrant in 0..4 {
@@ -130,12 +132,14 @@ fn cover(bounds: Bounds, cells_max: u64, level_step: usize, mut visit: impl FnMu
         let too_fine = level_above((x.1 - x.0).max(y.1 - y.0)) - cells_max.ilog2() as i32 - 2;
         let span = |(min, max), level| (position(min, level), position(max, level));
         let is_enough = |level: &i32| {
-            let (x, y) = (span(x, *level), span(y, *level));
+            let x = span(x, *level);
+            let y = span(y, *level);
             (x.1 - x.0 + 1) * (y.1 - y.0 + 1) <= cells_max
         };
         let mut levels = (entry_level(finest.max(too_fine))..LEVEL_MAX).step_by(level_step);
         let level = levels.find(is_enough).unwrap_or(LEVEL_MAX);
-        let (columns, rows) = (span(x, level), span(y, level));
+        let columns = span(x, level);
+        let rows = span(y, level);
         for row in rows.0..=rows.1 {
             (columns.0..=columns.1)
                 .for_each(|column| visit(Cell { quadrant, level, position: [column, row] }));
@@ -212,7 +216,8 @@ mod tests {
                 2 => random.random_range(-180.0..180.0),
                 _ => random.random_range(-1.0..1.0) * 2f64.powi(random.random_range(-1074..1024)),
             });
-            let (indexed, window) = (around(shared, &mut random), around(shared, &mut random));
+            let indexed = around(shared, &mut random);
+            let window = around(shared, &mut random);
             assert!(is_found(indexed, &search(window, false)), "{indexed:?} in {window:?}");
             assert!(is_found(Bounds::point(shared), &search(window, true)), "{shared:?} in {window:?}");
         }

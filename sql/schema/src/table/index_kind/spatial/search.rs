@@ -221,7 +221,8 @@ pub fn token_ranges(windows: &[Window], column: &ColumnInfo) -> Vec<Range<u128>>
             ranges.push(0..u128::MAX);
             continue;
         };
-        let (first, mut cells) = (first_token(srid), Vec::new());
+        let first = first_token(srid);
+        let mut cells = Vec::new();
         for bounds in &window.boxes {
             cell::push_search_ranges(*bounds, has_only_points(column), &mut cells);
         }

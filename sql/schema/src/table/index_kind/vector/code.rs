@@ -71,9 +71,11 @@ mod tests {
         let mut rng = rand::rngs::StdRng::seed_from_u64(1);
         let mut misses = 0;
         for round in 0..3000 {
-            let (dimensions, offset) = (1 + round % 100, (round % 7 * 10) as f32);
+            let dimensions = 1 + round % 100;
+            let offset = (round % 7 * 10) as f32;
             let mut random = || (0..dimensions).map(|_| offset + rng.random::<f32>()).collect::<Vec<_>>();
-            let (vector, query) = (random(), random());
+            let vector = random();
+            let query = random();
             let (lower, upper) = Code::new(&encode(&vector)).unwrap().distance_bounds(&query);
             misses += usize::from(!(lower..=upper).contains(&squared_distance(&vector, &query).sqrt()));
         }
