@@ -5,6 +5,7 @@ pub mod background;
 pub mod checkpoint;
 pub mod clock;
 pub mod cpu;
+pub mod disk;
 pub mod encryption;
 pub mod exit;
 pub mod faults;

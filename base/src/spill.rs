@@ -11,6 +11,7 @@ use std::sync::{Arc, OnceLock};
 
 use parking_lot::Mutex;
 
+use crate::disk::DiskSpace;
 use crate::temp_file::TempFile;
 
 /// Spill files leave this much of their disk free, whatever their quota.
@@ -57,8 +58,8 @@ impl Space {
         let after = before + bytes;
         let is_refused = self.limit_bytes.is_some_and(|limit| after > limit)
             || (before / FREE_CHECK_BYTES != after / FREE_CHECK_BYTES
-                && fs2::available_space(&self.dir)
-                    .is_ok_and(|free| !has_room(free, after, self.limit_bytes.is_some())));
+                && DiskSpace::of(&self.dir)
+                    .is_ok_and(|disk| !has_room(disk.available_bytes, after, self.limit_bytes.is_some())));
         if is_refused {
             self.release(bytes);
             let message = "the spill files have reached spill-limit or half of the free disk space";

@@ -61,13 +61,9 @@ pub struct StoreStatus {
 
 /// Reads a size such as `1.5GiB`, which is the only form that TiKV's PD reports, as bytes.
 fn deserialize_size<'de, D: Deserializer<'de>>(deserializer: D) -> Result<u64, D::Error> {
-    const UNITS: [&str; 7] = ["B", "KiB", "MiB", "GiB", "TiB", "PiB", "EiB"];
     let text = String::deserialize(deserializer)?;
-    let size = UNITS.iter().enumerate().find_map(|(exponent, unit)| {
-        let number: f64 = text.strip_suffix(unit)?.trim_end().parse().ok()?;
-        Some((number * (1u64 << (10 * exponent)) as f64) as u64)
-    });
-    size.ok_or_else(|| serde::de::Error::custom(format!("invalid size {text:?}")))
+    let size: bytesize::ByteSize = text.parse().map_err(serde::de::Error::custom)?;
+    Ok(size.as_u64())
 }
 
 /// Cluster-wide information from PD's HTTP API.

@@ -22,7 +22,7 @@ pub fn count(value: f64) -> String {
 }
 
 pub fn bytes(value: f64) -> String {
-    scaled(value, 1024.0, &[" B", " KiB", " MiB", " GiB", " TiB"])
+    bytesize::ByteSize(value as u64).display().iec().to_string()
 }
 
 pub fn seconds(value: f64) -> String {

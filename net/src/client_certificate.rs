@@ -4,7 +4,8 @@
 //! presents. The login verifies the certificate, if its account requires one. A certificate of an unknown CA therefore
 //! does not keep a client from the other accounts, and COM_CHANGE_USER uses the current time and CAs.
 //!
-//! `x509_cert` takes quadratic time to decode a name, so a client's certificate is decoded only after it has been verified.
+//! Anybody can send a certificate, so the work on an unverified certificate is linear in its size: [`parse`] leaves its
+//! extensions undecoded, and its names are formatted only after it has been verified.
 //!
 //! Names and ciphers are spelled as by OpenSSL, so that the accounts of a MySQL server keep matching.
 
@@ -12,21 +13,19 @@ use std::sync::Arc;
 
 use tokio_rustls::rustls::client::danger::HandshakeSignatureValid;
 use tokio_rustls::rustls::crypto::{WebPkiSupportedAlgorithms, ring, verify_tls13_signature_with_raw_key};
-use tokio_rustls::rustls::pki_types::{
-    CertificateDer, SignatureVerificationAlgorithm, SubjectPublicKeyInfoDer, UnixTime,
-};
+use tokio_rustls::rustls::pki_types::{CertificateDer, SubjectPublicKeyInfoDer, UnixTime};
 use tokio_rustls::rustls::server::WebPkiClientVerifier;
 use tokio_rustls::rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
 use tokio_rustls::rustls::{
     CertificateError, DigitallySignedStruct, DistinguishedName, Error, ProtocolVersion, RootCertStore,
     ServerConnection, SignatureScheme,
 };
-use x509_cert::der::asn1::{AnyRef, BitStringRef};
-use x509_cert::der::oid::db::rfc5280::ID_CE_NAME_CONSTRAINTS;
-use x509_cert::der::{Decode, Encode, Tagged};
-use x509_cert::ext::pkix::BasicConstraints;
-use x509_cert::name::Name;
-use x509_cert::{Certificate, TbsCertificate, Version};
+use x509_parser::certificate::{X509Certificate, X509CertificateParser};
+use x509_parser::der_parser::asn1_rs::Any;
+use x509_parser::nom::Parser;
+use x509_parser::oid_registry::{OID_PKCS1_SHA1WITHRSA, OID_SHA1_WITH_RSA, OID_X509_EXT_NAME_CONSTRAINTS};
+use x509_parser::prelude::FromDer;
+use x509_parser::x509::{SubjectPublicKeyInfo, X509Name, X509Version};
 
 /// OpenSSL's short names of the attributes of a distinguished name. Others appear as object identifiers.
 const ATTRIBUTE_NAMES: &[(&str, &str)] = &[
@@ -97,9 +96,9 @@ impl TlsSession {
         if authorities.is_empty() {
             return Err("no trusted certificate is that of a CA and valid at this time".into());
         }
-        let outline = Outline::of(own).ok_or("the client's certificate is malformed")?;
-        if outline.is_version_1 {
-            if !authorities.into_iter().any(|authority| has_issued_version_1(authority, &outline)) {
+        let certificate = parse(own).ok_or("the client's certificate is malformed")?;
+        if is_version_1(&certificate) {
+            if !authorities.into_iter().any(|authority| has_issued_version_1(authority, &certificate)) {
                 return Err("no trusted CA has issued the client's certificate".into());
             }
         } else {
@@ -109,11 +108,13 @@ impl TlsSession {
             let verifier = WebPkiClientVerifier::builder_with_provider(Arc::new(roots), provider).build()?;
             verifier.verify_client_cert(own, intermediates, now)?;
         }
-        let fields = decode(own).ok_or("the client's certificate is malformed")?;
-        if !is_valid_at(&fields, now) {
+        if !is_valid_at(&certificate, now) {
             return Err("the client's certificate has expired or is not valid yet".into());
         }
-        Ok(CertificateNames { issuer: one_line(&fields.issuer), subject: one_line(&fields.subject) })
+        Ok(CertificateNames {
+            issuer: one_line(certificate.issuer()),
+            subject: one_line(certificate.subject()),
+        })
     }
 }
 
@@ -121,114 +122,71 @@ fn algorithms() -> WebPkiSupportedAlgorithms {
     ring::default_provider().signature_verification_algorithms
 }
 
-/// Decodes a certificate that is trusted or verified.
-fn decode(certificate: &[u8]) -> Option<TbsCertificate> {
-    Some(Certificate::from_der(certificate).ok()?.tbs_certificate)
+/// Parses a certificate without decoding its extensions. Returns `None` if it is malformed.
+pub(crate) fn parse(der: &[u8]) -> Option<X509Certificate<'_>> {
+    let mut parser = X509CertificateParser::new().with_deep_parse_extensions(false);
+    let (trailing_bytes, certificate) = parser.parse(der).ok()?;
+    trailing_bytes.is_empty().then_some(certificate)
 }
 
-fn is_valid_at(fields: &TbsCertificate, now: UnixTime) -> bool {
-    let from = fields.validity.not_before;
-    let until = fields.validity.not_after;
-    (from.to_unix_duration().as_secs()..=until.to_unix_duration().as_secs()).contains(&now.as_secs())
+/// Returns whether a certificate is of X.509 version 1, and has none of the fields of later versions.
+fn is_version_1(certificate: &X509Certificate<'_>) -> bool {
+    certificate.version() == X509Version::V1
+        && certificate.issuer_uid.is_none()
+        && certificate.subject_uid.is_none()
+        && certificate.extensions().is_empty()
+}
+
+fn is_valid_at(certificate: &X509Certificate<'_>, now: UnixTime) -> bool {
+    let validity = certificate.validity();
+    let period_s = validity.not_before.timestamp()..=validity.not_after.timestamp();
+    period_s.contains(&now.as_secs().cast_signed())
 }
 
 /// Returns whether a trusted certificate is that of a CA, and valid. OpenSSL checks both, and webpki neither.
 fn can_issue(authority: &[u8], now: UnixTime) -> bool {
-    let Some(fields) = decode(authority) else { return false };
-    let is_authority = match fields.get::<BasicConstraints>() {
-        Ok(Some((_, constraints))) => constraints.ca,
-        _ => fields.version == Version::V1 && fields.subject == fields.issuer,
+    let Ok((_, authority)) = X509Certificate::from_der(authority) else { return false };
+    let is_authority = match authority.basic_constraints() {
+        Ok(Some(constraints)) => constraints.value.ca,
+        _ => is_version_1(&authority) && authority.subject().as_raw() == authority.issuer().as_raw(),
     };
-    is_authority && is_valid_at(&fields, now)
+    is_authority && is_valid_at(&authority, now)
 }
 
 /// Returns whether a CA without name constraints has directly issued a certificate of X.509 version 1. The commands in
-/// MySQL's manual create those, and webpki refuses them.
-fn has_issued_version_1(authority: &[u8], certificate: &Outline<'_>) -> bool {
-    let (Some(fields), Some(issuer), Ok(signed)) =
-        (decode(authority), Outline::of(authority), certificate.signed.to_der())
-    else {
-        return false;
-    };
-    let declared =
-        algorithms().all.iter().copied().filter(|each| *each.signature_alg_id() == *certificate.algorithm);
-    issuer.subject == certificate.issuer
-        && fields.extensions.iter().flatten().all(|extension| extension.extn_id != ID_CE_NAME_CONSTRAINTS)
-        && issuer.has_signed(declared, &signed, certificate.signature)
+/// MySQL's manual create such certificates, and webpki refuses them.
+fn has_issued_version_1(authority: &[u8], certificate: &X509Certificate<'_>) -> bool {
+    let Some(authority) = parse(authority) else { return false };
+    let has_name_constraints =
+        authority.extensions().iter().any(|extension| extension.oid == OID_X509_EXT_NAME_CONSTRAINTS);
+    // `verify_signature` accepts SHA-1, whose signatures can be forged.
+    let algorithm = &certificate.signature_algorithm.algorithm;
+    let uses_sha1 = *algorithm == OID_PKCS1_SHA1WITHRSA || *algorithm == OID_SHA1_WITH_RSA;
+    authority.subject().as_raw() == certificate.issuer().as_raw()
+        && !has_name_constraints
+        && !uses_sha1
+        && certificate.signature_algorithm == certificate.tbs_certificate.signature
+        && certificate.verify_signature(Some(authority.public_key())).is_ok()
 }
 
-/// The undecoded fields of a certificate (RFC 5280, section 4.1).
-struct Outline<'a> {
-    /// Whether the certificate has no version field, and none of the fields of later versions.
-    is_version_1: bool,
-    /// `tbsCertificate`
-    signed: AnyRef<'a>,
-    /// The identifier of the signature's algorithm in `signed`.
-    algorithm: &'a [u8],
-    issuer: AnyRef<'a>,
-    subject: AnyRef<'a>,
-    /// `subjectPublicKeyInfo`
-    key: AnyRef<'a>,
-    signature: &'a [u8],
-}
-
-impl<'a> Outline<'a> {
-    /// Splits a certificate in linear time. Returns `None` if it is malformed.
-    fn of(certificate: &'a [u8]) -> Option<Outline<'a>> {
-        let parts = elements(AnyRef::from_der(certificate).ok()?);
-        let [signed, _, signature] = parts[..] else { return None };
-        let fields = elements(signed);
-        let start = usize::from(fields.first()?.tag().is_context_specific());
-        let [_serial, algorithm, issuer, _validity, subject, key, ..] = fields[start..] else { return None };
-        Some(Outline {
-            is_version_1: fields.len() == 6,
-            signed,
-            algorithm: algorithm.value(),
-            issuer,
-            subject,
-            key,
-            signature: bits(signature)?,
-        })
-    }
-
-    /// Returns whether the certificate's key has signed a message with one of the algorithms that are for its kind of key.
-    fn has_signed(
-        &self,
-        mut candidates: impl Iterator<Item = &'static dyn SignatureVerificationAlgorithm>,
-        message: &[u8],
-        signature: &[u8],
-    ) -> bool {
-        let parts = elements(self.key);
-        let [kind, key] = parts[..] else { return false };
-        let Some(key) = bits(key) else { return false };
-        candidates.any(|each| {
-            *each.public_key_alg_id() == *kind.value()
-                && each.verify_signature(key, message, signature).is_ok()
-        })
-    }
-}
-
-/// Returns the elements of a SEQUENCE, or none for anything else.
-fn elements(sequence: AnyRef<'_>) -> Vec<AnyRef<'_>> {
-    sequence.decode_as::<Vec<AnyRef<'_>>>().unwrap_or_default()
-}
-
-/// Returns the contents of a BIT STRING of whole bytes.
-fn bits(string: AnyRef<'_>) -> Option<&[u8]> {
-    string.decode_as::<BitStringRef<'_>>().ok()?.as_bytes()
+/// Returns the contents of a public key's `AlgorithmIdentifier`, by which rustls identifies a kind of key.
+fn key_kind<'a>(key: &SubjectPublicKeyInfo<'a>) -> Option<&'a [u8]> {
+    let (_, key_info) = Any::from_der(key.raw).ok()?;
+    let (_, algorithm) = Any::from_der(key_info.data).ok()?;
+    Some(algorithm.data)
 }
 
 /// Formats a distinguished name as OpenSSL's `X509_NAME_oneline` does.
-fn one_line(name: &Name) -> String {
+fn one_line(name: &X509Name<'_>) -> String {
     let mut text = String::new();
-    for part in &name.0 {
-        for (position, attribute) in part.0.iter().enumerate() {
-            let oid = attribute.oid.to_string();
+    for part in name.iter() {
+        for (position, attribute) in part.iter().enumerate() {
+            let oid = attribute.attr_type().to_id_string();
             let known = ATTRIBUTE_NAMES.iter().find(|(known, _)| *known == oid);
             text.push(if position == 0 { '/' } else { '+' });
             text.push_str(known.map_or(oid.as_str(), |(_, name)| *name));
             text.push('=');
-            for &byte in attribute.value.value() {
+            for &byte in attribute.attr_value().data {
                 match byte {
                     b'/' | b'+' => text.extend(['\\', char::from(byte)]),
                     b' '..=b'~' => text.push(char::from(byte)),
@@ -287,10 +245,18 @@ impl ClientCertVerifier for DeferredVerifier {
         certificate: &CertificateDer<'_>,
         signed: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        let outline = Outline::of(certificate).ok_or(CertificateError::BadEncoding)?;
+        let certificate = parse(certificate).ok_or(CertificateError::BadEncoding)?;
+        let key = certificate.public_key();
+        let kind = key_kind(key).ok_or(CertificateError::BadEncoding)?;
         let of_scheme = self.algorithms.mapping.iter().filter(|(scheme, _)| *scheme == signed.scheme);
-        let candidates = of_scheme.flat_map(|(_, algorithms)| algorithms.iter().copied());
-        if outline.has_signed(candidates, message, signed.signature()) {
+        let mut candidates = of_scheme.flat_map(|(_, algorithms)| algorithms.iter());
+        let is_signed = candidates.any(|algorithm| {
+            *algorithm.public_key_alg_id() == *kind
+                && algorithm
+                    .verify_signature(&key.subject_public_key.data, message, signed.signature())
+                    .is_ok()
+        });
+        if is_signed {
             Ok(HandshakeSignatureValid::assertion())
         } else {
             Err(CertificateError::BadSignature.into())
@@ -303,8 +269,8 @@ impl ClientCertVerifier for DeferredVerifier {
         certificate: &CertificateDer<'_>,
         signed: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        let key = Outline::of(certificate).ok_or(CertificateError::BadEncoding)?.key.to_der();
-        let key = SubjectPublicKeyInfoDer::from(key.map_err(|_| CertificateError::BadEncoding)?);
+        let certificate = parse(certificate).ok_or(CertificateError::BadEncoding)?;
+        let key = SubjectPublicKeyInfoDer::from(certificate.public_key().raw);
         verify_tls13_signature_with_raw_key(message, &key, signed, &self.algorithms)
     }
 
@@ -328,9 +294,9 @@ mod tests {
     #[test]
     fn version_1_certificate_is_verified_and_named_as_by_mysql() {
         let all: Vec<_> = CertificateDer::pem_slice_iter(CERTIFICATES).map(Result::unwrap).collect();
-        let validity = decode(&all[1]).unwrap().validity;
-        let from = validity.not_before.to_unix_duration();
-        let until = validity.not_after.to_unix_duration();
+        let validity = parse(&all[1]).unwrap().validity().clone();
+        let from = Duration::from_secs(validity.not_before.timestamp().cast_unsigned());
+        let until = Duration::from_secs(validity.not_after.timestamp().cast_unsigned());
         let session = TlsSession { version: String::new(), cipher: String::new(), chain: all[1..2].to_vec() };
         let verify = |authority: usize, now: Duration| {
             session.verify(std::slice::from_ref(&all[authority]), UnixTime::since_unix_epoch(now))
@@ -350,6 +316,15 @@ mod tests {
         let session =
             TlsSession { version: String::new(), cipher: String::new(), chain: vec![forged.into()] };
         assert!(session.verify(&all[..1], UnixTime::since_unix_epoch(from)).is_err());
+    }
+
+    #[test]
+    fn version_1_certificate_signed_with_sha1_is_refused() {
+        // A CA, and two certificates that differ only in the digest of their signature: SHA-256 and SHA-1.
+        let pem = include_bytes!("testdata/version_1_digests.pem");
+        let all: Vec<_> = CertificateDer::pem_slice_iter(pem).map(Result::unwrap).collect();
+        assert!(has_issued_version_1(&all[0], &parse(&all[1]).unwrap()));
+        assert!(!has_issued_version_1(&all[0], &parse(&all[2]).unwrap()));
     }
 
     #[test]

@@ -16,11 +16,8 @@ use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName,
 use tokio_rustls::rustls::server::{ParsedCertificate, WebPkiClientVerifier};
 use tokio_rustls::rustls::time_provider::TimeProvider;
 use tokio_rustls::rustls::{ClientConfig, RootCertStore, ServerConfig, crypto::ring};
-use x509_cert::Certificate;
-use x509_cert::der::Decode;
-use x509_cert::der::oid::db::rfc4519::ORGANIZATIONAL_UNIT_NAME;
 
-use crate::client_certificate::{CertificateNames, TlsSession, deferred_verifier};
+use crate::client_certificate::{self, CertificateNames, TlsSession, deferred_verifier};
 
 /// File with the trusted CA certificates.
 pub const AUTHORITY_FILE: &str = "ca.crt";
@@ -66,13 +63,10 @@ impl CertRole {
 
     /// Returns the role of a verified certificate.
     pub(crate) fn from_certificate(certificate: &CertificateDer<'_>) -> CertRole {
-        let Ok(certificate) = Certificate::from_der(certificate) else { return CertRole::Client };
+        let Some(certificate) = client_certificate::parse(certificate) else { return CertRole::Client };
         let is_named = |role: &CertRole| {
-            let mut parts = certificate.tbs_certificate.subject.0.iter().flat_map(|part| part.0.iter());
-            parts.any(|part| {
-                part.oid == ORGANIZATIONAL_UNIT_NAME
-                    && part.value.value() == role.organizational_unit().as_bytes()
-            })
+            let mut units = certificate.subject().iter_organizational_unit();
+            units.any(|unit| unit.attr_value().data == role.organizational_unit().as_bytes())
         };
         [CertRole::Node, CertRole::Admin].into_iter().find(is_named).unwrap_or(CertRole::Client)
     }
@@ -139,8 +133,8 @@ fn certificates(name: &str, pem: &[u8]) -> Result<Vec<CertificateDer<'static>>, 
 }
 
 fn expires_s(certificate: &CertificateDer<'_>) -> u64 {
-    Certificate::from_der(certificate)
-        .map_or(0, |it| it.tbs_certificate.validity.not_after.to_unix_duration().as_secs())
+    let Some(certificate) = client_certificate::parse(certificate) else { return 0 };
+    u64::try_from(certificate.validity().not_after.timestamp()).unwrap_or(0)
 }
 
 impl Identity {

@@ -10,6 +10,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use arrow::array::ArrayRef;
 use parking_lot::Mutex;
+use rutile_base::disk::DiskSpace;
 use rutile_base::temp_file::TempFile;
 use rutile_expr::expr::dictionary;
 use rutile_expr::store_plan::wire;
@@ -83,9 +84,9 @@ impl SpillFiles {
         let full = FILE_BYTES_MIN.max(self.bytes_max / FILES_MAX);
         last.take_if(|segment| segment.len.load(Ordering::Relaxed) >= full || !self.has_space());
         if last.is_none() && self.has_space() {
-            let disk = fs2::statvfs(&self.dir).ok()?;
+            let disk = DiskSpace::of(&self.dir).ok()?;
             // Leave a tenth of a small disk free, or the full spill capacity on a large one.
-            if disk.available_space() > full + self.bytes_max.min(disk.total_space() / FREE_SPACE_DIVISOR) {
+            if disk.available_bytes > full + self.bytes_max.min(disk.total_bytes / FREE_SPACE_DIVISOR) {
                 let file = TempFile::create_in(&self.dir).ok()?;
                 let bytes = Arc::clone(&self.bytes);
                 *last = Some(Arc::new(Segment { file, len: AtomicU64::new(0), bytes }));

@@ -15,6 +15,7 @@ use rocksdb::{
     BlockBasedIndexType, BlockBasedOptions, Cache, ColumnFamily, ColumnFamilyDescriptor, DB,
     DBCompressionType, FlushOptions, Options, Range, ReadOptions, ReadTier, SliceTransform, WriteOptions,
 };
+use rutile_base::disk::DiskSpace;
 use rutile_base::memory;
 use rutile_encryption::DataKey;
 
@@ -159,7 +160,7 @@ impl Engine {
             .map(|cf| ColumnFamilyDescriptor::new(cf.name(), cf_options(cf, config, &cache, &gc_filter)));
         let mut options = db_options(config);
         let compaction_space = CompactionSpace::install(&mut options)?;
-        let free = fs2::available_space(dir).map_err(|e| Error::io(dir, &e))?;
+        let free = DiskSpace::of(dir).map_err(|e| Error::io(dir, &e))?.available_bytes;
         // Opening starts the pending compactions, and adds the existing files to the space in use.
         compaction_space.set_free_bytes(free);
         let db = DB::open_cf_descriptors(&options, dir, families).map_err(|e| open_error(dir, e))?;

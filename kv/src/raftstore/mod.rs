@@ -12,11 +12,9 @@
 //!
 //! Lease reads use none of these threads (`registry`, `lease`).
 
-/// Marks a point between two steps where a test may crash the store: both a failpoint and a crash point for
-/// the simulator.
+/// Marks a point between two steps where the simulator may crash the store.
 macro_rules! crash_point {
     ($name:literal) => {
-        fail::fail_point!($name);
         #[cfg(test)]
         $crate::raftstore::sim_hooks::crash_point($name);
     };

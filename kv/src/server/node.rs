@@ -23,7 +23,6 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
-use fs2::FileExt;
 use futures::StreamExt;
 use futures::future::BoxFuture;
 use parking_lot::Mutex;
@@ -190,7 +189,7 @@ pub(super) fn lock_dir(dir: &Path) -> Result<File, engine::Error> {
     let path = dir.join("LOCK");
     let file = File::options().create(true).truncate(false).write(true).open(&path);
     let file = file.map_err(|e| engine::Error::io(&path, &e))?;
-    file.try_lock_exclusive().map_err(|_| engine::Error::Locked { dir: dir.to_owned() })?;
+    file.try_lock().map_err(|_| engine::Error::Locked { dir: dir.to_owned() })?;
     Ok(file)
 }
 

@@ -9,6 +9,7 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
+use rutile_base::disk::DiskSpace;
 use rutile_kv::config::ByteSize;
 use rutile_kv::engine::{Cf, IterOptions};
 use rutile_kv::raftstore::{Modify, RaftKv, RegionEvent, RegionObserver, WriteData};
@@ -312,7 +313,7 @@ async fn full_disk_rejects_writes_and_serves_reads() {
     assert_eq!(store.get(b"k").await.unwrap(), "v");
     store.close().await;
     // Writes that free space may use the reserve.
-    config.raft.disk_reserve = Some(ByteSize(fs2::available_space(dir.path()).unwrap() * 2));
+    config.raft.disk_reserve = Some(ByteSize(DiskSpace::of(dir.path()).unwrap().available_bytes * 2));
     let store = TestStore::start(&config, &pd).await;
     let put = WriteData::new(vec![Modify::Put(Cf::Default, "k".into(), "w".into())]);
     assert!(store.store.write(&store.ctx(b"k"), put).await.is_err());

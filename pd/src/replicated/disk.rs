@@ -9,6 +9,7 @@ use std::path::Path;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::time::Duration;
 
+use rutile_base::disk::DiskSpace;
 use rutile_base::faults;
 
 use crate::error::{Error, Result};
@@ -70,7 +71,9 @@ impl DiskWait {
     pub fn write_new(&self, path: &Path, parts: &[&[u8]]) -> Result<File> {
         let size_bytes: u64 = parts.iter().map(|part| part.len() as u64).sum();
         let fits = || {
-            path.parent().and_then(|dir| fs2::available_space(dir).ok()).is_none_or(|free| free >= size_bytes)
+            path.parent()
+                .and_then(|dir| DiskSpace::of(dir).ok())
+                .is_none_or(|disk| disk.available_bytes >= size_bytes)
         };
         let mut is_repeat = false;
         self.retry(path, || {

@@ -371,12 +371,9 @@ fn store_json(view: &ClusterState, info: &StoreInfo, now_ms: u64, config: &Sched
     })
 }
 
-/// Formats a byte count in human-readable units.
+/// Formats a size as TiKV's PD does, such as `1.500GiB`.
 fn format_size(bytes: u64) -> String {
-    let units = ["B", "KiB", "MiB", "GiB", "TiB"];
-    let exponent = (0..units.len() - 1).take_while(|at| bytes >> (10 * (at + 1)) > 0).count();
-    let scaled = bytes as f64 / (1u64 << (10 * exponent)) as f64;
-    format!("{scaled:.4}").trim_end_matches('0').trim_end_matches('.').to_owned() + units[exponent]
+    format!("{:.3}", bytesize::ByteSize(bytes).display().iec()).replace(' ', "")
 }
 
 fn member(member: &Member) -> Value {

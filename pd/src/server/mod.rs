@@ -36,7 +36,6 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use fs2::FileExt;
 use futures::future::BoxFuture;
 use parking_lot::Mutex;
 use rutile_base::clock::{Reading, SteadyClock};
@@ -338,6 +337,6 @@ fn lock_dir(config: &Config) -> Result<File> {
     let path = dir.join("LOCK");
     let file =
         File::options().create(true).write(true).truncate(false).open(&path).map_err(Error::io(&path))?;
-    file.try_lock_exclusive().map_err(|_| Error::Locked { path: dir.clone() })?;
+    file.try_lock().map_err(|_| Error::Locked { path: dir.clone() })?;
     Ok(file)
 }

@@ -230,11 +230,8 @@ fn check(scheduler: &str) {
         }
         actual.push('\n');
     }
-    if std::env::var_os("UPDATE_GOLDENFILES").is_some() {
-        std::fs::write(&path, actual).unwrap();
-    } else {
-        assert_eq!(actual, text, "{}", path.display());
-    }
+    let mut mint = goldenfile::Mint::new(path.parent().unwrap());
+    std::fs::write(mint.new_goldenpath(path.file_name().unwrap()).unwrap(), actual).unwrap();
 }
 
 macro_rules! golden {

@@ -125,13 +125,7 @@ fn configuration_reference_is_up_to_date() -> Result<()> {
     let node = section("start", &["rutile/src/config/mod.rs"], "NodeConfig", &node_defaults)?;
     let page = format!("{INTRODUCTION}{playground}{node}{}", servers.concat());
 
-    let path = repository().join("docs/configuration.md");
-    if std::env::var_os("UPDATE_GOLDENFILES").is_some() {
-        std::fs::write(&path, &page)?;
-    }
-    ensure!(
-        std::fs::read_to_string(path)? == page,
-        "docs/configuration.md is out of date; see its first lines"
-    );
+    let mut mint = goldenfile::Mint::new(repository().join("docs"));
+    std::fs::write(mint.new_goldenpath("configuration.md")?, page)?;
     Ok(())
 }

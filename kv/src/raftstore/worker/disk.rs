@@ -6,6 +6,7 @@ use std::collections::btree_map::Entry;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use rutile_base::disk::DiskSpace;
 use rutile_base::memory::{self, Pressure};
 use rutile_proto::ids::RegionId;
 use tokio::task::JoinHandle;
@@ -57,7 +58,7 @@ fn hand_over(ctx: &Arc<StoreContext>, transfers: &mut BTreeMap<RegionId, JoinHan
 
 /// Returns the size of the disk, or `raft.disk-capacity` if that is smaller.
 pub(super) fn capacity_bytes(ctx: &StoreContext) -> u64 {
-    let total = fs2::total_space(ctx.engine.dir()).unwrap_or(0);
+    let total = DiskSpace::of(ctx.engine.dir()).map_or(0, |disk| disk.total_bytes);
     ctx.config.disk_capacity.map_or(total, |capacity| total.min(capacity.bytes()))
 }
 
@@ -70,7 +71,7 @@ fn used_bytes(engine: &Engine, raft_log: &RaftLog) -> u64 {
 
 /// Returns the free space of the disk, or what is left of `raft.disk-capacity` if that is less.
 fn free_bytes(config: &RaftConfig, engine: &Engine, raft_log: &RaftLog) -> Option<u64> {
-    let free = fs2::available_space(engine.dir()).ok()?;
+    let free = DiskSpace::of(engine.dir()).ok()?.available_bytes;
     let Some(capacity) = config.disk_capacity else { return Some(free) };
     Some(free.min(capacity.bytes().saturating_sub(used_bytes(engine, raft_log))))
 }

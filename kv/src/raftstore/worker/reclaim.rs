@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 use crate::engine::DataRange;
 use crate::raftstore::context::StoreContext;
 use crate::raftstore::registry::data_range;
+use rutile_base::disk::DiskSpace;
 
 /// Interval between checks for work.
 const IDLE_INTERVAL: Duration = Duration::from_secs(1);
@@ -63,7 +64,7 @@ pub(super) async fn run(ctx: Arc<StoreContext>) {
         let compacted = range.clone();
         let task = Arc::downgrade(&running);
         let work = tokio::task::spawn_blocking(move || {
-            let has_room = || fs2::available_space(engine.dir()).is_ok_and(|free| free > floor);
+            let has_room = || DiskSpace::of(engine.dir()).is_ok_and(|disk| disk.available_bytes > floor);
             engine.reclaim(&compacted, || task.strong_count() > 0 && has_room())
         });
         match work.await {
@@ -88,7 +89,8 @@ pub(super) async fn run(ctx: Arc<StoreContext>) {
 /// Returns the free space that a compaction must leave, or `None` if even the flush before it might not. If possible,
 /// that is the last quarter of the reserve, below which the store would refuse all writes.
 fn floor_bytes(ctx: &StoreContext) -> Option<u64> {
-    let free = fs2::available_space(ctx.engine.dir()).ok()?.saturating_sub(ctx.engine.memtable_bytes());
+    let disk = DiskSpace::of(ctx.engine.dir()).ok()?;
+    let free = disk.available_bytes.saturating_sub(ctx.engine.memtable_bytes());
     let floor = (ctx.disk.reserve_bytes() / 4).min(free / 2).max(FLOOR_BYTES_MIN);
     (free > floor).then_some(floor)
 }

@@ -153,11 +153,8 @@ fn stages_match_golden_file() {
         }
         out.push('\n');
     }
-    if std::env::var_os("UPDATE_GOLDENFILES").is_some() {
-        std::fs::write(&path, out).expect("the script is writable");
-        return;
-    }
-    assert_eq!(out.trim_end(), script.trim_end());
+    let mut mint = goldenfile::Mint::new(path.parent().unwrap());
+    std::fs::write(mint.new_goldenpath(path.file_name().unwrap()).unwrap(), out).unwrap();
 }
 
 /// A model of storage: one row and all index entries.

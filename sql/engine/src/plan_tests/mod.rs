@@ -67,14 +67,8 @@ fn run(name: &str) {
         let _ =
             if output.is_empty() { write!(out, "{sql}\n\n") } else { write!(out, "{sql}\n----\n{output}\n") };
     }
-    if std::env::var_os("UPDATE_GOLDENFILES").is_some() {
-        std::fs::write(&path, out).expect("the script is writable");
-        return;
-    }
-    assert!(
-        script == out,
-        "output differs from {name}; rerun with UPDATE_GOLDENFILES=1 to update it:\n{out}"
-    );
+    let mut mint = goldenfile::Mint::new(path.parent().unwrap());
+    std::fs::write(mint.new_goldenpath(path.file_name().unwrap()).unwrap(), out).unwrap();
 }
 
 #[test]

@@ -173,9 +173,6 @@ fn reference_is_up_to_date() {
     let read_only = list(with_support(Support::ReadOnly).map(|variable| variable.name));
     writeln!(page, "\n## Read-only\n\n{read_only}").unwrap();
 
-    let path = crate_dir().join("../../docs/operations/variable-reference.md");
-    if std::env::var_os("UPDATE_GOLDENFILES").is_some() {
-        std::fs::write(&path, &page).unwrap();
-    }
-    assert!(std::fs::read_to_string(path).unwrap() == page, "the page is out of date; see its first lines");
+    let mut mint = goldenfile::Mint::new(crate_dir().join("../../docs/operations"));
+    std::fs::write(mint.new_goldenpath("variable-reference.md").unwrap(), page).unwrap();
 }
