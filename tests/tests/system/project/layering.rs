@@ -6,10 +6,10 @@ use std::path::{Path, PathBuf};
 
 /// The product's crates and the workspace crates that each may depend on.
 const LAYERS: &[(&str, &str)] = &[
-    ("encryption", ""),
-    ("base", "encryption"),
+    ("common/encryption", ""),
+    ("common/base", "encryption"),
     ("proto", ""),
-    ("net", "base proto"),
+    ("common/net", "base proto"),
     ("pd", "base encryption net proto"),
     ("sql/spatial", ""),
     ("sql/error", "base"),
