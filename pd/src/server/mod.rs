@@ -296,7 +296,7 @@ impl Server {
         }
         if let Some(lock) = self.lock.lock().take() {
             // Closing the file is not enough while a child process that is being spawned shares it.
-            drop(FileExt::unlock(&lock));
+            drop(lock.unlock());
         }
     }
 }
