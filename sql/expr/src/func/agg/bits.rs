@@ -7,7 +7,7 @@ use arrow::datatypes::DataType;
 use datafusion_common::Result;
 use datafusion_expr::{EmitTo, GroupsAccumulator};
 
-use super::single_group::RetractableGroups;
+use super::single_group::VectorizedAccumulator;
 use super::strings::{self, StringFold};
 use super::udaf::Udaf;
 use super::{AggregateCall, ResolvedAggregate};
@@ -123,13 +123,4 @@ impl GroupsAccumulator for BitsAccumulator {
     }
 }
 
-impl RetractableGroups for BitsAccumulator {
-    fn retract(&mut self, values: &[ArrayRef]) -> Result<()> {
-        // Only XOR is its own inverse.
-        self.update_batch(values, &vec![0; values[0].len()], None, 1)
-    }
-
-    fn can_retract(&self) -> bool {
-        self.op == BitOp::Xor
-    }
-}
+impl VectorizedAccumulator for BitsAccumulator {}

@@ -1,20 +1,19 @@
-//! Adapts a `GroupsAccumulator` to the `Accumulator` interface for a single group.
+//! Adapts a `GroupsAccumulator` to the `Accumulator` interface, for an aggregation without group keys.
 
 use arrow::array::{Array, ArrayRef};
 use datafusion_common::{Result, ScalarValue};
 use datafusion_expr::{Accumulator, EmitTo, GroupsAccumulator};
 
-/// Additional operations that a `GroupsAccumulator` needs in order to serve as an `Accumulator`.
-pub trait RetractableGroups: GroupsAccumulator + Clone + std::fmt::Debug + Sync + 'static {
-    /// Removes previously added values, for sliding windows.
+/// A `GroupsAccumulator` that can also serve an aggregation without group keys.
+pub trait VectorizedAccumulator: GroupsAccumulator + Clone + std::fmt::Debug + Sync + 'static {
+    /// Adds all rows to group 0. An implementation overrides this if it can do so without visiting each row.
     ///
     /// # Errors
     ///
-    /// Fails if retraction is unsupported or the result overflows.
-    fn retract(&mut self, values: &[ArrayRef]) -> Result<()>;
-
-    /// Returns true if `retract` is supported.
-    fn can_retract(&self) -> bool;
+    /// Fails as `update_batch` does.
+    fn update_single_group(&mut self, values: &[ArrayRef]) -> Result<()> {
+        self.update_batch(values, &zeros(values), None, 1)
+    }
 }
 
 /// An `Accumulator` that feeds all rows to group 0 of a `GroupsAccumulator`.
@@ -25,9 +24,9 @@ fn zeros(values: &[ArrayRef]) -> Vec<usize> {
     vec![0; values.first().map_or(0, |v| v.len())]
 }
 
-impl<G: RetractableGroups> Accumulator for SingleGroup<G> {
+impl<G: VectorizedAccumulator> Accumulator for SingleGroup<G> {
     fn update_batch(&mut self, values: &[ArrayRef]) -> Result<()> {
-        self.0.update_batch(values, &zeros(values), None, 1)
+        self.0.update_single_group(values)
     }
 
     fn merge_batch(&mut self, states: &[ArrayRef]) -> Result<()> {
@@ -44,14 +43,6 @@ impl<G: RetractableGroups> Accumulator for SingleGroup<G> {
     fn state(&mut self) -> Result<Vec<ScalarValue>> {
         self.0.update_batch(&[], &[], None, 1)?;
         self.0.state(EmitTo::All)?.iter().map(|array| ScalarValue::try_from_array(array, 0)).collect()
-    }
-
-    fn retract_batch(&mut self, values: &[ArrayRef]) -> Result<()> {
-        self.0.retract(values)
-    }
-
-    fn supports_retract_batch(&self) -> bool {
-        self.0.can_retract()
     }
 
     fn size(&self) -> usize {

@@ -9,7 +9,7 @@ use datafusion_common::Result;
 use datafusion_expr::{AggregateUDF, EmitTo, GroupsAccumulator};
 
 use super::bits::BitOp;
-use super::single_group::RetractableGroups;
+use super::single_group::VectorizedAccumulator;
 use super::udaf::Udaf;
 use crate::array::array_from_datums;
 use crate::error::{Error, to_datafusion};
@@ -125,12 +125,4 @@ impl GroupsAccumulator for StringAccumulator {
     }
 }
 
-impl RetractableGroups for StringAccumulator {
-    fn retract(&mut self, _: &[ArrayRef]) -> Result<()> {
-        Err(to_datafusion(Error::not_supported("this aggregate of strings over a sliding window")))
-    }
-
-    fn can_retract(&self) -> bool {
-        false
-    }
-}
+impl VectorizedAccumulator for StringAccumulator {}

@@ -11,7 +11,7 @@ use datafusion_common::Result as DfResult;
 use datafusion_expr::{EmitTo, GroupsAccumulator};
 use ethnum::I256;
 
-use super::single_group::RetractableGroups;
+use super::single_group::VectorizedAccumulator;
 use super::udaf::Udaf;
 use super::{AggregateCall, ResolvedAggregate};
 use crate::array::{ColumnBuilder, from_arrow_i256, to_arrow_i256};
@@ -112,9 +112,8 @@ impl SumAccumulator {
     }
 
     #[inline]
-    fn add_exact(&mut self, group: usize, value: I256, sign: i8) -> DfResult<()> {
+    fn add_exact(&mut self, group: usize, value: I256) -> DfResult<()> {
         let name = self.name();
-        let value = if sign < 0 { -value } else { value };
         match &mut self.totals {
             Totals::Small(totals) => {
                 let value = i128::try_from(value).map_err(|_| overflow(name))?;
@@ -125,18 +124,17 @@ impl SumAccumulator {
             }
             Totals::Double(totals) => totals[group] += value.as_f64(),
         }
-        self.counts[group] += i64::from(sign);
+        self.counts[group] += 1;
         Ok(())
     }
 
-    fn add_small(&mut self, group: usize, value: i128, sign: i8) -> DfResult<()> {
+    fn add_small(&mut self, group: usize, value: i128) -> DfResult<()> {
         if let Totals::Small(totals) = &mut self.totals {
-            let value = if sign < 0 { -value } else { value };
             totals[group] = totals[group].checked_add(value).ok_or_else(|| overflow("sum"))?;
-            self.counts[group] += i64::from(sign);
+            self.counts[group] += 1;
             return Ok(());
         }
-        self.add_exact(group, I256::new(value), sign)
+        self.add_exact(group, I256::new(value))
     }
 
     /// Adds one value per row. Dispatch on the input and sum types happens outside the loop.
@@ -163,15 +161,9 @@ impl SumAccumulator {
         if overflows { Err(overflow(self.name())) } else { Ok(()) }
     }
 
-    fn apply(
-        &mut self,
-        array: &ArrayRef,
-        groups: &[usize],
-        filter: Option<&BooleanArray>,
-        sign: i8,
-    ) -> DfResult<()> {
+    fn apply(&mut self, array: &ArrayRef, groups: &[usize], filter: Option<&BooleanArray>) -> DfResult<()> {
         let any = array.as_any();
-        if sign > 0 && filter.is_none() && array.null_count() == 0 {
+        if filter.is_none() && array.null_count() == 0 {
             if let Some(a) = any.downcast_ref::<Decimal128Array>() {
                 return self.add_all(a.values(), groups);
             } else if let Some(a) = any.downcast_ref::<Int64Array>() {
@@ -179,25 +171,19 @@ impl SumAccumulator {
             }
         }
         if let Some(a) = any.downcast_ref::<Decimal128Array>() {
-            for_each_row(a, groups, filter, |row, group| self.add_small(group, a.value(row), sign))
+            for_each_row(a, groups, filter, |row, group| self.add_small(group, a.value(row)))
         } else if let Some(a) = any.downcast_ref::<Int64Array>() {
-            for_each_row(a, groups, filter, |row, group| {
-                self.add_small(group, i128::from(a.value(row)), sign)
-            })
+            for_each_row(a, groups, filter, |row, group| self.add_small(group, i128::from(a.value(row))))
         } else if let Some(a) = any.downcast_ref::<UInt64Array>() {
-            for_each_row(a, groups, filter, |row, group| {
-                self.add_small(group, i128::from(a.value(row)), sign)
-            })
+            for_each_row(a, groups, filter, |row, group| self.add_small(group, i128::from(a.value(row))))
         } else if let Some(a) = any.downcast_ref::<Decimal256Array>() {
-            for_each_row(a, groups, filter, |row, group| {
-                self.add_exact(group, from_arrow_i256(a.value(row)), sign)
-            })
+            for_each_row(a, groups, filter, |row, group| self.add_exact(group, from_arrow_i256(a.value(row))))
         } else if let Some(a) = any.downcast_ref::<Float64Array>() {
             for_each_row(a, groups, filter, |row, group| {
                 if let Totals::Double(totals) = &mut self.totals {
-                    totals[group] += f64::from(sign) * a.value(row);
+                    totals[group] += a.value(row);
                 }
-                self.counts[group] += i64::from(sign);
+                self.counts[group] += 1;
                 Ok(())
             })
         } else {
@@ -236,7 +222,7 @@ impl GroupsAccumulator for SumAccumulator {
     ) -> DfResult<()> {
         self.resize(total_groups);
         match values.first() {
-            Some(array) => self.apply(array, groups, filter, 1),
+            Some(array) => self.apply(array, groups, filter),
             None => Ok(()),
         }
     }
@@ -297,7 +283,7 @@ impl GroupsAccumulator for SumAccumulator {
                 self.counts[*group] += count;
                 continue;
             }
-            self.add_exact(*group, from_arrow_i256(exact[row]), 1)?;
+            self.add_exact(*group, from_arrow_i256(exact[row]))?;
             self.counts[*group] += count - 1;
         }
         Ok(())
@@ -326,12 +312,4 @@ impl GroupsAccumulator for SumAccumulator {
     }
 }
 
-impl RetractableGroups for SumAccumulator {
-    fn retract(&mut self, values: &[ArrayRef]) -> DfResult<()> {
-        self.apply(&values[0], &vec![0; values[0].len()], None, -1)
-    }
-
-    fn can_retract(&self) -> bool {
-        true
-    }
-}
+impl VectorizedAccumulator for SumAccumulator {}

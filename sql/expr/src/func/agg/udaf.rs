@@ -11,7 +11,7 @@ use datafusion_expr::{
     Accumulator, AggregateUDF, AggregateUDFImpl, GroupsAccumulator, Signature, Volatility,
 };
 
-use super::single_group::{RetractableGroups, SingleGroup};
+use super::single_group::{SingleGroup, VectorizedAccumulator};
 
 /// Creates an empty accumulator.
 type Factory<A> = Box<dyn Fn() -> Box<A> + Send + Sync>;
@@ -45,7 +45,7 @@ impl Udaf {
     }
 
     /// Returns a function that accumulates one or all groups in a copy of `empty`.
-    pub fn vectorized<G: RetractableGroups>(
+    pub fn vectorized<G: VectorizedAccumulator>(
         name: &'static str,
         result: DataType,
         state: Vec<DataType>,
