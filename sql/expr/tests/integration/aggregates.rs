@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use arrow::array::{Array, ArrayRef};
-use arrow::datatypes::Schema;
+use arrow::datatypes::{DataType, Schema};
 use arrow::record_batch::RecordBatch;
 use datafusion_expr::EmitTo;
 use datafusion_physical_expr::aggregate::{AggregateExprBuilder, AggregateFunctionExpr};
@@ -150,6 +150,10 @@ fn count_min_max_variance_and_bit_aggregates() {
     assert_eq!(run(call("max", "s", false)), "B");
     assert_eq!(run(call("max", "i", false)), "3");
     assert_eq!(run(call("max", "d", false)), "4.25");
+    assert_eq!(run(call("min", "b", false)), "2");
+    assert_eq!(run(call("min", "f", false)), "1.5");
+    assert_eq!(run(call("min", "y", false)), "B");
+    assert_eq!(run(call("any_value", "d", false)), "3.50");
     assert_eq!(run(call("std", "i", false)), "0.816496580927726");
     assert_eq!(run(call("var_samp", "d", false)), "2.4375");
     assert_eq!(run(call("variance", "i", false)), "0.6666666666666666");
@@ -159,6 +163,31 @@ fn count_min_max_variance_and_bit_aggregates() {
     assert_eq!(run(call("bit_xor", "i", false)), "0");
     assert_eq!(run(call("bit_or", "y", false)), "c");
     assert_eq!(run(call("bit_xor", "y", false)), "B");
+}
+
+/// Stores and SQL servers of different releases exchange these states.
+#[test]
+fn partial_states_have_the_columns_of_release_0_5() {
+    let ctx = Arc::new(EvalContext::default());
+    let state = |name, args| {
+        let function = build(&agg::resolve(&ctx, call(name, args, false)).unwrap(), &ctx);
+        let fields = function.state_fields().unwrap();
+        fields.iter().map(|field| field.data_type().clone()).collect::<Vec<_>>()
+    };
+    assert_eq!(state("count", "s"), [DataType::Int64]);
+    assert_eq!(state("min", "d"), [DataType::Decimal128(10, 2)]);
+    assert_eq!(state("max", "y"), [DataType::Binary]);
+    assert_eq!(state("any_value", "b"), [DataType::UInt64, DataType::Boolean]);
+    assert_eq!(state("var_samp", "i"), [DataType::UInt64, DataType::Float64, DataType::Float64]);
+}
+
+#[test]
+fn aggregates_of_an_untyped_null_have_no_values() {
+    let of_null = |name| run(AggregateCall { args: vec![Expr::null()], ..call(name, "", false) });
+    assert_eq!(of_null("count"), "0");
+    for name in ["min", "max", "any_value", "variance"] {
+        assert_eq!(of_null(name), "NULL", "{name}");
+    }
 }
 
 #[test]

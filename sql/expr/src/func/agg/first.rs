@@ -3,11 +3,11 @@
 
 use std::sync::Arc;
 
-use arrow::array::{Array, ArrayRef, BooleanArray, UInt32Array, new_empty_array};
+use arrow::array::{Array, ArrayRef, AsArray, BooleanArray, UInt32Array, new_empty_array};
 use arrow::compute::{concat, take};
 use arrow::datatypes::DataType;
-use datafusion_common::Result;
-use datafusion_expr::{AggregateUDF, EmitTo, GroupsAccumulator};
+use datafusion_common::{Result, ScalarValue};
+use datafusion_expr::{Accumulator, AggregateUDF, EmitTo, GroupsAccumulator};
 
 use super::udaf::Udaf;
 
@@ -84,5 +84,54 @@ impl GroupsAccumulator for FirstRowAccumulator {
 
     fn size(&self) -> usize {
         self.bytes
+    }
+}
+
+/// Creates the aggregate for an aggregation without group keys. Its result is NULL if there are no rows.
+pub fn ungrouped_udaf(data_type: DataType) -> Arc<AggregateUDF> {
+    let state = vec![data_type.clone(), DataType::Boolean];
+    Udaf::per_group("any_value", data_type.clone(), state, move || FirstValue {
+        data_type: data_type.clone(),
+        value: None,
+    })
+}
+
+/// The first value of all rows. Its partial state is the value, and whether there was a row.
+#[derive(Debug)]
+struct FirstValue {
+    data_type: DataType,
+    /// `None` until the first row, whose value may be NULL.
+    value: Option<ScalarValue>,
+}
+
+impl Accumulator for FirstValue {
+    fn update_batch(&mut self, values: &[ArrayRef]) -> Result<()> {
+        if self.value.is_none() && !values[0].is_empty() {
+            self.value = Some(ScalarValue::try_from_array(&values[0], 0)?);
+        }
+        Ok(())
+    }
+
+    fn merge_batch(&mut self, states: &[ArrayRef]) -> Result<()> {
+        let mut had_rows = states[1].as_boolean().iter();
+        match had_rows.position(|had_row| had_row == Some(true)) {
+            Some(row) => self.update_batch(&[states[0].slice(row, 1)]),
+            None => Ok(()),
+        }
+    }
+
+    fn evaluate(&mut self) -> Result<ScalarValue> {
+        match &self.value {
+            Some(value) => Ok(value.clone()),
+            None => ScalarValue::try_from(&self.data_type),
+        }
+    }
+
+    fn state(&mut self) -> Result<Vec<ScalarValue>> {
+        Ok(vec![self.evaluate()?, ScalarValue::from(self.value.is_some())])
+    }
+
+    fn size(&self) -> usize {
+        size_of::<Self>() + self.value.as_ref().map_or(0, ScalarValue::size)
     }
 }

@@ -1,22 +1,28 @@
-//! Aggregate functions with MySQL's result types, built on DataFusion's accumulators. COUNT, STDDEV,
-//! VARIANCE, ANY_VALUE, and MIN and MAX of natively comparable types use DataFusion's implementations. The
-//! others are implemented here.
+//! Aggregate functions with MySQL's result types, as implementations of DataFusion's accumulator traits.
+//!
+//! A store sends the partial state of an aggregate to a SQL server, which may run another release. The number, order
+//! and types of the state's columns must therefore not change.
 
 mod bits;
+mod count;
 pub(crate) mod first;
 mod geometry;
 mod group_concat;
 mod json;
+mod min_max;
+mod rows;
 mod single_group;
 mod strings;
 mod sum;
 mod udaf;
+mod variance;
 
 use std::sync::Arc;
 
 use datafusion_expr::AggregateUDF;
-use datafusion_functions_aggregate::{count, first_last, min_max, stddev, variance};
 
+use self::min_max::Extreme;
+use self::variance::Statistic;
 use super::registry;
 use crate::context::EvalContext;
 use crate::error::{Error, Result};
@@ -113,7 +119,7 @@ pub fn resolve(ctx: &Arc<EvalContext>, call: AggregateCall) -> Result<ResolvedAg
 fn resolve_count(call: AggregateCall) -> Result<ResolvedAggregate> {
     let field_type = FieldType::bigint().with_flen(21).with_not_null(true);
     let empty = Datum::Int(0);
-    let udaf = count::count_udaf();
+    let udaf = count::udaf();
     if call.args.len() > 1 {
         if !call.distinct {
             return Err(Error::WrongParamCount { function: call.name });
@@ -131,7 +137,7 @@ fn resolve_count(call: AggregateCall) -> Result<ResolvedAggregate> {
 }
 
 fn resolve_min_max(ctx: &EvalContext, call: AggregateCall) -> ResolvedAggregate {
-    let is_max = call.name.eq_ignore_ascii_case("max");
+    let extreme = if call.name.eq_ignore_ascii_case("max") { Extreme::Max } else { Extreme::Min };
     let arg = call.args.into_iter().next().unwrap_or_else(Expr::null);
     // ENUM and SET values are compared as strings.
     let arg =
@@ -141,21 +147,14 @@ fn resolve_min_max(ctx: &EvalContext, call: AggregateCall) -> ResolvedAggregate 
         MysqlType::Year => FieldType::bigint_unsigned(),
         _ => FieldType { zerofill: false, boolean: false, ..arg.field_type().clone().with_not_null(false) },
     };
-    let udaf = if field_type.is_string() && !field_type.collation.is_bytewise() {
-        let fold = if is_max { strings::StringFold::Max } else { strings::StringFold::Min };
-        strings::udaf(fold, &field_type)
-    } else if is_max {
-        min_max::max_udaf()
-    } else {
-        min_max::min_udaf()
-    };
+    let udaf = min_max::udaf(extreme, arg.field_type());
     ResolvedAggregate { udaf, args: vec![arg], distinct: false, field_type, empty: Datum::Null }
 }
 
 fn resolve_any_value(call: AggregateCall) -> ResolvedAggregate {
     let field_type = call.args[0].field_type().clone().with_not_null(false);
     ResolvedAggregate {
-        udaf: first_last::first_value_udaf(),
+        udaf: first::ungrouped_udaf(field_type.arrow()),
         args: call.args,
         distinct: false,
         field_type,
@@ -164,12 +163,9 @@ fn resolve_any_value(call: AggregateCall) -> ResolvedAggregate {
 }
 
 fn resolve_deviation(call: AggregateCall) -> ResolvedAggregate {
-    let udaf = match call.name.to_ascii_lowercase().as_str() {
-        "stddev_samp" => stddev::stddev_udaf(),
-        "variance" | "var_pop" => variance::var_pop_udaf(),
-        "var_samp" => variance::var_samp_udaf(),
-        _ => stddev::stddev_pop_udaf(),
-    };
+    let name = call.name.to_ascii_lowercase();
+    let statistic = Statistic { is_sample: name.ends_with("_samp"), is_deviation: name.starts_with("std") };
+    let udaf = variance::udaf(statistic);
     let args = call.args.into_iter().map(|a| registry::to_double(registry::to_number(a))).collect();
     let field_type = FieldType::double().with_decimals(NOT_FIXED_DECIMALS);
     ResolvedAggregate { udaf, args, distinct: false, field_type, empty: Datum::Null }

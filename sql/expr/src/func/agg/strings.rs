@@ -1,4 +1,4 @@
-//! Aggregates whose state is one string per group: MIN and MAX with a non-bytewise collation, and BIT_AND,
+//! Aggregates whose state is one string per group: MIN and MAX of strings, and BIT_AND,
 //! BIT_OR and BIT_XOR of equal-length binary strings.
 
 use std::cmp::Ordering;

@@ -39,7 +39,17 @@ impl Udaf {
         result: DataType,
         new: impl Fn() -> A + Send + Sync + 'static,
     ) -> Arc<AggregateUDF> {
-        let mut udaf = Udaf::new(name, result, vec![DataType::Binary]);
+        Udaf::per_group(name, result, vec![DataType::Binary], new)
+    }
+
+    /// Returns a function that has an accumulator for each group, whose state has columns of the types `state`.
+    pub fn per_group<A: Accumulator + 'static>(
+        name: &'static str,
+        result: DataType,
+        state: Vec<DataType>,
+        new: impl Fn() -> A + Send + Sync + 'static,
+    ) -> Arc<AggregateUDF> {
+        let mut udaf = Udaf::new(name, result, state);
         udaf.single = Some(Box::new(move || -> Box<dyn Accumulator> { Box::new(new()) }));
         Arc::new(AggregateUDF::from(udaf))
     }
