@@ -7,8 +7,7 @@ use rutile_catalog::ClusterTask;
 use rutile_catalog::peers::Peers;
 use rutile_client::Client;
 use rutile_error::panic::catch_panic;
-use rutile_net::checks;
-use rutile_net::health::{self, Finding, Severity};
+use rutile_health::{Finding, Severity, checks};
 use rutile_proto::release::Release;
 
 use crate::progress::Progress;
@@ -147,7 +146,7 @@ impl Console {
         let latest = self.assessment.lock().clone();
         let age_s = latest.as_ref().map_or(self.started_at, |latest| latest.finished_at).elapsed().as_secs();
         let mut findings = latest.map(|latest| latest.findings.clone()).unwrap_or_default();
-        let mut local = health::local_findings();
+        let mut local = rutile_health::local_findings();
         local.retain(|own| {
             !findings.iter().any(|known| known.check == own.check && known.severity == own.severity)
         });

@@ -4,9 +4,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use rutile_catalog::meta;
 use rutile_client::Client;
-use rutile_net::checks::{DATA_DAMAGED, OUTDATED_DIRECTORY};
-use rutile_net::damage::LostKeys;
-use rutile_net::health::{Finding, Severity};
+use rutile_health::checks::{DATA_DAMAGED, OUTDATED_DIRECTORY};
+use rutile_health::damage::LostKeys;
+use rutile_health::{Finding, Severity};
 use rutile_proto::codec;
 use rutile_proto::ids::{StoreId, Timestamp};
 use rutile_proto::key::{data_end_key, data_key, txn_pd_key};

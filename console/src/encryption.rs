@@ -2,8 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use rutile_net::checks;
-use rutile_net::health::{Finding, Severity};
+use rutile_health::{Finding, Severity, checks};
 
 use crate::survey::{ProcessStatus, SQL_SERVER};
 

@@ -5,8 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use rutile_backup::format_utc;
 use rutile_client::Timestamp;
-use rutile_net::checks;
-use rutile_net::health::{Check, Finding, Severity};
+use rutile_health::{Check, Finding, Severity, checks};
 use rutile_proto::release::Release;
 
 use crate::survey::{ProcessStatus, Store, Survey};

@@ -4,11 +4,11 @@
 
 use std::collections::BTreeMap;
 
+use rutile_base::clock::now_ms;
 use rutile_catalog::meta;
 use rutile_client::Client;
 use rutile_error::Result;
 use rutile_monitor::statements::BUCKET_ENDS;
-use rutile_net::now_ms;
 use serde::{Deserialize, Serialize};
 
 use crate::key_samples::{self, Spot};

@@ -6,8 +6,8 @@ use std::sync::Arc;
 use rutile_catalog::meta;
 use rutile_catalog::model::InfoSchema;
 use rutile_client::Client;
-use rutile_net::checks::HOT_SPOT;
-use rutile_net::health::{Finding, Severity};
+use rutile_health::checks::HOT_SPOT;
+use rutile_health::{Finding, Severity};
 use rutile_proto::ids::Timestamp;
 use serde::Deserialize;
 

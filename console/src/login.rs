@@ -12,11 +12,12 @@ use std::time::Duration;
 use axum::http::{HeaderMap, header};
 use ring::hmac;
 use rutile_auth::{Account, AuthPlugin, GlobalPrivilege as Global, SecurityContext, password};
+use rutile_base::clock::now_ms;
 use rutile_catalog::meta;
 use rutile_error::{Error, Result};
 use rutile_monitor::audit::Event;
 use rutile_net::client_certificate::TlsSession;
-use rutile_net::{RemoteAddr, now_ms, tls};
+use rutile_net::{RemoteAddr, tls};
 use tokio::sync::Semaphore;
 
 use crate::Console;

@@ -1,11 +1,11 @@
-//! Asks the stores and PD for the [progress](rutile_net::progress) of their voters, and for the processes that they
+//! Asks the stores and PD for the [progress](rutile_health::progress) of their voters, and for the processes that they
 //! cannot reach. All these requests can be repeated. One that is not answered counts against its process.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use futures::future::join_all;
-use rutile_net::progress::{PdProgress, StoreProgress, WAIT};
+use rutile_health::progress::{PdProgress, StoreProgress, WAIT};
 use rutile_net::{Vitals, http};
 use rutile_proto::ids::StoreId;
 use serde::de::DeserializeOwned;

@@ -6,12 +6,12 @@ use std::hash::{DefaultHasher, Hash, Hasher};
 use std::sync::Arc;
 use std::time::Duration;
 
+use rutile_base::clock::now_ms;
 use rutile_catalog::{ClusterTask, meta};
 use rutile_client::Client;
 use rutile_error::Result;
 use rutile_error::panic::catch_panic;
 use rutile_monitor::statements::{PlanSample, Summary, Totals};
-use rutile_net::now_ms;
 use serde::{Deserialize, Serialize};
 
 use crate::Console;

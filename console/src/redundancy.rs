@@ -7,9 +7,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use rutile_net::checks;
-use rutile_net::health::{Finding, Severity};
-use rutile_net::progress::{MemberProgress, VoterSet};
+use rutile_health::progress::{MemberProgress, VoterSet};
+use rutile_health::{Finding, Severity, checks};
 use rutile_proto::ids::{RegionId, StoreId};
 
 use crate::progress::Progress;
@@ -309,8 +308,8 @@ pub fn catch_up(topology: &Topology, progress: &Progress, store: StoreId, member
 
 #[cfg(test)]
 mod tests {
+    use rutile_health::progress::{Behind, StoreProgress};
     use rutile_net::Vitals;
-    use rutile_net::progress::{Behind, StoreProgress};
 
     use super::*;
     use crate::survey::{ProcessStatus, Store};

@@ -4,13 +4,13 @@ use std::time::Instant;
 
 use futures::future::join_all;
 use rutile_backup::task::BackupTask;
-use rutile_base::clock::Reading;
+use rutile_base::clock::{Reading, now_ms};
 use rutile_catalog::meta;
 use rutile_catalog::peers::{PeerError, Peers};
 use rutile_catalog::service::{system_zone, upgrade};
 use rutile_client::Client;
 use rutile_client::clock::ClusterClock;
-use rutile_net::{Vitals, http, now_ms, strip_scheme};
+use rutile_net::{Vitals, http, strip_scheme};
 use rutile_proto::ids::StoreId;
 use rutile_proto::pdpb::ClockHistory;
 use rutile_proto::release::Release;
@@ -201,7 +201,7 @@ async fn read_cluster_clock(client: &Client, topology: &Topology) -> Option<(i64
     }
     let clock = with_timeout(ClusterClock::open(client)).await.ok()?;
     let (now, history) = with_timeout(clock.read()).await.ok()?;
-    let own = Reading::since(Instant::now(), rutile_net::now_us());
+    let own = Reading::since(Instant::now(), rutile_base::clock::now_us());
     Some((now.offset_us(&own) / 1000, history))
 }
 

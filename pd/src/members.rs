@@ -79,7 +79,7 @@ struct Identity {
 }
 
 fn new_successor_id(member: &Member) -> u64 {
-    rutile_net::now_ms() * MEMBER_SLOTS + member.raft_id
+    rutile_base::clock::now_ms() * MEMBER_SLOTS + member.raft_id
 }
 
 impl Members {

@@ -4,8 +4,8 @@ use rutile_catalog::peers::Peers;
 use rutile_client::Client;
 use rutile_console::assessment::Assessment;
 use rutile_console::hot_spots;
-use rutile_net::checks::{self, TOPICS};
-use rutile_net::health::{Finding, Severity};
+use rutile_health::checks::{self, TOPICS};
+use rutile_health::{Finding, Severity};
 
 use crate::cli::DoctorArgs;
 use crate::ctl::damage;

@@ -11,8 +11,7 @@ use std::time::Duration;
 
 use nix::sys::stat::{Mode, umask};
 use parking_lot::Mutex;
-use rutile_net::checks;
-use rutile_net::health::{self, Finding, Severity};
+use rutile_health::{Finding, Severity, checks};
 
 /// The permission bits of the users who are neither the owner nor in the group.
 const OTHERS: u32 = 0o007;
@@ -51,7 +50,8 @@ pub(crate) fn watch(paths: Vec<PathBuf>) {
     let latest: Arc<Mutex<Vec<Finding>>> = Arc::default();
     let reported = Arc::clone(&latest);
     let spawned = std::thread::Builder::new().name("permissions".to_owned()).spawn(move || {
-        let _registration = health::register(move |findings| findings.extend_from_slice(&reported.lock()));
+        let _registration =
+            rutile_health::register(move |findings| findings.extend_from_slice(&reported.lock()));
         loop {
             let findings = paths.iter().filter_map(|path| check(path)).collect();
             *latest.lock() = findings;

@@ -5,14 +5,10 @@
 //! caller's certificate is checked against the requested path.
 
 mod channel;
-pub mod checks;
 pub mod client_certificate;
-pub mod damage;
 pub mod descriptors;
 mod dial;
-pub mod health;
 pub mod http;
-pub mod progress;
 pub mod relay;
 pub mod release;
 mod rotation;
@@ -23,7 +19,6 @@ mod vitals;
 pub use channel::{Dial, endpoint};
 pub use dial::{root_cause, strip_scheme, url};
 pub use rotation::KeyRotation;
-pub use rutile_base::clock::{now_ms, now_us};
 pub use serve::{AccessPolicy, RemoteAddr, serve, serve_all};
 pub use tls::{CertRole, ClientAuth};
 pub use vitals::Vitals;

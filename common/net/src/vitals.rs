@@ -8,10 +8,10 @@ use axum::routing::{get, post};
 use axum::{Json, Router};
 use futures::future::join_all;
 use rutile_base::{clock, cpu, encryption};
+use rutile_health::Finding;
 use rutile_proto::release::Release;
 use serde::{Deserialize, Serialize};
 
-use crate::health::{self, Finding};
 use crate::rotation::{self, KeyRotation};
 use crate::{http, tls};
 
@@ -56,7 +56,7 @@ impl Vitals {
             certificate_expires_s: tls::identity().map(|identity| identity.expires_s),
             master_key_id: encryption::master_key().map(|key| key.id()),
             process_id: *PROCESS_ID,
-            findings: health::local_findings(),
+            findings: rutile_health::local_findings(),
         }
     }
 

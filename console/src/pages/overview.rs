@@ -2,7 +2,7 @@
 
 use maud::{Markup, html};
 use rutile_error::Result;
-use rutile_net::health::Severity;
+use rutile_health::Severity;
 
 use super::PageRequest;
 use crate::assessment::Depth;

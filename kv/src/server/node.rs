@@ -27,8 +27,8 @@ use futures::StreamExt;
 use futures::future::BoxFuture;
 use parking_lot::Mutex;
 use rutile_base::supervisor;
-use rutile_net::health::Registration;
-use rutile_net::progress::StoreProgress;
+use rutile_health::Registration;
+use rutile_health::progress::StoreProgress;
 use rutile_net::{AccessPolicy, Vitals};
 use rutile_proto::deadlock::deadlock_server::DeadlockServer;
 use rutile_proto::health::health_server::HealthServer;
@@ -322,7 +322,7 @@ impl StoreNode {
             let cluster_id = ident.cluster_id;
             let health = HealthService::default();
             let weak = Arc::downgrade(&raft);
-            let findings = rutile_net::health::register(move |findings| {
+            let findings = rutile_health::register(move |findings| {
                 if let Some(raft) = weak.upgrade() {
                     raft.report_health(findings);
                 }

@@ -6,7 +6,8 @@ use axum::Router;
 use axum::http::header::CONTENT_TYPE;
 use axum::response::IntoResponse;
 use axum::routing::get;
-use rutile_net::{AccessPolicy, CertRole, ClientAuth, Vitals, checks, health};
+use rutile_health::checks;
+use rutile_net::{AccessPolicy, CertRole, ClientAuth, Vitals};
 use rutile_proto::ids::StoreId;
 use serde::Serialize;
 
@@ -56,7 +57,12 @@ pub(super) fn router(config: Config, cluster_id: u64, raft: Arc<RaftStore>) -> R
         .route(
             "/metrics",
             get(move || async move {
-                (text, metrics::render() + &Vitals::metrics() + &checks::metrics(&health::local_findings()))
+                (
+                    text,
+                    metrics::render()
+                        + &Vitals::metrics()
+                        + &checks::metrics(&rutile_health::local_findings()),
+                )
                     .into_response()
             }),
         )

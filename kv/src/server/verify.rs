@@ -11,7 +11,7 @@ use axum::http::StatusCode;
 use axum::routing::{get, post};
 use axum::{Json, Router};
 use parking_lot::Mutex;
-use rutile_net::damage::{LostKeys, Verification};
+use rutile_health::damage::{LostKeys, Verification};
 use tokio::sync::{Notify, watch};
 
 use crate::config::EngineConfig;
@@ -94,7 +94,7 @@ impl Verifier {
                 let label = [self.raft.store_id().to_string()];
                 metrics::LAST_VERIFICATION
                     .with_label_values(&label)
-                    .set((rutile_net::now_ms() / 1000) as i64);
+                    .set((rutile_base::clock::now_ms() / 1000) as i64);
             }
             Err(error @ Error::Corruption(_)) => {
                 (state.finished, state.damage) = (requests, Some(error.to_string()));

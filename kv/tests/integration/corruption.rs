@@ -9,11 +9,11 @@ use std::time::Duration;
 use raft::eraftpb::{ConfChangeType, HardState};
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
+use rutile_health::checks;
 use rutile_kv::config::{ByteSize, Config, ReadableDuration};
 use rutile_kv::engine::{Cf, DataGap, Error, RaftLog};
 use rutile_kv::raftstore::RaftKv;
 use rutile_kv::server::node::StoreNode;
-use rutile_net::checks;
 use rutile_proto::key::data_key;
 use rutile_proto::raft_serverpb::{RaftSnapshotData, RaftTruncatedState};
 

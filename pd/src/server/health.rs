@@ -1,9 +1,8 @@
-//! A PD member's findings for the [health model](rutile_net::health).
+//! A PD member's findings for the [health model](rutile_health).
 
 use std::sync::Arc;
 
-use rutile_net::checks;
-use rutile_net::health::{self, Finding, Registration, Severity};
+use rutile_health::{Finding, Registration, Severity, checks};
 use rutile_proto::liveness::STALL;
 
 use super::PdService;
@@ -11,7 +10,7 @@ use super::PdService;
 /// Registers the member as a source of findings.
 pub(super) fn register(service: &Arc<PdService>) -> Registration {
     let weak = Arc::downgrade(service);
-    health::register(move |findings| {
+    rutile_health::register(move |findings| {
         if let Some(service) = weak.upgrade() {
             service.report_health(findings);
         }

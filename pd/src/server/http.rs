@@ -8,7 +8,7 @@ use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
 use axum::{Json, Router};
-use rutile_net::progress::PdProgress;
+use rutile_health::progress::PdProgress;
 use rutile_net::release::UpgradeState;
 use rutile_proto::ids::{RegionId, StoreId};
 use rutile_proto::metapb::{Peer, PeerRole};
@@ -222,7 +222,7 @@ async fn hot_tables(State(service): Service) -> Result<Json<Value>, NotLeader> {
 }
 
 async fn metrics(State(service): Service) -> String {
-    let findings = rutile_net::checks::metrics(&rutile_net::health::local_findings());
+    let findings = rutile_health::checks::metrics(&rutile_health::local_findings());
     render_metrics(&service) + &rutile_net::Vitals::metrics() + &findings
 }
 

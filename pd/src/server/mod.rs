@@ -41,7 +41,7 @@ use parking_lot::Mutex;
 use rutile_base::clock::{Reading, SteadyClock};
 use rutile_base::supervisor;
 use rutile_encryption::DataKey;
-use rutile_net::health::Registration;
+use rutile_health::Registration;
 use tokio::net::TcpListener;
 use tokio::task::JoinHandle;
 

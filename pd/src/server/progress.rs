@@ -1,4 +1,4 @@
-//! Observes the [progress](rutile_net::progress) of PD's members on request. The leader appends an empty entry, which a
+//! Observes the [progress](rutile_health::progress) of PD's members on request. The leader appends an empty entry, which a
 //! member can only acknowledge if it runs, has the whole log and can sync its disk.
 
 use std::collections::BTreeSet;
@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use axum::Json;
 use axum::extract::State;
-use rutile_net::progress::{MemberProgress, PdProgress, WAIT};
+use rutile_health::progress::{MemberProgress, PdProgress, WAIT};
 use rutile_proto::ids::StoreId;
 use tokio::time::{Instant, timeout_at};
 

@@ -137,7 +137,7 @@ impl StoppedMember {
         let members = Members::from_dir(&self.config.data_dir)?;
         let log_dir = self.config.data_dir.join("raft");
         ReplicatedStore::force_single_member(&log_dir, members.raft_id(), self.key.as_ref(), |state| {
-            let now_ms = rutile_net::now_ms() + tso::stored_history(state).current().lead_ms;
+            let now_ms = rutile_base::clock::now_ms() + tso::stored_history(state).current().lead_ms;
             let newest_commit_ms = timeline.map_or(0, |timeline| timeline.newest_commit.physical_ms());
             let window_end_ms = now_ms.max(newest_commit_ms) + self.config.tso_window.as_ms();
             let last_id =
@@ -160,7 +160,7 @@ impl StoppedMember {
     /// Fails if a file cannot be moved.
     pub fn set_aside(&self) -> Result<PathBuf> {
         let dir = &self.config.data_dir;
-        let target = dir.join(format!("before-recovery-{}", rutile_net::now_ms()));
+        let target = dir.join(format!("before-recovery-{}", rutile_base::clock::now_ms()));
         fs::create_dir_all(&target).map_err(Error::io(&target))?;
         let copy = format!("{IDENTITY_FILE}.copy");
         // The log goes first, so that an interrupted recovery still finds the member.

@@ -6,8 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use rutile_net::checks;
-use rutile_net::health::{self, Finding, Severity};
+use rutile_health::{Finding, Severity, checks};
 use rutile_proto::ids::StoreId;
 use rutile_proto::metapb::PeerRole;
 
@@ -104,7 +103,8 @@ impl PdService {
     pub(super) async fn run_zone_check(self: Arc<Self>, leader_state: Arc<LeaderState>) {
         let latest: Arc<Mutex<Vec<Finding>>> = Arc::default();
         let reported = Arc::clone(&latest);
-        let _registration = health::register(move |findings| findings.extend_from_slice(&reported.lock()));
+        let _registration =
+            rutile_health::register(move |findings| findings.extend_from_slice(&reported.lock()));
         loop {
             tokio::time::sleep(CHECK_INTERVAL).await;
             let findings = self.check_zones(&leader_state).await;

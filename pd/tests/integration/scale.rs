@@ -89,7 +89,7 @@ async fn timestamps_flow_while_many_regions_change() {
     let start = Instant::now();
     for round in 0..3 {
         for number in 0..count {
-            let now_ms = rutile_net::now_ms();
+            let now_ms = rutile_base::clock::now_ms();
             cluster.store_heartbeat(
                 StoreStats { store_id: number % STORES + 1, ..StoreStats::default() },
                 now_ms,

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use rutile_client::Client;
 use rutile_console::survey::{Store, Topology};
-use rutile_net::damage::{LostKeys, Verification};
+use rutile_health::damage::{LostKeys, Verification};
 use rutile_net::http;
 use rutile_proto::ids::StoreId;
 use rutile_proto::release::Release;

@@ -8,8 +8,7 @@ use rutile_client::Client;
 use rutile_console::progress::Progress;
 use rutile_console::redundancy::{CatchUp, catch_up};
 use rutile_console::survey::Topology;
-use rutile_net::checks;
-use rutile_net::health::{self, Severity};
+use rutile_health::{Severity, checks};
 use rutile_proto::ids::StoreId;
 use tokio::task::JoinHandle;
 
@@ -20,7 +19,7 @@ const UNKNOWN_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Reports `catching-up` from now on, until the returned task ends. `member` is the name of the node's PD member.
 pub(super) fn start(client: Client, store: StoreId, member: String) -> JoinHandle<()> {
-    let registration = health::register(|findings| {
+    let registration = rutile_health::register(|findings| {
         findings
             .push(checks::CATCHING_UP.finding(Severity::Warning, "it has not caught up since it started"));
     });

@@ -7,7 +7,6 @@ use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
 use rutile_engine::instance::Instance;
-use rutile_net::health;
 use rutile_pd::schedule::affinity::{Gathering, NodeReport};
 use rutile_pd::{NodeStatus, PdService};
 use rutile_proto::ids::StoreId;
@@ -58,7 +57,7 @@ impl HeartbeatSender {
         let instance = self.sql.instance.get();
         let report = NodeReport {
             is_ready: instance.is_some()
-                && health::local_findings().iter().all(|finding| !finding.fails_ready),
+                && rutile_health::local_findings().iter().all(|finding| !finding.fails_ready),
             is_stopping: self.sql.is_stopping.load(Ordering::Relaxed),
             is_watched: instance.is_some_and(|instance| instance.routing.is_watched()),
             statement_rate,

@@ -133,7 +133,7 @@ impl AuditLog {
 
     /// Adds the time to the lines and writes them, on another thread so that a hung disk blocks no worker.
     fn write(&self, mut lines: Vec<Value>) -> impl Future<Output = ()> + Send + use<> {
-        let now = chrono::DateTime::from_timestamp_micros(rutile_net::now_us()).unwrap_or_default();
+        let now = chrono::DateTime::from_timestamp_micros(rutile_base::clock::now_us()).unwrap_or_default();
         for line in &mut lines {
             line["time"] = now.to_rfc3339().into();
             if self.file.is_none() {

@@ -272,7 +272,10 @@ impl Summary {
         let existing = plans.extract_if(.., |plan| *plan.outline == *outline).next();
         let (count, time) = existing.map_or((1, time), |previous| (previous.count + 1, previous.time + time));
         plans.truncate(PLANS_MAX - 1);
-        plans.insert(0, PlanSample { outline: outline.into(), count, time, seen_ms: rutile_net::now_ms() });
+        plans.insert(
+            0,
+            PlanSample { outline: outline.into(), count, time, seen_ms: rutile_base::clock::now_ms() },
+        );
     }
 
     /// Returns the current totals, or `None` if nothing has been recorded.
@@ -335,7 +338,7 @@ impl StatementSummaries {
 
 /// Converts an instant to microseconds since the Unix epoch.
 pub fn unix_micros(instant: Instant) -> i64 {
-    rutile_net::now_us() - instant.elapsed().as_micros() as i64
+    rutile_base::clock::now_us() - instant.elapsed().as_micros() as i64
 }
 
 #[cfg(test)]

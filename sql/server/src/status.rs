@@ -13,7 +13,6 @@ use axum::{Extension, Json, Router};
 use prometheus::core::Collector as _;
 use prometheus::proto::{Bucket, Histogram, Metric, MetricFamily, MetricType};
 use prometheus::{Counter, CounterVec, Gauge, GaugeVec, Opts, TEXT_FORMAT, TextEncoder};
-
 use rutile_backup::LastBackup;
 use rutile_backup::task::BackupTask;
 use rutile_catalog::JobTotals;
@@ -24,9 +23,8 @@ use rutile_engine::instance::gc_report::GcReport;
 use rutile_engine::instance::{Instance, VERSION};
 use rutile_engine::replica;
 use rutile_expr::SystemZone;
+use rutile_health::{Finding, Severity, checks};
 use rutile_monitor::statements::{BUCKET_ENDS, BUCKETS};
-use rutile_net::checks;
-use rutile_net::health::{self, Finding, Severity};
 
 /// Number of statement latency buckets merged into one `/metrics` bucket.
 const BUCKETS_MERGED: usize = 10;
@@ -44,7 +42,7 @@ pub type ExtraMetrics = Arc<dyn Fn() -> String + Send + Sync>;
 /// Returns the router for these pages, and for `/clock`, with which other nodes probe the port.
 pub fn router(instance: Arc<Instance>, extra_metrics: ExtraMetrics) -> Router {
     let weak = Arc::downgrade(&instance);
-    let registration = health::register(move |findings| {
+    let registration = rutile_health::register(move |findings| {
         if let Some(instance) = weak.upgrade() {
             report_health(&instance, findings);
         }
@@ -230,7 +228,7 @@ fn report_health(instance: &Instance, findings: &mut Vec<Finding>) {
 /// Returns the name of the check that keeps the process from taking new clients, if any. A drain comes first, because
 /// it is final.
 fn unready_state() -> Option<String> {
-    let failed = health::local_findings().into_iter().filter(|finding| finding.fails_ready);
+    let failed = rutile_health::local_findings().into_iter().filter(|finding| finding.fails_ready);
     failed.map(|finding| finding.check).min_by_key(|check| check != checks::DRAINING.name)
 }
 

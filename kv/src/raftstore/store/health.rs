@@ -1,7 +1,6 @@
-//! A store's findings for the [health model](rutile_net::health).
+//! A store's findings for the [health model](rutile_health).
 
-use rutile_net::checks;
-use rutile_net::health::{Finding, Severity};
+use rutile_health::{Finding, Severity, checks};
 
 use super::RaftStore;
 use crate::engine::Error;

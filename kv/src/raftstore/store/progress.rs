@@ -1,4 +1,4 @@
-//! Observes the [progress](rutile_net::progress) of a store's regions on request.
+//! Observes the [progress](rutile_health::progress) of a store's regions on request.
 //!
 //! The store threads are sampled until every voter has what its leader had in the first sample. No hibernating region
 //! is woken, and unloaded peers are skipped: a region hibernates only when all its members have the whole log.
@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use rutile_net::progress::{Behind, StoreProgress, VoterSet, WAIT};
+use rutile_health::progress::{Behind, StoreProgress, VoterSet, WAIT};
 use rutile_proto::ids::{RegionId, StoreId};
 use rutile_proto::metapb::PeerRole;
 use tokio::sync::oneshot;

@@ -1,12 +1,12 @@
 //! Progress and history of backups, restores, imports and exports, stored as JSON under the key `mtask` + ID.
 
 use futures::future::BoxFuture;
+use rutile_base::clock::now_ms;
 use rutile_client::Client;
-use rutile_net::now_ms;
+use rutile_error::Result;
 use serde::{Deserialize, Serialize};
 
 use crate::meta;
-use rutile_error::Result;
 
 const PREFIX: &[u8] = rutile_proto::reserved::TASKS;
 const HISTORY_SIZE_MAX: usize = 100;

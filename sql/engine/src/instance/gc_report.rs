@@ -12,8 +12,7 @@ use rutile_catalog::peers::Peers;
 use rutile_client::{Client, Timestamp};
 use rutile_error::Result;
 use rutile_error::panic::catch_panic;
-use rutile_net::checks;
-use rutile_net::health::{self, Finding, Severity};
+use rutile_health::{Finding, Severity, checks};
 use tokio::time::timeout;
 
 use super::Instance;
@@ -154,7 +153,8 @@ pub fn report_health(instance: Arc<Instance>) -> BoxFuture<'static, ()> {
     Box::pin(async move {
         let latest: Arc<Mutex<Vec<Finding>>> = Arc::default();
         let source = Arc::clone(&latest);
-        let _registration = health::register(move |findings| findings.extend_from_slice(&source.lock()));
+        let _registration =
+            rutile_health::register(move |findings| findings.extend_from_slice(&source.lock()));
         loop {
             tokio::time::sleep(FINDINGS_INTERVAL).await;
             // Other checks report an unavailable cluster.

@@ -2,7 +2,8 @@
 
 use std::net::SocketAddr;
 
-use rutile_net::{checks, http};
+use rutile_health::checks;
+use rutile_net::http;
 use rutile_tests::cluster::{Cluster, ClusterSpec, NodeId, Role};
 use rutile_tests::devices::Devices;
 use rutile_tests::wait::{eventually, wait_until};

@@ -6,7 +6,7 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use mysql_async::Conn;
 use mysql_async::prelude::Queryable;
-use rutile_net::now_ms;
+use rutile_base::clock::now_ms;
 use rutile_tests::cluster::{Cluster, ClusterSpec, Role, sql};
 use rutile_tests::devices::Devices;
 use rutile_tests::wait::{until_async, wait_until};

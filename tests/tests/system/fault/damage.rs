@@ -7,7 +7,7 @@ use std::process::Command;
 
 use anyhow::{Result, ensure};
 use mysql_async::prelude::Queryable;
-use rutile_net::checks;
+use rutile_health::checks;
 use rutile_tests::cluster::{Cluster, ClusterSpec, sql};
 use rutile_tests::process::{Playground, binary, localhost};
 use rutile_tests::wait::{eventually, wait_until};

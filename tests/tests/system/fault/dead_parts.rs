@@ -4,7 +4,8 @@ use std::path::Path;
 
 use anyhow::{Result, ensure};
 use mysql_async::prelude::Queryable;
-use rutile_net::{Vitals, checks, http};
+use rutile_health::checks;
+use rutile_net::{Vitals, http};
 use rutile_tests::limiter::{Permit, Weight};
 use rutile_tests::process::{Ports, ServerProcess, connect, localhost, words};
 use rutile_tests::wait::{until_async, wait_until};

@@ -3,7 +3,7 @@
 use std::net::SocketAddr;
 
 use mysql_async::prelude::Queryable;
-use rutile_net::checks;
+use rutile_health::checks;
 use rutile_tests::cluster::{Cluster, ClusterSpec, Role, sql};
 use rutile_tests::devices::Devices;
 use rutile_tests::wait::eventually;

@@ -168,6 +168,10 @@ fn large_timestamp_requests_do_not_push_the_clock_ahead() -> Result<()> {
     let responses: Vec<pdpb::TsoResponse> = call(&cluster, "client", "pdpb.PD/Tso", &vec![request; 3000])?;
     ensure!(responses.len() == 3000);
     let last_ms = responses[2999].timestamp.as_ref().context("no timestamp")?.physical as u64;
-    ensure!(last_ms <= rutile_net::now_ms() + 100, "{} ms ahead", last_ms - rutile_net::now_ms());
+    ensure!(
+        last_ms <= rutile_base::clock::now_ms() + 100,
+        "{} ms ahead",
+        last_ms - rutile_base::clock::now_ms()
+    );
     Ok(())
 }

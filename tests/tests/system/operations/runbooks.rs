@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use anyhow::{Context, Result, ensure};
-use rutile_net::checks;
+use rutile_health::checks;
 use rutile_tests::cluster::{Cluster, Role};
 use rutile_tests::process::ServerProcess;
 use rutile_tests::wait::TIMEOUT;

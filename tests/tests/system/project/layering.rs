@@ -9,16 +9,17 @@ const LAYERS: &[(&str, &str)] = &[
     ("common/encryption", ""),
     ("common/base", "encryption"),
     ("proto", ""),
-    ("common/net", "base proto"),
-    ("pd", "base encryption net proto"),
+    ("common/health", "proto"),
+    ("common/net", "base health proto"),
+    ("pd", "base encryption health net proto"),
     ("sql/spatial", ""),
     ("sql/error", "base"),
     ("sql/expr", "base error proto spatial"),
-    ("kv", "base encryption expr net proto"),
+    ("kv", "base encryption expr health net proto"),
     ("kv/client", "base error net proto"),
     ("sql/parser", "base error expr"),
     ("sql/auth", "base error parser"),
-    ("sql/monitor", "expr net parser"),
+    ("sql/monitor", "base expr parser"),
     ("sql/schema", "auth base error expr parser proto spatial"),
     ("sql/catalog", "auth base client error expr net parser proto schema"),
     ("sql/binlog", "base catalog client error expr parser proto"),
@@ -28,15 +29,17 @@ const LAYERS: &[(&str, &str)] = &[
     ("sql/backup", "auth catalog client ddl error executor expr parser proto"),
     (
         "sql/engine",
-        "auth backup base binlog catalog client ddl error executor expr monitor net parser planner proto",
+        "auth backup base binlog catalog client ddl error executor expr health monitor net parser planner \
+         proto",
     ),
     (
         "sql/server",
-        "auth backup base binlog catalog client ddl engine error executor expr monitor net parser planner",
+        "auth backup base binlog catalog client ddl engine error executor expr health monitor net parser \
+         planner",
     ),
-    ("console", "auth backup base binlog catalog client engine error monitor net proto server"),
+    ("console", "auth backup base binlog catalog client engine error health monitor net proto server"),
     ("tools/import", "expr net parser schema"),
-    ("rutile", "backup base catalog client console encryption engine import kv net pd proto server"),
+    ("rutile", "backup base catalog client console encryption engine health import kv net pd proto server"),
 ];
 
 /// The crates whose modules are parts of one component, and may refer to each other.

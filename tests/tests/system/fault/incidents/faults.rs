@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use rutile_net::checks::{CLOCK_OFFSET, DISK_FULL, DISK_SLOW, DISK_STALLED, LINK_BROKEN, UNREACHABLE};
+use rutile_health::checks::{CLOCK_OFFSET, DISK_FULL, DISK_SLOW, DISK_STALLED, LINK_BROKEN, UNREACHABLE};
 use rutile_tests::cluster::Cluster;
 use rutile_tests::devices::Disk;
 use rutile_tests::process::ServerProcess;

@@ -22,21 +22,22 @@ use std::path::PathBuf;
 use std::process::Command;
 use std::time::{Duration, Instant};
 
+use faults::{FAMILIES, Fault};
 use nix::sys::signal::Signal;
 use rand::rngs::StdRng;
 use rand::seq::SliceRandom;
 use rand::{Rng, SeedableRng};
-use rutile_net::{checks, now_ms};
+use rutile_base::clock::now_ms;
+use rutile_health::checks;
 use rutile_tests::cluster::{Cluster, ClusterSpec, Role, sql};
 use rutile_tests::devices::Devices;
 use rutile_tests::tools::{self, env_number};
 use rutile_tests::wait::{TIMEOUT, holds_within};
+use service_manager::ServiceManager;
 
 use super::region_changes::RegionChanges;
 use super::runs::seed;
 use super::workload::Workloads;
-use faults::{FAMILIES, Fault};
-use service_manager::ServiceManager;
 
 const NODES: usize = 3;
 /// The findings about damage that may last until the node is replaced.

@@ -6,6 +6,10 @@
 //!
 //! The model only reports: nothing is repaired, stopped or scheduled because of a finding.
 
+pub mod checks;
+pub mod damage;
+pub mod progress;
+
 use std::sync::Arc;
 
 use parking_lot::Mutex;
@@ -27,7 +31,7 @@ pub enum Severity {
     Problem,
 }
 
-/// A kind of finding. All are listed in [`checks`](crate::checks).
+/// A kind of finding. All are listed in [`checks`].
 #[derive(Clone, Copy, Debug)]
 pub struct Check {
     /// The heading of the runbook, the label of the metric, and the `state` of `/ready`.

@@ -1,6 +1,6 @@
 //! All health checks. Each has a section of the same name in `docs/operations/runbooks.md`.
 
-use crate::health::{Check, Finding, Severity};
+use crate::{Check, Finding, Severity};
 
 /// Every check.
 pub const ALL: &[Check] = &[
