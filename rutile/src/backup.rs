@@ -12,8 +12,8 @@ use crate::config::PlaygroundConfig;
 use crate::error::{Error, Result};
 use crate::playground::Playground;
 use rutile_base::signals::StopSignals;
-use rutile_import::counted;
-use rutile_import::remote::{RemoteServer, literal, quoted, read_secret};
+use rutile_transfer::output::counted;
+use rutile_transfer::remote::{RemoteServer, literal, quoted, read_secret};
 
 /// Time limit for stopping the statement of an interrupted export.
 const KILL_TIMEOUT: Duration = Duration::from_secs(10);

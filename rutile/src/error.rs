@@ -77,7 +77,7 @@ pub enum Error {
     NoPdLeader,
     /// `rutile import` failed, or a tool's request to a SQL server did.
     #[error(transparent)]
-    Import(#[from] rutile_import::error::Error),
+    Import(#[from] rutile_transfer::error::Error),
     /// A signal handler cannot be installed.
     #[error(transparent)]
     Signal(#[from] rutile_base::signals::SignalError),

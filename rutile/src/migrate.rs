@@ -1,9 +1,9 @@
 //! `rutile migrate`, and the temporary playground that its `check` needs.
 
 use rutile_base::signals::StopSignals;
-use rutile_import::error::Error as ImportError;
-use rutile_import::migrate::args::MigrateCommand;
-use rutile_import::migrate::check::Check;
+use rutile_migrate::args::MigrateCommand;
+use rutile_migrate::check::Check;
+use rutile_transfer::error::Error as ImportError;
 
 use crate::config::PlaygroundConfig;
 use crate::error::Result;
@@ -19,7 +19,7 @@ pub async fn run(command: &MigrateCommand) -> Result<()> {
         let outcome = run_on_playground(&check).await;
         outcome.map_err(|error| ImportError::Import(error.to_string()))
     };
-    Ok(Box::pin(rutile_import::migrate::run(command, rehearse)).await?)
+    Ok(Box::pin(rutile_migrate::run(command, rehearse)).await?)
 }
 
 async fn run_on_playground(check: &Check) -> Result<()> {

@@ -60,10 +60,9 @@ impl SqlServer {
         let peer_address = dial_address(status.peer_address()?).to_string();
         let peers = Peers::new(client.clone(), config.advertise_status_addr.clone().unwrap_or(peer_address));
         let status = StatusPort::open(status.register()?, &peers);
-        let sql =
-            rutile_server::Server::start(config, client, peers, port, rutile_import::migrate::replicate)
-                .await
-                .map_err(|error| Error::Sql(error.to_string()))?;
+        let sql = rutile_server::Server::start(config, client, peers, port)
+            .await
+            .map_err(|error| Error::Sql(error.to_string()))?;
         let console = supervisor::spawn(
             "console",
             rutile_console::serve(Arc::clone(sql.instance()), status, extra_metrics),

@@ -3,8 +3,8 @@
 use std::path::PathBuf;
 
 use clap::{Args, Subcommand, ValueEnum};
-use rutile_import::args::ServerArgs;
 use rutile_proto::ids::StoreId;
+use rutile_transfer::remote::ServerArgs;
 
 /// Options for connecting to a cluster.
 #[derive(Debug, Clone, Args)]

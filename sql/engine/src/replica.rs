@@ -1,6 +1,6 @@
 //! The host of the replication job: runs it on the assigned server, and reads its status on any.
 //!
-//! The job itself is a client of the MySQL protocol, which the binary supplies as a [`Replicator`]. Each
+//! The job itself is a client of the MySQL protocol, in [`rutile_replication`]. Each
 //! attempt gets an epoch, and a port on the loopback interface that admits only a secret user name. The
 //! sessions on that port carry the epoch's [`Fence`].
 
@@ -15,8 +15,7 @@ use rutile_base::clock;
 use rutile_base::redact::UserData;
 use rutile_catalog::meta::replica::{Fence, Progress, Record};
 use rutile_catalog::model::replica::{
-    Attempt, BinlogPosition, Checkpoint, Failure, Hold, HostFuture, ReplicaHost, ReplicaJob, ReplicaReport,
-    ReplicaState, ReplicaStatus, Replicator, StatementId,
+    BinlogPosition, Checkpoint, Hold, ReplicaJob, ReplicaReport, ReplicaState, ReplicaStatus, StatementId,
 };
 use rutile_catalog::model::variables::StoredVariables;
 use rutile_catalog::model::{CatalogChange, InfoSchema};
@@ -24,6 +23,7 @@ use rutile_catalog::{Catalog, ClusterTask};
 use rutile_client::{Snapshot, Timestamp};
 use rutile_error::panic::catch_panic;
 use rutile_error::{Error, Result};
+use rutile_replication::host::{Attempt, Failure, HostFuture, ReplicaHost};
 use serde::{Deserialize, Serialize};
 use tokio::net::{TcpListener, TcpStream};
 
@@ -161,7 +161,7 @@ impl ReplicaHost for Applier {
 }
 
 /// Runs the job whenever it is started and assigned to this server, until the task is aborted.
-pub fn run(instance: Arc<Instance>, replicator: Replicator, acceptor: Acceptor) -> BoxFuture<'static, ()> {
+pub fn run(instance: Arc<Instance>, acceptor: Acceptor) -> BoxFuture<'static, ()> {
     Box::pin(async move {
         loop {
             tokio::time::sleep(TICK).await;
@@ -170,9 +170,7 @@ pub fn run(instance: Arc<Instance>, replicator: Replicator, acceptor: Acceptor) 
             if should_run(&instance, &job).await != Some(true) {
                 continue;
             }
-            if let Err(error) =
-                catch_panic("replication", attempt(&instance, job, replicator, &acceptor)).await
-            {
+            if let Err(error) = catch_panic("replication", attempt(&instance, job, &acceptor)).await {
                 tracing::warn!(error = %UserData(&error), "replication was interrupted; it resumes at its checkpoint");
                 tokio::time::sleep(RETRY_DELAY).await;
             }
@@ -190,12 +188,7 @@ async fn should_run(instance: &Instance, job: &ReplicaJob) -> Option<bool> {
 }
 
 /// Runs the job in a new epoch, until it fails or this server should no longer run it.
-async fn attempt(
-    instance: &Arc<Instance>,
-    job: ReplicaJob,
-    replicator: Replicator,
-    acceptor: &Acceptor,
-) -> Result<()> {
+async fn attempt(instance: &Arc<Instance>, job: ReplicaJob, acceptor: &Acceptor) -> Result<()> {
     let client = &instance.client;
     let no_port =
         |error: std::io::Error| Error::internal(format!("cannot listen on the loopback interface: {error}"));
@@ -224,7 +217,7 @@ async fn attempt(
         user: applier.user.clone(),
         report: Arc::clone(&applier.report),
     };
-    let running = replicator(inputs, Arc::clone(&applier) as Arc<dyn ReplicaHost>);
+    let running = rutile_replication::replicate(inputs, Arc::clone(&applier) as Arc<dyn ReplicaHost>);
     let accepting = async {
         loop {
             match listener.accept().await {

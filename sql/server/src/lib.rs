@@ -30,23 +30,16 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use rutile_base::{MemoryTracker, cpu, supervisor};
-use rutile_client::Client;
-use rutile_client::clock::ClusterClock;
-use tokio::net::TcpListener;
-use tokio::sync::Semaphore;
-use tokio::task::JoinHandle;
-use tokio_rustls::TlsAcceptor;
-use tokio_util::task::TaskTracker;
-
 use auth::AuthState;
 use futures::FutureExt;
 use futures::future::BoxFuture;
+use rutile_base::{MemoryTracker, cpu, supervisor};
 use rutile_catalog::Catalog;
 use rutile_catalog::model::NameCase;
-use rutile_catalog::model::replica::Replicator;
 use rutile_catalog::peers::Peers;
 use rutile_catalog::statistics::worker::StatsWorker;
+use rutile_client::Client;
+use rutile_client::clock::ClusterClock;
 use rutile_ddl::job::context::JobHost;
 use rutile_ddl::job::failover;
 use rutile_engine::config::Config;
@@ -56,6 +49,11 @@ use rutile_engine::instance::{Instance, VERSION, gc_report};
 use rutile_engine::replica;
 use rutile_engine::session::serve_explain_requests;
 use rutile_engine::variables::value_by_name;
+use tokio::net::TcpListener;
+use tokio::sync::Semaphore;
+use tokio::task::JoinHandle;
+use tokio_rustls::TlsAcceptor;
+use tokio_util::task::TaskTracker;
 
 /// Time for killed connections to roll back.
 const KILL_TIMEOUT: Duration = Duration::from_secs(2);
@@ -101,8 +99,7 @@ pub struct Server {
 }
 
 impl Server {
-    /// Loads the catalog and starts serving. `replicator` runs the replication job when that is assigned to
-    /// this server.
+    /// Loads the catalog and starts serving.
     ///
     /// # Errors
     ///
@@ -113,7 +110,6 @@ impl Server {
         client: Client,
         peers: Arc<Peers>,
         listener: TcpListener,
-        replicator: Replicator,
     ) -> BoxFuture<'static, Result<Server, StartError>> {
         Box::pin(async move {
             let io = |e: std::io::Error| StartError(format!("sql listener: {e}"));
@@ -193,11 +189,7 @@ impl Server {
                 ),
                 supervisor::spawn(
                     "replication",
-                    replica::run(
-                        Arc::clone(&shared.instance),
-                        replicator,
-                        applier_acceptor(Arc::clone(&shared)),
-                    ),
+                    replica::run(Arc::clone(&shared.instance), applier_acceptor(Arc::clone(&shared))),
                 ),
                 supervisor::spawn("memory-watch", Arc::clone(&shared.instance).watch_memory()),
                 supervisor::spawn("audit-log", Arc::clone(&shared.instance).tick_audit_log()),

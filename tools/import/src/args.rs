@@ -3,23 +3,7 @@
 use std::path::PathBuf;
 
 use clap::{Args, ValueEnum};
-
-/// Options for connecting to a SQL server.
-#[derive(Debug, Clone, Args)]
-pub struct ServerArgs {
-    /// MySQL protocol address of the server.
-    #[arg(long, default_value = "127.0.0.1:4000", value_name = "HOST:PORT")]
-    pub server: String,
-    /// User name.
-    #[arg(long, default_value = "root")]
-    pub user: String,
-    /// File with the password. Defaults to RUTILE_PASSWORD.
-    #[arg(long, value_name = "FILE")]
-    pub password_file: Option<PathBuf>,
-    /// Use TLS and trust the ca.crt in this directory. Defaults to RUTILE_CERTS.
-    #[arg(long, value_name = "DIR")]
-    pub certs: Option<PathBuf>,
-}
+use rutile_transfer::remote::ServerArgs;
 
 /// Supported dump formats.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]

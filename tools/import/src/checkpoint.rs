@@ -9,8 +9,7 @@ use std::path::{Path, PathBuf};
 
 use parking_lot::Mutex;
 use rutile_parser::NameCase;
-
-use crate::error::{Error, Result};
+use rutile_transfer::error::{Error, Result};
 
 /// The set of completed tables, backed by a file.
 pub struct Checkpoint {

@@ -5,15 +5,15 @@ use std::path::{Path, PathBuf};
 
 use mysql_async::Conn;
 use mysql_async::prelude::Queryable;
+use rutile_transfer::encoding::ColumnEncoding;
+use rutile_transfer::error::{Error, Result};
+use rutile_transfer::file::{self, SourceLocation};
+use rutile_transfer::load::{CHUNK_BYTES, TableLoad, TableName, column_encodings, disable_triggers};
+use rutile_transfer::progress::ImportProgress;
+use rutile_transfer::remote::{client_error, quoted};
 
-use super::load::{CHUNK_BYTES, TableLoad, TableName, column_encodings, disable_triggers};
-use super::progress::ImportProgress;
-use super::sql_reader::SourceLocation;
-use super::values::ColumnEncoding;
-use super::{Import, file};
+use super::Import;
 use crate::args::ImportArgs;
-use crate::error::{Error, Result};
-use crate::remote::{client_error, quoted};
 
 /// Loads a table from its files.
 ///

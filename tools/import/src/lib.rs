@@ -1,6 +1,6 @@
 //! `rutile import`: loads dumps and data files into a server over the MySQL protocol.
 //!
-//! MySQL's DDL statements run unchanged, and [MariaDB's](mariadb) are translated. Rows, whether from INSERT
+//! MySQL's DDL statements run unchanged, and [MariaDB's](rutile_mariadb) are translated. Rows, whether from INSERT
 //! statements or from data files, become one LOAD DATA LOCAL statement per table, which the server runs as a bulk
 //! load if the table is empty. Several tables are imported concurrently. Each is imported atomically and then
 //! recorded in the checkpoint.
@@ -8,17 +8,9 @@
 pub mod args;
 mod checkpoint;
 mod csv;
-pub mod error;
-mod file;
 mod foreign;
-mod load;
-pub mod mariadb;
-pub mod migrate;
-mod names;
-mod output;
 mod parquet;
-mod progress;
-pub mod remote;
+mod plan;
 mod script;
 mod sources;
 mod sql_reader;
@@ -30,19 +22,18 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use futures::{StreamExt, TryStreamExt, stream};
+use rutile_transfer::error::Result;
+use rutile_transfer::load::TableLoad;
+use rutile_transfer::names::SourceNames;
+use rutile_transfer::output::counted;
+use rutile_transfer::progress::ImportProgress;
+use rutile_transfer::remote::RemoteServer;
 
 use self::checkpoint::Checkpoint;
-use self::load::TableLoad;
-pub use self::load::TableName;
-use self::mariadb::dump::DumpPlan;
-use self::names::SourceNames;
-pub use self::output::counted;
-use self::progress::ImportProgress;
+use self::plan::DumpPlan;
 use self::script::DumpRunner;
 use self::sources::Sources;
 use crate::args::ImportArgs;
-use crate::error::Result;
-use crate::remote::RemoteServer;
 
 /// State shared by all parts of an import.
 pub struct Import {
@@ -61,6 +52,17 @@ pub struct Import {
 }
 
 impl Import {
+    /// Checks a name that the import is about to drop or create. If the target stores the name in lower case,
+    /// an existing object may have been spelled differently, unless the checkpoint shows that it is the
+    /// import's own.
+    fn claim(&self, name: &str) -> Result<()> {
+        if !self.names.loses_spelling(name) || self.checkpoint.has_claimed(name) {
+            return Ok(());
+        }
+        self.names.check_unused(name)?;
+        self.checkpoint.claim(name)
+    }
+
     /// Waits for a table's load to finish and records it in the checkpoint.
     async fn finish(&self, load: TableLoad) -> Result<()> {
         let name = load.name.to_string();
@@ -118,15 +120,12 @@ fn boxed<'a>(
     Box::pin(load)
 }
 
-/// Runs the command.
+/// Runs the command. The caller handles `--follow`, which starts a migration instead.
 ///
 /// # Errors
 ///
 /// Fails if a source cannot be read or parsed, the checkpoint is unusable, or the server rejects a statement.
 pub async fn run(args: &ImportArgs) -> Result<()> {
-    if let Some(url) = &args.follow {
-        return Box::pin(migrate::follow(url, args)).await;
-    }
     let sources = Sources::find(args)?;
     let server = RemoteServer::from_args(&args.to)?;
     let progress = ImportProgress::default();

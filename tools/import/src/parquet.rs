@@ -10,14 +10,13 @@ use arrow::error::ArrowError;
 use arrow::util::display::FormatOptions;
 use mysql_async::prelude::Queryable;
 use parquet::arrow::arrow_reader::{ParquetRecordBatchReader, ParquetRecordBatchReaderBuilder};
+use rutile_transfer::encoding::{ColumnEncoding, encode_value};
+use rutile_transfer::error::{Error, Result};
+use rutile_transfer::file::{SourceLocation, unreadable};
+use rutile_transfer::load::{CHUNK_BYTES, TableLoad, TableName, statement};
+use rutile_transfer::remote::{client_error, quoted};
 
-use super::file::unreadable;
-use super::load::{CHUNK_BYTES, TableLoad, TableName, statement};
-use super::sql_reader::SourceLocation;
-use super::values::{ColumnEncoding, encode_value};
 use super::{Import, csv};
-use crate::error::{Error, Result};
-use crate::remote::{client_error, quoted};
 
 /// Number of rows per record batch.
 const BATCH_ROWS: usize = 4096;

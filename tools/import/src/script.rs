@@ -6,21 +6,20 @@ use std::sync::Arc;
 use mysql_async::Conn;
 use mysql_async::prelude::Queryable;
 use rutile_expr::{Charset, SqlMode};
+use rutile_mariadb::{DumpTranslator, SESSION_SETUP};
 use rutile_parser::ParseOptions;
 use rutile_parser::lexer::{Lexer, Tok, VERSION_NUMBER};
 use rutile_parser::text::editor::TokenEditor;
-
-use super::Import;
-use super::load::{
+use rutile_transfer::error::{Error, Result};
+use rutile_transfer::load::{
     CHUNK_BYTES, PendingLoads, TRIGGERS_OFF, TableLoad, TableName, column_encodings, connect_like,
     disable_triggers, statement,
 };
-use super::mariadb::SESSION_SETUP;
-use super::mariadb::dump::DumpTranslator;
+use rutile_transfer::remote::client_error;
+
+use super::Import;
 use super::sql_reader::{DumpItem, SqlReader};
 use super::values::{ParsedRow, row};
-use crate::error::{Error, Result};
-use crate::remote::client_error;
 
 const ER_TRG_ALREADY_EXISTS: u16 = 1359;
 const ER_CANNOT_USER: u16 = 1396;
@@ -160,8 +159,9 @@ impl DumpRunner {
         translator: &mut DumpTranslator,
         text: &mut SqlReader,
     ) -> Result<()> {
-        let translation =
-            translator.translate(statement, text).map_err(|error| Error::Import(error.to_string()))?;
+        let translation = translator
+            .translate(statement, &mut text.options)
+            .map_err(|error| Error::Import(error.to_string()))?;
         for statement in &translation.statements {
             self.execute(statement, text.options).await?;
         }
@@ -182,7 +182,7 @@ impl DumpRunner {
                 } else {
                     self.import.names.check(&name)?
                 }
-                self.import.names.claim(&name, &self.import.checkpoint)?;
+                self.import.claim(&name)?;
                 match object {
                     ObjectKind::Table if self.import.checkpoint.contains(&name) => return Ok(()),
                     ObjectKind::Table => self.end_load().await?,
@@ -240,7 +240,7 @@ impl DumpRunner {
         // Only the session that has defined the grant tables sees them, and its FLUSH PRIVILEGES makes the accounts.
         if self.import.names.case.same_database(&name.database, "mysql") {
             let verb = if replaces { "REPLACE" } else { "INSERT" };
-            let list: Vec<_> = columns.iter().map(|name| crate::remote::quoted(name)).collect();
+            let list: Vec<_> = columns.iter().map(|name| rutile_transfer::remote::quoted(name)).collect();
             let mut statement =
                 format!("{verb} INTO {} ({}) VALUES ", name.quoted(), list.join(", ")).into_bytes();
             statement.extend(text.take_statement()?);
@@ -280,7 +280,7 @@ impl DumpRunner {
                 ParsedRow::Incomplete => text.fill()?,
                 ParsedRow::Unsupported => {
                     let columns: Vec<_> =
-                        load.columns.iter().map(|name| crate::remote::quoted(name)).collect();
+                        load.columns.iter().map(|name| rutile_transfer::remote::quoted(name)).collect();
                     let mut rest =
                         format!("INSERT INTO {} ({}) VALUES ", load.name.quoted(), columns.join(", "))
                             .into_bytes();

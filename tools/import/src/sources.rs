@@ -3,10 +3,11 @@
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
-use super::file::{strip_compression_suffix, unreadable};
-use super::load::TableName;
+use rutile_transfer::error::{Error, Result};
+use rutile_transfer::file::{strip_compression_suffix, unreadable};
+use rutile_transfer::load::TableName;
+
 use crate::args::ImportArgs;
-use crate::error::{Error, Result};
 
 /// Source files, grouped in the order in which they are imported.
 #[derive(Debug, Default)]

@@ -7,27 +7,13 @@ use std::path::{Path, PathBuf};
 use rutile_parser::ParseOptions;
 use rutile_parser::lexer::{Lexer, Tok, Token, VERSION_NUMBER, is_ident_byte};
 use rutile_parser::text::charset::has_ambiguous_bytes;
-
-use super::file::{self, unreadable};
-use super::progress::ImportProgress;
-use crate::error::{Error, Result};
+use rutile_transfer::error::{Error, Result};
+use rutile_transfer::file::{self, SourceLocation, unreadable};
+use rutile_transfer::progress::ImportProgress;
 
 /// Number of bytes read at a time.
 const READ_SIZE_BYTES: usize = 4 << 20;
 const HEADER_BYTES_MAX: usize = 4096;
-
-/// A file and line, for error messages.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct SourceLocation {
-    pub path: PathBuf,
-    pub line: u64,
-}
-
-impl std::fmt::Display for SourceLocation {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(f, "{}:{}", self.path.display(), self.line)
-    }
-}
 
 /// A streaming reader over a SQL file.
 pub struct SqlReader {

@@ -27,10 +27,13 @@ const LAYERS: &[(&str, &str)] = &[
     ("sql/executor", "auth base catalog client error expr monitor parser planner proto"),
     ("sql/ddl", "auth base catalog client error executor expr parser planner proto"),
     ("sql/backup", "auth catalog client ddl error executor expr parser proto"),
+    ("sql/mariadb", "expr parser"),
+    ("sql/transfer", "expr net parser"),
+    ("sql/replication", "expr mariadb parser schema transfer"),
     (
         "sql/engine",
         "auth backup base binlog catalog client ddl error executor expr health monitor net parser planner \
-         proto",
+         proto replication",
     ),
     (
         "sql/server",
@@ -38,8 +41,13 @@ const LAYERS: &[(&str, &str)] = &[
          planner",
     ),
     ("console", "auth backup base binlog catalog client engine error health monitor net proto server"),
-    ("tools/import", "expr net parser schema"),
-    ("rutile", "backup base catalog client console encryption engine health import kv net pd proto server"),
+    ("tools/import", "expr mariadb parser transfer"),
+    ("tools/migrate", "expr mariadb parser replication schema transfer"),
+    (
+        "rutile",
+        "backup base catalog client console encryption engine health import kv migrate net pd proto \
+         server transfer",
+    ),
 ];
 
 /// The crates whose modules are parts of one component, and may refer to each other.

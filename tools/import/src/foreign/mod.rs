@@ -12,17 +12,17 @@ use std::path::Path;
 use std::sync::Arc;
 
 use mysql_async::prelude::Queryable;
+use rutile_transfer::encoding::encode_value;
+use rutile_transfer::error::{Error, Result};
+use rutile_transfer::load::{CHUNK_BYTES, PendingLoads, TableLoad, TableName, statement};
+use rutile_transfer::progress::ImportProgress;
+use rutile_transfer::remote::{client_error, quoted};
 
 use self::reader::ForeignDumpReader;
 use self::schema::ForeignSchema;
 use self::values::{ForeignInsert, ForeignValue, ValueConversion, parse_copy_row};
-use super::load::{CHUNK_BYTES, PendingLoads, TableLoad, TableName, statement};
-use super::progress::ImportProgress;
-use super::values::encode_value;
 use super::{Import, csv};
 use crate::args::Dialect;
-use crate::error::{Error, Result};
-use crate::remote::{client_error, quoted};
 
 /// Imports a dump.
 ///
@@ -46,7 +46,7 @@ pub async fn load(import: &Arc<Import>, path: &Path, dialect: Dialect) -> Result
         }
     }
     schema.tables.keys().try_for_each(|name| import.names.add_table(name))?;
-    schema.tables.keys().try_for_each(|name| import.names.claim(&name.to_string(), &import.checkpoint))?;
+    schema.tables.keys().try_for_each(|name| import.claim(&name.to_string()))?;
     let mut conn = import.server.connect("").await?;
     for (name, table) in &schema.tables {
         let make_database = format!("CREATE DATABASE IF NOT EXISTS {}", quoted(&name.database));

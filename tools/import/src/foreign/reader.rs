@@ -3,10 +3,9 @@
 use std::io::{BufRead, BufReader, Read};
 use std::path::{Path, PathBuf};
 
-use crate::error::{Error, Result};
-use crate::file::{self, unreadable};
-use crate::progress::ImportProgress;
-use crate::sql_reader::SourceLocation;
+use rutile_transfer::error::{Error, Result};
+use rutile_transfer::file::{self, SourceLocation, unreadable};
+use rutile_transfer::progress::ImportProgress;
 
 /// Lexical state of the scanner.
 enum ScanState {

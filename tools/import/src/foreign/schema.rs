@@ -6,6 +6,8 @@
 
 use std::collections::{BTreeMap, HashMap};
 
+use rutile_transfer::load::TableName;
+use rutile_transfer::remote::quoted;
 use sqlparser::ast::{
     AlterColumnOperation, AlterTableOperation, ArrayElemTypeDef, CharacterLength, ColumnDef, ColumnOption,
     CommentObject, DataType, ExactNumberInfo, Expr, ForeignKeyConstraint, Ident, IndexColumn, IndexType,
@@ -18,8 +20,6 @@ use sqlparser::parser::Parser;
 use super::exprs::{inner, literal, name, to_mysql};
 use super::values::ValueConversion;
 use crate::args::Dialect;
-use crate::load::TableName;
-use crate::remote::quoted;
 
 /// Number of characters that the unbounded text columns of one key share.
 const KEY_CHARACTERS: usize = 750;

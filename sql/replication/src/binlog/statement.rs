@@ -1,0 +1,405 @@
+//! The statements in the binary log: what each means to the job, and the session in which it ran.
+
+use std::borrow::Cow;
+use std::hash::{DefaultHasher, Hash, Hasher};
+
+use mysql_async::binlog::events::{QueryEvent, StatusVarVal};
+use rutile_expr::SqlMode;
+use rutile_expr::types::{Charset, Collation};
+use rutile_mariadb::{Context, Ignored, Origin};
+use rutile_parser::ast::{AlterAction, FlushTarget, ObjectName, PartitionAction, Statement};
+use rutile_parser::lexer::{Tok, tokenize};
+use rutile_parser::text::charset::to_utf8;
+use rutile_parser::text::secrets;
+use rutile_parser::{ParseOptions, parse_one};
+use rutile_transfer::load::TableName;
+use rutile_transfer::remote::literal;
+
+use crate::scope::Scope;
+
+/// The modes that affect the meaning of DDL. Only stored programs are created with the others too.
+const DEFINITION_MODES: u64 = SqlMode::REAL_AS_FLOAT.0
+    | SqlMode::PIPES_AS_CONCAT.0
+    | SqlMode::ANSI_QUOTES.0
+    | SqlMode::HIGH_NOT_PRECEDENCE.0
+    | SqlMode::IGNORE_SPACE.0
+    | SqlMode::NO_AUTO_VALUE_ON_ZERO.0
+    | SqlMode::NO_BACKSLASH_ESCAPES.0;
+/// The words that can precede the first table of a statement that changes rows.
+const DML_WORDS: &str = "INSERT REPLACE UPDATE DELETE SELECT DO CALL WITH LOW_PRIORITY DELAYED HIGH_PRIORITY QUICK IGNORE INTO FROM";
+/// MariaDB's bit for `explicit_defaults_for_timestamp` among the flags of an event.
+const MARIADB_EXPLICIT_DEFAULTS: u32 = 1 << 24;
+const EXCERPT_CHARS_MAX: usize = 200;
+
+/// An object whose definition a statement changes.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Changed {
+    Database(String),
+    /// A table or a view.
+    Table(TableName),
+    /// A stored program in this database.
+    Program(String),
+}
+
+impl Changed {
+    fn database(&self) -> &str {
+        match self {
+            Changed::Database(database) | Changed::Program(database) => database,
+            Changed::Table(name) => &name.database,
+        }
+    }
+}
+
+/// The effect of a statement on the job. Savepoints have a hash of their name.
+#[derive(Debug, PartialEq, Eq)]
+pub enum Effect {
+    Begin,
+    Commit,
+    Rollback,
+    Savepoint(u64),
+    RollbackTo(u64),
+    /// XA statements, with the text of the transaction's name.
+    XaEnd(String),
+    XaCommit(String),
+    XaRollback(String),
+    /// It changes followed objects. A spatial reference system is not listed.
+    Definition(Vec<Changed>),
+    Accounts,
+    /// It does not concern the copy.
+    Nothing,
+    /// It is unknown, and is skipped.
+    Unknown,
+    /// It concerns the copy, but cannot be applied, for this reason.
+    Refused(&'static str),
+}
+
+/// A statement, with the settings of its session.
+#[derive(Debug, Default)]
+pub struct LoggedStatement {
+    pub text: Vec<u8>,
+    /// The default database.
+    pub database: String,
+    is_mariadb: bool,
+    /// See [`ParseOptions::source_version`].
+    source_version: u32,
+    client_charset: Option<Charset>,
+    sql_mode: u64,
+    /// MariaDB's names for `sql_mode`.
+    mode_names: String,
+    /// The other settings, as assignments.
+    settings: String,
+}
+
+impl LoggedStatement {
+    pub fn new(
+        query: &QueryEvent<'_>,
+        time_s: u32,
+        is_mariadb: bool,
+        source_version: u32,
+    ) -> LoggedStatement {
+        let mut sql_mode = 0;
+        let mut micros = 0;
+        let mut settings = String::new();
+        let mut client_charset = None;
+        let collation =
+            |id: u16| if is_mariadb { rutile_mariadb::collation_by_id(id) } else { Collation::from_id(id) };
+        for variable in query.status_vars().iter() {
+            match variable.get_value() {
+                Ok(StatusVarVal::SqlMode(mode)) => sql_mode = mode.0,
+                // The library expects four bytes of microseconds.
+                Err(&[low, middle, high]) => micros = u32::from_le_bytes([low, middle, high, 0]),
+                Ok(StatusVarVal::TimeZone(zone)) => {
+                    settings += &format!(", time_zone = {}", literal(&zone.as_str()))
+                }
+                Ok(StatusVarVal::ExplicitDefaultsForTimestamp(is_on)) => {
+                    settings += &format!(", explicit_defaults_for_timestamp = {}", u8::from(is_on));
+                }
+                Ok(StatusVarVal::Flags2(flags)) if is_mariadb && flags.0 & MARIADB_EXPLICIT_DEFAULTS != 0 => {
+                    settings += ", explicit_defaults_for_timestamp = 1";
+                }
+                Ok(StatusVarVal::DefaultCollationForUtf8mb4(id)) => {
+                    let name = collation(id).map(Collation::name);
+                    settings.extend(name.map(|name| format!(", default_collation_for_utf8mb4 = '{name}'")));
+                }
+                Ok(StatusVarVal::Charset { charset_client, collation_connection, collation_server }) => {
+                    client_charset = collation(charset_client).map(Collation::charset);
+                    let values = [
+                        ("character_set_client", client_charset.map(Charset::name)),
+                        ("collation_connection", collation(collation_connection).map(Collation::name)),
+                        ("collation_server", collation(collation_server).map(Collation::name)),
+                    ];
+                    for (name, value) in values {
+                        settings.extend(value.map(|value| format!(", {name} = '{value}'")));
+                    }
+                }
+                _ => {}
+            }
+        }
+        // MySQL appends this to the CREATE TABLE that it logs for CREATE TABLE … SELECT.
+        let text = query.query_raw().strip_suffix(b" START TRANSACTION").unwrap_or(query.query_raw());
+        LoggedStatement {
+            text: text.to_vec(),
+            database: query.schema().into_owned(),
+            is_mariadb,
+            source_version,
+            client_charset,
+            sql_mode,
+            mode_names: if is_mariadb { rutile_mariadb::sql_mode_names(sql_mode) } else { String::new() },
+            settings: format!("timestamp = {time_s}.{micros:06}{settings}"),
+        }
+    }
+
+    /// Returns the beginning of the text, without passwords.
+    pub fn excerpt(&self) -> String {
+        String::from_utf8_lossy(&secrets::redact(&self.utf8(&self.text), self.options()))
+            .chars()
+            .take(EXCERPT_CHARS_MAX)
+            .collect()
+    }
+
+    /// Describes the statement and the reason why it has failed, without passwords.
+    pub fn failure(&self, reason: &str) -> String {
+        let reason =
+            if secrets::may_have_secret(&self.text) { secrets::redact_message(reason) } else { reason };
+        format!("{}: {reason}", self.excerpt())
+    }
+
+    /// Returns the statement that reproduces the session's settings.
+    pub fn setup(&self, is_program: bool) -> String {
+        let modes = if !is_program {
+            DEFINITION_MODES
+        } else if self.is_mariadb {
+            // MariaDB uses this bit for another mode.
+            !SqlMode::TIME_TRUNCATE_FRACTIONAL.0
+        } else {
+            u64::MAX
+        };
+        format!("SET sql_mode = '{}', {}", SqlMode(self.sql_mode & modes), self.settings)
+    }
+
+    /// Returns the text of a MySQL statement without the `ignored` clauses, ALGORITHM and LOCK.
+    pub fn without(&self, ignored: Ignored) -> Vec<u8> {
+        let sql_mode = SqlMode(self.sql_mode & DEFINITION_MODES).to_string();
+        rutile_mariadb::strip_clauses(&self.text, Context { sql_mode: &sql_mode, ..self.context() }, ignored)
+    }
+
+    /// Returns what a translation knows without asking the copy.
+    pub fn context(&self) -> Context<'_> {
+        Context {
+            origin: Origin::Binlog,
+            database: &self.database,
+            sql_mode: &self.mode_names,
+            source_version: self.source_version,
+            client_charset: self.client_charset,
+            ..Context::default()
+        }
+    }
+
+    fn options(&self) -> ParseOptions {
+        ParseOptions::from_sql_mode(SqlMode(self.sql_mode)).with_source_version(self.source_version)
+    }
+
+    /// Converts the statement or its translation to UTF-8, as the copy will.
+    fn utf8<'a>(&self, text: &'a [u8]) -> Cow<'a, [u8]> {
+        to_utf8(text, self.options().with_charset(self.client_charset.unwrap_or(Charset::Utf8mb4)))
+    }
+
+    /// Returns the kind and the text of the first tokens.
+    fn tokens(&self, count: usize) -> Vec<(Tok, String)> {
+        let text = self.utf8(&self.text);
+        tokenize(&text, self.options())
+            .take_while(|token| token.kind != Tok::Error)
+            .take(count)
+            .map(|token| (token.kind, String::from_utf8_lossy(&text[token.start..token.end]).into_owned()))
+            .collect()
+    }
+
+    /// Decides what to do with the statement, which need not be valid here.
+    pub fn effect(&self, scope: &Scope) -> Effect {
+        let tokens = self.tokens(8);
+        let upper: Vec<String> = tokens.iter().map(|(_, text)| text.to_ascii_uppercase()).collect();
+        let words: Vec<&str> = upper.iter().map(String::as_str).collect();
+        let savepoint = || {
+            let mut hasher = DefaultHasher::new();
+            words.last().map(|name| name.trim_matches(['`', '"'])).hash(&mut hasher);
+            hasher.finish()
+        };
+        match words[..] {
+            ["BEGIN", ..] | ["XA", "START" | "BEGIN", ..] => Effect::Begin,
+            ["COMMIT", ..] => Effect::Commit,
+            ["ROLLBACK", "TO", ..] => Effect::RollbackTo(savepoint()),
+            ["ROLLBACK", ..] => Effect::Rollback,
+            ["SAVEPOINT", ..] => Effect::Savepoint(savepoint()),
+            ["XA", "END", ..] => Effect::XaEnd(words[2..].concat()),
+            ["XA", "COMMIT", ..] => Effect::XaCommit(words[2..].concat()),
+            ["XA", "ROLLBACK", ..] => Effect::XaRollback(words[2..].concat()),
+            ["GRANT" | "REVOKE", ..] | ["SET", "PASSWORD" | "DEFAULT", ..] => Effect::Accounts,
+            ["CREATE" | "DROP", "TEMPORARY", ..] | ["CREATE", "OR", "REPLACE", "TEMPORARY", ..] => {
+                Effect::Nothing
+            }
+            [] | ["ANALYZE" | "OPTIMIZE" | "REPAIR" | "RELEASE", ..] => Effect::Nothing,
+            // A loadable function.
+            ["CREATE", "FUNCTION" | "AGGREGATE", ..] if words.contains(&"SONAME") => Effect::Unknown,
+            [first, ..] if is_dml_word(first) && !self.may_change_rows(scope) => Effect::Nothing,
+            [first, ..] if is_dml_word(first) => {
+                Effect::Refused("a session of the source does not have binlog_format = 'ROW'")
+            }
+            _ => match self.parsed_effect().unwrap_or_else(|| self.subject_effect()) {
+                Effect::Definition(objects) => {
+                    match objects.iter().filter(|object| scope.follows(object.database())).count() {
+                        count if count == objects.len() => Effect::Definition(objects),
+                        0 => Effect::Nothing,
+                        _ => Effect::Refused("it changes both followed and other databases"),
+                    }
+                }
+                effect => effect,
+            },
+        }
+    }
+
+    /// Returns whether a statement that changes rows may change those of a followed database.
+    fn may_change_rows(&self, scope: &Scope) -> bool {
+        let tokens = self.tokens(usize::MAX);
+        let qualifier = |at: usize| {
+            let is_qualifier = tokens.get(at + 1).is_some_and(|(kind, _)| *kind == Tok::Dot);
+            is_qualifier.then(|| tokens[at].1.trim_matches(['`', '"']))
+        };
+        let first = tokens.iter().position(|(_, text)| !is_dml_word(text)).and_then(qualifier);
+        // Without a filter, aliases could not be distinguished from databases.
+        let mut named = (0..tokens.len()).filter_map(qualifier).chain([self.database.as_str()]);
+        scope.follows(first.unwrap_or(&self.database))
+            || (scope.is_filtered() && named.any(|name| scope.follows(name)))
+    }
+
+    /// Returns the effect of a statement that Rutile's parser accepts, at least in translation.
+    fn parsed_effect(&self) -> Option<Effect> {
+        let parse = |text: &[u8]| {
+            parse_one(String::from_utf8_lossy(&self.utf8(text)).as_bytes(), self.options()).ok()
+        };
+        // The translation is what will run. It includes the comments that only MariaDB runs.
+        let translation =
+            self.is_mariadb.then(|| rutile_mariadb::translate(&self.text, self.context()).ok()).flatten();
+        let parsed = translation
+            .and_then(|translation| parse(translation.statements.last()?))
+            .or_else(|| parse(&self.text));
+        let database = |name: &ObjectName| name.schema.clone().unwrap_or_else(|| self.database.clone());
+        let table = |name: &ObjectName| {
+            Changed::Table(TableName { database: database(name), table: name.name.clone() })
+        };
+        let program = |name: &ObjectName| Changed::Program(database(name));
+        let statement = parsed?.statement;
+        Some(Effect::Definition(match &statement {
+            Statement::CreateDatabase(create) => vec![Changed::Database(create.name.clone())],
+            Statement::AlterDatabase(alter) => {
+                vec![Changed::Database(alter.name.clone().unwrap_or_else(|| self.database.clone()))]
+            }
+            Statement::DropDatabase(drop) => vec![Changed::Database(drop.name.clone())],
+            Statement::SpatialSystem(_) => Vec::new(),
+            Statement::CreateTable(create) => vec![table(&create.name)],
+            Statement::CreateView(create) => vec![table(&create.name)],
+            Statement::AlterTable(alter) => {
+                let others = alter.actions.iter().filter_map(|action| match action {
+                    AlterAction::RenameTable(other)
+                    | AlterAction::Partition(PartitionAction::Exchange { table: other, .. }) => Some(other),
+                    _ => None,
+                });
+                others.chain([&alter.table]).map(table).collect()
+            }
+            Statement::CreateIndex(create) => vec![table(&create.table)],
+            Statement::DropIndex(drop) => vec![table(&drop.table)],
+            Statement::TruncateTable(name) => vec![table(name)],
+            Statement::DropTable(drop) | Statement::DropView(drop) => drop.names.iter().map(table).collect(),
+            Statement::RenameTable(pairs) => {
+                pairs.iter().flat_map(|(from, to)| [table(from), table(to)]).collect()
+            }
+            Statement::CreateRoutine(create) => vec![program(&create.name)],
+            Statement::CreateTrigger(create) => vec![program(&create.name)],
+            Statement::CreateEvent(create) => vec![program(&create.name)],
+            Statement::AlterEvent(alter) => alter.rename.iter().chain([&alter.name]).map(program).collect(),
+            Statement::AlterRoutine { name, .. } | Statement::DropProgram { name, .. } => vec![program(name)],
+            Statement::Flush { targets, .. } => {
+                let reloads = targets.iter().any(|target| matches!(target, FlushTarget::Privileges));
+                return Some(if reloads { Effect::Accounts } else { Effect::Nothing });
+            }
+            _ => return None,
+        }))
+    }
+
+    /// Returns the effect according to the statement's first words. The copy then reports what it does not
+    /// support.
+    fn subject_effect(&self) -> Effect {
+        let Some(subject) = rutile_mariadb::subject(&self.text, self.context()) else {
+            return Effect::Unknown;
+        };
+        Effect::Definition(vec![match subject.kind.as_str() {
+            "user" | "role" => return Effect::Accounts,
+            "database" => Changed::Database(subject.name),
+            "table" | "tables" | "view" | "sequence" => {
+                Changed::Table(TableName { database: subject.database, table: subject.name })
+            }
+            "procedure" | "function" | "trigger" | "event" | "package" => Changed::Program(subject.database),
+            _ => return Effect::Unknown,
+        }])
+    }
+}
+
+fn is_dml_word(word: &str) -> bool {
+    DML_WORDS.split(' ').any(|other| other.eq_ignore_ascii_case(word))
+}
+
+#[cfg(test)]
+mod tests {
+    use rutile_schema::model::replica::ReplicaSettings;
+
+    use super::*;
+
+    fn effect(text: &str, database: &str, followed: &[&str]) -> Effect {
+        let databases = followed.iter().map(|name| (*name).to_owned()).collect();
+        let scope = Scope::new(&ReplicaSettings { databases, ..ReplicaSettings::default() }, 0, 0).unwrap();
+        let logged = LoggedStatement {
+            text: text.into(),
+            database: database.to_owned(),
+            ..LoggedStatement::default()
+        };
+        logged.effect(&scope)
+    }
+
+    #[test]
+    fn definitions_are_filtered_by_the_objects_that_they_change() {
+        let table =
+            |name: &str| Changed::Table(TableName { database: "shop".to_owned(), table: name.to_owned() });
+        let of = |text: &str, database: &str| effect(text, database, &["shop"]);
+        assert_eq!(
+            of("ALTER TABLE shop.t RENAME shop.u", "blog"),
+            Effect::Definition(vec![table("u"), table("t")])
+        );
+        assert_eq!(of("CREATE TABLE t (a NO SUCH TYPE)", "shop"), Effect::Definition(vec![table("t")]));
+        assert_eq!(of("DROP TABLE blog.t", "shop"), Effect::Nothing);
+        assert_eq!(of("DROP /*!40005 TEMPORARY */ TABLE IF EXISTS `t`", "shop"), Effect::Nothing);
+        assert!(matches!(of("RENAME TABLE t TO blog.t", "shop"), Effect::Refused(_)));
+        for text in ["ALTER USER u ACCOUNT LOCK", "GRANT r TO u", "DROP ROLE r", "FLUSH PRIVILEGES"] {
+            assert_eq!(of(text, ""), Effect::Accounts, "{text}");
+        }
+    }
+
+    #[test]
+    fn statement_format_is_refused_only_for_followed_databases() {
+        let is_refused = |text: &str, database: &str, followed: &[&str]| {
+            effect(text, database, followed) != Effect::Nothing
+        };
+        assert!(!is_refused("INSERT INTO mysql.heartbeat VALUES (1)", "", &[]));
+        assert!(!is_refused("UPDATE t SET t.a = 1", "blog", &["shop"]));
+        assert!(is_refused("UPDATE t, `shop`.u SET u.a = 1", "blog", &["shop"]));
+        assert!(is_refused("delete from t", "shop", &[]));
+    }
+
+    #[test]
+    fn savepoints_and_xa_transactions_are_matched_by_name() {
+        let of = |text: &str| effect(text, "", &[]);
+        let Effect::Savepoint(name) = of("SAVEPOINT `a`") else { panic!("not a savepoint") };
+        assert_eq!(of("ROLLBACK TO A"), Effect::RollbackTo(name));
+        assert_ne!(of("ROLLBACK TO b"), Effect::RollbackTo(name));
+        let Effect::XaEnd(name) = of("XA END X'61',X'',1") else { panic!("not an end") };
+        assert_eq!(of("XA COMMIT X'61',X'',1"), Effect::XaCommit(name));
+    }
+}

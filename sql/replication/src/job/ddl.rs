@@ -1,0 +1,136 @@
+//! Makes a schema change of the source on the copy, exactly once.
+
+use mysql_async::prelude::Queryable;
+use mysql_async::{Conn, Row};
+use rutile_mariadb::{Context, Ignored, Report};
+use rutile_schema::model::replica::StatementId;
+use rutile_transfer::error::{Error, Result};
+use rutile_transfer::load::TableName;
+use rutile_transfer::remote::{error_code, literal, quoted};
+
+use super::context::Job;
+use crate::binlog::statement::{Changed, LoggedStatement};
+use crate::source::{Flavor, text};
+
+/// The number of ordinals of one logged statement, whose translation can have several. The last of them has
+/// the last one.
+const PARTS_MAX: u32 = 1024;
+const UNKNOWN_DATABASE: u16 = 1049;
+const UNKNOWN_TABLE: u16 = 1146;
+const UNKNOWN_EVENT: u16 = 1539;
+/// The `lower_case_table_names` that ignores letter case, but keeps it.
+const KEEPS_CASE: u64 = 2;
+
+/// Runs a statement, or the parts of it that have not taken effect yet.
+pub async fn apply(
+    job: &Job,
+    statement: &LoggedStatement,
+    changed: &[Changed],
+    id: &StatementId,
+) -> Result<()> {
+    let part_id = |part: u32| StatementId { ordinal: id.ordinal * PARTS_MAX + part, ..id.clone() };
+    let applied =
+        job.progress.lock().statement.clone().filter(|applied| applied.transaction == id.transaction);
+    let is_applied =
+        |part: &StatementId| applied.as_ref().is_some_and(|applied| applied.ordinal >= part.ordinal);
+    if is_applied(&part_id(PARTS_MAX - 1)) {
+        return Ok(());
+    }
+    let mut conn = job.connect().await?;
+    if job.scope.merges_names() {
+        check_letter_case(job, &mut conn, changed).await?;
+    }
+    let parts = match job.source.flavor {
+        Flavor::Mariadb => translate(job, &mut conn, statement).await?,
+        Flavor::Mysql => vec![statement.without(Ignored::by_mysql(job.source.version))],
+        Flavor::Rutile => vec![statement.without(Ignored::default())],
+    };
+    if !statement.database.is_empty() {
+        // The database may not be followed, or may be the one that is being created.
+        tolerate(conn.query_drop(format!("USE {}", quoted(&statement.database))).await, UNKNOWN_DATABASE)?;
+    }
+    // The event's own value overrides this. MariaDB's events can only say that it is on.
+    let logs_if_on = job.source.flavor == Flavor::Mariadb && job.source.version >= (10, 10, 0);
+    if logs_if_on || job.source.variable("explicit_defaults_for_timestamp") == "OFF" {
+        conn.query_drop("SET explicit_defaults_for_timestamp = OFF").await?;
+    }
+    conn.query_drop(statement.setup(matches!(changed, [Changed::Program(_), ..]))).await?;
+    for (index, part) in parts.iter().enumerate() {
+        let name = part_id(if index + 1 == parts.len() { PARTS_MAX - 1 } else { index as u32 });
+        if is_applied(&name) {
+            continue;
+        }
+        job.host.name_statement(Some(name.clone()));
+        let result = conn.query_drop(part.as_slice()).await;
+        job.host.name_statement(None);
+        // An event that had expired by the time of its creation here was never stored.
+        tolerate(result, UNKNOWN_EVENT)?;
+        job.progress.lock().statement = Some(name);
+    }
+    Ok(())
+}
+
+fn tolerate(result: mysql_async::Result<()>, code: u16) -> Result<()> {
+    match result {
+        Err(error) if error_code(&error) != code => Err(error.into()),
+        _ => Ok(()),
+    }
+}
+
+/// Translates a statement of MariaDB, and reports what that changes.
+async fn translate(job: &Job, copy: &mut Conn, statement: &LoggedStatement) -> Result<Vec<Vec<u8>>> {
+    let mut collation = String::new();
+    let mut table = None;
+    if let Some(subject) = rutile_mariadb::subject(&statement.text, statement.context()) {
+        let database = if subject.kind == "database" { &subject.name } else { &subject.database };
+        let query = format!(
+            "SELECT default_collation_name FROM information_schema.schemata WHERE schema_name = {}",
+            literal(database)
+        );
+        collation = copy.query_first::<String, _>(query).await?.unwrap_or_default();
+        if subject.kind == "table" && !collation.is_empty() {
+            let name = TableName { database: subject.database, table: subject.name };
+            match copy.query_first::<Row, _>(format!("SHOW CREATE TABLE {}", name.quoted())).await {
+                Ok(row) => table = row.map(|row| text(&row, 1)),
+                Err(error) => tolerate(Err(error), UNKNOWN_TABLE)?,
+            }
+        }
+    }
+    let context = Context {
+        database_collation: &collation,
+        table: table.as_deref().map(str::as_bytes),
+        ..statement.context()
+    };
+    let translation = rutile_mariadb::translate(&statement.text, context)
+        .map_err(|refusal| Error::Import(refusal.reason))?;
+    let mut report = Report::default();
+    report.add(&translation);
+    for line in report.translations() {
+        job.host.note(line);
+    }
+    Ok(translation.statements)
+}
+
+/// Refuses a name that exists in another letter case. With `IF [NOT] EXISTS` or `OR REPLACE`, the copy would
+/// take one for the other without an error.
+async fn check_letter_case(job: &Job, copy: &mut Conn, changed: &[Changed]) -> Result<()> {
+    const NAMES: &str = "SELECT schema_name FROM information_schema.schemata UNION ALL \
+                         SELECT CONCAT(table_schema, '.', table_name) FROM information_schema.tables";
+    let existing: Vec<String> = if job.scope.copy_case == KEEPS_CASE {
+        copy.query(NAMES).await?
+    } else {
+        let mut source = job.source.connect().await?;
+        source.query(NAMES).await?
+    };
+    for object in changed {
+        let name = match object {
+            Changed::Database(name) => name.clone(),
+            Changed::Table(name) => name.to_string(),
+            Changed::Program(_) => continue,
+        };
+        let names = job.scope.names();
+        names.add(name)?;
+        existing.iter().try_for_each(|other| names.check(other))?;
+    }
+    Ok(())
+}
