@@ -246,7 +246,7 @@ impl Client {
         {
             Ok(StoreResponse::TakeKeySamples(response)) => Ok(response.samples),
             Ok(_) => Err(Error::Protocol(format!("store {store} returned a mismatched response"))),
-            Err(error) => Err(Error::Store { store, message: error.message }),
+            Err(error) => Err(Error::Store { store: store.get(), message: error.message }),
         }
     }
 
@@ -445,6 +445,6 @@ impl Client {
             Ok(_) => "mismatched response".to_owned(),
             Err(error) => error.message,
         };
-        Err(Error::Store { store, message })
+        Err(Error::Store { store: store.get(), message })
     }
 }

@@ -107,7 +107,7 @@ impl Client {
                     cluster.unless_replaced(&region, store, ReplicaRole::Leader, &mut backoff, call).await;
                 match result {
                     Ok(response) if !response.refusal.is_empty() => {
-                        return Err(Error::Store { store, message: response.refusal });
+                        return Err(Error::Store { store: store.get(), message: response.refusal });
                     }
                     Ok(response) => match response.error {
                         None => {
@@ -188,7 +188,7 @@ impl Client {
         }
         if let Some((store, message)) = failure {
             backoff.outlast_stall(&**transport);
-            backoff.wait(BackoffKind::Rpc, Error::Store { store, message }).await?;
+            backoff.wait(BackoffKind::Rpc, Error::Store { store: store.get(), message }).await?;
         }
         self.core.cluster.regions().invalidate(region);
         Ok(None)

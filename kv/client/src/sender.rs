@@ -538,7 +538,7 @@ impl ClusterHandle {
         self.transport.invalidate_store(store);
         self.avoided.add(store);
         backoff.outlast_stall(&*self.transport);
-        backoff.wait(BackoffKind::Rpc, Error::Store { store, message: error.message }).await?;
+        backoff.wait(BackoffKind::Rpc, Error::Store { store: store.get(), message: error.message }).await?;
         // Another peer may be the leader by now. Occasionally reload the region, because PD may already know.
         if !region.switch_from_store(store) || random::in_range(0..=3) == 0 {
             self.regions.invalidate(region);
@@ -549,7 +549,7 @@ impl ClusterHandle {
 
 fn to_client_error(region: RegionId, error: &errorpb::Error) -> Error {
     if let Some(e) = error.raft_entry_too_large.as_ref() {
-        return Error::EntryTooLarge { region: Some(region), size_bytes: e.entry_size };
+        return Error::EntryTooLarge { region: Some(region.get()), size_bytes: e.entry_size };
     }
     let message = match error {
         e if !e.message.is_empty() => e.message.clone(),
@@ -559,8 +559,8 @@ fn to_client_error(region: RegionId, error: &errorpb::Error) -> Error {
         _ => format!("{error:?}"),
     };
     match error.disk_full {
-        Some(_) => Error::DiskFull { region, message },
-        None => Error::RegionUnavailable { region: Some(region), message },
+        Some(_) => Error::DiskFull { region: region.get(), message },
+        None => Error::RegionUnavailable { region: Some(region.get()), message },
     }
 }
 
@@ -602,8 +602,11 @@ mod tests {
                 ..Default::default()
             };
             let leader = peer_on(if self.lookups.fetch_add(1, Ordering::SeqCst) < 2 { 1 } else { 3 });
-            let report =
-                pdpb::GetRegionResponse { region: Some(region), leader: Some(leader), ..Default::default() };
+            let report = pdpb::GetRegionResponse {
+                region: Some(region.get()),
+                leader: Some(leader),
+                ..Default::default()
+            };
             Ok(PdResponse::GetRegion(report))
         }
 

@@ -392,7 +392,7 @@ async fn late_commit_ts(feed: &mut ChangeFeed) -> Timestamp {
         loop {
             match feed.next().await {
                 Ok(_) => {}
-                Err(Error::LateCommit { commit_ts, .. }) => return commit_ts,
+                Err(Error::LateCommit { commit_ts, .. }) => return Timestamp(commit_ts),
                 Err(error) => panic!("{error}"),
             }
         }

@@ -4,11 +4,12 @@
 //! its messages are all generated from that entry, so every variant has a number. Numbers from 8000 up have
 //! no MySQL counterpart; they follow other MySQL-compatible distributed databases, such as TiDB.
 //!
-//! Expressions return a `Result` for each value, so the fields of an entry take at most 72 bytes. A crate with its own
-//! error type implements the conversion to [`Error`].
+//! Expressions return a `Result` for each value, so the fields of an entry take at most 72 bytes. A crate of the SQL
+//! layer that has its own error type implements the conversion to [`Error`]. The errors of lower layers are converted here.
 
 #[macro_use]
 mod generate;
+mod kv;
 pub mod panic;
 
 /// The result type of the SQL layer.

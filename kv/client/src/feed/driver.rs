@@ -332,7 +332,7 @@ impl Driver {
         if let Some(late) = late_commit {
             let commit_ts = Timestamp(late.commit_ts);
             let resolved_ts = Timestamp(late.resolved_ts);
-            return Err(Error::LateCommit { commit_ts, resolved_ts });
+            return Err(Error::LateCommit { commit_ts: commit_ts.0, resolved_ts: resolved_ts.0 });
         }
         if let Some(error) = region_error {
             let failure = call.spans.remove(&id).map(|region| (region, Failure::Region(Box::new(error))));
@@ -342,7 +342,7 @@ impl Driver {
         // The sorter would return such a change out of order, or take it for a duplicate.
         let resolved = self.spans[&id].resolved;
         if let Some(late) = changes.iter().find(|change| change.commit_ts <= resolved.0) {
-            return Err(Error::LateCommit { commit_ts: Timestamp(late.commit_ts), resolved_ts: resolved });
+            return Err(Error::LateCommit { commit_ts: late.commit_ts, resolved_ts: resolved.0 });
         }
         self.sorter.lock().add(changes);
         locks.into_iter().for_each(|lock| self.push_lock(id, lock));

@@ -31,7 +31,7 @@ use tokio::task::AbortHandle;
 
 use crate::backoff::Backoff;
 use crate::batch::{self, BatchQueue};
-use crate::error::{Error, Result};
+use crate::error::{Error, Result, from_key_error};
 use crate::spill::SpillMap;
 use crate::txn::active_ts::ActiveTsGuard;
 use crate::txn::heartbeat::{ENDLESS_TTL_MS, LOCK_TTL_MS, keep_alive};
@@ -158,7 +158,7 @@ impl Transaction {
             let owner = self.lock_owner().await?;
             if self.mode() != TxnMode::Pessimistic || !owner.uses_range_locks {
                 let message = "only a transaction with range locks can be prepared".to_owned();
-                return Err(Error::Aborted { start_ts: owner.start_ts, message });
+                return Err(Error::Aborted { start_ts: owner.start_ts.0, message });
             }
             let primary = Bytes::from([primary_prefix, &owner.start_ts.0.to_be_bytes()].concat());
             let mut txn = PreparedTransaction::new(owner, primary, Parts::default(), Vec::new());
@@ -305,7 +305,7 @@ impl PreparedTransaction {
             let request = |batch: &[Mutation]| self.lock_request(batch, now, held);
             let (batch, response) = queue.send(cluster, entry_bytes, request, |_| (), &mut backoff).await?;
             if let Some(error) = response.error {
-                return Err(Error::from_key_error(self.owner.start_ts, error));
+                return Err(from_key_error(self.owner.start_ts, error));
             }
             if let Some(blocker) = response.blocked_by {
                 return Err(Error::LockLost { key: blocker.key });

@@ -784,7 +784,7 @@ fn for_update_ts(lock: &LockInfo) -> u64 {
 
 /// Builds the error returned when the wait for a lock is abandoned.
 pub(crate) fn key_is_locked(lock: &LockInfo) -> Error {
-    Error::KeyIsLocked { key: lock.key.clone(), lock_ts: Timestamp(lock.lock_version) }
+    Error::KeyIsLocked { key: lock.key.clone(), lock_ts: lock.lock_version }
 }
 
 fn encode(key: &Bytes, out: &mut Vec<u8>) {

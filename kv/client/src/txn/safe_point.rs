@@ -94,7 +94,7 @@ impl TxnCore {
             return Ok(());
         }
         let message = format!("timestamp {ts} is below the GC safe point {safe_point}");
-        Err(Error::Aborted { start_ts: ts, message })
+        Err(Error::Aborted { start_ts: ts.0, message })
     }
 }
 

@@ -18,7 +18,7 @@ use rutile_proto::lock::is_of_large_txn;
 use rutile_proto::release::Release;
 
 use crate::backoff::{Backoff, BackoffKind};
-use crate::error::{Error, Result};
+use crate::error::{Error, Result, from_key_error, would_wait};
 use crate::read_from::ReadFrom;
 use crate::region_cache::Region;
 use crate::sender::SendOutcome;
@@ -500,7 +500,7 @@ impl Snapshot {
         let Some(first) = locks.first() else { return Ok(()) };
         if self.reports_locks {
             // The pessimistic retry resolves the lock, should it be a leftover.
-            return Err(Error::would_wait(first.key.clone(), self.ts, Timestamp(first.lock_version)));
+            return Err(would_wait(first.key.clone(), self.ts, Timestamp(first.lock_version)));
         }
         let failure = key_is_locked(first);
         let (reads_through, scope) = {
@@ -566,7 +566,7 @@ pub(crate) fn extract_lock(error: KeyError, ts: Timestamp) -> Result<LockInfo> {
     match error.locked {
         Some(lock) => Ok(lock),
         // For example, the timestamp is below the GC safe point, or a read that reports locks found a newer version.
-        None if !error.abort.is_empty() || error.conflict.is_some() => Err(Error::from_key_error(ts, error)),
+        None if !error.abort.is_empty() || error.conflict.is_some() => Err(from_key_error(ts, error)),
         None => Err(Error::Protocol(format!("read: {error:?}"))),
     }
 }

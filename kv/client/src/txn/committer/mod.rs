@@ -41,7 +41,7 @@ use self::protocol::{
 };
 use crate::backoff::{Backoff, BackoffKind};
 use crate::batch;
-use crate::error::{Error, Result};
+use crate::error::{Error, Result, from_key_error, would_wait};
 use crate::region_cache::Region;
 use crate::sender::SendOutcome;
 use crate::txn::gate::CommitGate;
@@ -574,9 +574,8 @@ impl Committer {
         let Some(first) = locks.first().cloned() else {
             return duplicate.map_or(Ok(()), |error| Err(self.key_error(error)));
         };
-        let give_up = |lock: &LockInfo| {
-            Error::would_wait(lock.key.clone(), self.start_ts, Timestamp(lock.lock_version))
-        };
+        let give_up =
+            |lock: &LockInfo| would_wait(lock.key.clone(), self.start_ts, Timestamp(lock.lock_version));
         let now = self.owner.estimated_now();
         if fails_on_locks
             && let Some(lock) = locks.iter().find(|lock| self.core.resolver.is_surely_held(lock, now))
@@ -610,9 +609,9 @@ impl Committer {
     }
 
     fn key_error(&self, error: KeyError) -> Error {
-        match Error::from_key_error(self.start_ts, error) {
+        match from_key_error(self.start_ts, error) {
             Error::AlreadyExists { key } if self.protocol.on_lock == OnLock::DeferredConflict => {
-                Error::would_wait(key, self.start_ts, Timestamp::ZERO)
+                would_wait(key, self.start_ts, Timestamp::ZERO)
             }
             error => error,
         }
@@ -669,7 +668,7 @@ impl Committer {
         let outcome = self.core.resolver.decide(self.start_ts, &self.primary, Backoff::READ_MS).await?;
         if outcome.is_none() && is_in_doubt && self.start_ts < self.core.cluster.pd().gc_safe_point().await? {
             let message = "garbage collection may have removed the commit record".to_owned();
-            return Err(Error::Aborted { start_ts: self.start_ts, message });
+            return Err(Error::Aborted { start_ts: self.start_ts.0, message });
         }
         Ok(outcome)
     }

@@ -17,7 +17,7 @@ use rutile_proto::key::txn_pd_key;
 use rutile_proto::kvrpcpb::{Context, GetRequest, ReadVersion};
 
 use crate::backoff::Backoff;
-use crate::error::{Error, Result};
+use crate::error::{Error, Result, would_wait};
 use crate::txn::snapshot::extract_lock;
 use crate::txn::{Transaction, TxnCore};
 
@@ -58,7 +58,7 @@ impl Transaction {
         let (start_ts, (value, commit_version)) =
             try_join(start, read_newest(self.core(), key, Timestamp::MAX)).await?;
         if commit_version > start_ts.0 {
-            return Err(Error::would_wait(key.clone(), start_ts, Timestamp::ZERO));
+            return Err(would_wait(key.clone(), start_ts, Timestamp::ZERO));
         }
         let read = ReadVersion { key: key.clone(), commit_version };
         let other = self.with_state(|state| state.owed.early_read.replace(read));
@@ -96,8 +96,6 @@ async fn read_newest(core: &TxnCore, key: &Bytes, ts: Timestamp) -> Result<(Opti
     let response = core.cluster.call(&pd_key, &request, report_locks, &mut backoff).await?;
     match response.error {
         None => Ok(((!response.not_found).then_some(response.value), response.commit_ts)),
-        Some(error) => {
-            Err(Error::would_wait(key.clone(), ts, Timestamp(extract_lock(*error, ts)?.lock_version)))
-        }
+        Some(error) => Err(would_wait(key.clone(), ts, Timestamp(extract_lock(*error, ts)?.lock_version))),
     }
 }

@@ -23,7 +23,7 @@ use super::tentative::Tentative;
 use super::update::{LockOwner, LockSet, PARALLEL_REQUESTS};
 use crate::backoff::Backoff;
 use crate::batch;
-use crate::error::{Error, Result};
+use crate::error::{Error, Result, from_key_error};
 use crate::region_cache::Region;
 use crate::sender::SendOutcome;
 use crate::txn::{KeyRange, Snapshot, Transaction};
@@ -321,7 +321,7 @@ async fn validate_page(owner: &LockOwner, primary: &Bytes, page: Vec<(Bytes, Hel
                     return Err(
                         match changed.or_else(|| error.locked.as_ref().map(|lock| lock.key.clone())) {
                             Some(key) => Error::LockLost { key },
-                            None => Error::from_key_error(owner.start_ts, error),
+                            None => from_key_error(owner.start_ts, error),
                         },
                     );
                 }

@@ -29,7 +29,7 @@ use super::waiter::{Obstacle, Waiter};
 use super::{AbsentKey, KeyLock, LockOptions, LockedValue, fallback};
 use crate::backoff::Backoff;
 use crate::batch;
-use crate::error::{Error, Result};
+use crate::error::{Error, Result, from_key_error};
 use crate::region_cache::Region;
 use crate::sender::SendOutcome;
 use crate::txn::{KeyRange, Transaction};
@@ -491,7 +491,7 @@ impl<'a> KeyLocker<'a> {
             if response.range_locks.is_empty() {
                 tentative.disarm();
             }
-            return Err(Error::from_key_error(owner.start_ts, response.error.take().unwrap_or_default()));
+            return Err(from_key_error(owner.start_ts, response.error.take().unwrap_or_default()));
         }
         if response.entries.len() > positions.len()
             || (response.entries.is_empty() && response.blocked_by.is_none())
@@ -712,7 +712,7 @@ pub(super) async fn point_at_primary(
             match cluster.send(&region, request, |_| (), &mut backoff).await? {
                 SendOutcome::Relocate => pending.extend(keys),
                 SendOutcome::Response(LockReadResponse { error: Some(error), .. }) => {
-                    return Err(Error::from_key_error(owner.start_ts, error));
+                    return Err(from_key_error(owner.start_ts, error));
                 }
                 SendOutcome::Response(LockReadResponse { blocked_by: Some(lock), .. }) => {
                     return Err(Error::LockLost { key: lock.key });

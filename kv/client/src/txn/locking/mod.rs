@@ -44,7 +44,7 @@ pub(crate) use self::owed::{Deferral, Ending, OwedLocks};
 pub use self::scanner::{LockScanOptions, LockScanner, LockedPair, LockedRanges};
 use self::tentative::Tentative;
 pub(crate) use self::update::{LockOwner, LockSet};
-use crate::error::{Error, Result};
+use crate::error::{Error, Result, would_wait};
 use crate::txn::transaction::TxnState;
 use crate::txn::{KeyRange, Savepoint, Snapshot, Transaction, TxnMode, TxnPhase};
 
@@ -240,7 +240,7 @@ impl Transaction {
             if !self.uses_range_locks()
                 && let Some(key) = keys.iter().find(|key| core.private_keys_for(key).is_none())
             {
-                return Err(Error::would_wait(key.clone(), start_ts, Timestamp::ZERO));
+                return Err(would_wait(key.clone(), start_ts, Timestamp::ZERO));
             }
             snapshot = snapshot.reporting_locks();
         }

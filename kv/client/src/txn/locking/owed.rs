@@ -24,7 +24,7 @@ use rutile_proto::kvrpcpb::{PendingVersion, ReadVersion};
 
 use super::postponed::PostponedLocks;
 use super::{LockPages, LockWait};
-use crate::error::{Error, Result};
+use crate::error::{Error, Result, would_wait};
 use crate::txn::transaction::TxnState;
 use crate::txn::{Transaction, TxnMode};
 
@@ -179,7 +179,7 @@ impl Transaction {
     /// Returns the error of a transaction that relies on a lock which it cannot get without waiting. The caller should
     /// run it again with all locks.
     pub(crate) fn lacks_lock(&self, key: Bytes) -> Error {
-        Error::would_wait(key, self.try_start_ts().unwrap_or_default(), Timestamp::ZERO)
+        would_wait(key, self.try_start_ts().unwrap_or_default(), Timestamp::ZERO)
     }
 
     /// Undoes all writes and releases the locks that only protected them, because the caller will apply the writes by

@@ -18,7 +18,7 @@ use super::update::{LockOwner, LockSet, PARALLEL_REQUESTS};
 use super::waiter::{Obstacle, Waiter};
 use super::{AbsentKey, LockOptions, LockWait, fallback};
 use crate::backoff::Backoff;
-use crate::error::{Error, Result};
+use crate::error::{Error, Result, from_key_error};
 use crate::sender::SendOutcome;
 use crate::txn::{KeyRange, KvPair, ScanFilter, ScanOptions, Snapshot, Transaction, TxnMode};
 
@@ -560,7 +560,7 @@ impl RangeRequest {
             })?;
             tentative.disarm();
             if let Some(error) = response.error {
-                return Err(Error::from_key_error(owner.start_ts, error));
+                return Err(from_key_error(owner.start_ts, error));
             }
             let read = match response.resume_key {
                 // An empty end key is unbounded, so nothing was read.

@@ -16,7 +16,7 @@ use super::fallback;
 use super::held::{HeldLocks, LockPages};
 use crate::backoff::Backoff;
 use crate::batch;
-use crate::error::{Error, Result};
+use crate::error::{Error, Result, from_key_error};
 use crate::region_cache::Region;
 use crate::sender::SendOutcome;
 use crate::txn::heartbeat::LOCK_TTL_MS;
@@ -210,7 +210,7 @@ impl LockOwner {
             let response =
                 self.core.cluster.call(&txn_pd_key(&version.key), &request, |_| (), &mut backoff).await?;
             if let Some(error) = response.error {
-                return Err(Error::from_key_error(self.start_ts, error));
+                return Err(from_key_error(self.start_ts, error));
             }
         }
         Ok(())
@@ -362,7 +362,7 @@ impl LockOwner {
             sent.map(|response| response.errors.into_iter().next())
         };
         match sent {
-            SendOutcome::Response(Some(error)) => Err(Error::from_key_error(self.start_ts, error)),
+            SendOutcome::Response(Some(error)) => Err(from_key_error(self.start_ts, error)),
             sent => Ok(sent.map(drop)),
         }
     }

@@ -98,7 +98,7 @@ impl Waiter {
         let key = lock.key.clone();
         txn.with_state(|state| state.locks.has_waited = true);
         let LockWait::TimeoutMs(timeout_ms) = self.wait else {
-            let lock_ts = Timestamp(lock.lock_version);
+            let lock_ts = lock.lock_version;
             let removed = self.remove_leftovers(owner, vec![lock]).await?;
             return if removed { Ok(()) } else { Err(Error::LockNoWait { key, lock_ts }) };
         };
