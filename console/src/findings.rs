@@ -4,8 +4,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use rutile_backup::format_utc;
-use rutile_client::Timestamp;
 use rutile_health::{Check, Finding, Severity, checks};
+use rutile_proto::ids::Timestamp;
 use rutile_proto::release::Release;
 
 use crate::survey::{ProcessStatus, Store, Survey};

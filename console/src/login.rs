@@ -145,7 +145,7 @@ pub async fn authenticate(
 }
 
 async fn has_ended(console: &Console, id: &str) -> bool {
-    let snapshot = console.instance.client.snapshot(rutile_client::Timestamp::MAX);
+    let snapshot = console.instance.client.snapshot(rutile_proto::ids::Timestamp::MAX);
     if let Ok(Ok(Some(value))) =
         tokio::time::timeout(ENDED_SESSIONS_TIMEOUT, snapshot.get(ENDED_SESSIONS_KEY)).await
         && let Ok(ended) = meta::decode(ENDED_SESSIONS_KEY, &value)

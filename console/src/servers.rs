@@ -3,10 +3,11 @@
 use std::sync::Arc;
 
 use rutile_catalog::peers::{PeerError, PeerRequest};
-use rutile_client::{Timestamp, clock};
+use rutile_client::clock;
 use rutile_engine::instance::Instance;
 use rutile_engine::instance::resource_groups::GroupUsage;
 use rutile_net::Vitals;
+use rutile_proto::ids::Timestamp;
 use serde::{Deserialize, Serialize};
 
 use crate::timeout::TIMEOUT;

@@ -1,7 +1,9 @@
 //! Prints the transactional changes of the keys with a prefix, in commit order.
 
 use anyhow::{Result, bail};
-use rutile_client::{Client, FeedEvent, FeedOptions, KeyRange, Timestamp};
+use rutile_client::{Client, FeedEvent, FeedOptions};
+use rutile_proto::ids::Timestamp;
+use rutile_proto::key::KeyRange;
 
 const USAGE: &str = "usage: change-feed PD-ADDRESS,… PREFIX [SINCE-TIMESTAMP]";
 

@@ -4,9 +4,10 @@
 use std::net::{IpAddr, SocketAddr, UdpSocket};
 use std::sync::Arc;
 
-use rutile_client::{Client, Timestamp};
+use rutile_client::Client;
 use rutile_kv::pd_client::{GrpcPdClient, PdClient};
 use rutile_kv::server::node::{Failure, StoreNode};
+use rutile_proto::ids::Timestamp;
 
 use crate::cli::{KvArgs, PdArgs, PlaygroundArgs, SqlArgs};
 use crate::config::{self, PlaygroundConfig, Resources};

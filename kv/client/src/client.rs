@@ -7,7 +7,7 @@ use bytes::Bytes;
 use futures::future::BoxFuture;
 use rutile_base::MemoryBudget;
 use rutile_proto::ids::{ClusterId, LeaseId, StoreId, Timestamp};
-use rutile_proto::key::txn_pd_key;
+use rutile_proto::key::{KeyRange, txn_pd_key};
 use rutile_proto::kvrpcpb::{
     DeleteRangeRequest, KeySample, MvccGetByKeyRequest, MvccInfo, MvccWrite, Op, UnsafeDestroyRangeRequest,
     WaitForEntry,
@@ -25,9 +25,7 @@ use crate::raw::{RawClient, RawOptions};
 use crate::region_cache::Region;
 use crate::sender::{ClusterHandle, SendOutcome};
 use crate::transport::{StoreRequest, StoreResponse, Transport};
-use crate::txn::{
-    KeyRange, PreparedTransaction, PrivateKeys, Snapshot, Transaction, TxnCore, TxnOptions, gc,
-};
+use crate::txn::{PreparedTransaction, PrivateKeys, Snapshot, Transaction, TxnCore, TxnOptions, gc};
 
 /// Interval at which [`Client::timeout`] checks whether the cluster waits for its disks.
 const STALL_POLL_INTERVAL: Duration = Duration::from_millis(500);

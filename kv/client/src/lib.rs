@@ -49,12 +49,11 @@ pub use feed::{ChangeFeed, FeedEvent, FeedOptions, KeyChange};
 pub use liveness::Lease;
 pub use raw::{RawClient, RawOptions};
 pub use read_from::ReadFrom;
-pub use rutile_proto::ids::{LeaseId, Timestamp};
 pub use spill::SpillConfig;
 pub use transport::{FeedResponses, PdRequest, PdResponse, StoreRequest, StoreResponse, Transport};
 pub use txn::{
-    AbsentKey, CommitGate, CoprPage, CoprRequest, CoprStats, CoprStream, ExpectedReads, KeyLock, KeyRange,
-    KvPair, LockOptions, LockScanOptions, LockScanner, LockWait, LockedPair, LockedRanges, LockedValue,
+    AbsentKey, CommitGate, CoprPage, CoprRequest, CoprStats, CoprStream, ExpectedReads, KeyLock, KvPair,
+    LockOptions, LockScanOptions, LockScanner, LockWait, LockedPair, LockedRanges, LockedValue,
     PreparedTransaction, PrivateKeys, PrivateWrites, RangeSlot, ReadView, Savepoint, ScanFilter, ScanOptions,
     Snapshot, Transaction, TxnMode, TxnOptions, TxnPhase, TxnProgress, TxnScanner,
 };

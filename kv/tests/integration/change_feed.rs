@@ -9,12 +9,12 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use futures::{StreamExt, TryStreamExt};
 use rutile_client::{
-    ChangeFeed, Client, Error, FeedEvent, FeedOptions, FeedResponses, KeyChange, KeyRange, PdRequest,
-    PdResponse, StoreRequest, StoreResponse, Transport, TransportError, TxnOptions,
+    ChangeFeed, Client, Error, FeedEvent, FeedOptions, FeedResponses, KeyChange, PdRequest, PdResponse,
+    StoreRequest, StoreResponse, Transport, TransportError, TxnOptions,
 };
 use rutile_kv::raftstore::RaftKv;
 use rutile_proto::ids::{ClusterId, StoreId, Timestamp};
-use rutile_proto::key::txn_pd_key;
+use rutile_proto::key::{KeyRange, txn_pd_key};
 use rutile_proto::kvrpcpb::{
     CleanupRequest, CommitRequest, EventFeedRequest, EventFeedResponse, FeedSubscription, Mutation, Op,
     PrewriteRequest,

@@ -5,10 +5,11 @@ use std::sync::{Arc, OnceLock};
 use async_trait::async_trait;
 use bytes::Bytes;
 use rutile_client::{
-    Client, Error, KeyRange, LockOptions, LockWait, PdRequest, PdResponse, SpillConfig, StoreRequest,
-    StoreResponse, Transaction, Transport, TransportError, TxnMode, TxnOptions,
+    Client, Error, LockOptions, LockWait, PdRequest, PdResponse, SpillConfig, StoreRequest, StoreResponse,
+    Transaction, Transport, TransportError, TxnMode, TxnOptions,
 };
 use rutile_proto::ids::{ClusterId, StoreId, Timestamp};
+use rutile_proto::key::KeyRange;
 
 use crate::change_feed::NodeTransport;
 use crate::support::nodes::TestNodes;

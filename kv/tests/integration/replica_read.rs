@@ -468,7 +468,7 @@ async fn snapshot_asks_each_leader_once_and_does_not_depend_on_the_local_replica
         let ts = txn.read_ts().await.unwrap();
         for key in ["a", "z", "a", "z"] {
             let view = txn.view(ts);
-            view.expect_reads(&[rutile_client::KeyRange::default()], ExpectedReads::Several);
+            view.expect_reads(&[rutile_proto::key::KeyRange::default()], ExpectedReads::Several);
             let read = tokio::time::timeout(Duration::from_secs(60), view.get(key.as_bytes())).await;
             assert_eq!(read.expect(text).unwrap(), Some(Bytes::from(text)));
         }

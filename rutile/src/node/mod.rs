@@ -13,12 +13,12 @@ mod pd_client;
 use std::sync::Arc;
 
 use rutile_base::supervisor;
+use rutile_client::Client;
 use rutile_client::grpc::GrpcTransport;
-use rutile_client::{Client, Timestamp};
 use rutile_kv::server::node::StoreNode;
 use rutile_kv::server::salvage;
 use rutile_pd::{JoinOptions, PdService};
-use rutile_proto::ids::StoreId;
+use rutile_proto::ids::{StoreId, Timestamp};
 use tokio::runtime::Handle;
 use tokio::task::JoinHandle;
 

@@ -6,7 +6,8 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 use crate::support::*;
 use bytes::Bytes;
-use rutile_client::{Client, Error, KeyRange, LockOptions, ScanOptions, TxnOptions};
+use rutile_client::{Client, Error, LockOptions, ScanOptions, TxnOptions};
+use rutile_proto::key::KeyRange;
 use rutile_proto::pdpb;
 use rutile_proto::pdpb::pd_client::PdClient;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};

@@ -4,9 +4,9 @@ use crate::support::*;
 use bytes::Bytes;
 use rutile::playground::Playground;
 use rutile_client::grpc::GrpcTransport;
-use rutile_client::{
-    Client, Error, KeyRange, KvPair, LockOptions, StoreRequest, StoreResponse, Timestamp, Transport,
-};
+use rutile_client::{Client, Error, KvPair, LockOptions, StoreRequest, StoreResponse, Transport};
+use rutile_proto::ids::Timestamp;
+use rutile_proto::key::KeyRange;
 use rutile_proto::kvrpcpb::{CommandPri, Mutation, MvccGetByKeyRequest, MvccInfo, Op, PrewriteRequest};
 use rutile_proto::tikvpb::tikv_client::TikvClient;
 

@@ -4,7 +4,8 @@ use std::cell::Cell;
 
 use bytes::Bytes;
 use rutile_client::grpc::GrpcTransport;
-use rutile_client::{Client, KeyRange, KvPair, StoreRequest, StoreResponse, Transport};
+use rutile_client::{Client, KvPair, StoreRequest, StoreResponse, Transport};
+use rutile_proto::key::KeyRange;
 use rutile_proto::kvrpcpb::{CommandPri, MvccGetByKeyRequest};
 
 use crate::support::*;

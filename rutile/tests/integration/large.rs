@@ -7,9 +7,11 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use bytes::Bytes;
 use rutile_base::MemoryBudget;
 use rutile_client::{
-    AbsentKey, Client, CommitGate, Error, KeyRange, LockOptions, LockWait, PreparedTransaction, ScanOptions,
-    SpillConfig, Timestamp, Transaction, TxnOptions, TxnPhase,
+    AbsentKey, Client, CommitGate, Error, LockOptions, LockWait, PreparedTransaction, ScanOptions,
+    SpillConfig, Transaction, TxnOptions, TxnPhase,
 };
+use rutile_proto::ids::Timestamp;
+use rutile_proto::key::KeyRange;
 use tokio::sync::Barrier;
 
 use crate::support::{key, optimistic, pessimistic, playground, write};

@@ -9,10 +9,11 @@ use bytes::Bytes;
 use rutile::playground::Playground;
 use rutile_client::grpc::GrpcTransport;
 use rutile_client::{
-    AbsentKey, Client, Error, KeyLock, KeyRange, LockOptions, LockScanOptions, LockWait, PdRequest,
-    PdResponse, StoreRequest, StoreResponse, Timestamp, Transaction, Transport, TransportError, TxnOptions,
+    AbsentKey, Client, Error, KeyLock, LockOptions, LockScanOptions, LockWait, PdRequest, PdResponse,
+    StoreRequest, StoreResponse, Transaction, Transport, TransportError, TxnOptions,
 };
-use rutile_proto::ids::{ClusterId, StoreId};
+use rutile_proto::ids::{ClusterId, StoreId, Timestamp};
+use rutile_proto::key::KeyRange;
 use rutile_proto::kvrpcpb::{LockInfo, LockReadRequest, lock_read_request};
 use rutile_proto::release::Release;
 

@@ -8,9 +8,9 @@ use std::time::Duration;
 use crate::support::*;
 use bytes::Bytes;
 use rutile_client::grpc::GrpcTransport;
-use rutile_client::{
-    Client, Error, KeyRange, LockOptions, LockWait, StoreRequest, StoreResponse, Timestamp, Transport,
-};
+use rutile_client::{Client, Error, LockOptions, LockWait, StoreRequest, StoreResponse, Transport};
+use rutile_proto::ids::Timestamp;
+use rutile_proto::key::KeyRange;
 use rutile_proto::kvrpcpb::{
     CommitRequest, Context, KeyError, Mutation, Op, PessimisticLockRequest, PrewriteRequest,
     PrewriteResponse, ScanLockRequest,

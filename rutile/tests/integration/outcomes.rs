@@ -9,10 +9,11 @@ use bytes::Bytes;
 use rutile::playground::Playground;
 use rutile_client::grpc::GrpcTransport;
 use rutile_client::{
-    Client, CommitGate, Error, KeyRange, LockOptions, LockWait, PdRequest, PdResponse, SpillConfig,
-    StoreRequest, StoreResponse, Timestamp, Transaction, Transport, TransportError, TxnOptions,
+    Client, CommitGate, Error, LockOptions, LockWait, PdRequest, PdResponse, SpillConfig, StoreRequest,
+    StoreResponse, Transaction, Transport, TransportError, TxnOptions,
 };
-use rutile_proto::ids::{ClusterId, StoreId};
+use rutile_proto::ids::{ClusterId, StoreId, Timestamp};
+use rutile_proto::key::KeyRange;
 use tokio::sync::oneshot;
 
 use crate::support::*;

@@ -5,8 +5,10 @@ use std::time::Duration;
 use crate::support::*;
 use bytes::Bytes;
 use rutile::playground::Playground;
-use rutile_client::{Client, Error, KeyRange, LockOptions, ReadFrom, ScanOptions, Timestamp, TxnOptions};
+use rutile_client::{Client, Error, LockOptions, ReadFrom, ScanOptions, TxnOptions};
 use rutile_kv::config::ReadableDuration;
+use rutile_proto::ids::Timestamp;
+use rutile_proto::key::KeyRange;
 use rutile_proto::metapb::PeerRole;
 
 /// Starts a playground with three stores and waits until every region has three replicas.

@@ -5,7 +5,8 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use rutile::config::PlaygroundConfig;
 use rutile::playground::Playground;
-use rutile_client::{Client, KeyRange, Transaction, TxnMode, TxnOptions};
+use rutile_client::{Client, Transaction, TxnMode, TxnOptions};
+use rutile_proto::key::KeyRange;
 
 /// Time allowed for a condition to become true.
 const WAIT_TIMEOUT: Duration = Duration::from_secs(90);

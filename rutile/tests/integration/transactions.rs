@@ -6,9 +6,9 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
 use crate::support::*;
 use bytes::Bytes;
-use rutile_client::{
-    AbsentKey, Client, CommitGate, Error, KeyRange, LockOptions, LockWait, ScanOptions, Timestamp, TxnOptions,
-};
+use rutile_client::{AbsentKey, Client, CommitGate, Error, LockOptions, LockWait, ScanOptions, TxnOptions};
+use rutile_proto::ids::Timestamp;
+use rutile_proto::key::KeyRange;
 
 fn txn_modes() -> [(&'static str, TxnOptions); 3] {
     let autocommit = TxnOptions { autocommit: true, waits_for_locks: true, ..optimistic() };

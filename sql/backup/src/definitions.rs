@@ -4,8 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use bytes::Bytes;
-use rutile_client::KeyRange;
 use rutile_proto::export::{ExportedVersion, Writer};
+use rutile_proto::key::KeyRange;
 use rutile_proto::kvrpcpb::ExportRequest;
 use rutile_proto::kvrpcpb::export_request::Content;
 use rutile_proto::{codec, reserved};

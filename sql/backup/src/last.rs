@@ -1,8 +1,9 @@
 //! The cluster's most recent backup. The history of tasks is pruned, so it has a record of its own, at the key `m/B`.
 
 use rutile_catalog::meta;
-use rutile_client::{Client, Timestamp};
+use rutile_client::Client;
 use rutile_error::Result;
+use rutile_proto::ids::Timestamp;
 use serde::{Deserialize, Serialize};
 
 use super::task::BackupTask;

@@ -29,7 +29,8 @@ mod storage;
 mod target;
 pub mod task;
 
-use rutile_client::{Client, Timestamp};
+use rutile_client::Client;
+use rutile_proto::ids::Timestamp;
 
 pub use self::clock::describe_unclear_time;
 pub use self::export::back_up;

@@ -10,8 +10,9 @@ use std::collections::{BTreeMap, HashMap};
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use futures::{StreamExt, TryStreamExt, stream};
-use rutile_client::{Client, KvPair, Timestamp, TxnOptions};
+use rutile_client::{Client, KvPair, TxnOptions};
 use rutile_proto::export::ExportedVersion;
+use rutile_proto::ids::Timestamp;
 use rutile_proto::kvrpcpb::export_request::Content;
 use rutile_proto::kvrpcpb::{CommandPri, ExportRequest};
 use rutile_proto::pdpb::ClockHistory;
@@ -453,7 +454,7 @@ impl Restorer<'_> {
         Ok((total.checksum, counts))
     }
 
-    async fn checksum_range(&self, range: &rutile_client::KeyRange) -> Result<KvChecksum> {
+    async fn checksum_range(&self, range: &rutile_proto::key::KeyRange) -> Result<KvChecksum> {
         let snapshot = &self.client.snapshot(self.client.timestamp().await?);
         let now = Segment { to: snapshot.ts().0, from: 0, is_log: false };
         let parts: Vec<_> = self.client.regions(range).await?.into_iter().map(|(_, part)| part).collect();

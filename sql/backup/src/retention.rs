@@ -12,8 +12,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::{StreamExt, TryStreamExt, stream};
-use rutile_client::{Client, Timestamp};
+use rutile_client::Client;
 use rutile_error::Result;
+use rutile_proto::ids::Timestamp;
 use tokio::sync::oneshot;
 
 use super::ServiceSafePoint;

@@ -17,10 +17,11 @@ use std::time::Duration;
 use futures::future::BoxFuture;
 use rutile_catalog::change_cursor::ChangeCursor;
 use rutile_catalog::{Catalog, ClusterTask, meta};
-use rutile_client::{Client, Timestamp};
+use rutile_client::Client;
 use rutile_error::panic::catch_panic;
 use rutile_error::{Error, Result};
 use rutile_parser::ast::{BackupKind, BackupOptions};
+use rutile_proto::ids::Timestamp;
 use tokio::task::JoinSet;
 use tokio::time::sleep;
 

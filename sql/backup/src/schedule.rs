@@ -1,8 +1,8 @@
 //! The schedule of a backup task, and the decisions that follow from it. Times are the physical parts of timestamps.
 
-use rutile_client::Timestamp;
 use rutile_error::Result;
 use rutile_parser::ast::{BackupKind, BackupOptions};
+use rutile_proto::ids::Timestamp;
 use serde::{Deserialize, Serialize};
 
 use super::backup_error;

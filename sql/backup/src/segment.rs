@@ -15,8 +15,8 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
 use futures::{StreamExt, stream};
-use rutile_client::Timestamp;
 use rutile_proto::export::{self, ExportedVersion};
+use rutile_proto::ids::Timestamp;
 use serde::{Deserialize, Serialize};
 
 use super::definitions::CATALOG;

@@ -4,9 +4,10 @@
 //! A late commit or a recovery of the cluster stops a task until a BACKUP statement starts it again from a full backup.
 
 use rutile_catalog::meta;
-use rutile_client::{Client, Timestamp};
+use rutile_client::Client;
 use rutile_error::Result;
 use rutile_parser::ast::Backup;
+use rutile_proto::ids::Timestamp;
 use serde::{Deserialize, Serialize};
 
 use super::definitions::BackupScope;

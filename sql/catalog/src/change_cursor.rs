@@ -4,7 +4,9 @@
 
 use std::time::Duration;
 
-use rutile_client::{ChangeFeed, Client, FeedEvent, FeedOptions, KeyChange, KeyRange, Timestamp};
+use rutile_client::{ChangeFeed, Client, FeedEvent, FeedOptions, KeyChange};
+use rutile_proto::ids::Timestamp;
+use rutile_proto::key::KeyRange;
 
 use rutile_error::{Error, Result};
 

@@ -1,6 +1,7 @@
 //! Approximate row counts and row sizes for `information_schema.TABLES`.
 
-use rutile_client::{Client, KeyRange, ScanOptions, Snapshot};
+use rutile_client::{Client, ScanOptions, Snapshot};
+use rutile_proto::key::KeyRange;
 
 use crate::model::{HandleKind, TableInfo};
 use crate::table::{index, row};

@@ -1,8 +1,9 @@
 //! Detection of TiDB's data in a TiKV cluster. Both systems store rows under `t` and a table ID, allocate these IDs
 //! independently and advance the same GC safe point, so each would destroy the other's data.
 
-use rutile_client::{Client, KeyRange, ScanOptions};
+use rutile_client::{Client, ScanOptions};
 use rutile_error::{Error, Result};
+use rutile_proto::key::KeyRange;
 use rutile_proto::{codec, reserved};
 
 use crate::meta;

@@ -7,7 +7,9 @@ use std::ops::RangeInclusive;
 use std::time::Duration;
 
 use futures::future::BoxFuture;
-use rutile_client::{Client, FeedEvent, FeedOptions, KeyRange, Timestamp, TxnOptions};
+use rutile_client::{Client, FeedEvent, FeedOptions, TxnOptions};
+use rutile_proto::ids::Timestamp;
+use rutile_proto::key::KeyRange;
 
 use super::meta::{self, Deletion, DroppedTable, Meta};
 use super::model::TableId;

@@ -11,10 +11,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use rutile_auth::SecurityContext;
-use rutile_client::{Snapshot, Timestamp};
+use rutile_client::Snapshot;
 use rutile_error::{Error, Result};
 use rutile_expr::EvalContext;
 use rutile_expr::types::TimeZone;
+use rutile_proto::ids::Timestamp;
 
 use crate::model::{InfoSchema, TableInfo};
 use crate::{Catalog, gc, meta};

@@ -7,7 +7,8 @@
 use std::time::Duration;
 
 use futures::future::BoxFuture;
-use rutile_client::{Client, Snapshot, Timestamp, TxnOptions};
+use rutile_client::{Client, Snapshot, TxnOptions};
+use rutile_proto::ids::Timestamp;
 
 use crate::estimate::{self, Detail};
 use crate::meta::recycle_bin::{BinEntry, BinObject, Operation, entries, objects};

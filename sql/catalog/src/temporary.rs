@@ -12,8 +12,9 @@ use std::sync::{Arc, LazyLock};
 use bytes::Bytes;
 use parking_lot::Mutex;
 use rutile_base::{MemoryBudget, MemoryTracker, Reservation};
-use rutile_client::{Client, KeyRange, PrivateKeys};
+use rutile_client::{Client, PrivateKeys};
 use rutile_proto::ids::ClusterId;
+use rutile_proto::key::KeyRange;
 
 use super::meta::DroppedTable;
 use super::model::{DatabaseInfo, InfoSchema, TableId, TableInfo};

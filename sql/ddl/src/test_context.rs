@@ -11,7 +11,6 @@ use rutile_client::PdRequest;
 use rutile_client::PdResponse;
 use rutile_client::StoreRequest;
 use rutile_client::StoreResponse;
-use rutile_client::Timestamp;
 use rutile_client::Transport;
 use rutile_client::TransportError;
 use rutile_client::TxnMode;
@@ -19,8 +18,8 @@ use rutile_expr::EvalContext;
 use rutile_expr::types::Collation;
 use rutile_expr::types::Datum;
 use rutile_expr::types::FieldType;
-use rutile_proto::ids::ClusterId;
 use rutile_proto::ids::StoreId;
+use rutile_proto::ids::{ClusterId, Timestamp};
 use tokio_util::sync::CancellationToken;
 
 use rutile_auth::AccountName;

@@ -20,9 +20,10 @@ use rutile_catalog::model::replica::{
 use rutile_catalog::model::variables::StoredVariables;
 use rutile_catalog::model::{CatalogChange, InfoSchema};
 use rutile_catalog::{Catalog, ClusterTask};
-use rutile_client::{Snapshot, Timestamp};
+use rutile_client::Snapshot;
 use rutile_error::panic::catch_panic;
 use rutile_error::{Error, Result};
+use rutile_proto::ids::Timestamp;
 use rutile_replication::host::{Attempt, Failure, HostFuture, ReplicaHost};
 use serde::{Deserialize, Serialize};
 use tokio::net::{TcpListener, TcpStream};

@@ -16,7 +16,6 @@ use prometheus::{Counter, CounterVec, Gauge, GaugeVec, Opts, TEXT_FORMAT, TextEn
 use rutile_backup::LastBackup;
 use rutile_backup::task::BackupTask;
 use rutile_catalog::JobTotals;
-use rutile_client::Timestamp;
 use rutile_engine::instance::drain::Phase;
 use rutile_engine::instance::gc_holds::HoldKind;
 use rutile_engine::instance::gc_report::GcReport;
@@ -25,6 +24,7 @@ use rutile_engine::replica;
 use rutile_expr::SystemZone;
 use rutile_health::{Finding, Severity, checks};
 use rutile_monitor::statements::{BUCKET_ENDS, BUCKETS};
+use rutile_proto::ids::Timestamp;
 
 /// Number of statement latency buckets merged into one `/metrics` bucket.
 const BUCKETS_MERGED: usize = 10;

@@ -5,7 +5,8 @@ use std::time::Duration;
 
 use anyhow::Result;
 use bytes::Bytes;
-use rutile_client::{Client, KeyRange, KvPair, ScanOptions};
+use rutile_client::{Client, KvPair, ScanOptions};
+use rutile_proto::key::KeyRange;
 use rutile_proto::reserved;
 use tokio::sync::Mutex;
 

@@ -7,7 +7,7 @@ use std::collections::HashSet;
 
 use anyhow::Result;
 use bytes::Bytes;
-use rutile_client::KeyRange;
+use rutile_proto::key::KeyRange;
 use rutile_proto::kvrpcpb::{Context, GetResponse, ScanRequest};
 use rutile_proto::tikvpb::batch_commands_request::request::Cmd;
 use rutile_proto::tikvpb::batch_commands_response::response::Cmd as Reply;

@@ -18,7 +18,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
-use rutile_client::Timestamp;
+use rutile_proto::ids::Timestamp;
 use rutile_proto::tikvpb::batch_commands_request::request::Cmd;
 use tokio::runtime::Runtime;
 

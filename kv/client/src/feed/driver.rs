@@ -12,6 +12,7 @@ use futures::{StreamExt, TryFutureExt};
 use parking_lot::Mutex;
 use rutile_proto::errorpb;
 use rutile_proto::ids::{StoreId, Timestamp};
+use rutile_proto::key::KeyRange;
 use rutile_proto::kvrpcpb::{
     Context, EventFeedRequest, EventFeedResponse, FeedChange, FeedSubscription, LockInfo, SubscriptionEvent,
 };
@@ -26,7 +27,6 @@ use crate::client::Client;
 use crate::error::{Error, Result, TransportError};
 use crate::region_cache::Region;
 use crate::transport::Transport;
-use crate::txn::KeyRange;
 
 /// Time without a response, or a heartbeat, after which a store counts as unreachable.
 const SILENCE_TIMEOUT: Duration = Duration::from_secs(2);

@@ -2,8 +2,7 @@
 
 use bytes::Bytes;
 use rutile_proto::ids::Timestamp;
-
-use crate::txn::KeyRange;
+use rutile_proto::key::KeyRange;
 
 /// Options of [`Client::change_feed`](crate::Client::change_feed).
 #[derive(Clone, Debug)]

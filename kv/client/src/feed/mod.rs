@@ -6,6 +6,7 @@ mod sorter;
 mod stalled;
 
 use rutile_proto::ids::Timestamp;
+use rutile_proto::key::KeyRange;
 use tokio::sync::mpsc;
 use tokio::task::JoinHandle;
 
@@ -13,7 +14,6 @@ use self::driver::Driver;
 pub use self::event::{FeedEvent, FeedOptions, KeyChange};
 use crate::client::Client;
 use crate::error::{Error, Result};
-use crate::txn::KeyRange;
 
 /// The committed changes of key ranges, each exactly once and in commit order. Dropping it ends the subscriptions.
 pub struct ChangeFeed {

@@ -14,6 +14,7 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use rutile_base::{MemoryTracker, Reservation, cpu};
+use rutile_proto::key::KeyRange;
 use rutile_proto::{codec, coprocessor};
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
@@ -24,7 +25,7 @@ use crate::read_from::ReadFrom;
 use crate::region_cache::Region;
 use crate::sender::SendOutcome;
 use crate::txn::snapshot::ReadThrough;
-use crate::txn::{KeyRange, Snapshot, copr_cache};
+use crate::txn::{Snapshot, copr_cache};
 
 /// Maximum number of buffered pages per region.
 const PAGES_AHEAD: usize = 2;

@@ -13,12 +13,12 @@ use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
 
 use bytes::Bytes;
+use rutile_proto::key::KeyRange;
 
 use crate::error::{Error, Result};
 use crate::spill::{
     Merged, Page, Record, RunSet, RunWriter, SpillConfig, entries_in, merge_pages, range_after, tree_page,
 };
-use crate::txn::KeyRange;
 use crate::txn::overlay::SnapshotOverlay;
 
 /// A buffered write.

@@ -47,7 +47,6 @@ pub use prepared::{PreparedTransaction, PrivateWrites};
 pub use private::PrivateKeys;
 pub use read_indexes::ExpectedReads;
 pub use read_set::ScanFilter;
-pub use rutile_proto::key::KeyRange;
 pub use scanner::TxnScanner;
 pub use snapshot::Snapshot;
 pub use spilling::{TxnPhase, TxnProgress};

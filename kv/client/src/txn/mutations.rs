@@ -4,6 +4,7 @@ use std::sync::atomic::AtomicBool;
 
 use bytes::Bytes;
 use rutile_proto::ids::{GrantId, Timestamp};
+use rutile_proto::key::KeyRange;
 use rutile_proto::kvrpcpb::Op;
 use rutile_proto::kvrpcpb::prewrite_request::PessimisticAction;
 
@@ -12,7 +13,7 @@ use crate::spill::{Record, RunSet, SpillMap, range_after};
 use crate::txn::locking::HeldLock;
 use crate::txn::membuffer::BufferEntry;
 use crate::txn::transaction::TxnState;
-use crate::txn::{KeyRange, Transaction, TxnMode};
+use crate::txn::{Transaction, TxnMode};
 
 /// The mutation of one key.
 pub(super) struct TxnMutation {

@@ -7,10 +7,11 @@
 use std::collections::HashMap;
 
 use bytes::Bytes;
+use rutile_proto::key::KeyRange;
 
 use crate::error::Result;
 use crate::spill::SpillMap;
-use crate::txn::{KeyRange, Transaction};
+use crate::txn::Transaction;
 
 /// The state of a key that takes precedence over both the snapshot and the write buffer.
 #[derive(Debug, Default)]

@@ -15,11 +15,12 @@ use std::sync::Arc;
 use bytes::Bytes;
 use parking_lot::RwLock;
 use rutile_base::MemoryBudget;
+use rutile_proto::key::KeyRange;
 
 use crate::error::Result;
 use crate::spill::{Page, SpillConfig, SpillMap, entries_in, merge_pages, range_after};
+use crate::txn::Transaction;
 use crate::txn::membuffer::TakenWrites;
-use crate::txn::{KeyRange, Transaction};
 
 /// The committed pairs of a private range.
 #[derive(Debug)]

@@ -14,7 +14,7 @@ use futures::future::{BoxFuture, Shared};
 use parking_lot::Mutex;
 use rutile_base::cpu::RoundTrip;
 use rutile_proto::ids::{RegionId, StoreId, Timestamp};
-use rutile_proto::key::txn_pd_key;
+use rutile_proto::key::{KeyRange, txn_pd_key};
 use rutile_proto::kvrpcpb::{BatchReadIndexRequest, RegionReadIndex};
 use rutile_proto::metapb;
 
@@ -22,7 +22,7 @@ use crate::read_from::ReadFrom;
 use crate::region_cache::Region;
 use crate::sender::ClusterHandle;
 use crate::transport::{StoreRequest, StoreResponse};
-use crate::txn::{KeyRange, TxnCore};
+use crate::txn::TxnCore;
 
 /// Nothing is requested in advance for a range with more regions, because most of them would not be read.
 const REGIONS_PER_RANGE_MAX: usize = 16;

@@ -15,9 +15,10 @@ use std::sync::Arc;
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use rutile_proto::ids::Timestamp;
+use rutile_proto::key::KeyRange;
 
 use crate::error::{Error, Result};
-use crate::txn::{KeyRange, KvPair, ScanOptions, Snapshot, TxnCore};
+use crate::txn::{KvPair, ScanOptions, Snapshot, TxnCore};
 
 /// Number of ranges validated concurrently.
 const CHECK_CONCURRENCY: usize = 8;

@@ -16,7 +16,7 @@ use bytes::Bytes;
 use dashmap::{DashMap, DashSet};
 use futures::future::BoxFuture;
 use rutile_proto::ids::Timestamp;
-use rutile_proto::key::txn_pd_key;
+use rutile_proto::key::{KeyRange, txn_pd_key};
 use rutile_proto::kvrpcpb::update_locks_request;
 use rutile_proto::kvrpcpb::{
     Action, CheckSecondaryLocksRequest, CheckTxnStatusRequest, CheckTxnStatusResponse, CommitRequest,
@@ -29,7 +29,6 @@ use crate::backoff::{Backoff, BackoffKind};
 use crate::batch::{self, BatchQueue};
 use crate::error::{Error, Result};
 use crate::sender::{ClusterHandle, SendOutcome};
-use crate::txn::KeyRange;
 use crate::txn::heartbeat::ENDLESS_TTL_MS;
 
 /// Time after its prewrite from which an async commit is overdue, and any reader may recover it.

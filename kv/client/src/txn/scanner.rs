@@ -7,6 +7,7 @@ use bytes::Bytes;
 use futures::future::BoxFuture;
 use futures::{Stream, stream};
 use rutile_proto::ids::Timestamp;
+use rutile_proto::key::KeyRange;
 use rutile_proto::kvrpcpb::{RowLookup, ScanRequest};
 use rutile_proto::{codec, kvrpcpb};
 
@@ -16,7 +17,7 @@ use crate::region_cache::Region;
 use crate::sender::SendOutcome;
 use crate::spill::merge_pages;
 use crate::txn::snapshot::{ReadThrough, extract_lock};
-use crate::txn::{KeyRange, KvPair, RESPONSE_BYTES_MAX, ScanOptions, Snapshot, Transaction};
+use crate::txn::{KvPair, RESPONSE_BYTES_MAX, ScanOptions, Snapshot, Transaction};
 
 /// Number of pairs in the first page, unless the limit is smaller. Later pages grow.
 const FIRST_PAGE_SIZE: usize = 128;

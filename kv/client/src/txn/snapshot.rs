@@ -9,7 +9,7 @@ use parking_lot::Mutex;
 use rutile_base::cpu;
 use rutile_proto::codec;
 use rutile_proto::ids::Timestamp;
-use rutile_proto::key::txn_pd_key;
+use rutile_proto::key::{KeyRange, txn_pd_key};
 use rutile_proto::kvrpcpb::{
     BatchGetRequest, CommandPri, Context, ExportRequest, ExportResponse, GetRequest, KeyError, LockInfo,
     ResourceControlContext, SampleRowsRequest, SampleRowsResponse,
@@ -26,7 +26,7 @@ use crate::transport::StoreRpc;
 use crate::txn::active_ts::ActiveTsGuard;
 use crate::txn::read_indexes::{ExpectedReads, ReadIndexes};
 use crate::txn::resolver::{ResolutionCount, key_is_locked};
-use crate::txn::{KeyRange, RESPONSE_BYTES_MAX, ScanOptions, TxnCore, TxnScanner};
+use crate::txn::{RESPONSE_BYTES_MAX, ScanOptions, TxnCore, TxnScanner};
 
 /// Maximum number of keys per `BatchGet` request.
 const BATCH_GET_KEYS_MAX: usize = 4096;

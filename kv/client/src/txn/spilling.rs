@@ -9,12 +9,13 @@ use std::sync::{Arc, Weak};
 
 use futures::future::BoxFuture;
 use parking_lot::Mutex;
+use rutile_proto::key::KeyRange;
 
 use crate::error::Result;
 use crate::spill::{Job, MemoryCharge, Merged, RunSet, SpillConfig};
+use crate::txn::Transaction;
 use crate::txn::membuffer::TakenWrites;
 use crate::txn::transaction::TxnState;
-use crate::txn::{KeyRange, Transaction};
 
 /// The current phase of a transaction.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

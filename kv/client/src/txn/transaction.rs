@@ -10,6 +10,7 @@ use futures::future::BoxFuture;
 use parking_lot::Mutex;
 use rutile_base::MemoryBudget;
 use rutile_proto::ids::Timestamp;
+use rutile_proto::key::KeyRange;
 use tokio::sync::OnceCell;
 
 use crate::error::{Error, Result};
@@ -24,7 +25,7 @@ use crate::txn::mutations::build_mutations;
 use crate::txn::read_indexes::ReadIndexes;
 use crate::txn::read_set::ReadValidator;
 use crate::txn::spilling::{SpillState, TxnPhase};
-use crate::txn::{KeyRange, ReadView, ScanOptions, Snapshot, TxnCore, TxnScanner};
+use crate::txn::{ReadView, ScanOptions, Snapshot, TxnCore, TxnScanner};
 
 /// The concurrency control mode, which determines when conflicts are detected.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

@@ -5,13 +5,12 @@ use std::collections::{HashMap, VecDeque};
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use rutile_proto::ids::Timestamp;
+use rutile_proto::key::KeyRange;
 
 use crate::error::Result;
 use crate::read_from::ReadFrom;
 use crate::txn::membuffer::MemBuffer;
-use crate::txn::{
-    CoprRequest, CoprStream, ExpectedReads, KeyRange, ScanOptions, Snapshot, Transaction, TxnScanner,
-};
+use crate::txn::{CoprRequest, CoprStream, ExpectedReads, ScanOptions, Snapshot, Transaction, TxnScanner};
 
 /// The read view of one statement, created from a [`Snapshot`] or by [`Transaction::view`]. Cheap to clone.
 #[derive(Clone)]

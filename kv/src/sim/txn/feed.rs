@@ -3,7 +3,9 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use rutile_client::{FeedEvent, FeedOptions, KeyChange, KeyRange, Timestamp};
+use rutile_client::{FeedEvent, FeedOptions, KeyChange};
+use rutile_proto::ids::Timestamp;
+use rutile_proto::key::KeyRange;
 
 use super::checker::{Anomaly, AnomalyKind};
 use super::outcomes::{Outcomes, Record, Verdict};

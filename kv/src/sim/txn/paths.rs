@@ -7,7 +7,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use async_trait::async_trait;
 use bytes::Bytes;
-use rutile_client::{CommitGate, ReadFrom, SpillConfig, Timestamp, TxnMode, TxnOptions};
+use rutile_client::{CommitGate, ReadFrom, SpillConfig, TxnMode, TxnOptions};
+use rutile_proto::ids::Timestamp;
 
 use self::Action::{
     Insert, Lock, LockLongKey, LockRange, Mispredict, Predict, Probe, Read, Release, Share, ShareRange, Write,

@@ -10,9 +10,9 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use futures::future::join_all;
-use rutile_client::{KeyRange, LockWait, ScanOptions, StoreRequest, TxnOptions};
+use rutile_client::{LockWait, ScanOptions, StoreRequest, TxnOptions};
 use rutile_proto::ids::StoreId;
-use rutile_proto::key::txn_pd_key;
+use rutile_proto::key::{KeyRange, txn_pd_key};
 
 use super::checker::Anomaly;
 use super::cluster::{ClientOptions, Cluster, FaultMix, STORES};

@@ -13,9 +13,9 @@ use rand::{Rng, SeedableRng};
 use rutile_client::backoff::Backoff;
 use rutile_client::{
     AbsentKey, Client, CommitGate, Error, ExpectedReads, KeyLock, LockOptions, LockScanOptions, LockWait,
-    LockedPair, ReadFrom, ReadView, Result, ScanOptions, SpillConfig, Timestamp, Transaction, TxnMode,
-    TxnOptions,
+    LockedPair, ReadFrom, ReadView, Result, ScanOptions, SpillConfig, Transaction, TxnMode, TxnOptions,
 };
+use rutile_proto::ids::Timestamp;
 
 use super::checker::{Anomaly, AnomalyKind};
 use super::feed::FeedLog;
@@ -732,7 +732,7 @@ impl RunningTxn<'_> {
         self.log(&format!("snapshot at {ts}, taken in {taken:?}"));
         let view = self.txn.view(ts);
         if self.session.id % 3 != 1 {
-            view.expect_reads(&[rutile_client::KeyRange::default()], ExpectedReads::Several);
+            view.expect_reads(&[rutile_proto::key::KeyRange::default()], ExpectedReads::Several);
         }
         Ok((view, ReadKind::Snapshot(taken)))
     }

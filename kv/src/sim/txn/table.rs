@@ -7,7 +7,7 @@
 use std::ops::Range;
 
 use bytes::Bytes;
-use rutile_client::KeyRange;
+use rutile_proto::key::KeyRange;
 
 pub(super) type Row = usize;
 pub(super) type Element = u16;

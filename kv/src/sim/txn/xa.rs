@@ -1,7 +1,8 @@
 //! XA branches: the steps of the SQL layer's resource manager, with a branch's record kept outside of the cluster.
 
 use bytes::Bytes;
-use rutile_client::{PreparedTransaction, Result, Timestamp};
+use rutile_client::{PreparedTransaction, Result};
+use rutile_proto::ids::Timestamp;
 
 use super::checker::AnomalyKind;
 use super::history::{Interval, Outcome, Txn};

@@ -12,13 +12,15 @@ use futures::stream::FuturesUnordered;
 use rutile_catalog::meta::Meta;
 use rutile_catalog::model::TableId;
 use rutile_catalog::table::row;
-use rutile_client::{KeyRange, KvPair, Snapshot, Timestamp, TxnOptions};
+use rutile_client::{KvPair, Snapshot, TxnOptions};
 use rutile_ddl::job::ownership::JobOwnership;
 use rutile_ddl::job::progress::ProgressTracker;
 use rutile_error::{Error, Result};
 use rutile_executor::bulk::run_in_background;
 use rutile_executor::context::StatementContext;
 use rutile_executor::regions::{self, DEFAULT_SPLIT_REGIONS, RegionReservation};
+use rutile_proto::ids::Timestamp;
+use rutile_proto::key::KeyRange;
 use rutile_proto::kvrpcpb::{CommandPri, ExportRequest, SampleRowsRequest};
 use rutile_proto::{codec, export, metapb};
 

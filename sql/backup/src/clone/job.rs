@@ -19,7 +19,7 @@ use rutile_catalog::service::liveness::LeasedLocks;
 use rutile_catalog::service::{IdAllocator, now_ms};
 use rutile_catalog::table::row;
 use rutile_catalog::{ClusterTask, auto_id, meta};
-use rutile_client::{KeyRange, KvPair, Snapshot, Timestamp};
+use rutile_client::{KvPair, Snapshot};
 use rutile_ddl::job::context::JobHost;
 use rutile_ddl::job::ownership::JobOwnership;
 use rutile_ddl::job::progress::{ProgressTracker, StopReason};
@@ -28,6 +28,8 @@ use rutile_ddl::{copy, locks, logging};
 use rutile_error::panic::catch_panic;
 use rutile_error::{Error, Result};
 use rutile_executor::context::StatementContext;
+use rutile_proto::ids::Timestamp;
+use rutile_proto::key::KeyRange;
 use tokio::task::JoinHandle;
 use tokio::time::sleep;
 

@@ -22,11 +22,13 @@ use rutile_catalog::Catalog;
 use rutile_catalog::model::{InfoSchema, TableId, TableInfo, TableKind};
 use rutile_catalog::table::row;
 use rutile_client::clock::wall_ms;
-use rutile_client::{Client, KeyRange, ScanOptions, Snapshot, Timestamp};
+use rutile_client::{Client, ScanOptions, Snapshot};
 use rutile_error::{Error, Result};
 use rutile_executor::bulk::run_in_background;
 use rutile_executor::context::StatementContext;
 use rutile_parser::ast::{Backup, BackupObjects};
+use rutile_proto::ids::Timestamp;
+use rutile_proto::key::KeyRange;
 use serde::Serialize;
 
 use self::file::ParquetFile;

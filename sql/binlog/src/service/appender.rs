@@ -8,8 +8,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::BoxFuture;
-use rutile_client::Timestamp;
 use rutile_error::{Error, Result};
+use rutile_proto::ids::Timestamp;
 use tokio::sync::mpsc;
 use tokio::task::{JoinError, JoinHandle};
 

@@ -28,8 +28,9 @@ use futures::future::BoxFuture;
 use parking_lot::RwLock;
 use rutile_catalog::Catalog;
 use rutile_catalog::model::CatalogChange;
-use rutile_client::{Client, Snapshot, Timestamp};
+use rutile_client::{Client, Snapshot};
 use rutile_error::{Error, Result};
+use rutile_proto::ids::Timestamp;
 use sha2::{Digest, Sha256};
 use tokio::sync::watch;
 

@@ -14,10 +14,11 @@ use rutile_base::spill::SpillFile;
 use rutile_catalog::model::{IndexInfo, TableId, TableInfo};
 use rutile_catalog::table::row::Handle;
 use rutile_catalog::table::{index_kind, row};
-use rutile_client::{ScanOptions, Snapshot, Timestamp, TxnScanner, clock};
+use rutile_client::{ScanOptions, Snapshot, TxnScanner, clock};
 use rutile_error::{Error, Result};
 use rutile_expr::EvalContext;
 use rutile_expr::types::Datum;
+use rutile_proto::ids::Timestamp;
 
 use super::tables::LoggedTable;
 

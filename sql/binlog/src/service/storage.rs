@@ -17,8 +17,10 @@ use std::time::Duration;
 
 use bytes::{Buf, BufMut, Bytes};
 use rutile_catalog::meta;
-use rutile_client::{Client, KeyRange, KvPair, ScanOptions, Snapshot, Timestamp, TxnOptions};
+use rutile_client::{Client, KvPair, ScanOptions, Snapshot, TxnOptions};
 use rutile_error::{Error, Result};
+use rutile_proto::ids::Timestamp;
+use rutile_proto::key::KeyRange;
 use rutile_proto::reserved::BINLOG;
 use serde::{Deserialize, Serialize};
 

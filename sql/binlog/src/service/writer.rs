@@ -6,10 +6,11 @@
 use crate::{EventWriter, Gtid, MAGIC, Query};
 use parking_lot::RwLock;
 use rutile_catalog::meta::binlog::LoggedStatement;
-use rutile_client::{Snapshot, Timestamp, clock};
+use rutile_client::{Snapshot, clock};
 use rutile_error::{Error, Result};
 use rutile_expr::EvalContext;
 use rutile_expr::types::gtid::GtidSet;
+use rutile_proto::ids::Timestamp;
 use tokio::sync::mpsc;
 
 use super::appender::{Append, Publication};

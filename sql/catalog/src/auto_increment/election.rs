@@ -13,8 +13,9 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use parking_lot::RwLock;
-use rutile_client::{Client, Timestamp, Transaction, TxnMode, TxnOptions};
+use rutile_client::{Client, Transaction, TxnMode, TxnOptions};
 use rutile_error::{Error, Result};
+use rutile_proto::ids::Timestamp;
 use serde::{Deserialize, Serialize};
 
 use super::POLL_INTERVAL;

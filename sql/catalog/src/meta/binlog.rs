@@ -6,8 +6,9 @@
 
 use std::sync::Arc;
 
-use rutile_client::{KeyRange, Snapshot, Transaction};
+use rutile_client::{Snapshot, Transaction};
 use rutile_proto::codec;
+use rutile_proto::key::KeyRange;
 
 pub use super::schema_diff::SchemaDiff;
 use super::{DATABASE_PREFIX, SCHEMA_DIFF_PREFIX, TABLE_PREFIX, decode, decode_table};

@@ -7,8 +7,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use futures::future::BoxFuture;
-use rutile_client::{Client, KeyRange, ScanOptions, Snapshot, TxnOptions, clock};
+use rutile_client::{Client, ScanOptions, Snapshot, TxnOptions, clock};
 use rutile_error::Result;
+use rutile_proto::key::KeyRange;
 
 use super::{PROGRAM_PREFIX, decode, encode, for_each_program, id_key, program_key};
 use crate::model::{ProgramKey, ProgramKind, StoredProgram};

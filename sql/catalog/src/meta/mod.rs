@@ -65,9 +65,11 @@ use std::sync::Arc;
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use rutile_base::Reservation;
-use rutile_client::{Client, KeyRange, ReadView, ScanOptions, Snapshot, Timestamp, Transaction, TxnOptions};
+use rutile_client::{Client, ReadView, ScanOptions, Snapshot, Transaction, TxnOptions};
 use rutile_expr::types::geometry::SpatialSystems;
 use rutile_proto::codec;
+use rutile_proto::ids::Timestamp;
+use rutile_proto::key::KeyRange;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
@@ -172,10 +174,10 @@ pub struct ServerEntry {
     pub release: Option<String>,
     /// The server's liveness lease. There is none on TiKV.
     #[serde(default)]
-    pub liveness: Option<rutile_client::LeaseId>,
+    pub liveness: Option<rutile_proto::ids::LeaseId>,
     /// The liveness lease of the previous process on the server's data directory, which is certainly dead.
     #[serde(default)]
-    pub predecessor: Option<rutile_client::LeaseId>,
+    pub predecessor: Option<rutile_proto::ids::LeaseId>,
     /// The metadata locks that concern other servers.
     #[serde(default)]
     pub locks: crate::metadata_lock::ServerLocks,

@@ -7,7 +7,8 @@
 //! ```
 
 use futures::future::BoxFuture;
-use rutile_client::{Client, KeyRange, ScanOptions, Snapshot};
+use rutile_client::{Client, ScanOptions, Snapshot};
+use rutile_proto::key::KeyRange;
 use serde::{Deserialize, Serialize};
 
 use super::{decode, id_key, scan_records};

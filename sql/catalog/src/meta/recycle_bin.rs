@@ -10,7 +10,8 @@ use std::cmp::Reverse;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use rutile_client::{KeyRange, ScanOptions, Snapshot};
+use rutile_client::{ScanOptions, Snapshot};
+use rutile_proto::key::KeyRange;
 use serde::{Deserialize, Serialize};
 
 use super::{Meta, decode, encode, id_key};

@@ -5,7 +5,8 @@ use std::sync::Arc;
 
 use rutile_auth::AccountName;
 use rutile_base::Reservation;
-use rutile_client::{KeyRange, ScanOptions, Snapshot};
+use rutile_client::{ScanOptions, Snapshot};
+use rutile_proto::key::KeyRange;
 use serde::{Deserialize, Serialize};
 
 use crate::meta;

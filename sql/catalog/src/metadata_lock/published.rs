@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use rutile_client::Timestamp;
+use rutile_proto::ids::Timestamp;
 use serde::{Deserialize, Serialize};
 
 use super::LockRequest;

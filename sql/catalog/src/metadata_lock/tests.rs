@@ -5,7 +5,7 @@ use std::time::Instant;
 
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
-use rutile_client::Timestamp;
+use rutile_proto::ids::Timestamp;
 use tokio::sync::watch;
 
 use super::LockMode::*;

@@ -9,7 +9,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use async_trait::async_trait;
-use rutile_client::{CommitGate, Timestamp};
+use rutile_client::CommitGate;
+use rutile_proto::ids::Timestamp;
 use tokio_util::sync::CancellationToken;
 
 use super::Catalog;

@@ -10,8 +10,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use parking_lot::Mutex;
-use rutile_client::{Client, CommitGate, LeaseId};
+use rutile_client::{Client, CommitGate};
 use rutile_error::{Error, Result};
+use rutile_proto::ids::LeaseId;
 use tokio_util::sync::CancellationToken;
 
 use super::Catalog;

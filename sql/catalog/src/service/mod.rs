@@ -29,8 +29,9 @@ use std::time::{Duration, Instant};
 use futures::future::{BoxFuture, try_join};
 use parking_lot::{Mutex, RwLock};
 use rutile_base::supervisor;
-use rutile_client::{Client, Timestamp, TxnOptions};
+use rutile_client::{Client, TxnOptions};
 use rutile_expr::ExecutionStage;
+use rutile_proto::ids::Timestamp;
 use tokio_util::sync::CancellationToken;
 
 use self::active_changes::{ActiveChanges, ChangeGuard};

@@ -24,8 +24,9 @@ use std::time::{Duration, Instant};
 
 use futures::future::BoxFuture;
 use rutile_base::clock;
-use rutile_client::{Client, LeaseId, Timestamp, TxnMode, TxnOptions};
+use rutile_client::{Client, TxnMode, TxnOptions};
 use rutile_expr::{ExecutionStage, StageGuard, SystemZone};
+use rutile_proto::ids::{LeaseId, Timestamp};
 use rutile_proto::release::Release;
 use tokio::sync::watch;
 

@@ -439,8 +439,9 @@ fn truncate_value(value: Datum) -> Datum {
 #[cfg(test)]
 mod tests {
     use rutile_base::MemoryTracker;
-    use rutile_client::{KvPair, Timestamp};
+    use rutile_client::KvPair;
     use rutile_expr::types::FieldType;
+    use rutile_proto::ids::Timestamp;
 
     use super::super::store::StoredStats;
     use super::*;

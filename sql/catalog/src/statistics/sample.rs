@@ -12,7 +12,9 @@ use bytes::Bytes;
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 use rutile_base::{MemoryTracker, Reservation};
-use rutile_client::{Client, KeyRange, KvPair, ScanOptions, Snapshot, Timestamp};
+use rutile_client::{Client, KvPair, ScanOptions, Snapshot};
+use rutile_proto::ids::Timestamp;
+use rutile_proto::key::KeyRange;
 
 use super::distinct::{SampledCells, estimate_ndv};
 use super::model::SAMPLE_ROWS_MAX;

@@ -14,9 +14,11 @@ use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
 
 use bytes::Bytes;
-use rutile_client::{Client, KeyRange, ScanOptions, Snapshot, Timestamp, Transaction, TxnMode, TxnOptions};
+use rutile_client::{Client, ScanOptions, Snapshot, Transaction, TxnMode, TxnOptions};
 use rutile_expr::types::{Datum, Decimal, Duration, Time};
 use rutile_proto::codec;
+use rutile_proto::ids::Timestamp;
+use rutile_proto::key::KeyRange;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 

@@ -7,8 +7,9 @@ use std::collections::VecDeque;
 
 use bytes::Bytes;
 use futures::future::try_join_all;
-use rutile_client::{Client, KeyRange, KvPair};
+use rutile_client::{Client, KvPair};
 use rutile_error::Result;
+use rutile_proto::key::KeyRange;
 use rutile_proto::kvrpcpb::SampleRowsRequest;
 
 use super::model::SAMPLE_ROWS_MAX;

@@ -11,9 +11,10 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use rutile_client::{KeyRange, KvPair, Transaction};
+use rutile_client::{KvPair, Transaction};
 use rutile_error::{Error, Result};
 use rutile_expr::vector::kernel;
+use rutile_proto::key::KeyRange;
 
 use super::directory::PartitionId;
 use crate::model::{IndexInfo, TableInfo};

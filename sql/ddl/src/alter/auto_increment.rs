@@ -5,7 +5,8 @@
 //! that shows the target.
 
 use bytes::Bytes;
-use rutile_client::{KeyRange, ScanOptions};
+use rutile_client::ScanOptions;
+use rutile_proto::key::KeyRange;
 
 use rutile_catalog::auto_id;
 use rutile_catalog::model::{AutoRandom, ColumnInfo, TableInfo};

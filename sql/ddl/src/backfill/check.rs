@@ -7,8 +7,9 @@ use bytes::Bytes;
 use futures::StreamExt;
 use futures::future::try_join_all;
 use futures::stream::FuturesUnordered;
-use rutile_client::{Client, KeyRange, ReadView, ScanOptions, Snapshot, TxnMode, TxnOptions};
+use rutile_client::{Client, ReadView, ScanOptions, Snapshot, TxnMode, TxnOptions};
 use rutile_expr::EvalContext;
+use rutile_proto::key::KeyRange;
 
 use super::PendingUniqueCheck;
 use rutile_catalog::model::{IndexInfo, TableInfo};

@@ -28,7 +28,9 @@ use bytes::Bytes;
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use rutile_base::Reservation;
-use rutile_client::{Client, CoprStream, KeyRange, KvPair, ReadView, ScanOptions, Snapshot, Timestamp};
+use rutile_client::{Client, CoprStream, KvPair, ReadView, ScanOptions, Snapshot};
+use rutile_proto::ids::Timestamp;
+use rutile_proto::key::KeyRange;
 
 use self::scan::EntryEncoder;
 use self::splitter::{RangeSize, RangeSplitter};

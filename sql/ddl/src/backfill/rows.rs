@@ -9,8 +9,9 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use rutile_client::{KeyRange, KvPair, ScanOptions, TxnMode, TxnOptions};
+use rutile_client::{KvPair, ScanOptions, TxnMode, TxnOptions};
 use rutile_expr::types::Datum;
+use rutile_proto::key::KeyRange;
 
 use crate::job::progress::ProgressTracker;
 use rutile_catalog::model::{IndexId, IndexInfo, TableInfo};

@@ -4,7 +4,8 @@
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use rutile_client::{Client, KeyRange};
+use rutile_client::Client;
+use rutile_proto::key::KeyRange;
 
 use crate::job::progress::ProgressTracker;
 use rutile_error::Result;

@@ -8,7 +8,9 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use rutile_client::{Client, KeyRange, Timestamp, TxnOptions};
+use rutile_client::{Client, TxnOptions};
+use rutile_proto::ids::Timestamp;
+use rutile_proto::key::KeyRange;
 use tokio::task::JoinHandle;
 
 use super::{IngestBackfill, indexes_by_id};

@@ -5,7 +5,8 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use futures::future::BoxFuture;
-use rutile_client::{Timestamp, TxnMode, TxnOptions};
+use rutile_client::{TxnMode, TxnOptions};
+use rutile_proto::ids::Timestamp;
 use tokio_util::sync::CancellationToken;
 
 use super::context::JobHost;

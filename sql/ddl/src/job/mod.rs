@@ -24,8 +24,9 @@ mod withdrawals;
 use std::sync::Arc;
 use std::time::Duration;
 
-use rutile_client::{Client, ScanOptions, Timestamp};
+use rutile_client::{Client, ScanOptions};
 use rutile_expr::context::WarningLevel;
+use rutile_proto::ids::Timestamp;
 use tokio::task::JoinHandle;
 
 use rutile_catalog::metadata_lock::{LockMode, LockRequest};

@@ -3,7 +3,8 @@
 
 use std::time::Duration;
 
-use rutile_client::{Client, LockOptions, Timestamp, Transaction, TxnMode, TxnOptions};
+use rutile_client::{Client, LockOptions, Transaction, TxnMode, TxnOptions};
+use rutile_proto::ids::Timestamp;
 
 use super::progress::ProgressTracker;
 use rutile_catalog::meta;

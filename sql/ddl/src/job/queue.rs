@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
-use rutile_client::Timestamp;
+use rutile_proto::ids::Timestamp;
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 

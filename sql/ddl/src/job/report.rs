@@ -4,7 +4,7 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use rutile_client::Timestamp;
+use rutile_proto::ids::Timestamp;
 
 use super::context::JobHost;
 use super::ownership::JobOwnership;

@@ -4,9 +4,10 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use rutile_client::{Timestamp, TxnOptions};
+use rutile_client::TxnOptions;
 use rutile_expr::ExecutionStage;
 use rutile_expr::context::Warning;
+use rutile_proto::ids::Timestamp;
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 

@@ -1,6 +1,7 @@
 //! Validates existing rows against foreign keys that are being added. All writers already enforce the keys.
 
-use rutile_client::{KeyRange, ScanOptions, Snapshot};
+use rutile_client::{ScanOptions, Snapshot};
+use rutile_proto::key::KeyRange;
 
 use super::progress::ProgressTracker;
 use rutile_catalog::model::{InfoSchema, TableId, TableInfo};

@@ -10,11 +10,12 @@ use std::collections::HashMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use rutile_client::{KeyRange, KvPair, ScanOptions, Snapshot, Transaction, TxnOptions};
+use rutile_client::{KvPair, ScanOptions, Snapshot, Transaction, TxnOptions};
 use rutile_expr::convert::assignment;
 use rutile_expr::types::field_type::Family;
 use rutile_expr::types::{Collation, Datum, FieldType, MysqlType, format};
 use rutile_expr::{EvalContext, EvalInput, Expr, OnBadValue, SqlMode, ValueCharge, Volatility, convert};
+use rutile_proto::key::KeyRange;
 
 use rutile_catalog::auto_id;
 use rutile_catalog::model::{ColumnDefault, ColumnInfo, HandleKind, TableInfo};

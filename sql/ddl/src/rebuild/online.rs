@@ -21,7 +21,9 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::stream::FuturesUnordered;
 use futures::{StreamExt, TryStreamExt};
-use rutile_client::{KeyRange, KvPair, ScanOptions, Snapshot, Timestamp, TxnMode, TxnOptions};
+use rutile_client::{KvPair, ScanOptions, Snapshot, TxnMode, TxnOptions};
+use rutile_proto::ids::Timestamp;
+use rutile_proto::key::KeyRange;
 
 use rutile_catalog::model::{HandleKind, TableId, TableInfo};
 use rutile_catalog::table::{index, row};

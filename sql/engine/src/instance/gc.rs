@@ -20,8 +20,9 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use futures::future::BoxFuture;
+use rutile_client::Client;
 use rutile_client::pd_client::GcStatus;
-use rutile_client::{Client, Timestamp};
+use rutile_proto::ids::Timestamp;
 use tokio_util::sync::CancellationToken;
 
 use super::Instance;

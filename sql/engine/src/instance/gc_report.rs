@@ -9,10 +9,11 @@ use rutile_backup::LastBackup;
 use rutile_catalog::ClusterTask;
 use rutile_catalog::meta::prepared;
 use rutile_catalog::peers::Peers;
-use rutile_client::{Client, Timestamp};
+use rutile_client::Client;
 use rutile_error::Result;
 use rutile_error::panic::catch_panic;
 use rutile_health::{Finding, Severity, checks};
+use rutile_proto::ids::Timestamp;
 use tokio::time::timeout;
 
 use super::Instance;

@@ -15,10 +15,10 @@ use rutile_catalog::model::{TableInfo, TableKind};
 use rutile_catalog::schema_use::{SchemaPin, TouchedTables};
 use rutile_catalog::service::SchemaLease;
 use rutile_catalog::{Catalog, gc};
-use rutile_client::Timestamp;
 use rutile_error::{Error, Result};
 use rutile_executor::context::{Output, ResultRows, StatementContext};
 use rutile_planner::plan::{Plan, PlanProperties};
+use rutile_proto::ids::Timestamp;
 
 use super::Runner;
 

@@ -14,9 +14,11 @@
 use rutile_catalog::meta::replica::ReplicaAccess;
 use rutile_catalog::model::InfoSchema;
 use rutile_catalog::model::replica::{BinlogPosition, POSITION_VARIABLE};
-use rutile_client::{KeyRange, Timestamp, Transaction};
+use rutile_client::Transaction;
 use rutile_error::{Error, Result};
 use rutile_planner::plan::{Plan, TableUse};
+use rutile_proto::ids::Timestamp;
+use rutile_proto::key::KeyRange;
 use rutile_proto::reserved;
 
 use super::{Frame, Identity};

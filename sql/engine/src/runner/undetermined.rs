@@ -6,7 +6,7 @@
 
 use std::time::Duration;
 
-use rutile_client::Timestamp;
+use rutile_proto::ids::Timestamp;
 
 use crate::instance::Instance;
 

@@ -1,8 +1,8 @@
 //! ADMIN SHOW DDL JOBS: running DDL jobs and the most recently finished ones. The leading columns match
 //! TiDB's.
 
-use rutile_client::Timestamp;
 use rutile_expr::types::{Datum, FieldType};
+use rutile_proto::ids::Timestamp;
 
 use super::result::ShowResult;
 use rutile_catalog::meta;

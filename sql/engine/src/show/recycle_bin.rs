@@ -1,8 +1,8 @@
 //! SHOW RECYCLEBIN.
 
-use rutile_client::Timestamp;
 use rutile_client::clock::wall_ms;
 use rutile_expr::types::{Datum, FieldType};
+use rutile_proto::ids::Timestamp;
 
 use super::result::ShowResult;
 use rutile_catalog::meta::recycle_bin::BinEntry;

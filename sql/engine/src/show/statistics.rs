@@ -52,7 +52,10 @@ fn analyze_time(stats: &TableStats, ctx: &StatementContext) -> Datum {
     if stats.is_pseudo() {
         Datum::Null
     } else {
-        datetime_from_ms(rutile_client::clock::wall_ms(rutile_client::Timestamp(stats.version)) as i64, ctx)
+        datetime_from_ms(
+            rutile_client::clock::wall_ms(rutile_proto::ids::Timestamp(stats.version)) as i64,
+            ctx,
+        )
     }
 }
 

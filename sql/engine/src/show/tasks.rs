@@ -2,8 +2,9 @@
 
 use std::time::Duration;
 
-use rutile_client::{Timestamp, clock};
+use rutile_client::clock;
 use rutile_expr::types::Datum;
+use rutile_proto::ids::Timestamp;
 
 use super::result::ShowResult;
 use rutile_backup::task::BackupTask;

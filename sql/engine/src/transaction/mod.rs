@@ -7,8 +7,9 @@ pub(crate) mod xa;
 use std::sync::Arc;
 
 use rutile_base::{MemoryTracker, Reservation};
-use rutile_client::{Client, ReadFrom, Savepoint, SpillConfig, Timestamp, Transaction, TxnMode, TxnOptions};
+use rutile_client::{Client, ReadFrom, Savepoint, SpillConfig, Transaction, TxnMode, TxnOptions};
 use rutile_expr::EvalContext;
+use rutile_proto::ids::Timestamp;
 use tokio::sync::OnceCell;
 use tokio_util::sync::CancellationToken;
 

@@ -22,8 +22,9 @@ use std::time::Duration;
 use bytes::Bytes;
 use dashmap::DashSet;
 use rutile_client::{
-    Client, CommitGate, PreparedTransaction, PrivateWrites, SpillConfig, Timestamp, Transaction, TxnOptions,
+    Client, CommitGate, PreparedTransaction, PrivateWrites, SpillConfig, Transaction, TxnOptions,
 };
+use rutile_proto::ids::Timestamp;
 use serde::{Deserialize, Serialize};
 use tokio_util::sync::CancellationToken;
 

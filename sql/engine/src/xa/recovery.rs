@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use futures::future::BoxFuture;
-use rutile_client::Timestamp;
+use rutile_proto::ids::Timestamp;
 
 use super::XaManager;
 use rutile_catalog::meta::prepared::{self, BranchState};

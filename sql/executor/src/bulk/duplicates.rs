@@ -5,9 +5,9 @@ use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 
 use bytes::{Buf, Bytes};
-use rutile_client::KeyRange;
 use rutile_client::spill::{SpillConfig, SpillMap, range_after};
 use rutile_expr::EvalContext;
+use rutile_proto::key::KeyRange;
 
 use super::load::split_row_number;
 use super::sort::{MergeIterator, SortedSource};

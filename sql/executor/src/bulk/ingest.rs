@@ -4,7 +4,8 @@ use futures::StreamExt;
 use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
 use rutile_base::{Reservation, cpu};
-use rutile_client::{KvPair, Timestamp};
+use rutile_client::KvPair;
+use rutile_proto::ids::Timestamp;
 use rutile_proto::kvrpcpb::CommandPri;
 use tokio::sync::mpsc;
 

@@ -15,10 +15,11 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use futures::{StreamExt, TryStreamExt};
 use rutile_base::{Reservation, cpu};
-use rutile_client::{KvPair, ScanOptions, Snapshot, Timestamp, Transaction, TxnScanner};
+use rutile_client::{KvPair, ScanOptions, Snapshot, Transaction, TxnScanner};
 use rutile_expr::EvalContext;
 use rutile_expr::types::Datum;
 use rutile_proto::codec;
+use rutile_proto::ids::Timestamp;
 use tokio::task::JoinHandle;
 
 use super::duplicates::{Duplicates, RowNumbers};

@@ -5,9 +5,10 @@ use std::sync::{Arc, OnceLock};
 use parking_lot::Mutex;
 use rutile_base::MemoryBudget;
 use rutile_client::{
-    Client, ExpectedReads, KeyRange, ReadFrom, ReadView, SpillConfig, Timestamp, Transaction, TxnMode,
-    TxnOptions,
+    Client, ExpectedReads, ReadFrom, ReadView, SpillConfig, Transaction, TxnMode, TxnOptions,
 };
+use rutile_proto::ids::Timestamp;
+use rutile_proto::key::KeyRange;
 use tokio::sync::OnceCell;
 
 use rutile_catalog::model::TableId;

@@ -14,9 +14,7 @@ use rutile_catalog::model::ttl::is_expired;
 use rutile_catalog::model::{ColumnInfo, TableInfo};
 use rutile_catalog::table::constraint::RowContext;
 use rutile_catalog::table::{constraint, row};
-use rutile_client::{
-    AbsentKey, Client, CoprRequest, KeyRange, LockOptions, LockWait, ReadView, ScanOptions, Snapshot,
-};
+use rutile_client::{AbsentKey, Client, CoprRequest, LockOptions, LockWait, ReadView, ScanOptions, Snapshot};
 use rutile_error::{Error, Result};
 use rutile_expr::array::DatumReader;
 use rutile_expr::row::RowView;
@@ -26,6 +24,7 @@ use rutile_expr::{Datum, EvalContext, Expr, FieldType, Time, registry};
 use rutile_planner::plan::dml::ExpiredRows;
 use rutile_planner::plan::logical::row_key_type;
 use rutile_proto::copr;
+use rutile_proto::key::KeyRange;
 
 use crate::operator::ExecContext;
 use crate::writer::TableWriter;

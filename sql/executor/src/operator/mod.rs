@@ -25,10 +25,11 @@ use arrow::record_batch::RecordBatch;
 use datafusion_execution::TaskContext;
 use futures::StreamExt;
 use futures::stream::BoxStream;
-use rutile_client::{ReadView, Timestamp};
+use rutile_client::ReadView;
 use rutile_expr::operator as datafusion;
 use rutile_expr::types::Datum;
 use rutile_expr::{EvalContext, Expr};
+use rutile_proto::ids::Timestamp;
 
 use crate::context::{IsolationLevel, MemorySlot, StatementContext};
 use rutile_catalog::model::TableId;

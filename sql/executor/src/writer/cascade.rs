@@ -19,8 +19,9 @@ use std::collections::HashSet;
 use ahash::AHashSet;
 use bytes::Bytes;
 use futures::future::BoxFuture;
-use rutile_client::{KeyRange, LockScanOptions, LockScanner, LockWait, LockedPair, ScanOptions, TxnMode};
+use rutile_client::{LockScanOptions, LockScanner, LockWait, LockedPair, ScanOptions, TxnMode};
 use rutile_expr::types::Datum;
+use rutile_proto::key::KeyRange;
 
 use super::{KeyMode, TableWriter, is_row_error, violation_of};
 use crate::context::StatementContext;

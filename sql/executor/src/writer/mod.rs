@@ -874,7 +874,7 @@ async fn decode_duplicate_error(
     let Some(table) = schema.physical_table(TableId(id)) else { return Ok(None) };
     let value = match buffered_value(key) {
         Some(value) => value,
-        None => match client.snapshot(rutile_client::Timestamp::MAX).get(key).await? {
+        None => match client.snapshot(rutile_proto::ids::Timestamp::MAX).get(key).await? {
             Some(value) => value,
             None => return Ok(None),
         },

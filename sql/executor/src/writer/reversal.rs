@@ -22,12 +22,13 @@ use rutile_catalog::model::{ColumnInfo, DatabaseInfo, TableId, TableInfo};
 use rutile_catalog::table::foreign_key::ParentChange;
 use rutile_catalog::table::row::{Handle, Row};
 use rutile_catalog::table::{constraint, row};
+use rutile_client::KeyChange;
 use rutile_client::spill::{SpillConfig, SpillMap, range_after};
-use rutile_client::{KeyChange, KeyRange};
 use rutile_error::{Error, Result};
 use rutile_expr::EvalContext;
 use rutile_expr::types::format::to_text;
 use rutile_expr::types::{Datum, MysqlType};
+use rutile_proto::key::KeyRange;
 use rutile_proto::kvrpcpb::FeedChange;
 
 use super::{KeyMode, TableWriter, has_same_values};

@@ -4,7 +4,8 @@ use std::time::Duration;
 
 use anyhow::{Result, ensure};
 use rand::RngCore;
-use rutile_client::{Client, KeyRange, TxnOptions};
+use rutile_client::{Client, TxnOptions};
+use rutile_proto::key::KeyRange;
 use rutile_tests::cluster::Cluster;
 use rutile_tests::process::ServerProcess;
 use rutile_tests::wait::wait_until;

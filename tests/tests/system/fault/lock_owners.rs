@@ -9,7 +9,7 @@ use futures::future::{join_all, try_join_all};
 use mysql_async::Conn;
 use mysql_async::prelude::Queryable;
 use nix::sys::signal::Signal;
-use rutile_client::KeyRange;
+use rutile_proto::key::KeyRange;
 use rutile_proto::kvrpcpb::update_locks_request::Action;
 use rutile_proto::kvrpcpb::{TxnHeartBeatRequest, UpdateLocksRequest};
 use rutile_proto::tikvpb::tikv_client::TikvClient;

@@ -10,7 +10,8 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, ensure};
 use nix::sys::signal::Signal;
-use rutile_client::{KeyRange, ScanOptions};
+use rutile_client::ScanOptions;
+use rutile_proto::key::KeyRange;
 use rutile_proto::release::Release;
 use rutile_tests::cluster::Cluster;
 use rutile_tests::limiter::{Permit, Weight};

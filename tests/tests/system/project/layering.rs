@@ -39,7 +39,7 @@ const LAYERS: &[(&str, &str)] = &[
     (
         "sql/server",
         "auth backup base binlog catalog client ddl engine error executor expr health monitor net parser \
-         planner",
+         planner proto",
     ),
     ("console", "auth backup base binlog catalog client engine error health monitor net proto server"),
     ("tools/import", "expr mariadb parser transfer"),

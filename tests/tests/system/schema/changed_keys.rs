@@ -4,7 +4,9 @@ use std::collections::BTreeSet;
 
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
-use rutile_client::{Client, KeyRange, LockOptions, ScanOptions, Timestamp, TxnOptions};
+use rutile_client::{Client, LockOptions, ScanOptions, TxnOptions};
+use rutile_proto::ids::Timestamp;
+use rutile_proto::key::KeyRange;
 use rutile_tests::cluster::Cluster;
 
 use super::*;

@@ -1,7 +1,8 @@
 //! The step that shows a new definition or gives a table new IDs, beside the transactions that it must wait for.
 
 use mysql_async::Error::Server;
-use rutile_client::{Client, KeyRange, ScanOptions, TxnOptions};
+use rutile_client::{Client, ScanOptions, TxnOptions};
+use rutile_proto::key::KeyRange;
 use rutile_tests::process::connect;
 use tokio::task::JoinHandle;
 

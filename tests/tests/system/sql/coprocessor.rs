@@ -92,7 +92,7 @@ async fn row_key_prefix(client: &Client, rows_min: usize) -> Result<Vec<u8>> {
         let mut prefix = b"t".to_vec();
         codec::encode_i64(&mut prefix, id);
         prefix.extend_from_slice(b"_r");
-        let mut scanner = snapshot.scan(rutile_client::KeyRange::prefix(&prefix), Default::default());
+        let mut scanner = snapshot.scan(rutile_proto::key::KeyRange::prefix(&prefix), Default::default());
         let mut rows = 0;
         while rows < rows_min
             && let Some(page) = scanner.next_page().await?
@@ -200,7 +200,7 @@ async fn store_follows_index_entries_to_rows_in_other_regions() -> Result<()> {
     let snapshot = client.snapshot(client.timestamp().await?);
     conn.query_drop("UPDATE c.t SET v = -1 WHERE id % 7 = 0").await?;
 
-    let entries = rutile_client::KeyRange::prefix(&[&prefix[..prefix.len() - 1], b"i"].concat());
+    let entries = rutile_proto::key::KeyRange::prefix(&[&prefix[..prefix.len() - 1], b"i"].concat());
     let part = row_lookup::Part { value_len: Some(8), descending: false };
     let deadline = Instant::now() + Duration::from_secs(60);
     let rows = loop {
@@ -213,7 +213,7 @@ async fn store_follows_index_entries_to_rows_in_other_regions() -> Result<()> {
         }
         // A region that is new may have no lease yet.
         ensure!(Instant::now() < deadline, "only {} rows came with their entries", rows.len());
-        snapshot.scan(rutile_client::KeyRange::prefix(&prefix), Default::default()).collect().await?;
+        snapshot.scan(rutile_proto::key::KeyRange::prefix(&prefix), Default::default()).collect().await?;
     };
     for (row, id) in rows.into_iter().zip(ids) {
         ensure!(row.key == split_key(&prefix, id), "the row of {id} is out of place");
@@ -235,7 +235,7 @@ async fn store_follows_unique_entries_to_the_rows_of_the_snapshot() -> Result<()
     let snapshot = client.snapshot(client.timestamp().await?);
     conn.query_drop("UPDATE c.t SET v = 1").await?;
 
-    let index = rutile_client::KeyRange::prefix(&[&prefix[..prefix.len() - 1], b"i"].concat());
+    let index = rutile_proto::key::KeyRange::prefix(&[&prefix[..prefix.len() - 1], b"i"].concat());
     let entry = snapshot.scan(index, Default::default()).collect().await?.swap_remove(7);
     let view = rutile_client::ReadView::from(snapshot.clone());
     let found = view.batch_get_with_rows(vec![entry.key.clone()]).await?;

@@ -2,7 +2,8 @@
 
 use anyhow::{Context, Result, ensure};
 use mysql_async::prelude::Queryable;
-use rutile_client::{Client, KeyRange};
+use rutile_client::Client;
+use rutile_proto::key::KeyRange;
 use rutile_proto::kvrpcpb::{CommitRequest, Mutation, PrewriteRequest, ScanLockRequest};
 use rutile_proto::tikvpb::tikv_client::TikvClient;
 use rutile_tests::process::Playground;

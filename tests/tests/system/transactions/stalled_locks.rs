@@ -6,9 +6,10 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use bytes::Bytes;
 use rutile_client::{
-    ChangeFeed, Client, Error, FeedEvent, FeedOptions, KeyRange, LockOptions, LockWait, Timestamp, TxnMode,
-    TxnOptions,
+    ChangeFeed, Client, Error, FeedEvent, FeedOptions, LockOptions, LockWait, TxnMode, TxnOptions,
 };
+use rutile_proto::ids::Timestamp;
+use rutile_proto::key::KeyRange;
 use rutile_proto::kvrpcpb::prewrite_request::PessimisticAction;
 use rutile_proto::kvrpcpb::{CommitRequest, Mutation, PrewriteRequest};
 use rutile_proto::tikvpb::tikv_client::TikvClient;

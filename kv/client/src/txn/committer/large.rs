@@ -19,7 +19,7 @@ use futures::stream::FuturesUnordered;
 use parking_lot::Mutex;
 use rutile_base::cpu;
 use rutile_proto::ids::Timestamp;
-use rutile_proto::key::txn_pd_key;
+use rutile_proto::key::{KeyRange, txn_pd_key};
 use rutile_proto::kvrpcpb::Op;
 use tokio::runtime::{Handle, RuntimeFlavor};
 use tokio::task::JoinSet;
@@ -36,7 +36,7 @@ use crate::txn::mutations::{LargeWrites, TxnMutation};
 use crate::txn::read_set::ReadValidator;
 use crate::txn::spilling::SharedProgress;
 use crate::txn::transaction::TxnState;
-use crate::txn::{KeyRange, Transaction, TxnMode, TxnPhase};
+use crate::txn::{Transaction, TxnMode, TxnPhase};
 
 /// Maximum number of chunks whose requests are in flight.
 const PARALLEL_CHUNKS: usize = 4;

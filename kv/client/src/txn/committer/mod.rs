@@ -27,6 +27,7 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use rutile_proto::codec;
 use rutile_proto::ids::{GrantId, Timestamp};
+use rutile_proto::key::KeyRange;
 use rutile_proto::kvrpcpb::prewrite_request::{ForUpdateTsConstraint, PessimisticAction};
 use rutile_proto::kvrpcpb::{
     BatchRollbackRequest, CommitRequest, Context, DiskFullOpt, KeyError, LockInfo, Mutation, PendingVersion,
@@ -51,7 +52,7 @@ use crate::txn::mutations::TxnMutation;
 use crate::txn::read_set::ReadValidator;
 use crate::txn::resolver::{ResolveScope, flatten_shared_locks, key_is_locked, resolve_request};
 use crate::txn::transaction::TxnState;
-use crate::txn::{KeyRange, Transaction, TxnCore, TxnMode};
+use crate::txn::{Transaction, TxnCore, TxnMode};
 
 /// Maximum size of the keys and values of a single-region transaction that is sent to Rutile's stores as one
 /// request, and so can use 1PC. The `INSERT` statements of a dump fit.

@@ -3,9 +3,10 @@
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use bytes::Bytes;
+use rutile_proto::key::KeyRange;
 use rutile_proto::kvrpcpb::{LockReadRequest, LockReadResponse, WaitForEntry};
 
-use crate::txn::{KeyRange, Transaction, TxnMode};
+use crate::txn::{Transaction, TxnMode};
 
 /// Statistics of the lock waits of a client's transactions. TiKV does not report waits.
 #[derive(Debug, Default)]

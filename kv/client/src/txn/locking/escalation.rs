@@ -12,12 +12,13 @@
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use rutile_proto::ids::Timestamp;
+use rutile_proto::key::KeyRange;
 
 use super::held::{HeldLocks, RangeSlot};
 use super::scanner::try_lock_range;
 use super::update::PARALLEL_REQUESTS;
 use crate::error::{Error, Result};
-use crate::txn::{KeyRange, Transaction};
+use crate::txn::Transaction;
 
 /// Maximum number of locks that one lock replaces.
 const GROUP_LOCKS_MAX: usize = 64;

@@ -11,6 +11,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use rutile_proto::codec;
 use rutile_proto::ids::Timestamp;
+use rutile_proto::key::KeyRange;
 use rutile_proto::kvrpcpb::lock_read_request::{AbsentKey, OnConflict};
 use rutile_proto::kvrpcpb::lock_read_response::Entry;
 use rutile_proto::kvrpcpb::{
@@ -26,7 +27,7 @@ use crate::batch;
 use crate::error::{Error, Result, from_key_error};
 use crate::region_cache::Region;
 use crate::sender::SendOutcome;
-use crate::txn::{KeyRange, Snapshot, Transaction};
+use crate::txn::{Snapshot, Transaction};
 
 /// Emulates a `LockRead` of keys that are either all new or all held with the same timestamp. Also returns the
 /// properties that the new locks have in common.

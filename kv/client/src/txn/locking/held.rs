@@ -12,6 +12,7 @@ use bytes::{Buf, BufMut, Bytes};
 use futures::future::{BoxFuture, Shared};
 use parking_lot::Mutex;
 use rutile_proto::ids::{GrantId, Timestamp};
+use rutile_proto::key::KeyRange;
 use rutile_proto::kvrpcpb::RangeLock;
 use tokio::task::AbortHandle;
 
@@ -19,7 +20,6 @@ use super::escalation::Escalations;
 use super::update::{LockOwner, LockSet};
 use crate::error::Result;
 use crate::spill::{Merged, Record, RunSet, SpillConfig, SpillMap, range_after};
-use crate::txn::KeyRange;
 use crate::txn::heartbeat::{LOCK_TTL_MS, keep_alive};
 use crate::txn::membuffer::MemBuffer;
 use crate::txn::read_set::{RangeRead, ScanFilter};

@@ -18,6 +18,7 @@ use futures::channel::oneshot;
 use futures::future::Shared;
 use rutile_proto::codec;
 use rutile_proto::ids::{GrantId, Timestamp};
+use rutile_proto::key::KeyRange;
 use rutile_proto::kvrpcpb::lock_read_request::{self, OnConflict};
 use rutile_proto::kvrpcpb::{LockInfo, LockReadRequest, LockReadResponse, RangeLock};
 
@@ -32,7 +33,7 @@ use crate::batch;
 use crate::error::{Error, Result, from_key_error};
 use crate::region_cache::Region;
 use crate::sender::SendOutcome;
-use crate::txn::{KeyRange, Transaction};
+use crate::txn::Transaction;
 
 /// Maximum number of keys in a round.
 const WINDOW_MAX: usize = 4 * batch::KEYS_MAX;

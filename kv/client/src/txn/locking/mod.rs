@@ -33,6 +33,7 @@ use bytes::Bytes;
 use futures::future::BoxFuture;
 use rutile_proto::codec;
 use rutile_proto::ids::{StoreId, Timestamp};
+use rutile_proto::key::KeyRange;
 use rutile_proto::kvrpcpb::LockReadRequest;
 
 pub(crate) use self::diagnostics::LastRequest;
@@ -46,7 +47,7 @@ use self::tentative::Tentative;
 pub(crate) use self::update::{LockOwner, LockSet};
 use crate::error::{Error, Result, would_wait};
 use crate::txn::transaction::TxnState;
-use crate::txn::{KeyRange, Savepoint, Snapshot, Transaction, TxnMode, TxnPhase};
+use crate::txn::{Savepoint, Snapshot, Transaction, TxnMode, TxnPhase};
 
 /// Number of writes and locks below which transactions are equally cheap to roll back.
 const WEIGHT_MIN: usize = 1024;

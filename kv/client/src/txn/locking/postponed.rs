@@ -14,11 +14,12 @@ use std::ops::Range;
 
 use bytes::Bytes;
 use futures::future::BoxFuture;
+use rutile_proto::key::KeyRange;
 
 use super::LockWait;
 use crate::error::Result;
 use crate::spill::{SpillMap, range_after};
-use crate::txn::{KeyRange, Transaction};
+use crate::txn::Transaction;
 
 /// Maximum number of keys that are read and locked in one step.
 const STEP_KEYS_MAX: usize = 32_768;

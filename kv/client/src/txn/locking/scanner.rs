@@ -7,6 +7,7 @@ use bytes::Bytes;
 use futures::future::BoxFuture;
 use rutile_proto::codec;
 use rutile_proto::ids::Timestamp;
+use rutile_proto::key::KeyRange;
 use rutile_proto::kvrpcpb::lock_read_request::{OnConflict, Scan};
 use rutile_proto::kvrpcpb::{LockInfo, RangeLock};
 use rutile_proto::lock::is_of_large_txn;
@@ -20,7 +21,7 @@ use super::{AbsentKey, LockOptions, LockWait, fallback};
 use crate::backoff::Backoff;
 use crate::error::{Error, Result, from_key_error};
 use crate::sender::SendOutcome;
-use crate::txn::{KeyRange, KvPair, ScanFilter, ScanOptions, Snapshot, Transaction, TxnMode};
+use crate::txn::{KvPair, ScanFilter, ScanOptions, Snapshot, Transaction, TxnMode};
 
 /// Maximum number of keys per request.
 const REQUEST_KEYS_MAX: usize = 4096;

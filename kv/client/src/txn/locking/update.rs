@@ -8,7 +8,7 @@ use bytes::Bytes;
 use futures::future::BoxFuture;
 use rutile_proto::codec;
 use rutile_proto::ids::{GrantId, Timestamp};
-use rutile_proto::key::txn_pd_key;
+use rutile_proto::key::{KeyRange, txn_pd_key};
 use rutile_proto::kvrpcpb::update_locks_request::Action;
 use rutile_proto::kvrpcpb::{PendingVersion, PessimisticRollbackRequest, RangeLock, UpdateLocksRequest};
 
@@ -19,8 +19,8 @@ use crate::batch;
 use crate::error::{Error, Result, from_key_error};
 use crate::region_cache::Region;
 use crate::sender::SendOutcome;
+use crate::txn::TxnCore;
 use crate::txn::heartbeat::LOCK_TTL_MS;
-use crate::txn::{KeyRange, TxnCore};
 
 /// Maximum number of concurrent requests of one operation.
 pub(super) const PARALLEL_REQUESTS: usize = 32;

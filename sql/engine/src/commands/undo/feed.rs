@@ -15,10 +15,12 @@ use rutile_catalog::meta::replica::PROGRESS_KEY;
 use rutile_catalog::model::{CatalogChange, DatabaseInfo, InfoSchema, TableEntry, TableId, TableInfo};
 use rutile_catalog::table::row;
 use rutile_catalog::{gc, meta};
-use rutile_client::{ChangeFeed, FeedEvent, FeedOptions, KeyChange, KeyRange, Snapshot, Timestamp};
+use rutile_client::{ChangeFeed, FeedEvent, FeedOptions, KeyChange, Snapshot};
 use rutile_error::{Error, Result};
 use rutile_executor::context::StatementContext;
 use rutile_executor::writer::reversal::{ChangeCounts, ChangedRows, ChangedTable, Obstacle, Reversal};
+use rutile_proto::ids::Timestamp;
+use rutile_proto::key::KeyRange;
 use rutile_proto::reserved;
 
 use crate::instance::Instance;

@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use rutile_catalog::history::format_timestamp;
 use rutile_catalog::model::TableKind;
-use rutile_client::{SpillConfig, Timestamp, TxnMode, TxnOptions};
+use rutile_client::{SpillConfig, TxnMode, TxnOptions};
 use rutile_error::{Error, Result};
 use rutile_executor::context::{IsolationLevel, StatementContext, StatementTxn};
 use rutile_executor::system_tables::{opt_string, string, uint};
@@ -17,6 +17,7 @@ use rutile_executor::writer::reversal::{Obstacle, Reversal};
 use rutile_expr::types::Datum;
 use rutile_parser::ast::{Expr, ObjectName, Undo};
 use rutile_planner::binder::bind_all_rules;
+use rutile_proto::ids::Timestamp;
 
 use super::{Caller, QueryResult, history};
 use crate::runner::{Frame, StatementRequest};

@@ -14,7 +14,9 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use dashmap::DashMap;
-use rutile_client::{KeyRange, ScanOptions, Timestamp, TxnOptions};
+use rutile_client::{ScanOptions, TxnOptions};
+use rutile_proto::ids::Timestamp;
+use rutile_proto::key::KeyRange;
 use tokio::sync::{Mutex, Notify};
 
 use self::queue::QueueEntry;

@@ -10,7 +10,8 @@ use arrow::datatypes::SchemaRef;
 use arrow::record_batch::RecordBatch;
 use bytes::Bytes;
 use futures::{StreamExt, TryStreamExt};
-use rutile_client::{CoprRequest, KeyRange, KvPair, ReadView, ScanOptions};
+use rutile_client::{CoprRequest, KvPair, ReadView, ScanOptions};
+use rutile_proto::key::KeyRange;
 
 use super::gather;
 use crate::operator::small_input::{self, Buffered};

@@ -8,11 +8,12 @@ use arrow::datatypes::SchemaRef;
 use arrow::record_batch::RecordBatch;
 use futures::{StreamExt, TryStreamExt};
 use prost::Message;
-use rutile_client::{CoprRequest, CoprStream, KeyRange, ReadView};
+use rutile_client::{CoprRequest, CoprStream, ReadView};
 use rutile_expr::store_plan::scan::{PREFIX_LEN, ScanSpec};
 use rutile_expr::store_plan::{StorePlan, StoreStep, can_push_down, wire};
 use rutile_expr::{Expr, IoTarget, Warnings};
 use rutile_proto::copr;
+use rutile_proto::key::KeyRange;
 
 use super::row_batch::{entries_spec, rows_spec};
 use super::{io_counts, key_ranges, partitions, reader};

@@ -11,9 +11,10 @@ use arrow::array::AsArray;
 use arrow::record_batch::RecordBatch;
 use bytes::Bytes;
 use futures::{StreamExt, TryStreamExt};
-use rutile_client::{KeyRange, ReadView};
+use rutile_client::ReadView;
 use rutile_expr::store_plan::{StorePlan, StoreStep};
 use rutile_expr::{Expr, index_key};
+use rutile_proto::key::KeyRange;
 use rutile_proto::kvrpcpb::{RowLookup, row_lookup};
 
 use super::key_ranges::SpatialSearch;

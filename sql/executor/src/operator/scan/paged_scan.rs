@@ -2,7 +2,8 @@
 
 use std::collections::VecDeque;
 
-use rutile_client::{KeyRange, KvPair, ReadView, ScanOptions, TxnScanner};
+use rutile_client::{KvPair, ReadView, ScanOptions, TxnScanner};
+use rutile_proto::key::KeyRange;
 use rutile_proto::kvrpcpb::RowLookup;
 
 use crate::operator::ExecContext;

@@ -7,10 +7,10 @@
 
 use std::collections::BTreeSet;
 
-use rutile_client::KeyRange;
 use rutile_expr::index_key::{self, KeyPart};
 use rutile_expr::types::{Datum, FieldType, MysqlType};
 use rutile_expr::{EvalContext, Expr};
+use rutile_proto::key::KeyRange;
 
 use super::key_ranges;
 use rutile_catalog::model::partition::router::{PartitionKey, PartitionLevel, PartitionMapping};

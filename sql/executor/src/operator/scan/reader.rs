@@ -9,9 +9,10 @@ use std::sync::Arc;
 use arrow::record_batch::RecordBatch;
 use bytes::Bytes;
 use futures::{StreamExt, TryStreamExt};
-use rutile_client::{KeyRange, ReadView};
+use rutile_client::ReadView;
 use rutile_expr::store_plan::{StorePlan, StoreStep};
 use rutile_expr::{Expr, index_key};
+use rutile_proto::key::KeyRange;
 
 use super::descending::{DescendingScan, Windows};
 use super::paged_scan::PagedScan;

@@ -6,9 +6,10 @@ use std::sync::Arc;
 
 use arrow::record_batch::RecordBatch;
 use futures::StreamExt;
-use rutile_client::{KeyRange, KvPair, ReadView, ScanOptions, TxnScanner};
+use rutile_client::{KvPair, ReadView, ScanOptions, TxnScanner};
 use rutile_expr::store_plan::scan::{INDEX_ID_LEN, PREFIX_LEN};
 use rutile_expr::{Expr, index_key};
+use rutile_proto::key::KeyRange;
 
 use super::key_ranges::{self, Suffixes};
 use super::row_batch::BatchDecoder;

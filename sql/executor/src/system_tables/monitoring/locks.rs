@@ -3,8 +3,8 @@
 use std::hash::{DefaultHasher, Hash, Hasher};
 
 use ahash::{AHashMap, AHashSet};
-use rutile_client::Timestamp;
 use rutile_expr::types::{Datum, Duration};
+use rutile_proto::ids::Timestamp;
 use rutile_proto::kvrpcpb::WaitForEntry;
 
 use super::{NamedRow, age_ms, now_ms};

@@ -115,7 +115,7 @@ fn host_of(address: &str) -> &str {
 
 /// Returns the milliseconds from the allocation of a timestamp to the start of the statement.
 fn age_ms(timestamp: u64, ctx: &StatementContext) -> u64 {
-    now_ms(ctx).saturating_sub(rutile_client::clock::wall_ms(rutile_client::Timestamp(timestamp)))
+    now_ms(ctx).saturating_sub(rutile_client::clock::wall_ms(rutile_proto::ids::Timestamp(timestamp)))
 }
 
 /// Returns the start time of the statement in Unix milliseconds.

@@ -10,12 +10,13 @@ use arrow::record_batch::RecordBatch;
 use bytes::Bytes;
 use futures::{StreamExt, TryStreamExt};
 use rutile_base::Reservation;
-use rutile_client::{KeyRange, ReadView, ScanOptions};
+use rutile_client::{ReadView, ScanOptions};
 use rutile_expr::array::datum_at;
 use rutile_expr::fulltext::{FullTextOptions, FullTextParser, Posting, Postings, Scorer, Search, SearchMode};
 use rutile_expr::store_plan::StorePlan;
 use rutile_expr::store_plan::scan::{ScanColumn, ScanColumnSource, ScanDecoder, ScanSource, ScanSpec};
 use rutile_expr::types::{Datum, FieldType};
+use rutile_proto::key::KeyRange;
 
 use crate::operator::scan::gather;
 use crate::operator::scan::row_batch::{BatchDecoder, FEW_ROWS, rows_spec};

@@ -6,13 +6,14 @@ use bytes::Bytes;
 use rutile_catalog::model::{ColumnInfo, HandleKind, IndexInfo, IndexKind};
 use rutile_catalog::table::index_kind::payload;
 use rutile_catalog::table::index_kind::spatial::{self, Window};
-use rutile_client::{KeyRange, KvPair};
+use rutile_client::KvPair;
 use rutile_error::{Error, Result};
 use rutile_expr::EvalContext;
 use rutile_expr::types::Datum;
 use rutile_planner::plan::logical::ROW_KEY_OFFSET;
 use rutile_planner::plan::physical::TableAccess;
 use rutile_planner::plan::range::{AccessConditions, RangeExpr};
+use rutile_proto::key::KeyRange;
 
 /// A search for the union of some windows.
 pub(crate) struct SpatialSearch {

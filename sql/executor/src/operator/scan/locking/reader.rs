@@ -9,13 +9,14 @@ use bytes::Bytes;
 use futures::TryStreamExt;
 use parking_lot::Mutex;
 use rutile_client::{
-    AbsentKey, KeyRange, KvPair, LockOptions, LockScanOptions, LockScanner, LockWait, LockedPair,
-    LockedRanges, LockedValue, RangeSlot, Transaction,
+    AbsentKey, KvPair, LockOptions, LockScanOptions, LockScanner, LockWait, LockedPair, LockedRanges,
+    LockedValue, RangeSlot, Transaction,
 };
 use rutile_expr::row::RowView;
 use rutile_expr::store_plan::{StorePlan, StoreStep, can_push_down};
 use rutile_expr::types::Datum;
 use rutile_expr::{EvalContext, Expr};
+use rutile_proto::key::KeyRange;
 
 use super::entry_filter::{EntryFilter, filter_with_indexes};
 use super::search::{self, Search, Target};

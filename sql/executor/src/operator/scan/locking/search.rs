@@ -4,8 +4,9 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use rutile_client::{KeyRange, LockScanner};
+use rutile_client::LockScanner;
 use rutile_expr::index_key;
+use rutile_proto::key::KeyRange;
 
 use crate::operator::ExecContext;
 use crate::operator::scan::full_text::SearchResult;
