@@ -272,7 +272,7 @@ impl Client {
     /// Returns `Error::Pd` if PD stays unreachable or rejects a request.
     pub async fn hold_safe_point(&self, service: &str, ttl_s: u32, ts: Timestamp) -> Result<()> {
         let ts = self.core.active_ts.oldest().map_or(ts, |oldest| oldest.min(ts));
-        self.core.hold_safe_point(service, ttl_s, ts).await
+        self.core.safe_point_lease.hold(self.core.cluster.pd(), service, ttl_s, ts).await
     }
 
     /// Returns the lowest timestamp at which [`Client::hold_safe_point`] still protects a new snapshot.
@@ -293,7 +293,7 @@ impl Client {
     ///
     /// Returns `Error::Pd` if PD stays unreachable or rejects the request.
     pub async fn release_safe_point(&self, service: &str) -> Result<()> {
-        self.core.release_safe_point(service).await
+        self.core.safe_point_lease.release(self.core.cluster.pd(), service).await
     }
 
     /// Resolves the locks of all abandoned transactions that started at or before `safe_point`. This is the

@@ -53,7 +53,7 @@ pub use spill::SpillConfig;
 pub use transport::{FeedResponses, PdRequest, PdResponse, StoreRequest, StoreResponse, Transport};
 pub use txn::{
     AbsentKey, CommitGate, CoprPage, CoprRequest, CoprStats, CoprStream, ExpectedReads, KeyLock, KvPair,
-    LockOptions, LockScanOptions, LockScanner, LockWait, LockedPair, LockedRanges, LockedValue,
-    PreparedTransaction, PrivateKeys, PrivateWrites, RangeSlot, ReadView, Savepoint, ScanFilter, ScanOptions,
-    Snapshot, Transaction, TxnMode, TxnOptions, TxnPhase, TxnProgress, TxnScanner,
+    LockOptions, LockScanOptions, LockScanner, LockWait, LockedPair, LockedRanges, LockedValue, Locker,
+    Overlay, PreparedTransaction, PrivateKeys, PrivateWrites, RangeSlot, ReadView, Savepoint, ScanFilter,
+    ScanOptions, Snapshot, Transaction, TxnMode, TxnOptions, TxnPhase, TxnProgress, TxnScanner,
 };

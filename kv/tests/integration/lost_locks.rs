@@ -57,12 +57,12 @@ async fn overwrite_under_range_lock(client: &Client, row: &'static str) -> Trans
     write(client, row, "old").await;
     let txn = client.begin(TxnOptions { spill: Some(SpillConfig::tiny()), ..pessimistic() }).await.unwrap();
     txn.put(Bytes::from(format!("a-{row}")), Bytes::from("new")).unwrap();
-    txn.lock_writes(LockWait::default()).await.unwrap();
-    assert!(txn.try_lock_ranges(vec![KeyRange::prefix(row.as_bytes())], false).await.unwrap());
-    let lock_count = txn.lock_count();
+    txn.locker().lock_writes(LockWait::default()).await.unwrap();
+    assert!(txn.locker().try_lock_ranges(vec![KeyRange::prefix(row.as_bytes())], false).await.unwrap());
+    let lock_count = txn.locker().lock_count();
     txn.overwrite(Bytes::from(row), Some(Bytes::from("new"))).unwrap();
-    txn.lock_writes(LockWait::default()).await.unwrap();
-    assert_eq!(txn.lock_count(), lock_count);
+    txn.locker().lock_writes(LockWait::default()).await.unwrap();
+    assert_eq!(txn.locker().lock_count(), lock_count);
     txn
 }
 
@@ -87,7 +87,7 @@ async fn write_without_a_key_lock_fails_if_its_range_lock_is_lost() {
     write(&client, "m-changed", "other").await;
     write(&client, "m-branch", "other").await;
     let holder = client.begin(pessimistic()).await.unwrap();
-    holder.lock_keys(vec![Bytes::from("m-locked")], LockOptions::default()).await.unwrap();
+    holder.locker().lock_keys(vec![Bytes::from("m-locked")], LockOptions::default()).await.unwrap();
 
     for txn in [untouched, changed, locked] {
         let result = txn.commit().await;

@@ -162,7 +162,7 @@ async fn scenarios(client: &Client) -> Vec<Scenario> {
 async fn add_one(client: &Client, options: TxnOptions, keys: &[Bytes]) -> Result<(), Error> {
     let txn = client.begin(options).await?;
     if txn.mode() == rutile_client::TxnMode::Pessimistic {
-        txn.lock_keys(keys.to_vec(), LockOptions::default()).await?;
+        txn.locker().lock_keys(keys.to_vec(), LockOptions::default()).await?;
     }
     let before = txn.get(&keys[0]).await?.unwrap();
     let after: u64 = std::str::from_utf8(&before).unwrap().parse::<u64>().unwrap() + 1;

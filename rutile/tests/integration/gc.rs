@@ -117,7 +117,7 @@ async fn live_locks_hold_back_safe_point_and_expired_ones_are_resolved() {
     let alive = key("alive", 0);
     let dead = key("dead", 0);
     let txn = other.begin(pessimistic()).await.unwrap();
-    txn.lock_keys(vec![alive.clone()], LockOptions::default()).await.unwrap();
+    txn.locker().lock_keys(vec![alive.clone()], LockOptions::default()).await.unwrap();
     let start_ts = txn.start_ts().await.unwrap();
     prewrite_and_abandon(&playground, &other, &dead).await;
     assert!(versions(&playground, &dead).await.lock.is_some());

@@ -52,7 +52,7 @@ async fn put_all(txn: &Transaction, keys: &[Bytes], value: &str) {
         for key in batch {
             txn.put(key.clone(), value.to_owned()).unwrap();
         }
-        txn.lock_writes(LockWait::default()).await.unwrap();
+        txn.locker().lock_writes(LockWait::default()).await.unwrap();
         assert!(txn.memory_bytes() < 256 << 10, "{} bytes", txn.memory_bytes());
     }
 }
@@ -65,8 +65,10 @@ async fn count_with_value(client: &Client, keys: &[Bytes], expected: &str) -> us
 /// Returns whether another transaction can lock all of `keys` without waiting.
 async fn are_free(client: &Client, keys: &[Bytes]) -> bool {
     let txn = client.begin(pessimistic()).await.unwrap();
-    let locked =
-        txn.lock_keys(keys.to_vec(), LockOptions { wait: LockWait::NoWait, ..LockOptions::default() }).await;
+    let locked = txn
+        .locker()
+        .lock_keys(keys.to_vec(), LockOptions { wait: LockWait::NoWait, ..LockOptions::default() })
+        .await;
     txn.rollback().await.unwrap();
     assert!(matches!(locked, Ok(_) | Err(Error::LockNoWait { .. })), "{locked:?}");
     locked.is_ok()
@@ -165,8 +167,8 @@ async fn rollback_releases_spilled_locks() {
     let savepoint = txn.savepoint();
     put_all(&txn, &keys[500..], "undone").await;
     txn.rollback_to(savepoint);
-    txn.release_undone_locks().await.unwrap();
-    assert_eq!(txn.lock_count(), kept.len());
+    txn.locker().release_undone_locks().await.unwrap();
+    assert_eq!(txn.locker().lock_count(), kept.len());
     assert_eq!(txn.buffered_write(&kept[549]), Some(Some(Bytes::from("kept"))));
     assert!(are_free(&client, undone).await && !are_free(&client, &kept[549..]).await);
     txn.rollback().await.unwrap();
@@ -174,7 +176,7 @@ async fn rollback_releases_spilled_locks() {
     // A transaction that has only locked keys validates and releases them.
     let txn = client.begin(spilling(pessimistic())).await.unwrap();
     for batch in keys.chunks(100) {
-        txn.lock_keys(batch.to_vec(), LockOptions::default()).await.unwrap();
+        txn.locker().lock_keys(batch.to_vec(), LockOptions::default()).await.unwrap();
     }
     assert_eq!(txn.commit().await.unwrap(), None);
     assert!(txn.is_large() && are_free(&client, &keys).await);
@@ -188,13 +190,13 @@ async fn escalation_keeps_every_gap_locked() {
     let gaps: Vec<Bytes> = (0..100).map(|i| key("gap", 2 * i)).collect();
     // No lock may be merged across this key.
     let other = client.begin(pessimistic()).await.unwrap();
-    other.lock_keys(vec![key("gap", 23)], LockOptions::default()).await.unwrap();
+    other.locker().lock_keys(vec![key("gap", 23)], LockOptions::default()).await.unwrap();
     let txn = client.begin(spilling(pessimistic())).await.unwrap();
     let options = LockOptions { absent: AbsentKey::Gap, ..LockOptions::default() };
     for gap in &gaps {
-        txn.lock_keys(vec![gap.clone()], options).await.unwrap();
+        txn.locker().lock_keys(vec![gap.clone()], options).await.unwrap();
     }
-    assert!(txn.lock_count() < 60, "{} locks", txn.lock_count());
+    assert!(txn.locker().lock_count() < 60, "{} locks", txn.locker().lock_count());
     for gap in gaps.chunks(1) {
         assert!(!are_free(&client, gap).await, "{gap:?}");
     }
@@ -212,21 +214,21 @@ async fn exclusive_range_lock_replaces_the_key_locks_of_stored_keys() {
     let keys = old_keys(&client).await;
     assert!(are_free(&client, &keys).await);
     let txn = client.begin(spilling(pessimistic())).await.unwrap();
-    assert!(txn.try_lock_ranges(vec![KeyRange::prefix(b"large")], false).await.unwrap());
+    assert!(txn.locker().try_lock_ranges(vec![KeyRange::prefix(b"large")], false).await.unwrap());
     for batch in keys.chunks(100) {
         for key in batch {
             txn.overwrite(key.clone(), Some(Bytes::from("new"))).unwrap();
         }
-        txn.lock_writes(LockWait::default()).await.unwrap();
+        txn.locker().lock_writes(LockWait::default()).await.unwrap();
     }
-    let count = txn.lock_count();
+    let count = txn.locker().lock_count();
     assert!(count < KEYS / 4, "{count} locks");
     assert!(!are_free(&client, &keys[KEYS - 1..]).await);
     // A range lock does not keep others from locking a gap, so a new key needs its write intent.
     txn.put(key("large", KEYS), "first").unwrap();
     txn.overwrite(key("large", KEYS), None).unwrap();
-    txn.lock_writes(LockWait::default()).await.unwrap();
-    assert_eq!(txn.lock_count(), count + 1);
+    txn.locker().lock_writes(LockWait::default()).await.unwrap();
+    assert_eq!(txn.locker().lock_count(), count + 1);
     txn.commit().await.unwrap();
     assert_eq!(count_with_value(&client, &keys, "new").await, KEYS);
     playground.shutdown().await;
@@ -239,7 +241,10 @@ async fn update_with_entries(txn: &Transaction, rows: &[Bytes], entries: &[Bytes
             txn.write_dependent(entry.clone(), Some(Bytes::from("new"))).unwrap();
             txn.overwrite(row.clone(), Some(Bytes::from("new"))).unwrap();
         }
-        txn.lock_writes_or_postpone(LockWait::NoWait, &|key| key.starts_with(b"index")).await.unwrap();
+        txn.locker()
+            .lock_writes_or_postpone(LockWait::NoWait, &|key| key.starts_with(b"index"))
+            .await
+            .unwrap();
         assert!(txn.memory_bytes() < 256 << 10, "{} bytes", txn.memory_bytes());
     }
 }
@@ -255,28 +260,28 @@ async fn postponed_locks_are_taken_in_key_order_for_the_writes_that_remain() {
     entries.sort_unstable_by(|a, b| b.cmp(a));
     let txn = client.begin(spilling(pessimistic())).await.unwrap();
     update_with_entries(&txn, &rows[..200], &entries[..200]).await;
-    assert!(txn.is_large() && !txn.has_postponed_locks(), "the rows are not locked ahead");
-    assert!(txn.try_lock_ranges(vec![KeyRange::prefix(b"large")], false).await.unwrap());
+    assert!(txn.is_large() && !txn.locker().has_postponed_locks(), "the rows are not locked ahead");
+    assert!(txn.locker().try_lock_ranges(vec![KeyRange::prefix(b"large")], false).await.unwrap());
 
     update_with_entries(&txn, &rows[200..500], &entries[200..500]).await;
     let savepoint = txn.savepoint();
     update_with_entries(&txn, &rows[500..], &entries[500..]).await;
-    assert!(txn.has_unlocked_writes() && are_free(&client, &entries[200..]).await);
+    assert!(txn.locker().has_unlocked_writes() && are_free(&client, &entries[200..]).await);
     txn.rollback_to(savepoint);
-    txn.lock_writes(LockWait::NoWait).await.unwrap();
+    txn.locker().lock_writes(LockWait::NoWait).await.unwrap();
     assert!(!are_free(&client, &entries[200..201]).await && !are_free(&client, &entries[499..500]).await);
     assert!(are_free(&client, &entries[500..]).await);
 
     update_with_entries(&txn, &rows[500..], &entries[500..]).await;
     let other = client.begin(pessimistic()).await.unwrap();
     let gap = LockOptions { absent: AbsentKey::Gap, ..LockOptions::default() };
-    other.lock_keys(vec![entries[1000].clone()], gap).await.unwrap();
-    let blocked = txn.lock_writes(LockWait::NoWait).await;
+    other.locker().lock_keys(vec![entries[1000].clone()], gap).await.unwrap();
+    let blocked = txn.locker().lock_writes(LockWait::NoWait).await;
     assert!(matches!(blocked, Err(Error::LockNoWait { .. })), "{blocked:?}");
     assert!(!are_free(&client, &entries[1001..1002]).await && are_free(&client, &entries[500..1000]).await);
     other.rollback().await.unwrap();
-    txn.lock_writes(LockWait::default()).await.unwrap();
-    assert!(!txn.has_unlocked_writes() && !are_free(&client, &entries[500..501]).await);
+    txn.locker().lock_writes(LockWait::default()).await.unwrap();
+    assert!(!txn.locker().has_unlocked_writes() && !are_free(&client, &entries[500..501]).await);
     txn.commit().await.unwrap();
     assert_eq!(count_with_value(&client, &entries, "new").await, KEYS);
     playground.shutdown().await;
@@ -290,11 +295,11 @@ async fn commit_takes_the_locks_that_are_still_postponed() {
     assert!(are_free(&client, &rows).await);
     let entries: Vec<Bytes> = (0..KEYS).map(|i| key("index", i)).collect();
     let txn = client.begin(spilling(pessimistic())).await.unwrap();
-    assert!(txn.try_lock_ranges(vec![KeyRange::prefix(b"large")], false).await.unwrap());
+    assert!(txn.locker().try_lock_ranges(vec![KeyRange::prefix(b"large")], false).await.unwrap());
     update_with_entries(&txn, &rows[..500], &entries[..500]).await;
     let reader = client.begin(pessimistic()).await.unwrap();
     let gap = LockOptions { absent: AbsentKey::Gap, ..LockOptions::default() };
-    reader.lock_keys(vec![entries[499].clone()], gap).await.unwrap();
+    reader.locker().lock_keys(vec![entries[499].clone()], gap).await.unwrap();
     let result = txn.commit().await;
     assert!(matches!(result, Err(Error::LockNoWait { .. })), "{result:?}");
     reader.commit().await.unwrap();
@@ -332,12 +337,12 @@ async fn commit_has_exactly_the_writes_that_were_not_undone() {
                     txn.spill().await.unwrap();
                 }
             }
-            txn.lock_writes(LockWait::default()).await.unwrap();
+            txn.locker().lock_writes(LockWait::default()).await.unwrap();
             if round % 4 == 2 {
                 let savepoint;
                 (savepoint, model) = savepoints.split_off(savepoints.len() - 2).swap_remove(0);
                 txn.rollback_to(savepoint);
-                txn.release_undone_locks().await.unwrap();
+                txn.locker().release_undone_locks().await.unwrap();
             }
             assert_eq!(scan_all(&txn, prefix.as_bytes()).await, model, "{prefix}, round {round}");
         }
@@ -356,7 +361,7 @@ async fn commit_with_range_locks_outruns_readers() {
     let keys = old_keys(&client).await;
     let txn = client.begin(spilling(pessimistic())).await.unwrap();
     put_all(&txn, &keys, "new").await;
-    assert!(txn.try_lock_ranges(vec![KeyRange::prefix(b"other")], true).await.unwrap());
+    assert!(txn.locker().try_lock_ranges(vec![KeyRange::prefix(b"other")], true).await.unwrap());
     let sample: Vec<Bytes> = keys.iter().step_by(100).cloned().collect();
     let read = || async {
         loop {
@@ -400,12 +405,12 @@ async fn overlay_spills_with_the_write_buffer() {
         let entry = |(index, key): (usize, &Bytes)| {
             (key.clone(), (index % 2 == 0).then(|| Bytes::from(vec![7; 200])))
         };
-        txn.update_overlay(batch.iter().enumerate().map(entry).collect());
+        txn.overlay().update(batch.iter().enumerate().map(entry).collect());
         txn.spill_if_needed().await.unwrap();
     }
     assert!(txn.memory_bytes() < 128 << 10, "{}", txn.memory_bytes());
-    assert_eq!(txn.overlay_entry(&keys[1]), Some(None));
-    assert_eq!(txn.overlay_entry(&keys[2]), Some(Some(Bytes::from(vec![7; 200]))));
+    assert_eq!(txn.overlay().entry(&keys[1]), Some(None));
+    assert_eq!(txn.overlay().entry(&keys[2]), Some(Some(Bytes::from(vec![7; 200]))));
     txn.rollback().await.unwrap();
     playground.shutdown().await;
 }

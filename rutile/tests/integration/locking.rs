@@ -107,7 +107,7 @@ async fn locked(client: &Client, name: &str, numbers: impl IntoIterator<Item = u
     let mut locked = Vec::new();
     for number in numbers {
         let probe = begin(client).await;
-        match probe.lock_keys(vec![key(name, number)], no_wait()).await {
+        match probe.locker().lock_keys(vec![key(name, number)], no_wait()).await {
             Ok(_) => {}
             Err(Error::LockNoWait { .. }) => locked.push(number),
             Err(error) => panic!("{name} {number}: {error}"),
@@ -152,15 +152,15 @@ async fn waiter_holds_the_earlier_keys_and_no_later_one() {
         let keys = six_rows(&client, name).await;
         let holder = begin(&client).await;
         let waiter = begin(&client).await;
-        holder.lock_keys(vec![keys[2].clone()], no_wait()).await.unwrap();
+        holder.locker().lock_keys(vec![keys[2].clone()], no_wait()).await.unwrap();
         let order: Vec<Bytes> = [4, 0, 2, 5, 1, 4, 3].map(|i| keys[i].clone()).into();
         let options = LockOptions { return_values: true, ..LockOptions::default() };
 
-        assert_eq!(waiter.try_lock_keys(order.clone(), options).await.unwrap().len(), 2, "{name}");
+        assert_eq!(waiter.locker().try_lock_keys(order.clone(), options).await.unwrap().len(), 2, "{name}");
         assert_eq!(locked_rows(&client, name).await, [0, 20, 40], "{name}");
         let waiting = tokio::spawn({
             let waiter = waiter.clone();
-            async move { waiter.lock_keys(order, options).await }
+            async move { waiter.locker().lock_keys(order, options).await }
         });
         until_waiting(&client, &waiter).await;
         assert_eq!(locked_rows(&client, name).await, [0, 20, 40], "{name}");
@@ -190,19 +190,19 @@ async fn each_key_of_a_round_gets_its_own_lock() {
         let locks = [insert, reference, reference, KeyLock::Blind, insert, KeyLock::Read { shared: false }];
         let holder = begin(&client).await;
         let txn = begin(&client).await;
-        holder.lock_keys(vec![keys[0].clone()], no_wait()).await.unwrap();
-        assert!(txn.try_lock_each(&keys, &locks).await.unwrap().is_empty(), "{name}");
+        holder.locker().lock_keys(vec![keys[0].clone()], no_wait()).await.unwrap();
+        assert!(txn.locker().try_lock_each(&keys, &locks).await.unwrap().is_empty(), "{name}");
         assert_eq!(locked(&client, name, [0, 2, 20, 21, 40]).await, [0usize; 0], "{name}");
         holder.rollback().await.unwrap();
 
-        let results = txn.try_lock_each(&keys, &locks).await.unwrap();
+        let results = txn.locker().try_lock_each(&keys, &locks).await.unwrap();
         let states: Vec<_> = results.iter().map(|result| (result.exists, result.value.is_some())).collect();
         let absent = (false, false);
         let found = (true, false);
         let read = (true, true);
         assert_eq!(states, [absent, absent, found, absent, read, read], "{name}");
         assert_eq!(locked(&client, name, [0, 1, 2, 20, 21, 40]).await, [0, 1, 20, 21, 40], "{name}");
-        let shared = keys.each_ref().map(|key| txn.holds_shared_lock(key));
+        let shared = keys.each_ref().map(|key| txn.locker().holds_shared_lock(key));
         let may_share = !client.is_on_tikv();
         assert_eq!(shared, [false, false, may_share, false, may_share, false], "{name}");
         txn.rollback().await.unwrap();
@@ -222,7 +222,7 @@ async fn first_locks_of_a_write_are_requested_together() {
     paired.snapshot(paired.timestamp().await.unwrap()).batch_get(rows.clone()).await.unwrap();
     let txn = begin(&paired).await;
     let keys = [key("paired", 41), rows[0].clone()];
-    let round = txn.try_lock_each(&keys, &[KeyLock::Insert, KeyLock::Overwrite]);
+    let round = txn.locker().try_lock_each(&keys, &[KeyLock::Insert, KeyLock::Overwrite]);
     let results = tokio::time::timeout(Duration::from_secs(60), round).await.expect("both requests are sent");
     assert_eq!(results.unwrap().len(), 2);
     assert_eq!(lock_on(&playground, &client, &rows[0]).await.primary_lock, keys[0]);
@@ -237,7 +237,7 @@ async fn prediction_keeps_its_locks_up_to_the_first_surprise() {
     let client = playground.client();
     six_rows(&client, name).await;
     let holder = begin(&client).await;
-    holder.lock_keys(vec![key(name, 30)], no_wait()).await.unwrap();
+    holder.locker().lock_keys(vec![key(name, 30)], no_wait()).await.unwrap();
     // The row and its guessed value, the parent, the new unique key, and the keys that end up locked.
     let cases: [(usize, &str, usize, usize, Vec<usize>); 7] = [
         (0, "old", 20, 41, vec![0, 20, 41, 50]),
@@ -258,7 +258,7 @@ async fn prediction_keeps_its_locks_up_to_the_first_surprise() {
             (key(name, unique), KeyLock::Insert),
             (key(name, 50), KeyLock::Blind),
         ];
-        txn.lock_predicted(locks, &[Bytes::from(guess)]).await.unwrap();
+        txn.locker().lock_predicted(locks, &[Bytes::from(guess)]).await.unwrap();
         let found = locked(&client, name, [0, 1, 20, 21, 40, 41, 50]).await;
         assert_eq!(found, expected, "{row} {guess} {parent} {unique}");
         txn.rollback().await.unwrap();
@@ -276,7 +276,7 @@ async fn scan_merges_buffered_writes_and_locks_only_what_it_returned() {
         for round in 0..24 {
             let txn = begin(&client).await;
             // Without range locks, the primary cannot be released early.
-            txn.lock_keys(vec![key("primary", 0)], no_wait()).await.unwrap();
+            txn.locker().lock_keys(vec![key("primary", 0)], no_wait()).await.unwrap();
             let mut model: BTreeMap<Bytes, Bytes> =
                 keys.iter().map(|key| (key.clone(), "old".into())).collect();
             for _ in 0..random.below(8) {
@@ -297,7 +297,7 @@ async fn scan_merges_buffered_writes_and_locks_only_what_it_returned() {
                 expected.reverse();
             }
             let options = LockScanOptions { reverse, before_statement: true, ..LockScanOptions::default() };
-            let mut scanner = txn.lock_scan(all(name), options);
+            let mut scanner = txn.locker().lock_scan(all(name), options);
             let mut found = Vec::new();
             while let Some(mut page) = scanner.next_page(1 + random.below(4)).await.unwrap() {
                 page.truncate(1 + random.below(page.len()));
@@ -334,10 +334,10 @@ async fn scan_returns_its_own_row_before_a_locked_one() {
         let keys = six_rows(&client, name).await;
         let holder = begin(&client).await;
         let txn = begin(&client).await;
-        holder.lock_keys(vec![keys[1].clone()], no_wait()).await.unwrap();
+        holder.locker().lock_keys(vec![keys[1].clone()], no_wait()).await.unwrap();
         txn.put(key(name, 5), "own").unwrap();
         let options = LockScanOptions { wait: LockWait::NoWait, ..LockScanOptions::default() };
-        let mut scanner = txn.lock_scan(KeyRange::new(key(name, 1), key(name, 99)), options);
+        let mut scanner = txn.locker().lock_scan(KeyRange::new(key(name, 1), key(name, 99)), options);
         let page = scanner.next_page(3).await.unwrap().unwrap();
         assert_eq!(page.iter().map(|pair| &pair.key).collect::<Vec<_>>(), [&key(name, 5)], "{name}");
         let next = scanner.next_page(3).await;
@@ -353,11 +353,11 @@ async fn phantom_waits_or_fails_the_commit() {
         let keys = six_rows(&client, name).await;
         for (phantom, writes) in [(25, true), (26, false)] {
             let txn = begin(&client).await;
-            let mut scanner = txn.lock_scan(all(name), LockScanOptions::default());
+            let mut scanner = txn.locker().lock_scan(all(name), LockScanOptions::default());
             while scanner.next_page(100).await.unwrap().is_some() {}
             if writes {
                 txn.put(keys[0].clone(), "new").unwrap();
-                txn.lock_writes(LockWait::NoWait).await.unwrap();
+                txn.locker().lock_writes(LockWait::NoWait).await.unwrap();
             }
             if !client.is_on_tikv() {
                 assert_eq!(locked(&client, name, [phantom, 99]).await, [phantom, 99], "{name}");
@@ -379,7 +379,7 @@ async fn commit_in_one_region_releases_the_ranges_in_others() {
     for (name, client) in protocols(&playground).await {
         let keys = six_rows(&client, name).await;
         let txn = begin(&client).await;
-        let mut scanner = txn.lock_scan(all(name), LockScanOptions::default());
+        let mut scanner = txn.locker().lock_scan(all(name), LockScanOptions::default());
         while scanner.next_page(10).await.unwrap().is_some() {}
         txn.put(keys[2].clone(), "new").unwrap();
         assert_eq!(locked_rows(&client, name).await.len(), keys.len(), "{name}");
@@ -398,7 +398,8 @@ async fn rewound_ranges_keep_only_their_start() {
         let txn = begin(&client).await;
         let ranges =
             [(0, 15), (20, 35), (40, 55)].map(|(start, end)| KeyRange::new(key(name, start), key(name, end)));
-        let Some(mut scans) = txn.try_lock_scans(&ranges, LockScanOptions::default(), 2).await.unwrap()
+        let Some(mut scans) =
+            txn.locker().try_lock_scans(&ranges, LockScanOptions::default(), 2).await.unwrap()
         else {
             assert!(client.is_on_tikv());
             continue;
@@ -420,7 +421,7 @@ async fn released_page_keeps_only_the_chosen_keys() {
     for (name, client) in protocols(&playground).await {
         let keys = six_rows(&client, name).await;
         let txn = begin(&client).await;
-        let mut scanner = txn.lock_scan(all(name), LockScanOptions::default()).without_gaps();
+        let mut scanner = txn.locker().lock_scan(all(name), LockScanOptions::default()).without_gaps();
         while let Some(page) = scanner.next_page(100).await.unwrap() {
             let keep =
                 page.into_iter().map(|pair| pair.key).filter(|key| [&keys[0], &keys[3]].contains(&key));
@@ -442,10 +443,10 @@ async fn key_that_was_locked_for_a_write_can_still_be_read() {
         for key in &keys[..3] {
             txn.put(key.clone(), "undone").unwrap();
         }
-        txn.lock_writes(LockWait::NoWait).await.unwrap();
+        txn.locker().lock_writes(LockWait::NoWait).await.unwrap();
         txn.undo_writes();
         let options = LockOptions { return_values: true, ..no_wait() };
-        let found = txn.lock_keys(vec![keys[1].clone()], options).await.unwrap();
+        let found = txn.locker().lock_keys(vec![keys[1].clone()], options).await.unwrap();
         assert_eq!(found[0].value.as_deref(), Some(&b"old"[..]), "{name}");
         let inserted = match txn.insert(keys[2].clone(), "duplicate") {
             Ok(()) => txn.commit().await.map(drop),
@@ -462,8 +463,8 @@ async fn remaining_locks_follow_a_released_primary() {
     let [(name, client), ..] = protocols(&playground).await;
     let keys = six_rows(&client, name).await;
     let txn = begin(&client).await;
-    txn.lock_keys(vec![keys[0].clone(), keys[2].clone(), keys[4].clone()], no_wait()).await.unwrap();
-    txn.unlock_keys(vec![keys[0].clone()]).await.unwrap();
+    txn.locker().lock_keys(vec![keys[0].clone(), keys[2].clone(), keys[4].clone()], no_wait()).await.unwrap();
+    txn.locker().unlock_keys(vec![keys[0].clone()]).await.unwrap();
     assert_eq!(locked_rows(&client, name).await, [20, 40]);
     assert_eq!(lock_on(&playground, &client, &keys[4]).await.primary_lock, keys[2]);
     playground.shutdown().await;
@@ -479,7 +480,7 @@ async fn time_before_the_start_timestamp_does_not_extend_a_lock() {
     let keys = six_rows(&client, name).await;
     tokio::time::sleep(Duration::from_millis(100)).await;
     let started = Instant::now();
-    txn.lock_keys(vec![keys[0].clone()], no_wait()).await.unwrap();
+    txn.locker().lock_keys(vec![keys[0].clone()], no_wait()).await.unwrap();
     let ttl_max = LOCK_TTL + started.elapsed();
     let ttl = Duration::from_millis(lock_on(&playground, &client, &keys[0]).await.lock_ttl);
     assert!((LOCK_TTL..=ttl_max).contains(&ttl), "{ttl:?}");
@@ -494,13 +495,13 @@ async fn cancelled_request_leaves_no_lock() {
         for scans in [false, true] {
             let holder = begin(&client).await;
             let txn = begin(&client).await;
-            holder.lock_keys(vec![keys[1].clone()], no_wait()).await.unwrap();
+            holder.locker().lock_keys(vec![keys[1].clone()], no_wait()).await.unwrap();
             let request = async {
                 if scans {
                     let range = KeyRange::new(key(name, 1), key(name, 99));
-                    txn.lock_scan(range, LockScanOptions::default()).next_page(9).await.map(drop)
+                    txn.locker().lock_scan(range, LockScanOptions::default()).next_page(9).await.map(drop)
                 } else {
-                    txn.lock_keys(vec![keys[1].clone()], LockOptions::default()).await.map(drop)
+                    txn.locker().lock_keys(vec![keys[1].clone()], LockOptions::default()).await.map(drop)
                 }
             };
             tokio::select! {
@@ -509,7 +510,7 @@ async fn cancelled_request_leaves_no_lock() {
             }
             holder.rollback().await.unwrap();
             // The next request waits for the cleanup.
-            txn.lock_keys(vec![keys[5].clone()], no_wait()).await.unwrap();
+            txn.locker().lock_keys(vec![keys[5].clone()], no_wait()).await.unwrap();
             assert_eq!(locked(&client, name, [10, 11, 20, 50]).await, [50], "{name}");
             txn.rollback().await.unwrap();
             assert_eq!(locked(&client, name, [5, 50]).await, [0usize; 0], "{name}");
@@ -526,10 +527,10 @@ async fn optimistic_autocommit_gives_up_at_the_first_lock() {
         let options = TxnOptions { autocommit: true, ..optimistic() };
         let holder = begin(&client).await;
         let gap = LockOptions { absent: AbsentKey::Gap, ..no_wait() };
-        holder.lock_keys(vec![keys[4].clone(), key(name, 45)], gap).await.unwrap();
+        holder.locker().lock_keys(vec![keys[4].clone(), key(name, 45)], gap).await.unwrap();
 
         let reader = client.begin(options.clone()).await.unwrap();
-        let result = reader.lock_keys(vec![keys[4].clone()], LockOptions::default()).await;
+        let result = reader.locker().lock_keys(vec![keys[4].clone()], LockOptions::default()).await;
         assert!(
             matches!(result, Err(Error::WriteConflict { .. })) && reader.is_ended(),
             "{name}: {result:?}"

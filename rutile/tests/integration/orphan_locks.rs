@@ -303,9 +303,9 @@ async fn pessimistic_locks_expire() {
         }
         let txn = client.begin(pessimistic()).await.unwrap();
         let no_wait = LockOptions { wait: LockWait::NoWait, ..LockOptions::default() };
-        let result = txn.lock_keys(keys.clone(), no_wait).await;
+        let result = txn.locker().lock_keys(keys.clone(), no_wait).await;
         assert!(matches!(result, Err(Error::LockNoWait { .. })), "{transport}: {result:?}");
-        txn.lock_keys(keys.clone(), LockOptions::default()).await.unwrap();
+        txn.locker().lock_keys(keys.clone(), LockOptions::default()).await.unwrap();
         txn.rollback().await.unwrap();
         expect(&client, &keys, "old", transport).await;
     }

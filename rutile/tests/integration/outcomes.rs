@@ -131,7 +131,7 @@ fn autocommit(options: TxnOptions) -> TxnOptions {
 
 async fn lock(client: &Client, options: TxnOptions, key: &Bytes, mode: LockOptions) -> Transaction {
     let txn = client.begin(options).await.unwrap();
-    txn.lock_keys(vec![key.clone()], mode).await.unwrap();
+    txn.locker().lock_keys(vec![key.clone()], mode).await.unwrap();
     txn
 }
 
@@ -150,12 +150,12 @@ async fn late_lock_request_does_not_roll_back_a_secondary_key() {
 
     let held = transport.hold_next(|request| matches!(request, StoreRequest::LockRead(_)));
     let txn = client.begin(pessimistic()).await.unwrap();
-    let locking = txn.lock_keys(keys[..2].to_vec(), LockOptions::default());
+    let locking = txn.locker().lock_keys(keys[..2].to_vec(), LockOptions::default());
     let (locked, late) = tokio::join!(locking, async { held.await.map(|held| (held.store, held.request)) });
     locked.unwrap();
-    txn.lock_keys(vec![keys[2].clone()], shared()).await.unwrap();
+    txn.locker().lock_keys(vec![keys[2].clone()], shared()).await.unwrap();
     // A range lock makes this a two-phase commit.
-    assert!(txn.try_lock_ranges(vec![KeyRange::prefix(b"range")], true).await.unwrap());
+    assert!(txn.locker().try_lock_ranges(vec![KeyRange::prefix(b"range")], true).await.unwrap());
     txn.put(keys[0].clone(), "70").unwrap();
     txn.put(keys[1].clone(), "130").unwrap();
     let secondary = transport.hold_next(|request| matches!(request, StoreRequest::ResolveLock(_)));
@@ -186,7 +186,7 @@ async fn range_lock_passes_the_locks_of_a_large_commit_only_once() {
     assert!(matches!(&stalled.request, StoreRequest::ResolveLock(request) if request.keys.is_empty()));
 
     let next = client.begin(pessimistic()).await.unwrap();
-    assert!(next.try_lock_ranges(vec![KeyRange::prefix(b"large")], false).await.unwrap());
+    assert!(next.locker().try_lock_ranges(vec![KeyRange::prefix(b"large")], false).await.unwrap());
     // A scan that began at the same key again would step through the tombstones of all locks resolved so far.
     let starts = transport.blocked_scans.lock().unwrap().clone();
     assert!((3..16).contains(&starts.len()) && starts.is_sorted_by(|a, b| a < b), "{starts:?}");
@@ -204,7 +204,7 @@ async fn commit_is_reported_although_its_retry_meets_a_conflict() {
         let [child, sibling, parent] = [1, 2, 3].map(|i| key(name, i));
         write(&direct, optimistic(), &[child.clone(), parent.clone()], "0").await.unwrap();
         let txn = lock(&client, autocommit(options), &child, LockOptions::default()).await;
-        txn.lock_keys(vec![parent.clone()], shared()).await.unwrap();
+        txn.locker().lock_keys(vec![parent.clone()], shared()).await.unwrap();
         txn.put(child.clone(), "1").unwrap();
         let held = transport.hold_next(|request| matches!(request, StoreRequest::Prewrite(_)));
         let commit = spawn_commit(txn);
@@ -213,7 +213,7 @@ async fn commit_is_reported_although_its_retry_meets_a_conflict() {
 
         // The record of the shared lock is replaced, and ends up in a region of its own.
         let other = lock(&direct, pessimistic(), &sibling, LockOptions::default()).await;
-        other.lock_keys(vec![parent.clone()], shared()).await.unwrap();
+        other.locker().lock_keys(vec![parent.clone()], shared()).await.unwrap();
         other.put(sibling, "1").unwrap();
         other.commit().await.unwrap();
         write(&direct, optimistic(), std::slice::from_ref(&parent), "1").await.unwrap();
@@ -252,7 +252,7 @@ async fn autocommit_write_commits_after_the_previous_holder_of_its_lock() {
     for waits in [false, true] {
         let writer = client.begin(autocommit(pessimistic())).await.unwrap();
         let holder = lock(&client, pessimistic(), &row, shared()).await;
-        let locking = writer.lock_keys(vec![row.clone()], LockOptions::default());
+        let locking = writer.locker().lock_keys(vec![row.clone()], LockOptions::default());
         let ending = async {
             if waits {
                 until("the writer waits", async || !client.lock_waits().await.unwrap().is_empty()).await;
@@ -281,9 +281,9 @@ async fn locks_end_with_the_lease_unless_they_are_prepared() {
     write(&client, optimistic(), &keys, "old").await.unwrap();
     let by_key = lock(&stalled, pessimistic(), &keys[0], LockOptions::default()).await;
     let by_range = stalled.begin(pessimistic()).await.unwrap();
-    assert!(by_range.try_lock_ranges(vec![KeyRange::prefix(b"range")], false).await.unwrap());
+    assert!(by_range.locker().try_lock_ranges(vec![KeyRange::prefix(b"range")], false).await.unwrap());
     let xa = stalled.begin(pessimistic()).await.unwrap();
-    assert!(xa.try_lock_ranges(vec![KeyRange::point(&keys[3])], false).await.unwrap());
+    assert!(xa.locker().try_lock_ranges(vec![KeyRange::point(&keys[3])], false).await.unwrap());
     xa.put(keys[2].clone(), "new").unwrap();
     let xa = xa.prepare(b"primary").await.unwrap().0.unwrap();
     xa.make_permanent().await.unwrap();
@@ -296,7 +296,8 @@ async fn locks_end_with_the_lease_unless_they_are_prepared() {
     let other = client.begin(pessimistic()).await.unwrap();
     let no_wait = LockWait::NoWait;
     for key in &keys[2..] {
-        let locked = other.lock_keys(vec![key.clone()], LockOptions { wait: no_wait, ..Default::default() });
+        let locked =
+            other.locker().lock_keys(vec![key.clone()], LockOptions { wait: no_wait, ..Default::default() });
         assert!(matches!(locked.await, Err(Error::LockNoWait { .. })));
     }
     xa.commit(client.timestamp().await.unwrap()).await.unwrap();
@@ -313,7 +314,7 @@ async fn orphaned_locks_are_released_on_both_sides_of_the_one_that_is_met() {
     write(&client, optimistic(), &keys, "old").await.unwrap();
     let _never_renewed = stalled.take_lease(None).await.unwrap().unwrap();
     let owner = stalled.begin(pessimistic()).await.unwrap();
-    owner.lock_keys(keys.clone(), LockOptions::default()).await.unwrap();
+    owner.locker().lock_keys(keys.clone(), LockOptions::default()).await.unwrap();
     let count_locks = async || {
         let context = client.regions(&KeyRange::point(&keys[0])).await.unwrap()[0].0.context();
         let store = StoreId(context.peer.as_ref().unwrap().store_id);
@@ -360,7 +361,7 @@ async fn reader_recovers_a_stalled_async_commit() {
     direct.split_region(&keys[1]).await.unwrap();
     write(&direct, optimistic(), &keys, "old").await.unwrap();
     let txn = client.begin(pessimistic()).await.unwrap();
-    txn.lock_keys(keys.to_vec(), LockOptions::default()).await.unwrap();
+    txn.locker().lock_keys(keys.to_vec(), LockOptions::default()).await.unwrap();
     keys.iter().for_each(|key| txn.put(key.clone(), "new").unwrap());
     let held = transport.hold_next(
         |request| matches!(request, StoreRequest::Prewrite(request) if request.secondaries.is_empty()),
@@ -477,7 +478,7 @@ async fn insert_children(client: &Client, options: TxnOptions, keys: &[Bytes; 3]
     write(client, optimistic(), &keys[2..], "parent").await.unwrap();
     let txn = lock(client, options, &keys[2], shared()).await;
     keys[..2].iter().for_each(|key| txn.put(key.clone(), "child").unwrap());
-    txn.lock_writes(LockWait::default()).await.unwrap();
+    txn.locker().lock_writes(LockWait::default()).await.unwrap();
     txn
 }
 
@@ -582,18 +583,19 @@ async fn early_read_conflicts_with_a_commit_before_the_start_timestamp() {
             let txn = client.begin(TxnOptions { lazy: true, ..autocommit(optimistic()) }).await.unwrap();
             let link = transport.pd_link.lock().await;
             let gets = transport.gets.load(Ordering::Relaxed);
-            let (locked, ()) = tokio::join!(txn.lock_keys(row.to_vec(), LockOptions::default()), async {
-                until("the key is read", async || transport.gets.load(Ordering::Relaxed) > gets).await;
-                if changes {
-                    write(&direct, optimistic(), &row, "new").await.unwrap();
-                }
-                drop(link);
-            });
+            let (locked, ()) =
+                tokio::join!(txn.locker().lock_keys(row.to_vec(), LockOptions::default()), async {
+                    until("the key is read", async || transport.gets.load(Ordering::Relaxed) > gets).await;
+                    if changes {
+                        write(&direct, optimistic(), &row, "new").await.unwrap();
+                    }
+                    drop(link);
+                });
             assert_eq!(locked.unwrap()[0].exists, exists);
             let result = match next_step {
                 "write it" => txn.put(row[0].clone(), "mine"),
                 "write another" => txn.put(other, "mine"),
-                "read another" => txn.lock_keys(vec![other], LockOptions::default()).await.map(drop),
+                "read another" => txn.locker().lock_keys(vec![other], LockOptions::default()).await.map(drop),
                 _ => Ok(()),
             };
             let result = if result.is_ok() { txn.commit().await.map(drop) } else { result };

@@ -67,10 +67,10 @@ async fn lock_crosswise(
     let first = client.begin(pessimistic()).await.unwrap();
     let second = client.begin(pessimistic()).await.unwrap();
     let lock = LockOptions::default();
-    first.lock_keys(vec![a.clone()], lock).await.unwrap();
-    second.lock_keys(vec![b.clone()], lock).await.unwrap();
+    first.locker().lock_keys(vec![a.clone()], lock).await.unwrap();
+    second.locker().lock_keys(vec![b.clone()], lock).await.unwrap();
     let lock_and_roll_back = |txn: rutile_client::Transaction, key: Bytes| async move {
-        let result = txn.lock_keys(vec![key], lock).await.map(drop);
+        let result = txn.locker().lock_keys(vec![key], lock).await.map(drop);
         // Roll back, so that the other transaction can proceed.
         txn.rollback().await.unwrap();
         result

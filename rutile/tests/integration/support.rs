@@ -48,7 +48,7 @@ pub async fn write(
 ) -> rutile_client::Result<()> {
     let txn = client.begin(options).await?;
     if txn.mode() == TxnMode::Pessimistic {
-        txn.lock_keys(keys.to_vec(), Default::default()).await?;
+        txn.locker().lock_keys(keys.to_vec(), Default::default()).await?;
     }
     for key in keys {
         txn.put(key.clone(), value.to_owned())?;

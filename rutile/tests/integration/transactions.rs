@@ -74,7 +74,7 @@ async fn commit_is_cancelled_between_prewrite_requests() {
     write(&client, optimistic(), &keys, "old").await.unwrap();
     for (options, requests) in [(optimistic(), 2), (pessimistic(), 0), (pessimistic(), 2)] {
         let txn = client.begin(options).await.unwrap();
-        txn.lock_keys(keys.clone(), LockOptions::default()).await.unwrap();
+        txn.locker().lock_keys(keys.clone(), LockOptions::default()).await.unwrap();
         keys.iter().for_each(|k| txn.put(k.clone(), "new").unwrap());
         let result = txn.commit_with_gate(Some(Arc::new(CancelAfter(AtomicUsize::new(requests))))).await;
         assert!(matches!(result, Err(Error::Cancelled)), "{result:?}");
@@ -125,7 +125,7 @@ async fn conflicts_are_detected() {
 
         // A key that an optimistic transaction only locked is also checked for conflicts.
         let first = client.begin(optimistic()).await.unwrap();
-        first.lock_keys(vec![k.clone()], LockOptions::default()).await.unwrap();
+        first.locker().lock_keys(vec![k.clone()], LockOptions::default()).await.unwrap();
         first.put(key(transport, 1), "skewed").unwrap();
         write(&client, optimistic(), std::slice::from_ref(&k), "third").await.unwrap();
         assert!(matches!(first.commit().await, Err(Error::WriteConflict { .. })), "{transport}");
@@ -135,7 +135,7 @@ async fn conflicts_are_detected() {
         let txn = client.begin(pessimistic()).await.unwrap();
         write(&client, optimistic(), std::slice::from_ref(&k), "fourth").await.unwrap();
         let current = LockOptions { return_values: true, ..LockOptions::default() };
-        let locked = txn.lock_keys(vec![k.clone()], current).await.unwrap();
+        let locked = txn.locker().lock_keys(vec![k.clone()], current).await.unwrap();
         assert_eq!(locked[0].value.as_deref(), Some(&b"fourth"[..]), "{transport}");
         assert_eq!(txn.get(&k).await.unwrap().as_deref(), Some(&b"third"[..]), "{transport}: its snapshot");
         txn.put(k.clone(), "fifth").unwrap();
@@ -147,7 +147,7 @@ async fn conflicts_are_detected() {
         txn.insert(k.clone(), "again").unwrap();
         assert!(matches!(txn.commit().await, Err(Error::AlreadyExists { .. })), "{transport}");
         let txn = client.begin(pessimistic()).await.unwrap();
-        txn.lock_keys(vec![k.clone()], LockOptions::default()).await.unwrap();
+        txn.locker().lock_keys(vec![k.clone()], LockOptions::default()).await.unwrap();
         assert!(matches!(txn.insert(k.clone(), "again"), Err(Error::AlreadyExists { .. })), "{transport}");
         txn.rollback().await.unwrap();
     }
@@ -160,14 +160,14 @@ async fn lock_wait_ends_on_timeout_or_release() {
     for (transport, client) in clients(&playground).await {
         let k = key(transport, 0);
         let holder = client.begin(pessimistic()).await.unwrap();
-        holder.lock_keys(vec![k.clone()], LockOptions::default()).await.unwrap();
+        holder.locker().lock_keys(vec![k.clone()], LockOptions::default()).await.unwrap();
         let other = client.begin(pessimistic()).await.unwrap();
         let wait = |wait| LockOptions { wait, ..LockOptions::default() };
-        let result = other.lock_keys(vec![k.clone()], wait(LockWait::NoWait)).await;
+        let result = other.locker().lock_keys(vec![k.clone()], wait(LockWait::NoWait)).await;
         assert!(matches!(result, Err(Error::LockNoWait { .. })), "{transport}: {result:?}");
         // The timeout is longer than a single wait in the store.
         let start = std::time::Instant::now();
-        let result = other.lock_keys(vec![k.clone()], wait(LockWait::TimeoutMs(1300))).await;
+        let result = other.locker().lock_keys(vec![k.clone()], wait(LockWait::TimeoutMs(1300))).await;
         assert!(matches!(result, Err(Error::LockWaitTimeout { .. })), "{transport}: {result:?}");
         assert!((1300..5000).contains(&start.elapsed().as_millis()), "{transport}: {:?}", start.elapsed());
         // The waiter wakes when the holder finishes. Readers never wait for a pessimistic lock.
@@ -175,7 +175,7 @@ async fn lock_wait_ends_on_timeout_or_release() {
         let waiting = tokio::spawn({
             let other = other.clone();
             let k = k.clone();
-            async move { other.lock_keys(vec![k], LockOptions::default()).await }
+            async move { other.locker().lock_keys(vec![k], LockOptions::default()).await }
         });
         holder.put(k.clone(), "held").unwrap();
         holder.commit().await.unwrap();
@@ -199,19 +199,19 @@ async fn shared_locks_block_writers() {
         let mut children = Vec::new();
         for (i, options) in [pessimistic(), pessimistic(), optimistic()].into_iter().enumerate() {
             let child = client.begin(options).await.unwrap();
-            let found = child.lock_keys(vec![parent.clone()], shared).await.unwrap();
+            let found = child.locker().lock_keys(vec![parent.clone()], shared).await.unwrap();
             assert_eq!(found[0].value.as_deref(), Some(&b"parent"[..]), "{transport}");
             child.put(key(transport, i + 1), "child").unwrap();
             children.push(child);
         }
         let no_wait = LockOptions { wait: LockWait::NoWait, ..LockOptions::default() };
         let change = client.begin(pessimistic()).await.unwrap();
-        let result = change.lock_keys(vec![parent.clone()], no_wait).await;
+        let result = change.locker().lock_keys(vec![parent.clone()], no_wait).await;
         assert!(matches!(result, Err(Error::LockNoWait { .. })), "{transport}: {result:?}");
         let waiting = tokio::spawn({
             let change = change.clone();
             let parent = parent.clone();
-            async move { change.lock_keys(vec![parent], LockOptions::default()).await }
+            async move { change.locker().lock_keys(vec![parent], LockOptions::default()).await }
         });
         let last = children.pop().unwrap();
         for child in children {
@@ -227,10 +227,15 @@ async fn shared_locks_block_writers() {
 
         // The only holder of a shared lock can upgrade it to an exclusive lock.
         let holder = client.begin(pessimistic()).await.unwrap();
-        holder.lock_keys(vec![parent.clone()], shared).await.unwrap();
-        holder.lock_keys(vec![parent.clone()], LockOptions::default()).await.unwrap();
-        let result =
-            client.begin(pessimistic()).await.unwrap().lock_keys(vec![parent.clone()], no_wait).await;
+        holder.locker().lock_keys(vec![parent.clone()], shared).await.unwrap();
+        holder.locker().lock_keys(vec![parent.clone()], LockOptions::default()).await.unwrap();
+        let result = client
+            .begin(pessimistic())
+            .await
+            .unwrap()
+            .locker()
+            .lock_keys(vec![parent.clone()], no_wait)
+            .await;
         assert!(matches!(result, Err(Error::LockNoWait { .. })), "{transport}: {result:?}");
         holder.put(parent.clone(), "again").unwrap();
         holder.commit().await.unwrap();
@@ -249,10 +254,14 @@ async fn locked_keys_are_skipped() {
         write(&client, optimistic(), &keys, "job").await.unwrap();
         client.split_region(&keys[2]).await.unwrap();
         let first = client.begin(pessimistic()).await.unwrap();
-        first.lock_keys(vec![keys[0].clone(), keys[1].clone(), keys[3].clone()], skip).await.unwrap();
+        first
+            .locker()
+            .lock_keys(vec![keys[0].clone(), keys[1].clone(), keys[3].clone()], skip)
+            .await
+            .unwrap();
         let start = std::time::Instant::now();
         let second = client.begin(pessimistic()).await.unwrap();
-        let found = second.lock_keys(keys.clone(), skip).await.unwrap();
+        let found = second.locker().lock_keys(keys.clone(), skip).await.unwrap();
         let skipped: Vec<bool> = found.iter().map(|value| value.skipped).collect();
         assert_eq!(skipped, [true, true, false, true, false, false], "{transport}");
         assert!(
@@ -263,13 +272,17 @@ async fn locked_keys_are_skipped() {
         );
         assert!(start.elapsed().as_millis() < 500, "{transport}: {:?}", start.elapsed());
         let third = client.begin(pessimistic()).await.unwrap();
-        assert!(third.lock_keys(keys.clone(), skip).await.unwrap().iter().all(|value| value.skipped));
+        assert!(
+            third.locker().lock_keys(keys.clone(), skip).await.unwrap().iter().all(|value| value.skipped)
+        );
         first.rollback().await.unwrap();
         for key in [&keys[2], &keys[4]] {
             second.put(key.clone(), "done").unwrap();
         }
         second.commit().await.unwrap();
-        assert!(third.lock_keys(keys.clone(), skip).await.unwrap().iter().all(|value| !value.skipped));
+        assert!(
+            third.locker().lock_keys(keys.clone(), skip).await.unwrap().iter().all(|value| !value.skipped)
+        );
         third.rollback().await.unwrap();
     }
     playground.shutdown().await;
@@ -315,7 +328,7 @@ async fn a_long_commit_is_not_rolled_back() {
             tokio::time::sleep(std::time::Duration::from_millis(100)).await;
             let no_wait = LockOptions { wait: LockWait::NoWait, ..LockOptions::default() };
             let txn = client.begin(pessimistic()).await.unwrap();
-            assert!(txn.lock_keys(vec![a.clone()], no_wait).await.is_err());
+            assert!(txn.locker().lock_keys(vec![a.clone()], no_wait).await.is_err());
         }
         pause.0.wait().await;
     };
@@ -339,10 +352,10 @@ async fn deadlock_aborts_exactly_one_transaction() {
             }
             let first = client.begin(pessimistic()).await.unwrap();
             let second = client.begin(pessimistic()).await.unwrap();
-            first.lock_keys(vec![a.clone()], LockOptions::default()).await.unwrap();
-            second.lock_keys(vec![b.clone()], LockOptions::default()).await.unwrap();
+            first.locker().lock_keys(vec![a.clone()], LockOptions::default()).await.unwrap();
+            second.locker().lock_keys(vec![b.clone()], LockOptions::default()).await.unwrap();
             let cross = |txn: rutile_client::Transaction, target: Bytes| async move {
-                match txn.lock_keys(vec![target.clone()], LockOptions::default()).await {
+                match txn.locker().lock_keys(vec![target.clone()], LockOptions::default()).await {
                     Ok(_) => {
                         txn.put(target, "mine").unwrap();
                         txn.commit().await.unwrap();
@@ -418,7 +431,7 @@ async fn transactions_survive_splits() {
             let keys: Vec<Bytes> = (0..60).map(|i| key(&name, i)).collect();
             let txn = client.begin(options.clone()).await.unwrap();
             if txn.mode() == rutile_client::TxnMode::Pessimistic {
-                txn.lock_keys(keys.clone(), LockOptions::default()).await.unwrap();
+                txn.locker().lock_keys(keys.clone(), LockOptions::default()).await.unwrap();
             }
             for k in &keys {
                 txn.put(k.clone(), "0").unwrap();
@@ -461,7 +474,7 @@ async fn commit_yields_to_older_waiting_transaction() {
     let keys = vec![key("cycle", 1), key("cycle", 2)];
     client.split_region(&keys[1]).await.unwrap();
     let older = client.begin(pessimistic()).await.unwrap();
-    older.lock_keys(vec![keys[1].clone()], LockOptions::default()).await.unwrap();
+    older.locker().lock_keys(vec![keys[1].clone()], LockOptions::default()).await.unwrap();
     let younger = tokio::spawn({
         let client = client.clone();
         let keys = keys.clone();
@@ -469,7 +482,7 @@ async fn commit_yields_to_older_waiting_transaction() {
     });
     // Give the prewrite a head start. Probing for its lock would take the lock or wait for it.
     tokio::time::sleep(std::time::Duration::from_millis(300)).await;
-    older.lock_keys(vec![keys[0].clone()], LockOptions::default()).await.unwrap();
+    older.locker().lock_keys(vec![keys[0].clone()], LockOptions::default()).await.unwrap();
     let result = younger.await.unwrap();
     assert!(matches!(result, Err(Error::WriteConflict { .. })), "{result:?}");
     older.commit().await.unwrap();
@@ -498,7 +511,7 @@ async fn transfer(
         let pessimistic = txn.mode() == rutile_client::TxnMode::Pessimistic;
         let (before_from, before_to) = if pessimistic {
             let options = LockOptions { return_values: true, ..LockOptions::default() };
-            let values = txn.lock_keys(vec![from.clone(), to.clone()], options).await?;
+            let values = txn.locker().lock_keys(vec![from.clone(), to.clone()], options).await?;
             (balance(values[0].value.as_ref().unwrap()), balance(values[1].value.as_ref().unwrap()))
         } else {
             (balance(&txn.get(from).await?.unwrap()), balance(&txn.get(to).await?.unwrap()))

@@ -27,7 +27,7 @@ pub(crate) fn needing_reconciliation<'a>(plan: &Plan, ctx: &'a StatementContext)
     // A statement that writes reads only the newest data, unless it belongs to a function that a query has called.
     let reads_snapshot = !plan.properties.writes || plan.properties.implicit_lock.is_none();
     let txn = ctx.txn.active_transaction().filter(|_| reads_snapshot)?;
-    (txn.is_ahead_of_snapshot() && txn.is_dirty()).then_some(txn)
+    (txn.overlay().is_needed() && txn.is_dirty()).then_some(txn)
 }
 
 /// Brings the snapshot overlay up to date for the indexes of the plan's tables.
@@ -44,13 +44,13 @@ pub(crate) async fn reconcile_indexes(plan: &Plan, txn: &Transaction, ctx: &Stat
         let range = row::table_range(table.id);
         let reconciler = Reconciler { table, txn, snapshot: &snapshot, ctx };
         // Corrections depend only on the final writes and on the overlay, so batches may come in any order.
-        while let Some((written, position)) = txn.writes_since_overlay(&range)? {
+        while let Some((written, position)) = txn.overlay().unaccounted_writes(&range)? {
             ctx.check_cancelled()?;
             for batch in written.chunks(BATCH_KEYS_MAX) {
-                txn.update_overlay(reconciler.corrections(batch).await?);
+                txn.overlay().update(reconciler.corrections(batch).await?);
                 txn.spill_if_needed().await?;
             }
-            txn.advance_overlay(&range, position);
+            txn.overlay().advance(&range, position);
         }
     }
     Ok(())
@@ -105,7 +105,7 @@ impl Reconciler<'_> {
                 // The snapshot may have another row with the same unique value. Scans return both.
                 let beside: Bytes = [&key[..], &[0]].concat().into();
                 let displaced = own.as_ref().and(other.clone());
-                if displaced.is_some() || self.txn.overlay_entry(&beside).is_some() {
+                if displaced.is_some() || self.txn.overlay().entry(&beside).is_some() {
                     corrections.push((beside, displaced));
                 }
                 corrections.push((key, own.or(other)));
@@ -124,7 +124,7 @@ impl Reconciler<'_> {
     /// Returns the entry at `key`, which was a key of `stale_row` in the snapshot, if it belongs to another row
     /// that the transaction has written.
     fn earlier_own_entry(&self, index: &IndexInfo, key: &Bytes, stale_row: &Bytes) -> Result<Option<Bytes>> {
-        let Some(Some(value)) = self.txn.buffered_write(key).or_else(|| self.txn.overlay_entry(key)) else {
+        let Some(Some(value)) = self.txn.buffered_write(key).or_else(|| self.txn.overlay().entry(key)) else {
             return Ok(None);
         };
         Ok((self.owner(index, key, &value)? != *stale_row).then_some(value))

@@ -10,7 +10,7 @@ use rutile_proto::key::txn_pd_key;
 use rutile_proto::kvrpcpb::TxnHeartBeatRequest;
 
 use crate::backoff::Backoff;
-use crate::txn::TxnCore;
+use crate::sender::ClusterHandle;
 
 /// Time for which a pessimistic lock stays valid after its owner's last heartbeat.
 pub(crate) const LOCK_TTL_MS: u64 = 20_000;
@@ -20,7 +20,7 @@ pub(crate) const ENDLESS_TTL_MS: u64 = 1 << 62;
 /// Extends the primary lock's TTL until the future is dropped. The lock outlives this process by at most
 /// `ttl_ms`. It is not an error if the primary is not locked yet.
 pub(crate) async fn keep_alive(
-    core: Arc<TxnCore>,
+    cluster: Arc<ClusterHandle>,
     start_ts: Timestamp,
     started: Instant,
     primary: Bytes,
@@ -40,7 +40,7 @@ pub(crate) async fn keep_alive(
         };
         let mut backoff = Backoff::new(Backoff::READ_MS);
         let key = txn_pd_key(&primary);
-        match Box::pin(core.cluster.call(&key, &request, |_| (), &mut backoff)).await {
+        match Box::pin(cluster.call(&key, &request, |_| (), &mut backoff)).await {
             Ok(response) if response.error.is_none() => delay = interval,
             Ok(_) => {}
             Err(error) => tracing::warn!(%error, %start_ts, "heartbeat of a transaction failed"),

@@ -9,17 +9,17 @@
 //! and makes [`MemBuffer::check`] fail.
 
 use std::borrow::Cow;
-use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
+use std::collections::{BTreeMap, HashMap};
 
 use bytes::Bytes;
 use rutile_proto::key::KeyRange;
 
 use crate::error::{Error, Result};
 use crate::spill::{
-    Merged, Page, Record, RunSet, RunWriter, SpillConfig, entries_in, merge_pages, range_after, tree_page,
+    Merged, Page, Record, RunSet, RunWriter, SpillConfig, SpillMap, entries_in, merge_pages, range_after,
+    tree_page,
 };
-use crate::txn::overlay::SnapshotOverlay;
 
 /// A buffered write.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -67,6 +67,35 @@ const UNDO_OVERHEAD_BYTES: usize = 80;
 const WRITES_PER_STEP_MAX: usize = 32_768;
 /// Number of spilled keys that [`MemBuffer::has_writes_in`] examines in its last or largest step.
 const PROBED_KEYS_MAX: usize = 4096;
+
+/// The entries of the [snapshot overlay](super::overlay), which take precedence over both the snapshot and the buffered writes.
+#[derive(Debug, Default)]
+pub(crate) struct SnapshotOverlay {
+    /// `None` hides a key. It spills together with the write buffer.
+    pub entries: SpillMap<Option<Bytes>>,
+    /// For the start key of each range, the length of the undo log that the overlay accounts for.
+    pub covered: HashMap<Bytes, usize>,
+    /// The length of the undo log at the last change. Entries may depend on all writes before it.
+    pub changed_at: usize,
+}
+
+impl SnapshotOverlay {
+    pub fn get(&self, key: &[u8]) -> Option<Option<Bytes>> {
+        self.entries.get(key).as_deref().cloned()
+    }
+
+    /// Returns `false` if a range certainly has no entries.
+    pub fn may_have_entries_in(&self, range: &KeyRange) -> bool {
+        self.entries.page(range, false, 1).1.is_some() || self.entries.check().is_err()
+    }
+
+    /// Discards the overlay if it depends on writes that a rollback to `savepoint` undoes.
+    pub fn rollback_to(&mut self, savepoint: usize) {
+        if self.changed_at > savepoint {
+            *self = SnapshotOverlay::default();
+        }
+    }
+}
 
 /// The smallest and the largest of some keys.
 #[derive(Debug, Default)]

@@ -10,10 +10,10 @@ use rutile_proto::kvrpcpb::prewrite_request::PessimisticAction;
 
 use crate::error::Result;
 use crate::spill::{Record, RunSet, SpillMap, range_after};
-use crate::txn::locking::HeldLock;
+use crate::txn::TxnMode;
+use crate::txn::context::TxnContext;
 use crate::txn::membuffer::BufferEntry;
-use crate::txn::transaction::TxnState;
-use crate::txn::{Transaction, TxnMode};
+use crate::txn::state::{HeldLock, TxnState};
 
 /// The mutation of one key.
 pub(super) struct TxnMutation {
@@ -110,8 +110,8 @@ pub(super) struct LargeWrites {
 }
 
 impl LargeWrites {
-    /// Takes a snapshot of `state`, which [`Transaction::take_private_writes`] has flushed.
-    pub fn new(txn: &Transaction, state: &TxnState) -> Self {
+    /// Takes a snapshot of `state`, which [`take_private_writes`](super::spilling::take_private_writes) has flushed.
+    pub fn new(txn: &TxnContext, state: &TxnState) -> Self {
         let [writes, _] = state.buffer.runs();
         LargeWrites {
             writes: writes.clone(),

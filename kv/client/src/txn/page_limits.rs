@@ -7,7 +7,7 @@ use std::collections::HashMap;
 
 use parking_lot::Mutex;
 
-use crate::txn::{RESPONSE_BYTES_MAX, TxnCore};
+use crate::txn::RESPONSE_BYTES_MAX;
 
 /// Length of the prefix that keys with similar values are assumed to share: `t`, a table ID, and `_r` or `_i`.
 const PREFIX_BYTES: usize = 11;
@@ -27,11 +27,11 @@ fn prefix(key: &[u8]) -> &[u8] {
 }
 
 impl PageLimits {
-    fn get(&self, key: &[u8]) -> usize {
+    pub(super) fn get(&self, key: &[u8]) -> usize {
         self.0.lock().get(prefix(key)).copied().unwrap_or(FIRST_LIMIT)
     }
 
-    fn record(&self, key: &[u8], count: usize, bytes: usize) {
+    pub(super) fn record(&self, key: &[u8], count: usize, bytes: usize) {
         if count == 0 {
             return;
         }
@@ -42,29 +42,6 @@ impl PageLimits {
             limits.clear();
         }
         limits.insert(prefix(key).to_vec(), limit);
-    }
-}
-
-impl TxnCore {
-    /// Returns how many values to request at most, of keys near `key`.
-    pub fn page_limit(&self, key: &[u8]) -> usize {
-        if self.is_on_tikv() { self.page_limits.get(key) } else { usize::MAX }
-    }
-
-    /// Records the sizes of the values that a request for `count` keys near `key` has returned. Returns how many of them
-    /// to keep, which is at least one.
-    pub fn record_page(&self, key: &[u8], count: usize, sizes: impl Iterator<Item = usize>) -> usize {
-        if !self.is_on_tikv() {
-            return usize::MAX;
-        }
-        let mut bytes = 0;
-        let mut kept = 0;
-        for size in sizes {
-            kept += usize::from(bytes < RESPONSE_BYTES_MAX as usize);
-            bytes += size;
-        }
-        self.page_limits.record(key, count, bytes);
-        kept.max(1)
     }
 }
 

@@ -34,14 +34,15 @@ use crate::batch::{self, BatchQueue};
 use crate::error::{Error, Result, from_key_error};
 use crate::spill::SpillMap;
 use crate::txn::active_ts::ActiveTsGuard;
+use crate::txn::context::TxnContext;
 use crate::txn::heartbeat::{ENDLESS_TTL_MS, LOCK_TTL_MS, keep_alive};
-use crate::txn::locking::{Ending, LockOwner, LockSet};
+use crate::txn::lock_owner::{LockOwner, LockSet};
 use crate::txn::membuffer::TakenWrites;
 use crate::txn::mutations::{LargeWrites, TxnMutation, build_mutations};
 use crate::txn::read_set::ReadValidator;
 use crate::txn::resolver::resolve_request;
-use crate::txn::transaction::TxnState;
-use crate::txn::{PrivateKeys, Snapshot, Transaction, TxnCore, TxnMode, TxnPhase};
+use crate::txn::state::{TxnPhase, TxnState};
+use crate::txn::{PrivateKeys, Snapshot, TxnCore, TxnMode};
 
 /// Number of stored parts up to which they are read in one request and kept: one of mutations, and one of range locks.
 const CACHED_PARTS_MAX: usize = 2;
@@ -84,7 +85,7 @@ fn merge_part(all: &mut PrewriteRequest, part: Bytes) -> Result<()> {
     all.merge(part).map_err(|error| Error::Protocol(format!("a prepared transaction is corrupt: {error}")))
 }
 
-/// A transaction whose locks are replicated. See [`Transaction::prepare`].
+/// A transaction whose locks are replicated. See [`Transaction::prepare`](crate::Transaction::prepare).
 pub struct PreparedTransaction {
     owner: LockOwner,
     primary: Bytes,
@@ -101,8 +102,8 @@ pub struct PreparedTransaction {
 /// A prepared transaction's writes to private keys, which exist only in the process that prepared it.
 #[derive(Default)]
 pub struct PrivateWrites {
-    keys: Option<Arc<PrivateKeys>>,
-    writes: TakenWrites,
+    pub(super) keys: Option<Arc<PrivateKeys>>,
+    pub(super) writes: TakenWrites,
 }
 
 impl PrivateWrites {
@@ -130,55 +131,30 @@ fn check(error: Option<KeyError>) -> Result<()> {
     error.map_or(Ok(()), |error| Err(Error::Protocol(format!("finishing a prepared transaction: {error:?}"))))
 }
 
-impl Transaction {
-    /// Ends a pessimistic transaction without committing it: validates its key locks, replicates them and points
-    /// them at a new primary key, which starts with `primary_prefix`. The caller must then store the result and
-    /// call [`PreparedTransaction::make_permanent`].
-    ///
-    /// A transaction that wrote nothing to the cluster validates and releases its locks, and returns `None`.
-    ///
-    /// # Errors
-    ///
-    /// Fails with `LockLost` or `AlreadyExists`, if the transaction began before the cluster had range locks, if a spill
-    /// file cannot be written, or if a region stays unavailable. The transaction must then be rolled back.
-    pub fn prepare<'a>(
-        &'a self,
-        primary_prefix: &'a [u8],
-    ) -> BoxFuture<'a, Result<(Option<PreparedTransaction>, PrivateWrites)>> {
-        Box::pin(async move {
-            self.spill_if_needed().await?;
-            self.settle(Ending::WithoutPrewrite).await?;
-            self.settle_private_keys().await?;
-            let writes = self.with_state(|state| self.take_private_writes(state));
-            let private = PrivateWrites { keys: self.core().private.clone(), writes };
-            if !self.is_dirty() {
-                self.commit().await?;
-                return Ok((None, private));
-            }
-            let owner = self.lock_owner().await?;
-            if self.mode() != TxnMode::Pessimistic || !owner.uses_range_locks {
-                let message = "only a transaction with range locks can be prepared".to_owned();
-                return Err(Error::Aborted { start_ts: owner.start_ts.0, message });
-            }
-            let primary = Bytes::from([primary_prefix, &owner.start_ts.0.to_be_bytes()].concat());
-            let mut txn = PreparedTransaction::new(owner, primary, Parts::default(), Vec::new());
-            // Until the transaction has ended, a full disk leaves an ordinary one to roll back.
-            txn.add_writes(self).await?;
-            // The state keeps the heartbeats of the old primary key running until no lock refers to it.
-            let state = self.end(TxnPhase::Prewriting)?;
-            txn.add_range_locks(&state);
-            if let Err(error) = Box::pin(txn.persist(&state)).await {
-                if let Err(error) = txn.rollback().await {
-                    tracing::warn!(%error, start_ts = %txn.owner.start_ts, "locks of a failed prepare are left to expire");
-                }
-                return Err(error);
-            }
-            Ok((Some(txn), private))
-        })
-    }
-}
-
 impl PreparedTransaction {
+    /// Ends `txn`, and replicates its key locks under a new primary key. Its owed locks must have been settled, and its private writes taken.
+    pub(super) async fn prepare(txn: &TxnContext, primary_prefix: &[u8]) -> Result<PreparedTransaction> {
+        let owner = txn.lock_owner().await?;
+        if txn.mode() != TxnMode::Pessimistic || !owner.uses_range_locks {
+            let message = "only a transaction with range locks can be prepared".to_owned();
+            return Err(Error::Aborted { start_ts: owner.start_ts.0, message });
+        }
+        let primary = Bytes::from([primary_prefix, &owner.start_ts.0.to_be_bytes()].concat());
+        let mut prepared = PreparedTransaction::new(owner, primary, Parts::default(), Vec::new());
+        // Until the transaction has ended, a full disk leaves an ordinary one to roll back.
+        prepared.add_writes(txn).await?;
+        // The state keeps the heartbeats of the old primary key running until no lock refers to it.
+        let state = txn.end(TxnPhase::Prewriting)?;
+        prepared.add_range_locks(&state);
+        if let Err(error) = Box::pin(prepared.persist(&state)).await {
+            if let Err(error) = prepared.rollback().await {
+                tracing::warn!(%error, start_ts = %prepared.owner.start_ts, "locks of a failed prepare are left to expire");
+            }
+            return Err(error);
+        }
+        Ok(prepared)
+    }
+
     fn new(owner: LockOwner, primary: Bytes, parts: Parts, ranges: Vec<RangeLock>) -> PreparedTransaction {
         PreparedTransaction {
             primary,
@@ -192,7 +168,7 @@ impl PreparedTransaction {
     }
 
     /// Serializes the writes and key locks of `txn`, whose private writes have been taken.
-    async fn add_writes(&mut self, txn: &Transaction) -> Result<()> {
+    async fn add_writes(&mut self, txn: &TxnContext) -> Result<()> {
         let Some(writes) = txn.with_state(|state| state.is_large().then(|| LargeWrites::new(txn, state)))
         else {
             self.add_mutations(txn.with_state(|state| build_mutations(state, true)));
@@ -251,7 +227,7 @@ impl PreparedTransaction {
     async fn persist(&mut self, state: &TxnState) -> Result<()> {
         let owner = &self.owner;
         let heartbeat = keep_alive(
-            Arc::clone(&owner.core),
+            Arc::clone(&owner.core.cluster),
             owner.start_ts,
             owner.started,
             self.primary.clone(),

@@ -19,7 +19,6 @@ use rutile_proto::key::KeyRange;
 
 use crate::error::Result;
 use crate::spill::{Page, SpillConfig, SpillMap, entries_in, merge_pages, range_after};
-use crate::txn::Transaction;
 use crate::txn::membuffer::TakenWrites;
 
 /// The committed pairs of a private range.
@@ -162,13 +161,13 @@ impl PrivateKeys {
         }
     }
 
-    fn is_settled(&self) -> bool {
+    pub(super) fn is_settled(&self) -> bool {
         let state = self.state.read();
         state.pending.is_empty() && state.changed.is_empty()
     }
 
     /// Moves the pending commits into the maps, and spills those. Cancel-safe.
-    async fn settle(&self) -> Result<()> {
+    pub(super) async fn settle(&self) -> Result<()> {
         loop {
             let changed: Vec<Bytes> = self.state.read().changed.iter().cloned().collect();
             for prefix in changed {
@@ -202,19 +201,6 @@ impl PrivateKeys {
 
     fn with_table<T>(&self, prefix: &[u8], action: impl FnOnce(&mut SpillMap) -> T) -> Option<T> {
         self.state.write().tables.get_mut(prefix).map(action)
-    }
-}
-
-impl Transaction {
-    /// Settles earlier commits if this transaction has private writes, so that a full disk stops their growth.
-    pub(super) async fn settle_private_keys(&self) -> Result<()> {
-        let Some(private) = self.core().private.as_ref().filter(|private| !private.is_settled()) else {
-            return Ok(());
-        };
-        if self.with_buffer(|buffer| buffer.has_writes_in(private.range(), buffer.savepoint())) {
-            Box::pin(private.settle()).await?;
-        }
-        Ok(())
     }
 }
 

@@ -18,20 +18,11 @@ use rutile_proto::ids::Timestamp;
 use rutile_proto::key::KeyRange;
 
 use crate::error::{Error, Result};
+use crate::txn::state::RangeRead;
 use crate::txn::{KvPair, ScanOptions, Snapshot, TxnCore};
 
 /// Number of ranges validated concurrently.
 const CHECK_CONCURRENCY: usize = 8;
-
-/// Returns whether a pair could have affected the result of a scan. It must not hold a reference to the transaction.
-pub type ScanFilter = Arc<dyn Fn(&KvPair) -> bool + Send + Sync>;
-
-/// A range that was scanned without range locks.
-pub(crate) struct RangeRead {
-    pub ts: Timestamp,
-    pub range: KeyRange,
-    pub filter: Option<ScanFilter>,
-}
 
 /// Adds a range to a map from start keys to end keys, whose ranges neither overlap nor touch.
 fn insert(ranges: &mut BTreeMap<Bytes, Bytes>, KeyRange { mut start, mut end }: KeyRange) {

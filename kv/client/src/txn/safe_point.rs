@@ -10,8 +10,8 @@ use std::time::{Duration, Instant, SystemTime};
 use parking_lot::Mutex;
 use rutile_proto::ids::Timestamp;
 
-use crate::error::{Error, Result};
-use crate::txn::TxnCore;
+use crate::error::Result;
+use crate::pd_client::PdClient;
 
 /// The guarantee of a client's service safe point.
 #[derive(Default)]
@@ -27,7 +27,8 @@ struct LeaseState {
 }
 
 impl SafePointLease {
-    fn covers(&self, ts: Timestamp) -> bool {
+    /// Returns whether the lease guarantees that the safe point has not passed `ts`.
+    pub(super) fn covers(&self, ts: Timestamp) -> bool {
         let state = self.0.lock();
         ts >= state.floor
             && state.until.is_some_and(|(instant, time)| Instant::now() < instant && SystemTime::now() < time)
@@ -42,22 +43,18 @@ impl SafePointLease {
         let mut state = self.0.lock();
         state.floor = state.floor.max(ts);
     }
-}
 
-impl TxnCore {
     /// Registers or renews the client's service safe point at `ts`, or as low as PD still allows.
     ///
     /// # Errors
     ///
     /// Returns `Error::Pd` if PD stays unreachable or rejects a request.
-    pub async fn hold_safe_point(&self, service: &str, ttl_s: u32, mut ts: Timestamp) -> Result<()> {
-        let pd = self.cluster.pd();
-        let lease = &self.safe_point_lease;
+    pub async fn hold(&self, pd: &PdClient, service: &str, ttl_s: u32, mut ts: Timestamp) -> Result<()> {
         // PD counts whole seconds, on a clock that may jump.
         let duration = Duration::from_secs(ttl_s.saturating_sub(1).into()) / 2;
         let until = (Instant::now() + duration, SystemTime::now() + duration);
         loop {
-            lease.raise_floor(ts);
+            self.raise_floor(ts);
             let smallest = pd.update_service_safe_point(service, ttl_s.into(), ts).await?;
             if smallest <= ts {
                 break;
@@ -65,8 +62,8 @@ impl TxnCore {
             // PD has refused it. The client's later timestamps still need protection.
             ts = smallest;
         }
-        lease.raise_floor(pd.gc_safe_point().await?);
-        lease.0.lock().until = Some(until);
+        self.raise_floor(pd.gc_safe_point().await?);
+        self.0.lock().until = Some(until);
         Ok(())
     }
 
@@ -75,26 +72,9 @@ impl TxnCore {
     /// # Errors
     ///
     /// Returns `Error::Pd` if PD stays unreachable or rejects the request.
-    pub async fn release_safe_point(&self, service: &str) -> Result<()> {
-        self.safe_point_lease.0.lock().until = None;
-        self.cluster.pd().update_service_safe_point(service, 0, Timestamp::ZERO).await.map(drop)
-    }
-
-    /// Checks that the stores had all versions from `ts` on when they sent their responses so far.
-    ///
-    /// # Errors
-    ///
-    /// Returns `Error::Aborted` if `ts` is below the GC safe point, and `Error::Pd` if that is unknown.
-    pub async fn check_safe_point(&self, ts: Timestamp) -> Result<()> {
-        if ts == Timestamp::MAX || !self.is_on_tikv() || self.safe_point_lease.covers(ts) {
-            return Ok(());
-        }
-        let safe_point = Box::pin(self.cluster.pd().gc_safe_point()).await?;
-        if ts >= safe_point {
-            return Ok(());
-        }
-        let message = format!("timestamp {ts} is below the GC safe point {safe_point}");
-        Err(Error::Aborted { start_ts: ts.0, message })
+    pub async fn release(&self, pd: &PdClient, service: &str) -> Result<()> {
+        self.0.lock().until = None;
+        pd.update_service_safe_point(service, 0, Timestamp::ZERO).await.map(drop)
     }
 }
 

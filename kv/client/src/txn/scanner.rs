@@ -2,6 +2,7 @@
 
 use std::cmp::Ordering;
 use std::collections::VecDeque;
+use std::sync::Arc;
 
 use bytes::Bytes;
 use futures::future::BoxFuture;
@@ -16,8 +17,9 @@ use crate::error::Result;
 use crate::region_cache::Region;
 use crate::sender::SendOutcome;
 use crate::spill::merge_pages;
+use crate::txn::context::TxnContext;
 use crate::txn::snapshot::{ReadThrough, extract_lock};
-use crate::txn::{KvPair, RESPONSE_BYTES_MAX, ScanOptions, Snapshot, Transaction};
+use crate::txn::{KvPair, RESPONSE_BYTES_MAX, ScanOptions, Snapshot};
 
 /// Number of pairs in the first page, unless the limit is smaller. Later pages grow.
 const FIRST_PAGE_SIZE: usize = 128;
@@ -31,7 +33,7 @@ type BufferedWrite = (Bytes, Option<Bytes>);
 
 /// The buffered writes that a scan has yet to read.
 struct OwnWrites {
-    txn: Transaction,
+    txn: Arc<TxnContext>,
     /// The savepoint as of which the scan sees the writes.
     savepoint: usize,
     /// Whether the transaction's snapshot overlay applies.
@@ -59,6 +61,14 @@ pub struct TxnScanner {
     row_lookup: Option<RowLookup>,
     /// The rows that arrived with the last page.
     rows: Vec<kvrpcpb::KvPair>,
+}
+
+impl Snapshot {
+    /// Returns a scanner over a range.
+    #[must_use]
+    pub fn scan(&self, range: KeyRange, options: ScanOptions) -> TxnScanner {
+        TxnScanner::new(self.clone(), [range].into(), options)
+    }
 }
 
 impl TxnScanner {
@@ -90,7 +100,7 @@ impl TxnScanner {
 
     /// Merges a transaction's writes as of a savepoint into the scan. They are read page by page, so a scan that
     /// stops early costs the same in a transaction of any size.
-    pub(super) fn merging(mut self, txn: Transaction, savepoint: usize, has_overlay: bool) -> Self {
+    pub(super) fn merging(mut self, txn: Arc<TxnContext>, savepoint: usize, has_overlay: bool) -> Self {
         let rest = std::mem::take(&mut self.ranges);
         self.read_own_writes(OwnWrites { txn, savepoint, has_overlay, rest });
         self

@@ -26,7 +26,7 @@ use crate::transport::StoreRpc;
 use crate::txn::active_ts::ActiveTsGuard;
 use crate::txn::read_indexes::{ExpectedReads, ReadIndexes};
 use crate::txn::resolver::{ResolutionCount, key_is_locked};
-use crate::txn::{RESPONSE_BYTES_MAX, ScanOptions, TxnCore, TxnScanner};
+use crate::txn::{RESPONSE_BYTES_MAX, TxnCore};
 
 /// Maximum number of keys per `BatchGet` request.
 const BATCH_GET_KEYS_MAX: usize = 4096;
@@ -385,12 +385,6 @@ impl Snapshot {
             self.on_locks(locks, backoff).await?;
         }
         Ok(to_retry)
-    }
-
-    /// Returns a scanner over a range.
-    #[must_use]
-    pub fn scan(&self, range: KeyRange, options: ScanOptions) -> TxnScanner {
-        TxnScanner::new(self.clone(), [range].into(), options)
     }
 
     /// Exports the first part of the request's range as a backup file.

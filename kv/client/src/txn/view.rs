@@ -1,6 +1,7 @@
 //! The read view of a statement: a snapshot, optionally overlaid with a transaction's buffered writes.
 
 use std::collections::{HashMap, VecDeque};
+use std::sync::Arc;
 
 use bytes::Bytes;
 use futures::future::BoxFuture;
@@ -9,14 +10,15 @@ use rutile_proto::key::KeyRange;
 
 use crate::error::Result;
 use crate::read_from::ReadFrom;
+use crate::txn::context::TxnContext;
 use crate::txn::membuffer::MemBuffer;
-use crate::txn::{CoprRequest, CoprStream, ExpectedReads, ScanOptions, Snapshot, Transaction, TxnScanner};
+use crate::txn::{CoprRequest, CoprStream, ExpectedReads, ScanOptions, Snapshot, TxnScanner};
 
-/// The read view of one statement, created from a [`Snapshot`] or by [`Transaction::view`]. Cheap to clone.
+/// The read view of one statement, created from a [`Snapshot`] or by [`Transaction::view`](crate::Transaction::view). Cheap to clone.
 #[derive(Clone)]
 pub struct ReadView {
     snapshot: Snapshot,
-    txn: Option<Transaction>,
+    txn: Option<Arc<TxnContext>>,
     /// Whether the current statement's own writes are hidden.
     before_statement: bool,
     /// Whether this is the transaction's snapshot, to which its overlay applies.
@@ -30,12 +32,16 @@ impl From<Snapshot> for ReadView {
 }
 
 impl ReadView {
-    pub(crate) fn new(snapshot: Snapshot, txn: Transaction) -> Self {
-        let has_overlay = txn.try_read_ts() == Some(snapshot.ts());
-        ReadView { snapshot, txn: Some(txn), before_statement: false, has_overlay }
+    /// Creates a view at `ts` that includes the buffered writes of `txn`.
+    pub(super) fn of_transaction(txn: &Arc<TxnContext>, ts: Timestamp) -> Self {
+        let read_indexes = txn.read_indexes_at(ts);
+        let snapshot = Snapshot::new(Arc::clone(txn.core()), ts)
+            .with_read_indexes(txn.options().read_from, read_indexes);
+        let has_overlay = txn.try_read_ts() == Some(ts);
+        ReadView { snapshot, txn: Some(Arc::clone(txn)), before_statement: false, has_overlay }
     }
 
-    /// Returns a view that hides the writes made since [`Transaction::begin_statement`].
+    /// Returns a view that hides the writes made since [`Transaction::begin_statement`](crate::Transaction::begin_statement).
     #[must_use]
     pub fn before_statement(self) -> Self {
         ReadView { before_statement: true, ..self }
@@ -120,7 +126,7 @@ impl ReadView {
     /// GC safe point.
     pub async fn batch_get_page(&self, mut keys: Vec<Bytes>) -> Result<(HashMap<Bytes, Bytes>, Vec<Bytes>)> {
         let mut buffered = Vec::new();
-        if let Some(txn) = self.txn.as_ref().filter(|t| t.is_dirty()) {
+        if let Some(txn) = self.txn.as_ref().filter(|txn| txn.has_writes()) {
             keys.retain(|key| match txn.with_buffer(|buffer| self.in_buffer(buffer, key)) {
                 Some(value) => {
                     buffered.extend(value.map(|v| (key.clone(), v)));
@@ -190,7 +196,7 @@ impl ReadView {
     }
 
     /// Returns the transaction's own value of `key` if it has one, where the inner `None` is a delete. See
-    /// [`Transaction::check_spill`].
+    /// [`Transaction::check_spill`](crate::Transaction::check_spill).
     #[must_use]
     pub fn buffered_write(&self, key: &[u8]) -> Option<Option<Bytes>> {
         self.txn.as_ref().and_then(|txn| txn.with_buffer(|buffer| self.in_buffer(buffer, key)))

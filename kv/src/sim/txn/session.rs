@@ -174,7 +174,7 @@ impl Session {
                 pairs.iter().for_each(|(key, value)| rows[table::row_of(key)] = table::decode(value));
             }
             let options = LockScanOptions { wait: LockWait::TimeoutMs(2_000), ..LockScanOptions::default() };
-            let mut scanner = running.txn.lock_scan(range, options);
+            let mut scanner = running.txn.locker().lock_scan(range, options);
             while scanner.next_page(ROWS).await?.is_some() {}
         }
         running.txn.rollback().await?;
@@ -250,7 +250,7 @@ impl Session {
         let txn = self.client.begin(options).await.expect("the simulated PD is always available");
         let began = Interval { start, end: self.tick() };
         let start_ts = txn.try_start_ts().unwrap_or_default();
-        let deferred = txn.defers_write_locks();
+        let deferred = txn.locker().defers_write_locks();
         let range_locks = !self.client.is_on_tikv();
         let index = {
             let mut workload = self.workload.lock();
@@ -509,11 +509,13 @@ impl RunningTxn<'_> {
             Action::Insert(row) => self.insert_unchecked(row)?,
             Action::Lock(row) => drop(self.select_rows(&[row], false, wait).await?),
             Action::Share(row) => drop(self.select_rows(&[row], true, wait).await?),
-            Action::Probe(row) => drop(self.txn.lock_keys(vec![KeySpace::Rows.key(row)], options).await?),
-            Action::Release(row) => self.txn.unlock_keys(vec![KeySpace::Rows.key(row)]).await?,
+            Action::Probe(row) => {
+                drop(self.txn.locker().lock_keys(vec![KeySpace::Rows.key(row)], options).await?)
+            }
+            Action::Release(row) => self.txn.locker().unlock_keys(vec![KeySpace::Rows.key(row)]).await?,
             Action::Predict(first, second) => self.predict([first, second], &[]).await?,
             Action::Mispredict(first, second) => self.predict([first, second], &[Bytes::new()]).await?,
-            Action::LockLongKey => drop(self.txn.lock_keys(vec![long_key()], options).await?),
+            Action::LockLongKey => drop(self.txn.locker().lock_keys(vec![long_key()], options).await?),
             Action::LockRange(start, end) => self.lock_range(start..end, false, wait).await?,
             Action::ShareRange(start, end) => self.lock_range(start..end, true, wait).await?,
             Action::Read(row) => {
@@ -522,19 +524,19 @@ impl RunningTxn<'_> {
                 self.observe(row, value.as_ref(), kind);
             }
         }
-        self.txn.lock_writes(wait).await
+        self.txn.locker().lock_writes(wait).await
     }
 
     async fn predict(&mut self, rows: [Row; 2], guesses: &[Bytes]) -> Result<()> {
         self.log(&format!("predict rows {rows:?}"));
         let locks = rows.map(|row| (KeySpace::Rows.key(row), KeyLock::Read { shared: false }));
-        self.txn.lock_predicted(locks.into(), guesses).await
+        self.txn.locker().lock_predicted(locks.into(), guesses).await
     }
 
     async fn lock_range(&mut self, rows: Range<Row>, shared: bool, wait: LockWait) -> Result<()> {
         self.log(&format!("lock range {rows:?}, shared {shared}, {wait:?}"));
         let options = LockScanOptions { wait, shared, ..LockScanOptions::default() };
-        let mut scanner = self.txn.lock_scan(KeySpace::Rows.range(&rows), options);
+        let mut scanner = self.txn.locker().lock_scan(KeySpace::Rows.range(&rows), options);
         let mut found = Vec::new();
         while let Some(page) = scanner.next_page(ROWS).await? {
             found.extend(page.into_iter().map(|LockedPair { key, value, .. }| (key, value)));
@@ -568,7 +570,7 @@ impl RunningTxn<'_> {
         self.txn.rollback_to(savepoint);
         self.record.ops.truncate(ops);
         self.known = known;
-        if let Err(error) = self.txn.release_undone_locks().await {
+        if let Err(error) = self.txn.locker().release_undone_locks().await {
             self.log_error(&error);
             return false;
         }
@@ -584,7 +586,7 @@ impl RunningTxn<'_> {
             Statement::Upsert(row) => {
                 let wait = LockWait::TimeoutMs(60);
                 self.insert(row, wait).await?;
-                return self.txn.lock_writes(wait).await;
+                return self.txn.locker().lock_writes(wait).await;
             }
         };
         let wait = match self.random(0..20) {
@@ -621,23 +623,23 @@ impl RunningTxn<'_> {
                 }
             }
         }
-        self.txn.lock_writes(wait).await
+        self.txn.locker().lock_writes(wait).await
     }
 
     /// A large `UPDATE`, which locks its rows as a whole range and postpones the locks of their index entries.
     async fn update_range(&mut self, wait: LockWait) -> Result<()> {
         let start = self.random(0..ROWS - 5);
         let rows = start..start + 6;
-        let is_whole = self.txn.try_lock_ranges(vec![KeySpace::Rows.range(&rows)], false).await?;
+        let is_whole = self.txn.locker().try_lock_ranges(vec![KeySpace::Rows.range(&rows)], false).await?;
         self.log(&format!("update rows {rows:?}, locked as a whole {is_whole}"));
         self.lock_range(rows.clone(), false, wait).await?;
         let exists = |row: &Row| self.known.get(row).is_some_and(|list| !list.is_empty());
         let rows: Vec<Row> = rows.filter(exists).take(3).collect();
         for row in rows {
             self.append(row)?;
-            self.txn.lock_writes_or_postpone(wait, &|key| key.starts_with(b"i")).await?;
+            self.txn.locker().lock_writes_or_postpone(wait, &|key| key.starts_with(b"i")).await?;
         }
-        if self.txn.has_postponed_locks() {
+        if self.txn.locker().has_postponed_locks() {
             self.session.network.count("postponed locks");
             // Others may lock the entries meanwhile.
             sleep_ms(self.random(1..30) as u64).await;
@@ -797,7 +799,7 @@ impl RunningTxn<'_> {
         let keys = rows.iter().map(|row| KeySpace::Rows.key(*row)).collect();
         let options = LockOptions { wait, shared, absent, return_values: true, ..LockOptions::default() };
         let start = self.session.tick();
-        let values = self.txn.lock_keys(keys, options).await?;
+        let values = self.txn.locker().lock_keys(keys, options).await?;
         let latest = ReadKind::Latest(Interval { start, end: self.session.tick() });
         let mut matching = Vec::new();
         for (row, locked) in rows.iter().copied().zip(values) {
@@ -805,7 +807,7 @@ impl RunningTxn<'_> {
             let is_released = !self.locks_gaps() && locked.acquired && self.chance(0.2);
             if is_released {
                 self.log(&format!("unlock row {row}"));
-                self.txn.unlock_keys(vec![KeySpace::Rows.key(row)]).await?;
+                self.txn.locker().unlock_keys(vec![KeySpace::Rows.key(row)]).await?;
             }
             let is_locked = !is_released && (locked.exists || self.locks_gaps());
             self.observe(row, locked.value.as_ref(), if is_locked { ReadKind::Locked } else { latest });
@@ -818,7 +820,10 @@ impl RunningTxn<'_> {
     }
 
     async fn insert(&mut self, row: Row, wait: LockWait) -> Result<()> {
-        if (self.is_optimistic() || self.txn.defers_write_locks()) && self.autocommit && self.chance(0.3) {
+        if (self.is_optimistic() || self.txn.locker().defers_write_locks())
+            && self.autocommit
+            && self.chance(0.3)
+        {
             self.insert_unchecked(row)
         } else {
             self.upsert_row(row, wait).await
@@ -829,7 +834,7 @@ impl RunningTxn<'_> {
     async fn upsert_row(&mut self, row: Row, wait: LockWait) -> Result<()> {
         self.log(&format!("upsert row {row}, {wait:?}"));
         let options = LockOptions { wait, return_values: true, ..LockOptions::default() };
-        let locked = self.txn.lock_keys(vec![KeySpace::Rows.key(row)], options).await?;
+        let locked = self.txn.locker().lock_keys(vec![KeySpace::Rows.key(row)], options).await?;
         self.observe(row, locked[0].value.as_ref(), ReadKind::Locked);
         self.append(row)
     }
@@ -854,7 +859,7 @@ impl RunningTxn<'_> {
         self.log(&format!(
             "lock {space:?} {positions:?} limit {limit}, shared {shared}, reverse {reverse}, {scan_wait:?}"
         ));
-        let mut scanner = self.txn.lock_scan(space.range(&positions), options);
+        let mut scanner = self.txn.locker().lock_scan(space.range(&positions), options);
         if !self.locks_gaps() {
             scanner = scanner.without_gaps();
         }
@@ -867,7 +872,7 @@ impl RunningTxn<'_> {
             if locks_rows && !skips {
                 let keys =
                     page[..consumed].iter().map(|p| KeySpace::Rows.key(table::row_of(&p.key))).collect();
-                consumed = consumed.min(self.txn.try_lock_keys(keys, row_options).await?.len() + 1);
+                consumed = consumed.min(self.txn.locker().try_lock_keys(keys, row_options).await?.len() + 1);
             }
             if consumed < page.len() {
                 page.truncate(consumed);
@@ -879,7 +884,7 @@ impl RunningTxn<'_> {
             }
             if locks_rows && !page.is_empty() {
                 let keys = page.iter().map(|pair| KeySpace::Rows.key(table::row_of(&pair.key))).collect();
-                self.txn.lock_keys(keys, row_options).await?;
+                self.txn.locker().lock_keys(keys, row_options).await?;
             }
             found.extend(page.into_iter().map(|LockedPair { key, value, .. }| (key, value)));
         }

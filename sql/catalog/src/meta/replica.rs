@@ -106,7 +106,7 @@ impl Record {
 /// Locks the progress in a transaction, and writes it back after `change`.
 async fn rewrite(txn: &Transaction, change: impl FnOnce(&mut Progress) -> Result<()>) -> Result<Progress> {
     let options = LockOptions { return_values: true, ..LockOptions::default() };
-    let locked = txn.lock_keys(vec![Bytes::from_static(PROGRESS_KEY)], options).await?.pop();
+    let locked = txn.locker().lock_keys(vec![Bytes::from_static(PROGRESS_KEY)], options).await?.pop();
     let mut progress = Progress::decode(locked.and_then(|locked| locked.value))?;
     change(&mut progress)?;
     txn.put(PROGRESS_KEY.to_vec(), encode(&progress)?)?;

@@ -123,7 +123,7 @@ impl Visit<'_> {
             return_values: true,
             ..LockOptions::default()
         };
-        let locked = txn.lock_keys(keys, options).await?;
+        let locked = txn.locker().lock_keys(keys, options).await?;
         // An unassigned entry is its own locator, and then the two slices are the same.
         let locators = &locked[..moves.len()];
         let entries = &locked[locked.len() - moves.len()..];
@@ -134,7 +134,7 @@ impl Visit<'_> {
                 *changes.entry(to).or_default() += 1;
             }
         }
-        txn.lock_writes(LockWait::NoWait).await?;
+        txn.locker().lock_writes(LockWait::NoWait).await?;
         txn.commit().await?;
         Ok(!locked.iter().any(|key| key.skipped))
     }

@@ -114,7 +114,7 @@ impl UniqueChecker<'_> {
             Some(entry) => txn.put(key.clone(), entry)?,
             None => txn.delete(key.clone())?,
         }
-        txn.check_at_commit(rows);
+        txn.locker().check_at_commit(rows);
         txn.commit().await?;
         Ok(())
     }

@@ -136,7 +136,7 @@ impl<'a> TxnBackfill<'a> {
                 _ => txn.put(entry.key, entry.value)?,
             }
         }
-        txn.check_at_commit(pairs.iter().map(|pair| pair.key.clone()));
+        txn.locker().check_at_commit(pairs.iter().map(|pair| pair.key.clone()));
         txn.commit().await?;
         Ok((pairs.len() as u64, KeyRange::point(&last.key).end))
     }

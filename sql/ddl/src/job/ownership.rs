@@ -38,7 +38,7 @@ impl JobOwnership {
         if !self.is_owner(&Meta::new(txn).await?).await? {
             return Err(Error::SchemaChanged);
         }
-        txn.lock_keys(vec![meta::job_key(self.id).into()], LockOptions::default()).await?;
+        txn.locker().lock_keys(vec![meta::job_key(self.id).into()], LockOptions::default()).await?;
         Ok(())
     }
 

@@ -362,10 +362,10 @@ impl ConnectionHandle {
         let transaction = transaction.map(|(id, txn)| TransactionInfo {
             id,
             has_writes: !txn.is_read_only(),
-            requests_shared_lock: txn.requests_shared_lock(),
-            lock_count: txn.lock_count() as u64,
+            requests_shared_lock: txn.locker().requests_shared_lock(),
+            lock_count: txn.locker().lock_count() as u64,
             locks: if request.with_locks {
-                txn.granted_locks(LOCKS_MAX).into_iter().map(lock).collect()
+                txn.locker().granted_locks(LOCKS_MAX).into_iter().map(lock).collect()
             } else {
                 Vec::new()
             },

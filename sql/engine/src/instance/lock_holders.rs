@@ -57,7 +57,7 @@ impl Instance {
                 connection.cpu.set_urgent();
             } else if let Some(txn) = connection.transaction()
                 && let Some(start_ts) = txn.try_start_ts()
-                && (!txn.is_read_only() || txn.lock_count() > 0)
+                && (!txn.is_read_only() || txn.locker().lock_count() > 0)
             {
                 holders.push((connection, start_ts.0));
             }

@@ -222,7 +222,7 @@ impl Runner<'_> {
         let is_large = ctx.txn.active_transaction().is_some_and(Transaction::is_large);
         // The error may stem from a version whose commit fails.
         let unconfirmed = match ctx.txn.active_transaction().filter(|_| mode == Mode::Pipelined) {
-            Some(txn) => Box::pin(txn.confirm_reads()).await.err(),
+            Some(txn) => Box::pin(txn.locker().confirm_reads()).await.err(),
             None => None,
         };
         let error = unconfirmed.map_or(error, Error::from);

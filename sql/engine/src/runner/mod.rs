@@ -549,7 +549,7 @@ impl Runner<'_> {
                     Box::pin(mark_unlogged(txn)).await?;
                 }
             }
-            self.frame.writes_hot_row |= txn.has_unconfirmed_reads();
+            self.frame.writes_hot_row |= txn.locker().has_unconfirmed_reads();
             let committed = txn.commit_with_gate(gate.map(|gate| gate as _)).await;
             if let Err(error) = committed {
                 if matches!(error, rutile_client::Error::ResultUndetermined(_)) {

@@ -590,10 +590,10 @@ impl OpenTransaction {
     /// those on undone inserts are released.
     pub async fn undo_statement(&self, savepoint: Savepoint) {
         let Some(txn) = self.cell.get() else { return };
-        txn.keep_awaited_locks(savepoint).await;
+        txn.locker().keep_awaited_locks(savepoint).await;
         txn.rollback_to(savepoint);
         // On failure the locks are released when the transaction ends.
-        if let Err(error) = txn.release_undone_locks().await {
+        if let Err(error) = txn.locker().release_undone_locks().await {
             tracing::debug!(%error, "failed to release the locks of undone writes");
         }
     }

@@ -208,7 +208,7 @@ impl BulkLoad {
                 chunks[position].push(&row::with_table_id(new, &key), &with_row_number(&value, 0))?;
             }
         }
-        txn.hand_over_writes().await?;
+        txn.locker().hand_over_writes().await?;
         self.ctx.effects.discard_changes(self.table.id);
         self.add(chunks.into_iter().map(ChunkBuilder::sorted).collect()).await
     }

@@ -435,9 +435,9 @@ impl StatementContext {
     ///
     /// Fails on a lock wait timeout, a deadlock or a storage error.
     pub async fn take_postponed_locks(&self) -> Result<()> {
-        if let Some(txn) = self.txn.active_transaction().filter(|txn| txn.has_postponed_locks()) {
+        if let Some(txn) = self.txn.active_transaction().filter(|txn| txn.locker().has_postponed_locks()) {
             let wait = rutile_client::LockWait::TimeoutMs(self.settings.lock_wait_timeout_ms);
-            Box::pin(txn.lock_writes(wait)).await?;
+            Box::pin(txn.locker().lock_writes(wait)).await?;
         }
         Ok(())
     }

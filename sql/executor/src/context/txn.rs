@@ -420,7 +420,7 @@ impl StatementTxn {
     /// transaction may have written on top of newer rows, whose index entries the older snapshot lacks.
     async fn read_committed_ts(&self, txn: &Transaction) -> Result<Timestamp> {
         let Some(shared) = &self.shared else { return Ok(self.client.timestamp().await?) };
-        let is_usable = |ts: &Timestamp| !txn.is_dirty() || txn.newest_commit_ts() <= *ts;
+        let is_usable = |ts: &Timestamp| !txn.is_dirty() || txn.locker().newest_commit_ts() <= *ts;
         let taken = *shared.snapshot_ts.lock();
         if let Some(ts) = taken.filter(is_usable) {
             return Ok(ts);
@@ -470,7 +470,7 @@ impl StatementTxn {
         let txn = self.transaction_for_lock(table, clause).await?;
         let view = |ts| txn.view(ts).before_statement().read_from(ReadFrom::Leader);
         if view(Timestamp::MAX).has_local_data(ranges)
-            || !txn.try_lock_ranges(ranges.to_vec(), !clause.exclusive).await?
+            || !txn.locker().try_lock_ranges(ranges.to_vec(), !clause.exclusive).await?
         {
             return Ok(None);
         }

@@ -249,7 +249,7 @@ pub(super) async fn delete(table: &TableInfo, rows: &ExpiredRows, ctx: &ExecCont
     };
     for keys in rows.keys.chunks(LOCK_ROWS_MAX) {
         let requested: Vec<Bytes> = keys.iter().cloned().map(Bytes::from).collect();
-        let results = writer.txn.lock_keys(requested, options).await?;
+        let results = writer.txn.locker().lock_keys(requested, options).await?;
         let mut expired = Vec::new();
         for (key, locked) in keys.iter().zip(results) {
             let Some(value) = locked.value.filter(|_| locked.exists && !locked.skipped) else { continue };

@@ -32,7 +32,7 @@ pub(crate) async fn finish(result: Result<()>, ctx: &StatementContext) -> Result
     if result.as_ref().is_err_and(is_row_error)
         && let Some(txn) = ctx.txn.active_transaction()
     {
-        txn.take_deferred_locks().await?;
+        txn.locker().take_deferred_locks().await?;
     }
     result.map(|()| Output::Done)
 }

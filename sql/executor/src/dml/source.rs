@@ -278,7 +278,7 @@ impl TentativePages {
         let statement = &self.ctx.statement;
         if let Some(txn) = statement.txn.active_transaction() {
             txn.rollback_to(undo.savepoint);
-            txn.release_undone_locks().await?;
+            txn.locker().release_undone_locks().await?;
         }
         statement.effects.restore_row_counts(undo.counts);
         truncate_warnings(&self.ctx.eval.warnings, undo.warning_count);

@@ -30,7 +30,7 @@ impl ExecContext {
             || statement
                 .txn
                 .active_transaction()
-                .is_some_and(|txn| !txn.is_read_only() || txn.lock_count() > 0)
+                .is_some_and(|txn| !txn.is_read_only() || txn.locker().lock_count() > 0)
         {
             return Ok(());
         }

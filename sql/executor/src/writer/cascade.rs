@@ -258,7 +258,7 @@ impl<'a> TableWriter<'a> {
         self.ctx.txn.check_may_lock_ranges()?;
         let options =
             LockScanOptions { wait: self.locks.wait, shared: true, key_only, ..LockScanOptions::default() };
-        let scanner = self.txn.lock_scan(range, options);
+        let scanner = self.txn.locker().lock_scan(range, options);
         Ok(if locks_gaps { scanner } else { scanner.without_gaps() })
     }
 
@@ -388,7 +388,7 @@ impl<'a> TableWriter<'a> {
         let changes = std::mem::take(&mut self.references.parent_changes);
         // Children lock the keys that their parents remove, so these must be locked before the search.
         if self.references.children.iter().any(|child| self.relies_on_entry_lock(child)) {
-            self.txn.take_deferred_locks().await?;
+            self.txn.locker().take_deferred_locks().await?;
         }
         self.locks.lock_writes().await?;
         for child in &self.references.children {
@@ -454,7 +454,7 @@ impl<'a> TableWriter<'a> {
         let options = LockScanOptions { shared: true, key_only: true, ..LockScanOptions::default() };
         for batch in ranges.chunks(BATCH_PARENTS_MAX) {
             if batch.len() > 1
-                && let Some(locked) = self.txn.try_lock_scans(batch, options, 0).await?
+                && let Some(locked) = self.txn.locker().try_lock_scans(batch, options, 0).await?
             {
                 if !locks_gaps {
                     locked.release().await?;
@@ -559,7 +559,8 @@ impl<'a> TableWriter<'a> {
             }
         }
         let ranges: Vec<KeyRange> = parents.iter().map(|parent| parent.range.clone()).collect();
-        let locked = self.txn.try_lock_scans(&ranges, LockScanOptions::default(), BATCH_CHILDREN_MAX).await?;
+        let locked =
+            self.txn.locker().try_lock_scans(&ranges, LockScanOptions::default(), BATCH_CHILDREN_MAX).await?;
         let Some(locked) = locked else { return Ok(false) };
         let mut handles = Vec::new();
         for (parent, pairs) in parents.iter().zip(&locked.pairs) {
@@ -585,7 +586,7 @@ impl<'a> TableWriter<'a> {
         let Some(range) = child.range(self.eval, &change.old)? else { return Ok(()) };
         self.ctx.txn.check_may_lock_ranges()?;
         let options = LockScanOptions { wait: self.locks.wait, ..LockScanOptions::default() };
-        let mut scanner = self.txn.lock_scan(range.clone(), options);
+        let mut scanner = self.txn.locker().lock_scan(range.clone(), options);
         let parent = ChildRange { change, range };
         // Gaps are cheaper to keep, and do no harm while new children wait for the parent's row anyway. On TiKV, they would
         // only be ranges that stay in memory for the commit to read again.

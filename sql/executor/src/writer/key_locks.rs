@@ -155,7 +155,7 @@ impl<'a> KeyLocks<'a> {
         }
         let (keys, modes): (Vec<Bytes>, Vec<KeyMode>) = keys.into_iter().unzip();
         let locks: Vec<KeyLock> = modes.iter().map(|mode| mode.speculative_lock()).collect();
-        let locked = self.txn.try_lock_each(&keys, &locks).await?;
+        let locked = self.txn.locker().try_lock_each(&keys, &locks).await?;
         self.blocked |= locked.len() < keys.len();
         self.keys.reserve(locked.len());
         for ((key, mode), locked) in keys.into_iter().zip(modes).zip(locked) {
@@ -173,7 +173,7 @@ impl<'a> KeyLocks<'a> {
     /// Fails as [`KeyLocks::prefetch`] does.
     pub async fn prefetch_all(&mut self, mut keys: Vec<Bytes>, mode: KeyMode) -> Result<bool> {
         keys.retain(|key| self.txn.buffered_write(key).is_none());
-        let locked = self.txn.try_lock_keys(keys.clone(), self.options(mode)).await?;
+        let locked = self.txn.locker().try_lock_keys(keys.clone(), self.options(mode)).await?;
         let is_complete = locked.len() == keys.len();
         for (key, locked) in keys.into_iter().zip(locked) {
             self.record(key, mode, locked, true)?;
@@ -188,14 +188,14 @@ impl<'a> KeyLocks<'a> {
     ///
     /// # Errors
     ///
-    /// Fails as [`Transaction::lock_keys`] and [`KeyLocks::prepare_to_wait`] do, or if the value exceeds the memory
+    /// Fails as [`Locker::lock_keys`](rutile_client::Locker::lock_keys) and [`KeyLocks::prepare_to_wait`] do, or if the value exceeds the memory
     /// quota.
     pub async fn lock(&mut self, key: &Bytes, mode: KeyMode) -> Result<Option<Bytes>> {
         let written = self.txn.buffered_write(key);
         if written.is_none()
             && self.locks_in_write_order()
             && self.keys.get(key).is_none_or(|locked| locked.speculative || locked.mode < mode)
-            && self.txn.has_unlocked_writes()
+            && self.txn.locker().has_unlocked_writes()
         {
             Box::pin(self.lock_earlier_writes()).await?;
         }
@@ -222,7 +222,7 @@ impl<'a> KeyLocks<'a> {
         // Once the key is written, a speculative lock on it can no longer be released.
         if self.locks_in_write_order()
             && self.keys.get(key).is_some_and(|locked| locked.speculative)
-            && self.txn.has_unlocked_writes()
+            && self.txn.locker().has_unlocked_writes()
         {
             Box::pin(self.lock_earlier_writes()).await?;
         }
@@ -236,7 +236,7 @@ impl<'a> KeyLocks<'a> {
     ///
     /// Fails as [`KeyLocks::prepare_to_wait`] does.
     pub async fn prepare_to_reject(&mut self) -> Result<()> {
-        if self.ordering_requests < ORDERING_REQUESTS_MAX && self.txn.has_unlocked_writes() {
+        if self.ordering_requests < ORDERING_REQUESTS_MAX && self.txn.locker().has_unlocked_writes() {
             Box::pin(self.lock_earlier_writes()).await?;
         }
         Ok(())
@@ -246,12 +246,12 @@ impl<'a> KeyLocks<'a> {
     fn locks_in_write_order(&self) -> bool {
         self.ordering_requests < ORDERING_REQUESTS_MAX
             && self.wait != LockWait::NoWait
-            && !self.txn.defers_write_locks()
+            && !self.txn.locker().defers_write_locks()
     }
 
     /// Locks the writes so far. The speculative locks are released only if that has to wait.
     async fn lock_earlier_writes(&mut self) -> Result<()> {
-        match self.txn.lock_writes(LockWait::NoWait).await {
+        match self.txn.locker().lock_writes(LockWait::NoWait).await {
             Err(rutile_client::Error::LockNoWait { .. }) => self.prepare_to_wait().await,
             result => {
                 self.ordering_requests += 1;
@@ -265,11 +265,11 @@ impl<'a> KeyLocks<'a> {
         let options = self.options(mode);
         let mut locked = None;
         if !self.blocked && !self.keys.is_empty() {
-            locked = self.txn.try_lock_keys(vec![key.clone()], options).await?.pop();
+            locked = self.txn.locker().try_lock_keys(vec![key.clone()], options).await?.pop();
         }
         if locked.is_none() {
             self.prepare_to_wait().await?;
-            locked = self.txn.lock_keys(vec![key.clone()], options).await?.pop();
+            locked = self.txn.locker().lock_keys(vec![key.clone()], options).await?.pop();
         }
         self.record(key.clone(), mode, locked.unwrap_or_default(), false)?;
         Ok(self.keys.get(key).and_then(|locked| locked.value.clone()))
@@ -306,13 +306,13 @@ impl<'a> KeyLocks<'a> {
     ///
     /// # Errors
     ///
-    /// Fails as [`Transaction::lock_writes`] does.
+    /// Fails as [`Locker::lock_writes`](rutile_client::Locker::lock_writes) does.
     pub async fn lock_writes(&mut self) -> Result<()> {
         let rechecked = std::mem::take(&mut self.rechecked);
         if self.txn.mode() == TxnMode::Pessimistic {
-            let locked = self.txn.lock_writes(self.wait).await;
+            let locked = self.txn.locker().lock_writes(self.wait).await;
             if !rechecked.is_empty() {
-                self.txn.keep_locks(&rechecked);
+                self.txn.locker().keep_locks(&rechecked);
             }
             locked?;
         }
@@ -323,7 +323,7 @@ impl<'a> KeyLocks<'a> {
     ///
     /// # Errors
     ///
-    /// Fails as [`Transaction::lock_writes`] does.
+    /// Fails as [`Locker::lock_writes`](rutile_client::Locker::lock_writes) does.
     pub async fn lock_writes_or_postpone(
         &mut self,
         may_postpone: &(dyn Fn(&[u8]) -> bool + Sync),
@@ -332,7 +332,7 @@ impl<'a> KeyLocks<'a> {
             return Box::pin(self.lock_writes()).await;
         }
         if self.txn.mode() == TxnMode::Pessimistic {
-            self.txn.lock_writes_or_postpone(self.wait, may_postpone).await?;
+            self.txn.locker().lock_writes_or_postpone(self.wait, may_postpone).await?;
         }
         Ok(())
     }
@@ -342,7 +342,7 @@ impl<'a> KeyLocks<'a> {
     ///
     /// # Errors
     ///
-    /// Fails as [`Transaction::unlock_keys`] does.
+    /// Fails as [`Locker::unlock_keys`](rutile_client::Locker::unlock_keys) does.
     pub async fn release_unused(&mut self) -> Result<()> {
         self.release(|locked| locked.speculative || locked.value.is_none()).await?;
         self.keys.clear();
@@ -369,7 +369,7 @@ impl<'a> KeyLocks<'a> {
             )?;
         }
         if !unused.is_empty() {
-            Box::pin(txn.unlock_keys(unused)).await?;
+            Box::pin(txn.locker().unlock_keys(unused)).await?;
         }
         Ok(())
     }

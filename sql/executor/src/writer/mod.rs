@@ -250,8 +250,9 @@ impl<'a> TableWriter<'a> {
             // An upgrade to an exclusive lock cannot be undone, and a scan for a parent waits without releasing anything.
             // Otherwise this is the only request.
             let mut first = keys.clone();
-            let is_upgrade =
-                |(key, mode): &(Bytes, KeyMode)| *mode != KeyMode::Parent && self.txn.holds_shared_lock(key);
+            let is_upgrade = |(key, mode): &(Bytes, KeyMode)| {
+                *mode != KeyMode::Parent && self.txn.locker().holds_shared_lock(key)
+            };
             if first.iter().any(is_upgrade) || !self.push_parents(row, None, &mut Vec::new())? {
                 first.retain(|(_, mode)| *mode == KeyMode::Parent);
             }
@@ -282,7 +283,7 @@ impl<'a> TableWriter<'a> {
     /// transaction's primary key is one that it writes.
     fn keys_of_new_rows(&self, rows: &[(&Row, &Handle)], mode: KeyMode) -> Result<Vec<(Bytes, KeyMode)>> {
         let locks_own_keys = !self.is_checked_at_commit();
-        let only_unique = self.txn.mode() == TxnMode::Optimistic || self.txn.defers_write_locks();
+        let only_unique = self.txn.mode() == TxnMode::Optimistic || self.txn.locker().defers_write_locks();
         let with_mode = |key: Bytes| {
             let is_non_unique_entry = decode_index_id(&key)
                 .is_some_and(|id| self.table.indexes.iter().any(|index| index.id.0 == id && !index.unique));
@@ -315,7 +316,7 @@ impl<'a> TableWriter<'a> {
     pub async fn prefetch_changes(&mut self, changes: &[RowChange]) -> Result<()> {
         self.predicts_locks = changes.len() == 1
             && self.unique_mode == KeyMode::Insert
-            && self.txn.predicts_locks()
+            && self.txn.locker().predicts_locks()
             && self.ctx.allows(FastPath::PredictedLocks);
         if changes.len() > 1 {
             let rows = changes.iter().map(|change| (change.new.as_slice(), Some(change.old.as_slice())));
@@ -367,7 +368,7 @@ impl<'a> TableWriter<'a> {
     pub async fn finish(&mut self) -> Result<()> {
         self.locks.release_unused().await?;
         if std::mem::take(&mut self.has_undone_rows) {
-            Box::pin(self.txn.release_undone_locks()).await?;
+            Box::pin(self.txn.locker().release_undone_locks()).await?;
         }
         if self.postpones_entry_locks {
             let table = self.table;
@@ -470,7 +471,7 @@ impl<'a> TableWriter<'a> {
                 }
             }
             if !has_entry {
-                Box::pin(self.txn.validate_lock(key.clone())).await?;
+                Box::pin(self.txn.locker().validate_lock(key.clone())).await?;
             }
         }
         old.ok_or_else(|| Error::internal("an index entry has no row"))
@@ -791,7 +792,8 @@ impl<'a> TableWriter<'a> {
 
     /// Returns whether duplicate detection is left to the store at commit.
     fn is_checked_at_commit(&self) -> bool {
-        self.may_check_at_commit && (self.ctx.txn.is_first_attempt() || self.txn.defers_write_locks())
+        self.may_check_at_commit
+            && (self.ctx.txn.is_first_attempt() || self.txn.locker().defers_write_locks())
     }
 }
 

@@ -1,5 +1,5 @@
 //! The locks that changing one row takes once the row is locked, in the writer's order, for
-//! [`Transaction::lock_predicted`](rutile_client::Transaction::lock_predicted).
+//! [`Locker::lock_predicted`](rutile_client::Locker::lock_predicted).
 //!
 //! A list ends where the writer does anything else that may wait, such as a search for child rows.
 
@@ -82,6 +82,6 @@ impl TableWriter<'_> {
         }
         // The update itself reports any error, in its turn.
         let locks = self.locks_of_update(old, new).unwrap_or_default();
-        Ok(self.txn.lock_predicted(locks, &[]).await?)
+        Ok(self.txn.locker().lock_predicted(locks, &[]).await?)
     }
 }

@@ -26,7 +26,7 @@ async fn write_some(client: &Client, rng: &mut StdRng) -> Result<BTreeSet<Vec<u8
     for key in &changed {
         if rng.random_bool(0.7) { txn.put(key.clone(), "value")? } else { txn.delete(key.clone())? }
     }
-    txn.lock_keys(locked.into_iter().map(Into::into).collect(), LockOptions::default()).await?;
+    txn.locker().lock_keys(locked.into_iter().map(Into::into).collect(), LockOptions::default()).await?;
     txn.commit().await?;
     Ok(changed)
 }

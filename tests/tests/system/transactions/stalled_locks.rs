@@ -39,14 +39,14 @@ async fn optimistic_commit_is_the_victim_of_a_deadlock() -> Result<()> {
     let begin = async |mode| client.begin(TxnOptions { mode, ..TxnOptions::default() }).await;
     let options = || LockOptions { wait: LockWait::TimeoutMs(8000), ..LockOptions::default() };
     let pessimistic = begin(TxnMode::Pessimistic).await?;
-    pessimistic.lock_keys(vec!["k2".into()], options()).await?;
+    pessimistic.locker().lock_keys(vec!["k2".into()], options()).await?;
     let optimistic = begin(TxnMode::Optimistic).await?;
     optimistic.put("k1", "v")?;
     optimistic.put("k2", "v")?;
     let (committed, locked) = tokio::join!(optimistic.commit(), async {
         // The commit prewrites `k1` meanwhile.
         tokio::time::sleep(Duration::from_millis(200)).await;
-        pessimistic.lock_keys(vec!["k1".into()], options()).await
+        pessimistic.locker().lock_keys(vec!["k1".into()], options()).await
     });
     locked?;
     ensure!(matches!(committed, Err(Error::WriteConflict { .. })), "{committed:?}");

@@ -30,13 +30,13 @@ use crate::backoff::Backoff;
 use crate::error::{Error, Result};
 use crate::region_cache::Region;
 use crate::spill::MemoryCharge;
+use crate::txn::TxnMode;
+use crate::txn::context::TxnContext;
 use crate::txn::gate::CommitGate;
-use crate::txn::locking::{LockOwner, LockPages, LockSet};
+use crate::txn::lock_owner::{LockOwner, LockSet};
 use crate::txn::mutations::{LargeWrites, TxnMutation};
 use crate::txn::read_set::ReadValidator;
-use crate::txn::spilling::SharedProgress;
-use crate::txn::transaction::TxnState;
-use crate::txn::{Transaction, TxnMode, TxnPhase};
+use crate::txn::state::{LockPages, SharedProgress, TxnPhase, TxnState};
 
 /// Maximum number of chunks whose requests are in flight.
 const PARALLEL_CHUNKS: usize = 4;
@@ -98,8 +98,8 @@ impl Committer {
     /// # Errors
     ///
     /// Fails as [`Committer::run`] does, or if a spill file cannot be read.
-    pub fn run_large<'a>(
-        txn: &'a Transaction,
+    pub(super) fn run_large<'a>(
+        txn: &'a TxnContext,
         owner: LockOwner,
         state: &'a mut TxnState,
         reads: Option<ReadValidator>,
@@ -111,7 +111,7 @@ impl Committer {
                 Ok(primary) => primary,
                 Err(error) => {
                     if txn.mode() == TxnMode::Pessimistic {
-                        drop(owner.release_all(std::mem::take(&mut state.locks)).await);
+                        drop(std::mem::take(&mut state.locks).release_all(&owner).await);
                     }
                     return Err(error);
                 }

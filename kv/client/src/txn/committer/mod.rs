@@ -45,14 +45,16 @@ use crate::batch;
 use crate::error::{Error, Result, from_key_error, would_wait};
 use crate::region_cache::Region;
 use crate::sender::SendOutcome;
+use crate::txn::context::TxnContext;
 use crate::txn::gate::CommitGate;
 use crate::txn::heartbeat::keep_alive;
-use crate::txn::locking::{LockOwner, LockSet};
-use crate::txn::mutations::TxnMutation;
+use crate::txn::lock_owner::{LockOwner, LockSet};
+use crate::txn::locking::finish_without_writes;
+use crate::txn::mutations::{TxnMutation, build_mutations};
 use crate::txn::read_set::ReadValidator;
 use crate::txn::resolver::{ResolveScope, flatten_shared_locks, key_is_locked, resolve_request};
-use crate::txn::transaction::TxnState;
-use crate::txn::{Transaction, TxnCore, TxnMode};
+use crate::txn::state::{Ending, TxnState};
+use crate::txn::{TxnCore, TxnMode};
 
 /// Maximum size of the keys and values of a single-region transaction that is sent to Rutile's stores as one
 /// request, and so can use 1PC. The `INSERT` statements of a dump fit.
@@ -85,7 +87,7 @@ const SMALL_TXN_BYTES: usize = 16 << 10;
 type Batch = (Arc<Region>, Vec<usize>);
 
 /// Drives one commit.
-pub(crate) struct Committer {
+struct Committer {
     core: Arc<TxnCore>,
     start_ts: Timestamp,
     owner: LockOwner,
@@ -136,9 +138,67 @@ impl PrewriteResult {
     }
 }
 
+/// Commits the `state` of a transaction that has ended. Returns the commit timestamp, or `None` if there are no writes.
+pub(super) async fn commit(
+    txn: &TxnContext,
+    mut state: TxnState,
+    gate: Option<Arc<dyn CommitGate>>,
+) -> Result<Option<Timestamp>> {
+    let is_pessimistic = txn.mode() == TxnMode::Pessimistic;
+    let holds_locks = is_pessimistic && !(state.locks.is_empty() && state.locks.uncertain.is_empty());
+    let has_writes = !state.buffer.is_empty();
+    // A debt remains only if a clone has used the transaction during its commit, or if the writes that were to settle
+    // it are all private.
+    let is_settled = match state.next_debt(txn.mode(), Ending::Commit) {
+        None => Ok(()),
+        Some(_) => Err(txn.lacks_lock(Bytes::new())),
+    };
+    if !has_writes && !holds_locks {
+        return is_settled.map(|()| None);
+    }
+    let owner = txn.lock_owner().await?;
+    // Below the safe point, the stores may have removed the versions that the transaction conflicts with.
+    let is_safe = owner.core.check_safe_point(owner.start_ts).await;
+    let reads = ReadValidator::new(&owner.core, owner.start_ts, state.locks.unlocked_ranges());
+    if let Err(error) = is_safe.and(state.check_spill()).and(is_settled) {
+        if holds_locks {
+            drop(Box::pin(state.locks.release_all(&owner)).await);
+        }
+        return Err(error);
+    }
+    if !has_writes {
+        let valid = match reads {
+            // No client can have relied on an autocommit statement's locks after its last read.
+            Some(reads) if txn.options().autocommit => {
+                Box::pin(reads.run(state.locks.newest_commit_ts)).await
+            }
+            Some(reads) => Box::pin(reads.run_now()).await,
+            None => Ok(()),
+        };
+        let seen_ts = txn.sufficient_commit_bound(&state);
+        return valid.and(Box::pin(finish_without_writes(&owner, state.locks, seen_ts)).await).map(|()| None);
+    }
+    // `state` keeps the heartbeats of the pessimistic locks running.
+    let result = if state.is_large() {
+        Committer::run_large(txn, owner, &mut state, reads, gate).await
+    } else {
+        let items = build_mutations(&state, is_pessimistic);
+        Committer::new(txn, owner, &state, items, reads, gate).run().await
+    };
+    if let Err(Error::AlreadyExists { key }) = &result {
+        if !state.owed.pending_versions.is_empty() {
+            // The duplicate may have been computed from a version that was never committed.
+            return Err(Error::LockLost { key: key.clone() });
+        }
+        // Restore the buffer, because the caller reads it to describe the duplicate key.
+        txn.state().buffer = state.buffer;
+    }
+    result.map(Some)
+}
+
 impl Committer {
-    pub(super) fn new(
-        txn: &Transaction,
+    fn new(
+        txn: &TxnContext,
         owner: LockOwner,
         state: &TxnState,
         items: Vec<TxnMutation>,
@@ -200,13 +260,13 @@ impl Committer {
     ///
     /// Fails on a write conflict, duplicate key, lock timeout or unavailable region. Returns
     /// `Error::ResultUndetermined` if the deciding response was lost, and the outcome cannot be read.
-    pub async fn run(mut self) -> Result<Timestamp> {
+    async fn run(mut self) -> Result<Timestamp> {
         let owner = self.owner.clone();
         let mut unreleased = std::mem::take(&mut self.uncertain_locks);
         let mut range_locks = self.range_locks.clone();
-        let core = self.core.clone();
+        let cluster = Arc::clone(&self.core.cluster);
         let primary = self.primary.clone();
-        let heartbeat = keep_alive(core, self.start_ts, owner.started, primary, self.base_ttl_ms);
+        let heartbeat = keep_alive(cluster, self.start_ts, owner.started, primary, self.base_ttl_ms);
         let result = tokio::select! {
             biased;
             result = self.execute(&mut range_locks) => result,
@@ -910,7 +970,7 @@ impl Committer {
 }
 
 /// Returns the properties of a transaction that determine its protocol.
-fn commit_inputs(txn: &Transaction, state: &TxnState, items: &[TxnMutation], ranges: Ranges) -> CommitInputs {
+fn commit_inputs(txn: &TxnContext, state: &TxnState, items: &[TxnMutation], ranges: Ranges) -> CommitInputs {
     let size = if state.is_large() {
         Size::Large
     } else {

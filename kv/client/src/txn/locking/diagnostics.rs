@@ -1,25 +1,14 @@
 //! Lock diagnostics: the locks of a transaction, the deadlock that ended it, and statistics of lock waits.
 
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
 use rutile_proto::key::KeyRange;
 use rutile_proto::kvrpcpb::{LockReadRequest, LockReadResponse, WaitForEntry};
 
-use crate::txn::{Transaction, TxnMode};
-
-/// Statistics of the lock waits of a client's transactions. TiKV does not report waits.
-#[derive(Debug, Default)]
-pub struct LockWaitStats {
-    /// Number of waits.
-    pub waits: AtomicU64,
-    /// Total time of all waits.
-    pub time_us: AtomicU64,
-    /// Time of the longest wait.
-    pub time_us_max: AtomicU64,
-    /// Number of waits in progress. A wait is known only once the store has reported it, after half a second.
-    pub current: AtomicU64,
-}
+use super::Locker;
+use crate::txn::TxnMode;
+use crate::txn::context::TxnContext;
 
 /// A lock that a transaction holds.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -32,24 +21,15 @@ pub struct GrantedLock {
     pub shared: bool,
 }
 
-/// The last lock request of a transaction.
-#[derive(Default)]
-pub(crate) struct LastRequest {
-    shared: bool,
-    /// The time of the wait so far, which may span several requests.
-    wait_us: u64,
-    deadlock: Vec<WaitForEntry>,
-}
-
 /// Records a lock request and its response.
 pub(super) struct RequestRecorder<'a> {
-    txn: &'a Transaction,
+    txn: &'a TxnContext,
     /// Whether the request continues the wait of an earlier one.
     is_resumed: bool,
 }
 
 impl<'a> RequestRecorder<'a> {
-    pub fn new(txn: &'a Transaction, request: &LockReadRequest) -> Self {
+    pub fn new(txn: &'a TxnContext, request: &LockReadRequest) -> Self {
         let is_resumed = request.wait_ticket != 0;
         let shared = request.scan.as_ref().is_some_and(|scan| scan.shared)
             || request.keys.first().is_some_and(|key| key.shared);
@@ -88,14 +68,14 @@ impl Drop for RequestRecorder<'_> {
     }
 }
 
-impl Transaction {
+impl Locker {
     /// Returns at most `limit` of the transaction's locks, the key locks first. An optimistic transaction has none.
     #[must_use]
     pub fn granted_locks(&self, limit: usize) -> Vec<GrantedLock> {
-        if self.mode() == TxnMode::Optimistic {
+        if self.txn.mode() == TxnMode::Optimistic {
             return Vec::new();
         }
-        self.with_state(|state| {
+        self.txn.with_state(|state| {
             let (keys, _) = state.locks.keys().page(&KeyRange::default(), false, limit.max(1));
             let keys =
                 keys.into_iter().map(|(key, lock)| GrantedLock { key, end: None, shared: lock.shared });
@@ -109,10 +89,10 @@ impl Transaction {
     /// Returns the number of key locks and range locks that the transaction holds.
     #[must_use]
     pub fn lock_count(&self) -> usize {
-        match self.mode() {
+        match self.txn.mode() {
             TxnMode::Optimistic => 0,
             TxnMode::Pessimistic => {
-                self.with_state(|state| state.locks.key_count() + state.locks.range_locks().len())
+                self.txn.with_state(|state| state.locks.key_count() + state.locks.range_locks().len())
             }
         }
     }
@@ -120,13 +100,13 @@ impl Transaction {
     /// Returns whether the last lock request asked for a shared lock.
     #[must_use]
     pub fn requests_shared_lock(&self) -> bool {
-        self.with_state(|state| state.last_request.shared)
+        self.txn.with_state(|state| state.last_request.shared)
     }
 
     /// Takes the cycle of waits of which the transaction was the victim. Its own wait is the last. The result is
     /// empty if there was no deadlock.
     #[must_use]
     pub fn take_deadlock(&self) -> Vec<WaitForEntry> {
-        self.with_state(|state| std::mem::take(&mut state.last_request.deadlock))
+        self.txn.with_state(|state| std::mem::take(&mut state.last_request.deadlock))
     }
 }

@@ -9,6 +9,8 @@
 //! | Another locking read | A read at the start timestamp, at the same time |
 //! | Any other commit | A read at the start timestamp, beforehand |
 
+use std::sync::Arc;
+
 use bytes::Bytes;
 use futures::FutureExt;
 use futures::future::{BoxFuture, try_join};
@@ -17,72 +19,95 @@ use rutile_proto::key::txn_pd_key;
 use rutile_proto::kvrpcpb::{Context, GetRequest, ReadVersion};
 
 use crate::backoff::Backoff;
-use crate::error::{Error, Result, would_wait};
+use crate::error::{Result, would_wait};
+use crate::txn::context::TxnContext;
 use crate::txn::snapshot::extract_lock;
-use crate::txn::{Transaction, TxnCore};
+use crate::txn::{Snapshot, TxnCore};
 
-impl Transaction {
-    /// Returns the values that the keys have at the start timestamp, for a locking read of an optimistic transaction.
-    pub(super) async fn read_optimistically(&self, keys: &[Bytes]) -> Result<Vec<Option<Bytes>>> {
-        if let [key] = keys
-            && self.may_read_early(key)
-        {
-            let mut start: BoxFuture<'_, Result<Timestamp>> = Box::pin(self.start_ts());
-            // If PD's leader is in this process, there is no wait to overlap.
-            match start.as_mut().now_or_never() {
-                Some(started) => started.map(drop)?,
-                None => return Box::pin(self.read_early(key, start)).await.map(|value| vec![value]),
-            }
+/// Returns the values that the keys have at the start timestamp, for a locking read of an optimistic transaction.
+pub(super) async fn read_optimistically(txn: &TxnContext, keys: &[Bytes]) -> Result<Vec<Option<Bytes>>> {
+    if let [key] = keys
+        && may_read_early(txn, key)
+    {
+        let mut start: BoxFuture<'_, Result<Timestamp>> = Box::pin(txn.start_ts());
+        // If PD's leader is in this process, there is no wait to overlap.
+        match start.as_mut().now_or_never() {
+            Some(started) => started.map(drop)?,
+            None => return Box::pin(read_early(txn, key, start)).await.map(|value| vec![value]),
         }
-        let Some(early) = self.with_state(|state| state.owed.early_read.clone()) else {
-            return self.read_at_start(keys).await;
-        };
-        let ((), values) =
-            Box::pin(try_join(self.settle_early_read(&early), self.read_at_start(keys))).await?;
-        Ok(values)
     }
+    let Some(early) = txn.with_state(|state| state.owed.early_read.clone()) else {
+        return read_at_start(txn, keys).await;
+    };
+    let ((), values) = Box::pin(try_join(settle_early_read(txn, &early), read_at_start(txn, keys))).await?;
+    Ok(values)
+}
 
-    fn may_read_early(&self, key: &[u8]) -> bool {
-        self.try_start_ts().is_none()
-            && !self.options().disables_early_read
-            && self.fails_on_locks()
-            && self.uses_range_locks()
-            && self.core().private_keys_for(key).is_none()
+fn may_read_early(txn: &TxnContext, key: &[u8]) -> bool {
+    txn.try_start_ts().is_none()
+        && !txn.options().disables_early_read
+        && txn.fails_on_locks()
+        && txn.uses_range_locks()
+        && txn.core().private_keys_for(key).is_none()
+}
+
+async fn read_early(
+    txn: &TxnContext,
+    key: &Bytes,
+    start: BoxFuture<'_, Result<Timestamp>>,
+) -> Result<Option<Bytes>> {
+    let (start_ts, (value, commit_version)) =
+        try_join(start, read_newest(txn.core(), key, Timestamp::MAX)).await?;
+    if commit_version > start_ts.0 {
+        return Err(would_wait(key.clone(), start_ts, Timestamp::ZERO));
     }
+    let read = ReadVersion { key: key.clone(), commit_version };
+    let other = txn.with_state(|state| state.owed.early_read.replace(read));
+    // Only one version is remembered, so a concurrent early read is checked now.
+    if let Some(other) = other {
+        settle_early_read(txn, &other).await?;
+    }
+    Ok(value)
+}
 
-    async fn read_early(
-        &self,
-        key: &Bytes,
-        start: BoxFuture<'_, Result<Timestamp>>,
-    ) -> Result<Option<Bytes>> {
-        let (start_ts, (value, commit_version)) =
-            try_join(start, read_newest(self.core(), key, Timestamp::MAX)).await?;
-        if commit_version > start_ts.0 {
+/// Checks that an early read has returned the version at the start timestamp, which is then no longer owed.
+///
+/// # Errors
+///
+/// Fails with `WriteConflict` if the key has changed or is locked, or if its region stays unavailable.
+pub(super) async fn settle_early_read(txn: &TxnContext, read: &ReadVersion) -> Result<()> {
+    let start_ts = txn.start_ts().await?;
+    let (_, commit_version) = read_newest(txn.core(), &read.key, start_ts).await?;
+    if commit_version != read.commit_version {
+        return Err(txn.lacks_lock(read.key.clone()));
+    }
+    // A concurrent early read may have replaced it, and is still unchecked.
+    txn.with_state(|state| state.owed.early_read.take_if(|owed| *owed == *read));
+    Ok(())
+}
+
+/// Reads keys from the snapshot of an optimistic transaction, with `WriteConflict` for a lock that it must not pass.
+async fn read_at_start(txn: &TxnContext, keys: &[Bytes]) -> Result<Vec<Option<Bytes>>> {
+    let core = txn.core();
+    let start_ts = txn.lock_owner().await?.start_ts;
+    let mut snapshot = Snapshot::new(Arc::clone(core), start_ts);
+    if txn.fails_on_locks() {
+        // Without range locks, reads cannot report locks.
+        if !txn.uses_range_locks()
+            && let Some(key) = keys.iter().find(|key| core.private_keys_for(key).is_none())
+        {
             return Err(would_wait(key.clone(), start_ts, Timestamp::ZERO));
         }
-        let read = ReadVersion { key: key.clone(), commit_version };
-        let other = self.with_state(|state| state.owed.early_read.replace(read));
-        // Only one version is remembered, so a concurrent early read is checked now.
-        if let Some(other) = other {
-            self.settle_early_read(&other).await?;
-        }
-        Ok(value)
+        snapshot = snapshot.reporting_locks();
     }
-
-    /// Checks that an early read has returned the version at the start timestamp, which is then no longer owed.
-    ///
-    /// # Errors
-    ///
-    /// Fails with `WriteConflict` if the key has changed or is locked, or if its region stays unavailable.
-    pub(super) async fn settle_early_read(&self, read: &ReadVersion) -> Result<()> {
-        let start_ts = self.start_ts().await?;
-        let (_, commit_version) = read_newest(self.core(), &read.key, start_ts).await?;
-        if commit_version != read.commit_version {
-            return Err(self.lacks_lock(read.key.clone()));
-        }
-        // A concurrent early read may have replaced it, and is still unchecked.
-        self.with_state(|state| state.owed.early_read.take_if(|owed| *owed == *read));
-        Ok(())
+    match keys {
+        [key] => match snapshot.try_get(key) {
+            Some(value) => Ok(vec![value]),
+            None => Box::pin(snapshot.get(key)).await.map(|value| vec![value]),
+        },
+        _ => Box::pin(snapshot.batch_get(keys.to_vec()))
+            .await
+            .map(|values| keys.iter().map(|key| values.get(key).cloned()).collect()),
     }
 }
 

@@ -14,11 +14,12 @@ use futures::future::BoxFuture;
 use rutile_proto::ids::Timestamp;
 use rutile_proto::key::KeyRange;
 
-use super::held::{HeldLocks, RangeSlot};
+use super::Locker;
 use super::scanner::try_lock_range;
-use super::update::PARALLEL_REQUESTS;
 use crate::error::{Error, Result};
-use crate::txn::Transaction;
+use crate::txn::lock_owner::PARALLEL_REQUESTS;
+use crate::txn::spilling;
+use crate::txn::state::{HeldLocks, RangeSlot};
 
 /// Maximum number of locks that one lock replaces.
 const GROUP_LOCKS_MAX: usize = 64;
@@ -29,15 +30,6 @@ struct Group<S> {
     slots: Vec<S>,
     range: KeyRange,
     shared: bool,
-}
-
-/// The history of a transaction's escalations.
-#[derive(Default)]
-pub(crate) struct Escalations {
-    /// The number of ranges up to which none is due, even if that exceeds the configured limit.
-    pub due_above: usize,
-    /// The locks that they have taken, in ascending order.
-    merged: Vec<RangeSlot>,
 }
 
 impl HeldLocks {
@@ -67,11 +59,28 @@ impl HeldLocks {
     }
 }
 
-impl Transaction {
+impl Locker {
+    /// Implements [`Transaction::spill_if_needed`](crate::Transaction::spill_if_needed).
+    pub(crate) async fn spill_if_needed(&self) -> Result<()> {
+        let Some(config) = &self.txn.options().spill else { return Ok(()) };
+        let (spills, escalates) = self.txn.with_state(|state| {
+            let escalates =
+                state.locks.range_count() > config.range_locks_max.max(state.locks.escalations.due_above);
+            state.check_spill().map(|()| (state.update_charge(config), escalates))
+        })?;
+        if spills {
+            spilling::spill(&self.txn).await?;
+        }
+        if escalates {
+            self.escalate_range_locks().await?;
+        }
+        Ok(())
+    }
+
     /// Reduces the number of range locks.
-    pub(in crate::txn) fn escalate_range_locks(&self) -> BoxFuture<'_, Result<()>> {
+    fn escalate_range_locks(&self) -> BoxFuture<'_, Result<()>> {
         Box::pin(async move {
-            let groups = choose_groups(self.with_state(|state| state.locks.begin_escalation()));
+            let groups = choose_groups(self.txn.with_state(|state| state.locks.begin_escalation()));
             if groups.is_empty() {
                 return Ok(());
             }
@@ -96,15 +105,15 @@ impl Transaction {
                 self.unlock_ranges(&incomplete).await?;
             }
             // The stores have examined no versions, so only the current time bounds their commit timestamps.
-            self.observe_commit_ts(owner.core.cluster.timestamp().await?);
-            let old_locks = self.with_state(|state| state.locks.range_locks_of(&replaced));
+            self.txn.observe_commit_ts(owner.core.cluster.timestamp().await?);
+            let old_locks = self.txn.with_state(|state| state.locks.range_locks_of(&replaced));
             match owner.validate(old_locks, Timestamp::ZERO).await {
                 // Either a scan has released one meanwhile, or the commit will fail.
                 Err(Error::LockLost { .. }) => return Ok(()),
                 validated => validated?,
             }
             self.unlock_ranges(&replaced).await?;
-            self.with_state(|state| state.locks.end_escalation(merged));
+            self.txn.with_state(|state| state.locks.end_escalation(merged));
             Ok(())
         })
     }
@@ -152,7 +161,7 @@ mod tests {
     use rutile_proto::ids::GrantId;
 
     use super::*;
-    use crate::txn::locking::held::Protection;
+    use crate::txn::state::Protection;
 
     fn groups(locks: &[(&'static str, &'static str, bool)]) -> Vec<Group<usize>> {
         let lock = |(slot, &(start, end, shared)): (usize, &(&'static str, &'static str, bool))| {

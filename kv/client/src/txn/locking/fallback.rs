@@ -19,22 +19,23 @@ use rutile_proto::kvrpcpb::{
     PessimisticLockResponse, PessimisticLockWakeUpMode, ScanLockRequest,
 };
 
-use super::held::{HeldLock, HeldLocks, LockPages};
-use super::tentative::Tentative;
-use super::update::{LockOwner, LockSet, PARALLEL_REQUESTS};
+use super::unrecorded::UnrecordedLocks;
 use crate::backoff::Backoff;
 use crate::batch;
 use crate::error::{Error, Result, from_key_error};
 use crate::region_cache::Region;
 use crate::sender::SendOutcome;
-use crate::txn::{Snapshot, Transaction};
+use crate::txn::Snapshot;
+use crate::txn::context::TxnContext;
+use crate::txn::lock_owner::{LockOwner, LockSet, PARALLEL_REQUESTS};
+use crate::txn::state::{HeldLock, HeldLocks, LockPages};
 
 /// Emulates a `LockRead` of keys that are either all new or all held with the same timestamp. Also returns the
 /// properties that the new locks have in common.
 pub(super) async fn lock_keys(
-    txn: &Transaction,
+    txn: &TxnContext,
     owner: &LockOwner,
-    tentative: &mut Tentative<'_>,
+    unrecorded: &mut UnrecordedLocks<'_>,
     region: &Arc<Region>,
     request: LockReadRequest,
     backoff: &mut Backoff,
@@ -51,7 +52,7 @@ pub(super) async fn lock_keys(
     while !wanted.is_empty() {
         template.locked_at = held_at.unwrap_or_else(|| txn.for_update_ts());
         let lock_request = lock_request(&request, &wanted, &template, only_existing);
-        let SendOutcome::Response(mut reply) = tentative.send(region, lock_request, backoff).await? else {
+        let SendOutcome::Response(mut reply) = unrecorded.send(region, lock_request, backoff).await? else {
             return Ok(SendOutcome::Relocate);
         };
         if !reply.errors.is_empty() {
@@ -138,7 +139,7 @@ enum Failure {
 
 /// Prepares the retry of a request that was sent at `requested_at`, and returns the locks that it met.
 async fn on_errors(
-    txn: &Transaction,
+    txn: &TxnContext,
     owner: &LockOwner,
     errors: Vec<KeyError>,
     held_at: Option<Timestamp>,

@@ -23,17 +23,16 @@ use rutile_proto::kvrpcpb::lock_read_request::{self, OnConflict};
 use rutile_proto::kvrpcpb::{LockInfo, LockReadRequest, LockReadResponse, RangeLock};
 
 use super::diagnostics::RequestRecorder;
-use super::held::{HeldLock, LockPages, RangeSlot};
-use super::tentative::Tentative;
-use super::update::{LockOwner, LockSet, PARALLEL_REQUESTS};
+use super::unrecorded::UnrecordedLocks;
 use super::waiter::{Obstacle, Waiter};
-use super::{AbsentKey, KeyLock, LockOptions, LockedValue, fallback};
+use super::{AbsentKey, KeyLock, LockOptions, LockedValue, Locker, fallback};
 use crate::backoff::Backoff;
 use crate::batch;
 use crate::error::{Error, Result, from_key_error};
 use crate::region_cache::Region;
 use crate::sender::SendOutcome;
-use crate::txn::Transaction;
+use crate::txn::lock_owner::{LockOwner, LockSet, PARALLEL_REQUESTS};
+use crate::txn::state::{HeldLock, LockPages, RangeSlot};
 
 /// Maximum number of keys in a round.
 const WINDOW_MAX: usize = 4 * batch::KEYS_MAX;
@@ -75,15 +74,15 @@ struct ExpectedPrimary {
 
 impl ExpectedPrimary {
     /// Waits for the key's request, and returns whether the key has become the primary.
-    async fn is_granted(&self, txn: &Transaction) -> bool {
+    async fn is_granted(&self, locker: &Locker) -> bool {
         _ = self.settled.clone().await;
-        txn.with_state(|state| state.locks.primary() == Some(&self.key))
+        locker.txn.with_state(|state| state.locks.primary() == Some(&self.key))
     }
 }
 
 /// Locks one list of keys for a pessimistic transaction.
 pub(super) struct KeyLocker<'a> {
-    txn: &'a Transaction,
+    locker: &'a Locker,
     keys: &'a [Bytes],
     options: LockOptions,
     /// Whether the locks only protect buffered writes.
@@ -102,9 +101,9 @@ pub(super) struct KeyLocker<'a> {
 }
 
 impl<'a> KeyLocker<'a> {
-    pub fn new(txn: &'a Transaction, keys: &'a [Bytes], options: LockOptions) -> Self {
+    pub fn new(locker: &'a Locker, keys: &'a [Bytes], options: LockOptions) -> Self {
         KeyLocker {
-            txn,
+            locker,
             keys,
             options,
             for_writes: false,
@@ -127,19 +126,19 @@ impl<'a> KeyLocker<'a> {
     pub fn with_locks(self, locks: &'a [KeyLock]) -> Self {
         assert_eq!(locks.len(), self.keys.len(), "each key has one lock");
         // A store cannot tell these two apart, and would read neither.
-        let allows_blind = self.txn.uses_range_locks() && !locks.contains(&KeyLock::Overwrite);
+        let allows_blind = self.locker.txn.uses_range_locks() && !locks.contains(&KeyLock::Overwrite);
         KeyLocker { locks, allows_blind, ..self }
     }
 
     /// Lets the first round reach all regions even without a primary. That pays off if the first key is likely to be
     /// locked.
     pub fn expecting_primary(self) -> Self {
-        KeyLocker { expects_primary: self.txn.uses_range_locks(), ..self }
+        KeyLocker { expects_primary: self.locker.txn.uses_range_locks(), ..self }
     }
 
     fn options_at(&self, position: usize) -> LockOptions {
         let options = self.locks.get(position).map_or(self.options, |lock| lock.options());
-        LockOptions { shared: options.shared && self.txn.uses_range_locks(), ..options }
+        LockOptions { shared: options.shared && self.locker.txn.uses_range_locks(), ..options }
     }
 
     fn is_blind(&self, position: usize) -> bool {
@@ -150,11 +149,11 @@ impl<'a> KeyLocker<'a> {
     ///
     /// # Errors
     ///
-    /// Fails as [`Transaction::lock_keys`] does.
+    /// Fails as [`Locker::lock_keys`] does.
     pub async fn run(mut self, required: usize) -> Result<Vec<LockedValue>> {
         // `lock_writes` spills before it looks its keys up. A flush now would send the remaining lookups to the runs.
         if !self.for_writes {
-            self.txn.spill_if_needed().await?;
+            self.locker.spill_if_needed().await?;
         }
         let upgrades = self.use_held_locks()?;
         // An upgrade cannot be undone, so a key that may not be needed ends the result instead.
@@ -172,7 +171,7 @@ impl<'a> KeyLocker<'a> {
         if self.for_writes {
             return Ok(self.results);
         }
-        self.txn.with_state(|state| {
+        self.locker.txn.with_state(|state| {
             for (position, key) in self.keys[..self.results.len()].iter().enumerate() {
                 if let Progress::Repeats(first) = self.progress[position] {
                     assert_eq!(self.locks.get(position), self.locks.get(first), "a key has two locks");
@@ -191,7 +190,7 @@ impl<'a> KeyLocker<'a> {
 
     /// Fills in the results that need no request. Returns the positions of the shared locks to upgrade.
     fn use_held_locks(&mut self) -> Result<Vec<usize>> {
-        let txn = self.txn;
+        let locker = self.locker;
         let keys = self.keys;
         if keys.len() <= FEW_KEYS_MAX {
             for position in 1..keys.len() {
@@ -208,14 +207,14 @@ impl<'a> KeyLocker<'a> {
                 }
             }
         }
-        txn.with_state(|state| {
+        locker.txn.with_state(|state| {
             state.check_running()?;
             let mut upgrades = Vec::new();
             for (position, key) in keys.iter().enumerate() {
                 if self.progress[position] != Progress::Pending {
                     continue;
                 }
-                let (exists, value) = if let Some(private) = txn.core().private_keys_for(key) {
+                let (exists, value) = if let Some(private) = locker.txn.core().private_keys_for(key) {
                     let value = private.get(key)?;
                     (value.is_some(), value)
                 } else {
@@ -253,7 +252,7 @@ impl<'a> KeyLocker<'a> {
 
     /// Requests the pending keys, and returns the number of leading keys that have a result.
     async fn request_pending(&mut self, required: usize) -> Result<usize> {
-        let owner = self.txn.begin_locking().await?;
+        let owner = self.locker.begin_locking().await?;
         let mut backoff = Backoff::new(Backoff::WRITE_MS);
         let mut next = 0;
         let mut window = WINDOW_MAX;
@@ -290,7 +289,7 @@ impl<'a> KeyLocker<'a> {
             if position >= required {
                 return Ok(position);
             }
-            Box::pin(self.waiter.on_blocked(self.txn, &owner, *obstacle)).await?;
+            Box::pin(self.waiter.on_blocked(self.locker, &owner, *obstacle)).await?;
             window = 1;
         }
     }
@@ -335,7 +334,7 @@ impl<'a> KeyLocker<'a> {
         let positions: Vec<usize> = pending.take(window).collect();
         let pd_key = |position: &usize, out: &mut Vec<u8>| codec::encode_bytes(out, &keys[*position]);
         let mut groups = owner.core.cluster.group_by_region(positions, pd_key, backoff).await?;
-        let primary_len = self.txn.with_state(|state| state.locks.primary().map(Bytes::len));
+        let primary_len = self.locker.txn.with_state(|state| state.locks.primary().map(Bytes::len));
         let is_parallel = primary_len.is_some() || self.expects_primary;
         if !is_parallel && groups.len() > 1 {
             // The primary must be locked before other regions refer to it, and must precede their keys, so that it
@@ -360,7 +359,7 @@ impl<'a> KeyLocker<'a> {
     /// Separates keys that are already locked, because `PessimisticLock` must request each at its original
     /// timestamp. It also treats all absent keys of a request alike.
     fn split_for_fallback(&self, groups: Vec<(Arc<Region>, Vec<usize>)>) -> Vec<(Arc<Region>, Vec<usize>)> {
-        self.txn.with_state(|state| {
+        self.locker.txn.with_state(|state| {
             let mut split = Vec::with_capacity(groups.len());
             for (region, positions) in groups {
                 let mut by_kind: BTreeMap<(Option<Timestamp>, bool), Vec<usize>> = BTreeMap::new();
@@ -423,6 +422,7 @@ impl<'a> KeyLocker<'a> {
     ) -> Result<Vec<Option<BatchResult>>> {
         let (settle, settled) = oneshot::channel::<()>();
         let expected = self
+            .locker
             .txn
             .with_state(|state| state.locks.primary().is_none())
             .then(|| ExpectedPrimary { key: self.keys[batches[0].1[0]].clone(), settled: settled.shared() });
@@ -465,32 +465,33 @@ impl<'a> KeyLocker<'a> {
             request.primary_lock = expected.key.clone();
         }
         self.waiter.configure(
-            self.txn,
+            self.locker,
             &mut request,
             may_wait && (owner.uses_range_locks || positions.len() == 1),
         );
         let primary = request.primary_lock.clone();
         let waits = request.on_conflict() == OnConflict::Wait;
-        let recorder = RequestRecorder::new(self.txn, &request);
-        let mut tentative = Tentative::new(self.txn, owner.clone(), locks);
+        let recorder = RequestRecorder::new(&self.locker.txn, &request);
+        let mut unrecorded = UnrecordedLocks::new(&self.locker.txn, owner.clone(), locks);
         let sent = if owner.uses_range_locks {
-            let sent = tentative.send(region, request, backoff).await;
+            let sent = unrecorded.send(region, request, backoff).await;
             let with_template = |response: Box<LockReadResponse>| {
                 let locked_at = owner.start_ts.max(Timestamp(response.newest_commit_ts));
                 (response, HeldLock { locked_at, ..HeldLock::default() })
             };
             sent.map(|sent| sent.map(with_template))
         } else {
-            Box::pin(fallback::lock_keys(self.txn, owner, &mut tentative, region, request, backoff)).await
+            Box::pin(fallback::lock_keys(&self.locker.txn, owner, &mut unrecorded, region, request, backoff))
+                .await
         };
         let SendOutcome::Response((mut response, template)) = sent? else {
-            tentative.disarm();
+            unrecorded.disarm();
             return Ok(None);
         };
         recorder.finish(&response);
         if response.error.is_some() {
             if response.range_locks.is_empty() {
-                tentative.disarm();
+                unrecorded.disarm();
             }
             return Err(from_key_error(owner.start_ts, response.error.take().unwrap_or_default()));
         }
@@ -500,9 +501,9 @@ impl<'a> KeyLocker<'a> {
             return Err(Error::Protocol("wrong number of values for locked keys".to_owned()));
         }
         if let Some(expected) = expected
-            && !expected.is_granted(self.txn).await
+            && !expected.is_granted(self.locker).await
         {
-            Box::pin(tentative.release()).await?;
+            Box::pin(unrecorded.release()).await?;
             return Ok(Some(BatchResult::default()));
         }
         let ticket = response.wait_ticket;
@@ -510,23 +511,23 @@ impl<'a> KeyLocker<'a> {
         let obstacle = response.blocked_by.take().map(|lock| Box::new(Obstacle { lock, ticket, waited }));
         let skipped_locks = std::mem::take(&mut response.skipped_locks);
         let (values, is_misdirected) = self.record(owner, positions, &mut response, &template, &primary)?;
-        tentative.disarm();
+        unrecorded.disarm();
         if is_misdirected && owner.uses_range_locks {
             let keys = positions.iter().zip(&values).filter(|(_, value)| value.acquired);
             let keys: Vec<Bytes> = keys.map(|(position, _)| self.keys[*position].clone()).collect();
-            Box::pin(point_at_primary(self.txn, owner, keys)).await?;
+            Box::pin(point_at_primary(self.locker, owner, keys)).await?;
         }
         Ok(Some(BatchResult { values, obstacle, skipped_locks }))
     }
 
     /// Returns the request for some keys, and the new locks that it may take.
     fn request(&self, owner: &LockOwner, positions: &[usize]) -> (LockReadRequest, LockSet) {
-        let mut request = self.txn.lock_read_request(owner);
+        let mut request = self.locker.lock_read_request(owner);
         let mut locks = LockSet::default();
         request.key_only = !positions.iter().any(|position| self.options_at(*position).return_values);
-        request.pipelined = self.txn.is_pipelined();
+        request.pipelined = self.locker.txn.is_pipelined();
         request.blind = positions.iter().any(|position| self.is_blind(*position));
-        self.txn.with_state(|state| {
+        self.locker.txn.with_state(|state| {
             let key_request = |position: &usize| {
                 let key = &self.keys[*position];
                 let options = self.options_at(*position);
@@ -574,7 +575,7 @@ impl<'a> KeyLocker<'a> {
         template: &HeldLock,
         requested_primary: &Bytes,
     ) -> Result<(Vec<LockedValue>, bool)> {
-        self.txn.with_state(|state| {
+        self.locker.txn.with_state(|state| {
             state.check_running()?;
             let locks = &mut state.locks;
             let savepoint = state.buffer.savepoint();
@@ -653,17 +654,17 @@ impl<'a> KeyLocker<'a> {
         if keys.is_empty() && gaps.is_empty() {
             return Ok(());
         }
-        let ranges = self.txn.with_state(|state| state.locks.forget_ranges(&gaps));
-        self.txn.give_back(LockSet { keys, ranges }).await
+        let ranges = self.locker.txn.with_state(|state| state.locks.forget_ranges(&gaps));
+        self.locker.give_back(LockSet { keys, ranges }).await
     }
 }
 
 /// Chooses a new primary among the remaining key locks, and points them at it.
-pub(super) async fn replace_primary(txn: &Transaction) -> Result<()> {
-    let owner = txn.lock_owner().await?;
+pub(super) async fn replace_primary(locker: &Locker) -> Result<()> {
+    let owner = locker.txn.lock_owner().await?;
     // With a newer `for_update_ts`, a resolver that has seen a lock refer to the old primary cannot release it.
-    txn.advance_for_update_ts(owner.core.cluster.timestamp().await?);
-    let keys = txn.with_state(|state| {
+    locker.txn.advance_for_update_ts(owner.core.cluster.timestamp().await?);
+    let keys = locker.txn.with_state(|state| {
         let mut keys = Vec::<Bytes>::new();
         let mut pages = LockPages::new(Bytes::new());
         while let Some(page) = pages.next(state.locks.keys())? {
@@ -675,16 +676,16 @@ pub(super) async fn replace_primary(txn: &Transaction) -> Result<()> {
         }
         Ok::<_, Error>(keys)
     })?;
-    let primary = txn.with_state(|state| state.locks.primary().cloned());
+    let primary = locker.txn.with_state(|state| state.locks.primary().cloned());
     // The primary comes first. A lock that leads to a key with another primary is treated as stale.
     let (first, others) = keys.into_iter().partition(|key| Some(key) == primary.as_ref());
-    point_at_primary(txn, &owner, first).await?;
-    point_at_primary(txn, &owner, others).await
+    point_at_primary(locker, &owner, first).await?;
+    point_at_primary(locker, &owner, others).await
 }
 
 /// Locks held keys again, which makes them refer to the current primary. Fails if one was lost.
 pub(super) async fn point_at_primary(
-    txn: &Transaction,
+    locker: &Locker,
     owner: &LockOwner,
     mut pending: Vec<Bytes>,
 ) -> Result<()> {
@@ -693,12 +694,12 @@ pub(super) async fn point_at_primary(
     while !pending.is_empty() {
         let pd_key = |key: &Bytes, out: &mut Vec<u8>| codec::encode_bytes(out, key);
         let groups = cluster.group_by_region(std::mem::take(&mut pending), pd_key, &mut backoff).await?;
-        let template = LockReadRequest { key_only: true, max_bytes: 0, ..txn.lock_read_request(owner) };
+        let template = LockReadRequest { key_only: true, max_bytes: 0, ..locker.lock_read_request(owner) };
         for (region, keys) in batch::split(groups, |key| batch::entry_bytes(key, template.primary_lock.len()))
         {
             let mut request = template.clone();
             request.set_on_conflict(OnConflict::Stop);
-            request.keys = txn.with_state(|state| {
+            request.keys = locker.txn.with_state(|state| {
                 let relock = |key: &Bytes| {
                     let (shared, grant) = state.locks.get(key).map(|lock| (lock.shared, lock.grant.get()))?;
                     Some(lock_read_request::Key { key: key.clone(), shared, grant, ..Default::default() })

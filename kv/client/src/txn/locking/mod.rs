@@ -8,22 +8,20 @@
 //!
 //! A transaction chooses its row when it first locks something. Without range locks, all locks are exclusive.
 //!
-//! Every lock that a store may have granted is either recorded in [`HeldLocks`] or owned by a [`Tentative`]
+//! Every lock that a store may have granted is either recorded in [`HeldLocks`](super::state::HeldLocks) or owned by an [`UnrecordedLocks`]
 //! guard, so all methods are cancel-safe in the sense that they leak no lock. Every lock that a shortcut leaves out is
-//! recorded in [`OwedLocks`]. A write that a range lock covers owes nothing, because that lock is held.
+//! recorded in [`OwedLocks`](super::state::OwedLocks). A write that a range lock covers owes nothing, because that lock is held.
 
 mod diagnostics;
 mod early_read;
 mod escalation;
 mod fallback;
-mod held;
+mod finish;
 mod keys;
-mod owed;
-mod postponed;
 mod predicted;
 mod scanner;
-mod tentative;
-mod update;
+mod settle;
+mod unrecorded;
 mod waiter;
 
 use std::collections::HashSet;
@@ -36,21 +34,16 @@ use rutile_proto::ids::{StoreId, Timestamp};
 use rutile_proto::key::KeyRange;
 use rutile_proto::kvrpcpb::LockReadRequest;
 
-pub(crate) use self::diagnostics::LastRequest;
-pub use self::diagnostics::{GrantedLock, LockWaitStats};
-pub use self::held::RangeSlot;
-pub(crate) use self::held::{HeldLock, HeldLocks, LockPages};
+pub use self::diagnostics::GrantedLock;
+pub(super) use self::finish::finish_without_writes;
 use self::keys::KeyLocker;
-pub(crate) use self::owed::{Deferral, Ending, OwedLocks};
 pub use self::scanner::{LockScanOptions, LockScanner, LockedPair, LockedRanges};
-use self::tentative::Tentative;
-pub(crate) use self::update::{LockOwner, LockSet};
-use crate::error::{Error, Result, would_wait};
-use crate::txn::transaction::TxnState;
-use crate::txn::{Savepoint, Snapshot, Transaction, TxnMode, TxnPhase};
-
-/// Number of writes and locks below which transactions are equally cheap to roll back.
-const WEIGHT_MIN: usize = 1024;
+use self::unrecorded::UnrecordedLocks;
+use crate::error::{Error, Result};
+use crate::txn::context::TxnContext;
+use crate::txn::lock_owner::{LockOwner, LockSet};
+use crate::txn::state::{HeldLock, RangeSlot, TxnPhase, TxnState};
+use crate::txn::{Savepoint, TxnMode};
 
 /// Policy for waiting on another transaction's lock.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -94,7 +87,7 @@ pub struct LockOptions {
     pub absent: AbsentKey,
     /// Whether to return the keys' values.
     pub return_values: bool,
-    /// Whether to hide the writes made since [`Transaction::begin_statement`].
+    /// Whether to hide the writes made since [`Transaction::begin_statement`](crate::Transaction::begin_statement).
     pub before_statement: bool,
 }
 
@@ -136,13 +129,21 @@ pub struct LockedValue {
     pub value: Option<Bytes>,
     /// Whether the key was left unlocked because of [`LockWait::SkipLocked`].
     pub skipped: bool,
-    /// Whether the call took a new key lock, which [`Transaction::unlock_keys`] can release.
+    /// Whether the call took a new key lock, which [`Locker::unlock_keys`] can release.
     pub acquired: bool,
-    /// The gap lock that the call took on an absent key, which [`Transaction::unlock_ranges`] can release.
+    /// The gap lock that the call took on an absent key, which [`Locker::unlock_ranges`] can release.
     pub gap: Option<RangeSlot>,
 }
 
-impl Transaction {
+/// The locking API of a transaction. See [`Transaction::locker`](crate::Transaction::locker).
+///
+/// Like the transaction itself, it is cheap to clone, and a clone keeps the transaction alive.
+#[derive(Clone)]
+pub struct Locker {
+    pub(super) txn: Arc<TxnContext>,
+}
+
+impl Locker {
     /// Locks keys in the given order and returns one [`LockedValue`] per key. While it waits for a key, it holds
     /// the earlier ones and none of the later ones. An optimistic transaction instead reads the keys at its start
     /// timestamp and adds them to the conflict check at commit.
@@ -155,7 +156,7 @@ impl Transaction {
         self.lock_in_order(&keys, options, keys.len()).await
     }
 
-    /// Like [`Transaction::lock_keys`], but never waits: it returns the results of the leading keys up to the
+    /// Like [`Locker::lock_keys`], but never waits: it returns the results of the leading keys up to the
     /// first conflict. After the first key, it may also stop rather than upgrade a shared lock.
     ///
     /// # Errors
@@ -165,12 +166,12 @@ impl Transaction {
         self.lock_in_order(&keys, options, 0).await
     }
 
-    /// Like [`Transaction::try_lock_keys`], with one of `locks` for each key. Without conflicts, it takes one round of
+    /// Like [`Locker::try_lock_keys`], with one of `locks` for each key. Without conflicts, it takes one round of
     /// requests even if these are the transaction's first locks. On TiKV, the first lock takes a round of its own.
     ///
     /// # Errors
     ///
-    /// Fails as [`Transaction::try_lock_keys`] does.
+    /// Fails as [`Locker::try_lock_keys`] does.
     ///
     /// # Panics
     ///
@@ -181,7 +182,7 @@ impl Transaction {
         locks: &'a [KeyLock],
     ) -> BoxFuture<'a, Result<Vec<LockedValue>>> {
         let options = LockOptions::default();
-        match self.mode() {
+        match self.txn.mode() {
             TxnMode::Pessimistic => {
                 Box::pin(KeyLocker::new(self, keys, options).with_locks(locks).expecting_primary().run(0))
             }
@@ -196,17 +197,17 @@ impl Transaction {
     ///
     /// Fails with `LockLost`, or if a region stays unavailable.
     pub async fn validate_lock(&self, key: Bytes) -> Result<()> {
-        if self.mode() == TxnMode::Optimistic || !self.uses_range_locks() {
+        if self.txn.mode() == TxnMode::Optimistic || !self.txn.uses_range_locks() {
             return Ok(());
         }
-        let grant = self.with_state(|state| state.locks.get(&key).map(|lock| lock.grant));
-        let mut ranges = self.with_state(|state| state.locks.range_locks());
+        let grant = self.txn.with_state(|state| state.locks.get(&key).map(|lock| lock.grant));
+        let mut ranges = self.txn.with_state(|state| state.locks.range_locks());
         ranges.retain(|range| range.start_key <= key && (range.end_key.is_empty() || key < range.end_key));
         if let Some(grant) = grant {
-            self.lock_owner().await?.validate_key(key, grant).await?;
+            self.txn.lock_owner().await?.validate_key(key, grant).await?;
         }
         if !ranges.is_empty() {
-            self.lock_owner().await?.validate(ranges, Timestamp::ZERO).await?;
+            self.txn.lock_owner().await?.validate(ranges, Timestamp::ZERO).await?;
         }
         Ok(())
     }
@@ -214,7 +215,7 @@ impl Transaction {
     /// Returns whether the transaction's lock on `key` is a shared one.
     #[must_use]
     pub fn holds_shared_lock(&self, key: &[u8]) -> bool {
-        self.with_state(|state| state.locks.get(key).is_some_and(|lock| lock.shared))
+        self.txn.with_state(|state| state.locks.get(key).is_some_and(|lock| lock.shared))
     }
 
     /// Locks `keys`, of which the first `required` follow the wait policy. A conflict at a later one ends the
@@ -225,34 +226,9 @@ impl Transaction {
         options: LockOptions,
         required: usize,
     ) -> BoxFuture<'a, Result<Vec<LockedValue>>> {
-        match self.mode() {
+        match self.txn.mode() {
             TxnMode::Pessimistic => Box::pin(KeyLocker::new(self, keys, options).run(required)),
             TxnMode::Optimistic => Box::pin(self.lock_optimistically(keys, &[], options)),
-        }
-    }
-
-    /// Reads keys from the snapshot of an optimistic transaction, with `WriteConflict` for a lock that it must not pass.
-    async fn read_at_start(&self, keys: &[Bytes]) -> Result<Vec<Option<Bytes>>> {
-        let core = self.core();
-        let start_ts = self.lock_owner().await?.start_ts;
-        let mut snapshot = Snapshot::new(Arc::clone(core), start_ts);
-        if self.fails_on_locks() {
-            // Without range locks, reads cannot report locks.
-            if !self.uses_range_locks()
-                && let Some(key) = keys.iter().find(|key| core.private_keys_for(key).is_none())
-            {
-                return Err(would_wait(key.clone(), start_ts, Timestamp::ZERO));
-            }
-            snapshot = snapshot.reporting_locks();
-        }
-        match keys {
-            [key] => match snapshot.try_get(key) {
-                Some(value) => Ok(vec![value]),
-                None => Box::pin(snapshot.get(key)).await.map(|value| vec![value]),
-            },
-            _ => Box::pin(snapshot.batch_get(keys.to_vec()))
-                .await
-                .map(|values| keys.iter().map(|key| values.get(key).cloned()).collect()),
         }
     }
 
@@ -264,14 +240,14 @@ impl Transaction {
         options: LockOptions,
     ) -> Result<Vec<LockedValue>> {
         self.spill_if_needed().await?;
-        self.with_state(|state| state.check_running())?;
-        let is_stored = |key: &Bytes| self.core().private_keys_for(key).is_none();
-        let values = match self.read_optimistically(keys).await {
+        self.txn.with_state(|state| state.check_running())?;
+        let is_stored = |key: &Bytes| self.txn.core().private_keys_for(key).is_none();
+        let values = match early_read::read_optimistically(&self.txn, keys).await {
             Err(Error::WriteConflict { key, .. }) => return Err(self.require_pessimistic_retry(key)),
             read => read?,
         };
-        let may_share = self.uses_range_locks();
-        self.with_state(|state| {
+        let may_share = self.txn.uses_range_locks();
+        self.txn.with_state(|state| {
             let result = |(position, value): (usize, Option<Bytes>)| {
                 let key = &keys[position];
                 let exists = value.is_some();
@@ -291,25 +267,25 @@ impl Transaction {
 
     /// Rolls back an optimistic autocommit transaction that cannot continue without locks, and returns its error.
     fn require_pessimistic_retry(&self, key: Bytes) -> Error {
-        drop(self.end(TxnPhase::RollingBack));
-        self.lacks_lock(key)
+        drop(self.txn.end(TxnPhase::RollingBack));
+        self.txn.lacks_lock(key)
     }
 
     /// Makes the commit of an optimistic transaction fail if another has written one of `keys` since the start
-    /// timestamp. Unlike [`Transaction::lock_keys`], it reads nothing.
+    /// timestamp. Unlike [`Locker::lock_keys`], it reads nothing.
     ///
     /// # Panics
     ///
     /// Panics if the transaction is pessimistic.
     pub fn check_at_commit(&self, keys: impl IntoIterator<Item = Bytes>) {
-        assert_eq!(self.mode(), TxnMode::Optimistic, "a pessimistic transaction must lock its keys");
+        assert_eq!(self.txn.mode(), TxnMode::Optimistic, "a pessimistic transaction must lock its keys");
         self.check_keys_at_commit(keys.into_iter(), false);
     }
 
     fn check_keys_at_commit(&self, keys: impl Iterator<Item = Bytes>, shared: bool) {
-        let shared = shared && self.uses_range_locks();
-        self.with_state(|state| {
-            for key in keys.filter(|key| self.core().private_keys_for(key).is_none()) {
+        let shared = shared && self.txn.uses_range_locks();
+        self.txn.with_state(|state| {
+            for key in keys.filter(|key| self.txn.core().private_keys_for(key).is_none()) {
                 state.locks.hold(&key, HeldLock { shared, ..HeldLock::default() });
             }
         });
@@ -317,11 +293,11 @@ impl Transaction {
 
     /// Takes exclusive locks on all buffered writes that have none yet: first the postponed ones in key order, and then
     /// the others in the order written. In an optimistic transaction, or while
-    /// [write locks are deferred](Transaction::defers_write_locks), it only [spills if needed](Transaction::spill_if_needed).
+    /// [write locks are deferred](Locker::defers_write_locks), it only [spills if needed](crate::Transaction::spill_if_needed).
     ///
     /// # Errors
     ///
-    /// Fails as [`Transaction::lock_keys`] does, or with `AlreadyExists` if an inserted key turns out to exist.
+    /// Fails as [`Locker::lock_keys`] does, or with `AlreadyExists` if an inserted key turns out to exist.
     pub async fn lock_writes(&self, wait: LockWait) -> Result<()> {
         if self.has_postponed_locks() {
             self.take_postponed_locks(wait).await?;
@@ -329,27 +305,27 @@ impl Transaction {
         self.lock_writes_or_postpone(wait, &|_| false).await
     }
 
-    /// Like [`Transaction::lock_writes`], but takes no lock that was postponed, and may postpone those of the keys that
-    /// pass `may_postpone`. It does so once the current statement has spilled, and [overwrites](Transaction::overwrite) keys
-    /// under a range lock. The statement must call [`Transaction::lock_writes`] before it relies on these locks or succeeds.
+    /// Like [`Locker::lock_writes`], but takes no lock that was postponed, and may postpone those of the keys that
+    /// pass `may_postpone`. It does so once the current statement has spilled, and [overwrites](crate::Transaction::overwrite) keys
+    /// under a range lock. The statement must call [`Locker::lock_writes`] before it relies on these locks or succeeds.
     ///
     /// # Errors
     ///
-    /// Fails as [`Transaction::lock_writes`] does.
+    /// Fails as [`Locker::lock_writes`] does.
     pub async fn lock_writes_or_postpone(
         &self,
         wait: LockWait,
         may_postpone: &(dyn Fn(&[u8]) -> bool + Sync),
     ) -> Result<()> {
         self.spill_if_needed().await?;
-        if self.mode() == TxnMode::Optimistic || self.defers_write_locks() {
+        if self.txn.mode() == TxnMode::Optimistic || self.defers_write_locks() {
             return Ok(());
         }
         loop {
             let (keys, savepoint, is_last) = self.unlocked_writes(may_postpone)?;
             if !keys.is_empty() {
                 self.lock_written_keys(&keys, wait).await?;
-                self.with_state(|state| state.on_writes_locked(savepoint));
+                self.txn.with_state(|state| state.on_writes_locked(savepoint));
             }
             if is_last {
                 return Ok(());
@@ -359,10 +335,10 @@ impl Transaction {
         }
     }
 
-    /// Returns whether [`Transaction::lock_writes`] would request any lock, or has too many writes left to tell.
+    /// Returns whether [`Locker::lock_writes`] would request any lock, or has too many writes left to tell.
     #[must_use]
     pub fn has_unlocked_writes(&self) -> bool {
-        self.mode() == TxnMode::Pessimistic
+        self.txn.mode() == TxnMode::Pessimistic
             && !self.defers_write_locks()
             && (self.has_postponed_locks()
                 || !self
@@ -373,14 +349,14 @@ impl Transaction {
     /// Examines a bounded number of writes. Returns their keys whose exclusive locks are missing and not postponed, in the
     /// order written, the savepoint after them, and whether that is the current one.
     fn unlocked_writes(&self, may_postpone: &dyn Fn(&[u8]) -> bool) -> Result<(Vec<Bytes>, usize, bool)> {
-        self.with_state(|state| {
+        self.txn.with_state(|state| {
             let start = state.owed.writes_locked_until;
             let statement_start = state.buffer.read_savepoint(true);
             let end = state.buffer.savepoint();
             let postpones =
                 state.locks.has_recent_covered_writes() && state.buffer.has_spilled_since(statement_start);
             let is_unlocked = |key: &Bytes| {
-                if self.core().private_keys_for(key).is_some() {
+                if self.txn.core().private_keys_for(key).is_some() {
                     return false;
                 }
                 if postpones && may_postpone(key) {
@@ -402,12 +378,12 @@ impl Transaction {
             let wait = if wait == LockWait::SkipLocked { LockWait::NoWait } else { wait };
             let options = LockOptions { wait, ..LockOptions::default() };
             let locker = KeyLocker::new(self, keys, options).for_writes();
-            if !self.with_state(|state| keys.iter().any(|key| state.buffer.must_not_exist(key))) {
+            if !self.txn.with_state(|state| keys.iter().any(|key| state.buffer.must_not_exist(key))) {
                 let locks = vec![KeyLock::Blind; keys.len()];
                 return locker.with_locks(&locks).run(keys.len()).await.map(drop);
             }
             locker.run(keys.len()).await?;
-            self.with_state(|state| {
+            self.txn.with_state(|state| {
                 let is_duplicate = |key: &&Bytes| {
                     state.buffer.must_not_exist(key) && state.locks.get(key).is_some_and(|lock| lock.exists)
                 };
@@ -427,7 +403,7 @@ impl Transaction {
     ///
     /// Fails with `LockLost`, or if a region stays unavailable.
     pub async fn unlock_keys(&self, mut keys: Vec<Bytes>) -> Result<()> {
-        self.with_state(|state| {
+        self.txn.with_state(|state| {
             keys.retain(|key| state.buffer.get(key).is_none());
             state.check_spill()
         })?;
@@ -440,13 +416,13 @@ impl Transaction {
     ///
     /// Fails if a region stays unavailable.
     pub async fn unlock_ranges(&self, slots: &[RangeSlot]) -> Result<()> {
-        let ranges = self.with_state(|state| state.locks.forget_ranges(slots));
+        let ranges = self.txn.with_state(|state| state.locks.forget_ranges(slots));
         self.give_back(LockSet { keys: Vec::new(), ranges }).await
     }
 
     /// Keeps the locks on those `keys` that may exist in the store even if their writes are rolled back.
     pub fn keep_locks(&self, keys: &[Bytes]) {
-        self.with_state(|state| {
+        self.txn.with_state(|state| {
             for key in keys {
                 if state.locks.get(key).is_some_and(|lock| lock.exists || lock.blind) {
                     state.locks.make_explicit(key);
@@ -463,9 +439,9 @@ impl Transaction {
             let is_implicit_delete = |state: &TxnState, key: &Bytes| {
                 state.buffer.get(key) == Some(None) && state.locks.get(key).is_some_and(|lock| lock.implicit)
             };
-            let cluster = &self.core().cluster;
+            let cluster = &self.txn.core().cluster;
             // If the keys are too many to list, all stores are asked.
-            let listed: Option<HashSet<Bytes>> = self.with_state(|state| {
+            let listed: Option<HashSet<Bytes>> = self.txn.with_state(|state| {
                 if state.buffer.has_spilled_since(savepoint.0) {
                     return None;
                 }
@@ -488,9 +464,9 @@ impl Transaction {
                 }
             };
             let mut waits = cluster.lock_waits(stores.into_iter().collect()).await;
-            waits.retain(|wait| Some(Timestamp(wait.wait_for_txn)) == self.try_start_ts());
+            waits.retain(|wait| Some(Timestamp(wait.wait_for_txn)) == self.txn.try_start_ts());
             let mut keys: Vec<Bytes> = waits.into_iter().map(|wait| wait.key).collect();
-            self.with_state(|state| {
+            self.txn.with_state(|state| {
                 keys.retain(|key| match &listed {
                     Some(listed) => listed.contains(key),
                     None => {
@@ -503,19 +479,21 @@ impl Transaction {
     }
 
     /// Releases the locks that only protected writes that have since been rolled back: the write intents of
-    /// absent keys, and the locks of [`Transaction::lock_writes`]. InnoDB drops its implicit locks too. A key
+    /// absent keys, and the locks of [`Locker::lock_writes`]. InnoDB drops its implicit locks too. A key
     /// that was also read keeps a shared range lock, or its key lock if the cluster has no range locks.
     ///
     /// # Errors
     ///
-    /// Fails as [`Transaction::unlock_keys`] does.
+    /// Fails as [`Locker::unlock_keys`] does.
     pub async fn release_undone_locks(&self) -> Result<()> {
-        let (keys, flushed) = self.with_state(|state| state.locks.take_undone());
+        let (keys, flushed) = self.txn.with_state(|state| state.locks.take_undone());
         if !keys.is_empty() {
             Box::pin(self.release_implicit_locks(keys)).await?;
         }
         for mut undone in flushed {
-            while let Some(keys) = self.with_state(|state| undone.next_keys(&state.locks, &state.buffer))? {
+            while let Some(keys) =
+                self.txn.with_state(|state| undone.next_keys(&state.locks, &state.buffer))?
+            {
                 Box::pin(self.release_implicit_locks(keys)).await?;
                 // A full disk is often the reason for the rollback, and the runs may stay in memory.
                 match self.spill_if_needed().await {
@@ -528,7 +506,7 @@ impl Transaction {
     }
 
     async fn release_implicit_locks(&self, keys: Vec<Bytes>) -> Result<()> {
-        let (mut keys, read) = self.with_state(|state| {
+        let (mut keys, read) = self.txn.with_state(|state| {
             let is_unread = |key: &Bytes| state.locks.get(key).is_none_or(|lock| !lock.becomes_range_on_undo);
             keys.into_iter().partition::<Vec<Bytes>, _>(is_unread)
         });
@@ -536,7 +514,7 @@ impl Transaction {
             let points: Vec<KeyRange> = read.iter().map(|key| KeyRange::point(key)).collect();
             if Box::pin(self.try_lock_ranges(points, true)).await? {
                 // Had the key locks been lost, the range locks could be on newer data than the reads returned.
-                let owner = self.lock_owner().await?;
+                let owner = self.txn.lock_owner().await?;
                 Box::pin(keys::point_at_primary(self, &owner, read.clone())).await?;
                 keys.extend(read);
             }
@@ -548,16 +526,17 @@ impl Transaction {
     /// forgotten.
     fn give_back(&self, mut locks: LockSet) -> BoxFuture<'_, Result<()>> {
         Box::pin(async move {
-            let can_repoint = self.mode() == TxnMode::Optimistic || self.uses_range_locks();
-            let lost_primary = self.with_state(|state| state.locks.forget_keys(&mut locks.keys, can_repoint));
-            if self.mode() == TxnMode::Optimistic || locks.is_empty() {
+            let can_repoint = self.txn.mode() == TxnMode::Optimistic || self.txn.uses_range_locks();
+            let lost_primary =
+                self.txn.with_state(|state| state.locks.forget_keys(&mut locks.keys, can_repoint));
+            if self.txn.mode() == TxnMode::Optimistic || locks.is_empty() {
                 return Ok(());
             }
-            let tentative = Tentative::new(self, self.lock_owner().await?, locks);
+            let unrecorded = UnrecordedLocks::new(&self.txn, self.txn.lock_owner().await?, locks);
             if lost_primary {
                 Box::pin(keys::replace_primary(self)).await?;
             }
-            tentative.release().await
+            unrecorded.release().await
         })
     }
 
@@ -575,17 +554,17 @@ impl Transaction {
     ///
     /// Fails if PD or a region stays unavailable, or if the transaction has ended.
     pub async fn try_lock_ranges(&self, mut ranges: Vec<KeyRange>, shared: bool) -> Result<bool> {
-        ranges.retain(|range| !range.is_empty() && self.core().private_keys_for(&range.start).is_none());
+        ranges.retain(|range| !range.is_empty() && self.txn.core().private_keys_for(&range.start).is_none());
         if ranges.is_empty() {
             return Ok(true);
         }
-        if self.mode() == TxnMode::Optimistic || !self.uses_range_locks() {
+        if self.txn.mode() == TxnMode::Optimistic || !self.txn.uses_range_locks() {
             return Ok(false);
         }
         self.spill_if_needed().await?;
         let is_locked = scanner::try_lock_ranges(self, ranges.clone(), shared).await?;
         if is_locked && !shared {
-            self.with_state(|state| state.locks.set_whole_ranges(ranges));
+            self.txn.with_state(|state| state.locks.set_whole_ranges(ranges));
         }
         Ok(is_locked)
     }
@@ -610,26 +589,22 @@ impl Transaction {
     /// if the stores did not report it.
     #[must_use]
     pub fn newest_commit_ts(&self) -> Timestamp {
-        self.with_state(|state| state.locks.newest_commit_ts)
-    }
-
-    fn observe_commit_ts(&self, ts: Timestamp) {
-        self.with_state(|state| state.locks.newest_commit_ts = state.locks.newest_commit_ts.max(ts));
+        self.txn.newest_commit_ts()
     }
 
     /// Prepares for lock requests. It waits for the cleanup of cancelled ones, which could otherwise release a
     /// lock that the new requests take.
     async fn begin_locking(&self) -> Result<LockOwner> {
-        while let Some(cleanup) = self.with_state(|state| state.locks.running_cleanup()) {
+        while let Some(cleanup) = self.txn.with_state(|state| state.locks.running_cleanup()) {
             cleanup.await;
         }
-        self.with_state(|state| state.check_running())?;
-        self.lock_owner().await
+        self.txn.with_state(|state| state.check_running())?;
+        self.txn.lock_owner().await
     }
 
     /// Returns a `LockRead` request without keys or a range.
     fn lock_read_request(&self, owner: &LockOwner) -> LockReadRequest {
-        self.with_state(|state| LockReadRequest {
+        self.txn.with_state(|state| LockReadRequest {
             start_version: owner.start_ts.0,
             primary_lock: state.locks.primary().cloned().unwrap_or_default(),
             lock_ttl: owner.lock_ttl_ms(),
@@ -640,15 +615,6 @@ impl Transaction {
             weight: state.deadlock_weight(),
             ..Default::default()
         })
-    }
-}
-
-impl TxnState {
-    /// Returns the weight by which the victim of a deadlock is chosen: the number of writes and locks, or zero if they are
-    /// few and have not spilled.
-    fn deadlock_weight(&self) -> u64 {
-        let count = self.buffer.savepoint() + self.locks.key_count() + self.locks.range_count();
-        if count >= WEIGHT_MIN || self.is_large() { count.max(WEIGHT_MIN) as u64 } else { 0 }
     }
 }
 

@@ -1,7 +1,7 @@
 //! Predicted locks: one round of requests for locks that a statement would otherwise take one after the other, because
 //! each depends on what the previous ones have read. An index entry, for example, depends on its row.
 //!
-//! The caller [guesses](Transaction::guess) the values from the replica in its own process, like a reconnaissance query
+//! The caller [guesses](Locker::guess) the values from the replica in its own process, like a reconnaissance query
 //! in Calvin (Thomson et al., SIGMOD 2012), and lists the locks that would follow. It then runs as it always does, and
 //! finds its locks held. A guess thus decides only which locks are requested early, and never what is read or written.
 //!
@@ -11,16 +11,18 @@ use bytes::Bytes;
 use futures::future::BoxFuture;
 use rutile_proto::key::txn_pd_key;
 
-use super::{KeyLock, LockedValue};
+use super::{KeyLock, LockedValue, Locker};
 use crate::error::Result;
-use crate::txn::{Transaction, TxnMode};
+use crate::txn::TxnMode;
 
-impl Transaction {
-    /// Returns whether [`Transaction::lock_predicted`] has any effect. An autocommit statement has other ways to save
+impl Locker {
+    /// Returns whether [`Locker::lock_predicted`] has any effect. An autocommit statement has other ways to save
     /// lock requests, and TiKV cannot give every lock back.
     #[must_use]
     pub fn predicts_locks(&self) -> bool {
-        self.mode() == TxnMode::Pessimistic && !self.options().autocommit && self.uses_range_locks()
+        self.txn.mode() == TxnMode::Pessimistic
+            && !self.txn.options().autocommit
+            && self.txn.uses_range_locks()
     }
 
     /// Returns the value that a lock on `key` will probably find. It may be arbitrarily stale. Returns `None` unless the
@@ -28,12 +30,12 @@ impl Transaction {
     #[must_use]
     pub fn guess(&self, key: &Bytes) -> Option<Bytes> {
         if !self.predicts_locks()
-            || self.core().private_keys_for(key).is_some()
-            || self.with_state(|state| state.locks.get(key).is_some() || state.buffer.get(key).is_some())
+            || self.txn.core().private_keys_for(key).is_some()
+            || self.txn.with_state(|state| state.locks.get(key).is_some() || state.buffer.get(key).is_some())
         {
             return None;
         }
-        let cluster = &self.core().cluster;
+        let cluster = &self.txn.core().cluster;
         let leader = cluster.regions().cached(&txn_pd_key(key))?.leader_store()?;
         cluster.transport().peek(leader, key)
     }
@@ -51,7 +53,7 @@ impl Transaction {
     ///
     /// # Errors
     ///
-    /// Fails as [`Transaction::try_lock_keys`] does.
+    /// Fails as [`Locker::try_lock_keys`] does.
     pub fn lock_predicted<'a>(
         &'a self,
         predicted: Vec<(Bytes, KeyLock)>,
@@ -85,7 +87,7 @@ impl Transaction {
         let mut has_new_read = false;
         for (key, lock) in predicted {
             let earlier = keys.iter().position(|other| *other == key).map(|index| locks[index]);
-            let (held, is_written) = self.with_state(|state| {
+            let (held, is_written) = self.txn.with_state(|state| {
                 (state.locks.get(&key).map(|held| held.shared), state.buffer.get(&key).is_some())
             });
             // Whether the key's lock is shared, if it has one by now.

@@ -13,15 +13,15 @@ use rutile_proto::kvrpcpb::{LockInfo, RangeLock};
 use rutile_proto::lock::is_of_large_txn;
 
 use super::diagnostics::RequestRecorder;
-use super::held::{Protection, RangeSlot};
-use super::tentative::Tentative;
-use super::update::{LockOwner, LockSet, PARALLEL_REQUESTS};
+use super::unrecorded::UnrecordedLocks;
 use super::waiter::{Obstacle, Waiter};
-use super::{AbsentKey, LockOptions, LockWait, fallback};
+use super::{AbsentKey, LockOptions, LockWait, Locker, fallback};
 use crate::backoff::Backoff;
 use crate::error::{Error, Result, from_key_error};
 use crate::sender::SendOutcome;
-use crate::txn::{KvPair, ScanFilter, ScanOptions, Snapshot, Transaction, TxnMode};
+use crate::txn::lock_owner::{LockOwner, LockSet, PARALLEL_REQUESTS};
+use crate::txn::state::{Protection, RangeSlot, ScanFilter};
+use crate::txn::{KvPair, ScanOptions, Snapshot, TxnMode};
 
 /// Maximum number of keys per request.
 const REQUEST_KEYS_MAX: usize = 4096;
@@ -41,7 +41,7 @@ pub struct LockScanOptions {
     pub reverse: bool,
     /// Whether to omit the values.
     pub key_only: bool,
-    /// Whether to hide the writes made since [`Transaction::begin_statement`].
+    /// Whether to hide the writes made since [`Transaction::begin_statement`](crate::Transaction::begin_statement).
     pub before_statement: bool,
 }
 
@@ -114,12 +114,12 @@ struct Fetched {
 }
 
 /// Reads a range page by page under locks, merged with the transaction's buffered writes. Created by
-/// [`Transaction::lock_scan`].
+/// [`Locker::lock_scan`].
 ///
 /// A scanner must not be used after one of its methods has failed or been cancelled. What it has locked stays
 /// locked until the transaction ends.
 pub struct LockScanner {
-    txn: Transaction,
+    locker: Locker,
     options: LockScanOptions,
     direction: Direction,
     range: KeyRange,
@@ -140,9 +140,9 @@ pub struct LockScanner {
 }
 
 impl LockScanner {
-    pub(super) fn new(txn: Transaction, range: KeyRange, options: LockScanOptions) -> Self {
+    pub(super) fn new(locker: Locker, range: KeyRange, options: LockScanOptions) -> Self {
         LockScanner {
-            txn,
+            locker,
             options,
             direction: Direction { reverse: options.reverse },
             rest: Some(range.clone()).filter(|range| !range.is_empty()),
@@ -176,7 +176,7 @@ impl LockScanner {
     ///
     /// # Errors
     ///
-    /// Fails as [`Transaction::lock_keys`] does.
+    /// Fails as [`Locker::lock_keys`] does.
     pub async fn next_page(&mut self, limit: usize) -> Result<Option<Vec<LockedPair>>> {
         self.page_ranges.clear();
         self.page_keys.clear();
@@ -210,7 +210,7 @@ impl LockScanner {
 
     fn read_page(&mut self, limit: usize) -> BoxFuture<'_, Result<Option<Vec<LockedPair>>>> {
         Box::pin(async move {
-            self.txn.spill_if_needed().await?;
+            self.locker.spill_if_needed().await?;
             self.waiter.reset();
             let mut size = limit;
             let mut is_blocked = false;
@@ -218,7 +218,7 @@ impl LockScanner {
             let mut own_row: Option<Bytes> = None;
             while let Some(rest) = self.rest.clone() {
                 let LockScanOptions { reverse, before_statement, .. } = self.options;
-                let (writes, last_write) = self.txn.with_buffer(|buffer| {
+                let (writes, last_write) = self.locker.txn.with_buffer(|buffer| {
                     let page = buffer.page(&rest, reverse, size, buffer.read_savepoint(before_statement));
                     buffer.check().map(|()| page)
                 })?;
@@ -256,8 +256,8 @@ impl LockScanner {
                 is_blocked = fetched.is_blocked;
                 match fetched.obstacle {
                     Some(obstacle) => {
-                        let owner = self.txn.lock_owner().await?;
-                        Box::pin(self.waiter.on_blocked(&self.txn, &owner, obstacle)).await?;
+                        let owner = self.locker.txn.lock_owner().await?;
+                        Box::pin(self.waiter.on_blocked(&self.locker, &owner, obstacle)).await?;
                     }
                     None => self.waiter.reset(),
                 }
@@ -292,17 +292,17 @@ impl LockScanner {
 
     /// Locks and reads up to `size` stored pairs at the start of `range`.
     async fn fetch(&mut self, range: &KeyRange, size: usize, may_wait: bool) -> Result<Fetched> {
-        if self.txn.core().private_keys_for(&range.start).is_some() {
+        if self.locker.txn.core().private_keys_for(&range.start).is_some() {
             return Box::pin(self.read_snapshot(range, size, Timestamp::MAX)).await;
         }
-        let owner = self.txn.begin_locking().await?;
-        match self.txn.mode() {
+        let owner = self.locker.begin_locking().await?;
+        match self.locker.txn.mode() {
             TxnMode::Pessimistic if owner.uses_range_locks => {
                 self.fetch_locked(&owner, range, size, may_wait).await
             }
             TxnMode::Pessimistic => Box::pin(self.fetch_with_key_locks(&owner, range, size, may_wait)).await,
-            TxnMode::Optimistic if self.txn.fails_on_locks() => {
-                Err(self.txn.require_pessimistic_retry(range.start.clone()))
+            TxnMode::Optimistic if self.locker.txn.fails_on_locks() => {
+                Err(self.locker.require_pessimistic_retry(range.start.clone()))
             }
             TxnMode::Optimistic => {
                 let fetched = Box::pin(self.read_snapshot(range, size, owner.start_ts)).await?;
@@ -336,11 +336,11 @@ impl LockScanner {
         };
         loop {
             let (mut fetched, slots, skipped_locks) =
-                request.send(&self.txn, owner, &target, &self.waiter).await?;
+                request.send(&self.locker, owner, &target, &self.waiter).await?;
             if !skipped_locks.is_empty()
                 && Box::pin(self.waiter.remove_leftovers(owner, skipped_locks)).await?
             {
-                self.txn.unlock_ranges(&slots).await?;
+                self.locker.unlock_ranges(&slots).await?;
                 continue;
             }
             self.page_ranges.extend(slots);
@@ -370,8 +370,8 @@ impl LockScanner {
         let options = self.key_options();
         let mut acquired: Vec<Bytes> = Vec::new();
         loop {
-            let now = self.txn.advance_for_update_ts(owner.core.cluster.timestamp().await?);
-            self.txn.observe_commit_ts(now);
+            let now = self.locker.txn.advance_for_update_ts(owner.core.cluster.timestamp().await?);
+            self.locker.txn.observe_commit_ts(now);
             let mut fetched = self.read_snapshot(range, size, now).await?;
             let mut keys: Vec<Bytes> = fetched.pairs.iter().map(|pair| pair.key.clone()).collect();
             if let Some(read) = fetched.read.as_ref().filter(|_| options.wait != LockWait::SkipLocked) {
@@ -383,11 +383,11 @@ impl LockScanner {
                 keys.sort_by(|a, b| if self.options.reverse { b.cmp(a) } else { a.cmp(b) });
                 keys.dedup();
             }
-            let locked = self.txn.lock_in_order(&keys, options, usize::from(may_wait)).await?;
+            let locked = self.locker.lock_in_order(&keys, options, usize::from(may_wait)).await?;
             acquired.extend(
                 keys.iter().zip(&locked).filter(|(_, lock)| lock.acquired).map(|(key, _)| key.clone()),
             );
-            if self.txn.newest_commit_ts() > now {
+            if self.locker.newest_commit_ts() > now {
                 continue;
             }
             if let Some(blocked) = keys.get(locked.len()) {
@@ -400,14 +400,14 @@ impl LockScanner {
             let beyond: Vec<Bytes> = acquired.extract_if(.., is_beyond).collect();
             self.page_keys.append(&mut acquired);
             self.check_at_commit(&fetched, now);
-            self.txn.unlock_keys(beyond).await?;
+            self.locker.unlock_keys(beyond).await?;
             return Ok(fetched);
         }
     }
 
     async fn read_snapshot(&self, range: &KeyRange, size: usize, ts: Timestamp) -> Result<Fetched> {
         let LockScanOptions { reverse, key_only, .. } = self.options;
-        let snapshot = Snapshot::new(Arc::clone(self.txn.core()), ts);
+        let snapshot = Snapshot::new(Arc::clone(self.locker.txn.core()), ts);
         let scanner =
             snapshot.scan(range.clone(), ScanOptions { reverse, key_only, ..ScanOptions::default() });
         let (pairs, rest) = scanner.first_page(size).await?;
@@ -436,7 +436,7 @@ impl LockScanner {
             previous = Some(pair);
         }
         ranges.extend(rest);
-        self.txn.with_state(|state| {
+        self.locker.txn.with_state(|state| {
             let hold = |range| state.locks.hold_range(range, Protection::ReadAt(ts, self.filter.clone()));
             self.page_ranges.extend(ranges.into_iter().map(hold));
         });
@@ -451,18 +451,18 @@ impl LockScanner {
     ///
     /// # Errors
     ///
-    /// Fails as [`Transaction::unlock_keys`] does.
+    /// Fails as [`Locker::unlock_keys`] does.
     pub async fn rewind_to(&mut self, key: &[u8]) -> Result<()> {
         let direction = self.direction;
         self.rest = direction.cut_after(&self.range, key).1;
         let mut keys: Vec<Bytes> =
             self.page_keys.extract_if(.., |locked| direction.precedes(key, locked)).collect();
-        let ranges = self.txn.with_state(|state| {
+        let ranges = self.locker.txn.with_state(|state| {
             keys.retain(|key| state.buffer.get(key).is_none());
             state.locks.shrink_ranges(&self.page_ranges, |range| direction.cut_after(range, key))
         });
         let locks = LockSet { keys, ranges };
-        if locks.is_empty() { Ok(()) } else { self.txn.give_back(locks).await }
+        if locks.is_empty() { Ok(()) } else { self.locker.give_back(locks).await }
     }
 
     /// Releases the locks of the last page except for the keys of `keep`, which get key locks instead.
@@ -476,24 +476,25 @@ impl LockScanner {
 
     fn give_back_page(&mut self, keep: Vec<Bytes>) -> BoxFuture<'_, Result<()>> {
         Box::pin(async move {
-            let txn = self.txn.clone();
+            let locker = self.locker.clone();
             let options = self.key_options();
             let slots = std::mem::take(&mut self.page_ranges);
             let mut keys = std::mem::take(&mut self.page_keys);
-            if txn.mode() == TxnMode::Optimistic {
-                txn.check_keys_at_commit(keep.iter().cloned(), options.shared);
+            if locker.txn.mode() == TxnMode::Optimistic {
+                locker.check_keys_at_commit(keep.iter().cloned(), options.shared);
             } else if !keep.is_empty() {
-                txn.lock_in_order(&keep, options, keep.len()).await?;
+                locker.lock_in_order(&keep, options, keep.len()).await?;
             }
-            let ranges = txn.with_state(|state| state.locks.forget_ranges(&slots));
+            let ranges = locker.txn.with_state(|state| state.locks.forget_ranges(&slots));
             if ranges.is_empty() {
                 let keep: HashSet<&Bytes> = keep.iter().collect();
                 keys.retain(|key| !keep.contains(key));
-                return txn.unlock_keys(keys).await;
+                return locker.unlock_keys(keys).await;
             }
-            let tentative = Tentative::new(&txn, txn.lock_owner().await?, LockSet { keys, ranges });
+            let unrecorded =
+                UnrecordedLocks::new(&locker.txn, locker.txn.lock_owner().await?, LockSet { keys, ranges });
             // Had the range locks been lost, the key locks could be on newer data than the page returned.
-            if keep.is_empty() { tentative.release().await } else { tentative.validate_and_release().await }
+            if keep.is_empty() { unrecorded.release().await } else { unrecorded.validate_and_release().await }
         })
     }
 }
@@ -511,7 +512,7 @@ impl RangeRequest {
     /// Sends the request and records its range locks. Also returns their slots, and the locks that it skipped.
     async fn send(
         &self,
-        txn: &Transaction,
+        locker: &Locker,
         owner: &LockOwner,
         range: &KeyRange,
         waiter: &Waiter,
@@ -530,7 +531,7 @@ impl RangeRequest {
             let part = region.clip(range)?;
             let start_key = part.start.clone();
             let end_key = part.end.clone();
-            let mut request = txn.lock_read_request(owner);
+            let mut request = locker.lock_read_request(owner);
             let lock = RangeLock {
                 id: request.range_lock_id,
                 start_key: start_key.clone(),
@@ -540,26 +541,29 @@ impl RangeRequest {
             (request.scan, request.key_only) =
                 (Some(Scan { start_key, end_key, ..self.scan.clone() }), self.key_only);
             request.max_bytes = self.bytes_max.unwrap_or(request.max_bytes);
-            waiter.configure(txn, &mut request, self.may_wait);
+            waiter.configure(locker, &mut request, self.may_wait);
             let waits = request.on_conflict() == OnConflict::Wait;
-            let recorder = RequestRecorder::new(txn, &request);
-            let mut tentative =
-                Tentative::new(txn, owner.clone(), LockSet { keys: Vec::new(), ranges: vec![lock] });
-            let SendOutcome::Response(response) = tentative.send(&region, request, &mut backoff).await?
+            let recorder = RequestRecorder::new(&locker.txn, &request);
+            let mut unrecorded = UnrecordedLocks::new(
+                &locker.txn,
+                owner.clone(),
+                LockSet { keys: Vec::new(), ranges: vec![lock] },
+            );
+            let SendOutcome::Response(response) = unrecorded.send(&region, request, &mut backoff).await?
             else {
-                tentative.disarm();
+                unrecorded.disarm();
                 continue;
             };
             recorder.finish(&response);
             let response = *response;
-            let slots = txn.with_state(|state| {
+            let slots = locker.txn.with_state(|state| {
                 state.check_running()?;
                 let locks = &mut state.locks;
                 locks.newest_commit_ts = locks.newest_commit_ts.max(Timestamp(response.newest_commit_ts));
                 let hold = |lock| locks.hold_range_lock(lock, self.scan.shared, owner);
                 Ok::<Vec<RangeSlot>, Error>(response.range_locks.into_iter().map(hold).collect())
             })?;
-            tentative.disarm();
+            unrecorded.disarm();
             if let Some(error) = response.error {
                 return Err(from_key_error(owner.start_ts, error));
             }
@@ -584,11 +588,11 @@ impl RangeRequest {
     }
 }
 
-/// The result of [`Transaction::try_lock_scans`].
+/// The result of [`Locker::try_lock_scans`].
 pub struct LockedRanges {
     /// The pairs of each range.
     pub pairs: Vec<Vec<LockedPair>>,
-    txn: Transaction,
+    locker: Locker,
     /// The parts of the ranges that are still locked.
     ranges: Vec<KeyRange>,
     slots: Vec<RangeSlot>,
@@ -604,8 +608,8 @@ impl LockedRanges {
         let cut = |range: &KeyRange| Direction { reverse: false }.cut_after(range, key);
         let released: Vec<KeyRange> = self.ranges.iter().filter_map(|range| cut(range).1).collect();
         self.ranges = self.ranges.iter().filter_map(|range| cut(range).0).collect();
-        let ranges = self.txn.with_state(|state| state.locks.shrink_ranges(&self.slots, cut));
-        self.txn.give_back(LockSet { keys: Vec::new(), ranges }).await?;
+        let ranges = self.locker.txn.with_state(|state| state.locks.shrink_ranges(&self.slots, cut));
+        self.locker.give_back(LockSet { keys: Vec::new(), ranges }).await?;
         Ok(released)
     }
 
@@ -615,30 +619,30 @@ impl LockedRanges {
     ///
     /// Fails if a region stays unavailable.
     pub async fn release(self) -> Result<()> {
-        self.txn.unlock_ranges(&self.slots).await
+        self.locker.unlock_ranges(&self.slots).await
     }
 }
 
 /// Scans all of `ranges` concurrently, or leaves none of them locked.
 pub(super) async fn try_lock_scans(
-    txn: &Transaction,
+    locker: &Locker,
     ranges: &[KeyRange],
     options: LockScanOptions,
     pairs_max: usize,
 ) -> Result<Option<LockedRanges>> {
-    if txn.mode() == TxnMode::Optimistic || !txn.uses_range_locks() {
+    if locker.txn.mode() == TxnMode::Optimistic || !locker.txn.uses_range_locks() {
         return Ok(None);
     }
     let options = LockScanOptions { wait: LockWait::NoWait, ..options };
     let mut locked = LockedRanges {
         pairs: Vec::with_capacity(ranges.len()),
-        txn: txn.clone(),
+        locker: locker.clone(),
         ranges: ranges.to_vec(),
         slots: Vec::new(),
     };
     for ranges in ranges.chunks(PARALLEL_REQUESTS) {
         let mut scanners: Vec<LockScanner> =
-            ranges.iter().map(|range| txn.lock_scan(range.clone(), options)).collect();
+            ranges.iter().map(|range| locker.lock_scan(range.clone(), options)).collect();
         let scans: Vec<_> = scanners.iter_mut().map(|scanner| scanner.read_all(pairs_max)).collect();
         let results: Result<Option<Vec<_>>> = futures::future::join_all(scans).await.into_iter().collect();
         locked.slots.extend(scanners.into_iter().flat_map(|scanner| scanner.page_ranges));
@@ -652,15 +656,15 @@ pub(super) async fn try_lock_scans(
 
 /// Takes range locks on all of `ranges`, or on none.
 pub(super) fn try_lock_ranges(
-    txn: &Transaction,
+    locker: &Locker,
     ranges: Vec<KeyRange>,
     shared: bool,
 ) -> BoxFuture<'_, Result<bool>> {
     Box::pin(async move {
-        let owner = txn.begin_locking().await?;
+        let owner = locker.begin_locking().await?;
         let mut slots = Vec::new();
         for ranges in ranges.chunks(PARALLEL_REQUESTS) {
-            let calls = ranges.iter().map(|range| try_lock_range(txn, &owner, range.clone(), shared));
+            let calls = ranges.iter().map(|range| try_lock_range(locker, &owner, range.clone(), shared));
             let mut is_complete = true;
             for result in futures::future::join_all(calls).await {
                 let (range_slots, is_locked) = result?;
@@ -668,19 +672,19 @@ pub(super) fn try_lock_ranges(
                 is_complete &= is_locked;
             }
             if !is_complete {
-                txn.unlock_ranges(&slots).await?;
+                locker.unlock_ranges(&slots).await?;
                 return Ok(false);
             }
         }
         // The stores have examined no versions, so only the current time bounds their commit timestamps.
-        txn.observe_commit_ts(owner.core.cluster.timestamp().await?);
+        locker.txn.observe_commit_ts(owner.core.cluster.timestamp().await?);
         Ok(true)
     })
 }
 
 /// Locks a range up to the first conflict. Returns the locked parts, and whether they are the whole range.
 pub(super) async fn try_lock_range(
-    txn: &Transaction,
+    locker: &Locker,
     owner: &LockOwner,
     range: KeyRange,
     shared: bool,
@@ -697,7 +701,7 @@ pub(super) async fn try_lock_range(
     let mut parts = vec![range];
     let mut slots = Vec::new();
     while let Some(range) = parts.pop() {
-        let (fetched, part_slots, _) = request.send(txn, owner, &range, &waiter).await?;
+        let (fetched, part_slots, _) = request.send(locker, owner, &range, &waiter).await?;
         slots.extend(part_slots);
         let mut rest = match fetched.read {
             Some(read) => forward.remainder(&range, &read),

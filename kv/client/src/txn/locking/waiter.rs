@@ -13,11 +13,10 @@ use rutile_proto::kvrpcpb::lock_read_request::OnConflict;
 use rutile_proto::kvrpcpb::{LockInfo, LockReadRequest};
 use tokio::time::Instant;
 
-use super::LockWait;
-use super::update::LockOwner;
+use super::{LockWait, Locker};
 use crate::backoff::{Backoff, BackoffKind};
 use crate::error::{Error, Result};
-use crate::txn::Transaction;
+use crate::txn::lock_owner::LockOwner;
 use crate::txn::resolver::{ResolutionCount, flatten_shared_locks};
 
 /// Time for which a request that must not wait still retries async-commit locks. Their transaction may already
@@ -68,8 +67,8 @@ impl Waiter {
     }
 
     /// Sets the conflict handling of a request. `may_wait` allows it to wait for an obstacle that is not yet known.
-    pub fn configure(&self, txn: &Transaction, request: &mut LockReadRequest, may_wait: bool) {
-        let may_wait = may_wait && !txn.defers_write_locks();
+    pub fn configure(&self, locker: &Locker, request: &mut LockReadRequest, may_wait: bool) {
+        let may_wait = may_wait && !locker.defers_write_locks();
         let on_conflict = match self.wait {
             LockWait::SkipLocked => OnConflict::Skip,
             LockWait::TimeoutMs(ms) if self.key.is_some() || (may_wait && !self.inspects_first) => {
@@ -87,28 +86,23 @@ impl Waiter {
     /// # Errors
     ///
     /// Fails with `LockNoWait` or `LockWaitTimeout`, or if the lock cannot be resolved. Also fails as
-    /// [`Transaction::take_deferred_locks`] does.
-    pub async fn on_blocked(
-        &mut self,
-        txn: &Transaction,
-        owner: &LockOwner,
-        obstacle: Obstacle,
-    ) -> Result<()> {
+    /// [`Locker::take_deferred_locks`] does.
+    pub async fn on_blocked(&mut self, locker: &Locker, owner: &LockOwner, obstacle: Obstacle) -> Result<()> {
         let Obstacle { lock, ticket, waited } = obstacle;
         let key = lock.key.clone();
-        txn.with_state(|state| state.locks.has_waited = true);
+        locker.txn.with_state(|state| state.locks.has_waited = true);
         let LockWait::TimeoutMs(timeout_ms) = self.wait else {
             let lock_ts = lock.lock_version;
             let removed = self.remove_leftovers(owner, vec![lock]).await?;
             return if removed { Ok(()) } else { Err(Error::LockNoWait { key, lock_ts }) };
         };
-        if txn.defers_write_locks() {
+        if locker.defers_write_locks() {
             // A committed transaction may have left the lock, in which case there is no wait.
             let is_held = owner.core.resolver.is_surely_held(&lock, owner.estimated_now());
             if !is_held && self.remove_leftovers(owner, vec![lock.clone()]).await? {
                 return Ok(());
             }
-            txn.take_deferred_locks().await?;
+            locker.take_deferred_locks().await?;
         }
         if self.key.as_ref().is_some_and(|previous| *previous != key) {
             self.reset();

@@ -102,7 +102,7 @@ pub async fn read(get: &PointGet, ctx: &ExecContext, is_whole_statement: bool) -
     if let (ReadMode::Locked(txn, _), Some(index)) = (&mode, &get.key.index)
         && let Some(entry_key) = stale_entry(table, index, &values, &handle, &value, &ctx.eval)?
     {
-        Box::pin(txn.validate_lock(entry_key)).await?;
+        Box::pin(txn.locker().validate_lock(entry_key)).await?;
     }
     ctx.eval.stage.add_fetched(io_counts::target(&get.access.table, get.key.index.as_deref()), 1);
     output(get, &key, &handle, &value, &ctx.eval)
@@ -186,7 +186,7 @@ impl<'c> Guess<'c> {
         Some((get, target))
     }
 
-    /// Returns `None` unless the row is [guessed](Transaction::guess) to exist and to pass the filter. It leaves no
+    /// Returns `None` unless the row is [guessed](rutile_client::Locker::guess) to exist and to pass the filter. It leaves no
     /// warnings.
     pub(crate) fn new(get: &PointGet, ctx: &'c ExecContext) -> Option<Guess<'c>> {
         let warning_count = ctx.eval.warnings.count();
@@ -196,7 +196,7 @@ impl<'c> Guess<'c> {
     }
 
     fn evaluate(get: &PointGet, ctx: &'c ExecContext) -> Option<Guess<'c>> {
-        let txn = ctx.statement.txn.active_transaction().filter(|txn| txn.predicts_locks())?;
+        let txn = ctx.statement.txn.active_transaction().filter(|txn| txn.locker().predicts_locks())?;
         let clause = ctx.statement.txn.effective_lock(get.access.lock)?;
         let mut exprs = get.key.values.iter().chain(&get.filter).chain(get.project.iter().flatten());
         if !clause.exclusive
@@ -221,7 +221,7 @@ impl<'c> Guess<'c> {
             None => handle_of_values(table, &parts).ok()??,
             Some(index) => {
                 let key = unique_key(table, index, &parts).ok()??;
-                let value = txn.guess(&key)?;
+                let value = txn.locker().guess(&key)?;
                 let handle = handle_of_entry(table, index, &key, &value).ok()?;
                 keys.push(key);
                 values.push(value);
@@ -229,7 +229,7 @@ impl<'c> Guess<'c> {
             }
         };
         let key = row_key(table.id, &handle);
-        let value = txn.guess(&key)?;
+        let value = txn.locker().guess(&key)?;
         let row = output(get, &key, &handle, &value, &ctx.eval).ok()??;
         keys.push(key);
         values.push(value);
@@ -240,12 +240,12 @@ impl<'c> Guess<'c> {
     ///
     /// # Errors
     ///
-    /// Fails as [`Transaction::lock_predicted`] does.
+    /// Fails as [`Locker::lock_predicted`](rutile_client::Locker::lock_predicted) does.
     pub(crate) async fn lock_with(self, following: Vec<(Bytes, KeyLock)>) -> Result<()> {
         let mut locks: Vec<_> =
             self.keys.into_iter().map(|key| (key, KeyLock::Read { shared: false })).collect();
         locks.extend(following);
-        Ok(self.txn.lock_predicted(locks, &self.values).await?)
+        Ok(self.txn.locker().lock_predicted(locks, &self.values).await?)
     }
 }
 
@@ -265,7 +265,7 @@ impl ReadMode<'_> {
     async fn read(&self, key: &Bytes) -> Result<Option<Bytes>> {
         match self {
             ReadMode::Locked(txn, options) => {
-                let locked = txn.lock_keys(vec![key.clone()], *options).await?.pop();
+                let locked = txn.locker().lock_keys(vec![key.clone()], *options).await?.pop();
                 Ok(locked.filter(|locked| !locked.skipped).and_then(|locked| locked.value))
             }
             ReadMode::View(view) => match view.try_get(key) {
@@ -289,12 +289,14 @@ async fn find_handle(
     if let ReadMode::Locked(txn, options) = mode
         && !ctx.properties.writes
         && ctx.statement.allows(FastPath::PredictedLocks)
-        && let Some(guess) = txn.guess(&key)
+        && let Some(guess) = txn.locker().guess(&key)
         && let Ok(handle) = handle_of_entry(table, index, &key, &guess)
     {
         let lock = KeyLock::Read { shared: options.shared };
         let guesses = [guess];
-        txn.lock_predicted(vec![(key.clone(), lock), (row_key(table.id, &handle), lock)], &guesses).await?;
+        txn.locker()
+            .lock_predicted(vec![(key.clone(), lock), (row_key(table.id, &handle), lock)], &guesses)
+            .await?;
     }
     let (value, mut rows) = match mode {
         ReadMode::View(view) if ctx.statement.allows(FastPath::RowLookups) => match view.try_get(&key) {
@@ -312,7 +314,7 @@ async fn find_handle(
         && ctx.statement.txn.is_first_attempt()
     {
         // The commit checks the row, which covers its entry.
-        txn.unlock_keys(vec![key]).await?;
+        txn.locker().unlock_keys(vec![key]).await?;
     }
     let row = if rows.is_empty() { None } else { rows.remove(&row_key(table.id, &handle)) };
     Ok(Some((handle, row)))

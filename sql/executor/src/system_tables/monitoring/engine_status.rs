@@ -62,7 +62,7 @@ fn transaction(id: u64, snapshot: &Snapshot<'_>, ctx: &StatementContext) -> Stri
 /// Describes the deadlock of which the statement's transaction is the victim, if any. It must be called before the
 /// transaction is rolled back, while the other statements are still waiting.
 pub async fn deadlock_report(ctx: &StatementContext) -> Option<DeadlockReport> {
-    let cycle = ctx.txn.active_transaction()?.take_deadlock();
+    let cycle = ctx.txn.active_transaction()?.locker().take_deadlock();
     if cycle.is_empty() {
         return None;
     }

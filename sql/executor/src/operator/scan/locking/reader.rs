@@ -453,7 +453,8 @@ impl LockingReader {
         }
         self.ctx.statement.txn.check_may_lock_ranges()?;
         let options = self.scan_options(index.map(Arc::as_ref));
-        let Some(mut locked) = txn.try_lock_scans(&ranges, options, PAGE_ROWS_MAX / ranges.len()).await?
+        let Some(mut locked) =
+            txn.locker().try_lock_scans(&ranges, options, PAGE_ROWS_MAX / ranges.len()).await?
         else {
             self.combines_ranges = false;
             return Ok(None);
@@ -474,9 +475,9 @@ impl LockingReader {
         is_ahead: bool,
     ) -> Result<Vec<LockedValue>> {
         Ok(match options.wait {
-            LockWait::SkipLocked => txn.lock_keys(keys.to_vec(), options).await?,
+            LockWait::SkipLocked => txn.locker().lock_keys(keys.to_vec(), options).await?,
             _ if !is_ahead && self.retention != Retention::Matches => Vec::new(),
-            _ => txn.try_lock_keys(keys.to_vec(), options).await?,
+            _ => txn.locker().try_lock_keys(keys.to_vec(), options).await?,
         })
     }
 
@@ -540,7 +541,7 @@ impl LockingReader {
             return Ok(Vec::new());
         };
         let scanner = scanner.get_or_insert_with(|| {
-            let scanner = txn.lock_scan(range.clone(), options);
+            let scanner = txn.locker().lock_scan(range.clone(), options);
             let scans_rows = index.is_some() == self.covering.is_some();
             Box::new(if !locks_gaps {
                 scanner.without_gaps()
@@ -613,11 +614,11 @@ impl LockingReader {
             }
         }
         for key in stale_entries {
-            Box::pin(txn.validate_lock(key)).await?;
+            Box::pin(txn.locker().validate_lock(key)).await?;
         }
         if !entry_locks.is_empty() {
             // The commit checks the rows, which covers their entries.
-            txn.unlock_keys(entry_locks).await?;
+            txn.locker().unlock_keys(entry_locks).await?;
         }
         Ok(())
     }
@@ -693,7 +694,7 @@ impl LockingReader {
         self.page.awaits_last = false;
         let locks: Vec<Bytes> = excess.iter().flat_map(Entry::new_locks).collect();
         if !locks.is_empty() {
-            Box::pin(txn.unlock_keys(locks)).await?;
+            Box::pin(txn.locker().unlock_keys(locks)).await?;
         }
         if self.page.is_scanned {
             let last = self.page.entries[len - 1].key.clone();
@@ -712,7 +713,7 @@ impl LockingReader {
         }
         let gaps: Vec<RangeSlot> = excess.iter().filter_map(|entry| entry.gap).collect();
         if !gaps.is_empty() {
-            Box::pin(txn.unlock_ranges(&gaps)).await?;
+            Box::pin(txn.locker().unlock_ranges(&gaps)).await?;
         }
         for entry in excess.into_iter().rev() {
             self.searches
@@ -734,7 +735,7 @@ impl LockingReader {
             }
         }
         if !locks.is_empty() {
-            self.transaction().await?.unlock_keys(locks).await?;
+            self.transaction().await?.locker().unlock_keys(locks).await?;
         }
         if page.is_scanned {
             let scanner = self.scanner()?;
@@ -813,7 +814,7 @@ fn is_stale(
 /// Locks the only key of a page. As in InnoDB, a lock that was waited for is not released before the transaction
 /// ends, so it is not reported as acquired.
 async fn wait_for(txn: &Transaction, key: &Bytes, options: LockOptions) -> Result<Vec<LockedValue>> {
-    let mut locked = txn.lock_keys(vec![key.clone()], options).await?;
+    let mut locked = txn.locker().lock_keys(vec![key.clone()], options).await?;
     locked.iter_mut().for_each(|locked| locked.acquired = false);
     Ok(locked)
 }

@@ -12,11 +12,9 @@ use rutile_proto::key::{KeyRange, txn_pd_key};
 use rutile_proto::kvrpcpb::update_locks_request::Action;
 use rutile_proto::kvrpcpb::{PendingVersion, PessimisticRollbackRequest, RangeLock, UpdateLocksRequest};
 
-use super::fallback;
-use super::held::{HeldLocks, LockPages};
 use crate::backoff::Backoff;
 use crate::batch;
-use crate::error::{Error, Result, from_key_error};
+use crate::error::{Result, from_key_error};
 use crate::region_cache::Region;
 use crate::sender::SendOutcome;
 use crate::txn::TxnCore;
@@ -51,17 +49,17 @@ enum RegionLock {
 
 /// The action of an `UpdateLocks` request.
 #[derive(Clone, Copy)]
-struct Update<'a> {
-    action: Action,
+pub(crate) struct Update<'a> {
+    pub action: Action,
     /// Later writes commit after this timestamp.
-    commit_ts: Timestamp,
-    ttl_ms: u64,
+    pub commit_ts: Timestamp,
+    pub ttl_ms: u64,
     /// Returns the grant that the validation of a key lock requires.
-    grant: Option<&'a (dyn Fn(&[u8]) -> GrantId + Sync)>,
+    pub grant: Option<&'a (dyn Fn(&[u8]) -> GrantId + Sync)>,
 }
 
 impl Update<'_> {
-    fn new(action: Action, commit_ts: Timestamp) -> Self {
+    pub fn new(action: Action, commit_ts: Timestamp) -> Self {
         Update { action, commit_ts, ttl_ms: 0, grant: None }
     }
 }
@@ -115,24 +113,6 @@ impl LockOwner {
         })
     }
 
-    /// Releases all locks that the stores may have granted to a transaction that has ended.
-    ///
-    /// # Errors
-    ///
-    /// Fails if a region stays unavailable, or a spill file cannot be read. The remaining locks then expire.
-    pub async fn release_all(&self, held: HeldLocks) -> Result<()> {
-        if !held.keys().is_spilled() {
-            return self.release(held.into_all()).await;
-        }
-        let released = self.apply_in_pages(Update::new(Action::Release, Timestamp::ZERO), &held).await;
-        let mut rest = held.uncertain.clone();
-        if released.is_err() {
-            // Without the primary, others can remove the remaining locks at once.
-            rest.keys.extend(held.primary().cloned());
-        }
-        released.and(self.release(rest).await)
-    }
-
     /// Checks that range locks are still held, and makes later writes there commit after `commit_ts`.
     ///
     /// # Errors
@@ -160,35 +140,6 @@ impl LockOwner {
     /// Fails with `LockLost`, or if a region stays unavailable.
     pub async fn validate_and_release(&self, locks: LockSet) -> Result<()> {
         self.apply(Update::new(Action::ValidateAndRelease, Timestamp::ZERO), locks).await
-    }
-
-    /// Validates and releases all locks of a transaction that has written nothing. The writers that it has held up
-    /// commit after everything that it has seen, which is no newer than `seen_ts` if the caller knows such a timestamp.
-    ///
-    /// # Errors
-    ///
-    /// Fails with `LockLost`, or if a region stays unavailable.
-    pub async fn finish_without_writes(&self, held: HeldLocks, seen_ts: Option<Timestamp>) -> Result<()> {
-        if !self.uses_range_locks {
-            let valid = Box::pin(fallback::validate_keys(self, &held)).await;
-            return valid.and(self.release_all(held).await);
-        }
-        let commit_ts = match seen_ts {
-            Some(ts) => Ok(ts),
-            None => self.core.cluster.timestamp().await,
-        };
-        let commit_ts = match commit_ts {
-            Ok(ts) => ts,
-            Err(error) => return self.release_all(held).await.and(Err(error)),
-        };
-        let grant = |key: &[u8]| held.grant(key);
-        let update = Update { grant: Some(&grant), ..Update::new(Action::ValidateAndRelease, commit_ts) };
-        let valid = if held.keys().is_spilled() {
-            self.apply_in_pages(update, &held).await
-        } else {
-            self.apply(update, held.certain()).await
-        };
-        valid.and(self.release(held.uncertain.clone()).await)
     }
 
     /// Waits until pending versions are durable.
@@ -226,33 +177,8 @@ impl LockOwner {
         self.apply(update, LockSet { keys: Vec::new(), ranges }).await
     }
 
-    /// Applies `update` to the locks that the stores are known to have granted, and returns the first error. It goes on
-    /// only after a lost lock. The primary comes last, because others may remove the locks that refer to a missing one.
-    fn apply_in_pages<'a>(&'a self, update: Update<'a>, held: &'a HeldLocks) -> BoxFuture<'a, Result<()>> {
-        Box::pin(async move {
-            let mut pages = LockPages::new(Bytes::new());
-            let mut primary = held.primary().cloned();
-            let mut locks = LockSet { keys: Vec::new(), ranges: held.range_locks() };
-            let mut result = Ok(());
-            loop {
-                match self.apply(update, std::mem::take(&mut locks)).await {
-                    applied @ (Ok(()) | Err(Error::LockLost { .. })) => result = result.and(applied),
-                    Err(error) => return result.and(Err(error)),
-                }
-                if let Some(page) = pages.next(held.keys())? {
-                    let keys = page.into_iter().map(|(key, _)| key);
-                    locks.keys = keys.filter(|key| Some(key) != held.primary()).collect();
-                } else if let Some(primary) = primary.take() {
-                    locks.keys.push(primary);
-                } else {
-                    return result.and(held.keys().check());
-                }
-            }
-        })
-    }
-
     /// Applies `update` to all locks, even if it fails for some, and returns the first error.
-    fn apply<'a>(&'a self, update: Update<'a>, mut pending: LockSet) -> BoxFuture<'a, Result<()>> {
+    pub fn apply<'a>(&'a self, update: Update<'a>, mut pending: LockSet) -> BoxFuture<'a, Result<()>> {
         Box::pin(async move {
             let mut backoff = Backoff::new(Backoff::WRITE_MS);
             let mut result = Ok(());

@@ -1,6 +1,6 @@
 //! The client's record of a transaction's key locks and locked ranges, and the heartbeats that keep them alive.
 //!
-//! The key locks are a [spilling map](crate::spill). The ranges stay in memory, and [escalation](super::escalation) limits
+//! The key locks are a [spilling map](crate::spill). The ranges stay in memory, and [escalation](crate::txn::locking) limits
 //! their number.
 
 use std::borrow::Cow;
@@ -14,15 +14,15 @@ use parking_lot::Mutex;
 use rutile_proto::ids::{GrantId, Timestamp};
 use rutile_proto::key::KeyRange;
 use rutile_proto::kvrpcpb::RangeLock;
+use rutile_proto::kvrpcpb::update_locks_request::Action;
 use tokio::task::AbortHandle;
 
-use super::escalation::Escalations;
-use super::update::{LockOwner, LockSet};
-use crate::error::Result;
+use crate::error::{Error, Result};
 use crate::spill::{Merged, Record, RunSet, SpillConfig, SpillMap, range_after};
+use crate::txn::KvPair;
 use crate::txn::heartbeat::{LOCK_TTL_MS, keep_alive};
+use crate::txn::lock_owner::{LockOwner, LockSet, Update};
 use crate::txn::membuffer::MemBuffer;
-use crate::txn::read_set::{RangeRead, ScanFilter};
 
 /// Memory overhead of a held range beyond its keys.
 const RANGE_OVERHEAD_BYTES: usize = 192;
@@ -118,7 +118,7 @@ impl LockPages {
 }
 
 /// The flushed locks among which are those whose writes a rollback has undone.
-pub(super) struct UndoneLocks {
+pub(crate) struct UndoneLocks {
     savepoint: usize,
     candidates: SpillMap<HeldLock>,
     pages: LockPages,
@@ -143,8 +143,27 @@ impl UndoneLocks {
     }
 }
 
+/// Returns whether a pair could have affected the result of a scan. It must not hold a reference to the transaction.
+pub type ScanFilter = Arc<dyn Fn(&KvPair) -> bool + Send + Sync>;
+
+/// A range that was scanned without range locks.
+pub(crate) struct RangeRead {
+    pub ts: Timestamp,
+    pub range: KeyRange,
+    pub filter: Option<ScanFilter>,
+}
+
+/// The history of a transaction's escalations.
+#[derive(Default)]
+pub(crate) struct Escalations {
+    /// The number of ranges up to which none is due, even if that exceeds the configured limit.
+    pub due_above: usize,
+    /// The locks that they have taken, in ascending order.
+    pub merged: Vec<RangeSlot>,
+}
+
 /// The mechanism that protects a scanned range from changes.
-pub(super) enum Protection {
+pub(crate) enum Protection {
     /// A range lock.
     Lock { id: u64, grant: GrantId, shared: bool },
     /// The commit checks that the range has not changed since this timestamp, except for keys that fail the filter.
@@ -266,10 +285,10 @@ impl HeldLocks {
     }
 
     /// Makes a locked key the primary, and starts its heartbeats.
-    pub(super) fn set_primary(&mut self, key: Bytes, owner: &LockOwner) {
+    pub fn set_primary(&mut self, key: Bytes, owner: &LockOwner) {
         assert!(self.key_count > 0, "the primary is one of the key locks");
-        let core = Arc::clone(&owner.core);
-        let heartbeats = keep_alive(core, owner.start_ts, owner.started, key.clone(), LOCK_TTL_MS);
+        let cluster = Arc::clone(&owner.core.cluster);
+        let heartbeats = keep_alive(cluster, owner.start_ts, owner.started, key.clone(), LOCK_TTL_MS);
         self.primary_heartbeat = Some(Heartbeat(tokio::spawn(heartbeats).abort_handle()));
         self.primary = Some(key);
     }
@@ -303,22 +322,22 @@ impl HeldLocks {
     }
 
     /// Records that a new implicit lock was taken at `savepoint`.
-    pub(super) fn add_implicit(&mut self, key: Bytes, savepoint: usize) {
+    pub fn add_implicit(&mut self, key: Bytes, savepoint: usize) {
         self.implicit.push((savepoint, key));
     }
 
     /// Keeps the lock on `key` even if its write is rolled back, because a read depends on it.
-    pub(super) fn make_explicit(&mut self, key: &[u8]) {
+    pub fn make_explicit(&mut self, key: &[u8]) {
         self.keys.update(key, |lock| lock.implicit = false);
     }
 
     /// Makes the lock on `key` an implicit one that [becomes a range lock on undo](HeldLock::becomes_range_on_undo).
-    pub(super) fn keep_range_on_undo(&mut self, key: &[u8]) {
+    pub fn keep_range_on_undo(&mut self, key: &[u8]) {
         self.keys.update(key, |lock| (lock.implicit, lock.becomes_range_on_undo) = (true, true));
     }
 
     /// Records that ranges were locked exclusively, and will not be released.
-    pub(super) fn set_whole_ranges(&mut self, mut ranges: Vec<KeyRange>) {
+    pub fn set_whole_ranges(&mut self, mut ranges: Vec<KeyRange>) {
         ranges.sort_by(|a, b| a.start.cmp(&b.start));
         self.whole_ranges = ranges;
     }
@@ -336,18 +355,18 @@ impl HeldLocks {
     }
 
     /// Returns whether there is such a write since the writes were last locked.
-    pub(super) fn has_recent_covered_writes(&self) -> bool {
+    pub fn has_recent_covered_writes(&self) -> bool {
         !self.covered_writes.is_empty()
     }
 
     /// Returns whether a written key still needs an exclusive key lock. Taking that lock looks the key up several more
     /// times, but only this call searches the runs for a new key.
-    pub(super) fn needs_write_lock(&mut self, key: &Bytes) -> bool {
+    pub fn needs_write_lock(&mut self, key: &Bytes) -> bool {
         !self.covered_writes.contains(key) && self.keys.get_before_insert(key).is_none_or(|lock| lock.shared)
     }
 
     /// Forgets the covered writes, because all writes so far have been examined for missing locks.
-    pub(super) fn forget_covered_writes(&mut self) {
+    pub fn forget_covered_writes(&mut self) {
         self.covered_writes.clear();
     }
 
@@ -373,7 +392,7 @@ impl HeldLocks {
     }
 
     /// Takes the implicit locks whose writes were rolled back: the keys of those since the last flush, and the others.
-    pub(super) fn take_undone(&mut self) -> (Vec<Bytes>, Vec<UndoneLocks>) {
+    pub fn take_undone(&mut self) -> (Vec<Bytes>, Vec<UndoneLocks>) {
         let mut keys = std::mem::take(&mut self.undone);
         keys.retain(|key| self.keys.get(key).is_some_and(|lock| lock.implicit));
         (keys, std::mem::take(&mut self.undone_flushed))
@@ -381,7 +400,7 @@ impl HeldLocks {
 
     /// Forgets key locks, and leaves in `keys` those that must now be released. Returns whether the remaining locks
     /// need a new primary. Unless `can_repoint` is set and the locks are all in memory, the primary is kept instead.
-    pub(super) fn forget_keys(&mut self, keys: &mut Vec<Bytes>, can_repoint: bool) -> bool {
+    pub fn forget_keys(&mut self, keys: &mut Vec<Bytes>, can_repoint: bool) -> bool {
         let mut names_primary = false;
         keys.retain(|key| {
             let is_primary = self.primary.as_ref() == Some(key);
@@ -415,13 +434,13 @@ impl HeldLocks {
         true
     }
 
-    pub(super) fn next_range_lock_id(&mut self) -> u64 {
+    pub fn next_range_lock_id(&mut self) -> u64 {
         self.last_id += 1;
         self.last_id
     }
 
     /// Records a scanned range.
-    pub(super) fn hold_range(&mut self, range: KeyRange, protection: Protection) -> RangeSlot {
+    pub fn hold_range(&mut self, range: KeyRange, protection: Protection) -> RangeSlot {
         let slot = RangeSlot(self.next_range_lock_id());
         // The keys may be slices of a large response.
         let range = KeyRange::new(Bytes::copy_from_slice(&range.start), Bytes::copy_from_slice(&range.end));
@@ -432,7 +451,7 @@ impl HeldLocks {
     }
 
     /// Records a range lock that a store has granted, and renews it from now on.
-    pub(super) fn hold_range_lock(&mut self, lock: RangeLock, shared: bool, owner: &LockOwner) -> RangeSlot {
+    pub fn hold_range_lock(&mut self, lock: RangeLock, shared: bool, owner: &LockOwner) -> RangeSlot {
         if self.range_heartbeat.is_none() {
             let renewals = renew(owner.clone(), Arc::clone(self.ranges.get_or_insert_default()));
             self.range_heartbeat = Some(Heartbeat(tokio::spawn(renewals).abort_handle()));
@@ -443,7 +462,7 @@ impl HeldLocks {
 
     /// Forgets a part of each range. `split` returns the part to keep and the part to forget. Returns the range
     /// locks to release.
-    pub(super) fn shrink_ranges(
+    pub fn shrink_ranges(
         &mut self,
         slots: &[RangeSlot],
         split: impl Fn(&KeyRange) -> (Option<KeyRange>, Option<KeyRange>),
@@ -469,7 +488,7 @@ impl HeldLocks {
     }
 
     /// Forgets ranges, and returns the range locks to release.
-    pub(super) fn forget_ranges(&mut self, slots: &[RangeSlot]) -> Vec<RangeLock> {
+    pub fn forget_ranges(&mut self, slots: &[RangeSlot]) -> Vec<RangeLock> {
         self.shrink_ranges(slots, |range| (None, Some(range.clone())))
     }
 
@@ -478,7 +497,7 @@ impl HeldLocks {
     }
 
     /// Returns the range locks of those `slots` that are still held.
-    pub(super) fn range_locks_of(&self, slots: &[RangeSlot]) -> Vec<RangeLock> {
+    pub fn range_locks_of(&self, slots: &[RangeSlot]) -> Vec<RangeLock> {
         let Some(ranges) = &self.ranges else { return Vec::new() };
         let ranges = ranges.lock();
         let held = slots.iter().filter_map(|slot| ranges.get(slot));
@@ -486,7 +505,7 @@ impl HeldLocks {
     }
 
     /// Returns the slot and the range of each range lock, and whether it is shared, oldest first.
-    pub(super) fn locked_ranges(&self) -> Vec<(RangeSlot, KeyRange, bool)> {
+    pub fn locked_ranges(&self) -> Vec<(RangeSlot, KeyRange, bool)> {
         let Some(ranges) = &self.ranges else { return Vec::new() };
         let mut locked = Vec::with_capacity(self.range_count);
         for (slot, (range, protection)) in ranges.lock().iter() {
@@ -521,7 +540,7 @@ impl HeldLocks {
     }
 
     /// Returns all pessimistic locks that the stores are known to have granted. They must not have spilled.
-    pub(super) fn certain(&self) -> LockSet {
+    pub fn certain(&self) -> LockSet {
         assert!(!self.keys.is_spilled(), "spilled locks are read in pages");
         LockSet {
             keys: self.keys.resident().map(|(key, _)| key.clone()).collect(),
@@ -535,20 +554,67 @@ impl HeldLocks {
     }
 
     /// Returns all pessimistic locks that the stores may have granted. They must not have spilled.
-    pub(super) fn into_all(self) -> LockSet {
+    fn into_all(self) -> LockSet {
         let mut locks = self.certain();
         locks.append(self.uncertain);
         locks
     }
 
-    pub(super) fn add_cleanup(&mut self, cleanup: Shared<BoxFuture<'static, ()>>) {
+    pub fn add_cleanup(&mut self, cleanup: Shared<BoxFuture<'static, ()>>) {
         self.cleanups.push(cleanup);
     }
 
     /// Returns a cleanup task that has not been awaited to its end.
-    pub(super) fn running_cleanup(&mut self) -> Option<Shared<BoxFuture<'static, ()>>> {
+    pub fn running_cleanup(&mut self) -> Option<Shared<BoxFuture<'static, ()>>> {
         self.cleanups.retain(|cleanup| cleanup.peek().is_none());
         self.cleanups.first().cloned()
+    }
+
+    /// Releases all locks that the stores may have granted to a transaction that has ended.
+    ///
+    /// # Errors
+    ///
+    /// Fails if a region stays unavailable, or a spill file cannot be read. The remaining locks then expire.
+    pub async fn release_all(self, owner: &LockOwner) -> Result<()> {
+        if !self.keys().is_spilled() {
+            return owner.release(self.into_all()).await;
+        }
+        let released = self.apply_in_pages(owner, Update::new(Action::Release, Timestamp::ZERO)).await;
+        let mut rest = self.uncertain.clone();
+        if released.is_err() {
+            // Without the primary, others can remove the remaining locks at once.
+            rest.keys.extend(self.primary().cloned());
+        }
+        released.and(owner.release(rest).await)
+    }
+
+    /// Applies `update` to the locks that the stores are known to have granted, and returns the first error. It goes on
+    /// only after a lost lock. The primary comes last, because others may remove the locks that refer to a missing one.
+    pub fn apply_in_pages<'a>(
+        &'a self,
+        owner: &'a LockOwner,
+        update: Update<'a>,
+    ) -> BoxFuture<'a, Result<()>> {
+        Box::pin(async move {
+            let mut pages = LockPages::new(Bytes::new());
+            let mut primary = self.primary().cloned();
+            let mut locks = LockSet { keys: Vec::new(), ranges: self.range_locks() };
+            let mut result = Ok(());
+            loop {
+                match owner.apply(update, std::mem::take(&mut locks)).await {
+                    applied @ (Ok(()) | Err(Error::LockLost { .. })) => result = result.and(applied),
+                    Err(error) => return result.and(Err(error)),
+                }
+                if let Some(page) = pages.next(self.keys())? {
+                    let keys = page.into_iter().map(|(key, _)| key);
+                    locks.keys = keys.filter(|key| Some(key) != self.primary()).collect();
+                } else if let Some(primary) = primary.take() {
+                    locks.keys.push(primary);
+                } else {
+                    return result.and(self.keys().check());
+                }
+            }
+        })
     }
 }
 

@@ -1,7 +1,7 @@
 //! Owed locks: everything that a transaction relies on, but has neither locked nor checked yet.
 //!
 //! Every lock shortcut records what it leaves out in [`OwedLocks`], and every way to end a transaction successfully calls
-//! [`Transaction::settle`]. A prewrite locks and checks keys itself, so it settles some of these debts at no cost:
+//! [`Locker::settle`](crate::Locker::settle). A prewrite locks and checks keys itself, so it settles some of these debts at no cost:
 //!
 //! | Debt | Settled by a prewrite | Otherwise settled by |
 //! |---|---|---|
@@ -9,24 +9,20 @@
 //! | [Postponed locks](super::postponed) | Never | Lock requests in key order |
 //! | Deferred locks that could not be taken | Never | Nothing: a write conflict |
 //! | The keys and ranges of an optimistic transaction's locking reads | Always | Nothing: a write conflict |
-//! | An [early read](super::early_read) | If it is small and includes the key | A read at the start timestamp |
+//! | An early read | If it is small and includes the key | A read at the start timestamp |
 //! | A version that was read before it was durable | If it is small and writes the key | Waiting for that commit |
 //!
 //! Invariant: no commit or prepare begins while [`TxnState::next_debt`] returns a debt.
 //!
 //! An optimistic transaction without any effects owes nothing for its locking reads, because it is equivalent to a snapshot
-//! read at its start timestamp. Writes that were [handed over](Transaction::hand_over_writes) count as effects.
+//! read at its start timestamp. Writes that were [handed over](crate::Locker::hand_over_writes) count as effects.
 
 use bytes::Bytes;
-use futures::future::BoxFuture;
-use rutile_proto::ids::Timestamp;
 use rutile_proto::kvrpcpb::{PendingVersion, ReadVersion};
 
-use super::postponed::PostponedLocks;
-use super::{LockPages, LockWait};
-use crate::error::{Error, Result, would_wait};
-use crate::txn::transaction::TxnState;
-use crate::txn::{Transaction, TxnMode};
+use super::{LockPages, PostponedLocks, TxnState};
+use crate::error::Result;
+use crate::txn::TxnMode;
 
 /// The locks and checks that a transaction has left out so far.
 #[derive(Default)]
@@ -41,13 +37,13 @@ pub(crate) struct OwedLocks {
     /// The versions that were read before they were durable, and have not been confirmed since.
     pub pending_versions: Vec<PendingVersion>,
     /// Whether some writes take effect outside of the transaction, and depend on its locking reads.
-    has_handed_over_writes: bool,
+    pub has_handed_over_writes: bool,
 }
 
 /// The state of [`TxnOptions::defers_write_locks`](crate::TxnOptions::defers_write_locks).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) enum Deferral {
-    /// [`Transaction::lock_writes`] locks the written keys.
+    /// [`Locker::lock_writes`](crate::Locker::lock_writes) locks the written keys.
     #[default]
     Off,
     /// The written keys are left unlocked.
@@ -117,7 +113,7 @@ impl TxnState {
     }
 
     /// Notes that the writes before `savepoint` are locked, or that their locks are postponed.
-    pub(super) fn on_writes_locked(&mut self, savepoint: usize) {
+    pub fn on_writes_locked(&mut self, savepoint: usize) {
         self.owed.writes_locked_until = savepoint.min(self.buffer.savepoint());
         if savepoint >= self.buffer.savepoint() {
             self.locks.forget_covered_writes();
@@ -126,7 +122,7 @@ impl TxnState {
 
     /// Examines a bounded number of writes from the savepoint `start` on. Returns the deferred inserts whose keys already
     /// have blind locks, so that locking them would not find a duplicate, and the savepoint at which to continue.
-    fn unchecked_inserts(&self, start: usize) -> Result<(Vec<Bytes>, Option<usize>)> {
+    pub(crate) fn unchecked_inserts(&self, start: usize) -> Result<(Vec<Bytes>, Option<usize>)> {
         let is_unchecked = |key: &Bytes| {
             self.locks.get(key).is_some_and(|lock| lock.blind) && self.buffer.must_not_exist(key)
         };
@@ -135,7 +131,7 @@ impl TxnState {
     }
 
     /// Removes the written keys from those that an optimistic transaction checks at commit.
-    fn forget_checks_of_writes(&mut self) -> Result<()> {
+    pub(crate) fn forget_checks_of_writes(&mut self) -> Result<()> {
         let mut pages = LockPages::new(Bytes::new());
         while let Some(page) = pages.next(self.locks.keys())? {
             let mut keys: Vec<Bytes> = page.into_iter().map(|(key, _)| key).collect();
@@ -146,140 +142,11 @@ impl TxnState {
     }
 }
 
-impl Transaction {
-    /// Settles every debt that `ending` does not settle itself. It never waits for a lock.
-    ///
-    /// # Errors
-    ///
-    /// Fails with `WriteConflict` if a debt cannot be settled, and otherwise as [`Transaction::lock_writes`] and
-    /// [`Transaction::confirm_reads`] do.
-    pub(crate) async fn settle(&self, ending: Ending) -> Result<()> {
-        while let Some(debt) = self.with_state(|state| state.next_debt(self.mode(), ending)) {
-            Box::pin(self.settle_debt(debt)).await?;
-        }
-        Ok(())
-    }
-
-    async fn settle_debt(&self, debt: Debt) -> Result<()> {
-        match debt {
-            Debt::IncompleteDeferral | Debt::OptimisticReads => Err(self.lacks_lock(Bytes::new())),
-            Debt::PostponedLocks => self.take_postponed_locks(LockWait::NoWait).await,
-            Debt::WriteLocks => {
-                self.take_deferred_locks().await?;
-                self.lock_writes(LockWait::NoWait).await
-            }
-            Debt::PendingVersions => self.confirm_reads().await,
-            Debt::EarlyRead => match self.with_state(|state| state.owed.early_read.clone()) {
-                Some(read) => self.settle_early_read(&read).await,
-                None => Ok(()),
-            },
-        }
-    }
-
-    /// Returns the error of a transaction that relies on a lock which it cannot get without waiting. The caller should
-    /// run it again with all locks.
-    pub(crate) fn lacks_lock(&self, key: Bytes) -> Error {
-        would_wait(key, self.try_start_ts().unwrap_or_default(), Timestamp::ZERO)
-    }
-
-    /// Undoes all writes and releases the locks that only protected them, because the caller will apply the writes by
-    /// other means, such as a bulk load. The caller must detect conflicts on the written keys itself. For everything else
-    /// that the writes depend on, it must still commit the transaction, which succeeds only if that was locked throughout.
-    ///
-    /// # Errors
-    ///
-    /// Fails with `WriteConflict` if an optimistic transaction has made a locking read of anything that it has not written,
-    /// because only a prewrite could check that. Otherwise fails as [`Transaction::release_undone_locks`] does.
-    pub async fn hand_over_writes(&self) -> Result<()> {
-        self.with_state(|state| {
-            state.owed.has_handed_over_writes = true;
-            if self.mode() == TxnMode::Optimistic { state.forget_checks_of_writes() } else { Ok(()) }
-        })?;
-        self.undo_writes();
-        self.release_undone_locks().await?;
-        self.settle(Ending::WithoutPrewrite).await
-    }
-
-    /// Returns whether written keys are still left unlocked. See
-    /// [`TxnOptions::defers_write_locks`](crate::TxnOptions::defers_write_locks).
-    #[must_use]
-    pub fn defers_write_locks(&self) -> bool {
-        self.options().defers_write_locks && self.with_state(|state| self.is_deferring(state))
-    }
-
-    /// Like [`Transaction::defers_write_locks`], for a caller that has the state.
-    pub(crate) fn is_deferring(&self, state: &TxnState) -> bool {
-        state.owed.deferral == Deferral::Active && self.uses_range_locks()
-    }
-
-    /// Takes the write locks that were deferred, without waiting, and defers no more.
-    ///
-    /// # Errors
-    ///
-    /// Fails with `WriteConflict` if a written key is locked or a duplicate, and otherwise as
-    /// [`Transaction::lock_keys`] does. After a failure or cancellation, it keeps failing with `WriteConflict`, and so does
-    /// the commit.
-    pub fn take_deferred_locks(&self) -> BoxFuture<'_, Result<()>> {
-        Box::pin(async move {
-            let begins = self.with_state(|state| match state.owed.deferral {
-                Deferral::Incomplete => Err(self.lacks_lock(Bytes::new())),
-                Deferral::Active if self.uses_range_locks() => {
-                    state.owed.deferral = Deferral::Incomplete;
-                    Ok(true)
-                }
-                Deferral::Active | Deferral::Off => Ok(false),
-            })?;
-            if !begins {
-                return Ok(());
-            }
-            let mut next = self
-                .with_state(|state| state.locks.has_blind_locks.then_some(state.owed.writes_locked_until));
-            while let Some(start) = next {
-                let (keys, rest) = self.with_state(|state| state.unchecked_inserts(start))?;
-                if let Some(key) = keys.into_iter().next() {
-                    return Err(self.lacks_lock(key));
-                }
-                next = rest;
-                if next.is_some() {
-                    tokio::task::yield_now().await;
-                }
-            }
-            self.lock_writes(LockWait::NoWait).await.map_err(|error| match error {
-                Error::LockNoWait { key, .. } | Error::AlreadyExists { key } => self.lacks_lock(key),
-                error => error,
-            })?;
-            self.with_state(|state| state.owed.deferral = Deferral::Off);
-            Ok(())
-        })
-    }
-
-    /// Returns whether a [pipelined](crate::TxnOptions::pipelined) transaction has read a version that was not durable
-    /// yet, which shows that the key is hot.
-    #[must_use]
-    pub fn has_unconfirmed_reads(&self) -> bool {
-        self.with_state(|state| !state.owed.pending_versions.is_empty())
-    }
-
-    /// Waits until everything that a [pipelined](crate::TxnOptions::pipelined) transaction has read is durable.
-    ///
-    /// # Errors
-    ///
-    /// Fails with `LockLost` if it has read a version whose commit failed, or if a region stays unavailable.
-    pub async fn confirm_reads(&self) -> Result<()> {
-        let pending = self.with_state(|state| state.owed.pending_versions.clone());
-        if !pending.is_empty() {
-            Box::pin(self.lock_owner().await?.confirm(&pending)).await?;
-            self.with_state(|state| state.owed.pending_versions.retain(|version| !pending.contains(version)));
-        }
-        Ok(())
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
     use crate::spill::SpillConfig;
-    use crate::txn::locking::HeldLock;
+    use crate::txn::state::HeldLock;
 
     const KEY: Bytes = Bytes::from_static(b"key");
     const OTHER_KEY: Bytes = Bytes::from_static(b"other");

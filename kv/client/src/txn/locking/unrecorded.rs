@@ -6,24 +6,24 @@ use std::sync::Arc;
 use futures::FutureExt;
 use futures::future::BoxFuture;
 
-use super::update::{LockOwner, LockSet};
 use crate::backoff::Backoff;
 use crate::error::Result;
 use crate::region_cache::Region;
 use crate::sender::SendOutcome;
 use crate::transport::StoreRpc;
-use crate::txn::Transaction;
+use crate::txn::context::TxnContext;
+use crate::txn::lock_owner::{LockOwner, LockSet};
 
 /// Locks that are being acquired or released. If the guard is dropped, a background task releases them.
-pub(super) struct Tentative<'a> {
-    txn: &'a Transaction,
+pub(super) struct UnrecordedLocks<'a> {
+    txn: &'a TxnContext,
     owner: LockOwner,
     locks: LockSet,
     /// A cancelled request, which the store may still grant.
     cancelled: Option<BoxFuture<'static, ()>>,
 }
 
-/// A request that hands itself over to its [`Tentative`] when it is cancelled.
+/// A request that hands itself over to its [`UnrecordedLocks`] when it is cancelled.
 struct InFlight<'a, T: 'static> {
     request: Option<BoxFuture<'static, T>>,
     cancelled: &'a mut Option<BoxFuture<'static, ()>>,
@@ -35,9 +35,9 @@ impl<T: 'static> Drop for InFlight<'_, T> {
     }
 }
 
-impl<'a> Tentative<'a> {
-    pub fn new(txn: &'a Transaction, owner: LockOwner, locks: LockSet) -> Self {
-        Tentative { txn, owner, locks, cancelled: None }
+impl<'a> UnrecordedLocks<'a> {
+    pub fn new(txn: &'a TxnContext, owner: LockOwner, locks: LockSet) -> Self {
+        UnrecordedLocks { txn, owner, locks, cancelled: None }
     }
 
     /// Sends a request that may acquire the locks. If its response is lost, the transaction remembers them as
@@ -103,7 +103,7 @@ impl<'a> Tentative<'a> {
     }
 }
 
-impl Drop for Tentative<'_> {
+impl Drop for UnrecordedLocks<'_> {
     fn drop(&mut self) {
         if self.locks.is_empty() {
             return;
