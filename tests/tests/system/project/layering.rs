@@ -100,11 +100,19 @@ fn segments_after(prefix: &str, source: &str) -> Vec<String> {
     segments
 }
 
+/// Returns the imports between the top-level modules of the crate whose sources are in `src`.
 fn import_graph(src: &Path) -> ImportGraph {
-    // An item that lib.rs re-exports belongs to the module that it comes from.
-    let lib = fs::read_to_string(src.join("lib.rs")).expect("lib.rs");
+    child_import_graph(src, "lib.rs", "crate::")
+}
+
+/// Returns the imports between the children of a module. Its directory is `src`, its own file is `parent_file`, and the
+/// paths of its children start with `prefix`.
+fn child_import_graph(src: &Path, parent_file: &str, prefix: &str) -> ImportGraph {
+    // An item that the parent re-exports belongs to the module that it comes from.
+    let parent = fs::read_to_string(src.join(parent_file)).expect("the parent module");
+    let parent = parent.replace("\npub(crate) use ", "\npub use ");
     let mut reexports = BTreeMap::new();
-    for statement in lib.split("\npub use ").skip(1).filter_map(|text| text.split(';').next()) {
+    for statement in parent.split("\npub use ").skip(1).filter_map(|text| text.split(';').next()) {
         let words = statement.split(|c: char| !c.is_alphanumeric() && c != '_');
         let mut words = words.filter(|word| !["", "self", "crate"].contains(word));
         let module = words.next().expect("a path");
@@ -117,7 +125,10 @@ fn import_graph(src: &Path) -> ImportGraph {
         let module = module.trim_end_matches(".rs");
         let source = fs::read_to_string(&file).expect("readable source");
         let depth = relative.iter().count() - usize::from(relative.ends_with("mod.rs"));
-        let mut names = segments_after("crate::", &source);
+        let mut names = segments_after(prefix, &source);
+        // A type may also be named through a re-export at the crate's root.
+        let root_names = segments_after("crate::", &source).into_iter();
+        names.extend(root_names.filter(|name| name.starts_with(char::is_uppercase)));
         names.extend(segments_after(&format!("use {}", "super::".repeat(depth)), &source));
         let is_module = |name: &str| src.join(name).is_dir() || src.join(format!("{name}.rs")).is_file();
         let targets = names.iter().filter(|name| !name.is_empty()).filter_map(|name| {
@@ -194,6 +205,18 @@ fn workspace_hack_unifies_every_dependency() {
         let dev_dependencies = manifest_keys(dir, "dev-dependencies");
         assert!(dev_dependencies.contains(&"workspace-hack".into()), "{dir} lacks workspace-hack");
     }
+}
+
+/// The transaction's state, the locking code, the committer and `Transaction` build on each other in this order.
+#[test]
+fn transaction_client_has_no_import_cycles() {
+    let graph = child_import_graph(&root().join("kv/client/src/txn"), "mod.rs", "crate::txn::");
+    for (upper, lower) in
+        [("transaction", "committer"), ("committer", "locking"), ("locking", "context"), ("context", "state")]
+    {
+        assert!(graph[upper].contains(lower), "{upper} builds on {lower}");
+    }
+    assert_eq!(cycles(graph), ImportGraph::new(), "import cycles");
 }
 
 #[test]
