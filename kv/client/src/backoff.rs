@@ -59,7 +59,8 @@ where
             Err(error) => error,
         };
         if transport.is_waiting_for_disks() {
-            (attempts, failed_at) = (0, None);
+            attempts = 0;
+            failed_at = None;
             tokio::time::sleep(STALL_DELAY).await;
             continue;
         }

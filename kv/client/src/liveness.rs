@@ -104,7 +104,8 @@ impl Lease {
                 biased;
                 Some((is_renewed, transport)) = attempts.next() => {
                     if is_renewed || Arc::ptr_eq(&transport, &current) {
-                        (current, unanswered_since) = (transport, None);
+                        current = transport;
+                        unanswered_since = None;
                     }
                 }
                 _ = ticks.tick() => match unanswered_since {

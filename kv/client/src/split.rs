@@ -50,7 +50,8 @@ impl Client {
                 let request = SplitRegionRequest { split_keys: batch.to_vec(), ..Default::default() };
                 if let SendOutcome::Response(_) = cluster.send(&region, request, |_| (), &mut backoff).await?
                 {
-                    (remaining, backoff) = (later, Backoff::new(Backoff::WRITE_MS));
+                    remaining = later;
+                    backoff = Backoff::new(Backoff::WRITE_MS);
                 }
             }
             Ok(())

@@ -68,7 +68,8 @@ impl BatchState {
 
     fn take_batch(&mut self) -> Vec<Waiter> {
         let count = self.waiting.len().min(BATCH_MAX);
-        (self.in_flight, self.is_claimed) = (self.in_flight + count, false);
+        self.in_flight += count;
+        self.is_claimed = false;
         self.waiting.drain(..count).collect()
     }
 

@@ -349,7 +349,8 @@ impl Driver {
         let span = self.spans.get_mut(&id).expect("the spans of a call exist");
         if Timestamp(resolved_ts) > span.resolved {
             self.frontier.remove(&(span.resolved, id));
-            (span.resolved, span.backoff) = (Timestamp(resolved_ts), Backoff::new(Backoff::READ_MS));
+            span.resolved = Timestamp(resolved_ts);
+            span.backoff = Backoff::new(Backoff::READ_MS);
             self.frontier.insert((span.resolved, id));
         }
         if ingested {

@@ -32,7 +32,9 @@ pub(crate) struct TxnContext {
 impl TxnContext {
     pub(super) fn new(core: Arc<TxnCore>, mut options: TxnOptions) -> Self {
         let mut state = TxnState::default();
-        if let (Some(config), Some(budget)) = (&mut options.spill, &options.memory_budget) {
+        if let Some(config) = &mut options.spill
+            && let Some(budget) = &options.memory_budget
+        {
             config.fit_into(budget.limit_bytes());
             state.spill.charge = MemoryCharge::in_budget(budget);
         }
@@ -150,9 +152,7 @@ impl TxnContext {
     /// conflicting lock since has left a record or raised the store's `max_ts`, which TiKV does not guarantee.
     pub(super) fn sufficient_commit_bound(&self, state: &TxnState) -> Option<Timestamp> {
         let newest_ts = state.for_update_ts.max(self.try_start_ts()?);
-        let is_sufficient = self.options().autocommit
-            && self.uses_range_locks()
-            && !(state.locks.has_waited || state.locks.has_blind_locks || self.is_deferring(state))
+        let is_sufficient = self.options().autocommit && self.uses_range_locks() && !state.locks.has_waited && !state.locks.has_blind_locks && !self.is_deferring(state)
             // A commit timestamp that it has seen may not have been issued by PD, so it cannot be a bound itself.
             && state.locks.newest_commit_ts <= newest_ts;
         is_sufficient.then_some(newest_ts)

@@ -422,10 +422,14 @@ fn ranges_after(ranges: VecDeque<KeyRange>, key: &Bytes, desc: bool) -> VecDeque
     if key.is_empty() {
         return VecDeque::new();
     }
-    let cut = |range: KeyRange| match desc {
-        false if range.start < *key => KeyRange { start: key.clone(), ..range },
-        true if range.end.is_empty() || range.end > *key => KeyRange { end: key.clone(), ..range },
-        _ => range,
+    let cut = |range: KeyRange| {
+        if !desc && range.start < *key {
+            KeyRange { start: key.clone(), ..range }
+        } else if desc && (range.end.is_empty() || range.end > *key) {
+            KeyRange { end: key.clone(), ..range }
+        } else {
+            range
+        }
     };
     ranges.into_iter().map(cut).filter(|range| !range.is_empty()).collect()
 }

@@ -418,7 +418,8 @@ impl MemBuffer {
             if gives_up || !writes.is_empty() {
                 return true;
             }
-            (rest, limit) = (range_after(&range, last, false), (limit * 64).min(PROBED_KEYS_MAX));
+            rest = range_after(&range, last, false);
+            limit = (limit * 64).min(PROBED_KEYS_MAX);
         }
         self.check().is_err()
     }
@@ -430,7 +431,8 @@ impl MemBuffer {
         if self.is_spilled() {
             assert!(self.entries.is_empty(), "the buffer was not flushed");
             if self.taken.is_none() && self.has_writes_in(range, self.base) {
-                (taken.versions, taken.range) = (self.versions.clone(), range.clone());
+                taken.versions = self.versions.clone();
+                taken.range = range.clone();
                 self.taken = Some(range.clone());
             }
             return taken;
@@ -483,7 +485,10 @@ impl MemBuffer {
     }
 
     fn clear_memtable(&mut self) {
-        (self.entries, self.undo, self.size_bytes, self.undo_bytes) = (BTreeMap::new(), Vec::new(), 0, 0);
+        self.entries = BTreeMap::new();
+        self.undo = Vec::new();
+        self.size_bytes = 0;
+        self.undo_bytes = 0;
     }
 
     /// Applies the result of a job, if it belongs to one of the buffer's [runs](MemBuffer::runs).
@@ -494,7 +499,8 @@ impl MemBuffer {
 
     /// Frees the undo log. This invalidates all savepoints, and so all reads of ranges and later flushes.
     pub fn clear_undo(&mut self) {
-        (self.undo, self.undo_bytes) = (Vec::new(), 0);
+        self.undo = Vec::new();
+        self.undo_bytes = 0;
         self.statement_start = 0;
     }
 

@@ -205,7 +205,9 @@ impl Snapshot {
         let region = self.core.cluster.regions().cached(&txn_pd_key(key))?;
         let mut context = Context { report_locks: self.reports_locks, ..region.context() };
         if let Some((peer, index)) = self.read_indexes.as_ref().and_then(|indexes| indexes.applied(&region)) {
-            (context.peer, context.replica_read, context.read_index) = (Some(peer), true, Some(index));
+            context.peer = Some(peer);
+            context.replica_read = true;
+            context.read_index = Some(index);
         }
         let store = context.peer?.store_id().if_set()?;
         let request = GetRequest {

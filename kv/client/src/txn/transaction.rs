@@ -390,7 +390,9 @@ impl Transaction {
             state.buffer.clear_undo();
             let result = Box::pin(committer::commit(self.context(), state, gate)).await;
             self.context().timestamps().release_gc_guard();
-            if let (Ok(_), Some(private)) = (&result, &self.context().core().private) {
+            if result.is_ok()
+                && let Some(private) = &self.context().core().private
+            {
                 private.commit(private_writes).await;
             }
             result
@@ -437,20 +439,19 @@ impl Transaction {
         Box::pin(async move {
             let Ok(state) = self.context().end(TxnPhase::RollingBack) else { return Ok(()) };
             self.context().timestamps().release_gc_guard();
-            match self.context().timestamps().try_start() {
-                Some(start) if self.mode() == TxnMode::Pessimistic => {
-                    let owner = self.context().lock_owner_at(start);
-                    let is_large = state.is_large();
-                    let locks = state.locks;
-                    let release = async move { locks.release_all(&owner).await };
-                    if !is_large {
-                        return release.await;
-                    }
-                    // If the task is aborted, the locks expire.
-                    tokio::spawn(release).await.unwrap_or(Ok(()))
-                }
-                _ => Ok(()),
+            if self.mode() != TxnMode::Pessimistic {
+                return Ok(());
             }
+            let Some(start) = self.context().timestamps().try_start() else { return Ok(()) };
+            let owner = self.context().lock_owner_at(start);
+            let is_large = state.is_large();
+            let locks = state.locks;
+            let release = async move { locks.release_all(&owner).await };
+            if !is_large {
+                return release.await;
+            }
+            // If the task is aborted, the locks expire.
+            tokio::spawn(release).await.unwrap_or(Ok(()))
         })
     }
 }

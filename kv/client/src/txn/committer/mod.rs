@@ -54,7 +54,7 @@ use crate::txn::mutations::{TxnMutation, build_mutations};
 use crate::txn::read_set::ReadValidator;
 use crate::txn::resolver::{ResolveScope, flatten_shared_locks, key_is_locked, resolve_request};
 use crate::txn::state::{Ending, TxnState};
-use crate::txn::{TxnCore, TxnMode};
+use crate::txn::{TxnCore, TxnMode, TxnOptions};
 
 /// Maximum size of the keys and values of a single-region transaction that is sent to Rutile's stores as one
 /// request, and so can use 1PC. The `INSERT` statements of a dump fit.
@@ -176,7 +176,9 @@ pub(super) async fn commit(
             None => Ok(()),
         };
         let seen_ts = txn.sufficient_commit_bound(&state);
-        return valid.and(Box::pin(finish_without_writes(&owner, state.locks, seen_ts)).await).map(|()| None);
+        // The locks are released even if the validation has failed.
+        let finished = Box::pin(finish_without_writes(&owner, state.locks, seen_ts)).await;
+        return valid.and(finished).map(|()| None);
     }
     // `state` keeps the heartbeats of the pessimistic locks running.
     let result = if state.is_large() {
@@ -216,15 +218,8 @@ impl Committer {
             Ranges::Locked
         };
         let protocol = CommitProtocol::choose(commit_inputs(txn, state, &items, ranges));
-        // A shared primary cannot record an async commit if another holder has the same commit timestamp.
-        let may_be_primary = |i: &TxnMutation| i.is_locked() && !(protocol.is_async() && i.is_shared());
-        let is_primary = |i: &&TxnMutation| may_be_primary(i) && state.locks.primary() == Some(&i.key);
-        // The store looks up the primary key's records, which it need not do for a dependent key.
-        let primary = items.iter().find(is_primary);
-        let primary = primary.or_else(|| {
-            items.iter().filter(|i| i.is_locked()).min_by_key(|i| (i.is_shared(), i.is_dependent))
-        });
-        let primary = primary.or(items.first()).expect("a commit has a mutation").key.clone();
+
+        let primary = primary_mutation(&items, state.locks.primary(), protocol).key.clone();
         let size: usize = items.iter().map(TxnMutation::size_bytes).sum();
         let for_update_ts = if is_pessimistic { state.for_update_ts.max(start_ts) } else { Timestamp::ZERO };
         Committer {
@@ -238,11 +233,7 @@ impl Committer {
             range_locks,
             owner,
             lock_wait_ms: txn.options().lock_wait_ms.unwrap_or(Backoff::WRITE_MS),
-            disk_full_opt: match (txn.options().allow_on_almost_full, txn.options().spares_reserve) {
-                (false, _) => DiskFullOpt::NotAllowedOnFull,
-                (true, false) => DiskFullOpt::AllowedOnAlmostFull,
-                (true, true) => DiskFullOpt::AllowedAboveHalfReserve,
-            },
+            disk_full_opt: disk_full_opt(txn.options()),
             pending_versions: state.owed.pending_versions.clone(),
             early_read: state.owed.early_read.clone(),
             reads,
@@ -312,7 +303,9 @@ impl Committer {
             // Others may have committed the transaction after an earlier copy of a request. Only a grant would have kept
             // the later copy from taking a shared lock again, with a `min_commit_ts` that counts no more.
             let is_repeated = backoff.maybe_executed() || self.progress().stage == Stage::MayCommitLate;
-            if is_repeated && self.items.iter().any(|i| i.is_shared() && i.grant == GrantId::UNSET) {
+            let is_shared_without_grant =
+                |item: &TxnMutation| item.is_shared() && item.grant == GrantId::UNSET;
+            if is_repeated && self.items.iter().any(is_shared_without_grant) {
                 let error = Error::LockLost { key: self.primary.clone() };
                 return Box::pin(self.decide(error, true)).await;
             }
@@ -351,7 +344,8 @@ impl Committer {
             };
             try_one_pc =
                 try_one_pc && batches.len() == 1 && self.has_all_range_locks_at_leader_of(&batches[0].0);
-            if floor == 0 && (try_one_pc || self.protocol.is_async()) && self.protocol.floor == Floor::Fresh {
+            let store_chooses_commit_ts = try_one_pc || self.protocol.is_async();
+            if floor == 0 && store_chooses_commit_ts && self.protocol.floor == Floor::Fresh {
                 floor = self.min_commit_ts_floor().await?;
             }
             if let [(region, items)] = &batches[..] {
@@ -371,12 +365,13 @@ impl Committer {
 
     /// Returns whether each range lock lies in one region that has the same leader store as `region`.
     fn has_all_range_locks_at_leader_of(&self, region: &Region) -> bool {
-        self.range_locks.iter().all(|lock| {
-            is_in_region(lock, region)
-                || self.core.cluster.regions().cached(&codec::encoded_bytes(&lock.start_key)).is_some_and(
-                    |other| other.leader_store() == region.leader_store() && is_in_region(lock, &other),
-                )
-        })
+        let is_at_same_leader = |lock: &RangeLock| {
+            let cached = self.core.cluster.regions().cached(&codec::encoded_bytes(&lock.start_key));
+            cached.is_some_and(|other| {
+                other.leader_store() == region.leader_store() && is_in_region(lock, &other)
+            })
+        };
+        self.range_locks.iter().all(|lock| is_in_region(lock, region) || is_at_same_leader(lock))
     }
 
     /// Prewrites several batches concurrently and returns the mutations whose regions moved.
@@ -391,10 +386,9 @@ impl Committer {
         let mut to_retry = Vec::new();
         let mut failure: Option<Error> = None;
         let mut maybe_executed = backoff.maybe_executed();
-        for batches in
-            batches.chunks(if self.protocol.is_async() { ASYNC_COMMIT_KEYS_MAX } else { PARALLEL_BATCHES })
-        {
-            let calls = batches.iter().map(|(region, items)| {
+        let round_len = if self.protocol.is_async() { ASYNC_COMMIT_KEYS_MAX } else { PARALLEL_BATCHES };
+        for round in batches.chunks(round_len) {
+            let calls = round.iter().map(|(region, items)| {
                 let mut backoff = backoff.clone();
                 async move {
                     let result = if self.may_cancel_prewrite() && self.is_cancelled() {
@@ -494,7 +488,9 @@ impl Committer {
             !one_pc || (items.len() == self.items.len() && !self.is_large() && self.reads.is_none()),
             "a one-phase commit carries the whole transaction"
         );
-        items.iter().for_each(|i| self.items[*i].is_sent.store(true, Ordering::Relaxed));
+        for index in items {
+            self.items[*index].is_sent.store(true, Ordering::Relaxed);
+        }
         if one_pc || self.protocol.is_async() {
             self.progress.lock().on_committing_request();
         }
@@ -630,7 +626,9 @@ impl Committer {
         if on_lock == OnLock::DeferredConflict {
             // Stores report a TTL of zero to a pessimistic prewrite, which would roll back a live transaction.
             locks = flatten_shared_locks(locks);
-            locks.iter_mut().for_each(|lock| lock.lock_ttl = u32::MAX.into());
+            for lock in &mut locks {
+                lock.lock_ttl = u32::MAX.into();
+            }
         }
         let Some(first) = locks.first().cloned() else {
             return duplicate.map_or(Ok(()), |error| Err(self.key_error(error)));
@@ -650,16 +648,20 @@ impl Committer {
             self.for_update_ts.is_zero() && self.progress().spread == Spread::SeveralRequests;
         let waited_too_long = start.elapsed() > WAIT_WHILE_LOCKED_MAX;
         let has_priority = |lock: &&LockInfo| {
-            lock.lock_version > self.start_ts.0
-                || waited_too_long && (lock.lock_for_update_ts > 0 || lock.unresolvable)
+            let is_younger = lock.lock_version > self.start_ts.0;
+            let is_pessimistic = lock.lock_for_update_ts > 0 || lock.unresolvable;
+            is_younger || (waited_too_long && is_pessimistic)
         };
         let winner = locks.iter().find(has_priority).filter(|_| may_hold_locks).cloned();
         // A prewrite reports all locks on its keys at once.
         let resolution =
             self.core.resolver.resolve(locks, Timestamp::ZERO, ResolveScope::Keys, backoff).await?;
         if resolution.wait {
-            if let Some(lock) = winner.as_ref().or(fails_on_locks.then_some(&first)) {
-                return Err(give_up(lock));
+            if let Some(winner) = &winner {
+                return Err(give_up(winner));
+            }
+            if fails_on_locks {
+                return Err(give_up(&first));
             }
             if self.is_cancelled() {
                 return Err(Error::Cancelled);
@@ -700,7 +702,7 @@ impl Committer {
             return Err(error);
         }
         let start_ts = self.start_ts;
-        let waits = match self.recorded_outcome(is_in_doubt).await {
+        let awaits_cleanup = match self.recorded_outcome(is_in_doubt).await {
             Ok(Some(commit_ts)) => {
                 self.commit_in_background(commit_ts, None);
                 return Ok(commit_ts);
@@ -717,10 +719,10 @@ impl Committer {
                 tracing::warn!(%error, %start_ts, "locks of a failed commit are left to expire");
             }
         };
-        if waits {
-            cleanup.await
+        if awaits_cleanup {
+            cleanup.await;
         } else {
-            drop(tokio::spawn(cleanup))
+            tokio::spawn(cleanup);
         }
         Err(error)
     }
@@ -881,7 +883,9 @@ impl Committer {
             return;
         }
         // The stores already have the values.
-        self.items.iter_mut().for_each(|item| item.value = Bytes::new());
+        for item in &mut self.items {
+            item.value = Bytes::new();
+        }
         let is_pending = |i: &usize| committed_key.as_ref() != Some(&self.items[*i].key);
         let pending: Vec<usize> = self.locked_items().filter(is_pending).collect();
         if pending.is_empty() {
@@ -889,11 +893,12 @@ impl Committer {
         }
         self.core.resolver.on_committed(self.start_ts, commit_ts);
         let follows_primary = |i: &usize| committed_key.is_none() && self.items[*i].is_shared();
-        let (last, first): (Vec<usize>, Vec<usize>) = pending.into_iter().partition(follows_primary);
+        let (after_primary, with_primary): (Vec<usize>, Vec<usize>) =
+            pending.into_iter().partition(follows_primary);
         tokio::spawn(async move {
             let commits = async {
-                self.commit_keys(first, commit_ts).await?;
-                self.commit_keys(last, commit_ts).await
+                self.commit_keys(with_primary, commit_ts).await?;
+                self.commit_keys(after_primary, commit_ts).await
             };
             if let Err(error) = commits.await {
                 tracing::warn!(%error, start_ts = %self.start_ts, "locks of a committed transaction are left to readers");
@@ -907,8 +912,8 @@ impl Committer {
             let batches = self.unlock_batches(std::mem::take(&mut pending), &mut backoff).await?;
             let mut rest = &batches[..];
             while !rest.is_empty() {
-                let round;
-                (round, rest) = rest.split_at(commit_round_len(rest));
+                let (round, later) = rest.split_at(commit_round_len(rest));
+                rest = later;
                 let calls = round.iter().map(|(region, items)| {
                     let mut backoff = backoff.clone();
                     async move {
@@ -966,6 +971,35 @@ impl Committer {
 
     fn keys(&self, items: &[usize]) -> Vec<Bytes> {
         items.iter().map(|i| self.items[*i].key.clone()).collect()
+    }
+}
+
+/// Chooses the primary key of a commit. It prefers `locked_primary`, to which the pessimistic locks already refer.
+fn primary_mutation<'a>(
+    items: &'a [TxnMutation],
+    locked_primary: Option<&Bytes>,
+    protocol: CommitProtocol,
+) -> &'a TxnMutation {
+    let locked_items = || items.iter().filter(|item| item.is_locked());
+    // A shared lock cannot record the outcome of an async commit, because another holder may commit at the same timestamp.
+    let may_be_primary = |item: &TxnMutation| !(protocol.is_async() && item.is_shared());
+    if let Some(item) = locked_items().find(|item| may_be_primary(item) && locked_primary == Some(&item.key))
+    {
+        return item;
+    }
+    // The store looks up the records of the primary key. A dependent key would otherwise need no such lookup.
+    let best = locked_items().min_by_key(|item| (item.is_shared(), item.is_dependent));
+    best.or(items.first()).expect("a commit has a mutation")
+}
+
+/// Returns how full a store's disk may be for the store to accept a prewrite.
+fn disk_full_opt(options: &TxnOptions) -> DiskFullOpt {
+    if !options.allow_on_almost_full {
+        DiskFullOpt::NotAllowedOnFull
+    } else if options.spares_reserve {
+        DiskFullOpt::AllowedAboveHalfReserve
+    } else {
+        DiskFullOpt::AllowedOnAlmostFull
     }
 }
 

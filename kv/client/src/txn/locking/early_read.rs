@@ -105,9 +105,10 @@ async fn read_at_start(txn: &TxnContext, keys: &[Bytes]) -> Result<Vec<Option<By
             Some(value) => Ok(vec![value]),
             None => Box::pin(snapshot.get(key)).await.map(|value| vec![value]),
         },
-        _ => Box::pin(snapshot.batch_get(keys.to_vec()))
-            .await
-            .map(|values| keys.iter().map(|key| values.get(key).cloned()).collect()),
+        _ => {
+            let values = Box::pin(snapshot.batch_get(keys.to_vec())).await?;
+            Ok(keys.iter().map(|key| values.get(key).cloned()).collect())
+        }
     }
 }
 

@@ -122,10 +122,13 @@ impl Locker {
 /// Chooses the locks to merge, each of which is given by its slot, its range and whether it is shared. It joins the
 /// closer half of all pairs of neighbours, which keeps the locks of different tables and indexes apart.
 fn choose_groups<S>(mut locks: Vec<(S, KeyRange, bool)>) -> Vec<Group<S>> {
-    locks.sort_by(|a, b| (a.2, &a.1.start).cmp(&(b.2, &b.1.start)));
-    let neighbours = locks.windows(2).filter(|pair| pair[0].2 == pair[1].2);
-    let mut closenesses: Vec<usize> =
-        neighbours.map(|pair| closeness(&pair[0].1.end, &pair[1].1.start)).collect();
+    locks.sort_by(|(_, a, a_shared), (_, b, b_shared)| (a_shared, &a.start).cmp(&(b_shared, &b.start)));
+    let mut closenesses: Vec<usize> = Vec::new();
+    for ((_, range, shared), (_, next_range, next_shared)) in locks.iter().zip(locks.iter().skip(1)) {
+        if shared == next_shared {
+            closenesses.push(closeness(&range.end, &next_range.start));
+        }
+    }
     closenesses.sort_unstable();
     let Some(&median) = closenesses.get(closenesses.len() / 2) else { return Vec::new() };
     let mut groups: Vec<Group<S>> = Vec::new();

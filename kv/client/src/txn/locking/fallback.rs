@@ -102,10 +102,10 @@ fn lock_request(
 ) -> PessimisticLockRequest {
     let keys = wanted.iter().map(|index| &request.keys[*index]);
     let is_first_lock = request.primary_lock.is_empty();
+    let primary = if is_first_lock { &request.keys[wanted[0]].key } else { &request.primary_lock };
     let mut lock_request = PessimisticLockRequest {
         mutations: keys.map(|key| mutation(&key.key)).collect(),
-        primary_lock: if is_first_lock { &request.keys[wanted[0]].key } else { &request.primary_lock }
-            .clone(),
+        primary_lock: primary.clone(),
         start_version: request.start_version,
         lock_ttl: request.lock_ttl,
         for_update_ts: template.locked_at.0,
@@ -230,7 +230,8 @@ async fn read_skipped_keys(
     let mut values = snapshot.batch_get(keys).await?;
     for (key, entry) in request.keys.iter().zip(entries) {
         if let Some(value) = values.remove(&key.key) {
-            (entry.exists, entry.value) = (true, value);
+            entry.exists = true;
+            entry.value = value;
         }
     }
     Ok(())
@@ -319,13 +320,13 @@ async fn validate_page(owner: &LockOwner, primary: &Bytes, page: Vec<(Bytes, Hel
                     continue;
                 };
                 if let Some(error) = response.errors.into_iter().next() {
-                    let changed = error.conflict.as_ref().map(|conflict| conflict.key.clone());
-                    return Err(
-                        match changed.or_else(|| error.locked.as_ref().map(|lock| lock.key.clone())) {
-                            Some(key) => Error::LockLost { key },
-                            None => from_key_error(owner.start_ts, error),
-                        },
-                    );
+                    if let Some(conflict) = &error.conflict {
+                        return Err(Error::LockLost { key: conflict.key.clone() });
+                    }
+                    if let Some(lock) = &error.locked {
+                        return Err(Error::LockLost { key: lock.key.clone() });
+                    }
+                    return Err(from_key_error(owner.start_ts, error));
                 }
             }
         }

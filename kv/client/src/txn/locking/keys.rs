@@ -339,9 +339,11 @@ impl<'a> KeyLocker<'a> {
         if !is_parallel && groups.len() > 1 {
             // The primary must be locked before other regions refer to it, and must precede their keys, so that it
             // is not released without them.
-            let first_elsewhere = groups[1].1[0];
+            let (_, second_region_positions) = &groups[1];
+            let first_elsewhere = second_region_positions[0];
             groups.truncate(1);
-            groups[0].1.retain(|position| *position < first_elsewhere);
+            let (_, first_region_positions) = &mut groups[0];
+            first_region_positions.retain(|position| *position < first_elsewhere);
         }
         if !owner.uses_range_locks {
             groups = self.split_for_fallback(groups);
@@ -392,13 +394,15 @@ impl<'a> KeyLocker<'a> {
         let mut skipped_locks = Vec::new();
         for ((_, positions), result) in batches.iter().zip(responses) {
             let Some(result) = result else { continue };
-            if let (Some(&position), Some(obstacle)) = (positions.get(result.values.len()), result.obstacle)
+            if let Some(&position) = positions.get(result.values.len())
+                && let Some(obstacle) = result.obstacle
                 && conflict.as_ref().is_none_or(|(first, _)| position < *first)
             {
                 conflict = Some((position, obstacle));
             }
             for (&position, value) in positions.iter().zip(result.values) {
-                (self.results[position], self.progress[position]) = (value, Progress::Returned);
+                self.results[position] = value;
+                self.progress[position] = Progress::Returned;
                 self.horizon = self.horizon.max(position + 1);
             }
             skipped_locks.extend(result.skipped_locks);
@@ -421,11 +425,11 @@ impl<'a> KeyLocker<'a> {
         backoff: &mut Backoff,
     ) -> Result<Vec<Option<BatchResult>>> {
         let (settle, settled) = oneshot::channel::<()>();
-        let expected = self
-            .locker
-            .txn
-            .with_state(|state| state.locks.primary().is_none())
-            .then(|| ExpectedPrimary { key: self.keys[batches[0].1[0]].clone(), settled: settled.shared() });
+        let lacks_primary = self.locker.txn.with_state(|state| state.locks.primary().is_none());
+        let expected = lacks_primary.then(|| {
+            let (_, first_positions) = &batches[0];
+            ExpectedPrimary { key: self.keys[first_positions[0]].clone(), settled: settled.shared() }
+        });
         let expected = expected.as_ref();
         let mut settle = Some(settle);
         let calls = batches.iter().map(|(region, positions)| {
@@ -464,11 +468,9 @@ impl<'a> KeyLocker<'a> {
         if let Some(expected) = expected {
             request.primary_lock = expected.key.clone();
         }
-        self.waiter.configure(
-            self.locker,
-            &mut request,
-            may_wait && (owner.uses_range_locks || positions.len() == 1),
-        );
+        // A `PessimisticLock` request waits only if it has a single key.
+        let may_wait = may_wait && (owner.uses_range_locks || positions.len() == 1);
+        self.waiter.configure(self.locker, &mut request, may_wait);
         let primary = request.primary_lock.clone();
         let waits = request.on_conflict() == OnConflict::Wait;
         let recorder = RequestRecorder::new(&self.locker.txn, &request);
@@ -495,9 +497,9 @@ impl<'a> KeyLocker<'a> {
             }
             return Err(from_key_error(owner.start_ts, response.error.take().unwrap_or_default()));
         }
-        if response.entries.len() > positions.len()
-            || (response.entries.is_empty() && response.blocked_by.is_none())
-        {
+        let has_extra_entries = response.entries.len() > positions.len();
+        let is_empty_without_reason = response.entries.is_empty() && response.blocked_by.is_none();
+        if has_extra_entries || is_empty_without_reason {
             return Err(Error::Protocol("wrong number of values for locked keys".to_owned()));
         }
         if let Some(expected) = expected
@@ -556,7 +558,8 @@ impl<'a> KeyLocker<'a> {
         });
         if self.options.absent == AbsentKey::Gap
             && owner.uses_range_locks
-            && let (Some(first), Some(last)) = (locks.keys.iter().min(), locks.keys.iter().max())
+            && let Some(first) = locks.keys.iter().min()
+            && let Some(last) = locks.keys.iter().max()
         {
             let start_key = first.clone();
             let end_key = KeyRange::point(last).end;

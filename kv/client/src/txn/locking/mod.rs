@@ -338,12 +338,16 @@ impl Locker {
     /// Returns whether [`Locker::lock_writes`] would request any lock, or has too many writes left to tell.
     #[must_use]
     pub fn has_unlocked_writes(&self) -> bool {
-        self.txn.mode() == TxnMode::Pessimistic
-            && !self.defers_write_locks()
-            && (self.has_postponed_locks()
-                || !self
-                    .unlocked_writes(&|_| false)
-                    .is_ok_and(|(keys, _, is_last)| keys.is_empty() && is_last))
+        if self.txn.mode() != TxnMode::Pessimistic || self.defers_write_locks() {
+            return false;
+        }
+        if self.has_postponed_locks() {
+            return true;
+        }
+        match self.unlocked_writes(&|_| false) {
+            Ok((keys, _, is_last)) => !keys.is_empty() || !is_last,
+            Err(_) => true,
+        }
     }
 
     /// Examines a bounded number of writes. Returns their keys whose exclusive locks are missing and not postponed, in the
@@ -377,19 +381,22 @@ impl Locker {
         Box::pin(async move {
             let wait = if wait == LockWait::SkipLocked { LockWait::NoWait } else { wait };
             let options = LockOptions { wait, ..LockOptions::default() };
-            let locker = KeyLocker::new(self, keys, options).for_writes();
-            if !self.txn.with_state(|state| keys.iter().any(|key| state.buffer.must_not_exist(key))) {
+            let key_locker = KeyLocker::new(self, keys, options).for_writes();
+            let has_unchecked_inserts =
+                self.txn.with_state(|state| keys.iter().any(|key| state.buffer.must_not_exist(key)));
+            if !has_unchecked_inserts {
                 let locks = vec![KeyLock::Blind; keys.len()];
-                return locker.with_locks(&locks).run(keys.len()).await.map(drop);
+                return key_locker.with_locks(&locks).run(keys.len()).await.map(drop);
             }
-            locker.run(keys.len()).await?;
+            key_locker.run(keys.len()).await?;
             self.txn.with_state(|state| {
                 let is_duplicate = |key: &&Bytes| {
                     state.buffer.must_not_exist(key) && state.locks.get(key).is_some_and(|lock| lock.exists)
                 };
-                keys.iter()
-                    .find(is_duplicate)
-                    .map_or(Ok(()), |key| Err(Error::AlreadyExists { key: key.clone() }))
+                match keys.iter().find(is_duplicate) {
+                    Some(key) => Err(Error::AlreadyExists { key: key.clone() }),
+                    None => Ok(()),
+                }
             })
         })
     }
@@ -622,7 +629,8 @@ impl LockedValue {
     /// Replaces the committed state with the transaction's `write`, if any, and drops an unrequested value.
     fn apply_write(&mut self, write: Option<Option<Bytes>>, options: LockOptions) {
         if let Some(value) = write {
-            (self.exists, self.value) = (value.is_some(), value);
+            self.exists = value.is_some();
+            self.value = value;
         }
         if !options.return_values {
             self.value = None;

@@ -87,11 +87,12 @@ impl Locker {
         let mut has_new_read = false;
         for (key, lock) in predicted {
             let earlier = keys.iter().position(|other| *other == key).map(|index| locks[index]);
-            let (held, is_written) = self.txn.with_state(|state| {
+            let (held_is_shared, is_written) = self.txn.with_state(|state| {
                 (state.locks.get(&key).map(|held| held.shared), state.buffer.get(&key).is_some())
             });
-            // Whether the key's lock is shared, if it has one by now.
-            match held.or(earlier.map(|earlier| earlier.options().shared)) {
+            // `None` if the key has no lock, neither a held lock nor an earlier lock of this round.
+            let is_shared = held_is_shared.or(earlier.map(|earlier| earlier.options().shared));
+            match is_shared {
                 Some(false) if lock == KeyLock::Blind => continue,
                 // A round has one lock for each key.
                 _ if earlier.is_some() => break,

@@ -247,7 +247,8 @@ impl LockScanner {
                     self.give_back_page(Vec::new()).await?;
                 }
                 // A store that stops at a lock leaves the gap before it unread, including the buffered rows in it.
-                if let (Some(row), Some(obstacle)) = (first_row, &fetched.obstacle)
+                if let Some(row) = first_row
+                    && let Some(obstacle) = &fetched.obstacle
                     && self.direction.precedes(&row, &obstacle.lock.key)
                 {
                     own_row = Some(row);
@@ -384,18 +385,23 @@ impl LockScanner {
                 keys.dedup();
             }
             let locked = self.locker.lock_in_order(&keys, options, usize::from(may_wait)).await?;
-            acquired.extend(
-                keys.iter().zip(&locked).filter(|(_, lock)| lock.acquired).map(|(key, _)| key.clone()),
-            );
+            for (key, lock) in keys.iter().zip(&locked) {
+                if lock.acquired {
+                    acquired.push(key.clone());
+                }
+            }
             if self.locker.newest_commit_ts() > now {
                 continue;
             }
             if let Some(blocked) = keys.get(locked.len()) {
                 fetched.pairs.retain(|pair| self.direction.precedes(&pair.key, blocked));
-                (fetched.read, fetched.is_blocked) = (self.direction.cut_before(range, blocked).0, true);
+                fetched.read = self.direction.cut_before(range, blocked).0;
+                fetched.is_blocked = true;
             }
             // Keys are only skipped if `keys` are those of the pairs.
-            fetched.pairs.iter_mut().zip(locked).for_each(|(pair, lock)| pair.skipped = lock.skipped);
+            for (pair, lock) in fetched.pairs.iter_mut().zip(locked) {
+                pair.skipped = lock.skipped;
+            }
             let is_beyond = |key: &mut Bytes| fetched.read.as_ref().is_none_or(|read| !read.contains(key));
             let beyond: Vec<Bytes> = acquired.extract_if(.., is_beyond).collect();
             self.page_keys.append(&mut acquired);
@@ -538,8 +544,8 @@ impl RangeRequest {
                 end_key: end_key.clone(),
                 grant: 0,
             };
-            (request.scan, request.key_only) =
-                (Some(Scan { start_key, end_key, ..self.scan.clone() }), self.key_only);
+            request.scan = Some(Scan { start_key, end_key, ..self.scan.clone() });
+            request.key_only = self.key_only;
             request.max_bytes = self.bytes_max.unwrap_or(request.max_bytes);
             waiter.configure(locker, &mut request, self.may_wait);
             let waits = request.on_conflict() == OnConflict::Wait;

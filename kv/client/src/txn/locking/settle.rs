@@ -81,6 +81,7 @@ impl Locker {
             if !begins {
                 return Ok(());
             }
+            // Locking a key that already has a blind lock would not find a duplicate, so such an insert is a conflict.
             let mut next = self
                 .txn
                 .with_state(|state| state.locks.has_blind_locks.then_some(state.owed.writes_locked_until));

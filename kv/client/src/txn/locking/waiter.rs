@@ -63,7 +63,9 @@ impl Waiter {
 
     /// Ends the current wait.
     pub fn reset(&mut self) {
-        (self.since, self.key, self.ticket) = (Instant::now(), None, 0);
+        self.since = Instant::now();
+        self.key = None;
+        self.ticket = 0;
     }
 
     /// Sets the conflict handling of a request. `may_wait` allows it to wait for an obstacle that is not yet known.
@@ -107,7 +109,8 @@ impl Waiter {
         if self.key.as_ref().is_some_and(|previous| *previous != key) {
             self.reset();
         }
-        (self.key, self.ticket) = (Some(key.clone()), ticket);
+        self.key = Some(key.clone());
+        self.ticket = ticket;
         let locks = flatten_shared_locks(vec![lock]);
         let now = owner.estimated_now();
         let is_expired = |lock: &LockInfo| owner.core.resolver.has_expired(lock, now);

@@ -310,7 +310,8 @@ impl HeldLocks {
             let Some(mut held) = held else { return lock };
             is_new = false;
             if held.blind && !lock.blind {
-                (held.exists, held.blind) = (lock.exists, false);
+                held.exists = lock.exists;
+                held.blind = false;
                 held.implicit &= !lock.exists;
             }
             held.shared &= lock.shared;
@@ -412,7 +413,8 @@ impl HeldLocks {
             self.implicit.pop();
         }
         let can_repoint = can_repoint && !self.keys.is_spilled();
-        if !names_primary || !(can_repoint || self.key_count == 1) {
+        let may_release_primary = can_repoint || self.key_count == 1;
+        if !names_primary || !may_release_primary {
             return false;
         }
         self.primary_heartbeat = None;

@@ -44,7 +44,8 @@ pub(crate) struct SharedProgress(Arc<Mutex<TxnProgress>>);
 impl SharedProgress {
     pub fn enter(&self, phase: TxnPhase) {
         let mut progress = self.0.lock();
-        (progress.phase, progress.keys_done) = (phase, 0);
+        progress.phase = phase;
+        progress.keys_done = 0;
     }
 
     pub fn add_keys(&self, keys: usize) {
