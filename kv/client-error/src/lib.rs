@@ -1,7 +1,7 @@
 //! The errors of the key-value client, as plain data.
 //!
-//! They have a crate of their own, so that a user of the client can convert them into its own errors without depending
-//! on the client or on gRPC. For the same reason, ids and timestamps are plain numbers here.
+//! They have a crate of their own, so that a user of the client can convert them into its own errors without
+//! depending on the client or on gRPC. For the same reason, ids and timestamps are plain numbers here.
 
 use bytes::Bytes;
 
@@ -35,8 +35,8 @@ pub enum Error {
         /// The store's message.
         message: String,
     },
-    /// A write exceeds the store's limit for a Raft entry. Requests are split by size, so a single value is too
-    /// large.
+    /// A write exceeds the store's limit for a Raft entry. Requests are split by size, so a single value is
+    /// too large.
     #[error("entry of {size_bytes} bytes is too large for region {}", describe(.region))]
     EntryTooLarge {
         /// Id of the region.
@@ -66,8 +66,8 @@ pub enum Error {
         /// The store's reason.
         reason: &'static str,
     },
-    /// A store has lost a lock of this transaction. Without range locks, it also means that a scanned range has
-    /// changed. The transaction must be rolled back, and may be retried.
+    /// A store has lost a lock of this transaction. Without range locks, it also means that a scanned range
+    /// has changed. The transaction must be rolled back, and may be retried.
     #[error("a lock was lost")]
     LockLost {
         /// The key, or empty if the store did not name it.
@@ -147,8 +147,8 @@ pub enum Error {
     /// A change feed cannot continue.
     #[error("change feed: {0}")]
     ChangeFeed(String),
-    /// A change feed may have missed a transaction that committed at or below a resolved timestamp. Its consumer must
-    /// not continue from its checkpoint, but start again from a new snapshot.
+    /// A change feed may have missed a transaction that committed at or below a resolved timestamp. Its
+    /// consumer must not continue from its checkpoint, but start again from a new snapshot.
     #[error("change feed: a transaction committed at {commit_ts} after {resolved_ts} was resolved")]
     LateCommit {
         /// Commit timestamp of the transaction.

@@ -39,8 +39,9 @@ impl BackoffKind {
     }
 }
 
-/// Calls PD until it succeeds, or has failed for longer than an election takes. The delays grow with the time since
-/// the first failure, so that a new leader is noticed quickly. Failures do not count while the cluster waits for its disks.
+/// Calls PD until it succeeds, or has failed for longer than an election takes. The delays grow with the time
+/// since the first failure, so that a new leader is noticed quickly. Failures do not count while the cluster
+/// waits for its disks.
 pub(crate) async fn retry_pd<T, E, F>(
     transport: &dyn Transport,
     mut call: impl FnMut() -> F,

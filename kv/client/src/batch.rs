@@ -2,8 +2,8 @@
 //!
 //! A store turns each request into one Raft entry, which TiKV limits to 8 MiB by default. The entry is larger
 //! than the request: keys are encoded and appear in several records, and every lock repeats the primary key.
-//! Batches are therefore bounded by an estimate of the entry, and by their number of keys, which determines how
-//! long a request holds its latches.
+//! Batches are therefore bounded by an estimate of the entry, and by their number of keys, which determines
+//! how long a request holds its latches.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -30,21 +30,21 @@ const KEY_OVERHEAD_BYTES: usize = 128;
 /// Maximum size of a value that is stored inside its lock, and that a commit therefore writes again.
 const INLINE_VALUE_BYTES_MAX: usize = 4096;
 
-/// Returns an upper bound of what writing one key adds to a Raft entry. `stored_bytes` is the size of its value
-/// plus, for a lock or a prewrite, the size of the primary key.
+/// Returns an upper bound of what writing one key adds to a Raft entry. `stored_bytes` is the size of its
+/// value plus, for a lock or a prewrite, the size of the primary key.
 pub(crate) fn entry_bytes(key: &[u8], stored_bytes: usize) -> usize {
     let encoded_key_bytes = (key.len() / 8 + 1) * 9;
     RECORDS_PER_KEY_MAX * encoded_key_bytes + stored_bytes + KEY_OVERHEAD_BYTES
 }
 
-/// Returns an upper bound of what committing, rolling back or releasing the lock of `key` adds to a Raft entry.
-/// `value_bytes` is the size of the prewritten value, or `None` if it is unknown.
+/// Returns an upper bound of what committing, rolling back or releasing the lock of `key` adds to a Raft
+/// entry. `value_bytes` is the size of the prewritten value, or `None` if it is unknown.
 pub(crate) fn unlock_entry_bytes(key: &[u8], value_bytes: Option<usize>) -> usize {
     entry_bytes(key, value_bytes.unwrap_or(usize::MAX).min(INLINE_VALUE_BYTES_MAX))
 }
 
-/// Returns how many leading items fit in one request, given the [`entry_bytes`] of each. The first item always
-/// fits, so an oversized one is sent alone and the store decides on it.
+/// Returns how many leading items fit in one request, given the [`entry_bytes`] of each. The first item
+/// always fits, so an oversized one is sent alone and the store decides on it.
 pub(crate) fn leading_len(entry_bytes: impl Iterator<Item = usize>) -> usize {
     let mut total = 0;
     let fits = |&(index, bytes): &(usize, usize)| {
@@ -116,8 +116,8 @@ impl<T: Keyed> BatchQueue<T> {
         self.ungrouped.extend(items);
     }
 
-    /// Sends batches until a region responds to one, and returns that batch and the response. The queue must not be
-    /// empty.
+    /// Sends batches until a region responds to one, and returns that batch and the response. The queue must
+    /// not be empty.
     ///
     /// # Errors
     ///

@@ -74,7 +74,8 @@ impl Client {
         Client { core: Arc::new(core) }
     }
 
-    /// Returns a client for the same cluster that stores the keys of `range` locally, charged to `budget`. See [`PrivateKeys`].
+    /// Returns a client for the same cluster that stores the keys of `range` locally, charged to `budget`.
+    /// See [`PrivateKeys`].
     #[must_use]
     pub fn with_private_range(
         &self,
@@ -114,8 +115,9 @@ impl Client {
         self.core.cluster.pd()
     }
 
-    /// Fetches and caches the release that PD has enabled. Before the first call, the client assumes
-    /// Rutile's stores of the [oldest compatible release](Release::OLDEST_COMPATIBLE), so on TiKV this must come first.
+    /// Fetches and caches the release that PD has enabled. Before the first call, the client assumes Rutile's
+    /// stores of the [oldest compatible release](Release::OLDEST_COMPATIBLE), so on TiKV this must come
+    /// first.
     ///
     /// # Errors
     ///
@@ -123,8 +125,8 @@ impl Client {
     pub async fn refresh_release(&self) -> Result<Release> {
         let oldest = match Release::parse(&self.pd().members().await?.cluster_release) {
             Some(recorded) => recorded,
-            // TiKV's PD stores no cluster release, and the stores may be Rutile or TiKV. It cannot refuse a store
-            // that goes back, so no later release is enabled.
+            // TiKV's PD stores no cluster release, and the stores may be Rutile or TiKV. It cannot refuse a
+            // store that goes back, so no later release is enabled.
             None => {
                 let stores = self.pd().all_stores().await?;
                 let releases = stores.iter().map(|store| Release::from_store_version(&store.version));
@@ -135,15 +137,16 @@ impl Client {
         Ok(oldest)
     }
 
-    /// Returns the release whose requests PD and all stores accept, as of the last [`Client::refresh_release`].
+    /// Returns the release whose requests PD and all stores accept, as of the last
+    /// [`Client::refresh_release`].
     #[must_use]
     pub fn release(&self) -> Release {
         *self.core.release.read()
     }
 
-    /// Takes a liveness lease, which the caller must [keep alive](Lease::keep_alive). Other clients with a lease then
-    /// remove this client's locks soon after it fails, without waiting for their TTL. `predecessor` is the lease of a
-    /// process that is known to be dead, and ends at once.
+    /// Takes a liveness lease, which the caller must [keep alive](Lease::keep_alive). Other clients with a
+    /// lease then remove this client's locks soon after it fails, without waiting for their TTL.
+    /// `predecessor` is the lease of a process that is known to be dead, and ends at once.
     ///
     /// Returns `None` on TiKV, which has no leases. It must follow [`Client::refresh_release`].
     ///
@@ -177,20 +180,21 @@ impl Client {
         self.core.cluster.liveness.has_ended(lease)
     }
 
-    /// Returns whether this node's disk seems to hang. It should then renew no lease, so that other nodes can take over
-    /// its work by the time that they have taken over its regions.
+    /// Returns whether this node's disk seems to hang. It should then renew no lease, so that other nodes can
+    /// take over its work by the time that they have taken over its regions.
     #[must_use]
     pub fn suspects_local_stall(&self) -> bool {
         self.core.cluster.transport().local_stall() >= STALL_SUSPECTED
     }
 
-    /// Makes this client and those derived from it wait for as long as the cluster's disks are stalled, instead of
-    /// giving up as in an outage.
+    /// Makes this client and those derived from it wait for as long as the cluster's disks are stalled,
+    /// instead of giving up as in an outage.
     pub fn wait_out_stalls(&self) {
         self.core.cluster.transport().wait_out_stalls();
     }
 
-    /// Sets whether this client and those derived from it wait for as long as PD has no leader, instead of giving up.
+    /// Sets whether this client and those derived from it wait for as long as PD has no leader, instead of
+    /// giving up.
     pub fn set_waits_for_pd_leader(&self, waits: bool) {
         self.core.cluster.transport().set_waits_for_pd_leader(waits);
     }
@@ -201,7 +205,8 @@ impl Client {
         self.core.cluster.transport().is_waiting_for_disks()
     }
 
-    /// Awaits `work`, or returns `None` after `limit`. The limit starts again while the cluster waits for its disks.
+    /// Awaits `work`, or returns `None` after `limit`. The limit starts again while the cluster waits for its
+    /// disks.
     pub async fn timeout<F: Future>(&self, limit: Duration, work: F) -> Option<F::Output> {
         tokio::select! {
             biased;
@@ -264,8 +269,9 @@ impl Client {
         Snapshot::open(self.core.clone(), ts)
     }
 
-    /// Keeps GC from passing `ts` and this client's open transactions and snapshots for `ttl_s` seconds, with a service
-    /// safe point. A client has only one `service`. Without it, every read from TiKV costs a request to PD.
+    /// Keeps GC from passing `ts` and this client's open transactions and snapshots for `ttl_s` seconds, with
+    /// a service safe point. A client has only one `service`. Without it, every read from TiKV costs a
+    /// request to PD.
     ///
     /// # Errors
     ///
@@ -387,7 +393,8 @@ impl Client {
     }
 
     /// Deletes all versions and locks in a range, bypassing transactions and the GC safe point. Unlike
-    /// [`Client::unsafe_destroy_range`], it goes through Raft, so it suits data that replicas may still be receiving.
+    /// [`Client::unsafe_destroy_range`], it goes through Raft, so it suits data that replicas may still be
+    /// receiving.
     ///
     /// # Errors
     ///
@@ -418,7 +425,8 @@ impl Client {
     ///
     /// # Errors
     ///
-    /// Fails if PD or any store is unreachable, or a store reports an error. The other stores then still delete the range.
+    /// Fails if PD or any store is unreachable, or a store reports an error. The other stores then still
+    /// delete the range.
     pub fn unsafe_destroy_range<'a>(&'a self, range: &'a KeyRange) -> BoxFuture<'a, Result<()>> {
         Box::pin(async move {
             let mut calls = Vec::new();

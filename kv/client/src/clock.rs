@@ -1,7 +1,9 @@
-//! The client's side of [cluster time](rutile_base::clock): it follows PD's clock, and converts timestamps to dates.
+//! The client's side of [cluster time](rutile_base::clock): it follows PD's clock, and converts timestamps to
+//! dates.
 //!
-//! TiKV's PD has no majority of clocks, and its own may be the wrong one. There, a process follows its system clock
-//! for as long as that agrees with the timestamps, so that a step of neither reaches it.
+//! TiKV's PD has no majority of clocks, so PD's own clock may be wrong. On TiKV, a process follows its system
+//! clock only while that clock agrees with PD's timestamps, so that a step of either clock does not affect
+//! the process.
 
 use std::time::{Duration, Instant};
 
@@ -18,7 +20,8 @@ const FOLLOW_INTERVAL: Duration = Duration::from_millis(500);
 /// Number of readings that a starting process takes at most, to get one without a long delay.
 const READINGS_MAX: usize = 5;
 const UNCERTAINTY_MAX: Duration = Duration::from_millis(500);
-/// Largest accepted distance between the system clock and TiKV's timestamps, which are ahead after a failover.
+/// Largest accepted distance between the system clock and TiKV's timestamps, which are ahead after a
+/// failover.
 const TIKV_OFFSET_S_MAX: i64 = 30;
 
 /// The history of the cluster that this process follows.

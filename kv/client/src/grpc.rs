@@ -1,7 +1,8 @@
 //! The gRPC transport. It discovers the PD leader and maintains one TSO stream and a small pool of
 //! connections per store, each with a BatchCommands stream.
 //!
-//! Each call allocates and moves a future as large as its largest branch, so connecting and unary calls are boxed.
+//! Each call allocates and moves a future as large as its largest branch, so connecting and unary calls are
+//! boxed.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -55,12 +56,12 @@ const MESSAGE_SIZE_BYTES_MAX: usize = 1 << 30;
 const CPUS_PER_CONNECTION: usize = 4;
 const CONNECTIONS_PER_STORE_MAX: usize = 8;
 const TSO_QUEUE_MAX: usize = 1024;
-/// Time for which a PD member's report of a stall counts. Members are asked only while no leader is known, so the reports
-/// of a single stalled member end with the election.
+/// Time for which a PD member's report of a stall counts. Members are asked only while no leader is known, so
+/// the reports of a single stalled member end with the election.
 const STALL_REPORT_AGE_MAX: Duration = Duration::from_secs(5);
 /// Delay between the searches of a transport that waits for a PD leader.
 const LEADER_SEARCH_DELAY: Duration = Duration::from_millis(100);
-/// Interval at which such a wait is logged.
+/// Interval at which a wait for a PD leader is logged.
 const LEADER_WAIT_LOG_INTERVAL: Duration = Duration::from_secs(10);
 
 type TsoWaiter = oneshot::Sender<Result<Timestamp, TransportError>>;
@@ -233,7 +234,8 @@ impl GrpcTransport {
         self.connection_at(store, self.next_slot.fetch_add(1, Ordering::Relaxed)).await
     }
 
-    /// Returns the connection to a store that `number` selects, reconnecting if there is none or its stream is broken.
+    /// Returns the connection to a store that `number` selects, reconnecting if there is none or its stream
+    /// is broken.
     async fn connection_at(
         &self,
         store: StoreId,
@@ -486,7 +488,8 @@ impl Transport for GrpcTransport {
     }
 
     async fn store(&self, store: StoreId, request: StoreRequest) -> Result<StoreResponse, TransportError> {
-        // A step of a transaction sends its requests for all regions from one thread. On one stream, they share a message.
+        // A step of a transaction sends its requests for all regions from one thread. On one stream, they
+        // share a message.
         let number = match &request {
             StoreRequest::LockRead(_)
             | StoreRequest::UpdateLocks(_)

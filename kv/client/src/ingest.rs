@@ -46,8 +46,8 @@ impl Client {
         result.map_err(|error| Error::Pd(error.message))
     }
 
-    /// Commits pairs, sorted by key, at `ts`. They become visible one region at a time. At low priority, or for a
-    /// long statement, the stores write the files as background work.
+    /// Commits pairs, sorted by key, at `ts`. They become visible one region at a time. At low priority, or
+    /// for a long statement, the stores write the files as background work.
     ///
     /// # Errors
     ///

@@ -3,12 +3,13 @@
 //!
 //! Each layer imports only the layers listed before it:
 //!
-//! 1. `transport` (traits), `grpc` (most requests share one stream per store), `error`, `random` and `spill` (maps on local disk)
+//! 1. `transport` (traits), `grpc` (most requests share one stream per store), `error`, `random` and `spill`
+//!    (maps on local disk)
 //! 2. `pd_client`, `tso` (timestamp batching) and `liveness` (leases)
 //! 3. `region_cache`, `read_from`, `sender` (retries on region errors), `batch` and `backoff`
 //! 4. `txn` (transactions, snapshots and lock resolution) and `raw`
-//! 5. `client` (the entry point), `clock` (cluster time), `ingest` (bulk load through SST files), `split` (of regions)
-//!    and `feed` (change feeds)
+//! 5. `client` (the entry point), `clock` (cluster time), `ingest` (bulk load through SST files), `split`
+//!    (of regions) and `feed` (change feeds)
 //!
 //! ```no_run
 //! # async fn example() -> rutile_client::Result<()> {

@@ -1,5 +1,5 @@
-//! The client's side of [liveness leases](rutile_proto::liveness): it renews its own, and learns from each response
-//! which others have ended.
+//! The client's side of [liveness leases](rutile_proto::liveness): it renews its own, and learns from each
+//! response which others have ended.
 
 use std::convert::Infallible;
 use std::sync::{Arc, OnceLock};
@@ -46,7 +46,8 @@ impl Liveness {
     }
 }
 
-/// The liveness lease of a client, with which its locks end. See [`Client::take_lease`](crate::Client::take_lease).
+/// The liveness lease of a client, with which its locks end. See
+/// [`Client::take_lease`](crate::Client::take_lease).
 pub struct Lease {
     liveness: Arc<Liveness>,
     transport: Arc<dyn Transport>,
@@ -80,13 +81,14 @@ impl Lease {
         self.request.lease_id()
     }
 
-    /// Renews the lease until the future is dropped. It opens connections of its own, so that on a thread of its own
-    /// no other work can delay it.
+    /// Renews the lease until the future is dropped. The future opens its own connections, so that no other
+    /// work can delay it if it also runs on its own thread.
     ///
-    /// A request to a PD leader that is cut off takes seconds to fail, while the next leader is already counting.
-    /// Renewals therefore overlap: if one gets no response, the following ones use new connections.
+    /// A request to a PD leader that is cut off takes seconds to fail, while the next leader is already
+    /// counting. Renewals therefore overlap: if a renewal gets no response, the following renewals use new
+    /// connections.
     ///
-    /// A node whose disk has stalled sends none, so that the others can take its locks.
+    /// A node whose disk has stalled sends no renewals, so that other nodes can take its locks.
     pub async fn keep_alive(self) -> Infallible {
         let connect =
             || self.transport.with_dedicated_connections().unwrap_or_else(|| self.transport.clone());

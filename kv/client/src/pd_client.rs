@@ -117,8 +117,8 @@ impl PdClient {
         Ok(response.regions.into_iter().filter_map(convert).collect())
     }
 
-    /// Asks PD to place a region's peers and leader on the stores that have the fewest of `group`. Also fails if the
-    /// region cannot be moved now.
+    /// Asks PD to place a region's peers and leader on the stores that have the fewest of `group`. Also fails
+    /// if the region cannot be moved now.
     pub async fn scatter_region(&self, id: RegionId, group: &str) -> Result<()> {
         call!(self, ScatterRegion, ScatterRegionRequest { region_id: id.get(), group: group.to_owned() });
         Ok(())

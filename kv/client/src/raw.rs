@@ -1,4 +1,5 @@
-//! Single-key operations of the raw (non-transactional) key-value API. They use API V1, so keys are not encoded.
+//! Single-key operations of the raw (non-transactional) key-value API. They use API V1, so keys are not
+//! encoded.
 
 use std::sync::Arc;
 

@@ -22,8 +22,8 @@ pub enum ReadFrom {
     /// The leader.
     #[default]
     Leader,
-    /// The replica on the [local store](crate::Transport::local_store) once it has applied the snapshot's read index,
-    /// and until then the leader. Coprocessor requests always go to the leader.
+    /// The replica on the [local store](crate::Transport::local_store) once it has applied the snapshot's
+    /// read index, and until then the leader. Coprocessor requests always go to the leader.
     Local,
     /// A follower, after it has applied a read index from the leader.
     Follower,

@@ -85,8 +85,8 @@ impl Region {
         Ok(self.txn_bounds.get_or_init(|| bounds).clone())
     }
 
-    /// Returns the part of a range of transactional keys that lies in the region. A request must not name more,
-    /// because TiKV rejects a range that crosses a region boundary.
+    /// Returns the part of a range of transactional keys that lies in the region. A request must not name
+    /// more, because TiKV rejects a range that crosses a region boundary.
     ///
     /// # Errors
     ///
@@ -274,8 +274,8 @@ impl RegionCache {
         self.map.read().get(pd_key)
     }
 
-    /// Returns the last `limit` cached regions that overlap `[pd_start, pd_end)`, in descending order. An empty end is
-    /// unbounded.
+    /// Returns the last `limit` cached regions that overlap `[pd_start, pd_end)`, in descending order. An
+    /// empty end is unbounded.
     pub(crate) fn cached_in(&self, pd_start: &[u8], pd_end: &[u8], limit: usize) -> Vec<Arc<Region>> {
         let below = if pd_end.is_empty() { Bound::Unbounded } else { Bound::Excluded(pd_end) };
         let map = self.map.read();

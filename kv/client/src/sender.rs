@@ -1,8 +1,9 @@
 //! Region request sender: routes requests to region leaders and handles region errors by updating the cache,
 //! backing off and retrying.
 //!
-//! A store whose disk hangs keeps its connections, but does not respond. A slow request is therefore given up if PD
-//! reports that another store has taken over, and only then: it may just be long, or all disks may hang.
+//! A store whose disk hangs keeps its connections, but does not respond. A slow request is therefore given up
+//! if PD reports that another store has taken over, and only then: it may just be long, or all disks may
+//! hang.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -28,7 +29,8 @@ const LOCK_WAITS_TIMEOUT: Duration = Duration::from_secs(1);
 const REPLACEMENT_POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// Number of times that the limit of a slow request doubles at most.
 const LIMIT_DOUBLINGS_MAX: u32 = 6;
-/// Time for which a replaced store is skipped. Each region that is still cached with it would cost another slow request.
+/// Time for which a replaced store is skipped. Each region that is still cached with it would cost another
+/// slow request.
 const REPLACED_AVOID_DURATION: Duration = Duration::from_secs(30);
 
 /// Access to the cluster for the upper layers: timestamps, the region cache and requests to regions.
@@ -187,7 +189,7 @@ impl ClusterHandle {
         &self.transport
     }
 
-    /// Returns the lock waits on those of `stores` that respond, one entry per waiter and blocker.
+    /// Returns the lock waits on the `stores` that respond, one entry per waiter and blocker.
     pub async fn lock_waits(&self, stores: Vec<StoreId>) -> Vec<WaitForEntry> {
         let mut calls = Vec::with_capacity(stores.len());
         for store in stores {
@@ -224,13 +226,15 @@ impl ClusterHandle {
         self.tso.get().await
     }
 
-    /// Returns a unique and recent timestamp without waiting, and the time of its request. It may precede earlier commits.
+    /// Returns a unique and recent timestamp without waiting, and the time of its request. It may precede
+    /// earlier commits.
     pub(crate) fn try_recent_timestamp(&self) -> Option<(Timestamp, std::time::Instant)> {
         self.tso.try_get_recent()
     }
 
-    /// Returns a new timestamp that exceeds those of all earlier commits. One that a store has derived may equal the
-    /// next timestamp of PD, so that one is skipped.
+    /// Returns a new timestamp that exceeds the timestamps of all earlier commits. A store may have derived a
+    /// commit timestamp that equals PD's next timestamp, so PD's next timestamp is skipped. For example,
+    /// after a read at 100 a store can commit at 101, and this method returns at least 102.
     pub(crate) async fn commit_timestamp(&self) -> Result<Timestamp> {
         self.tso.get_largest(2).await
     }
@@ -313,7 +317,8 @@ impl ClusterHandle {
         adjust: impl FnOnce(&mut Context),
         backoff: &mut Backoff,
     ) -> Result<SendOutcome<R::Response>> {
-        // A store that is cut off takes seconds to fail again, while another replica names the leader at once.
+        // A store that is cut off takes seconds to fail again, while another replica names the leader at
+        // once.
         if let Some(store) = region.leader_store().filter(|store| self.avoided.contains(*store))
             && !backoff.was_redirected()
         {
@@ -356,7 +361,8 @@ impl ClusterHandle {
         self.transport.store(store, request.into_request())
     }
 
-    /// Awaits `call` to `store`. If it is slow and the store has been replaced, it fails as if its response were lost.
+    /// Awaits `call` to `store`. If it is slow and the store has been replaced, it fails as if its response
+    /// were lost.
     pub(crate) async fn unless_replaced<T>(
         &self,
         region: &Region,
@@ -381,7 +387,8 @@ impl ClusterHandle {
         }
     }
 
-    /// Waits for `delay`, and then until PD reports that `store` has been replaced. Caches the region's new leader.
+    /// Waits for `delay`, and then until PD reports that `store` has been replaced. Caches the region's new
+    /// leader.
     fn until_replaced<'a>(
         &'a self,
         region: &'a Region,

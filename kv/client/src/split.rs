@@ -16,8 +16,8 @@ use crate::sender::SendOutcome;
 
 /// Maximum number of keys in one split request.
 const SPLIT_KEYS_MAX: usize = 128;
-/// Number of regions that are scattered at a time. PD leaves a peer where it is if the better stores are at their
-/// `store-limit`.
+/// Number of regions that are scattered at a time. PD leaves a peer where it is if the better stores are at
+/// their `store-limit`.
 const SCATTER_REGIONS_MAX: usize = 4;
 /// Maximum time to wait for one group of regions to be scattered.
 const SCATTER_TIMEOUT: Duration = Duration::from_secs(5);
@@ -58,8 +58,8 @@ impl Client {
         })
     }
 
-    /// Spreads the regions that start at `starts` evenly over the stores, and returns how many are in place. It waits for
-    /// as long as that makes progress, which it does not while a store is down, for example.
+    /// Spreads the regions that start at `starts` evenly over the stores, and returns how many are in place.
+    /// It waits for as long as that makes progress, which it does not while a store is down, for example.
     ///
     /// # Errors
     ///

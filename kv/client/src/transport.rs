@@ -199,14 +199,14 @@ pub trait Transport: Send + Sync + 'static {
         None
     }
 
-    /// Waits until the replica on the [local store](Transport::local_store) has applied a read index. Returns false if
-    /// it cannot do that soon. Cancel-safe.
+    /// Waits until the replica on the [local store](Transport::local_store) has applied a read index. Returns
+    /// false if it cannot do that soon. Cancel-safe.
     async fn catch_up(&self, _read_index: kvrpcpb::RegionReadIndex) -> bool {
         false
     }
 
-    /// Returns the value that a replica in this process has for `key`, which may be stale, unless the store of its `leader`
-    /// runs in this process too.
+    /// Returns the value that a replica in this process has for `key`, which may be stale, unless the store
+    /// of its `leader` runs in this process too.
     fn peek(&self, _leader: StoreId, _key: &Bytes) -> Option<Bytes> {
         None
     }
@@ -268,26 +268,28 @@ pub trait Transport: Send + Sync + 'static {
     /// Drops the connections to a store, whose address may have changed.
     fn invalidate_store(&self, _store: StoreId) {}
 
-    /// Returns the time without a response after which a client asks PD whether the store has been replaced. Returns
-    /// `None` if the transport soon gives up by itself, or if no other store could take over.
+    /// Returns the time without a response after which a client asks PD whether the store has been replaced.
+    /// Returns `None` if the transport soon gives up by itself, or if no other store could take over.
     fn slow_request_limit(&self) -> Option<Duration> {
         None
     }
 
-    /// Returns for how long the store in this process has been waiting for its disk, if other nodes could take over.
+    /// Returns for how long the store in this process has been waiting for its disk, if other nodes could
+    /// take over.
     fn local_stall(&self) -> Duration {
         Duration::ZERO
     }
 
-    /// Makes this transport and its dedicated ones report [`Transport::is_waiting_for_disks`]. Tools do not call it, so
-    /// they still give up.
+    /// Makes this transport and the dedicated transports derived from it report
+    /// [`Transport::is_waiting_for_disks`]. Tools do not call it, so they still give up.
     fn wait_out_stalls(&self) {}
 
-    /// Sets whether the PD requests of this transport and its dedicated ones wait until PD has a leader, instead of failing.
+    /// Sets whether the PD requests of this transport and the dedicated transports derived from it wait until
+    /// PD has a leader, instead of failing.
     fn set_waits_for_pd_leader(&self, _waits: bool) {}
 
-    /// Returns whether the cluster seems to be unavailable because of stalled disks. Its clients' time limits do not run
-    /// meanwhile.
+    /// Returns whether the cluster seems to be unavailable because of stalled disks. Its clients' time limits
+    /// do not run meanwhile.
     fn is_waiting_for_disks(&self) -> bool {
         false
     }

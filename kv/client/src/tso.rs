@@ -1,9 +1,10 @@
 //! TSO request batching: concurrent callers share RPCs, several of which may be in flight.
 //!
-//! A caller never joins an RPC that was sent before it asked, so its timestamp exceeds all that were issued by then.
+//! A caller never joins an RPC that was sent before it asked, so its timestamp exceeds all timestamps that
+//! were issued before it asked.
 //!
-//! Once someone has asked for a *pooled* timestamp, each RPC also refills the pool. Those are unique and recent, but
-//! not ordered after anything.
+//! Once someone has asked for a *pooled* timestamp, each RPC also refills the pool. Pooled timestamps are
+//! unique and recent, but not ordered after anything.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -21,8 +22,8 @@ use crate::transport::Transport;
 
 /// Maximum number of callers per RPC.
 const BATCH_MAX: usize = 10_000;
-/// A batch is sent once the callers in flight are at most this many times its size. Under steady load, that spreads
-/// about as many RPCs evenly over a round trip.
+/// A batch is sent once the callers in flight are at most this many times its size. Under steady load, that
+/// spreads about as many RPCs evenly over a round trip.
 const BATCHES_PER_ROUND_TRIP: usize = 4;
 /// Number of timestamps with which an RPC refills the pool.
 const POOL_LEN: u32 = 32;
@@ -125,7 +126,8 @@ impl TsoBatcher {
         response.unwrap_or_else(|_| Err(Error::Pd("the client is shutting down".to_owned())))
     }
 
-    /// Returns a new timestamp if that needs no waiting, or else a pooled one, with the time of its request.
+    /// Returns a new timestamp if that needs no waiting, or else a pooled timestamp, with the time of its
+    /// request.
     pub(crate) fn try_get_recent(&self) -> Option<(Timestamp, Instant)> {
         if let Some(ts) = self.transport.try_tso(1) {
             return Some((ts, Instant::now()));
@@ -136,7 +138,8 @@ impl TsoBatcher {
         Some((Timestamp(ts), pool.requested))
     }
 
-    /// Serves a claimed batch, and further ones for as long as one is due when a response arrives.
+    /// Serves a claimed batch, and then further batches for as long as a batch is due when a response
+    /// arrives.
     async fn run(self) {
         loop {
             let (batch, pool_len) = {

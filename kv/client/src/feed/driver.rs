@@ -1,7 +1,8 @@
-//! The task behind a change feed: it keeps every part of the ranges subscribed, and merges what the stores send.
+//! The task behind a change feed: it keeps every part of the ranges subscribed, and merges what the stores
+//! send.
 //!
-//! Each part, a span, has its own resolved timestamp, from which it is subscribed again after an error. The changes
-//! that it had received beyond that timestamp then arrive twice, and the sorter drops the duplicates.
+//! Each part, a span, has its own resolved timestamp, from which it is subscribed again after an error. The
+//! changes that it had received beyond that timestamp then arrive twice, and the sorter drops the duplicates.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::sync::Arc;
@@ -30,7 +31,7 @@ use crate::transport::Transport;
 
 /// Time without a response, or a heartbeat, after which a store counts as unreachable.
 const SILENCE_TIMEOUT: Duration = Duration::from_secs(2);
-/// Time for which located spans are collected, so that those of a store share one call.
+/// Time for which located spans are collected, so that the spans of a store share one call.
 const CALL_DELAY: Duration = Duration::from_millis(10);
 /// Interval of the resolved timestamps of a feed without keys.
 const EMPTY_FEED_INTERVAL: Duration = Duration::from_millis(100);
@@ -72,7 +73,8 @@ pub(super) struct Driver {
     events: mpsc::Sender<Result<FeedEvent>>,
     next_id: u64,
     spans: HashMap<u64, Span>,
-    /// The spans, ordered by their resolved timestamps. The quiet spans of a call have one entry, with the call's id.
+    /// The spans, ordered by their resolved timestamps. The quiet spans of a call have one entry, with the
+    /// call's id.
     frontier: BTreeSet<(Timestamp, u64)>,
     /// The last timestamp that was reported as resolved.
     resolved: Timestamp,
@@ -360,7 +362,8 @@ impl Driver {
         Ok(())
     }
 
-    /// Starts to push or resolve a lock that holds back a region. If that fails, the store reports the lock again.
+    /// Starts to push or resolve a lock that holds back a region. If that fails, the store reports the lock
+    /// again.
     fn push_lock(&mut self, id: u64, lock: LockInfo) {
         let client = self.client.clone();
         let start_ts = lock.lock_version;

@@ -17,7 +17,8 @@ pub struct FeedOptions {
     pub only_start_ts: Option<Timestamp>,
     /// The last commit timestamp whose changes are wanted. The resolved timestamps continue beyond it.
     pub until: Option<Timestamp>,
-    /// Whether the keys of SQL tables have empty values and old values. A write that keeps the value is then left out.
+    /// Whether the keys of SQL tables have empty values and old values. A write that keeps the value is then
+    /// left out.
     pub omit_row_values: bool,
     /// Memory for changes that have been received but not yet returned. The rest go to spill files, and
     /// earlier if the process is short of memory.
@@ -56,12 +57,13 @@ pub struct KeyChange {
 /// An event of a [`ChangeFeed`](crate::ChangeFeed).
 #[derive(Clone, Debug)]
 pub enum FeedEvent {
-    /// The next changes in `(commit_ts, start_ts, key)` order; never empty. A transaction may span batches, but never
-    /// a `Resolved` event.
+    /// The next changes in `(commit_ts, start_ts, key)` order; never empty. A transaction may span batches,
+    /// but never a `Resolved` event.
     Changes(Vec<KeyChange>),
-    /// SST files may have been ingested in a range. Their versions with a timestamp that was already resolved are
-    /// not delivered as changes. The event precedes every `Resolved` timestamp that was allocated after the ingestion.
-    /// An ingestion is not reported if its region's subscription is not established yet, or breaks at the same time.
+    /// SST files may have been ingested in a range. Their versions with a timestamp that was already resolved
+    /// are not delivered as changes. The event precedes every `Resolved` timestamp that was allocated after
+    /// the ingestion. An ingestion is not reported if its region's subscription is not established yet, or
+    /// breaks at the same time.
     Ingested {
         /// A range that includes the ingested keys.
         range: KeyRange,

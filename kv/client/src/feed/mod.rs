@@ -1,4 +1,5 @@
-//! Change feeds: the committed changes of key ranges as one ordered stream. Counterpart of TiCDC's puller and sorter.
+//! Change feeds: the committed changes of key ranges as one ordered stream. Counterpart of TiCDC's puller and
+//! sorter.
 
 mod driver;
 mod event;
@@ -15,7 +16,8 @@ pub use self::event::{FeedEvent, FeedOptions, KeyChange};
 use crate::client::Client;
 use crate::error::{Error, Result};
 
-/// The committed changes of key ranges, each exactly once and in commit order. Dropping it ends the subscriptions.
+/// The committed changes of key ranges, each exactly once and in commit order. Dropping it ends the
+/// subscriptions.
 pub struct ChangeFeed {
     events: mpsc::Receiver<Result<FeedEvent>>,
     driver: JoinHandle<()>,
@@ -23,8 +25,8 @@ pub struct ChangeFeed {
 }
 
 impl Client {
-    /// Subscribes to the transactional changes in `ranges` that commit after `since`. The caller must keep the GC safe
-    /// point at or below the last resolved timestamp that it has received, or at first `since`.
+    /// Subscribes to the transactional changes in `ranges` that commit after `since`. The caller must keep
+    /// the GC safe point at or below the last resolved timestamp that it has received, or at first `since`.
     ///
     /// # Panics
     ///
@@ -46,9 +48,10 @@ impl ChangeFeed {
     ///
     /// # Errors
     ///
-    /// Fails if the cluster does not support change feeds, garbage collection has overtaken the feed, a temporary file
-    /// cannot be used, or PD or a region stays unavailable beyond the backoff budget. Later calls fail too; a new feed
-    /// can continue from the last resolved timestamp. After [`Error::LateCommit`], it must not.
+    /// Fails if the cluster does not support change feeds, garbage collection has overtaken the feed, a
+    /// temporary file cannot be used, or PD or a region stays unavailable beyond the backoff budget. Later
+    /// calls fail too; a new feed can continue from the last resolved timestamp. After [`Error::LateCommit`],
+    /// it must not.
     pub async fn next(&mut self) -> Result<FeedEvent> {
         let error = match self.events.recv().await {
             Some(Ok(event)) => return Ok(event),

@@ -7,8 +7,9 @@
 //! | is alive and uses 2PC | The primary's `min_commit_ts` is pushed and copied to the lock. |
 //! | uses async commit | It cannot be pushed, so the lock resolver recovers it once it has stalled. |
 //!
-//! A store applies the largest `min_commit_ts` among a transaction's locks to all of them, so one lock per region is
-//! enough. Prepared XA transactions hold only pessimistic locks, which do not affect resolved timestamps.
+//! A store applies the largest `min_commit_ts` among a transaction's locks to all of them, so one lock per
+//! region is enough. Prepared XA transactions hold only pessimistic locks, which do not affect resolved
+//! timestamps.
 
 use std::collections::BTreeMap;
 
@@ -26,8 +27,8 @@ use crate::error::Result;
 use crate::txn::heartbeat::{ENDLESS_TTL_MS, LOCK_TTL_MS};
 use crate::txn::resolver::ResolveScope;
 
-/// Minimum time between two pushes of a primary lock, however many regions and feeds ask for them. It leaves the
-/// transaction time to commit.
+/// Minimum time between two pushes of a primary lock, however many regions and feeds ask for them. It leaves
+/// the transaction time to commit.
 const PUSH_INTERVAL_MS: u64 = 400;
 /// Maximum number of a region's locks that are examined besides the reported one.
 const SCAN_LIMIT: u32 = 256;
@@ -63,10 +64,10 @@ fn may_push(lock: &LockInfo, primary: &LockInfo, now: Timestamp) -> bool {
 }
 
 impl Client {
-    /// Lets the resolved timestamp of a region advance past `lock`, if possible. It also handles the other old
-    /// transactions in the region, because a failed server leaves many. It does not wait for a live transaction, so
-    /// the caller repeats it while the region is stalled. Resolving a large transaction takes one of `large_resolutions`,
-    /// and is left out if there is none.
+    /// Lets the resolved timestamp of a region advance past `lock`, if possible. It also handles the other
+    /// old transactions in the region, because a failed server leaves many. It does not wait for a live
+    /// transaction, so the caller repeats it while the region is stalled. Resolving a large transaction takes
+    /// one of `large_resolutions`, and is left out if there is none.
     ///
     /// # Errors
     ///
@@ -116,7 +117,8 @@ impl Client {
         } else {
             None
         };
-        // Only a reader recovers a stalled async commit, but a reader would also push a commit that has asked for a pause.
+        // Only a reader recovers a stalled async commit, but a reader would also push a commit that has asked
+        // for a pause.
         let is_async =
             lock.use_async_commit || status.lock_info.is_some_and(|primary| primary.use_async_commit);
         let reader_ts = if is_async { now } else { Timestamp::ZERO };

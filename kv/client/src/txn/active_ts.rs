@@ -41,7 +41,8 @@ impl ActiveTimestamps {
 
     /// Returns the oldest registered timestamp.
     pub fn oldest(&self) -> Option<Timestamp> {
-        // All shards are locked at once, or a reader that replaces one timestamp by another could be missed entirely.
+        // All shards are locked at once, or a reader that replaces one timestamp by another could be missed
+        // entirely.
         let shards: Vec<_> = self.0.iter().map(|shard| shard.0.lock()).collect();
         shards.iter().filter_map(|counts| counts.keys().next().copied()).min()
     }

@@ -109,7 +109,8 @@ impl TxnContext {
         }
     }
 
-    /// Returns the read indexes for a view at `ts`. All views of the transaction's snapshot get the same read indexes.
+    /// Returns the read indexes for a view at `ts`. All views of the transaction's snapshot get the same read
+    /// indexes.
     pub(super) fn read_indexes_at(&self, ts: Timestamp) -> Option<Arc<ReadIndexes>> {
         let create = || ReadIndexes::for_snapshot(&self.core, ts, self.options.read_from);
         if self.try_read_ts() == Some(ts) { self.read_indexes.get_or_init(create).clone() } else { create() }
@@ -146,14 +147,17 @@ impl TxnContext {
         self.options().pipelined && self.uses_range_locks()
     }
 
-    /// Returns the newest timestamp that the transaction has from PD, if its commit need only follow that one.
+    /// Returns the newest timestamp that the transaction has from PD, if that timestamp is a sufficient lower
+    /// bound for the commit timestamp. The commit then saves a request to PD.
     ///
-    /// That is so for an autocommit statement that has neither waited nor seen a newer commit. Whoever has held a
-    /// conflicting lock since has left a record or raised the store's `max_ts`, which TiKV does not guarantee.
+    /// The bound is sufficient for an autocommit statement that has neither waited for a lock nor seen a
+    /// newer commit. Any transaction that has held a conflicting lock since that timestamp has left a record
+    /// or raised the store's `max_ts`, which TiKV does not guarantee.
     pub(super) fn sufficient_commit_bound(&self, state: &TxnState) -> Option<Timestamp> {
         let newest_ts = state.for_update_ts.max(self.try_start_ts()?);
         let is_sufficient = self.options().autocommit && self.uses_range_locks() && !state.locks.has_waited && !state.locks.has_blind_locks && !self.is_deferring(state)
-            // A commit timestamp that it has seen may not have been issued by PD, so it cannot be a bound itself.
+            // A store, and not PD, may have chosen a commit timestamp that the transaction has seen, so such
+            // a timestamp cannot serve as the bound.
             && state.locks.newest_commit_ts <= newest_ts;
         is_sufficient.then_some(newest_ts)
     }
@@ -186,8 +190,8 @@ impl TxnContext {
         f(&self.state.lock().buffer)
     }
 
-    /// Returns the error of a transaction that relies on a lock which it cannot get without waiting. The caller should
-    /// run it again with all locks.
+    /// Returns the error of a transaction that relies on a lock which it cannot get without waiting. The
+    /// caller should run the transaction again with all locks.
     pub(super) fn lacks_lock(&self, key: Bytes) -> Error {
         would_wait(key, self.try_start_ts().unwrap_or_default(), Timestamp::ZERO)
     }
@@ -198,7 +202,7 @@ impl TxnContext {
         self.options().defers_write_locks && self.with_state(|state| self.is_deferring(state))
     }
 
-    /// Like [`Locker::defers_write_locks`](crate::Locker::defers_write_locks), for a caller that has the state.
+    /// Like [`TxnContext::defers_write_locks`], for a caller that has locked the state.
     pub(super) fn is_deferring(&self, state: &TxnState) -> bool {
         state.owed.deferral == Deferral::Active && self.uses_range_locks()
     }

@@ -4,8 +4,9 @@
 //! If there are fewer regions than the concurrency limit, a region's first page supplies split keys for the
 //! rest of its range, and the parts are requested in parallel. Their pages are still delivered in key order.
 //!
-//! Pages are read ahead of a consumer that may be slow. They are charged to the memory budget from their request on, and
-//! their size follows what the budget has to spare. At the smallest size, one region is read at a time.
+//! Pages are read ahead of a consumer that may be slow. They are charged to the memory budget from their
+//! request on, and their size follows what the budget has to spare. At the smallest size, one region is read
+//! at a time.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -298,7 +299,8 @@ impl CoprTask {
         Ok(Vec::new())
     }
 
-    /// Sends one RPC. Returns `None` if it must be retried because of a region error or a lock, or was deferred.
+    /// Sends one RPC. Returns `None` if it must be retried because of a region error or a lock, or was
+    /// deferred.
     async fn send_request(
         &self,
         region: &Arc<Region>,
@@ -417,7 +419,8 @@ fn push_unread(ranges: &mut VecDeque<KeyRange>, unread: VecDeque<KeyRange>) {
     }
 }
 
-/// Returns the parts of `ranges` that come after `key` in scan order. An empty key is the end of the key space.
+/// Returns the parts of `ranges` that come after `key` in scan order. An empty key is the end of the key
+/// space.
 fn ranges_after(ranges: VecDeque<KeyRange>, key: &Bytes, desc: bool) -> VecDeque<KeyRange> {
     if key.is_empty() {
         return VecDeque::new();

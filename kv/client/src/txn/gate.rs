@@ -17,8 +17,8 @@ pub trait CommitGate: Send + Sync {
     /// locks are kept alive meanwhile.
     async fn allows_commit(&self, ts: Timestamp) -> bool;
 
-    /// Returns whether the commit should give up. It then fails with `Cancelled` instead of waiting for a lock, or
-    /// of sending another prewrite request of a two-phase commit. A large transaction also gives up instead of
-    /// committing its primary key.
+    /// Returns whether the commit should give up. It then fails with `Cancelled` instead of waiting for a
+    /// lock, or of sending another prewrite request of a two-phase commit. A large transaction also gives up
+    /// instead of committing its primary key.
     fn is_cancelled(&self) -> bool;
 }

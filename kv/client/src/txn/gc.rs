@@ -23,8 +23,8 @@ const LOCKS_MAX: u32 = 1024;
 /// Time that a store has to report its regions without locks.
 const STORE_SCAN_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Returns the start and end keys, in PD form, of regions that have no lock from `safe_point` or earlier. Those of
-/// stores that do not respond are missing.
+/// Returns the start and end keys, in PD form, of regions that have no lock from `safe_point` or earlier. The
+/// regions of stores that do not respond are left out.
 async fn unlocked_regions(core: &TxnCore, safe_point: Timestamp) -> Result<BTreeMap<Bytes, Bytes>> {
     let mut regions = BTreeMap::new();
     if core.is_on_tikv() {

@@ -86,7 +86,7 @@ impl LockOwner {
         Timestamp::compose(self.start_ts.physical_ms() + self.started.elapsed().as_millis() as u64, 0)
     }
 
-    /// Releases locks. Those that are not held are ignored.
+    /// Releases locks. A lock that is not held is ignored.
     ///
     /// # Errors
     ///
@@ -95,7 +95,7 @@ impl LockOwner {
         self.release_at(locks, Timestamp::ZERO).await
     }
 
-    /// Releases locks, and makes later writes under them commit after `commit_ts`.
+    /// Releases locks, and makes later writes to the keys that they covered commit after `commit_ts`.
     ///
     /// # Errors
     ///

@@ -1,12 +1,12 @@
 //! The transaction's write buffer, ordered by key, with savepoints.
 //!
-//! Every write pushes the replaced entry onto an undo log, and a savepoint is a length of that log. Each entry
-//! refers to its undo record, so the buffer can be read as of any savepoint. A statement that writes while reading
-//! thus does not see its own writes (the Halloween problem).
+//! Every write pushes the replaced entry onto an undo log, and a savepoint is a length of that log. Each
+//! entry refers to its undo record, so the buffer can be read as of any savepoint. A statement that writes
+//! while reading thus does not see its own writes (the Halloween problem).
 //!
-//! The entries and the undo log are the memtable of a [spilling map](crate::spill). A flush keeps every version, with its
-//! position in the undo log as its sequence number, so savepoints stay valid. A read of the runs that fails finds nothing,
-//! and makes [`MemBuffer::check`] fail.
+//! The entries and the undo log are the memtable of a [spilling map](crate::spill). A flush keeps every
+//! version, with its position in the undo log as its sequence number, so savepoints stay valid. A read of the
+//! runs that fails finds nothing, and makes [`MemBuffer::check`] fail.
 
 use std::borrow::Cow;
 use std::collections::btree_map::Entry;
@@ -30,7 +30,8 @@ pub(crate) struct BufferEntry {
     pub must_not_exist: bool,
     /// Whether all writes of the key were [dependent](super::Transaction::write_dependent).
     pub is_dependent: bool,
-    /// The position in the undo log of the entry that this one replaced. Zero if the entry was read from a run.
+    /// The position in the undo log of the entry that this entry replaced. Zero if the entry was read from a
+    /// run.
     undo_position: usize,
 }
 
@@ -68,7 +69,8 @@ const WRITES_PER_STEP_MAX: usize = 32_768;
 /// Number of spilled keys that [`MemBuffer::has_writes_in`] examines in its last or largest step.
 const PROBED_KEYS_MAX: usize = 4096;
 
-/// The entries of the [snapshot overlay](super::overlay), which take precedence over both the snapshot and the buffered writes.
+/// The entries of the [snapshot overlay](super::overlay), which take precedence over both the snapshot and
+/// the buffered writes.
 #[derive(Debug, Default)]
 pub(crate) struct SnapshotOverlay {
     /// `None` hides a key. It spills together with the write buffer.
@@ -135,8 +137,9 @@ pub(crate) struct MemBuffer {
     log: RunSet,
     /// An upper bound of what `size_bytes` would be for them.
     flushed_bytes: usize,
-    /// The bounds of those that [must not exist](BufferEntry::must_not_exist), and of those that are not
-    /// [dependent](BufferEntry::is_dependent). Elsewhere a write inherits nothing from the runs, and need not read them.
+    /// The bounds of the flushed keys that [must not exist](BufferEntry::must_not_exist), and of the flushed
+    /// keys that are not [dependent](BufferEntry::is_dependent). Outside these bounds, a write inherits
+    /// nothing from the runs, and need not read them.
     flushed_inserts: KeyBounds,
     flushed_independent: KeyBounds,
     /// The range whose flushed writes have been [taken](MemBuffer::take).
@@ -186,7 +189,7 @@ impl TakenWrites {
 }
 
 impl MemBuffer {
-    /// Returns whether there are no writes, other than those that were taken.
+    /// Returns whether there are no writes, other than the writes that [`MemBuffer::take`] has removed.
     pub fn is_empty(&self) -> bool {
         let Some(KeyRange { start, end }) = &self.taken else {
             return self.entries.is_empty() && self.base == 0;
@@ -213,7 +216,8 @@ impl MemBuffer {
         self.size_bytes + self.undo_bytes + overhead
     }
 
-    /// Returns the runs of the versions, whose payloads are [`BufferEntry`] records, and those of the log.
+    /// Returns the runs of the versions, whose payloads are [`BufferEntry`] records, and the runs of the undo
+    /// log.
     pub fn runs(&self) -> [&RunSet; 2] {
         [&self.versions, &self.log]
     }
@@ -292,8 +296,8 @@ impl MemBuffer {
             && self.newest(key).is_some_and(|entry| entry.must_not_exist)
     }
 
-    /// Examines the first `limit` entries of a range in scan order, or fewer large ones. Returns their writes as of a
-    /// savepoint, and the last examined key if there may be more.
+    /// Examines the first `limit` entries of a range in scan order, or fewer if the entries are large.
+    /// Returns their writes as of a savepoint, and the last examined key if there may be more.
     pub fn page(
         &self,
         range: &KeyRange,
@@ -348,8 +352,8 @@ impl MemBuffer {
         self.base + self.undo.len()
     }
 
-    /// Examines a bounded number of writes from the savepoint `start` on, in the order written. Returns those of their
-    /// keys that pass `filter`, and the savepoint after them.
+    /// Examines a bounded number of writes from the savepoint `start` on, in the order written. Returns the
+    /// written keys that pass `filter`, and the savepoint after the examined writes.
     ///
     /// # Errors
     ///
@@ -403,8 +407,8 @@ impl MemBuffer {
         }
     }
 
-    /// Returns whether a range had buffered writes at a savepoint. It may also return `true` if the range has many later
-    /// writes in runs, and does so after a failed read.
+    /// Returns whether a range had buffered writes at a savepoint. It may also return `true` if the range has
+    /// many later writes in runs, and always returns `true` after a failed read.
     pub fn has_writes_in(&self, range: &KeyRange, savepoint: usize) -> bool {
         let is_visible = |(_, entry): (&Bytes, &BufferEntry)| self.version_at(entry, savepoint).is_some();
         if savepoint > self.base && entries_in(&self.entries, range).any(is_visible) {
@@ -424,8 +428,9 @@ impl MemBuffer {
         self.check().is_err()
     }
 
-    /// Removes the writes in a range from those to commit, and returns them. If there are any, all savepoints become
-    /// invalid, and nothing more may be written. A buffer that has spilled must have been flushed.
+    /// Removes the writes in a range from the writes to commit, and returns them. If there are any, all
+    /// savepoints become invalid, and nothing more may be written. A buffer that has spilled must have been
+    /// flushed.
     pub fn take(&mut self, range: &KeyRange) -> TakenWrites {
         let mut taken = TakenWrites::default();
         if self.is_spilled() {
@@ -509,8 +514,9 @@ impl MemBuffer {
         self.entries.iter()
     }
 
-    /// Writes a key. `must_not_exist` applies only to its first write, because later ones see the transaction's own. A
-    /// caller that sets it has checked that no earlier write lacks it.
+    /// Writes a key. `must_not_exist` applies only to its first write, because later writes see the
+    /// transaction's own value. A caller that sets the flag has checked that no earlier write of the key
+    /// lacks the flag.
     fn write(&mut self, key: Bytes, value: Option<Bytes>, must_not_exist: bool, is_dependent: bool) {
         let entry = BufferEntry { value, must_not_exist, is_dependent, undo_position: self.savepoint() };
         self.size_bytes += size_of(&key, &entry);

@@ -25,7 +25,7 @@ pub(super) struct TxnMutation {
     pub expected_for_update_ts: Timestamp,
     /// The grant that the key's pessimistic lock must have, if it is set.
     pub grant: GrantId,
-    /// Whether another mutation detects this one's write conflicts.
+    /// Whether the key is dependent, so that another mutation detects its write conflicts.
     pub is_dependent: bool,
     /// Whether a prewrite request has included the mutation.
     pub is_sent: AtomicBool,
@@ -64,7 +64,8 @@ fn mutation(
         None => Op::Lock,
     };
     let action = match lock {
-        // A locked key is not checked for existence, so one that may exist must ask for that.
+        // The store does not check a locked key for existence, so an insert whose key may exist asks for the
+        // constraint check instead.
         Some(lock) if pessimistic && !(must_not_exist && (lock.exists || lock.blind)) => {
             PessimisticAction::DoPessimisticCheck
         }
@@ -85,8 +86,8 @@ fn mutation(
     }
 }
 
-/// Returns the mutations for all writes and for the keys that were locked but not written. The transaction must not be
-/// large.
+/// Returns the mutations for all writes and for the keys that were locked but not written. The transaction
+/// must not be large.
 pub(super) fn build_mutations(state: &TxnState, pessimistic: bool) -> Vec<TxnMutation> {
     assert!(!state.is_large(), "spilled mutations are read in chunks");
     let mut items = Vec::with_capacity(state.buffer.iter().size_hint().0.max(state.locks.key_count()));
@@ -99,7 +100,8 @@ pub(super) fn build_mutations(state: &TxnState, pessimistic: bool) -> Vec<TxnMut
     items
 }
 
-/// The writes and key locks of a large transaction, as of its last flush. It does not keep the transaction alive.
+/// The writes and key locks of a large transaction, as of its last flush. It does not keep the transaction
+/// alive.
 pub(super) struct LargeWrites {
     writes: RunSet,
     locks: SpillMap<HeldLock>,
@@ -110,7 +112,8 @@ pub(super) struct LargeWrites {
 }
 
 impl LargeWrites {
-    /// Takes a snapshot of `state`, which [`take_private_writes`](super::spilling::take_private_writes) has flushed.
+    /// Takes a snapshot of `state`, which [`take_private_writes`](super::spilling::take_private_writes) has
+    /// flushed.
     pub fn new(txn: &TxnContext, state: &TxnState) -> Self {
         let [writes, _] = state.buffer.runs();
         LargeWrites {
@@ -138,8 +141,8 @@ impl LargeWrites {
         Ok(mutation(key, entry.as_ref(), lock.as_deref(), self.pessimistic))
     }
 
-    /// Returns a bounded number of mutations in key order, from the key `start` on, and the start of the next chunk. Only
-    /// `None` marks the end. The first chunk starts at the empty key.
+    /// Returns a bounded number of mutations in key order, from the key `start` on, and the start of the next
+    /// chunk. Only `None` marks the end. The first chunk starts at the empty key.
     ///
     /// # Errors
     ///

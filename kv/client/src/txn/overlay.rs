@@ -1,8 +1,11 @@
 //! The snapshot overlay: corrections that a transaction's snapshot reads see, but that are never committed.
 //!
 //! A transaction writes on top of the newest data, while its plain reads see an older snapshot merged with
-//! those writes. Keys that are derived from other keys, such as index entries, can disagree with that mixture.
-//! The layer that derives them puts the right values here.
+//! those writes. Keys that are derived from other keys, such as index entries, can disagree with the merged
+//! rows. For example, the snapshot has the index entry `(10, row 1)`, another transaction changes the indexed
+//! column to 20, and this transaction then updates another column of row 1. It now sees the row with 20, so
+//! the overlay must hide `(10, row 1)` and add `(20, row 1)`. The layer that derives the keys computes these
+//! corrections.
 
 use bytes::Bytes;
 use rutile_proto::key::KeyRange;
@@ -10,7 +13,8 @@ use rutile_proto::key::KeyRange;
 use crate::error::Result;
 use crate::txn::context::TxnContext;
 
-/// The corrections to a transaction's snapshot reads. Created by [`Transaction::overlay`](crate::Transaction::overlay).
+/// The corrections to a transaction's snapshot reads. Created by
+/// [`Transaction::overlay`](crate::Transaction::overlay).
 #[derive(Clone, Copy)]
 pub struct Overlay<'a> {
     pub(super) txn: &'a TxnContext,
@@ -24,9 +28,9 @@ impl Overlay<'_> {
         self.txn.try_read_ts().is_some_and(|read_ts| read_ts < self.txn.newest_commit_ts())
     }
 
-    /// Examines a bounded number of the writes that the overlay does not account for in `range`. Returns their keys in
-    /// `range`, sorted and without duplicates, and the position for [`Overlay::advance`]. Returns `None` if
-    /// there are no such writes.
+    /// Examines a bounded number of the writes that the overlay does not account for in `range`. Returns
+    /// their keys in `range`, sorted and without duplicates, and the position for [`Overlay::advance`].
+    /// Returns `None` if there are no such writes.
     ///
     /// # Errors
     ///
@@ -58,7 +62,8 @@ impl Overlay<'_> {
         self.txn.with_buffer(|buffer| buffer.overlay.get(key))
     }
 
-    /// Sets what reads at [`Transaction::read_ts`](crate::Transaction::read_ts) see for some keys. A value of `None` hides the key.
+    /// Sets what reads at [`Transaction::read_ts`](crate::Transaction::read_ts) see for some keys. A value of
+    /// `None` hides the key.
     pub fn update(&self, entries: Vec<(Bytes, Option<Bytes>)>) {
         self.txn.with_state(|state| {
             let buffer = &mut state.buffer;

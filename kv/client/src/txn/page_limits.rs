@@ -1,7 +1,8 @@
 //! Limits on the number of values per request to TiKV, which ignores `max_bytes`.
 //!
-//! The limit for a table or index starts low, grows while its responses are small, and falls as soon as one is large.
-//! A reader also drops the part of a response that exceeds [`RESPONSE_BYTES_MAX`], and reads it again later.
+//! The limit for a table or index starts low, grows while its responses are small, and falls as soon as one
+//! is large. A reader also drops the part of a response that exceeds [`RESPONSE_BYTES_MAX`], and reads it
+//! again later.
 
 use std::collections::HashMap;
 
@@ -9,7 +10,8 @@ use parking_lot::Mutex;
 
 use crate::txn::RESPONSE_BYTES_MAX;
 
-/// Length of the prefix that keys with similar values are assumed to share: `t`, a table ID, and `_r` or `_i`.
+/// Length of the prefix that keys with similar values are assumed to share: `t`, a table ID, and `_r` or
+/// `_i`.
 const PREFIX_BYTES: usize = 11;
 /// The limit before any response is known.
 const FIRST_LIMIT: usize = 4;

@@ -1,12 +1,12 @@
 //! Prepared transactions: the first phase of an external two-phase commit, such as XA.
 //!
 //! A prepared transaction is not prewritten, because readers would have to resolve its locks and resolved
-//! timestamps could not advance. It consists of replicated pessimistic locks, and of a write set that the caller
-//! stores. Any client that has the write set can finish it.
+//! timestamps could not advance. It consists of replicated pessimistic locks, and of a write set that the
+//! caller stores. Any client that has the write set can finish it.
 //!
-//! All locks refer to a primary key of their own, and only that lock has an endless TTL. It gets it from a
-//! heartbeat, which fails if the lock is gone. So once the primary lock is released, no delayed request can leave
-//! a lock behind that never expires.
+//! All locks refer to a primary key of their own, and only that lock has an endless TTL. The lock gets that
+//! TTL from a heartbeat, which fails if the lock is gone. So once the primary lock is released, no delayed
+//! request can leave a lock behind that never expires.
 //!
 //! The write set consists of *parts* of bounded size. Each pass over it reads one part at a time.
 //!
@@ -44,7 +44,8 @@ use crate::txn::resolver::resolve_request;
 use crate::txn::state::{TxnPhase, TxnState};
 use crate::txn::{PrivateKeys, Snapshot, TxnCore, TxnMode};
 
-/// Number of stored parts up to which they are read in one request and kept: one of mutations, and one of range locks.
+/// Number of stored parts up to which they are read in one request and kept: one of mutations, and one of
+/// range locks.
 const CACHED_PARTS_MAX: usize = 2;
 
 /// The serialized write set: the writes, the keys that are only locked, and the range locks.
@@ -79,7 +80,7 @@ impl Parts {
     }
 }
 
-/// Adds the contents of a part to `all`, where its mutations replace the earlier ones.
+/// Adds the contents of a part to `all`, where the part's mutations replace the earlier mutations.
 fn merge_part(all: &mut PrewriteRequest, part: Bytes) -> Result<()> {
     all.mutations.clear();
     all.merge(part).map_err(|error| Error::Protocol(format!("a prepared transaction is corrupt: {error}")))
@@ -95,7 +96,8 @@ pub struct PreparedTransaction {
     primary_grant: GrantId,
     /// Keeps the primary lock alive until it is made permanent.
     heartbeat: Option<AbortHandle>,
-    /// Holds back GC for the transaction's start timestamp. Later, its locks do.
+    /// Holds back GC for the transaction's start timestamp. After this value is dropped, the transaction's
+    /// locks hold GC back.
     _gc_guard: Option<ActiveTsGuard>,
 }
 
@@ -132,7 +134,8 @@ fn check(error: Option<KeyError>) -> Result<()> {
 }
 
 impl PreparedTransaction {
-    /// Ends `txn`, and replicates its key locks under a new primary key. Its owed locks must have been settled, and its private writes taken.
+    /// Ends `txn`, and replicates its key locks under a new primary key. Its owed locks must have been
+    /// settled, and its private writes taken.
     pub(super) async fn prepare(txn: &TxnContext, primary_prefix: &[u8]) -> Result<PreparedTransaction> {
         let owner = txn.lock_owner().await?;
         if txn.mode() != TxnMode::Pessimistic || !owner.uses_range_locks {
@@ -141,7 +144,8 @@ impl PreparedTransaction {
         }
         let primary = Bytes::from([primary_prefix, &owner.start_ts.0.to_be_bytes()].concat());
         let mut prepared = PreparedTransaction::new(owner, primary, Parts::default(), Vec::new());
-        // Until the transaction has ended, a full disk leaves an ordinary one to roll back.
+        // Until the transaction has ended, a full disk leaves an ordinary transaction for the caller to roll
+        // back.
         prepared.add_writes(txn).await?;
         // The state keeps the heartbeats of the old primary key running until no lock refers to it.
         let state = txn.end(TxnPhase::Prewriting)?;
@@ -263,8 +267,8 @@ impl PreparedTransaction {
         prewrite.max(batch::unlock_entry_bytes(&mutation.key, Some(mutation.value.len())))
     }
 
-    /// Takes replicated locks, each of which must still have the grant that `held` returns for its key. Returns the
-    /// grant of the last one.
+    /// Takes replicated locks, each of which must still have the grant that `held` returns for its key.
+    /// Returns the grant of the last lock.
     async fn lock_durably(
         &self,
         mutations: Vec<Mutation>,
@@ -276,7 +280,8 @@ impl PreparedTransaction {
         let mut grant = GrantId::UNSET;
         let entry_bytes = |mutation: &Mutation| self.entry_bytes(mutation);
         while !queue.is_empty() {
-            // With a newer `for_update_ts`, a resolver that has seen the old lock cannot release the new one.
+            // With a newer `for_update_ts`, a resolver that has seen the old lock cannot release the new
+            // lock.
             let now = cluster.timestamp().await?;
             let request = |batch: &[Mutation]| self.lock_request(batch, now, held);
             let (batch, response) = queue.send(cluster, entry_bytes, request, |_| (), &mut backoff).await?;
@@ -330,7 +335,8 @@ impl PreparedTransaction {
         self.parts.len
     }
 
-    /// Returns a part, which is small enough to be stored as one value. `index` must be below the number of parts.
+    /// Returns a part, which is small enough to be stored as one value. `index` must be below the number of
+    /// parts.
     ///
     /// # Errors
     ///
@@ -378,8 +384,9 @@ impl PreparedTransaction {
         PreparedTransaction::new(owner, all.primary_lock, parts, all.range_locks)
     }
 
-    /// Validates the range locks and stops all locks from expiring. The caller must have stored the transaction,
-    /// because from now on only [`PreparedTransaction::commit`] and [`PreparedTransaction::rollback`] free them.
+    /// Validates the range locks and stops all locks from expiring. The caller must have stored the
+    /// transaction, because from now on only [`PreparedTransaction::commit`] and
+    /// [`PreparedTransaction::rollback`] free them.
     ///
     /// # Errors
     ///
@@ -404,8 +411,8 @@ impl PreparedTransaction {
         self.owner.validate(granted.cloned().collect(), Timestamp::ZERO).await
     }
 
-    /// Commits the transaction at a timestamp above `decided`, which all callers must agree on. It never rolls
-    /// back, and may be repeated or run by several clients at once.
+    /// Commits the transaction at a timestamp above `decided`, which all callers must agree on. It never
+    /// rolls back, and may be repeated or run by several clients at once.
     ///
     /// # Errors
     ///

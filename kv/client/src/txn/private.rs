@@ -1,12 +1,13 @@
 //! Session-private keys, stored in this process instead of the cluster and dropped with the session.
 //!
 //! A client may have one such range ([`Client::with_private_range`](crate::Client::with_private_range)).
-//! Transactions write to it as usual, with savepoints and rollback, but commits go to [spilling maps](crate::spill).
-//! There are no other writers, so nothing is locked and only the latest version of each key is stored.
+//! Transactions write to it as usual, with savepoints and rollback, but commits go to [spilling
+//! maps](crate::spill). There are no other writers, so nothing is locked and only the latest version of each
+//! key is stored.
 //!
-//! The contents are the maps overlaid with the *pending* commits, within the open prefixes. A commit only becomes
-//! pending, which cannot fail, so a full disk never leaves half a transaction. *Settling* then moves its writes into the
-//! maps, and may stop and resume at any point.
+//! The contents are the maps overlaid with the *pending* commits, within the open prefixes. A commit only
+//! becomes pending, which cannot fail, so a full disk never leaves half a transaction. *Settling* then moves
+//! its writes into the maps, and may stop and resume at any point.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::Bound;
@@ -128,8 +129,8 @@ impl PrivateKeys {
         table.check().map(|()| value)
     }
 
-    /// Returns at most `limit` pairs from the start of a range, or from its end if `reverse` is set. Fails if a spill
-    /// file cannot be read.
+    /// Returns at most `limit` pairs from the start of a range, or from its end if `reverse` is set. Fails if
+    /// a spill file cannot be read.
     pub(crate) fn page(&self, range: &KeyRange, reverse: bool, limit: usize) -> Result<Page<Bytes>> {
         if range.is_empty() {
             return Ok((Vec::new(), None));
@@ -166,7 +167,7 @@ impl PrivateKeys {
         state.pending.is_empty() && state.changed.is_empty()
     }
 
-    /// Moves the pending commits into the maps, and spills those. Cancel-safe.
+    /// Moves the pending commits into the maps, and spills the maps. Cancel-safe.
     pub(super) async fn settle(&self) -> Result<()> {
         loop {
             let changed: Vec<Bytes> = self.state.read().changed.iter().cloned().collect();

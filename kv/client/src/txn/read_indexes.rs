@@ -1,8 +1,8 @@
 //! The read indexes of a snapshot, with which followers serve its reads. See "Replica reads" in
 //! `docs/architecture/transactions.md`.
 //!
-//! A read index is requested at most once for each region and epoch version. If the request fails, the leader serves
-//! that region for the rest of the snapshot.
+//! A read index is requested at most once for each region and epoch version. If the request fails, the leader
+//! serves that region for the rest of the snapshot.
 
 use std::collections::hash_map::Entry;
 use std::collections::{BTreeMap, HashMap};
@@ -34,7 +34,8 @@ const REQUEST_TIMEOUT: Duration = Duration::from_millis(1500);
 pub enum ExpectedReads {
     /// Several reads, one after the other.
     Several,
-    /// A read of index entries, and one of their rows. A store that leads all the regions serves both at once.
+    /// A read of index entries, and one of their rows. A store that leads all the regions serves both at
+    /// once.
     IndexLookup,
 }
 
@@ -109,7 +110,8 @@ impl ReadIndexes {
         self.request(&regions);
     }
 
-    /// Records a read of a region, and requests its read index. For the local replica, that waits for the second read.
+    /// Records a read of a region, and requests its read index. For the local replica, that waits for the
+    /// second read.
     pub fn on_read(&self, region: &Arc<Region>) {
         let mut states = self.states.lock();
         if self.local_store.is_some()
@@ -122,7 +124,8 @@ impl ReadIndexes {
         self.request(std::slice::from_ref(region));
     }
 
-    /// Sends one request to each store that leads some of the regions, except for those that were requested before.
+    /// Sends one request to each store that leads some of the regions, except for the regions that were
+    /// requested before.
     fn request(&self, regions: &[Arc<Region>]) {
         let mut states = self.states.lock();
         let mut by_store: BTreeMap<StoreId, Vec<Arc<Region>>> = BTreeMap::new();
@@ -157,7 +160,8 @@ impl ReadIndexes {
         self.states.lock().get(&key_of(region)).cloned()
     }
 
-    /// Waits for the read index of a region. Returns `None` if it was not requested, or not received. Cancel-safe.
+    /// Waits for the read index of a region. Returns `None` if it was not requested, or not received.
+    /// Cancel-safe.
     pub async fn get(&self, region: &Region) -> Option<RegionReadIndex> {
         match self.state(region)? {
             State::ReadOnce => None,
@@ -185,7 +189,8 @@ impl ReadIndexes {
         Some(index)
     }
 
-    /// Returns the local follower of a region and the read index, if the follower is known to have applied that.
+    /// Returns the local follower of a region and the read index, if the follower is known to have applied
+    /// the read index.
     pub fn applied(&self, region: &Region) -> Option<(metapb::Peer, RegionReadIndex)> {
         let peer = *region.follower_on(self.local_store?)?;
         let State::Applied(index) = self.state(region)? else { return None };
@@ -193,7 +198,8 @@ impl ReadIndexes {
     }
 }
 
-/// Sends a request once. Errors are left to the reads, which then go to the leaders and update the region cache.
+/// Sends a request once. Errors are left to the reads, which then go to the leaders and update the region
+/// cache.
 async fn send(
     cluster: Arc<ClusterHandle>,
     store: StoreId,

@@ -1,13 +1,13 @@
-//! Read-set validation: the commit-time check that takes the place of range locks in optimistic transactions and on
-//! stores that have none.
+//! Read-set validation: the commit-time check that takes the place of range locks in optimistic transactions
+//! and on stores that have none.
 //!
-//! Each page of a locking scan is read at its own timestamp. The transaction is equivalent to one that ran entirely
-//! at its commit timestamp if none of these ranges was written between the read and that timestamp. The
-//! validation is itself a read at the commit timestamp, so concurrent writers to those ranges can no longer
-//! commit before it.
+//! Each page of a locking scan is read at its own timestamp. The transaction is equivalent to one that ran
+//! entirely at its commit timestamp if none of these ranges was written between the read and that timestamp.
+//! The validation is itself a read at the commit timestamp, so concurrent writers to those ranges can no
+//! longer commit before it.
 //!
-//! A new key that the scan's filter rejects does not count as a change, because the scan would have had the same result
-//! with it.
+//! A new key that the scan's filter rejects does not count as a change, because the scan would have had the
+//! same result with it.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;

@@ -2,11 +2,12 @@
 //! the lock if that transaction has finished or expired.
 //!
 //! The record of the primary key decides the status. A transaction is left alone until its lock TTL has
-//! elapsed, measured in TSO time from its start timestamp, or its owner's liveness lease has ended. An async commit,
-//! which blocks readers, is also recovered when it stalls.
+//! elapsed, measured in TSO time from its start timestamp, or its owner's liveness lease has ended. An async
+//! commit, which blocks readers, is also recovered when it stalls.
 //!
-//! A shared lock is committed only after the primary key, because it leaves no lasting record. A recovery that comes too
-//! late may therefore write a rollback record on its key, which says nothing about the transaction.
+//! A shared lock is committed only after the primary key, because it leaves no lasting record. A recovery
+//! that comes too late may therefore write a rollback record on its key, which says nothing about the
+//! transaction.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -33,7 +34,8 @@ use crate::txn::heartbeat::ENDLESS_TTL_MS;
 
 /// Time after its prewrite from which an async commit is overdue, and any reader may recover it.
 const ASYNC_COMMIT_STALL_MS: u64 = 1000;
-/// Time on its own clock for which a resolver then still waits, because timestamps jump ahead at a PD failover.
+/// Time on its own clock for which a resolver then still waits, because timestamps jump ahead at a PD
+/// failover.
 const OVERDUE_WAIT: Duration = Duration::from_secs(1);
 /// Maximum number of cached transaction statuses.
 const CACHE_MAX: usize = 4096;
@@ -44,8 +46,9 @@ const PARTIAL_RESOLUTIONS_MAX: u32 = 32;
 /// Number of locks in the first and in the largest [`ResolveScope::Following`].
 const FOLLOWING_MIN: u32 = 64;
 const FOLLOWING_MAX: u32 = 4096;
-/// Number of pessimistic locks of a dead client that are removed with the first one. A writer of rows locks a contended
-/// key in an operation of its own, so its scope never grows.
+/// Number of further pessimistic locks of a dead client that are removed together with the first lock that is
+/// met. A statement that writes rows locks each contended key in a separate operation, so its
+/// [`ResolutionCount`] would never widen the scope.
 const ORPHANED_FOLLOWING: u32 = 512;
 
 /// The locks of a large finished transaction that a resolution covers.
@@ -53,14 +56,15 @@ const ORPHANED_FOLLOWING: u32 = 512;
 pub(crate) enum ResolveScope {
     /// Only the given locks.
     Keys,
-    /// The given locks, and up to this many from the first of them on.
+    /// The given locks, and up to this many locks from the first given lock on.
     Following(u32),
-    /// All of its locks in the regions of the given ones.
+    /// All of the transaction's locks in the regions of the given locks.
     Regions,
 }
 
-/// Counts the resolutions of one operation. A region can hold millions of locks, so the scope grows with the number of
-/// times that the operation has met one.
+/// Counts the resolutions of one operation. A region can hold millions of locks, so the scope grows with the
+/// number of resolutions: the first two cover only the given locks, the next cover 64, 128 and up to 4,096
+/// following locks, and after 32 resolutions they cover whole regions.
 #[derive(Default)]
 pub(crate) struct ResolutionCount(u32);
 
@@ -116,8 +120,8 @@ type FinishedTxns = BTreeMap<(u64, Bytes), (TxnStatus, Vec<LockInfo>)>;
 pub(crate) struct Resolution {
     /// Whether a live lock remains, so that the caller must wait before retrying.
     pub wait: bool,
-    /// Start timestamps of remaining locks that a reader may ignore, because their transactions do not commit before
-    /// it.
+    /// Start timestamps of remaining locks that a reader may ignore, because their transactions do not commit
+    /// before it.
     pub ignore: Vec<u64>,
     /// Start timestamps of remaining locks whose transactions have committed before the reader.
     pub committed: Vec<u64>,
@@ -147,8 +151,8 @@ impl LockResolver {
         }
     }
 
-    /// Records the commit of one of this client's transactions, which an async commit leaves no other trace of until
-    /// its primary key is committed.
+    /// Records the commit of one of this client's transactions, so that its locks can be resolved without a
+    /// request. An async commit has no commit record until its primary key is committed.
     pub fn on_committed(&self, start_ts: Timestamp, commit_ts: Timestamp) {
         self.cache_status(start_ts.0, TxnStatus::Committed(commit_ts));
     }
@@ -158,8 +162,8 @@ impl LockResolver {
         ttl_ms_left(lock.lock_version, lock.lock_ttl, now) == 0 || self.is_orphaned(lock)
     }
 
-    /// Returns whether a lock's transaction is alive at `now`, as far as that is evident without asking its primary. A
-    /// prewrite lock may be left over from a transaction that has committed.
+    /// Returns whether a lock's transaction is alive at `now`, as far as that is evident without asking its
+    /// primary. A prewrite lock may be left over from a transaction that has committed.
     pub fn is_surely_held(&self, lock: &LockInfo, now: Timestamp) -> bool {
         if lock.unresolvable {
             !self.is_orphaned(lock)
@@ -173,8 +177,9 @@ impl LockResolver {
         lock.lock_ttl < ENDLESS_TTL_MS && self.cluster.liveness.has_ended(lock.lease_id())
     }
 
-    /// Returns whether a lock belongs to an async commit that should have finished by `now`. The lock's `min_commit_ts`
-    /// is the time of its prewrite. Only readers act on this, because writers wait for a live transaction anyway.
+    /// Returns whether a lock belongs to an async commit that should have finished by `now`. The lock's
+    /// `min_commit_ts` is the time of its prewrite. Only readers recover a stalled commit, because writers
+    /// wait for a live transaction anyway.
     fn has_stalled(&self, lock: &LockInfo, now: Timestamp) -> bool {
         if !lock.use_async_commit || ttl_ms_left(lock.min_commit_ts, ASYNC_COMMIT_STALL_MS, now) > 0 {
             return false;
@@ -185,8 +190,8 @@ impl LockResolver {
         self.overdue.entry(lock.lock_version).or_insert_with(Instant::now).elapsed() >= OVERDUE_WAIT
     }
 
-    /// Ends a transaction now, and returns its commit timestamp, or `None` if it is rolled back. The outcome is
-    /// recorded at the primary key, so no request that is still on its way can change it.
+    /// Ends a transaction now, and returns its commit timestamp, or `None` if it is rolled back. The outcome
+    /// is recorded at the primary key, so no request that is still on its way can change it.
     ///
     /// # Errors
     ///
@@ -208,8 +213,8 @@ impl LockResolver {
         }
     }
 
-    /// Like [`LockResolver::resolve`] for a reader that can read through locks, and so need not wait until they are
-    /// resolved.
+    /// Like [`LockResolver::resolve`] for a reader that can read through locks, and so need not wait until
+    /// they are resolved.
     ///
     /// # Errors
     ///
@@ -241,8 +246,8 @@ impl LockResolver {
         })
     }
 
-    /// Resolves the locks that a reader has passed. The other locks of a large transaction are left to its own
-    /// client, unless they have expired, which suggests that the client is gone.
+    /// Resolves the locks that a reader has passed. The other locks of a large transaction are left to its
+    /// own client, unless they have expired, which suggests that the client is gone.
     async fn clean_up(&self, status: TxnStatus, locks: Vec<LockInfo>) -> Result<()> {
         let first = &locks[0];
         let mut backoff = Backoff::new(Backoff::WRITE_MS);
@@ -292,7 +297,8 @@ impl LockResolver {
         let mut finished = FinishedTxns::new();
         // The stale pessimistic locks, by start timestamp and primary key.
         let mut stale: BTreeMap<(u64, Bytes), Vec<LockInfo>> = BTreeMap::new();
-        // One response can report thousands of locks of a live transaction, and each check takes a round trip.
+        // One response can report thousands of locks of a live transaction, and each check takes a round
+        // trip.
         let mut alive: BTreeSet<(u64, Bytes)> = BTreeSet::new();
         for lock in flatten_shared_locks(locks) {
             let owner = (lock.lock_version, lock.primary_lock.clone());
@@ -352,11 +358,12 @@ impl LockResolver {
             ..Default::default()
         };
         loop {
-            // At the largest timestamp, every lock but an endless one has expired.
+            // At the largest timestamp, every lock has expired unless its TTL is endless.
             let now = if lock.lock_ttl == 0 { Timestamp::MAX } else { self.cluster.timestamp().await? };
             if reader_ts == Timestamp::MAX {
-                // A store lets a reader at the largest timestamp pass without a push. The transaction could then still
-                // commit at a timestamp from before the read, such as one at which it held a named lock.
+                // A store lets a reader at the largest timestamp pass without a push. The transaction could
+                // then still commit at a timestamp from before the read, such as a time at which it still
+                // held a named lock.
                 request.caller_start_ts = now.0;
             }
             let is_abandoned =
@@ -395,7 +402,8 @@ impl LockResolver {
             }
             match self.interpret(&response, &request, now, backoff).await? {
                 Some(status) => {
-                    // A pessimistic lock may refer to a former primary key, which the commit held as a shared lock.
+                    // A pessimistic lock may refer to a former primary key, which the commit held as a shared
+                    // lock.
                     if !(request.resolving_pessimistic_lock && status == TxnStatus::RolledBack) {
                         self.cache_status(lock.lock_version, status);
                     }
@@ -483,8 +491,9 @@ impl LockResolver {
         self.finish_async_commit(primary, Some(commit_ts), backoff).await
     }
 
-    /// Commits an async commit at `commit_ts`, or rolls it back, as its secondary keys suggest. They are right only if the
-    /// primary key is still locked, so the outcome is the one that it records.
+    /// Commits an async commit at `commit_ts`, or rolls it back, as its secondary keys suggest. The secondary
+    /// keys are conclusive only while the primary key is still locked, so the result is whatever the primary
+    /// key records.
     async fn finish_async_commit(
         &self,
         primary: &LockInfo,
@@ -503,7 +512,8 @@ impl LockResolver {
         Ok(Some(status))
     }
 
-    /// Commits the primary key of `lock`, and returns its actual commit timestamp, or `None` if it was rolled back.
+    /// Commits the primary key of `lock`, and returns its actual commit timestamp, or `None` if it was rolled
+    /// back.
     async fn commit_primary(
         &self,
         lock: &LockInfo,
@@ -581,8 +591,9 @@ impl LockResolver {
         self.resolve_keys(lock_ts, status, keys, backoff).await
     }
 
-    /// Scans up to `limit` locks in the region of `first`, from that lock on, and returns those of its transaction. For a
-    /// pessimistic lock the scan wraps around, because a writer may meet such locks singly and in descending order.
+    /// Scans up to `limit` locks in the region of `first`, from that lock on, and returns the locks of the
+    /// same transaction. For a pessimistic lock the scan wraps around, because a writer may meet such locks
+    /// singly and in descending order.
     async fn following_locks(&self, first: &LockInfo, limit: u32, backoff: &Backoff) -> Vec<LockInfo> {
         // The scan only saves requests, and a client may lack the permission for it.
         let mut locks = Vec::new();
@@ -653,8 +664,8 @@ impl LockResolver {
         Ok(())
     }
 
-    /// Resolves all locks of a finished transaction in `span`, whose bounds are in PD form, and perhaps others in the same
-    /// regions. A `commit_version` of 0 rolls them back.
+    /// Resolves all locks of a finished transaction in `span`, whose bounds are in PD form, and perhaps
+    /// others in the same regions. A `commit_version` of 0 rolls them back.
     ///
     /// # Errors
     ///
@@ -681,7 +692,8 @@ impl LockResolver {
         Ok(())
     }
 
-    /// Removes pessimistic locks of one transaction. Unless it has finished, they must have one primary key.
+    /// Removes pessimistic locks of one transaction. Unless the transaction has finished, all of the locks
+    /// must refer to the same primary key.
     async fn release_pessimistic(
         &self,
         status: TxnStatus,

@@ -1,9 +1,10 @@
-//! The client's check of the GC safe point. TiKV serves a read below the safe point without the versions that it has
-//! removed, and leaves it to clients to discard the result. Rutile's stores refuse such reads themselves.
+//! The client's check of the GC safe point. TiKV serves a read below the safe point without the versions that
+//! it has removed, and leaves it to clients to discard the result. Rutile's stores refuse such reads
+//! themselves.
 //!
-//! A read was complete if the safe point has not passed its timestamp *after* the response has arrived. PD can always
-//! tell. To save that request, the client's service safe point serves as a lease: until it expires, the safe point
-//! cannot pass it.
+//! A read was complete if the safe point has not passed its timestamp *after* the response has arrived. PD
+//! can always tell. To save that request, the client's service safe point serves as a lease: until it
+//! expires, the safe point cannot pass it.
 
 use std::time::{Duration, Instant, SystemTime};
 
@@ -19,10 +20,11 @@ pub(crate) struct SafePointLease(Mutex<LeaseState>);
 
 #[derive(Default)]
 struct LeaseState {
-    /// The lowest protected timestamp. It is at least every safe point that the client has sent to PD, because any of
-    /// them may have let GC advance.
+    /// The lowest protected timestamp. It is at least every safe point that the client has sent to PD,
+    /// because any of them may have let GC advance.
     floor: Timestamp,
-    /// The end of the lease on both clocks, because the monotonic one may stop while the machine is suspended.
+    /// The end of the lease on both clocks, because the monotonic clock may stop while the machine is
+    /// suspended.
     until: Option<(Instant, SystemTime)>,
 }
 
@@ -59,7 +61,8 @@ impl SafePointLease {
             if smallest <= ts {
                 break;
             }
-            // PD has refused it. The client's later timestamps still need protection.
+            // PD has refused `ts`, because another safe point is already later. The client's later timestamps
+            // still need protection.
             ts = smallest;
         }
         self.raise_floor(pd.gc_safe_point().await?);

@@ -98,15 +98,16 @@ impl TxnScanner {
         }
     }
 
-    /// Merges a transaction's writes as of a savepoint into the scan. They are read page by page, so a scan that
-    /// stops early costs the same in a transaction of any size.
+    /// Merges a transaction's writes as of a savepoint into the scan. They are read page by page, so a scan
+    /// that stops early costs the same in a transaction of any size.
     pub(super) fn merging(mut self, txn: Arc<TxnContext>, savepoint: usize, has_overlay: bool) -> Self {
         let rest = std::mem::take(&mut self.ranges);
         self.read_own_writes(OwnWrites { txn, savepoint, has_overlay, rest });
         self
     }
 
-    /// Takes the next page of buffered writes, and continues the scan with the parts of the ranges that it covers.
+    /// Takes the next page of buffered writes, and continues the scan with the parts of the ranges that it
+    /// covers.
     fn read_own_writes(&mut self, mut own: OwnWrites) {
         let checked = own.txn.with_buffer(|buffer| {
             while self.buffered.len() < self.page_size
@@ -151,21 +152,22 @@ impl TxnScanner {
         TxnScanner { page_size: pairs.clamp(1, PAGE_SIZE_MAX), ..self }
     }
 
-    /// Asks the stores to send the rows of the scanned index entries along with them, or no longer to do so. See
-    /// [`TxnScanner::take_rows`].
+    /// Asks the stores to send the rows of the scanned index entries along with them, or no longer to do so.
+    /// See [`TxnScanner::take_rows`].
     pub fn set_row_lookup(&mut self, lookup: Option<RowLookup>) {
         self.row_lookup = lookup.filter(|_| self.snapshot.may_look_up_rows());
     }
 
-    /// Returns the row of each of the first entries in the last page, or `None` where the store did not send it.
-    /// These are the committed rows, regardless of the transaction's own writes.
+    /// Returns the row of each of the first entries in the last page, or `None` where the store did not send
+    /// it. These are the committed rows, regardless of the transaction's own writes.
     pub fn take_rows(&mut self) -> impl Iterator<Item = Option<KvPair>> + use<> {
         let row =
             |row: kvrpcpb::KvPair| (!row.key.is_empty()).then_some(KvPair { key: row.key, value: row.value });
         std::mem::take(&mut self.rows).into_iter().map(row)
     }
 
-    /// Returns the ranges that have not been read from the stores, in scan order, unless pairs in memory remain.
+    /// Returns the ranges that have not been read from the stores, in scan order, unless pairs in memory
+    /// remain.
     #[must_use]
     pub fn unread_ranges(&self) -> Option<&VecDeque<KeyRange>> {
         (self.buffered.is_empty() && self.own_writes.is_none() && self.surplus.is_empty())
@@ -189,8 +191,8 @@ impl TxnScanner {
         Ok(skipped)
     }
 
-    /// Returns the next non-empty page, or `None` at the end. Like a store's response, a page ends with the value that
-    /// reaches the size limit, even if it comes from memory.
+    /// Returns the next non-empty page, or `None` at the end. Like a store's response, a page ends with the
+    /// value that reaches the size limit, even if it comes from memory.
     ///
     /// # Errors
     ///
@@ -291,8 +293,8 @@ impl TxnScanner {
         self.fetch(self.limit_left.saturating_add(self.buffered.len()).min(size), size, self.key_only).await
     }
 
-    /// Fetches at most `limit` pairs of at most `ranges_max` ranges from one store, and advances `ranges`. The
-    /// result may be empty.
+    /// Fetches at most `limit` pairs of at most `ranges_max` ranges from one store, and advances `ranges`.
+    /// The result may be empty.
     fn fetch(
         &mut self,
         limit: usize,

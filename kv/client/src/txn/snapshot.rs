@@ -30,7 +30,8 @@ use crate::txn::{RESPONSE_BYTES_MAX, TxnCore};
 
 /// Maximum number of keys per `BatchGet` request.
 const BATCH_GET_KEYS_MAX: usize = 4096;
-/// The first release whose stores report a primary lock to a `Get` of the latest version, instead of passing it.
+/// The first release whose stores report a primary lock to a `Get` of the latest version, instead of passing
+/// it.
 const REPORTS_PRIMARY_LOCKS: Release = Release(0, 6, 0);
 
 /// Partial result of a batch get.
@@ -53,7 +54,8 @@ struct MetLocks {
     /// Whether a read with [`ReadThrough::LargeTransactions`] has met such a transaction.
     has_large_txn: bool,
     resolutions: ResolutionCount,
-    /// Whether a read has had locks removed. A follower may still have them, although it has applied its read index.
+    /// Whether a read has had locks removed. A follower may still have them, although it has applied its read
+    /// index.
     has_removed_locks: bool,
 }
 
@@ -67,7 +69,7 @@ impl MetLocks {
     }
 }
 
-/// When reads take values from the locks of committed transactions, instead of resolving those first.
+/// When reads take values from the locks of committed transactions, instead of resolving the locks first.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum ReadThrough {
     Always,
@@ -79,14 +81,15 @@ pub(crate) enum ReadThrough {
 /// The committed data as of a timestamp. Cheap to clone.
 ///
 /// At `Timestamp::MAX`, each read sees the latest committed version, but several reads may see different
-/// states. Use it only for a single point get. Such a get never passes a lock as it is: like any other reader, it takes a
-/// timestamp, and makes the lock's transaction commit above that.
+/// states. Use it only for a single point get. Such a get never just ignores a lock. Like any other reader,
+/// it takes a timestamp, and makes the lock's transaction commit above that timestamp.
 #[derive(Clone)]
 pub struct Snapshot {
     core: Arc<TxnCore>,
     ts: Timestamp,
     from: ReadFrom,
-    /// Set if followers serve reads with a read index for the whole snapshot, as always with `ReadFrom::Local`.
+    /// Set if followers serve reads with a read index for the whole snapshot, as always with
+    /// `ReadFrom::Local`.
     read_indexes: Option<Arc<ReadIndexes>>,
     locks: Arc<Mutex<MetLocks>>,
     /// Whether point reads fail with `WriteConflict` if a locking read of the key would have to wait.
@@ -118,13 +121,14 @@ impl Snapshot {
         }
     }
 
-    /// Returns a snapshot whose point reads fail with `WriteConflict` if another transaction has locked the key.
+    /// Returns a snapshot whose point reads fail with `WriteConflict` if another transaction has locked the
+    /// key.
     pub(crate) fn reporting_locks(self) -> Self {
         Snapshot { reports_locks: true, ..self }
     }
 
-    /// Returns a snapshot whose batch gets take their keys for entries of a unique index, and also return the rows that the
-    /// entries' stores have at hand.
+    /// Returns a snapshot whose batch gets treat their keys as entries of a unique index, and also return the
+    /// rows that the entries' stores have at hand.
     pub(crate) fn following_entries(self) -> Self {
         Snapshot { follows_entries: self.may_look_up_rows(), ..self }
     }
@@ -241,14 +245,15 @@ impl Snapshot {
                 return private.get(key);
             }
             if self.ts == Timestamp::MAX && self.core.is_on_tikv() {
-                // TiKV passes the primary lock of a two-phase commit in every kind of read at the largest timestamp.
+                // TiKV passes the primary lock of a two-phase commit in every kind of read at the largest
+                // timestamp.
                 let now = self.core.cluster.timestamp().await?;
                 let snapshot =
                     Snapshot { background: self.background, ..Snapshot::open(Arc::clone(&self.core), now) };
                 return snapshot.read_from(self.from).request_value(key).await;
             }
             if self.ts == Timestamp::MAX && *self.core.release.read() < REPORTS_PRIMARY_LOCKS {
-                // The earlier stores pass it only in a `Get`.
+                // Stores of earlier releases ignore a primary lock only in a `Get`, and not in a `BatchGet`.
                 return Ok(self.batch_get(vec![Bytes::copy_from_slice(key)]).await?.remove(key));
             }
             let mut backoff = Backoff::new(Backoff::READ_MS);
@@ -268,7 +273,7 @@ impl Snapshot {
         })
     }
 
-    /// Returns the values of those `keys` that exist.
+    /// Returns the values of the `keys` that exist.
     ///
     /// # Errors
     ///
@@ -417,7 +422,7 @@ impl Snapshot {
         })
     }
 
-    /// Has a store sample the rows in the first part of the request's range. TiKV cannot do that.
+    /// Has a store sample the rows in the first part of the request's range. TiKV cannot sample rows.
     ///
     /// # Errors
     ///
@@ -437,7 +442,8 @@ impl Snapshot {
         })
     }
 
-    /// Sends one read to a region, and handles errors as [`ClusterHandle::read`](crate::sender::ClusterHandle::read) does.
+    /// Sends one read to a region, and handles errors as
+    /// [`ClusterHandle::read`](crate::sender::ClusterHandle::read) does.
     pub(crate) async fn send_read<R: StoreRpc>(
         &self,
         region: &Arc<Region>,
@@ -468,7 +474,8 @@ impl Snapshot {
             let cluster = &self.core.cluster;
             indexes.on_read(region);
             let index = if self.from == ReadFrom::Local {
-                // The read does not depend on the local replica: unless that is ready now, the leader is asked meanwhile.
+                // The read does not depend on the local replica: unless the replica is ready now, the leader
+                // is asked meanwhile.
                 let from_leader = async {
                     cluster.send(region, request.clone(), |c| self.fill_context(c), &mut *backoff).await
                 };
@@ -503,8 +510,8 @@ impl Snapshot {
             let mut met = self.locks.lock();
             met.has_large_txn |=
                 self.read_through == ReadThrough::LargeTransactions && locks.iter().any(is_of_large_txn);
-            // Concurrent requests may meet the same transaction once each. A key that keeps coming back was not read
-            // through, for example because the store does not support that.
+            // Concurrent requests may meet the same transaction once each. A key that keeps coming back was
+            // not read through, for example because the store does not support that.
             let is_stuck =
                 met.committed.contains(&first.lock_version) && !met.repeated_keys.insert(first.key.clone());
             (met.reads_through(self.read_through) && !is_stuck, met.resolutions.scope())
@@ -561,7 +568,8 @@ fn classify(task: &cpu::Task, context: &mut Context) {
 pub(crate) fn extract_lock(error: KeyError, ts: Timestamp) -> Result<LockInfo> {
     match error.locked {
         Some(lock) => Ok(lock),
-        // For example, the timestamp is below the GC safe point, or a read that reports locks found a newer version.
+        // For example, the timestamp is below the GC safe point, or a read that reports locks found a newer
+        // version.
         None if !error.abort.is_empty() || error.conflict.is_some() => Err(from_key_error(ts, error)),
         None => Err(Error::Protocol(format!("read: {error:?}"))),
     }

@@ -1,9 +1,11 @@
 //! Transactions of any size: the write buffer and the key locks [spill](crate::spill) to local disk.
 //!
-//! A transaction that has spilled is *large*. The stores see no difference until its commit, which is a two-phase commit
-//! in chunks. The transaction charges what stays in memory to [its budget](crate::TxnOptions::memory_budget).
+//! A transaction that has spilled is *large*. The stores see no difference until its commit, which is a
+//! two-phase commit in chunks. The transaction charges what stays in memory to [its
+//! budget](crate::TxnOptions::memory_budget).
 //!
-//! After a failed read of a spill file, every operation but a rollback fails. A failed write only fails its caller.
+//! After a failed read of a spill file, every operation but a rollback fails. A failed write only fails its
+//! caller.
 
 use std::sync::Arc;
 
@@ -15,7 +17,8 @@ use crate::txn::context::TxnContext;
 use crate::txn::membuffer::TakenWrites;
 use crate::txn::state::TxnState;
 
-/// Spills all writes and key locks now, if [`TxnOptions::spill`](crate::TxnOptions::spill) is set. Cancel-safe.
+/// Spills all writes and key locks now, if [`TxnOptions::spill`](crate::TxnOptions::spill) is set.
+/// Cancel-safe.
 ///
 /// # Errors
 ///
@@ -39,8 +42,8 @@ pub(super) fn spill(txn: &TxnContext) -> BoxFuture<'_, Result<()>> {
     })
 }
 
-/// Spills before the commit, if that is due. A full disk matters only for private keys, because the transaction's own
-/// runs may stay in memory.
+/// Spills before the commit, if the memory usage calls for it. A full disk fails the commit only if it has
+/// private keys, because the transaction's own runs may stay in memory.
 pub(super) async fn spill_before_commit(txn: &TxnContext) -> Result<()> {
     settle_private_keys(txn).await?;
     let Some(config) = &txn.options().spill else { return Ok(()) };
@@ -59,7 +62,8 @@ pub(super) fn take_private_writes(txn: &TxnContext, state: &mut TxnState) -> Tak
     range.map(|range| state.buffer.take(range)).unwrap_or_default()
 }
 
-/// Settles earlier commits if this transaction has private writes, so that a full disk stops their growth.
+/// Settles the earlier commits to private keys if this transaction has private writes too. On a full disk
+/// this fails, so that the pending commits cannot pile up in memory.
 pub(super) async fn settle_private_keys(txn: &TxnContext) -> Result<()> {
     let Some(private) = txn.core().private.as_ref().filter(|private| !private.is_settled()) else {
         return Ok(());

@@ -37,8 +37,8 @@ impl TxnTimestamps {
         self.start.get().copied()
     }
 
-    /// Returns the start, allocating it if necessary. Only then does it call `may_be_pooled`, which decides whether a
-    /// timestamp from the client's pool will do.
+    /// Returns the start, allocating it if necessary. Only then does it call `may_be_pooled`, which decides
+    /// whether a timestamp from the client's pool will do.
     pub(super) async fn start(&self, core: &TxnCore, may_be_pooled: impl Fn() -> bool) -> Result<Start> {
         let allocate = || async {
             let pooled = if may_be_pooled() { core.cluster.try_recent_timestamp() } else { None };

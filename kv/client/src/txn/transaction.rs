@@ -1,4 +1,5 @@
-//! The transaction API: buffered writes, reads merged with them, and the three ways to end a transaction: commit, prepare and rollback. Locks are taken through its [`Locker`].
+//! The transaction API: buffered writes, reads merged with them, and the three ways to end a transaction:
+//! commit, prepare and rollback. Locks are taken through its [`Locker`].
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -86,9 +87,9 @@ impl Transaction {
 
     /// Returns the timestamp of the transaction's snapshot, taking the snapshot if there is none yet.
     ///
-    /// As in InnoDB, a pessimistic transaction's snapshot dates from this call, not from its first lock, so it
-    /// includes whatever was committed by the transactions that it has waited for. An optimistic transaction
-    /// must read at its start timestamp, against which conflicts are checked.
+    /// As in InnoDB, a pessimistic transaction's snapshot dates from the first call of this method, not from
+    /// the first lock. The snapshot therefore includes the commits for which the transaction has waited until
+    /// then. An optimistic transaction must read at its start timestamp, against which conflicts are checked.
     ///
     /// # Errors
     ///
@@ -114,7 +115,8 @@ impl Transaction {
         ReadView::of_transaction(self.context(), ts)
     }
 
-    /// Returns the view at the start timestamp. A pooled one is never read at, so the snapshot takes its place.
+    /// Returns the view at the start timestamp. A pooled start timestamp may miss recent commits, so in that
+    /// case the view is at the snapshot's timestamp.
     async fn start_view(&self) -> Result<ReadView> {
         let ts =
             if self.context().has_pooled_start() { self.read_ts().await? } else { self.start_ts().await? };
@@ -130,7 +132,7 @@ impl Transaction {
         self.start_view().await?.get(key).await
     }
 
-    /// Returns the values of those `keys` that exist at the start timestamp, merged with the buffered writes.
+    /// Returns the values of the `keys` that exist at the start timestamp, merged with the buffered writes.
     ///
     /// # Errors
     ///
@@ -167,9 +169,10 @@ impl Transaction {
         Ok(())
     }
 
-    /// Writes a key, or deletes it if `value` is `None`, whose conflicts are those of another key. Every transaction
-    /// that writes it must also write that other key, as an index entry is written only together with its row. A
-    /// one-phase commit then saves looking up the key's versions.
+    /// Writes a *dependent* key, or deletes it if `value` is `None`. A key is dependent if every transaction
+    /// that writes it also writes a certain other key. For example, an index entry is written only together
+    /// with its row. The other key reveals any write conflict, so a one-phase commit does not look up the
+    /// versions of the dependent key.
     ///
     /// # Errors
     ///
@@ -183,8 +186,8 @@ impl Transaction {
 
     /// Writes a key that the transaction has seen to exist, or deletes it if `value` is `None`.
     ///
-    /// Once the writes have spilled, it gets no key lock if [`Locker::try_lock_ranges`] has locked it exclusively. On a
-    /// stored key, that lock conflicts with the same requests.
+    /// Once the writes have spilled, the key gets no key lock if [`Locker::try_lock_ranges`] has locked it
+    /// exclusively. On a stored key, that range lock conflicts with the same requests as a key lock would.
     ///
     /// # Errors
     ///
@@ -195,7 +198,7 @@ impl Transaction {
         if state.buffer.is_spilled()
             && !self.context().is_deferring(&state)
             && state.locks.is_in_whole_range(&key)
-            // Otherwise it may exist only in the buffer.
+            // A key that was written before may exist only in the buffer, and not in the store.
             && state.buffer.get(&key).is_none()
         {
             state.locks.add_covered_write(key.clone());
@@ -311,7 +314,8 @@ impl Transaction {
         self.context().with_state(|state| state.is_large() || state.spill.progress.is_some())
     }
 
-    /// Returns the progress. That of a large transaction stays valid during and after its commit or rollback.
+    /// Returns the progress. The progress of a large transaction stays valid during and after its commit or
+    /// rollback.
     #[must_use]
     pub fn progress(&self) -> TxnProgress {
         self.context().with_state(|state| state.progress())
@@ -324,28 +328,32 @@ impl Transaction {
     }
 
     /// Checks that all reads of buffered writes were complete. Methods that return no `Result`, such as
-    /// [`Transaction::buffered_write`], find nothing if a read fails, so this must precede revealing their results.
+    /// [`Transaction::buffered_write`], find nothing if a read fails. A caller must therefore make this check
+    /// before it reveals their results.
     ///
     /// # Errors
     ///
-    /// Returns `Error::Spill` if a spill file could not be read. The transaction can then only be rolled back.
+    /// Returns `Error::Spill` if a spill file could not be read. The transaction can then only be rolled
+    /// back.
     pub fn check_spill(&self) -> Result<()> {
         self.context().check_spill()
     }
 
-    /// Bounds the transaction's memory usage, if [`TxnOptions::spill`](crate::TxnOptions::spill) is set: charges it to its
-    /// budget, spills if it is too high, and merges range locks if they are too many. A caller that writes
-    /// much should call this between batches, unless it locks keys meanwhile. Cancel-safe.
+    /// Bounds the transaction's memory usage, if [`TxnOptions::spill`](crate::TxnOptions::spill) is set:
+    /// charges the usage to the budget, spills if the usage is too high, and merges range locks if there are
+    /// too many. A caller that writes much should call this between batches. Locking keys has the same
+    /// effect. Cancel-safe.
     ///
     /// # Errors
     ///
-    /// Returns `Error::Spill` if a spill file cannot be written, which leaves the transaction intact. Also fails as
-    /// [`Transaction::check_spill`] does, or if a region stays unavailable.
+    /// Returns `Error::Spill` if a spill file cannot be written, which leaves the transaction intact. Also
+    /// fails as [`Transaction::check_spill`] does, or if a region stays unavailable.
     pub fn spill_if_needed(&self) -> impl Future<Output = Result<()>> {
         self.locker.spill_if_needed()
     }
 
-    /// Spills all writes and key locks now, if [`TxnOptions::spill`](crate::TxnOptions::spill) is set. Cancel-safe.
+    /// Spills all writes and key locks now, if [`TxnOptions::spill`](crate::TxnOptions::spill) is set.
+    /// Cancel-safe.
     ///
     /// # Errors
     ///
@@ -359,8 +367,8 @@ impl Transaction {
     ///
     /// # Errors
     ///
-    /// Fails on conflicts, lost locks, duplicate keys or unavailable regions. Nothing was committed unless the
-    /// error is `Error::ResultUndetermined`, which means that the outcome could not be read either.
+    /// Fails on conflicts, lost locks, duplicate keys or unavailable regions. Nothing was committed unless
+    /// the error is `Error::ResultUndetermined`, which means that the outcome could not be read either.
     pub async fn commit(&self) -> Result<Option<Timestamp>> {
         self.commit_with_gate(None).await
     }
@@ -369,14 +377,15 @@ impl Transaction {
     ///
     /// # Errors
     ///
-    /// Returns `Error::CommitTsRejected` if the gate rejects the timestamp and `Error::Cancelled` if it cancels
-    /// the commit, in addition to the errors of [`Transaction::commit`].
+    /// Returns `Error::CommitTsRejected` if the gate rejects the timestamp and `Error::Cancelled` if it
+    /// cancels the commit, in addition to the errors of [`Transaction::commit`].
     pub fn commit_with_gate(
         &self,
         gate: Option<Arc<dyn CommitGate>>,
     ) -> BoxFuture<'_, Result<Option<Timestamp>>> {
         Box::pin(async move {
-            // Spilling comes first, because the prewrite of a large transaction settles less.
+            // Spilling comes first, because it can make the transaction large, and the prewrite of a large
+            // transaction settles fewer owed locks.
             let settled = async {
                 spilling::spill_before_commit(self.context()).await?;
                 self.locker.settle(Ending::Commit).await
@@ -399,16 +408,17 @@ impl Transaction {
         })
     }
 
-    /// Ends a pessimistic transaction without committing it: validates its key locks, replicates them and points
-    /// them at a new primary key, which starts with `primary_prefix`. The caller must then store the result and
-    /// call [`PreparedTransaction::make_permanent`].
+    /// Ends a pessimistic transaction without committing it: validates its key locks, replicates them and
+    /// points them at a new primary key, which starts with `primary_prefix`. The caller must then store the
+    /// result and call [`PreparedTransaction::make_permanent`].
     ///
     /// A transaction that wrote nothing to the cluster validates and releases its locks, and returns `None`.
     ///
     /// # Errors
     ///
-    /// Fails with `LockLost` or `AlreadyExists`, if the transaction began before the cluster had range locks, if a spill
-    /// file cannot be written, or if a region stays unavailable. The transaction must then be rolled back.
+    /// Fails with `LockLost` or `AlreadyExists`, if the transaction began before the cluster had range locks,
+    /// if a spill file cannot be written, or if a region stays unavailable. The transaction must then be
+    /// rolled back.
     pub fn prepare<'a>(
         &'a self,
         primary_prefix: &'a [u8],

@@ -80,8 +80,8 @@ impl TxnCore {
         if self.is_on_tikv() { self.page_limits.get(key) } else { usize::MAX }
     }
 
-    /// Records the sizes of the values that a request for `count` keys near `key` has returned. Returns how many of them
-    /// to keep, which is at least one.
+    /// Records the sizes of the values that a request for `count` keys near `key` has returned. Returns how
+    /// many of them to keep, which is at least one.
     pub fn record_page(&self, key: &[u8], count: usize, sizes: impl Iterator<Item = usize>) -> usize {
         if !self.is_on_tikv() {
             return usize::MAX;

@@ -14,7 +14,8 @@ use crate::txn::context::TxnContext;
 use crate::txn::membuffer::MemBuffer;
 use crate::txn::{CoprRequest, CoprStream, ExpectedReads, ScanOptions, Snapshot, TxnScanner};
 
-/// The read view of one statement, created from a [`Snapshot`] or by [`Transaction::view`](crate::Transaction::view). Cheap to clone.
+/// The read view of one statement, created from a [`Snapshot`] or by
+/// [`Transaction::view`](crate::Transaction::view). Cheap to clone.
 #[derive(Clone)]
 pub struct ReadView {
     snapshot: Snapshot,
@@ -41,7 +42,8 @@ impl ReadView {
         ReadView { snapshot, txn: Some(Arc::clone(txn)), before_statement: false, has_overlay }
     }
 
-    /// Returns a view that hides the writes made since [`Transaction::begin_statement`](crate::Transaction::begin_statement).
+    /// Returns a view that hides the writes made since
+    /// [`Transaction::begin_statement`](crate::Transaction::begin_statement).
     #[must_use]
     pub fn before_statement(self) -> Self {
         ReadView { before_statement: true, ..self }
@@ -59,8 +61,8 @@ impl ReadView {
         ReadView { snapshot: self.snapshot.read_from(from), ..self }
     }
 
-    /// Announces reads in `ranges`, so that the read indexes of their regions are requested now and in parallel. It does
-    /// not wait, and has no effect if only leaders serve the view.
+    /// Announces reads in `ranges`, so that the read indexes of their regions are requested now and in
+    /// parallel. It does not wait, and has no effect if only leaders serve the view.
     pub fn expect_reads(&self, ranges: &[KeyRange], reads: ExpectedReads) {
         self.snapshot.expect_reads(ranges, reads);
     }
@@ -84,7 +86,7 @@ impl ReadView {
         }
     }
 
-    /// Returns the values of those `keys` that exist. Buffered writes take precedence.
+    /// Returns the values of the `keys` that exist. Buffered writes take precedence.
     ///
     /// # Errors
     ///
@@ -96,8 +98,8 @@ impl ReadView {
         Ok(values)
     }
 
-    /// Like [`ReadView::batch_get`], for entries of a unique index. The result also has those of their rows that the stores
-    /// could send along. The caller must read any other row.
+    /// Like [`ReadView::batch_get`], for entries of a unique index. The result also has the entries' rows, as
+    /// far as the stores could send them along. The caller must read any other row.
     ///
     /// # Errors
     ///
@@ -157,8 +159,8 @@ impl ReadView {
         scanner.merging(txn.clone(), savepoint, self.has_overlay)
     }
 
-    /// Returns whether the ranges contain data that the stores do not have: buffered writes or private keys. In a
-    /// large transaction, a view that hides the statement's own writes may also count those.
+    /// Returns whether the ranges contain data that the stores do not have: buffered writes or private keys.
+    /// In a large transaction, a view that hides the statement's own writes may also count the hidden writes.
     #[must_use]
     pub fn has_local_data(&self, ranges: &[KeyRange]) -> bool {
         if ranges.iter().any(|range| self.snapshot.core().private_keys_for(&range.start).is_some()) {
@@ -175,8 +177,8 @@ impl ReadView {
         self.txn.as_ref().is_some_and(|txn| txn.with_buffer(|buffer| writes(buffer) || corrections(buffer)))
     }
 
-    /// Returns the keys in a range that the transaction has put, or `None` if it has written `keys_max` keys or more
-    /// there, or if they cannot be read at once.
+    /// Returns the keys in a range that the transaction has put, or `None` if it has written `keys_max` keys
+    /// or more there, or if they cannot be read at once.
     #[must_use]
     pub fn written_keys(&self, range: &KeyRange, keys_max: usize) -> Option<Vec<Bytes>> {
         let Some(txn) = &self.txn else { return Some(Vec::new()) };

@@ -1,12 +1,13 @@
-//! The commit of a [large](crate::Transaction::is_large) transaction: a two-phase commit whose mutations are read from
-//! the spill files in chunks.
+//! The commit of a [large](crate::Transaction::is_large) transaction: a two-phase commit whose mutations are
+//! read from the spill files in chunks.
 //!
-//! The transaction's own [`Committer`] has only the primary key, and decides the outcome like any other. Each chunk gets
-//! a committer of its own, which sends its requests.
+//! The transaction's own [`Committer`] has only the primary key, and decides the outcome as in any two-phase
+//! commit. Each chunk gets a committer of its own, which sends its requests.
 //!
-//! The primary is prewritten before any other key, so readers can always push it instead of waiting. The other keys follow
-//! in ascending order. They are committed in the background by key range, for which the spill files are not needed. What
-//! fails there is left to readers, writers and garbage collection.
+//! The primary is prewritten before any other key, so readers can always push its `min_commit_ts` instead of
+//! waiting. The other keys follow in ascending order. They are committed in the background by key range, for
+//! which the spill files are not needed. Locks that the background task fails to commit are left to readers,
+//! writers and garbage collection.
 
 use std::collections::BTreeMap;
 use std::future::poll_fn;
@@ -78,7 +79,7 @@ impl PrewrittenSpans {
 /// The mutations of a large transaction, and how far they have been sent.
 pub(super) struct Chunks {
     writes: LargeWrites,
-    /// The start of the first chunk that no prewrite has included, or `None` if there is none.
+    /// The start of the first chunk that no prewrite has included, or `None` once all chunks have been sent.
     unsent_from: Mutex<Option<Bytes>>,
     progress: SharedProgress,
     _charge: MemoryCharge,
@@ -87,7 +88,7 @@ pub(super) struct Chunks {
 /// The operation to apply to each chunk.
 #[derive(Clone, Copy)]
 enum Step {
-    /// Prewrite it with this lower bound on the commit timestamp.
+    /// Prewrite the chunk with this lower bound on the commit timestamp.
     Prewrite(u64),
     RollBack,
 }
@@ -118,7 +119,8 @@ impl Committer {
             };
             let mut committer = Committer::new(txn, owner, state, vec![primary], reads, gate);
             if txn.mode() == TxnMode::Pessimistic {
-                // A repeated prewrite of an unlocked key must not fail on a version that the transaction has read.
+                // A repeated prewrite of an unlocked key must not fail on a version that the transaction has
+                // read.
                 committer.for_update_ts = committer.for_update_ts.max(state.locks.newest_commit_ts);
             }
             committer.spans = Some(Arc::default());
@@ -136,7 +138,7 @@ impl Committer {
 
     /// Prewrites the primary key, and then the chunks.
     pub(super) async fn prewrite_chunks(&self, chunks: &Chunks) -> Result<PrewriteResult> {
-        // It lets the readers with earlier snapshots pass the locks without a push.
+        // This lower bound lets readers with earlier snapshots pass the locks without a push.
         let floor = self.min_commit_ts_floor().await?;
         self.prewrite(vec![0], floor, &mut Backoff::new(Backoff::WRITE_MS)).await?;
         self.for_each_chunk(chunks, Step::Prewrite(floor), None).await?;
@@ -173,7 +175,8 @@ impl Committer {
         });
     }
 
-    /// Rolls back the chunks that may have been prewritten, and releases the pessimistic locks on the other keys.
+    /// Rolls back the chunks that may have been prewritten, and releases the pessimistic locks on the other
+    /// keys.
     pub(super) async fn roll_back_chunks(&self, chunks: &Chunks) -> Result<()> {
         chunks.progress.enter(TxnPhase::RollingBack);
         let unsent_from = chunks.unsent_from.lock().clone();
@@ -187,7 +190,8 @@ impl Committer {
         Ok(())
     }
 
-    /// Applies `step` to the chunks that start before `end`. After an error it starts no more, and awaits the others.
+    /// Applies `step` to the chunks that start before `end`. After an error it starts no further chunk, and
+    /// awaits the running chunks.
     async fn for_each_chunk(&self, chunks: &Chunks, step: Step, end: Option<Bytes>) -> Result<()> {
         let mut next = Some(Bytes::new());
         let mut running = FuturesUnordered::new();
@@ -200,7 +204,8 @@ impl Committer {
             {
                 match self.read_chunk(chunks, step, &start) {
                     Ok((items, rest)) => {
-                        // Commits take no turns, so beside other work they keep to one core.
+                        // Commits take no turns from the CPU scheduler, so a commit keeps to one core while
+                        // other work is waiting.
                         let is_parallel = items.len() >= THREAD_KEYS_MIN && !cpu::is_contended();
                         let work = self.with_items(items).run_step(step);
                         running.push(if is_parallel { in_parallel(work) } else { work });
@@ -281,8 +286,9 @@ impl Committer {
     }
 }
 
-/// Starts `work` beside the caller, if the runtime has several threads. A store in this process executes a request
-/// within the poll that sends it, so each poll first hands its runtime worker over. Dropping the result cancels `work`.
+/// Starts `work` beside the caller, if the runtime has several threads. A store in this process executes a
+/// request within the poll that sends it, so each poll first hands its runtime worker over. Dropping the
+/// result cancels `work`.
 fn in_parallel(work: BoxFuture<'static, Result<usize>>) -> BoxFuture<'static, Result<usize>> {
     if Handle::current().runtime_flavor() != RuntimeFlavor::MultiThread {
         return work;
@@ -300,8 +306,8 @@ fn in_parallel(work: BoxFuture<'static, Result<usize>>) -> BoxFuture<'static, Re
     })
 }
 
-/// Returns the mutation of the key to which the pessimistic locks refer. Without one, it prefers an exclusive lock to a
-/// shared one, and that to an existence check.
+/// Returns the mutation of the key to which the pessimistic locks refer. If there is no such key, it prefers
+/// an exclusive lock, then a shared lock, and then an existence check.
 async fn choose_primary(writes: &LargeWrites, locked: Option<Bytes>) -> Result<TxnMutation> {
     if let Some(key) = locked {
         return writes.get(key);

@@ -9,12 +9,13 @@
 //!
 //! [`CommitProtocol::choose`] decides which of them a transaction may use.
 //!
-//! Range locks are validated by 1PC if its store leads all of their regions. Otherwise they rule out both 1PC and
-//! async commit, and are validated at the commit timestamp, before the primary is committed.
+//! Range locks are validated by 1PC if its store leads all of their regions. Otherwise they rule out both 1PC
+//! and async commit, and are validated at the commit timestamp, before the primary is committed.
 //!
-//! Once a request that can commit the transaction may be on its way, an error proves nothing. The committer then has
-//! the outcome recorded at the primary key, and reports that. The result is undetermined only if this fails too.
-//! Heartbeats keep the primary lock alive until the commit is decided.
+//! Once a request that can commit the transaction may be on its way, an error does not prove that the commit
+//! has failed. The committer then makes the primary key record an outcome, as a lock resolver would, and
+//! reports that outcome. The result is undetermined only if this step fails too. Heartbeats keep the primary
+//! lock alive until the commit is decided.
 
 mod large;
 mod protocol;
@@ -61,24 +62,28 @@ use crate::txn::{TxnCore, TxnMode, TxnOptions};
 const ONE_PHASE_BYTES_MAX: usize = 2 << 20;
 /// Maximum estimated size of the Raft entry of such a request. Rutile's stores accept 128 MiB by default.
 const ONE_PHASE_ENTRY_BYTES_MAX: usize = 32 << 20;
-/// Maximum number of concurrent prewrite requests of a two-phase commit. Stores hold each request in memory until it is written.
+/// Maximum number of concurrent prewrite requests of a two-phase commit. Stores hold each request in memory
+/// until it is written.
 const PARALLEL_BATCHES: usize = 8;
-/// Maximum number of concurrent requests that commit secondary keys, for which other transactions may be queued.
+/// Maximum number of concurrent requests that commit secondary keys, for which other transactions may be
+/// queued.
 const PARALLEL_COMMITS: usize = 32;
-/// Maximum number of keys in those requests together. Other writes to their regions are applied after them.
+/// Maximum total number of keys in the concurrent requests that commit secondary keys. Other writes to their
+/// regions are applied after them.
 const PARALLEL_COMMIT_KEYS_MAX: usize = 4 * batch::KEYS_MAX;
 /// Maximum time for which the result of a commit is held back until its range locks are released.
 const RELEASE_WAIT_MAX: Duration = Duration::from_secs(3);
 /// Duration from which an attempt to commit is likely to be overtaken by a change feed's next push.
 const SLOW_ATTEMPT: Duration = Duration::from_millis(200);
-/// Number of overtaken attempts to commit from which even a fast one asks for a pause of the pushes.
+/// Number of overtaken attempts to commit from which even a fast attempt asks for a pause of the pushes.
 const FAST_ATTEMPTS_MAX: u32 = 3;
 /// Time that a pause of the pushes allows for its own request.
 const PAUSE_MARGIN_MS: u64 = 50;
 const TTL_MS_MIN: u64 = 3_000;
 const TTL_MS_MAX: u64 = 20_000;
 /// Maximum time for which an optimistic commit that holds locks waits for a pessimistic transaction, which
-/// may in turn be waiting for those locks. The deadlock detector does not see that cycle, and readers wait as well.
+/// may in turn be waiting for those locks. The deadlock detector does not see that cycle, and readers wait as
+/// well.
 const WAIT_WHILE_LOCKED_MAX: Duration = Duration::from_millis(500);
 /// Transaction size up to which the minimum lock TTL is used.
 const SMALL_TXN_BYTES: usize = 16 << 10;
@@ -138,7 +143,8 @@ impl PrewriteResult {
     }
 }
 
-/// Commits the `state` of a transaction that has ended. Returns the commit timestamp, or `None` if there are no writes.
+/// Commits the `state` of a transaction that has ended. Returns the commit timestamp, or `None` if there are
+/// no writes.
 pub(super) async fn commit(
     txn: &TxnContext,
     mut state: TxnState,
@@ -147,8 +153,8 @@ pub(super) async fn commit(
     let is_pessimistic = txn.mode() == TxnMode::Pessimistic;
     let holds_locks = is_pessimistic && !(state.locks.is_empty() && state.locks.uncertain.is_empty());
     let has_writes = !state.buffer.is_empty();
-    // A debt remains only if a clone has used the transaction during its commit, or if the writes that were to settle
-    // it are all private.
+    // A debt remains only if a clone has used the transaction during its commit, or if the writes that were
+    // to settle it are all private.
     let is_settled = match state.next_debt(txn.mode(), Ending::Commit) {
         None => Ok(()),
         Some(_) => Err(txn.lacks_lock(Bytes::new())),
@@ -265,14 +271,15 @@ impl Committer {
         };
         unreleased.ranges.append(&mut range_locks);
         if !unreleased.is_empty() {
-            // Range locks cannot be resolved, so the session's next statement must not meet it.
+            // Range locks cannot be resolved, so the result waits for their release. Otherwise the session's
+            // next statement could meet them.
             let release = owner.release_in_background(unreleased);
             drop(Box::pin(tokio::time::timeout(RELEASE_WAIT_MAX, release)).await);
         }
         result
     }
 
-    /// Runs the protocol. It removes the locks that this has released from `held_ranges`.
+    /// Runs the protocol. Range locks that a one-phase commit releases are removed from `held_ranges`.
     async fn execute(self, held_ranges: &mut Vec<RangeLock>) -> Result<Timestamp> {
         let mut backoff = Backoff::new(Backoff::WRITE_MS);
         let all_items: Vec<usize> = (0..self.items.len()).collect();
@@ -300,8 +307,9 @@ impl Committer {
         }
         if self.protocol.is_async() && !prewritten.fell_back && prewritten.min_commit_ts > 0 {
             assert!(!self.validates_ranges(), "an async commit is decided before ranges can be validated");
-            // Others may have committed the transaction after an earlier copy of a request. Only a grant would have kept
-            // the later copy from taking a shared lock again, with a `min_commit_ts` that counts no more.
+            // If a request was repeated, a resolver may have committed the transaction after the first copy.
+            // The second copy can then take a shared lock again, unless a grant prevents it, and return a
+            // `min_commit_ts` above the real commit timestamp. Only the primary key knows that timestamp.
             let is_repeated = backoff.maybe_executed() || self.progress().stage == Stage::MayCommitLate;
             let is_shared_without_grant =
                 |item: &TxnMutation| item.is_shared() && item.grant == GrantId::UNSET;
@@ -317,13 +325,14 @@ impl Committer {
         Box::pin(self.commit_in_two_phases(is_in_doubt)).await
     }
 
-    /// Returns the lower bound on the commit timestamp that orders this commit after all commits that have finished.
+    /// Returns the lower bound on the commit timestamp that orders this commit after all commits that have
+    /// finished.
     async fn min_commit_ts_floor(&self) -> Result<u64> {
         Ok(self.core.cluster.timestamp().await?.0 + 1)
     }
 
-    /// Prewrites the mutations with the given indexes. `floor` is zero if no lower bound has been taken yet. Two-phase
-    /// commit needs none, because it takes its timestamp afterwards.
+    /// Prewrites the mutations with the given indexes. `floor` is zero if no lower bound has been taken yet.
+    /// Two-phase commit needs no lower bound, because it takes its timestamp afterwards.
     ///
     /// It loops instead of recursing, because an unavailable store may be retried hundreds of times.
     async fn prewrite(
@@ -449,7 +458,8 @@ impl Committer {
         batch::entry_bytes(&item.key, item.value.len() + self.primary.len())
     }
 
-    /// Returns whether the whole transaction may be prewritten in one request, even if that exceeds the usual batch.
+    /// Returns whether the whole transaction may be prewritten in one request, even if that exceeds the usual
+    /// batch.
     fn fits_one_phase(&self) -> bool {
         !self.core.is_on_tikv()
             && self.items.iter().map(TxnMutation::size_bytes).sum::<usize>() <= ONE_PHASE_BYTES_MAX
@@ -519,7 +529,8 @@ impl Committer {
             lock_backoff.set_deadline(deadline);
             Box::pin(self.on_prewrite_errors(response.errors, start, backoff, &mut lock_backoff)).await?;
             if one_pc || self.protocol.is_async() {
-                // The commit must follow the wait.
+                // The commit timestamp must exceed that of the transaction for which this prewrite has
+                // waited.
                 floor = floor.max(self.min_commit_ts_floor().await?);
             }
             is_retry = true;
@@ -618,13 +629,15 @@ impl Committer {
             match error.locked {
                 Some(lock) if on_lock == OnLock::LockLost => return Err(Error::LockLost { key: lock.key }),
                 Some(lock) => locks.push(lock),
-                // The owner of a lock may yet change which key is the duplicate.
+                // A duplicate is reported only once no locks remain, because the owner of a lock may still
+                // change which key is the duplicate.
                 None if error.already_exist.is_some() => duplicate = duplicate.or(Some(error)),
                 None => return Err(self.key_error(error)),
             }
         }
         if on_lock == OnLock::DeferredConflict {
-            // Stores report a TTL of zero to a pessimistic prewrite, which would roll back a live transaction.
+            // Stores report a TTL of zero to a pessimistic prewrite, which would roll back a live
+            // transaction.
             locks = flatten_shared_locks(locks);
             for lock in &mut locks {
                 lock.lock_ttl = u32::MAX.into();
@@ -642,8 +655,9 @@ impl Committer {
             return Err(give_up(lock));
         }
         // Two commits that each hold some locks could wait for each other without the deadlock detector
-        // knowing. The older one aborts, since it would conflict with the other's commit anyway. A
-        // pessimistic transaction never aborts this way, so the wait for one is limited.
+        // knowing. The older transaction aborts, because it would conflict with the younger transaction's
+        // commit anyway. A pessimistic transaction never aborts in this way, so the wait for its locks has a
+        // time limit.
         let may_hold_locks =
             self.for_update_ts.is_zero() && self.progress().spread == Spread::SeveralRequests;
         let waited_too_long = start.elapsed() > WAIT_WHILE_LOCKED_MAX;
@@ -680,7 +694,8 @@ impl Committer {
         }
     }
 
-    /// Ends the transaction after a failed prewrite. `has_lost_response` means that a request may have been executed.
+    /// Ends the transaction after a failed prewrite. `has_lost_response` means that a request may have been
+    /// executed.
     async fn on_prewrite_failure(self, error: Error, has_lost_response: bool) -> Result<Timestamp> {
         let progress = self.progress();
         let error = if self.is_cancelled() && !progress.may_commit() { Error::Cancelled } else { error };
@@ -695,8 +710,8 @@ impl Committer {
         Err(error)
     }
 
-    /// Ends the transaction after `error`, and returns the outcome that the primary key records. `is_in_doubt` means
-    /// that a request whose response was lost may have committed it.
+    /// Ends the transaction after `error`, and returns the outcome that the primary key records.
+    /// `is_in_doubt` means that a request whose response was lost may have committed it.
     async fn decide(self, error: Error, is_in_doubt: bool) -> Result<Timestamp> {
         if !self.items.iter().any(TxnMutation::is_locked) {
             return Err(error);
@@ -711,7 +726,7 @@ impl Committer {
             Err(failure) if is_in_doubt => {
                 return Err(Error::ResultUndetermined(format!("{error}; {failure}")));
             }
-            // A request that the commit needs was never executed.
+            // The outcome is not in doubt: a request that the commit needs was never executed.
             Err(_) => false,
         };
         let cleanup = async move {
@@ -745,7 +760,8 @@ impl Committer {
         self.owner.release(LockSet { keys: self.keys(&items), ranges: Vec::new() }).await
     }
 
-    /// Rolls back the secondary keys that may have been prewritten, and releases the pessimistic locks on the others.
+    /// Rolls back the secondary keys that may have been prewritten, and releases the pessimistic locks on the
+    /// keys that were never sent.
     async fn roll_back(&self) -> Result<()> {
         if let Some(chunks) = &self.chunks {
             return Box::pin(self.roll_back_chunks(chunks)).await;
@@ -800,7 +816,8 @@ impl Committer {
             match committed {
                 Ok(Some(commit_ts)) => break commit_ts,
                 Ok(None) => {
-                    // A late copy of the request may get a timestamp that suffices.
+                    // The store may choose the commit timestamp itself, so a late copy of the request could
+                    // still commit.
                     is_in_doubt |= !self.validates_ranges();
                     self.pause_pushes(attempt_start.elapsed(), attempts).await;
                 }
@@ -812,9 +829,9 @@ impl Committer {
         Ok(commit_ts)
     }
 
-    /// Asks others not to push `min_commit_ts` during the next attempt to commit, which could otherwise never outrun
-    /// them. The store holds back readers, and change feeds recognize a TTL that is renewed in advance. `attempt` is
-    /// the duration of the last of the `attempts` so far.
+    /// Asks readers and change feeds not to push `min_commit_ts` during the next attempt to commit. Otherwise
+    /// a push could overtake every attempt. The store holds back readers, and change feeds recognize a TTL
+    /// that is renewed in advance. `attempt` is the duration of the last of the `attempts` so far.
     async fn pause_pushes(&self, attempt: Duration, attempts: u32) {
         let is_slow = attempt >= SLOW_ATTEMPT;
         let is_on_tikv = self.core.is_on_tikv();
@@ -853,14 +870,15 @@ impl Committer {
         Ok(commit_ts)
     }
 
-    /// Returns whether the transaction may commit only at a timestamp at which its ranges have been validated.
+    /// Returns whether the transaction may commit only at a timestamp at which its ranges have been
+    /// validated.
     fn validates_ranges(&self) -> bool {
         !self.range_locks.is_empty() || self.reads.is_some()
     }
 
     /// Commits the primary key and returns its commit timestamp, which is `commit_ts` unless a lock resolver
-    /// committed it first or the store has chosen a later one. Returns `None` if a reader has pushed `min_commit_ts`,
-    /// so that a later timestamp must be validated.
+    /// committed it first or the store has chosen a later timestamp. Returns `None` if a reader has pushed
+    /// `min_commit_ts`, so that a later timestamp must be validated.
     async fn commit_primary(&self, commit_ts: Timestamp, backoff: &mut Backoff) -> Result<Option<Timestamp>> {
         let mut request = self.commit_request(vec![self.primary.clone()], commit_ts);
         if !self.validates_ranges() {
@@ -945,7 +963,8 @@ impl Committer {
         let cluster = &self.core.cluster;
         let keys = self.keys(items);
         if items.iter().any(|i| self.items[*i].is_shared()) {
-            // A commit request requires commit records where the locks are gone. Shared locks may not leave any.
+            // Where a lock is gone, a commit request fails unless it finds a commit record. A shared lock may
+            // leave no record, so this batch is resolved instead.
             let request = resolve_request(self.start_ts.0, commit_ts.0, keys);
             Ok(cluster.send(region, request, |_| (), backoff).await?.map(|response| response.error))
         } else {
@@ -974,14 +993,16 @@ impl Committer {
     }
 }
 
-/// Chooses the primary key of a commit. It prefers `locked_primary`, to which the pessimistic locks already refer.
+/// Chooses the primary key of a commit. It prefers `locked_primary`, to which the pessimistic locks already
+/// refer.
 fn primary_mutation<'a>(
     items: &'a [TxnMutation],
     locked_primary: Option<&Bytes>,
     protocol: CommitProtocol,
 ) -> &'a TxnMutation {
     let locked_items = || items.iter().filter(|item| item.is_locked());
-    // A shared lock cannot record the outcome of an async commit, because another holder may commit at the same timestamp.
+    // A shared lock cannot record the outcome of an async commit, because another holder may commit at the
+    // same timestamp.
     let may_be_primary = |item: &TxnMutation| !(protocol.is_async() && item.is_shared());
     if let Some(item) = locked_items().find(|item| may_be_primary(item) && locked_primary == Some(&item.key))
     {
@@ -1049,7 +1070,7 @@ fn commit_round_len(batches: &[Batch]) -> usize {
 }
 
 /// Returns the lock TTL, which grows with the square root of the size because larger transactions take longer
-/// to commit.
+/// to commit. It is 3 seconds up to 256 KiB, 6 seconds for 1 MiB, and at most 20 seconds.
 fn base_ttl_ms(size_bytes: usize) -> u64 {
     if size_bytes <= SMALL_TXN_BYTES {
         return TTL_MS_MIN;
@@ -1058,8 +1079,8 @@ fn base_ttl_ms(size_bytes: usize) -> u64 {
     ((6000.0 * mib.sqrt()) as u64).clamp(TTL_MS_MIN, TTL_MS_MAX)
 }
 
-/// Ranks the errors of parallel prewrites; the highest is reported. A rejection beats an unavailable region, and
-/// a conflict beats a duplicate key, which a retry may no longer find.
+/// Ranks the errors of parallel prewrites; the highest is reported. A rejection beats an unavailable region,
+/// and a conflict beats a duplicate key, which a retry may no longer find.
 fn rank(error: &Error) -> u8 {
     match error {
         Error::AlreadyExists { .. } => 1,

@@ -1,4 +1,5 @@
-//! The decisions of a commit, as pure functions: which protocol it uses, and what a failed prewrite can have left behind.
+//! The decisions of a commit, as pure functions: which protocol it uses, and what a failed prewrite can have
+//! left behind.
 
 const ASYNC_COMMIT_KEY_BYTES_MAX: usize = 4 << 10;
 pub(super) const ASYNC_COMMIT_KEYS_MAX: usize = 256;
@@ -31,30 +32,31 @@ pub(super) enum Size {
 /// The protection of the ranges that a transaction has scanned.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Ranges {
-    /// It has scanned none.
+    /// The transaction has scanned no range.
     None,
-    /// All have range locks, which must be validated.
+    /// All ranges have range locks, which must be validated.
     Locked,
-    /// Some must be read again at the commit timestamp.
+    /// Some ranges must be read again at the commit timestamp.
     ReadAgain,
 }
 
 /// The protection of a transaction's written keys before the prewrite.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum WriteLocks {
-    /// A pessimistic transaction has locked them.
+    /// A pessimistic transaction has locked the keys.
     Taken,
-    /// Only range locks protect some of them.
+    /// Some of the keys are protected only by range locks.
     Covered,
-    /// A pessimistic transaction has deferred their locks.
+    /// A pessimistic transaction has deferred the locks of the keys.
     Deferred,
-    /// An optimistic transaction has no locks, and may wait for those of others.
+    /// An optimistic transaction has no locks, and may wait for the locks of other transactions.
     Optimistic,
     /// An optimistic autocommit statement has no locks, and must not wait.
     OptimisticNoWait,
 }
 
-/// The commit protocol of a transaction. The regions of its keys decide whether `one_phase` or `phases` applies.
+/// The commit protocol of a transaction. The regions of its keys decide whether `one_phase` or `phases`
+/// applies.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct CommitProtocol {
     /// The protocol if one request can carry the whole transaction.
@@ -94,13 +96,13 @@ pub(super) enum Floor {
 /// The reaction of a prewrite to another transaction's lock.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum OnLock {
-    /// It resolves the lock, or waits for it.
+    /// The prewrite resolves the lock, or waits for it.
     Wait,
-    /// It fails with a write conflict if the lock's owner is alive.
+    /// The prewrite fails with a write conflict if the lock's owner is alive.
     Conflict,
     /// Like `Conflict`, for a pessimistic prewrite. A duplicate key also counts as a conflict.
     DeferredConflict,
-    /// It fails with `LockLost`, because a range lock should have kept the other transaction out.
+    /// The prewrite fails with `LockLost`, because a range lock should have kept the other transaction out.
     LockLost,
 }
 
@@ -117,8 +119,8 @@ impl CommitProtocol {
             }
             Size::Large => false,
         };
-        // Async commit is ruled out by existence checks, which recovery cannot verify, and by the validation of ranges,
-        // which must run after the commit timestamp is known but before the outcome is decided.
+        // Async commit is ruled out by existence checks, which recovery cannot verify, and by the validation
+        // of ranges, which must run after the commit timestamp is known but before the outcome is decided.
         let is_async = fits_async_commit && inputs.ranges == Ranges::None && !inputs.has_existence_checks;
         CommitProtocol {
             one_phase,
@@ -148,12 +150,13 @@ pub(super) struct Progress {
 /// Whether a prewrite request can commit the transaction.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) enum Stage {
-    /// Only the commit of the primary key can.
+    /// Only the commit of the primary key can commit the transaction.
     #[default]
     Locking,
     /// A request has asked for one-phase or async commit.
     MayCommit,
-    /// A store has refused a request since. If a lock was the reason, a late copy of the request could still succeed.
+    /// A store has refused a request after one-phase or async commit was requested. If a lock was the reason,
+    /// a late copy of the request could still succeed.
     MayCommitLate,
 }
 
@@ -162,7 +165,7 @@ pub(super) enum Stage {
 pub(super) enum Spread {
     #[default]
     OneRequest,
-    /// A failed request may leave the locks of the others behind.
+    /// A failed request may leave the locks of the other requests behind.
     SeveralRequests,
 }
 
@@ -197,7 +200,8 @@ impl Progress {
         }
     }
 
-    /// Returns how to end the transaction now. `has_lost_response` means that a request may have been executed.
+    /// Returns how to end the transaction now. `has_lost_response` means that a request may have been
+    /// executed.
     pub fn recovery(self, has_lost_response: bool) -> Recovery {
         if has_lost_response && self.may_commit() {
             Recovery::DecideInDoubt

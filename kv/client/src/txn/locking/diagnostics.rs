@@ -69,7 +69,8 @@ impl Drop for RequestRecorder<'_> {
 }
 
 impl Locker {
-    /// Returns at most `limit` of the transaction's locks, the key locks first. An optimistic transaction has none.
+    /// Returns at most `limit` of the transaction's locks, the key locks first. An optimistic transaction has
+    /// none.
     #[must_use]
     pub fn granted_locks(&self, limit: usize) -> Vec<GrantedLock> {
         if self.txn.mode() == TxnMode::Optimistic {
@@ -103,8 +104,8 @@ impl Locker {
         self.txn.with_state(|state| state.last_request.shared)
     }
 
-    /// Takes the cycle of waits of which the transaction was the victim. Its own wait is the last. The result is
-    /// empty if there was no deadlock.
+    /// Takes the cycle of waits of which the transaction was the victim. Its own wait is the last. The result
+    /// is empty if there was no deadlock.
     #[must_use]
     pub fn take_deadlock(&self) -> Vec<WaitForEntry> {
         self.txn.with_state(|state| std::mem::take(&mut state.last_request.deadlock))

@@ -1,7 +1,10 @@
-//! Early reads: an optimistic autocommit statement reads its first key while it waits for its start timestamp.
+//! Early reads: an optimistic autocommit statement reads its first key while it waits for its start
+//! timestamp.
 //!
-//! The read returns the newest version, but another may be committed afterwards and still below the start timestamp,
-//! where no check for write conflicts would find it. So the exact version is checked before anything depends on it:
+//! The read returns the newest version, but another version may be committed afterwards and still below the
+//! start timestamp, where no check for write conflicts would find it. For example, the read returns the
+//! version at 5, another transaction commits at 8, and the start timestamp turns out to be 10. So the exact
+//! version is checked before anything depends on it:
 //!
 //! | Next step of the transaction | Check |
 //! |---|---|
@@ -24,7 +27,8 @@ use crate::txn::context::TxnContext;
 use crate::txn::snapshot::extract_lock;
 use crate::txn::{Snapshot, TxnCore};
 
-/// Returns the values that the keys have at the start timestamp, for a locking read of an optimistic transaction.
+/// Returns the values that the keys have at the start timestamp, for a locking read of an optimistic
+/// transaction.
 pub(super) async fn read_optimistically(txn: &TxnContext, keys: &[Bytes]) -> Result<Vec<Option<Bytes>>> {
     if let [key] = keys
         && may_read_early(txn, key)
@@ -70,7 +74,8 @@ async fn read_early(
     Ok(value)
 }
 
-/// Checks that an early read has returned the version at the start timestamp, which is then no longer owed.
+/// Checks that an early read has returned the version that is visible at the start timestamp. The check is
+/// then no longer owed.
 ///
 /// # Errors
 ///
@@ -81,12 +86,14 @@ pub(super) async fn settle_early_read(txn: &TxnContext, read: &ReadVersion) -> R
     if commit_version != read.commit_version {
         return Err(txn.lacks_lock(read.key.clone()));
     }
-    // A concurrent early read may have replaced it, and is still unchecked.
+    // A concurrent early read may have replaced the owed version. That version is still unchecked, and must
+    // stay.
     txn.with_state(|state| state.owed.early_read.take_if(|owed| *owed == *read));
     Ok(())
 }
 
-/// Reads keys from the snapshot of an optimistic transaction, with `WriteConflict` for a lock that it must not pass.
+/// Reads keys from the snapshot of an optimistic transaction, failing with `WriteConflict` at another
+/// transaction's lock if this transaction must not wait.
 async fn read_at_start(txn: &TxnContext, keys: &[Bytes]) -> Result<Vec<Option<Bytes>>> {
     let core = txn.core();
     let start_ts = txn.lock_owner().await?.start_ts;
@@ -112,8 +119,8 @@ async fn read_at_start(txn: &TxnContext, keys: &[Bytes]) -> Result<Vec<Option<By
     }
 }
 
-/// Returns the newest value of a key and its commit timestamp, which is zero without a value. Fails with `WriteConflict`
-/// if the key is locked or has changed since `ts`.
+/// Returns the newest value of a key and its commit timestamp, which is zero without a value. Fails with
+/// `WriteConflict` if the key is locked or has changed since `ts`.
 async fn read_newest(core: &TxnCore, key: &Bytes, ts: Timestamp) -> Result<(Option<Bytes>, u64)> {
     let request = GetRequest { key: key.clone(), version: ts.0, need_commit_ts: true, ..Default::default() };
     let report_locks = |context: &mut Context| context.report_locks = true;

@@ -1,13 +1,17 @@
 //! Lock escalation: replaces neighbouring range locks with one lock that also covers the keys between them.
 //!
-//! A scan takes one range lock per page, but a join or a trigger may take one per row, and both the client and the stores
-//! keep them in memory. Escalation never waits, and leaves alone the locks between which another transaction has one.
+//! A scan takes one range lock per page, but a join or a trigger may take one per row, and both the client
+//! and the stores keep them in memory. Escalation never waits, and does not merge two locks if another
+//! transaction has a lock between them.
 //!
-//! Each key stays locked without interruption, because the old locks are validated after the new one is granted, and
-//! forgotten only then. The new lock has the same mode and covers them, so escalation can only lock more.
+//! Each key stays locked without interruption, because the old locks are validated after the new lock is
+//! granted, and forgotten only then. The new lock has the same mode and covers them, so escalation can only
+//! lock more.
 //!
-//! An escalation removes about three tenths of the locks or more, and the next is due when their number has grown by a
-//! quarter. It therefore stays near the limit, unless the locks of other transactions prevent most merges.
+//! An escalation removes about three tenths of the locks or more, and the next escalation is due when their
+//! number has grown by a quarter and exceeds the limit. For example, 1,000 locks shrink to 700, and 875 is
+//! still below a limit of 1,000. The number therefore stays near the limit, unless the locks of other
+//! transactions prevent most merges.
 
 use bytes::Bytes;
 use futures::future::BoxFuture;
@@ -41,9 +45,10 @@ impl HeldLocks {
     fn begin_escalation(&mut self) -> Vec<(RangeSlot, KeyRange, bool)> {
         self.postpone_escalation();
         let mut locks = self.locked_ranges();
-        // Running scans may yet release the newest ones.
+        // The newest locks are left out, because running scans may still release them.
         locks.truncate(locks.len() - locks.len() / 8);
-        // A store steps through all key locks in a range to lock it, so what was merged is seldom merged again.
+        // A store steps through all key locks in a range to lock it, so what was merged is seldom merged
+        // again.
         if self.escalations.merged.len() > self.range_count() / 4 {
             self.escalations.merged.clear();
         }
@@ -104,11 +109,12 @@ impl Locker {
                 }
                 self.unlock_ranges(&incomplete).await?;
             }
-            // The stores have examined no versions, so only the current time bounds their commit timestamps.
+            // The stores have examined no versions, so the only known bound of the commit timestamps in these
+            // ranges is the current time.
             self.txn.observe_commit_ts(owner.core.cluster.timestamp().await?);
             let old_locks = self.txn.with_state(|state| state.locks.range_locks_of(&replaced));
             match owner.validate(old_locks, Timestamp::ZERO).await {
-                // Either a scan has released one meanwhile, or the commit will fail.
+                // Either a scan has released one of the old locks meanwhile, or the commit will fail.
                 Err(Error::LockLost { .. }) => return Ok(()),
                 validated => validated?,
             }
@@ -119,8 +125,9 @@ impl Locker {
     }
 }
 
-/// Chooses the locks to merge, each of which is given by its slot, its range and whether it is shared. It joins the
-/// closer half of all pairs of neighbours, which keeps the locks of different tables and indexes apart.
+/// Chooses the locks to merge, each of which is given by its slot, its range and whether it is shared. Two
+/// neighbours are joined if they are at least as close as the median pair of neighbours, which keeps the
+/// locks of different tables and indexes apart.
 fn choose_groups<S>(mut locks: Vec<(S, KeyRange, bool)>) -> Vec<Group<S>> {
     locks.sort_by(|(_, a, a_shared), (_, b, b_shared)| (a_shared, &a.start).cmp(&(b_shared, &b.start)));
     let mut closenesses: Vec<usize> = Vec::new();
@@ -151,7 +158,8 @@ fn choose_groups<S>(mut locks: Vec<(S, KeyRange, bool)>) -> Vec<Group<S>> {
     groups
 }
 
-/// Returns the length of the prefix that the keys between two ranges have in common, or the maximum if there are none.
+/// Returns the length of the prefix that the keys between two ranges have in common, or `usize::MAX` if the
+/// ranges touch or overlap.
 fn closeness(end: &Bytes, next_start: &Bytes) -> usize {
     if end.is_empty() || end >= next_start {
         return usize::MAX;

@@ -1,9 +1,10 @@
 //! Key locks for stores without `LockRead`, such as TiKV.
 //!
-//! `PessimisticLock` locks all of its keys or none, and only if they are unchanged since its `for_update_ts`. A
-//! new lock follows newer data: a single key with `ForceLock`, which also keeps its place in the queue, and several
-//! by retrying at a later timestamp. A held lock is only ever requested at its original timestamp, so that it
-//! cannot be taken again on newer data after the store has lost it.
+//! `PessimisticLock` locks all of its keys or none, and only if they are unchanged since its `for_update_ts`.
+//! A new lock must succeed on newer data too. A request for a single key therefore uses `ForceLock`, which
+//! also keeps its place in the queue, and a request for several keys is retried at a later timestamp. A held
+//! lock is only ever requested at its original timestamp, so that it cannot be taken again on newer data
+//! after the store has lost it.
 
 use std::collections::{BTreeMap, HashSet};
 use std::sync::Arc;
@@ -30,8 +31,8 @@ use crate::txn::context::TxnContext;
 use crate::txn::lock_owner::{LockOwner, LockSet, PARALLEL_REQUESTS};
 use crate::txn::state::{HeldLock, HeldLocks, LockPages};
 
-/// Emulates a `LockRead` of keys that are either all new or all held with the same timestamp. Also returns the
-/// properties that the new locks have in common.
+/// Emulates a `LockRead` of keys that are either all new or all held with the same timestamp. Also returns
+/// the properties that the new locks have in common.
 pub(super) async fn lock_keys(
     txn: &TxnContext,
     owner: &LockOwner,
@@ -42,7 +43,7 @@ pub(super) async fn lock_keys(
 ) -> Result<SendOutcome<(Box<LockReadResponse>, HeldLock)>> {
     let first = &request.keys[0];
     let only_existing = first.absent() == AbsentKey::Ignore;
-    // Other keys are mostly those of new rows, which have no values.
+    // Keys that are locked even if absent mostly belong to new rows, which have no values to return.
     let limit = if only_existing { owner.core.page_limit(&first.key) } else { usize::MAX };
     let keys = &request.keys[..request.keys.len().min(limit)];
     let held_at = txn.with_state(|state| state.locks.get(&keys[0].key).map(|lock| lock.locked_at));
@@ -77,7 +78,8 @@ pub(super) async fn lock_keys(
             && !entries[0].exists
             && entries.iter().any(|e| e.exists)
         {
-            // The locks refer to the first key, which was not locked. Start again at one that exists.
+            // The locks refer to the first key, which was not locked. Start again at the first key that
+            // exists.
             let locked = wanted.iter().zip(&entries).filter(|(_, entry)| entry.exists);
             let locked = locked.map(|(index, _)| keys[*index].key.clone()).collect();
             owner.release(LockSet { keys: locked, ranges: Vec::new() }).await?;
@@ -190,7 +192,8 @@ fn drop_locked_keys(
     }
 }
 
-/// Converts a successful response. If the lock was forced over a newer version, that is its timestamp.
+/// Converts a successful response. If the lock was forced over a newer version, `template` gets the timestamp
+/// of that version.
 fn into_entries(
     response: PessimisticLockResponse,
     count: usize,
@@ -237,9 +240,9 @@ async fn read_skipped_keys(
     Ok(())
 }
 
-/// Returns the keys that other transactions have locked, among the first `limit` locks in the first region of `range`.
-/// They include the keys of uncommitted inserts, which no snapshot shows. Only transactions that began by `began_by`
-/// count, which must be a timestamp from PD.
+/// Returns the keys that other transactions have locked, among the first `limit` locks in the first region of
+/// `range`. They include the keys of uncommitted inserts, which no snapshot shows. Only the transactions that
+/// began at or before `began_by` count. It must be a timestamp from PD.
 pub(super) async fn keys_locked_by_others(
     owner: &LockOwner,
     range: &KeyRange,
@@ -268,7 +271,8 @@ pub(super) async fn keys_locked_by_others(
     }
 }
 
-/// Checks that no key has changed since it was locked, by requesting each lock again at its original timestamp.
+/// Checks that no key has changed since it was locked, by requesting each lock again at its original
+/// timestamp.
 pub(super) async fn validate_keys(owner: &LockOwner, held: &HeldLocks) -> Result<()> {
     let primary = held.primary().cloned().unwrap_or_default();
     let mut pages = LockPages::new(Bytes::new());

@@ -8,8 +8,9 @@ use crate::error::Result;
 use crate::txn::lock_owner::{LockOwner, Update};
 use crate::txn::state::HeldLocks;
 
-/// Validates and releases all locks of a transaction that has written nothing. The writers that it has held up
-/// commit after everything that it has seen, which is no newer than `seen_ts` if the caller knows such a timestamp.
+/// Validates and releases all locks of a transaction that has written nothing. The writers that have waited
+/// for these locks must commit after everything that the transaction has read. `seen_ts` is an upper bound of
+/// the versions that it has read. Without it, a fresh timestamp serves as the bound.
 ///
 /// # Errors
 ///

@@ -1,12 +1,15 @@
 //! Key locks in a given order, without one round trip per key.
 //!
-//! The keys of all regions are requested in parallel, without waiting. After a conflict, the locks on later keys
-//! are released and the conflicting key is awaited alone. The rest follows in rounds of growing size, so that
-//! few locks are taken in vain under contention. To other transactions, a waiter thus looks as if it had locked one key
-//! at a time, and two that lock in the same order cannot deadlock.
+//! The keys of all regions are requested in parallel, without waiting. After a conflict, the locks on later
+//! keys are released and the conflicting key is awaited alone. The remaining keys follow in rounds of growing
+//! size, so that few locks are taken in vain under contention. For example, if `c` is locked among the keys
+//! `a` to `z`, the transaction keeps `a` and `b`, releases `d` to `z`, waits for `c`, and then requests `d`
+//! to `k` and finally the rest. To other transactions, a waiter thus looks as if it had locked one key at a
+//! time, and two transactions that lock in the same order cannot deadlock.
 //!
-//! Invariant: a key lock is recorded only once the primary that it refers to is. The first locks of a transaction may be
-//! requested together with an [expected primary](ExpectedPrimary), and are released unless that is granted.
+//! Invariant: a key lock is recorded only after the primary that it refers to has been recorded. The first
+//! locks of a transaction may be requested together with an [expected primary](ExpectedPrimary), and are
+//! released unless that key becomes the primary.
 
 use std::borrow::Cow;
 use std::collections::{BTreeMap, HashMap};
@@ -65,7 +68,8 @@ struct BatchResult {
     skipped_locks: Vec<LockInfo>,
 }
 
-/// The first key of a round, to which the requests for other regions refer while the transaction has no primary.
+/// The first key of a round, to which the requests for other regions refer while the transaction has no
+/// primary.
 struct ExpectedPrimary {
     key: Bytes,
     /// Completes when the request for that key has ended, and its locks are recorded.
@@ -125,13 +129,14 @@ impl<'a> KeyLocker<'a> {
     /// Gives each key its own lock. Of the options, only the wait policy still applies.
     pub fn with_locks(self, locks: &'a [KeyLock]) -> Self {
         assert_eq!(locks.len(), self.keys.len(), "each key has one lock");
-        // A store cannot tell these two apart, and would read neither.
+        // In a blind request, a store cannot tell `Overwrite` from `Blind`, and would not read the key of
+        // either.
         let allows_blind = self.locker.txn.uses_range_locks() && !locks.contains(&KeyLock::Overwrite);
         KeyLocker { locks, allows_blind, ..self }
     }
 
-    /// Lets the first round reach all regions even without a primary. That pays off if the first key is likely to be
-    /// locked.
+    /// Lets the first round reach all regions even without a primary. This pays off if the lock on the first
+    /// key is likely to be granted.
     pub fn expecting_primary(self) -> Self {
         KeyLocker { expects_primary: self.locker.txn.uses_range_locks(), ..self }
     }
@@ -145,18 +150,20 @@ impl<'a> KeyLocker<'a> {
         self.allows_blind && self.locks[position] == KeyLock::Blind
     }
 
-    /// Locks the keys. The first `required` follow the wait policy, and a conflict at a later one ends the result.
+    /// Locks the keys. The first `required` follow the wait policy, and a conflict at a later key ends the
+    /// result there.
     ///
     /// # Errors
     ///
     /// Fails as [`Locker::lock_keys`] does.
     pub async fn run(mut self, required: usize) -> Result<Vec<LockedValue>> {
-        // `lock_writes` spills before it looks its keys up. A flush now would send the remaining lookups to the runs.
+        // `lock_writes` spills before it looks its keys up. A flush now would send the remaining lookups to
+        // the runs.
         if !self.for_writes {
             self.locker.spill_if_needed().await?;
         }
         let upgrades = self.use_held_locks()?;
-        // An upgrade cannot be undone, so a key that may not be needed ends the result instead.
+        // An upgrade cannot be undone, so the result ends before the first upgrade that is not required.
         if upgrades.len() <= SERIAL_UPGRADES_MAX
             && let Some(&end) = upgrades.iter().find(|position| **position >= required.max(1))
         {
@@ -337,8 +344,8 @@ impl<'a> KeyLocker<'a> {
         let primary_len = self.locker.txn.with_state(|state| state.locks.primary().map(Bytes::len));
         let is_parallel = primary_len.is_some() || self.expects_primary;
         if !is_parallel && groups.len() > 1 {
-            // The primary must be locked before other regions refer to it, and must precede their keys, so that it
-            // is not released without them.
+            // The primary must be locked before the locks in other regions refer to it. It must also precede
+            // their keys in the list, so that a conflict cannot release the primary but keep those locks.
             let (_, second_region_positions) = &groups[1];
             let first_elsewhere = second_region_positions[0];
             groups.truncate(1);
@@ -433,7 +440,8 @@ impl<'a> KeyLocker<'a> {
         let expected = expected.as_ref();
         let mut settle = Some(settle);
         let calls = batches.iter().map(|(region, positions)| {
-            // Only the first request gets the sender. It lets its store choose the primary.
+            // Only the first request holds `settle`, and signals its end by dropping it. That request names
+            // no primary, so its store chooses the primary.
             let mut backoff = backoff.clone();
             let settle = settle.take();
             let expected = if settle.is_some() { None } else { expected };
@@ -568,8 +576,8 @@ impl<'a> KeyLocker<'a> {
         (request, locks)
     }
 
-    /// Records the locks of a response in the transaction. Also returns whether they refer to another key than the
-    /// primary, which a concurrent operation may have changed.
+    /// Records the locks of a response in the transaction. Also returns whether the locks refer to a key
+    /// other than the current primary. This happens if a concurrent operation has changed the primary.
     fn record(
         &self,
         owner: &LockOwner,
@@ -665,7 +673,8 @@ impl<'a> KeyLocker<'a> {
 /// Chooses a new primary among the remaining key locks, and points them at it.
 pub(super) async fn replace_primary(locker: &Locker) -> Result<()> {
     let owner = locker.txn.lock_owner().await?;
-    // With a newer `for_update_ts`, a resolver that has seen a lock refer to the old primary cannot release it.
+    // With a newer `for_update_ts`, a resolver that has seen a lock refer to the old primary cannot release
+    // it.
     locker.txn.advance_for_update_ts(owner.core.cluster.timestamp().await?);
     let keys = locker.txn.with_state(|state| {
         let mut keys = Vec::<Bytes>::new();
@@ -673,7 +682,7 @@ pub(super) async fn replace_primary(locker: &Locker) -> Result<()> {
         while let Some(page) = pages.next(state.locks.keys())? {
             keys.extend(page.into_iter().map(|(key, _)| key));
         }
-        // A written key is not released before the end.
+        // A written key is preferred, because it stays locked until the transaction ends.
         if let Some(primary) = keys.iter().find(|key| state.buffer.get(key).is_some()).or(keys.first()) {
             state.locks.set_primary(primary.clone(), &owner);
         }
@@ -686,7 +695,7 @@ pub(super) async fn replace_primary(locker: &Locker) -> Result<()> {
     point_at_primary(locker, &owner, others).await
 }
 
-/// Locks held keys again, which makes them refer to the current primary. Fails if one was lost.
+/// Locks held keys again, which makes them refer to the current primary. Fails if any of the locks was lost.
 pub(super) async fn point_at_primary(
     locker: &Locker,
     owner: &LockOwner,

@@ -6,11 +6,13 @@
 //! | Pessimistic, on TiKV | `PessimisticLock` | A fresh snapshot, and key locks | Lost locks, scanned ranges |
 //! | Optimistic | The snapshot | The snapshot | The keys and scanned ranges |
 //!
-//! A transaction chooses its row when it first locks something. Without range locks, all locks are exclusive.
+//! A pessimistic transaction chooses between the first two rows of this table when it first locks something.
+//! Without range locks, all locks are exclusive.
 //!
-//! Every lock that a store may have granted is either recorded in [`HeldLocks`](super::state::HeldLocks) or owned by an [`UnrecordedLocks`]
-//! guard, so all methods are cancel-safe in the sense that they leak no lock. Every lock that a shortcut leaves out is
-//! recorded in [`OwedLocks`](super::state::OwedLocks). A write that a range lock covers owes nothing, because that lock is held.
+//! Every lock that a store may have granted is either recorded in [`HeldLocks`](super::state::HeldLocks) or
+//! owned by an [`UnrecordedLocks`] guard, so all methods are cancel-safe in the sense that they leak no lock.
+//! Every lock that a shortcut leaves out is recorded in [`OwedLocks`](super::state::OwedLocks). A write that
+//! a range lock covers owes nothing, because the range lock is held.
 
 mod diagnostics;
 mod early_read;
@@ -66,8 +68,8 @@ impl Default for LockWait {
 /// The lock to take on a key that does not exist.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum AbsentKey {
-    /// An exclusive key lock, in order to insert the key. It waits for the gap locks of others. Without range locks,
-    /// the lock is exclusive even if the key exists.
+    /// An exclusive key lock, in order to insert the key. It waits for the gap locks of others. Without range
+    /// locks, the lock is exclusive even if the key exists.
     #[default]
     WriteIntent,
     /// A gap lock, which keeps others from inserting the key. Without range locks it is a key lock.
@@ -87,15 +89,16 @@ pub struct LockOptions {
     pub absent: AbsentKey,
     /// Whether to return the keys' values.
     pub return_values: bool,
-    /// Whether to hide the writes made since [`Transaction::begin_statement`](crate::Transaction::begin_statement).
+    /// Whether to hide the writes made since
+    /// [`Transaction::begin_statement`](crate::Transaction::begin_statement).
     pub before_statement: bool,
 }
 
 /// The lock on one of several keys that are requested together for different purposes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum KeyLock {
-    /// An exclusive lock on a key that will be written regardless of its state. The key may be locked without being
-    /// read, and its result then shows it as absent.
+    /// An exclusive lock on a key that will be written regardless of its state. The key may be locked without
+    /// being read, and its result then shows it as absent.
     Blind,
     /// A shared lock if the key exists, without its value.
     Reference,
@@ -144,14 +147,16 @@ pub struct Locker {
 }
 
 impl Locker {
-    /// Locks keys in the given order and returns one [`LockedValue`] per key. While it waits for a key, it holds
-    /// the earlier ones and none of the later ones. An optimistic transaction instead reads the keys at its start
-    /// timestamp and adds them to the conflict check at commit.
+    /// Locks keys in the given order and returns one [`LockedValue`] per key. While the transaction waits for
+    /// a key, it holds the locks on the earlier keys and no new lock on a later key. An optimistic
+    /// transaction instead reads the keys at its start timestamp and adds them to the conflict check at
+    /// commit.
     ///
     /// # Errors
     ///
-    /// Fails with `LockNoWait`, `LockWaitTimeout`, `Deadlock`, `LockLost` or `Spill`, if a region stays unavailable, or if
-    /// the transaction has ended. See also [`TxnOptions::autocommit`](crate::TxnOptions::autocommit).
+    /// Fails with `LockNoWait`, `LockWaitTimeout`, `Deadlock`, `LockLost` or `Spill`, if a region stays
+    /// unavailable, or if the transaction has ended. See also
+    /// [`TxnOptions::autocommit`](crate::TxnOptions::autocommit).
     pub async fn lock_keys(&self, keys: Vec<Bytes>, options: LockOptions) -> Result<Vec<LockedValue>> {
         self.lock_in_order(&keys, options, keys.len()).await
     }
@@ -166,8 +171,9 @@ impl Locker {
         self.lock_in_order(&keys, options, 0).await
     }
 
-    /// Like [`Locker::try_lock_keys`], with one of `locks` for each key. Without conflicts, it takes one round of
-    /// requests even if these are the transaction's first locks. On TiKV, the first lock takes a round of its own.
+    /// Like [`Locker::try_lock_keys`], with one of `locks` for each key. Without conflicts, it takes one
+    /// round of requests even if these are the transaction's first locks. On TiKV, the first lock takes a
+    /// round of its own.
     ///
     /// # Errors
     ///
@@ -190,8 +196,8 @@ impl Locker {
         }
     }
 
-    /// Checks that the store still has the transaction's key lock and range locks on `key`. It does nothing if the
-    /// transaction has no such lock, is optimistic, or runs on TiKV.
+    /// Checks that the store still has the transaction's key lock and range locks on `key`. It does nothing
+    /// if the transaction has no such lock, is optimistic, or runs on TiKV.
     ///
     /// # Errors
     ///
@@ -218,8 +224,8 @@ impl Locker {
         self.txn.with_state(|state| state.locks.get(key).is_some_and(|lock| lock.shared))
     }
 
-    /// Locks `keys`, of which the first `required` follow the wait policy. A conflict at a later one ends the
-    /// result.
+    /// Locks `keys`, of which the first `required` follow the wait policy. A conflict at a later key ends the
+    /// result there.
     fn lock_in_order<'a>(
         &'a self,
         keys: &'a [Bytes],
@@ -265,14 +271,15 @@ impl Locker {
         })
     }
 
-    /// Rolls back an optimistic autocommit transaction that cannot continue without locks, and returns its error.
+    /// Rolls back an optimistic autocommit transaction that cannot continue without locks, and returns its
+    /// error.
     fn require_pessimistic_retry(&self, key: Bytes) -> Error {
         drop(self.txn.end(TxnPhase::RollingBack));
         self.txn.lacks_lock(key)
     }
 
-    /// Makes the commit of an optimistic transaction fail if another has written one of `keys` since the start
-    /// timestamp. Unlike [`Locker::lock_keys`], it reads nothing.
+    /// Makes the commit of an optimistic transaction fail if another transaction has written one of `keys`
+    /// since the start timestamp. Unlike [`Locker::lock_keys`], it reads nothing.
     ///
     /// # Panics
     ///
@@ -291,9 +298,10 @@ impl Locker {
         });
     }
 
-    /// Takes exclusive locks on all buffered writes that have none yet: first the postponed ones in key order, and then
-    /// the others in the order written. In an optimistic transaction, or while
-    /// [write locks are deferred](Locker::defers_write_locks), it only [spills if needed](crate::Transaction::spill_if_needed).
+    /// Takes an exclusive lock on each written key that has no such lock yet: first the postponed locks in
+    /// key order, and then the other locks in the order written. In an optimistic transaction, or while
+    /// [write locks are deferred](Locker::defers_write_locks), it only [spills if
+    /// needed](crate::Transaction::spill_if_needed).
     ///
     /// # Errors
     ///
@@ -305,9 +313,10 @@ impl Locker {
         self.lock_writes_or_postpone(wait, &|_| false).await
     }
 
-    /// Like [`Locker::lock_writes`], but takes no lock that was postponed, and may postpone those of the keys that
-    /// pass `may_postpone`. It does so once the current statement has spilled, and [overwrites](crate::Transaction::overwrite) keys
-    /// under a range lock. The statement must call [`Locker::lock_writes`] before it relies on these locks or succeeds.
+    /// Like [`Locker::lock_writes`], but takes no lock that was postponed, and may postpone the locks of the
+    /// keys that pass `may_postpone`. It postpones locks only if the current statement has spilled and
+    /// [overwrites](crate::Transaction::overwrite) keys under a range lock. The statement must call
+    /// [`Locker::lock_writes`] before it relies on these locks or succeeds.
     ///
     /// # Errors
     ///
@@ -335,7 +344,8 @@ impl Locker {
         }
     }
 
-    /// Returns whether [`Locker::lock_writes`] would request any lock, or has too many writes left to tell.
+    /// Returns whether [`Locker::lock_writes`] would request any lock, or may do so. The answer is also
+    /// `true` if there are too many writes to examine at once.
     #[must_use]
     pub fn has_unlocked_writes(&self) -> bool {
         if self.txn.mode() != TxnMode::Pessimistic || self.defers_write_locks() {
@@ -350,8 +360,9 @@ impl Locker {
         }
     }
 
-    /// Examines a bounded number of writes. Returns their keys whose exclusive locks are missing and not postponed, in the
-    /// order written, the savepoint after them, and whether that is the current one.
+    /// Examines a bounded number of writes. Returns the written keys whose exclusive locks are missing and
+    /// not postponed, in the order written. Also returns the savepoint after the examined writes, and whether
+    /// they were the last writes.
     fn unlocked_writes(&self, may_postpone: &dyn Fn(&[u8]) -> bool) -> Result<(Vec<Bytes>, usize, bool)> {
         self.txn.with_state(|state| {
             let start = state.owed.writes_locked_until;
@@ -401,10 +412,10 @@ impl Locker {
         })
     }
 
-    /// Releases the key locks on those `keys` that were not written.
+    /// Releases the key locks on the `keys` that were not written.
     ///
-    /// Without range locks, or once the key locks have spilled, the primary key stays locked for as long as other locks
-    /// refer to it, because they cannot be pointed at another.
+    /// Without range locks, or once the key locks have spilled, the primary key stays locked for as long as
+    /// other locks refer to it, because they cannot be pointed at another primary.
     ///
     /// # Errors
     ///
@@ -417,7 +428,7 @@ impl Locker {
         self.give_back(LockSet { keys, ranges: Vec::new() }).await
     }
 
-    /// Releases range locks, such as that of [`LockedValue::gap`].
+    /// Releases range locks, such as the lock in [`LockedValue::gap`].
     ///
     /// # Errors
     ///
@@ -427,7 +438,7 @@ impl Locker {
         self.give_back(LockSet { keys: Vec::new(), ranges }).await
     }
 
-    /// Keeps the locks on those `keys` that may exist in the store even if their writes are rolled back.
+    /// Keeps the lock on each of `keys` that may exist in the store, even if the key's write is rolled back.
     pub fn keep_locks(&self, keys: &[Bytes]) {
         self.txn.with_state(|state| {
             for key in keys {
@@ -438,9 +449,9 @@ impl Locker {
         });
     }
 
-    /// Keeps the locks of the deletes since `savepoint` that other transactions are waiting for, even if the deletes
-    /// are rolled back. InnoDB makes an implicit lock explicit when another transaction meets it. If a store does not
-    /// answer, its keys are assumed to have no waiters.
+    /// Keeps the locks of the deletes since `savepoint` that other transactions are waiting for, even if the
+    /// deletes are rolled back. InnoDB makes an implicit lock explicit when another transaction meets it. If
+    /// a store does not answer, its keys are assumed to have no waiters.
     pub fn keep_awaited_locks(&self, savepoint: Savepoint) -> BoxFuture<'_, ()> {
         Box::pin(async move {
             let is_implicit_delete = |state: &TxnState, key: &Bytes| {
@@ -520,7 +531,8 @@ impl Locker {
         if !read.is_empty() {
             let points: Vec<KeyRange> = read.iter().map(|key| KeyRange::point(key)).collect();
             if Box::pin(self.try_lock_ranges(points, true)).await? {
-                // Had the key locks been lost, the range locks could be on newer data than the reads returned.
+                // Locking the keys again checks that their locks were not lost. Otherwise the new range locks
+                // could be on newer data than the reads have returned.
                 let owner = self.txn.lock_owner().await?;
                 Box::pin(keys::point_at_primary(self, &owner, read.clone())).await?;
                 keys.extend(read);
@@ -529,8 +541,8 @@ impl Locker {
         if keys.is_empty() { Ok(()) } else { self.unlock_keys(keys).await }
     }
 
-    /// Forgets and releases the key locks of `locks`, and releases its range locks, which the caller has already
-    /// forgotten.
+    /// Forgets and releases the key locks of `locks`, and releases its range locks, which the caller has
+    /// already forgotten.
     fn give_back(&self, mut locks: LockSet) -> BoxFuture<'_, Result<()>> {
         Box::pin(async move {
             let can_repoint = self.txn.mode() == TxnMode::Optimistic || self.txn.uses_range_locks();
@@ -576,9 +588,10 @@ impl Locker {
         Ok(is_locked)
     }
 
-    /// Locks and reads several short ranges at once and without waiting, either all of them or none. Returns `None`
-    /// after a conflict, if a range has more than `pairs_max` pairs or large values, and always if the transaction is
-    /// optimistic or the cluster has no range locks. The caller must then scan the ranges one by one.
+    /// Locks and reads several short ranges at once and without waiting, either all of them or none. Returns
+    /// `None` after a conflict, if a range has more than `pairs_max` pairs or large values, and always if the
+    /// transaction is optimistic or the cluster has no range locks. The caller must then scan the ranges one
+    /// by one.
     ///
     /// # Errors
     ///
@@ -592,15 +605,15 @@ impl Locker {
         Box::pin(scanner::try_lock_scans(self, ranges, options, pairs_max))
     }
 
-    /// Returns the largest commit timestamp that a locking read has seen, deletes included. It is an upper bound
-    /// if the stores did not report it.
+    /// Returns the largest commit timestamp that a locking read has seen, deletes included. It is an upper
+    /// bound if the stores did not report it.
     #[must_use]
     pub fn newest_commit_ts(&self) -> Timestamp {
         self.txn.newest_commit_ts()
     }
 
-    /// Prepares for lock requests. It waits for the cleanup of cancelled ones, which could otherwise release a
-    /// lock that the new requests take.
+    /// Prepares for lock requests. It waits for the cleanup of cancelled requests, which could otherwise
+    /// release a lock that the new requests take.
     async fn begin_locking(&self) -> Result<LockOwner> {
         while let Some(cleanup) = self.txn.with_state(|state| state.locks.running_cleanup()) {
             cleanup.await;

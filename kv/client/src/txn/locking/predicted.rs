@@ -1,11 +1,13 @@
-//! Predicted locks: one round of requests for locks that a statement would otherwise take one after the other, because
-//! each depends on what the previous ones have read. An index entry, for example, depends on its row.
+//! Predicted locks: one round of requests for locks that a statement would otherwise take one after the
+//! other, because each lock depends on what the previous locking reads have returned. An index entry, for
+//! example, depends on its row.
 //!
-//! The caller [guesses](Locker::guess) the values from the replica in its own process, like a reconnaissance query
-//! in Calvin (Thomson et al., SIGMOD 2012), and lists the locks that would follow. It then runs as it always does, and
-//! finds its locks held. A guess thus decides only which locks are requested early, and never what is read or written.
+//! The caller [guesses](Locker::guess) the values from the replica in its own process, like a reconnaissance
+//! query in Calvin (Thomson et al., SIGMOD 2012), and lists the locks that would follow. The statement then
+//! runs as it always does, and finds its locks held. A guess thus decides only which locks are requested
+//! early, and never what is read or written.
 //!
-//! Invariant: the locks that a prediction keeps are the first ones that the statement goes on to take.
+//! Invariant: the locks that a prediction keeps are the first locks that the statement goes on to take.
 
 use bytes::Bytes;
 use futures::future::BoxFuture;
@@ -16,8 +18,8 @@ use crate::error::Result;
 use crate::txn::TxnMode;
 
 impl Locker {
-    /// Returns whether [`Locker::lock_predicted`] has any effect. An autocommit statement has other ways to save
-    /// lock requests, and TiKV cannot give every lock back.
+    /// Returns whether [`Locker::lock_predicted`] has any effect. An autocommit statement has other ways to
+    /// save lock requests, and TiKV cannot give every lock back.
     #[must_use]
     pub fn predicts_locks(&self) -> bool {
         self.txn.mode() == TxnMode::Pessimistic
@@ -25,8 +27,8 @@ impl Locker {
             && self.txn.uses_range_locks()
     }
 
-    /// Returns the value that a lock on `key` will probably find. It may be arbitrarily stale. Returns `None` unless the
-    /// lock needs a request to another process, and this one has a replica with the key.
+    /// Returns the value that a lock on `key` will probably find. The value may be arbitrarily stale. Returns
+    /// `None` unless the lock needs a request to another process and this process has a replica with the key.
     #[must_use]
     pub fn guess(&self, key: &Bytes) -> Option<Bytes> {
         if !self.predicts_locks()
@@ -40,16 +42,16 @@ impl Locker {
         cluster.transport().peek(leader, key)
     }
 
-    /// Acquires the predicted locks of a statement in the given order, without waiting. It keeps those before the first
-    /// conflict, and up to and including the first key that is not as predicted:
+    /// Acquires the predicted locks of a statement in the given order, without waiting. It keeps the locks
+    /// before the first conflict, and up to and including the first key that is not as predicted:
     ///
     /// | Lock | Prediction |
     /// |---|---|
-    /// | `Read` | The key exists, with its value in `guesses`, which are those of the leading keys |
+    /// | `Read` | The key exists, and has the value at the same position in `guesses`, if there is any |
     /// | `Reference` | The key exists |
     /// | `Insert` | The key is absent |
     ///
-    /// Does nothing unless that can save a request.
+    /// Does nothing unless the prediction can save a request.
     ///
     /// # Errors
     ///
@@ -79,7 +81,8 @@ impl Locker {
         })
     }
 
-    /// Returns the keys and locks to request for a prediction, or `None` if the statement needs at most one round anyway.
+    /// Returns the keys and locks to request for a prediction, or `None` if the statement needs at most one
+    /// round anyway.
     fn round_for(&self, predicted: Vec<(Bytes, KeyLock)>) -> Option<(Vec<Bytes>, Vec<KeyLock>)> {
         let mut keys = Vec::<Bytes>::new();
         let mut locks = Vec::<KeyLock>::new();

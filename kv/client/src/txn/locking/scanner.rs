@@ -25,7 +25,8 @@ use crate::txn::{KvPair, ScanOptions, Snapshot, TxnMode};
 
 /// Maximum number of keys per request.
 const REQUEST_KEYS_MAX: usize = 4096;
-/// Factor by which a request grows if the transaction's own writes hid everything that the last one returned.
+/// Factor by which a request grows if the transaction's own writes hid everything that the previous request
+/// returned.
 const REQUEST_GROWTH: usize = 4;
 /// Maximum size of the values in each of several ranges that are read at once.
 const SHORT_RANGE_BYTES_MAX: usize = 256 << 10;
@@ -41,7 +42,8 @@ pub struct LockScanOptions {
     pub reverse: bool,
     /// Whether to omit the values.
     pub key_only: bool,
-    /// Whether to hide the writes made since [`Transaction::begin_statement`](crate::Transaction::begin_statement).
+    /// Whether to hide the writes made since
+    /// [`Transaction::begin_statement`](crate::Transaction::begin_statement).
     pub before_statement: bool,
 }
 
@@ -129,8 +131,8 @@ pub struct LockScanner {
     /// The size after which a store ends a response, if it is smaller than usual.
     bytes_max: Option<u64>,
     filter: Option<ScanFilter>,
-    /// The timestamp of the first snapshot, without range locks. The scan waits for no insert of a later transaction,
-    /// or it might never catch up with them.
+    /// The timestamp of the first snapshot, without range locks. The scan waits for no insert of a later
+    /// transaction, because it might never catch up with such inserts.
     first_read_at: Option<Timestamp>,
     /// The ranges that the last page has locked.
     page_ranges: Vec<RangeSlot>,
@@ -157,22 +159,22 @@ impl LockScanner {
         }
     }
 
-    /// Makes the scan hold no gap while it waits or after its end, as under READ COMMITTED. The gaps of each page
-    /// are released by [`LockScanner::release_page`].
+    /// Makes the scan hold no gap while it waits or after its end, as under READ COMMITTED. The gaps of each
+    /// page are released by [`LockScanner::release_page`].
     #[must_use]
     pub fn without_gaps(self) -> Self {
         LockScanner { keeps_gaps: false, ..self }
     }
 
-    /// Lets the commit succeed on TiKV although others have inserted keys into the range, if they fail `filter`. The
-    /// scan itself still returns every pair.
+    /// Lets the commit succeed on TiKV although others have inserted keys into the range, if they fail
+    /// `filter`. The scan itself still returns every pair.
     #[must_use]
     pub fn with_filter(self, filter: Option<ScanFilter>) -> Self {
         LockScanner { filter, ..self }
     }
 
-    /// Locks and returns the next pairs, at least one and at most `limit`, or `None` at the end. It returns a short
-    /// page rather than wait, so it only ever waits for the first key of a page.
+    /// Locks and returns the next pairs, at least one and at most `limit`, or `None` at the end. It returns a
+    /// short page rather than wait, so it only ever waits for the first key of a page.
     ///
     /// # Errors
     ///
@@ -183,14 +185,15 @@ impl LockScanner {
         if self.rest.is_none() { Ok(None) } else { self.read_page(limit.clamp(1, REQUEST_KEYS_MAX)).await }
     }
 
-    /// Returns whether a scan [without gaps](LockScanner::without_gaps) had to wait for `key` of the last page.
+    /// Returns whether a scan [without gaps](LockScanner::without_gaps) had to wait for `key` of the last
+    /// page.
     #[must_use]
     pub fn waited_for(&self, key: &[u8]) -> bool {
         self.waiter.key().is_some_and(|awaited| awaited == key)
     }
 
-    /// Reads the rest of the range as one page. Returns `None` at a conflict, after more than `pairs_max` pairs, or if
-    /// the values are large.
+    /// Reads the rest of the range as one page. Returns `None` at a conflict, after more than `pairs_max`
+    /// pairs, or if the values are large.
     async fn read_all(&mut self, pairs_max: usize) -> Result<Option<Vec<LockedPair>>> {
         // Many such scans run at once.
         self.bytes_max = Some(SHORT_RANGE_BYTES_MAX as u64);
@@ -246,7 +249,8 @@ impl LockScanner {
                 if !self.keeps_gaps {
                     self.give_back_page(Vec::new()).await?;
                 }
-                // A store that stops at a lock leaves the gap before it unread, including the buffered rows in it.
+                // A store that stops at a lock leaves the gap before it unread, including the buffered rows
+                // in it.
                 if let Some(row) = first_row
                     && let Some(obstacle) = &fetched.obstacle
                     && self.direction.precedes(&row, &obstacle.lock.key)
@@ -267,7 +271,7 @@ impl LockScanner {
         })
     }
 
-    /// Merges those of the buffered `writes` that lie in `read` into the stored pairs.
+    /// Merges the buffered `writes` that lie in `read` into the stored pairs.
     fn merge(
         &self,
         stored: Vec<LockedPair>,
@@ -358,9 +362,9 @@ impl LockScanner {
         }
     }
 
-    /// Reads a fresh snapshot, locks the keys that it returns and waits for uncommitted inserts among them. If a key has
-    /// changed meanwhile, it starts again, so that the result is the state at a single timestamp, against which the
-    /// commit can validate the range.
+    /// Reads a fresh snapshot, locks the keys that it returns and waits for uncommitted inserts among them.
+    /// If a key has changed meanwhile, it starts again, so that the result is the state at a single
+    /// timestamp. The commit validates the range against that timestamp.
     async fn fetch_with_key_locks(
         &mut self,
         owner: &LockOwner,
@@ -377,7 +381,8 @@ impl LockScanner {
             let mut keys: Vec<Bytes> = fetched.pairs.iter().map(|pair| pair.key.clone()).collect();
             if let Some(read) = fetched.read.as_ref().filter(|_| options.wait != LockWait::SkipLocked) {
                 let began_by = *self.first_read_at.get_or_insert(now);
-                // The limit leaves room for the transaction's own locks. A missed insert is caught by the validation.
+                // The limit leaves room for the transaction's own locks. A missed insert is caught by the
+                // validation.
                 keys.extend(
                     fallback::keys_locked_by_others(owner, read, began_by, size + REQUEST_KEYS_MAX).await?,
                 );
@@ -398,7 +403,7 @@ impl LockScanner {
                 fetched.read = self.direction.cut_before(range, blocked).0;
                 fetched.is_blocked = true;
             }
-            // Keys are only skipped if `keys` are those of the pairs.
+            // Only `SkipLocked` skips keys, and in that case `keys` lists exactly the keys of the pairs.
             for (pair, lock) in fetched.pairs.iter_mut().zip(locked) {
                 pair.skipped = lock.skipped;
             }
@@ -425,8 +430,8 @@ impl LockScanner {
         Ok(Fetched { pairs: pairs.collect(), read, ..Fetched::default() })
     }
 
-    /// Makes the commit check that what was fetched at `ts` is unchanged, except for each skipped key and the gap
-    /// before it.
+    /// Makes the commit check that what was fetched at `ts` is unchanged, except for each skipped key and the
+    /// gap before it.
     fn check_at_commit(&mut self, fetched: &Fetched, ts: Timestamp) {
         let direction = self.direction;
         let mut rest = fetched.read.clone();
@@ -453,7 +458,8 @@ impl LockScanner {
         LockOptions { wait, shared, absent: AbsentKey::Ignore, ..LockOptions::default() }
     }
 
-    /// Releases what the last page locked beyond `key`, which it returned. The next page continues after `key`.
+    /// Releases the locks that the last page has taken beyond `key`, which must be a key of that page. The
+    /// next page continues after `key`.
     ///
     /// # Errors
     ///
@@ -499,7 +505,8 @@ impl LockScanner {
             }
             let unrecorded =
                 UnrecordedLocks::new(&locker.txn, locker.txn.lock_owner().await?, LockSet { keys, ranges });
-            // Had the range locks been lost, the key locks could be on newer data than the page returned.
+            // If the range locks were lost, the new key locks could be on newer data than the page has
+            // returned.
             if keep.is_empty() { unrecorded.release().await } else { unrecorded.validate_and_release().await }
         })
     }
@@ -515,7 +522,8 @@ struct RangeRequest {
 }
 
 impl RangeRequest {
-    /// Sends the request and records its range locks. Also returns their slots, and the locks that it skipped.
+    /// Sends the request and records its range locks. Also returns their slots, and the locks that it
+    /// skipped.
     async fn send(
         &self,
         locker: &Locker,
@@ -682,7 +690,8 @@ pub(super) fn try_lock_ranges(
                 return Ok(false);
             }
         }
-        // The stores have examined no versions, so only the current time bounds their commit timestamps.
+        // The stores have examined no versions, so the only known bound of the commit timestamps in these
+        // ranges is the current time.
         locker.txn.observe_commit_ts(owner.core.cluster.timestamp().await?);
         Ok(true)
     })
@@ -714,8 +723,9 @@ pub(super) async fn try_lock_range(
             None => Some(range),
         };
         if let Some(Obstacle { lock, .. }) = fetched.obstacle {
-            // The keys before the lock get a request of their own. Otherwise each attempt would step through the
-            // tombstones of all locks resolved so far, under a latch that holds up the commit of the others.
+            // The keys before the lock get a request of their own. Otherwise each attempt would step through
+            // the tombstones of all locks resolved so far, under a latch that holds up the commit of the
+            // others.
             if let Some(blocked) = rest.take_if(|_| is_of_large_txn(&lock)) {
                 let (before, after) = forward.cut_before(&blocked, &lock.key);
                 parts.extend(after);

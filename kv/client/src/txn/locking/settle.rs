@@ -1,4 +1,5 @@
-//! Settles [owed locks](crate::txn::state::OwedLocks): takes the locks and makes the checks that shortcuts have left out.
+//! Settles [owed locks](crate::txn::state::OwedLocks): takes the locks and makes the checks that shortcuts
+//! have left out.
 
 use bytes::Bytes;
 use futures::future::BoxFuture;
@@ -43,14 +44,16 @@ impl Locker {
         }
     }
 
-    /// Undoes all writes and releases the locks that only protected them, because the caller will apply the writes by
-    /// other means, such as a bulk load. The caller must detect conflicts on the written keys itself. For everything else
-    /// that the writes depend on, it must still commit the transaction, which succeeds only if that was locked throughout.
+    /// Undoes all writes and releases the locks that only protected them, because the caller will apply the
+    /// writes by other means, such as a bulk load. The caller must detect conflicts on the written keys
+    /// itself. For everything else that the writes depend on, it must still commit the transaction, which
+    /// succeeds only if that data was locked throughout.
     ///
     /// # Errors
     ///
-    /// Fails with `WriteConflict` if an optimistic transaction has made a locking read of anything that it has not written,
-    /// because only a prewrite could check that. Otherwise fails as [`Locker::release_undone_locks`] does.
+    /// Fails with `WriteConflict` if an optimistic transaction has made a locking read of anything that it
+    /// has not written, because only a prewrite could check such a read. Otherwise fails as
+    /// [`Locker::release_undone_locks`] does.
     pub async fn hand_over_writes(&self) -> Result<()> {
         self.txn.with_state(|state| {
             state.owed.has_handed_over_writes = true;
@@ -66,8 +69,8 @@ impl Locker {
     /// # Errors
     ///
     /// Fails with `WriteConflict` if a written key is locked or a duplicate, and otherwise as
-    /// [`Locker::lock_keys`] does. After a failure or cancellation, it keeps failing with `WriteConflict`, and so does
-    /// the commit.
+    /// [`Locker::lock_keys`] does. After a failure or cancellation, this method keeps failing with
+    /// `WriteConflict`, and so does the commit.
     pub fn take_deferred_locks(&self) -> BoxFuture<'_, Result<()>> {
         Box::pin(async move {
             let begins = self.txn.with_state(|state| match state.owed.deferral {
@@ -81,7 +84,8 @@ impl Locker {
             if !begins {
                 return Ok(());
             }
-            // Locking a key that already has a blind lock would not find a duplicate, so such an insert is a conflict.
+            // Locking a key that already has a blind lock would not find a duplicate, so such an insert is a
+            // conflict.
             let mut next = self
                 .txn
                 .with_state(|state| state.locks.has_blind_locks.then_some(state.owed.writes_locked_until));
@@ -111,14 +115,15 @@ impl Locker {
         self.txn.defers_write_locks()
     }
 
-    /// Returns whether a [pipelined](crate::TxnOptions::pipelined) transaction has read a version that was not durable
-    /// yet, which shows that the key is hot.
+    /// Returns whether a [pipelined](crate::TxnOptions::pipelined) transaction has read a version that was
+    /// not durable yet, which shows that the key is hot.
     #[must_use]
     pub fn has_unconfirmed_reads(&self) -> bool {
         self.txn.with_state(|state| !state.owed.pending_versions.is_empty())
     }
 
-    /// Waits until everything that a [pipelined](crate::TxnOptions::pipelined) transaction has read is durable.
+    /// Waits until everything that a [pipelined](crate::TxnOptions::pipelined) transaction has read is
+    /// durable.
     ///
     /// # Errors
     ///
@@ -139,7 +144,8 @@ impl Locker {
         self.txn.with_state(|state| !state.owed.postponed.is_empty())
     }
 
-    /// Takes the postponed locks in key order. After a failure, the next call skips those that were granted.
+    /// Takes the postponed locks in key order. After a failure, the next call skips the locks that were
+    /// granted.
     ///
     /// # Errors
     ///

@@ -14,7 +14,8 @@ use crate::transport::StoreRpc;
 use crate::txn::context::TxnContext;
 use crate::txn::lock_owner::{LockOwner, LockSet};
 
-/// Locks that are being acquired or released. If the guard is dropped, a background task releases them.
+/// Locks that are being acquired or released, and so are not in the transaction's record. If the guard is
+/// dropped, a background task releases them.
 pub(super) struct UnrecordedLocks<'a> {
     txn: &'a TxnContext,
     owner: LockOwner,

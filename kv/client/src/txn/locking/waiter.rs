@@ -1,8 +1,8 @@
-//! The client's side of a lock wait: the timeout, the place in the store's queue, and the removal of locks whose
-//! transactions have ended.
+//! The client's side of a lock wait: the timeout, the place in the store's queue, and the removal of locks
+//! whose transactions have ended.
 //!
-//! A store lets a request wait for at most half a second at a time. In between, the client checks whether the lock's
-//! owner is still alive.
+//! A store lets a request wait for at most half a second at a time. In between, the client checks whether the
+//! lock's owner is still alive.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -19,8 +19,8 @@ use crate::error::{Error, Result};
 use crate::txn::lock_owner::LockOwner;
 use crate::txn::resolver::{ResolutionCount, flatten_shared_locks};
 
-/// Time for which a request that must not wait still retries async-commit locks. Their transaction may already
-/// have reported its commit, which other transactions cannot detect without aborting it.
+/// Time for which a request that must not wait still retries async-commit locks. Their transaction may
+/// already have reported its commit, which other transactions cannot detect without aborting it.
 const ASYNC_COMMIT_GRACE_MS: u64 = 1000;
 /// Age from which an async-commit lock is no longer retried, because its commit is evidently stuck.
 const ASYNC_COMMIT_AGE_MS_MAX: u64 = 1500;
@@ -68,7 +68,8 @@ impl Waiter {
         self.ticket = 0;
     }
 
-    /// Sets the conflict handling of a request. `may_wait` allows it to wait for an obstacle that is not yet known.
+    /// Sets the conflict handling of a request. `may_wait` allows the request to wait even though no earlier
+    /// request has met a lock.
     pub fn configure(&self, locker: &Locker, request: &mut LockReadRequest, may_wait: bool) {
         let may_wait = may_wait && !locker.defers_write_locks();
         let on_conflict = match self.wait {
@@ -139,7 +140,7 @@ impl Waiter {
         Ok(())
     }
 
-    /// Removes those of `locks` whose transactions have ended. Returns whether the request that met them may now
+    /// Removes the `locks` whose transactions have ended. Returns whether the request that met them may now
     /// get further.
     ///
     /// # Errors
@@ -195,6 +196,6 @@ pub(super) struct Obstacle {
     pub lock: LockInfo,
     /// The request's place in the queue, or 0.
     pub ticket: u64,
-    /// Whether the store has let the request wait for it.
+    /// Whether the store has let the request wait for the lock.
     pub waited: bool,
 }

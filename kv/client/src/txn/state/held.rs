@@ -1,7 +1,8 @@
-//! The client's record of a transaction's key locks and locked ranges, and the heartbeats that keep them alive.
+//! The client's record of a transaction's key locks and locked ranges, and the heartbeats that keep them
+//! alive.
 //!
-//! The key locks are a [spilling map](crate::spill). The ranges stay in memory, and [escalation](crate::txn::locking) limits
-//! their number.
+//! The key locks are a [spilling map](crate::spill). The ranges stay in memory, and
+//! [escalation](crate::txn::locking) limits their number.
 
 use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
@@ -28,7 +29,8 @@ use crate::txn::membuffer::MemBuffer;
 const RANGE_OVERHEAD_BYTES: usize = 192;
 /// Maximum number of key locks in a page.
 const PAGE_KEYS_MAX: usize = 32_768;
-/// Maximum total size of the values that are kept with their locks. Any other is requested again if needed.
+/// Maximum total size of the values that are kept with their locks. A value that does not fit is requested
+/// again if needed.
 const CACHED_VALUES_BYTES_MAX: usize = 8 << 20;
 /// Interval between renewals of range locks. Several may fail before a lock expires.
 const RENEW_INTERVAL: Duration = Duration::from_millis(LOCK_TTL_MS / 4);
@@ -43,18 +45,20 @@ pub(crate) struct HeldLock {
     /// The stored value, if it is cached.
     pub value: Option<Bytes>,
     pub shared: bool,
-    /// Whether the lock only protects a write, and can be released if that is rolled back.
+    /// Whether the lock only protects a write, and can be released if the write is rolled back.
     pub implicit: bool,
-    /// Whether a shared range lock replaces this implicit lock if its write is rolled back. That is the case if the
-    /// write has upgraded a shared lock, or if a read that locks gaps has returned the write.
+    /// Whether a shared range lock replaces this implicit lock if its write is rolled back. The range lock is
+    /// needed if the write has upgraded a shared lock, or if a read that locks gaps has returned the written
+    /// value.
     pub becomes_range_on_undo: bool,
     /// A timestamp after which the key has not been committed. With `PessimisticLock`, it is the lock's
     /// `for_update_ts`.
     pub locked_at: Timestamp,
-    /// Whether the lock was taken with `ForceLock`. A delayed duplicate of that request could take it again on
-    /// newer data, so the prewrite must check `locked_at`.
+    /// Whether the lock was taken with `ForceLock`. A delayed duplicate of that request could take it again
+    /// on newer data, so the prewrite must check `locked_at`.
     pub forced: bool,
-    /// The grant under which `LockRead` has taken the lock. The commit fails if the store has another, or none.
+    /// The grant under which `LockRead` has taken the lock. The commit fails if the store has the lock under
+    /// another grant, or has no lock.
     pub grant: GrantId,
     /// The latest savepoint whose rollback may undo the write of an implicit lock. Only a flush sets it.
     pub implicit_at: usize,
@@ -117,7 +121,7 @@ impl LockPages {
     }
 }
 
-/// The flushed locks among which are those whose writes a rollback has undone.
+/// The flushed locks that a rollback to `savepoint` may have made unnecessary, by undoing their writes.
 pub(crate) struct UndoneLocks {
     savepoint: usize,
     candidates: SpillMap<HeldLock>,
@@ -143,7 +147,8 @@ impl UndoneLocks {
     }
 }
 
-/// Returns whether a pair could have affected the result of a scan. It must not hold a reference to the transaction.
+/// Returns whether a pair could have affected the result of a scan. It must not hold a reference to the
+/// transaction.
 pub type ScanFilter = Arc<dyn Fn(&KvPair) -> bool + Send + Sync>;
 
 /// A range that was scanned without range locks.
@@ -156,9 +161,10 @@ pub(crate) struct RangeRead {
 /// The history of a transaction's escalations.
 #[derive(Default)]
 pub(crate) struct Escalations {
-    /// The number of ranges up to which none is due, even if that exceeds the configured limit.
+    /// No escalation is due until the number of ranges exceeds this value, even if it exceeds the configured
+    /// limit.
     pub due_above: usize,
-    /// The locks that they have taken, in ascending order.
+    /// The locks that the escalations have taken, in ascending order.
     pub merged: Vec<RangeSlot>,
 }
 
@@ -166,7 +172,8 @@ pub(crate) struct Escalations {
 pub(crate) enum Protection {
     /// A range lock.
     Lock { id: u64, grant: GrantId, shared: bool },
-    /// The commit checks that the range has not changed since this timestamp, except for keys that fail the filter.
+    /// The commit checks that the range has not changed since this timestamp, except for keys that fail the
+    /// filter.
     ReadAt(Timestamp, Option<ScanFilter>),
 }
 
@@ -206,17 +213,20 @@ pub(crate) struct HeldLocks {
     pub uncertain: LockSet,
     /// Tasks that release the locks of cancelled requests.
     cleanups: Vec<Shared<BoxFuture<'static, ()>>>,
-    /// The keys of the implicit locks since the last flush, each with the latest savepoint whose rollback may undo its
-    /// write. Sorted by savepoint.
+    /// The keys of the implicit locks since the last flush, each with the latest savepoint whose rollback may
+    /// undo its write. Sorted by savepoint.
     implicit: Vec<(usize, Bytes)>,
-    /// For each flush of implicit locks, the latest of their savepoints and the sequence number of the flush. Sorted.
+    /// For each flush of implicit locks, the latest of their savepoints and the sequence number of the flush.
+    /// Sorted.
     flushed_implicit: Vec<(usize, u64)>,
     /// The keys of implicit locks whose writes were rolled back.
     undone: Vec<Bytes>,
     undone_flushed: Vec<UndoneLocks>,
-    /// The ranges that were last locked exclusively as a whole, sorted. They stay locked until the transaction ends.
+    /// The ranges that were last locked exclusively as a whole, sorted. They stay locked until the
+    /// transaction ends.
     whole_ranges: Vec<KeyRange>,
-    /// Stored keys in such ranges that were written since the writes were last locked, and need no key locks.
+    /// Stored keys in `whole_ranges` that were written since the writes were last locked, and need no key
+    /// locks.
     covered_writes: BTreeSet<Bytes>,
     /// Whether a write was left without a key lock because a range lock covers it.
     pub has_covered_writes: bool,
@@ -332,7 +342,8 @@ impl HeldLocks {
         self.keys.update(key, |lock| lock.implicit = false);
     }
 
-    /// Makes the lock on `key` an implicit one that [becomes a range lock on undo](HeldLock::becomes_range_on_undo).
+    /// Makes the lock on `key` an implicit one that [becomes a range lock on
+    /// undo](HeldLock::becomes_range_on_undo).
     pub fn keep_range_on_undo(&mut self, key: &[u8]) {
         self.keys.update(key, |lock| (lock.implicit, lock.becomes_range_on_undo) = (true, true));
     }
@@ -343,25 +354,25 @@ impl HeldLocks {
         self.whole_ranges = ranges;
     }
 
-    /// Returns whether `key` lies in one of those ranges.
+    /// Returns whether `key` lies in a range that was [locked as a whole](HeldLocks::set_whole_ranges).
     pub fn is_in_whole_range(&self, key: &[u8]) -> bool {
         let after = self.whole_ranges.partition_point(|range| range.start[..] <= *key);
         self.whole_ranges[..after].last().is_some_and(|range| range.contains(key))
     }
 
-    /// Records a write of a stored key [in such a range](HeldLocks::is_in_whole_range).
+    /// Records a *covered write*: a write of a stored key in a range that was locked as a whole.
     pub fn add_covered_write(&mut self, key: Bytes) {
         self.covered_writes.insert(key);
         self.has_covered_writes = true;
     }
 
-    /// Returns whether there is such a write since the writes were last locked.
+    /// Returns whether there has been a covered write since the writes were last locked.
     pub fn has_recent_covered_writes(&self) -> bool {
         !self.covered_writes.is_empty()
     }
 
-    /// Returns whether a written key still needs an exclusive key lock. Taking that lock looks the key up several more
-    /// times, but only this call searches the runs for a new key.
+    /// Returns whether a written key still needs an exclusive key lock. Taking that lock looks the key up
+    /// several more times, but only this call searches the runs for a new key.
     pub fn needs_write_lock(&mut self, key: &Bytes) -> bool {
         !self.covered_writes.contains(key) && self.keys.get_before_insert(key).is_none_or(|lock| lock.shared)
     }
@@ -392,15 +403,17 @@ impl HeldLocks {
         }
     }
 
-    /// Takes the implicit locks whose writes were rolled back: the keys of those since the last flush, and the others.
+    /// Takes the implicit locks whose writes were rolled back. Returns the keys of the locks that were taken
+    /// since the last flush, and the candidates among the flushed locks.
     pub fn take_undone(&mut self) -> (Vec<Bytes>, Vec<UndoneLocks>) {
         let mut keys = std::mem::take(&mut self.undone);
         keys.retain(|key| self.keys.get(key).is_some_and(|lock| lock.implicit));
         (keys, std::mem::take(&mut self.undone_flushed))
     }
 
-    /// Forgets key locks, and leaves in `keys` those that must now be released. Returns whether the remaining locks
-    /// need a new primary. Unless `can_repoint` is set and the locks are all in memory, the primary is kept instead.
+    /// Forgets the locks on `keys`, and leaves in `keys` the keys that must now be released. Returns whether
+    /// the remaining locks need a new primary. While other locks remain, the primary is forgotten only if
+    /// `can_repoint` is set and all locks are in memory.
     pub fn forget_keys(&mut self, keys: &mut Vec<Bytes>, can_repoint: bool) -> bool {
         let mut names_primary = false;
         keys.retain(|key| {
@@ -462,8 +475,8 @@ impl HeldLocks {
         self.hold_range(KeyRange::new(lock.start_key, lock.end_key), protection)
     }
 
-    /// Forgets a part of each range. `split` returns the part to keep and the part to forget. Returns the range
-    /// locks to release.
+    /// Forgets a part of each range. `split` returns the part to keep and the part to forget. Returns the
+    /// range locks to release.
     pub fn shrink_ranges(
         &mut self,
         slots: &[RangeSlot],
@@ -498,7 +511,7 @@ impl HeldLocks {
         self.ranges.as_ref().map_or_else(Vec::new, |ranges| range_locks(&ranges.lock()))
     }
 
-    /// Returns the range locks of those `slots` that are still held.
+    /// Returns the range locks of the `slots` that are still held.
     pub fn range_locks_of(&self, slots: &[RangeSlot]) -> Vec<RangeLock> {
         let Some(ranges) = &self.ranges else { return Vec::new() };
         let ranges = ranges.lock();
@@ -520,9 +533,9 @@ impl HeldLocks {
 
     /// Returns the ranges that the commit must check for changes, each with the timestamp of its read.
     ///
-    /// These are the ranges that were scanned without range locks, and the keys of `PessimisticLock` requests that got
-    /// no response. Such a request can still arrive after the lock of its retry has been lost, and take the lock again
-    /// on newer data.
+    /// These are the ranges that were scanned without range locks, and the keys of `PessimisticLock` requests
+    /// that got no response. Such a request can still arrive after the lock of its retry has been lost, and
+    /// take the lock again on newer data.
     pub fn unlocked_ranges(&self) -> Vec<RangeRead> {
         let held = |key: &Bytes| {
             let lock = self.keys.get(key).filter(|lock| lock.grant == GrantId::UNSET)?;
@@ -590,8 +603,9 @@ impl HeldLocks {
         released.and(owner.release(rest).await)
     }
 
-    /// Applies `update` to the locks that the stores are known to have granted, and returns the first error. It goes on
-    /// only after a lost lock. The primary comes last, because others may remove the locks that refer to a missing one.
+    /// Applies `update` to the locks that the stores are known to have granted, and returns the first error.
+    /// It continues after `LockLost`, and stops at any other error. The primary comes last, because other
+    /// transactions may remove locks whose primary is missing.
     pub fn apply_in_pages<'a>(
         &'a self,
         owner: &'a LockOwner,
@@ -640,8 +654,8 @@ fn range_locks(ranges: &Ranges) -> Vec<RangeLock> {
     ranges.values().filter_map(|(range, protection)| range_lock(range, protection)).collect()
 }
 
-/// Extends the TTL of the range locks until the task is aborted. Renewals overlap, so that an unavailable region
-/// does not let the locks in the others expire.
+/// Extends the TTL of the range locks until the task is aborted. Renewals overlap, so that one unavailable
+/// region does not let the locks in other regions expire.
 async fn renew(owner: LockOwner, ranges: Arc<Mutex<Ranges>>) {
     let mut renewals = tokio::task::JoinSet::new();
     loop {

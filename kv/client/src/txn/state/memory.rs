@@ -1,4 +1,5 @@
-//! The memory that a transaction's state uses, the steps that [spill](crate::txn::spilling) it, and the progress of a large transaction.
+//! The memory that a transaction's state uses, the steps that [spill](crate::txn::spilling) it, and the
+//! progress of a large transaction.
 
 use std::sync::{Arc, Weak};
 
@@ -11,27 +12,29 @@ use crate::spill::{Job, MemoryCharge, Merged, RunSet, SpillConfig};
 /// The current phase of a transaction.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum TxnPhase {
-    /// It has not ended, or it was not large when it did.
+    /// The transaction has not ended, or was not large when it ended.
     #[default]
     Running,
-    /// It has not ended, and takes the locks that a statement has [postponed](crate::Locker::lock_writes_or_postpone).
+    /// The transaction has not ended, and is taking the locks that a statement has
+    /// [postponed](crate::Locker::lock_writes_or_postpone).
     Locking,
-    /// It sends its writes to the stores.
+    /// The transaction is sending its writes to the stores.
     Prewriting,
-    /// It commits its primary key, or has done so and commits the others.
+    /// The transaction is committing its primary key or, after that, its other keys.
     Committing,
-    /// It removes its locks.
+    /// The transaction is removing its locks.
     RollingBack,
 }
 
 /// The progress of a transaction.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct TxnProgress {
-    /// The current phase, or the last one.
+    /// The current phase, or the last phase if the transaction has finished.
     pub phase: TxnPhase,
     /// The number of writes that were not undone. A key counts each time that it is written.
     pub keys_written: u64,
-    /// The number of keys that the phase has locked, prewritten, committed or rolled back, whether or not they are written.
+    /// The number of keys that the phase has locked, prewritten, committed or rolled back, whether or not
+    /// they are written.
     pub keys_done: u64,
     /// The size of the spilled writes and locks.
     pub spilled_bytes: u64,
@@ -59,7 +62,7 @@ pub(crate) struct SpillState {
     pub charge: MemoryCharge,
     /// Set when a large transaction ends.
     pub progress: Option<SharedProgress>,
-    /// Alive while some task runs jobs.
+    /// Has a strong reference while some task is writing or merging runs.
     pub job_runners: Weak<()>,
 }
 
@@ -114,7 +117,8 @@ impl TxnState {
         }
     }
 
-    /// Makes the progress of a large transaction outlive this state, and returns the spill state of its successor.
+    /// Makes the progress of a large transaction outlive this state, and returns the spill state for the
+    /// empty state that replaces this state.
     pub(super) fn share_progress(&mut self, phase: TxnPhase) -> SpillState {
         if self.is_large() {
             let progress = TxnProgress { phase, keys_done: 0, ..self.progress() };
@@ -128,7 +132,8 @@ impl TxnState {
         let memory_bytes = self.memory_bytes();
         let mut spillable_bytes = self.memtable_bytes();
         if self.spill.job_runners.strong_count() == 0 {
-            // These are left over from jobs that have failed or were cancelled.
+            // No job is running, so any unwritten runs are left over from jobs that have failed or were
+            // cancelled.
             spillable_bytes +=
                 self.runs().into_iter().map(|runs| runs.unwritten_bytes(config)).sum::<usize>();
         }

@@ -1,7 +1,8 @@
-//! The mutable state of a transaction: its buffered writes, the locks that it holds and the locks that it owes.
+//! The mutable state of a transaction: its buffered writes, the locks that it holds and the locks that it
+//! owes.
 //!
-//! One mutex protects all of [`TxnState`], because its parts must agree. For example, a rollback to a savepoint changes the
-//! writes and both kinds of locks in one step.
+//! One mutex protects all of [`TxnState`], because its parts must agree. For example, a rollback to a
+//! savepoint changes the writes and both kinds of locks in one step.
 
 mod held;
 mod memory;
@@ -50,7 +51,8 @@ impl TxnState {
     ///
     /// # Errors
     ///
-    /// Fails with `TransactionEnded` after commit or rollback, and with `Spill` after a failed read of a spill file.
+    /// Fails with `TransactionEnded` after commit or rollback, and with `Spill` after a failed read of a
+    /// spill file.
     pub fn check_running(&self) -> Result<()> {
         if self.ended { Err(Error::TransactionEnded) } else { self.check_spill() }
     }
@@ -59,7 +61,8 @@ impl TxnState {
         self.ended
     }
 
-    /// Marks the transaction as ended, and returns the state that it had. A large transaction reports `phase` from now on.
+    /// Marks the transaction as ended, and returns the state that it had. A large transaction reports `phase`
+    /// from now on.
     ///
     /// # Errors
     ///
@@ -79,8 +82,8 @@ impl TxnState {
         self.owed.on_rollback(savepoint);
     }
 
-    /// Returns the weight by which the victim of a deadlock is chosen: the number of writes and locks, or zero if they are
-    /// few and have not spilled.
+    /// Returns the weight by which the victim of a deadlock is chosen: the number of writes and locks, or
+    /// zero if they are few and have not spilled.
     pub fn deadlock_weight(&self) -> u64 {
         let count = self.buffer.savepoint() + self.locks.key_count() + self.locks.range_count();
         if count >= WEIGHT_MIN || self.is_large() { count.max(WEIGHT_MIN) as u64 } else { 0 }

@@ -1,7 +1,8 @@
 //! Owed locks: everything that a transaction relies on, but has neither locked nor checked yet.
 //!
-//! Every lock shortcut records what it leaves out in [`OwedLocks`], and every way to end a transaction successfully calls
-//! [`Locker::settle`](crate::Locker::settle). A prewrite locks and checks keys itself, so it settles some of these debts at no cost:
+//! Every lock shortcut records what it leaves out in [`OwedLocks`], and every way to end a transaction
+//! successfully calls [`Locker::settle`](crate::Locker::settle). A prewrite locks and checks keys itself, so
+//! it settles some of these debts at no cost:
 //!
 //! | Debt | Settled by a prewrite | Otherwise settled by |
 //! |---|---|---|
@@ -9,13 +10,14 @@
 //! | [Postponed locks](super::postponed) | Never | Lock requests in key order |
 //! | Deferred locks that could not be taken | Never | Nothing: a write conflict |
 //! | The keys and ranges of an optimistic transaction's locking reads | Always | Nothing: a write conflict |
-//! | An early read | If it is small and includes the key | A read at the start timestamp |
-//! | A version that was read before it was durable | If it is small and writes the key | Waiting for that commit |
+//! | An early read | If the transaction is not large, and prewrites the key | A read at the start timestamp |
+//! | A version that was read before it was durable | If the transaction is not large, and writes the key | Waiting for that commit |
 //!
 //! Invariant: no commit or prepare begins while [`TxnState::next_debt`] returns a debt.
 //!
-//! An optimistic transaction without any effects owes nothing for its locking reads, because it is equivalent to a snapshot
-//! read at its start timestamp. Writes that were [handed over](crate::Locker::hand_over_writes) count as effects.
+//! An optimistic transaction without any effects owes nothing for its locking reads, because it is equivalent
+//! to a snapshot read at its start timestamp. Writes that were [handed over](crate::Locker::hand_over_writes)
+//! count as effects.
 
 use bytes::Bytes;
 use rutile_proto::kvrpcpb::{PendingVersion, ReadVersion};
@@ -32,7 +34,8 @@ pub(crate) struct OwedLocks {
     /// Whether the locks of the later writes are left to the commit.
     pub deferral: Deferral,
     pub postponed: PostponedLocks,
-    /// The version that was read before there was a start timestamp, unless it has been checked since.
+    /// The version that an early read has returned before there was a start timestamp. `None` once it has
+    /// been checked.
     pub early_read: Option<ReadVersion>,
     /// The versions that were read before they were durable, and have not been confirmed since.
     pub pending_versions: Vec<PendingVersion>,
@@ -80,7 +83,8 @@ impl OwedLocks {
 }
 
 impl TxnState {
-    /// Returns a debt that must be settled before `ending`, or `None` if nothing is owed that its prewrite does not settle.
+    /// Returns a debt that must be settled before `ending`, or `None` if nothing is owed that its prewrite
+    /// does not settle.
     pub fn next_debt(&self, mode: TxnMode, ending: Ending) -> Option<Debt> {
         let owed = &self.owed;
         let has_writes = !self.buffer.is_empty();
@@ -120,8 +124,9 @@ impl TxnState {
         }
     }
 
-    /// Examines a bounded number of writes from the savepoint `start` on. Returns the deferred inserts whose keys already
-    /// have blind locks, so that locking them would not find a duplicate, and the savepoint at which to continue.
+    /// Examines a bounded number of writes from the savepoint `start` on. Returns the deferred inserts whose
+    /// keys already have blind locks, so that locking them would not find a duplicate, and the savepoint at
+    /// which to continue.
     pub(crate) fn unchecked_inserts(&self, start: usize) -> Result<(Vec<Bytes>, Option<usize>)> {
         let is_unchecked = |key: &Bytes| {
             self.locks.get(key).is_some_and(|lock| lock.blind) && self.buffer.must_not_exist(key)
@@ -130,7 +135,7 @@ impl TxnState {
         Ok((keys, (next < self.buffer.savepoint()).then_some(next)))
     }
 
-    /// Removes the written keys from those that an optimistic transaction checks at commit.
+    /// Removes the written keys from the keys that an optimistic transaction checks at commit.
     pub(crate) fn forget_checks_of_writes(&mut self) -> Result<()> {
         let mut pages = LockPages::new(Bytes::new());
         while let Some(page) = pages.next(self.locks.keys())? {
@@ -151,8 +156,8 @@ mod tests {
     const KEY: Bytes = Bytes::from_static(b"key");
     const OTHER_KEY: Bytes = Bytes::from_static(b"other");
 
-    /// Returns the debt after `shortcut` at five endings: a commit that writes [`KEY`], one that writes another key, a large
-    /// one that writes [`KEY`], one without writes, and a prepare that writes [`KEY`].
+    /// Returns the debt after `shortcut` at five endings: a commit that writes [`KEY`], one that writes
+    /// another key, a large one that writes [`KEY`], one without writes, and a prepare that writes [`KEY`].
     fn debts(mode: TxnMode, shortcut: impl Fn(&mut TxnState)) -> [Option<Debt>; 5] {
         let debt = |written: Option<Bytes>, is_large: bool, ending: Ending| {
             let mut state = TxnState::default();

@@ -1,14 +1,18 @@
-//! Postponed write locks: a large statement locks the index entries that it has written in one pass, in key order.
+//! Postponed write locks: a large statement locks the index entries that it has written in one pass, in key
+//! order.
 //!
-//! In the order of its rows, each entry would cost a random lookup in the spilled locks and in the store's `lock` column
-//! family, and each of their runs and files would overlap all others. In key order, both are only appended to.
+//! If the entries were locked in the order of their rows, each would cost a random lookup in the spilled
+//! locks and in the store's `lock` column family, and every run or file there would overlap all others. In
+//! key order, the locks are only appended in both places.
 //!
-//! Invariant: a write before [`OwedLocks::writes_locked_until`](super::OwedLocks::writes_locked_until) has a key lock, is
-//! covered by a range lock, or has its key in [`PostponedLocks`]. That set is empty after [`Locker::lock_writes`](crate::Locker::lock_writes) has
-//! succeeded and before any key is prewritten, and has no key whose writes were all undone.
+//! Invariant: a write before [`OwedLocks::writes_locked_until`](super::OwedLocks::writes_locked_until) has a
+//! key lock, is covered by a range lock, or has its key in [`PostponedLocks`]. That set is empty after
+//! [`Locker::lock_writes`](crate::Locker::lock_writes) has succeeded and before any key is prewritten, and
+//! has no key whose writes were all undone.
 //!
-//! Only a statement that has locked its rows ahead, as whole ranges, postpones locks. To other transactions, an entry that
-//! is not locked yet looks like that of a row which the statement has locked but not reached.
+//! Only a statement that has locked its rows ahead, as whole ranges, postpones locks. To other transactions,
+//! an entry that is not locked yet looks like the entry of a row that the statement has locked but not
+//! reached.
 
 use std::ops::Range;
 
@@ -19,7 +23,7 @@ use crate::spill::SpillMap;
 /// The written keys whose locks are postponed.
 #[derive(Default)]
 pub(crate) struct PostponedLocks {
-    /// The values are empty.
+    /// The set of keys, as a map with empty values.
     pub keys: SpillMap,
     /// The savepoints between which the keys were written, or `None` if there are no keys.
     writes: Option<Range<usize>>,
@@ -40,8 +44,8 @@ impl PostponedLocks {
         self.writes = Some(old.start.min(written.start)..old.end.max(written.end));
     }
 
-    /// Forgets all keys if a rollback to `savepoint` may have undone one. Returns the savepoint from which the writes must
-    /// be examined again.
+    /// Forgets all keys if a rollback to `savepoint` may have undone the write of any of them. Returns the
+    /// savepoint from which the writes must be examined again.
     pub(super) fn on_rollback(&mut self, savepoint: usize) -> usize {
         let Some(undone) = self.writes.take_if(|writes| savepoint < writes.end) else { return savepoint };
         *self = PostponedLocks::default();
