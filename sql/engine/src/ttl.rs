@@ -41,8 +41,8 @@ const AHEAD_MS_MAX: i64 = 60_000;
 /// The errors of a step that need no attention: a full server, lock conflicts, `read_only`, KILL and schema changes.
 const EXPECTED_ERRORS: [u16; 7] = [1040, 1205, 1213, 1290, 1317, 8027, 8028];
 
-/// Deletes expired rows whenever that is assigned to this server, until the task is aborted. A transaction counts among
-/// `connections`, so that a shutdown waits for it.
+/// Deletes expired rows while row expiry is assigned to this server, until the task is aborted. Each
+/// transaction is registered in `connections`, so that a shutdown waits for it.
 pub fn run(instance: Arc<Instance>, connections: TaskTracker) -> BoxFuture<'static, ()> {
     Box::pin(async move {
         let worker = Worker { instance, connections };

@@ -306,7 +306,8 @@ pub(crate) async fn set_transaction(
 /// must be allowed to read them.
 fn check_stopword_table(variable: &str, value: Option<&Datum>, ctx: &StatementContext) -> Result<()> {
     let variable = stopwords::VARIABLES.into_iter().find(|known| known.eq_ignore_ascii_case(variable));
-    let (Some(variable), Some(name)) = (variable, value.and_then(Datum::as_bytes)) else { return Ok(()) };
+    let Some(variable) = variable else { return Ok(()) };
+    let Some(name) = value.and_then(Datum::as_bytes) else { return Ok(()) };
     let name = String::from_utf8_lossy(name);
     if let Some((database, table)) = name.split_once('/') {
         ctx.environment.security_context().check_table(rutile_auth::Privileges::SELECT, database, table)?;

@@ -1,7 +1,8 @@
 //! Each account's share of one server, which enforces the `ACCOUNT_LIMIT` of resource groups.
 //!
-//! A session has the share of the account that has logged in, and an event that of its definer. The group in which a statement
-//! runs, the active roles and the definers of stored programs make no difference. The server's own sessions have no share.
+//! A session uses the share of the account that has logged in, and an event uses the share of its definer.
+//! The resource group in which a statement runs, the active roles and the definers of stored programs make no
+//! difference. The server's own sessions have no share.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -166,7 +167,8 @@ impl AccountShare {
         }
     }
 
-    /// Counts the run of an event, unless it has to wait. On a full server, each account can still run one.
+    /// Counts a run of an event, or returns `None` if the run has to wait. Even if the server has no free
+    /// connections, each account can run one event at a time.
     pub(crate) fn count_event(&self, instance: &Instance) -> Option<UsageGuard> {
         let clients_max = instance.clients_max();
         let max = self.limit_or(AccountLimit::Events, clients_max.div_ceil(4) as u64);
@@ -202,7 +204,8 @@ pub struct ClientTimeouts {
 }
 
 impl Instance {
-    /// Returns the share of an account. An event's definer, such as `'root'@'localhost'`, has that of the account as which it runs.
+    /// Returns the share of an account. For an event's definer, such as `'root'@'localhost'`, this is the
+    /// share of the account to which the definer resolves.
     pub(crate) fn share_of(&self, name: &AccountName) -> Arc<AccountShare> {
         let schema = self.catalog.snapshot();
         let account = schema.accounts().resolve_definer(name).map_or(name, |account| &account.name);

@@ -46,7 +46,7 @@ struct State {
     step: usize,
     /// Number of ticks since a waiter was admitted.
     stalled_ticks: u32,
-    /// Includes those that have given up, until it is their turn.
+    /// The waiting transactions. A waiter that has given up stays in the queue until it is its turn.
     waiters: FairQueue<oneshot::Sender<Permit>>,
     waits: u64,
 }

@@ -1,6 +1,7 @@
 //! Holds: everything that keeps the GC safe point from advancing.
 //!
-//! PD knows the service safe points. That of a SQL server stands for all its sessions, which only the server can list.
+//! PD knows the service safe points. The service safe point of a SQL server stands for all its sessions,
+//! which only the server can list.
 
 use std::sync::atomic::Ordering;
 
@@ -238,8 +239,8 @@ pub(super) fn service_of(server: u64) -> String {
     format!("{SQL_SERVER_PREFIX}{server:016x}")
 }
 
-/// Returns the holds that a full disk releases: those for the next incremental backup, if that lets the safe point move
-/// towards `target`.
+/// Returns the holds that are released when a disk is full. These are the holds for the next incremental
+/// backup, but only where releasing them lets the safe point move towards `target`.
 pub(super) fn yielding_holds(holds: &[ServiceHold], target: Timestamp) -> Vec<&ServiceHold> {
     let (mut yielding, others): (Vec<&ServiceHold>, Vec<&ServiceHold>) = holds
         .iter()

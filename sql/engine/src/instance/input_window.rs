@@ -28,7 +28,8 @@ impl InputWindow {
         &WINDOW
     }
 
-    /// Creates the window that an account's commands pass first, so that together they take at most half of this one.
+    /// Creates the window that an account's commands pass before the server's window (`self`), so that
+    /// together they take at most half of the server's window.
     pub(super) fn for_account(&self) -> InputWindow {
         InputWindow {
             permits: Arc::new(Semaphore::new(self.command_kib_max)),

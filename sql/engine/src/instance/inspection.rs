@@ -81,7 +81,8 @@ impl ConnectionHandle {
         self.status.lock().prepared.values().cloned().collect()
     }
 
-    /// Returns the last finished statements, or else only the current one: that which is running, or the last one.
+    /// With `history`, returns the last finished statements. Otherwise returns only the running statement, or
+    /// the last statement if none is running.
     pub(super) fn statement_events(&self, history: bool) -> Vec<StatementEvent> {
         if history {
             return self.status.lock().events.statements().collect();
@@ -95,8 +96,8 @@ impl ConnectionHandle {
         }
     }
 
-    /// Returns the last finished transactions, or else only the current one: that which is active, with its start timestamp
-    /// if it has one, or the last one.
+    /// With `history`, returns the last finished transactions. Otherwise returns only the active transaction,
+    /// with its start timestamp if it has taken one, or the last transaction if none is active.
     pub(super) fn transaction_events(&self, history: bool) -> Vec<(Option<u64>, TransactionEvent)> {
         if history {
             let finished = self.status.lock().events.transactions();

@@ -65,7 +65,8 @@ impl Instance {
         self.server_of(connection).is_some_and(|server| server != self.catalog.server_id())
     }
 
-    /// Sends a request to the server of a connection. If that is this one, it needs nothing from the cluster.
+    /// Sends a request to the SQL server that holds connection `id`. A request to this server itself works
+    /// without the rest of the cluster.
     ///
     /// # Errors
     ///

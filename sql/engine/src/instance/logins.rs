@@ -1,7 +1,8 @@
 //! Chooses the unfinished login that makes room for a new connection on a full server.
 //!
-//! The victim comes from the source with the most logins, so one host displaces only its own. Among those, a client that has not
-//! answered the greeting goes first, so idle sockets displace only each other, even behind the same address.
+//! The victim comes from the source with the most pending logins, so a host displaces only its own logins.
+//! Among the logins of that source, a client that has not answered the greeting goes first, so idle sockets
+//! displace only each other, even behind the same address.
 
 use std::collections::HashMap;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
@@ -15,8 +16,9 @@ pub(super) struct PendingLogin {
     pub has_answered: bool,
 }
 
-/// Returns the address that stands for all clients of one party. With IPv6, each has a network of 64 bits. A host that is not an
-/// address is `localhost`.
+/// Returns the address that stands for all clients of one party. An IPv6 address is reduced to its /64
+/// network, because one party owns all of it: `2001:db8::7` becomes `2001:db8::`. A `host` that is not an
+/// address counts as 127.0.0.1.
 pub fn source_of(host: &str) -> IpAddr {
     match host.parse::<IpAddr>() {
         Ok(IpAddr::V6(address)) => Ipv6Addr::from_bits(address.to_bits() & (u128::MAX << 64)).into(),

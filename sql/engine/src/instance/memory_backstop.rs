@@ -14,7 +14,8 @@ use super::Instance;
 /// Interval between checks, ordinarily and while memory is short.
 const TICK: Duration = Duration::from_millis(100);
 const URGENT_TICK: Duration = Duration::from_millis(20);
-/// A statement is large from this size, or from a 128th of the limit if that is less.
+/// A statement is large if it holds at least this much memory, or a 128th of the memory limit if that is
+/// less. With a limit of 4 GiB, for example, the threshold is 32 MiB.
 const LARGE_BYTES: usize = 128 << 20;
 /// Time for which a cancelled statement may go on holding its memory before the next one is cancelled.
 const STOP_TIMEOUT: Duration = Duration::from_secs(2);

@@ -136,8 +136,9 @@ impl Instance {
         }
     }
 
-    /// Puts the statement that is starting into its group: that of its hint, the chosen one, that of the account, or the
-    /// default. Returns whether the group may have changed.
+    /// Puts the statement that is starting into its resource group. In order of precedence, this is the group
+    /// in its hint, the group that the session has chosen, the account's group, or the default group. Returns
+    /// whether the group may have changed.
     pub(crate) fn enter_group(
         &self,
         connection: &ConnectionHandle,

@@ -1,8 +1,9 @@
 //! The SQL server's part in sending all clients to the cluster's preferred node, which a load balancer finds with the
 //! health check `/preferred`.
 //!
-//! A load balancer only routes new connections. A node that loses the role while it runs therefore closes those that
-//! it has, between their transactions and in the steps of a [drain](super::drain). It accepts later ones as usual.
+//! A load balancer only routes new connections. A node that loses the role while it runs therefore closes its
+//! existing connections, between their transactions and in the steps of a [drain](super::drain). It accepts
+//! new connections as usual.
 
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -84,8 +85,8 @@ impl Routing {
         self.checks.lock().is_some_and(|checks| checks.is_load_balancer(Instant::now()))
     }
 
-    /// Records that this node, or else another one, is known to be preferred. A load balancer notices a change within
-    /// `delay`.
+    /// Records which node is known to be preferred: this node if `is_preferred`, and otherwise another node.
+    /// A load balancer notices a change within `delay`.
     pub fn update(&self, is_preferred: bool, delay: Duration) {
         let had_clients = self.has_routed_clients.swap(is_preferred && self.is_watched(), Ordering::Relaxed);
         if is_preferred {

@@ -27,27 +27,37 @@ use crate::transaction::{OpenTransaction, TransactionScope};
 /// The state of a statement that lasts through all of its attempts.
 struct Attempts {
     cancel: CancellationToken,
-    /// The isolation level and READ ONLY mode, if it is an autocommit statement.
-    autocommit: (IsolationLevel, bool),
+    /// The characteristics of the statement's own transaction. Only an autocommit statement uses them.
+    autocommit: Characteristics,
     /// The metadata locks.
     locks: Arc<LockSet>,
     /// The number of the current attempt, which counts towards [`ATTEMPTS_MAX`].
     number: u32,
     history: History,
-    /// The AUTO_INCREMENT values of the previous attempt, which the next one reuses.
+    /// The AUTO_INCREMENT values that the previous attempt reserved. The next attempt reuses them, so that a
+    /// retry leaves no gap.
     reserved_ids: Option<(TableId, RangeInclusive<u64>)>,
     /// Whether the statement is a snapshot read that has met a table which is newer than the snapshot.
     reads_before_bulk_loads: bool,
     /// Whether the statement has waited for a metadata lock or a schema change.
     was_blocked: bool,
     loads: AnalysisLoads,
-    /// The user variables and `LAST_INSERT_ID()` from before the current attempt, if that may assign them.
+    /// The user variables and `LAST_INSERT_ID()` from before the current attempt. `None` if the plan cannot
+    /// assign them.
     saved_variables: Option<(UserVarValues, u64)>,
+}
+
+/// The settings of a transaction that `SET TRANSACTION` chooses.
+#[derive(Clone, Copy)]
+struct Characteristics {
+    isolation: IsolationLevel,
+    read_only: bool,
 }
 
 /// An attempt that is ready to execute.
 struct Prepared {
-    /// The plan, or the error that the attempt reports unless it stems from a table that is being changed.
+    /// The plan, or the error of planning. The attempt reports that error, unless its cause is a table that
+    /// is being changed: then the statement waits for the change and plans again.
     plan: Result<Arc<Plan>>,
     properties: PlanProperties,
     mode: Mode,
@@ -70,7 +80,7 @@ enum Restart {
     Conflict {
         history: History,
         delay: Option<Duration>,
-        /// As how many attempts the failed one counts.
+        /// The number of attempts that the failed attempt uses up; see [`retry::cost`].
         cost: u32,
     },
 }
@@ -102,7 +112,7 @@ impl Runner<'_> {
     /// Waits for a current catalog, and opens the session's transaction if autocommit is off.
     async fn begin_attempts(&mut self, source: Source<'_>) -> Result<Attempts> {
         let cancel = self.frame.cancel.clone();
-        let mut autocommit = (IsolationLevel::RepeatableRead, false);
+        let mut autocommit = Characteristics { isolation: IsolationLevel::RepeatableRead, read_only: false };
         if source.may_use_tables() {
             let catalog = &self.frame.instance().catalog;
             if !catalog.is_current() && !self.frame.statement.accepts_outdated_catalog {
@@ -169,8 +179,9 @@ impl Runner<'_> {
                     self.txn.open_implicitly(&self.frame.settings());
                     attempts.autocommit = self.take_autocommit_characteristics();
                 }
+                let Characteristics { isolation, read_only } = attempts.autocommit;
                 let open =
-                    self.txn.open.get_or_insert_with(|| OpenTransaction::for_statement(attempts.autocommit));
+                    self.txn.open.get_or_insert_with(|| OpenTransaction::for_statement(isolation, read_only));
                 open.pin(&self.frame.instance().catalog, ctx.lease, &pin.schema, &self.frame.locks);
             }
             if let Some(open) = &mut self.txn.open {
@@ -228,7 +239,8 @@ impl Runner<'_> {
         let error = unconfirmed.map_or(error, Error::from);
         Box::pin(self.abort(&ctx, &error)).await;
         if mode == Mode::Pipelined {
-            // The attempt may have computed them from a version that never becomes durable.
+            // The attempt may have computed variables and warnings from a row version that never becomes
+            // durable.
             self.restore_variables(attempts);
             self.reset_warnings(request);
         }
@@ -241,7 +253,7 @@ impl Runner<'_> {
         if attempts.cancel.is_cancelled() {
             // A client would otherwise see a conflict that only asks for another attempt.
             let is_conflict = matches!(failure, Failure::WriteConflict | Failure::LockLost);
-            let would_retry = retry.is_some() && is_conflict || blocker.is_some();
+            let would_retry = (retry.is_some() && is_conflict) || blocker.is_some();
             return Err(if would_retry { Error::QueryInterrupted } else { error });
         }
         let restart = if let Some(blocker) = blocker {
@@ -260,7 +272,8 @@ impl Runner<'_> {
         Ok(ControlFlow::Break(restart))
     }
 
-    /// Removes the reason for a restart. The previous attempt has released its definitions, so this may wait.
+    /// Removes the reason for a restart. The previous attempt no longer holds table definitions, so waiting
+    /// here delays no schema change.
     async fn restart(&mut self, restart: Restart, attempts: &mut Attempts) -> Result<()> {
         match restart {
             Restart::MissingAnalyses => {
@@ -295,10 +308,13 @@ impl Runner<'_> {
 
     /// Returns the isolation level and READ ONLY mode of an autocommit statement. Consumes the settings that SET
     /// TRANSACTION made for the next transaction.
-    fn take_autocommit_characteristics(&mut self) -> (IsolationLevel, bool) {
+    fn take_autocommit_characteristics(&mut self) -> Characteristics {
         let (isolation, read_only) = std::mem::take(&mut self.txn.next);
         let settings = self.frame.settings();
-        (isolation.unwrap_or(settings.isolation), read_only.unwrap_or(settings.read_only))
+        Characteristics {
+            isolation: isolation.unwrap_or(settings.isolation),
+            read_only: read_only.unwrap_or(settings.read_only),
+        }
     }
 
     /// Returns the mode of the next attempt. `plan` is `None` if planning has failed.
@@ -309,9 +325,10 @@ impl Runner<'_> {
             Some(_) => Mode::InOptimistic,
             None => {
                 let needs = plan.map_or(Needs::Snapshot, |plan| Needs::of(plan, ctx));
-                let is_hot = (needs, history) == (Needs::Keys, History::None)
-                    && std::mem::take(&mut self.frame.writes_hot_row);
-                Mode::choose(needs, if is_hot { History::HotRow } else { history }).if_allowed(ctx)
+                let is_first_attempt_by_key = needs == Needs::Keys && history == History::None;
+                let is_hot = is_first_attempt_by_key && std::mem::take(&mut self.frame.writes_hot_row);
+                let history = if is_hot { History::HotRow } else { history };
+                Mode::choose(needs, history).if_allowed(ctx)
             }
         }
     }
@@ -334,7 +351,7 @@ impl Runner<'_> {
             && plan.is_some_and(|plan| {
                 past_access::allows_stale_read(plan, settings.read_staleness_s, self.frame)
             });
-        let (isolation, read_only) = attempts.autocommit;
+        let Characteristics { isolation, read_only } = attempts.autocommit;
         StatementTxn::autocommit(client.clone(), txn_mode, read_only)
             .starting_lazily(mode == Mode::Optimistic)
             .reading_early(settings.plan.fast_paths.has(FastPath::EarlyReads))

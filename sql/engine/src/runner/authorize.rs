@@ -138,7 +138,8 @@ fn definer_access(definer: &(String, String), instance: &Instance) -> SecurityCo
     privileges::definer_access(definer, instance.catalog.snapshot().accounts())
 }
 
-/// Checks that the caller of a stored function may execute it, and so may the definer of one that is inlined.
+/// Checks that the caller of a stored function may execute it. If the function is inlined, its definer must
+/// be allowed to execute it too.
 fn check_routine(
     used: &RoutineUse,
     plan: &Plan,

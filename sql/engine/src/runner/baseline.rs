@@ -38,8 +38,9 @@ pub(crate) struct PlanVerification {
 }
 
 impl Runner<'_> {
-    /// Plans a statement with the statistics of its baseline. Also returns whether those are the latest. Otherwise
-    /// the plan must not be cached, so that the next execution checks the baseline again.
+    /// Plans a statement with the statistics of its baseline. Also returns whether these statistics are the
+    /// latest. If they are not, the plan must not be cached, so that the next execution checks the baseline
+    /// again.
     pub(super) fn plan_with_baseline(
         &mut self,
         statement: &Statement,
@@ -123,7 +124,8 @@ impl Runner<'_> {
     /// to the time that the statement took.
     pub(crate) fn spawn_plan_verification(&mut self, verification: PlanVerification, execution: &Execution) {
         let PlanVerification { plan, baseline: shared_baseline, request } = verification;
-        // An accepted plan that is so slow that it gets interrupted must be replaced all the more.
+        // An execution that was killed or timed out counts too: the accepted plan is then most in need of
+        // replacement.
         let is_comparable =
             [0, Error::QueryInterrupted.code(), Error::QueryTimeout.code()].contains(&execution.error);
         if !is_comparable || !shared_baseline.lock().begin_verification(execution.elapsed) {

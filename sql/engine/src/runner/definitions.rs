@@ -97,14 +97,16 @@ impl ReadCheck {
     ///
     /// # Errors
     ///
-    /// Fails with `LockLost` if the lease has lapsed, and a table of the transaction has changed in a way that affects them.
+    /// Fails with `LockLost` if the lease has lapsed, and a table of the transaction has changed in a way
+    /// that affects the reads.
     pub async fn check(&self) -> Result<()> {
         let catalog = self.ctx.server_catalog()?;
         if catalog.lease_covers_read(&self.lease) {
             return Ok(());
         }
-        let is_valid = Box::pin(self.ctx.cancel.run_until_cancelled(self.is_valid_without_lease(catalog)));
-        if is_valid.await.ok_or(Error::QueryInterrupted)?? { Ok(()) } else { Err(Error::LockLost) }
+        let validation = Box::pin(self.ctx.cancel.run_until_cancelled(self.is_valid_without_lease(catalog)));
+        let is_valid = validation.await.ok_or(Error::QueryInterrupted)??;
+        if is_valid { Ok(()) } else { Err(Error::LockLost) }
     }
 
     /// Returns whether the reads so far are valid although schema changes have not waited for them.
@@ -114,8 +116,9 @@ impl ReadCheck {
             return Ok(true);
         }
         let Some(ts) = self.snapshot_within_lease() else { return Ok(false) };
-        // The record of a purge lasts until the safe point has passed the drop, so the safe point is read last. The
-        // server's hold on it may have expired too.
+        // The record of a purge is kept until the GC safe point has passed the time of the drop. The safe
+        // point is therefore read after the records. It must be checked anyway, because this server's hold on
+        // the safe point may have expired together with its lease.
         Ok(gc::is_intact(catalog, &self.tables.physical_ids()).await?
             && catalog.client().pd().gc_safe_point().await? <= ts)
     }

@@ -230,8 +230,8 @@ impl Frame {
         });
     }
 
-    /// Returns the number of warnings that the current statement raised. Those that SHOW WARNINGS lists are not
-    /// its own: Connector/J would answer them with another SHOW WARNINGS, without end.
+    /// Returns the number of warnings that the current statement raised. The warnings that SHOW WARNINGS
+    /// lists do not count as its own: Connector/J would answer them with another SHOW WARNINGS, without end.
     pub fn warning_count(&self) -> u16 {
         u16::try_from(self.warnings.count().saturating_sub(self.inherited_warnings)).unwrap_or(u16::MAX)
     }

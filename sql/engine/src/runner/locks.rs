@@ -37,9 +37,10 @@ pub(super) struct StatementLocks<'a> {
 }
 
 impl StatementLocks<'_> {
-    /// Takes the locks of a plan that was made in `schema`, and hands those on tables over to the open transaction. Returns
-    /// the tables that the plan may reach without naming them, each with whether it may be written.
-    /// `eval` is charged for the work. A point read has none.
+    /// Takes the metadata locks of a plan that was made in `schema`, and hands the locks on tables over to
+    /// the open transaction. Returns the tables that the plan may reach without naming them, each with a flag
+    /// that says whether the table may be written. The work is charged to `eval`, which is `None` for a point
+    /// read.
     pub fn try_lock(
         &self,
         plan: &Plan,
@@ -88,8 +89,8 @@ impl StatementLocks<'_> {
         Ok(implied)
     }
 
-    /// Returns the blocker of a statement that names a missing table. It waits for that name and the ones before it, because
-    /// the table may be about to appear.
+    /// Returns the blocker of a statement that names a missing table. The table may be about to appear, so
+    /// the statement waits for the lock on that name, and for the locks on the names that precede it.
     pub fn blocker_of(&self, error: &Error, source: Source<'_>, ctx: &StatementContext) -> Option<Blocker> {
         let Error::NoSuchTable { db, table } = error else { return None };
         if self.txn.locked_tables.is_some() {
@@ -243,8 +244,8 @@ impl Runner<'_> {
         Ok(())
     }
 
-    /// Waits until a blocked statement may try again. As in MySQL, so does the victim of a deadlock, unless it had locks
-    /// before the statement.
+    /// Waits until a blocked statement may try again. As in MySQL, the victim of a deadlock also tries again,
+    /// unless it held locks before the statement began.
     pub(super) async fn await_blocker(&mut self, blocker: Blocker, locks: &LockSet) -> Result<()> {
         let wait = self.frame.lock_wait(self.txn.open.as_ref().and_then(OpenTransaction::definitions));
         let waited = match blocker {

@@ -87,8 +87,9 @@ pub struct StatementRequest {
     pub params: Vec<Datum>,
     /// Id of the prepared statement being executed, if any.
     pub prepared: Option<u32>,
-    /// The statement's entry in the plan cache. Unless the statement is prepared, its text was not parsed, and the
-    /// syntax tree that accompanies the request is that of another text with the same shape.
+    /// The statement's entry in the plan cache. With an entry, the text of an unprepared statement is not
+    /// parsed. The syntax tree that accompanies the request then belongs to an earlier text of the same
+    /// shape: for example, `… WHERE id = 7` may come with the tree of `… WHERE id = 3`.
     pub cached: Option<CachedStatement>,
     /// Channel through which LOAD DATA LOCAL requests a file from the client.
     pub local_files: Option<LocalFiles>,
@@ -190,8 +191,12 @@ impl Runner<'_> {
         statement: &Statement,
         request: &StatementRequest,
     ) -> Result<Vec<(Datum, FieldType)>> {
-        let is_aggregate = |expr: &Expr| matches!(expr, Expr::Function(call) if call.schema.is_none() && is_aggregate(&call.name));
-        if matches!(statement, Statement::Do(exprs) if exprs.iter().any(|expr| expr.any(&mut |part| is_aggregate(part))))
+        let is_aggregate_call = |expr: &Expr| match expr {
+            Expr::Function(call) => call.schema.is_none() && is_aggregate(&call.name),
+            _ => false,
+        };
+        if let Statement::Do(exprs) = statement
+            && exprs.iter().any(|expr| expr.any(&mut |part| is_aggregate_call(part)))
         {
             return Err(Error::InvalidGroupFunction);
         }
@@ -227,7 +232,8 @@ impl Runner<'_> {
         Ok(indexes)
     }
 
-    /// Undoes a transaction in a new one, and returns the context with its counters. No transaction may be open.
+    /// Undoes a committed transaction in a new transaction, and returns the statement's context, which has
+    /// the row counts. The session must have no open transaction.
     ///
     /// # Errors
     ///
@@ -294,10 +300,10 @@ impl Runner<'_> {
         let (batches, _reservation) = self.collect(result).await?;
         let mut rows = Vec::new();
         for batch in &batches {
-            let columns = batch.columns().iter().zip(&schema.columns);
-            let row =
-                |index| columns.clone().map(|(array, column)| datum_at(array, &column.ty, index)).collect();
-            rows.extend((0..batch.num_rows()).map(row));
+            for index in 0..batch.num_rows() {
+                let columns = batch.columns().iter().zip(&schema.columns);
+                rows.push(columns.map(|(array, column)| datum_at(array, &column.ty, index)).collect());
+            }
         }
         Ok(rows)
     }
@@ -310,8 +316,8 @@ impl Runner<'_> {
         }
     }
 
-    /// Authorizes and executes a plan once. A statement without a result set is also finished, and so is an autocommit
-    /// locking read whose rows are all known.
+    /// Authorizes and executes a plan once. It also finishes the statement if there is no result set, or if
+    /// the statement is an autocommit locking read whose rows have all been read.
     async fn attempt(
         &mut self,
         source: Source<'_>,

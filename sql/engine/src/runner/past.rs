@@ -1,7 +1,8 @@
 //! The runner's steps for tables that are read `AS OF TIMESTAMP`.
 //!
-//! Planning does no I/O, so it fails for a time that is not open yet, and is repeated once that has been opened. The plan
-//! holds the timestamps and is never cached. Its scans of the past take neither row locks nor metadata locks.
+//! Planning does no I/O, so it fails for a past time that has not been opened yet. The runner then opens that
+//! time and plans again. The plan holds the timestamps and is never cached. Its scans of the past take
+//! neither row locks nor metadata locks.
 
 use std::sync::Arc;
 
@@ -71,8 +72,8 @@ pub(crate) async fn open_missing(frame: &Frame, ctx: &StatementContext) -> Resul
     Ok(())
 }
 
-/// Lets the present stand in for the time for which the last planning in `ctx` has failed. Returns whether there was one.
-/// The next plan can be described, but must not be executed.
+/// If the last planning in `ctx` failed because a past time was not open, substitutes the present for that
+/// time and returns true. The next plan can be described, but must not be executed.
 pub(crate) fn assume_present(ctx: &StatementContext) -> bool {
     let missing = ctx.past.missing.lock().take();
     let mut times = ctx.past.times.lock();
@@ -88,8 +89,8 @@ pub(crate) fn assume_present(ctx: &StatementContext) -> bool {
     true
 }
 
-/// Records the tables whose past a plan reads, and checks that none has been purged. In an `AS OF` transaction, those are
-/// all its tables.
+/// Records the tables whose past a plan reads, and checks that none has been purged. In an `AS OF`
+/// transaction, a plan reads the past of all its tables.
 pub(super) async fn begin_reads(plan: &Plan, is_historical: bool, ctx: &StatementContext) -> Result<()> {
     let mut tables: Vec<Arc<TableInfo>> = Vec::new();
     for used in plan.uses.iter().filter(|used| is_historical || used.as_of.is_some()) {

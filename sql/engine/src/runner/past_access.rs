@@ -97,7 +97,8 @@ fn check_without_definers(plan: &Plan, access: &SecurityContext, present: &InfoS
     Ok(())
 }
 
-/// Checks the privileges on a table of an earlier time, under the names of that time and under those in `present`.
+/// Checks the privileges on a table as it was at an earlier time. The account needs them both under the names
+/// that the table and its columns had then, and under their names in `present`.
 pub(super) fn check_table(used: &TableUse, access: &SecurityContext, present: &InfoSchema) -> Result<()> {
     used.check(access)?;
     let columns = used.table.columns.iter().zip(&used.column_privileges);

@@ -164,7 +164,8 @@ impl Runner<'_> {
         self.frame.state.connection.activity.lock().add_memory(&ctx.memory);
     }
 
-    /// Replaces the target of EXPLAIN by the cached plan that the statement would run with, if that is another one.
+    /// Replaces the target of EXPLAIN by the cached plan that the statement would run with, if the two plans
+    /// differ.
     fn explain_cached_plan(&self, target: &mut Plan, offset: usize, ctx: &mut StatementContext) {
         let settings = self.frame.settings();
         let text = ctx.text.slice(offset.min(ctx.text.len())..);

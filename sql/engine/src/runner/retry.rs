@@ -13,7 +13,8 @@ use rutile_planner::plan::{InsertSource, Plan, PlanBody, PlanProperties};
 /// Maximum number of attempts for a statement that conflicts with other transactions.
 pub(super) const ATTEMPTS_MAX: u32 = 30;
 
-/// Returns as how many attempts a failed one counts. A statement whose transaction spills runs at most four times.
+/// Returns the number of attempts that one failure uses up. The failure of a large transaction, which spills,
+/// uses a third of [`ATTEMPTS_MAX`], so its statement runs at most four times.
 pub(super) fn cost(is_large: bool) -> u32 {
     if is_large { ATTEMPTS_MAX / 3 } else { 1 }
 }

@@ -445,7 +445,7 @@ impl Session {
             if self.connection.leased_locks.take_catalog_change() {
                 Box::pin(self.instance.catalog.sync()).await;
             }
-            if let (true, Ok(QueryResult::Rows(result_set))) = (diagnostic, &dispatched) {
+            if diagnostic && let Ok(QueryResult::Rows(result_set)) = &dispatched {
                 result_set.context.effects.set_found_rows(self.frame.found_rows);
             }
             match dispatched {

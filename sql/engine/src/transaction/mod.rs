@@ -274,7 +274,7 @@ impl OpenTransaction {
     }
 
     /// Creates the transaction of an autocommit statement that may run stored functions or triggers.
-    pub fn for_statement((isolation, read_only): (IsolationLevel, bool)) -> OpenTransaction {
+    pub fn for_statement(isolation: IsolationLevel, read_only: bool) -> OpenTransaction {
         let mut open = OpenTransaction::new(false, isolation, read_only, false);
         open.scope = TransactionScope::Statement;
         open

@@ -276,7 +276,10 @@ impl NamedLock {
 impl Drop for NamedLock {
     fn drop(&mut self) {
         self.manager.waiters.remove(&self.ticket);
-        let (true, Ok(runtime)) = (self.is_queued, tokio::runtime::Handle::try_current()) else { return };
+        if !self.is_queued {
+            return;
+        }
+        let Ok(runtime) = tokio::runtime::Handle::try_current() else { return };
         let manager = Arc::clone(&self.manager);
         let name = std::mem::take(&mut self.name);
         let ticket = self.ticket;
